@@ -15,8 +15,8 @@ pub(crate) use crate::layout::BALLAST;
 use crate::{
     entry::{Index, Term},
     error::{Error, Result},
-    fs::{Dir, DirEntry, Fs, Kind, LockState, Process},
-    layout::{Classified, SegmentId, SnapshotName, classify, segment_name},
+    fs::{Dir, DirEntry, Fs, Kind, LockState, Process, is_known_to_lack, is_shortage},
+    layout::{BALLAST_SCRATCH, Classified, SegmentId, SnapshotName, classify, segment_name},
 };
 
 /// The contents of a log directory. Lengths are in bytes.
@@ -137,6 +137,19 @@ pub(crate) fn is_log(fs: &dyn Fs) -> Result<bool> {
         Err(e) if e.is_not_found() => Ok(false),
         other => Ok(other?.is_some()),
     }
+}
+
+/// Whether `len` bytes cannot be allocated. This tries it, because the reported free space omits
+/// quotas and may be unknown. No other process may be writing to the directory.
+pub(crate) fn lacks_space(fs: &dyn Fs, len: u64) -> bool {
+    if fs.free_space().is_ok_and(|free| is_known_to_lack(free, len)) {
+        return true;
+    }
+    // DURABILITY: no sync: the next open deletes leftovers in tmp/.
+    let _ = fs.unlink(Dir::Tmp, BALLAST_SCRATCH);
+    let allocated = fs.create(Dir::Tmp, BALLAST_SCRATCH).and_then(|file| file.allocate(len));
+    let _ = fs.unlink(Dir::Tmp, BALLAST_SCRATCH);
+    allocated.is_err_and(|e| is_shortage(&e))
 }
 
 /// Takes the exclusive directory lock.

@@ -106,9 +106,10 @@ pub(crate) fn backup(
 pub(crate) fn check_free_space(fs: &dyn Fs, needed: u64) -> Result<(), RepairError> {
     const MARGIN: u64 = 4 << 20;
     let free = fs.free_space().map_err(|e| Error::io("free space of", fs.root(), e))?;
-    if free < needed.saturating_add(MARGIN) {
+    let len = needed.saturating_add(MARGIN);
+    if free < len && crate::directory::lacks_space(fs, len) {
         let place = fs.root().display().to_string();
-        return Err(Refusal::NoRoom { place, needed: needed.saturating_add(MARGIN), free }.into());
+        return Err(Refusal::NoRoom { place, needed: len, free }.into());
     }
     Ok(())
 }

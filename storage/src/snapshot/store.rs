@@ -18,6 +18,7 @@ use crate::{
     fs::{
         Dir, DirEntry, Fs, Kind,
         disk::is_unreadable,
+        is_known_to_lack,
         reread::{FAILURES_MAX, RETRY_PAUSE},
     },
     group::retention::ObsoleteSnapshots,
@@ -114,7 +115,7 @@ impl SnapshotStore {
             other => other,
         };
         let free = free.map_err(|e| Error::io("free space of", path(), e))?;
-        if offer.len > free {
+        if is_known_to_lack(free, offer.len) {
             let source = io::Error::from(io::ErrorKind::StorageFull);
             return Err(Error::Full { op: "receive a snapshot into", path: path(), source });
         }

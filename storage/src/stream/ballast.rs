@@ -238,14 +238,6 @@ impl Ballast {
         self.standby.iter_mut().chain([&mut self.pool]).for_each(BallastFile::audit);
     }
 
-    /// Whether `len` more bytes can be allocated. The free space alone does not show quotas.
-    pub(crate) fn can_allocate(&self, len: u64) -> bool {
-        let mut probe = BallastFile::new(&self.fs, file::SCRATCH);
-        let fits = self.fs.free_space().is_ok_and(|free| free >= len) && probe.grow(len).is_ok();
-        probe.shrink(0);
-        fits
-    }
-
     /// Returns the error if it means that the disk is full, and only logs any other.
     fn fail_only_if_full(&self, result: io::Result<()>) -> Result<()> {
         let Err(e) = result else { return Ok(()) };

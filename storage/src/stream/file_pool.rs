@@ -22,6 +22,7 @@
 use std::{io, sync::Arc};
 
 use crate::{
+    batch::PAGE,
     error::{Error, Result},
     fs::{Access, Dir, File, Fs, SyncPoint, write_full},
     layout::{PoolFile, SegmentId, segment_name},
@@ -229,6 +230,11 @@ impl FilePool {
         let fs = Arc::clone(&self.fs);
         let ready = self.ready.pop();
         let mut blank = ready.or_else(|| reuse(&*fs, || self.take_recyclable(active)))?;
+        if let Err(e) = check_unchanged(&*fs, &blank) {
+            tracing::warn!(name = blank.name, error = %e, "cannot use a prepared file; deleting it");
+            remove(&*fs, &blank.name);
+            return None;
+        }
         // End marks need the checksums of a recycled file's stale pages. If there is a background
         // worker, it computes them instead.
         let needs_checksums = self.options.sum_files && !self.options.background;
@@ -242,6 +248,20 @@ impl FilePool {
         }
         Some(blank)
     }
+}
+
+/// Checks that no other program has replaced or truncated a prepared file, and reserves any holes
+/// in it. An open would take a segment without its preallocated length for an incomplete copy.
+fn check_unchanged(fs: &dyn Fs, blank: &BlankFile) -> io::Result<()> {
+    let file = &*blank.file;
+    let named = fs.open(Dir::Tmp, &blank.name, Access::Read)?;
+    // Neither inode numbers nor link counts are reliable on every file system.
+    let is_replaced = named.inode()? != file.inode()? && !file.is_sole()?;
+    let len = file.len()?;
+    if is_replaced || named.len()? != len || len < blank.len || !len.is_multiple_of(PAGE) {
+        return Err(io::Error::other("another program has replaced it or changed its length"));
+    }
+    if file.allocated()? < blank.len { file.allocate(blank.len) } else { Ok(()) }
 }
 
 /// Recycles the first file from `next` that is not in use elsewhere, and deletes those before it.

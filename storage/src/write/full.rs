@@ -24,6 +24,7 @@ use std::{
 
 use crate::{
     batch::PAGE,
+    directory::lacks_space,
     error::{Error, Result},
     fs::{Fs, OUT_OF_INODES},
     group::SpaceClass,
@@ -415,7 +416,7 @@ impl SpaceReserve {
 
     /// Whether the ballast is complete and the disk has room for `count` more segments.
     pub(super) fn has_free_segments(&mut self, stream: &mut Stream, count: u64) -> bool {
-        self.restock(stream).is_ok() && self.ballast.can_allocate(count * self.options.segment_size)
+        self.restock(stream).is_ok() && !lacks_space(&*self.fs, count * self.options.segment_size)
     }
 
     /// Leaves the full-disk state if space has become available.

@@ -2,15 +2,87 @@
 //!
 //! A file that is merely extended is sparse. Another process can then take the space that the log
 //! counts on for a full disk.
+//!
+//! ext4 keeps the blocks of a failed allocation until the file is truncated, so each attempt
+//! briefly fills the disk for all other files. [`Allocator`] makes no attempt that must fail.
 
-use std::{fs, io, ops::Range, os::unix::fs::FileExt};
+use std::{
+    fs, io,
+    ops::Range,
+    os::unix::fs::{FileExt, MetadataExt},
+    sync::Mutex,
+    time::{Duration, Instant},
+};
 
 use rustix::io::Errno;
 
 use super::{retry_on_eintr, system};
+use crate::fs::{is_full, is_known_to_lack, lock_unpoisoned};
 
 /// The length of one write of zeros.
 const FILL_LEN: usize = 64 << 10;
+
+/// How long an allocation is not repeated after it has exhausted a limit that the free space does
+/// not show, such as a quota.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Allocates the files of one log.
+#[derive(Debug, Default)]
+pub(super) struct Allocator {
+    last_failure: Mutex<Option<PartialAllocation>>,
+}
+
+/// An allocation that failed after it had taken blocks.
+#[derive(Clone, Copy, Debug)]
+struct PartialAllocation {
+    at: Instant,
+    errno: Errno,
+    requested: u64,
+    /// The free space that was reported before it.
+    free: u64,
+}
+
+impl Allocator {
+    /// See [`File::allocate`](crate::fs::File::allocate).
+    pub(super) fn allocate(&self, file: &fs::File, len: u64) -> io::Result<()> {
+        allocate(file, len, |before| {
+            let allocated = allocated_len(file)?;
+            if allocated.min(before) >= len {
+                return Ok(());
+            }
+            // XFS needs free space for the whole range, even for the blocks that the file has.
+            let start = if allocated < before { 0 } else { before };
+            let requested = len.saturating_sub(allocated);
+            let free = system::free_space(file).unwrap_or(0);
+            self.check_room(file, requested, free)?;
+            system::reserve(file, start..len).inspect_err(|error| {
+                if let Some(errno) = Errno::from_io_error(error).filter(|_| is_full(error))
+                    && allocated_len(file).is_ok_and(|now| now > allocated)
+                {
+                    let failure = PartialAllocation { at: Instant::now(), errno, requested, free };
+                    *lock_unpoisoned(&self.last_failure) = Some(failure);
+                }
+            })
+        })
+    }
+
+    fn check_room(&self, file: &fs::File, requested: u64, free: u64) -> Result<(), Errno> {
+        if is_known_to_lack(free, requested) && system::reports_all_free_space(file) {
+            return Err(Errno::NOSPC);
+        }
+        let repeated = lock_unpoisoned(&self.last_failure).filter(|last| {
+            requested >= last.requested
+                && (1..=last.free).contains(&free)
+                && last.at.elapsed() < RETRY_PAUSE
+        });
+        repeated.map_or(Ok(()), |last| Err(last.errno))
+    }
+}
+
+/// Returns the disk space that a file occupies.
+pub(super) fn allocated_len(file: &fs::File) -> io::Result<u64> {
+    Ok(file.metadata()?.blocks().saturating_mul(512))
+}
 
 /// Extends a file to at least `len` bytes. `reserve` allocates the space and receives the old
 /// length. If it is unsupported, holes before the old length remain, because filling them could
@@ -44,9 +116,8 @@ fn extend_with_zeros(file: &fs::File, range: Range<u64>) -> io::Result<()> {
     if range.is_empty() {
         return Ok(());
     }
-    // Do not fill the disk only to find that the range is too long. A file system that cannot tell
-    // its free space reports 0.
-    if system::free_space(file).is_ok_and(|free| 0 < free && free < range.end - range.start) {
+    // Do not fill the disk only to find that the range is too long.
+    if system::free_space(file).is_ok_and(|free| is_known_to_lack(free, range.end - range.start)) {
         return Err(Errno::NOSPC.into());
     }
     // Set the length first. If it grew with the writes, a crash could leave one that ends within a

@@ -2,7 +2,7 @@
 //!
 //! Uses rustix where it has the call, and libc otherwise.
 
-use std::{fs, io, os::fd::AsRawFd};
+use std::{fs, io, ops::Range, os::fd::AsRawFd};
 
 use rustix::{fs::fstatfs, io::Errno};
 
@@ -40,13 +40,14 @@ fn full_sync(file: &fs::File) -> Result<(), Errno> {
     })
 }
 
-/// Reserves space for the first `len` bytes of a file whose current length is `before`.
+/// Reserves space for the part of a range that is past the end of the file.
 #[expect(
     unsafe_code,
     reason = "the safe wrapper truncates longer files and reserves the full length again"
 )]
-pub(super) fn reserve(file: &fs::File, before: u64, len: u64) -> io::Result<()> {
-    let missing = libc::off_t::try_from(len.saturating_sub(before)).map_err(|_| Errno::FBIG)?;
+pub(super) fn reserve(file: &fs::File, range: Range<u64>) -> io::Result<()> {
+    let missing = range.end.saturating_sub(file.metadata()?.len());
+    let missing = libc::off_t::try_from(missing).map_err(|_| Errno::FBIG)?;
     if missing == 0 {
         return Ok(());
     }

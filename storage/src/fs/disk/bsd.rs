@@ -2,7 +2,7 @@
 //!
 //! All calls go through rustix.
 
-use std::{fs, io};
+use std::{fs, io, ops::Range};
 
 use rustix::{
     fs::{FallocateFlags, fstatfs, fstatvfs},
@@ -35,9 +35,9 @@ pub(super) fn try_sync(_dir: &fs::File) -> Result<(), Errno> {
     Ok(())
 }
 
-/// Reserves space for the first `len` bytes of a file, and extends it to that length.
-pub(super) fn reserve(file: &fs::File, _before: u64, len: u64) -> io::Result<()> {
-    Ok(rustix::fs::fallocate(file, FallocateFlags::empty(), 0, len)?)
+/// Reserves space for a range of a file, and extends it to the end of that range.
+pub(super) fn reserve(file: &fs::File, range: Range<u64>) -> io::Result<()> {
+    Ok(rustix::fs::fallocate(file, FallocateFlags::empty(), range.start, range.end - range.start)?)
 }
 
 /// Returns the bytes available to this process on the file system of `dir`.

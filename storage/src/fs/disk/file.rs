@@ -39,7 +39,7 @@ use rustix::{
 };
 
 use super::{
-    allocate::allocate,
+    allocate::{Allocator, allocated_len},
     block_of,
     direct::{DirectReads, read_unaligned},
     dirs::Dirs,
@@ -55,12 +55,13 @@ pub(super) const OPEN_MAX: usize = 32;
 #[derive(Debug)]
 pub(super) struct Disk {
     pub(super) dirs: Dirs,
+    allocator: Allocator,
     open: Mutex<VecDeque<Weak<Handle>>>,
 }
 
 impl Disk {
     pub(super) fn new(dirs: Dirs) -> Self {
-        Self { dirs, open: Mutex::default() }
+        Self { dirs, allocator: Allocator::default(), open: Mutex::default() }
     }
 
     /// Closes the cached files that have not been used since the previous call.
@@ -281,7 +282,7 @@ impl File for DiskFile {
             return Err(Errno::BADF.into()); // macOS may skip the call that would fail
         }
         let file = self.open_for_write()?;
-        allocate(&file, len, |before| system::reserve(&file, before, len))
+        self.disk.allocator.allocate(&file, len)
     }
 
     fn truncate(&self, len: u64) -> io::Result<()> {
@@ -289,7 +290,7 @@ impl File for DiskFile {
     }
 
     fn allocated(&self) -> io::Result<u64> {
-        Ok(self.open()?.metadata()?.blocks().saturating_mul(512))
+        allocated_len(&*self.open()?)
     }
 
     #[cfg(target_os = "linux")]

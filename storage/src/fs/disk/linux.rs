@@ -2,7 +2,7 @@
 //!
 //! Uses rustix where it has the call, and libc otherwise.
 
-use std::{fs, io, num::NonZeroU64, os::fd::AsRawFd};
+use std::{fs, io, num::NonZeroU64, ops::Range, os::fd::AsRawFd};
 
 use rustix::{
     fs::{
@@ -18,6 +18,7 @@ use super::{allocate::cannot_reserve, direct::DirectReads};
 /// File system types, as `statfs` reports them.
 const BCACHEFS: u32 = 0xCA45_1A4E;
 const BTRFS: u32 = 0x9123_683E;
+const EXT4: u32 = 0xEF53;
 const TMPFS: u32 = 0x0102_1994;
 const XFS: u32 = 0x5846_5342;
 const ZFS: u32 = 0x2FC1_2FC1;
@@ -51,12 +52,13 @@ pub(super) fn try_sync(_dir: &fs::File) -> Result<(), Errno> {
     Ok(())
 }
 
-/// Reserves space for the first `len` bytes of a file, if possible without changing its length.
+/// Reserves space for a range of a file, if possible without changing its length.
 ///
 /// The caller sets the length afterwards. If space runs out, ext4 keeps a partial allocation, and a
 /// length that grew with it could end within a page and look like an external truncation.
-pub(super) fn reserve(file: &fs::File, _before: u64, len: u64) -> io::Result<()> {
-    let with_flags = |flags| fallocate(file, flags, 0, len).map_err(io::Error::from);
+pub(super) fn reserve(file: &fs::File, range: Range<u64>) -> io::Result<()> {
+    let len = range.end - range.start;
+    let with_flags = |flags| fallocate(file, flags, range.start, len).map_err(io::Error::from);
     match with_flags(FallocateFlags::KEEP_SIZE) {
         // Some sandboxes and FUSE file systems support the call only without flags.
         Err(error) if cannot_reserve(&error) => with_flags(FallocateFlags::empty()),
@@ -166,7 +168,19 @@ fn file_system_type(file: &fs::File) -> Option<u32> {
 /// Returns the bytes available to this process on the file system of `dir`.
 pub(super) fn free_space(dir: &fs::File) -> io::Result<u64> {
     let stat = fstatvfs(dir)?;
-    Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+    let mut blocks = stat.f_bavail;
+    if file_system_type(dir) == Some(EXT4) && rustix::process::geteuid().is_root() {
+        // Root may use the reserved blocks, except the 2%, or at most 4096, that ext4 keeps for its
+        // own metadata.
+        blocks = blocks.max(stat.f_bfree.saturating_sub((stat.f_blocks / 50).min(4096)));
+    }
+    Ok(blocks.saturating_mul(stat.f_frsize))
+}
+
+/// Returns whether an allocation can never get more than [`free_space`]. XFS and btrfs may free the
+/// blocks of deleted files only when an allocation needs them.
+pub(super) fn reports_all_free_space(file: &fs::File) -> bool {
+    matches!(file_system_type(file), Some(EXT4 | TMPFS))
 }
 
 /// Returns the free blocks that a rename needs if the directory `dir` has to grow.

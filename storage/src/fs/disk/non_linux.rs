@@ -57,3 +57,8 @@ pub(super) fn copy_on_write_name(file: &fs::File) -> Option<&'static str> {
 pub(super) const fn rename_blocks(_dir: &fs::File) -> u64 {
     super::RENAME_BLOCKS
 }
+
+/// Always false, because these systems may free space when an allocation needs it.
+pub(super) const fn reports_all_free_space(_file: &fs::File) -> bool {
+    false
+}

@@ -14,8 +14,8 @@ use crate::{
     segment::{Segment, build::BlankFile, fill},
 };
 
-/// The name of a short-lived file: a replacement or a probe for free space.
-pub(super) const SCRATCH: &str = crate::layout::BALLAST_SCRATCH;
+/// The name of a replacement until it is complete.
+const SCRATCH: &str = crate::layout::BALLAST_SCRATCH;
 
 #[derive(Debug)]
 pub(super) struct BallastFile {
@@ -85,11 +85,7 @@ impl BallastFile {
             return Ok(());
         }
         // The next open would discard a file of any other length.
-        debug_assert!(
-            len.is_multiple_of(PAGE) || self.name == SCRATCH,
-            "{} grows to {len} bytes",
-            self.name
-        );
+        debug_assert!(len.is_multiple_of(PAGE), "{} grows to {len} bytes", self.name);
         if let Some(file) = &self.file {
             file.allocate(len)?;
         } else {
