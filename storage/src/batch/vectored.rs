@@ -1,7 +1,8 @@
 //! An encoded batch that references large payloads instead of copying them.
 //!
 //! `stream` writes the slices with one vectored write, and `read::batch_cache` keeps them for
-//! readers. A payload's memory can therefore outlive the caller's handle.
+//! readers. A payload's memory can therefore outlive the caller's handle, and the cache limits the
+//! number of such payloads.
 
 use std::sync::Arc;
 
@@ -166,6 +167,11 @@ impl CachedBytes {
             Self::Contiguous(bytes) => bytes.len(),
             Self::Vectored(len, _) => *len,
         }
+    }
+
+    /// Returns the number of payloads that are referenced instead of copied.
+    pub(crate) fn referenced_count(&self) -> usize {
+        self.slices().len() / 2
     }
 
     /// Returns the first slice, which includes at least the header and the sections.

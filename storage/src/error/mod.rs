@@ -54,7 +54,7 @@ pub enum InvalidBatch {
         /// Term of the entry.
         found: u64,
     },
-    /// Committed entries cannot be truncated.
+    /// A truncation or a reset cannot make the log end before its commit index.
     #[error("truncation from {from} would drop entries committed up to {commit}")]
     Committed {
         /// First index to be dropped.

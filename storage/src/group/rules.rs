@@ -93,10 +93,7 @@ impl Planner<'_> {
         if !(first..=next).contains(&from) {
             return invalid(InvalidBatch::OutsideWindow { index: from, first, next });
         }
-        let commit = self.state.hard_state.commit;
-        if self.strict && commit != 0 && from <= commit && from < next {
-            return invalid(InvalidBatch::Committed { from, commit });
-        }
+        self.check_uncommitted(from)?;
         if from == next {
             return Ok(self.state.last);
         }
@@ -126,7 +123,17 @@ impl Planner<'_> {
         if prev.is_some_and(|id| id.index.checked_add(1) != Some(first)) {
             return invalid(InvalidBatch::BadPrevious);
         }
+        self.check_uncommitted(first)?;
         self.appended = OneOrMany::default();
+        Ok(())
+    }
+
+    /// Checks that the log may continue at `from`. New entries would otherwise count as committed.
+    fn check_uncommitted(&self, from: Index) -> Result<()> {
+        let commit = self.state.hard_state.commit;
+        if self.strict && commit != 0 && from <= commit && from < self.state.next {
+            return invalid(InvalidBatch::Committed { from, commit });
+        }
         Ok(())
     }
 

@@ -154,7 +154,8 @@ impl Log {
     /// Drops all entries and continues at index `first`. `prev` is the preceding entry's id.
     ///
     /// # Errors
-    /// `Invalid` if `prev` does not directly precede `first`; `Full`, `Io`, `Poisoned`.
+    /// `Invalid` if `prev` does not directly precede `first`, or if `first` is not after the commit
+    /// index; `Full`, `Io`, `Poisoned`.
     pub fn reset(&mut self, first: Index, prev: Option<EntryId>) -> Result<Ticket> {
         self.put(&[Op::Reset { first, prev }])
     }

@@ -25,6 +25,10 @@ use crate::{
 /// Unused places in the queue of batches that are not worth a reallocation.
 const SPARE_CAPACITY: usize = 256;
 
+/// The most payloads that the cache references, unless the last two batches with such payloads have
+/// more. Each can keep a buffer of the application alive, whose size is unknown.
+const REFERENCED_MAX: usize = 32;
+
 /// An offset up to which a segment is proven durable, and at which it could be sealed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DurablePoint {
@@ -62,6 +66,9 @@ pub(crate) struct BatchCache {
     batches: VecDeque<CachedBatch>,
     bytes: u64,
     copied_tails: Vec<CopiedTail>,
+    /// The sequence number of each batch that references payloads, and their count. It may still
+    /// list evicted batches.
+    referencing: VecDeque<(u64, usize)>,
     /// The active segment.
     active: SegmentId,
     /// The end of the active segment's last evicted batch, or of its State if none was evicted.
@@ -86,7 +93,16 @@ impl BatchCache {
         let bytes = batches.iter().map(memory_use).sum();
         let batches = batches.into();
         let copied_tails = Vec::new();
-        Self { batches, bytes, copied_tails, active, base, is_complete, keeps_active: false }
+        Self {
+            batches,
+            bytes,
+            copied_tails,
+            referencing: VecDeque::new(),
+            active,
+            base,
+            is_complete,
+            keeps_active: false,
+        }
     }
 
     pub(crate) fn push(&mut self, batch: CachedBatch) {
@@ -101,6 +117,27 @@ impl BatchCache {
         );
         self.bytes += memory_use(&batch);
         self.batches.push_back(batch);
+    }
+
+    /// Enforces [`REFERENCED_MAX`] before `batch` is pushed. It evicts older batches as
+    /// [`Self::evict`] may, and copies the payloads only if that is not enough.
+    #[inline(never)]
+    pub(crate) fn limit_references(&mut self, batch: &mut CachedBatch, stable_end: u64) {
+        let count = batch.bytes.referenced_count();
+        loop {
+            let oldest = self.batches.front().map_or(batch.seq, |oldest| oldest.seq);
+            let evicted = self.referencing.partition_point(|(seq, _)| *seq < oldest);
+            self.referencing.drain(..evicted);
+            let held: usize = self.referencing.iter().map(|(_, count)| count).sum();
+            // The previous batch usually ends in the last block, and cannot be evicted yet.
+            if held + count <= REFERENCED_MAX || self.referencing.len() < 2 {
+                return self.referencing.push_back((batch.seq, count));
+            }
+            if self.evict_one(0, stable_end).is_none() {
+                batch.bytes = CachedBytes::Contiguous(batch.bytes.contiguous());
+                return;
+            }
+        }
     }
 
     /// Evicts and returns the oldest batches until at most `max` bytes remain. Only batches in

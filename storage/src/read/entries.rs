@@ -155,7 +155,7 @@ impl Entries {
 
     /// Converts the iterator to one that does not decode the entries. Its byte limit then applies
     /// to the stored payloads.
-    pub(super) fn stored(mut self) -> impl Iterator<Item = Result<StoredEntry>> {
+    pub(crate) fn stored(mut self) -> impl Iterator<Item = Result<StoredEntry>> {
         std::iter::from_fn(move || {
             let stored = (self.next < self.end).then(|| self.step_stored())?;
             match stored {

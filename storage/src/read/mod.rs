@@ -208,7 +208,16 @@ impl LogReader {
     /// first entry is returned regardless of its size. Later writes do not affect the iterator.
     #[must_use]
     pub fn entries(&self, range: Range<Index>, max_bytes: u64) -> Entries {
-        let version = self.published.version();
+        self.entries_of(self.published.version(), range, max_bytes)
+    }
+
+    /// Like [`Self::entries`], for the given version of the log.
+    pub(crate) fn entries_of(
+        &self,
+        version: Arc<Version>,
+        range: Range<Index>,
+        max_bytes: u64,
+    ) -> Entries {
         let end = range.end.min(version.state.next);
         Entries {
             published: Arc::clone(&self.published),
@@ -243,6 +252,9 @@ impl LogReader {
     /// Returns the logical size of the log: its payloads, plus 16 bytes per entry and 24 for the
     /// hard state. A compressed payload counts with its compressed length. This is not the disk
     /// space that the files use.
+    ///
+    /// This reads only the batches that were partly trimmed or truncated. If a truncation or another
+    /// rewrite has split a batch of rewritten entries, they count with its mean entry size.
     #[must_use]
     pub fn live_bytes(&self) -> u64 {
         let version = self.published.version();
@@ -254,7 +266,8 @@ impl LogReader {
         // If the index rows cannot be loaded, only the per-entry overhead is counted.
         for location in version.index.row_locations(first, next).unwrap_or_default() {
             let is_whole_row = location.row.first == at;
-            let known = location.row.payload_bytes().filter(|_| is_whole_row);
+            let known = version.index.rewritten_bytes(at).or(location.row.payload_bytes());
+            let known = known.filter(|_| is_whole_row);
             let stored = known.unwrap_or_else(|| {
                 let cut = self.stored_entries(at..location.next, u64::MAX);
                 cut.filter_map(Result::ok).map(|stored| stored.entry.payload.len() as u64).sum()

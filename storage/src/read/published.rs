@@ -112,11 +112,14 @@ impl ReadShared {
     #[inline(always)]
     pub(crate) fn cache_batch(
         &self,
-        batch: CachedBatch,
+        mut batch: CachedBatch,
         stream: &mut Stream,
     ) -> Option<CachedBatch> {
         let stable_end = stream.offsets().stable_end();
         let mut recent = self.recent();
+        if batch.bytes.referenced_count() > 0 {
+            recent.limit_references(&mut batch, stable_end);
+        }
         recent.push(batch);
         if !recent.is_over(self.recent_max) {
             return None;

@@ -172,6 +172,11 @@ impl EntryIndex {
         self.rewritten.0.iter().filter(|(_, run)| run.bytes == 0)
     }
 
+    /// Returns the payload size of the rewritten run that contains `index`, if there is one.
+    pub(crate) fn rewritten_bytes(&self, index: Index) -> Option<u64> {
+        self.rewritten.at(index).map(|(_, run)| run.bytes.into())
+    }
+
     /// Returns ranges that cover the live entries in a sealed segment, whether they were appended,
     /// rewritten or refilled there. The log starts at `first`.
     pub(crate) fn ranges_in(&self, segment: SegmentId, first: Index) -> Vec<Range<Index>> {
