@@ -183,8 +183,8 @@ impl LogRepair {
     ) -> hardlog::Result<()> {
         let (from, known) = match request {
             RepairRequest::Between { from, anchor } => (*from, *anchor),
-            RepairRequest::Entries(wanted) if let [fault] = wanted[..] => {
-                (fault.id.index, fault.id)
+            RepairRequest::Entries(wanted) if wanted.len() == 1 => {
+                (wanted[0].id.index, wanted[0].id)
             }
             _ => return Ok(()),
         };
