@@ -212,6 +212,7 @@ pub mod entry;
 #[doc(hidden)]
 pub mod envelope;
 pub mod error;
+mod failures;
 #[cfg(test)]
 mod format_examples;
 pub mod fs;

@@ -6,7 +6,7 @@
 //! | `raft_wal_fsync_duration_seconds` | histogram; buckets [`FSYNC_BUCKETS`] suit it |
 //! | `raft_wal_rotate_duration_seconds` | histogram |
 //! | `raft_wal_batches_total`, `raft_wal_written_bytes_total` | counters |
-//! | `raft_wal_sync_failures_total` | counter |
+//! | `raft_wal_sync_failures_total`, `raft_wal_background_failures_total` | counters |
 //! | `raft_wal_scrubbed_bytes_total`, `raft_wal_damaged_batches_total` | counters |
 //! | `raft_wal_oldest_unverified_seconds` | gauge: age of the oldest byte not scrubbed yet |
 //! | `raft_wal_oldest_pending_io_seconds` | gauge: age of the oldest write or sync in progress |
@@ -41,6 +41,7 @@ pub fn describe() {
         ("raft_wal_batches_total", Unit::Count, "Batches written to the log."),
         ("raft_wal_written_bytes_total", Unit::Bytes, "Bytes of batches written to the log."),
         ("raft_wal_sync_failures_total", Unit::Count, "Syncs of the log that failed."),
+        ("raft_wal_background_failures_total", Unit::Count, "Background tasks that failed."),
         ("raft_wal_scrubbed_bytes_total", Unit::Bytes, "Bytes that the scrubber has read."),
         ("raft_wal_damaged_batches_total", Unit::Count, "Damaged entries found."),
         ("raft_wal_files_reused_total", Unit::Count, "Trimmed segment files that were recycled."),
@@ -75,6 +76,10 @@ pub(crate) fn rotated(took: Duration) {
 
 pub(crate) fn sync_failed() {
     count("raft_wal_sync_failures_total", 1);
+}
+
+pub(crate) fn background_failure() {
+    count("raft_wal_background_failures_total", 1);
 }
 
 pub(crate) fn scrubbed(bytes: u64) {

@@ -5,6 +5,8 @@
 //! it is the payload itself, and the CRC serves as both. Rewrites and repairs copy the stored form
 //! without decoding it. `envelope` does the compression and encryption.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use super::{Class, Op, Slot};
@@ -69,6 +71,15 @@ impl StoredEntries {
     pub(crate) fn push(&mut self, stored: StoredEntry) {
         self.checksums.extend_from_slice(&stored.checksum.0[..self.mode.checksum_len()]);
         self.entries.push(stored.entry);
+    }
+
+    /// Keeps only the entries at these positions.
+    pub(crate) fn keep(&mut self, positions: Range<usize>) {
+        let len = self.mode.checksum_len();
+        self.entries.truncate(positions.end);
+        self.entries.drain(..positions.start);
+        self.checksums.truncate(positions.end * len);
+        self.checksums.drain(..positions.start * len);
     }
 
     /// Returns the entries, whose payloads are the stored bytes.

@@ -421,6 +421,10 @@ impl Fs for Reread {
         self.0.fs.free_space_in(dir)
     }
 
+    fn rename_space(&self) -> u64 {
+        self.0.fs.rename_space()
+    }
+
     fn block(&self) -> u64 {
         self.0.fs.block()
     }

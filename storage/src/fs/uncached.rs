@@ -129,6 +129,10 @@ impl<P: Deref<Target: Fs> + Send + Sync + fmt::Debug> Fs for Uncached<P> {
         self.fs.free_space_in(dir)
     }
 
+    fn rename_space(&self) -> u64 {
+        self.fs.rename_space()
+    }
+
     fn block(&self) -> u64 {
         self.fs.block()
     }

@@ -89,8 +89,8 @@ pub(super) fn commit(
     }
     committer.start_active_segment(found.replaces_tail)?;
     report.read_only = wal.health.halted();
+    committer.remove_leftovers();
     if report.read_only.is_none() {
-        committer.remove_leftovers();
         wal.delete_obsolete();
         // Without space for the ballast the log still opens, and recreates the ballast files later.
         let _ = wal.writer().restock();
@@ -153,7 +153,12 @@ impl<'a> Committer<'a> {
     fn start_active_segment(&mut self, replaces_tail: bool) -> Result<()> {
         let wal = self.wal;
         let rotate = || wal.rotator().commit_open(replaces_tail);
-        let result = match self.prepare().and_then(|()| rotate()) {
+        let prepared = match self.prepare() {
+            // The caller can repeat the open, and nothing has been committed.
+            Err(e @ Error::Io { .. }) if e.is_shortage() => return Err(e),
+            prepared => prepared,
+        };
+        let result = match prepared.and_then(|()| rotate()) {
             Err(Error::Full { .. }) if self.free_space() => rotate(),
             result => result,
         };
@@ -167,7 +172,11 @@ impl<'a> Committer<'a> {
 
     fn prepare(&mut self) -> Result<()> {
         let io = |e| Error::io("make directories in", self.wal.fs.root(), e);
-        self.wal.fs.make_dirs().map_err(io)?;
+        // On a full disk, the files in `tmp/` must still be adopted or deleted.
+        let mut result = match self.wal.fs.make_dirs().map_err(io) {
+            full @ Err(Error::Full { .. }) => full,
+            other => Ok(other?),
+        };
         let mut preallocated = Vec::new();
         let keep = |name: &str, len| {
             let writer = &mut *self.wal.writer();
@@ -182,10 +191,14 @@ impl<'a> Committer<'a> {
             // DURABILITY: the listed directory entries may exist only in the page cache, but the
             // successor will record their files as durable. Also, a preallocated file in `tmp/` may
             // once have had a name in this directory.
-            self.wal
-                .fs
-                .sync_dir(Dir::Root)
-                .map_err(|e| Error::io("sync", self.wal.fs.root(), e))?;
+            let synced = self.wal.fs.sync_dir(Dir::Root);
+            result = result.and(synced.map_err(|e| Error::io("sync", self.wal.fs.root(), e)));
+        }
+        if result.is_err() {
+            for name in preallocated {
+                self.wal.leftovers.add(Dir::Tmp, &name);
+            }
+            return result;
         }
         self.removed.extend(self.wal.writer().space.file_pool().adopt(preallocated));
         for id in self.replaced() {
@@ -257,18 +270,24 @@ impl<'a> Committer<'a> {
             && self.wal.snapshots.of_group(number).verify(marked).is_err()
     }
 
-    /// Deletes the segments and index files that are not part of the chain.
+    /// Deletes the segments and index files that are not part of the chain, and the remaining
+    /// unfinished snapshots. If the open is not committed yet, that happens once it is.
     fn remove_leftovers(&mut self) {
-        assert!(
-            self.wal.writer().stream.active().created_by_process,
-            "files are deleted before the open of {} is committed",
-            self.found.path.display()
-        );
+        for (path, _) in self.found.temporary.iter().filter(|it| !self.removed.contains(&it.0)) {
+            if let Some(name) = path.strip_prefix("snapshots/") {
+                self.wal.leftovers.add(Dir::Snapshots, name);
+            }
+        }
         let keep: BTreeSet<SegmentId> =
             self.wal.writer().stream.chain().iter().map(|s| s.id()).collect();
         let segments = self.found.segments.keys().filter(|id| !keep.contains(id));
         let indexes = self.found.indexes.keys().filter(|id| !keep.contains(id));
-        self.remove(segments, indexes);
+        if self.wal.writer().stream.active().created_by_process {
+            return self.remove(segments, indexes);
+        }
+        for name in file_names(segments, indexes) {
+            self.wal.leftovers.add(Dir::Root, &name);
+        }
     }
 
     fn remove(
@@ -276,7 +295,7 @@ impl<'a> Committer<'a> {
         segments: impl Iterator<Item = &'a SegmentId>,
         indexes: impl Iterator<Item = &'a SegmentId>,
     ) {
-        for name in segments.map(|&id| segment_name(id)).chain(indexes.map(|&id| index_name(id))) {
+        for name in file_names(segments, indexes) {
             // DURABILITY: no directory sync. If the file reappears, the next open removes it again.
             match self.wal.fs.unlink(Dir::Root, &name) {
                 Ok(()) => self.removed.push(name),
@@ -286,4 +305,11 @@ impl<'a> Committer<'a> {
             }
         }
     }
+}
+
+fn file_names<'a>(
+    segments: impl Iterator<Item = &'a SegmentId>,
+    indexes: impl Iterator<Item = &'a SegmentId>,
+) -> impl Iterator<Item = String> {
+    segments.map(|&id| segment_name(id)).chain(indexes.map(|&id| index_name(id)))
 }

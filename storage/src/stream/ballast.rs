@@ -25,6 +25,7 @@ use crate::{
     batch::PAGE,
     directory::BALLAST as NAMES,
     error::{Error, Result},
+    failures::report,
     fs::{Access, Dir, Fs},
     options::Options,
     segment::{Segment, build::BlankFile, header::BATCHES_OFFSET},
@@ -247,7 +248,7 @@ impl Ballast {
         if matches!(e, Error::Full { .. }) && !is_file_limit {
             return Err(e);
         }
-        tracing::debug!(error = %e, "failed to restock the ballast; retrying later");
+        report(&*self.fs, "restock the ballast", &e);
         Ok(())
     }
 }

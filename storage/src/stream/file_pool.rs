@@ -24,6 +24,7 @@ use std::{io, sync::Arc};
 use crate::{
     batch::PAGE,
     error::{Error, Result},
+    failures::report,
     fs::{Access, Dir, File, Fs, SyncPoint, write_full},
     layout::{PoolFile, SegmentId, segment_name},
     metrics,
@@ -151,7 +152,7 @@ impl FilePool {
         let name = if may_be_mapped { PoolFile::Mapped } else { PoolFile::Trimmed }.name(id);
         // DURABILITY: no sync here: `take_recyclable` waits for one before the file is overwritten.
         if let Err(e) = self.fs.rename((Dir::Root, &segment_name(id)), (Dir::Tmp, &name)) {
-            tracing::debug!(segment = id, error = %e, "failed to move a trimmed file to tmp/");
+            report(&*self.fs, "recycle a segment", &e);
             remove(&*self.fs, &name);
             return false;
         }
@@ -255,8 +256,7 @@ impl FilePool {
 fn check_unchanged(fs: &dyn Fs, blank: &BlankFile) -> io::Result<()> {
     let file = &*blank.file;
     let named = fs.open(Dir::Tmp, &blank.name, Access::Read)?;
-    // Neither inode numbers nor link counts are reliable on every file system.
-    let is_replaced = named.inode()? != file.inode()? && !file.is_sole()?;
+    let is_replaced = named.inode()? != file.inode()?;
     let len = file.len()?;
     if is_replaced || named.len()? != len || len < blank.len || !len.is_multiple_of(PAGE) {
         return Err(io::Error::other("another program has replaced it or changed its length"));
@@ -273,7 +273,7 @@ pub(crate) fn reuse(
         match recycle_segment(&name, segment) {
             Ok(Some(blank)) => return Some(blank),
             Ok(None) => {}
-            Err(e) => tracing::debug!(name, error = %e, "failed to recycle a trimmed file"),
+            Err(e) => report(fs, "recycle a segment", &e),
         }
         remove(fs, &name);
     }

@@ -32,7 +32,10 @@ use crate::{
     read::{batch_cache::CachedBatch, published::PublishedLog},
     segment::Segment,
     stream::{Room, WriteLen, WrittenBatch},
-    write::{CLOSED, Wal, Writer, encode::Unindexed, full::SpaceRequest, tasks::Conditions},
+    write::{
+        CLOSED, Wal, Writer, encode::Unindexed, full::SpaceRequest, tasks::Conditions,
+        throttle::Backlog,
+    },
 };
 
 /// From this many groups, publishing a batch takes long enough to overlap it with the disk's work.
@@ -177,6 +180,11 @@ impl Wal {
             let mut writer = if wait { self.writer() } else { self.try_writer()? };
             writer.stream.health.check_poison()?;
             let Some(request) = make_request(&mut writer)? else { return Ok(None) };
+            if let Some(backlog) = request.backlog {
+                drop(writer);
+                self.reduce_backlog(backlog, wait)?;
+                continue;
+            }
             if !wait && request.class == SpaceClass::Entries && self.deleter.is_freeing(&writer) {
                 return Err(Error::WouldBlock);
             }
@@ -225,6 +233,25 @@ impl Wal {
         }
     }
 
+    /// Runs one step of the reclamation that a write waits for, or leaves it to the worker if the
+    /// caller cannot `wait`.
+    #[cold]
+    fn reduce_backlog(&self, backlog: Backlog, wait: bool) -> Result<()> {
+        if !wait {
+            self.worker_wake.now();
+            return Err(Error::WouldBlock);
+        }
+        let mut reclaimer = self.reclaimer();
+        // An appender can outlive the directory lock.
+        self.health.check_poison()?;
+        let result = match backlog {
+            Backlog::Segments => reclaimer.catch_up(Instant::now()),
+            Backlog::Snapshots => reclaimer.delete_snapshots(),
+        };
+        self.report("reclaim space", result);
+        Ok(())
+    }
+
     /// Runs the step that must precede the write according to `room`, or leaves it to the worker if
     /// the caller cannot `wait`.
     #[cold]
@@ -269,8 +296,8 @@ impl Wal {
             return;
         }
         let is_exhausted = self.writer().space.is_exhausted();
-        if !is_exhausted && let Err(e) = self.reclaimer().reclaim(Instant::now()) {
-            tracing::debug!(error = %e, "failed to reclaim space for a write");
+        if !is_exhausted {
+            self.report("reclaim space", self.reclaimer().reclaim(Instant::now()));
         }
     }
 
@@ -342,7 +369,7 @@ impl Wal {
         for (at, effect) in (1..).zip(others) {
             writer.publish(write.group(at), effect, offset);
         }
-        let Writer { stream, groups, retention, space, tasks, last_written } = writer;
+        let Writer { stream, groups, retention, space, tasks, last_written, .. } = writer;
         *last_written = segment;
         if is_marked {
             groups.record_marker(seq);
@@ -440,7 +467,17 @@ impl Writer {
     #[inline(always)]
     fn prepare(&mut self, write: BatchWrite<'_>, batch: &mut PlannedBatch) -> Result<SpaceRequest> {
         let format = self.format();
+        let is_held =
+            batch.space_class == SpaceClass::Entries && self.throttle.check_entries(&self.stream);
+        let mut backlog = is_held.then_some(Backlog::Segments);
         if !batch.is_plain_append() {
+            let is_held = |part: &GroupOps<'_>| {
+                part.ops.iter().any(|op| matches!(op, Op::SnapshotMark(_)))
+                    && self.throttle.holds_mark(part.number)
+            };
+            if self.throttle.has_snapshot_backlog() && write.parts.iter().any(is_held) {
+                backlog = Some(Backlog::Snapshots);
+            }
             batch.validate(format, write.logs[0].mode)?;
             let adds_groups = write.parts.iter().any(|part| part.created.is_some());
             self.space.reserve_state(&mut self.stream, batch.growth, adds_groups)?;
@@ -456,7 +493,7 @@ impl Writer {
         }
         let len =
             WriteLen { batch: batch.bytes.len(), marker: batch.marker.as_ref().map(Vec::len) };
-        Ok(SpaceRequest { len, class: batch.space_class })
+        Ok(SpaceRequest { len, class: batch.space_class, backlog })
     }
 
     /// Publishes a group's version after the last batch, which was written at `offset`.
@@ -471,6 +508,7 @@ impl Writer {
             let is_new = |mark: &_| Some(*mark) != log.newest().state.mark;
             if let Some(mark) = effect.after.mark.filter(is_new) {
                 self.retention.record(seq, Release::Mark(log.number, mark.id));
+                self.throttle.record_mark(log.number);
             }
         }
         self.groups.record_write(log, seq);

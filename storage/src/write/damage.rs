@@ -12,7 +12,7 @@
 use crate::{
     error::{Error, Result},
     group::SpaceClass,
-    write::{Wal, tasks::report},
+    write::Wal,
 };
 
 impl Wal {
@@ -21,9 +21,9 @@ impl Wal {
         let has_urgent = !self.read_shared.damaged_segments.urgent().is_empty();
         // Only a refill is worth an attempt to create a segment on a full or failing disk.
         if has_urgent && !self.is_full() && !self.health.is_halted() {
-            report("record damage", self.record_urgent_damage());
+            self.report("record damage", self.record_urgent_damage());
         }
-        report("flag index files", self.indexes.update_flags(|| self.sealed_segments()));
+        self.report("flag index files", self.indexes.update_flags(|| self.sealed_segments()));
     }
 
     /// Records urgent damage before a refill, or leaves that to the worker unless `wait` is set.

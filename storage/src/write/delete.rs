@@ -19,15 +19,15 @@ use std::{
 
 use crate::{
     error::{Error, Result},
+    failures::report,
     fs::{Dir, Fs},
     group::retention::ObsoleteSnapshots,
     layout::{index_name, segment_name},
     options::Options,
     read::published::ReadShared,
     segment::Segment,
-    snapshot::SnapshotStore,
     stream::stall::IoSlot,
-    write::{Writer, index_files::IndexWriter, lock},
+    write::{Wal, Writer, index_files::IndexWriter, lock},
 };
 
 /// A sealed segment is shortened if its unused space exceeds its length divided by this number. A
@@ -108,7 +108,10 @@ impl Deleter {
     pub(super) fn retry_failed(&self, is_full: bool) {
         let mut failed = lock(&self.failed);
         if !failed.is_empty() && !self.is_deferred(is_full) {
-            failed.retain(|segment| self.unlink(segment, false).is_err());
+            failed.retain(|segment| {
+                let deleted = self.unlink(segment, false);
+                deleted.inspect_err(|e| report(&*self.fs, "delete a segment", e)).is_err()
+            });
         }
     }
 
@@ -143,7 +146,7 @@ impl Deleter {
         drop(versions);
         let len = segment.disk_len();
         if let Err(e) = self.unlink(&segment, is_recycled) {
-            tracing::warn!(error = %e, "failed to delete an obsolete segment; retrying later");
+            report(&*self.fs, "delete a segment", &e);
             failed.push(segment);
         } else {
             // Closing the file frees its space.
@@ -223,7 +226,7 @@ impl Deleter {
                 return;
             }
             if let Err(e) = segment.release_tail(&*self.fs, keep) {
-                tracing::debug!(segment = segment.id(), error = %e, "failed to shorten a segment");
+                report(&*self.fs, "shorten a segment", &e);
             }
         }
     }
@@ -243,15 +246,11 @@ pub(super) fn has_obsolete(writer: &Writer) -> bool {
 }
 
 /// Deletes obsolete snapshots. Returns the deletions to retry.
-pub(super) fn unlink_snapshots(
-    store: &SnapshotStore,
-    options: &Options,
-    obsolete: ObsoleteSnapshots,
-) -> ObsoleteSnapshots {
+pub(super) fn unlink_snapshots(wal: &Wal, obsolete: ObsoleteSnapshots) -> ObsoleteSnapshots {
     if !obsolete.is_empty()
-        && let Err(e) = store.remove_obsolete(&obsolete, options.snapshots_kept)
+        && let Err(e) = wal.snapshots.remove_obsolete(&obsolete, wal.options.snapshots_kept)
     {
-        tracing::warn!(error = %e, "failed to delete obsolete snapshots; retrying later");
+        report(&*wal.fs, "delete snapshots", &e);
         return obsolete;
     }
     ObsoleteSnapshots::new()

@@ -33,7 +33,7 @@ use crate::{
     stream::{
         Growth, Room, Stream, WriteLen, ballast::Ballast, file_pool::FilePool, stall::IoSlot,
     },
-    write::wake::Wake,
+    write::{throttle::Backlog, wake::Wake},
 };
 
 /// Votes and opens may use a standby file's capacity divided by this number.
@@ -94,6 +94,8 @@ struct DiskFull {
 pub(super) struct SpaceRequest {
     pub(super) len: WriteLen,
     pub(super) class: SpaceClass,
+    /// What the write has to wait for, even if there is room.
+    pub(super) backlog: Option<Backlog>,
 }
 
 impl SpaceReserve {
@@ -256,7 +258,7 @@ impl SpaceReserve {
 
     /// Admits a write without entries, within its class's share of a standby file.
     fn admit_metadata(&mut self, stream: &mut Stream, request: SpaceRequest) -> Result<Room> {
-        let SpaceRequest { len, class } = request;
+        let SpaceRequest { len, class, .. } = request;
         let capacity = self.standby_capacity();
         let share = match class {
             SpaceClass::Vote => capacity / VOTE_DIVISOR,

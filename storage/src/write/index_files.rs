@@ -8,6 +8,7 @@ use std::{
 use crate::{
     batch::groups::GroupNumber,
     error::{Error, Result},
+    failures::report,
     fs::{Dir, Fs, paced::write_in_steps},
     group::{
         Version,
@@ -187,7 +188,7 @@ impl IndexWriter {
                 return Err(Error::io("record damage in", path, e));
             }
             Err(e) => {
-                tracing::debug!(segment = segment.id(), error = %e, "failed to write an index file");
+                report(&*self.fs, "write index files", &e);
                 return Ok(false);
             }
         }

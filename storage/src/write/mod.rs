@@ -14,10 +14,12 @@
 //! | [`GroupRegistry`] | The groups, and the contents of markers | Under the writer lock |
 //! | [`SpaceReserve`] | The ballast, and admission on a full disk | Under the writer lock |
 //! | [`PendingTasks`] | Requests to the background worker | Under the writer lock |
+//! | [`Throttle`] | Holding back writes that outrun reclamation | Under the writer lock |
 //! | [`Rotator`] | Switching to a new segment | While it holds the sync and writer locks |
 //! | [`Reclaimer`] | Making segments obsolete | While it holds the `rewriter` lock |
 //! | [`Rewriter`] | Copying live entries out of old segments | Under the `rewriter` lock |
 //! | [`Deleter`] | Deleting obsolete files and freeing unused space | with its own lock |
+//! | [`Leftovers`] | Repeating deletions after a shortage | with its own lock |
 //! | [`IndexWriter`] | Index files | with its own lock |
 //! | [`Presence`] | Detecting segments that another program has removed | without a lock |
 //! | `Worker`, `Preallocator`, `Scrubber` | Background tasks | On their threads |
@@ -40,6 +42,7 @@ mod delete;
 pub(crate) mod encode;
 mod full;
 pub(crate) mod index_files;
+mod leftovers;
 mod preallocate;
 mod presence;
 pub(crate) mod quarantine;
@@ -52,6 +55,7 @@ mod sync;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod throttle;
 mod usage;
 pub(crate) mod wake;
 pub(crate) mod worker;
@@ -68,6 +72,7 @@ use self::{
     delete::Deleter,
     full::SpaceReserve,
     index_files::IndexWriter,
+    leftovers::Leftovers,
     presence::Presence,
     reclaim::Reclaimer,
     registry::{GroupRegistry, Logs},
@@ -77,6 +82,7 @@ use self::{
         create::{CreatedSegment, SegmentFactory},
     },
     tasks::PendingTasks,
+    throttle::Throttle,
     wake::Wake,
 };
 use crate::{
@@ -84,6 +90,7 @@ use crate::{
     entry::LogId,
     envelope::Codec,
     error::{Error, Result},
+    failures::report,
     fs::{Fs, Process},
     group::{GroupList, Version, retention::Retention},
     layout::SegmentId,
@@ -128,6 +135,7 @@ pub(crate) struct Wal {
     pub(crate) watermark: Watermark,
     pub(crate) indexes: Arc<IndexWriter>,
     deleter: Deleter,
+    pub(crate) leftovers: Arc<Leftovers>,
     presence: Presence,
     worker_wake: Arc<Wake>,
     scrub_wake: Wake,
@@ -141,6 +149,7 @@ pub(crate) struct Writer {
     pub(crate) retention: Retention,
     pub(crate) space: SpaceReserve,
     tasks: PendingTasks,
+    throttle: Throttle,
     /// The segment with the application's last batch, or the newest one that the open found.
     last_written: SegmentId,
 }
@@ -182,6 +191,8 @@ impl Wal {
     pub(crate) fn new(fs: Arc<dyn Fs>, options: Options, contents: WalContents) -> Self {
         static INSTANCES: AtomicU64 = AtomicU64::new(0);
         let WalContents { log_id, codec, stream, groups, cache } = contents;
+        let leftovers = Arc::new(Leftovers::new(fs));
+        let fs: Arc<dyn Fs> = leftovers.clone();
         let snapshots =
             SnapshotStore::for_owner(Arc::clone(&fs), log_id, &options).with_codec(codec.clone());
         let mut read_shared = ReadShared::new(fs.root().to_path_buf(), &options, cache, codec);
@@ -198,9 +209,11 @@ impl Wal {
         space.record_state_growth(state_len.cast_signed());
         let retention = Retention::new(stream.chain()[0].id());
         let tasks = PendingTasks::default();
+        let throttle = Throttle::new(&options);
         let last_written = stream.active().id();
         Self {
             deleter: Deleter::new(&fs, &read_shared, &indexes),
+            leftovers,
             presence: Presence::default(),
             snapshots,
             process: Process::default(),
@@ -214,7 +227,15 @@ impl Wal {
             sync_lock: Mutex::new(()),
             finishing: Mutex::new(()),
             slow_io: RwLock::new(()),
-            writer: Mutex::new(Writer { stream, groups, retention, space, tasks, last_written }),
+            writer: Mutex::new(Writer {
+                stream,
+                groups,
+                retention,
+                space,
+                tasks,
+                throttle,
+                last_written,
+            }),
             read_shared,
             group0,
             indexes,
@@ -228,6 +249,15 @@ impl Wal {
     #[inline(always)]
     pub(crate) fn check_process(&self) -> Result<()> {
         self.process.check().map_err(|why| Error::Poisoned { why: why.to_owned() })
+    }
+
+    /// Counts and logs the failure of a task that is retried later.
+    fn report(&self, task: &'static str, result: Result<()>) {
+        match result {
+            // The log was closed, or has logged why it is poisoned.
+            Ok(()) | Err(Error::Poisoned { .. }) => {}
+            Err(e) => report(&*self.fs, task, &e),
+        }
     }
 
     /// Takes the sync lock, which is held during each fdatasync of batches and each rotation.
@@ -305,7 +335,7 @@ impl Wal {
         }
         self.deleter.delete_all(writer);
         let obsolete = self.deleter.take_snapshots(writer);
-        let failed = delete::unlink_snapshots(&self.snapshots, &self.options, obsolete);
+        let failed = delete::unlink_snapshots(self, obsolete);
         writer.retention.retry_snapshots(failed);
     }
 
@@ -318,6 +348,11 @@ impl Wal {
     /// then with the length of each deleted segment, until it returns false.
     fn delete_segments(&self, mut continues: impl FnMut(u64) -> bool) {
         self.deleter.retry_failed(self.is_full());
+        if !self.leftovers.is_empty() {
+            // DURABILITY: an open may delete segments only once its own segment is durable.
+            let is_committed = self.writer().stream.active().created_by_process;
+            self.leftovers.delete(is_committed && !self.deleter.is_deferred(self.is_full()));
+        }
         let mut len = 0;
         while continues(len)
             && self.has_deletable_segment()
@@ -347,7 +382,7 @@ impl Wal {
     /// Deletes obsolete snapshots without holding the writer lock.
     fn delete_snapshots(&self) {
         let obsolete = self.deleter.take_snapshots(&mut self.writer());
-        let failed = delete::unlink_snapshots(&self.snapshots, &self.options, obsolete);
+        let failed = delete::unlink_snapshots(self, obsolete);
         self.writer().retention.retry_snapshots(failed);
     }
 

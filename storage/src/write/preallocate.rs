@@ -17,7 +17,7 @@ use crate::{
     stream::{Stream, file_pool::reuse},
     write::{
         Wal, Writer,
-        tasks::{FILL_RATE, PACED_STEP, URGENT_INTERVAL, report},
+        tasks::{FILL_RATE, PACED_STEP, URGENT_INTERVAL},
     },
 };
 
@@ -57,13 +57,13 @@ impl Preallocator {
         if wal.health.is_halted() {
             return;
         }
-        report("zero-fill the active segment", self.active.run(wal));
-        report("recycle a segment", self.recycle_trimmed(wal));
+        wal.report("zero-fill the active segment", self.active.run(wal));
+        wal.report("recycle a segment", self.recycle_trimmed(wal));
         self.delete_excess(wal);
         // The tasks above can take long enough for the writer to resume.
         let is_idle = idle_after == Some(wal.writer().tasks.writes());
-        report("preallocate the next segment", self.prepare_next_file(wal, is_idle));
-        report("checksum a recycled segment", checksum_active(wal, &mut self.active));
+        wal.report("preallocate the next segment", self.prepare_next_file(wal, is_idle));
+        wal.report("checksum a recycled segment", checksum_active(wal, &mut self.active));
     }
 
     /// Prepares the next file from a trimmed segment, if there is one, to avoid zero-filling.
@@ -144,7 +144,7 @@ impl Preallocator {
             next.len = to;
             // A whole file takes hundreds of syncs, and `try_write` must not wait for all of them.
             if needs_sync && to < len {
-                report("unblock try_write", wal.make_requested_room());
+                wal.report("unblock try_write", wal.make_requested_room());
             }
         }
         let path = || wal.fs.root().join(Dir::Tmp.name()).join(&next.name);
@@ -297,8 +297,8 @@ fn keep_reading(wal: &Wal, active: &mut ActiveFill) -> impl FnMut(u64) -> bool {
     move |offset| {
         if offset >= due_at {
             due_at = offset + URGENT_INTERVAL;
-            report("unblock try_write", wal.make_requested_room());
-            report("zero-fill the active segment", active.run(wal));
+            wal.report("unblock try_write", wal.make_requested_room());
+            wal.report("zero-fill the active segment", active.run(wal));
         }
         !wal.worker_wake.is_stopped()
     }

@@ -20,7 +20,7 @@ use std::{
 
 use crate::{
     batch::is_zero,
-    error::{Error, Result},
+    error::Result,
     fs::{Access, Dir, File, Fs, read_full},
     layout::{SegmentId, segment_name},
     segment::{Segment, header::BATCHES_OFFSET, segment_path},

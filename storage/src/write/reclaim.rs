@@ -11,6 +11,7 @@
 //! runs in *passes*, which may use the ballast and during which new entries are rejected.
 
 use std::{
+    collections::VecDeque,
     sync::MutexGuard,
     time::{Duration, Instant},
 };
@@ -24,7 +25,6 @@ use crate::{
         Wal, Writer,
         full::SpaceReserve,
         rewrite::{Rewriter, describe_blocking_entry, has_live_entries},
-        tasks::report,
         usage::Usage,
     },
 };
@@ -46,6 +46,14 @@ const IDLE_RATE: u64 = 1 << 20;
 const DELETION_RATE: u64 = 128 << 20;
 /// The worker stops deleting when it is this far ahead of that rate.
 const DELETION_BURST: i64 = 16 << 20;
+
+/// One round of the worker rewrites at most this many bytes and one more batch, so that its other
+/// tasks do not wait for long.
+const ROUND_LEN: u64 = 1 << 20;
+/// The segments that are rewritten, and that are deleted, for each one that a throttled application
+/// fills. The rewrites may fill as many again.
+const CATCH_UP_REWRITES: u64 = 2;
+const CATCH_UP_DELETIONS: u64 = 2 * CATCH_UP_REWRITES;
 
 /// The log is *busy* if it is written fast enough to fill a segment in this time.
 const BUSY_FILL_TIME: Duration = Duration::from_secs(60);
@@ -147,8 +155,10 @@ impl<'a> Reclaimer<'a> {
         let len: u64 = self.wal.sealed_segments().iter().map(|segment| segment.disk_len()).sum();
         let budget = if self.wal.options.background { 0 } else { len.cast_signed() };
         let rewritten = self.rewrite(&mut Pacer { budget, ..Pacer::default() }, now);
+        let marks = self.wal.writer().throttle.marks();
         let proven = self.prove_releases(!self.wal.is_full() && self.rotation_frees(1, None));
         self.wal.delete_obsolete();
+        self.wal.writer().throttle.release_marks(&marks);
         if self.wal.is_full() {
             self.run_full_disk_pass(now)?;
         }
@@ -167,16 +177,17 @@ impl<'a> Reclaimer<'a> {
     pub(super) fn reclaim_paced(mut self, pacer: &mut Pacer, now: Instant) -> Result<()> {
         let size = self.wal.options.segment_size;
         let writer = self.wal.writer();
-        let Writer { stream, groups, retention, space, .. } = &*writer;
+        let Writer { stream, groups, retention, space, throttle, .. } = &*writer;
         let end = stream.offsets().end();
         let active = stream.active().id();
         let position = active.wrapping_mul(size).wrapping_add(end);
         let interval = scan_interval(groups.count());
         let is_scan_due = pacer.advance(WriterPosition { position, at: now }, size, groups.count());
         // Deleting snapshots lists their directory, which is slow with many groups.
-        let checks_snapshots = pacer.last_snapshot_check.is_none_or(|last| now - last >= interval);
-        let needs_proof = retention.has_unproven_segments()
-            || checks_snapshots && retention.has_unproven_snapshots();
+        let checks_snapshots = throttle.has_snapshot_backlog()
+            || pacer.last_snapshot_check.is_none_or(|last| now - last >= interval);
+        let needs_proof = retention.has_unproven_segments();
+        let holds_entries = throttle.holds_entries();
         let pause = if space.is_exhausted() { EXHAUSTED_SCANS * interval } else { Duration::ZERO };
         let has_paused = pacer.last_full_disk_pass.is_none_or(|last| now - last >= pause);
         let needs_pass = space.is_full() && is_scan_due && has_paused;
@@ -191,17 +202,21 @@ impl<'a> Reclaimer<'a> {
         let mut result = if needs_proof { self.prove_releases(false) } else { Ok(()) };
         if checks_snapshots {
             pacer.last_snapshot_check = Some(now);
-            self.wal.delete_snapshots();
+            result = result.and(self.delete_snapshots());
         }
         self.wal.delete_segments(|len| {
             pacer.deletion_debt = pacer.deletion_debt.saturating_add_unsigned(len);
             (pacer.deletion_debt < DELETION_BURST || self.wal.is_full())
                 && !self.wal.worker_wake.is_stopped()
         });
+        if holds_entries {
+            result = result.and(self.catch_up(now));
+            self.wal.worker_wake.now();
+        }
         if needs_pass {
             pacer.last_full_disk_pass = Some(now);
             result = result.and(self.run_full_disk_pass(now));
-        } else if may_rewrite && (is_scan_due || pacer.source.is_some()) {
+        } else if may_rewrite && !holds_entries && (is_scan_due || pacer.source.is_some()) {
             pacer.scan_count += 1;
             let _span = tracing::trace_span!("scan", number = pacer.scan_count).entered();
             self.rewriter.is_behind = pacer.behind_from.is_some_and(|first| active >= first);
@@ -215,6 +230,61 @@ impl<'a> Reclaimer<'a> {
             }
         }
         result
+    }
+
+    /// Proves the marks and removals durable, and deletes the snapshots that they have released.
+    pub(super) fn delete_snapshots(&self) -> Result<()> {
+        let writer = self.wal.writer();
+        let marks = writer.throttle.marks();
+        let needs_proof = writer.retention.has_unproven_snapshots();
+        drop(writer);
+        let result = if needs_proof { self.prove_releases(false) } else { Ok(()) };
+        self.wal.delete_snapshots();
+        self.wal.writer().throttle.release_marks(&marks);
+        result
+    }
+
+    /// Runs one step of the work for which the throttle holds back entries. Admits them after the
+    /// last step, or after an error.
+    pub(super) fn catch_up(&mut self, now: Instant) -> Result<()> {
+        if !self.wal.writer().throttle.holds_entries() {
+            return Ok(());
+        }
+        let mut sources = std::mem::take(&mut self.rewriter.overdue);
+        let mut result = Ok(());
+        match sources.front() {
+            // Passes reclaim the space of a full disk.
+            _ if self.wal.is_full() => sources.clear(),
+            None => sources = self.begin_catch_up(),
+            Some(&source) => match self.rewriter.rewrite_batch(self.wal, source, now) {
+                Ok(1..) => {}
+                Ok(0) if !has_live_entries(self.wal, source) => drop(sources.pop_front()),
+                failed => {
+                    result = failed.map(drop);
+                    sources.clear();
+                }
+            },
+        }
+        if sources.is_empty() {
+            let Writer { throttle, stream, .. } = &mut *self.wal.writer();
+            throttle.release_entries(stream);
+        }
+        self.rewriter.overdue = sources;
+        result
+    }
+
+    /// Deletes some obsolete segments, and returns those that still have to be rewritten.
+    fn begin_catch_up(&mut self) -> VecDeque<SegmentId> {
+        let size = self.wal.options.segment_size;
+        self.wal.finish_rotations();
+        let mut deleted = 0;
+        self.wal.delete_segments(|len| {
+            deleted += len;
+            deleted < CATCH_UP_DELETIONS * size
+        });
+        let usage = Usage::measure(self.wal);
+        self.rewriter.is_behind = usage.exceeds_limit(2);
+        usage.oldest_sources(if self.rewriter.is_behind { CATCH_UP_REWRITES * size } else { 0 })
     }
 
     /// The number of dead segments that justifies a rotation at offset `end` of the active segment.
@@ -272,6 +342,7 @@ impl<'a> Reclaimer<'a> {
     /// Returns the last measurement if no segment is due any more.
     fn rewrite(&mut self, pacer: &mut Pacer, now: Instant) -> Result<Option<Usage>> {
         let writes = self.wal.writer().tasks.writes();
+        let mut rewritten = 0;
         while pacer.budget > 0 && !self.wal.worker_wake.is_stopped() && !self.wal.is_full() {
             let started = pacer.source.take();
             let usage = started.is_none().then(|| self.measure(pacer));
@@ -289,11 +360,10 @@ impl<'a> Reclaimer<'a> {
                 len => {
                     pacer.source = Some(source);
                     pacer.budget = pacer.budget.saturating_sub_unsigned(len);
-                    if self.is_needed_by_writer(writes) {
-                        if !self.rewriter.is_behind {
-                            break;
-                        }
-                        report("unblock try_write", self.wal.make_requested_room());
+                    rewritten += len;
+                    if self.ends_round(rewritten, writes) {
+                        self.wal.worker_wake.now();
+                        break;
                     }
                 }
             }
@@ -309,19 +379,22 @@ impl<'a> Reclaimer<'a> {
         usage
     }
 
-    /// Whether the application has woken the worker since it had written `writes` batches. The next
-    /// round then starts at once, and prepares space for it before the rewrite continues.
-    fn is_needed_by_writer(&self, writes: u64) -> bool {
-        self.wal.options.background
-            && self.wal.worker_wake.is_woken()
-            && self.wal.writer().tasks.writes() != writes
+    /// Whether the worker should run its other tasks before it continues to rewrite. That is the
+    /// case after enough `rewritten` bytes, or if the application has woken it since it had written
+    /// `writes` batches.
+    fn ends_round(&self, rewritten: u64, writes: u64) -> bool {
+        let is_needed =
+            || self.wal.worker_wake.is_woken() && self.wal.writer().tasks.writes() != writes;
+        self.wal.options.background && (rewritten >= ROUND_LEN || is_needed())
     }
 
     /// Rewrites the live entries of a sealed segment. Returns false if some of them remain.
     fn rewrite_segment(&mut self, source: SegmentId, now: Instant) -> Result<bool> {
         while !self.wal.worker_wake.is_stopped()
             && self.rewriter.rewrite_batch(self.wal, source, now)? > 0
-        {}
+        {
+            self.wal.report("unblock try_write", self.wal.make_requested_room());
+        }
         Ok(!has_live_entries(self.wal, source))
     }
 

@@ -1,7 +1,7 @@
 //! Rewrites the live entries of an old segment to the active one, so that its file can be deleted.
 //!
-//! Entries are read without a lock and checked again under the writer lock. An entry that stays
-//! faulty is eventually *abandoned*: it is rewritten without its payload.
+//! Entries are read without a lock, and clipped under the writer lock to those that are still live.
+//! An entry that stays faulty is eventually *abandoned*: it is rewritten without its payload.
 //!
 //! INVARIANT: a payload is abandoned only if it was read and failed its checksum, or if its segment
 //! is in quarantine. Any other unreadable entry blocks reclamation. A copy that is intact only in
@@ -14,7 +14,7 @@
 //! longer. The size of the ballast depends on that.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeSet, VecDeque},
     ops::Range,
     sync::Arc,
     time::{Duration, Instant},
@@ -41,13 +41,7 @@ use crate::{
         scanned::ScannedEntries,
     },
     stream::{WriteLen, WrittenBatch},
-    write::{
-        Wal,
-        full::SpaceRequest,
-        quarantine,
-        tasks::{URGENT_INTERVAL, report},
-        usage::Usage,
-    },
+    write::{Wal, full::SpaceRequest, quarantine, tasks::URGENT_INTERVAL, usage::Usage},
 };
 
 /// The most bytes that one batch normally rewrites, unless a single entry is larger. The
@@ -84,6 +78,8 @@ pub(super) struct Rewriter {
     /// Whether the segments occupy twice their limit. A writer that never pauses admits about one
     /// batch per write, so the batches must then be large.
     pub(super) is_behind: bool,
+    /// The segments to rewrite before the throttle admits entries again, oldest first.
+    pub(super) overdue: VecDeque<SegmentId>,
 }
 
 /// The progress of rewriting one segment.
@@ -143,7 +139,7 @@ impl Progress {
                 return true;
             }
             due_at = offset + URGENT_INTERVAL;
-            report("unblock try_write", wal.make_requested_room());
+            wal.report("unblock try_write", wal.make_requested_room());
             !wal.worker_wake.is_stopped()
         }))
     }
@@ -208,16 +204,30 @@ impl RewriteItem {
         }
     }
 
-    /// Whether all of the entries are still live in `segment`, and none was refilled meanwhile.
-    fn is_live_in(&self, segment: SegmentId) -> bool {
+    fn indexes(&self) -> Range<Index> {
         let (first, count) = match &self.content {
             RewriteContent::Entries(all) => (all.entries()[0].id.index, all.entries().len()),
             RewriteContent::Abandoned(all) => (all[0].id().index, all.len()),
         };
-        let indexes = first..first + count as u64;
-        let live = first_live_range(&self.log, segment);
-        live.is_some_and(|live| live.start == first && indexes.end <= live.end)
-            && refills_in(&self.version, &indexes) == refills_in(&self.log.version(), &indexes)
+        first..first + count as u64
+    }
+
+    /// Drops the entries that are no longer live in `segment`. Returns false if the whole item has
+    /// to be dropped, because no entry remains or one was refilled meanwhile.
+    fn clip(&mut self, segment: SegmentId) -> bool {
+        let read = self.indexes();
+        let version = self.log.version();
+        let Some(live) = first_live_range(&version, segment) else { return false };
+        let kept = read.start.max(live.start)..read.end.min(live.end);
+        if kept.is_empty() || refills_in(&self.version, &kept) != refills_in(&version, &kept) {
+            return false;
+        }
+        let position = |index| usize::try_from(index - read.start).expect("within the item");
+        match &mut self.content {
+            RewriteContent::Entries(all) => all.keep(position(kept.start)..position(kept.end)),
+            RewriteContent::Abandoned(all) => all.retain(|it| kept.contains(&it.id().index)),
+        }
+        true
     }
 }
 
@@ -266,7 +276,7 @@ impl Rewriter {
         let progress = self.progress.take().filter(|progress| progress.segment == from);
         let mut progress = progress.unwrap_or_else(|| Progress::new(from));
         let max = self.batch_len(wal);
-        let len = write_items(wal, from, || progress.read(wal, max, may_abandon))?;
+        let len = write_items(wal, from, progress.read(wal, max, may_abandon))?;
         self.progress = (len > 0).then_some(progress);
         Ok(len)
     }
@@ -352,56 +362,61 @@ pub(super) fn has_live_entries(wal: &Wal, segment: SegmentId) -> bool {
     live_ranges(wal, segment, 0).next().is_some()
 }
 
-/// Writes one batch with the items that `read` returns from the sealed segment `from`.
-fn write_items(
-    wal: &Wal,
-    from: SegmentId,
-    mut read: impl FnMut() -> Vec<RewriteItem>,
-) -> Result<u64> {
-    loop {
-        let items = read();
-        if items.is_empty() {
-            return Ok(0);
-        }
+/// Writes one batch with those of the `items` that are still live in the sealed segment `from`.
+/// Returns about how many bytes it wrote, and 0 only if there were no items.
+fn write_items(wal: &Wal, from: SegmentId, mut items: Vec<RewriteItem>) -> Result<u64> {
+    if items.is_empty() {
+        return Ok(0);
+    }
+    let encode = |items: &[RewriteItem]| {
         let ops: Vec<_> = items.iter().flat_map(RewriteItem::ops).collect();
         // If the batch exceeds the active segment's limit, admission starts a suitable segment.
-        let bytes = encode_rewrite(&ops, u64::MAX)?;
-        let len = WriteLen { batch: bytes.len(), marker: None };
-        let writer = wal.with_room(true, |_| {
-            let is_live = items.iter().all(|item| item.is_live_in(from));
-            Ok(is_live.then_some(SpaceRequest { len, class: SpaceClass::Rewrite }))
-        })?;
-        // Some entries were trimmed, truncated or refilled after they were read.
-        let Some(mut writer) = writer else { continue };
-        let before = |log: &PublishedLog| Arc::clone(&log.newest_in(writer.stream.active()));
-        let undo = items.iter().map(|item| (item.log.number, Undo::Version(before(&item.log))));
-        let undo = undo.collect();
-        let WrittenBatch { segment, offset, end, seq, bytes } =
-            writer.stream.append(bytes, None)?;
-        let cached = CachedBatch { segment, offset, end, seq, bytes, undo };
-        drop(wal.read_shared.cache_batch(cached, &mut writer.stream));
-        let mut rewritten = 0;
-        for item in &items {
-            let mut after = Version::clone(&item.log.version());
-            for run in item.runs() {
-                after.record_rewrite(&run, offset);
-                debug_assert_eq!(
-                    after.index.id(run.first.index),
-                    item.log.version().index.id(run.first.index),
-                    "a rewrite changes an entry of group {}",
-                    item.log.number
-                );
-                rewritten += run.bytes + run.count;
-            }
-            item.log.publish(Arc::new(after));
+        encode_rewrite(&ops, u64::MAX)
+    };
+    let count = |items: &[RewriteItem]| items.iter().map(|it| it.indexes().count()).sum::<usize>();
+    let mut bytes = encode(&items)?;
+    let writer = wal.with_room(true, |_| {
+        let before = count(&items);
+        items.retain_mut(|item| item.clip(from));
+        if items.is_empty() {
+            return Ok(None);
         }
-        writer.record_garbage();
-        return Ok(rewritten);
+        if count(&items) < before {
+            // Without the lock, a group that keeps trimming would outdate every attempt.
+            bytes = encode(&items)?;
+        }
+        let len = WriteLen { batch: bytes.len(), marker: None };
+        Ok(Some(SpaceRequest { len, class: SpaceClass::Rewrite, backlog: None }))
+    })?;
+    // The application has dropped or refilled these entries, which is progress too.
+    let Some(mut writer) = writer else { return Ok(BATCH) };
+    let before = |log: &PublishedLog| Arc::clone(&log.newest_in(writer.stream.active()));
+    let undo = items.iter().map(|item| (item.log.number, Undo::Version(before(&item.log))));
+    let undo = undo.collect();
+    let WrittenBatch { segment, offset, end, seq, bytes } = writer.stream.append(bytes, None)?;
+    let cached = CachedBatch { segment, offset, end, seq, bytes, undo };
+    drop(wal.read_shared.cache_batch(cached, &mut writer.stream));
+    let mut rewritten = 0;
+    for item in &items {
+        let mut after = Version::clone(&item.log.version());
+        for run in item.runs() {
+            after.record_rewrite(&run, offset);
+            debug_assert_eq!(
+                after.index.id(run.first.index),
+                item.log.version().index.id(run.first.index),
+                "a rewrite changes an entry of group {}",
+                item.log.number
+            );
+            rewritten += run.bytes + run.count;
+        }
+        item.log.publish(Arc::new(after));
     }
+    writer.record_garbage();
+    Ok(rewritten)
 }
 
-fn first_live_range(log: &PublishedLog, segment: SegmentId) -> Option<Range<Index>> {
-    let Version { state, index, .. } = &*log.version();
+fn first_live_range(version: &Version, segment: SegmentId) -> Option<Range<Index>> {
+    let Version { state, index, .. } = version;
     index.first_live_range(segment, state.first).map(|(first, next)| first..next)
 }
 
@@ -412,7 +427,7 @@ fn live_ranges(wal: &Wal, from: SegmentId, first: GroupNumber) -> impl Iterator<
     let start = logs.partition_point(|log| log.number < first);
     let end = if wal.writer().format().can_rewrite() { logs.len() } else { 0 };
     (start..end).filter_map(move |at| {
-        let live = first_live_range(&logs[at], from)?;
+        let live = first_live_range(&logs[at].version(), from)?;
         Some((Arc::clone(&logs[at]), live))
     })
 }
@@ -427,8 +442,12 @@ fn read_items(
 ) -> Vec<RewriteItem> {
     let mut items = Vec::new();
     let mut left = max;
-    for (log, Range { start, end }) in live_ranges(wal, progress.segment, progress.group) {
+    for (log, _) in live_ranges(wal, progress.segment, progress.group) {
+        // All reads use one version, so that a concurrent trim cannot make them fail.
         let version = log.version();
+        let Some(Range { start, end }) = first_live_range(&version, progress.segment) else {
+            continue;
+        };
         // An unreadable entry retains this segment and all later ones until it is abandoned.
         // The count is limited too, because empty entries do not use up the byte limit.
         let end = end.min(start.saturating_add(BATCH_ENTRIES_MAX.max(max / ENTRY_COST)));
@@ -486,7 +505,7 @@ fn read_items(
 /// only if there is just one.
 fn read_stored(
     log: &Arc<PublishedLog>,
-    version: &Version,
+    version: &Arc<Version>,
     indexes: Range<Index>,
     max: u64,
     scanned: Option<&ScannedEntries>,
@@ -499,7 +518,8 @@ fn read_stored(
     for index in indexes.clone() {
         let scanned = scanned.filter(|_| unscanned.is_none() && live.contains(&index));
         let stored = scanned.and_then(|scanned| scanned.get(log, version, index)).or_else(|| {
-            let read = || reader.stored_entries(index..indexes.end, max.saturating_sub(len));
+            let left = max.saturating_sub(len);
+            let read = || reader.entries_of(Arc::clone(version), index..indexes.end, left).stored();
             unscanned.get_or_insert_with(read).next()?.ok()
         });
         let Some(stored) = stored else { break };

@@ -48,7 +48,6 @@ use crate::{
         SlowWriter, Wal, Writer,
         index_files::Rotation,
         presence::{is_detached, lost_segment},
-        tasks::report,
     },
 };
 
@@ -267,7 +266,7 @@ impl<'a> Rotator<'a> {
             wal.deleter.shorten(oversized, is_full);
         }
         if !wal.options.background {
-            report("write index files", wal.indexes.write_pending());
+            wal.report("write index files", wal.indexes.write_pending());
         }
         // No sync may follow, and the tail can be much larger than the cache's limit.
         drop(handover);

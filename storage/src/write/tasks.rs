@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    error::{Error, Result},
+    error::Error,
     group::SpaceClass,
     layout::SegmentId,
     stream::Room,
@@ -149,13 +149,6 @@ impl PendingTasks {
             self.last_wake = at;
         }
         due
-    }
-}
-
-/// Logs a failed background task. The worker's next round retries it.
-pub(super) fn report(task: &str, result: Result<()>) {
-    if let Err(e) = result {
-        tracing::debug!(task, error = %e, "a background task failed; retrying later");
     }
 }
 

@@ -6,7 +6,7 @@
 //! INVARIANT: while the disk has room, no segment is rewritten that is newer than the application's
 //! last write. An idle store therefore stops rewriting, even if State fills most of each segment.
 
-use std::{ops::Range, sync::Arc};
+use std::{collections::VecDeque, ops::Range, sync::Arc};
 
 use crate::{
     entry::Index,
@@ -114,6 +114,7 @@ impl Usage {
                 },
             );
         }
+        wal.writer().throttle.record_live(usage.live());
         usage
     }
 
@@ -138,6 +139,24 @@ impl Usage {
         let needed = &self.segments[self.dead_count()..];
         let capacity = needed.iter().map(|s| self.capacity_of(s.len.max(self.segment_size))).sum();
         (capacity, self.sealed().iter().map(|segment| segment.live).sum())
+    }
+
+    fn live(&self) -> u64 {
+        self.segments.iter().map(|segment| segment.live).sum()
+    }
+
+    /// If a rewrite is due, the oldest segments with live entries that together occupy `len` bytes.
+    pub(super) fn oldest_sources(&self, len: u64) -> VecDeque<SegmentId> {
+        let mut left = if self.due().is_some() { len } else { 0 };
+        let mut sources = VecDeque::new();
+        for segment in self.sealed().iter().filter(|segment| segment.live > 0) {
+            if left == 0 || segment.id > self.last_written {
+                break;
+            }
+            sources.push_back(segment.id);
+            left = left.saturating_sub(segment.len);
+        }
+        sources
     }
 
     /// Whether the segments occupy more than `times` their usual limit.

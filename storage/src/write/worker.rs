@@ -2,8 +2,8 @@
 //!
 //! The worker runs in rounds, and tries each task once per round. The tasks make room for
 //! `try_write`, start writeback, sync, write idle markers, maintain the ballast, preallocate files,
-//! write index files, look for removed segments and reclaim space. A task that fails does not stop
-//! the others, so it cannot keep space from being reclaimed.
+//! write index files, look for removed segments and reclaim space. Each task does a bounded step,
+//! and one that fails does not stop the others.
 //!
 //! If `Options::background` is off, there is no worker, and a call that depends on a task runs that
 //! task itself. Durability does not depend on any of these tasks.
@@ -19,7 +19,7 @@ use std::{
 use crate::{
     error::{Error, Result},
     read::published::unsynced_memory_max,
-    write::{Wal, full::SpaceReserve, preallocate::Preallocator, reclaim::Pacer, tasks::report},
+    write::{Wal, full::SpaceReserve, preallocate::Preallocator, reclaim::Pacer},
 };
 
 /// How often the worker audits the files. It looks for segments that another program has removed,
@@ -53,7 +53,7 @@ pub(crate) fn run(wal: &Weak<Wal>) {
     // has exited.
     if let Some(wal) = wal.upgrade() {
         wal.finish_rotations();
-        report("write index files", wal.indexes.write_pending());
+        wal.report("write index files", wal.indexes.write_pending());
     }
 }
 
@@ -70,7 +70,7 @@ impl Worker {
 
     /// Runs each task once. Reads no clock, so that tests can drive it.
     pub(crate) fn run_tasks(&mut self, wal: &Wal, now: Instant) {
-        report("unblock try_write", wal.make_requested_room());
+        wal.report("unblock try_write", wal.make_requested_room());
         {
             let writer = wal.writer();
             if writer.stream.health.check_poison().is_err() {
@@ -83,25 +83,25 @@ impl Worker {
         }
         start_writeback(wal);
         let is_idle = now - self.written_at >= wal.options.idle_marker;
-        report("sync or write an idle marker", sync_or_mark(wal, is_idle));
+        wal.report("sync or write an idle marker", sync_or_mark(wal, is_idle));
         wal.finish_rotations();
         if now - self.audited_at >= AUDIT_INTERVAL {
             self.audited_at = now;
             match wal.check_presence() {
                 Err(Error::Poisoned { .. }) => return,
-                result => report("restore the active segment", result),
+                result => wal.report("restore the active segment", result),
             }
             if wal.health.is_halted() {
-                report("replace the active segment", wal.rotator().resume());
+                wal.report("replace the active segment", wal.rotator().resume());
             }
             wal.shorten_segments();
-            report("restock the ballast", wal.with_space(SpaceReserve::audit));
+            wal.report("restock the ballast", wal.with_space(SpaceReserve::audit));
         }
         self.preallocator.run(wal, is_idle.then_some(self.writes));
-        report("write index files", wal.indexes.write_pending());
+        wal.report("write index files", wal.indexes.write_pending());
         evict_batches(wal);
         wal.mark_damaged();
-        report("reclaim space", wal.reclaimer().reclaim_paced(&mut self.pacer, now));
+        wal.report("reclaim space", wal.reclaimer().reclaim_paced(&mut self.pacer, now));
     }
 }
 

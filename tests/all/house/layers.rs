@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Source, assert_none, sources};
 
 /// All layers, lowest first.
-const LAYERS: [&str; 23] = [
+const LAYERS: [&str; 24] = [
     "fs",
     "entry",
     "hard_state",
@@ -15,6 +15,7 @@ const LAYERS: [&str; 23] = [
     "options",
     "layout",
     "metrics",
+    "failures",
     "directory",
     "batch",
     "segment",

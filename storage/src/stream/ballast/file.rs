@@ -10,6 +10,7 @@ use std::{
 
 use crate::{
     batch::{PAGE, is_zero},
+    failures::report,
     fs::{Access, Dir, File, Fs, is_full, is_shortage, read_full, write_full},
     segment::{Segment, build::BlankFile, fill},
 };
@@ -180,7 +181,7 @@ impl BallastFile {
     /// See [`Ballast::audit`](super::Ballast::audit).
     pub(super) fn audit(&mut self) {
         if let Err(e) = self.repair() {
-            tracing::debug!(name = self.name, error = %e, "failed to repair a ballast file");
+            report(&*self.fs, "repair a ballast file", &e);
         }
     }
 

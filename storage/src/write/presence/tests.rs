@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::*;
-use crate::{Log, Options, batch::PAGE};
+use crate::{Error, Log, Options, batch::PAGE};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -126,4 +126,23 @@ fn another_inode_with_the_same_contents_does_not_poison_the_log() {
     replace_by_copy(&dir.join(segment_name(1)));
     log.wal().check_presence().unwrap();
     assert_eq!(log.incarnation(), 1);
+}
+
+#[test]
+fn a_prepared_file_that_was_changed_does_not_become_a_segment() {
+    for (what, change) in DETACHING {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = Log::create(dir.path(), options().recent_max(0)).unwrap();
+        (0..3).for_each(|_| write(&mut log).unwrap());
+        (0..2).for_each(|_| log.run_worker(SECOND));
+        let prepared = dir.path().join("tmp").join(crate::layout::PoolFile::Preallocated.name(2));
+        assert!(prepared.exists());
+        change(&prepared);
+        log.rotate_now().unwrap();
+        write(&mut log).unwrap();
+        drop(log);
+        let (log, report) = Log::open(dir.path(), options()).unwrap();
+        assert!(report.is_clean() && !report.vote_maybe_lost(), "{what}: {report}");
+        assert_eq!(log.last_log_index(), Some(4), "{what}");
+    }
 }

@@ -5,11 +5,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{BATCH_GROUPS_MAX, Progress, TRIES, write_items};
+use super::{BATCH_GROUPS_MAX, Progress, TRIES, has_live_entries, write_items};
 use crate::{
     entry::Entry,
     error::{Error, Result},
-    fs::{Dir, Fs, sim::SimFs},
+    fs::{
+        Dir, Fs,
+        sim::{Call, SimFs},
+    },
     layout::segment_name,
     log::{Log, groups::Groups},
     options::Options,
@@ -282,15 +285,10 @@ fn a_group_that_is_removed_while_its_entries_are_rewritten_stays_removed() {
     let old = b.incarnation();
     b.rotate_now().unwrap();
     let wal = groups.engine.wal();
-    let mut removed = Some(a);
-    let read = || {
-        let items = Progress::new(old).read(wal, 4096, &|_| false);
-        if removed.take().is_some() {
-            groups.remove(1).unwrap();
-        }
-        items
-    };
-    write_items(wal, old, read).unwrap();
+    let items = Progress::new(old).read(wal, 4096, &|_| false);
+    drop(a);
+    groups.remove(1).unwrap();
+    write_items(wal, old, items).unwrap();
     append(&mut b, 1, 10);
     b.sync().unwrap();
     let check = |b: &Log| {
@@ -352,4 +350,44 @@ fn a_large_batch_has_a_limited_number_of_groups() {
     let mut progress = Progress::new(logs[0].incarnation());
     logs[0].rotate_now().unwrap();
     assert_eq!(progress.read(groups.engine.wal(), 1 << 20, &|_| false).len(), BATCH_GROUPS_MAX);
+}
+
+#[test]
+fn a_rewrite_keeps_what_any_concurrent_trim_and_truncation_leave() {
+    for first in 1..=5 {
+        for end in first..=5 {
+            let (fs, groups, [mut log, _]) = create_two_groups();
+            log.append_commands(1, ["a", "b", "c", "d"]).unwrap();
+            let old = log.incarnation();
+            log.rotate_now().unwrap();
+            let wal = groups.engine.wal();
+            let items = Progress::new(old).read(wal, 4096, &|_| false);
+            log.trim_prefix(first).unwrap();
+            log.trim_tail(end).unwrap();
+            log.append_commands(2, ["x", "y"]).unwrap();
+            let read =
+                |log: &Log| log.entries(first..9, u64::MAX).collect::<Result<Vec<_>>>().unwrap();
+            let expected = read(&log);
+            assert!(write_items(wal, old, items).unwrap() > 0);
+            assert!(!has_live_entries(wal, old), "{first}..{end} need another attempt");
+            assert_eq!(read(&log), expected);
+            log.rotate_now().unwrap();
+            let reopened = Groups::open_on(Arc::new(fs.kill_image()), options()).unwrap().0;
+            assert_eq!(read(&reopened.get(1).unwrap()), expected);
+        }
+    }
+}
+
+#[test]
+fn the_size_of_rewritten_entries_is_known_without_reading_them() {
+    let (fs, groups, [mut log, _]) = create_two_groups();
+    (0..20).for_each(|len| append(&mut log, 1, 100 * len));
+    let expected = log.live_bytes();
+    log.rotate_now().unwrap();
+    groups.carry_now().unwrap();
+    log.rotate_now().unwrap();
+    log.wal().read_shared.clear_caches();
+    let reads = fs.count(Call::Read);
+    assert_eq!(log.live_bytes(), expected);
+    assert_eq!(fs.count(Call::Read), reads);
 }

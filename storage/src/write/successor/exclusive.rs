@@ -13,7 +13,7 @@ use crate::{
 
 impl<'a> Rotator<'a> {
     /// Makes room for a batch, and returns the writer without having unlocked it. Returns `None` if
-    /// `make_request` cancels the write, or if it must wait for a reclamation pass.
+    /// `make_request` cancels the write, or if it must wait for reclamation.
     #[cold]
     pub(in crate::write) fn into_room(
         mut self,
@@ -22,6 +22,9 @@ impl<'a> Rotator<'a> {
         loop {
             self.writer.stream.health.check_poison()?;
             let Some(request) = make_request(&mut self.writer)? else { return Ok(None) };
+            if request.backlog.is_some() {
+                return Ok(None);
+            }
             let Writer { space, stream, .. } = &mut *self.writer;
             match space.admit(stream, request, true)? {
                 Room::Here => return Ok(Some(self.writer.writer)),

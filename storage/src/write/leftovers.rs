@@ -1,0 +1,183 @@
+//! Deletes the files that a shortage has kept the log from deleting.
+//!
+//! The shortage that makes an operation fail usually makes its cleanup fail too, and the file would
+//! stay until the next open. All calls of an open log therefore pass through [`Leftovers`], which
+//! remembers those deletions, so that no caller has to.
+//!
+//! INVARIANT: a name is forgotten before it can refer to another file.
+
+use std::{
+    any::Any,
+    collections::BTreeSet,
+    io::{self, ErrorKind},
+    path::Path,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use crate::{
+    error::Error,
+    failures::report,
+    fs::{Access, Dir, DirEntry, File, Fs, LockState, is_shortage},
+    layout::{Classified, classify},
+    write::lock,
+};
+
+/// A file system, and the names on it that remain to be deleted.
+#[derive(Debug)]
+pub(crate) struct Leftovers {
+    fs: Arc<dyn Fs>,
+    names: Mutex<BTreeSet<(Dir, String)>>,
+}
+
+impl Leftovers {
+    pub(super) fn new(fs: Arc<dyn Fs>) -> Self {
+        Self { fs, names: Mutex::default() }
+    }
+
+    /// Queues a file for deletion.
+    pub(crate) fn add(&self, dir: Dir, name: &str) {
+        lock(&self.names).insert((dir, name.to_owned()));
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        lock(&self.names).is_empty()
+    }
+
+    /// Deletes the queued temporary files, and the segments and index files if `includes_root`.
+    pub(super) fn delete(&self, includes_root: bool) {
+        lock(&self.names).retain(|(dir, name)| {
+            if *dir == Dir::Root && !includes_root {
+                return true;
+            }
+            // DURABILITY: no directory sync: if the file reappears, the next open deletes it.
+            match self.fs.unlink(*dir, name) {
+                Err(e) if e.kind() != ErrorKind::NotFound => {
+                    let e = Error::io("delete", self.fs.file_path(*dir, name), e);
+                    report(&*self.fs, "delete leftover files", &e);
+                    e.is_shortage()
+                }
+                _ => false,
+            }
+        });
+    }
+
+    /// Runs a call that gives a file the name `to`.
+    fn assign<T>(&self, to: (Dir, &str), call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        let was_queued = lock(&self.names).remove(&(to.0, to.1.to_owned()));
+        call().inspect_err(|e| {
+            if was_queued && (is_shortage(e) || e.kind() == ErrorKind::AlreadyExists) {
+                self.add(to.0, to.1);
+            }
+        })
+    }
+}
+
+impl Fs for Leftovers {
+    fn unlink(&self, dir: Dir, name: &str) -> io::Result<()> {
+        self.fs.unlink(dir, name).inspect_err(|e| {
+            // A complete snapshot may be marked again, so `group::retention` decides about it anew.
+            if is_shortage(e) && (dir == Dir::Root || classify(dir, name) == Classified::Temporary)
+            {
+                self.add(dir, name);
+            }
+        })
+    }
+
+    fn create(&self, dir: Dir, name: &str) -> io::Result<Arc<dyn File>> {
+        self.assign((dir, name), || self.fs.create(dir, name))
+    }
+
+    fn rename(&self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()> {
+        self.assign(to, || self.fs.rename(from, to))
+    }
+
+    fn link(&self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()> {
+        self.assign(to, || self.fs.link(from, to))
+    }
+
+    fn root(&self) -> &Path {
+        self.fs.root()
+    }
+
+    fn is_part(&self) -> bool {
+        self.fs.is_part()
+    }
+
+    fn make_dirs(&self) -> io::Result<()> {
+        self.fs.make_dirs()
+    }
+
+    fn list(&self, dir: Dir) -> io::Result<Vec<DirEntry>> {
+        self.fs.list(dir)
+    }
+
+    fn open(&self, dir: Dir, name: &str, access: Access) -> io::Result<Arc<dyn File>> {
+        self.fs.open(dir, name, access)
+    }
+
+    fn rename_space(&self) -> u64 {
+        self.fs.rename_space()
+    }
+
+    fn sync_dir(&self, dir: Dir) -> io::Result<()> {
+        // DURABILITY: forwards the caller's sync.
+        self.fs.sync_dir(dir)
+    }
+
+    fn check_sync(&self, weak: bool) -> io::Result<()> {
+        self.fs.check_sync(weak)
+    }
+
+    fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
+        self.fs.lock()
+    }
+
+    fn lock_holder(&self) -> Option<String> {
+        self.fs.lock_holder()
+    }
+
+    fn lock_state(&self) -> LockState {
+        self.fs.lock_state()
+    }
+
+    fn pin(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
+        self.fs.pin()
+    }
+
+    fn is_pinned(&self) -> bool {
+        self.fs.is_pinned()
+    }
+
+    fn close_idle(&self) {
+        self.fs.close_idle();
+    }
+
+    fn free_space(&self) -> io::Result<u64> {
+        self.fs.free_space()
+    }
+
+    fn free_space_in(&self, dir: Dir) -> io::Result<u64> {
+        self.fs.free_space_in(dir)
+    }
+
+    fn is_out_of_inodes(&self) -> bool {
+        self.fs.is_out_of_inodes()
+    }
+
+    fn block(&self) -> u64 {
+        self.fs.block()
+    }
+
+    fn random(&self) -> io::Result<u64> {
+        self.fs.random()
+    }
+
+    fn now(&self) -> Duration {
+        self.fs.now()
+    }
+
+    fn wait(&self, pause: Duration) {
+        self.fs.wait(pause);
+    }
+}

@@ -1,0 +1,136 @@
+//! Holds back the writes that would let disk usage grow without bound. This module does no I/O.
+//!
+//! The background worker normally keeps up with the application. If it does not, a write runs steps
+//! of reclamation itself, and `try_write` returns `WouldBlock` until the worker has run them.
+//!
+//! | Write | Waits if | Until |
+//! |---|---|---|
+//! | the first entries in a segment | the segments exceed their bound, and are growing | two old segments are rewritten |
+//! | a snapshot mark | its group has two marks since snapshots were last deleted | they are deleted |
+//!
+//! INVARIANT: every wait ends after a bounded amount of work, even if that work fails.
+
+use std::collections::BTreeMap;
+
+use crate::{batch::groups::GroupNumber, layout::SegmentId, options::Options, stream::Stream};
+
+/// The segments may occupy this multiple of the live data, plus [`SPARE_SEGMENTS`].
+const LIVE_FACTOR: u64 = 4;
+const SPARE_SEGMENTS: u64 = 8;
+/// A large trim leaves the segments far above their bound. While the worker deletes them, they
+/// count as growing only once they exceed their lowest size by this many segments.
+const GROWTH_SEGMENTS: u64 = 2;
+/// The marks that a group may write before its obsolete snapshots have to be deleted.
+const MARKS_MAX: u32 = 2;
+
+/// The number of marks of each group whose obsolete snapshots may still exist.
+pub(super) type MarkCounts = BTreeMap<GroupNumber, u32>;
+
+/// The reclamation that a write has to wait for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Backlog {
+    Segments,
+    Snapshots,
+}
+
+/// The writer lock protects this state.
+#[derive(Debug)]
+pub(super) struct Throttle {
+    /// Without a worker, the application decides when to reclaim space.
+    is_enabled: bool,
+    segment_size: u64,
+    /// The live bytes when they were last measured.
+    live: u64,
+    /// The size of the segments above which entries wait.
+    limit: u64,
+    /// The newest segment whose first entries were checked against that limit.
+    checked: SegmentId,
+    holds_entries: bool,
+    marks: MarkCounts,
+    /// Whether a group has reached [`MARKS_MAX`].
+    has_snapshot_backlog: bool,
+}
+
+impl Throttle {
+    pub(super) const fn new(options: &Options) -> Self {
+        Self {
+            is_enabled: options.background,
+            segment_size: options.segment_size,
+            live: 0,
+            limit: u64::MAX,
+            checked: 0,
+            holds_entries: false,
+            marks: MarkCounts::new(),
+            has_snapshot_backlog: false,
+        }
+    }
+
+    /// Whether new entries have to wait.
+    #[inline(always)]
+    pub(super) fn check_entries(&mut self, stream: &Stream) -> bool {
+        if stream.active().id() != self.checked {
+            self.check_segments(stream);
+        }
+        self.holds_entries
+    }
+
+    #[cold]
+    fn check_segments(&mut self, stream: &Stream) {
+        self.checked = stream.active().id();
+        self.holds_entries |= self.is_enabled && self.is_exceeded(stream);
+    }
+
+    /// Updates the limit, and returns whether the sealed segments exceed it.
+    fn is_exceeded(&mut self, stream: &Stream) -> bool {
+        let len: u64 = stream.chain().iter().rev().skip(1).map(|sealed| sealed.disk_len()).sum();
+        let bound = LIVE_FACTOR * self.live + SPARE_SEGMENTS * self.segment_size;
+        self.limit = self.limit.min(len + GROWTH_SEGMENTS * self.segment_size).max(bound);
+        len > self.limit
+    }
+
+    pub(super) const fn record_live(&mut self, live: u64) {
+        self.live = live;
+    }
+
+    pub(super) const fn holds_entries(&self) -> bool {
+        self.holds_entries
+    }
+
+    /// Admits entries for the rest of the active segment.
+    pub(super) fn release_entries(&mut self, stream: &Stream) {
+        self.checked = stream.active().id();
+        self.holds_entries = false;
+    }
+
+    /// Whether a new mark of the group has to wait.
+    pub(super) fn holds_mark(&self, group: GroupNumber) -> bool {
+        self.marks.get(&group).is_some_and(|count| *count >= MARKS_MAX)
+    }
+
+    pub(super) fn record_mark(&mut self, group: GroupNumber) {
+        if self.is_enabled {
+            *self.marks.entry(group).or_default() += 1;
+            self.has_snapshot_backlog |= self.holds_mark(group);
+        }
+    }
+
+    pub(super) const fn has_snapshot_backlog(&self) -> bool {
+        self.has_snapshot_backlog
+    }
+
+    pub(super) fn marks(&self) -> MarkCounts {
+        self.marks.clone()
+    }
+
+    /// Records an attempt to delete the snapshots that the `handled` marks have made obsolete.
+    pub(super) fn release_marks(&mut self, handled: &MarkCounts) {
+        self.marks.retain(|group, count| {
+            *count -= handled.get(group).unwrap_or(&0);
+            *count > 0
+        });
+        self.has_snapshot_backlog = self.marks.values().any(|count| *count >= MARKS_MAX);
+    }
+}
+
+#[cfg(test)]
+mod tests;

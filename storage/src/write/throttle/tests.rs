@@ -1,0 +1,91 @@
+//! Disk usage stays bounded even if the background worker gets no time of its own.
+
+use std::{sync::Arc, time::Duration};
+
+use crate::{
+    Batch, Entry, EntryId, Error, Groups, Log, Options,
+    fs::{Dir, Fs, sim::SimFs},
+};
+
+const SEGMENT: u64 = 128 << 10;
+
+fn create() -> (SimFs, Groups) {
+    let fs = SimFs::new(1);
+    let options = Options::new().segment_size(SEGMENT).manual_worker(true);
+    (fs.clone(), Groups::create_on(Arc::new(fs), options).unwrap())
+}
+
+/// Writes a batch. The worker runs only while `try_write` waits for it.
+fn write(log: &mut Log, batch: &Batch, may_block: bool) {
+    for _ in 0..1000 {
+        match if may_block { log.write(batch) } else { log.try_write(batch) } {
+            Err(Error::WouldBlock) => log.run_worker(Duration::ZERO),
+            result => return result.map(drop).unwrap(),
+        }
+    }
+    panic!("the write is never admitted");
+}
+
+fn replace_entries(log: &mut Log, may_block: bool) {
+    let next = log.next_log_index();
+    let entry = Entry::new(next, 1, vec![7; 30_000]);
+    write(log, Batch::new().trim_prefix(next).append([entry]), may_block);
+}
+
+fn segments_len(fs: &SimFs) -> u64 {
+    let files = fs.list(Dir::Root).unwrap();
+    files.iter().filter(|file| file.name.ends_with(".wal")).map(|file| file.len).sum()
+}
+
+#[test]
+fn a_writer_that_never_pauses_stays_within_the_documented_bound() {
+    for may_block in [true, false] {
+        for (group_count, entry_count) in [(0, 0), (1, 1), (20, 2), (2, 100)] {
+            let (fs, groups) = create();
+            let mut quiet = groups.add_all(0..group_count).unwrap();
+            for log in &mut quiet {
+                log.append_commands(1, vec![vec![7; 4000]; entry_count]).unwrap();
+            }
+            let live = 30_000 + quiet.iter().map(Log::live_bytes).sum::<u64>();
+            let mut busy = groups.default_log().unwrap();
+            for _ in 0..300 {
+                replace_entries(&mut busy, may_block);
+                let len = segments_len(&fs);
+                assert!(len <= 5 * live + 14 * SEGMENT, "{len} bytes for {live}, {may_block}");
+            }
+            for log in &quiet {
+                assert_eq!(log.entries(1..999, u64::MAX).flatten().count(), entry_count);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_writer_reclaims_nothing_within_the_bound_or_right_after_a_large_trim() {
+    for (live_count, later_count) in [(0, 18), (100, 6)] {
+        let (fs, groups) = create();
+        let mut log = groups.default_log().unwrap();
+        log.append_commands(1, vec![vec![7; 30_000]; live_count]).unwrap();
+        log.trim_prefix(log.next_log_index()).unwrap();
+        crate::write::usage::Usage::measure(log.wal());
+        (0..later_count).for_each(|_| replace_entries(&mut log, true));
+        assert!(fs.names(Dir::Root).contains(&crate::layout::segment_name(1)));
+    }
+}
+
+#[test]
+fn at_most_two_obsolete_snapshots_wait_for_their_deletion() {
+    for may_block in [true, false] {
+        let (fs, groups) = create();
+        let mut log = groups.add(1).unwrap();
+        let mut snapshot = |index| {
+            let file = log.snapshots().begin(EntryId::new(index, 1), b"").unwrap();
+            write(&mut log, Batch::new().mark_snapshot(file.commit().unwrap()), may_block);
+            fs.names(Dir::Snapshots).len()
+        };
+        assert_eq!((1..20).map(&mut snapshot).max(), Some(4));
+        // A hold keeps the files, but must not stop the writer.
+        let _hold = groups.hold();
+        assert!((20..30).map(&mut snapshot).max() > Some(10));
+    }
+}
