@@ -112,8 +112,8 @@ impl<S: StateMachine> Applier<S> {
         }
     }
 
-    /// Does the work that is queued now. Returns false if some of it has to wait for a faulty entry
-    /// or for the snapshot writer, or if the queue was closed.
+    /// Does the work that is queued now. Returns false if some of it has to wait for a faulty entry,
+    /// the snapshot writer or the end of a shortage, or if the queue was closed.
     pub(crate) fn work(&mut self) -> Result<bool, Error> {
         let pass = self.queue.begin_pass();
         self.answer_callers(&[], &[]);
@@ -151,9 +151,12 @@ impl<S: StateMachine> Applier<S> {
                     if self.snapshot_trigger.busy.load(Ordering::Acquire) {
                         return Ok(false);
                     }
-                    self.restore_marked_snapshot()?;
+                    if !self.restore_marked_snapshot()? {
+                        return Ok(false);
+                    }
                     self.answer_callers(&[], &[]);
                 }
+                Err(error) if error.is_shortage() => return Ok(false),
                 Err(error) if self.repair_enabled && self.is_repairable(next, &error) => {
                     return Ok(false);
                 }
@@ -169,20 +172,39 @@ impl<S: StateMachine> Applier<S> {
             || self.reader.faulty_entries().iter().any(|faulty| faulty.id.index == index)
     }
 
-    fn restore_marked_snapshot(&mut self) -> Result<(), Error> {
+    /// Returns false if a shortage keeps the snapshot from being opened.
+    fn restore_marked_snapshot(&mut self) -> Result<bool, Error> {
+        let mut is_partly_restored = false;
         loop {
             let first = self.reader.first_log_index();
             let mark = self.reader.snapshot_mark().filter(|mark| mark.id.index + 1 >= first);
             let id = mark.ok_or(Error::NoSnapshot { first })?.id;
-            match boot::restore(&mut self.machine, &mut self.configuration, &self.store, id) {
-                Ok(()) => {
-                    self.status_cell.set_applied(id.index);
-                    return Ok(());
-                }
-                // The log deletes a snapshot once newer ones are marked.
-                Err(_) if self.reader.snapshot_mark() != mark => {}
-                Err(error) => return Err(error),
+            let Err(error) =
+                boot::restore(&mut self.machine, &mut self.configuration, &self.store, id)
+            else {
+                self.status_cell.set_applied(id.index);
+                return Ok(true);
+            };
+            is_partly_restored |= !matches!(error, Error::Log(_));
+            // The log deletes a snapshot once newer ones are marked.
+            if self.reader.snapshot_mark() != mark {
+                continue;
             }
+            let is_shortage = match &error {
+                Error::Log(error) => error.is_shortage(),
+                Error::Restore { source, .. } => {
+                    LogError::find_in(source).is_some_and(LogError::is_shortage)
+                }
+                _ => false,
+            };
+            if is_shortage && !is_partly_restored {
+                return Ok(false);
+            }
+            if !is_shortage || self.queue.is_closed() {
+                return Err(error);
+            }
+            // No caller may be answered from a partly restored state.
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 

@@ -9,8 +9,7 @@ use std::path::Path;
 use bytes::Bytes;
 pub(crate) use hardlog::hard_state::slots::SEEN_SLOT;
 use hardlog::{
-    Batch, Class, Error as LogError, HardState, Index, Log, Term, hard_state::slots::REPAIRED_SLOT,
-    repair::DamagedLog,
+    Batch, Class, HardState, Index, Log, Term, hard_state::slots::REPAIRED_SLOT, repair::DamagedLog,
 };
 
 use self::configurations::{Found, first_membership};
@@ -133,8 +132,8 @@ impl Boot {
         }
         match result {
             // A node must be able to start on a full disk. The next start checks the slots again.
-            Ok(()) | Err(LogError::Full { .. }) => Ok(()),
-            Err(error) => Err(Error::Log(error)),
+            Err(error) if error.is_shortage() => Ok(()),
+            result => result.map_err(Error::Log),
         }
     }
 

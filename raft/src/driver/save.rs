@@ -40,9 +40,13 @@ impl Driver {
                 }
             }
             Err(LogError::WouldBlock) => out.retry_soon = true,
-            Err(error @ LogError::Full { .. }) => {
-                tracing::warn!(%error, "the disk is full; refusing entries until space is freed");
-                self.abandon_save(save_number, "its disk is full");
+            Err(error) if error.is_shortage() => {
+                let (cause, why) = match error {
+                    LogError::Full { .. } => ("the disk is full", "its disk is full"),
+                    _ => ("descriptors or memory have run out", "it lacks descriptors or memory"),
+                };
+                tracing::warn!(%error, "{cause}; refusing entries until the log accepts them");
+                self.abandon_save(save_number, why);
                 self.full_ticks.get_or_insert(0);
             }
             // A leader proposes no command that a voter's log is known to be too small for. This
@@ -264,14 +268,14 @@ impl Driver {
         });
     }
 
-    /// Checks for a failed sync. On a full disk it is retried on the next tick. Any other error has
+    /// Checks for a failed sync. In a shortage it is retried on the next tick. Any other error has
     /// poisoned the log, so the node stops instead of staying unresponsive forever.
     pub(super) fn check_sync(&mut self) -> Result<(), Error> {
         let failure = self.sync_failure.lock().unwrap_or_else(PoisonError::into_inner).take();
         match failure {
             None => self.syncer.check_usable().map_err(Error::Log),
-            Some(error @ LogError::Full { .. }) => {
-                tracing::warn!(%error, "a sync failed because the disk is full; will retry");
+            Some(error) if error.is_shortage() => {
+                tracing::warn!(%error, "a sync failed for lack of space, descriptors or memory; will retry");
                 self.retry_sync = true;
                 Ok(())
             }

@@ -13,7 +13,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
-use hardlog::{Error as LogError, Log, repair::DamagedLog};
+use hardlog::{Log, repair::DamagedLog};
 
 use super::{
     Handle, RepairService, Runner,
@@ -136,7 +136,7 @@ impl NodeContext {
                 // Finish the repair anyway: peers may need this node's data, and the repaired log
                 // records the rejection.
                 Ok(RepairOutcome::Refused(again, by)) => (damaged, refused_by) = (again, Some(by)),
-                Err(Error::Log(error @ LogError::Full { .. })) => {
+                Err(Error::Log(error)) if error.is_shortage() => {
                     if !mode.wait_for_space(&error) {
                         return Ok(None);
                     }

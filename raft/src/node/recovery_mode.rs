@@ -97,7 +97,7 @@ impl RecoveryMode {
     /// Serves repairs until a step that failed on a full disk is due again. Returns false if the
     /// node is shutting down.
     pub(super) fn wait_for_space(&mut self, error: &LogError) -> bool {
-        tracing::warn!(%error, "the disk is full: waiting for space to repair the log");
+        tracing::warn!(%error, "waiting for space, descriptors or memory to repair the log");
         self.serve_for(DISK_FULL_RETRY)
     }
 
@@ -139,7 +139,7 @@ impl RecoveryMode {
                     tracing::info!("{}", logging::repaired(id, started.elapsed(), 0, &sources));
                     return Ok(true);
                 }
-                Err(Error::Log(error @ LogError::Full { .. })) => {
+                Err(Error::Log(error)) if error.is_shortage() => {
                     if !self.wait_for_space(&error) {
                         return Ok(false);
                     }

@@ -12,7 +12,7 @@
 
 use bytes::Bytes;
 use hardlog::{
-    Batch, Class, Error as LogError, Log,
+    Batch, Class, Log,
     hard_state::slots::{FIRST_MEMBERS_SLOT, RELOCATED_SLOT},
 };
 
@@ -59,8 +59,8 @@ pub(super) fn detect(config: &NodeConfig, log: &mut Log) -> Result<bool, Error> 
     }
     match log.write(&slot_update(true)) {
         // A node must be able to start on a full disk. The Raft thread retries the write.
-        Ok(_) | Err(LogError::Full { .. }) => Ok(true),
-        Err(error) => Err(Error::Log(error)),
+        Err(error) if !error.is_shortage() => Err(Error::Log(error)),
+        _ => Ok(true),
     }
 }
 

@@ -92,8 +92,8 @@ impl Startup {
             return Err(Error::BatchTooSmall { needed: self.batch_needed, batch_max });
         }
         match sync_recovered(log) {
-            Err(Error::Log(error @ LogError::Full { .. })) => {
-                tracing::warn!(%error, "the disk is full: waiting for space to participate in Raft");
+            Err(Error::Log(error)) if error.is_shortage() => {
+                tracing::warn!(%error, "waiting for space, descriptors or memory to participate in Raft");
             }
             other => other?,
         }

@@ -2,7 +2,7 @@
 
 use hardlog::{
     EntryId, SnapshotMark,
-    fs::sim::{Call, ENOSPC, Effect, Fault, When},
+    fs::sim::{Call, EMFILE, ENOSPC, Effect, Fault, When},
 };
 
 use super::{
@@ -85,6 +85,28 @@ fn a_node_with_a_full_disk_frees_space_and_recovers() {
             cluster.rounds(1);
         }
         cluster.settle("still");
+        cluster.check();
+    }
+}
+
+#[test]
+fn a_cluster_outlasts_a_lack_of_descriptors_on_all_nodes() {
+    for call in [Call::Create, Call::Rename] {
+        let mut cluster = TestCluster::new(3, 1, 1 << 30);
+        cluster.settle("first");
+        let disks = [1, 2, 3].map(|id| cluster.machine(id).disk.clone());
+        for disk in &disks {
+            disk.inject(Fault::from_then_on(When::Kind(call, 0), Effect::Fail(EMFILE)));
+        }
+        for n in 0..200 {
+            if let Some(leader) = cluster.leader() {
+                cluster.propose(leader, command(n, 32_000));
+            }
+            cluster.rounds(1);
+        }
+        assert!(cluster.refused.lock().unwrap().contains(&ProposeError::Unknown), "{call:?}");
+        disks.iter().for_each(|disk| disk.clear_faults());
+        cluster.settle("after the shortage");
         cluster.check();
     }
 }

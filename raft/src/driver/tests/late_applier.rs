@@ -1,5 +1,7 @@
 //! Commands, elections and snapshots while the state machine is still busy with earlier entries.
 
+use hardlog::fs::sim::{Call, EMFILE, Effect, Fault, When};
+
 use super::cluster::{REPLACED, TestCluster};
 use crate::{ProposeError, RoleName, message::NodeId};
 
@@ -55,6 +57,23 @@ fn a_state_machine_that_missed_several_snapshots_restores_the_newest() {
     cluster.machine(late).applier_is_late = false;
     cluster.settle("last");
     cluster.check();
+}
+
+#[test]
+fn a_state_machine_restores_a_snapshot_after_a_shortage_at_any_call() {
+    for (call, count) in [(Call::Open, 1), (Call::Read, 6)] {
+        for skipped in 0..count {
+            let (mut cluster, late) = with_late_follower();
+            install_snapshot(&mut cluster, late);
+            let machine = cluster.machine(late);
+            let when = When::Kind(call, machine.disk.count(call) + skipped);
+            machine.disk.inject(Fault::once(when, Effect::Fail(EMFILE)));
+            machine.applier_is_late = false;
+            cluster.settle("last");
+            assert!(skipped > 0 || cluster.machine(late).disk.faults_triggered() == 1);
+            cluster.check();
+        }
+    }
 }
 
 const BACKLOG_MAX: u64 = 100_000;
