@@ -4,12 +4,18 @@
 
 use std::{
     fs,
-    io::Write,
     path::{Path, PathBuf},
     process::Command,
+    sync::atomic::{AtomicBool, Ordering},
 };
 
-use hardlog::{Entry, Error, HardState, Log, Options};
+use hardlog::{
+    Entry, Error, HardState, Log, Options,
+    fs::{Dir, DiskFs, Fs},
+};
+
+const EXT4: &[&str] = &["mkfs.ext4", "-q", "-F", "-b", "4096"];
+const XFS: &[&str] = &["mkfs.xfs", "-q"];
 
 /// A file system in a file, mounted until it is dropped.
 struct Mount {
@@ -55,11 +61,7 @@ impl Drop for Mount {
 
 /// Uses up all free space, as another program might.
 fn fill(at: &Path) {
-    let mut file = fs::File::create(at.join("filler")).unwrap();
-    for len in [1 << 20, 64 << 10, 4096, 512] {
-        while file.write_all(&vec![7; len]).is_ok() {}
-        let _ = file.sync_all();
-    }
+    hardlog_tests::files::take_free_space(&at.join("filler")).unwrap();
 }
 
 fn options() -> Options {
@@ -125,7 +127,7 @@ fn a_log_on_small_blocks_recovers_from_a_full_disk() {
 #[test]
 #[ignore = "slow"]
 fn a_log_on_ext4_recovers_from_a_full_disk() {
-    check_full_disk("disks: ext4, 4 KiB", &["mkfs.ext4", "-q", "-F", "-b", "4096"], 24);
+    check_full_disk("disks: ext4, 4 KiB", EXT4, 24);
 }
 
 /// On btrfs each overwrite allocates space, unless copy-on-write is disabled for the file.
@@ -133,4 +135,94 @@ fn a_log_on_ext4_recovers_from_a_full_disk() {
 #[ignore = "slow"]
 fn a_log_on_btrfs_recovers_from_a_full_disk() {
     check_full_disk("disks: btrfs", &["mkfs.btrfs", "-q", "-f"], 160);
+}
+
+/// Fills the disk at each number of segments, so that a standby file's rename hits each size at
+/// which the directory needs another block.
+fn check_full_directory(test: &str, mkfs: &[&str], mebibytes: u64, counts: &[u64]) {
+    let Some(mount) = Mount::new(test, mkfs, mebibytes) else { return };
+    let options = || Options::new().segment_size(64 << 10).background(false);
+    for &count in counts {
+        let path = mount.path().join("log");
+        let mut log = Log::create(&path, options()).unwrap();
+        while log.incarnation() < count {
+            append(&mut log).unwrap();
+        }
+        fill(&mount.path());
+        append_all(&mut log);
+        for term in 2..62 {
+            if term % 5 == 0 {
+                fill(&mount.path());
+            }
+            if term >= 40 && term % 5 == 0 {
+                drop(log);
+                log = Log::open(&path, options()).unwrap().0;
+            }
+            let voted = log.save_vote(term, 1).and_then(|ticket| log.syncer().wait(ticket));
+            voted.unwrap_or_else(|e| panic!("{count} segments, term {term}: {e}"));
+        }
+        fs::remove_file(mount.path().join("filler")).unwrap();
+        append(&mut log).unwrap();
+        log.close().unwrap();
+        fs::remove_dir_all(&path).unwrap();
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn votes_fit_when_the_directory_needs_a_block_on_a_full_disk() {
+    let counts: Vec<u64> = (1..=6).chain(38..=43).collect();
+    check_full_directory("disks: XFS directory", XFS, 320, &counts);
+    let counts: Vec<u64> = (60..=66).collect();
+    check_full_directory("disks: ext4 directory", EXT4, 24, &counts);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_file_on_xfs_can_grow_by_less_than_the_free_space() {
+    let Some(mount) = Mount::new("disks: XFS allocation", XFS, 320) else { return };
+    let fs = DiskFs::new(mount.path());
+    let free = fs.free_space().unwrap();
+    let file = fs.create(Dir::Root, "file").unwrap();
+    for eighths in [6, 7, 7] {
+        file.allocate(free / 8 * eighths).unwrap();
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_refused_allocation_on_ext4_takes_no_space_from_other_files() {
+    let Some(mount) = Mount::new("disks: ext4 allocation", EXT4, 64) else { return };
+    let fs = DiskFs::new(mount.path());
+    let file = fs.create(Dir::Root, "file").unwrap();
+    let is_done = AtomicBool::new(false);
+    let mut least = u64::MAX;
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let refused = (0..2000).filter(|_| file.allocate(64 << 20).is_err()).count();
+            is_done.store(true, Ordering::SeqCst);
+            assert_eq!(refused, 2000);
+        });
+        while !is_done.load(Ordering::SeqCst) {
+            least = least.min(fs.free_space().unwrap());
+        }
+    });
+    assert!(least > 32 << 20, "only {least} bytes were free");
+}
+
+#[test]
+#[ignore = "slow"]
+fn root_can_receive_a_snapshot_into_the_reserved_blocks_of_ext4() {
+    let mkfs = [EXT4, &["-m", "40"]].concat();
+    let Some(mount) = Mount::new("disks: reserved blocks", &mkfs, 64) else { return };
+    let filler = fs::File::create(mount.path().join("filler")).unwrap();
+    let available = fs2::available_space(mount.path()).unwrap();
+    fs2::FileExt::allocate(&filler, available - (2 << 20)).unwrap();
+    let log = Log::create(mount.path().join("log"), options()).unwrap();
+    let id = hardlog::EntryId::new(1, 1);
+    let offer = |len| hardlog::SnapshotOffer { id, meta: bytes::Bytes::new(), len, crc: None };
+    let mut receiver = log.snapshots().receive(offer(8 << 20)).unwrap();
+    receiver.write_chunk(0, &vec![7; 8 << 20]).unwrap();
+    receiver.commit().unwrap();
+    assert!(matches!(log.snapshots().receive(offer(64 << 20)), Err(Error::Full { .. })));
 }

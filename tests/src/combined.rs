@@ -13,7 +13,8 @@
 //! Two inputs do not come from the seed. Keys and nonces come from the operating system, and the
 //! engine spaces its attempts to read an unreadable entry by the real clock. Neither normally
 //! affects a run, and a failure says so if it does not repeat.
-//! [`run_threads`] applies the same model to real threads on a real file system.
+//! [`run_threads`] applies the same model to real threads on a real file system, [`volume`] to
+//! one that fills up and loses power, and [`shortage`] to a shortage at every call.
 
 /// Returns a failure from the enclosing function unless the condition holds.
 macro_rules! ensure {
@@ -33,9 +34,11 @@ mod heap;
 mod history;
 mod keys;
 mod restart;
+pub mod shortage;
 mod space;
 mod store;
 mod threads;
+pub mod volume;
 mod workload;
 mod world;
 mod writes;

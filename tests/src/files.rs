@@ -1,6 +1,10 @@
-//! Compares and searches the files of a simulated disk.
+//! Compares and searches the files of a simulated disk, and fills a real one.
 
-use std::io::BufRead;
+use std::{
+    fs,
+    io::{self, BufRead, Write},
+    path::Path,
+};
 
 use hardlog::fs::{Dir, sim::SimFs};
 
@@ -32,4 +36,30 @@ pub fn find_all<'a>(bytes: &'a [u8], needle: &'a [u8]) -> impl Iterator<Item = u
         (skipped > 0).then(|| bytes.len() - rest.len() - 1)
     });
     candidates.filter(move |&at| bytes[at..].starts_with(needle))
+}
+
+/// Extends the file `path` until its file system is full, as another program might.
+///
+/// # Errors
+/// Any error other than a full disk.
+pub fn take_free_space(path: &Path) -> io::Result<()> {
+    let unless_full = |result: io::Result<()>| match result {
+        Err(e) if e.kind() == io::ErrorKind::StorageFull => Ok(false),
+        other => other.map(|()| true),
+    };
+    let mut file = match fs::File::options().create(true).append(true).open(path) {
+        Ok(file) => file,
+        Err(e) => return unless_full(Err(e)).map(drop),
+    };
+    // Allocating most of the space is much faster than writing it.
+    let most = fs2::available_space(path)?.saturating_sub(2 << 20);
+    if file.metadata()?.len() == 0 && most > 0 {
+        unless_full(fs2::FileExt::allocate(&file, most))?;
+    }
+    for len in [64 << 10, 4096, 512] {
+        let zeros = vec![0; len];
+        while unless_full(file.write_all(&zeros))? {}
+        unless_full(file.sync_all())?;
+    }
+    Ok(())
 }

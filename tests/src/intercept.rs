@@ -45,6 +45,8 @@ pub enum Skip {
     File(&'static str, &'static str),
     /// The nth sync of this directory, counted from 0.
     Names(Dir, u64),
+    /// Every sync.
+    All,
 }
 
 /// An intercepted call, with the details that some hooks need.
@@ -119,6 +121,7 @@ impl Intercepted {
                 (Call::SyncDir(dir), Skip::Names(of, nth)) if dir == of => {
                     dir_syncs.fetch_add(1, Ordering::Relaxed) == nth
                 }
+                (_, Skip::All) => true,
                 _ => false,
             };
             Ok(if is_omitted { Action::Omit } else { Action::Forward })
@@ -237,6 +240,10 @@ impl Fs for Intercepted {
 
     fn free_space_in(&self, dir: Dir) -> io::Result<u64> {
         self.pass(CallKind::Query)?.free_space_in(dir)
+    }
+
+    fn rename_space(&self) -> u64 {
+        self.inner.rename_space()
     }
 
     fn block(&self) -> u64 {

@@ -326,7 +326,7 @@ fn wait(syncer: &Syncer, history: &Mutex<History>, (ticket, position): (Ticket, 
     }
 }
 
-fn only(found: &Recovered, key: Key) -> Recovered {
+pub(super) fn only(found: &Recovered, key: Key) -> Recovered {
     found.get(&key).map(|view| (key, view.clone())).into_iter().collect()
 }
 
@@ -334,6 +334,6 @@ fn lock(history: &Mutex<History>) -> MutexGuard<'_, History> {
     history.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn join<T>(thread: thread::ScopedJoinHandle<'_, Check<T>>) -> Check<T> {
+pub(super) fn join<T>(thread: thread::ScopedJoinHandle<'_, Check<T>>) -> Check<T> {
     thread.join().unwrap_or_else(|_| Err("a thread panicked".to_owned()))
 }
