@@ -34,7 +34,7 @@ use std::{
 
 use bytes::Bytes;
 use rustix::{
-    fs::{AtFlags, FileType, Mode, OFlags, Stat},
+    fs::{AtFlags, FileType, Mode, OFlags},
     io::Errno,
 };
 
@@ -97,7 +97,7 @@ impl Disk {
             }
             other => other?,
         };
-        if is_same_file(&rustix::fs::fstat(&file)?, &reopen_info.stat) {
+        if Identity::of(&file)?.is_same_file(&reopen_info.identity) {
             return Ok(file);
         }
         let what = "the file was replaced after it was opened";
@@ -132,14 +132,31 @@ struct ReopenInfo {
     dir: Dir,
     name: String,
     /// The file's attributes before it was closed.
-    stat: Stat,
+    identity: Identity,
 }
 
-/// Returns whether two files have the same inode, or the same length and modification time.
-fn is_same_file(a: &Stat, b: &Stat) -> bool {
-    let inode = |stat: &Stat| (stat.st_dev, stat.st_ino);
-    let len_and_time = |stat: &Stat| (stat.st_size, stat.st_mtime, stat.st_mtime_nsec);
-    inode(a) == inode(b) || len_and_time(a) == len_and_time(b)
+/// The attributes by which a file is recognized.
+#[derive(Debug)]
+struct Identity {
+    inode: (u64, u64),
+    len: u64,
+    modified: (i64, i64),
+}
+
+impl Identity {
+    fn of(file: &fs::File) -> io::Result<Self> {
+        let metadata = file.metadata()?;
+        Ok(Self {
+            inode: (metadata.dev(), metadata.ino()),
+            len: metadata.len(),
+            modified: (metadata.mtime(), metadata.mtime_nsec()),
+        })
+    }
+
+    /// Returns whether two files have the same inode, or the same length and modification time.
+    fn is_same_file(&self, other: &Self) -> bool {
+        self.inode == other.inode || self.len == other.len && self.modified == other.modified
+    }
 }
 
 /// A guard that keeps the file open.
@@ -334,8 +351,7 @@ impl File for DiskFile {
     }
 
     fn inode(&self) -> io::Result<Option<(u64, u64)>> {
-        let metadata = self.open()?.metadata()?;
-        Ok(Some((metadata.dev(), metadata.ino())))
+        Ok(Some(Identity::of(&*self.open()?)?.inode))
     }
 
     fn written(&self) -> io::Result<Option<u64>> {
@@ -345,9 +361,9 @@ impl File for DiskFile {
     fn rest(&self, dir: Dir, name: &str) {
         {
             let mut reopen_info = lock_unpoisoned(&self.handle.reopen_info);
-            let known = self.handle.file().as_ref().and_then(|file| rustix::fs::fstat(file).ok());
-            let Some(stat) = known.filter(|_| reopen_info.is_none()) else { return };
-            *reopen_info = Some(ReopenInfo { dir, name: name.to_owned(), stat });
+            let known = self.handle.file().as_ref().and_then(|file| Identity::of(file).ok());
+            let Some(identity) = known.filter(|_| reopen_info.is_none()) else { return };
+            *reopen_info = Some(ReopenInfo { dir, name: name.to_owned(), identity });
         }
         self.disk.opened(&self.handle);
     }
