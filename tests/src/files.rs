@@ -54,7 +54,8 @@ pub fn take_free_space(path: &Path) -> io::Result<()> {
     // Allocating most of the space is much faster than writing it.
     let most = fs2::available_space(path)?.saturating_sub(2 << 20);
     if file.metadata()?.len() == 0 && most > 0 {
-        unless_full(fs2::FileExt::allocate(&file, most))?;
+        // fs2 loses the error number. The writes take the space if this fails.
+        let _ = fs2::FileExt::allocate(&file, most);
     }
     for len in [64 << 10, 4096, 512] {
         let zeros = vec![0; len];
