@@ -60,7 +60,7 @@ pub use self::{
 };
 pub(crate) use self::{
     process::Process,
-    shortage::{is_full, is_known_to_lack, is_shortage},
+    shortage::{is_full, is_known_to_lack, is_shortage, lacks_descriptors_or_memory},
     uncached::Uncached,
 };
 

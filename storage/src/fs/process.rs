@@ -35,6 +35,6 @@ impl Process {
         if fork_count() == self.fork_count {
             return Ok(());
         }
-        Err("a forked process cannot write to its parent's log; open the log only after the fork")
+        Err("a forked child cannot use or lock its parent's log; make the program fork first")
     }
 }

@@ -15,7 +15,12 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
 
 /// Returns whether an error is a full disk, `EMFILE`, `ENFILE` or `ENOMEM`.
 pub(crate) fn is_shortage(error: &io::Error) -> bool {
-    is_full(error) || is_out_of_descriptors(error) || error.kind() == ErrorKind::OutOfMemory
+    is_full(error) || lacks_descriptors_or_memory(error)
+}
+
+/// Returns whether an error is a shortage that deleting a file would not end.
+pub(crate) fn lacks_descriptors_or_memory(error: &io::Error) -> bool {
+    is_out_of_descriptors(error) || error.kind() == ErrorKind::OutOfMemory
 }
 
 /// Returns whether a report of `free` bytes rules out allocating `len`. A report of 0 does not,

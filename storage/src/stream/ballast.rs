@@ -126,6 +126,8 @@ impl Ballast {
     }
 
     fn resize_standby(&mut self, state_len: u64) -> io::Result<()> {
+        // This opens the files that a shortage has kept from being adopted.
+        self.standby.iter_mut().chain([&mut self.pool]).try_for_each(|file| file.grow(0))?;
         let target = self.standby_target(state_len);
         if self.standby_count() == 0 {
             // Start with a small size, because the disk may be nearly full, and two small files are
@@ -227,7 +229,7 @@ impl Ballast {
             return false;
         }
         let is_recycled = self.standby[0].recycle(name, segment).is_ok();
-        if is_recycled {
+        if self.standby[0].len() > 0 {
             let limit = if segment.is_some() { self.standby_len } else { u64::MAX };
             self.standby_len = self.standby[0].len().min(limit);
         }

@@ -468,7 +468,7 @@ impl Writer {
     fn prepare(&mut self, write: BatchWrite<'_>, batch: &mut PlannedBatch) -> Result<SpaceRequest> {
         let format = self.format();
         let is_held =
-            batch.space_class == SpaceClass::Entries && self.throttle.check_entries(&self.stream);
+            self.throttle.holds_write(&self.stream, batch.space_class) && !self.space.is_full();
         let mut backlog = is_held.then_some(Backlog::Segments);
         if !batch.is_plain_append() {
             let is_held = |part: &GroupOps<'_>| {

@@ -347,6 +347,8 @@ impl Wal {
     /// Deletes obsolete segments without holding the writer lock. `continues` is called with 0, and
     /// then with the length of each deleted segment, until it returns false.
     fn delete_segments(&self, mut continues: impl FnMut(u64) -> bool) {
+        // The versions of an unfinished rotation would keep the deleted files open.
+        self.finish_rotations();
         self.deleter.retry_failed(self.is_full());
         if !self.leftovers.is_empty() {
             // DURABILITY: an open may delete segments only once its own segment is durable.

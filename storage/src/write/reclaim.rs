@@ -276,7 +276,6 @@ impl<'a> Reclaimer<'a> {
     /// Deletes some obsolete segments, and returns those that still have to be rewritten.
     fn begin_catch_up(&mut self) -> VecDeque<SegmentId> {
         let size = self.wal.options.segment_size;
-        self.wal.finish_rotations();
         let mut deleted = 0;
         self.wal.delete_segments(|len| {
             deleted += len;

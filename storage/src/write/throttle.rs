@@ -5,14 +5,21 @@
 //!
 //! | Write | Waits if | Until |
 //! |---|---|---|
-//! | the first entries in a segment | the segments exceed their bound, and are growing | two old segments are rewritten |
+//! | entries | at the start of a segment, the segments exceed their bound and are growing | two old segments are rewritten |
+//! | other writes | entries wait, and many other writes have passed them | then too |
 //! | a snapshot mark | its group has two marks since snapshots were last deleted | they are deleted |
 //!
 //! INVARIANT: every wait ends after a bounded amount of work, even if that work fails.
 
 use std::collections::BTreeMap;
 
-use crate::{batch::groups::GroupNumber, layout::SegmentId, options::Options, stream::Stream};
+use crate::{
+    batch::{PAGE, groups::GroupNumber},
+    group::SpaceClass,
+    layout::SegmentId,
+    options::Options,
+    stream::Stream,
+};
 
 /// The segments may occupy this multiple of the live data, plus [`SPARE_SEGMENTS`].
 const LIVE_FACTOR: u64 = 4;
@@ -20,6 +27,9 @@ const SPARE_SEGMENTS: u64 = 8;
 /// A large trim leaves the segments far above their bound. While the worker deletes them, they
 /// count as growing only once they exceed their lowest size by this many segments.
 const GROWTH_SEGMENTS: u64 = 2;
+/// While entries wait, other writes may fill a segment divided by this number, so that elections
+/// continue. Each counts as a page, which is what a vote takes.
+const PASSING_DIVISOR: u64 = 16;
 /// The marks that a group may write before its obsolete snapshots have to be deleted.
 const MARKS_MAX: u32 = 2;
 
@@ -43,9 +53,11 @@ pub(super) struct Throttle {
     live: u64,
     /// The size of the segments above which entries wait.
     limit: u64,
-    /// The newest segment whose first entries were checked against that limit.
+    /// The newest segment whose first write was checked against that limit.
     checked: SegmentId,
     holds_entries: bool,
+    /// The bytes of other writes since entries began to wait.
+    passed: u64,
     marks: MarkCounts,
     /// Whether a group has reached [`MARKS_MAX`].
     has_snapshot_backlog: bool,
@@ -57,21 +69,26 @@ impl Throttle {
             is_enabled: options.background,
             segment_size: options.segment_size,
             live: 0,
-            limit: u64::MAX,
+            limit: 0,
             checked: 0,
             holds_entries: false,
+            passed: 0,
             marks: MarkCounts::new(),
             has_snapshot_backlog: false,
         }
     }
 
-    /// Whether new entries have to wait.
+    /// Whether a write of this class has to wait for segments to be reclaimed.
     #[inline(always)]
-    pub(super) fn check_entries(&mut self, stream: &Stream) -> bool {
+    pub(super) fn holds_write(&mut self, stream: &Stream, class: SpaceClass) -> bool {
         if stream.active().id() != self.checked {
             self.check_segments(stream);
         }
-        self.holds_entries
+        if !self.holds_entries || class == SpaceClass::Entries {
+            return self.holds_entries;
+        }
+        self.passed += PAGE;
+        self.passed > self.segment_size / PASSING_DIVISOR
     }
 
     #[cold]
@@ -100,6 +117,7 @@ impl Throttle {
     pub(super) fn release_entries(&mut self, stream: &Stream) {
         self.checked = stream.active().id();
         self.holds_entries = false;
+        self.passed = 0;
     }
 
     /// Whether a new mark of the group has to wait.

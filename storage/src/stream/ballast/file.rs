@@ -11,7 +11,7 @@ use std::{
 use crate::{
     batch::{PAGE, is_zero},
     failures::report,
-    fs::{Access, Dir, File, Fs, is_full, is_shortage, read_full, write_full},
+    fs::{Access, Dir, File, Fs, lacks_descriptors_or_memory, read_full, write_full},
     segment::{Segment, build::BlankFile, fill},
 };
 
@@ -27,6 +27,8 @@ pub(super) struct BallastFile {
     /// an open discards, and not a segment, so overwriting the file is safe.
     file: Option<Arc<dyn File>>,
     len: u64,
+    /// The file exists, but a shortage has kept it from being opened.
+    awaits_adoption: bool,
     /// Set if the file was a segment. Its readers must finish before it is overwritten.
     former_segment: Option<Weak<Segment>>,
     /// False once the file system has turned out not to report link counts.
@@ -43,6 +45,7 @@ impl BallastFile {
             name,
             file: None,
             len: 0,
+            awaits_adoption: false,
             former_segment: None,
             counts_links: true,
             stores_zeros: true,
@@ -55,8 +58,15 @@ impl BallastFile {
         self.len
     }
 
-    /// Takes over the existing file of this name.
+    /// Takes over the existing file of this name. In a shortage, it keeps its space and is opened
+    /// by a later [`Self::grow`].
     pub(super) fn adopt(&mut self) -> io::Result<()> {
+        let opened = self.open_existing();
+        self.awaits_adoption = opened.as_ref().is_err_and(lacks_descriptors_or_memory);
+        if self.awaits_adoption { Ok(()) } else { opened }
+    }
+
+    fn open_existing(&mut self) -> io::Result<()> {
         debug_assert_eq!(self.len, 0, "{} is adopted while it is open", self.name);
         let file = self.fs.open(Dir::Tmp, self.name, Access::ReadWrite)?;
         let len = file.len()?;
@@ -82,6 +92,12 @@ impl BallastFile {
 
     /// Creates or extends the file so that it has at least `len` bytes.
     pub(super) fn grow(&mut self, len: u64) -> io::Result<()> {
+        if self.awaits_adoption {
+            match self.open_existing() {
+                Err(e) if lacks_descriptors_or_memory(&e) => return Err(e),
+                _ => self.awaits_adoption = false,
+            }
+        }
         if len <= self.len {
             return Ok(());
         }
@@ -130,6 +146,7 @@ impl BallastFile {
     fn delete(&mut self) {
         self.file = None;
         self.len = 0;
+        self.awaits_adoption = false;
         self.former_segment = None;
         let _ = self.fs.unlink(Dir::Tmp, self.name);
     }
@@ -141,7 +158,7 @@ impl BallastFile {
             return None;
         }
         let cleared = self.clear().or_else(|e| {
-            if is_shortage(&e) && !is_full(&e) {
+            if lacks_descriptors_or_memory(&e) {
                 return Err(e);
             }
             tracing::warn!(name = self.name, error = %e, "recreating an unusable ballast file");

@@ -107,3 +107,24 @@ fn the_cache_keeps_only_a_few_buffers_of_the_application_alive() {
         }
     }
 }
+
+#[test]
+fn an_open_that_lacks_a_descriptor_at_any_call_keeps_the_ballast() {
+    let (closed, _) = create();
+    for number in 0.. {
+        let fs = closed.kill_image();
+        fs.set_capacity(Some(fs.used()));
+        // Another program takes all space as soon as it is free.
+        fs.on_step(|fs, _| fs.set_capacity(Some(fs.used())));
+        let when = When::Kind(Call::Open, fs.count(Call::Open) + number);
+        fs.inject(Fault::once(when, Effect::Fail(EMFILE)));
+        drop(Log::open_on(Arc::new(fs.clone()), options()));
+        if fs.faults_triggered() == 0 {
+            return assert!(number > 4);
+        }
+        for term in 2..5 {
+            let mut log = Log::open_on(Arc::new(fs.clone()), options()).unwrap().0;
+            log.save_vote(term, 1).unwrap_or_else(|e| panic!("call {number}, term {term}: {e}"));
+        }
+    }
+}

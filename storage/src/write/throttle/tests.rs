@@ -9,10 +9,13 @@ use crate::{
 
 const SEGMENT: u64 = 128 << 10;
 
+fn options() -> Options {
+    Options::new().segment_size(SEGMENT).manual_worker(true)
+}
+
 fn create() -> (SimFs, Groups) {
     let fs = SimFs::new(1);
-    let options = Options::new().segment_size(SEGMENT).manual_worker(true);
-    (fs.clone(), Groups::create_on(Arc::new(fs), options).unwrap())
+    (fs.clone(), Groups::create_on(Arc::new(fs), options()).unwrap())
 }
 
 /// Writes a batch. The worker runs only while `try_write` waits for it.
@@ -56,6 +59,35 @@ fn a_writer_that_never_pauses_stays_within_the_documented_bound() {
             for log in &quiet {
                 assert_eq!(log.entries(1..999, u64::MAX).flatten().count(), entry_count);
             }
+        }
+    }
+}
+
+/// Measures the used space, which includes deleted files that are still open.
+#[test]
+fn votes_restarts_and_calls_to_reclaim_do_not_bypass_the_bound() {
+    for kind in ["votes", "restarts", "reclaim"] {
+        let (fs, mut groups) = create();
+        let mut quiet = groups.add(1).unwrap();
+        if kind != "reclaim" {
+            quiet.append_commands(1, ["x"]).unwrap();
+        }
+        drop(quiet);
+        for _ in 0..30 {
+            let mut log = groups.default_log().unwrap();
+            if kind == "votes" {
+                (0..30).for_each(|_| _ = log.save_vote(log.hard_state().term + 1, 1).unwrap());
+            } else {
+                (0..4).for_each(|_| replace_entries(&mut log, true));
+            }
+            if kind == "reclaim" {
+                log.reclaim().unwrap();
+            } else if kind == "restarts" {
+                drop((log, groups));
+                groups = Groups::open_on(Arc::new(fs.clone()), options()).unwrap().0;
+            }
+            let spare: u64 = fs.list(Dir::Tmp).unwrap().iter().map(|file| file.len).sum();
+            assert!(fs.used() - spare <= 14 * SEGMENT, "{kind}: {} bytes", fs.used() - spare);
         }
     }
 }
