@@ -190,17 +190,10 @@ impl<S: StateMachine> Applier<S> {
             if self.reader.snapshot_mark() != mark {
                 continue;
             }
-            let is_shortage = match &error {
-                Error::Log(error) => error.is_shortage(),
-                Error::Restore { source, .. } => {
-                    LogError::find_in(source).is_some_and(LogError::is_shortage)
-                }
-                _ => false,
-            };
-            if is_shortage && !is_partly_restored {
+            if error.is_shortage() && !is_partly_restored {
                 return Ok(false);
             }
-            if !is_shortage || self.queue.is_closed() {
+            if !error.is_shortage() || self.queue.is_closed() {
                 return Err(error);
             }
             // No caller may be answered from a partly restored state.

@@ -137,3 +137,19 @@ pub enum Error {
     #[error("the thread {0:?} panicked")]
     Panicked(&'static str),
 }
+
+impl Error {
+    /// Whether the cause is a lack of space, descriptors or memory, so that a retry may succeed.
+    pub(crate) fn is_shortage(&self) -> bool {
+        match self {
+            Self::Log(error) => error.is_shortage(),
+            Self::Restore { source, .. } => {
+                hardlog::Error::find_in(source).is_some_and(hardlog::Error::is_shortage)
+            }
+            Self::Network(source) => source.raw_os_error().is_some_and(|code| {
+                hardlog::Error::from(io::Error::from_raw_os_error(code)).is_shortage()
+            }),
+            _ => false,
+        }
+    }
+}

@@ -35,7 +35,8 @@ pub trait StateMachine: Send + 'static {
     /// The old state need not survive an error, so a large state machine can free it first.
     ///
     /// # Errors
-    /// If the snapshot is unreadable or invalid. The node then stops.
+    /// If the snapshot is unreadable or invalid. The node then stops, unless `from` failed for lack
+    /// of descriptors or memory, in which case it calls this again.
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()>;
 }
 

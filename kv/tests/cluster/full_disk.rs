@@ -21,7 +21,7 @@ impl Drop for Node {
 }
 
 #[test]
-fn a_repair_waits_for_disk_space() {
+fn a_repair_waits_for_disk_space_and_descriptors() {
     if Command::new("prlimit").arg("--version").output().is_err() {
         return skipped("prlimit (util-linux has it)");
     }
@@ -53,8 +53,19 @@ fn a_repair_waits_for_disk_space() {
     });
     assert_eq!(info(cluster.address(2), "standing").as_deref(), Some("patient"));
     let process = node.0.id().to_string();
-    let more = Command::new("prlimit").args(["--pid", &process, "--fsize=unlimited:"]).status();
-    assert!(more.unwrap().success());
+    let set_limit = |limit| {
+        assert!(
+            Command::new("prlimit").args(["--pid", &process, limit]).status().unwrap().success()
+        );
+    };
+    set_limit("--nofile=3:");
+    set_limit("--fsize=unlimited:");
+    until("the message about descriptors", || {
+        let said = fs::read_to_string(&output).unwrap();
+        assert!(node.0.try_wait().unwrap().is_none(), "{said}");
+        said.contains("to continue the recovery").then_some(())
+    });
+    set_limit("--nofile=1024:");
     until("the repair", || (info(cluster.address(2), "standing")? == "whole").then_some(()));
     write_with_retry(&mut cluster.client(), &["SET", "end", "1"]);
 }

@@ -11,14 +11,18 @@
 //! copy of an entry. Its damaged log is still repaired, because only an open log can store the slot
 //! that records the rejection.
 
-use std::{collections::BTreeMap, sync::Arc, time::Instant};
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use hardlog::{Log, repair::DamagedLog};
 
 use super::{
     Handle, RepairService, Runner,
     log_repair::RepairOutcome,
-    recovery_mode::RecoveryMode,
+    recovery_mode::{DISK_FULL_RETRY, RecoveryMode},
     recovery_steps::LogInfo,
     relocation::is_relocated,
     start::{Booted, NodeContext, TransportParts, open},
@@ -78,7 +82,7 @@ impl NodeContext {
                 None => return Ok(None),
             },
         };
-        let Booted { mut log, mut machine, mut boot } = self.boot(log, machine)?;
+        let Booted { mut log, mut machine, mut boot } = self.boot_with_retries(log, machine)?;
         if let Err(error) = &boot
             && self.startup.standing_after_error(error) == Some(RecoveryState::Patient)
         {
@@ -89,7 +93,7 @@ impl NodeContext {
             let fetched = mode.fetch_snapshot(&mut log);
             drop(mode);
             match fetched {
-                Ok(true) => Booted { log, machine, boot } = self.boot(log, machine)?,
+                Ok(true) => Booted { log, machine, boot } = self.boot_with_retries(log, machine)?,
                 Ok(false) => return Ok(None),
                 Err(error) => boot = Err(error),
             }
@@ -101,15 +105,49 @@ impl NodeContext {
                 self.serve_repairs_only(&log, &error)?;
                 Ok(None)
             }
-            boot => self.start_workers(log, &boot?, machine).map(Some),
+            boot => {
+                let boot = boot?;
+                let listener = self.with_retries(Self::listener)?;
+                self.start_workers(log, &boot, machine, listener).map(Some)
+            }
         }
+    }
+
+    fn boot_with_retries<S: StateMachine>(&self, log: Log, machine: S) -> Result<Booted<S>, Error> {
+        let mut booted = self.boot(log, machine)?;
+        while booted.boot.as_ref().is_err_and(|error| self.wait_if_shortage(error)) {
+            booted = self.boot(booted.log, booted.machine)?;
+        }
+        Ok(booted)
+    }
+
+    /// Repeats `step` while a shortage makes it fail, unless the node shuts down.
+    fn with_retries<T>(
+        &mut self,
+        mut step: impl FnMut(&mut Self) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        loop {
+            match step(self) {
+                Err(error) if self.wait_if_shortage(&error) => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// Pauses if `error` is a shortage. Returns whether the caller should try again.
+    fn wait_if_shortage(&self, error: &Error) -> bool {
+        if !error.is_shortage() {
+            return false;
+        }
+        tracing::warn!(%error, "waiting for space, descriptors or memory to continue the recovery");
+        self.refuse_requests(DISK_FULL_RETRY)
     }
 
     /// Returns `None` if the node shuts down while in recovery mode.
     fn repair_log(&mut self, mut damaged: Box<DamagedLog>) -> Result<Option<Log>, Error> {
         let mut refused_by = self.startup.check_damaged(&damaged)?;
         loop {
-            let mut info = LogInfo::of_damaged_log(&damaged)?;
+            let mut info = self.with_retries(|_| LogInfo::of_damaged_log(&damaged))?;
             info.relocated = is_relocated(&self.config, |slot| damaged.meta(slot))?;
             let must_replace = damaged.vote_maybe_lost() || refused_by.is_some();
             let standing =
@@ -129,7 +167,7 @@ impl NodeContext {
             match mode.repair_log(damaged, refused_by) {
                 Ok(RepairOutcome::Log(mut log)) => {
                     drop(mode);
-                    self.startup.prepare(&mut log)?;
+                    self.with_retries(|node| node.startup.prepare(&mut log))?;
                     return Ok(Some(log));
                 }
                 Ok(RepairOutcome::Stopped) => return Ok(None),
@@ -142,7 +180,10 @@ impl NodeContext {
                     }
                     drop(mode);
                     // Reopen as after a restart. The data fetched so far is still on disk.
-                    match open(&self.config, self.startup, &self.handle.status_cell)?.0 {
+                    let reopen = |node: &mut Self| {
+                        open(&node.config, node.startup, &node.handle.status_cell)
+                    };
+                    match self.with_retries(reopen)?.0 {
                         OpenedLog::Log(log) => return Ok(Some(log)),
                         OpenedLog::Damaged(again) => damaged = again,
                     }
@@ -182,16 +223,23 @@ impl NodeContext {
     /// would record the id of an empty log, and then reject the node's real one.
     fn wait_offline(&mut self) {
         self.config.listener = None;
+        self.refuse_requests(Duration::MAX);
+    }
+
+    /// Refuses all requests for `time`. Returns false if the node is shutting down.
+    fn refuse_requests(&self, time: Duration) -> bool {
         let Handle { inbox, status_cell, .. } = &self.handle;
-        loop {
+        let started = Instant::now();
+        while started.elapsed() < time {
             let mut input = inbox.take(Instant::now() + self.config.raft.tick, false);
             if input.closed {
-                return;
+                return false;
             }
             status_cell.record_iteration(false);
             input.redirect(None);
             inbox.take_requests().redirect(None);
         }
+        true
     }
 
     fn report_must_replace(&self, refused_by: Option<NodeId>, why: &dyn std::error::Error) {
@@ -207,6 +255,14 @@ impl NodeContext {
 
     /// Connects to the peers for repairs only, without participating in Raft.
     fn recovery_mode(
+        &mut self,
+        info: &LogInfo,
+        standing: RecoveryState,
+    ) -> Result<RecoveryMode, Error> {
+        self.with_retries(|node| node.try_recovery_mode(info, standing))
+    }
+
+    fn try_recovery_mode(
         &mut self,
         info: &LogInfo,
         standing: RecoveryState,

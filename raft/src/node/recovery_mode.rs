@@ -38,7 +38,7 @@ use crate::{
 /// After this long without progress, assume that only an unreachable node has the data.
 const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often to retry a repair that failed because the disk is full.
-const DISK_FULL_RETRY: Duration = Duration::from_secs(2);
+pub(super) const DISK_FULL_RETRY: Duration = Duration::from_secs(2);
 
 /// The state of a node in recovery mode.
 pub(super) struct RecoveryMode {

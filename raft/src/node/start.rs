@@ -76,7 +76,9 @@ pub(super) fn start<S: StateMachine>(builder: NodeBuilder, machine: S) -> Result
                 (OpenedLog::Log(log), machine)
             }
             Booted { log, machine, boot } => {
-                let runner = context.start_workers(log, &boot?, machine)?;
+                let boot = boot?;
+                let listener = context.listener()?;
+                let runner = context.start_workers(log, &boot, machine, listener)?;
                 node.raft = Some(exit.spawn(move || runner.run())?);
                 return Ok(node);
             }
@@ -183,15 +185,15 @@ impl NodeContext {
 
     /// Starts all threads except the Raft thread, and returns that thread's state.
     pub(super) fn start_workers<S: StateMachine>(
-        mut self,
+        self,
         mut log: Log,
         boot: &Boot,
         machine: S,
+        listener: TcpListener,
     ) -> Result<Runner, Error> {
         let Handle { inbox, status_cell, .. } = self.handle.clone();
         // This is the only place that sets the handle's log reader, so `set` cannot fail.
         let _first = self.handle.log.set(log.reader());
-        let listener = self.listener()?;
         let relocated = relocation::detect(&self.config, &mut log)?;
         let info = self.log_info(&log)?;
         let counters = Arc::new(info.counters(self.counter_config(info.incarnation))?);

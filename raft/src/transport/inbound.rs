@@ -111,7 +111,7 @@ impl Inbound {
         self.stopped.load(Ordering::SeqCst)
     }
 
-    /// Closes all connections and stops the acceptor thread.
+    /// Closes all connections. The acceptor thread exits once it is woken.
     pub(super) fn stop(&self) {
         self.stopped.store(true, Ordering::SeqCst);
         let connections = self.connections();
@@ -119,10 +119,12 @@ impl Inbound {
             // This fails only if the connection is already closed.
             let _gone = stream.shutdown(Shutdown::Both);
         }
-        if let Some(address) = connections.listener {
-            // Wake the acceptor thread, which is blocked in `accept`.
-            let _woken = TcpStream::connect_timeout(&address, HELLO_TIMEOUT);
-        }
+    }
+
+    /// Wakes the acceptor thread, which is blocked in `accept`. Returns false if that has failed.
+    pub(super) fn wake_acceptor(&self) -> bool {
+        let listener = self.connections().listener;
+        listener.is_none_or(|address| TcpStream::connect_timeout(&address, HELLO_TIMEOUT).is_ok())
     }
 
     /// Returns the count of rejected connections and the latest reason.

@@ -487,6 +487,11 @@ impl Transport {
         self.outboxes.values().for_each(|outbox| outbox.close());
         self.repair_senders.clear();
         self.inbound.stop();
+        // Waking the acceptor needs a descriptor, which the process may lack for a while.
+        let is_accepting = || self.acceptor.as_ref().is_some_and(|thread| !thread.is_finished());
+        while is_accepting() && !self.inbound.wake_acceptor() {
+            std::thread::sleep(std::time::Duration::from_millis(50));
+        }
         for thread in self.acceptor.take().into_iter().chain(self.threads.drain(..)) {
             if thread.join().is_err() {
                 tracing::error!("a transport thread panicked");
