@@ -61,9 +61,9 @@ fn a_repair_waits_for_disk_space_and_descriptors() {
     set_limit("--nofile=3:");
     set_limit("--fsize=unlimited:");
     until("the message about descriptors", || {
-        let said = fs::read_to_string(&output).unwrap();
-        assert!(node.0.try_wait().unwrap().is_none(), "{said}");
-        said.contains("to continue the recovery").then_some(())
+        let text = fs::read_to_string(&output).unwrap();
+        assert!(node.0.try_wait().unwrap().is_none(), "{text}");
+        text.contains("to continue the recovery").then_some(())
     });
     set_limit("--nofile=1024:");
     until("the repair", || (info(cluster.address(2), "standing")? == "whole").then_some(()));

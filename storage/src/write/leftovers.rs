@@ -76,7 +76,7 @@ impl Leftovers {
 impl Fs for Leftovers {
     fn unlink(&self, dir: Dir, name: &str) -> io::Result<()> {
         self.fs.unlink(dir, name).inspect_err(|e| {
-            // A complete snapshot may be marked again, so `group::retention` decides about it anew.
+            // A complete snapshot may be marked again, so `group::retention` tracks its deletion.
             if is_shortage(e) && (dir == Dir::Root || classify(dir, name) == Classified::Temporary)
             {
                 self.add(dir, name);
