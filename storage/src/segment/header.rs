@@ -2,8 +2,8 @@
 //!
 //! The header is stored at offsets 0 and 4096. Each copy fits in one sector, together with the key
 //! block of an encrypted directory. One valid copy is enough. The segment is corrupt if neither is
-//! valid or if two valid copies differ. Batches start at [`BATCHES_OFFSET`]. See "Segment header"
-//! in `docs/format.md`.
+//! valid or if two valid copies of one segment differ. Batches start at [`BATCHES_OFFSET`]. See
+//! "Segment header" in `docs/format.md`.
 
 use byteorder::{ByteOrder, LittleEndian as LE};
 
@@ -187,7 +187,12 @@ impl SegmentHeader {
 
 fn decode_copies(front: &[u8]) -> [Result<SegmentHeader, HeaderError>; 2] {
     let second = usize::try_from(PAGE).expect("the page size fits in usize");
-    [front, front.get(second..).unwrap_or_default()].map(decode_copy)
+    match [front, front.get(second..).unwrap_or_default()].map(decode_copy) {
+        // If a write to a recycled file is lost, the page keeps the header of an earlier segment.
+        [Ok(a), Ok(b)] if a.id < b.id => [Err(HeaderError::Both), Ok(b)],
+        [Ok(a), Ok(b)] if b.id < a.id => [Ok(a), Err(HeaderError::Both)],
+        copies => copies,
+    }
 }
 
 fn decode_copy(copy: &[u8]) -> Result<SegmentHeader, HeaderError> {
