@@ -74,7 +74,7 @@ pub(crate) const OUT_OF_INODES: &str =
     "the file system has no free inodes (see `df -i`); delete files on it";
 
 /// The unit of atomic writes, in bytes.
-const SECTOR: u64 = 512;
+pub(crate) const SECTOR: u64 = 512;
 /// The smallest unit in which the kernel reads and writes back a file, in bytes.
 const PAGE: u64 = 4096;
 /// The largest result of [`Fs::block`].

@@ -13,7 +13,7 @@ use crate::{
     entry::{Entry, Index},
     envelope::Mode,
     error::{Error, Evidence, Reason, Result},
-    fs::read_full,
+    fs::{SECTOR, disk::is_unreadable, read_full},
     group::{
         Version,
         index::{RowLocation, read_len::footprint},
@@ -177,8 +177,40 @@ impl PublishedLog {
         }
         let location = self.locate(version, index)?;
         let lens = ReadLens { first: BATCH_HEADER_LEN, later: BATCH_HEADER_LEN };
-        let payload = self.on_disk(&location, lens, index, |_, run| run.payload(index))?;
+        let find =
+            |at: &RowLocation<'_>| self.on_disk(at, lens, index, |_, run| run.payload(index));
+        let payload = find(&location).or_else(|e| match &e {
+            Error::Io { source, .. } if is_unreadable(source) && !location.is_rewritten => {
+                find(&self.skip_bad_sectors(location, index).ok_or(e)?)
+            }
+            _ => Err(e),
+        })?;
         Ok((location.segment, payload))
+    }
+
+    /// Advances `location` to the batch that contains `index`, past unreadable sectors.
+    fn skip_bad_sectors<'a>(
+        &self,
+        mut location: RowLocation<'a>,
+        index: Index,
+    ) -> Option<RowLocation<'a>> {
+        let row = u64::from(location.row.offset);
+        let end = location.bounds().end.min(row + PROBE_LEN as u64);
+        let mut bytes = Vec::new();
+        let mut at = row;
+        while at < end {
+            let next = (at + 1).next_multiple_of(SECTOR).min(end);
+            let len = usize::try_from(next - at).ok()?;
+            if let Ok(sector) = self.read_region(location.segment, at, len) {
+                bytes.extend_from_slice(&sector.bytes);
+            }
+            bytes.resize(usize::try_from(next - row).ok()?, 0);
+            at = next;
+        }
+        let found =
+            self.region(location.segment, bytes.into(), row).find_past_damage(row, index)?;
+        location.row.offset = u32::try_from(found).ok().filter(|_| found > row)?;
+        Some(location)
     }
 
     /// Searches the segment's memory map and then the batch cache for the run that contains
@@ -236,7 +268,7 @@ impl PublishedLog {
                 continue;
             }
             // A header is invalid, or a corrupt length has led past the end of the data. Search the
-            // row once more, skipping corrupt markers and the batches of other groups.
+            // row once more, skipping the corrupt batches.
             let mut found = None;
             if !has_searched_past_damage {
                 let region = self.read_region(segment, row, location.span().min(STRIDE))?;

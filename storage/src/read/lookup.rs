@@ -12,9 +12,7 @@ use bytes::Bytes;
 use crate::{
     batch::{
         BATCH_HEADER_LEN, BatchHeader, EntryRun, Format, GroupSection, Section,
-        groups::{GroupNumber, seq_distance},
-        is_zero, marker_offset,
-        stored::Lost,
+        groups::GroupNumber, is_zero, marker_offset, stored::Lost,
     },
     entry::{EntryId, Index},
     envelope::{Mode, PlainChecksum},
@@ -164,48 +162,21 @@ impl Region {
     }
 
     /// Returns the offset of the batch that contains `index`, if [`Self::find`] failed only because
-    /// of corrupt markers or corrupt batches of other groups.
+    /// other batches of the row are corrupt. Only headers with a valid checksum are used.
     ///
-    /// Only headers with a valid checksum are used, and the sequence number or link of each batch
-    /// must follow from the previous one. This ensures that no corrupt batch that might contain the
-    /// entry is skipped.
+    /// A skipped batch cannot have replaced the entry, because a truncation starts a new row.
     pub(super) fn find_past_damage(&self, mut offset: u64, index: Index) -> Option<u64> {
-        let mut last = None;
         while self.tail(offset).len() >= BATCH_HEADER_LEN {
             let Some(header) = self.verified_header(offset) else {
-                // Give up if no valid batch of this log has been seen yet.
-                last?;
                 offset += ALIGN;
                 continue;
             };
-            // Markers and batches of other groups are irrelevant to the continuity check.
-            if let Some(link) = self.link(&header, offset).filter(|_| !header.is_marker()) {
-                let follows = |last: u64| match link {
-                    0 => header.seq == last.wrapping_add(1),
-                    link => seq_distance(header.seq, last.min(header.seq)) == link,
-                };
-                if !last.is_none_or(follows) {
-                    return None;
-                }
-                last = Some(header.seq);
-                if let Some(found) = self.find_in_batch(&header, offset, index) {
-                    return matches!(found, Lookup::Run(_)).then_some(offset);
-                }
+            if let Some(found) = self.find_in_batch(&header, offset, index) {
+                return matches!(found, Lookup::Run(_)).then_some(offset);
             }
             offset += header.len() as u64;
         }
         None
-    }
-
-    /// Returns the distance in sequence numbers to the group's previous write, or `None` if the
-    /// group did not write in the batch at `offset`. It is always 0 in a single log.
-    fn link(&self, header: &BatchHeader, offset: u64) -> Option<u32> {
-        let mut sections = self.format.sections(header, self.tail(offset)).map_while(Result::ok);
-        let is_write = |section: &GroupSection<'_>| {
-            section.number == self.group
-                && !matches!(section.body, Section::Rewrite(_) | Section::RewriteLost(..))
-        };
-        sections.find(is_write).map(|section| section.link)
     }
 
     /// Returns the payload that refills `index` in the batch at `offset`.
