@@ -147,7 +147,7 @@ impl Ledger {
     }
 
     /// Moves the start of the log down to `first`. The entries in between are missing.
-    fn lower_start_to(&mut self, first: Index) {
+    pub(super) fn lower_start_to(&mut self, first: Index) {
         if first < self.state.first {
             let last = self.state.first - 1;
             self.ranges.insert(0, EntryRange { first, last, status: EntryStatus::Missing });

@@ -147,6 +147,10 @@ impl SalvagedLog {
             if self.last_write_seq.replace(last_write_seq).is_some_and(|s| s != last_write_seq) {
                 self.add_gap(gap);
             }
+            if !self.has_state {
+                // The start was only inferred, so a lower one does not show a lost reset.
+                self.ledger.lower_start_to(state.first);
+            }
             is_consistent = self.ledger.reconcile(&state);
             self.has_state |= !is_guess;
         }
