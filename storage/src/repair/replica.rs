@@ -120,7 +120,7 @@ pub(super) fn known_id(log: &Ledger, index: Index) -> Option<EntryId> {
 }
 
 /// Returns whether one leader created both entries, which then belong to one history.
-fn have_same_leader(a: EntryId, b: EntryId) -> bool {
+pub(super) fn have_same_leader(a: EntryId, b: EntryId) -> bool {
     (a.term, a.tag) == (b.term, b.tag)
 }
 

@@ -10,7 +10,10 @@ use crate::{
     error::Result,
     inspect::{SnapshotReport, ledger::accept::anchor},
     layout::SnapshotName,
-    repair::{Refusal, Step, replica::known_id},
+    repair::{
+        Refusal, Step,
+        replica::{have_same_leader, known_id},
+    },
     snapshot::is_past_log,
 };
 
@@ -56,6 +59,11 @@ impl LogPlanner<'_> {
         if older.is_some() || is_untrimmed(&plan.state) {
             return self.mark(plan, older);
         }
+        // A lost batch may have marked a newer snapshot, which released the file of this one.
+        let mut newer = self.replayable_snapshots(plan.state.first);
+        if let Some(id) = newer.find(|&id| id.index < plan.state.next && self.continues(id, plan)) {
+            return self.mark(plan, Some(id));
+        }
         plan.hopeless = Some(format!(
             "the snapshot of entry {} is lost and the entries it covers were trimmed, \
              so the state machine cannot be rebuilt; only a replica can help",
@@ -80,21 +88,34 @@ impl LogPlanner<'_> {
         oldest_first.find(|id| id.index < *next).filter(|_| is_uncovered && log.slots_doubtful)
     }
 
-    /// Returns the mark of a snapshot past the end of `plan` that a lost batch may have installed.
-    /// A file can exist without ever having been installed, so the replica must confirm its last
-    /// entry, and the next local entry if there is one.
+    /// Returns the mark of a snapshot past the end of `plan` that a lost batch may have marked.
     pub(super) fn find_lost_install(&self, plan: &LogPlan) -> Result<Option<SnapshotMark>> {
-        let Some(replica) = self.theirs else { return Ok(None) };
-        let ours = &self.ours.log.ledger;
-        let is_in_replica = |id: EntryId| known_id(&replica.log.ledger, id.index) == Some(id);
         let intact = self.snapshots().filter(|file| file.sound).map(|file| file.id);
         let confirmed = intact.filter(|&id| {
-            is_past_log(id.index, plan.state.next, plan.state.mark)
-                && ours.may_have_held(id)
-                && is_in_replica(id)
-                && anchor(ours, id.index).is_none_or(is_in_replica)
+            is_past_log(id.index, plan.state.next, plan.state.mark) && self.continues(id, plan)
         });
         confirmed.last().map(|id| Ok(self.ours.open_snapshot(id)?.mark())).transpose()
+    }
+
+    /// Returns whether the local entries after the snapshot `id` are shown to continue it. A file
+    /// holds committed state, but it can exist without ever having been installed.
+    fn continues(&self, id: EntryId, plan: &LogPlan) -> bool {
+        let log = self.ours.log;
+        let next = anchor(&log.ledger, id.index);
+        let is_in_replica = |id: EntryId| {
+            self.theirs.is_some_and(|it| known_id(&it.log.ledger, id.index) == Some(id))
+        };
+        let is_shown_locally = match next {
+            Some(next) if log.has_committed(next.index) => true,
+            Some(next) if id.term > 0 && have_same_leader(id, next) => true,
+            // The log had committed the snapshot's last entry, and has nothing left before it.
+            Some(_) => log.has_committed(id.index) && plan.state.is_empty(),
+            // No entry can contradict the file, and committed entries would be lost without it.
+            None => log.has_committed(plan.state.next) || plan.hopeless.is_some(),
+        };
+        log.ledger.may_have_held(id)
+            && !self.is_truncated(id)
+            && (is_shown_locally || is_in_replica(id) && next.is_none_or(is_in_replica))
     }
 
     /// Makes `id` the current snapshot, or clears the mark if it is `None`.
