@@ -409,6 +409,9 @@ impl DamagedLog {
     /// metadata slots to store with [`Class::Promise`](crate::Class::Promise), atomically with the
     /// repair.
     ///
+    /// Peers supply no metadata. If a lost batch may have changed an ordered slot, the log reports
+    /// [`Log::maybe_lost`], unless `promises` has slot 10, in which `hardlog-raft` records that.
+    ///
     /// After an error, call [`Log::examine`] again. The staged data is kept.
     ///
     /// # Errors

@@ -11,6 +11,7 @@ use crate::{
     batch::{Class, Slot, groups::GroupNumber, state::LogState},
     entry::{EntryId, Index},
     error::Result,
+    hard_state::slots::REPAIRED_SLOT,
     inspect::{
         Code, SnapshotReport, VerifyReport,
         ledger::{Ledger, accept::accept_snapshot},
@@ -333,6 +334,15 @@ impl LogPlanner<'_> {
         Loss { first, last, complete, committed: count(0, log.commit_seen) }
     }
 
+    /// Returns whether a repair from peers may leave an ordered slot at an older value, and the
+    /// caller does not record that itself. State repeats the slots of all older segments.
+    fn has_unreported_stale_slots(&self) -> bool {
+        let LogSource { store, log, .. } = self.ours;
+        let damaged = log.lost_in.max(log.corruption.map(|cause| cause.segment));
+        damaged == Some(store.newest().header.id)
+            && self.peer_slots.is_some_and(|all| all.iter().all(|(key, _)| *key != REPAIRED_SLOT))
+    }
+
     /// Adapts `prev`, the hard state, the slots and `maybe_lost` to the new index range. The hard
     /// state is never taken from the replica. For `confirmed`, see [`MergedEntries::confirmed`].
     fn update_state(&self, plan: &mut LogPlan, confirmed: Index) -> Result<()> {
@@ -367,7 +377,9 @@ impl LogPlanner<'_> {
         let may_be_unrecorded = ours.is_stateless
             || (self.peer_slots.is_none() && (plan.vows_doubtful || ours.slots_doubtful));
         let unrecorded = may_be_unrecorded.then(|| hs.commit.saturating_add(1));
-        let all = [state.maybe_lost, plan.loss.map(|loss| loss.first), plan.unproven, unrecorded];
+        let stale_slots = self.has_unreported_stale_slots().then_some(state.next);
+        let dropped = plan.loss.map(|loss| loss.first);
+        let all = [state.maybe_lost, dropped, plan.unproven, unrecorded, stale_slots];
         state.maybe_lost = all.into_iter().flatten().min().map(|low| low.max(state.first));
         for (key, value) in self.peer_slots.unwrap_or_default() {
             state.set_slot(*key, Slot::encode(codec, log_id, *key, Class::Promise, value)?);

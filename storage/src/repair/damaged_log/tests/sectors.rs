@@ -106,7 +106,10 @@ fn entries_lost_to_an_unreadable_sector_are_repaired_from_a_peer() {
         }
         let damaged_log = heal(&fs, &staging, &peer.reader(), false);
         assert!(!damaged_log.lost_end() && !damaged_log.vote_maybe_lost(), "{index}");
-        check_grown(&damaged_log.repair(&[]).unwrap().0);
+        let (log, _) = damaged_log.repair(&[]).unwrap();
+        assert!(has_all(&log));
+        // In the newest segment, the lost batch may also have set a slot.
+        assert_eq!(log.maybe_lost(), (index > COUNT).then_some(COUNT + 6));
     }
 }
 
