@@ -19,6 +19,7 @@
 //!   entries, and by Log Matching a confirmed entry confirms all entries before it.
 
 pub(crate) mod accept;
+mod rewrites;
 
 use std::ops::Range;
 
@@ -377,41 +378,6 @@ impl Ledger {
         true
     }
 
-    /// Records that entries were rewritten to a new location, which supersedes the old one.
-    pub(crate) fn record_rewrite(&mut self, run: &AppendedRun, segment: SegmentId, offset: u64) {
-        if self.state.prev.is_none() {
-            self.extend_to_cover(run);
-        }
-        let LogState { first, next, .. } = self.state;
-        let from = run.first.index.max(first);
-        let to = run.last().index.min(next.saturating_sub(1));
-        if from <= to && first < next {
-            self.start_new_range = true;
-            let term = run.first.term;
-            let tag = run.first.tag;
-            let location = EntryLocation { segment, offset, origin: Origin::Rewrite };
-            let status = EntryStatus::Intact { term, tag, location };
-            self.put(EntryRange { first: from, last: to, status });
-        }
-        self.assert_bounds();
-    }
-
-    /// Widens the log's index range to include the rewritten entries `run`, if that range was only
-    /// inferred and no State has confirmed it. Only live entries are rewritten, so the log must
-    /// have held `run`.
-    fn extend_to_cover(&mut self, run: &AppendedRun) {
-        let from = run.first.index;
-        let last = run.last();
-        if self.start_unknown {
-            self.reset_as_lost(from);
-        }
-        self.lower_start_to(from);
-        if self.is_end_lost && last.index >= self.state.next {
-            self.move_end_to(last.index.saturating_add(1));
-            self.state.last = Some(last);
-        }
-    }
-
     /// Inserts `new`, splitting the ranges it overlaps. It must lie within the log's index range.
     fn put(&mut self, new: EntryRange) {
         let LogState { first, next, .. } = self.state;
@@ -467,17 +433,6 @@ impl Ledger {
             self.prune_suspects();
         }
         self.confirm_term(id.term);
-    }
-
-    /// Records that `run` was rewritten after a gap. Only live entries are rewritten, so the lost
-    /// batches did not replace these entries. A suspect range that starts within `run` therefore
-    /// now starts after it.
-    pub(crate) fn confirm_rewritten(&mut self, run: &AppendedRun) {
-        let rewritten = run.first.index..=run.last().index;
-        for suspect in self.suspects.iter_mut().filter(|suspect| rewritten.contains(&suspect.low)) {
-            suspect.low = rewritten.end() + 1;
-        }
-        self.prune_suspects();
     }
 
     /// Records that a later hard state or entry has this term, which confirms the term's entries.

@@ -366,6 +366,9 @@ impl SegmentReplay<'_> {
         if let Some(replaced) = ledger.replaced_from.filter(|_| *is_marked_corrupt) {
             run.count = run.count.min(replaced.saturating_sub(run.first.index));
         }
+        if *is_marked_corrupt && run.count > 0 {
+            ledger.distrust_moved(&run);
+        }
         match *record {
             _ if run.count == 0 => return,
             RewriteRecord::Entries(..) => ledger.record_rewrite(&run, segment, offset),

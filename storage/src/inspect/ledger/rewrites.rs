@@ -1,0 +1,75 @@
+//! Applies the rewrites of reclamation to a ledger.
+
+use super::{EntryLocation, EntryRange, EntryStatus, Ledger, Origin, SuspectRange};
+use crate::{
+    batch::{change::AppendedRun, state::LogState},
+    layout::SegmentId,
+};
+
+impl Ledger {
+    /// Records that entries were rewritten to a new location, which supersedes the old one.
+    pub(crate) fn record_rewrite(&mut self, run: &AppendedRun, segment: SegmentId, offset: u64) {
+        if self.state.prev.is_none() {
+            self.extend_to_cover(run);
+        }
+        let LogState { first, next, .. } = self.state;
+        let from = run.first.index.max(first);
+        let to = run.last().index.min(next.saturating_sub(1));
+        if from <= to && first < next {
+            self.start_new_range = true;
+            let term = run.first.term;
+            let tag = run.first.tag;
+            let location = EntryLocation { segment, offset, origin: Origin::Rewrite };
+            let status = EntryStatus::Intact { term, tag, location };
+            self.put(EntryRange { first: from, last: to, status });
+        }
+        self.assert_bounds();
+    }
+
+    /// Widens the log's index range to include the rewritten entries `run`, if that range was only
+    /// inferred and no State has confirmed it. Only live entries are rewritten, so the log must
+    /// have held `run`.
+    fn extend_to_cover(&mut self, run: &AppendedRun) {
+        let from = run.first.index;
+        let last = run.last();
+        if self.start_unknown {
+            self.reset_as_lost(from);
+        }
+        self.lower_start_to(from);
+        if self.is_end_lost && last.index >= self.state.next {
+            self.move_end_to(last.index.saturating_add(1));
+            self.state.last = Some(last);
+        }
+    }
+
+    /// Records that `run` was rewritten after a gap. Only live entries are rewritten, so the lost
+    /// batches did not replace these entries. A suspect range that starts within `run` therefore
+    /// now starts after it.
+    pub(crate) fn confirm_rewritten(&mut self, run: &AppendedRun) {
+        let rewritten = run.first.index..=run.last().index;
+        for suspect in self.suspects.iter_mut().filter(|suspect| rewritten.contains(&suspect.low)) {
+            suspect.low = rewritten.end() + 1;
+        }
+        self.prune_suspects();
+    }
+
+    /// Makes `run` suspect unless the ledger confirms its ids. Call it before recording a rewrite
+    /// of a corrupt group, whose index may point to entries that a lost batch replaced.
+    pub(crate) fn distrust_moved(&mut self, run: &AppendedRun) {
+        let last = run.last();
+        // By Log Matching, the last entry confirms the whole run.
+        if self.certain_id(last.index) == Some(last) {
+            return;
+        }
+        let low = run.first.index;
+        let high = last.index.saturating_add(1);
+        // Each term needs its own range, because these terms may come from different histories.
+        let before = low.checked_sub(1).and_then(|index| self.id(index));
+        let continues_term = before.is_some_and(|id| id.term == last.term);
+        match self.suspects.last_mut() {
+            Some(suspect) if continues_term && suspect.high == low => suspect.high = high,
+            _ => self.suspects.push(SuspectRange { low, high }),
+        }
+        self.prune_suspects();
+    }
+}
