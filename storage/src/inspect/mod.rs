@@ -42,6 +42,7 @@ mod hex;
 mod indexed_gaps;
 pub(crate) mod ledger;
 mod live_entries;
+pub(crate) mod overlay;
 pub(crate) mod prefetch;
 mod report;
 pub(crate) mod salvage;

@@ -144,13 +144,21 @@ pub(crate) fn salvage(
 /// # Errors
 /// `Io`, `NewerFormat`, `NotALog`.
 pub(super) fn read_ledger(fs: &dyn Fs, group: GroupNumber) -> Result<Ledger> {
+    let log = read_store(fs, Codec::default())?.logs.remove(&group);
+    Ok(log.map(|log| log.ledger).unwrap_or_default())
+}
+
+/// Replays the directory as it is, without the inferences that [`salvage`] adds for a repair. The
+/// result has no segment and no log if no header is readable.
+///
+/// # Errors
+/// `Io`, `NewerFormat`, `NotALog`.
+pub(crate) fn read_store(fs: &dyn Fs, codec: Codec) -> Result<Salvage> {
     let headers = SegmentHeaders::read(fs, &list_files(fs)?);
     // A file that could not be read says nothing about the entries.
     let read_failure = headers.troubles.first().cloned();
-    let store = replay_chain(fs, headers, Codec::default())?;
-    let store = store.unwrap_or_else(|| Salvage { read_failure, ..Salvage::default() });
-    let log = store.readable()?.logs.remove(&group);
-    Ok(log.map(|log| log.ledger).unwrap_or_default())
+    let store = replay_chain(fs, headers, codec)?;
+    store.unwrap_or_else(|| Salvage { read_failure, ..Salvage::default() }).readable()
 }
 
 /// Replays the chain that ends with the newest usable segment, if there is one.

@@ -16,6 +16,7 @@ use crate::{
     batch::PAGE,
     error::{Error, Result},
     fs::{Access, Dir, DirEntry, File, Fs, Kind, LockState, read_full},
+    inspect::overlay::read_only,
     layout::{Classified, classify, segment_name},
     segment::header::{BATCHES_OFFSET, SEGMENT_MAGIC, SegmentHeader},
 };
@@ -58,10 +59,6 @@ impl<F: Fs> SingleSegmentFs<F> {
 fn has_magic(front: &[u8]) -> bool {
     let second = front.get(usize::try_from(PAGE).expect("4096")..).unwrap_or_default();
     front.starts_with(&SEGMENT_MAGIC) || second.starts_with(&SEGMENT_MAGIC)
-}
-
-fn read_only<T>() -> io::Result<T> {
-    Err(ErrorKind::ReadOnlyFilesystem.into())
 }
 
 impl<F: Fs> Fs for SingleSegmentFs<F> {

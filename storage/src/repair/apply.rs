@@ -29,6 +29,7 @@ use crate::{
         Plan, Refusal, RepairError, RepairOptions, RepairRequest, Step,
         backup::{Destination, Linker, backup, check_free_space, quarantine_with_note},
         build::SegmentWriter,
+        check::Check,
         copy::copy_groups,
         cursor,
         plan::{LogPlan, PlanMode, RepairWork, SegmentSpec},
@@ -168,7 +169,7 @@ pub(crate) fn execute(
     fs.make_dirs().map_err(|e| Error::io("make directories in", fs.root(), e))?;
     let Some(write) = &work.write else { return Ok(()) };
     quarantine(&**fs, plan)?;
-    let rebuild = Rebuild { work, from: &**fs, replica: repair_options.replica, to: fs };
+    let rebuild = Rebuild { plan, work, from: &**fs, replica: repair_options.replica, to: fs };
     rebuild.run(write.clone(), &how.options, u64::MAX)?;
     Ok(remove(&**fs, plan)?)
 }
@@ -232,6 +233,7 @@ fn quarantine(fs: &dyn Fs, plan: &Plan) -> Result<()> {
 
 /// Writes the planned logs into the directory `to`, which is `from` for a repair in place.
 pub(crate) struct Rebuild<'a> {
+    pub(crate) plan: &'a Plan,
     pub(crate) work: &'a RepairWork,
     pub(crate) from: &'a dyn Fs,
     pub(crate) replica: Option<&'a dyn Fs>,
@@ -239,9 +241,14 @@ pub(crate) struct Rebuild<'a> {
 }
 
 impl Rebuild<'_> {
-    /// Fetches the snapshots, writes the entries in segments of about `size` bytes, and renames the
-    /// segments into place. Only a single log may be split into several segments.
-    pub(crate) fn run(&self, mut spec: SegmentSpec, options: &Options, size: u64) -> Result<()> {
+    /// Fetches the snapshots, writes the entries in segments of about `size` bytes, checks them,
+    /// and renames them into place. Only a single log may be split into several segments.
+    pub(crate) fn run(
+        &self,
+        mut spec: SegmentSpec,
+        options: &Options,
+        size: u64,
+    ) -> Result<(), RepairError> {
         debug_assert!(
             size == u64::MAX || (spec.logs.len() == 1 && spec.copied.is_empty()),
             "several groups cannot be split into segments of {size} bytes"
@@ -285,7 +292,8 @@ impl Rebuild<'_> {
             spec.header.predecessor = Some(writer.finish()?);
             spec.header.id += 1;
         }
-        rename_segments(&**self.to, &names)
+        Check { plan: self.plan, work: self.work, from: self.from, to: &**self.to }.run(&names)?;
+        Ok(rename_segments(&**self.to, &names)?)
     }
 
     fn in_replica(&self, log: &LogPlan) -> Option<LogSource<'_>> {

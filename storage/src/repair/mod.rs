@@ -8,7 +8,7 @@
 //!
 //! 1. Plan again, and check the digest and the accepted loss.
 //! 2. Lock the directory, back it up, and quarantine the damaged files.
-//! 3. Write a new segment in `tmp/`, sync it and rename it into place.
+//! 3. Write a new segment in `tmp/`, sync it, check it, and rename it into place.
 //! 4. Delete the replaced files, open the log and verify it.
 //!
 //! Existing files are never modified. Like every open, a repair writes one new segment: a State
@@ -39,6 +39,7 @@
 mod apply;
 mod backup;
 mod build;
+mod check;
 mod copy;
 mod cursor;
 mod damaged_log;

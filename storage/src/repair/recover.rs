@@ -105,7 +105,7 @@ impl RepairRequest<'_> {
             // DURABILITY: snapshots must be durable before the segments that need them are visible.
             to.sync_dir(dir).map_err(|e| Error::io("sync", to.dir_path(dir), e))?;
         }
-        let rebuild = Rebuild { work, from, replica: self.repair_options.replica, to };
+        let rebuild = Rebuild { plan: &plan, work, from, replica: self.repair_options.replica, to };
         rebuild.run(write.clone(), options, options.segment_size)?;
         drop(lock);
         open_once(to, work, options)?;

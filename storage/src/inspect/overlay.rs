@@ -1,0 +1,92 @@
+//! Presents a chosen set of files as the root of a log directory, so that the replay can read the
+//! directory as it once was, or as it is about to be. Nothing can be written through it.
+
+use std::{
+    any::Any,
+    collections::BTreeMap,
+    io::{self, ErrorKind},
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
+
+use crate::fs::{Access, Dir, DirEntry, File, Fs, Kind};
+
+/// The directory and the name under which each file of an overlay's root is stored.
+pub(crate) type RootFiles = BTreeMap<String, (Dir, String)>;
+
+/// A read-only view of `fs` in which the root consists of `files`.
+#[derive(Debug)]
+pub(crate) struct Overlay<'a> {
+    pub(crate) fs: &'a dyn Fs,
+    pub(crate) files: &'a RootFiles,
+}
+
+pub(super) fn read_only<T>() -> io::Result<T> {
+    Err(ErrorKind::ReadOnlyFilesystem.into())
+}
+
+impl Fs for Overlay<'_> {
+    fn root(&self) -> &Path {
+        self.fs.root()
+    }
+
+    fn list(&self, dir: Dir) -> io::Result<Vec<DirEntry>> {
+        let entry = |name: &String| {
+            let len = self.open(dir, name, Access::Read)?.len()?;
+            Ok(DirEntry { name: name.clone(), kind: Kind::File, len })
+        };
+        if dir == Dir::Root { self.files.keys().map(entry).collect() } else { self.fs.list(dir) }
+    }
+
+    fn open(&self, dir: Dir, name: &str, access: Access) -> io::Result<Arc<dyn File>> {
+        if access != Access::Read {
+            return read_only();
+        }
+        if dir != Dir::Root {
+            return self.fs.open(dir, name, access);
+        }
+        let (dir, name) = self.files.get(name).ok_or(ErrorKind::NotFound)?;
+        self.fs.open(*dir, name, access)
+    }
+
+    fn make_dirs(&self) -> io::Result<()> {
+        read_only()
+    }
+
+    fn create(&self, _: Dir, _: &str) -> io::Result<Arc<dyn File>> {
+        read_only()
+    }
+
+    fn rename(&self, _: (Dir, &str), _: (Dir, &str)) -> io::Result<()> {
+        read_only()
+    }
+
+    fn unlink(&self, _: Dir, _: &str) -> io::Result<()> {
+        read_only()
+    }
+
+    fn sync_dir(&self, _: Dir) -> io::Result<()> {
+        read_only()
+    }
+
+    fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
+        read_only()
+    }
+
+    fn lock_holder(&self) -> Option<String> {
+        None
+    }
+
+    fn free_space(&self) -> io::Result<u64> {
+        self.fs.free_space()
+    }
+
+    fn random(&self) -> io::Result<u64> {
+        self.fs.random()
+    }
+
+    fn now(&self) -> Duration {
+        self.fs.now()
+    }
+}

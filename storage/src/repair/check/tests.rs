@@ -1,0 +1,52 @@
+//! Executes plans that a faulty planner could make.
+
+use std::sync::Arc;
+
+use super::*;
+use crate::{
+    Entry, Log, Options,
+    fs::sim::SimFs,
+    repair::{ApplyOptions, RepairOptions, apply::execute, plan},
+};
+
+/// Plans to drop the last of five committed entries, lets `falsify` edit the plan, and returns the
+/// refusal.
+fn refusal(falsify: impl FnOnce(&mut LogPlan, &mut Ledger)) -> String {
+    let sim = SimFs::new(1);
+    let fs: Arc<dyn Fs> = Arc::new(sim.clone());
+    let options = Options::new().segment_size(64 << 10).background(false);
+    let mut log = Log::create_on(Arc::clone(&fs), options).unwrap();
+    log.save_vote(2, 1).unwrap();
+    log.append(&[1, 2, 3, 4, 5].map(|index| Entry::new(index, 1, "set x"))).unwrap();
+    log.save_commit(5).unwrap();
+    log.close().unwrap();
+    let request = RepairOptions { keep_to: Some(4), ..RepairOptions::default() };
+    let mut plan = plan(&*fs, &request).unwrap();
+    let RepairWork { local, write, .. } = &mut **plan.work.as_mut().unwrap();
+    falsify(&mut write.as_mut().unwrap().logs[0], &mut local.logs.get_mut(&0).unwrap().ledger);
+    let names = sim.names(Dir::Root);
+    let error = execute(&fs, &request, &plan, &ApplyOptions::default()).unwrap_err();
+    assert_eq!(sim.names(Dir::Root), names);
+    error.to_string()
+}
+
+#[test]
+fn a_repair_that_reverts_the_vote_is_refused() {
+    let why = refusal(|log, _| log.state.hard_state.vote = None);
+    assert!(why.contains("lose its vote of term 2"), "{why}");
+}
+
+#[test]
+fn a_repair_that_drops_more_than_it_announced_is_refused() {
+    let why = refusal(|log, _| log.sources[0].last = 3);
+    assert!(why.contains("lose committed entries among 1..4"), "{why}");
+}
+
+#[test]
+fn a_repair_that_commits_a_suspect_entry_is_refused() {
+    let why = refusal(|_, ledger| {
+        ledger.state.hard_state.commit = 2;
+        ledger.add_gap();
+    });
+    assert!(why.contains("commit entry 3, which is in doubt"), "{why}");
+}
