@@ -12,6 +12,7 @@
 
 mod group;
 mod replay;
+mod waiting;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,6 +32,7 @@ use crate::{
         chain::{ChainScan, SegmentHeaders},
         envelopes::unlock,
         ledger::{Ledger, accept::accept_snapshot},
+        overlay::Overlay,
         prefetch::ScanDepth,
     },
     layout::{SegmentId, SnapshotName},
@@ -115,6 +117,7 @@ pub(crate) fn salvage(
     }
     let codec = unlock(fs, newest, options)?;
     let Some(mut store) = replay_chain(fs, headers, codec)? else { return Ok(None) };
+    waiting::reassess(fs, names, &mut store)?;
     let newest = store.newest().header.id;
     let records_writers = store.newest().header.format.records_writers();
     for log in store.logs.values_mut() {
@@ -260,6 +263,16 @@ impl LogSource<'_> {
     /// Returns the id that the group's snapshot files carry.
     pub(crate) fn log_id(&self) -> LogId {
         self.store.log_id.of_group(self.log.number)
+    }
+
+    /// Opens a segment in which the ledger locates entries. Also returns its sealed length.
+    pub(crate) fn open_segment(&self, id: SegmentId) -> Result<(SegmentFile, Option<u64>)> {
+        let Some(preserved) = &self.log.preserved else {
+            let sealed_len = self.store.segment(id).and_then(|segment| segment.sealed_len);
+            return Ok((SegmentFile::open(self.fs, id)?, sealed_len));
+        };
+        let fs = Overlay { fs: self.fs, files: &preserved.files };
+        Ok((SegmentFile::open(&fs, id)?, preserved.sealed_lens.get(&id).copied()))
     }
 
     pub(crate) fn snapshot_name(&self, id: EntryId) -> String {

@@ -273,6 +273,17 @@ impl ReplayState {
         Error::corrupt(&path, 0, Reason::MissingSnapshot, Evidence::Marked)
     }
 
+    /// Returns the groups whose corruption the next State will be the first to record.
+    pub(super) fn newly_corrupt(&self, outline: &SegmentOutline) -> CorruptGroups {
+        let mut groups = self.corrupt_groups.clone();
+        groups.retain(|number, corruption| {
+            let known = outline.rows.get(number).and_then(|row| row.corruption);
+            corruption.is_permanent()
+                && (corruption.segment == self.segment.id() || known != Some(*corruption))
+        });
+        groups
+    }
+
     /// Returns the segments to preserve in `quarantine/`: those with newly found corruption, and
     /// those that a missing segment has cut off from the chain. `segments` lists the existing
     /// files.
@@ -282,15 +293,8 @@ impl ReplayState {
         chain: &Chain,
         segments: &BTreeMap<SegmentId, u64>,
     ) -> BTreeSet<SegmentId> {
-        let is_new = |(number, corruption): &(&GroupNumber, &GroupCorruption)| {
-            let known = outline.rows.get(number).and_then(|row| row.corruption);
-            corruption.is_permanent()
-                && (corruption.segment == self.segment.id()
-                    || known.is_none_or(|known| known != **corruption))
-        };
-        let new =
-            self.corrupt_groups.iter().filter(is_new).map(|(_, corruption)| corruption.segment);
-        let mut quarantined: BTreeSet<SegmentId> = new.collect();
+        let mut quarantined: BTreeSet<SegmentId> =
+            self.newly_corrupt(outline).values().map(|corruption| corruption.segment).collect();
         if let Some(last) = chain.lost.last() {
             let in_chain: BTreeSet<_> = chain.segments.iter().map(|it| it.segment.id()).collect();
             let oldest = outline.hard_states.shared.oldest_segment.min(last.corruption.segment);

@@ -21,6 +21,7 @@ mod faulty;
 mod index_builders;
 pub(crate) mod keys;
 pub(crate) mod outline;
+pub(crate) mod preserved;
 pub(crate) mod replay;
 pub(crate) mod report;
 mod sealed;
@@ -37,7 +38,7 @@ use crate::{
     batch::{
         BadPayload, PAGE,
         change::Change,
-        groups::{GroupNumber, changes::GroupChanges, state_bytes_of},
+        groups::{GroupNumber, changes::GroupChanges, corruption::CorruptGroups, state_bytes_of},
         state::RECOVERY_SLOT,
         vectored::CachedBytes,
     },
@@ -142,7 +143,12 @@ pub(crate) fn open(fs: Arc<dyn Fs>, mut options: Options, needs_group0: bool) ->
             "raised segment_size to fit the metadata of all groups"
         );
     }
+    preserved::preserve(&*fs, &diagnosis.inventory, &diagnosis.newly_corrupt);
+    let corrupt = diagnosis.newest.corrupt_groups.clone();
     let (wal, mut report) = commit(fs, options, diagnosis)?;
+    if report.group_count.is_some() && report.read_only.is_none() {
+        preserved::release(&*wal.fs, &corrupt);
+    }
     report.took = started.elapsed();
     if report.rotated_from.is_some() {
         keys::warn_if_weak(&wal.options);
@@ -202,6 +208,8 @@ struct Diagnosis {
     faulty: Suspects,
     /// Segments to preserve in `quarantine/`.
     quarantined: BTreeSet<SegmentId>,
+    /// The corrupt groups that no State records yet.
+    newly_corrupt: CorruptGroups,
     report: RecoveryReport,
 }
 
@@ -297,6 +305,7 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
         codec,
         sealed,
         inventory,
+        newly_corrupt: newest.newly_corrupt(&outline),
         newest,
         next_group: header.recorded(outline.hard_states.shared).map(|shared| shared.next_group),
         offsets: WriteOffsets::new(fs.block(), durable.seq, durable.end)

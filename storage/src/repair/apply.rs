@@ -23,7 +23,7 @@ use crate::{
     },
     layout::{SnapshotName, segment_name},
     log::groups::Groups,
-    open::report::RecoveryReport,
+    open::{preserved::preserve, report::RecoveryReport},
     options::Options,
     repair::{
         Plan, Refusal, RepairError, RepairOptions, RepairRequest, Step,
@@ -169,6 +169,10 @@ pub(crate) fn execute(
     fs.make_dirs().map_err(|e| Error::io("make directories in", fs.root(), e))?;
     let Some(write) = &work.write else { return Ok(()) };
     quarantine(&**fs, plan)?;
+    let waiting = write.copied.iter().map(|number| &work.local.logs[number]);
+    let unmarked = waiting.filter(|log| !log.is_marked_corrupt);
+    let newly_corrupt = unmarked.filter_map(|log| Some((log.number, log.corruption?)));
+    preserve(&**fs, &found, &newly_corrupt.collect());
     let rebuild = Rebuild { plan, work, from: &**fs, replica: repair_options.replica, to: fs };
     rebuild.run(write.clone(), &how.options, u64::MAX)?;
     Ok(remove(&**fs, plan)?)

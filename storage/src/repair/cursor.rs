@@ -18,10 +18,7 @@ use crate::{
         ledger::{EntryRange, EntryStatus, Origin},
         salvage::LogSource,
     },
-    segment::{
-        file::SegmentFile,
-        scan::{Scan, ScanStep},
-    },
+    segment::scan::{Scan, ScanStep},
 };
 
 /// A callback that receives each entry and returns whether to continue.
@@ -72,8 +69,7 @@ fn read_range(
     else {
         return Err(Error::corrupt(source.fs.root(), 0, Reason::Payload, Evidence::Chain));
     };
-    let segment = SegmentFile::open(source.fs, location.segment)?;
-    let end = source.store.segment(location.segment).and_then(|salvaged| salvaged.sealed_len);
+    let (segment, end) = source.open_segment(location.segment)?;
     let context = segment.read_context(end.or(Some(u64::MAX)));
     let corrupt = |offset, reason| Error::corrupt(&segment.path, offset, reason, Evidence::Chain);
     if segment.header.mode() != source.store.codec.mode() {

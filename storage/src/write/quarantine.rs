@@ -84,7 +84,7 @@ fn have_same_contents(a: &dyn File, b: &dyn File) -> io::Result<bool> {
 }
 
 /// Copies a file, if `quarantine/` is on another disk or the file system has no hard links.
-fn copy(fs: &dyn Fs, from: &dyn File, target: &str) -> io::Result<()> {
+pub(crate) fn copy(fs: &dyn Fs, from: &dyn File, target: &str) -> io::Result<()> {
     let part = format!("{target}.part");
     let len = from.len()?;
     match fs.unlink(Dir::Quarantine, &part) {

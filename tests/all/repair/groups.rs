@@ -93,6 +93,12 @@ fn the_default_log_is_repaired_after_an_open_marked_it_corrupt() {
     let store = Store::new().unwrap();
     let (alone, helped) =
         (store.with_corrupt_default_log().unwrap(), store.with_corrupt_default_log().unwrap());
+    let preserved = alone.kill_image();
+    assert_eq!(repair(&preserved, &RepairOptions::default()).unwrap().0.loss, None);
+    assert!(store.has_default_log(&preserved));
+    for name in alone.names(hardlog::fs::Dir::Quarantine) {
+        alone.remove_file(hardlog::fs::Dir::Quarantine, &name);
+    }
     let (planned, _) = repair(&alone, &RepairOptions::default()).unwrap();
     assert!(planned.loss.is_some(), "{:?}", planned.steps);
     let again = plan(&alone, &RepairOptions::default()).unwrap();

@@ -1,6 +1,9 @@
 //! What the salvage knows about one group, and the effect of each record on it. Does no I/O.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use crate::{
     batch::{
@@ -17,6 +20,7 @@ use crate::{
     inspect::{
         contribution::IndexedLoss,
         ledger::{EntryLocation, EntryStatus, Ledger, Origin},
+        overlay::RootFiles,
     },
     layout::SegmentId,
     segment::{header::BATCHES_OFFSET, walk::Gap},
@@ -60,6 +64,15 @@ pub(crate) struct SalvagedLog {
     pub(crate) lost_in: Option<SegmentId>,
     /// The group may have lost a batch that a flagged index file describes.
     pub(crate) has_indexed_loss: bool,
+    /// Set if the ledger locates the entries in preserved files instead of the current segments.
+    pub(super) preserved: Option<Arc<PreservedFiles>>,
+}
+
+/// The segments of the directory at the time when a group was found corrupt.
+#[derive(Debug)]
+pub(super) struct PreservedFiles {
+    pub(super) files: RootFiles,
+    pub(super) sealed_lens: BTreeMap<SegmentId, u64>,
 }
 
 /// A segment that has lost batches.

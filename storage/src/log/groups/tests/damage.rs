@@ -141,7 +141,9 @@ fn a_gap_in_a_sealed_segment_stops_the_groups_that_need_its_batches() {
             assert_eq!(groups.get(2).expect("has trimmed past the gap").first_log_index(), 3);
         } else {
             assert_eq!(reason(groups.get(2)), Reason::BatchHead, "{report}");
-            assert_eq!(fs.names(Dir::Quarantine), [name]);
+            let mut damaged = fs.names(Dir::Quarantine);
+            damaged.retain(|name| !name.contains(".at-"));
+            assert_eq!(damaged, [name]);
             let info = groups.list().remove(1);
             assert!(info.damage.is_some_and(|damage| damage.group == Some(2)));
         }

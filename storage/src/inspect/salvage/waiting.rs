@@ -1,0 +1,65 @@
+//! Assesses each corrupt group from the files that were preserved when its damage was found. See
+//! `open::preserved`.
+
+use std::sync::Arc;
+
+use super::{
+    Salvage,
+    group::{PreservedFiles, SalvagedLog},
+    read_store,
+};
+use crate::{
+    batch::hard_state::GroupHardState,
+    directory::Inventory,
+    error::Result,
+    fs::{Dir, Fs},
+    inspect::overlay::{Overlay, RootFiles},
+    layout::segment_name,
+    open::preserved::Preserved,
+};
+
+/// Replaces the log of each group that State records as corrupt, if its files were preserved.
+pub(super) fn reassess(fs: &dyn Fs, names: &Inventory, store: &mut Salvage) -> Result<()> {
+    if !store.logs.values().any(|log| log.is_marked_corrupt) {
+        return Ok(());
+    }
+    for state in Preserved::all(fs)? {
+        let files = root_files(&state, names);
+        let mut then = read_store(&Overlay { fs, files: &files }, store.codec.clone())?;
+        let lens = then.segments.iter().filter_map(|it| Some((it.header.id, it.sealed_len?)));
+        let preserved = Arc::new(PreservedFiles { files, sealed_lens: lens.collect() });
+        for log in store.logs.values_mut().filter(|log| log.is_marked_corrupt) {
+            let hard_state = log.ledger.state.hard_state;
+            if then.log_id == store.log_id
+                && log.corruption.is_some_and(|cause| state.describes(log.number, &cause))
+                && let Some(earlier) = then.logs.remove(&log.number)
+                && earlier.ledger.state.hard_state.same_promise(&hard_state)
+            {
+                adopt(log, SalvagedLog { preserved: Some(Arc::clone(&preserved)), ..earlier });
+            }
+        }
+    }
+    Ok(())
+}
+
+fn root_files(state: &Preserved, names: &Inventory) -> RootFiles {
+    let kept = state.files.iter().map(|(name, at)| (name.clone(), (Dir::Quarantine, at.clone())));
+    // An operator may have put an intact copy of a sealed segment back.
+    let sealed = names.segments.range(..state.newest).map(|(&id, _)| segment_name(id));
+    kept.chain(sealed.map(|name| (name.clone(), (Dir::Root, name)))).collect()
+}
+
+/// Takes the contents of `log` from `earlier`, and keeps its place in the current segments.
+fn adopt(log: &mut SalvagedLog, mut earlier: SalvagedLog) {
+    // An open or a repair may have recorded a loss since.
+    let state = &mut earlier.ledger.state;
+    GroupHardState::of(&log.ledger.state).copy_to(state);
+    state.maybe_lost = state.maybe_lost.into_iter().chain(log.initial.maybe_lost).min();
+    *log = SalvagedLog {
+        initial: std::mem::take(&mut log.initial),
+        initial_write_seq: log.initial_write_seq,
+        corruption: log.corruption,
+        is_marked_corrupt: true,
+        ..earlier
+    };
+}
