@@ -76,7 +76,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     out.clear_progress();
     let name = name(&args.dir);
     let output = args.output.clone().unwrap_or_else(|| format!("{name}.bundle.tar").into());
-    let mut file = StagedFile::new(&output, false)?;
+    let mut file = StagedFile::new(&output)?;
     let mut tar = tar::Writer::new(&mut file, &name, disk.now());
     let mut list = BundleListing::default();
     out.spinner("bundling");

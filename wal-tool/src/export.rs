@@ -75,8 +75,7 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     if args.all_groups {
         check_whole(&fs, report)?;
     }
-    let mut file =
-        args.output.as_deref().map(|to| StagedFile::new(to, args.plaintext)).transpose()?;
+    let mut file = args.output.as_deref().map(StagedFile::new).transpose()?;
     let to: Box<dyn Write + '_> = match &mut file {
         Some(file) => Box::new(file),
         None => Box::new(out.writer()),

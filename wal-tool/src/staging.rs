@@ -283,8 +283,8 @@ impl StagedFile {
     const BUFFER: usize = 256 << 10;
 
     /// Creates the staging file for `destination`, which must not exist. On Unix, only the owner
-    /// can read a file that `is_private`.
-    pub(crate) fn new(destination: &Path, is_private: bool) -> Result<Self, Failure> {
+    /// can read it, because every such file can hold stored data.
+    pub(crate) fn new(destination: &Path) -> Result<Self, Failure> {
         outside(destination)?;
         if fs::symlink_metadata(destination).is_ok() {
             let text =
@@ -294,10 +294,8 @@ impl StagedFile {
         let partial = partial(destination);
         let mut options = fs::OpenOptions::new();
         options.write(true).create_new(true);
-        if is_private {
-            #[cfg(unix)]
-            std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        }
+        #[cfg(unix)]
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
         let (cleanup, file) = CleanupGuard::create(&partial, || options.open(&partial))
             .map_err(|e| Failure::Io(format!("create {}: {e}", partial.display())))?;
         let to = BufWriter::with_capacity(Self::BUFFER, file);

@@ -98,8 +98,7 @@ pub(super) fn export(args: &ExportArgs, keys: &[MasterKey], out: &mut Out) -> Co
         Some(_) => out.spinner("exporting"),
         None => out.spinner_if_redirected("exporting"),
     }
-    let mut file =
-        args.output.as_deref().map(|to| StagedFile::new(to, args.plaintext)).transpose()?;
+    let mut file = args.output.as_deref().map(StagedFile::new).transpose()?;
     let mut to: Box<dyn Write + '_> = match &mut file {
         Some(file) => Box::new(file),
         None => Box::new(out.writer()),

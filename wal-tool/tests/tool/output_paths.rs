@@ -146,3 +146,17 @@ fn a_log_with_snapshots_on_another_disk_can_be_copied_and_repaired() {
     );
     assert!(tool(home, "export n1").stdout == export);
 }
+
+#[cfg(unix)]
+#[test]
+fn only_the_owner_can_read_an_output_with_payloads() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    crate::directories::write_to(&crate::directories::healthy(), &home.path().join("n1"));
+    for (command, file) in [("bundle", "a"), ("export", "b"), ("snapshot export", "c")] {
+        tool(home.path(), &format!("{command} n1 -o {file}"));
+        let found = std::fs::metadata(home.path().join(file)).expect("the output exists");
+        assert_eq!(found.permissions().mode() & 0o777, 0o600, "{command}");
+    }
+}
