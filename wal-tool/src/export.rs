@@ -120,7 +120,8 @@ fn check_whole(fs: &DiskFs, report: &VerifyReport) -> Result<(), Failure> {
     if matches!(report.lock, LockState::Held(_)) {
         return Err(Error::Locked { path: fs.root().into(), holder: fs.lock_holder() }.into());
     }
-    if matches!(report.outcome_as_copy(), Outcome::Clean | Outcome::Heals) {
+    // A lost vote that a slot records is no obstacle, because the export has that slot.
+    if matches!(report.outcome(), Outcome::Clean | Outcome::Heals) && report.losses().count() == 0 {
         return Ok(());
     }
     Err(Failure::Damaged(format!(

@@ -481,8 +481,12 @@ fn print_applied(applied: &Applied, dir: &Path, backup: &Path, out: &mut Out) ->
     let verdict = out.styled(Style::Strong, report.outcome().name());
     out.line(&format!("RESULT  {verdict} after full verification"))?;
     verify::print_corrupt_groups(report, out)?;
-    if plan.vows_doubtful {
+    if plan.vows_doubtful || report.vote_maybe_lost() {
         out.line(verify::VOTE_WARNING)?;
+    } else if plan.loss.is_some() {
+        let step = "if the node has peers, start it so that it does not vote until it has caught \
+                    up; for hardlog-kv, pass --abstain";
+        paragraph("  next: ", step, out)?;
     }
     Ok(())
 }

@@ -232,6 +232,9 @@ fn verdict(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
     let is_only_faulty = count > 0 && count == report.count(Severity::Error);
     let (style, message) = match outcome {
         Outcome::Damaged if is_only_faulty => (Style::Warn, faulty.as_str()),
+        Outcome::Clean | Outcome::Heals if report.vote_maybe_lost() => {
+            (Style::Bad, "the log will open, but a vote may be lost")
+        }
         Outcome::Clean => (Style::Good, "the log will open normally"),
         Outcome::Heals if report.findings.iter().any(verify::is_group_warning) => {
             (Style::Warn, "the healthy groups will open")

@@ -315,7 +315,7 @@ fn advice(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
             number::grouped(lost)
         ))?;
     }
-    if report.findings.iter().any(|finding| finding.code == Code::W107) {
+    if report.vote_maybe_lost() {
         out.line(VOTE_WARNING)?;
     } else if next::may_heal(report) && next::repair(dir).is_some() {
         out.line("  If the node repairs from peers, as hardlog-kv does, start it. Otherwise:")?;

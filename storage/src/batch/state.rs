@@ -27,6 +27,16 @@ pub(crate) const RECOVERY_SLOT: u64 = u64::MAX;
 /// The value of [`RECOVERY_SLOT`] if entries may be lost, but no vote.
 const TAIL_IN_DOUBT: &[u8] = &[1];
 
+/// Returns whether [`LogState::mark_vote_in_doubt`] has left its record. `slot` returns the
+/// plaintext of the slot with this key and class.
+pub(crate) fn records_lost_vote<'a>(slot: impl Fn(u64, Class) -> Option<&'a [u8]>) -> bool {
+    let is_repaired = slot(REPAIRED_SLOT, Class::Promise).is_some();
+    let is_raft_node = slot(FIRST_MEMBERS_SLOT, Class::Ordered).is_some()
+        && slot(NODE_SLOT, Class::Ordered).map_or(is_repaired, slots::is_identity);
+    is_raft_node && slot(ABSTAIN_SLOT, Class::Promise) == Some(VOTE_IN_DOUBT)
+        || slot(RECOVERY_SLOT, Class::Ordered) == Some(VOTE_IN_DOUBT)
+}
+
 /// The contents of a State section. See "State" in `docs/format.md`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogState {

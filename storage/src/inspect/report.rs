@@ -6,7 +6,7 @@ use std::{fmt, path::PathBuf, time::Duration};
 use bytes::Bytes;
 
 use crate::{
-    batch::{Class, SnapshotMark, groups::GroupNumber},
+    batch::{Class, SnapshotMark, groups::GroupNumber, state::records_lost_vote},
     entry::{EntryId, Index, LogId, Term},
     envelope::{KeyId, Mode},
     fs::LockState,
@@ -45,6 +45,13 @@ impl Summary {
     #[must_use]
     pub fn slot(&self, key: u64) -> Option<Bytes> {
         self.meta.iter().find(|(found, ..)| *found == key).map(|(.., value)| value.clone())
+    }
+
+    fn records_lost_vote(&self) -> bool {
+        records_lost_vote(|key, class| {
+            let found = self.meta.iter().find(|slot| (slot.0, slot.1) == (key, class));
+            found.map(|(.., value)| &value[..])
+        })
     }
 }
 
@@ -308,12 +315,24 @@ impl VerifyReport {
         self.findings.iter().filter(|finding| matches!(finding.code, Code::W106 | Code::W107))
     }
 
+    /// Returns whether any log may have lost a vote: the newest segment is truncated (W107), or an
+    /// open or a repair has recorded such a loss in the slots of `hardlog-raft` or of an adapter.
+    /// That record is not visible if the report is [`unauthenticated`](Self::unauthenticated).
+    #[must_use]
+    pub fn vote_maybe_lost(&self) -> bool {
+        let mut logs = self.groups.iter().map(|group| &group.log).chain([&self.summary]);
+        self.findings.iter().any(|finding| finding.code == Code::W107)
+            || logs.any(Summary::records_lost_vote)
+    }
+
     /// Returns the result for a backup or another copy, which must not only open but be complete.
-    /// It is [`Self::outcome`], except that [losses](Self::losses) count as damage.
+    /// It is [`Self::outcome`], except that [losses](Self::losses) and a
+    /// [lost vote](Self::vote_maybe_lost) count as damage.
     #[must_use]
     pub fn outcome_as_copy(&self) -> Outcome {
+        let has_loss = self.losses().next().is_some() || self.vote_maybe_lost();
         match self.outcome() {
-            Outcome::Clean | Outcome::Heals if self.losses().next().is_some() => Outcome::Damaged,
+            Outcome::Clean | Outcome::Heals if has_loss => Outcome::Damaged,
             outcome => outcome,
         }
     }

@@ -246,3 +246,25 @@ fn recover_reports_the_entries_that_are_lost_at_the_start() {
     let printed = text(&tool(home, "recover n1 --output again --format ndjson").stdout);
     assert!(printed.contains(r#""trimmed":"1.."#), "{printed}");
 }
+
+#[test]
+fn a_lost_vote_is_still_reported_after_an_open_has_recorded_it() {
+    use hardlog::{Class, Entry, Log, Options};
+
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    let dir = home.path().join("n1");
+    let options = || Options::new().segment_size(128 << 10);
+    let mut log = Log::create(&dir, options()).expect("create the log");
+    log.save_meta(u64::MAX, Class::Ordered, b"").expect("write the adapters' slot");
+    log.append(&[Entry::new(1, 1, vec![7; 20_000])]).expect("append an entry");
+    log.close().expect("close the log");
+    assert!(!text(&tool(home.path(), "verify n1").stdout).contains("vote may be lost"));
+    let file = std::fs::File::options().write(true).open(dir.join(format!("{:020}.wal", 1)));
+    file.and_then(|file| file.set_len(20_001)).expect("truncate the segment");
+    Log::open(&dir, options()).and_then(|(log, _)| log.close()).expect("open the log");
+    for command in ["verify n1", "status n1", "backup n1 first"] {
+        let output = tool(home.path(), command);
+        assert!(text(&output.stdout).contains("vote may be lost"), "{output:?}");
+    }
+    assert_eq!(code(&tool(home.path(), "backup n1 second")), 3);
+}
