@@ -23,7 +23,7 @@ use crate::{
     exit::{self, CommandResult, Failure},
     groups, json, next, number,
     out::{Out, Style, note},
-    source::Source,
+    source::{Source, pin_briefly},
     verify,
 };
 
@@ -143,6 +143,7 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
         ));
     }
     let source = Source::open(&args.dir)?;
+    pin_briefly(source.fs());
     if let Some(id) = args.segment
         && !inspect::list_files(source.fs())?.segments.contains_key(&id)
     {
@@ -193,6 +194,8 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
             let commands = [next::verify(&args.dir), next::repair_with_note(&args.dir)];
             out.next(&commands)?;
         }
+    } else if let Some(trouble) = report.troubles.first() {
+        note(&trouble.to_string());
     }
     Ok(code)
 }

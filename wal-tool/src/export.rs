@@ -33,6 +33,7 @@ use crate::{
     groups, json, keys, next, number,
     out::{Out, note},
     snapshot::store,
+    source::pin_briefly,
     staging::StagedFile,
 };
 
@@ -64,6 +65,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
     let fs = DiskFs::new(&args.dir);
+    pin_briefly(&fs);
     let options = keys::unlock_for_export(&fs, keys, args.plaintext)?;
     match args.output {
         Some(_) => out.spinner("exporting"),
@@ -179,7 +181,7 @@ impl Exporter<'_> {
         *is_damaged |= !snapshot(store, &report.summary, lines)?;
         let mut entries = 0;
         let mut written = Ok(());
-        window.entries(*fs, 0..=u64::MAX, &mut |row| {
+        let read = window.entries(*fs, 0..=u64::MAX, &mut |row| {
             written = match row {
                 LiveItem::Entry(entry) if entry.sound => {
                     entries += 1;
@@ -196,8 +198,12 @@ impl Exporter<'_> {
                 _ => Ok(()),
             };
             if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        })?;
+        });
         written?;
+        if *is_damaged || read.is_err() {
+            report.check_unchanged(*fs)?;
+        }
+        read?;
         let code = if *is_damaged { DAMAGED } else { exit::CLEAN };
         Ok(lines.end("wal-tool.export.end/1", Some(entries), code)?)
     }

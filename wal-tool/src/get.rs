@@ -15,7 +15,7 @@ use crate::{
     exit::{self, CLEAN, CommandResult, DAMAGED, Failure},
     groups, json, next, number,
     out::{COLUMNS, Out, Style},
-    source::Source,
+    source::{Source, pin_briefly},
     verify,
 };
 
@@ -40,6 +40,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
     let source = Source::open(&args.dir)?;
+    pin_briefly(source.fs());
     let window = LiveEntries::with_keys(source.fs(), args.selector.key, keys)?;
     let index = args.index;
     let span = window.span();
@@ -52,6 +53,12 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     }
     let mut result = Ok(DAMAGED);
     window.entries(source.fs(), index..=index, &mut |row| {
+        if !matches!(row, LiveItem::Entry(entry) if entry.sound)
+            && let Err(changed) = window.report().check_unchanged(source.fs())
+        {
+            result = Err(changed.into());
+            return ControlFlow::Break(());
+        }
         result = match row {
             LiveItem::Entry(entry) => entry_found(args, &window, entry, out),
             LiveItem::Missing(_, why) => missing(args, why, out).map(|()| DAMAGED),

@@ -6,6 +6,8 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    thread,
+    time::Duration,
 };
 
 use hardlog::{
@@ -14,6 +16,9 @@ use hardlog::{
 };
 
 use crate::exit::Failure;
+
+/// How long a reader makes the writer defer deletions, so that a stalled one cannot fill the disk.
+const PIN_TIME: Duration = Duration::from_secs(10);
 
 /// A file system view of the path argument.
 #[derive(Debug)]
@@ -46,6 +51,19 @@ impl Source {
             Self::Dir(fs) => fs,
             Self::File(fs) => fs,
         }
+    }
+}
+
+/// Asks the writer of a log in use to keep its files for [`PIN_TIME`], or until this process ends.
+/// Errors are ignored, because the caller has to notice deleted files anyway.
+pub(crate) fn pin_briefly(fs: &dyn Fs) {
+    if fs.lock_state().may_be_live()
+        && let Ok(pin) = hardlog::backup::pin(fs)
+    {
+        let _ = thread::Builder::new().spawn(move || {
+            thread::sleep(PIN_TIME);
+            drop(pin);
+        });
     }
 }
 

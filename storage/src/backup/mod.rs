@@ -230,7 +230,12 @@ fn prepare_target(from: &dyn Fs, to: &dyn Fs) -> Result<()> {
     to.make_dirs().map_err(|e| Error::io("make", to.root(), e))
 }
 
-fn pin(fs: &dyn Fs) -> io::Result<Box<dyn Any + Send + Sync>> {
+/// [Pins](Fs::pin) a log, and retries while the writer probes for pins. For wal-tool.
+///
+/// # Errors
+/// As [`Fs::pin`].
+#[doc(hidden)]
+pub fn pin(fs: &dyn Fs) -> io::Result<Box<dyn Any + Send + Sync>> {
     for _ in 1..PIN_ATTEMPTS_MAX {
         match fs.pin() {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => fs.wait(PIN_INTERVAL),

@@ -20,16 +20,17 @@ use crate::{
     entry::{EntryId, Index, Term},
     envelope::{Codec, MasterKey},
     error::Result,
-    fs::Fs,
+    fs::{Dir, Fs},
     hard_state::HardState,
     inspect::{
+        changed::check_exists,
         envelopes::GroupDecoder,
         finding::{Code, Finding, ReadFailure},
         report::{Role, SegmentReport, VerifyReport},
         stored_entry::StoredEntry,
         verify::{Verified, VerifyOptions, verify_with_segments},
     },
-    layout::SegmentId,
+    layout::{SegmentId, segment_name},
     segment::{
         file::SegmentFile,
         scan::FoundBatch,
@@ -225,7 +226,14 @@ fn dump_to(
         if flow.is_break() || segment.role == Role::Unreadable {
             continue;
         }
-        match emitter.segment(fs, segment, report.lock.is_held()) {
+        let read = emitter.segment(fs, segment, report.lock.is_held());
+        let is_stopped = read.as_ref().is_ok_and(|(flow, _)| flow.is_break());
+        if let Err(e) = check_exists(fs, Dir::Root, &segment_name(segment.id))
+            && !is_stopped
+        {
+            troubles.push(ReadFailure::new(segment.file.clone(), e));
+        }
+        match read {
             Ok((next, stopped)) => {
                 flow = next;
                 position = Some(stopped);
@@ -305,8 +313,12 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
     ) -> Result<(ControlFlow<()>, ResumePoint)> {
         let file = SegmentFile { last_seq: row.last_seq, ..SegmentFile::open(fs, row.id)? };
         let mut flow = ControlFlow::Continue(());
+        let is_reclaimed = || check_exists(fs, Dir::Root, &segment_name(row.id)).is_err();
         let (ending, _) =
             file.walk((row.role == Role::Sealed).then_some(row.end), true, |event| {
+                if !matches!(event, WalkEvent::State(..) | WalkEvent::Batch(..)) && is_reclaimed() {
+                    return ControlFlow::Break(());
+                }
                 flow = self.on_event(&file, event);
                 flow
             })?;

@@ -33,6 +33,7 @@
 
 mod analyze;
 pub(crate) mod chain;
+mod changed;
 pub(crate) mod contribution;
 mod diff;
 mod dump;

@@ -57,3 +57,31 @@ fn a_live_log_is_never_reported_as_damaged() {
     let output = tool(home.path(), "status n1");
     assert!(text(&output.stdout).contains("free: no process has the log open"), "{output:?}");
 }
+
+#[test]
+fn a_reader_says_that_the_log_changed_underneath() {
+    use std::{io::Read, process::Stdio};
+
+    for command in ["export n1", "dump n1 --format ndjson --value hex"] {
+        let home = tempfile::tempdir().expect("create a temporary directory");
+        let dir = home.path().join("n1");
+        let options = || Options::new().segment_size(256 << 10).background(false);
+        let mut log = Log::create(&dir, options()).expect("create the log");
+        for index in 1..=100 {
+            log.append(&[hardlog::Entry::new(index, 1, vec![7; 30_000])]).expect("append");
+        }
+        // The reader pins only a log that is open, so this has the effect of an expired pin.
+        log.close().expect("close the log");
+        let mut reader = crate::installed();
+        reader.args(command.split(' ')).current_dir(home.path());
+        let reader = reader.stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut reader = reader.spawn().expect("start the tool");
+        reader.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("read the output");
+        let (mut log, _) = Log::open(&dir, options()).expect("open the log");
+        log.trim_prefix(100).expect("trim the log");
+        log.reclaim().expect("delete the segments");
+        let output = reader.wait_with_output().expect("wait for the tool");
+        assert_eq!(code(&output), 4, "{command}");
+        assert!(text(&output.stderr).contains("the log changed"), "{}", text(&output.stderr));
+    }
+}

@@ -135,7 +135,9 @@ fn read(file: &fs::File) -> Option<String> {
 /// Returns the state of the lock without acquiring it.
 pub(super) fn state(dirs: &Dirs) -> LockState {
     let root = dirs.get(Dir::Root).ok();
-    let flocked = root.as_ref().and_then(|root| system::flock_holder(root, LOCK));
+    // The lock on the directory remains if an operator has deleted `LOCK`.
+    let holder = |name| system::flock_holder(root.as_ref()?, name);
+    let flocked = holder(LOCK).or_else(|| holder("."));
     classify(dirs, flocked, root.is_some_and(|root| system::reports_flocks(&root)))
 }
 

@@ -224,6 +224,8 @@ fn the_lock_is_exclusive_and_its_text_is_cleared_on_release() {
     }
     let text = other.lock_holder().unwrap();
     fs::remove_file(dir.path().join("log/LOCK")).unwrap();
+    #[cfg(target_os = "linux")]
+    assert!(other.lock_state().is_held());
     for second in [&disk, &other] {
         let error = second.lock().map(drop).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::WouldBlock, "still locked after LOCK was deleted");
