@@ -1,4 +1,4 @@
-//! Determines from a flagged index file what the unreadable batches of a sealed segment held.
+//! Determines from its index file what the unreadable batches of a sealed segment held.
 //!
 //! A scan cannot tell what a lost batch did, so it has to distrust the entries around it. An open
 //! instead uses the index file, which was written from the undamaged log: the only entries that it
@@ -91,7 +91,10 @@ pub(super) fn resolve(
             && scan.corrupt_groups.values().all(|corruption| corruption.segment != id)
     });
     let Some(sealed) = scanned.sealed.filter(|_| has_gap && is_complete) else { return Ok(()) };
-    let Some((checks, readable)) = check_rows(fs, scanned, sealed)? else { return Ok(()) };
+    let identity = SegmentIdentity::new(&scanned.header, sealed.sealed_len, sealed.last_seq);
+    let index = IndexFile::read(fs, id)?.filter(|file| file.describes(&identity.damaged()));
+    let checked = index.map(|index| check_rows(fs, index, sealed)).transpose()?.flatten();
+    let Some(CheckedRows { checks, readable, has_state: true }) = checked else { return Ok(()) };
     let mut losses = BTreeMap::new();
     for (number, check) in checks {
         let index = &check.index;
@@ -108,25 +111,35 @@ pub(super) fn resolve(
     Ok(())
 }
 
-type RowChecks = BTreeMap<GroupNumber, RowCheck>;
-
-/// Walks the segment. Also returns the offsets of the readable batches with refills or rewrites.
-/// Returns `None` if the segment has no flagged index file, or if its State or its end is lost.
-fn check_rows(
+/// Returns what each group has lost in a sealed segment according to its index file, whether or not
+/// the running log has flagged that file. The file must have been written from the undamaged log.
+pub(super) fn losses(
     fs: &dyn Fs,
     scanned: &ScannedSegment,
-    sealed: Predecessor,
-) -> Result<Option<(RowChecks, BTreeSet<u64>)>> {
-    let header = &scanned.header;
-    let identity = SegmentIdentity::new(header, sealed.sealed_len, sealed.last_seq).damaged();
+) -> Result<Option<BTreeMap<GroupNumber, IndexedLoss>>> {
+    let Some(sealed) = scanned.sealed.filter(|_| scanned.indexed) else { return Ok(None) };
+    let Some(index) = IndexFile::read(fs, sealed.id)? else { return Ok(None) };
+    Ok(check_rows(fs, index, sealed)?.map(|CheckedRows { checks, readable, .. }| {
+        checks.into_iter().map(|(number, check)| (number, check.into_loss(&readable))).collect()
+    }))
+}
+
+/// The result of comparing a segment with its index file.
+struct CheckedRows {
+    checks: BTreeMap<GroupNumber, RowCheck>,
+    /// The offsets of the readable batches with refills or rewrites.
+    readable: BTreeSet<u64>,
+    has_state: bool,
+}
+
+/// Walks the segment. Returns `None` if its end or a row of `index` is lost.
+fn check_rows(fs: &dyn Fs, index: IndexFile, sealed: Predecessor) -> Result<Option<CheckedRows>> {
     let mut checks = BTreeMap::new();
-    let index = IndexFile::read(fs, header.id)?.filter(|file| file.describes(&identity));
-    let Some(index) = index else { return Ok(None) };
     for group in index.groups {
-        let Some(rows) = read_rows(fs, header.id, &group.rows)? else { return Ok(None) };
+        let Some(rows) = read_rows(fs, sealed.id, &group.rows)? else { return Ok(None) };
         checks.insert(group.number, RowCheck::new(SegmentIndex { rows, ..group.index }));
     }
-    let Some(file) = unless_lost(SegmentFile::open(fs, header.id))? else { return Ok(None) };
+    let Some(file) = unless_lost(SegmentFile::open(fs, sealed.id))? else { return Ok(None) };
     let file = file.sealed_by(Some(sealed));
     let mut readable = BTreeSet::new();
     let mut observe = |offset: u64, changes: &GroupChanges| {
@@ -162,6 +175,6 @@ fn check_rows(
         }
         ControlFlow::Continue(())
     });
-    let is_complete = unless_lost(walked)?.is_some() && has_state && file.len >= sealed.sealed_len;
-    Ok(is_complete.then_some((checks, readable)))
+    let is_complete = unless_lost(walked)?.is_some() && file.len >= sealed.sealed_len;
+    Ok(is_complete.then_some(CheckedRows { checks, readable, has_state }))
 }

@@ -31,6 +31,7 @@ use crate::{
         ReadFailure,
         chain::{ChainScan, SegmentHeaders},
         envelopes::unlock,
+        indexed_gaps,
         ledger::{Ledger, accept::accept_snapshot},
         overlay::Overlay,
         prefetch::ScanDepth,
@@ -176,12 +177,28 @@ fn replay_chain(fs: &dyn Fs, mut headers: SegmentHeaders, codec: Codec) -> Resul
         newest.remove();
     }
     let Some((newest_header, _)) = headers.valid.values().next_back() else { return Ok(None) };
-    let chain = ChainScan::walk(fs, &headers, ScanDepth::Quick, 1, &mut |_, _| {});
+    let mut chain = ChainScan::walk(fs, &headers, ScanDepth::Quick, 1, &mut |_, _| {});
     let read_failure = headers.troubles.first().or(chain.troubles.first()).cloned();
     let mut store =
         Salvage { log_id: newest_header.log_id, codec, read_failure, ..Salvage::default() };
     store.is_newest_lost = newest_header.id != headers.newest;
+    let blank = store.clone();
     replay::replay(fs, &mut store, &chain.segments)?;
+    // No index file makes up for a lost segment, which stops the groups that need it.
+    let is_linked = chain.segments.iter().skip(1).all(|scanned| scanned.sealed.is_some());
+    if is_linked && store.should_consult_indexes() {
+        let mut has_news = false;
+        for (scanned, replayed) in chain.segments.iter_mut().rev().zip(&store.segments) {
+            if !replayed.is_intact && scanned.indexed_losses.is_none() {
+                scanned.indexed_losses = indexed_gaps::losses(fs, scanned)?;
+                has_news |= scanned.indexed_losses.is_some();
+            }
+        }
+        if has_news {
+            store = blank;
+            replay::replay(fs, &mut store, &chain.segments)?;
+        }
+    }
     Ok(Some(store))
 }
 
@@ -211,6 +228,15 @@ impl Salvage {
                 Err(Error::NewerFormat { path, found, supported })
             }
         }
+    }
+
+    /// Returns whether entries are in doubt that an open may serve through an index file. An open
+    /// that finds a group corrupt rebuilds such a file from the damaged segment, so the newest
+    /// segment must show that this has not happened.
+    fn should_consult_indexes(&self) -> bool {
+        !self.is_newest_lost
+            && self.logs.values().all(|log| log.corruption.is_none())
+            && self.logs.values().any(|log| log.ledger.is_uncertain())
     }
 
     /// Returns the newest readable segment.

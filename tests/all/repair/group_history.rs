@@ -66,6 +66,10 @@ fn the_commit_index_does_not_cover_unconfirmed_copies() {
     edit(&fs, |log| _ = log.save_commit(20).unwrap());
     lose_batch(&fs, 8, 15);
     lose_batch(&fs, 8, 16);
+    // An index file would confirm the local entry 14, which then needs no copy.
+    for name in fs.names(Dir::Root).iter().filter(|name| name.ends_with(".idx")) {
+        fs.remove_file(Dir::Root, name);
+    }
     run(&fs, from_replica(&stale).for_group(Some(8))).unwrap();
     let log = open(&fs).get(8).unwrap();
     assert_eq!(log.last_log_index(), Some(14));
