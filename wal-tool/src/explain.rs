@@ -140,9 +140,10 @@ fn recoverable(code: Code) -> Explanation {
         Code::W104 => page(
             "The index file of a sealed segment is missing, torn, or belongs to another segment. \
              Index files are derived from segments and need not be durable.",
-            "None: the next open scans the segment instead, which is slower, and rebuilds the \
-             index file.",
-            "None.",
+            "The next open scans the segment instead, which is slower, and rebuilds the index \
+             file. If the segment has a damaged batch header too, the affected logs do not open, \
+             even if their entries were refilled.",
+            "None, unless the segment is damaged too. In that case, run wal-tool repair DIR.",
         ),
         Code::W106 => page(
             "An earlier open found damage in one group of a multi-group directory and disabled \
