@@ -23,6 +23,7 @@
 //! | `readme` | The README's example runs, and the manual's links are valid |
 //! | `released` | A program written for the first release still compiles and runs |
 //! | `repair` | A repair drops exactly what its plan names, and can be interrupted |
+//! | `single_faults` | No procedure returns wrong data or hides a loss after one fault |
 //!
 //! Shared code is in the `hardlog_tests` library.
 
@@ -66,3 +67,5 @@ mod readme;
 mod released;
 #[cfg(test)]
 mod repair;
+#[cfg(test)]
+mod single_faults;

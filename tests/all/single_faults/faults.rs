@@ -1,0 +1,96 @@
+//! Lists and applies the single faults of a directory.
+
+use hardlog::fs::{Dir, sim::SimFs};
+
+pub(super) const PAGE: u64 = 4096;
+const SECTOR: u64 = 512;
+
+/// One fault in one file.
+#[derive(Clone, Debug)]
+pub(super) struct Fault {
+    pub(super) dir: Dir,
+    pub(super) name: String,
+    pub(super) kind: Kind,
+}
+
+/// The numbers are offsets in the file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Deleted,
+    Truncated(u64),
+    ZeroedPage(u64),
+    GarbledPage(u64),
+    /// The page's sectors have their previous contents.
+    StalePage(u64),
+    UnreadableSector(u64),
+    FlippedBit(u64),
+}
+
+impl Fault {
+    pub(super) fn in_segment(id: u64, kind: Kind) -> Self {
+        Self { dir: Dir::Root, name: format!("{id:020}.wal"), kind }
+    }
+
+    pub(super) fn all(fs: &SimFs) -> Vec<Self> {
+        let mut all = Vec::new();
+        for dir in [Dir::Root, Dir::Snapshots] {
+            for name in fs.names(dir) {
+                let bytes = fs.read_file(dir, &name).unwrap();
+                let Some(last) = bytes.iter().rposition(|byte| *byte != 0) else { continue };
+                let last = last as u64;
+                let mut kinds = vec![Kind::Deleted, Kind::Truncated(0)];
+                // A shortened newest segment can pass for an earlier state of the log.
+                if name != newest_segment(fs) {
+                    kinds.push(Kind::Truncated(last / 2));
+                }
+                for page in (0..=last / PAGE).map(|number| number * PAGE) {
+                    kinds.extend([
+                        Kind::ZeroedPage(page),
+                        Kind::GarbledPage(page),
+                        Kind::StalePage(page),
+                        Kind::UnreadableSector(page),
+                        Kind::FlippedBit(last.min(page + 17)),
+                    ]);
+                }
+                all.extend(kinds.into_iter().map(|kind| Self { dir, name: name.clone(), kind }));
+            }
+        }
+        all
+    }
+
+    /// Returns whether the fault destroys all of the newest segment, and so every copy of a vote.
+    pub(super) fn may_destroy_votes(&self, fs: &SimFs) -> bool {
+        self.name == newest_segment(fs) && matches!(self.kind, Kind::Deleted | Kind::Truncated(_))
+    }
+
+    /// Returns a copy of `intact` with this fault.
+    pub(super) fn apply(&self, intact: &SimFs) -> SimFs {
+        let fs = intact.kill_image();
+        let Self { dir, ref name, kind } = *self;
+        let mut bytes = fs.read_file(dir, name).unwrap();
+        let len = bytes.len() as u64;
+        let page = |start: u64| start..len.min(start + PAGE);
+        match kind {
+            Kind::Deleted => fs.remove_file(dir, name),
+            Kind::Truncated(len) => fs.truncate_file(dir, name, len),
+            Kind::ZeroedPage(start) => fs.zero(dir, name, page(start)),
+            Kind::GarbledPage(start) => fs.garble(dir, name, page(start), start),
+            Kind::UnreadableSector(offset) => fs.make_unreadable(dir, name, offset / SECTOR),
+            Kind::FlippedBit(offset) => fs.flip_bit(dir, name, offset, 0),
+            Kind::StalePage(start) => {
+                for (sector, old) in intact.replaced(dir, name) {
+                    if page(start).contains(&(sector * SECTOR)) {
+                        let rest = &mut bytes[usize::try_from(sector * SECTOR).unwrap()..];
+                        rest.iter_mut().zip(old).for_each(|(byte, old)| *byte = old);
+                    }
+                }
+                fs.write_file(dir, name, &bytes);
+            }
+        }
+        fs
+    }
+}
+
+fn newest_segment(fs: &SimFs) -> String {
+    fs.names(Dir::Root).into_iter().rfind(|name| name.ends_with(".wal")).unwrap()
+}

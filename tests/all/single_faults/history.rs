@@ -1,0 +1,167 @@
+//! Writes Raft histories, and models what each log has acknowledged.
+
+use std::{collections::BTreeMap, io::Write, sync::Arc};
+
+use bytes::Bytes;
+use hardlog::{
+    Batch, Class, Entry, EntryId, Groups, HardState, Log, Options,
+    fs::sim::{Rng, SimFs},
+};
+use hardlog_tests::mode::{Mode, ModeOptions, noise};
+
+/// The key of a group, or `None` for the default log.
+pub(super) type Key = Option<u64>;
+
+/// The ordered slot that the histories write.
+pub(super) const SLOT: u64 = 20;
+
+/// What one log has acknowledged.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Model {
+    /// The term of each entry, including the trimmed ones.
+    pub(super) terms: BTreeMap<u64, u64>,
+    pub(super) hard_state: HardState,
+    pub(super) slot: Option<Bytes>,
+    snapshot_index: u64,
+}
+
+impl Model {
+    pub(super) fn next(&self) -> u64 {
+        self.terms.last_key_value().map_or(1, |(index, _)| index + 1)
+    }
+
+    pub(super) fn entry(&self, key: Key, index: u64) -> Option<Entry> {
+        let term = *self.terms.get(&index)?;
+        let seed = key.unwrap_or(0) << 48 | term << 32 | index;
+        let len = 40 + Rng::new(seed).below(if index.is_multiple_of(16) { 5000 } else { 900 });
+        Some(Entry::new(index, term, noise(seed, len)))
+    }
+}
+
+/// A log that keeps its model up to date. Every write is synced.
+pub(super) struct Member {
+    key: Key,
+    pub(super) log: Log,
+    pub(super) model: Model,
+}
+
+impl Member {
+    fn write(&mut self, batch: &Batch) {
+        self.log.write(batch).unwrap();
+        self.log.sync().unwrap();
+    }
+
+    pub(super) fn append(&mut self, count: u64) {
+        let mut batch = Batch::new();
+        for _ in 0..count {
+            let index = self.model.next();
+            self.model.terms.insert(index, self.model.hard_state.term);
+            batch.append(self.model.entry(self.key, index));
+        }
+        self.write(&batch);
+    }
+
+    pub(super) fn commit(&mut self) {
+        self.model.hard_state.commit = self.model.next() - 1;
+        self.write(Batch::new().save_hard_state(self.model.hard_state));
+    }
+
+    /// Votes for a new leader, which drops the uncommitted entries.
+    pub(super) fn elect(&mut self) {
+        let HardState { term, commit, .. } = self.model.hard_state;
+        self.model.hard_state = self.model.hard_state.with_vote(term + 1, 1 + term % 3);
+        self.write(Batch::new().save_hard_state(self.model.hard_state));
+        if !self.model.terms.split_off(&(commit + 1)).is_empty() {
+            self.write(Batch::new().trim_tail(commit + 1));
+        }
+    }
+
+    pub(super) fn set_slot(&mut self, value: Vec<u8>) {
+        self.model.slot = Some(value.clone().into());
+        self.write(Batch::new().save_meta(SLOT, Class::Ordered, value));
+    }
+
+    /// Takes a snapshot at the commit index, and keeps `kept` of the entries that it covers.
+    pub(super) fn compact(&mut self, kept: u64) {
+        let index = self.model.hard_state.commit;
+        if index > self.model.snapshot_index {
+            let first = (index + 1).saturating_sub(kept).max(self.log.first_log_index());
+            self.mark(index, Batch::new().trim_prefix(first));
+        }
+    }
+
+    /// Installs a leader's snapshot past the end of the log.
+    pub(super) fn install(&mut self) {
+        let id = EntryId::new(self.model.next() + 5, self.model.hard_state.term);
+        let skipped = self.model.next()..=id.index;
+        self.model.terms.extend(skipped.map(|index| (index, id.term)));
+        self.model.hard_state.commit = id.index;
+        self.mark(id.index, Batch::new().reset(id.index + 1, Some(id)));
+    }
+
+    fn mark(&mut self, index: u64, batch: &mut Batch) {
+        let id = EntryId::new(index, self.model.terms[&index]);
+        let mut file = self.log.snapshots().begin(id, b"").unwrap();
+        file.write_all(&noise(index, 300)).unwrap();
+        self.model.snapshot_index = index;
+        self.write(batch.mark_snapshot(file.commit().unwrap()));
+        self.log.reclaim().unwrap();
+    }
+
+    /// Appends and commits until a new segment has started.
+    pub(super) fn fill_segment(&mut self) {
+        let segment = self.log.incarnation();
+        while self.log.incarnation() == segment {
+            self.append(6);
+        }
+        self.commit();
+    }
+}
+
+/// A closed directory, and the models of its logs.
+pub(super) struct History {
+    pub(super) fs: SimFs,
+    pub(super) options: Options,
+    pub(super) models: BTreeMap<Key, Model>,
+}
+
+impl History {
+    /// Runs `script` on one log for each key. The logs have voted in term 1.
+    pub(super) fn write(mode: Mode, keys: &[Key], script: impl FnOnce(&mut [Member])) -> Self {
+        let fs = SimFs::new(1);
+        let options = Options::new().segment_size(64 << 10).background(false);
+        let options = ModeOptions::new(mode, 1).apply(options);
+        let groups = Groups::create_on(Arc::new(fs.clone()), options.clone()).unwrap();
+        let mut members = Vec::new();
+        for &key in keys {
+            let log = key.map_or_else(|| groups.default_log(), |key| groups.add(key)).unwrap();
+            let mut member = Member { key, log, model: Model::default() };
+            member.elect();
+            members.push(member);
+        }
+        script(&mut members);
+        let models = members.into_iter().map(|member| (member.key, member.model)).collect();
+        groups.close().unwrap();
+        fs.settle();
+        Self { fs, options, models }
+    }
+
+    pub(super) fn generate(seed: u64, keys: &[Key]) -> Self {
+        let mut rng = Rng::new(seed);
+        Self::write(Mode::of_seed(seed), keys, |members| {
+            for _ in 0..60 + rng.below(60) {
+                let member = &mut members[rng.below(members.len())];
+                match rng.below(50) {
+                    0..4 => member.elect(),
+                    4..6 => member.compact(0),
+                    6 => member.compact(12),
+                    7 => member.install(),
+                    8..11 => member.set_slot(noise(rng.next_u64(), 30)),
+                    11 => member.log.rotate_now().unwrap(),
+                    12..22 => member.commit(),
+                    _ => member.append(1 + rng.next_u64() % 4),
+                }
+            }
+        })
+    }
+}

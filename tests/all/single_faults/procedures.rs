@@ -1,0 +1,253 @@
+//! Runs the documented procedures on a damaged directory, and compares the results with the model.
+
+use std::{collections::BTreeMap, error::Error, sync::Arc};
+
+use hardlog::{
+    Batch, Entry, Groups, Log, backup,
+    fs::{Dir, Fs, sim::SimFs},
+    inspect::{self, Outcome, VerifyOptions},
+    repair::{ApplyOptions, Examined, MissingData, RepairOptions, retry_reads},
+};
+
+use super::{
+    faults::Fault,
+    history::{History, Key, SLOT},
+};
+
+type Checked<T = ()> = Result<T, Box<dyn Error>>;
+type Procedure = fn(&Trial<'_>) -> Checked;
+/// For each log, one past the last index that its snapshot and entries supply without a gap.
+pub(super) type Ends = BTreeMap<Key, u64>;
+
+pub(super) const ALL: [(&str, Procedure); 6] = [
+    ("start", start),
+    ("backup", back_up),
+    ("repair alone", repair_alone),
+    ("repair from a replica", repair_from_replica),
+    ("repair from peers", repair_from_peers),
+    ("recover", recover),
+];
+
+macro_rules! ensure {
+    ($condition:expr, $($message:tt)+) => {
+        if !$condition {
+            return Err(format!($($message)+).into());
+        }
+    };
+}
+
+/// A history with one fault.
+pub(super) struct Trial<'a> {
+    history: &'a History,
+    fault: &'a Fault,
+    /// Verification rejects the directory.
+    pub(super) needs_repair: bool,
+}
+
+impl<'a> Trial<'a> {
+    pub(super) fn new(history: &'a History, fault: &'a Fault) -> Self {
+        Self { history, fault, needs_repair: !verifies(&fault.apply(&history.fs)) }
+    }
+
+    pub(super) fn damaged(&self) -> SimFs {
+        self.fault.apply(&self.history.fs)
+    }
+
+    fn may_lose_votes(&self) -> bool {
+        self.fault.may_destroy_votes(&self.history.fs)
+    }
+
+    fn open(&self, fs: &SimFs) -> hardlog::Result<Groups> {
+        Ok(Groups::open_on(Arc::new(fs.clone()), self.history.options.clone())?.0)
+    }
+
+    /// Checks that `log` has no wrong data and reports its losses. Returns its value for [`Ends`].
+    fn judge(&self, key: Key, log: &Log) -> Checked<u64> {
+        let model = &self.history.models[&key];
+        let hard_state = log.hard_state();
+        let is_reported = |index| log.maybe_lost().is_some_and(|lost| lost <= index);
+        let next = log.next_log_index();
+        let mut end = next;
+        for index in log.first_log_index()..next {
+            let entry = log.at(index).ok();
+            if entry.is_none() || entry != model.entry(key, index) {
+                let is_harmless =
+                    entry.is_none() || index > hard_state.commit && is_reported(index);
+                ensure!(is_harmless, "{key:?} serves the replaced entry {index}");
+                end = end.min(index);
+            }
+        }
+        ensure!(next >= model.next() || is_reported(next), "{key:?} silently ends before {next}");
+        let has_vote = hard_state.same_promise(&model.hard_state);
+        ensure!(has_vote || self.may_lose_votes(), "{key:?} went back to {hard_state:?}");
+        let has_slot = log.meta(SLOT) == model.slot;
+        ensure!(has_slot || log.maybe_lost().is_some(), "{key:?} silently lost a slot");
+        let mark = log.snapshot_mark().filter(|mark| log.snapshots().verify(mark.id).is_ok());
+        let covered = mark.map_or(0, |mark| mark.id.index);
+        Ok(if covered + 1 < log.first_log_index() { 0 } else { end })
+    }
+
+    /// Opens the directory, and judges the logs that are not corrupt.
+    pub(super) fn served(&self, fs: &SimFs) -> Checked<Ends> {
+        let mut ends = Ends::new();
+        let Ok(groups) = self.open(fs) else { return Ok(ends) };
+        for &key in self.history.models.keys() {
+            if let Ok(log) = key.map_or_else(|| groups.default_log(), |key| groups.get(key)) {
+                if ends.is_empty() {
+                    log.scrub_now();
+                }
+                ends.insert(key, self.judge(key, &log)?);
+            }
+        }
+        groups.close()?;
+        Ok(ends)
+    }
+
+    pub(super) fn ensure_complete(&self, ends: &Ends) -> Checked {
+        for (key, model) in &self.history.models {
+            let end = ends.get(key);
+            ensure!(end == Some(&model.next()), "{key:?} ends at {end:?}, not {}", model.next());
+        }
+        Ok(())
+    }
+
+    /// Lets a new group write and trim several segments, if the directory has groups and opens.
+    pub(super) fn keep_running(&self, fs: &SimFs) -> Checked {
+        let has_groups = !self.history.models.contains_key(&None);
+        let Some(groups) = self.open(fs).ok().filter(|_| has_groups) else { return Ok(()) };
+        let mut log = groups.add(u64::MAX)?;
+        for index in 1..16 {
+            let entry = Entry::new(index, 1, hardlog_tests::mode::noise(index, 20_000));
+            log.write(Batch::new().append([entry]).trim_prefix(index))?;
+            log.reclaim()?;
+        }
+        drop(log);
+        groups.remove(u64::MAX)?;
+        Ok(groups.close()?)
+    }
+
+    /// Repairs the default log and then each damaged group, and accepts every loss.
+    pub(super) fn repair(&self, fs: &SimFs, replica: Option<&dyn Fs>) -> Checked<Ends> {
+        let disk = retry_reads(Arc::new(fs.clone()));
+        let options = &self.history.options;
+        let mut pending = vec![None];
+        while let Some(key) = pending.pop() {
+            let request = RepairOptions { replica, ..RepairOptions::default() }.for_group(key);
+            let request = request.with_keys(options.master_keys());
+            let plan = request.plan(&*disk)?;
+            if let Some(why) = &plan.hopeless {
+                let is_expected = self.fault.dir == Dir::Snapshots || self.may_lose_votes();
+                ensure!(is_expected, "{key:?} is refused: {why}");
+                continue;
+            }
+            let accept = plan.to_accept().map(|loss| loss.first..=loss.last.unwrap_or(u64::MAX));
+            let how = ApplyOptions { accept, options: options.clone(), ..ApplyOptions::default() };
+            request.apply(&disk, &how)?;
+            if key.is_none() {
+                let damaged = plan.groups.iter().filter(|group| group.obstacle.is_some());
+                pending.extend(damaged.map(|group| Some(group.key)));
+            }
+        }
+        self.served(fs)
+    }
+}
+
+fn verifies(fs: &SimFs) -> bool {
+    let report = inspect::verify(fs, VerifyOptions::new().threads(1), &mut |_| {});
+    report.is_ok_and(|report| is_good(report.outcome_as_copy()))
+}
+
+const fn is_good(outcome: Outcome) -> bool {
+    matches!(outcome, Outcome::Clean | Outcome::Heals)
+}
+
+/// A directory that verifies, before or after a start, serves everything.
+fn start(trial: &Trial<'_>) -> Checked {
+    let fs = trial.damaged();
+    let ends = trial.served(&fs)?;
+    if !trial.needs_repair || verifies(&fs) { trial.ensure_complete(&ends) } else { Ok(()) }
+}
+
+fn back_up(trial: &Trial<'_>) -> Checked {
+    let copy = SimFs::new(2);
+    match backup::backup(&trial.damaged(), &copy, &mut |_| {}) {
+        Ok(made) if is_good(made.report.outcome_as_copy()) => {
+            trial.ensure_complete(&trial.served(&copy)?)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// A repair keeps the logs that an open serves in full, and waiting for it costs nothing.
+fn repair_alone(trial: &Trial<'_>) -> Checked {
+    if !trial.needs_repair {
+        return Ok(());
+    }
+    let at_once = trial.repair(&trial.damaged(), None)?;
+    let fs = trial.damaged();
+    for (key, end) in trial.served(&fs)? {
+        let is_kept = end < trial.history.models[&key].next() || at_once.get(&key) == Some(&end);
+        ensure!(is_kept, "{key:?} was complete, but the repair left {at_once:?}");
+    }
+    trial.keep_running(&fs)?;
+    let later = trial.repair(&fs, None)?;
+    let is_no_worse = at_once.iter().all(|(key, end)| later.get(key) >= Some(end));
+    ensure!(is_no_worse, "a prompt repair keeps {at_once:?}, but a late one {later:?}");
+    Ok(())
+}
+
+fn repair_from_replica(trial: &Trial<'_>) -> Checked {
+    for waits in [false, true].into_iter().filter(|_| trial.needs_repair) {
+        let fs = trial.damaged();
+        if waits {
+            trial.keep_running(&fs)?;
+        }
+        let ends = trial.repair(&fs, Some(&trial.history.fs))?;
+        if !trial.may_lose_votes() {
+            trial.ensure_complete(&ends)?;
+        }
+    }
+    Ok(())
+}
+
+/// The peers have every entry, and offer no snapshot.
+fn repair_from_peers(trial: &Trial<'_>) -> Checked {
+    let Some(model) = trial.history.models.get(&None) else { return Ok(()) };
+    let options = trial.history.options.clone();
+    let examined = Log::examine_on(Arc::new(trial.damaged()), Arc::new(SimFs::new(3)), options);
+    let mut log = match examined {
+        Ok(Examined::Open(log, _)) => log,
+        Ok(Examined::Patient(mut damaged)) if !damaged.vote_maybe_lost() => {
+            while let Some(missing) = damaged.missing() {
+                let index = match missing {
+                    MissingData::Between { from, .. } => from,
+                    MissingData::Entry(faulty) => faulty.id.index,
+                    _ => return Ok(()),
+                };
+                damaged.stage(model.entry(None, index).as_slice())?;
+            }
+            damaged.repair(&[])?.0
+        }
+        _ => return Ok(()),
+    };
+    trial.judge(None, &log)?;
+    for faulty in log.faulty_entries() {
+        log.refill(&model.entry(None, faulty.id.index).ok_or("an unknown entry is faulty")?)?;
+        log.at(faulty.id.index)?;
+    }
+    trial.judge(None, &log).map(drop)
+}
+
+fn recover(trial: &Trial<'_>) -> Checked {
+    let options = &trial.history.options;
+    let from = retry_reads(Arc::new(trial.damaged()));
+    for &key in trial.history.models.keys().filter(|_| trial.needs_repair) {
+        let to: Arc<dyn Fs> = Arc::new(SimFs::new(4));
+        match RepairOptions::default().for_group(key).recover(&*from, &to, options) {
+            Ok(_) => drop(trial.judge(key, &Log::open_on(to, options.clone())?.0)?),
+            Err(_) if trial.fault.dir == Dir::Snapshots || trial.may_lose_votes() => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
+}

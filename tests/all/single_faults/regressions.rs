@@ -1,0 +1,176 @@
+//! Scripted histories, each with a fault that needs an unusual layout to do harm.
+
+use hardlog::fs::{Dir, sim::SimFs};
+use hardlog_tests::{files::find_all, mode::Mode};
+
+use super::{
+    faults::{Fault, Kind, PAGE},
+    history::{History, Key},
+    procedures::{self, Trial},
+};
+
+const GROUPS: [Key; 2] = [Some(1), Some(2)];
+const STATE_OFFSET: u64 = 2 * PAGE;
+
+fn check_procedures<'a>(history: &'a History, fault: &'a Fault) -> Trial<'a> {
+    let trial = Trial::new(history, fault);
+    for (name, procedure) in procedures::ALL {
+        procedure(&trial).unwrap_or_else(|why| panic!("{fault:?}, {name}: {why}"));
+    }
+    trial
+}
+
+/// Also checks that a repair without a replica loses no entry.
+fn check_lossless(history: &History, fault: &Fault) {
+    let trial = check_procedures(history, fault);
+    trial.ensure_complete(&trial.repair(&trial.damaged(), None).unwrap()).unwrap();
+}
+
+/// Flips a bit `distance` bytes from the first occurrence of `needle`.
+fn flip_near(fs: &SimFs, needle: &[u8], distance: i64) -> Fault {
+    let found = fs.names(Dir::Root).into_iter().find_map(|name| {
+        let offset = find_all(&fs.read_file(Dir::Root, &name)?, needle).next()? as u64;
+        let kind = Kind::FlippedBit(offset.checked_add_signed(distance)?);
+        Some(Fault { dir: Dir::Root, name, kind })
+    });
+    found.unwrap()
+}
+
+/// Group 1 loses the segment in which a new leader replaced its entries 11..=20.
+fn lost_replacement() -> (History, Fault) {
+    let mut lost = 0;
+    let history = History::write(Mode::Plain, &GROUPS, |logs| {
+        logs[0].append(10);
+        logs[0].commit();
+        logs[0].append(10);
+        logs[1].fill_segment();
+        lost = logs[0].log.incarnation();
+        logs[0].elect();
+        logs[0].append(10);
+        logs[0].commit();
+        logs[1].fill_segment();
+        logs[1].compact(0);
+    });
+    (history, Fault::in_segment(lost, Kind::Deleted))
+}
+
+#[test]
+fn replaced_entries_do_not_return_after_their_segment_is_reclaimed() {
+    let (history, fault) = lost_replacement();
+    check_procedures(&history, &fault);
+}
+
+#[test]
+fn replaced_entries_do_not_return_if_the_quarantine_was_emptied() {
+    let (history, fault) = lost_replacement();
+    let trial = Trial::new(&history, &fault);
+    let fs = trial.damaged();
+    trial.keep_running(&fs).unwrap();
+    for name in fs.names(Dir::Quarantine) {
+        fs.remove_file(Dir::Quarantine, &name);
+    }
+    assert!(trial.repair(&fs.kill_image(), None).unwrap()[&Some(1)] <= 11);
+    trial.ensure_complete(&trial.repair(&fs, Some(&history.fs)).unwrap()).unwrap();
+}
+
+#[test]
+fn preserved_files_are_deleted_after_the_last_repair() {
+    let (history, fault) = lost_replacement();
+    let trial = Trial::new(&history, &fault);
+    let fs = trial.damaged();
+    let preserved = || fs.names(Dir::Quarantine).iter().filter(|it| it.contains(".at-")).count();
+    let file_count = fs.names(Dir::Root).len();
+    for _ in 0..2 {
+        trial.keep_running(&fs).unwrap();
+        assert!((1..=file_count + 1).contains(&preserved()));
+    }
+    // Later releases must be able to read this list.
+    let list = String::from_utf8(fs.read_file(Dir::Quarantine, "groups.at-4").unwrap()).unwrap();
+    for line in ["file 00000000000000000004.wal", "group 1 segment 3 offset 0"] {
+        assert!(list.lines().any(|found| found == line), "{list}");
+    }
+    trial.repair(&fs, None).unwrap();
+    assert_eq!(preserved(), 0);
+}
+
+#[test]
+fn a_corrupt_group_keeps_its_entries_while_it_waits() {
+    let mut newest = 0;
+    let history = History::write(Mode::Plain, &GROUPS, |logs| {
+        logs[1].fill_segment();
+        logs[0].append(20);
+        logs[0].commit();
+        newest = logs[0].log.incarnation();
+    });
+    check_lossless(&history, &Fault::in_segment(newest, Kind::FlippedBit(STATE_OFFSET)));
+}
+
+#[test]
+fn a_lost_mark_costs_neither_the_snapshot_nor_later_entries() {
+    for installs in [false, true] {
+        let history = History::write(Mode::Plain, &[None], |logs| {
+            logs[0].fill_segment();
+            logs[0].fill_segment();
+            logs[0].set_slot(b"precedes the mark batch.".to_vec());
+            if installs {
+                logs[0].install()
+            } else {
+                logs[0].compact(0)
+            }
+            logs[0].append(10);
+            logs[0].commit();
+        });
+        check_lossless(&history, &flip_near(&history.fs, b"precedes the mark batch.", 40));
+    }
+}
+
+#[test]
+fn entries_after_a_damaged_trimmed_batch_are_readable() {
+    let history = History::write(Mode::Plain, &GROUPS, |logs| {
+        logs[0].append(1);
+        logs[0].commit();
+        logs[0].append(1);
+        logs[0].append(1);
+        logs[1].fill_segment();
+        logs[0].compact(0);
+        logs[0].commit();
+    });
+    let trimmed = history.models[&Some(1)].entry(Some(1), 1).unwrap();
+    // The batch's header, its one section header, and that section's 40 bytes precede the payload.
+    let fault = flip_near(&history.fs, &trimmed.payload, -96);
+    let trial = check_procedures(&history, &fault);
+    trial.ensure_complete(&trial.served(&trial.damaged()).unwrap()).unwrap();
+}
+
+#[test]
+fn a_header_copy_of_an_earlier_segment_is_ignored() {
+    let history = History::write(Mode::Plain, &[None], |logs| {
+        logs[0].fill_segment();
+        logs[0].elect();
+        logs[0].append(3);
+    });
+    let [older, newest] = [1, 2].map(|id| Fault::in_segment(id, Kind::StalePage(0)));
+    let trial = Trial::new(&history, &newest);
+    let stale = history.fs.read_file(Dir::Root, &older.name).unwrap();
+    for copy in [0..4096, 4096..8192] {
+        let fs = history.fs.kill_image();
+        let mut bytes = fs.read_file(Dir::Root, &newest.name).unwrap();
+        bytes[copy.clone()].copy_from_slice(&stale[copy]);
+        fs.write_file(Dir::Root, &newest.name, &bytes);
+        trial.ensure_complete(&trial.served(&fs).unwrap()).unwrap();
+    }
+}
+
+#[test]
+fn a_repair_from_peers_reports_a_reverted_slot() {
+    let history = History::write(Mode::Plain, &[None], |logs| {
+        for members in [b"members 1 2 3", b"members 3 4 5"] {
+            logs[0].set_slot(members.to_vec());
+            logs[0].append(5);
+        }
+        logs[0].commit();
+    });
+    for distance in [0, -1] {
+        check_procedures(&history, &flip_near(&history.fs, b"members 3 4 5", distance));
+    }
+}
