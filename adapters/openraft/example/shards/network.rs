@@ -1,5 +1,5 @@
 //! The transport: one line of JSON per request and response. All shards share the connections to a
-//! node, and openraft-multi supplies the shard id of each message.
+//! node, and each message names its shard.
 
 use std::{
     collections::HashMap,
@@ -11,15 +11,15 @@ use std::{
 
 use hardlog::SnapshotReader;
 use openraft::{
-    BasicNode, OptionalSend, RaftNetworkFactory,
+    BasicNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2,
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::RPCOption,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, StreamAppendResult, VoteRequest,
+        VoteResponse,
     },
     type_config::alias::{SnapshotOf, VoteOf},
 };
-use openraft_multi::{GroupNetworkAdapter, GroupNetworkFactory, GroupRouter};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufStream},
@@ -54,13 +54,23 @@ pub(crate) struct Router {
 
 /// The network factory of one shard.
 #[derive(Clone)]
-pub(crate) struct Network(pub(crate) GroupNetworkFactory<Router, u64>);
+pub(crate) struct Network {
+    pub(crate) router: Router,
+    pub(crate) shard: u64,
+}
+
+/// The member of one shard on another node.
+pub(crate) struct Peer {
+    router: Router,
+    shard: u64,
+    target: u64,
+}
 
 impl RaftNetworkFactory<C> for Network {
-    type Network = GroupNetworkAdapter<C, u64, Router>;
+    type Network = Peer;
 
-    async fn new_client(&mut self, target: u64, _: &BasicNode) -> Self::Network {
-        GroupNetworkAdapter::new(self.0.factory.clone(), target, self.0.group_id)
+    async fn new_client(&mut self, target: u64, _: &BasicNode) -> Peer {
+        Peer { router: self.router.clone(), shard: self.shard, target }
     }
 }
 
@@ -87,44 +97,38 @@ impl Router {
     }
 }
 
-impl GroupRouter<C, u64> for Router {
+impl RaftNetworkV2<C> for Peer {
     type SnapshotData = SnapshotReader;
 
     async fn append_entries(
-        &self,
-        target: u64,
-        shard: u64,
+        &mut self,
         request: AppendEntriesRequest<C>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
-        Ok(self.call(target, Request::Append(shard, request)).await?)
+    ) -> Result<AppendResult<C>, RPCError<C>> {
+        let request = Request::Append(self.shard, request);
+        let result: StreamAppendResult<C> = self.router.call(self.target, request).await?;
+        Ok(result.map_err(Into::into))
     }
 
     async fn vote(
-        &self,
-        target: u64,
-        shard: u64,
+        &mut self,
         request: VoteRequest<C>,
         _: RPCOption,
     ) -> Result<VoteResponse<C>, RPCError<C>> {
-        Ok(self.call(target, Request::Vote(shard, request)).await?)
+        Ok(self.router.call(self.target, Request::Vote(self.shard, request)).await?)
     }
 
     async fn pre_vote(
-        &self,
-        target: u64,
-        shard: u64,
+        &mut self,
         request: VoteRequest<C>,
         _: RPCOption,
     ) -> Result<VoteResponse<C>, RPCError<C>> {
-        Ok(self.call(target, Request::PreVote(shard, request)).await?)
+        Ok(self.router.call(self.target, Request::PreVote(self.shard, request)).await?)
     }
 
     /// Never called, because this example takes no snapshots and purges nothing.
     async fn full_snapshot(
-        &self,
-        _: u64,
-        _: u64,
+        &mut self,
         _: VoteOf<C>,
         _: SnapshotOf<C, SnapshotReader>,
         _: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,

@@ -22,10 +22,10 @@ use hardlog_openraft::{
 use openraft::{
     BasicNode, Config, Membership, RaftTypeConfig, ReadPolicy, SnapshotPolicy,
     entry::RaftEntry,
+    raft::StreamAppendError,
     type_config::alias::{EntryOf, LogIdOf},
     vote::RaftLeaderIdExt,
 };
-use openraft_multi::GroupNetworkFactory;
 use serde_json::{Value, to_value as json, to_vec};
 use tokio::{
     io::BufStream,
@@ -126,7 +126,7 @@ impl Node {
             snapshot_policy: SnapshotPolicy::Never,
             ..Config::default()
         };
-        let network = Network(GroupNetworkFactory::new(self.router.clone(), shard));
+        let network = Network { router: self.router.clone(), shard };
         let raft =
             Raft::start(self.id, Arc::new(config.validate()?), network, log, machine).await?;
         let mut shards = self.shards.write().unwrap_or_else(PoisonError::into_inner);
@@ -173,7 +173,8 @@ impl Node {
     async fn answer(&self, request: Request) -> Result<Value> {
         Ok(match request {
             Request::Append(shard, request) => {
-                json(self.raft(shard)?.append_entries(request).await?)?
+                let result = self.raft(shard)?.append_entries(request).await?;
+                json(result.map_err(StreamAppendError::from))?
             }
             Request::Vote(shard, request) => json(self.raft(shard)?.vote(request).await?)?,
             Request::PreVote(shard, request) => json(self.raft(shard)?.pre_vote(request).await?)?,

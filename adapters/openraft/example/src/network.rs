@@ -9,7 +9,8 @@ use openraft::{
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::RPCOption,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, StreamAppendResult, VoteRequest,
+        VoteResponse,
     },
     type_config::alias::{SnapshotMetaOf, SnapshotOf, VoteOf},
 };
@@ -116,8 +117,9 @@ impl RaftNetworkV2<C> for Peer {
         &mut self,
         request: AppendEntriesRequest<C>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
-        Ok(self.call(Request::Append(request)).await?)
+    ) -> Result<AppendResult<C>, RPCError<C>> {
+        let result: StreamAppendResult<C> = self.call(Request::Append(request)).await?;
+        Ok(result.map_err(Into::into))
     }
 
     async fn vote(

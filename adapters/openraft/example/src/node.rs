@@ -13,7 +13,7 @@ use hardlog_openraft::{
     MessagePack, open_log,
     v0_10::{self, LogStore, StateMachine, receive_verified},
 };
-use openraft::{BasicNode, Config, ReadPolicy, Snapshot, SnapshotPolicy};
+use openraft::{BasicNode, Config, ReadPolicy, Snapshot, SnapshotPolicy, raft::StreamAppendError};
 use serde_json::{Value, to_value as json};
 use tokio::{
     io::BufStream,
@@ -105,7 +105,10 @@ impl Node {
 
     async fn answer(&self, request: Request) -> Result<Value, Box<dyn Error + Send + Sync>> {
         Ok(match request {
-            Request::Append(request) => json(&self.raft.append_entries(request).await?)?,
+            Request::Append(request) => {
+                let result = self.raft.append_entries(request).await?;
+                json(result.map_err(StreamAppendError::from))?
+            }
             Request::Vote(request) => json(&self.raft.vote(request).await?)?,
             Request::Snapshot(vote, meta, digest, bytes) => {
                 let (files, received) = (self.snapshots.clone(), meta.clone());

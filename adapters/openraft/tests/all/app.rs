@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Cursor, Read, Result, Write};
 
 use hardlog_openraft::App;
 use openraft::{
-    EntryPayload,
+    EntryPayload, Membership,
     impls::BasicNode,
     vote::{RaftCommittedLeaderId, leader_id_std},
 };
@@ -49,7 +49,7 @@ impl Lines {
     }
 }
 
-pub(crate) type Line<L> = openraft::Entry<L, EntryPayload<String, u64, BasicNode>>;
+pub(crate) type Line<L> = openraft::Entry<L, EntryPayload<String, Membership<u64, BasicNode>>>;
 
 impl<L: RaftCommittedLeaderId> App<Line<L>, usize> for Lines {
     fn apply(&mut self, entry: &Line<L>) -> usize {

@@ -18,9 +18,7 @@ use openraft::{
     BasicNode, Config, RaftNetworkFactory, RaftNetworkV2, RaftSnapshotBuilder,
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::RPCOption,
-    raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
-    },
+    raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse},
     storage::{IOFlushed, RaftLogStorage, RaftStateMachine},
     type_config::alias::{SnapshotMetaOf, SnapshotOf, VoteOf},
 };
@@ -46,7 +44,7 @@ impl RaftNetworkV2<C> for Link {
         &mut self,
         request: AppendEntriesRequest<C>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
+    ) -> Result<AppendResult<C>, RPCError<C>> {
         self.peer().await.map_err(down)?.append_entries(request).await.map_err(down)
     }
 
@@ -104,7 +102,7 @@ async fn a_node_restarts_after_its_own_state_machine_has_replaced_conflicting_en
         entries: (0..10).map(|index| entry(1, 2, index)).collect(),
         leader_commit: None,
     };
-    assert!(node.append_entries(uncommitted).await.unwrap().is_success());
+    assert!(node.append_entries(uncommitted).await.unwrap().is_ok());
     let meta = SnapshotMetaOf::<C> { last_log_id: Some(id(2, 3, 5)), ..Default::default() };
     let snapshot = v0_10::receive::<C, MessagePack>(&files, &meta, &mut std::io::empty()).unwrap();
     let snapshot = SnapshotOf::<C, SnapshotReader> { meta, snapshot };

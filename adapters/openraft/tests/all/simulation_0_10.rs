@@ -21,9 +21,7 @@ use openraft::{
     RaftNetworkV2, RaftTypeConfig, ReadPolicy, SnapshotPolicy, StepDownPolicy,
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::RPCOption,
-    raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
-    },
+    raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse},
     rt::deterministic_rng::DeterministicRng,
     storage::{IOFlushed, RaftLogStorage, Snapshot},
     type_config::alias::{EntryOf, LogIdOf, SnapshotOf, VoteOf},
@@ -108,7 +106,7 @@ impl RaftNetworkV2<C> for Link {
         &mut self,
         request: AppendEntriesRequest<C>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
+    ) -> Result<AppendResult<C>, RPCError<C>> {
         let response = self.call(async |peer| peer.raft.append_entries(request).await);
         response.await.map_err(failure)
     }

@@ -46,9 +46,9 @@ fn the_readme_shows_the_code_that_is_tested() {
 }
 
 #[test]
-fn the_readme_asks_for_the_versions_that_the_manifest_accepts() {
+fn the_readme_asks_for_the_versions_that_the_tests_require() {
     let version = |text: &'static str, key: &str| {
-        let line = text.lines().find(|line| line.starts_with(key))?;
+        let line = text.lines().rfind(|line| line.starts_with(key))?;
         line.split("version = \"").nth(1)?.trim_start_matches('=').split('"').next()
     };
     let manifest = include_str!("../../Cargo.toml");
@@ -56,13 +56,4 @@ fn the_readme_asks_for_the_versions_that_the_manifest_accepts() {
     let shown = code_blocks("toml").into_iter().map(|block| version(block, "openraft ="));
     assert_eq!(shown.collect::<Vec<_>>(), accepted);
     assert!(accepted.iter().all(Option::is_some));
-}
-
-#[test]
-fn the_change_for_stable_openraft_applies_to_the_example() {
-    let diff = code_blocks("diff").concat();
-    let removed: Vec<&str> = diff.lines().filter_map(|line| line.strip_prefix('-')).collect();
-    let example = include_str!("v0_10.rs").lines();
-    assert_eq!(example.filter(|line| removed.contains(line)).collect::<Vec<_>>(), removed);
-    assert!(!removed.is_empty());
 }

@@ -12,7 +12,7 @@ use openraft::errors::{
     InitializeError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
 };
 use openraft::network::RPCOption;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendResult, StreamAppendError, StreamAppendResult};
 use openraft::raft::{SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::type_config::alias::{EntryOf, SnapshotMetaOf, SnapshotOf, VoteOf};
 use openraft::{
@@ -112,7 +112,10 @@ enum Request {
 async fn handle(server: &Server, request: &[u8]) -> Result<Vec<u8>, BoxError> {
     let node = &server.node;
     Ok(match serde_json::from_slice(request)? {
-        Request::Append(request) => serde_json::to_vec(&node.append_entries(request).await?)?,
+        Request::Append(request) => {
+            let result = node.append_entries(request).await?;
+            serde_json::to_vec(&result.map_err(StreamAppendError::from))?
+        }
         // Node::vote applies the recovery rule; Raft::vote would bypass it.
         Request::Vote(request) => serde_json::to_vec(&node.vote(request).await?)?,
         Request::Snapshot(vote, meta, digest, data) => {
@@ -207,8 +210,9 @@ impl<T: Transport> RaftNetworkV2<Types> for Peer<T> {
         &mut self,
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        Ok(self.call(Request::Append(request)).await?)
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
+        let result: StreamAppendResult<Types> = self.call(Request::Append(request)).await?;
+        Ok(result.map_err(Into::into))
     }
 
     async fn vote(
