@@ -2,9 +2,11 @@
 //! re-exports of those crates.
 //!
 //! - [`open`] opens a log directory and records a possibly lost vote.
+//! - [`loss`] decides what a log may have lost.
 //! - [`recovery`] decides when a node whose log reports `maybe_lost` may vote again.
 //! - [`migration`] builds a new log directory, verifies it and publishes it atomically.
 
+pub mod loss;
 pub mod migration;
 pub mod open;
 pub mod recovery;

@@ -1,4 +1,4 @@
-//! Opens a log directory, and records a possibly lost vote so that `Node` refuses to start.
+//! Opens a log directory, and records a possibly lost vote so that no node starts on it.
 //!
 //! A truncated segment, for example from an interrupted copy, may have contained a synced vote.
 //! Only the first open detects the truncation. Later opens report just `maybe_lost`, from which a
@@ -8,12 +8,15 @@ use std::path::Path;
 
 use hardlog::{Class, Error, Groups, Log, Options, RecoveryReport, Result};
 
-use crate::recovery::{RECOVERY_SLOT, TAIL_LOST, VOTE_LOST, is_vote_lost};
+use crate::{
+    loss::Loss,
+    recovery::{RECOVERY_SLOT, TAIL_LOST, VOTE_LOST, is_vote_lost, reserve_batch, warn_unreserved},
+};
 
-/// Opens an existing log for a `Node`.
+/// Opens the log of a node.
 ///
-/// This is `Log::open`, except that it records `RecoveryReport::vote_maybe_lost` in the log. `Node`
-/// then refuses to start on that log; see [`accept_lost_vote`].
+/// This is `Log::open`, except that it records `RecoveryReport::vote_maybe_lost` in the log. No node
+/// then starts on that log; see [`accept_lost_vote`].
 ///
 /// # Errors
 /// Those of `Log::open`, and write errors if the record cannot be stored.
@@ -52,7 +55,7 @@ pub fn open_groups(dir: impl AsRef<Path>, options: Options) -> Result<(Groups, R
     Ok((groups, report))
 }
 
-/// Lets a `Node` start on a log that may have lost a vote. Does nothing on other logs.
+/// Lets a node start on a log that may have lost a vote. Does nothing on other logs.
 ///
 /// Call this only if you know that the node is the only member of its group. The log cannot show
 /// that, because the truncation may have removed the entries that added other members. With other
@@ -67,4 +70,21 @@ pub fn accept_lost_vote(log: &mut Log) -> Result<()> {
         log.save_meta(RECOVERY_SLOT, Class::Ordered, TAIL_LOST)?;
     }
     Ok(())
+}
+
+/// Prepares a log for a store: reports a dropped tail, and creates the slot in which a repair
+/// records a lost vote.
+pub fn prepare_log(log: &mut Log) {
+    if Loss::of(log) == Loss::Tail {
+        tracing::info!(
+            log = %log.log_id(),
+            from_index = log.maybe_lost(),
+            "writes at the end of the log were dropped, which is normal after a power cut"
+        );
+    }
+    if let Some(batch) = reserve_batch(log)
+        && let Err(error) = log.write(&batch)
+    {
+        warn_unreserved(&error);
+    }
 }

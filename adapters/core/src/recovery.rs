@@ -31,6 +31,8 @@ use std::{
 
 use hardlog::{Batch, Class, Log};
 
+use crate::loss::Loss;
+
 /// The metadata slot that is non-empty while a node is recovering. Unlike `maybe_lost`, it is not
 /// cleared by a trim. It exists from a node's first start, so that an open or a repair can record a
 /// lost vote in it.
@@ -47,13 +49,13 @@ pub const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// Whether the log reports `maybe_lost`, or an earlier recovery was interrupted.
 #[must_use]
 pub fn is_needed(log: &Log) -> bool {
-    log.maybe_lost().is_some() || log.meta(RECOVERY_SLOT).is_some_and(|value| !value.is_empty())
+    Loss::of(log) != Loss::None
 }
 
 /// Whether the log may have lost a vote. No node may run on such a log.
 #[must_use]
 pub fn is_vote_lost(log: &Log) -> bool {
-    log.meta(RECOVERY_SLOT).is_some_and(|value| value == VOTE_LOST)
+    Loss::of(log) == Loss::Vote
 }
 
 /// The batch that creates [`RECOVERY_SLOT`], or `None` if the log has that slot.
