@@ -7,18 +7,16 @@
 //!  membership  index (u64) · ConfState (protobuf)                in a slot and in each snapshot
 //! ```
 //!
-//! The index and term are stored in the entry id. Integers are little-endian. Of the two codecs of
-//! raft-rs, only prost packs the lists of a `ConfState`; each decodes both forms.
-//!
-//! With prost, only `write_to_bytes` and `merge_from_bytes` work. The other methods of
-//! `protobuf::Message` that encode or decode, such as `parse_from_bytes`, panic.
+//! The index and term are stored in the entry id. Integers are little-endian.
+
+mod membership;
 
 use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::{BufMut, Bytes, BytesMut};
-use hardlog::{Entry, EntryId, HardState, Index};
-use protobuf::Message;
-use tikv_raft::eraftpb::{self, ConfState, EntryType};
+use hardlog::{Entry, EntryId, HardState};
+use tikv_raft::eraftpb::{self, EntryType};
 
+pub(crate) use self::membership::{decode_membership, encode_membership};
 use crate::error::{Error, Result};
 
 const HAS_CONTEXT: u64 = 0x100;
@@ -94,28 +92,6 @@ pub(crate) fn raft_hard_state(hs: HardState) -> eraftpb::HardState {
     converted
 }
 
-/// Encodes a membership and the index as of which it is valid.
-pub(crate) fn encode_membership(index: Index, conf_state: &ConfState) -> Result<Bytes> {
-    let encoded =
-        conf_state.write_to_bytes().map_err(|e| Error::ForeignConfState(e.to_string()))?;
-    let mut out = BytesMut::with_capacity(8 + encoded.len());
-    out.put_u64_le(index);
-    out.put_slice(&encoded);
-    Ok(out.freeze())
-}
-
-/// Decodes the output of [`encode_membership`].
-///
-/// # Errors
-/// `ForeignConfState` for any other input.
-pub(crate) fn decode_membership(bytes: &[u8]) -> Result<(Index, ConfState)> {
-    let foreign = |why: &str| Error::ForeignConfState(why.to_owned());
-    let (index, encoded) = bytes.split_at_checked(8).ok_or_else(|| foreign("too short"))?;
-    let mut conf_state = ConfState::default();
-    conf_state.merge_from_bytes(encoded).map_err(|e| foreign(&e.to_string()))?;
-    Ok((LE::read_u64(index), conf_state))
-}
-
 /// Converts a protobuf bytes field, which is `Bytes` or `Vec<u8>` depending on raft-rs's codec.
 fn shared(field: impl Into<Bytes>) -> Bytes {
     field.into()
@@ -175,14 +151,5 @@ mod tests {
         assert!(with(0x100, b"\x01\0\0\0c").is_ok());
         assert!(matches!(decode_membership(b"1234567"), Err(Error::ForeignConfState(_))));
         assert!(matches!(decode_membership(b"12345678\xFF"), Err(Error::ForeignConfState(_))));
-    }
-
-    #[test]
-    fn a_membership_round_trips() {
-        let mut conf_state = ConfState::from((vec![1, 2, 3], vec![4]));
-        conf_state.voters_outgoing = vec![1, 5];
-        conf_state.auto_leave = true;
-        let bytes = encode_membership(9, &conf_state).unwrap();
-        assert_eq!(decode_membership(&bytes).unwrap(), (9, conf_state));
     }
 }

@@ -57,7 +57,7 @@ pub use hardlog_adapter_core::{
 };
 pub use migrate::{Source, copy_log, migrate};
 pub use node::Node;
-/// Its trait `Message` encodes and decodes the types of raft-rs, with either codec.
+/// Its trait `Message` encodes and decodes the types of raft-rs 0.7.0, with either codec.
 pub use protobuf;
 /// The logging library of raft-rs, for the logger that [`Node::new`] takes.
 pub use slog;

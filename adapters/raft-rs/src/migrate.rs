@@ -137,7 +137,6 @@ fn copy_source<S: Storage>(
     batch.save_hard_state(state.hard_state);
     if state.members != ConfState::default() {
         let members = convert::encode_membership(source.applied, &state.members);
-        let members = members.map_err(MigrationError::from_source)?;
         batch.save_meta(CONF_STATE_SLOT, Class::Ordered, members);
     }
     if let Some(snapshot) = source.snapshot {
@@ -158,7 +157,6 @@ fn write_snapshot(log: &Log, snapshot: &Snapshot) -> Result<SnapshotMark> {
         return invalid(format!("it does not continue the snapshot at index {index}, term {term}"));
     }
     let members = convert::encode_membership(index, meta.get_conf_state());
-    let members = members.map_err(MigrationError::from_source)?;
     let mut file = log.snapshots().begin(EntryId::new(index, term), &members)?;
     file.write_all(snapshot.get_data()).map_err(hardlog::Error::from)?;
     Ok(file.commit()?)

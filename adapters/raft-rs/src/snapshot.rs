@@ -58,7 +58,7 @@ impl LogStorage {
     /// `Trimmed` or `BeyondEnd` if the log does not know the term of `index`; `Io`, `Full`.
     pub fn begin_snapshot(&self, index: Index, members: &ConfState) -> Result<SnapshotWriter> {
         let id = EntryId::new(index, self.log.term_at(index)?);
-        Ok(self.log.snapshots().begin(id, &convert::encode_membership(index, members)?)?)
+        Ok(self.log.snapshots().begin(id, &convert::encode_membership(index, members))?)
     }
 
     /// Makes a finished snapshot the current one, which [`restore`](Self::restore) returns and
@@ -233,7 +233,7 @@ impl LogStorage {
         if id.index < first && !is_repeat {
             return Err(Error::SnapshotOutOfDate { index: id.index, first });
         }
-        let members = convert::encode_membership(id.index, meta.get_conf_state())?;
+        let members = convert::encode_membership(id.index, meta.get_conf_state());
         // The other codec may have written the file, so its bytes cannot be compared.
         let has_same_members = |stored: &[u8]| {
             convert::decode_membership(stored)

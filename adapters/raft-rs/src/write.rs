@@ -93,7 +93,7 @@ impl LogStorage {
     /// whose data is the payload.
     ///
     /// # Errors
-    /// `ForeignConfState` if the membership cannot be encoded.
+    /// None. The write of the batch rejects a membership that is too large.
     pub fn founding(members: impl Into<ConfState>) -> Result<Batch> {
         let start = EntryId::new(1, 1);
         let mut batch = Batch::new();
@@ -104,7 +104,7 @@ impl LogStorage {
             .save_meta(
                 CONF_STATE_SLOT,
                 Class::Ordered,
-                convert::encode_membership(start.index, &members.into())?,
+                convert::encode_membership(start.index, &members.into()),
             );
         Ok(batch)
     }
@@ -241,7 +241,7 @@ impl LogStorage {
         batch.save_meta(
             CONF_STATE_SLOT,
             Class::Ordered,
-            convert::encode_membership(index, members)?,
+            convert::encode_membership(index, members),
         );
         let ticket = self.log.write(&batch)?;
         // DURABILITY: a removed voter may be shut down from now on. A node that forgot the change
