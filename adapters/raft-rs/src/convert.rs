@@ -34,6 +34,11 @@ pub(crate) fn id(entry: &eraftpb::Entry) -> EntryId {
     EntryId { index: entry.index, term: entry.term, tag: kind | context | sync_log }
 }
 
+/// Whether the entry with this id changes the membership.
+pub(crate) fn is_conf_change(id: EntryId) -> bool {
+    id.tag & !(HAS_CONTEXT | SYNC_LOG) != 0
+}
+
 /// Converts a raft-rs entry to a log entry.
 pub(crate) fn to_log(entry: &eraftpb::Entry) -> Entry {
     let payload = if entry.context.is_empty() {

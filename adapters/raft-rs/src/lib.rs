@@ -40,6 +40,7 @@
 mod convert;
 mod error;
 mod groups;
+mod membership;
 mod migrate;
 mod node;
 mod snapshot;

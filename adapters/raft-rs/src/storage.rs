@@ -15,7 +15,7 @@ use std::sync::atomic::AtomicU64;
 
 use hardlog::{Index, Log, Ticket, types::FaultyEntry};
 use tikv_raft::{
-    GetEntriesContext, RaftState, Storage,
+    GetEntriesContext, RaftState, Storage, StorageError,
     eraftpb::{ConfState, Entry, Snapshot},
     util::limit_size,
 };
@@ -41,6 +41,8 @@ pub struct LogStorage {
     pub(crate) sync_ticket: Ticket,
     /// One more than the highest requested snapshot index, or 0 if no request is pending.
     pub(crate) wanted: AtomicU64,
+    /// Whether no Ready has been written since the log was opened.
+    pub(crate) is_starting: bool,
 }
 
 impl LogStorage {
@@ -59,7 +61,8 @@ impl LogStorage {
         }
         let sync_ticket = log.written();
         let snapshot_data = SnapshotData::default();
-        let mut storage = Self { log, snapshot_data, sync_ticket, wanted: AtomicU64::new(0) };
+        let mut storage =
+            Self { log, snapshot_data, sync_ticket, wanted: AtomicU64::new(0), is_starting: true };
         storage.restore_membership()?;
         storage.restore_commit()?;
         Ok(storage)
@@ -179,7 +182,8 @@ impl Storage for LogStorage {
         Ok(RaftState::new(hard_state, self.conf_state()?.1))
     }
 
-    /// Always reads synchronously and ignores the context.
+    /// Always reads synchronously. To replication, entry 1 appears compacted if a new member could
+    /// not derive the membership from the entries, so that it receives a snapshot.
     ///
     /// # Panics
     /// If `high` is past the end of the log, as the trait specifies.
@@ -188,8 +192,12 @@ impl Storage for LogStorage {
         low: u64,
         high: u64,
         max_size: impl Into<Option<u64>>,
-        _context: GetEntriesContext,
+        context: GetEntriesContext,
     ) -> tikv_raft::Result<Vec<Entry>> {
+        // Of raft-rs's own reads, only those for a peer may be asynchronous.
+        if low == 1 && context.can_async() && self.entries_omit_founders()? {
+            return Err(StorageError::Compacted.into());
+        }
         Ok(self.entries_between(low, high, max_size.into())?)
     }
 

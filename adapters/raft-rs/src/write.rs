@@ -80,6 +80,7 @@ impl LogStorage {
             return Err(Error::NotNew);
         }
         let ticket = self.log.write(&Self::founding(members)?)?;
+        self.is_starting = false;
         // DURABILITY: a member that lost this write could be bootstrapped with other members.
         Ok(self.log.syncer().wait(ticket)?)
     }
@@ -163,6 +164,7 @@ impl LogStorage {
 
     /// Updates the sync ticket and the snapshot request after a successful write.
     pub(crate) fn record_write(&mut self, changes: &Changes<'_>, ticket: Ticket) {
+        self.is_starting = false;
         if changes.must_sync {
             self.sync_ticket = ticket;
         }
@@ -224,30 +226,6 @@ impl LogStorage {
         let mut batch = Batch::new();
         raise_commit(&mut batch, &self.log, commit);
         Ok(self.log.write(&batch)?)
-    }
-
-    /// Writes the membership that results from applying the change at `index`, and waits until it
-    /// is durable. Does nothing if the stored membership is newer.
-    ///
-    /// # Errors
-    /// `Invalid` if the encoding exceeds 4 KiB (about a thousand members); `HardState` if `index`
-    /// is past the last entry; `Full`, `Io`, `Poisoned`.
-    pub fn save_conf_state(&mut self, index: Index, members: &ConfState) -> Result<Ticket> {
-        if index < self.conf_state()?.0 {
-            return Ok(self.log.written());
-        }
-        let mut batch = Batch::new();
-        raise_commit(&mut batch, &self.log, index);
-        batch.save_meta(
-            CONF_STATE_SLOT,
-            Class::Ordered,
-            convert::encode_membership(index, members),
-        );
-        let ticket = self.log.write(&batch)?;
-        // DURABILITY: a removed voter may be shut down from now on. A node that forgot the change
-        // could need that voter to learn it again.
-        self.log.syncer().wait(ticket)?;
-        Ok(ticket)
     }
 
     /// Removes the entries before `index`. They must be applied, and covered by a marked snapshot
