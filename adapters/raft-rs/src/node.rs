@@ -19,7 +19,7 @@ use std::{
 use hardlog::{Index, Term};
 use hardlog_adapter_core::recovery::{self, Recovery, RecoveryStatus};
 use tikv_raft::{
-    Config, INVALID_ID, ProgressState, RawNode, Ready, StateRole,
+    Config, INVALID_ID, ProgressState, RawNode, Ready, StateRole, Storage,
     eraftpb::{Message, MessageType},
 };
 
@@ -36,6 +36,9 @@ const PROBE: &[u8] = b"hardlog-probe";
 pub struct Node {
     raw: RawNode<LogStorage>,
     recovering: Option<Recovering>,
+    /// The ticks since a peer with an earlier term first needed this node's, unless a current
+    /// leader has been heard since.
+    outdated_peer_ticks: Option<usize>,
 }
 
 struct Recovering {
@@ -81,7 +84,11 @@ impl Node {
                  does not include; the state machine is incomplete unless it is durable by itself"
             );
         }
-        let mut node = Self { raw: RawNode::new(config, storage, logger)?, recovering: None };
+        let mut node = Self {
+            raw: RawNode::new(config, storage, logger)?,
+            recovering: None,
+            outdated_peer_ticks: None,
+        };
         let log = node.raw.mut_store().log_mut();
         if recovery::is_needed(log) {
             log.write(&recovery::begin_batch(log)).map_err(Error::Log)?;
@@ -118,7 +125,10 @@ impl Node {
     /// As `RawNode::tick`. A recovering node probes its peers instead of campaigning.
     pub fn tick(&mut self) -> bool {
         self.try_finish();
-        if self.recovering.is_none() {
+        let is_leader = self.raw.raft.state == StateRole::Leader;
+        self.outdated_peer_ticks =
+            self.outdated_peer_ticks.filter(|_| !is_leader).map(|ticks| ticks.saturating_add(1));
+        if self.recovering.is_none() && can_campaign(&self.raw) {
             return self.raw.tick();
         }
         let raft = &mut self.raw.raft;
@@ -132,12 +142,17 @@ impl Node {
         self.raw.has_ready()
     }
 
-    /// As `RawNode::campaign`. Does nothing while the node is recovering.
+    /// As `RawNode::campaign`. Does nothing while the node is recovering, or
+    /// [waits for its disk](can_campaign).
     ///
     /// # Errors
     /// Those of `RawNode::campaign`.
     pub fn campaign(&mut self) -> tikv_raft::Result<()> {
-        if self.recovering.is_some() { Ok(()) } else { self.raw.campaign() }
+        if self.recovering.is_none() && can_campaign(&self.raw) {
+            self.raw.campaign()
+        } else {
+            Ok(())
+        }
     }
 
     /// As `RawNode::ready`. A sole voter sends nothing until its term is durable.
@@ -163,9 +178,12 @@ impl Node {
     pub fn step(&mut self, mut message: Message) -> tikv_raft::Result<()> {
         let is_probe = message.context.starts_with(PROBE);
         let last = Position { term: message.log_term, index: message.index };
-        if !is_probe && self.should_send_term(&message) {
-            self.send_term(message.from);
-            return Ok(());
+        // raft-rs reserves term 0 for local messages.
+        if !is_probe && (1..self.raw.raft.term).contains(&message.term) {
+            return self.step_outdated(message);
+        }
+        if is_from_leader(&message) {
+            self.outdated_peer_ticks = None;
         }
         match (message.get_msg_type(), &mut self.recovering) {
             (MessageType::MsgRequestPreVote, _) if is_probe => self.answer(message),
@@ -181,6 +199,7 @@ impl Node {
                 }
             }
             (MessageType::MsgTimeoutNow, Some(_)) => {}
+            (MessageType::MsgTimeoutNow, None) if !can_campaign(&self.raw) => {}
             (MessageType::MsgHeartbeat, Some(recovering)) => {
                 recovering.rule.leader_seen();
                 // raft-rs adopts the commit index of a heartbeat without checking its own log. The
@@ -205,28 +224,34 @@ impl Node {
         self.raw.raft.r.raft_log.store.close()
     }
 
-    /// Whether `message` has an earlier term, and its sender may never learn this node's otherwise.
+    /// Handles a message with an earlier term.
+    ///
+    /// A removed node would use this node's term to disrupt the cluster. So the term is sent only if
+    /// no current leader appears within an election timeout; that leader informs its own members.
+    fn step_outdated(&mut self, message: Message) -> tikv_raft::Result<()> {
+        let wait_ticks = 2 * self.raw.raft.election_timeout();
+        if self.needs_term(&message) && *self.outdated_peer_ticks.get_or_insert(0) >= wait_ticks {
+            self.send_term(message.from);
+            return Ok(());
+        }
+        self.raw.step(message)
+    }
+
+    /// Whether the sender of a message with an earlier term may never learn this node's otherwise.
     ///
     /// By default, raft-rs ignores such a message and relies on a campaign to spread the term. But
     /// learners and recovering nodes do not campaign, and a voter's membership may omit the leader.
-    fn should_send_term(&self, message: &Message) -> bool {
-        use MessageType::{
-            MsgAppend, MsgHeartbeat, MsgRequestPreVote, MsgRequestVote, MsgSnapshot,
-        };
+    fn needs_term(&self, message: &Message) -> bool {
+        use MessageType::{MsgRequestPreVote, MsgRequestVote};
         let raft = &self.raw.raft;
-        // raft-rs reserves term 0 for local messages.
-        if !(1..raft.term).contains(&message.term) {
-            return false;
+        let is_recovering = self.recovering.is_some();
+        if !is_from_leader(message) {
+            return is_recovering
+                && matches!(message.get_msg_type(), MsgRequestVote | MsgRequestPreVote);
         }
-        // A removed node would use the term to disrupt the cluster. So a node that votes normally
-        // answers only a leader, and only if its log shows no successor that could have removed it.
-        match message.get_msg_type() {
-            MsgAppend | MsgHeartbeat | MsgSnapshot => {
-                self.recovering.is_some() || raft.raft_log.last_term() <= message.term
-            }
-            MsgRequestVote | MsgRequestPreVote => self.recovering.is_some(),
-            _ => false,
-        }
+        // A successor may have removed that leader. A campaign would reach it only as a voter.
+        let has_successor = raft.raft_log.last_term() > message.term;
+        !has_successor || (is_recovering && raft.prs().conf().voters().contains(message.from))
     }
 
     /// Sends the empty response with which raft-rs itself deposes an outdated leader.
@@ -320,6 +345,29 @@ impl Node {
             }
         }
     }
+}
+
+/// Whether raft-rs can start an election on this node without a panic. It cannot while a sole voter
+/// has entries that are not durable, or while a saved snapshot is not applied.
+///
+/// An application that saves or applies asynchronously on a `RawNode` must skip `tick`, `campaign`
+/// and messages of type `MsgTimeoutNow` while this is false. [`Node`] does so by itself.
+#[must_use]
+pub fn can_campaign<S: Storage>(node: &RawNode<S>) -> bool {
+    let raft = &node.raft;
+    if raft.state == StateRole::Leader {
+        return true;
+    }
+    let log = &raft.raft_log;
+    let is_installing = log.applied.saturating_add(1) < log.first_index();
+    let would_lead_unsaved =
+        log.persisted < log.last_index() && raft.prs().has_quorum(&[raft.id].into_iter().collect());
+    !is_installing && !would_lead_unsaved
+}
+
+fn is_from_leader(message: &Message) -> bool {
+    use MessageType::{MsgAppend, MsgHeartbeat, MsgSnapshot};
+    matches!(message.get_msg_type(), MsgAppend | MsgHeartbeat | MsgSnapshot)
 }
 
 impl Recovering {
