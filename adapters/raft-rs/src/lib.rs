@@ -43,6 +43,7 @@ mod groups;
 mod membership;
 mod migrate;
 mod node;
+mod offers;
 mod snapshot;
 mod storage;
 mod write;
@@ -57,7 +58,7 @@ pub use hardlog_adapter_core::{
     recovery::{RECOVERY_SLOT, RecoveryStatus},
 };
 pub use migrate::{Source, copy_log, migrate};
-pub use node::Node;
+pub use node::{Node, can_campaign};
 /// Its trait `Message` encodes and decodes the types of raft-rs 0.7.0, with either codec.
 pub use protobuf;
 /// The logging library of raft-rs, for the logger that [`Node::new`] takes.

@@ -12,7 +12,7 @@
 
 use std::{
     io::{Read, Write},
-    sync::atomic::Ordering,
+    sync::{PoisonError, atomic::Ordering},
 };
 
 use hardlog::{Batch, Class, EntryId, Index, SnapshotMark, SnapshotReader, SnapshotWriter, Ticket};
@@ -28,11 +28,14 @@ use crate::{
     write::{Installed, raise_commit},
 };
 
+/// The most snapshot data that fits a protobuf message, with room for the other fields.
+const MESSAGE_DATA_MAX: u64 = (2 << 30) - (1 << 20);
+
 /// How snapshot data is transferred from the leader to a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotData {
-    /// Inside raft-rs's message, which holds the whole snapshot in memory. The default, with a
-    /// limit of 64 MiB.
+    /// Inside raft-rs's message, which holds the whole snapshot in memory. This is the default,
+    /// with no `max`. A snapshot of 2 GiB or more can be marked, but fits no message.
     InMessage {
         /// The maximum snapshot size in bytes.
         max: u64,
@@ -46,7 +49,7 @@ pub enum SnapshotData {
 
 impl Default for SnapshotData {
     fn default() -> Self {
-        Self::InMessage { max: 64 << 20 }
+        Self::InMessage { max: u64::MAX }
     }
 }
 
@@ -165,25 +168,29 @@ impl LogStorage {
         request_index: Index,
         to: u64,
     ) -> tikv_raft::Result<Snapshot> {
-        let mut wanted = request_index;
-        let found = self.newest(request_index).and_then(|file| {
-            let Some(file) = file else { return Ok(None) };
-            let Some(index) = self.index_required_for(to, &file)? else {
-                return self.message(file).map(Some);
-            };
-            wanted = index;
-            Ok(None)
-        });
-        match found {
-            Ok(Some(snapshot)) => return Ok(snapshot),
-            Ok(None) => {}
+        let found = self.try_snapshot_for(request_index, to).unwrap_or_else(|error| {
             // raft-rs would panic on this error, although a new snapshot resolves it.
-            Err(error) => {
-                tracing::warn!(%error, "cannot send the snapshot; requesting a new one")
-            }
+            tracing::warn!(%error, "cannot send the snapshot; requesting a new one");
+            self.request_snapshot(request_index);
+            None
+        });
+        found.ok_or_else(|| StorageError::SnapshotTemporarilyUnavailable.into())
+    }
+
+    fn try_snapshot_for(&self, request_index: Index, to: u64) -> Result<Option<Snapshot>> {
+        let Some(mut file) = self.newest(request_index)? else {
+            self.request_snapshot(request_index);
+            return Ok(None);
+        };
+        if let Some(index) = self.index_required_for(to, &file)? {
+            self.request_snapshot(index);
+            return Ok(None);
         }
-        self.wanted.fetch_max(wanted.saturating_add(1), Ordering::Relaxed);
-        Err(StorageError::SnapshotTemporarilyUnavailable.into())
+        self.can_send(to, &mut file)?.then(|| self.message(file)).transpose()
+    }
+
+    fn request_snapshot(&self, index: Index) {
+        self.wanted.fetch_max(index.saturating_add(1), Ordering::Relaxed);
     }
 
     /// The index that a new snapshot must reach if `to` joined after `file` was taken. raft-rs
@@ -208,6 +215,23 @@ impl LogStorage {
             return Ok(None);
         };
         Ok(Some(self.log.snapshots().open(mark.id)?))
+    }
+
+    /// Whether `file` can be sent to `to` now. If not, a new snapshot would not help.
+    fn can_send(&self, to: u64, file: &mut SnapshotReader) -> Result<bool> {
+        if self.snapshot_data == SnapshotData::Aside {
+            let mut offers = self.offers.lock().unwrap_or_else(PoisonError::into_inner);
+            return Ok(offers.admit(to, file)?);
+        }
+        let fits = file.len() <= MESSAGE_DATA_MAX;
+        if !fits {
+            tracing::error!(
+                to,
+                len = file.len(),
+                "the snapshot fits no message, so this peer cannot catch up; use SnapshotData::Aside"
+            );
+        }
+        Ok(fits)
     }
 
     fn message(&self, mut file: SnapshotReader) -> Result<Snapshot> {

@@ -11,7 +11,7 @@
 //! INVARIANT: the commit index is at least the last compacted index and the index of the marked
 //! snapshot. raft-rs cannot start otherwise.
 
-use std::sync::atomic::AtomicU64;
+use std::sync::{Mutex, atomic::AtomicU64};
 
 use hardlog::{Index, Log, Ticket, types::FaultyEntry};
 use tikv_raft::{
@@ -23,6 +23,7 @@ use tikv_raft::{
 use crate::{
     convert,
     error::{Error, Result},
+    offers::Offers,
     snapshot::SnapshotData,
 };
 
@@ -43,6 +44,7 @@ pub struct LogStorage {
     pub(crate) wanted: AtomicU64,
     /// Whether no Ready has been written since the log was opened.
     pub(crate) is_starting: bool,
+    pub(crate) offers: Mutex<Offers>,
 }
 
 impl LogStorage {
@@ -61,8 +63,14 @@ impl LogStorage {
         }
         let sync_ticket = log.written();
         let snapshot_data = SnapshotData::default();
-        let mut storage =
-            Self { log, snapshot_data, sync_ticket, wanted: AtomicU64::new(0), is_starting: true };
+        let mut storage = Self {
+            log,
+            snapshot_data,
+            sync_ticket,
+            wanted: AtomicU64::new(0),
+            is_starting: true,
+            offers: Mutex::default(),
+        };
         storage.restore_membership()?;
         storage.restore_commit()?;
         Ok(storage)

@@ -294,3 +294,32 @@ fn a_commit_index_behind_the_snapshot_is_raised_at_the_start() {
     assert_eq!(log.hard_state().commit, 0);
     assert_eq!(LogStorage::new(log).unwrap().initial_state().unwrap().hard_state.commit, 4);
 }
+
+#[test]
+fn a_state_above_64_mib_is_marked_and_sent_by_default() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut storage = LogStorage::new(hardlog::Log::create(&dir, options()).unwrap()).unwrap();
+    storage.bootstrap(voters(&[1, 2])).unwrap();
+    mark_new_snapshot(&mut storage, 1, &[1, 2], &"x".repeat(65 << 20));
+    assert_eq!(storage.snapshot(0, 2).unwrap().data.len(), 65 << 20);
+}
+
+#[test]
+fn a_snapshot_outside_the_message_is_verified_in_steps_before_it_is_offered_again() {
+    for is_corrupt in [false, true] {
+        let disk = SimFs::new(4);
+        let mut storage = open(&disk).with_snapshot_data(SnapshotData::Aside);
+        storage.bootstrap(voters(&[1, 2])).unwrap();
+        mark_new_snapshot(&mut storage, 1, &[1, 2], &"x".repeat(10 << 20));
+        if is_corrupt {
+            disk.flip_bit(Dir::Snapshots, &disk.names(Dir::Snapshots)[0], 9 << 20, 0);
+        }
+        assert!(storage.snapshot(0, 2).is_ok());
+        assert_eq!(storage.snapshot(0, 2), unavailable());
+        assert_eq!(storage.snapshot_wanted(), None);
+        assert_eq!(storage.snapshot(0, 2).is_err(), is_corrupt);
+        assert_eq!(storage.snapshot_wanted().is_some(), is_corrupt);
+        mark_new_snapshot(&mut storage, 1, &[1, 2], "new");
+        assert!(storage.snapshot(0, 2).is_ok());
+    }
+}
