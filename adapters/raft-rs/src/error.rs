@@ -53,6 +53,15 @@ pub enum Error {
          member, or call save_conf_state with the membership as of the last applied entry"
     )]
     MembershipLost,
+    /// The application tried to write a metadata slot of the adapter.
+    #[error("cannot write metadata slot {0}: it belongs to the adapter; choose another key")]
+    ReservedSlot(u64),
+    /// The application's snapshot has another term than the committed entry at its index.
+    #[error(
+        "cannot compact to the snapshot at index {0}: the committed entry there has another term; \
+         check that the snapshot and the log belong to the same node"
+    )]
+    SnapshotConflict(Index),
 }
 
 impl From<Error> for tikv_raft::Error {

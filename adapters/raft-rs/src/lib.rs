@@ -44,6 +44,7 @@ mod membership;
 mod migrate;
 mod node;
 mod offers;
+mod shared;
 mod snapshot;
 mod storage;
 mod write;
@@ -61,6 +62,7 @@ pub use migrate::{Source, copy_log, migrate};
 pub use node::{Node, can_campaign};
 /// Its trait `Message` encodes and decodes the types of raft-rs 0.7.0, with either codec.
 pub use protobuf;
+pub use shared::SharedStorage;
 /// The logging library of raft-rs, for the logger that [`Node::new`] takes.
 pub use slog;
 pub use snapshot::SnapshotData;

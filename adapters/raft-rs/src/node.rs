@@ -27,7 +27,7 @@ use crate::{convert, error::Error, storage::LogStorage};
 
 const PROBE: &[u8] = b"hardlog-probe";
 
-/// The supported way to run raft-rs on hardlog: a drop-in replacement for `RawNode<LogStorage>`.
+/// A `RawNode<LogStorage>` that also protects against a disk that damages its last synced write.
 ///
 /// If the log reports `maybe_lost`, the node restricts its voting until it has caught up, and then
 /// clears the flag. It dereferences to `RawNode`, but [`step`](Self::step), [`tick`](Self::tick),
@@ -68,9 +68,7 @@ impl Node {
         storage: LogStorage,
         logger: &slog::Logger,
     ) -> tikv_raft::Result<Self> {
-        if recovery::is_vote_lost(storage.log()) {
-            return Err(Error::VoteLost.into());
-        }
+        storage.check_loss()?;
         let compacted = storage.log().prev_id().map_or(0, |id| id.index);
         if compacted > 0 && !storage.is_initialized() {
             return Err(Error::MembershipLost.into());
@@ -100,10 +98,6 @@ impl Node {
             });
             node.probe();
             node.try_finish();
-        } else if let Some(batch) = recovery::reserve_batch(log)
-            && let Err(error) = log.write(&batch)
-        {
-            recovery::warn_unreserved(&error);
         }
         Ok(node)
     }

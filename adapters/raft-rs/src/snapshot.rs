@@ -258,6 +258,9 @@ impl LogStorage {
             return Err(Error::SnapshotOutOfDate { index: id.index, first });
         }
         let members = convert::encode_membership(id.index, meta.get_conf_state());
+        if !self.stores_snapshots {
+            return Ok(Installed { id, mark: None, members });
+        }
         // The other codec may have written the file, so its bytes cannot be compared.
         let has_same_members = |stored: &[u8]| {
             convert::decode_membership(stored)
@@ -279,11 +282,11 @@ impl LogStorage {
                 file.commit()?
             }
         };
-        Ok(Installed { id, mark, members })
+        Ok(Installed { id, mark: Some(mark), members })
     }
 
     pub(crate) fn clear_snapshot_request(&self, index: Index) {
-        // No race: only the node's thread writes this value.
+        // No race: the callers have exclusive access to the storage.
         if self.snapshot_wanted().is_some_and(|wanted| wanted <= index) {
             self.wanted.store(0, Ordering::Relaxed);
         }

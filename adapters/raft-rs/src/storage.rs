@@ -14,6 +14,7 @@
 use std::sync::{Mutex, atomic::AtomicU64};
 
 use hardlog::{Index, Log, Ticket, types::FaultyEntry};
+use hardlog_adapter_core::{open::prepare_log, recovery};
 use tikv_raft::{
     GetEntriesContext, RaftState, Storage, StorageError,
     eraftpb::{ConfState, Entry, Snapshot},
@@ -45,13 +46,16 @@ pub struct LogStorage {
     /// Whether no Ready has been written since the log was opened.
     pub(crate) is_starting: bool,
     pub(crate) offers: Mutex<Offers>,
+    /// Whether snapshots are stored beside the log. Otherwise the application keeps them.
+    pub(crate) stores_snapshots: bool,
 }
 
 impl LogStorage {
     /// Wraps a new or existing log. A new log must be [bootstrapped](Self::bootstrap), unless the
     /// node joins an existing group and receives its state from the leader.
     ///
-    /// Pass the storage to [`Node::new`](crate::Node::new), which handles `maybe_lost`.
+    /// Pass the storage to `RawNode::new` or [`Node::new`](crate::Node::new). Both fail if the log
+    /// [may have lost a vote](crate::open_log).
     ///
     /// # Errors
     /// `IndexZero`; `ForeignConfState` if slot [`CONF_STATE_SLOT`] holds other data. Errors from the
@@ -70,9 +74,11 @@ impl LogStorage {
             wanted: AtomicU64::new(0),
             is_starting: true,
             offers: Mutex::default(),
+            stores_snapshots: true,
         };
         storage.restore_membership()?;
         storage.restore_commit()?;
+        prepare_log(&mut storage.log);
         Ok(storage)
     }
 
@@ -156,6 +162,11 @@ impl LogStorage {
         Ok(self.log.close()?)
     }
 
+    /// Fails if no node may run on the log.
+    pub(crate) fn check_loss(&self) -> Result<()> {
+        if recovery::is_vote_lost(&self.log) { Err(Error::VoteLost) } else { Ok(()) }
+    }
+
     /// Returns the term of an entry. `Trimmed` and `BeyondEnd` reach raft-rs as `Compacted` and
     /// `Unavailable`.
     fn term_at(&self, index: Index) -> Result<u64> {
@@ -186,6 +197,7 @@ impl LogStorage {
 /// on other errors, such as corruption or an I/O error.
 impl Storage for LogStorage {
     fn initial_state(&self) -> tikv_raft::Result<RaftState> {
+        self.check_loss()?;
         let hard_state = convert::raft_hard_state(self.log.hard_state());
         Ok(RaftState::new(hard_state, self.conf_state()?.1))
     }

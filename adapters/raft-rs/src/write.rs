@@ -17,7 +17,7 @@
 use hardlog::{Batch, Class, EntryId, HardState, Index, Log, SnapshotMark, Ticket};
 use tikv_raft::{
     LightReady, Ready,
-    eraftpb::{self, ConfState, Entry, Snapshot},
+    eraftpb::{self, ConfState, Entry, Snapshot, SnapshotMetadata},
 };
 
 use crate::{
@@ -48,7 +48,8 @@ impl<'a> From<&'a Ready> for Update<'a> {
 /// A snapshot from the leader whose file is durable.
 pub(crate) struct Installed {
     pub(crate) id: EntryId,
-    pub(crate) mark: SnapshotMark,
+    /// `None` if the application keeps the snapshot.
+    pub(crate) mark: Option<SnapshotMark>,
     pub(crate) members: bytes::Bytes,
 }
 
@@ -59,6 +60,8 @@ pub(crate) struct Changes<'a> {
     truncate_from: Option<Index>,
     entries: &'a [Entry],
     hard_state: Option<HardState>,
+    /// The application's metadata slots.
+    slots: &'a [(u64, &'a [u8])],
     /// Whether the batch must be durable before its Ready counts as persisted.
     must_sync: bool,
 }
@@ -120,9 +123,23 @@ impl LogStorage {
     /// # Errors
     /// See [`Error::Log`]; `Snapshot`, `SnapshotOutOfDate`.
     pub fn write<'a>(&mut self, update: impl Into<Update<'a>>) -> Result<Ticket> {
-        let update = update.into();
+        self.write_with_slots(update.into(), &[])
+    }
+
+    /// As [`write`](Self::write). The slots are part of the update's last batch.
+    pub(crate) fn write_with_slots(
+        &mut self,
+        update: Update<'_>,
+        slots: &[(u64, &[u8])],
+    ) -> Result<Ticket> {
+        let mut keys = slots.iter().map(|(key, _)| *key);
+        if let Some(key) = keys.find(|key| [CONF_STATE_SLOT, RECOVERY_SLOT].contains(key)) {
+            return Err(Error::ReservedSlot(key));
+        }
         let installed = self.install_snapshot_of(&update)?;
-        let changes = self.changes(&update, installed.as_ref())?;
+        let mut changes = self.changes(&update, installed.as_ref())?;
+        changes.slots = slots;
+        changes.must_sync |= !slots.is_empty();
         let ticket = self.write_changes(&changes)?;
         self.record_write(&changes, ticket);
         Ok(ticket)
@@ -148,7 +165,7 @@ impl LogStorage {
         // An earlier attempt may have written the snapshot and some of the entries. Another reset
         // would remove entries that the log's commit index already includes.
         let is_written = |installed: &Installed| {
-            self.log.snapshot_mark() == Some(installed.mark)
+            installed.mark.is_none_or(|mark| self.log.snapshot_mark() == Some(mark))
                 && self.log.prev_id() == Some(installed.id)
         };
         let installed = installed.filter(|it| update.entries.is_empty() || !is_written(it));
@@ -159,7 +176,7 @@ impl LogStorage {
         let changes_vote =
             hard_state.is_some_and(|hs| (hs.term, hs.vote) != (current.term, current.vote));
         let must_sync = changes_vote || installed.is_some() || !update.entries.is_empty();
-        Ok(Changes { installed, truncate_from, entries, hard_state, must_sync })
+        Ok(Changes { installed, truncate_from, entries, hard_state, slots: &[], must_sync })
     }
 
     /// Updates the sync ticket and the snapshot request after a successful write.
@@ -248,6 +265,36 @@ impl LogStorage {
         Ok(self.log.write(&batch)?)
     }
 
+    /// Implements [`SharedStorage::compact_to`](crate::SharedStorage::compact_to).
+    pub(crate) fn compact_to(&mut self, snapshot: &SnapshotMetadata) -> Result<Ticket> {
+        let id = EntryId::new(snapshot.index, snapshot.term);
+        if id.index < self.log.first_log_index() {
+            return Ok(self.log.written());
+        }
+        let members = snapshot.get_conf_state();
+        let encoded = convert::encode_membership(id.index, members);
+        if id.index < self.log.next_log_index() && self.log.term_at(id.index)? == id.term {
+            let mut batch = Batch::new();
+            raise_commit(&mut batch, &self.log, id.index);
+            // A change that has not been saved yet could not be replayed afterwards.
+            if !members.voters.is_empty() && self.is_possible_membership(id.index, members)? {
+                batch.save_meta(CONF_STATE_SLOT, Class::Ordered, encoded);
+            }
+            return Ok(self.log.write(batch.trim_prefix(id.index + 1))?);
+        }
+        let current = self.log.hard_state();
+        if id.index <= current.commit {
+            return Err(Error::SnapshotConflict(id.index));
+        }
+        // DURABILITY: the node may acknowledge the snapshot with its next Ready, which waits for it.
+        self.sync_ticket = self.write_changes(&Changes {
+            installed: Some(&Installed { id, mark: None, members: encoded }),
+            hard_state: Some(after_install(current, id)),
+            ..Changes::default()
+        })?;
+        Ok(self.sync_ticket)
+    }
+
     /// Writes the changes as one batch, or splits them if they exceed the batch limit.
     pub(crate) fn write_changes(&mut self, changes: &Changes<'_>) -> Result<Ticket> {
         match self.log.write(&changes.batch()) {
@@ -259,10 +306,11 @@ impl LogStorage {
                 let hard_state = changes
                     .hard_state
                     .map(|hs| HardState { commit: hs.commit.min(head_last), ..hs });
-                self.write_changes(&Changes { entries: head, hard_state, ..*changes })?;
+                self.write_changes(&Changes { entries: head, hard_state, slots: &[], ..*changes })?;
                 self.write_changes(&Changes {
                     entries: tail,
                     hard_state: changes.hard_state,
+                    slots: changes.slots,
                     ..Changes::default()
                 })
             }
@@ -275,11 +323,11 @@ impl Changes<'_> {
     pub(crate) fn batch(&self) -> Batch {
         let mut batch = Batch::new();
         if let Some(Installed { id, mark, members }) = self.installed {
-            batch.reset(id.index + 1, Some(*id)).mark_snapshot(*mark).save_meta(
-                CONF_STATE_SLOT,
-                Class::Ordered,
-                members.clone(),
-            );
+            batch.reset(id.index.saturating_add(1), Some(*id));
+            if let Some(mark) = mark {
+                batch.mark_snapshot(*mark);
+            }
+            batch.save_meta(CONF_STATE_SLOT, Class::Ordered, members.clone());
         }
         if let Some(from) = self.truncate_from {
             batch.trim_tail(from);
@@ -288,6 +336,9 @@ impl Changes<'_> {
         // After the entries, because the commit index may refer to one of them.
         if let Some(hard_state) = self.hard_state {
             batch.save_hard_state(hard_state);
+        }
+        for (key, value) in self.slots {
+            batch.save_meta(*key, Class::Ordered, value.to_vec());
         }
         batch
     }
