@@ -4,6 +4,7 @@
 //! on the openraft version. Decoding is bounded by the input, so a length prefix that exceeds the
 //! input cannot cause a large allocation.
 
+mod fingerprint;
 mod message_pack;
 mod omitted;
 
@@ -71,7 +72,8 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 ///
 /// It is self-describing, so `skip_serializing_if`, `flatten`, tagged and untagged enums and
 /// `serde_json::Value` work, and structs may gain fields that have defaults. As in JSON,
-/// `Some(None)` and `Some(())` decode as `None`. Store binary data as `bytes::Bytes` or with
+/// `Some(None)` and `Some(())` decode as `None`, so `check` and `migrate` reject them.
+/// Store binary data as `bytes::Bytes` or with
 /// `serde_bytes`, because serde encodes a plain `Vec<u8>` as a list of numbers.
 ///
 /// `check` rejects a command with more than 1,000 levels of sequences, maps and structs. Only the
@@ -121,14 +123,31 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for Bincode {
 
 /// Encodes a value and decodes it again: once stored, an undecodable value prevents every restart.
 pub(crate) fn encode_checked<T, K: Codec<T>>(value: &T, what: ValueKind) -> Result<Vec<u8>, Error> {
+    Ok(round_trip::<T, K>(value, what)?.0)
+}
+
+/// As [`encode_checked`], and also fails if the value decodes as a different one. An append does not
+/// check this, because openraft stops a node whose append fails.
+pub(crate) fn encode_unchanged<T: Serialize, K: Codec<T>>(
+    value: &T,
+    what: ValueKind,
+) -> Result<Vec<u8>, Error> {
+    let (bytes, decoded) = round_trip::<T, K>(value, what)?;
+    if fingerprint::of(value) != fingerprint::of(&decoded) {
+        return Err(Error::Changed { what, codec: type_name::<K>() });
+    }
+    Ok(bytes)
+}
+
+fn round_trip<T, K: Codec<T>>(value: &T, what: ValueKind) -> Result<(Vec<u8>, T), Error> {
     let bytes = K::encode(value).map_err(|e| Error::encode(what, e))?;
     let decode = if what == ValueKind::Command { K::decode_as_command } else { K::decode };
-    decode(&bytes).map_err(|source| Error::Undecodable {
+    let decoded = decode(&bytes).map_err(|source| Error::Undecodable {
         what,
         codec: type_name::<K>(),
         source,
     })?;
-    Ok(bytes)
+    Ok((bytes, decoded))
 }
 
 /// Checks that stored bytes decode. If not, the error names the codec that probably wrote them.

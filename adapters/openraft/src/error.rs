@@ -128,6 +128,17 @@ pub enum Error {
         /// The index of the last purged entry.
         purged: Index,
     },
+    /// The codec decodes its encoding of a value as a different value. Nothing was written.
+    #[error(
+        "cannot store {what}: {codec} would return a different value, such as None for Some(None); \
+         change the type, or use a codec that preserves it, as Bincode does for nested options"
+    )]
+    Changed {
+        /// What was to be stored.
+        what: ValueKind,
+        /// The codec's type name.
+        codec: &'static str,
+    },
 }
 
 #[doc(hidden)]
@@ -183,6 +194,7 @@ impl From<Error> for io::Error {
             Error::Log(hardlog::Error::Corrupt(_))
             | Error::Decode { .. }
             | Error::Undecodable { .. }
+            | Error::Changed { .. }
             | Error::CodecMismatch { .. }
             | Error::SnapshotMismatch { .. }
             | Error::OtherEntry { .. } => io::ErrorKind::InvalidData,

@@ -56,11 +56,8 @@ impl<'a> Copier<'a> {
         (next < end).then(|| next..end.min(next.saturating_add(CHUNK_ENTRY_COUNT)))
     }
 
-    pub(crate) fn append(
-        &mut self,
-        entries: impl Iterator<Item = std::result::Result<Entry, Error>>,
-    ) -> Result<()> {
-        let entries = entries.collect::<std::result::Result<Vec<_>, _>>()?;
+    pub(crate) fn append(&mut self, entries: impl Iterator<Item = Result<Entry>>) -> Result<()> {
+        let entries = entries.collect::<Result<Vec<_>>>()?;
         // openraft starts a log at index 0, but its storage interface also permits index 1.
         if self.copy.log().next_log_index() == 0 && entries.first().map(Entry::index) == Some(1) {
             self.copy.log().reset(1, None)?;

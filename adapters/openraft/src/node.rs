@@ -207,8 +207,8 @@ impl<N: Ord + Clone + Debug, L: Ord + Clone + Debug> NodeState<N, L> {
         true
     }
 
-    pub(crate) fn check<D, K: Codec<D>>(&self, command: &D) -> Result<(), Error> {
-        let len = codec::encode_checked::<D, K>(command, ValueKind::Command)?.len() as u64;
+    pub(crate) fn check<D: serde::Serialize, K: Codec<D>>(&self, command: &D) -> Result<(), Error> {
+        let len = codec::encode_unchanged::<D, K>(command, ValueKind::Command)?.len() as u64;
         let max = self.command_len_max;
         if len > max { Err(hardlog::Error::TooLarge { len, max }.into()) } else { Ok(()) }
     }

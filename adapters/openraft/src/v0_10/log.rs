@@ -54,17 +54,17 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
         self.backend.reader().check_codec::<VoteOf<C>, C::Entry, K>()
     }
 
-    /// Checks that codec `K` can encode `command` and decode it again. Call it before
+    /// Checks that codec `K` can encode `command` and decode it unchanged. Call it before
     /// `client_write`, because openraft stops the node if an append fails.
     /// [`Node::check`](super::Node::check) also checks the size.
     ///
     /// # Errors
-    /// `Encode`, `Undecodable`.
+    /// `Encode`, `Undecodable`, `Changed`.
     pub fn check(command: &C::D) -> Result<(), Error>
     where
         K: Codec<C::D>,
     {
-        codec::encode_checked::<_, K>(command, ValueKind::Command).map(drop)
+        codec::encode_unchanged::<_, K>(command, ValueKind::Command).map(drop)
     }
 
     /// As [`open`](Self::open), without the codec check. An empty log starts at the index of

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use hardlog::Options;
-use openraft09::{LogId, LogState, RaftLogReader, Vote, storage::RaftLogStorage};
+use openraft09::{LogId, LogState, RaftLogId, RaftLogReader, Vote, storage::RaftLogStorage};
 
 use super::{Codecs, Config, LogStore, log::entry_id};
 use crate::{
@@ -43,7 +43,7 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
         let mut reader = source.get_log_reader().await;
         while let Some(range) = copier.next_range() {
             let entries = reader.try_get_log_entries(range).await.map_err(source_error)?;
-            copier.append(entries.iter().map(Self::encode))?;
+            copier.append(entries.iter().map(Self::encode_unchanged))?;
         }
         copier.finish(&Self::state_of(source).await?)
     }
@@ -62,9 +62,15 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
             Copier::new(migration.start_log(group)?, Self::state_of_v1(source).await?)?;
         while let Some(range) = copier.next_range() {
             let entries = source.try_get_log_entries(range).await.map_err(source_error)?;
-            copier.append(entries.iter().map(Self::encode))?;
+            copier.append(entries.iter().map(Self::encode_unchanged))?;
         }
         copier.finish(&Self::state_of_v1(source).await?)
+    }
+
+    fn encode_unchanged(entry: &C::Entry) -> Result<hardlog::Entry> {
+        let id = entry_id::<C>(entry.get_log_id())?;
+        let payload = codec::encode_unchanged::<_, K>(entry, ValueKind::Entry(id.index))?;
+        Ok(hardlog::Entry { id, payload: payload.into() })
     }
 
     async fn state_of(source: &mut impl RaftLogStorage<C>) -> Result<SourceState> {
@@ -89,7 +95,7 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
     ) -> Result<SourceState> {
         Ok(SourceState {
             vote: vote
-                .map(|vote| codec::encode_checked::<_, K>(&vote, ValueKind::Vote))
+                .map(|vote| codec::encode_unchanged::<_, K>(&vote, ValueKind::Vote))
                 .transpose()?,
             committed: committed.as_ref().map(entry_id::<C>).transpose()?,
             purged: ids.last_purged_log_id.as_ref().map(entry_id::<C>).transpose()?,

@@ -138,7 +138,7 @@ impl<C: Config, K: Codecs<C>> Node<C, K> {
     /// stops the node if an append fails.
     ///
     /// # Errors
-    /// `Encode`, `Undecodable`; `Log` with `TooLarge` if the command does not fit a batch.
+    /// `Encode`, `Undecodable`, `Changed`; `Log` with `TooLarge` if the command does not fit a batch.
     pub fn check(&self, command: &C::D) -> Result<(), Error>
     where
         K: Codec<C::D>,

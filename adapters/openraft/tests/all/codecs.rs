@@ -1,6 +1,11 @@
 //! Common serde attributes work with MessagePack, and cannot make a Bincode log unreadable.
 
-use std::{collections::BTreeMap, fmt, io::Cursor, net::IpAddr};
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    fmt,
+    io::Cursor,
+    net::IpAddr,
+};
 
 use hardlog::fs::sim::SimFs;
 use hardlog_openraft::{
@@ -15,7 +20,11 @@ use openraft::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{log::id, now, power_cuts::open};
+use crate::{
+    log::id,
+    now,
+    power_cuts::{open, options},
+};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 enum Command {
@@ -29,6 +38,9 @@ enum Command {
         rest: BTreeMap<String, u64>,
     },
     Json(serde_json::Value),
+    Patch(HashMap<u64, Option<Option<u64>>>),
+    Flag(Option<()>),
+    Remove(HashSet<u64>),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -155,4 +167,34 @@ fn the_message_pack_format_is_stable_and_strict() {
     assert!((0..stored.len()).all(|len| decode(&stored[..len]).is_err()));
     assert!(decode(&[&stored[..], &[0]].concat()).is_err());
     assert!(<MessagePack as Codec<String>>::decode(b"\xdb\xff\xff\xff\xff").is_err());
+}
+
+#[test]
+fn a_command_that_the_codec_would_change_fails_the_check_and_a_migration() {
+    let patch = |value| Command::Patch((0..50).map(|key| (key, value)).collect());
+    for (command, is_preserved) in [
+        (patch(Some(None)), false),
+        (Command::Flag(Some(())), false),
+        (patch(Some(Some(1))), true),
+        (Command::Remove((0..50).collect()), true),
+    ] {
+        LogStore::<C, Bincode>::check(&command).unwrap();
+        assert_eq!(LogStore::<C, MessagePack>::check(&command).is_ok(), is_preserved);
+        assert_eq!(v0_9::LogStore::<Config09, MessagePack>::check(&command).is_ok(), is_preserved);
+
+        let disk = SimFs::new(1);
+        append::<Bincode>(&disk, &command).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let targets = ["0.10", "0.9"].map(|name| dir.path().join(name));
+        let mut old = LogStore::<C>::inline(open(&disk.kill_image()));
+        let mut old_09 = v0_9::LogStore::<Config09>::inline(open(&disk));
+        let results = [
+            now(LogStore::<C, MessagePack>::migrate(&mut old, &targets[0], options())),
+            now(v0_9::LogStore::<_, MessagePack>::migrate(&mut old_09, &targets[1], options())),
+        ];
+        assert_eq!(targets.map(|target| target.exists()), [is_preserved; 2], "{results:?}");
+        for error in results.into_iter().filter_map(Result::err) {
+            assert!(error.to_string().contains("a different value"), "{error}");
+        }
+    }
 }
