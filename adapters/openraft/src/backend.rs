@@ -182,13 +182,16 @@ impl Backend {
     ///
     /// DURABILITY: not synced. An older committed id is harmless unless a leader resumes its term,
     /// which `read_vote` and `Node` prevent.
-    pub(crate) async fn save_committed(self: &Arc<Self>, id: Option<EntryId>) -> Result<(), Error> {
+    pub(crate) async fn save_committed(
+        self: &Arc<Self>,
+        id: Option<EntryId>,
+    ) -> Result<Ticket, Error> {
         if let Some(id) = id {
             self.wait_for_purge(id.index).await?;
         }
         let mut batch = Batch::new();
         batch.save_meta(COMMITTED, Class::Ordered, codec::encode_id(id));
-        self.write(batch).await.map(drop)
+        self.write(batch).await
     }
 
     /// Returns the saved committed id, unless a repair has dropped or replaced that entry. The node
@@ -231,7 +234,7 @@ impl Backend {
     }
 
     /// Waits until the write is durable. Concurrent waiters share one sync.
-    async fn wait_durable(&self, ticket: Ticket) -> Result<(), Error> {
+    pub(crate) async fn wait_durable(&self, ticket: Ticket) -> Result<(), Error> {
         let (sender, durable) = oneshot::channel();
         // The send fails only if the caller was cancelled.
         self.syncer.notify(ticket, move |result| drop(sender.send(result)));

@@ -40,10 +40,9 @@
 //!   durable. Concurrent appends and votes share one sync, and callbacks run in call order.
 //! - `save_vote` returns once the vote is durable. After a crash, the log never reverts to an older
 //!   vote.
-//! - A former leader does not resume its term if a power cut may have undone its last writes. For
-//!   applications without a `Node`, `read_vote` ensures this by returning the vote of an earlier
-//!   run as not committed: always with 0.10, and with 0.9 unless all entries are known to be
-//!   committed.
+//! - A former leader does not resume its term with a committed id that a power cut may have set
+//!   back. With 0.9 and the alphas of 0.10, `read_vote` then returns the vote as not committed.
+//!   Stable 0.10 never resumes a term, and always gets the vote as it was saved.
 //! - A truncation is durable when it returns. Purges and the committed id are ordered with the
 //!   appends but are not synced separately. A later append cannot become durable without them.
 //! - A payload that does not decode, or that does not match its entry header, causes an [`Error`],

@@ -7,6 +7,7 @@ mod log;
 mod machine;
 mod migrate;
 mod node;
+mod release;
 mod transfer;
 mod voters;
 

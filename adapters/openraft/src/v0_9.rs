@@ -10,6 +10,7 @@ mod log;
 mod machine;
 mod migrate;
 mod node;
+mod resume;
 mod transfer;
 
 pub use log::{LogReader, LogStore};

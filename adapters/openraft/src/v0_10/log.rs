@@ -15,7 +15,7 @@ use openraft::{
     vote::RaftVote,
 };
 
-use super::{Codecs, Config};
+use super::{Codecs, Config, release::resumes_terms};
 use crate::{
     backend::{Backend, READ_MAX, Reader},
     codec::{self, Bincode, Codec, LeaderTag},
@@ -144,10 +144,10 @@ impl<C: Config, K: Codecs<C>> RaftLogReader<C> for LogReader<C, K> {
     async fn read_vote(&mut self) -> io::Result<Option<VoteOf<C>>> {
         let vote = self.reader.vote().map(|bytes| <K as Codec<VoteOf<C>>>::decode(&bytes));
         let vote = vote.transpose().map_err(|e| Error::decode(ValueKind::Vote, e))?;
-        if self.reader.is_vote_confirmed() {
+        if self.reader.is_vote_confirmed() || !resumes_terms::<C>() {
             return Ok(vote);
         }
-        // openraft resumes the term of a node's own committed vote. That leader could have lost its
+        // An alpha resumes the term of a node's own committed vote. That leader could have lost its
         // committed id, or entries that it had sent before they were synced.
         Ok(vote.map(|vote| VoteOf::<C>::from_leader_id(vote.leader_id().clone(), false)))
     }
@@ -175,7 +175,7 @@ impl<C: Config, K: Codecs<C>> RaftLogStorage<C> for LogStore<C, K> {
 
     async fn save_committed(&mut self, committed: Option<LogIdOf<C>>) -> io::Result<()> {
         let id = committed.map(|id| entry_id::<C>(&id)).transpose()?;
-        Ok(self.backend.save_committed(id).await?)
+        Ok(self.backend.save_committed(id).await.map(drop)?)
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogIdOf<C>>> {

@@ -6,11 +6,11 @@
 
 use std::{fmt::Debug, marker::PhantomData, ops::RangeBounds, sync::Arc};
 
-use hardlog::{EntryId, Log, types::FaultyEntry};
-use hardlog_adapter_core::recovery;
+use hardlog::{EntryId, Index, Log, types::FaultyEntry};
 use openraft09::{
     AnyError, LogId, LogState, OptionalSend, RaftLogId, RaftLogReader, StorageError,
     StorageIOError, Vote,
+    entry::RaftPayload,
     storage::{LogFlushed, RaftLogStorage},
 };
 
@@ -28,6 +28,8 @@ use crate::{
 /// encoded vote 4096 bytes.
 pub struct LogStore<C, K = Bincode> {
     pub(super) backend: Arc<Backend>,
+    /// The highest index at which the log may have an uncommitted membership.
+    pending_membership: Option<Index>,
     _of: PhantomData<fn() -> (C, K)>,
 }
 
@@ -53,16 +55,6 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
         self.backend.reader().check_codec::<Vote<C::NodeId>, C::Entry, K>()
     }
 
-    /// Whether a former leader may resume its term, which openraft does if its vote is committed.
-    ///
-    /// With an outdated committed id, the leader would serve reads that miss acknowledged writes.
-    /// With a lost tail, it would reuse the log ids of the lost entries.
-    pub(super) fn can_resume_term(&self) -> bool {
-        let committed = self.backend.committed().ok().flatten();
-        let (_, last) = self.backend.ids();
-        committed == last && !recovery::is_needed(&self.backend.log())
-    }
-
     /// Checks that codec `K` can encode `command` and decode it unchanged. Call it before
     /// `client_write`, because openraft stops the node if an append fails.
     /// [`Node::check`](super::Node::check) also checks the size.
@@ -80,14 +72,19 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
     /// openraft's first entry, regardless of `Options::first_index`.
     #[must_use]
     pub fn new(log: Log) -> Self {
-        Self { backend: Backend::new(log, false), _of: PhantomData }
+        Self::wrap(log, false)
     }
 
     /// For a log without background threads (`Options::background(false)`). Each call that
     /// guarantees durability syncs before it returns, which is deterministic but slower.
     #[must_use]
     pub fn inline(log: Log) -> Self {
-        Self { backend: Backend::new(log, true), _of: PhantomData }
+        Self::wrap(log, true)
+    }
+
+    fn wrap(log: Log, inline: bool) -> Self {
+        let pending_membership = log.last_log_index();
+        Self { backend: Backend::new(log, inline), pending_membership, _of: PhantomData }
     }
 
     /// Lists the faulty entries, whose payloads are corrupt; see [`Log::faulty_entries`]. There are
@@ -189,17 +186,23 @@ impl<C: Config, K: Codecs<C>> RaftLogStorage<C> for LogStore<C, K> {
         let vote = vote.map(|bytes| <K as Codec<Vote<C::NodeId>>>::decode(&bytes)).transpose();
         let failed =
             |e| StorageIOError::read_vote(AnyError::new(&Error::decode(ValueKind::Vote, e)));
-        let vote = vote.map_err(failed)?;
-        if self.backend.reader().is_vote_confirmed() || self.can_resume_term() {
-            return Ok(vote);
+        let Some(mut vote) = vote.map_err(failed)? else { return Ok(None) };
+        if vote.committed && !self.backend.reader().is_vote_confirmed() {
+            // The store does not know the node's id, so this may be the node's own vote.
+            vote.committed = self.can_resume_term(&vote);
         }
-        // The store does not know the node's id, so this may be the node's own vote.
-        Ok(vote.map(|vote| Vote { committed: false, ..vote }))
+        Ok(Some(vote))
     }
 
     async fn save_committed(&mut self, committed: Option<LogId<C::NodeId>>) -> Fallible<(), C> {
         let id = committed.map(|id| entry_id::<C>(&id)).transpose().map_err(write_logs)?;
-        self.backend.save_committed(id).await.map_err(write_logs)
+        let ticket = self.backend.save_committed(id).await.map_err(write_logs)?;
+        if let Some(pending) = self.pending_membership {
+            // DURABILITY: a retiring leader resumes its term with this id; see `resume`.
+            self.backend.wait_durable(ticket).await.map_err(write_logs)?;
+            self.pending_membership = id.is_none_or(|id| id.index < pending).then_some(pending);
+        }
+        Ok(())
     }
 
     async fn read_committed(&mut self) -> Fallible<Option<LogId<C::NodeId>>, C> {
@@ -212,7 +215,12 @@ impl<C: Config, K: Codecs<C>> RaftLogStorage<C> for LogStore<C, K> {
         I: IntoIterator<Item = C::Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let encoded = entries.into_iter().map(|entry| encode::<C, K>(&entry));
+        let encoded = entries.into_iter().map(|entry| {
+            if entry.get_membership().is_some() {
+                self.pending_membership = Some(entry.get_log_id().index);
+            }
+            encode::<C, K>(&entry)
+        });
         let encoded = encoded.collect::<Result<Vec<_>, _>>().map_err(write_logs)?;
         let appended =
             self.backend.append(encoded, move |result| callback.log_io_completed(result));
@@ -258,7 +266,7 @@ fn encode<C: Config, K: Codecs<C>>(entry: &C::Entry) -> Result<hardlog::Entry, E
     Ok(hardlog::Entry { id, payload: payload.into() })
 }
 
-fn decode_all<C: Config, K: Codecs<C>>(
+pub(super) fn decode_all<C: Config, K: Codecs<C>>(
     entries: Result<Vec<hardlog::Entry>, Error>,
 ) -> Result<Vec<C::Entry>, Error> {
     let decode = |stored: &hardlog::Entry| {

@@ -70,7 +70,7 @@ impl<C: Config> Inner<C> {
 impl<C: Config, K: Codecs<C>> Node<C, K> {
     /// Starts a node, as `Raft::new` does. `machine` may be any state machine.
     ///
-    /// A former leader resumes its term only if its log shows all of its entries as committed.
+    /// A former leader resumes its term only if its log is complete and has its latest committed id.
     ///
     /// # Errors
     /// `CodecMismatch`; `VoteLost` if [`open_log`](crate::open_log) found a truncated log;
@@ -100,7 +100,9 @@ impl<C: Config, K: Codecs<C>> Node<C, K> {
             close_gap(&log.backend, entry_id::<C>(&applied)?).await?;
         }
         let is_recovering = state.status().is_some();
-        if is_leader_vote::<C>(&start_vote, &id) && !log.can_resume_term() {
+        if is_leader_vote::<C>(&start_vote, &id)
+            && (is_recovering || !log.can_resume_term(&start_vote))
+        {
             let demoted = Vote { committed: false, ..start_vote.clone() };
             log.save_vote(&demoted).await.map_err(Error::raft)?;
         }

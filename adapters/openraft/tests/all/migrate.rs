@@ -3,7 +3,7 @@
 use std::{fs, io::Result, ops::RangeBounds, path::Path, sync::Arc};
 
 use hardlog::{Log, Options};
-use hardlog_openraft::{Codec, MessagePack, v0_9, v0_10};
+use hardlog_openraft::{MessagePack, v0_9, v0_10};
 use openraft::{
     RaftLogReader,
     storage::{IOFlushed, LogState, RaftLogStorage, RaftLogStorageExt},
@@ -115,10 +115,7 @@ async fn the_copy_equals_the_source_and_accepts_appends() {
         let to = dir.path().join("log");
         Store::migrate(&mut old, &to, options()).await.unwrap();
         let (log, _) = Log::open(&to, options()).unwrap();
-        let vote = MessagePack::decode(&log.meta(crate::power_cuts::VOTE).unwrap()).unwrap();
         let mut new = Store::open(log).unwrap();
-        // Until it is saved again, the vote of an earlier run reads as not committed.
-        new.save_vote(&vote).await.unwrap();
         assert_eq!(contents(&mut new).await, contents(&mut old).await);
         new.blocking_append([entry(7, 2, 201)]).await.unwrap();
     }

@@ -1,0 +1,17 @@
+//! Tells the stable releases of openraft 0.10 from its alphas, for which it has no constant.
+
+use std::any::TypeId;
+
+use super::Config;
+
+/// Stands in for the type of this name, which only the stable releases have.
+struct AppendError<C>(std::marker::PhantomData<C>);
+
+/// Whether a restarted leader can resume its term. In a stable release it stands for election.
+pub(super) fn resumes_terms<C: Config>() -> bool {
+    // This import hides the local type if openraft has its own.
+    use openraft::raft::*;
+    // `VoteRequest` keeps the import in use with an alpha.
+    TypeId::of::<(AppendError<C>, VoteRequest<C>)>()
+        == TypeId::of::<(self::AppendError<C>, VoteRequest<C>)>()
+}

@@ -1,0 +1,46 @@
+//! Decides whether a restarted leader may resume its term, which openraft 0.9 does if its vote is
+//! committed.
+//!
+//! The committed id is normally not synced. A leader that resumed with an outdated one would serve
+//! reads that miss acknowledged writes, so it stands for election instead. A leader that is giving up
+//! its vote cannot do that, and its longer log can block every other candidate.
+//!
+//! INVARIANT: while a membership entry is uncommitted, `save_committed` syncs. A log with such an
+//! entry therefore has its latest committed id, and a retiring leader can resume.
+
+use hardlog::Index;
+use hardlog_adapter_core::recovery;
+use openraft09::{Vote, entry::RaftPayload};
+
+use super::{Codecs, Config, LogStore, log::decode_all};
+use crate::backend::READ_MAX;
+
+impl<C: Config, K: Codecs<C>> LogStore<C, K> {
+    /// Whether the leader of the committed `vote` may resume its term on this log.
+    pub(super) fn can_resume_term(&self, vote: &Vote<C::NodeId>) -> bool {
+        let committed = self.backend.committed().ok().flatten();
+        let (_, last) = self.backend.ids();
+        // A leader without an entry of its own commits one before it serves a read.
+        let is_current = committed == last || last.is_some_and(|id| id.term < vote.leader_id.term);
+        // If a repair has dropped the tail, the leader would reuse the log ids of those entries.
+        let is_complete = !recovery::is_needed(&self.backend.log());
+        let first_uncommitted = committed.map_or(0, |id| id.index.saturating_add(1));
+        (is_current && is_complete) || self.is_retiring(vote, first_uncommitted)
+    }
+
+    /// Whether the last membership from index `next` on lacks the leader of `vote` as a voter.
+    fn is_retiring(&self, vote: &Vote<C::NodeId>, mut next: Index) -> bool {
+        let leader = vote.leader_id.voted_for();
+        let mut is_retiring = false;
+        // openraft reads the same entries at its start, and reports any error.
+        while let Ok(stored) = self.backend.reader().read(&(next..), READ_MAX) {
+            let Some(last) = stored.last() else { return is_retiring };
+            next = last.index().saturating_add(1);
+            let Ok(entries) = decode_all::<C, K>(Ok(stored)) else { break };
+            if let Some(members) = entries.iter().rev().find_map(RaftPayload::get_membership) {
+                is_retiring = members.voter_ids().all(|id| Some(id) != leader);
+            }
+        }
+        false
+    }
+}
