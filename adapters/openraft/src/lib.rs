@@ -49,7 +49,7 @@
 //!   never a panic.
 //! - A snapshot is durable and marked in the log before the entries it covers are purged. openraft
 //!   0.9 requests the purge before the snapshot is installed. With this crate's `StateMachine` the
-//!   purge is deferred until then; with your own state machine it happens immediately.
+//!   purge is deferred until then; with your own state machine, until the next write.
 //! - The current snapshot never reverts to an older one. A builder that finishes after a newer
 //!   snapshot was installed returns the newer one.
 //!

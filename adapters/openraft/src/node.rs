@@ -71,25 +71,28 @@ impl<N> SharedFactory<N> {
     }
 }
 
-/// Fails if a state machine whose state ends with entry `applied` cannot catch up from the log.
-pub(crate) fn check_machine(backend: &Backend, applied: Option<Index>) -> Result<(), Error> {
-    let needed = applied.map_or(0, |index| index.saturating_add(1));
-    match backend.ids() {
-        (Some(purged), _) if purged.index >= needed => {
-            Err(Error::MachineBehind { needed, purged: purged.index })
-        }
-        _ => Ok(()),
+/// Ensures that the log continues a state machine that starts at entry `applied`, and its snapshot
+/// through entry `covered`. `build_snapshot` runs only if a new snapshot is needed.
+pub(crate) async fn align_with_machine(
+    backend: &Arc<Backend>,
+    applied: Option<EntryId>,
+    covered: Option<Index>,
+    build_snapshot: impl Future<Output = Result<(), Error>>,
+) -> Result<(), Error> {
+    let (purged, last) = backend.ids();
+    let needed = applied.map_or(0, |id| id.index.saturating_add(1));
+    if let Some(purged) = purged.filter(|purged| purged.index >= needed) {
+        return Err(Error::MachineBehind { needed, purged: purged.index });
     }
-}
-
-/// Purges the log through `applied` if it ends before that entry, as after a power cut in a snapshot
-/// installation. openraft compares terms first, so it overlooks a shorter log of a later term.
-pub(crate) async fn close_gap(backend: &Arc<Backend>, applied: EntryId) -> Result<(), Error> {
-    let (_, last) = backend.ids();
-    if last.is_some_and(|last| last.index < applied.index) {
-        backend.purge(applied).await?;
+    // The log is shorter if it has lost its tail, or the purge after an installation.
+    let gap_end = applied.filter(|applied| last.is_none_or(|last| last.index < applied.index));
+    // A follower that needs purged entries can catch up only from a snapshot that covers them.
+    if covered < gap_end.or(purged).map(|id| id.index) {
+        build_snapshot.await?;
     }
-    Ok(())
+    // openraft compares terms first, so it would overlook a shorter log of a later term.
+    let Some(gap_end) = gap_end else { return Ok(()) };
+    backend.purge(gap_end).await
 }
 
 /// A voter's answer to a probe.

@@ -15,6 +15,10 @@
 //! fails or the process crashes first, the log is unchanged and the node restarts from its older
 //! snapshot.
 //!
+//! The application's own state machine marks nothing. But openraft 0.9 makes no further write until
+//! the installation has succeeded, so the purge is deferred until the next write. If the node stops
+//! before that, openraft repeats the purge at its start.
+//!
 //! openraft 0.10 purges only after the installation, so nothing is deferred for it.
 //!
 //! INVARIANT: a write that is valid only after the purge (entries after an index gap, or a
@@ -35,8 +39,7 @@ pub(super) struct DeferredPurge {
     /// The writers that wait for the purge. Dropping a sender tells its writer that no mark will
     /// come.
     waiting: Vec<oneshot::Sender<()>>,
-    /// The number of open state machines that mark snapshots. `None` until the first one is opened;
-    /// purges are not deferred in that case.
+    /// The number of open state machines that mark snapshots. `None` until the first one is opened.
     machines: Option<usize>,
 }
 
@@ -117,6 +120,41 @@ impl Backend {
     /// DURABILITY: not synced. If a crash loses the purge, openraft or `Node::start` repeats it. It
     /// follows the mark of the snapshot that covers it, so it cannot become durable without that.
     pub(crate) async fn purge(self: &Arc<Self>, id: EntryId) -> Result<(), Error> {
+        self.purge_or_defer(id, false).await
+    }
+
+    /// As [`purge`](Self::purge), for a snapshot whose installation may still fail.
+    #[cfg(feature = "v0_9")]
+    pub(crate) async fn purge_after_install(self: &Arc<Self>, id: EntryId) -> Result<(), Error> {
+        self.finish_purge().await?;
+        // Entries of a later leader cannot precede the snapshot. They would also make the log seem
+        // newer than the snapshot, so that openraft would not repeat the purge.
+        let (first, next) = self.reader.index_range();
+        let is_later = |index: &Index| {
+            self.log().id_at(*index).is_ok_and(|found| (found.term, found.tag) > (id.term, id.tag))
+        };
+        let conflict = (first..next.min(id.index)).rev().take_while(is_later).last();
+        if let Some(index) = conflict {
+            self.truncate_after(index.checked_sub(1)).await?;
+        }
+        self.purge_or_defer(id, true).await
+    }
+
+    /// Performs a purge that was deferred until the next write.
+    async fn finish_purge(self: &Arc<Self>) -> Result<(), Error> {
+        let due = {
+            let deferred = self.deferred();
+            deferred.purge.filter(|_| deferred.machines.is_none())
+        };
+        let Some(id) = due else { return Ok(()) };
+        self.purge(id).await
+    }
+
+    async fn purge_or_defer(
+        self: &Arc<Self>,
+        id: EntryId,
+        is_installing: bool,
+    ) -> Result<(), Error> {
         let purge = move |backend: &Self, log: &mut Log, write: super::Write| {
             let mut batch = Batch::new();
             match log.id_at(id.index) {
@@ -130,7 +168,7 @@ impl Backend {
             }
             let mut deferred = backend.deferred();
             let marked = log.snapshot_mark().is_some_and(|mark| mark.id.index >= id.index);
-            if marked || deferred.machines.is_none() {
+            if marked || (deferred.machines.is_none() && !is_installing) {
                 write(log, batch.trim_through(id))?;
                 deferred.done(id.index);
             } else {
@@ -146,7 +184,8 @@ impl Backend {
 
     /// Waits for the deferred purge if the log ends before both the purge and `index`, because a
     /// write at `index` is invalid until then.
-    pub(super) async fn wait_for_purge(&self, index: Index) -> Result<(), Error> {
+    pub(super) async fn wait_for_purge(self: &Arc<Self>, index: Index) -> Result<(), Error> {
+        self.finish_purge().await?;
         let purged = {
             let (last, mut deferred) = (self.log().last_id(), self.deferred());
             let Some(purge) = deferred.purge else { return Ok(()) };

@@ -34,7 +34,7 @@ use super::{
 use crate::{
     Codec, Error, MessagePack, RecoveryStatus,
     backend::Backend,
-    node::{Answer, NodeState, SharedFactory, Timing, check_machine, close_gap},
+    node::{Answer, NodeState, SharedFactory, Timing, align_with_machine},
 };
 
 /// The supported way to run openraft on hardlog. Cheap to clone.
@@ -195,26 +195,18 @@ async fn prepare_machine<C: Config>(
     backend: &Arc<Backend>,
     machine: &mut impl RaftStateMachine<C>,
 ) -> Result<(), Error> {
-    let (applied_id, _) = machine.applied_state().await.map_err(Error::raft)?;
-    let applied = applied_id.as_ref().map(|id| id.index);
-    let (_, last) = backend.ids();
-    let is_ahead = applied > last.map(|id| id.index);
+    let (applied, _) = machine.applied_state().await.map_err(Error::raft)?;
     let snapshot = machine.get_current_snapshot().await.map_err(Error::raft)?;
-    let covered_id = snapshot.and_then(|snapshot| snapshot.meta.last_log_id);
-    let covered = covered_id.as_ref().map(|id| id.index);
-    // openraft applies entries before the log has synced them, and at the next start purges up to
-    // the applied entry. 0.10.0-alpha.37 does so even if that is past the snapshot.
-    if is_ahead
-        && covered < applied
-        && let Some(mut builder) = machine.try_create_snapshot_builder(true).await
-    {
-        builder.build_snapshot().await.map_err(Error::raft)?;
-    }
+    let covered = snapshot.and_then(|snapshot| snapshot.meta.last_log_id);
     // openraft restores a machine that is behind from its current snapshot.
-    if let Some(restored) = applied_id.max(covered_id) {
-        close_gap(backend, entry_id::<C>(&restored)?).await?;
-    }
-    check_machine(backend, covered.max(applied))
+    let restored = applied.as_ref().max(covered.as_ref()).map(entry_id::<C>).transpose()?;
+    let build_snapshot = async {
+        let Some(mut builder) = machine.try_create_snapshot_builder(true).await else {
+            return Ok(());
+        };
+        builder.build_snapshot().await.map(drop).map_err(Error::raft)
+    };
+    align_with_machine(backend, restored, covered.map(|id| id.index), build_snapshot).await
 }
 
 /// Probes the voters until the log has caught up or the node has stopped.

@@ -55,6 +55,12 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
         self.backend.reader().check_codec::<Vote<C::NodeId>, C::Entry, K>()
     }
 
+    fn saved_vote(&self) -> Result<Option<Vote<C::NodeId>>, Error> {
+        let vote = self.backend.reader().vote();
+        let vote = vote.map(|bytes| <K as Codec<Vote<C::NodeId>>>::decode(&bytes));
+        vote.transpose().map_err(|e| Error::decode(ValueKind::Vote, e))
+    }
+
     /// Checks that codec `K` can encode `command` and decode it unchanged. Call it before
     /// `client_write`, because openraft stops the node if an append fails.
     /// [`Node::check`](super::Node::check) also checks the size.
@@ -182,11 +188,7 @@ impl<C: Config, K: Codecs<C>> RaftLogStorage<C> for LogStore<C, K> {
     }
 
     async fn read_vote(&mut self) -> Fallible<Option<Vote<C::NodeId>>, C> {
-        let vote = self.backend.reader().vote();
-        let vote = vote.map(|bytes| <K as Codec<Vote<C::NodeId>>>::decode(&bytes)).transpose();
-        let failed =
-            |e| StorageIOError::read_vote(AnyError::new(&Error::decode(ValueKind::Vote, e)));
-        let Some(mut vote) = vote.map_err(failed)? else { return Ok(None) };
+        let Some(mut vote) = self.saved_vote().map_err(read_vote)? else { return Ok(None) };
         if vote.committed && !self.backend.reader().is_vote_confirmed() {
             // The store does not know the node's id, so this may be the node's own vote.
             vote.committed = self.can_resume_term(&vote);
@@ -234,6 +236,13 @@ impl<C: Config, K: Codecs<C>> RaftLogStorage<C> for LogStore<C, K> {
 
     async fn purge(&mut self, id: LogId<C::NodeId>) -> Fallible<(), C> {
         let id = entry_id::<C>(&id).map_err(write_logs)?;
+        // Only a leader's snapshot can cover entries that this node has not committed.
+        let committed = self.backend.committed().map_err(read_logs)?;
+        if committed.is_none_or(|committed| committed.index < id.index)
+            && self.saved_vote().map_err(read_vote)?.is_some_and(|vote| vote.committed)
+        {
+            return self.backend.purge_after_install(id).await.map_err(write_logs);
+        }
         self.backend.purge(id).await.map_err(write_logs)
     }
 }
@@ -244,6 +253,10 @@ fn read_logs<N: openraft09::NodeId>(error: Error) -> StorageError<N> {
         _ => return StorageIOError::read_logs(AnyError::new(&error)).into(),
     };
     StorageIOError::read_log_at_index(at, AnyError::new(&error)).into()
+}
+
+fn read_vote<N: openraft09::NodeId>(error: Error) -> StorageError<N> {
+    StorageIOError::read_vote(AnyError::new(&error)).into()
 }
 
 fn write_logs<N: openraft09::NodeId>(error: Error) -> StorageError<N> {

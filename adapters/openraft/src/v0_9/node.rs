@@ -14,7 +14,7 @@ use std::{
 
 use futures_util::future::join_all;
 use openraft09::{
-    AsyncRuntime, Instant, LogId, Raft, RaftNetwork, RaftNetworkFactory, Vote,
+    AsyncRuntime, Instant, LogId, Raft, RaftNetwork, RaftNetworkFactory, RaftSnapshotBuilder, Vote,
     error::RaftError,
     network::RPCOption,
     raft::{VoteRequest, VoteResponse},
@@ -27,7 +27,8 @@ use super::{
 };
 use crate::{
     Codec, Error, MessagePack, RecoveryStatus,
-    node::{Answer, NodeState, SharedFactory, Timing, check_machine, close_gap},
+    backend::Backend,
+    node::{Answer, NodeState, SharedFactory, Timing, align_with_machine},
 };
 
 /// The supported way to run openraft on hardlog. Cheap to clone.
@@ -94,11 +95,7 @@ impl<C: Config, K: Codecs<C>> Node<C, K> {
             election_timeout_max: config.election_timeout_max,
         };
         let state = NodeState::new(id.clone(), Arc::clone(&log.backend), timing).await?;
-        let (applied, _) = machine.applied_state().await.map_err(Error::raft)?;
-        check_machine(&log.backend, applied.as_ref().map(|id| id.index))?;
-        if let Some(applied) = applied {
-            close_gap(&log.backend, entry_id::<C>(&applied)?).await?;
-        }
+        prepare_machine(&log.backend, &mut machine).await?;
         let is_recovering = state.status().is_some();
         if is_leader_vote::<C>(&start_vote, &id)
             && (is_recovering || !log.can_resume_term(&start_vote))
@@ -178,6 +175,22 @@ impl<C: Config, K: Codecs<C>> Node<C, K> {
         let stopped = self.inner.raft.shutdown().await.map_err(Error::raft);
         self.inner.state.close().await.and(stopped)
     }
+}
+
+/// Ensures that the state machine and its snapshot continue the log.
+async fn prepare_machine<C: Config>(
+    backend: &Arc<Backend>,
+    machine: &mut impl RaftStateMachine<C>,
+) -> Result<(), Error> {
+    let (applied, _) = machine.applied_state().await.map_err(Error::raft)?;
+    let applied = applied.as_ref().map(entry_id::<C>).transpose()?;
+    let snapshot = machine.get_current_snapshot().await.map_err(Error::raft)?;
+    let covered = snapshot.and_then(|snapshot| snapshot.meta.last_log_id);
+    let build_snapshot = async {
+        let mut builder = machine.get_snapshot_builder().await;
+        builder.build_snapshot().await.map(drop).map_err(Error::raft)
+    };
+    align_with_machine(backend, applied, covered.map(|id| id.index), build_snapshot).await
 }
 
 /// Probes the voters until the log has caught up or the node has stopped.
