@@ -52,7 +52,7 @@ struct Applied<C: Config> {
 /// Writes a snapshot of the state as it was when the builder was created.
 pub struct SnapshotBuilder<C: Config, A, K = Bincode> {
     backend: Arc<Backend>,
-    app: A,
+    app: Arc<A>,
     meta: SnapshotMetaOf<C>,
     _of: PhantomData<fn() -> K>,
 }
@@ -137,7 +137,7 @@ where
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder<C, A, K> {
         SnapshotBuilder {
             backend: Arc::clone(&self.backend),
-            app: self.app.read().unwrap_or_else(PoisonError::into_inner).clone(),
+            app: Arc::new(self.app.read().unwrap_or_else(PoisonError::into_inner).clone()),
             meta: SnapshotMeta {
                 last_log_id: self.applied.last.clone(),
                 last_membership: self.applied.membership.clone(),
@@ -201,7 +201,8 @@ where
     /// Returns the newer snapshot instead if one was installed in the meantime.
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<C, SnapshotReader>> {
         let id = id_of::<C>(&self.meta)?;
-        let (meta, app) = (encode_meta::<C, K>(&self.meta)?, self.app.clone());
+        let meta = encode_meta::<C, K>(&self.meta)?;
+        let app = Arc::clone(&self.app);
         self.backend.store_snapshot(id, meta, move |out| app.write_to(out)).await?;
         let snapshot = self.backend.current_snapshot()?.expect("a snapshot was just stored");
         Ok(Snapshot { meta: decode_meta::<C, K>(&snapshot)?, snapshot })

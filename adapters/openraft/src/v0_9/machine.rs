@@ -55,7 +55,8 @@ pub struct StateMachine<C: Config, A, K = Bincode> {
 /// Writes a snapshot of the state as it was when the builder was created.
 pub struct SnapshotBuilder<C: Config, A, K = Bincode> {
     backend: Arc<Backend>,
-    app: A,
+    /// Released once it is stored, before the snapshot is read into memory.
+    app: Option<Arc<A>>,
     meta: Meta<C>,
     _of: PhantomData<fn() -> K>,
 }
@@ -139,7 +140,7 @@ where
             (self.backend.incarnation(), BUILDER_COUNT.fetch_add(1, Ordering::Relaxed));
         SnapshotBuilder {
             backend: Arc::clone(&self.backend),
-            app: self.app.read().unwrap_or_else(PoisonError::into_inner).clone(),
+            app: Some(Arc::new(self.app.read().unwrap_or_else(PoisonError::into_inner).clone())),
             meta: SnapshotMeta {
                 last_log_id: self.last.clone(),
                 last_membership: self.membership.clone(),
@@ -191,10 +192,12 @@ where
 {
     /// Returns the newer snapshot instead if one was installed in the meantime.
     async fn build_snapshot(&mut self) -> Fallible<Snapshot<C>, C> {
-        let app = self.app.clone();
-        let stored =
-            store_snapshot::<C, K>(&self.backend, &self.meta, move |out| app.write_to(out));
-        stored.await.map_err(write::<C>)?;
+        if let Some(app) = self.app.clone() {
+            let stored =
+                store_snapshot::<C, K>(&self.backend, &self.meta, move |out| app.write_to(out));
+            stored.await.map_err(write::<C>)?;
+            self.app = None;
+        }
         Ok(current::<C, K>(&self.backend).await?.expect("a snapshot was just stored"))
     }
 }

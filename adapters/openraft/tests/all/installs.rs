@@ -252,3 +252,30 @@ async fn a_snapshot_that_is_being_written_while_a_newer_one_is_installed_is_not_
     let mut started = openraft::StorageHelper::new(&mut store, &mut follower).with_id(2);
     started.get_initial_state().await.unwrap();
 }
+
+/// A state whose snapshot is the number of its copies.
+#[derive(Clone, Default)]
+struct Copies(Arc<()>);
+
+impl<E> App<E, usize> for Copies {
+    fn apply(&mut self, _: &E) -> usize {
+        0
+    }
+
+    fn write_to(&self, out: &mut dyn Write) -> IoResult<()> {
+        write!(out, "{}", Arc::strong_count(&self.0))
+    }
+
+    fn read_from(_: &mut dyn Read) -> IoResult<Self> {
+        Ok(Self::default())
+    }
+}
+
+#[test]
+fn a_snapshot_needs_one_copy_of_the_state_at_a_time() {
+    let store = Store::inline(open(&SimFs::new(1)));
+    let mut machine = v0_9::StateMachine::open(&store, Copies::default()).unwrap();
+    let mut builder = now(machine.get_snapshot_builder());
+    assert_eq!(now(builder.build_snapshot()).unwrap().snapshot.into_inner(), b"2");
+    assert_eq!(Arc::strong_count(&machine.app().read().unwrap().0), 1);
+}
