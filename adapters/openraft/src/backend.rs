@@ -26,10 +26,10 @@ use hardlog::{
     Batch, Class, Entry, EntryId, Error as LogError, Log, SnapshotStore, Syncer, Ticket,
     types::FaultyEntry,
 };
-use hardlog_adapter_core::recovery;
+use hardlog_adapter_core::{open::prepare_log, recovery};
 
 use self::purge::DeferredPurge;
-#[cfg(feature = "v0_9")]
+#[cfg(feature = "v0_9-plain")]
 pub(crate) use self::purge::MachineHandle;
 pub(crate) use self::read::{READ_MAX, Reader};
 use crate::{
@@ -69,7 +69,8 @@ pub(crate) struct Backend {
 }
 
 impl Backend {
-    pub(crate) fn new(log: Log, inline: bool) -> Arc<Self> {
+    pub(crate) fn new(mut log: Log, inline: bool) -> Arc<Self> {
+        prepare_log(&mut log);
         Arc::new(Self {
             pools: Pools::of(&log),
             closers: Mutex::default(),
@@ -87,8 +88,14 @@ impl Backend {
         self.reader.clone()
     }
 
+    /// Fails if no node may run on the log. `get_log_state` checks this, because every start of
+    /// openraft and every migration calls it.
+    pub(crate) fn check_loss(&self) -> Result<(), Error> {
+        if recovery::is_vote_lost(&self.log()) { Err(Error::VoteLost) } else { Ok(()) }
+    }
+
     /// A number that increases each time the log is opened.
-    #[cfg(feature = "v0_9")]
+    #[cfg(feature = "v0_9-plain")]
     pub(crate) fn incarnation(&self) -> u64 {
         self.log().incarnation()
     }

@@ -1,36 +1,33 @@
 //! hardlog as the log, vote and snapshot store of [openraft](https://docs.rs/openraft).
 //!
-//! Use `v0_9` for openraft 0.9 (feature `v0_9`), or `v0_10` for openraft 0.10 (the default
-//! feature). Each has a `LogStore`, a `Node` that starts openraft on it, and an optional
-//! `StateMachine` that keeps an [`App`] in memory and its snapshots in files beside the log.
-//! Import them from that version's `message_pack` module, so that all three use the recommended
-//! codec. The engine is re-exported as [`hardlog`].
+//! Use the module `v0_9` for openraft 0.9 (feature `v0_9-plain` or `v0_9`), or `v0_10` for openraft
+//! 0.10 (the default feature). Its `LogStore` replaces an application's log store. Two more types
+//! are optional: `StateMachine` keeps an [`App`] in memory and its snapshots in files beside the log,
+//! and `Node` protects against a disk that damages its last synced write. Import them from that
+//! version's `message_pack` module, so that all use the same codec. The engine is re-exported as
+//! [`hardlog`].
 //!
 //! # Starting a node
 //!
-//! Create the log once, with `Log::create`, and call [`open_log`] at every start. `Node` recovers
-//! from power cuts by itself. For each version, `adapters/openraft/README.md` in the repository has
-//! the dependency lines and a complete program. With 0.9, which most applications use:
+//! Create the log once, with `Log::create`, and call [`open_log`] at every start. The guide is
+//! `adapters/openraft/README.md` in the repository. With 0.9:
 //!
-#![cfg_attr(feature = "v0_9", doc = "```")]
-#![cfg_attr(not(feature = "v0_9"), doc = "```ignore")]
+#![cfg_attr(feature = "v0_9-plain", doc = "```")]
+#![cfg_attr(not(feature = "v0_9-plain"), doc = "```ignore")]
 //! # use openraft09 as openraft;
 //! use std::{io::Cursor, sync::Arc};
-//! use hardlog_openraft::{App, Error, hardlog::Options, open_log};
-//! use hardlog_openraft::v0_9::message_pack::{LogStore, Node, StateMachine};
-//! use openraft::{Entry, RaftNetworkFactory};
+//! use hardlog_openraft::{BoxError, hardlog::Options, open_log, v0_9::message_pack::LogStore};
+//! use openraft::{Raft, RaftNetworkFactory, storage::RaftStateMachine};
 //!
 //! openraft::declare_raft_types!(pub Types: D = String, R = u64);
 //!
 //! async fn start(
 //!     id: u64,
 //!     network: impl RaftNetworkFactory<Types>,
-//!     empty_state: impl App<Entry<Types>, u64>,
-//! ) -> Result<Node<Types>, Error> {
+//!     machine: impl RaftStateMachine<Types>,
+//! ) -> Result<Raft<Types>, BoxError> {
 //!     let (log, _report) = open_log("data/raft-log", Options::new())?;
-//!     let log = LogStore::<Types>::open(log)?;
-//!     let machine = StateMachine::open(&log, empty_state)?;
-//!     Node::start(id, Arc::default(), network, log, machine).await
+//!     Ok(Raft::new(id, Arc::default(), network, LogStore::open(log)?, machine).await?)
 //! }
 //! ```
 //!
@@ -87,12 +84,13 @@ mod digest;
 #[doc(hidden)]
 pub mod error;
 mod migrate;
+#[cfg(any(feature = "v0_9", feature = "v0_10"))]
 mod node;
 mod pool;
 mod shared;
 #[cfg(feature = "v0_10")]
 pub mod v0_10;
-#[cfg(feature = "v0_9")]
+#[cfg(feature = "v0_9-plain")]
 pub mod v0_9;
 
 #[doc(inline)]

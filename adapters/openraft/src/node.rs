@@ -105,23 +105,14 @@ pub(crate) struct Answer<N, L> {
 
 impl<N: Ord + Clone + Debug, L: Ord + Clone + Debug> NodeState<N, L> {
     pub(crate) async fn new(id: N, backend: Arc<Backend>, timing: Timing) -> Result<Self, Error> {
-        let (is_needed, is_vote_lost, reader, batch_max) = {
-            let log = backend.log();
-            (recovery::is_needed(&log), recovery::is_vote_lost(&log), log.reader(), log.batch_max())
-        };
-        if is_vote_lost {
-            return Err(Error::VoteLost);
-        }
+        backend.check_loss()?;
+        let reader = backend.log().reader();
+        let batch_max = backend.log().batch_max();
         let mut rule = None;
-        let reserve_batch = recovery::reserve_batch(&backend.log());
-        if is_needed {
+        if recovery::is_needed(&backend.log()) {
             let batch = recovery::begin_batch(&backend.log());
             backend.write(batch).await?;
             rule = Some(Recovery::new(id.clone(), MISSED_PROBES_MAX));
-        } else if let Some(batch) = reserve_batch
-            && let Err(error) = backend.write(batch).await
-        {
-            recovery::warn_unreserved(&error);
         }
         Ok(Self {
             recovery: Mutex::new(rule),

@@ -1,4 +1,5 @@
-//! openraft 0.9 with `storage-v2`: [`Node`], [`LogStore`], [`LogReader`] and [`StateMachine`].
+//! openraft 0.9 with `storage-v2`: [`LogStore`], [`LogReader`], [`StateMachine`] and, with the
+//! feature `v0_9`, `Node`.
 //!
 //! This module implements openraft's traits on top of the crate's version-independent backend.
 //! New applications should import the types from [`message_pack`].
@@ -9,12 +10,14 @@
 mod log;
 mod machine;
 mod migrate;
+#[cfg(feature = "v0_9")]
 mod node;
 mod resume;
 mod transfer;
 
 pub use log::{LogReader, LogStore};
 pub use machine::{SnapshotBuilder, StateMachine};
+#[cfg(feature = "v0_9")]
 pub use node::Node;
 pub use transfer::verify_snapshot;
 
@@ -34,6 +37,7 @@ pub mod message_pack {
     /// A [`StateMachine`](super::StateMachine) that uses MessagePack.
     pub type StateMachine<C, A> = super::StateMachine<C, A, MessagePack>;
     /// A [`Node`](super::Node) that uses MessagePack.
+    #[cfg(feature = "v0_9")]
     pub type Node<C> = super::Node<C, MessagePack>;
 }
 

@@ -63,11 +63,11 @@ impl DeferredPurge {
 }
 
 /// A state machine's handle to the backend. While one exists, a snapshot mark may still arrive.
-#[cfg(feature = "v0_9")]
+#[cfg(feature = "v0_9-plain")]
 #[derive(Debug)]
 pub(crate) struct MachineHandle(Arc<Backend>);
 
-#[cfg(feature = "v0_9")]
+#[cfg(feature = "v0_9-plain")]
 impl MachineHandle {
     pub(crate) fn new(backend: &Arc<Backend>) -> Self {
         let mut deferred = backend.deferred();
@@ -77,7 +77,7 @@ impl MachineHandle {
     }
 }
 
-#[cfg(feature = "v0_9")]
+#[cfg(feature = "v0_9-plain")]
 impl std::ops::Deref for MachineHandle {
     type Target = Arc<Backend>;
 
@@ -86,7 +86,7 @@ impl std::ops::Deref for MachineHandle {
     }
 }
 
-#[cfg(feature = "v0_9")]
+#[cfg(feature = "v0_9-plain")]
 impl Drop for MachineHandle {
     fn drop(&mut self) {
         let mut deferred = self.0.deferred();
@@ -124,7 +124,7 @@ impl Backend {
     }
 
     /// As [`purge`](Self::purge), for a snapshot whose installation may still fail.
-    #[cfg(feature = "v0_9")]
+    #[cfg(feature = "v0_9-plain")]
     pub(crate) async fn purge_after_install(self: &Arc<Self>, id: EntryId) -> Result<(), Error> {
         self.finish_purge().await?;
         // Entries of a later leader cannot precede the snapshot. They would also make the log seem

@@ -39,11 +39,11 @@ pub struct LogReader<C, K = Bincode> {
 }
 
 impl<C: Config, K: Codecs<C>> LogStore<C, K> {
-    /// Wraps a log after checking that codec `K` can read it. Pass the store to
-    /// [`Node::start`](super::Node::start), which handles `maybe_lost`.
+    /// Wraps a log after checking that codec `K` can read it. Pass the store to `Raft::new` or
+    /// `Node::start`. Both fail if the log [may have lost a vote](crate::open_log).
     ///
     /// # Errors
-    /// `CodecMismatch` if the vote or the first or last entry does not decode. Nothing is written.
+    /// `CodecMismatch` if the vote or the first or last entry does not decode.
     pub fn open(log: Log) -> Result<Self, Error> {
         let store = Self::new(log);
         store.check_codec()?;
@@ -56,7 +56,7 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
 
     /// Checks that codec `K` can encode `command` and decode it unchanged. Call it before
     /// `client_write`, because openraft stops the node if an append fails.
-    /// [`Node::check`](super::Node::check) also checks the size.
+    /// `Node::check` also checks the size.
     ///
     /// # Errors
     /// `Encode`, `Undecodable`, `Changed`.
@@ -157,6 +157,7 @@ impl<C: Config, K: Codecs<C>> RaftLogStorage<C> for LogStore<C, K> {
     type LogReader = LogReader<C, K>;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<C>> {
+        self.backend.check_loss()?;
         let (purged, last) = self.backend.ids();
         Ok(LogState {
             last_purged_log_id: purged.map(log_id::<C>).transpose()?,

@@ -40,11 +40,11 @@ pub struct LogReader<C, K = Bincode> {
 }
 
 impl<C: Config, K: Codecs<C>> LogStore<C, K> {
-    /// Wraps a log after checking that codec `K` can read it. Pass the store to
-    /// [`Node::start`](super::Node::start), which handles `maybe_lost`.
+    /// Wraps a log after checking that codec `K` can read it. Pass the store to `Raft::new` or
+    /// `Node::start`. Both fail if the log [may have lost a vote](crate::open_log).
     ///
     /// # Errors
-    /// `CodecMismatch` if the vote or the first or last entry does not decode. Nothing is written.
+    /// `CodecMismatch` if the vote or the first or last entry does not decode.
     pub fn open(log: Log) -> Result<Self, Error> {
         let store = Self::new(log);
         store.check_codec()?;
@@ -63,7 +63,7 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
 
     /// Checks that codec `K` can encode `command` and decode it unchanged. Call it before
     /// `client_write`, because openraft stops the node if an append fails.
-    /// [`Node::check`](super::Node::check) also checks the size.
+    /// `Node::check` also checks the size.
     ///
     /// # Errors
     /// `Encode`, `Undecodable`, `Changed`.
@@ -169,6 +169,7 @@ impl<C: Config, K: Codecs<C>> RaftLogStorage<C> for LogStore<C, K> {
     type LogReader = LogReader<C, K>;
 
     async fn get_log_state(&mut self) -> Fallible<LogState<C>, C> {
+        self.backend.check_loss().map_err(read_vote)?;
         let (purged, last) = self.backend.ids();
         let id = |id: Option<EntryId>| id.map(log_id::<C>).transpose();
         Ok(LogState {

@@ -31,7 +31,7 @@ use crate::{
     node::{Answer, NodeState, SharedFactory, Timing, align_with_machine},
 };
 
-/// The supported way to run openraft on hardlog. Cheap to clone.
+/// A `Raft` that also protects against a disk that damages its last synced write. Cheap to clone.
 ///
 /// If the log reports `maybe_lost`, the node restricts its voting until it has caught up, and then
 /// clears the flag. It dereferences to [`Raft`], but vote requests must go to [`Node::vote`]:

@@ -15,7 +15,7 @@ use hardlog::{
     Groups, Log, LogReader, Options,
     fs::sim::{Model, Rng, SimFs},
 };
-use hardlog_openraft::{Error, accept_lost_vote, open_log};
+use hardlog_openraft::{Error, MessagePack, accept_lost_vote, open_log};
 use tokio::time::sleep;
 
 use super::{BasicNode, C, Config, LogStore, Node, Raft, RaftNetworkFactory, StateMachine};
@@ -344,6 +344,10 @@ async fn no_node_starts_on_a_log_that_may_have_lost_a_vote_until_that_is_accepte
             assert_eq!(report.vote_maybe_lost(), is_first_open);
             assert!(matches!(start(log).await, Err(Error::VoteLost)));
         }
+        let store = LogStore::<C, MessagePack>::open(open_log(&dir, options()).unwrap().0).unwrap();
+        let machine = StateMachine::open(&store, Lines::default()).unwrap();
+        let plain = Raft::new(1, Arc::default(), Link::default(), store, machine).await;
+        assert!(plain.err().unwrap().to_string().contains("add a new one with a new id"));
         let (mut log, _) = open_log(&dir, options()).unwrap();
         accept_lost_vote(&mut log).unwrap();
         start(log).await.unwrap().close().await.unwrap();
@@ -481,9 +485,7 @@ async fn a_machine_that_has_lost_purged_entries_is_refused_with_the_reason() {
     let cluster = Cluster::new(1, &[1]).await;
     let mut log = open_logs(&cluster.kill(1).await, 1).remove(0);
     log.trim_prefix(2).unwrap();
-    let other_store = LogStore::<C, hardlog_openraft::MessagePack>::inline(
-        open_logs(&new_disk(2, 1), 1).remove(0),
-    );
+    let other_store = LogStore::<C, MessagePack>::inline(open_logs(&new_disk(2, 1), 1).remove(0));
     let machine = StateMachine::open(&other_store, Lines::default()).unwrap();
     let network = Exclusive(Link::default());
     let started = Node::start(1, Arc::default(), network, LogStore::inline(log), machine).await;
