@@ -153,3 +153,18 @@ async fn a_log_that_ends_before_the_snapshot_of_a_transient_machine_is_purged_at
     let _node = Node::start(1, Arc::default(), Link::default(), log, machine).await.unwrap();
     assert_eq!(reader.prev_id().map(|id| id.index), Some(20));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_on_the_plain_store_honors_its_leaders_lease_after_a_restart() {
+    let store = |disk: &SimFs| LogStore::inline(open_logs(disk, 1).remove(0));
+    let disk = new_disk(1, 1);
+    store(&disk).save_vote(&VoteOf::<C>::new_committed(1, 2)).await.unwrap();
+    let log = store(&disk);
+    let machine = StateMachine::open(&log, Lines::default()).unwrap();
+    let raft = Raft::new(1, Arc::default(), Link::default(), log, machine).await.unwrap();
+    for is_lease_over in [false, true] {
+        let request = VoteRequest::new(VoteOf::<C>::new(2, 3), Some(id(1, 2, 5)));
+        assert_eq!(raft.vote(request).await.unwrap().vote_granted, is_lease_over);
+        tokio::time::sleep(Duration::from_secs(10)).await;
+    }
+}

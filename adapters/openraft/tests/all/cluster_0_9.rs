@@ -2,7 +2,7 @@
 
 #[expect(clippy::duplicate_mod, reason = "compiled against each version of openraft")]
 #[path = "cluster/scenarios.rs"]
-mod scenarios;
+pub(crate) mod scenarios;
 
 use hardlog_openraft::v0_9::{self, LogStore, StateMachine};
 use openraft09::{

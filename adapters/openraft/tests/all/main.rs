@@ -18,6 +18,7 @@ mod power;
 mod power_cuts;
 mod random_calls;
 mod released;
+mod restarts_0_9;
 mod simulation_0_10;
 mod simulation_0_9;
 mod suite_0_10;

@@ -36,7 +36,7 @@ struct Replica {
 type Running = Arc<Mutex<BTreeMap<u64, Vec<Replica>>>>;
 
 #[derive(Clone, Default)]
-pub(super) struct Link {
+pub(crate) struct Link {
     running: Running,
     group: usize,
     to: u64,
