@@ -64,6 +64,18 @@ pub enum Error {
     SnapshotConflict(Index),
 }
 
+impl Error {
+    /// Whether the disk is full. The same call can be repeated once there is space.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        match self {
+            Self::Log(error) => matches!(error, hardlog::Error::Full { .. }),
+            Self::Snapshot(error) => error.kind() == std::io::ErrorKind::StorageFull,
+            _ => false,
+        }
+    }
+}
+
 impl From<Error> for tikv_raft::Error {
     /// Maps to `Compacted`, `Unavailable` or `SnapshotOutOfDate` if possible, and otherwise to
     /// `Other`.

@@ -5,6 +5,7 @@
 mod async_save;
 mod cluster;
 mod codecs;
+mod counter;
 mod crash;
 mod encryption;
 mod example;
