@@ -12,7 +12,7 @@ use hardlog::{
     repair::{self, ApplyOptions, RepairOptions},
 };
 use hardlog_raft_rs::{
-    LogStorage, Node, accept_lost_vote, open_groups,
+    Error, LogStorage, Node, SharedStorage, accept_lost_vote, open_groups,
     raft::{Config, RawNode, StateRole, eraftpb::Message},
 };
 
@@ -284,6 +284,9 @@ fn no_node_starts_on_a_log_that_may_have_lost_a_vote_until_that_is_accepted() {
         let start = |key| Node::new(&Config::new(1), storage(key), &logger());
         for key in [7, 8] {
             assert!(start(key).unwrap_err().to_string().contains("may have lost a vote"));
+            let raw = RawNode::new(&Config::new(1), storage(key), &logger());
+            assert!(raw.err().unwrap().to_string().contains("may have lost a vote"));
+            assert!(matches!(SharedStorage::new(groups.get(key).unwrap()), Err(Error::VoteLost)));
         }
     }
     let (groups, _) = open_groups(&dir, options()).unwrap();

@@ -1,5 +1,5 @@
 //! A crash that loses only unsynced writes leaves a node as safe and as available as it would be on
-//! a store that syncs each Ready.
+//! a store that syncs each Ready. So do a slow disk and a state machine that lags.
 
 use std::sync::mpsc;
 
@@ -13,7 +13,7 @@ use hardlog_raft_rs::{
 };
 use protobuf::Message as _;
 
-use crate::fixtures::{all_entries, decode, entry, logger, open, voters, with_data};
+use crate::fixtures::{all_entries, decode, entry, logger, open, snapshot, voters, with_data};
 
 fn founded(members: &ConfState) -> SimFs {
     let disk = SimFs::new(1);
@@ -165,4 +165,99 @@ fn a_partly_written_ready_does_not_leave_a_node_two_membership_changes_behind() 
     let term = node.raft.term;
     node.step(message_to_node_2(MessageType::MsgRequestVoteResponse, 3, term)).unwrap();
     assert_eq!(node.raft.state, StateRole::Candidate, "nodes 1, 4 and 5 may have a leader");
+}
+
+#[test]
+fn a_node_campaigns_only_once_its_slow_save_has_finished() {
+    for has_snapshot in [false, true] {
+        let mut node = start(2, &founded(&voters(&[2])));
+        let mut message = message_to_node_2(MessageType::MsgHeartbeat, 1, 5);
+        if has_snapshot {
+            message.set_msg_type(MessageType::MsgSnapshot);
+            message.set_snapshot(snapshot(9, 5, &[1, 2], ""));
+        } else {
+            node.campaign().unwrap();
+        }
+        node.step(message).unwrap();
+        process_on_a_stalled_disk(&mut node);
+        for _ in 0..100 {
+            node.tick();
+        }
+        node.campaign().unwrap();
+        node.step(message_to_node_2(MessageType::MsgTimeoutNow, 1, 5)).unwrap();
+        assert_eq!(node.raft.term, 5);
+
+        node.on_persist_ready(1);
+        node.advance_apply();
+        for _ in 0..100 {
+            node.tick();
+        }
+        assert!(node.raft.term > 5);
+    }
+}
+
+#[test]
+fn an_outdated_leader_learns_the_term_only_if_no_current_leader_appears() {
+    for has_leader in [true, false] {
+        let disk = founded(&ConfState::from(([1, 3, 4], [2])));
+        open(&disk).log_mut().save_term(3).unwrap();
+        let mut node = start(2, &disk);
+        let mut is_told = false;
+        for tick in 1..200 {
+            node.step(message_to_node_2(MessageType::MsgHeartbeat, 1, 2)).unwrap();
+            if has_leader && tick % 10 == 0 {
+                node.step(message_to_node_2(MessageType::MsgHeartbeat, 3, 3)).unwrap();
+            }
+            node.tick();
+            is_told |= process(&mut node).iter().any(|message| message.to == 1);
+        }
+        assert_eq!(is_told, !has_leader);
+    }
+}
+
+#[test]
+fn a_state_machine_that_skipped_a_replayed_change_does_not_restore_its_membership() {
+    let disk = founded(&voters(&[1]));
+    let mut node = start(1, &disk);
+    node.campaign().unwrap();
+    process(&mut node);
+    node.propose_conf_change(vec![], change(ConfChangeType::AddNode, 2)).unwrap();
+    node.propose(vec![], b"after".to_vec()).unwrap();
+    let ready = node.ready();
+    node.mut_store().save(&ready).unwrap();
+    drop(node);
+    // The state machine has applied the change, which the log has not recorded.
+    for applied in [3, 4] {
+        let mut storage = open(&disk.kill_image());
+        storage.save_conf_state(applied, &voters(&[1, 2])).unwrap();
+        assert_eq!(storage.conf_state().unwrap().1, voters(&[1, 2]));
+    }
+    open(&disk).save_conf_state(3, &voters(&[1, 2])).unwrap();
+    for (first, applied) in [(2, 3), (2, 4), (5, 4)] {
+        let mut storage = open(&disk);
+        storage.compact(first).unwrap();
+        storage.save_conf_state(applied, &voters(&[1])).unwrap();
+        assert_eq!(storage.conf_state().unwrap(), (3, voters(&[1, 2])));
+    }
+}
+
+#[test]
+fn a_member_that_joins_a_log_without_the_founders_in_its_entries_learns_them() {
+    // A migration and an import leave this state for a group that has never compacted.
+    let disk = SimFs::new(1);
+    open(&disk).save_conf_state(0, &voters(&[1])).unwrap();
+    let mut leader = start(1, &disk);
+    leader.campaign().unwrap();
+    process(&mut leader);
+    leader.propose_conf_change(vec![], change(ConfChangeType::AddNode, 2)).unwrap();
+    let mut joiner = start(2, &SimFs::new(2));
+    replicate(&mut leader, &mut joiner, process);
+    assert!(!joiner.raft.promotable(), "the joiner takes itself for the only voter");
+
+    let storage = leader.mut_store();
+    assert!(storage.snapshot_wanted().is_some());
+    let file = storage.begin_snapshot(2, &voters(&[1, 2])).unwrap();
+    storage.mark_snapshot(file.commit().unwrap()).unwrap();
+    replicate(&mut leader, &mut joiner, process);
+    assert_eq!(joiner.store().conf_state().unwrap().1, voters(&[1, 2]));
 }
