@@ -7,7 +7,7 @@ use hardlog::{
     fs::{Fs, sim::SimFs},
 };
 use hardlog_raft_rs::{
-    Error, LogStorage, Update,
+    Error, LogStorage, SharedStorage, Update,
     raft::{
         GetEntriesContext, Storage,
         eraftpb::{ConfState, Entry, HardState, Snapshot},
@@ -27,6 +27,10 @@ pub(crate) fn try_open(disk: &SimFs) -> Result<LogStorage, Error> {
 
 pub(crate) fn open(disk: &SimFs) -> LogStorage {
     try_open(disk).unwrap()
+}
+
+pub(crate) fn open_shared(disk: &SimFs) -> Result<SharedStorage, Error> {
+    SharedStorage::new(Log::open_on(Arc::new(disk.clone()), options())?.0)
 }
 
 pub(crate) fn new_storage() -> LogStorage {

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
 mod async_save;
+mod calls;
 mod cluster;
 mod codecs;
 mod counter;
@@ -14,6 +15,7 @@ mod groups;
 mod groups_crash;
 mod memory;
 mod migrate;
+mod plain;
 #[path = "../../../core/tests/power/mod.rs"]
 mod power;
 mod recovery;

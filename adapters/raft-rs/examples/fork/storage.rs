@@ -1,0 +1,140 @@
+//! A raft-rs `Storage` directly on `hardlog::Log`, to copy into an application that uses a fork.
+//!
+//! The application keeps its snapshots. Entries are stored as protobuf messages, so the adapter
+//! cannot read this log.
+
+use hardlog::{Batch, Class, EntryId, Log, RecoveryReport};
+use protobuf::Message;
+use tikv_raft::{
+    Error, GetEntriesContext, RaftState, Result, Storage, StorageError,
+    eraftpb::{ConfState, Entry, HardState, Snapshot},
+};
+
+const CONF_STATE_SLOT: u64 = 1;
+/// Empty, unless an open or a repair has found that a vote may be lost.
+const RECOVERY_SLOT: u64 = u64::MAX;
+
+pub(crate) struct ForkStorage(Log);
+
+impl ForkStorage {
+    /// Takes the result of `Log::open`.
+    pub(crate) fn new((mut log, report): (Log, RecoveryReport)) -> Result<Self> {
+        let is_recorded = log.meta(RECOVERY_SLOT).is_some_and(|value| !value.is_empty());
+        if is_recorded || report.vote_maybe_lost() {
+            return Err(
+                StorageError::Other("a vote may be lost; replace this member".into()).into()
+            );
+        }
+        log.save_meta(RECOVERY_SLOT, Class::Ordered, &[]).map_err(convert)?;
+        Ok(Self(log))
+    }
+
+    /// Saves the parts of a Ready as one durable batch, which must fit `Log::batch_max`. The
+    /// application must have made the snapshot's data durable.
+    pub(crate) fn save(
+        &mut self,
+        snapshot: &Snapshot,
+        entries: &[Entry],
+        hard_state: Option<&HardState>,
+    ) -> Result<()> {
+        let mut batch = Batch::new();
+        if !snapshot.is_empty() {
+            let meta = snapshot.get_metadata();
+            batch.reset(meta.index + 1, Some(EntryId::new(meta.index, meta.term)));
+            batch.save_meta(
+                CONF_STATE_SLOT,
+                Class::Ordered,
+                meta.get_conf_state().write_to_bytes()?,
+            );
+        } else if let Some(first) = entries.first()
+            && first.index < self.0.next_log_index()
+        {
+            batch.trim_tail(first.index);
+        }
+        let encode = |it: &Entry| Ok(hardlog::Entry::new(it.index, it.term, it.write_to_bytes()?));
+        batch.append(entries.iter().map(encode).collect::<Result<Vec<_>>>()?);
+        if let Some(&HardState { term, vote, commit, .. }) = hard_state {
+            let vote = (vote != 0).then_some(vote);
+            batch.save_hard_state(hardlog::HardState { term, vote, commit });
+        }
+        self.write(&batch)
+    }
+
+    /// Saves the membership as of the applied entry `index`, or 0 for the founders.
+    pub(crate) fn save_conf_state(&mut self, index: u64, members: &ConfState) -> Result<()> {
+        let encoded = members.write_to_bytes()?;
+        self.write(self.commit(index).save_meta(CONF_STATE_SLOT, Class::Ordered, encoded))
+    }
+
+    /// Removes the entries through `index`, which the application's durable state must include.
+    pub(crate) fn compact_through(&mut self, index: u64) -> Result<()> {
+        self.write(self.commit(index).trim_prefix(index + 1))
+    }
+
+    fn commit(&self, index: u64) -> Batch {
+        let mut hard_state = self.0.hard_state();
+        hard_state.commit = hard_state.commit.max(index);
+        let mut batch = Batch::new();
+        batch.save_hard_state(hard_state);
+        batch
+    }
+
+    fn write(&mut self, batch: &Batch) -> Result<()> {
+        self.0.write(batch).and_then(|_| self.0.sync()).map_err(convert)
+    }
+}
+
+impl Storage for ForkStorage {
+    fn initial_state(&self) -> Result<RaftState> {
+        let saved = self.0.hard_state();
+        let mut state = RaftState::default();
+        state.hard_state.term = saved.term;
+        state.hard_state.vote = saved.vote.unwrap_or(0);
+        state.hard_state.commit = saved.commit;
+        state.conf_state.merge_from_bytes(&self.0.meta(CONF_STATE_SLOT).unwrap_or_default())?;
+        Ok(state)
+    }
+
+    fn entries(
+        &self,
+        low: u64,
+        high: u64,
+        max_size: impl Into<Option<u64>>,
+        _: GetEntriesContext,
+    ) -> Result<Vec<Entry>> {
+        let decode = |stored: hardlog::Result<hardlog::Entry>| {
+            let mut entry = Entry::default();
+            entry.merge_from_bytes(&stored.map_err(convert)?.payload)?;
+            Ok(entry)
+        };
+        self.0.entries(low..high, max_size.into().unwrap_or(u64::MAX)).map(decode).collect()
+    }
+
+    fn term(&self, index: u64) -> Result<u64> {
+        if index == 0 && self.0.first_log_index() == 1 {
+            return Ok(0);
+        }
+        self.0.term_at(index).map_err(convert)
+    }
+
+    fn first_index(&self) -> Result<u64> {
+        Ok(self.0.first_log_index())
+    }
+
+    fn last_index(&self) -> Result<u64> {
+        Ok(self.0.next_log_index() - 1)
+    }
+
+    /// An application that compacts returns its own snapshot here.
+    fn snapshot(&self, _request_index: u64, _to: u64) -> Result<Snapshot> {
+        Err(StorageError::SnapshotTemporarilyUnavailable.into())
+    }
+}
+
+fn convert(error: hardlog::Error) -> Error {
+    Error::Store(match error {
+        hardlog::Error::Trimmed { .. } => StorageError::Compacted,
+        hardlog::Error::BeyondEnd { .. } => StorageError::Unavailable,
+        other => StorageError::Other(other.into()),
+    })
+}
