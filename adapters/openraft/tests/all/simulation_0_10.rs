@@ -1,5 +1,7 @@
 //! Runs the cluster simulation on openraft 0.10.
 
+#[path = "simulation/calls.rs"]
+mod calls;
 #[path = "simulation/memory.rs"]
 mod memory;
 #[path = "simulation/seeds.rs"]
@@ -23,7 +25,7 @@ use openraft::{
     network::RPCOption,
     raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse},
     rt::deterministic_rng::DeterministicRng,
-    storage::{IOFlushed, RaftLogStorage, Snapshot},
+    storage::{IOFlushed, RaftLogStorage, RaftLogStorageExt, Snapshot},
     type_config::alias::{EntryOf, LogIdOf, SnapshotOf, VoteOf},
 };
 use tokio::task::JoinHandle;
@@ -34,6 +36,8 @@ use self::{
 };
 use crate::app::Advanced;
 
+/// Whether a restarted leader resumes its term, so that the store may have to demote its vote.
+const RESUMES_TERMS: bool = false;
 const QUICK_SEED_COUNT: u64 = 2;
 const FULL_SEED_COUNT: u64 = 28;
 /// A leader sends an entry while its own sync is still in progress.
@@ -86,6 +90,18 @@ fn vary_options(config: &mut Config, rng: &mut Rng) {
     if rng.below(4) == 0 {
         config.max_append_entries = Some(1);
     }
+}
+
+fn log_id(term: u64, index: u64) -> LogId {
+    crate::log::id(term, 1, index)
+}
+
+async fn truncate_after(store: &mut impl RaftLogStorage<C>, last: LogId) {
+    store.truncate_after(Some(last)).await.unwrap();
+}
+
+async fn read_vote(store: &mut LogStore<C>) -> Option<Vote> {
+    store.get_log_reader().await.read_vote().await.unwrap()
 }
 
 async fn ensure_linearizable(raft: &Raft) -> bool {

@@ -2,6 +2,8 @@
 
 #![expect(clippy::duplicate_mod, reason = "compiled against each version of openraft")]
 
+#[path = "simulation/calls.rs"]
+mod calls;
 #[path = "simulation/memory.rs"]
 mod memory;
 #[path = "simulation/seeds.rs"]
@@ -23,7 +25,7 @@ use openraft09::{
         AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest,
         InstallSnapshotResponse, VoteRequest, VoteResponse,
     },
-    storage::{LogFlushed, RaftLogStorage},
+    storage::{LogFlushed, RaftLogStorage, RaftLogStorageExt},
 };
 use tokio::spawn;
 
@@ -33,6 +35,8 @@ use self::{
 };
 use crate::app::Config09 as C;
 
+/// Whether a restarted leader resumes its term, so that the store may have to demote its vote.
+const RESUMES_TERMS: bool = true;
 const QUICK_SEED_COUNT: u64 = 8;
 const FULL_SEED_COUNT: u64 = 100;
 /// A leader waits for the sync of an entry before it sends the entry.
@@ -62,6 +66,18 @@ fn vary_timeouts(config: &mut Config, rank: usize) {
 fn vary_options(config: &mut Config, rng: &mut Rng) {
     config.snapshot_max_chunk_size = [16, config.snapshot_max_chunk_size][rng.below(2)];
     config.replication_lag_threshold = [2, config.replication_lag_threshold][rng.below(2)];
+}
+
+fn log_id(term: u64, index: u64) -> LogId {
+    openraft09::testing::log_id(term, 1, index)
+}
+
+async fn truncate_after(store: &mut impl RaftLogStorage<C>, last: LogId) {
+    store.truncate(LogId { index: last.index + 1, ..last }).await.unwrap();
+}
+
+async fn read_vote(store: &mut LogStore<C>) -> Option<Vote> {
+    store.read_vote().await.unwrap()
 }
 
 async fn ensure_linearizable(raft: &Raft) -> bool {

@@ -49,7 +49,9 @@ impl Cluster {
         // With delayed syncs, a snapshot would be written by a worker thread.
         let has_delayed_syncs = SENDS_BEFORE_SYNC && rng.below(3) == 0;
         let config = random_config(&mut rng, !has_delayed_syncs);
-        let storage = |id| (id, Storage::new(seed.wrapping_mul(8) + id, has_delayed_syncs));
+        let has_own_machine = mode != Mode::Control && seed % 3 == 1;
+        let storage =
+            |id| (id, Storage::new(seed.wrapping_mul(8) + id, has_delayed_syncs, has_own_machine));
         let network = Network { rng: Rng::new(rng.next_u64()), ..Network::default() };
         // Without real data loss, even a node that never waits must be safe.
         let grace_period = match rng.below(8) {

@@ -5,7 +5,7 @@
 //! membership changes, under its own options of openraft. No disk loses synced data. All nodes must
 //! apply the same writes, an acknowledged write must keep its position, and a read must see every
 //! write that was acknowledged before it began. Every fourth seed passes the `LogStore` straight to
-//! `Raft::new`, and checks only these rules.
+//! `Raft::new`, and checks only these rules. In every third, the state machine has its own disk.
 //!
 //! Once the faults and the grace period have ended, every member must catch up. The control is the
 //! same seed on the plain library, with a log in memory that loses nothing. openraft itself can

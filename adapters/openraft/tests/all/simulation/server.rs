@@ -37,16 +37,23 @@ pub(super) enum Mode {
 pub(super) struct Storage {
     pub(super) disk: SimFs,
     memory: MemoryLog,
+    /// If set, the state machine has this disk, and shares nothing with the log store.
+    machine_disk: Option<SimFs>,
     /// Whether an append returns before its sync, so that a leader can lose what it has sent.
     has_delayed_syncs: bool,
 }
 
 impl Storage {
-    pub(super) fn new(seed: u64, has_delayed_syncs: bool) -> Self {
-        let storage =
-            Self { disk: SimFs::new(seed), memory: MemoryLog::default(), has_delayed_syncs };
-        let log = Log::create_on(Arc::new(storage.disk.clone()), storage.options()).unwrap();
-        log.close().unwrap();
+    pub(super) fn new(seed: u64, has_delayed_syncs: bool, has_own_machine: bool) -> Self {
+        let storage = Self {
+            disk: SimFs::new(seed),
+            memory: MemoryLog::default(),
+            machine_disk: has_own_machine.then(|| SimFs::new(!seed)),
+            has_delayed_syncs,
+        };
+        for disk in storage.machine_disk.iter().chain([&storage.disk]) {
+            Log::create_on(Arc::new(disk.clone()), storage.options()).unwrap().close().unwrap();
+        }
         storage
     }
 
@@ -69,6 +76,10 @@ impl Storage {
         let mut images: Vec<_> = images.filter(|image| image.harmed.is_none()).collect();
         // The node's remaining tasks must not acknowledge anything that the image lacks.
         self.disk.cut_at(0);
+        if let Some(disk) = &mut self.machine_disk {
+            let image = disk.kill_image();
+            std::mem::replace(disk, image).cut_at(0);
+        }
         rng.shuffle(&mut images);
         // Few states have a torn write, so prefer those.
         let is_torn = |disk: &SimFs| self.open(disk.kill_image()).unwrap().maybe_lost().is_some();
@@ -97,14 +108,18 @@ impl Server {
         storage: &Storage,
     ) -> Result<Arc<Self>, Box<dyn Error>> {
         let log = storage.open(storage.disk.clone())?;
-        let snapshots = log.snapshots();
+        let machine_log =
+            storage.machine_disk.clone().map(|disk| storage.open(disk)).transpose()?;
+        let snapshots = machine_log.as_ref().unwrap_or(&log).snapshots();
+        let machine_store = machine_log.map(LogStore::inline);
         let has_delayed_syncs = storage.has_delayed_syncs && mode != Mode::Control;
         let store: LogStore<C, MessagePack> =
             if has_delayed_syncs { LogStore::new(log) } else { LogStore::inline(log) };
         if has_delayed_syncs {
             drop(spawn(sync_periodically(store.log(), storage.disk.clone())));
         }
-        let machine = StateMachine::open(&store, Writes::default())?;
+        let machine =
+            StateMachine::open(machine_store.as_ref().unwrap_or(&store), Writes::default())?;
         let writes = machine.app();
         let config = Arc::new(config.validate()?);
         let mut node = None;
