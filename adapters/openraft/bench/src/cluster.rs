@@ -14,7 +14,7 @@ use hardlog_benches::{
     store::Result,
     trial::{Start, Trial},
 };
-use hardlog_openraft::v0_10::{LogStore, Node};
+use hardlog_openraft::v0_10::message_pack::{LogStore, Node};
 use openraft::{BasicNode, Config, Raft, SnapshotPolicy};
 
 use crate::{
@@ -36,6 +36,8 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Store {
     Hardlog,
+    /// hardlog without `Node`.
+    Plain,
     #[cfg(feature = "rocksdb")]
     RocksDb,
     Memory,
@@ -88,6 +90,11 @@ async fn start(store: Store, id: u64, dir: &Path, network: Network) -> Result<Me
             let log = crate::rocks::RocksLog::open(dir)?;
             Member::Other(Raft::new(id, config, network, log, machine).await?)
         }
+        Store::Plain => {
+            let log = LogStore::open(Log::create(dir, Options::new())?)?;
+            let handle = log.log();
+            Member::Plain(Raft::new(id, config, network, log, machine).await?, handle)
+        }
         Store::Memory => {
             Member::Other(Raft::new(id, config, network, MemoryLog::default(), machine).await?)
         }
@@ -131,6 +138,10 @@ async fn stop(network: &Network, last_index: u64) -> Result<()> {
     for member in members.into_values() {
         match member {
             Member::Hardlog(node) => node.close().await?,
+            Member::Plain(raft, log) => {
+                raft.shutdown().await?;
+                log.close().await?;
+            }
             Member::Other(raft) => raft.shutdown().await?,
         }
     }

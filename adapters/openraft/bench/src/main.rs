@@ -33,7 +33,7 @@ usage: hardlog-openraft-bench DIR [OPTION]...
 
 Measures a three-node openraft cluster on several log stores, and prints Markdown tables.
 
-  --stores A,B       run only these stores: hardlog, rocksdb, memory
+  --stores A,B       run only these stores: hardlog (with Node), plain, rocksdb, memory
   --clients 1,256    the numbers of clients
   --seconds 3        the duration of each trial
   --rounds 5         report medians over this many rounds
@@ -41,6 +41,7 @@ Measures a three-node openraft cluster on several log stores, and prints Markdow
 
 const STORES: &[(&str, Store)] = &[
     ("hardlog", Store::Hardlog),
+    ("plain", Store::Plain),
     #[cfg(feature = "rocksdb")]
     ("rocksdb", Store::RocksDb),
     ("memory", Store::Memory),

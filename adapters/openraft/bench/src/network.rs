@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use hardlog_openraft::v0_10::Node;
+use hardlog_openraft::{SharedLog, v0_10::Node};
 use openraft::{
     BasicNode, OptionalSend, Raft, RaftNetworkFactory, RaftNetworkV2,
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
@@ -20,6 +20,7 @@ use crate::{C, machine::Counter};
 #[derive(Clone)]
 pub enum Member {
     Hardlog(Node<C, Counter>),
+    Plain(Raft<C, Counter>, SharedLog),
     Other(Raft<C, Counter>),
 }
 
@@ -27,7 +28,7 @@ impl Member {
     pub fn raft(&self) -> &Raft<C, Counter> {
         match self {
             Self::Hardlog(node) => node,
-            Self::Other(raft) => raft,
+            Self::Plain(raft, _) | Self::Other(raft) => raft,
         }
     }
 }
@@ -80,7 +81,7 @@ impl RaftNetworkV2<C> for Peer {
     ) -> Result<VoteResponse<C>, RPCError<C>> {
         let response = match self.member()? {
             Member::Hardlog(node) => node.vote(request).await,
-            Member::Other(raft) => raft.vote(request).await,
+            Member::Plain(raft, _) | Member::Other(raft) => raft.vote(request).await,
         };
         Ok(response.map_err(|e| Unreachable::new(&e))?)
     }
