@@ -11,6 +11,13 @@
 //! [stalled-disk]: #further-reading
 //! [heal]: #further-reading
 //! [kv]: #further-reading
+//! [plain]: #further-reading
+//! [fork]: #further-reading
+//! [counter]: #further-reading
+//! [no-init]: #further-reading
+//! [lease]: #further-reading
+//! [disk-usage]: #further-reading
+//! [assumes]: #further-reading
 //! [shards]: #further-reading
 //!
 #![doc = include_str!("../README.md")]

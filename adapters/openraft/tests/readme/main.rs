@@ -1,14 +1,33 @@
-//! Compiles and runs the code that the README shows.
+//! Compiles and runs the code that the README shows or links to.
 //!
-//! `v0_9.rs`, `v0_10.rs` and `groups.rs` are the README's code blocks, verbatim. They cannot be doc
-//! tests, because each application calls its own version `openraft`, and this package must give
-//! one of the two another name.
+//! `plain.rs` and `groups.rs` are its code blocks, verbatim. They cannot be doc tests, because each
+//! application calls its own version `openraft`, and this package must give one of the two another
+//! name.
 
 mod v0_9 {
     use openraft09 as openraft;
 
     include!("v0_9.rs");
     include!("cluster.rs");
+
+    mod plain {
+        use super::{Cluster, Log, Names, Network, StateMachine, Types, openraft};
+
+        include!("plain.rs");
+
+        #[tokio::test]
+        async fn a_node_without_an_init_step_commits_a_write() -> Result<(), BoxError> {
+            let root = tempfile::tempdir()?;
+            let files = LogStore::open(Log::create(root.path().join("state"), Options::new())?)?;
+            let machine = StateMachine::open(&files, Names::default())?;
+            let network = Network(Cluster::default());
+            let raft = start(1, &root.path().join("log"), Arc::default(), network, machine).await?;
+            raft.initialize(std::collections::BTreeSet::from([1])).await?;
+            raft.wait(None).current_leader(1, "elected").await?;
+            assert_eq!(raft.client_write("name".to_owned()).await?.data, 1);
+            Ok(raft.shutdown().await?)
+        }
+    }
 }
 
 mod v0_10 {
@@ -41,7 +60,7 @@ fn code_blocks(language: &str) -> Vec<&'static str> {
 
 #[test]
 fn the_readme_shows_the_code_that_is_tested() {
-    let tested = [include_str!("v0_9.rs"), include_str!("v0_10.rs"), include_str!("groups.rs")];
+    let tested = [include_str!("plain.rs"), include_str!("groups.rs")];
     assert!(code_blocks("rust") == tested, "README.md differs from the files in tests/readme");
 }
 
