@@ -18,16 +18,18 @@ pub(crate) use self::{
         founders, members, past_members, put_configurations, put_past_members,
         stored_configurations,
     },
-    seen_peers::{SeenPeers, decode_seen_peers, put_seen_peers, seen_peers},
+    seen_peers::{
+        SeenPeers, decode_seen_peers, forget_peers_before_joining, put_seen_peers, seen_peers,
+    },
     snapshot::{adopt_snapshot, configuration_of, restore, usable_snapshot},
 };
 use crate::{
     config::Config,
-    core::{Core, Identity},
+    core::{Core, Identity, IdentityEntry, IdentityState},
     error::Error,
     membership::{Configuration, Membership},
     message::NodeId,
-    rescue,
+    origin, rescue,
     restriction::{self, Restriction},
     state_machine::StateMachine,
     status::VotingRestriction,
@@ -51,6 +53,7 @@ pub(crate) struct Boot {
     /// The members of earlier committed configurations.
     past_members: Vec<NodeId>,
     restriction: Option<Restriction>,
+    identity_entry: Option<IdentityEntry>,
 }
 
 impl Boot {
@@ -88,6 +91,7 @@ impl Boot {
             configurations: found.current().to_vec(),
             past_members: all_past_members(log, id, &first, &found)?,
             restriction: voting_restriction(log, id, &found),
+            identity_entry: found.identity_entry,
             initial_membership: first.membership,
         };
         boot.check_vote(id, &found, configured)?;
@@ -163,7 +167,14 @@ impl Boot {
         let saved = HardState { commit: saved.commit.max(self.applied), ..saved };
         let saved = (saved, self.configurations.clone());
         let view = View::new(log.reader());
+        let cluster_identity = IdentityState {
+            committed: origin::stored_identity(|slot| log.meta(slot)),
+            // A rescue skips the entries of the former cluster.
+            last_entry: self.identity_entry.filter(|entry| entry.id.index > self.applied),
+            fallback: Some(identity.seed),
+        };
         let mut core = Core::with_past_members(identity, config, view, saved, &self.past_members);
+        core.restore_cluster_identity(cluster_identity);
         if let Some(restriction) = self.restriction {
             core.restrict(restriction);
         }

@@ -24,6 +24,7 @@
 pub(crate) mod admin;
 mod backlog;
 mod monitor;
+mod peer_records;
 mod repair;
 mod replies;
 mod restriction;
@@ -48,6 +49,7 @@ use self::{
     admin::{AdminRequest, PendingAdmin},
     backlog::Backlog,
     monitor::Monitor,
+    peer_records::PeerRecords,
     repair::RepairState,
     replies::DeferredReplies,
     retention::Retention,
@@ -58,7 +60,6 @@ use self::{
 };
 use crate::{
     apply_queue::{ApplySender, PendingProposal, PendingRead},
-    boot::{self, SeenPeers},
     call::{Call, ProposeError},
     config::Policy,
     core::{Core, Install, PeerState, RoleName},
@@ -67,7 +68,6 @@ use crate::{
     identity,
     message::{Message, NodeId},
     metrics,
-    origin::Origin,
     ready::{ReadReady, ReadToken, Ready, Snapshots},
     repair::{RepairRate, RepairRequest, RepairResponse},
     restriction::Restriction,
@@ -156,11 +156,7 @@ pub(crate) struct Driver {
     /// A sync failed on a full disk, and is retried on the next tick.
     retry_sync: bool,
     admin: PendingAdmin,
-    /// Each peer's log id and highest incarnation, and whether they have unwritten changes.
-    seen_peers: SeenPeers,
-    seen_peers_dirty: bool,
-    /// The origin that a peer has supplied in this run. It is written with `seen_peers`.
-    origin: Option<Origin>,
+    peer_records: PeerRecords,
     /// A founder does not know the founding members, so a leader must append them to the log.
     must_replicate_founders: bool,
     rollback_guard: RollbackGuard,
@@ -190,9 +186,7 @@ impl Driver {
         let marked = log.snapshot_mark().map(|mark| mark.id);
         let mut driver = Self {
             admin: PendingAdmin::default(),
-            seen_peers: boot::seen_peers(&parts.log).unwrap_or_default(),
-            seen_peers_dirty: false,
-            origin: None,
+            peer_records: PeerRecords::of(log),
             must_replicate_founders: false,
             rollback_guard,
             policy: parts.policy,
@@ -400,20 +394,15 @@ impl Driver {
                 self.on_repair_response(from, response, out)
             }
             Report::PeerSeen { peer, log_id, incarnation } => {
-                // A copy of the peer, started elsewhere, may have reported a higher incarnation.
-                let known = self.seen_peers.get(&peer).filter(|(known, _)| *known == log_id);
-                let highest = known.map_or(incarnation, |(_, known)| incarnation.max(*known));
-                let before = self.seen_peers.insert(peer, (log_id, highest));
-                self.seen_peers_dirty |= before != Some((log_id, highest));
+                self.peer_records.set_peer(peer, log_id, incarnation);
             }
             Report::RejectedByPeer { by } => {
                 identity::mark_rejected(&mut self.log, by);
                 return Err(Error::Disowned { by });
             }
-            Report::OriginLearned(origin) => {
-                self.origin = Some(origin);
-                self.seen_peers_dirty = true;
-            }
+            Report::Displaced { by } => return Err(Error::Disowned { by }),
+            Report::OriginLearned(origin) => self.peer_records.set_origin(origin),
+            Report::IdentityLearned(identity) => self.core.learn_cluster_identity(identity),
             Report::FounderWithoutMembers => self.must_replicate_founders = true,
             // A node with entries keeps running, because its cluster may be the right one.
             Report::OtherFounders { .. } if self.core.last_id().index > 0 => {}

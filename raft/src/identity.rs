@@ -84,7 +84,8 @@ fn save_rejection(log: &mut Log, value: &[u8]) {
     }
 }
 
-fn is_fresh(log: &Log) -> bool {
+/// Whether the log has never held an entry, a term or a vote.
+pub(crate) fn is_fresh(log: &Log) -> bool {
     log.next_log_index() == 1 && log.hard_state() == HardState::default()
 }
 

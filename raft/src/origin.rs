@@ -1,12 +1,15 @@
 //! A number that tells clusters apart which have the same id but different histories.
 //!
 //! Founders derive it from their ids, a joining node takes it from its peers, and a rescue chooses
-//! a new one. Nodes compare it in the handshake: see `transport::admission`.
+//! a new one. Nodes compare it in the handshake: see `transport::decision`.
+//!
+//! Unlike the random [`ClusterIdentity`], the origin exists before the first commit, and earlier
+//! releases know it. The identity follows it in the same slot, so a rescue by any release erases it.
 
 use bytes::Bytes;
 use hardlog::{Batch, Class, LogId, Term, hard_state::slots::ORIGIN_SLOT};
 
-use crate::message::NodeId;
+use crate::{core::ClusterIdentity, message::NodeId};
 
 /// Set in the origin of a rescued cluster.
 const RESCUED: u32 = 1 << 31;
@@ -32,8 +35,10 @@ impl Origin {
         Some(Self(u32::from_le_bytes(*slot(ORIGIN_SLOT)?.first_chunk()?)))
     }
 
-    pub(crate) fn store(self, batch: &mut Batch) {
-        batch.save_meta(ORIGIN_SLOT, Class::Promise, self.0.to_le_bytes().to_vec());
+    pub(crate) fn store(self, identity: Option<ClusterIdentity>, batch: &mut Batch) {
+        let mut value = self.0.to_le_bytes().to_vec();
+        value.extend(identity.into_iter().flat_map(ClusterIdentity::encode));
+        batch.save_meta(ORIGIN_SLOT, Class::Promise, value);
     }
 
     pub(crate) fn is_known(self) -> bool {
@@ -43,4 +48,9 @@ impl Origin {
     pub(crate) fn is_rescued(self) -> bool {
         self.0 & RESCUED != 0
     }
+}
+
+/// The identity of the cluster in the log's metadata slots.
+pub(crate) fn stored_identity(slot: impl Fn(u64) -> Option<Bytes>) -> Option<ClusterIdentity> {
+    ClusterIdentity::decode(slot(ORIGIN_SLOT)?.get(size_of::<u32>()..)?)
 }

@@ -40,6 +40,16 @@ impl Payload {
         Bytes::from_static(&[NO_OP])
     }
 
+    /// Encodes a no-op that states the identity of the cluster. Every release reads it as a no-op.
+    pub(crate) fn no_op_with_cluster_identity(number: u64) -> Bytes {
+        [&[NO_OP][..], &number.to_le_bytes()].concat().into()
+    }
+
+    /// The identity of the cluster, if the entry states it.
+    pub(crate) fn cluster_identity(entry: &Entry) -> Option<u64> {
+        Some(u64::from_le_bytes(*entry.payload.strip_prefix(&[NO_OP])?.first_chunk()?))
+    }
+
     /// Encodes a command, which copies `data`.
     #[must_use]
     pub fn command(data: &[u8]) -> Bytes {

@@ -33,6 +33,12 @@ pub struct Ready {
     pub snapshots: Snapshots,
 }
 
+impl Ready {
+    pub(crate) fn read_done(&mut self, token: ReadToken, index: Index) {
+        self.reads.push(ReadReady { token, index });
+    }
+}
+
 /// Snapshot transfer work. The core decides which followers need a snapshot and which snapshots to
 /// accept, but never reads or stores their data.
 #[derive(Debug, Default)]

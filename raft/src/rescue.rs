@@ -109,7 +109,7 @@ impl Rescue {
         let alone = Configuration { index: next, membership: self.membership };
         boot::put_configurations(&mut batch, &[alone]);
         boot::put_past_members(&mut batch, &known_nodes(log)?);
-        Origin::rescued(log.log_id(), term).store(&mut batch);
+        Origin::rescued(log.log_id(), term).store(None, &mut batch);
         restriction::clear(&mut batch, log);
         for slot in [SEEN_SLOT, DISOWNED_SLOT, NUMBERS_SLOT] {
             batch.save_meta(slot, Class::Promise, Vec::new());

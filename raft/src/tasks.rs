@@ -10,6 +10,7 @@ use std::{collections::VecDeque, mem::discriminant};
 use hardlog::{EntryId, LogId, SnapshotMark};
 
 use crate::{
+    core::ClusterIdentity,
     error::Error,
     membership::Configuration,
     message::{NodeId, SnapshotChunk},
@@ -68,12 +69,17 @@ pub(crate) enum Report {
     PeerSeen { peer: NodeId, log_id: LogId, incarnation: u64 },
     /// A peer has seen this node with a different or newer log.
     RejectedByPeer { by: NodeId },
+    /// This node leads alone in the place of a member of a larger cluster. It must stop, but the
+    /// evidence is too weak to be recorded.
+    Displaced { by: NodeId },
     /// A peer that this node lists as a founder belongs to a cluster with other founders.
     OtherFounders { peer: NodeId },
     /// A peer that this node lists as a founder was started as a joining node.
     FounderWithoutMembers,
     /// A peer has supplied the origin of the cluster.
     OriginLearned(Origin),
+    /// A peer has supplied the identity of the cluster.
+    IdentityLearned(ClusterIdentity),
     /// A peer sent a repair request that only the driver can answer.
     RepairRequest { from: NodeId, request: RepairRequest },
     /// A peer answered one of this node's repair requests.
@@ -93,8 +99,10 @@ impl Report {
             ) => peer == old_peer && log_id == old_log_id && incarnation >= old_incarnation,
             (Self::RepairRequest { from: new, .. }, Self::RepairRequest { from: old, .. })
             | (Self::RejectedByPeer { by: new }, Self::RejectedByPeer { by: old })
+            | (Self::Displaced { by: new }, Self::Displaced { by: old })
             | (Self::OtherFounders { peer: new }, Self::OtherFounders { peer: old }) => new == old,
             (Self::FounderWithoutMembers, Self::FounderWithoutMembers) => true,
+            (Self::IdentityLearned(new), Self::IdentityLearned(old)) => new >= old,
             _ => false,
         }
     }

@@ -18,6 +18,7 @@ use hardlog::{
 use super::{READ_BYTES, is_repaired};
 use crate::{
     config::ConfigError,
+    core::IdentityEntry,
     error::Error,
     membership::{Configuration, Membership, PAST_MEMBERS_MAX},
     message::NodeId,
@@ -31,6 +32,8 @@ pub(super) struct Found {
     /// The configuration as of the applied index, and those of the later entries.
     logged: Vec<Configuration>,
     applied: Index,
+    /// The last of those entries that states the identity of the cluster.
+    pub(super) identity_entry: Option<IdentityEntry>,
 }
 
 impl Found {
@@ -46,6 +49,7 @@ impl Found {
             stored.push(first.clone());
         }
         let mut logged = vec![base.clone()];
+        let mut identity_entry = None;
         let mut next = applied + 1;
         while next < log.next_log_index() {
             for entry in log.entries(next..log.next_log_index(), READ_BYTES) {
@@ -57,7 +61,7 @@ impl Found {
                             logged.push(Configuration { index, membership });
                         }
                     }
-                    Ok(_) => {}
+                    Ok(entry) => identity_entry = IdentityEntry::of(&entry).or(identity_entry),
                     Err(error) if is_repaired(log) => return Err(Error::Log(error)),
                     Err(_) => {
                         logged.extend(stored.iter().find(|c| c.index == index).cloned());
@@ -66,7 +70,7 @@ impl Found {
                 }
             }
         }
-        Ok(Self { stored, logged, applied })
+        Ok(Self { stored, logged, applied, identity_entry })
     }
 
     /// Whether the slots disagree with the log, in the range of indexes that both cover.

@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use hardlog::{Batch, Class, Log, LogId, hard_state::slots::SEEN_SLOT};
+use hardlog::{
+    Batch, Class, Error as LogError, Log, LogId,
+    hard_state::slots::{NUMBERS_SLOT, ORIGIN_SLOT, SEEN_SLOT},
+};
 
-use crate::{error::Error, membership::Membership, message::NodeId};
+use crate::{error::Error, identity, membership::Membership, message::NodeId};
 
 /// The size of one record: node id, log id and incarnation.
 const SEEN_LEN: usize = 32;
@@ -46,4 +49,23 @@ pub(crate) fn put_seen_peers(batch: &mut Batch, seen: &mut SeenPeers, membership
         bytes.extend(incarnation.to_le_bytes());
     }
     batch.save_meta(SEEN_SLOT, Class::Promise, bytes);
+}
+
+/// Erases what an earlier release recorded about the peers of a node that was never added. They may
+/// belong to another cluster than the one that the node is going to join.
+pub(crate) fn forget_peers_before_joining(log: &mut Log) -> Result<(), Error> {
+    let is_waiting = identity::is_fresh(log) && super::members(|slot| log.meta(slot))?.is_empty();
+    if !is_waiting || seen_peers(log)?.is_empty() {
+        return Ok(());
+    }
+    let mut batch = Batch::new();
+    for slot in [SEEN_SLOT, NUMBERS_SLOT, ORIGIN_SLOT] {
+        batch.save_meta(slot, Class::Promise, Vec::new());
+    }
+    // DURABILITY: counters are not sent while the log has unsynced writes from the start.
+    match log.write(&batch).and_then(|_| log.sync()) {
+        // A node must be able to start on a full disk. The next start tries again.
+        Ok(()) | Err(LogError::Full { .. }) => Ok(()),
+        Err(error) => Err(Error::Log(error)),
+    }
 }

@@ -253,6 +253,7 @@ impl<L: LogView> Core<L> {
                 self.record_membership();
             }
         }
+        self.note_identity_entry(&entries[known..]);
         self.log.append(entries.into_iter().skip(known));
         let new = configurations.into_iter().filter(|configuration| configuration.index >= first);
         for configuration in new {

@@ -113,7 +113,9 @@ impl<L: LogView> Core<L> {
         self.election_elapsed = 0;
         self.record_role("a majority votes for it");
         if self.config.leader_no_op {
-            self.log.append([Entry::new(next, self.term, Payload::no_op())]);
+            let entries = [Entry::new(next, self.term, self.first_payload())];
+            self.note_identity_entry(&entries);
+            self.log.append(entries);
         }
         self.send_heartbeats();
     }

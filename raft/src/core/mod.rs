@@ -33,6 +33,7 @@
 
 mod apply_lag;
 mod candidate;
+mod cluster_identity;
 mod configurations;
 mod faulty;
 mod follower;
@@ -56,7 +57,13 @@ mod trace_events;
 use bytes::Bytes;
 use hardlog::{EntryId, HardState, Index, Term};
 
-pub(crate) use self::{apply_lag::ApplyLag, log_view::SizeLimit, peer_state::PeerState, rng::Rng};
+pub(crate) use self::{
+    apply_lag::ApplyLag,
+    cluster_identity::{ClusterIdentity, IdentityEntry, IdentityState},
+    log_view::SizeLimit,
+    peer_state::PeerState,
+    rng::Rng,
+};
 use self::{
     candidate::Candidate,
     configurations::Configurations,
@@ -115,6 +122,7 @@ pub struct Core<L> {
     id: NodeId,
     config: Config,
     configurations: Configurations,
+    identity: IdentityState,
     log: Overlay<L>,
     term: Term,
     vote: Option<NodeId>,
@@ -217,6 +225,7 @@ impl<L: LogView> Core<L> {
         let mut core = Self {
             id: identity.id,
             configurations: Configurations::new(configurations, past_members),
+            identity: IdentityState::default(),
             term: saved.term,
             vote: saved.vote,
             commit,
@@ -578,14 +587,9 @@ impl<L: LogView> Core<L> {
         let changed = index > self.commit;
         self.commit = index;
         self.configurations.committed(index);
+        self.commit_identity();
         if changed {
             self.record_commit();
         }
-    }
-}
-
-impl Ready {
-    fn read_done(&mut self, token: ReadToken, index: Index) {
-        self.reads.push(ReadReady { token, index });
     }
 }

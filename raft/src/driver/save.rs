@@ -99,12 +99,10 @@ impl Driver {
             // Store the commit index with the snapshot mark, so that the mark never exceeds it.
             batch.save_hard_state(self.core.hard_state());
         }
-        if self.seen_peers_dirty {
-            boot::put_seen_peers(&mut batch, &mut self.seen_peers, self.core.membership());
-            self.origin.into_iter().for_each(|origin| origin.store(&mut batch));
-        }
+        self.peer_records.set_identity(self.core.cluster_identity());
+        self.peer_records.put(&mut batch, self.core.membership());
         // On a full disk, counters are only added to a batch that is being written anyway.
-        if saves || self.seen_peers_dirty || self.full_ticks.is_none() {
+        if saves || self.peer_records.is_dirty() || self.full_ticks.is_none() {
             self.put_counters(&mut batch, saves);
         }
         if let Some(mark) = self.due_mark() {
@@ -232,7 +230,7 @@ impl Driver {
             // find the restriction again and delay an election.
             self.request_sync(ticket);
         }
-        if std::mem::take(&mut self.seen_peers_dirty) {
+        if self.peer_records.written() {
             // DURABILITY: the peers' identities must survive a restart of the entire cluster. They
             // are in a promise slot, because forgetting them would let an older copy of a peer's
             // disk be accepted. Nothing waits for this sync.

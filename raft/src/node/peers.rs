@@ -25,7 +25,7 @@ use crate::{
     member::{ABOUT_MAX, Member},
     membership::ChangeError,
     message::NodeId,
-    transport::{Admission, Endpoint, Host, Notice},
+    transport::{Admission, Endpoint, History, Host, Notice},
 };
 
 /// Optional information about the nodes, including this one, beyond [`NodeConfig::peers`].
@@ -78,6 +78,8 @@ pub(super) struct Peers {
     configured: Vec<Configuration>,
     /// The removed members that were still connected then.
     departing: BTreeSet<NodeId>,
+    /// The history that the transport was given then.
+    history: History,
     /// The membership at the node's first start.
     founders: Membership,
     /// The last known endpoints of every node, including former members.
@@ -119,6 +121,7 @@ impl Peers {
             last_index_at_start: last,
             configured: Vec::new(),
             departing: BTreeSet::new(),
+            history: History::default(),
             founders: first.clone(),
             known: BTreeMap::new(),
             announced: BTreeMap::from([(config.id, contacts.member(config, config.id))]),
@@ -171,7 +174,9 @@ impl Runner {
         let (core, known) = (self.driver.core(), &mut self.peers);
         let departing = Admission::departing(core);
         let configurations = core.configurations();
-        let changed = std::mem::take(&mut known.endpoints_stale);
+        let history = History::of(core);
+        let changed = std::mem::take(&mut known.endpoints_stale) || history != known.history;
+        known.history = history;
         if configurations == known.configured && departing == known.departing && !changed {
             return Ok(());
         }

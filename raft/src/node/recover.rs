@@ -35,7 +35,7 @@ use crate::{
     restriction::Restriction,
     state_machine::StateMachine,
     status::RecoveryState,
-    transport::{Endpoint, Notice},
+    transport::{Admission, Endpoint, Notice},
 };
 
 impl LogInfo {
@@ -276,14 +276,17 @@ impl NodeContext {
         let repair_service = Arc::new(RepairService::new(server, &self.handle));
         let parts = TransportParts {
             listener,
-            admission: info.recovery_admission(self.config.peers.keys().copied()),
+            admission: Admission {
+                repairs_only: !may_participate,
+                ..info.recovery_admission(self.config.peers.keys().copied())
+            },
             counters: &counters,
             repair_service: &repair_service,
             deliver: None,
         };
         let mut transport = self.transport(info, parts)?;
         let own = info.members.members().get(&self.config.id).filter(|_| !info.relocated);
-        if let Some(address) = own.and_then(|own| own.address) {
+        if let Some(address) = own.and_then(|own| own.address).filter(|_| may_participate) {
             transport.announce(&Notice::StoredAddress(address));
         }
         let mut endpoints = self.contacts.endpoints(&self.config);

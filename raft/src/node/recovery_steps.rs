@@ -13,12 +13,12 @@ use crate::{
     identity,
     membership::Membership,
     message::NodeId,
-    origin::Origin,
+    origin::{self, Origin},
     repair::{LogRepair, RepairData, RepairRequest, RepairResponse, RepairServer, store_chunk},
     restriction,
     rollback::{self, CounterConfig, RollbackCounters},
     status::VotingRestriction,
-    transport::Admission,
+    transport::{Admission, History},
 };
 
 /// The parts of an open or damaged log that are needed to connect to peers and serve repairs.
@@ -28,6 +28,7 @@ pub(crate) struct LogInfo {
     /// The encoded log id and incarnation of each known peer.
     pub(crate) seen_peers: Bytes,
     pub(crate) origin: Option<Origin>,
+    history: History,
     /// The encoded rollback counters.
     counters: Bytes,
     /// The recovered state is not known to be durable.
@@ -44,18 +45,31 @@ pub(crate) struct LogInfo {
 impl LogInfo {
     pub(crate) fn of(log: &Log) -> Result<Self, Error> {
         let identity = (log.log_id(), log.incarnation());
-        let info = Self::new(identity, |slot| log.meta(slot), log.reader(), log.snapshots())?;
+        let info = Self::new(
+            identity,
+            log.hard_state().commit,
+            |slot| log.meta(slot),
+            log.reader(),
+            log.snapshots(),
+        )?;
         Ok(Self { in_doubt: log.durable() < log.written(), ..info })
     }
 
     pub(crate) fn of_damaged_log(damaged: &DamagedLog) -> Result<Self, Error> {
         let identity = (damaged.log_id(), damaged.incarnation());
         let reader = damaged.reader().map_err(Error::Log)?;
-        Self::new(identity, |slot| damaged.meta(slot), reader, damaged.snapshots())
+        Self::new(
+            identity,
+            damaged.hard_state().commit,
+            |slot| damaged.meta(slot),
+            reader,
+            damaged.snapshots(),
+        )
     }
 
     fn new(
         (log_id, incarnation): (LogId, u64),
+        commit: Index,
         slot: impl Fn(u64) -> Option<Bytes>,
         reader: LogReader,
         snapshots: SnapshotStore,
@@ -65,6 +79,7 @@ impl LogInfo {
             incarnation,
             seen_peers: slot(boot::SEEN_SLOT).unwrap_or_default(),
             origin: Origin::stored(&slot),
+            history: History { has_commit: commit > 0, identity: origin::stored_identity(&slot) },
             counters: slot(rollback::SLOT).unwrap_or_default(),
             in_doubt: false,
             members: boot::members(&slot)?,
@@ -82,7 +97,9 @@ impl LogInfo {
 
     /// The admission in recovery mode. `configured` are the peers that the node was started with.
     pub(crate) fn recovery_admission(&self, configured: impl Iterator<Item = NodeId>) -> Admission {
-        Admission::for_recovery(&self.members, &self.past_members, configured, &self.founders)
+        let admission =
+            Admission::for_recovery(&self.members, &self.past_members, configured, &self.founders);
+        Admission { history: self.history, ..admission }
     }
 
     pub(crate) fn repair_server(&self, raft: &Config) -> RepairServer {

@@ -301,6 +301,7 @@ impl NodeContext {
         let (reports, notices, answers) = (inbox(), inbox(), inbox());
         let repair_service = Arc::clone(repair_service);
         let own_member = self.contacts.member(&self.config, self.config.id);
+        let has_address = own_member.address.is_some() && !admission.repairs_only;
         let context = PeerContext {
             seen_peers: boot::decode_seen_peers(&info.seen_peers)?,
             on_report: Box::new(move |report| reports.report(report)),
@@ -311,7 +312,7 @@ impl NodeContext {
             }),
             admission: Some(admission),
             origin: info.origin,
-            own_member: Some(own_member).filter(|own| own.address.is_some()),
+            own_member: has_address.then_some(own_member),
             counters: Arc::clone(counters),
         };
         let deliver = deliver.unwrap_or_else(|| Arc::new(|_| true));

@@ -120,6 +120,7 @@ impl Startup {
         dir: &Path,
     ) -> Result<Boot, Error> {
         identity::check(|slot| log.meta(slot), self.id, self.cluster)?;
+        boot::forget_peers_before_joining(log)?;
         let boot = Boot::load(machine, log, self.id, first)?;
         boot.check_faulty_entries(log, self.id, dir)?;
         Ok(boot)

@@ -9,6 +9,7 @@ mod leases;
 mod limits;
 mod membership;
 mod metric_names;
+mod mistakes;
 mod modes;
 mod moved;
 mod recovery_mode;

@@ -36,7 +36,7 @@ use crate::{
     state_machine::StateMachine,
     status::{Status, StatusCell},
     tasks::{Report, TransferTask},
-    transport::{Admission, Handshaker},
+    transport::{Admission, Handshaker, History},
     view::View,
 };
 
@@ -105,8 +105,8 @@ pub(super) struct NodeProcess {
     /// The peers that the node was started with.
     configured: Vec<NodeId>,
     founders: Membership,
-    /// The configurations and departing nodes from which the admission was last computed.
-    admitted: (Vec<Configuration>, BTreeSet<NodeId>),
+    /// The configurations, departing nodes and history from which the admission was last computed.
+    admitted: (Vec<Configuration>, BTreeSet<NodeId>, History),
     repair_server: RepairServer,
     snapshots_kept: Option<usize>,
     /// The marked snapshot whose predecessors were last deleted.
@@ -251,10 +251,14 @@ impl NodeProcess {
     pub(super) fn update_admission(&mut self) -> Option<BTreeSet<NodeId>> {
         let core = self.driver.core();
         let departing = Admission::departing(core);
-        if core.configurations() == self.admitted.0 && departing == self.admitted.1 {
+        let history = History::of(core);
+        if core.configurations() == self.admitted.0
+            && departing == self.admitted.1
+            && history == self.admitted.2
+        {
             return None;
         }
-        self.admitted = (core.configurations().to_vec(), departing);
+        self.admitted = (core.configurations().to_vec(), departing, history);
         let admission = Admission::of(core, self.configured.iter().copied(), &self.founders);
         let mut closed = admission.removed.clone();
         closed.extend(self.handshaker.set_admission(admission));

@@ -1,4 +1,4 @@
-//! Decides which nodes of the same cluster may connect, and how far they are trusted.
+//! What a node knows about its cluster and the other nodes, as input for `decision`.
 //!
 //! | node | connections | identity |
 //! |---|---|---|
@@ -8,16 +8,19 @@
 //!
 //! An unknown node may be a leader that was added while this node was down. It may also be one that
 //! is never added, or a member of a copy of the cluster. It must not take an id from a future
-//! member, so its log id and counters are recorded only once it is known. For the same reason, only
-//! a known node can make this node retire as wiped or rolled back.
+//! member, so its log id and counters are recorded only once it is known. A joining node records
+//! nothing, because only its addition shows that its configured peers are the right ones.
 //!
 //! Nodes that were founded with different members can each form a majority, and so can a rescued
 //! node and its former peers. They must never exchange entries, so they compare their [`Founding`].
 
-use std::collections::BTreeSet;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+};
 
 use crate::{
-    core::{Core, LogView},
+    core::{ClusterIdentity, Core, LogView},
     membership::{MEMBERS_MAX, Membership},
     message::NodeId,
     origin::Origin,
@@ -34,6 +37,26 @@ pub(crate) struct Admission {
     pub(crate) founders: BTreeSet<NodeId>,
     /// How many unknown nodes may connect.
     pub(crate) unknown_max: usize,
+    /// The members' addresses in the node's log.
+    pub(crate) addresses: BTreeMap<NodeId, SocketAddr>,
+    pub(crate) history: History,
+    /// The node waits to be added, and knows no members yet.
+    pub(crate) is_joining: bool,
+    /// The node will never participate in Raft again.
+    pub(crate) repairs_only: bool,
+}
+
+/// What a node knows to be committed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct History {
+    pub(crate) has_commit: bool,
+    pub(crate) identity: Option<ClusterIdentity>,
+}
+
+impl History {
+    pub(crate) fn of<L: LogView>(core: &Core<L>) -> Self {
+        Self { has_commit: core.commit() > 0, identity: core.cluster_identity() }
+    }
 }
 
 impl Admission {
@@ -51,6 +74,10 @@ impl Admission {
         let memberships = core.configurations().iter().map(|c| &c.membership);
         let members = memberships.flat_map(|membership| membership.members().keys().copied());
         let mut admission = Self::new(members, core.past_members(), configured, founders);
+        admission.history = History::of(core);
+        for (id, member) in core.membership().members() {
+            admission.addresses.extend(member.address.map(|address| (*id, address)));
+        }
         for id in Self::departing(core) {
             admission.removed.remove(&id);
             admission.known.insert(id);
@@ -82,10 +109,12 @@ impl Admission {
         let configured = configured.into_iter().filter(|id| !removed.contains(id));
         Self {
             known: configured.chain(members.iter().copied()).collect(),
+            is_joining: members.is_empty(),
             removed,
             members,
             founders: founders.members().keys().copied().collect(),
             unknown_max: MEMBERS_MAX,
+            ..Self::default()
         }
     }
 
@@ -97,6 +126,11 @@ impl Admission {
         let is_removed =
             |id: &NodeId| !core.membership().contains(*id) && core.has_been_member(*id);
         leaving.chain(core.leader().filter(is_removed)).collect()
+    }
+
+    /// Whether the log id and counters of `peer` are recorded.
+    pub(super) fn records(&self, peer: NodeId) -> bool {
+        self.known.contains(&peer) && !self.is_joining
     }
 
     /// What to tell `peer` about this node. `has_met` is whether the peer's identity is recorded.

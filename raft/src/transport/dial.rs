@@ -4,11 +4,12 @@ use std::{
     io,
     net::{SocketAddr, TcpStream},
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use super::{
     HELLO_TIMEOUT, Purpose, Security, Socket, WRITE_TIMEOUT, Wire,
+    decision::Access,
     endpoint::Endpoint,
     handshake::{Handshaker, PeerInfo},
     route::Route,
@@ -16,6 +17,8 @@ use super::{
 use crate::message::NodeId;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a connection to a retired node is used before the other endpoints are tried again.
+const FALLBACK_LIFETIME: Duration = Duration::from_secs(1);
 
 /// Opens connections of one purpose to one peer.
 #[derive(Clone)]
@@ -37,12 +40,16 @@ pub(super) struct Connection {
     endpoint: Endpoint,
     /// The route's generation when the connection was opened.
     generation: u64,
+    /// Set if the peer only serves repairs.
+    expires: Option<Instant>,
 }
 
 impl Dialler {
     /// Tries each endpoint in turn and returns the first connection whose handshake succeeds.
+    /// A node that only serves repairs is the last resort, because it may be a copy of the member.
     pub(super) fn dial(&self) -> io::Result<Connection> {
         let mut failures: Vec<(String, io::Error)> = Vec::new();
+        let mut fallback = None;
         for endpoint in self.route.endpoints() {
             let addresses = endpoint.addresses();
             if addresses.is_empty() {
@@ -52,13 +59,29 @@ impl Dialler {
             for address in addresses {
                 match self.connect(address) {
                     Ok((wire, peer)) => {
-                        self.route.record_success(endpoint.clone(), address);
-                        let generation = self.route.generation();
-                        return Ok(Connection { wire, address, peer, endpoint, generation });
+                        let connection = Connection {
+                            wire,
+                            address,
+                            peer,
+                            endpoint: endpoint.clone(),
+                            generation: self.route.generation(),
+                            expires: None,
+                        };
+                        if peer.access == Access::Full {
+                            self.route.record_success(endpoint, address);
+                            return Ok(connection);
+                        }
+                        fallback.get_or_insert(connection);
                     }
                     Err(error) => failures.push((address.to_string(), error)),
                 }
             }
+        }
+        if let Some(connection) = fallback {
+            return Ok(Connection {
+                expires: Some(Instant::now() + FALLBACK_LIFETIME),
+                ..connection
+            });
         }
         Err(match failures.len() {
             0 => io::Error::other("no address is configured for the peer"),
@@ -76,7 +99,9 @@ impl Dialler {
     pub(super) fn is_current(&self, open: &mut Connection) -> bool {
         // After a power cut, the peer never closes this connection. We detect the restart from the
         // incarnation in the hello of a newer connection.
-        self.handshaker.is_same_incarnation(self.peer, open.peer.incarnation)
+        let is_same_process =
+            || self.handshaker.is_same_incarnation(self.peer, open.peer.incarnation);
+        open.expires.map_or_else(is_same_process, |expires| Instant::now() < expires)
             && self.route.has(&open.endpoint)
             && self.route.generation() == open.generation
             && !open.wire.socket().is_closed()
@@ -92,7 +117,7 @@ impl Dialler {
             Some(security) => security.connect(socket, self.peer, self.handshaker.cluster)?,
             None => Box::new(socket),
         };
-        let peer_info = self.handshaker.initiate(&mut wire, self.peer, self.purpose)?;
+        let peer_info = self.handshaker.initiate(&mut wire, self.peer, self.purpose, address)?;
         wire.socket().finish_handshake(WRITE_TIMEOUT)?;
         Ok((wire, peer_info))
     }

@@ -2,21 +2,26 @@
 //! `rollback`) and how their cluster was founded (see `admission`).
 //!
 //! ```text
-//!  0     2     6       14    22         26      27
-//!  │ len │ crc │ heard │ own │  origin  │ flags │ …
+//!  0     2     6       14    22       26      27       28              36
+//!  │ len │ crc │ heard │ own │ origin │ flags │ status │ identity term │ identity │ …
 //! ```
 //! All fields are little-endian. `len` and `crc` cover the bytes after `crc`. Earlier releases end
-//! the greeting after `own`. A newer node may append fields, which this version ignores.
+//! the greeting after `own` or `flags`. A newer node may append fields, which this version ignores.
 
 use std::io::{self, Read};
 
-use super::{admission::Founding, frame::invalid_data};
-use crate::{origin::Origin, rollback::CounterExchange};
+use super::{
+    admission::{Founding, History},
+    frame::invalid_data,
+};
+use crate::{core::ClusterIdentity, origin::Origin, rollback::CounterExchange};
 
 const HEADER_LEN: usize = 6;
 /// The length of a body with only the counters.
 const LEN_MIN: u16 = 16;
-const KNOWN_LEN: u16 = 21;
+/// The length of a body that ends after `flags`.
+const FOUNDING_LEN: u16 = 21;
+const KNOWN_LEN: u16 = 38;
 /// The maximum body length, which leaves space for future fields.
 const LEN_MAX: u16 = 1024;
 
@@ -25,11 +30,60 @@ const FOUNDED_WITH_YOU: u8 = 2;
 const EXCLUDES_YOU: u8 = 4;
 const HAS_NO_MEMBERS: u8 = 8;
 
+const HAS_COMMIT: u8 = 1;
+const REPAIRS_ONLY: u8 = 2;
+const REJECTS_YOUR_LOG: u8 = 4;
+const DIALLED_STORED_ADDRESS: u8 = 8;
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Greeting {
     pub(crate) counters: CounterExchange,
     /// `None` from an earlier release.
     pub(crate) founding: Option<Founding>,
+    /// `None` from an earlier release. It is sent only together with `founding`.
+    pub(crate) status: Option<SenderStatus>,
+}
+
+/// What the receiver needs in order to weigh the sender's word.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SenderStatus {
+    pub(super) history: History,
+    pub(super) repairs_only: bool,
+    /// The sender has recorded another log id for the receiver, and closes the connection.
+    pub(super) rejects_your_log: bool,
+    /// The sender has dialled the address that its log holds for the receiver.
+    pub(super) dialled_stored_address: bool,
+}
+
+impl SenderStatus {
+    fn encode(self, body: &mut Vec<u8>) {
+        body.push(
+            flag(self.history.has_commit, HAS_COMMIT)
+                | flag(self.repairs_only, REPAIRS_ONLY)
+                | flag(self.rejects_your_log, REJECTS_YOUR_LOG)
+                | flag(self.dialled_stored_address, DIALLED_STORED_ADDRESS),
+        );
+        body.extend(self.history.identity.into_iter().flat_map(ClusterIdentity::encode));
+        body.resize(KNOWN_LEN.into(), 0);
+    }
+
+    fn decode(body: &[u8]) -> Option<Self> {
+        let (flags, identity) =
+            body.get(usize::from(FOUNDING_LEN)..usize::from(KNOWN_LEN))?.split_first()?;
+        Some(Self {
+            history: History {
+                has_commit: flags & HAS_COMMIT != 0,
+                identity: ClusterIdentity::decode(identity),
+            },
+            repairs_only: flags & REPAIRS_ONLY != 0,
+            rejects_your_log: flags & REJECTS_YOUR_LOG != 0,
+            dialled_stored_address: flags & DIALLED_STORED_ADDRESS != 0,
+        })
+    }
+}
+
+fn flag(is_set: bool, bit: u8) -> u8 {
+    if is_set { bit } else { 0 }
 }
 
 impl Greeting {
@@ -38,7 +92,6 @@ impl Greeting {
         body.extend(self.counters.heard.to_le_bytes());
         body.extend(self.counters.own.to_le_bytes());
         if let Some(founding) = self.founding {
-            let flag = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
             body.extend(founding.origin.0.to_le_bytes());
             body.push(
                 flag(founding.has_met, HAS_MET)
@@ -46,8 +99,11 @@ impl Greeting {
                     | flag(founding.excludes_you, EXCLUDES_YOU)
                     | flag(founding.has_no_members, HAS_NO_MEMBERS),
             );
+            if let Some(status) = self.status {
+                status.encode(&mut body);
+            }
         }
-        let len = if self.founding.is_some() { KNOWN_LEN } else { LEN_MIN };
+        let len = u16::try_from(body.len()).expect("a body has at most `KNOWN_LEN` bytes");
         [&len.to_le_bytes()[..], &crc32fast::hash(&body).to_le_bytes(), &body].concat()
     }
 
@@ -74,7 +130,11 @@ impl Greeting {
             founded_with_you: flags & FOUNDED_WITH_YOU != 0,
             excludes_you: flags & EXCLUDES_YOU != 0,
         });
-        Ok(Self { counters: CounterExchange { heard: number(0), own: number(1) }, founding })
+        Ok(Self {
+            counters: CounterExchange { heard: number(0), own: number(1) },
+            founding,
+            status: SenderStatus::decode(body),
+        })
     }
 }
 
@@ -90,11 +150,26 @@ mod tests {
         founded_with_you: false,
         excludes_you: true,
     };
+    const STATUS: SenderStatus = SenderStatus {
+        history: History {
+            has_commit: true,
+            identity: Some(ClusterIdentity { term: 3, number: 9 }),
+        },
+        repairs_only: false,
+        rejects_your_log: true,
+        dialled_stored_address: true,
+    };
 
     #[test]
     fn a_greeting_round_trips_and_rejects_bit_flips_and_truncation() {
-        for founding in [None, Some(FOUNDING)] {
-            let greeting = Greeting { counters: COUNTERS, founding };
+        let retired = SenderStatus { repairs_only: true, ..SenderStatus::default() };
+        for (founding, status) in [
+            (None, None),
+            (Some(FOUNDING), None),
+            (Some(FOUNDING), Some(STATUS)),
+            (Some(FOUNDING), Some(retired)),
+        ] {
+            let greeting = Greeting { counters: COUNTERS, founding, status };
             let bytes = greeting.encode();
             assert_eq!(Greeting::read(&mut &bytes[..]).unwrap(), greeting);
             for bit in 0..bytes.len() * 8 {
@@ -110,11 +185,12 @@ mod tests {
 
     #[test]
     fn extra_fields_from_a_newer_node_are_ignored() {
-        let greeting = Greeting { counters: COUNTERS, founding: Some(FOUNDING) };
+        let greeting =
+            Greeting { counters: COUNTERS, founding: Some(FOUNDING), status: Some(STATUS) };
         let mut body = greeting.encode()[HEADER_LEN..].to_vec();
         body.extend([9; 7]);
         let crc = crc32fast::hash(&body).to_le_bytes();
-        let bytes = [&[28, 0][..], &crc, &body, b"next"].concat();
+        let bytes = [&(KNOWN_LEN + 7).to_le_bytes()[..], &crc, &body, b"next"].concat();
         let mut from = &bytes[..];
         assert_eq!(Greeting::read(&mut from).unwrap(), greeting);
         assert_eq!(from, b"next");

@@ -7,12 +7,17 @@
 //! changes its log id, so peers that knew the node reject it. A rollback is detected with the
 //! counters that peers store (see `rollback`). Version 3 nodes have no counters, so for them we
 //! compare the incarnation, which grows each time the log is opened. Peers persist all of these.
-//! A rejected node stops permanently, because members added later would not know its history and
-//! would accept it.
+//! `decision` says when such a claim ends a node. It is then usually recorded, because members added
+//! later would not know the node's history and would accept it.
+//!
+//! A node that rejects a peer's log still sends its greeting, so that the peer can weigh the claim.
+
+mod facts;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{self, Write},
+    net::SocketAddr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -21,8 +26,9 @@ use hardlog::LogId;
 use super::{
     Purpose, Wire,
     admission::{Admission, Founding},
+    decision::{Access, Claim, Cluster, Decision, Facts, decide},
     frame::invalid_data,
-    greeting::Greeting,
+    greeting::{Greeting, SenderStatus},
     hello::{Hello, SUPPORTS_V4, VERSION, VERSION_3, Verdict},
     notice::Notice,
     repair::{RequestHandler, ResponseHandler},
@@ -83,6 +89,25 @@ impl Default for PeerContext {
 pub(super) struct PeerInfo {
     pub(super) incarnation: u64,
     pub(super) supports_v4: bool,
+    pub(super) access: Access,
+}
+
+/// The messages of one handshake, as one side sees them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Exchange {
+    /// The peer's hello, with the negotiated version and the peer's verdict on this node.
+    pub(crate) hello: Hello,
+    /// This node has opened the connection.
+    pub(crate) has_dialled: bool,
+    /// This node's greeting, even if the handshake ended before it was sent.
+    pub(crate) sent: Greeting,
+    pub(crate) received: Option<Greeting>,
+}
+
+impl Exchange {
+    fn status(&self) -> Option<SenderStatus> {
+        self.received?.status
+    }
 }
 
 /// Performs handshakes. Holds this node's identity and the last known identity of each peer.
@@ -105,12 +130,14 @@ pub(crate) struct Peers {
     unknown: BTreeSet<NodeId>,
     /// The log id and incarnation last seen from each peer.
     seen: BTreeMap<NodeId, (LogId, u64)>,
+    /// The admitted peers whose last handshake claimed that this node was wiped.
+    witnesses: BTreeSet<NodeId>,
 }
 
 impl Peers {
     pub(crate) fn new(admission: Admission, seen: BTreeMap<NodeId, (LogId, u64)>) -> Self {
         let origin = Origin::founded_by(admission.founders.iter().copied());
-        Self { admission, origin, unknown: BTreeSet::new(), seen }
+        Self { admission, origin, seen, ..Self::default() }
     }
 
     /// Uses the origin that the log stores, if there is one.
@@ -143,6 +170,32 @@ pub(crate) enum GreetingError {
          hardlog-kv), and then be added"
     )]
     OtherFounders(NodeId),
+    #[error(
+        "rejected node {0}: it belongs to another cluster that has the same cluster id. Check the \
+         peers in the settings of both nodes"
+    )]
+    OtherIdentity(NodeId),
+    #[error("node {0} rejected this node: {why}", why = .1.text())]
+    Rejected(NodeId, Verdict),
+}
+
+impl GreetingError {
+    fn new(hello: &Hello, facts: Facts) -> Self {
+        let peer = hello.from;
+        match (facts.cluster, facts.claim) {
+            (Cluster::OtherIdentity, _) => Self::OtherIdentity(peer),
+            _ if hello.verdict != Verdict::Welcome => Self::Rejected(peer, hello.verdict),
+            (Cluster::OtherFounders, _) => Self::OtherFounders(peer),
+            (_, Claim::Wiped) => Self::Rejected(peer, Verdict::Log),
+            _ => Self::RolledBack(peer),
+        }
+    }
+}
+
+impl From<GreetingError> for io::Error {
+    fn from(error: GreetingError) -> Self {
+        invalid_data(error.to_string())
+    }
 }
 
 impl Handshaker {
@@ -151,20 +204,25 @@ impl Handshaker {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Replaces the admission. Returns the nodes that were accepted as unknown and no longer are.
+    /// Replaces the admission. Returns the nodes that were accepted without a record, and now get
+    /// one or are removed.
     /// Their connections must be closed, so that a new handshake records or refuses them.
     pub(crate) fn set_admission(&self, admission: Admission) -> BTreeSet<NodeId> {
         let mut peers = self.peers();
         let is_decided =
             |id: &NodeId| admission.known.contains(id) || admission.removed.contains(id);
-        let (decided, unknown) =
+        let (mut decided, unknown): (BTreeSet<_>, _) =
             std::mem::take(&mut peers.unknown).into_iter().partition(is_decided);
         peers.unknown = unknown;
+        if peers.admission.is_joining && !admission.is_joining {
+            decided.extend(admission.known.iter().filter(|id| **id != self.id));
+        }
         peers.admission = admission;
         decided
     }
 
     /// Whether `peer` is a member or a configured peer.
+    #[cfg(feature = "sim")]
     pub(crate) fn knows(&self, peer: NodeId) -> bool {
         self.peers().admission.known.contains(&peer)
     }
@@ -207,83 +265,85 @@ impl Handshaker {
         }
     }
 
-    /// Handles the verdict on this node in the `reply` of the node that it has dialled.
-    pub(crate) fn on_verdict(&self, reply: &Hello) {
-        let peer = reply.from;
-        let seen = self.peers().seen.get(&peer).map(|(log_id, _)| *log_id);
-        match reply.verdict {
-            // The address may now belong to a node of another cluster, possibly with the same
-            // cluster and node ids. Ignore that node's claim.
-            Verdict::Log | Verdict::Incarnation
-                if self.knows(peer) && seen.is_none_or(|id| id == reply.log_id) =>
-            {
-                (self.on_report)(Report::RejectedByPeer { by: peer });
-            }
-            Verdict::Stranger if seen.is_none() => self.report_other_founders(peer),
-            _ => {}
-        }
-    }
-
-    /// The greeting for `peer`, whose hello was accepted.
-    pub(crate) fn greeting(&self, peer: NodeId) -> Greeting {
+    /// The greeting for `peer`, on whose hello this node has given `verdict`. `dialled` is the
+    /// peer's address if this node has opened the connection.
+    pub(crate) fn greeting(
+        &self,
+        peer: NodeId,
+        verdict: Verdict,
+        dialled: Option<SocketAddr>,
+    ) -> Greeting {
         let counters = self.counters.exchange_for(peer);
         let peers = self.peers();
-        let founding =
-            peers.admission.founding_for(peer, peers.origin, peers.seen.contains_key(&peer));
-        Greeting { counters, founding: Some(founding) }
+        let admission = &peers.admission;
+        let founding = admission.founding_for(peer, peers.origin, peers.seen.contains_key(&peer));
+        let status = SenderStatus {
+            history: admission.history,
+            repairs_only: admission.repairs_only,
+            rejects_your_log: verdict == Verdict::Log,
+            dialled_stored_address: dialled
+                .is_some_and(|address| admission.addresses.get(&peer) == Some(&address)),
+        };
+        Greeting { counters, founding: Some(founding), status: Some(status) }
     }
 
-    /// Completes the handshake with the sender of `hello`, and records its identity. `greetings`
-    /// are the one that was sent and the one that was received, unless the peer uses version 3.
-    pub(crate) fn finish(
-        &self,
-        hello: &Hello,
-        greetings: Option<(Greeting, Greeting)>,
-    ) -> Result<(), GreetingError> {
-        let peer = hello.from;
-        if let Some((sent, received)) = greetings {
-            let foundings = sent.founding.zip(received.founding);
-            if foundings.is_some_and(|(own, other)| own.conflicts_with(other)) {
-                self.report_other_founders(peer);
-                return Err(GreetingError::OtherFounders(peer));
-            }
-            if self.counters.is_rolled_back(peer, received.counters) {
-                if self.knows(peer) || self.is_alone_in(received.founding) {
-                    (self.on_report)(Report::RejectedByPeer { by: peer });
+    /// Completes the handshake with a peer whose hello has passed [`Self::check_hello`], and carries
+    /// out the decision.
+    pub(crate) fn finish(&self, exchange: &Exchange) -> Result<Access, GreetingError> {
+        let peer = exchange.hello.from;
+        let mut peers = self.peers();
+        let facts = self.facts(&peers, exchange);
+        let is_concerned = facts.cluster == Cluster::Same || facts.is_alone;
+        if facts.claim == Claim::Wiped && facts.peer_has_commit && is_concerned {
+            peers.witnesses.insert(peer);
+        } else {
+            peers.witnesses.remove(&peer);
+        }
+        let is_founder = peers.admission.founders.contains(&peer);
+        let is_recorded = peers.admission.records(peer);
+        drop(peers);
+        match decide(facts) {
+            Decision::Accept(access) => {
+                if is_recorded && access == Access::Full {
+                    self.record(exchange);
                 }
-                return Err(GreetingError::RolledBack(peer));
+                if facts.peer_is_known {
+                    self.counters.mark_answered(peer);
+                }
+                return Ok(access);
             }
+            Decision::RefuseFounder if is_founder => {
+                (self.on_report)(Report::OtherFounders { peer })
+            }
+            Decision::Refuse | Decision::RefuseFounder => {}
+            Decision::Stop => (self.on_report)(Report::Displaced { by: peer }),
+            Decision::Retire => (self.on_report)(Report::RejectedByPeer { by: peer }),
         }
-        if !self.knows(peer) {
-            return Ok(());
-        }
+        Err(GreetingError::new(&exchange.hello, facts))
+    }
+
+    /// Records an accepted peer, and what it knows about the cluster.
+    fn record(&self, exchange: &Exchange) {
+        let Hello { from: peer, log_id, incarnation, .. } = exchange.hello;
         // Register a counter before the incarnation is persisted, so that the incarnation is not
         // used to reject this peer from now on.
-        if let Some((_, received)) = greetings {
+        if let Some(received) = exchange.received {
             self.counters.on_peer_counter(peer, received.counters.own);
             received.founding.into_iter().for_each(|founding| self.learn_from(peer, founding));
         }
-        self.counters.mark_answered(peer);
-        let Hello { log_id, incarnation, .. } = *hello;
+        if let Some(identity) = exchange.status().and_then(|status| status.history.identity) {
+            (self.on_report)(Report::IdentityLearned(identity));
+        }
         if self.peers().seen.insert(peer, (log_id, incarnation)) != Some((log_id, incarnation)) {
             (self.on_report)(Report::PeerSeen { peer, log_id, incarnation });
         }
-        Ok(())
     }
 
     /// Records a rollback counter that `peer` sent on an established connection.
     pub(crate) fn on_peer_counter(&self, peer: NodeId, number: u64) {
-        if self.knows(peer) {
+        if self.peers().admission.records(peer) {
             self.counters.on_peer_counter(peer, number);
         }
-    }
-
-    /// Whether this node takes itself for the only member of the peer's cluster. If it was rolled
-    /// back to before it added its peers, only unknown nodes can tell it.
-    fn is_alone_in(&self, founding: Option<Founding>) -> bool {
-        let peers = self.peers();
-        let is_alone = peers.admission.members.iter().eq([&self.id]);
-        is_alone && founding.is_some_and(|founding| founding.origin == peers.origin)
     }
 
     /// Acts on the greeting of a known peer of the same cluster.
@@ -301,12 +361,6 @@ impl Handshaker {
         }
     }
 
-    fn report_other_founders(&self, peer: NodeId) {
-        if self.peers().admission.founders.contains(&peer) {
-            (self.on_report)(Report::OtherFounders { peer });
-        }
-    }
-
     /// Returns `false` if `peer` is known to have restarted since `incarnation`.
     pub(super) fn is_same_incarnation(&self, peer: NodeId, incarnation: u64) -> bool {
         self.peers().seen.get(&peer).is_none_or(|(_, now)| *now <= incarnation)
@@ -318,54 +372,70 @@ impl Handshaker {
         stream: &mut Box<dyn Wire>,
         to: NodeId,
         purpose: Purpose,
+        address: SocketAddr,
     ) -> io::Result<PeerInfo> {
         self.hello(VERSION_3, to, purpose, SUPPORTS_V4).write(stream)?;
-        let reply = Hello::read(stream)?;
-        if reply.from == to {
-            self.on_verdict(&reply);
+        let hello = Hello::read(stream)?;
+        if matches!(hello.verdict, Verdict::Cluster | Verdict::Node | Verdict::Certificate) {
+            return Err(GreetingError::Rejected(to, hello.verdict).into());
         }
-        if reply.verdict != Verdict::Welcome {
-            return Err(invalid_data(format!(
-                "node {to} rejected this node: {}",
-                reply.verdict.text()
-            )));
-        }
-        if reply.from != to {
+        if hello.from != to {
             return Err(invalid_data(format!(
                 "expected node {to} at this address, but found node {}",
-                reply.from
+                hello.from
             )));
         }
-        refusal(self.check_hello(&reply), to)?;
-        self.exchange_greetings(stream, &reply)?;
-        Ok(PeerInfo { incarnation: reply.incarnation, supports_v4: reply.version >= VERSION })
+        let supports_v4 = hello.version >= VERSION;
+        let verdict = self.check_hello(&hello);
+        let sent = self.greeting(to, verdict, Some(address));
+        let mut received = None;
+        match (verdict, hello.verdict) {
+            _ if !supports_v4 => {}
+            (Verdict::Welcome, Verdict::Welcome) => {
+                stream.write_all(&sent.encode())?;
+                received = Some(Greeting::read(stream)?);
+            }
+            // An earlier release closes the connection instead.
+            (Verdict::Welcome, Verdict::Log | Verdict::Incarnation) => {
+                received = Greeting::read(stream).ok()
+            }
+            (Verdict::Log, Verdict::Welcome) => send_rejection(stream, sent),
+            _ => {}
+        }
+        refusal(verdict, to)?;
+        let access = self.finish(&Exchange { hello, has_dialled: true, sent, received })?;
+        Ok(PeerInfo { incarnation: hello.incarnation, supports_v4, access })
     }
 
     /// Performs the acceptor's side of the handshake. Returns the peer's hello, with `version` set
     /// to the negotiated version.
-    pub(super) fn accept(&self, stream: &mut Box<dyn Wire>) -> io::Result<Hello> {
+    pub(super) fn accept(&self, stream: &mut Box<dyn Wire>) -> io::Result<(Hello, Access)> {
         let received = Hello::read(stream)?;
         let version = if received.verdict == SUPPORTS_V4 { VERSION } else { VERSION_3 };
-        let hello = Hello { version, ..received };
+        let hello = Hello { version, verdict: Verdict::Welcome, ..received };
         // Authenticate first, so that an unproven identity is never admitted.
         let verdict = match stream.is(hello.from, self.cluster) {
             true => self.check_hello(&hello),
             false => Verdict::Certificate,
         };
         self.hello(version, hello.from, hello.purpose, verdict).write(stream)?;
+        let sent = self.greeting(hello.from, verdict, None);
+        let greets = version >= VERSION
+            && matches!(verdict, Verdict::Welcome | Verdict::Log | Verdict::Incarnation);
+        let written = if greets { stream.write_all(&sent.encode()) } else { Ok(()) };
         refusal(verdict, hello.from)?;
-        self.exchange_greetings(stream, &hello)?;
-        Ok(hello)
+        written?;
+        let received = greets.then(|| Greeting::read(stream)).transpose()?;
+        let access = self.finish(&Exchange { hello, has_dialled: false, sent, received })?;
+        Ok((hello, access))
     }
+}
 
-    fn exchange_greetings(&self, stream: &mut Box<dyn Wire>, hello: &Hello) -> io::Result<()> {
-        let mut greetings = None;
-        if hello.version >= VERSION {
-            let sent = self.greeting(hello.from);
-            stream.write_all(&sent.encode())?;
-            greetings = Some((sent, Greeting::read(stream)?));
-        }
-        self.finish(hello, greetings).map_err(|error| invalid_data(error.to_string()))
+/// Tells an acceptor that its log is rejected, because it may never dial this node. An earlier
+/// release gets no greeting, since it would take that for an acceptance.
+fn send_rejection(stream: &mut Box<dyn Wire>, greeting: Greeting) {
+    if Greeting::read(stream).is_ok_and(|received| received.status.is_some()) {
+        let _repeated_with_the_next_connection = stream.write_all(&greeting.encode());
     }
 }
 

@@ -23,6 +23,7 @@ use std::{
 
 use super::{
     Deliver, HELLO_TIMEOUT, Purpose, Refusals, Routes, Security, Socket, WRITE_TIMEOUT, Wire,
+    decision::Access,
     frame,
     handshake::Handshaker,
     hello::Hello,
@@ -69,6 +70,8 @@ struct ConnectionKey {
     peer: NodeId,
     /// The purpose that the peer gave in its handshake.
     purpose: Purpose,
+    /// A retired copy must not replace the connections of the member with its id.
+    access: Access,
 }
 
 #[derive(Default)]
@@ -238,24 +241,25 @@ fn spawn_connection(inbound: &Arc<Inbound>, stream: TcpStream) -> io::Result<()>
 fn serve(inbound: &Inbound, stream: TcpStream, number: u64) -> io::Result<()> {
     let result = run_handshake(inbound, stream);
     inbound.remove_pending(number);
-    let (hello, mut wire) = result.inspect_err(|error| inbound.refuse(None, error))?;
-    let key = ConnectionKey { peer: hello.from, purpose: hello.purpose };
+    let (hello, access, mut wire) = result.inspect_err(|error| inbound.refuse(None, error))?;
+    let key = ConnectionKey { peer: hello.from, purpose: hello.purpose, access };
     wire.socket().finish_handshake(WRITE_TIMEOUT)?;
     if !inbound.register(key, number, wire.socket().handle()?) {
         return Ok(());
     }
     inbound.hooks.routes.wake(hello.from);
+    let is_measured = hello.purpose == Purpose::CONTROL && access == Access::Full;
     let incoming = Incoming::from(hello.from);
-    if hello.purpose == Purpose::CONTROL {
+    if is_measured {
         incoming.connected();
     }
     let ended = match hello.purpose {
-        Purpose::Messages(_) => receive(inbound, &hello, wire, &incoming),
+        Purpose::Messages(_) => receive(inbound, &hello, access, wire, &incoming),
         Purpose::Repair => repair::serve(wire, inbound.message_bytes_max, |request| {
             (!inbound.is_stopped()).then(|| (inbound.hooks.on_repair_request)(hello.from, request))
         }),
     };
-    if inbound.unregister(key, number) && hello.purpose == Purpose::CONTROL {
+    if inbound.unregister(key, number) && is_measured {
         incoming.disconnected();
     }
     if let Err(error) = &ended
@@ -267,19 +271,23 @@ fn serve(inbound: &Inbound, stream: TcpStream, number: u64) -> io::Result<()> {
 }
 
 /// Performs the TLS handshake, if configured, and then the hello exchange.
-fn run_handshake(inbound: &Inbound, stream: TcpStream) -> io::Result<(Hello, Box<dyn Wire>)> {
+fn run_handshake(
+    inbound: &Inbound,
+    stream: TcpStream,
+) -> io::Result<(Hello, Access, Box<dyn Wire>)> {
     let socket = Socket::new(stream, HELLO_TIMEOUT)?;
     let mut wire: Box<dyn Wire> = match &inbound.security {
         Some(security) => security.accept(socket)?,
         None => Box::new(socket),
     };
-    let hello = inbound.handshaker.accept(&mut wire)?;
-    Ok((hello, wire))
+    let (hello, access) = inbound.handshaker.accept(&mut wire)?;
+    Ok((hello, access, wire))
 }
 
 fn receive(
     inbound: &Inbound,
     peer: &Hello,
+    access: Access,
     wire: Box<dyn Wire>,
     incoming: &Incoming,
 ) -> io::Result<()> {
@@ -291,14 +299,19 @@ fn receive(
         incoming.bytes.increment((frame::HEADER_LEN + body.len()) as u64);
         if number == notice::NUMBER {
             match Notice::decode(&body) {
+                Some(Notice::Probe) => probe::answer(stream.get_mut().as_mut()),
+                _ if access == Access::RepairsOnly => {}
                 Some(Notice::Number(number)) => {
                     inbound.handshaker.on_peer_counter(peer.from, number);
                 }
-                Some(Notice::Probe) => probe::answer(stream.get_mut().as_mut()),
                 Some(notice) => (inbound.hooks.on_notice)(peer.from, notice),
                 None => {}
             }
             continue;
+        }
+        if access == Access::RepairsOnly {
+            // The peer raised its counter during the handshake. The next one admits it fully.
+            return Ok(());
         }
         let message =
             codec.decode(&body).map_err(|error| frame::invalid_data(error.to_string()))?;

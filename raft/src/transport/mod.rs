@@ -20,6 +20,7 @@
 //! addresses are rejected unless [`Settings::insecure`] is set.
 
 mod admission;
+mod decision;
 mod dial;
 mod endpoint;
 mod frame;
@@ -61,7 +62,7 @@ pub use self::hello::PassingHello;
 #[cfg(feature = "tls")]
 pub use self::tls::{Tls, TlsError};
 pub(crate) use self::{
-    admission::Admission,
+    admission::{Admission, History},
     endpoint::{Endpoint, Host},
     handshake::{Handshaker, PeerContext},
     notice::Notice,
@@ -76,7 +77,7 @@ use self::{
 };
 #[cfg(feature = "sim")]
 pub(crate) use self::{
-    handshake::{GreetingError, Peers},
+    handshake::{Exchange, GreetingError, Peers},
     hello::{VERSION_3, Verdict},
 };
 pub use self::{

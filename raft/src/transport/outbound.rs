@@ -17,6 +17,7 @@ use std::{
 
 use super::{
     Channel,
+    decision::Access,
     dial::{Connection, Dialler},
     frame,
     notice::{self, Notice},
@@ -46,7 +47,7 @@ pub(super) type Announcements = Arc<Mutex<BTreeMap<u8, Notice>>>;
 
 pub(super) fn spawn(link: Link) -> io::Result<JoinHandle<()>> {
     let name = format!("to-{}-{:?}", link.dialler.peer, link.channel).to_lowercase();
-    let sender = Sender { link, open: None, buffer: Vec::new() };
+    let sender = Sender { link, open: None, expired: None, buffer: Vec::new() };
     thread::Builder::new().name(name).spawn(move || run(sender))
 }
 
@@ -86,6 +87,8 @@ fn run(mut sender: Sender) {
 struct Sender {
     link: Link,
     open: Option<OpenConnection>,
+    /// Keeps a retired peer available for repairs while its connection is renewed.
+    expired: Option<OpenConnection>,
     /// Complete frames that have not been written yet.
     buffer: Vec<u8>,
 }
@@ -145,13 +148,15 @@ impl Sender {
         }
         let is_connected = probed.is_ok() && dialler.is_current(&mut open.to);
         if !is_connected {
-            self.open = None;
+            self.expired =
+                self.open.take().filter(|open| open.to.peer.access == Access::RepairsOnly);
         }
         is_connected
     }
 
     fn connect(&mut self) -> io::Result<()> {
         let dialler = &self.link.dialler;
+        let _expired = self.expired.take();
         let to = dialler.dial()?;
         let sends_counters = to.peer.supports_v4 && self.link.channel == Channel::Control;
         let _connected =

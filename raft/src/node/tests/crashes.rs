@@ -176,7 +176,7 @@ fn a_start_on_an_empty_directory_does_not_lock_out_the_real_one() {
 }
 
 /// Copies a directory recursively.
-fn copy(from: &Path, to: &Path) {
+pub(super) fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();

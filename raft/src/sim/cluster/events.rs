@@ -124,6 +124,7 @@ impl SimCluster {
     pub(super) fn take(&mut self, sent: Sent, message: Message) {
         let (from, to) = (message.from, message.to);
         if self.ensure_connected(ProcessId { node: from, generation: sent.generation }, to) {
+            self.open_snapshot_channel(&message);
             return self.step(sent.number, message);
         }
         let down = self.hosts.get(&to).is_none_or(|host| host.process.is_none());

@@ -10,9 +10,9 @@
 
 use super::{Host, SimCluster};
 use crate::{
-    message::NodeId,
+    message::{Body, Message, NodeId},
     sim::{process::ProcessId, watch::violation},
-    transport::{Channel, GreetingError, Handshaker, VERSION, VERSION_3, Verdict},
+    transport::{Channel, Exchange, GreetingError, Handshaker, VERSION, VERSION_3, Verdict},
 };
 
 /// A failed handshake: the rejected node, and the reason.
@@ -34,23 +34,36 @@ pub(super) fn perform_handshake(
         let verdict = receiver.check_hello(&hello(sender, receiver.id));
         if verdict != Verdict::Welcome {
             // A real node learns of the rejection at the latest when it initiates a connection.
-            if reports_verdict {
-                sender.on_verdict(&receiver.hello(version, sender.id, Channel::Control, verdict));
+            let reply = receiver.hello(version, sender.id, Channel::Control, verdict);
+            if reports_verdict && sender.check_hello(&reply) == Verdict::Welcome {
+                let greets = version >= VERSION && verdict != Verdict::Stranger;
+                let _rejected = sender.finish(&Exchange {
+                    hello: reply,
+                    has_dialled: true,
+                    sent: sender.greeting(receiver.id, Verdict::Welcome, None),
+                    received: greets.then(|| receiver.greeting(sender.id, verdict, None)),
+                });
             }
             return Some(Rejection { rejected: sender.id, verdict });
         }
     }
-    let sent = one.greeting(other.id);
-    let answer = other.greeting(one.id);
-    let sides = [(one, other, (sent, answer)), (other, one, (answer, sent))];
-    let rejections = sides.map(|(own, peer, greetings)| {
-        let result = own.finish(&hello(peer, own.id), (version >= VERSION).then_some(greetings));
+    let first = one.greeting(other.id, Verdict::Welcome, None);
+    let answer = other.greeting(one.id, Verdict::Welcome, None);
+    let sides = [(one, other, first, answer), (other, one, answer, first)];
+    let rejections = sides.map(|(own, peer, sent, received)| {
+        let result = own.finish(&Exchange {
+            hello: hello(peer, own.id),
+            has_dialled: own.id == one.id,
+            sent,
+            received: (version >= VERSION).then_some(received),
+        });
         Some(match result.err()? {
+            GreetingError::Rejected(_, verdict) => Rejection { rejected: own.id, verdict },
             GreetingError::RolledBack(_) => {
                 Rejection { rejected: own.id, verdict: Verdict::Incarnation }
             }
             // One of the two is no member of the other's cluster.
-            GreetingError::OtherFounders(_) => {
+            GreetingError::OtherFounders(_) | GreetingError::OtherIdentity(_) => {
                 let rejected = if own.knows(peer.id) { own.id } else { peer.id };
                 Rejection { rejected, verdict: Verdict::Stranger }
             }
@@ -111,6 +124,26 @@ impl SimCluster {
             self.check_admitted(to, from);
         }
         accepted
+    }
+
+    /// A snapshot has a connection of its own, whose handshake supplies the identity of the cluster.
+    pub(super) fn open_snapshot_channel(&self, message: &Message) {
+        let handshaker = |id| {
+            self.hosts
+                .get(&id)
+                .filter(|host| !host.uses_protocol_3 && !host.is_frozen())?
+                .handshaker()
+        };
+        if matches!(message.body, Body::Snapshot(_))
+            && let (Some(sender), Some(receiver)) =
+                (handshaker(message.from), handshaker(message.to))
+            && self.hosts[&message.to]
+                .process
+                .as_ref()
+                .is_some_and(|process| process.core().cluster_identity().is_none())
+        {
+            perform_handshake(sender, receiver, VERSION, false);
+        }
     }
 
     /// Applies a change of a node's membership to its connections. Refused peers dial again.

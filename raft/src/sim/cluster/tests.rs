@@ -7,8 +7,12 @@ use hardlog::fs::{
 
 use super::*;
 use crate::sim::scenario::{
-    SETTLE_MILLIS, cluster_with_leader, commit, leader_and_followers, new_cluster, process,
-    request_removal, run_for, setting, stall_syncs, take_snapshot,
+    SETTLE_MILLIS, admin_request, cluster_with_leader, commit, leader_and_followers, new_cluster,
+    process, request_removal, run_for, setting, stall_syncs, take_snapshot,
+};
+use crate::{
+    Change, Member, driver::admin::AdminRequest, sim::null_machine::NullStateMachine,
+    transport::VERSION,
 };
 
 #[test]
@@ -151,4 +155,37 @@ fn a_stalled_raft_thread_handles_its_requests_afterwards() {
     assert_eq!(process(&mut cluster, leader).core().last_id().index, before);
     run_for(&mut cluster, SETTLE_MILLIS);
     assert_eq!(cluster.checks.committed(), before + 1);
+}
+
+#[test]
+fn a_second_cluster_with_the_same_ids_stops_no_node_of_either() {
+    let [mut live, mut staging] = [7, 8].map(|seed| {
+        let mut cluster =
+            SimCluster::new(setting(), seed, Box::new(|_| Box::new(NullStateMachine)));
+        run_for(&mut cluster, 2000);
+        let [leader, ..] = leader_and_followers(&cluster);
+        let add = Change::AddLearner {
+            id: cluster.add_host(),
+            member: Member::default(),
+            promote: false,
+        };
+        let call = crate::call::Call::new(&std::sync::Arc::default(), |_| {});
+        admin_request(&mut cluster, leader, AdminRequest::Change(add, call));
+        cluster
+    });
+    // The live nodes expect a node 4, and have not met it yet.
+    staging.start(4);
+    run_for(&mut staging, 1000);
+    run_for(&mut live, 1000);
+    assert!(process(&mut staging, 4).core().commit() > 0);
+    for id in 1..=3 {
+        for other in (1..=4).filter(|other| *other != id) {
+            let own = &process(&mut live, id).handshaker;
+            let foreign = &process(&mut staging, other).handshaker;
+            assert!(handshake::perform_handshake(own, foreign, VERSION, true).is_some());
+            assert!(handshake::perform_handshake(foreign, own, VERSION, true).is_some());
+        }
+    }
+    commit(&mut live, "after");
+    commit(&mut staging, "after");
 }

@@ -33,7 +33,7 @@ use crate::{
     state_machine::StateMachine,
     status::{RecoveryState, Status, StatusCell},
     trace::{EventKind, NodeTracer},
-    transport::{Admission, Handshaker, Peers},
+    transport::{Admission, Handshaker, History, Peers},
 };
 
 /// The parameters with which a process starts.
@@ -215,7 +215,11 @@ impl NodeProcess {
                 chunk_bytes,
             ),
             faulty_at_open: log.faulty_entries().iter().map(|fault| fault.id).collect(),
-            admitted: (core.configurations().to_vec(), Admission::departing(&core)),
+            admitted: (
+                core.configurations().to_vec(),
+                Admission::departing(&core),
+                History::of(&core),
+            ),
             driver: Driver::new(DriverParts {
                 core,
                 log,

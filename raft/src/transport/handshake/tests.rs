@@ -3,7 +3,10 @@
 use std::sync::mpsc::{Receiver, channel};
 
 use super::{super::Channel, *};
-use crate::membership::{MEMBERS_MAX, Membership};
+use crate::{
+    core::ClusterIdentity,
+    membership::{MEMBERS_MAX, Membership},
+};
 
 struct Node {
     handshaker: Handshaker,
@@ -15,7 +18,10 @@ fn ids(ids: &[NodeId]) -> Membership {
 }
 
 fn admission(founders: &[NodeId], members: &[NodeId]) -> Admission {
-    Admission::for_recovery(&ids(members), &[], founders.iter().copied(), &ids(founders))
+    let mut admission =
+        Admission::for_recovery(&ids(members), &[], founders.iter().copied(), &ids(founders));
+    admission.history.has_commit = !members.is_empty();
+    admission
 }
 
 fn node(id: NodeId, admission: Admission) -> Node {
@@ -40,10 +46,35 @@ impl Node {
     /// This node's side of a handshake with `peer`.
     fn meet(&self, peer: &Node) -> Result<(), GreetingError> {
         let hello = peer.hello(VERSION, self);
-        assert_eq!(self.handshaker.check_hello(&hello), Verdict::Welcome);
-        let greetings = (self.handshaker.greeting(hello.from), peer.handshaker.greeting(hello.to));
-        self.handshaker.finish(&hello, Some(greetings))
+        let received = peer.handshaker.greeting(hello.to, Verdict::Welcome, None);
+        self.finish(hello, Some(received), false).map(drop)
     }
+
+    fn finish(
+        &self,
+        hello: Hello,
+        received: Option<Greeting>,
+        has_dialled: bool,
+    ) -> Result<Access, GreetingError> {
+        assert_eq!(self.handshaker.check_hello(&hello), Verdict::Welcome);
+        let sent = self.handshaker.greeting(hello.from, Verdict::Welcome, None);
+        self.handshaker.finish(&Exchange { hello, has_dialled, sent, received })
+    }
+
+    /// Dials `peer`, which has recorded another log for this node. Returns the report, if any.
+    fn dial_rejecting(&self, peer: &Node) -> Option<Report> {
+        let hello = Hello { verdict: Verdict::Log, ..peer.hello(VERSION, self) };
+        let received = peer.handshaker.greeting(hello.to, Verdict::Log, None);
+        self.finish(hello, Some(received), true).unwrap_err();
+        self.reports.try_recv().ok()
+    }
+}
+
+/// A node of a cluster that node 1 has founded, with the identity `number`.
+fn member(id: NodeId, members: &[NodeId], number: u64) -> Node {
+    let mut admission = admission(&[1], members);
+    admission.history.identity = Some(ClusterIdentity { term: number, number });
+    node(id, admission)
 }
 
 #[test]
@@ -54,7 +85,7 @@ fn a_hello_from_a_wiped_or_rolled_back_disk_is_rejected() {
         edit(&mut hello);
         let verdict = one.handshaker.check_hello(&hello);
         if verdict == Verdict::Welcome {
-            one.handshaker.finish(&hello, None).unwrap();
+            one.finish(hello, None, false).unwrap();
         }
         verdict
     };
@@ -71,13 +102,13 @@ fn a_hello_from_a_wiped_or_rolled_back_disk_is_rejected() {
 #[test]
 fn an_unknown_node_is_accepted_but_neither_recorded_nor_believed() {
     let one = node(1, admission(&[1, 2, 3], &[1, 2, 3]));
-    let mut four = node(4, admission(&[], &[]));
+    let mut four = node(4, admission(&[], &[1, 2, 3, 4]));
     one.meet(&four).unwrap();
     one.handshaker.on_peer_counter(4, 9);
     assert!(!one.handshaker.counters.knows(4));
     // It starts again with an empty directory, and claims that node 1 was wiped or rolled back.
     four.handshaker.log_id = LogId([2; 16]);
-    one.handshaker.on_verdict(&Hello { verdict: Verdict::Log, ..four.hello(VERSION, &one) });
+    assert!(one.dial_rejecting(&four).is_none());
     four.handshaker.counters.on_peer_counter(1, 9);
     assert_eq!(one.meet(&four), Err(GreetingError::RolledBack(4)));
     assert!(one.reports.try_recv().is_err());
@@ -124,7 +155,7 @@ fn nodes_with_different_founders_refuse_each_other() {
 fn nodes_with_different_founders_that_met_under_an_earlier_release_keep_talking() {
     let one = node(1, admission(&[1], &[1, 2]));
     let two = node(2, admission(&[1, 2], &[1, 2]));
-    one.handshaker.finish(&two.hello(VERSION_3, &one), None).unwrap();
+    one.finish(two.hello(VERSION_3, &one), None, false).unwrap();
     assert_eq!((two.meet(&one), one.meet(&two)), (Ok(()), Ok(())));
     let joiner = node(3, admission(&[], &[1, 2, 3]));
     assert_eq!((joiner.meet(&one), joiner.meet(&two)), (Ok(()), Ok(())));
@@ -159,4 +190,62 @@ fn a_founder_that_was_rolled_back_to_before_it_added_its_peers_believes_them() {
     added.handshaker.counters.on_peer_counter(1, 9);
     assert_eq!(founder.meet(&added), Err(GreetingError::RolledBack(2)));
     assert!(matches!(founder.reports.try_recv(), Ok(Report::RejectedByPeer { by: 2 })));
+}
+
+#[test]
+fn a_node_without_committed_entries_retires_no_member() {
+    let one = member(1, &[1, 2, 3], 8);
+    for id in [2, 3] {
+        let empty = node(id, admission(&[], &[]));
+        assert!(one.dial_rejecting(&empty).is_none());
+        empty.handshaker.counters.on_peer_counter(1, 9);
+        assert_eq!(one.meet(&empty), Err(GreetingError::RolledBack(id)));
+        assert!(one.reports.try_recv().is_err());
+    }
+}
+
+#[test]
+fn only_two_members_of_its_own_cluster_retire_a_node_with_entries_as_wiped() {
+    const ALL: &[NodeId] = &[1, 2, 3];
+    let one = member(1, ALL, 8);
+    for (id, identity) in [(2, 9), (3, 9), (2, 8), (2, 8)] {
+        assert!(one.dial_rejecting(&member(id, ALL, identity)).is_none(), "{id} {identity}");
+    }
+    let report = one.dial_rejecting(&member(3, ALL, 8));
+    assert!(matches!(report, Some(Report::RejectedByPeer { by: 3 })));
+}
+
+#[test]
+fn one_node_with_wrong_peers_does_not_stop_a_cluster_of_one() {
+    let one = member(1, &[1], 8);
+    let is_stopped_by = |id| {
+        let peer = member(id, &[1, 2, 3], 9);
+        let received = peer.handshaker.greeting(1, Verdict::Log, None);
+        one.finish(peer.hello(VERSION, &one), Some(received), false).unwrap_err();
+        matches!(one.reports.try_recv(), Ok(Report::Displaced { .. }))
+    };
+    assert_eq!([2, 2, 3].map(is_stopped_by), [false, false, true]);
+}
+
+#[test]
+fn different_identities_separate_nodes_unless_they_met_before_an_upgrade() {
+    let one = member(1, &[1, 2], 8);
+    let two = member(2, &[1, 2], 9);
+    assert_eq!(one.meet(&two), Err(GreetingError::OtherIdentity(2)));
+    assert!(one.reports.try_recv().is_err());
+    two.finish(one.hello(VERSION_3, &two), None, false).unwrap();
+    one.meet(&two).unwrap();
+    assert!(matches!(one.reports.try_recv(), Ok(Report::IdentityLearned(it)) if it.number == 9));
+}
+
+#[test]
+fn a_retired_copy_of_an_earlier_release_is_recognized_by_its_counter() {
+    let one = member(1, &[1, 2], 8);
+    one.handshaker.on_peer_counter(2, 9);
+    let hello = member(2, &[1, 2], 8).hello(VERSION, &one);
+    for (own, access) in [(8, Access::RepairsOnly), (9, Access::Full), (0, Access::Full)] {
+        let mut received = Greeting::default();
+        received.counters.own = own;
+        assert_eq!(one.finish(hello, Some(received), true), Ok(access));
+    }
 }

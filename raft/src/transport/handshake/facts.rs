@@ -1,0 +1,75 @@
+//! Reduces the messages of a handshake, and this node's records, to the inputs of `decision`.
+
+use super::{Exchange, Handshaker, Peers};
+use crate::transport::{
+    decision::{Claim, Cluster, Facts},
+    hello::Verdict,
+};
+
+impl Handshaker {
+    pub(super) fn facts(&self, peers: &Peers, exchange: &Exchange) -> Facts {
+        let peer = exchange.hello.from;
+        let founding = exchange.received.and_then(|greeting| greeting.founding);
+        let status = exchange.status();
+        let claim = self.claim(exchange);
+        // Earlier releases do not say that they have retired, but an old copy shows in its counter.
+        let is_old_copy = exchange.received.is_some_and(|received| {
+            (1..exchange.sent.counters.heard).contains(&received.counters.own)
+        });
+        let shares_origin =
+            founding.map_or(exchange.has_dialled, |other| other.origin == peers.origin);
+        Facts {
+            cluster: cluster(peers, exchange, claim),
+            claim,
+            has_dialled: exchange.has_dialled,
+            has_commit: peers.admission.history.has_commit,
+            is_alone: shares_origin && peers.admission.members.iter().eq([&self.id]),
+            peer_is_known: peers.admission.known.contains(&peer),
+            peer_has_commit: match status {
+                Some(status) => status.history.has_commit,
+                // An earlier release says at most that it has not been added yet.
+                None => founding.is_none_or(|founding| !founding.has_no_members),
+            },
+            peer_is_retired: is_old_copy || status.is_some_and(|status| status.repairs_only),
+            is_at_stored_address: status.is_some_and(|status| status.dialled_stored_address),
+            has_second_witness: peers.witnesses.iter().any(|witness| *witness != peer),
+        }
+    }
+
+    fn claim(&self, exchange: &Exchange) -> Claim {
+        let rejects_log = exchange.status().is_some_and(|status| status.rejects_your_log);
+        let has_newer_counter = exchange.received.is_some_and(|received| {
+            self.counters.is_rolled_back(exchange.hello.from, received.counters)
+        });
+        match exchange.hello.verdict {
+            Verdict::Log => Claim::Wiped,
+            Verdict::Incarnation => Claim::RolledBack,
+            Verdict::Stranger | Verdict::Cluster | Verdict::Node | Verdict::Certificate => {
+                Claim::Stranger
+            }
+            Verdict::Welcome if rejects_log => Claim::Wiped,
+            Verdict::Welcome if has_newer_counter => Claim::RolledBack,
+            Verdict::Welcome => Claim::None,
+        }
+    }
+}
+
+fn cluster(peers: &Peers, exchange: &Exchange, claim: Claim) -> Cluster {
+    let founding = exchange.received.and_then(|greeting| greeting.founding);
+    let identity = exchange.status().and_then(|status| status.history.identity);
+    let identities = peers.admission.history.identity.zip(identity);
+    let are_equal = identities.map(|(own, other)| own.number == other.number);
+    // Log ids are random too. They keep a cluster together whose identity changed in an upgrade.
+    let is_recorded = claim != Claim::Wiped && founding.is_some_and(|founding| founding.has_met);
+    let have_met = is_recorded || peers.seen.contains_key(&exchange.hello.from);
+    let foundings = exchange.sent.founding.zip(founding);
+    match are_equal {
+        _ if foundings.is_some_and(|(own, other)| own.conflicts_with(other)) => {
+            Cluster::OtherFounders
+        }
+        _ if have_met => Cluster::Same,
+        Some(true) => Cluster::Same,
+        Some(false) => Cluster::OtherIdentity,
+        None => Cluster::Unproven,
+    }
+}
