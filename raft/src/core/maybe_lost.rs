@@ -175,12 +175,17 @@ impl<L: LogView> Core<L> {
         self.restricted.as_ref()?.election.grace_left.filter(|_| self.majority_is_leaderless())
     }
 
-    /// Advances the grace period, which restarts whenever there is a leader or no majority.
-    pub(super) fn tick_grace(&mut self) {
+    /// Advances the grace period while a majority has no leader. Only a commit restarts it: a node
+    /// that cannot write may win every election.
+    pub(super) fn tick_grace(&mut self, has_committed: bool) {
         let is_running = self.restricted.is_some() && self.majority_is_leaderless();
         let Some(loss) = &mut self.restricted else { return };
-        let left = loss.election.grace_left.map(|ticks| ticks.saturating_sub(1));
-        loss.election.grace_left = if is_running { left } else { loss.election.grace_ticks };
+        let election = &mut loss.election;
+        if has_committed {
+            election.grace_left = election.grace_ticks;
+        } else if is_running {
+            election.grace_left = election.grace_left.map(|ticks| ticks.saturating_sub(1));
+        }
         self.recount();
     }
 }

@@ -55,6 +55,8 @@ pub(super) struct PeerStates {
     /// The highest commit index received since this node was last without a leader.
     leader_commit: Option<Index>,
     last_leaderless_tick: u64,
+    /// The commit index at the previous tick.
+    last_commit: Option<Index>,
 }
 
 /// What this node knows about a peer that has no leader.
@@ -112,6 +114,9 @@ impl<L: LogView> Core<L> {
     }
 
     pub(super) fn tick_peer_states(&mut self) {
+        let before = self.peers.last_commit.replace(self.commit);
+        let has_committed = before.is_some_and(|before| self.commit > before);
+        self.peers.grace_ended &= !has_committed;
         if self.is_leaderless() {
             let oldest = self.ticks.saturating_sub(self.reachable_ticks());
             self.peers.leaderless.retain(|_, contact| contact.tick >= oldest);
@@ -119,13 +124,14 @@ impl<L: LogView> Core<L> {
             self.peers.last_leaderless_tick = self.ticks;
         } else {
             self.peers.leaderless.clear();
-            self.peers.grace_ended = false;
+            // A leader that lasts may have nothing to commit.
+            self.peers.grace_ended &= self.is_recent(self.peers.last_leaderless_tick);
             // A leader of an earlier release does not reply, but would have sent entries by now.
             if self.leader == Some(self.id) || !self.is_recent(self.peers.last_leaderless_tick) {
                 self.record_leader_commit(self.commit);
             }
         }
-        self.tick_grace();
+        self.tick_grace(has_committed);
     }
 
     /// Returns the states to send, with their receivers. Call it once after each tick.
@@ -185,7 +191,7 @@ impl<L: LogView> Core<L> {
         std::iter::once(self.own_wait()).chain(of_peers).find(|wait| !wait.voters.is_empty())
     }
 
-    /// Ends the grace period here and on all reachable peers, until a leader is elected. Returns
+    /// Ends the grace period here and on all reachable peers, until a leader commits. Returns
     /// false, and does nothing, if no election is being delayed.
     pub(crate) fn end_grace(&mut self) -> bool {
         let waits = self.election_wait().is_some();

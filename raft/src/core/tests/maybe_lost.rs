@@ -87,3 +87,20 @@ fn a_leaderless_node_reports_in_the_term_of_a_node_that_it_does_not_know_as_a_vo
     net.core(1).on_peer_state(4, PeerState { wants_reply: true, ..report(9, 2) });
     assert_eq!(net.core(1).term(), 9);
 }
+
+#[test]
+fn a_leader_restarts_the_grace_period_only_by_committing() {
+    for (commit, left) in [(1, 90), (2, 100)] {
+        let mut net = restarted(3, Some(100));
+        let core = net.core(1);
+        core.on_peer_state(3, report(2, 2));
+        (0..10).for_each(|_| core.tick());
+        assert!(core.end_grace());
+        let append = Body::Append { prev: EntryId::new(2, 1), entries: Vec::new(), commit };
+        core.step(message_from(2, 1, 2, append));
+        (0..20).for_each(|_| core.tick());
+        core.on_peer_state(3, report(2, 2));
+        assert_eq!(core.grace_left(), Some(left));
+        assert_eq!(core.operator_ended_grace(), commit == 1);
+    }
+}
