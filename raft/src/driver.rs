@@ -32,6 +32,7 @@ mod retention;
 mod rollback_guard;
 mod save;
 mod sizes;
+mod snapshot_retry;
 #[cfg(test)]
 mod tests;
 mod trace_events;
@@ -55,6 +56,7 @@ use self::{
     retention::Retention,
     rollback_guard::RollbackGuard,
     sizes::LogSizeEstimator,
+    snapshot_retry::SnapshotRetry,
     trace_events::Unsynced,
     transfer::Transfers,
 };
@@ -150,6 +152,9 @@ pub(crate) struct Driver {
     sizes: LogSizeEstimator,
     /// Ticks since the disk became full. Cleared when entries or a peer's snapshot fit again.
     full_ticks: Option<u32>,
+    /// The tick at which a leader that waits for space tries its save again.
+    save_retry_tick: u64,
+    snapshot_retry: SnapshotRetry,
     wake: Arc<dyn Fn() + Send + Sync>,
     /// The error of a failed sync, stored by the log's callback.
     sync_failure: Arc<Mutex<Option<LogError>>>,
@@ -215,6 +220,8 @@ impl Driver {
             retained_entries: parts.retained_entries,
             sizes,
             full_ticks: None,
+            save_retry_tick: 0,
+            snapshot_retry: SnapshotRetry::default(),
             wake: parts.wake,
             sync_failure: Arc::default(),
             retry_sync: false,
@@ -535,13 +542,16 @@ impl Driver {
         }
     }
 
-    /// Drops the proposals of terms that this node no longer leads, which tells their callers that
-    /// the outcome is unknown.
+    /// Drops the proposals of terms that this node no longer leads, and those that wait for disk
+    /// space. That tells their callers that the outcome is unknown.
     fn drop_stale_proposals(&mut self) {
         let leads = self.core.role() == RoleName::Leader;
         let term = self.core.term();
         while self.waiting.front().is_some_and(|waiting| !leads || waiting.term != term) {
             self.waiting.pop_front();
+        }
+        if self.core.waits_for_space() {
+            self.waiting.clear();
         }
         if !leads && self.core.disk_hangs() {
             // These reads wait for entries that the stalled disk may never accept.

@@ -16,6 +16,7 @@ use super::{
 };
 use crate::{
     config::{Config, Mutation},
+    durable::SaveNumber,
     message::{AppendReply, Body, Message, NodeId},
     payload::Payload,
     ready::ReadToken,
@@ -47,6 +48,8 @@ pub(super) struct Leader {
     pub(super) unreadable: Option<Index>,
     /// Consecutive ticks with an unreadable entry or an unapplied faulty entry.
     pub(super) stuck_ticks: u32,
+    /// The last save for which the log had no space: see `full_disk`.
+    pub(super) refused_save: Option<SaveNumber>,
     reads: Reads,
     pub(super) lease: Lease,
     pub(super) sampler: Sampler,
@@ -102,6 +105,7 @@ impl<L: LogView> Core<L> {
             uncommitted_bytes: 0,
             unreadable: None,
             stuck_ticks: 0,
+            refused_save: None,
             reads: Reads::default(),
             lease: Lease::default(),
             sampler: Sampler::default(),
@@ -181,6 +185,7 @@ impl<L: LogView> Core<L> {
     // ---- proposals
 
     pub(super) fn propose_command(&mut self, command: &Bytes) -> Result<EntryId, Refused> {
+        let waits_for_space = self.waits_for_space();
         let not_leader = Refused::NotLeader { leader: self.leader };
         let Role::Leader(leader) = &mut self.role else { return Err(not_leader) };
         if leader.transfer.is_some() {
@@ -193,6 +198,7 @@ impl<L: LogView> Core<L> {
         if leader.uncommitted_bytes >= self.config.uncommitted_bytes_max
             || self.log.tail_bytes() >= self.config.unsaved_bytes_max
             || self.apply_lag.backlog_is_full
+            || waits_for_space
         {
             return Err(Refused::Busy);
         }

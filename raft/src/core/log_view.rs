@@ -88,7 +88,7 @@ impl<L: LogView> Overlay<L> {
     }
 
     /// The index at which the tail starts, one past the retained part of the base.
-    fn tail_start(&self) -> Index {
+    pub(super) fn tail_start(&self) -> Index {
         match (self.reset, self.truncate_from) {
             (Some(id), _) => id.index + 1,
             (None, Some(from)) => from,

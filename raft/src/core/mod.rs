@@ -37,6 +37,7 @@ mod cluster_identity;
 mod configurations;
 mod faulty;
 mod follower;
+mod full_disk;
 mod leader;
 mod lease;
 mod log_view;
@@ -266,7 +267,7 @@ impl<L: LogView> Core<L> {
     /// Advances time by one tick.
     pub fn tick(&mut self) {
         self.ticks += 1;
-        self.saves.tick(self.is_dirty());
+        self.saves.tick(self.is_dirty() && !self.waits_for_space());
         self.tick_peer_states();
         if matches!(self.role, Role::Leader(_)) {
             self.tick_leader();

@@ -7,12 +7,12 @@ use hardlog::{Batch, Class, Error as LogError, Index, SnapshotMark, Ticket};
 use super::{Driver, Output};
 use crate::{boot, durable::SaveNumber, error::Error, ready::Save, rollback, trace::EventKind};
 
-/// The interval between attempts to take a snapshot that is needed.
-const SNAPSHOT_RETRY_TICKS: u32 = 100;
-
 impl Driver {
     /// Writes the core's save, a pending snapshot mark, or both.
     pub(super) fn write(&mut self, save: Option<Save>, out: &mut Output) -> Result<(), Error> {
+        // Between the attempts of a leader that waits for space, a snapshot mark can free some.
+        let is_due = !self.core.waits_for_space() || self.core.ticks() >= self.save_retry_tick;
+        let save = save.filter(|_| is_due);
         let save_number = save.as_ref().map(|save| save.number);
         let events = self.write_events(save.as_ref());
         let first = self.log.first_log_index();
@@ -35,8 +35,8 @@ impl Driver {
                     self.refresh_faulty_entries();
                 }
                 self.trimmed(first, ticket);
-                if has_entries {
-                    self.full_ticks = None;
+                if has_entries && self.full_ticks.take().is_some() {
+                    self.core.shorten_pause();
                 }
             }
             Err(LogError::WouldBlock) => out.retry_soon = true,
@@ -46,7 +46,7 @@ impl Driver {
                     _ => ("descriptors or memory have run out", "it lacks descriptors or memory"),
                 };
                 tracing::warn!(%error, "{cause}; refusing entries until the log accepts them");
-                self.abandon_save(save_number, why);
+                self.keep_or_abandon_save(save_number, why);
                 self.full_ticks.get_or_insert(0);
             }
             // A leader proposes no command that a voter's log is known to be too small for. This
@@ -133,8 +133,13 @@ impl Driver {
     pub(super) fn replace_corrupt_snapshot(&mut self) {
         let marked = self.log.snapshot_mark().map(|mark| mark.id);
         self.corrupt_snapshot.take_if(|id| marked != Some(*id));
-        let is_due = self.core.ticks().is_multiple_of(SNAPSHOT_RETRY_TICKS.into());
-        if is_due && self.corrupt_snapshot.is_some_and(|id| id.index <= self.dispatched) {
+        if self.corrupt_snapshot.is_some_and(|id| id.index <= self.dispatched) {
+            self.request_needed_snapshot();
+        }
+    }
+
+    fn request_needed_snapshot(&mut self) {
+        if self.snapshot_retry.take_attempt(self.core.ticks(), self.snapshot_index()) {
             self.applier.request_snapshot();
         }
     }
@@ -164,8 +169,8 @@ impl Driver {
         let Some(ticks) = self.full_ticks else { return };
         self.full_ticks = Some(ticks.saturating_add(1));
         let marked = self.snapshot_index();
-        if ticks.is_multiple_of(SNAPSHOT_RETRY_TICKS) && self.dispatched > marked {
-            self.applier.request_snapshot();
+        if self.dispatched > marked {
+            self.request_needed_snapshot();
         }
         self.trim_to_snapshot();
     }
@@ -278,6 +283,15 @@ impl Driver {
                 Ok(())
             }
             Some(error) => Err(Error::Log(error)),
+        }
+    }
+
+    /// Handles a batch for which the log had no space.
+    fn keep_or_abandon_save(&mut self, save_number: Option<SaveNumber>, why: &'static str) {
+        if save_number.is_some() && self.core.wait_for_space() {
+            self.save_retry_tick = self.core.ticks() + u64::from(self.core.shortest_timeout());
+        } else {
+            self.abandon_save(save_number, why);
         }
     }
 

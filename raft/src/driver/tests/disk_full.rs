@@ -141,6 +141,38 @@ fn a_follower_trims_its_log_to_make_room_for_the_leaders_snapshot() {
     assert_eq!(cluster.state(full), cluster.state(leader));
 }
 
+/// Makes every write to the node's disk fail.
+fn fill_disk(cluster: &mut TestCluster, id: u64) {
+    let disk = &cluster.machine(id).disk;
+    let next_write = When::Kind(Call::Write, disk.count(Call::Write));
+    disk.inject(Fault::from_then_on(next_write, Effect::Fail(ENOSPC)));
+}
+
+#[test]
+fn a_leader_with_a_full_disk_serves_reads_until_its_followers_have_space() {
+    let mut cluster = TestCluster::new(3, 1, 1 << 30);
+    cluster.settle("first");
+    cluster.rounds(5);
+    let leader = cluster.leader().unwrap();
+    (1..=3).for_each(|id| fill_disk(&mut cluster, id));
+    for n in 0..2 {
+        cluster.propose(leader, command(n, 100));
+        cluster.rounds(100);
+    }
+    assert!(
+        cluster.refused.lock().unwrap().ends_with(&[ProposeError::Unknown, ProposeError::Busy])
+    );
+    let read = cluster.read(leader);
+    cluster.rounds(10);
+    read.try_recv().unwrap().unwrap();
+    (1..=3).filter(|id| *id != leader).for_each(|id| cluster.machine(id).disk.clear_faults());
+    cluster.rounds(150);
+    assert!(cluster.leader().is_some_and(|new| new != leader));
+    cluster.machine(leader).disk.clear_faults();
+    cluster.settle("last");
+    cluster.check();
+}
+
 /// Writes an empty snapshot file without marking it.
 fn write_snapshot(machine: &Machine, id: EntryId) -> SnapshotMark {
     let meta = machine.core().configurations()[0].encode();

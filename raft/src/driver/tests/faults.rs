@@ -35,8 +35,10 @@ fn a_leader_with_a_full_disk_steps_down_and_recovers_once_space_is_free() {
         cluster.propose(leader, format!("{i}-{}", "x".repeat(8000)));
     }
     assert!(cluster.machine(leader).failed.is_none(), "{:?}", cluster.machine(leader).failed);
+    // The followers show that they have space by committing the refused entry.
+    cluster.rounds(10);
     assert_ne!(cluster.machine(leader).core().role(), RoleName::Leader);
-    cluster.rounds(120);
+    cluster.rounds(110);
     assert!(cluster.leader().is_some_and(|id| id != leader), "{:?} leads", cluster.leader());
     assert!(cluster.refused.lock().unwrap().contains(&ProposeError::Unknown));
     let term = cluster.machine(leader).core().term();

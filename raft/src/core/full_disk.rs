@@ -1,0 +1,29 @@
+//! Keeps a leader with a full disk in office while no other node could do better.
+//!
+//! If all disks are full, a new leader could not commit the first entry of its term, and would serve
+//! no reads. The current leader therefore keeps the entries that its log has refused in memory, as
+//! during a slow write, and accepts no more. It still replicates them. If they commit, the followers
+//! have space for a quorum without it, and it steps down.
+
+use super::{Core, LogView, Role};
+
+impl<L: LogView> Core<L> {
+    /// Reports that the log has no space for the pending save. Returns whether the core keeps the
+    /// save for another attempt. If not, the caller must call [`Core::abandon_unsaved`].
+    pub(crate) fn wait_for_space(&mut self) -> bool {
+        let number = self.saves.next_number();
+        if let Role::Leader(leader) = &mut self.role {
+            leader.refused_save = Some(number);
+        }
+        self.waits_for_space()
+    }
+
+    /// Whether this node leads only to serve reads, until its pending save fits.
+    pub(crate) fn waits_for_space(&self) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        let needed = self.commit.max(self.configurations.newest().index);
+        leader.refused_save == Some(self.saves.next_number())
+            && leader.committed_in_term
+            && needed < self.log.tail_start()
+    }
+}
