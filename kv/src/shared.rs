@@ -4,7 +4,7 @@
 use std::{
     fmt,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
@@ -74,7 +74,8 @@ pub(crate) struct Shared {
     pub(crate) known: Members,
     pub(crate) started: Instant,
     /// The commit index at the start. Until it is applied, the store lacks data that it once had.
-    pub(crate) replay_end: u64,
+    /// A node that starts in recovery mode knows it only after its repair.
+    pub(crate) replay_end: OnceLock<u64>,
     pub(crate) clients_max: usize,
     clients: Arc<Semaphore>,
     pub(crate) access: Access,
@@ -119,7 +120,10 @@ impl Shared {
         let clients_max = clients_max.min(CLIENTS_MAX);
         Self {
             id,
-            replay_end: replica.status().commit,
+            replay_end: match replica.damage().participates() {
+                true => OnceLock::from(replica.status().commit),
+                false => OnceLock::new(),
+            },
             replica,
             view,
             known,

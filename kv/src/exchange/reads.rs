@@ -40,8 +40,7 @@ impl Exchange {
     /// neither does one that is still replaying its log.
     pub(super) fn read(&mut self, reads: Vec<PendingRead>, result: Result<(), Refusal>) {
         let participates = result.is_ok() || self.shared.replica.damage().participates();
-        let is_replaying =
-            result.is_err() && self.shared.replica.status().applied < self.shared.replay_end;
+        let is_replaying = result.is_err() && participates && self.is_replaying();
         for PendingRead { ticket, request, slot, since } in reads {
             let serves_stale = match result {
                 _ if !participates => false,
@@ -66,6 +65,12 @@ impl Exchange {
                 _ => self.pipeline.permit(ticket, request),
             }
         }
+    }
+
+    /// Whether a node that participates in Raft has yet to apply the log with which it started.
+    fn is_replaying(&self) -> bool {
+        let status = self.shared.replica.status();
+        status.applied < *self.shared.replay_end.get_or_init(|| status.commit)
     }
 
     /// Evaluates a permitted read that has reached the front of the pipeline.

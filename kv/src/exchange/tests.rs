@@ -225,6 +225,26 @@ fn a_read_only_connection_reads_a_follower_and_still_cannot_write_there() {
 }
 
 #[test]
+fn no_stale_read_is_served_during_the_replay_that_follows_a_repair() {
+    use hardlog_raft::status::RecoveryState;
+
+    use crate::replica::Damage;
+
+    let replica = Arc::new(FakeReplica::default());
+    replica.set_damage(Damage { standing: RecoveryState::Patient, ..Damage::default() });
+    replica.refuse(Refusal::NotLeader { leader: Some(2) });
+    let members = "1=127.0.0.1:7001@1,2=127.0.0.1:7002@2".parse().unwrap();
+    let node = Arc::clone(&replica) as Arc<dyn Replica>;
+    let server = Server::new(1, node, replica.view(), members, 10);
+    let mut client = TestClient::with(replica, server.shared());
+    client.send("READONLY\r\n");
+    assert!(client.send("GET foo\r\n").starts_with('-'));
+    client.replica.set_commit(1);
+    client.replica.set_damage(Damage::default());
+    assert!(client.send("GET foo\r\n").starts_with("-TRYAGAIN this node is replaying"));
+}
+
+#[test]
 fn no_stale_read_is_served_until_the_log_is_replayed() {
     let replica = Arc::new(FakeReplica::default());
     replica.set_commit(1);
