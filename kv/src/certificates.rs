@@ -14,7 +14,7 @@ use rustls::{
     CertificateError, RootCertStore,
     client::{verify_server_cert_signed_by_trust_anchor, verify_server_name},
     crypto::ring,
-    pki_types::UnixTime,
+    pki_types::{CertificateDer, UnixTime},
     server::ParsedCertificate,
 };
 
@@ -61,6 +61,8 @@ pub struct Certificates(Vec<Expiry>);
 struct Expiry {
     purpose: Purpose,
     file: String,
+    /// The position in the file, from 1, of a certificate that follows a leaf.
+    position: Option<usize>,
     /// The last second of validity, as a Unix time.
     not_after: i64,
     /// The whole days that were left at the latest warning.
@@ -68,28 +70,47 @@ struct Expiry {
 }
 
 impl Certificates {
-    /// Adds a file. A chain expires with the first of its certificates, and a set of CAs with the
-    /// last.
+    /// Reads a file and calls [`Self::add_loaded`].
     ///
     /// # Errors
     /// Fails if the file holds no readable certificates.
     pub fn add(&mut self, purpose: Purpose, file: &Path) -> Result<(), TlsError> {
-        let all = validities(file)?;
-        let not_after = |validity: &Validity| validity.not_after;
+        self.add_loaded(purpose, file, &Tls::read_certificates(file)?)
+    }
+
+    /// Adds the certificates that were read from `file`. A set of CAs expires with the last of them.
+    /// A chain expires with its leaf. Its other certificates only cause warnings, because the node
+    /// cannot know which of them a verifier needs.
+    ///
+    /// # Errors
+    /// Fails if the leaf, or every CA, is malformed.
+    pub fn add_loaded(
+        &mut self,
+        purpose: Purpose,
+        file: &Path,
+        certificates: &[CertificateDer<'_>],
+    ) -> Result<(), TlsError> {
+        let mut ends = certificates.iter().map(|der| Some(Validity::of(der)?.not_after));
         let end = match purpose {
-            Purpose::Raft | Purpose::Client => {
-                validity::chain(all, now()).iter().map(not_after).min()
-            }
-            Purpose::RaftAuthority | Purpose::ClientAuthority => all.iter().map(not_after).max(),
+            Purpose::Raft | Purpose::Client => ends.next().flatten(),
+            Purpose::RaftAuthority | Purpose::ClientAuthority => ends.by_ref().flatten().max(),
         };
-        let Some(not_after) = end else { return Ok(()) };
-        let mut expiry =
-            Expiry { purpose, file: file.display().to_string(), not_after, warned_at: None };
+        let file = file.display().to_string();
+        let malformed = || TlsError::Unusable(format!("{file} has a malformed certificate"));
+        let expiry = |not_after, position| Expiry {
+            purpose,
+            file: file.clone(),
+            position,
+            not_after,
+            warned_at: None,
+        };
+        let mut decisive = expiry(end.ok_or_else(malformed)?, None);
         if purpose == Purpose::Raft {
             // `Tls::check` has already given the warning that is due at startup.
-            expiry.take_warning(now());
+            decisive.take_warning(now());
         }
-        self.0.push(expiry);
+        self.0.push(decisive);
+        self.0.extend(ends.zip(2..).filter_map(|(end, at)| Some(expiry(end?, Some(at)))));
         Ok(())
     }
 
@@ -108,7 +129,10 @@ impl Certificates {
     /// Returns the seconds until each file expires, which are negative once it has.
     pub(crate) fn seconds_left(&self) -> impl Iterator<Item = (Purpose, i64)> {
         let now = now();
-        self.0.iter().map(move |expiry| (expiry.purpose, expiry.not_after - now))
+        self.0
+            .iter()
+            .filter(|expiry| expiry.position.is_none())
+            .map(move |expiry| (expiry.purpose, expiry.not_after - now))
     }
 
     pub(crate) fn has_expired(&self, purpose: Purpose) -> bool {
@@ -118,7 +142,13 @@ impl Certificates {
     /// Returns the state of a node whose certificate expired long ago.
     #[cfg(test)]
     pub(crate) fn expired(purpose: Purpose) -> Self {
-        Self(vec![Expiry { purpose, file: "node.pem".to_owned(), not_after: 0, warned_at: None }])
+        Self(vec![Expiry {
+            purpose,
+            file: "node.pem".to_owned(),
+            position: None,
+            not_after: 0,
+            warned_at: None,
+        }])
     }
 }
 
@@ -135,6 +165,13 @@ impl Expiry {
             _ => format!("expired {} ago", span(-left)),
         };
         let purpose = self.purpose.name();
+        if let Some(position) = self.position {
+            return Some(format!(
+                "certificate {position} in the {purpose} chain {} {when}; renew it, or remove it if \
+                 no verifier needs it, and restart the node",
+                self.file
+            ));
+        }
         Some(format!(
             "the {purpose} certificate {} {when}; renew it and restart the node",
             self.file
@@ -146,32 +183,45 @@ impl Expiry {
 /// because the certificate does not name `address`, which redirects contain.
 ///
 /// # Errors
-/// Fails if the chain is outside its validity period or does not allow server authentication.
+/// Fails if the leaf is outside its validity period or does not allow server authentication.
 pub fn check_for_clients(file: &Path, address: Option<IpAddr>) -> Result<(), TlsError> {
-    if let Some(warning) = client_warning(file, address)? {
+    check_loaded_for_clients(file, &Tls::read_certificates(file)?, address)
+}
+
+/// Like [`check_for_clients`], for a chain that was already read from `file`.
+///
+/// # Errors
+/// See [`check_for_clients`].
+pub fn check_loaded_for_clients(
+    file: &Path,
+    chain: &[CertificateDer<'_>],
+    address: Option<IpAddr>,
+) -> Result<(), TlsError> {
+    if let Some(warning) = client_warning(file, chain, address)? {
         tracing::warn!("the client certificate {} {warning}", file.display());
     }
     Ok(())
 }
 
-fn client_warning(file: &Path, address: Option<IpAddr>) -> Result<Option<String>, TlsError> {
+fn client_warning(
+    file: &Path,
+    chain: &[CertificateDer<'_>],
+    address: Option<IpAddr>,
+) -> Result<Option<String>, TlsError> {
     let unusable = |why: &str| {
         TlsError::Unusable(format!("{} {why}, so clients would reject it", file.display()))
     };
     let now = now();
-    for Validity { not_before, not_after, .. } in validity::chain(validities(file)?, now) {
-        if now > not_after {
-            return Err(unusable(&format!("expired {} ago", span(now - not_after))));
-        }
-        if now < not_before {
-            let wait = span(not_before - now);
-            return Err(unusable(&format!(
-                "is not valid for another {wait} by this machine's clock"
-            )));
-        }
-    }
-    let chain = Tls::read_certificates(file)?;
     let (leaf, others) = chain.split_first().ok_or_else(|| unusable("is empty"))?;
+    let Validity { not_before, not_after } =
+        Validity::of(leaf).ok_or_else(|| unusable("is malformed"))?;
+    if now > not_after {
+        return Err(unusable(&format!("expired {} ago", span(now - not_after))));
+    }
+    if now < not_before {
+        let wait = span(not_before - now);
+        return Err(unusable(&format!("is not valid for another {wait} by this machine's clock")));
+    }
     let leaf = ParsedCertificate::try_from(leaf).map_err(|_| unusable("is malformed"))?;
     // The node does not know which CAs its clients trust. Verification looks for the issuer last, so
     // an unknown issuer means that the other checks have passed.
@@ -202,14 +252,6 @@ fn client_warning(file: &Path, address: Option<IpAddr>) -> Result<Option<String>
         ) => Ok(None),
         (Err(error), None) => Ok(Some(format!("may be rejected by clients: {error}"))),
     }
-}
-
-fn validities(file: &Path) -> Result<Vec<Validity>, TlsError> {
-    let chain = Tls::read_certificates(file)?;
-    let found: Option<Vec<_>> = chain.iter().map(|certificate| Validity::of(certificate)).collect();
-    found.ok_or_else(|| {
-        TlsError::Unusable(format!("{} has a malformed validity period", file.display()))
-    })
 }
 
 fn now() -> i64 {

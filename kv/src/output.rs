@@ -16,10 +16,13 @@ use std::{
 };
 
 use tracing::{
-    Event, Level, Metadata, Subscriber,
+    Event, Level, Subscriber,
     field::{Field, Visit},
-    level_filters::LevelFilter,
-    span,
+};
+use tracing_subscriber::{
+    Layer,
+    filter::Targets,
+    layer::{Context, SubscriberExt},
 };
 
 /// The capacity of the queue in lines. Further lines are dropped.
@@ -46,12 +49,12 @@ pub(crate) struct Output {
 
 impl Output {
     /// Starts the writer thread and installs a global `tracing` subscriber that prints through it.
-    pub(crate) fn start(id: u64) -> io::Result<Self> {
+    pub(crate) fn start(id: u64, level: Level) -> io::Result<Self> {
         let (lines, to_write) = sync_channel(QUEUED_LINES_MAX);
         std::thread::Builder::new().name("output".into()).spawn(move || write(&to_write))?;
         let printer = EventPrinter { id, lines: lines.clone(), recent: Mutex::default() };
         // If a subscriber is already installed, it keeps receiving the events.
-        let _ = tracing::subscriber::set_global_default(printer);
+        let _ = tracing::subscriber::set_global_default(printer.subscriber(level));
         Ok(Self { id, lines })
     }
 
@@ -94,43 +97,35 @@ fn write(lines: &Receiver<Line>) {
     }
 }
 
-/// Prints events of level INFO and above.
+/// Formats events and queues them for the writer thread.
 struct EventPrinter {
     id: u64,
     lines: SyncSender<Line>,
     recent: Mutex<Recent>,
 }
 
-impl Subscriber for EventPrinter {
-    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+impl EventPrinter {
+    /// A subscriber that prints the events of `level` and above.
+    fn subscriber(self, level: Level) -> impl Subscriber {
         // The recovery report already covers the log's INFO events from opening.
-        let in_recovery_report =
-            metadata.target().starts_with("hardlog::") && *metadata.level() == Level::INFO;
-        metadata.is_event() && *metadata.level() <= Level::INFO && !in_recovery_report
+        let log_level = if level == Level::INFO { Level::WARN } else { level };
+        let filter = Targets::new().with_default(level).with_target("hardlog::", log_level);
+        tracing_subscriber::registry().with(self).with(filter)
     }
+}
 
-    fn max_level_hint(&self) -> Option<LevelFilter> {
-        Some(LevelFilter::INFO)
-    }
-
-    fn event(&self, event: &Event<'_>) {
+impl<S: Subscriber> Layer<S> for EventPrinter {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let mut parts = EventText::default();
         event.record(&mut parts);
-        let text = parts.text(event.metadata().level());
+        let level = event.metadata().level();
+        let text = parts.text(level);
         let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
-        if recent.should_print(&text, Instant::now()) {
+        // Debug events must not use up the rate limit of the warnings.
+        if *level > Level::INFO || recent.should_print(&text, Instant::now()) {
             let _ = self.lines.try_send(Line::Stderr(with_prefix(self.id, &text)));
         }
     }
-
-    // Spans are not enabled.
-    fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
-        span::Id::from_u64(1)
-    }
-    fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
-    fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
-    fn enter(&self, _: &span::Id) {}
-    fn exit(&self, _: &span::Id) {}
 }
 
 /// The parts of a formatted event: its message, other fields and error.
@@ -146,7 +141,8 @@ impl EventText {
         let mut text = match *level {
             Level::ERROR => "error: ".to_owned(),
             Level::WARN => "warning: ".to_owned(),
-            _ => String::new(),
+            Level::INFO => String::new(),
+            _ => "debug: ".to_owned(),
         };
         text.push_str(&self.message);
         if !self.other_fields.is_empty() {
@@ -215,10 +211,26 @@ mod tests {
     }
 
     #[test]
+    fn the_level_selects_the_events() {
+        let count = |level| {
+            let (lines, written) = sync_channel(10);
+            let printer = EventPrinter { id: 7, lines, recent: Mutex::default() };
+            tracing::subscriber::with_default(printer.subscriber(level), || {
+                tracing::warn!(target: "hardlog::write", "the disk is slow");
+                tracing::info!(target: "hardlog_raft::node", "the node has caught up");
+                tracing::info!(target: "hardlog::open", "the log is open");
+                tracing::debug!("a connection ended");
+            });
+            written.try_iter().count()
+        };
+        assert_eq!([Level::ERROR, Level::WARN, Level::INFO, Level::DEBUG].map(count), [0, 1, 2, 4]);
+    }
+
+    #[test]
     fn an_event_is_one_line_with_the_node_and_the_error() {
         let (lines, written) = sync_channel(10);
         let printer = EventPrinter { id: 7, lines, recent: Mutex::default() };
-        tracing::subscriber::with_default(printer, || {
+        tracing::subscriber::with_default(printer.subscriber(Level::INFO), || {
             let error = "no\nroute";
             tracing::warn!(peer = 2, lane = ?1, %error, "a connection is refused");
             tracing::info!("the node has caught up");

@@ -32,7 +32,7 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), Failure> {
     settings::values::directory(&args.dir).map_err(|why| format!("--dir: {why}"))?;
     let key_files = args.key_files.or_environment()?;
     // Shows the log's warnings, for example about a weak key.
-    let output = Output::start(args.id)?;
+    let output = Output::start(args.id, tracing::Level::INFO)?;
     let restored = restore(args, &key_files);
     output.flush();
     let (restore, compression) =

@@ -12,7 +12,7 @@ use std::{
 
 use hardlog_kv::{
     access::Access,
-    certificates::{Certificates, Purpose},
+    certificates::{Certificates, Purpose, check_loaded_for_clients},
     http,
     limits::PENDING_EXTRA,
     meters::Scrape,
@@ -62,7 +62,7 @@ pub(crate) fn run(args: ServeArgs) -> Result<(), Failure> {
     let (stop_with_stdin, broken_reads) = (args.stop_with_stdin, args.break_reads_for_tests);
     let settings =
         settings::from_sources(args.settings, args.config.as_deref(), std::env::vars_os())?;
-    let output = Output::start(settings.id)?;
+    let output = Output::start(settings.id, settings.log_level)?;
     let result = serve(settings, &output, stop_with_stdin, broken_reads);
     output.flush();
     result
@@ -91,8 +91,9 @@ fn serve(
     let view = store.view();
     let store = Machine::new(store, settings.bounds.client_memory);
     let contacts = settings.hosts.contacts(&settings.peers);
-    let config = node_config(&settings, output)?;
-    let certificates = certificates(&settings)?;
+    let tls = raft_tls(&settings)?;
+    let certificates = certificates(&settings, tls.as_ref(), &access)?;
+    let config = node_config(&settings, tls, output)?;
     let repair = if settings.heal { RepairConfig::default() } else { RepairConfig::off() };
     let node = Node::builder(config).contacts(contacts).repair(repair).policy(settings.policy);
     let node = node.start(store).map_err(|why| with_next_step(why, &settings))?;
@@ -173,20 +174,37 @@ fn with_next_step(error: hardlog_raft::Error, settings: &NodeSettings) -> Failur
     }
 }
 
-/// Checks the client port's certificate, and notes when each of the node's certificates expires.
-fn certificates(settings: &NodeSettings) -> Result<Certificates, TlsError> {
-    let mut certificates = Certificates::default();
-    if let Some(files) = &settings.tls {
-        certificates.add(Purpose::Raft, &files.certificate)?;
-        certificates.add(Purpose::RaftAuthority, &files.authority)?;
+/// Loads and checks the certificates for the Raft port.
+fn raft_tls(settings: &NodeSettings) -> Result<Option<Tls>, Failure> {
+    let Some(files) = &settings.tls else { return Ok(None) };
+    for file in [&files.authority, &files.certificate, &files.key] {
+        settings::environment::check_file(file)?;
     }
+    let tls = Tls::from_files(&files.authority, &files.certificate, &files.key)?;
+    tls.check(settings.id, settings.cluster)?;
+    Ok(Some(tls))
+}
+
+/// Checks the client port's certificate, and notes when each of the node's certificates expires.
+/// It reads no file again, because a file may be a pipe or may have been replaced.
+fn certificates(
+    settings: &NodeSettings,
+    raft: Option<&Tls>,
+    access: &Access,
+) -> Result<Certificates, TlsError> {
+    let mut certificates = Certificates::default();
+    if let (Some(files), Some(tls)) = (&settings.tls, raft) {
+        certificates.add_loaded(Purpose::Raft, &files.certificate, tls.chain())?;
+        certificates.add_loaded(Purpose::RaftAuthority, &files.authority, tls.authorities())?;
+    }
+    let Some(tls) = &access.tls else { return Ok(certificates) };
     if let Some(file) = &settings.access.client_tls_certificate {
         let own = settings.peers.get(settings.id).filter(|own| own.is_placed());
-        hardlog_kv::certificates::check_for_clients(file, own.map(|own| own.ip))?;
-        certificates.add(Purpose::Client, file)?;
+        check_loaded_for_clients(file, tls.chain(), own.map(|own| own.ip))?;
+        certificates.add_loaded(Purpose::Client, file, tls.chain())?;
     }
     if let Some(file) = &settings.access.client_tls_authority {
-        certificates.add(Purpose::ClientAuthority, file)?;
+        certificates.add_loaded(Purpose::ClientAuthority, file, tls.authorities())?;
     }
     Ok(certificates)
 }
@@ -276,7 +294,11 @@ async fn failure(node: Handle, settings: &NodeSettings, output: &Output) -> Stri
     }
 }
 
-fn node_config(settings: &NodeSettings, output: &Output) -> Result<NodeConfig, Failure> {
+fn node_config(
+    settings: &NodeSettings,
+    tls: Option<Tls>,
+    output: &Output,
+) -> Result<NodeConfig, Failure> {
     let raft = hardlog_raft::Config {
         tick: settings.tick,
         command_bytes_max: settings.command_bytes_max(),
@@ -289,18 +311,7 @@ fn node_config(settings: &NodeSettings, output: &Output) -> Result<NodeConfig, F
         insecure: settings.insecure,
         ..hardlog_raft::Config::production()
     };
-    if let Some(files) = &settings.tls {
-        for file in [&files.authority, &files.certificate, &files.key] {
-            settings::environment::check_file(file)?;
-        }
-    }
-    let security = settings.tls.as_ref().map(|files| {
-        let tls = Tls::from_files(&files.authority, &files.certificate, &files.key)?;
-        tls.check(settings.id, settings.cluster)?;
-        Ok::<_, TlsError>(Arc::new(tls) as Arc<dyn Security>)
-    });
-    // Report unusable certificates and keys before creating any files.
-    let security = security.transpose()?;
+    // Report unusable keys before creating any files.
     let keys = settings.key_files.load(&settings.dir)?;
     Ok(NodeConfig {
         id: settings.id,
@@ -316,7 +327,7 @@ fn node_config(settings: &NodeSettings, output: &Output) -> Result<NodeConfig, F
         snapshot_every_bytes: settings.snapshot_every_bytes,
         keep_behind: settings.keep_behind,
         listener: Some(raft_listener(settings.raft_listen)?),
-        security,
+        security: tls.map(|tls| Arc::new(tls) as Arc<dyn Security>),
         tracer: tracer(settings, output)?,
     })
 }

@@ -26,6 +26,7 @@ use hardlog_kv::{
     server::Bounds,
 };
 use hardlog_raft::{NodeConfig, Policy};
+use tracing::Level;
 
 use self::access::AccessSettings;
 pub(crate) use self::{access::Secret, encryption::KeyFiles};
@@ -148,6 +149,9 @@ pub(crate) struct Settings {
     /// encryption [default: false]
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = values::boolean)]
     compression: Option<bool>,
+    /// The least severe events to print on standard error: error, warn, info or debug [default: info]
+    #[arg(long, value_name = "LEVEL", value_parser = values::level)]
+    log_level: Option<Level>,
     /// Write a trace of this node to FILE, one JSON object per line. If FILE exists, FILE.2, FILE.3
     /// and so on are used
     #[arg(long, value_name = "FILE")]
@@ -189,6 +193,7 @@ pub(crate) struct NodeSettings {
     pub(crate) lease_drift_percent: Option<u32>,
     pub(crate) stop_timeout: Duration,
     pub(crate) tls: Option<TlsFiles>,
+    pub(crate) log_level: Level,
     pub(crate) trace: Option<PathBuf>,
     pub(crate) insecure: bool,
     pub(crate) insecure_http: bool,
@@ -291,6 +296,7 @@ impl Settings {
             tls_authority: self.tls_authority.or(other.tls_authority),
             tls_certificate: self.tls_certificate.or(other.tls_certificate),
             tls_key: self.tls_key.or(other.tls_key),
+            log_level: self.log_level.or(other.log_level),
             trace: self.trace.or(other.trace),
             insecure: self.insecure.or(other.insecure),
             insecure_http: self.insecure_http.or(other.insecure_http),
@@ -358,6 +364,7 @@ impl Settings {
             lease_drift_percent: self.lease_drift,
             stop_timeout: Duration::from_secs(self.stop_timeout.unwrap_or(3)),
             tls: tls_files([self.tls_authority, self.tls_certificate, self.tls_key])?,
+            log_level: self.log_level.unwrap_or(Level::INFO),
             trace: self.trace,
             insecure: self.insecure.unwrap_or(false),
             insecure_http: self.insecure_http.unwrap_or(false),

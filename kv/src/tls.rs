@@ -12,8 +12,11 @@ use std::{
 
 use hardlog_raft::transport::{Tls, TlsError};
 use rustls::{
-    ClientConfig, ClientConnection, RootCertStore, ServerConfig, StreamOwned, crypto::ring,
-    pki_types::ServerName, server::WebPkiClientVerifier, version::TLS13,
+    ClientConfig, ClientConnection, RootCertStore, ServerConfig, StreamOwned,
+    crypto::ring,
+    pki_types::{CertificateDer, ServerName},
+    server::WebPkiClientVerifier,
+    version::TLS13,
 };
 use tokio_rustls::TlsAcceptor;
 
@@ -28,7 +31,11 @@ pub struct Identity<'a> {
 
 /// The server's TLS configuration.
 #[derive(Clone)]
-pub struct ServerTls(Arc<ServerConfig>);
+pub struct ServerTls {
+    config: Arc<ServerConfig>,
+    chain: Arc<[CertificateDer<'static>]>,
+    authorities: Arc<[CertificateDer<'static>]>,
+}
 
 impl ServerTls {
     /// Loads the server's certificate. With `authority`, every client must present a certificate
@@ -38,27 +45,43 @@ impl ServerTls {
     /// Fails if a file is unreadable or unsuitable, or if the key is not the certificate's.
     pub fn from_files(identity: Identity<'_>, authority: Option<&Path>) -> Result<Self, TlsError> {
         let provider = Arc::new(ring::default_provider());
+        let authorities = authority.map(Tls::read_certificates).transpose()?.unwrap_or_default();
         let verifier = match authority {
-            Some(path) => {
-                WebPkiClientVerifier::builder_with_provider(roots(path)?, Arc::clone(&provider))
-                    .build()
-                    .map_err(|error| unusable(path, &error))?
-            }
+            Some(path) => WebPkiClientVerifier::builder_with_provider(
+                roots(path, &authorities)?,
+                Arc::clone(&provider),
+            )
+            .build()
+            .map_err(|error| unusable(path, &error))?,
             None => WebPkiClientVerifier::no_client_auth(),
         };
         let chain = Tls::read_certificates(identity.certificate)?;
         let key = Tls::read_key(identity.key)?;
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
-            .and_then(|with| with.with_client_cert_verifier(verifier).with_single_cert(chain, key))
+            .and_then(|with| {
+                with.with_client_cert_verifier(verifier).with_single_cert(chain.clone(), key)
+            })
             .map_err(|error| identity.unusable(&error))?;
         // Without session resumption, the client's certificate is verified on every connection.
         config.send_tls13_tickets = 0;
-        Ok(Self(Arc::new(config)))
+        Ok(Self { config: Arc::new(config), chain: chain.into(), authorities: authorities.into() })
+    }
+
+    /// The server's certificate, followed by any intermediates.
+    #[must_use]
+    pub fn chain(&self) -> &[CertificateDer<'static>] {
+        &self.chain
+    }
+
+    /// The CAs of the clients. Empty if clients need no certificate.
+    #[must_use]
+    pub fn authorities(&self) -> &[CertificateDer<'static>] {
+        &self.authorities
     }
 
     pub(crate) fn acceptor(&self) -> TlsAcceptor {
-        TlsAcceptor::from(Arc::clone(&self.0))
+        TlsAcceptor::from(Arc::clone(&self.config))
     }
 }
 
@@ -82,7 +105,7 @@ impl ClientTls {
         let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_protocol_versions(&[&TLS13])
             .map_err(|error| unusable(authority, &error))?
-            .with_root_certificates(roots(authority)?);
+            .with_root_certificates(roots(authority, &Tls::read_certificates(authority)?)?);
         let config = match identity {
             Some(identity) => {
                 let chain = Tls::read_certificates(identity.certificate)?;
@@ -145,10 +168,10 @@ impl Identity<'_> {
     }
 }
 
-fn roots(path: &Path) -> Result<Arc<RootCertStore>, TlsError> {
+fn roots(path: &Path, certificates: &[CertificateDer<'_>]) -> Result<Arc<RootCertStore>, TlsError> {
     let mut roots = RootCertStore::empty();
-    for certificate in Tls::read_certificates(path)? {
-        roots.add(certificate).map_err(|error| unusable(path, &error))?;
+    for certificate in certificates {
+        roots.add(certificate.clone()).map_err(|error| unusable(path, &error))?;
     }
     Ok(Arc::new(roots))
 }

@@ -12,6 +12,10 @@ fn certificate(change: impl FnOnce(&mut CertificateParams)) -> rcgen::Certificat
     params.self_signed(&KeyPair::generate().unwrap()).unwrap()
 }
 
+fn client_warning(file: &Path, address: Option<IpAddr>) -> Result<Option<String>, TlsError> {
+    super::client_warning(file, &Tls::read_certificates(file)?, address)
+}
+
 fn saved(pem: &str) -> tempfile::NamedTempFile {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), pem).unwrap();
@@ -49,8 +53,8 @@ fn issued(subject: &str, issuer: &str, year: i32) -> String {
 }
 
 #[test]
-fn a_chain_expires_with_its_first_certificate_and_authorities_with_their_last() {
-    let chain = issued("node", "ca", 3000) + &issued("ca", "root", 2001);
+fn a_chain_expires_with_its_leaf_and_authorities_with_their_last() {
+    let chain = issued("node", "ca", 2001) + &issued("ca", "root", 3000);
     // PEM files can have CR line ends.
     let file = saved(&chain.replace('\n', "\r"));
     for (purpose, expired) in [(Purpose::Client, true), (Purpose::RaftAuthority, false)] {
@@ -59,6 +63,17 @@ fn a_chain_expires_with_its_first_certificate_and_authorities_with_their_last() 
         assert_eq!(certificates.has_expired(purpose), expired);
     }
     assert!(client_warning(file.path(), None).is_err());
+}
+
+#[test]
+fn an_expired_issuer_in_a_chain_only_causes_a_warning() {
+    let file = saved(&(issued("node", "ca", 3000) + &issued("ca", "old root", 2001)));
+    check_for_clients(file.path(), None).unwrap();
+    let mut certificates = Certificates::default();
+    certificates.add(Purpose::Client, file.path()).unwrap();
+    assert!(!certificates.has_expired(Purpose::Client));
+    let warning = certificates.0.iter_mut().find_map(|expiry| expiry.take_warning(now())).unwrap();
+    assert!(warning.starts_with("certificate 2 in the client chain"), "{warning}");
 }
 
 #[test]

@@ -270,3 +270,11 @@ fn the_grace_period_may_be_zero_or_unlimited() {
     assert_eq!(grace("unlimited"), Ok(None));
     assert!(grace("-1").unwrap_err().ends_with("or unlimited"));
 }
+
+#[test]
+fn the_log_level_is_info_unless_another_known_one_is_set() {
+    assert_eq!(with("", &[], &[]).unwrap().log_level, Level::INFO);
+    let set = |level| with("", &[("HARDLOG_KV_LOG_LEVEL", level)], &[]);
+    assert_eq!(set("DEBUG").unwrap().log_level, Level::DEBUG);
+    assert!(set("verbose").unwrap_err().contains("error, warn, info or debug"));
+}

@@ -10,6 +10,7 @@ use std::{
 };
 
 use hardlog_kv::members::{Hosts, MembersError};
+use tracing::Level;
 
 /// Strips surrounding whitespace and one pair of quotes.
 pub(super) fn bare(text: &str) -> &str {
@@ -45,6 +46,17 @@ pub(super) fn grace(text: &str) -> Result<Duration, String> {
     seconds(0..=604_800)(text)
         .map(Duration::from_secs)
         .map_err(|why| format!("{why}, or unlimited"))
+}
+
+/// A log level, in any case.
+pub(super) fn level(text: &str) -> Result<Level, String> {
+    match bare(text).to_ascii_lowercase().as_str() {
+        "error" => Ok(Level::ERROR),
+        "warn" | "warning" => Ok(Level::WARN),
+        "info" => Ok(Level::INFO),
+        "debug" => Ok(Level::DEBUG),
+        _ => Err("expected error, warn, info or debug".to_owned()),
+    }
 }
 
 /// Milliseconds: `40` and `40ms` are the same.

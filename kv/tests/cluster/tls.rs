@@ -76,3 +76,27 @@ fn a_certificate_for_another_node_prevents_startup() {
     assert!(printed.contains("not for node-4.cluster-000000000000002a.hardlog"), "{printed}");
     assert!(!node.exists(), "the directory must not be created");
 }
+
+#[cfg(unix)]
+#[test]
+fn a_certificate_can_come_from_a_pipe() {
+    use std::io::Write;
+
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("cluster"), "cluster 000000000000002a\n").unwrap();
+    certify(dir.path());
+    let (reader, mut writer) = std::io::pipe().unwrap();
+    writer.write_all(&std::fs::read(dir.path().join("node.pem")).unwrap()).unwrap();
+    drop(writer);
+    let [authority, _, key] = files(dir.path());
+    // Without --create, the start ends at the log, which is opened after all certificates are read.
+    let out = Command::new(PROGRAM)
+        .args(["serve", "--id=1", "--peers=1=127.0.0.1:0@0", "--cluster=2a", "--dir"])
+        .arg(dir.path().join("node"))
+        .args([&authority, &key, "--tls-certificate=/dev/stdin"])
+        .stdin(reader)
+        .output()
+        .unwrap();
+    let printed = String::from_utf8(out.stderr).unwrap();
+    assert!(printed.contains("use --create"), "{printed}");
+}

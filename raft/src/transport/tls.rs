@@ -51,6 +51,7 @@ pub struct Tls {
 struct Credentials {
     names: Names,
     chain: Vec<CertificateDer<'static>>,
+    authority: Vec<CertificateDer<'static>>,
     roots: Arc<RootCertStore>,
     verifier: Arc<dyn ClientCertVerifier>,
 }
@@ -152,8 +153,8 @@ impl Tls {
         let unusable =
             |name: &str, error: &dyn fmt::Display| TlsError::Unusable(format!("{name}: {error}"));
         let mut roots = RootCertStore::empty();
-        for certificate in authority {
-            roots.add(certificate).map_err(|e| unusable(&names.authority, &e))?;
+        for certificate in &authority {
+            roots.add(certificate.clone()).map_err(|e| unusable(&names.authority, &e))?;
         }
         let roots = Arc::new(roots);
         let provider = Arc::new(ring::default_provider());
@@ -187,8 +188,21 @@ impl Tls {
             .with_root_certificates(Arc::clone(&roots))
             .with_client_auth_cert(chain.to_vec(), key.clone_key())
             .map_err(of_pair)?;
-        let credentials = Arc::new(Credentials { names, chain: chain.to_vec(), roots, verifier });
+        let credentials =
+            Arc::new(Credentials { names, chain: chain.to_vec(), authority, roots, verifier });
         Ok(Self { client: Arc::new(client), server: Arc::new(server), credentials })
+    }
+
+    /// This node's certificate, followed by any intermediates.
+    #[must_use]
+    pub fn chain(&self) -> &[CertificateDer<'static>] {
+        &self.credentials.chain
+    }
+
+    /// The certificates of the trusted CAs.
+    #[must_use]
+    pub fn authorities(&self) -> &[CertificateDer<'static>] {
+        &self.credentials.authority
     }
 
     /// Checks that peers will accept this certificate for `node` of `cluster`. It must have the
