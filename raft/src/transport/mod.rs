@@ -35,7 +35,7 @@ mod probe;
 mod repair;
 mod route;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 #[cfg(feature = "tls")]
 mod tls;
 mod validate;

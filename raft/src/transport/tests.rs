@@ -9,11 +9,13 @@ use std::{
 
 use hardlog::{Entry, EntryId};
 
+use self::ports::listener;
 use super::*;
 use crate::{tasks::Report, trace::Tracer};
 
 mod dead_connections;
 mod hostile;
+pub(crate) mod ports;
 mod reconnect;
 mod repair;
 #[cfg(feature = "tls")]
@@ -21,10 +23,6 @@ mod tls;
 mod version_3;
 
 const WAIT: Duration = Duration::from_secs(10);
-
-fn listener() -> TcpListener {
-    TcpListener::bind("127.0.0.1:0").unwrap()
-}
 
 fn settings(id: NodeId, peers: &BTreeMap<NodeId, SocketAddr>) -> Settings {
     Settings {

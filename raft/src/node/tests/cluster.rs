@@ -20,7 +20,7 @@ use super::membership::{change, transfer};
 use crate::{
     Change, Command, Config, Contacts, Error, FrozenSnapshot, Handle, Member, Node, NodeConfig,
     NodeId, ProposeError, RoleName, StateMachine, Status, applier::APPLY_BATCH_COMMANDS,
-    trace::Tracer, types::RepairConfig,
+    trace::Tracer, transport::tests::ports::reserve_port, types::RepairConfig,
 };
 
 /// The size of a segment. It is small, because recovery scans the unused space too.
@@ -83,25 +83,6 @@ pub(super) struct Cluster {
     joined: Vec<NodeId>,
     /// Keeps the ports of stopped nodes from being given to other tests.
     reserved_ports: Vec<TcpStream>,
-}
-
-/// Binds a second socket to the port of `listener`. It does not listen, so a node can bind the port
-/// again, but the system does not choose the port for another socket.
-#[cfg(target_os = "linux")]
-fn reserve_port(listener: &TcpListener) -> Option<TcpStream> {
-    use socket2::{Domain, SockRef, Socket, Type};
-
-    SockRef::from(listener).set_reuse_port(true).unwrap();
-    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-    socket.set_reuse_address(true).unwrap();
-    socket.set_reuse_port(true).unwrap();
-    socket.bind(&listener.local_addr().unwrap().into()).unwrap();
-    Some(socket.into())
-}
-
-#[cfg(not(target_os = "linux"))]
-fn reserve_port(_: &TcpListener) -> Option<TcpStream> {
-    None
 }
 
 impl Cluster {

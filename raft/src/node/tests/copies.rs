@@ -10,7 +10,7 @@ use super::{
     membership::change,
     repair::{corrupt_snapshots, with_snapshots},
 };
-use crate::{Change, Configuration, Member, NodeId, boot};
+use crate::{Change, Configuration, Member, NodeId, boot, transport::tests::ports};
 
 struct Original(Vec<TcpListener>);
 
@@ -43,8 +43,7 @@ impl Original {
 
 /// Configures new addresses for nodes 1 to `listed`, and starts nodes 1 to `started`.
 fn start_copies(cluster: &mut Cluster, listed: NodeId, started: NodeId) {
-    let mut listeners: BTreeMap<_, _> =
-        (1..=listed).map(|id| (id, TcpListener::bind("127.0.0.1:0").unwrap())).collect();
+    let mut listeners: BTreeMap<_, _> = (1..=listed).map(|id| (id, ports::listener())).collect();
     cluster.peers = listeners.iter().map(|(id, at)| (*id, at.local_addr().unwrap())).collect();
     listeners.retain(|id, _| *id <= started);
     listeners.into_iter().for_each(|(id, listener)| cluster.move_to(id, listener));
