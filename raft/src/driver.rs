@@ -542,19 +542,16 @@ impl Driver {
         }
     }
 
-    /// Drops the proposals of terms that this node no longer leads, and those that wait for disk
-    /// space. That tells their callers that the outcome is unknown.
+    /// Drops the proposals of terms that this node no longer leads, which tells their callers that
+    /// the outcome is unknown.
     fn drop_stale_proposals(&mut self) {
         let leads = self.core.role() == RoleName::Leader;
         let term = self.core.term();
         while self.waiting.front().is_some_and(|waiting| !leads || waiting.term != term) {
             self.waiting.pop_front();
         }
-        if self.core.waits_for_space() {
-            self.waiting.clear();
-        }
-        if !leads && self.core.disk_hangs() {
-            // These reads wait for entries that the stalled disk may never accept.
+        if !leads && (self.core.disk_hangs() || self.full_ticks.is_some()) {
+            // These reads wait for entries that the disk may never accept.
             let leader = self.core.leader();
             for read in self.ready_reads.drain(..) {
                 read.call.answer(Err(ProposeError::NotLeader { leader }));

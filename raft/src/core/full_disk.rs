@@ -24,6 +24,8 @@ impl<L: LogView> Core<L> {
         let needed = self.commit.max(self.configurations.newest().index);
         leader.refused_save == Some(self.saves.next_number())
             && leader.committed_in_term
+// Without a new entry, the followers could not show that they have space.
+&& self.log.tail_bytes() > 0
             && needed < self.log.tail_start()
     }
 }

@@ -288,6 +288,10 @@ impl Driver {
 
     /// Handles a batch for which the log had no space.
     fn keep_or_abandon_save(&mut self, save_number: Option<SaveNumber>, why: &'static str) {
+        if self.core.waits_for_space() {
+            // The shortage lasts. The callers of dropped proposals get an unknown outcome.
+            self.waiting.clear();
+        }
         if save_number.is_some() && self.core.wait_for_space() {
             self.save_retry_tick = self.core.ticks() + u64::from(self.core.shortest_timeout());
         } else {

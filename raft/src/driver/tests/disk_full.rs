@@ -61,7 +61,7 @@ fn a_node_with_a_full_disk_frees_space_and_recovers() {
             disk.set_capacity(Some(disk.used() + (3 << 20)));
         }
         let is_full = |cluster: &TestCluster| {
-            cluster.refused.lock().unwrap().contains(&ProposeError::Unknown)
+            cluster.leader().is_some_and(|id| cluster.machines[&id].core().waits_for_space())
         };
         for n in 0..500 {
             if let Some(leader) = cluster.leader() {
