@@ -71,6 +71,7 @@ impl SimCluster {
             policy: host.policy(setting.policy),
             options: setting.options.clone().create_if_missing(!host.initialized),
             heals: setting.heals && !host.uses_protocol_3,
+            ignores_identity: host.uses_protocol_3,
             believes_slots: setting.patient_bug == Some(PatientBug::SlotsBelieved),
             disk: host.disk.clone(),
             staging: host.staging.clone().unwrap_or_else(|| SimFs::new(seed)),

@@ -18,7 +18,7 @@ use crate::{
     apply_queue::ApplyQueue,
     boot::{self, Boot},
     config::{Config, Policy},
-    core::{Identity, Membership},
+    core::{Core, Identity, IdentityState, Membership, View},
     driver::{Driver, DriverParts},
     error::Error,
     inbox::Inbox,
@@ -47,6 +47,8 @@ pub(in crate::sim) struct NodeParams {
     pub(in crate::sim) options: Options,
     /// Whether the node repairs its log from peers.
     pub(in crate::sim) heals: bool,
+    /// The node simulates a release that knows no identity of the cluster.
+    pub(in crate::sim) ignores_identity: bool,
     /// A planted bug: after a repair, the membership comes from the slots and not from the log.
     pub(in crate::sim) believes_slots: bool,
     pub(in crate::sim) disk: SimFs,
@@ -119,6 +121,16 @@ impl NodeParams {
         })
     }
 
+    fn core(&self, log: &Log, boot: &Boot) -> Core<View> {
+        let voters = self.configured.iter().copied().collect();
+        let identity = Identity { id: self.id, voters, seed: self.seed };
+        let mut core = boot.core(log, identity, self.config.clone());
+        if self.ignores_identity {
+            core.restore_cluster_identity(IdentityState::default());
+        }
+        core
+    }
+
     fn snapshot_trigger(&self) -> (SnapshotTrigger, Receiver<SnapshotJob>) {
         let (jobs, taken) = channel();
         let trigger = SnapshotTrigger {
@@ -181,7 +193,7 @@ impl NodeProcess {
         boot: &Boot,
         machine: Box<dyn StateMachine>,
     ) -> Result<Self, Error> {
-        let NodeParams { id, seed, policy, .. } = params;
+        let NodeParams { id, policy, .. } = params;
         let applied = boot.applied;
         let status_cell = Arc::new(StatusCell::new(Status { applied, ..Status::new(id) }));
         let inbox = Arc::new(Inbox::new(u64::MAX));
@@ -199,11 +211,11 @@ impl NodeProcess {
             node_tracer: params.node_tracer.clone(),
             repair_enabled: params.heals,
         };
-        let configured = || params.configured.iter().copied();
-        let identity = Identity { id, voters: configured().collect(), seed };
-        let core = boot.core(&log, identity, params.config.clone());
+        let configured = params.configured.iter().copied();
+        let core = params.core(&log, boot);
         let info = LogInfo::of(&log)?;
-        let admission = Admission::of(&core, configured(), &boot.initial_membership);
+        let admission = Admission::of(&core, configured, &boot.initial_membership);
+        let departing = Admission::departing(&core);
         let handshaker = params.handshaker(&info, admission, &inbox)?;
         // Like the engine, delete no snapshot while the marked one is corrupt.
         let corrupt_mark = log.snapshot_mark().map(|mark| mark.id).filter(|id| id.index > applied);
@@ -215,11 +227,7 @@ impl NodeProcess {
                 chunk_bytes,
             ),
             faulty_at_open: log.faulty_entries().iter().map(|fault| fault.id).collect(),
-            admitted: (
-                core.configurations().to_vec(),
-                Admission::departing(&core),
-                History::of(&core),
-            ),
+            admitted: (core.configurations().to_vec(), departing, History::of(&core)),
             driver: Driver::new(DriverParts {
                 core,
                 log,
