@@ -16,6 +16,7 @@ use crate::{
 /// The work that the driver must do next.
 #[derive(Debug, Default)]
 #[must_use]
+#[cfg_attr(test, derive(Clone))]
 pub struct Ready {
     /// To be written as one batch; the core keeps it until [`Core::saved`](crate::Core::saved).
     pub save: Option<Save>,
@@ -42,6 +43,7 @@ impl Ready {
 /// Snapshot transfer work. The core decides which followers need a snapshot and which snapshots to
 /// accept, but never reads or stores their data.
 #[derive(Debug, Default)]
+#[cfg_attr(test, derive(Clone))]
 pub struct Snapshots {
     /// Followers that need a snapshot because their next entries have been trimmed.
     pub wanted: Vec<NodeId>,

@@ -22,7 +22,7 @@ use crate::{
 const DOUBLINGS_MAX: u32 = 6;
 
 /// The state of a running election or pre-vote.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Candidate {
     answers: BTreeMap<NodeId, bool>,
     /// The save that holds the candidate's term and its vote for itself.

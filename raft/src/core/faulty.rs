@@ -21,7 +21,7 @@ use hardlog::{Entry, Index, types::FaultyEntry};
 use super::{Core, LogView, Role, log_view::entry_bytes};
 use crate::{config::Mutation, durable::SaveNumber};
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct FaultyEntries {
     /// Repair from peers is enabled. Otherwise the node treats faulty entries as permanent.
     repair_enabled: bool,

@@ -27,7 +27,7 @@ use crate::{
 const REMOVAL_HEARTBEATS: u32 = 4;
 
 /// The state of a node while it is the leader.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Leader {
     pub(super) peers: BTreeMap<NodeId, Peer>,
     /// Ticks since the last periodic heartbeats. Heartbeats for reads do not reset it.
@@ -56,7 +56,7 @@ pub(super) struct Leader {
 }
 
 /// A leadership transfer in progress.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Transfer {
     pub(super) to: NodeId,
     pub(super) elapsed: u32,
@@ -66,7 +66,7 @@ pub(super) struct Transfer {
 
 /// Reads that wait for confirmation that this node is still the leader. One round of heartbeats is
 /// in flight at a time, and reads that arrive meanwhile share the next round.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Reads {
     /// The round of the last heartbeats.
     round: u64,

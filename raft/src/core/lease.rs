@@ -34,7 +34,7 @@ impl<L: LogView> Core<L> {
 }
 
 /// When each recent round of heartbeats was sent.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Lease {
     /// Round and tick, oldest first.
     sent: VecDeque<(u64, u64)>,

@@ -72,6 +72,11 @@ impl<L: LogView> Overlay<L> {
         Self { base, reset: None, truncate_from: None, tail: Vec::new(), tail_bytes: 0, last }
     }
 
+    #[cfg(test)]
+    pub(super) fn base_mut(&mut self) -> &mut L {
+        &mut self.base
+    }
+
     pub(super) fn last_id(&self) -> EntryId {
         self.last
     }

@@ -27,7 +27,7 @@ use super::{Core, LogView};
 use crate::message::NodeId;
 
 /// What a restricted node knows when it decides on a vote.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Election {
     /// Ticks left in the grace period, or `None` if it is unlimited.
     grace_left: Option<u64>,

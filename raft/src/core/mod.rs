@@ -109,7 +109,7 @@ pub use {
 /// The highest valid term. Reaching it takes a century at one election per nanosecond.
 pub(crate) const TERM_MAX: Term = (1 << 62) - 1;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum Role {
     Follower,
     PreCandidate(Candidate),
@@ -119,6 +119,7 @@ enum Role {
 
 /// The protocol state of one Raft node.
 #[derive(Debug)]
+#[cfg_attr(test, derive(Clone))]
 pub struct Core<L> {
     id: NodeId,
     config: Config,

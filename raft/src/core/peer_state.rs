@@ -45,7 +45,7 @@ pub(crate) struct Wait {
     pub(crate) ticks_left: Option<u64>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct PeerStates {
     /// Peers that were recently without a leader. Cleared while this node has one.
     leaderless: BTreeMap<NodeId, Contact>,
@@ -60,7 +60,7 @@ pub(super) struct PeerStates {
 }
 
 /// What this node knows about a peer that has no leader.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Contact {
     /// The tick at which this node last heard from the peer.
     tick: u64,

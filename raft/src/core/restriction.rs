@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// A restriction, and the node's progress towards ending it.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Restricted {
     pub(super) restriction: Restriction,
     /// The term in which the log was opened. No lost acknowledgement is from a later term.

@@ -16,7 +16,7 @@ const PAUSE_TIMEOUTS: u32 = 10;
 /// A sync that spans this many ticks is slow. A fast one can span a single tick by chance.
 pub(super) const SLOW_TICKS: u32 = 2;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Saves {
     /// The number of the next save.
     next: SaveNumber,
@@ -38,7 +38,7 @@ pub(super) struct Saves {
 }
 
 /// A save that is written but not yet durable.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Pending {
     number: SaveNumber,
     /// The log's last index after this save, lowered by any later truncation.

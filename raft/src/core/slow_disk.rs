@@ -29,7 +29,7 @@ const SLOW_SAMPLES_MIN: u32 = 3;
 const SLOW_TIMEOUTS_MIN: u32 = 5;
 
 /// State that outlives a role.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct SlowDisk {
     /// The election timer was started by a vote, so it has to span other nodes' syncs.
     pub(super) awaits_result: bool,
@@ -47,7 +47,7 @@ pub(super) struct SlowDisk {
 }
 
 /// Compares the leader's disk with its followers', one entry at a time.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Sampler {
     /// The last index at the previous tick.
     last_index: Index,

@@ -3,6 +3,7 @@
 #![expect(clippy::cast_possible_truncation, reason = "the numbers of a test are small")]
 
 mod elections;
+mod exhaustive;
 mod faulty;
 mod lost_tail;
 mod maybe_lost;

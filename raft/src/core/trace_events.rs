@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Events that have not been collected yet.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct EventBuffer {
     list: Vec<EventKind>,
     /// The last role that was recorded.

@@ -97,31 +97,29 @@ impl Memory {
     }
 }
 
-impl LogView for Shared {
+impl LogView for Memory {
     fn first_index(&self) -> Index {
-        self.0.borrow().prev.index + 1
+        self.prev.index + 1
     }
 
     fn last_id(&self) -> EntryId {
-        self.0.borrow().last_id()
+        Memory::last_id(self)
     }
 
     fn term_at(&self, index: Index) -> Lookup<Term> {
-        let log = self.0.borrow();
-        if index == log.prev.index {
-            return Lookup::Present(log.prev.term);
+        if index == self.prev.index {
+            return Lookup::Present(self.prev.term);
         }
-        let Some(offset) = log.offset(index) else { return Lookup::Trimmed };
-        log.entries.get(offset).map_or(Lookup::Beyond, |entry| Lookup::Present(entry.term()))
+        let Some(offset) = self.offset(index) else { return Lookup::Trimmed };
+        self.entries.get(offset).map_or(Lookup::Beyond, |entry| Lookup::Present(entry.term()))
     }
 
     fn entries(&self, range: Range<Index>, bytes_max: u64) -> Lookup<Vec<Entry>> {
-        let log = self.0.borrow();
-        let Some(offset) = log.offset(range.start) else { return Lookup::Trimmed };
+        let Some(offset) = self.offset(range.start) else { return Lookup::Trimmed };
         let mut found = Vec::new();
         let mut bytes = 0;
-        for entry in log.entries.iter().skip(offset).take_while(|e| e.index() < range.end) {
-            if log.faulty.contains(&entry.index()) {
+        for entry in self.entries.iter().skip(offset).take_while(|e| e.index() < range.end) {
+            if self.faulty.contains(&entry.index()) {
                 return if found.is_empty() { Lookup::Faulty } else { Lookup::Present(found) };
             }
             bytes += entry_bytes(entry);
@@ -131,6 +129,24 @@ impl LogView for Shared {
             found.push(entry.clone());
         }
         if found.is_empty() { Lookup::Beyond } else { Lookup::Present(found) }
+    }
+}
+
+impl LogView for Shared {
+    fn first_index(&self) -> Index {
+        self.0.borrow().first_index()
+    }
+
+    fn last_id(&self) -> EntryId {
+        self.0.borrow().last_id()
+    }
+
+    fn term_at(&self, index: Index) -> Lookup<Term> {
+        self.0.borrow().term_at(index)
+    }
+
+    fn entries(&self, range: Range<Index>, bytes_max: u64) -> Lookup<Vec<Entry>> {
+        self.0.borrow().entries(range, bytes_max)
     }
 }
 
