@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use hardlog::{
-    Batch, Class, Error as LogError, Log, LogId,
+    Batch, Class, Log, LogId,
     hard_state::slots::{NUMBERS_SLOT, ORIGIN_SLOT, SEEN_SLOT},
 };
 
@@ -65,7 +65,7 @@ pub(crate) fn forget_peers_before_joining(log: &mut Log) -> Result<(), Error> {
     // DURABILITY: counters are not sent while the log has unsynced writes from the start.
     match log.write(&batch).and_then(|_| log.sync()) {
         // A node must be able to start on a full disk. The next start tries again.
-        Ok(()) | Err(LogError::Full { .. }) => Ok(()),
-        Err(error) => Err(Error::Log(error)),
+        Err(error) if error.is_shortage() => Ok(()),
+        result => result.map_err(Error::Log),
     }
 }

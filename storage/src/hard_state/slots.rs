@@ -37,7 +37,8 @@ pub const RELOCATED_SLOT: u64 = 12;
 /// slot has the class `Ordered`.
 pub const PAST_MEMBERS_SLOT: u64 = 13;
 /// A little-endian `u32` that tells clusters with the same id apart. If it is missing, it follows
-/// from the initial membership.
+/// from the initial membership. A term and the cluster's random identity may follow, each as a
+/// little-endian `u64`.
 pub const ORIGIN_SLOT: u64 = 14;
 
 /// The value of [`ABSTAIN_SLOT`] if corruption may have destroyed a newer vote.
