@@ -168,7 +168,8 @@ impl LogStorage {
             installed.mark.is_none_or(|mark| self.log.snapshot_mark() == Some(mark))
                 && self.log.prev_id() == Some(installed.id)
         };
-        let installed = installed.filter(|it| update.entries.is_empty() || !is_written(it));
+        let may_reset = |id: EntryId| update.entries.is_empty() && current.commit <= id.index;
+        let installed = installed.filter(|it| may_reset(it.id) || !is_written(it));
         let (truncate_from, entries) = match installed {
             Some(_) => (None, update.entries),
             None => new_entries(&self.log, update.entries)?,

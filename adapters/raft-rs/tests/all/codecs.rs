@@ -94,5 +94,6 @@ fn a_truncated_repeat_does_not_replace_the_snapshot_of_either_codec() {
         let mut storage = open_log_with(stored_members);
         storage.write(Update { snapshot: Some(&sent_snapshot("")), ..Update::default() }).unwrap();
         assert_eq!(read_to_string(storage.restore().unwrap().unwrap().1).unwrap(), "state");
+        assert_eq!(all_entries(&storage), entries(), "a committed entry must stay");
     }
 }
