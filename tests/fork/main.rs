@@ -1,7 +1,8 @@
 //! A forked child cannot modify its parent's log. This test has its own binary, because the child
 //! would inherit the files and the locked mutexes of other tests.
 
-#![cfg(all(test, target_os = "linux"))]
+#![cfg(test)]
+#![cfg(target_os = "linux")]
 #![expect(unsafe_code, reason = "`fork` has no safe wrapper")]
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -2,7 +2,8 @@
 //! `Fs` trait, and once below `DiskFs`, at the C library. The second replaces functions of that
 //! library, so these tests have their own binary.
 
-#![cfg(all(test, target_os = "linux", target_env = "gnu", target_pointer_width = "64"))]
+#![cfg(test)]
+#![cfg(all(target_os = "linux", target_env = "gnu", target_pointer_width = "64"))]
 
 mod interpose;
 
