@@ -293,12 +293,17 @@ impl LogSource<'_> {
 
     /// Opens a segment in which the ledger locates entries. Also returns its sealed length.
     pub(crate) fn open_segment(&self, id: SegmentId) -> Result<(SegmentFile, Option<u64>)> {
-        let Some(preserved) = &self.log.preserved else {
-            let sealed_len = self.store.segment(id).and_then(|segment| segment.sealed_len);
-            return Ok((SegmentFile::open(self.fs, id)?, sealed_len));
+        let (file, sealed_len) = match &self.log.preserved {
+            None => {
+                let sealed_len = self.store.segment(id).and_then(|segment| segment.sealed_len);
+                (SegmentFile::open(self.fs, id)?, sealed_len)
+            }
+            Some(preserved) => {
+                let fs = Overlay { fs: self.fs, files: &preserved.files };
+                (SegmentFile::open(&fs, id)?, preserved.sealed_lens.get(&id).copied())
+            }
         };
-        let fs = Overlay { fs: self.fs, files: &preserved.files };
-        Ok((SegmentFile::open(&fs, id)?, preserved.sealed_lens.get(&id).copied()))
+        Ok((file.zero_extended(sealed_len), sealed_len))
     }
 
     pub(crate) fn snapshot_name(&self, id: EntryId) -> String {

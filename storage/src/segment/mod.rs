@@ -16,6 +16,7 @@
 //! INVARIANT: a segment is mapped only after it is sealed and this process has read all of it.
 
 pub(crate) mod build;
+mod cut_short;
 pub(crate) mod evidence;
 pub(crate) mod file;
 pub(crate) mod header;

@@ -121,6 +121,8 @@ impl SegmentReplay<'_> {
         let sealed = scanned.sealed.or(indexed);
         let sealed_len = sealed.map(|sealed| sealed.sealed_len);
         let segment = SegmentFile::open(fs, header.id)?.sealed_by(sealed);
+        let file_len = segment.len;
+        let segment = segment.zero_extended(sealed_len);
         for log in self.store.logs.values_mut() {
             log.ledger.end_range();
             if let Some(seq) = log.last_write_seq.filter(|_| is_last) {
@@ -142,7 +144,7 @@ impl SegmentReplay<'_> {
             ControlFlow::Continue(())
         })?;
         let is_complete = ending.verdict != Verdict::Corrupt
-            && sealed.is_some_and(|s| ending.seq == s.last_seq && segment.len >= s.sealed_len);
+            && sealed.is_some_and(|s| ending.seq == s.last_seq && file_len >= s.sealed_len);
         let is_active = is_last && !self.store.is_newest_lost;
         let is_end_known =
             if is_last { is_active && ending.verdict != Verdict::Corrupt } else { is_complete };
