@@ -1,5 +1,6 @@
 //! Raft's persistent state apart from entries (Figure 2 of the paper), and its rules for changes.
 
+pub(crate) mod data_loss;
 pub mod slots;
 
 use crate::entry::{Index, Term};

@@ -15,11 +15,7 @@
 //!
 //! ```
 //! use std::{io::{Read, Write}, path::Path};
-//! use hardlog::{Batch, Entry, EntryId, Error, Log, Options, Result, types::Class};
-//!
-//! // Keys of metadata slots, which store small values of the application.
-//! const VOTE_LOST: u64 = 1;
-//! const CATCHING_UP: u64 = 2;
+//! use hardlog::{Batch, Entry, EntryId, Error, Log, Options, Result};
 //!
 //! /// The operator says which start is the first. If a missing log were created
 //! /// automatically, a node whose disk is not mounted could vote twice in one term.
@@ -27,18 +23,14 @@
 //!     if is_first_start {
 //!         return Log::create(dir, Options::new());
 //!     }
-//!     let (mut log, report) = Log::open(dir, Options::new())?;
+//!     let (log, report) = Log::open(dir, Options::new())?;
 //!     println!("{report}");
-//!     // See "After a restart" below for what the node must do while these slots are set.
-//!     if report.vote_maybe_lost() {
-//!         log.save_meta(VOTE_LOST, Class::Promise, &[1])?;
-//!         log.sync()?;
-//!     }
-//!     if report.maybe_lost.is_some() {
-//!         log.save_meta(CATCHING_UP, Class::Promise, &[1])?;
-//!         log.sync()?;
-//!     }
 //!     Ok(log)
+//! }
+//!
+//! /// Whether the node may vote and campaign. See "After a restart" below.
+//! fn may_vote(log: &Log) -> bool {
+//!     log.data_loss().is_none()
 //! }
 //!
 //! /// Call this before granting a vote, and before requesting votes.
@@ -114,6 +106,7 @@
 //! log.close()?;
 //!
 //! let log = start(&dir, false)?;
+//! assert!(may_vote(&log));
 //! assert_eq!(restore(&log)?, (b"x=1 y=2".to_vec(), vec![Entry::new(3, 2, "z=4")]));
 //! assert_eq!((log.first_log_index(), log.last_log_index()), (3, Some(3)));
 //! assert_eq!(log.hard_state().term, 2);
@@ -133,26 +126,25 @@
 //!
 //! # After a restart
 //!
-//! Raft assumes that a disk never loses synced data. The [`RecoveryReport`] tells you when that may
-//! not hold, and the node must act on it:
+//! Raft assumes that a disk never loses synced data. [`Log::data_loss`] and the [`RecoveryReport`]
+//! tell you when that may not hold, and the node must act on it:
 //!
-//! | Result of [`Log::open`] | Meaning | What the node must do |
+//! | After [`Log::open`] | Meaning | What the node must do |
 //! |---|---|---|
-//! | [`maybe_lost`](RecoveryReport::maybe_lost) | The open dropped a torn write, as is common after a power cut. A faulty disk can damage an acknowledged write in the same way | Follow the leader, but neither vote nor campaign until the log durably holds all of that leader's entries. Then call [`Log::acknowledge_loss`] and empty the slot |
-//! | [`vote_maybe_lost()`](RecoveryReport::vote_maybe_lost) | The newest file was cut short, for example by an interrupted copy | Never vote again under this identity; join the cluster as a new member |
+//! | [`DataLoss::UnprovenTail`] | The open dropped a torn write, as is common after a power cut. A faulty disk can damage an acknowledged write in the same way | If you trust the disk, call [`Log::acknowledge_loss`] at once. Otherwise proceed as in the next row |
+//! | [`DataLoss::SyncedData`] | A repair or a truncation dropped synced data | Follow the leader, but neither vote nor campaign until the log durably holds all of that leader's entries. Then call [`Log::acknowledge_loss`] |
+//! | [`DataLoss::Vote`] | Damage may have destroyed a vote, for example because an interrupted copy cut the newest file short | Never vote again under this identity; join the cluster as a new member |
 //! | [`read_only`](RecoveryReport::read_only) | No new file could be created | Alert the operator to free space or fix the disk; the next write retries |
 //! | [`Error::Corrupt`] | Durable data is damaged. Nothing was changed | Do not start with an empty log. Run `wal-tool verify DIR`, which names the next step, or repair the log from its peers |
 //!
-//! The example records the first two results in slots, because a trim can clear `maybe_lost`, and
-//! only one open reports a lost vote. Read them with [`Log::meta`]. A slot cannot be removed, so
-//! treat an empty value as not set. `wal-tool` also opens the log when it changes it. If its plan
-//! warns of a lost vote, your open will not, so the operator must replace the node.
+//! The log keeps the record of a loss until it is acknowledged, also if `wal-tool` found the loss.
+//! [`Log::maybe_lost`] gives the lowest index that it may affect.
 //!
 //! An open does not read the payloads of older segments. A read of a damaged one fails with
 //! [`Error::Corrupt`] or [`Error::Faulty`], and never returns wrong bytes.
 //!
-//! The rule for `maybe_lost` is safe, but no leader is elected if a majority of the voters follow
-//! it at once, or if the cluster has only one voter. `hardlog-raft` and the adapters for
+//! Not voting until the log has caught up is safe, but no leader is elected if a majority of the
+//! voters do so at once, or if the cluster has only one voter. `hardlog-raft` and the adapters for
 //! openraft and raft-rs have election rules for these cases; see "After a power cut" in
 //! `docs/durability.md`.
 //!
@@ -243,7 +235,7 @@ pub use {
     batch::Batch,
     entry::{Entry, EntryId},
     error::kinds::{Error, Result},
-    hard_state::HardState,
+    hard_state::{HardState, data_loss::DataLoss},
     log::{Log, Syncer, Ticket, groups::Groups},
     open::report::RecoveryReport,
     options::builder::Options,

@@ -6,7 +6,7 @@ use std::{
 };
 
 use hardlog::{
-    MasterKey,
+    DataLoss, MasterKey,
     fs::{Dir, LockState, holder_for_people},
     inspect::{self, Finding, Inventory, Outcome, Role, Severity, VerifyOptions, VerifyReport},
 };
@@ -234,6 +234,9 @@ fn verdict(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
         Outcome::Damaged if is_only_faulty => (Style::Warn, faulty.as_str()),
         Outcome::Clean | Outcome::Heals if report.vote_maybe_lost() => {
             (Style::Bad, "the log will open, but a vote may be lost")
+        }
+        Outcome::Clean if report.data_loss() == Some(DataLoss::SyncedData) => {
+            (Style::Warn, "the log will open, but it has lost synced data")
         }
         Outcome::Clean => (Style::Good, "the log will open normally"),
         Outcome::Heals if report.findings.iter().any(verify::is_group_warning) => {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use hardlog::{
-    MasterKey, Verdict,
+    DataLoss, MasterKey, Verdict,
     error::Evidence,
     fs::LockState,
     inspect::{Code, Finding, Outcome, Role, SegmentReport, Severity, VerifyOptions, VerifyReport},
@@ -314,6 +314,9 @@ fn advice(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
             "  maybe lost: entries from {} on; only the other replicas can confirm",
             number::grouped(lost)
         ))?;
+    }
+    if report.data_loss() == Some(DataLoss::SyncedData) {
+        out.line("  Synced data was lost: do not let this node vote until it has caught up.")?;
     }
     if report.vote_maybe_lost() {
         out.line(VOTE_WARNING)?;

@@ -1,8 +1,8 @@
 //! Decides what a log may have lost. Every start of a store or a `Node` asks here.
 
-use hardlog::Log;
+use hardlog::{DataLoss, Log};
 
-use crate::recovery::{RECOVERY_SLOT, VOTE_LOST};
+use crate::recovery::RECOVERY_SLOT;
 
 /// What a log may have lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,7 +22,7 @@ impl Loss {
     #[must_use]
     pub fn of(log: &Log) -> Self {
         match log.meta(RECOVERY_SLOT).as_deref() {
-            Some(VOTE_LOST) => Self::Vote,
+            _ if log.data_loss() == Some(DataLoss::Vote) => Self::Vote,
             None | Some([]) if log.maybe_lost().is_none() => Self::None,
             _ => Self::Tail,
         }

@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use hardlog::{Class, Error, Groups, Log, Options, RecoveryReport, Result};
+use hardlog::{Batch, Class, Error, Groups, Log, Options, RecoveryReport, Result};
 
 use crate::{
     loss::Loss,
@@ -67,7 +67,8 @@ pub fn open_groups(dir: impl AsRef<Path>, options: Options) -> Result<(Groups, R
 pub fn accept_lost_vote(log: &mut Log) -> Result<()> {
     if is_vote_lost(log) {
         // DURABILITY: needs no sync. If this write is lost, the node refuses to start again.
-        log.save_meta(RECOVERY_SLOT, Class::Ordered, TAIL_LOST)?;
+        let mut batch = Batch::new();
+        log.write(batch.save_meta(RECOVERY_SLOT, Class::Ordered, TAIL_LOST).acknowledge_loss())?;
     }
     Ok(())
 }

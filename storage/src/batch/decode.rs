@@ -7,8 +7,8 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::Bytes;
 
 use super::{
-    BATCH_HEADER_LEN, Class, MARKER, META_LEN_MAX, META_SLOTS_MAX, Slot, SnapshotMark, crc,
-    header_field, kind, magic_at, pad8,
+    BATCH_HEADER_LEN, Class, MARKER, META_LEN_MAX, META_SLOTS_MAX, STATE_LOSS_SHIFT, Slot,
+    SnapshotMark, crc, header_field, kind, magic_at, pad8,
 };
 use crate::{
     batch::{
@@ -19,7 +19,7 @@ use crate::{
     },
     entry::{EntryId, INDEX_MAX, Index, Term},
     envelope::{Mode, PlainChecksum},
-    hard_state::HardState,
+    hard_state::{HardState, data_loss::DataLoss},
 };
 
 /// The modes, in the order of their codes in an Entries section.
@@ -481,7 +481,9 @@ impl<'a> FieldReader<'a> {
         let hard_state = HardState { term, vote: has(2).then_some(vote), commit };
         let mark = self.mark()?;
         let maybe_lost = self.u64()?;
-        let extra = [self.u64()?, self.u64()?, self.u64()?, self.u64()?];
+        let mut extra = [self.u64()?, self.u64()?, self.u64()?, self.u64()?];
+        let loss = DataLoss::decode((extra[3] >> STATE_LOSS_SHIFT) as u8);
+        extra[3] &= (1 << STATE_LOSS_SHIFT) - 1;
         let count = self.u32()?;
         let pad = self.u32()?;
         if count as usize > META_SLOTS_MAX || pad != 0 {
@@ -504,6 +506,7 @@ impl<'a> FieldReader<'a> {
             hard_state,
             mark,
             maybe_lost,
+            loss,
             ..LogState::default()
         };
         Some(StateSection { state, slots, extra })

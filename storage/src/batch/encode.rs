@@ -4,7 +4,8 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::Bytes;
 
 use super::{
-    BATCH_HEADER_LEN, Class, HeaderParams, MARKER, Op, PAGE, SECTION_HEADER_LEN, SnapshotMark, crc,
+    BATCH_HEADER_LEN, Class, HeaderParams, MARKER, Op, PAGE, SECTION_HEADER_LEN, STATE_LOSS_SHIFT,
+    SnapshotMark, crc,
     end_mark::END_TRAILER_LEN,
     header_field, kind, magic_at, pad8, padded_end, section_field,
     vectored::{EncodedBatch, LARGE_BATCH_LEN, is_large_payload},
@@ -18,7 +19,7 @@ use crate::{
     entry::{Entry, EntryId},
     envelope::Mode,
     error::{Error, Result},
-    hard_state::HardState,
+    hard_state::{HardState, data_loss::DataLoss},
 };
 
 /// The length of an Entries section without its table.
@@ -416,7 +417,9 @@ impl Encoder {
         self.u64s([term, vote.unwrap_or(0), commit]);
         self.mark(&state.mark.unwrap_or_default());
         self.u64s([state.maybe_lost.unwrap_or(0)]);
-        self.u64s(extra);
+        let [key, last_write_seq, segment, cause] = extra;
+        let loss = u64::from(DataLoss::encode(state.loss)) << STATE_LOSS_SHIFT;
+        self.u64s([key, last_write_seq, segment, cause | loss]);
         self.len(state.slots.len());
         self.u32(0);
         for (&key, slot) in &*state.slots {

@@ -65,6 +65,8 @@ use crate::{
 pub(crate) const BATCH_HEADER_LEN: usize = 40;
 /// The length of a section header.
 pub(crate) const SECTION_HEADER_LEN: usize = 16;
+/// State records a log's losses in the top byte of the word that also holds its corruption's cause.
+const STATE_LOSS_SHIFT: u32 = 56;
 /// The alignment of markers. A failed writeback can corrupt a full page, or a full file system
 /// block (`Fs::block`) if that is larger.
 pub(crate) const PAGE: u64 = 4096;
@@ -290,7 +292,8 @@ impl Batch {
         self.push(Op::Refill(entry))
     }
 
-    /// Clears `maybe_lost`, after the application has handled the possible loss of entries.
+    /// Clears [`Log::data_loss`](crate::Log::data_loss) and `maybe_lost`, after the application has
+    /// handled the loss.
     pub fn acknowledge_loss(&mut self) -> &mut Self {
         self.push(Op::AcknowledgeLoss)
     }

@@ -17,25 +17,13 @@ use crate::{
     error::Result,
     hard_state::{
         HardState,
-        slots::{self, ABSTAIN_SLOT, FIRST_MEMBERS_SLOT, NODE_SLOT, REPAIRED_SLOT, VOTE_IN_DOUBT},
+        data_loss::DataLoss,
+        slots::{
+            self, ABSTAIN_SLOT, FIRST_MEMBERS_SLOT, NODE_SLOT, RECOVERY_SLOT, REPAIRED_SLOT,
+            TAIL_IN_DOUBT, VOTE_IN_DOUBT,
+        },
     },
 };
-
-/// The `Ordered` slot in which the openraft and raft-rs adapters record what a node may have lost.
-/// It is empty for nothing, and otherwise holds [`TAIL_IN_DOUBT`] or [`VOTE_IN_DOUBT`].
-pub(crate) const RECOVERY_SLOT: u64 = u64::MAX;
-/// The value of [`RECOVERY_SLOT`] if entries may be lost, but no vote.
-const TAIL_IN_DOUBT: &[u8] = &[1];
-
-/// Returns whether [`LogState::mark_vote_in_doubt`] has left its record. `slot` returns the
-/// plaintext of the slot with this key and class.
-pub(crate) fn records_lost_vote<'a>(slot: impl Fn(u64, Class) -> Option<&'a [u8]>) -> bool {
-    let is_repaired = slot(REPAIRED_SLOT, Class::Promise).is_some();
-    let is_raft_node = slot(FIRST_MEMBERS_SLOT, Class::Ordered).is_some()
-        && slot(NODE_SLOT, Class::Ordered).map_or(is_repaired, slots::is_identity);
-    is_raft_node && slot(ABSTAIN_SLOT, Class::Promise) == Some(VOTE_IN_DOUBT)
-        || slot(RECOVERY_SLOT, Class::Ordered) == Some(VOTE_IN_DOUBT)
-}
 
 /// The contents of a State section. See "State" in `docs/format.md`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,6 +40,8 @@ pub(crate) struct LogState {
     pub(crate) slots: Arc<BTreeMap<u64, Slot>>,
     pub(crate) mark: Option<SnapshotMark>,
     pub(crate) maybe_lost: Option<Index>,
+    /// The part of [`Self::data_loss`] that `maybe_lost` does not imply.
+    pub(crate) loss: Option<DataLoss>,
 }
 
 impl LogState {
@@ -94,13 +84,29 @@ impl LogState {
         self.maybe_lost = Some(self.maybe_lost.map_or(low, |older| older.min(low)));
     }
 
-    /// Records in the log of a `hardlog-raft` node or of an adapter that a vote may have been lost,
-    /// so that the node does not vote again. Logs of other applications lack the identifying slots
-    /// and are left unchanged. `log_id` is that of the group.
+    /// Returns the most severe loss since the last acknowledgement, apart from those in slots.
+    pub(crate) fn data_loss(&self) -> Option<DataLoss> {
+        self.loss.max(self.maybe_lost.map(|_| DataLoss::UnprovenTail))
+    }
+
+    /// Records a loss, unless a more severe one is recorded.
+    pub(crate) fn record_loss(&mut self, loss: DataLoss) {
+        self.loss = self.loss.max(Some(loss));
+    }
+
+    /// Replaces the record of losses with that of `newer`.
+    pub(crate) fn copy_losses_from(&mut self, newer: &Self) {
+        self.maybe_lost = newer.maybe_lost;
+        self.loss = newer.loss;
+    }
+
+    /// Records that a vote may have been lost. If the log is that of a `hardlog-raft` node or of an
+    /// adapter, also sets the slot that earlier releases read. `log_id` is that of the group.
     ///
     /// # Errors
     /// As [`Slot::encode`].
     pub(crate) fn mark_vote_in_doubt(&mut self, codec: &Codec, log_id: LogId) -> Result<()> {
+        self.record_loss(DataLoss::Vote);
         if self.belongs_to_raft_node(codec, log_id)
             && self.slot_class(ABSTAIN_SLOT) != Some(Class::Ordered)
         {
@@ -184,7 +190,10 @@ impl LogState {
             Change::HardState(hard_state) => self.hard_state = *hard_state,
             Change::Meta(key, slot) => self.set_slot(*key, slot.clone()),
             Change::Mark(mark) => self.mark = Some(*mark),
-            Change::AcknowledgeLoss => self.maybe_lost = None,
+            Change::AcknowledgeLoss => {
+                self.maybe_lost = None;
+                self.loss = None;
+            }
             // A refill only replaces the payload of an existing entry.
             Change::Refill(_) => {}
         }
@@ -192,6 +201,8 @@ impl LogState {
             self.last = None;
         }
         if self.maybe_lost.is_some_and(|lost| lost < self.first) {
+            // Entries after the new first index may be lost too.
+            self.record_loss(DataLoss::UnprovenTail);
             self.maybe_lost = None;
         }
     }

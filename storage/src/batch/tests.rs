@@ -130,6 +130,7 @@ fn state_round_trips_with_boundary_values() {
         (0..16).map(|i| (u64::MAX - i, slot(Class::Promise, 4096))).collect();
     let end = u64::MAX;
     let full = LogState {
+        loss: Some(crate::DataLoss::Vote),
         first: 1,
         next: end,
         prev: Some(id(0, 3, 4)),

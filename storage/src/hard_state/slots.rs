@@ -1,6 +1,6 @@
 //! The metadata slots that `hardlog-raft` uses.
 //!
-//! They are defined here because a repair that may have lost a vote records this in a slot. Other
+//! They are defined here because earlier releases look for a lost vote only in a slot. Other
 //! applications are free to use the same keys for their own purposes: a log counts as a node's only
 //! if it has both an identity in [`NODE_SLOT`] and an ordered [`FIRST_MEMBERS_SLOT`].
 
@@ -41,6 +41,12 @@ pub const PAST_MEMBERS_SLOT: u64 = 13;
 /// little-endian `u64`.
 pub const ORIGIN_SLOT: u64 = 14;
 
+/// The `Ordered` slot in which the openraft and raft-rs adapters record what a node may have lost.
+/// It is empty for nothing, and otherwise holds [`TAIL_IN_DOUBT`] or [`VOTE_IN_DOUBT`].
+pub(crate) const RECOVERY_SLOT: u64 = u64::MAX;
+
+/// The value of [`RECOVERY_SLOT`] if entries may be lost, but no vote.
+pub(crate) const TAIL_IN_DOUBT: &[u8] = &[1];
 /// The value of [`ABSTAIN_SLOT`] if corruption may have destroyed a newer vote.
 pub const VOTE_IN_DOUBT: &[u8] = &[2];
 

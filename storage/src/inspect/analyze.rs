@@ -23,6 +23,7 @@ use crate::{
     envelope::{Codec, Mode},
     error::{Error, GroupError, Result},
     fs::{Dir, Fs},
+    hard_state::data_loss::DataLoss,
     inspect::{
         chain::ChainScan,
         contribution::{Contribution, LiveRange, first_missing_range, live_ranges},
@@ -215,6 +216,9 @@ impl<'a> Analyzer<'a> {
             added.map_or(&scan.hard_states.group0, |added| &added.hard_state).copy_to(&mut state);
             if is_unproven && !self.is_live {
                 state.mark_tail_lost();
+                if scan.ending.length == LengthVerdict::Truncated {
+                    state.record_loss(DataLoss::Vote);
+                }
             }
             // Keep only corruption that an earlier open recorded. Damage in this segment is new,
             // and the scan reports it as a finding of its own.

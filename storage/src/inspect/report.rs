@@ -6,11 +6,11 @@ use std::{fmt, path::PathBuf, time::Duration};
 use bytes::Bytes;
 
 use crate::{
-    batch::{Class, SnapshotMark, groups::GroupNumber, state::records_lost_vote},
+    batch::{Class, SnapshotMark, groups::GroupNumber},
     entry::{EntryId, Index, LogId, Term},
     envelope::{KeyId, Mode},
     fs::LockState,
-    hard_state::HardState,
+    hard_state::{HardState, data_loss::DataLoss},
     inspect::finding::{Code, Finding, ReadFailure, Severity},
     layout::SegmentId,
 };
@@ -38,6 +38,8 @@ pub struct Summary {
     pub mark: Option<SnapshotMark>,
     /// The lowest index that may have been lost, until the application acknowledges the loss.
     pub maybe_lost: Option<Index>,
+    /// The record of losses, apart from those in slots.
+    pub(super) loss: Option<DataLoss>,
 }
 
 impl Summary {
@@ -47,11 +49,17 @@ impl Summary {
         self.meta.iter().find(|(found, ..)| *found == key).map(|(.., value)| value.clone())
     }
 
-    fn records_lost_vote(&self) -> bool {
-        records_lost_vote(|key, class| {
+    /// Returns what [`Log::data_loss`](crate::Log::data_loss) will be after the next open. A loss
+    /// that an earlier release noted only in a slot is visible only if that is in [`Self::meta`].
+    #[must_use]
+    pub fn data_loss(&self) -> Option<DataLoss> {
+        let value = |key, class| {
             let found = self.meta.iter().find(|slot| (slot.0, slot.1) == (key, class));
-            found.map(|(.., value)| &value[..])
-        })
+            found.map(|(.., value)| value)
+        };
+        let in_slots =
+            DataLoss::in_slots(|key| value(key, Class::Ordered), |key| value(key, Class::Promise));
+        self.loss.max(in_slots)
     }
 }
 
@@ -67,6 +75,7 @@ impl fmt::Debug for Summary {
             .field("slots", &self.slots)
             .field("mark", &self.mark)
             .field("maybe_lost", &self.maybe_lost)
+            .field("data_loss", &self.data_loss())
             .finish_non_exhaustive()
     }
 }
@@ -315,14 +324,19 @@ impl VerifyReport {
         self.findings.iter().filter(|finding| matches!(finding.code, Code::W106 | Code::W107))
     }
 
+    /// Returns the most severe [loss](Summary::data_loss) of any log in the directory.
+    #[must_use]
+    pub fn data_loss(&self) -> Option<DataLoss> {
+        let logs = self.groups.iter().map(|group| &group.log).chain([&self.summary]);
+        let is_truncated = self.findings.iter().any(|finding| finding.code == Code::W107);
+        logs.filter_map(Summary::data_loss).chain(is_truncated.then_some(DataLoss::Vote)).max()
+    }
+
     /// Returns whether any log may have lost a vote: the newest segment is truncated (W107), or an
-    /// open or a repair has recorded such a loss in the slots of `hardlog-raft` or of an adapter.
-    /// That record is not visible if the report is [`unauthenticated`](Self::unauthenticated).
+    /// open or a repair has recorded such a loss.
     #[must_use]
     pub fn vote_maybe_lost(&self) -> bool {
-        let mut logs = self.groups.iter().map(|group| &group.log).chain([&self.summary]);
-        self.findings.iter().any(|finding| finding.code == Code::W107)
-            || logs.any(Summary::records_lost_vote)
+        self.data_loss() == Some(DataLoss::Vote)
     }
 
     /// Returns the result for a backup or another copy, which must not only open but be complete.

@@ -5,10 +5,22 @@ use crate::{
     batch::Op,
     entry::{Entry, FaultyEntry, Index},
     error::{Error, InvalidBatch, Result},
+    hard_state::data_loss::DataLoss,
 };
 
 /// # Lost and faulty entries
 impl Log {
+    /// The most severe loss that an open or a repair has found. The log keeps this record across
+    /// restarts, trims, backups and repairs, until [`Log::acknowledge_loss`]. The
+    /// [crate documentation](crate#after-a-restart) says what a Raft node must do about it.
+    ///
+    /// A loss that `hardlog-raft` or an adapter has noted in its metadata slots counts too, until
+    /// it clears them.
+    #[must_use]
+    pub fn data_loss(&self) -> Option<DataLoss> {
+        self.reader.data_loss()
+    }
+
     /// The lowest index that recovery may have dropped although it was acknowledged. It stays set,
     /// also across restarts, until [`Log::acknowledge_loss`] or a trim past it.
     #[must_use]
@@ -16,7 +28,7 @@ impl Log {
         self.reader.maybe_lost()
     }
 
-    /// Clears [`Log::maybe_lost`].
+    /// Clears [`Log::data_loss`], whatever its severity, and [`Log::maybe_lost`].
     ///
     /// # Errors
     /// `Full`, `Io`, `Poisoned`.

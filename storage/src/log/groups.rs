@@ -249,7 +249,8 @@ impl Groups {
         Ok(Ticket::new(wal, seq))
     }
 
-    /// Durably clears [`Log::maybe_lost`] in all groups, normally with one batch and one sync.
+    /// Durably clears [`Log::data_loss`] and [`Log::maybe_lost`] in all groups, normally with one
+    /// batch and one sync.
     ///
     /// # Errors
     /// `Full`, `Io`, `Poisoned`.
@@ -257,7 +258,7 @@ impl Groups {
         let _changing = self.begin_change()?;
         let wal = self.engine.wal();
         let has_loss = |group: &&RegisteredGroup| {
-            group.corruption.is_none() && group.log.version().state.maybe_lost.is_some()
+            group.corruption.is_none() && group.log.version().state.data_loss().is_some()
         };
         let affected: Vec<_> =
             wal.writer().groups.all().filter(has_loss).map(|l| Arc::clone(&l.log)).collect();

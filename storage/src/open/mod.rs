@@ -39,7 +39,6 @@ use crate::{
         BadPayload, PAGE,
         change::Change,
         groups::{GroupNumber, changes::GroupChanges, corruption::CorruptGroups, state_bytes_of},
-        state::RECOVERY_SLOT,
         vectored::CachedBytes,
     },
     directory::{Inventory, is_log, lock, occupied},
@@ -48,6 +47,7 @@ use crate::{
     error::{Error, Evidence, Reason, Result},
     fs::{Dir, Fs, LockState, disk::is_unreadable, reread::Reread},
     group::{Version, index::load::read_sealed_end},
+    hard_state::slots::RECOVERY_SLOT,
     layout::SegmentId,
     metrics,
     open::{
@@ -330,8 +330,8 @@ fn apply_ending(newest: &mut ReplayState, outline: &SegmentOutline, codec: &Code
         (verdict == Verdict::Unproven).then_some(lost_from),
     );
     if length == LengthVerdict::Truncated {
-        // The successor's State stores this mark. A Raft node therefore learns that the file was
-        // truncated even if the process crashes before the node reads the report.
+        // The successor's State stores this mark. The application therefore learns that the file was
+        // truncated even if the process crashes before it reads the report.
         let log_id = newest.segment.header.log_id;
         for (&number, group) in &mut newest.groups {
             group.version.state.mark_vote_in_doubt(codec, log_id.of_group(number))?;

@@ -113,7 +113,8 @@ impl RecoveryReport {
     /// example by an interrupted copy. Every group may then have forgotten a synced term or vote,
     /// and must not vote again under its old identity.
     ///
-    /// Only the open that finds the truncated file reports this, so record it durably.
+    /// Only the open that finds the truncated file reports this here.
+    /// [`Log::data_loss`](crate::Log::data_loss) keeps the record.
     #[must_use]
     pub fn vote_maybe_lost(&self) -> bool {
         self.length == LengthVerdict::Truncated

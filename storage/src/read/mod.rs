@@ -35,7 +35,7 @@ use crate::{
     envelope::Mode,
     error::{Error, Evidence, Reason, Result},
     group::Version,
-    hard_state::HardState,
+    hard_state::{HardState, data_loss::DataLoss},
     read::published::PublishedLog,
 };
 
@@ -147,6 +147,19 @@ impl LogReader {
     #[must_use]
     pub fn snapshot_mark(&self) -> Option<SnapshotMark> {
         self.published.version().state.mark
+    }
+
+    /// Returns the log's record of its losses; see [`Log::data_loss`](crate::Log::data_loss).
+    #[must_use]
+    pub fn data_loss(&self) -> Option<DataLoss> {
+        let version = self.published.version();
+        let value = |key, class| {
+            let slot = version.state.slots.get(&key).filter(|slot| slot.class == class)?;
+            self.published.slot_value(key, slot)
+        };
+        let in_slots =
+            DataLoss::in_slots(|key| value(key, Class::Ordered), |key| value(key, Class::Promise));
+        version.state.data_loss().max(in_slots)
     }
 
     /// Returns the lowest index that a recovery may have lost, until the application clears it with

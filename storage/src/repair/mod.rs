@@ -34,7 +34,7 @@
 //! INVARIANT: a readable entry is dropped only if the caller accepts the exact range.
 //!
 //! Repair cannot make a node safe again after it has lost acknowledged entries. In that case the
-//! log records `maybe_lost`, and [`Plan::next_steps`] lists the operator's options.
+//! log records the [loss](crate::Log::data_loss), and [`Plan::next_steps`] lists the options.
 
 mod apply;
 mod backup;
@@ -453,8 +453,7 @@ impl Plan {
         if self.hopeless.is_none() && self.vows_doubtful {
             ways.push(
                 "apply the plan: only safe for a cluster of one node, or if this node never votes \
-                 again under its id; the next open does not report the lost vote, and only \
-                 the logs of hardlog-raft and of the adapters keep a record of it",
+                 again under its id; the log keeps a record of the lost vote",
             );
         } else if self.hopeless.is_none() {
             ways.push(

@@ -110,6 +110,7 @@ pub(super) fn summary(state: &LogState, known: bool, log_id: Option<LogId>) -> S
         meta: Vec::new(),
         mark: state.mark,
         maybe_lost: state.maybe_lost,
+        loss: state.data_loss(),
         log_id,
     }
 }

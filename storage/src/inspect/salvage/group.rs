@@ -12,11 +12,12 @@ use crate::{
         groups::{
             GroupNumber, NewGroup, corruption::GroupCorruption, rows::StateRow, seq_distance,
         },
-        state::{LogState, RECOVERY_SLOT},
+        state::LogState,
     },
     entry::{Index, LogId, Term},
     envelope::Codec,
     error::{Reason, Result},
+    hard_state::slots::RECOVERY_SLOT,
     inspect::{
         contribution::IndexedLoss,
         ledger::{EntryLocation, EntryStatus, Ledger, Origin},
@@ -167,6 +168,8 @@ impl SalvagedLog {
             is_consistent = self.ledger.reconcile(&state);
             self.has_state |= !is_guess;
         }
+        // Even a row that is ignored has the newest record of losses.
+        self.ledger.state.loss = state.loss;
         self.initial = state;
         self.initial_write_seq = last_write_seq;
         is_consistent

@@ -55,6 +55,7 @@ fn adopt(log: &mut SalvagedLog, mut earlier: SalvagedLog) {
     let state = &mut earlier.ledger.state;
     GroupHardState::of(&log.ledger.state).copy_to(state);
     state.maybe_lost = state.maybe_lost.into_iter().chain(log.initial.maybe_lost).min();
+    state.loss = state.loss.max(log.initial.loss);
     *log = SalvagedLog {
         initial: std::mem::take(&mut log.initial),
         initial_write_seq: log.initial_write_seq,

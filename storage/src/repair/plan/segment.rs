@@ -12,10 +12,11 @@ use crate::{
     batch::{
         groups::{GroupNumber, SharedState, rows::StateRow},
         hard_state::GroupHardState,
-        state::{LogState, RECOVERY_SLOT},
+        state::LogState,
     },
     entry::{EntryId, Index},
     error::Result,
+    hard_state::slots::RECOVERY_SLOT,
     inspect::{
         Finding, Severity,
         ledger::EntryStatus,
@@ -153,9 +154,9 @@ fn new_header(store: &Salvage, id: SegmentId, predecessor: Option<Predecessor>) 
 }
 
 /// Returns the State row of a group whose batches are copied: its state at the end of the
-/// predecessor segment, with the latest hard state and `maybe_lost`.
+/// predecessor segment, with the latest hard state and record of losses.
 fn unchanged_row(store: &Salvage, log: &SalvagedLog) -> Result<StateRow<LogState>> {
-    let mut state = LogState { maybe_lost: log.ledger.state.maybe_lost, ..log.initial.clone() };
+    let mut state = log.initial.clone();
     // The slots that identify the application may have been written after `initial`.
     let mut latest = log.ledger.state.clone();
     if log.hidden.vote {
@@ -166,6 +167,7 @@ fn unchanged_row(store: &Salvage, log: &SalvagedLog) -> Result<StateRow<LogState
         }
     }
     GroupHardState::of(&latest).copy_to(&mut state);
+    state.copy_losses_from(&latest);
     let SalvagedLog { number, key, initial_write_seq: last_write_seq, corruption, .. } = *log;
     Ok(StateRow { number, key: key.unwrap_or(0), last_write_seq, corruption, state })
 }

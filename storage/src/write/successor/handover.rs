@@ -71,7 +71,7 @@ impl Handover {
             let newest = log.version();
             let at_seal = in_tail.get(&log.number).map(|records| {
                 let mut at_seal = Undo::revert(records, &newest);
-                at_seal.state.maybe_lost = newest.state.maybe_lost;
+                at_seal.state.copy_losses_from(&newest.state);
                 GroupHardState::of(&newest.state).copy_to(&mut at_seal.state);
                 Arc::new(at_seal)
             });
