@@ -4,7 +4,8 @@ use std::io::Read as _;
 
 use bytes::Bytes;
 use hardlog::{
-    Batch, EntryId, Error as LogError, HardState, Index, Log, SnapshotMark, SnapshotStore,
+    Batch, EntryId, HardState, Index, Log, SnapshotMark, SnapshotStore,
+    snapshot::{Base, LogStart},
 };
 
 use crate::{
@@ -19,18 +20,10 @@ pub(crate) fn usable_snapshot(
     first: Index,
     id_at: impl Fn(Index) -> Option<EntryId>,
 ) -> Result<Option<EntryId>, Error> {
-    let Some(mark) = mark else {
-        return if first == 1 { Ok(None) } else { Err(Error::NoSnapshot { first }) };
-    };
-    let can_replay = first == 1 && id_at(mark.id.index) == Some(mark.id);
-    match store.usable_matching(mark.id, first, id_at) {
-        Ok(usable) => Ok(Some(usable.id)),
-        Err(error @ LogError::Corrupt(_)) if can_replay => {
-            tracing::warn!(%error, "the snapshot is corrupt; replaying the whole log instead");
-            Ok(None)
-        }
-        Err(error) => Err(Error::Log(error)),
-    }
+    let log = LogStart { first, marked: mark.map(|mark| mark.id), id_at };
+    // A log starts at index 0 only if its restore was interrupted.
+    let base = store.choose_base(&log).map_err(Error::Log)?.filter(|_| first > 0);
+    base.map(Base::id).ok_or(Error::NoSnapshot { first })
 }
 
 /// Restores the state machine from snapshot `id`, and replaces `configuration` with the snapshot's.

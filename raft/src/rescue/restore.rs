@@ -14,18 +14,18 @@ use std::{
 };
 
 use hardlog::{
-    Batch, Class, Entry, EntryId, HardState, Index, Log, MasterKey, Mode, Options, SnapshotStore,
+    Batch, Class, DataLoss, Entry, EntryId, HardState, Index, Log, MasterKey, Mode, Options,
+    SnapshotStore,
     fs::{Fs, disk::DiskFs},
     hard_state::slots::DISOWNED_SLOT,
     hard_state::slots::FIRST_MEMBERS_SLOT,
     inspect::VerifyReport,
-    inspect::{Code, LiveEntries, LiveItem, Outcome, Summary},
+    inspect::{LiveEntries, LiveItem, Outcome},
+    snapshot::{Base, LogStart},
 };
 
 use super::{Rescue, stored};
-use crate::{
-    Configuration, Error, Member, Membership, NodeId, identity, payload::Payload, restriction,
-};
+use crate::{Configuration, Error, Member, Membership, NodeId, identity, payload::Payload};
 
 /// An upper bound on the bytes that an entry adds to a batch besides its payload.
 const ENTRY_OVERHEAD: u64 = 64;
@@ -148,13 +148,9 @@ impl Restore {
         let owner = summary.slot(identity::NODE_SLOT).and_then(|value| identity::decode(&value));
         let (_, source_cluster) = owner.ok_or(RestoreError::NotANode)?;
         let snapshots = stored::snapshots(&source, log_id, report.mode, keys);
-        let mut bases = usable_bases(&snapshots, summary, first)?;
-        // An older snapshot may hold the state of entries that a repair has dropped.
-        let is_marked = |base: &EntryId| summary.mark.is_some_and(|mark| mark.id == *base);
-        let is_replaced = |base: &EntryId| {
-            stored::id_at(&entries, &*source, base.index).is_some_and(|id| id != *base)
-        };
-        bases.retain(|base| is_marked(base) || !is_replaced(base));
+        let id_at = |index| stored::id_at(&entries, &*source, index);
+        let start = LogStart { first, marked: summary.mark.map(|mark| mark.id), id_at };
+        let bases = intact_bases(&snapshots, &start)?;
         let (Some(oldest), Some(newest)) = (bases.first(), bases.last()) else {
             let why = format!("no intact snapshot covers the entries before {first}");
             return Err(RestoreError::Corrupt(why));
@@ -286,24 +282,19 @@ impl std::fmt::Debug for Restore {
     }
 }
 
-/// Whether the log is known to have lost data. The first start of its node removes the finding, and
-/// records the loss in a metadata slot.
+/// Whether the log is known to have lost data, or a peer has found it rolled back.
 fn lacks_acknowledged_data(report: &VerifyReport) -> bool {
-    let slot = |key| report.summary.slot(key);
-    report.findings.iter().any(|finding| finding.code == Code::W107)
-        || restriction::stored_reason(slot).is_some()
-        || slot(DISOWNED_SLOT).is_some_and(|rejection| !rejection.is_empty())
+    report.data_loss() >= Some(DataLoss::SyncedData)
+        || report.summary.slot(DISOWNED_SLOT).is_some_and(|rejection| !rejection.is_empty())
 }
 
-/// The states from which a log that starts at `first` can be replayed, oldest first.
-fn usable_bases(
+/// The states from which the log can be replayed, oldest first. Index 0 is the empty state.
+fn intact_bases(
     snapshots: &SnapshotStore,
-    summary: &Summary,
-    first: Index,
+    log: &LogStart<impl Fn(Index) -> Option<EntryId>>,
 ) -> hardlog::Result<Vec<EntryId>> {
-    // A snapshot newer than the mark was still being installed, and the log may contradict it.
-    let usable = first.saturating_sub(1)..=summary.mark.map_or(0, |mark| mark.id.index);
-    let ids = snapshots.list()?.into_iter().map(|snapshot| snapshot.id);
-    let intact = ids.filter(|id| usable.contains(&id.index) && snapshots.verify(*id).is_ok());
-    Ok((first == 1).then(EntryId::default).into_iter().chain(intact).collect())
+    let files: Vec<_> = snapshots.list()?.into_iter().map(|snapshot| snapshot.id).collect();
+    let bases = log.bases(&files).into_iter().rev().map(Base::id);
+    let intact = bases.filter(|base| base.is_none_or(|id| snapshots.verify(id).is_ok()));
+    Ok(intact.map(Option::unwrap_or_default).collect())
 }

@@ -30,6 +30,7 @@ use crate::{
     },
     entry::{EntryId, Index, Term},
     layout::SegmentId,
+    snapshot::LogStart,
 };
 
 /// Where the payloads of a range of entries are stored.
@@ -148,7 +149,7 @@ impl Ledger {
     }
 
     /// Moves the start of the log down to `first`. The entries in between are missing.
-    pub(super) fn lower_start_to(&mut self, first: Index) {
+    pub(crate) fn lower_start_to(&mut self, first: Index) {
         if first < self.state.first {
             let last = self.state.first - 1;
             self.ranges.insert(0, EntryRange { first, last, status: EntryStatus::Missing });
@@ -164,6 +165,13 @@ impl Ledger {
 
     pub(crate) fn id(&self, index: Index) -> Option<EntryId> {
         self.range_at(index)?.status.id(index)
+    }
+
+    /// Describes the start of the log once it is trimmed to `first`, for the choice of a snapshot.
+    pub(crate) fn start(&self, first: Index) -> LogStart<impl Fn(Index) -> Option<EntryId>> {
+        let prev = self.state.prev;
+        let id_at = move |index| prev.filter(|prev| prev.index == index).or_else(|| self.id(index));
+        LogStart { first, marked: self.state.mark.map(|mark| mark.id), id_at }
     }
 
     /// Returns the status of the entry at `index`. A suspect entry counts as missing.

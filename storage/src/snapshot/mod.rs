@@ -52,6 +52,7 @@
 // INVARIANT: file names are formatted from the group, index and term. They never include a string
 // from a peer or a file.
 
+mod base;
 mod files;
 pub(crate) mod format;
 mod keys;
@@ -67,7 +68,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 #[doc(hidden)]
-pub use self::store::SnapshotStore;
+pub use self::{
+    base::{Base, LogStart},
+    store::SnapshotStore,
+};
 pub use self::{
     format::SNAPSHOT_META_MAX,
     reader::SnapshotReader,

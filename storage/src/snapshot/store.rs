@@ -5,7 +5,7 @@ use std::{io, path::PathBuf, sync::Arc};
 use bytes::Bytes;
 
 use super::{
-    SnapshotInfo, SnapshotOffer, SnapshotReader, SnapshotReceiver, SnapshotWriter,
+    Base, LogStart, SnapshotInfo, SnapshotOffer, SnapshotReader, SnapshotReceiver, SnapshotWriter,
     files::{Listing, SnapshotFiles},
     format, reader,
 };
@@ -210,8 +210,42 @@ impl SnapshotStore {
         log_first: Index,
         id_at: impl Fn(Index) -> Option<EntryId>,
     ) -> Result<SnapshotInfo> {
+        match self
+            .first_intact(marked, &LogStart { first: log_first, marked: Some(marked), id_at })?
+        {
+            Choice::Snapshot(info) => Ok(info),
+            Choice::Empty(marked_error) => Err(marked_error),
+        }
+    }
+
+    /// Like [`Self::usable_matching`], but also accepts the empty state. Returns `None` if the log
+    /// has been trimmed without a mark. This is meant for `hardlog-raft`.
+    ///
+    /// # Errors
+    /// As for [`Self::usable`].
+    #[doc(hidden)]
+    pub fn choose_base(
+        &self,
+        log: &LogStart<impl Fn(Index) -> Option<EntryId>>,
+    ) -> Result<Option<Base>> {
+        let Some(marked) = log.marked else { return Ok(log.bases(&[]).pop()) };
+        Ok(Some(match self.first_intact(marked, log)? {
+            Choice::Snapshot(info) => Base::Snapshot(info.id),
+            Choice::Empty(error) => {
+                tracing::warn!(%error, "the snapshot is corrupt; replaying the whole log instead");
+                Base::Empty
+            }
+        }))
+    }
+
+    /// Verifies the `marked` snapshot and then the older bases of `log`, until one is intact.
+    fn first_intact(
+        &self,
+        marked: EntryId,
+        log: &LogStart<impl Fn(Index) -> Option<EntryId>>,
+    ) -> Result<Choice> {
         let marked_error = match self.verify_with_retries(marked) {
-            Ok(info) => return Ok(info),
+            Ok(info) => return Ok(Choice::Snapshot(info)),
             Err(e) if e.is_not_found() => {
                 let path = self.path(self.name(marked));
                 Error::corrupt(path, 0, Reason::MissingSnapshot, Evidence::Marked)
@@ -222,16 +256,23 @@ impl SnapshotStore {
         };
         // An operator may have restored an older snapshot.
         self.files.invalidate();
-        let fits = |name: &SnapshotName| name.index < marked.index && log_first <= name.index + 1;
-        for name in self.listing()?.into_keys().rev().filter(fits) {
+        // A name lacks the tag, so it can only exclude a file by its index.
+        let by_index = LogStart { first: log.first, marked: log.marked, id_at: |_| None };
+        let names = self.listing()?.into_keys().filter(|name| name.index != marked.index);
+        let files: Vec<_> = names.map(|name| EntryId::new(name.index, name.term)).collect();
+        for name in by_index.bases(&files).into_iter().filter_map(Base::id).map(|id| self.name(id))
+        {
             match self.open_named(name).and_then(SnapshotReader::verified_info) {
-                Ok(info) if id_at(name.index).is_none_or(|id| id == info.id) => return Ok(info),
+                Ok(info) if log.follows(info.id) => return Ok(Choice::Snapshot(info)),
                 // This file may be usable, so the caller must not conclude that all are lost.
                 Err(e @ Error::Io { .. }) if !e.shows_loss() => return Err(e),
                 Ok(_) | Err(_) => {}
             }
         }
-        Err(marked_error)
+        match marked_error {
+            Error::Corrupt(_) if log.bases(&[]) == [Base::Empty] => Ok(Choice::Empty(marked_error)),
+            _ => Err(marked_error),
+        }
     }
 
     /// Like [`Self::verify`], but a sector that stays unreadable counts as corruption.
@@ -372,4 +413,11 @@ impl SnapshotStore {
     pub(super) fn path(&self, name: SnapshotName) -> PathBuf {
         self.files.path(&name.file_name())
     }
+}
+
+/// The newest intact base of a log that has a snapshot mark.
+enum Choice {
+    Snapshot(SnapshotInfo),
+    /// The whole log can be replayed. The error is that of the marked snapshot.
+    Empty(Error),
 }
