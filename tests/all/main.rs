@@ -42,6 +42,7 @@ mod crash;
 #[cfg(test)]
 mod damage;
 #[cfg(test)]
+mod data_loss;
 mod disks;
 #[cfg(test)]
 mod encryption;

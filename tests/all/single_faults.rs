@@ -4,6 +4,7 @@
 //! `HARDLOG_FAULT_HISTORIES` sets the number of histories. Of each one's faults, every
 //! `HARDLOG_FAULT_STRIDE`th is tried.
 
+mod double_faults;
 mod faults;
 mod history;
 mod procedures;

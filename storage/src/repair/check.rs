@@ -92,7 +92,7 @@ impl Check<'_> {
     ) -> Result<Option<String>> {
         let before = old.log.ledger.state.hard_state;
         let after = new.log.ledger.state.hard_state;
-        let is_later = after.term > before.term && after.vote.is_none() && self.plan.vows_doubtful;
+        let is_later = after.term > before.term && after.vote.is_none();
         if !(after.same_promise(&before) || is_later) {
             return Ok(Some(format!("lose its vote of term {}", before.term)));
         }

@@ -198,7 +198,7 @@ impl Planner<'_> {
         let mut logs = Vec::new();
         if rebuilds_selected {
             let planner = self.log_planner(log, replica.as_ref());
-            let rebuilt = planner.plan_with_trim()?;
+            let rebuilt = planner.plan_selected()?;
             plan.loss = rebuilt.loss;
             plan.trimmed = rebuilt.trimmed;
             let is_uncovered = rebuilt.trimmed.is_some() && rebuilt.state.mark.is_none();
@@ -279,7 +279,7 @@ impl Planner<'_> {
         let mut restored = Vec::new();
         for log in store.logs.values().filter(|log| log.number != 0 && damaged.contains(log)) {
             let planner = self.log_planner(log, Some(replica));
-            let mut result = match planner.plan() {
+            let mut result = match planner.plan_unselected() {
                 Err(RepairError::Refused(Refusal::ReplicaConflicts { index, .. })) => {
                     Err(Obstacle::ReplicaConflicts(index))
                 }
@@ -305,7 +305,7 @@ impl Planner<'_> {
             if let Ok(LogPlan { state, vows_doubtful, .. }) = &result {
                 let old = log.ledger.state.first..log.ledger.state.next;
                 debug_assert!(
-                    state.first == old.start && state.next >= old.end,
+                    state.first <= old.start && state.next >= old.end,
                     "group {:?} is not selected, but shrinks from {old:?} to {:?}",
                     log.key,
                     state.first..state.next

@@ -2,6 +2,7 @@
 
 mod backups;
 mod dropped;
+mod fallback;
 mod joins;
 mod losses;
 mod marked_groups;

@@ -94,11 +94,16 @@ fn a_trimmed_group_whose_mark_is_lost_is_restored_only_with_its_snapshot() {
     };
     let (fs, peer) = (trimmed(1), trimmed(2));
     lose_batch(&fs, 8, 21);
-    let without = fs.kill_image();
-    let mut names = without.names(Dir::Snapshots).into_iter();
-    without.remove_file(Dir::Snapshots, &names.find(|name| name.contains("018-")).unwrap());
-    let plan = from_replica(&peer).for_group(None).plan(&without).unwrap();
+    let without = |fs: &SimFs| {
+        let copy = fs.kill_image();
+        let mut names = copy.names(Dir::Snapshots).into_iter();
+        copy.remove_file(Dir::Snapshots, &names.find(|name| name.contains("018-")).unwrap());
+        copy
+    };
+    let plan = from_replica(&without(&peer)).for_group(None).plan(&without(&fs)).unwrap();
     assert_eq!(obstacles(&plan), [(8, Obstacle::SnapshotLost)].into());
+    let plan = from_replica(&peer).for_group(None).plan(&without(&fs)).unwrap();
+    assert_eq!(obstacles(&plan), [].into());
     let applied = run(&fs, from_replica(&peer).for_group(None)).unwrap();
     assert_eq!(applied.report.outcome(), Outcome::Clean, "{}", applied.report);
     assert_eq!(open(&fs).get(8).unwrap().snapshot_mark().map(|mark| mark.id), Some(id));

@@ -1,6 +1,6 @@
 //! Writes Raft histories, and models what each log has acknowledged.
 
-use std::{collections::BTreeMap, io::Write, sync::Arc};
+use std::{cell::OnceCell, collections::BTreeMap, io::Write, sync::Arc};
 
 use bytes::Bytes;
 use hardlog::{
@@ -22,7 +22,7 @@ pub(super) struct Model {
     pub(super) terms: BTreeMap<u64, u64>,
     pub(super) hard_state: HardState,
     pub(super) slot: Option<Bytes>,
-    snapshot_index: u64,
+    pub(super) snapshot_index: u64,
 }
 
 impl Model {
@@ -36,6 +36,10 @@ impl Model {
         let len = 40 + Rng::new(seed).below(if index.is_multiple_of(16) { 5000 } else { 900 });
         Some(Entry::new(index, term, noise(seed, len)))
     }
+}
+
+pub(super) fn snapshot_contents(index: u64) -> Vec<u8> {
+    noise(index, 300)
 }
 
 /// A log that keeps its model up to date. Every write is synced.
@@ -102,7 +106,7 @@ impl Member {
     fn mark(&mut self, index: u64, batch: &mut Batch) {
         let id = EntryId::new(index, self.model.terms[&index]);
         let mut file = self.log.snapshots().begin(id, b"").unwrap();
-        file.write_all(&noise(index, 300)).unwrap();
+        file.write_all(&snapshot_contents(index)).unwrap();
         self.model.snapshot_index = index;
         self.write(batch.mark_snapshot(file.commit().unwrap()));
         self.log.reclaim().unwrap();
@@ -123,6 +127,7 @@ pub(super) struct History {
     pub(super) fs: SimFs,
     pub(super) options: Options,
     pub(super) models: BTreeMap<Key, Model>,
+    peers: OnceCell<[SimFs; 3]>,
 }
 
 impl History {
@@ -143,7 +148,37 @@ impl History {
         let models = members.into_iter().map(|member| (member.key, member.model)).collect();
         groups.close().unwrap();
         fs.settle();
-        Self { fs, options, models }
+        Self { fs, options, models, peers: OnceCell::new() }
+    }
+
+    /// Returns peers without a snapshot, with an older one and with a newer one.
+    pub(super) fn peers(&self) -> &[SimFs; 3] {
+        self.peers.get_or_init(|| {
+            let older = |model: &Model| model.snapshot_index / 2;
+            let newer = |model: &Model| (model.snapshot_index + model.next()) / 2;
+            [self.peer(|_| 0), self.peer(older), self.peer(newer)]
+        })
+    }
+
+    /// Returns a peer that has committed every entry. `snapshot_at` gives the index of its
+    /// snapshot, if that is not 0, and the peer has trimmed the entries up to there.
+    fn peer(&self, snapshot_at: fn(&Model) -> u64) -> SimFs {
+        let fs = SimFs::new(5);
+        let groups = Groups::create_on(Arc::new(fs.clone()), self.options.clone()).unwrap();
+        for (&key, model) in &self.models {
+            let log = key.map_or_else(|| groups.default_log(), |key| groups.add(key)).unwrap();
+            let mut peer = Member { key, log, model: model.clone() };
+            peer.write(Batch::new().save_hard_state(HardState { commit: 0, ..model.hard_state }));
+            for index in 1..model.next() {
+                peer.log.append(model.entry(key, index).as_slice()).unwrap();
+            }
+            peer.commit();
+            if let index @ 1.. = snapshot_at(model) {
+                peer.mark(index, Batch::new().trim_prefix(index + 1));
+            }
+        }
+        groups.close().unwrap();
+        fs
     }
 
     pub(super) fn generate(seed: u64, keys: &[Key]) -> Self {

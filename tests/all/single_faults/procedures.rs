@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, error::Error, sync::Arc};
 
 use hardlog::{
-    Batch, Entry, Groups, Log, backup,
+    Batch, DataLoss, Entry, Groups, Log, backup,
     fs::{Dir, Fs, sim::SimFs},
     inspect::{self, Outcome, VerifyOptions},
     repair::{ApplyOptions, Examined, MissingData, RepairOptions, retry_reads},
@@ -19,11 +19,12 @@ type Procedure = fn(&Trial<'_>) -> Checked;
 /// For each log, one past the last index that its snapshot and entries supply without a gap.
 pub(super) type Ends = BTreeMap<Key, u64>;
 
-pub(super) const ALL: [(&str, Procedure); 6] = [
+pub(super) const ALL: [(&str, Procedure); 7] = [
     ("start", start),
     ("backup", back_up),
     ("repair alone", repair_alone),
     ("repair from a replica", repair_from_replica),
+    ("repair from a replica with another snapshot", repair_from_other_snapshot),
     ("repair from peers", repair_from_peers),
     ("recover", recover),
 ];
@@ -79,7 +80,8 @@ impl<'a> Trial<'a> {
         }
         ensure!(next >= model.next() || is_reported(next), "{key:?} silently ends before {next}");
         let has_vote = hard_state.same_promise(&model.hard_state);
-        ensure!(has_vote || self.may_lose_votes(), "{key:?} went back to {hard_state:?}");
+        let is_excused = self.may_lose_votes() && log.data_loss() == Some(DataLoss::Vote);
+        ensure!(has_vote || is_excused, "{key:?} went back to {hard_state:?}");
         let has_slot = log.meta(SLOT) == model.slot;
         ensure!(has_slot || log.maybe_lost().is_some(), "{key:?} silently lost a slot");
         let mark = log.snapshot_mark().filter(|mark| log.snapshots().verify(mark.id).is_ok());
@@ -142,7 +144,9 @@ impl<'a> Trial<'a> {
             }
             let accept = plan.to_accept().map(|loss| loss.first..=loss.last.unwrap_or(u64::MAX));
             let how = ApplyOptions { accept, options: options.clone(), ..ApplyOptions::default() };
-            request.apply(&disk, &how)?;
+            let report = request.apply(&disk, &how)?.report;
+            let is_recorded = report.data_loss() >= Some(DataLoss::SyncedData);
+            ensure!(is_recorded || plan.loss.is_none(), "{key:?} does not record {:?}", plan.loss);
             if key.is_none() {
                 let damaged = plan.groups.iter().filter(|group| group.obstacle.is_some());
                 pending.extend(damaged.map(|group| Some(group.key)));
@@ -203,6 +207,16 @@ fn repair_from_replica(trial: &Trial<'_>) -> Checked {
             trial.keep_running(&fs)?;
         }
         let ends = trial.repair(&fs, Some(&trial.history.fs))?;
+        if !trial.may_lose_votes() {
+            trial.ensure_complete(&ends)?;
+        }
+    }
+    Ok(())
+}
+
+fn repair_from_other_snapshot(trial: &Trial<'_>) -> Checked {
+    for peer in trial.history.peers().iter().filter(|_| trial.needs_repair) {
+        let ends = trial.repair(&trial.damaged(), Some(peer))?;
         if !trial.may_lose_votes() {
             trial.ensure_complete(&ends)?;
         }

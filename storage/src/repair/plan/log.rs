@@ -1,6 +1,7 @@
 //! Plans the new contents of one group's log: the entries to keep and to fetch, the state, and the
 //! snapshot. The rules are the same for a single log and for each group of a multi-group store.
 
+mod fallback;
 mod snapshot;
 
 use std::{borrow::Cow, ops::ControlFlow};
@@ -8,10 +9,10 @@ use std::{borrow::Cow, ops::ControlFlow};
 use bytes::Bytes;
 
 use crate::{
-    batch::{Class, Slot, groups::GroupNumber, state::LogState},
+    batch::{Class, Slot, SnapshotMark, groups::GroupNumber, state::LogState},
     entry::{EntryId, Index},
     error::Result,
-    hard_state::slots::REPAIRED_SLOT,
+    hard_state::{data_loss::DataLoss, slots::REPAIRED_SLOT},
     inspect::{
         Code, SnapshotReport, VerifyReport,
         ledger::{Ledger, accept::accept_snapshot},
@@ -77,6 +78,18 @@ impl LogPlan {
         self.state.mark.is_some_and(|mark| mark.id.index.saturating_add(1) < self.state.first)
     }
 
+    /// Returns whether no state remains from which the log could be replayed.
+    fn lacks_base(&self) -> bool {
+        let is_start_lost = self.trimmed.is_some() && self.state.mark.is_none();
+        self.hopeless.is_some() || self.has_snapshot_gap() || is_start_lost
+    }
+
+    /// Raises the commit index to `index`, which a newly marked snapshot covers.
+    fn commit_through(&mut self, index: Index) {
+        let commit = &mut self.state.hard_state.commit;
+        *commit = index.max(*commit);
+    }
+
     /// Returns the snapshot to copy from the replica, and its payload length.
     pub(crate) const fn fetched_snapshot(&self) -> Option<(EntryId, u64)> {
         if let Some(Step::FetchSnapshot(id, len)) = self.snapshot_step {
@@ -109,9 +122,34 @@ pub(super) struct LogPlanner<'a> {
 }
 
 impl LogPlanner<'_> {
+    /// Plans the log that the request selects, which may lose entries at both ends.
+    ///
     /// # Errors
     /// `Refused` if the replica conflicts with the log, or a trim or truncation is invalid; `Io`.
-    pub(super) fn plan(&self) -> Result<LogPlan, RepairError> {
+    pub(super) fn plan_selected(&self) -> Result<LogPlan, RepairError> {
+        let mut plan = match self.plan_with_trim() {
+            Err(conflict @ RepairError::Refused(Refusal::ReplicaConflicts { index, .. })) => {
+                self.plan_without_replaced(index)?.ok_or(conflict)?
+            }
+            own => self.fall_back(own?, true)?,
+        };
+        // A trim that the caller requests loses nothing that the application needs.
+        let is_start_lost = plan.lacks_base() && self.repair_options.keep_from.is_none();
+        if plan.loss.is_some() || is_start_lost {
+            plan.state.record_loss(DataLoss::SyncedData);
+        }
+        Ok(plan)
+    }
+
+    /// Plans another group, which keeps its first entries.
+    ///
+    /// # Errors
+    /// As [`Self::plan_selected`].
+    pub(super) fn plan_unselected(&self) -> Result<LogPlan, RepairError> {
+        self.fall_back(self.plan()?, false)
+    }
+
+    fn plan(&self) -> Result<LogPlan, RepairError> {
         match self.plan_from(Cow::Borrowed(self.ours.log)) {
             Err(RepairError::Refused(Refusal::ReplicaConflicts { index, .. }))
                 if self.was_replaced_in_lost_term(index) =>
@@ -154,7 +192,7 @@ impl LogPlanner<'_> {
 
     /// Like [`Self::plan`]. If the log would end before its snapshot does, trims the entries that
     /// the snapshot covers instead, so that damage among them costs no later entry.
-    pub(super) fn plan_with_trim(&self) -> Result<LogPlan, RepairError> {
+    fn plan_with_trim(&self) -> Result<LogPlan, RepairError> {
         let untrimmed = self.plan()?;
         let old = &self.ours.log.ledger;
         let is_cut = (untrimmed.loss.is_some() || old.is_end_lost) && self.peer_slots.is_none();
@@ -167,17 +205,26 @@ impl LogPlanner<'_> {
             .mark
             .filter(|mark| untrimmed.hopeless.is_none() && mark.id.index >= untrimmed.state.next);
         let Some(mark) = installed.or(marked) else { return Ok(untrimmed) };
-        let mut log = self.ours.log.clone();
-        accept_snapshot(&mut log.ledger, mark);
-        // Unlike the application's trim, this one acknowledges no loss.
-        log.ledger.state.maybe_lost = old.state.maybe_lost;
-        let mut plan = LogPlanner { ours: LogSource { log: &log, ..self.ours }, ..*self }.plan()?;
-        plan.trimmed = Some(self.loss(old.state.first, Some(mark.id.index)));
+        let mut plan = self.plan_after_snapshot(self.ours.log.clone(), mark)?;
         // As in the lost batch, the installation commits the entries that it covers.
-        let commit = &mut plan.state.hard_state.commit;
-        *commit = installed.map_or(*commit, |mark| mark.id.index.max(*commit));
+        plan.commit_through(installed.map_or(0, |mark| mark.id.index));
         let marking = installed.map(|mark| Step::FallBack(Some(mark.id)));
         plan.snapshot_step = plan.snapshot_step.or(marking).or(untrimmed.snapshot_step);
+        Ok(plan)
+    }
+
+    /// Plans `log` with `mark` as its snapshot, and without the entries that this covers.
+    fn plan_after_snapshot(
+        &self,
+        mut log: SalvagedLog,
+        mark: SnapshotMark,
+    ) -> Result<LogPlan, RepairError> {
+        let old = &self.ours.log.ledger.state;
+        accept_snapshot(&mut log.ledger, mark);
+        // Unlike the application's trim, this one does not clear `maybe_lost`.
+        log.ledger.state.copy_losses_from(old);
+        let mut plan = LogPlanner { ours: LogSource { log: &log, ..self.ours }, ..*self }.plan()?;
+        plan.trimmed = Some(self.loss(old.first, Some(mark.id.index)));
         Ok(plan)
     }
 
@@ -215,7 +262,7 @@ impl LogPlanner<'_> {
         );
         debug_assert!(
             new.hard_state.same_promise(&old.hard_state)
-                || (plan.vows_doubtful && new.hard_state.vote.is_none()),
+                || (new.hard_state.term > old.hard_state.term && new.hard_state.vote.is_none()),
             "the plan replaces {:?} with {:?}",
             old.hard_state,
             new.hard_state
@@ -286,6 +333,10 @@ impl LogPlanner<'_> {
         plan.sources = sources.filter(|source| source.first <= source.last).collect();
         plan.state = LogState { first, next, ..ledger.state.clone() };
         self.update_state(&mut plan, merged.confirmed)?;
+        if merged.unproven.is_some() {
+            // Synced batches are destroyed, and nothing shows that the replica has their entries.
+            plan.state.record_loss(DataLoss::SyncedData);
+        }
         self.choose_snapshot(&mut plan)?;
         // If no State survives, only a snapshot or a trim explains why the log starts this late.
         let is_start_unexplained =
@@ -371,7 +422,8 @@ impl LogPlanner<'_> {
             // A node that holds an entry of some term must have seen that term.
             hs.term = last.term;
             hs.vote = None;
-            plan.vows_doubtful = true;
+            // An intact hard state shows that the node never voted in a term of the replica's.
+            plan.vows_doubtful |= ours.ledger.id(last.index) == Some(last);
         }
         // A lost State may have recorded an earlier `maybe_lost`.
         let may_be_unrecorded = ours.is_stateless
@@ -387,11 +439,12 @@ impl LogPlanner<'_> {
         if ours.hidden.vote || self.report.findings.iter().any(|f| f.code == Code::W107) {
             state.mark_vote_in_doubt(codec, log_id)?;
         }
-        // The ledger ignores the State rows that an open wrote after it found the group corrupt.
+        // The ledger ignores the slots in the rows that follow a group's corruption.
         if ours.is_marked_corrupt && ours.initial.is_recovery_slot_marked(codec, log_id) {
             state.mark_recovery_slot(codec, log_id)?;
-            plan.vows_doubtful = true;
+            state.record_loss(DataLoss::Vote);
         }
+        plan.vows_doubtful |= ours.is_marked_corrupt && state.loss == Some(DataLoss::Vote);
         Ok(())
     }
 }

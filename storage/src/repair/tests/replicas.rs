@@ -97,12 +97,21 @@ fn the_uncommitted_entries_of_a_replica_replace_no_local_entry() {
 }
 
 #[test]
-fn a_replica_that_has_trimmed_the_lost_end_does_not_hide_its_loss() {
+fn a_replica_that_has_trimmed_the_lost_end_makes_up_for_it_only_with_its_snapshot() {
     for key in [None, Some(7)] {
         let (replica, _) = with_installed_snapshot(key, 3, 5);
         let plan = from(&replica, key).plan(&with_lost_tail(key, 10)).unwrap();
+        assert_eq!((plan.to_accept().unwrap().range().as_str(), plan.loss), ("1..100", None));
+        let plan = from(&without_snapshots(replica), key).plan(&with_lost_tail(key, 10)).unwrap();
         assert_eq!(plan.to_accept().unwrap().range(), "11..");
     }
+}
+
+fn without_snapshots(fs: SimFs) -> SimFs {
+    for name in fs.names(Dir::Snapshots) {
+        fs.remove_file(Dir::Snapshots, &name);
+    }
+    fs
 }
 
 /// A log with ten entries that installs a snapshot of entry 100 of `term`, and then appends `count`
@@ -154,7 +163,12 @@ fn a_lost_installation_of_a_snapshot_is_repeated_if_the_replica_confirms_it() {
 fn an_unmarked_snapshot_is_not_joined_to_entries_that_may_have_another_history() {
     for (replica_term, replica_count) in [(1, 5), (2, 0)] {
         let (replica, _) = with_installed_snapshot(None, replica_term, replica_count);
-        let plan = from(&replica, None).plan(&with_lost_install(None, 5)).unwrap();
+        let fs = with_lost_install(None, 5);
+        // The replica's snapshot is used, but only with the entries that the replica confirms.
+        let plan = from(&replica, None).plan(&fs).unwrap();
+        assert_eq!(plan.after, Some((101, 101 + replica_count as u64)), "{replica_term}");
+        assert_eq!(plan.loss.is_some(), replica_count == 0);
+        let plan = from(&without_snapshots(replica), None).plan(&fs).unwrap();
         assert_eq!((plan.after, plan.loss.unwrap().first), (Some((1, 11)), 11));
     }
 }

@@ -14,7 +14,7 @@ use crate::{
         Refusal, Step,
         replica::{have_same_leader, known_id},
     },
-    snapshot::is_past_log,
+    snapshot::{Base, is_past_log},
 };
 
 impl LogPlanner<'_> {
@@ -54,9 +54,8 @@ impl LogPlanner<'_> {
                 return Ok(());
             }
         }
-        let usable = self.replayable_snapshots(plan.state.first);
-        let older = usable.filter(|id| id.index < mark.id.index && !self.is_truncated(*id)).last();
-        if older.is_some() || is_untrimmed(&plan.state) {
+        let mut bases = self.bases(plan.state.first).into_iter().map(Base::id);
+        if let Some(older) = bases.find(|id| !id.is_some_and(|id| self.is_truncated(id))) {
             return self.mark(plan, older);
         }
         // A lost batch may have marked a newer snapshot, which released the file of this one.
@@ -90,8 +89,7 @@ impl LogPlanner<'_> {
 
     /// Returns the mark of a snapshot past the end of `plan` that a lost batch may have marked.
     pub(super) fn find_lost_install(&self, plan: &LogPlan) -> Result<Option<SnapshotMark>> {
-        let intact = self.snapshots().filter(|file| file.sound).map(|file| file.id);
-        let confirmed = intact.filter(|&id| {
+        let confirmed = self.intact_snapshots().filter(|&id| {
             is_past_log(id.index, plan.state.next, plan.state.mark) && self.continues(id, plan)
         });
         confirmed.last().map(|id| Ok(self.ours.open_snapshot(id)?.mark())).transpose()
@@ -113,9 +111,12 @@ impl LogPlanner<'_> {
             // No entry can contradict the file, and committed entries would be lost without it.
             None => log.has_committed(plan.state.next) || plan.hopeless.is_some(),
         };
+        // Unless a batch is lost, the log itself shows that it never marked the file.
+        let may_be_marked = log.slots_doubtful || log.has_indexed_loss || !log.has_state;
         log.ledger.may_have_held(id)
             && !self.is_truncated(id)
-            && (is_shown_locally || is_in_replica(id) && next.is_none_or(is_in_replica))
+            && (may_be_marked && is_shown_locally
+                || is_in_replica(id) && next.is_none_or(is_in_replica))
     }
 
     /// Makes `id` the current snapshot, or clears the mark if it is `None`.
@@ -131,10 +132,9 @@ impl LogPlanner<'_> {
         let state = &self.ours.log.ledger.state;
         let first =
             self.repair_options.keep_from.map_or(state.first, |first| first.max(state.first));
-        let earliest = match state.mark.filter(|_| first > state.first || !is_untrimmed(state)) {
-            Some(mark) => {
-                self.replayable_snapshots(first).map(|id| id.index).fold(mark.id.index, Index::min)
-            }
+        let oldest = self.bases(first).pop().map(Base::id);
+        let earliest = match state.mark.and_then(|mark| oldest.unwrap_or(Some(mark.id))) {
+            Some(id) => id.index,
             None => state.first.saturating_sub(1),
         };
         if last >= earliest {
@@ -158,19 +158,19 @@ impl LogPlanner<'_> {
         self.report.snapshots.iter().filter(move |file| group(file) == Some(self.ours.log.number))
     }
 
-    /// The intact snapshots on top of which a log that starts at `first` can be replayed.
-    fn replayable_snapshots(&self, first: Index) -> impl Iterator<Item = EntryId> {
-        let ledger = &self.ours.log.ledger;
-        let intact = self.snapshots().filter(|file| file.sound).map(|file| file.id);
-        intact.filter(move |id| {
-            let prev = ledger.state.prev.filter(|prev| prev.index == id.index);
-            let in_log = prev.or_else(|| ledger.id(id.index));
-            id.index.saturating_add(1) >= first && in_log.is_none_or(|entry| entry == *id)
-        })
+    /// The intact snapshots, oldest first.
+    fn intact_snapshots(&self) -> impl Iterator<Item = EntryId> {
+        self.snapshots().filter(|file| file.sound).map(|file| file.id)
     }
-}
 
-/// Returns whether the log still holds its very first entry, so that it needs no snapshot.
-const fn is_untrimmed(state: &LogState) -> bool {
-    state.prev.is_none() && state.first <= 1
+    /// The states from which a log that starts at `first` can be replayed, newest first.
+    fn bases(&self, first: Index) -> Vec<Base> {
+        self.ours.log.ledger.start(first).bases(&self.intact_snapshots().collect::<Vec<_>>())
+    }
+
+    /// The intact snapshots that a log that starts at `first` follows, even if they are unmarked.
+    fn replayable_snapshots(&self, first: Index) -> impl Iterator<Item = EntryId> {
+        let start = self.ours.log.ledger.start(first);
+        self.intact_snapshots().filter(move |id| start.follows(*id))
+    }
 }

@@ -1,0 +1,144 @@
+//! The last resort of a repair with a replica: keep the local vote and metadata, and continue the
+//! replica's snapshot instead of the local one.
+//!
+//! This helps if the local snapshot is lost and the replica has another, or if the replica has
+//! trimmed the entries that the local log lacks. Each step only edits the ledger. The ordinary
+//! planning then copies and checks whatever the edited log is missing.
+//!
+//! INVARIANT: the fallback keeps at least the entries that the plan without it keeps, apart from
+//! those that the new snapshot covers or contradicts.
+
+use std::borrow::Cow;
+
+use super::{LogPlan, LogPlanner};
+use crate::{
+    batch::SnapshotMark,
+    entry::{EntryId, Index},
+    error::Result,
+    inspect::{
+        ledger::{
+            Ledger,
+            accept::{anchor, truncate},
+        },
+        salvage::{LogSource, SalvagedLog},
+    },
+    repair::{
+        RepairError, Step,
+        replica::{have_same_leader, known_id},
+    },
+    snapshot::Base,
+};
+
+impl LogPlanner<'_> {
+    /// Returns `own`, or a better plan that continues the replica's snapshot. Unless `may_trim` is
+    /// set, that plan keeps the first entries of the log.
+    pub(super) fn fall_back(&self, own: LogPlan, may_trim: bool) -> Result<LogPlan, RepairError> {
+        let is_needed = own.lacks_base() || own.loss.is_some();
+        let Some(theirs) = self.offline_replica().filter(|_| is_needed) else { return Ok(own) };
+        let Some(base) = base_of(theirs)? else { return Ok(own) };
+        let first = self.ours.log.ledger.state.first;
+        let start = base.id().map_or(theirs.log.ledger.state.first, |id| id.index + 1);
+        let mark = theirs.log.ledger.state.mark.filter(|_| base != Base::Empty);
+        let plan = match mark {
+            // The log reaches the snapshot, which therefore only needs to be marked.
+            Some(_) if (first..=own.state.next).contains(&start) => self.plan_marking(mark, first),
+            Some(mark) if start > first && may_trim => self.plan_replacing(mark, theirs),
+            _ if start <= first && own.lacks_base() => self.plan_marking(mark, start),
+            _ => return Ok(own),
+        }?;
+        let is_better = plan.state.next > own.state.next
+            || plan.state.next == own.state.next && own.lacks_base();
+        Ok(if is_better && !plan.lacks_base() { plan } else { own })
+    }
+
+    /// Plans the log with `mark` in place of its own, and with the replica's entries from `first`
+    /// up to its own first one.
+    fn plan_marking(
+        &self,
+        mark: Option<SnapshotMark>,
+        first: Index,
+    ) -> Result<LogPlan, RepairError> {
+        let mut log = self.ours.log.clone();
+        if first < log.ledger.state.first {
+            log.ledger.lower_start_to(first);
+            log.ledger.state.prev = mark.map(|mark| mark.id);
+        }
+        log.ledger.state.mark = mark;
+        let mut plan = self.plan_from(Cow::Owned(log))?;
+        plan.snapshot_step.get_or_insert(Step::FallBack(mark.map(|mark| mark.id)));
+        plan.commit_through(mark.map_or(0, |mark| mark.id.index));
+        Ok(plan)
+    }
+
+    /// Plans the log after the replica's snapshot `mark`, which covers the first lost entry.
+    fn plan_replacing(
+        &self,
+        mark: SnapshotMark,
+        theirs: LogSource<'_>,
+    ) -> Result<LogPlan, RepairError> {
+        let mut log = self.ours.log.clone();
+        if !is_shown_to_continue(&log, theirs.log, mark.id) {
+            log.ledger.mark_missing(mark.id.index + 1..Index::MAX);
+        }
+        let mut plan = self.plan_after_snapshot(log, mark)?;
+        plan.snapshot_step.get_or_insert(Step::FallBack(Some(mark.id)));
+        plan.commit_through(mark.id.index);
+        Ok(plan)
+    }
+
+    /// Plans the log without its entries from `index` on, if they are those of a deposed leader:
+    /// the logs agree on the entry before, and the replica has committed another one at `index`.
+    pub(super) fn plan_without_replaced(
+        &self,
+        index: Index,
+    ) -> Result<Option<LogPlan>, RepairError> {
+        let Some(theirs) = self.offline_replica() else { return Ok(None) };
+        let ours = self.ours.log;
+        let ids = |at| known_id(&ours.ledger, at).zip(known_id(&theirs.log.ledger, at));
+        let is_replaced = ours.commit_seen > 0
+            && !ours.has_committed(index)
+            && theirs.log.has_committed(index)
+            && ids(index).is_some_and(|(own, other)| !have_same_leader(own, other))
+            && index.checked_sub(1).and_then(ids).is_some_and(|(own, other)| own == other);
+        if !is_replaced || index < ours.ledger.state.first {
+            return Ok(None);
+        }
+        let mut log = ours.clone();
+        truncate(&mut log.ledger, index);
+        let planner = LogPlanner { ours: LogSource { log: &log, ..self.ours }, ..*self };
+        let mut plan = planner.fall_back(planner.plan_with_trim()?, true)?;
+        let Ledger { state: old, is_end_lost, .. } = &ours.ledger;
+        let next = plan.state.next;
+        if next < old.next {
+            plan.loss = Some(self.loss(next, (!is_end_lost).then_some(old.next - 1)));
+            plan.state.maybe_lost = plan.state.maybe_lost.into_iter().chain([next]).min();
+        }
+        Ok(Some(plan))
+    }
+
+    /// Returns the replica of an offline repair. A node that repairs from its peers asks them for a
+    /// snapshot itself, and a trim or truncation must drop nothing else.
+    fn offline_replica(&self) -> Option<LogSource<'_>> {
+        self.theirs.filter(|_| self.peer_slots.is_none() && !self.repair_options.is_manual_edit())
+    }
+}
+
+/// Returns the newest state from which the replica's log can be replayed.
+fn base_of(theirs: LogSource<'_>) -> Result<Option<Base>> {
+    let ledger = &theirs.log.ledger;
+    let mut files = Vec::new();
+    if let Some(mark) = ledger.state.mark {
+        files.extend(theirs.intact_snapshot(mark.id)?.map(|_| mark.id));
+    }
+    Ok(ledger.start(ledger.state.first).bases(&files).first().copied())
+}
+
+/// Returns whether the local entries after the committed snapshot `id`, if any, belong to its
+/// history.
+fn is_shown_to_continue(ours: &SalvagedLog, theirs: &SalvagedLog, id: EntryId) -> bool {
+    anchor(&ours.ledger, id.index).is_none_or(|next| {
+        ours.has_committed(next.index)
+            || have_same_leader(id, next)
+            || known_id(&theirs.ledger, next.index) == Some(next)
+    })
+}

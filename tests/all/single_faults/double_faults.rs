@@ -1,0 +1,105 @@
+//! Random pairs of faults. Any procedure may refuse, but none may yield wrong data.
+//!
+//! `HARDLOG_FAULT_PAIRS` sets the number of pairs.
+
+use std::{io::Read, sync::Arc};
+
+use hardlog::{
+    Groups, Log,
+    fs::{
+        Fs,
+        sim::{Rng, SimFs},
+    },
+    repair::{ApplyOptions, RepairOptions, retry_reads},
+};
+use hardlog_effort::{budget, setting};
+
+use super::{
+    faults::Fault,
+    history::{History, Key, snapshot_contents},
+};
+
+const PAIRS_PER_HISTORY: u64 = 100;
+
+#[test]
+fn no_two_faults_yield_wrong_data() {
+    let count: u64 = setting("HARDLOG_FAULT_PAIRS", budget(10, 300));
+    let mut wrong = Vec::new();
+    let mut opened_count = 0;
+    for seed in 0..count.div_ceil(PAIRS_PER_HISTORY) {
+        let keys: &[Key] = if seed % 3 == 1 { &[None] } else { &[Some(1), Some(2), Some(3)] };
+        let history = History::generate(seed, keys);
+        let faults = Fault::all(&history.fs);
+        let mut rng = Rng::new(seed);
+        for _ in 0..PAIRS_PER_HISTORY.min(count) {
+            let first = &faults[rng.below(faults.len())];
+            let once = first.apply(&history.fs);
+            let remaining = Fault::all(&once);
+            let Some(second) = remaining.get(rng.below(remaining.len().max(1))) else { continue };
+            let peer: &dyn Fs = &history.peers()[rng.below(history.peers().len())];
+            for (name, replica) in
+                [("start", None), ("repair", Some(None)), ("peer", Some(Some(peer)))]
+            {
+                let fs = second.apply(&once);
+                if let Some(replica) = replica {
+                    repair(&history, &fs, replica);
+                }
+                match check(&history, &fs) {
+                    Ok(count) => opened_count += count,
+                    Err(why) => wrong.push(format!("{seed}, {first:?}, {second:?}, {name}: {why}")),
+                }
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{} results are wrong:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(opened_count > 0, "no log opened");
+}
+
+/// Repairs each log and accepts every loss. A refusal leaves the log as it is.
+fn repair(history: &History, fs: &SimFs, replica: Option<&dyn Fs>) {
+    let disk = retry_reads(Arc::new(fs.clone()));
+    let options = &history.options;
+    for key in [None].into_iter().chain(history.models.keys().copied().filter(Option::is_some)) {
+        let request = RepairOptions { replica, ..RepairOptions::default() }.for_group(key);
+        let request = request.with_keys(options.master_keys());
+        let Ok(plan) = request.plan(&*disk) else { continue };
+        let accept = plan.to_accept().map(|loss| loss.first..=loss.last.unwrap_or(u64::MAX));
+        let how = ApplyOptions { accept, options: options.clone(), ..ApplyOptions::default() };
+        let _ = request.apply(&disk, &how);
+    }
+}
+
+/// Checks the logs that open, and returns their number.
+fn check(history: &History, fs: &SimFs) -> Result<usize, String> {
+    let Ok((groups, _)) = Groups::open_on(Arc::new(fs.clone()), history.options.clone()) else {
+        return Ok(0);
+    };
+    let mut count = 0;
+    for &key in history.models.keys() {
+        if let Ok(log) = key.map_or_else(|| groups.default_log(), |key| groups.get(key)) {
+            check_log(history, key, &log).map_err(|why| format!("{key:?} {why}"))?;
+            count += 1;
+        }
+    }
+    Ok(count)
+}
+
+fn check_log(history: &History, key: Key, log: &Log) -> Result<(), String> {
+    let model = &history.models[&key];
+    // Entries after the commit index may be those of an earlier leader.
+    let end = log.next_log_index().min(log.hard_state().commit + 1);
+    for index in log.first_log_index()..end {
+        if log.at(index).is_ok_and(|entry| Some(entry) != model.entry(key, index)) {
+            return Err(format!("has committed a wrong entry {index}"));
+        }
+    }
+    let Some(id) = log.snapshot_mark().map(|mark| mark.id) else { return Ok(()) };
+    let mut bytes = Vec::new();
+    let is_read = log.snapshots().open(id).is_ok_and(|mut it| it.read_to_end(&mut bytes).is_ok());
+    if model.terms.get(&id.index) != Some(&id.term)
+        || is_read && bytes != snapshot_contents(id.index)
+    {
+        return Err(format!("has a wrong snapshot {id:?}"));
+    }
+    Ok(())
+}
