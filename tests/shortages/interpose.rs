@@ -18,7 +18,7 @@ type Buffer = *mut c_void;
 
 /// Defines functions that fail with one of the given errors, or else call the original.
 macro_rules! interpose {
-    ($($name:ident($($argument:ident: $type:ty),*) -> $result:ty => $errors:expr;)*) => {$(
+    ($($name:ident($($argument:ident: $type:ty),*) -> $result:ty => $errors:expr $(, halving $len:ident in ($($shortened:ident),*))?;)*) => {$(
         #[unsafe(no_mangle)]
         unsafe extern "C" fn $name($($argument: $type),*) -> $result {
             type Function = unsafe extern "C" fn($($type),*) -> $result;
@@ -31,6 +31,13 @@ macro_rules! interpose {
                 unsafe { std::mem::transmute::<*mut c_void, Function>(address) }
             });
             if let Some(errno) = injected_error($errors) {
+                // A disk that fills up during a write takes some of the bytes, and reports no error.
+                // The runs with `ENOSPC` cover a write that takes none.
+                $(if errno == libc::EDQUOT && $len > 1 {
+                    let $len = $len / 2;
+                    // SAFETY: the original accepts a shorter length too.
+                    return unsafe { ORIGINAL($($shortened),*) };
+                })?
                 // SAFETY: the address is valid as long as the calling thread runs.
                 unsafe { *libc::__errno_location() = errno };
                 return -1;
@@ -53,7 +60,8 @@ interpose! {
     mkdirat(dir: c_int, name: Name, mode: c_uint) -> c_int => SPACE;
     renameat(from_dir: c_int, from: Name, to_dir: c_int, to: Name) -> c_int => SPACE;
     unlinkat(dir: c_int, name: Name, flags: c_int) -> c_int => SPACE;
-    pwrite64(fd: c_int, data: Buffer, len: usize, offset: i64) -> isize => SPACE;
+    pwrite64(fd: c_int, data: Buffer, len: usize, offset: i64) -> isize => SPACE,
+        halving len in (fd, data, len, offset);
     pwritev64(fd: c_int, slices: Buffer, count: c_int, offset: i64) -> isize => SPACE;
     fallocate64(fd: c_int, mode: c_int, offset: i64, len: i64) -> c_int => SPACE;
     ftruncate64(fd: c_int, len: i64) -> c_int => SPACE;

@@ -254,9 +254,12 @@ impl Segment {
         };
         match written {
             Ok(n) if n == len => Ok(()),
-            Ok(_) => {
-                let short = std::io::Error::from(std::io::ErrorKind::WriteZero);
-                Err(Error::io("write (short) to", &self.path, short))
+            // A write to a regular file is cut short by a lack of space, for example if it needs new
+            // blocks because a copy shares the old ones. Any other cause fails the next attempt.
+            Ok(n) => {
+                let detail = format!("no space for more than {n} of {len} bytes");
+                let short = std::io::Error::new(std::io::ErrorKind::StorageFull, detail);
+                Err(Error::io("write to", &self.path, short))
             }
             Err(e) => Err(Error::io("write to", &self.path, e)),
         }
