@@ -20,7 +20,7 @@ use crate::{
         faulty::read_uncommitted,
         report::{GroupReport, RecoveryReport},
         sealed::ChainSegment,
-        truncated_snapshots,
+        truncated_snapshots, unmarked_snapshots,
     },
     options::{OnDamage, Options},
     stream::Stream,
@@ -90,6 +90,7 @@ pub(super) fn commit(
     committer.start_active_segment(found.replaces_tail)?;
     report.read_only = wal.health.halted();
     committer.remove_leftovers();
+    report.removed.extend(unmarked_snapshots::remove_surplus(&wal, &inventory));
     if report.read_only.is_none() {
         wal.delete_obsolete();
         // Without space for the ballast the log still opens, and recreates the ballast files later.

@@ -27,6 +27,7 @@ pub(crate) mod report;
 mod sealed;
 pub(crate) mod tail;
 mod truncated_snapshots;
+mod unmarked_snapshots;
 
 pub(crate) use self::faulty::read_uncommitted;
 

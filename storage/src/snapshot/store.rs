@@ -307,7 +307,7 @@ impl SnapshotStore {
     /// [`SnapshotStore::remove_older`] for several groups, with one directory listing.
     ///
     /// # Errors
-    /// `Io`. A failure in one group does not stop the deletions in the others.
+    /// `Io`. A file that cannot be deleted does not stop the deletion of the others.
     pub(crate) fn remove_obsolete(
         &self,
         obsolete: &ObsoleteSnapshots,
@@ -331,13 +331,12 @@ impl SnapshotStore {
             }
             names
         };
-        let by_group: Vec<_> = self.files.with_listing(|all| {
-            obsolete.iter().map(|(&group, &marked)| select(all, group, marked)).collect()
+        let names: Vec<_> = self.files.with_listing(|all| {
+            obsolete.iter().flat_map(|(&group, &marked)| select(all, group, marked)).collect()
         })?;
-        let mut removed = Ok(0);
-        for names in by_group {
-            let result = names.iter().try_for_each(|&name| self.files.remove(name));
-            removed = result.and(removed).map(|sum| sum + names.len());
+        let mut removed = Ok(names.len());
+        for name in names {
+            removed = self.files.remove(name).and(removed);
         }
         removed
     }

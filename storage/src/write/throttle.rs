@@ -46,8 +46,8 @@ pub(super) enum Backlog {
 /// The writer lock protects this state.
 #[derive(Debug)]
 pub(super) struct Throttle {
-    /// Without a worker, the application decides when to reclaim space.
-    is_enabled: bool,
+    /// Without a worker, the application decides when to reclaim segments.
+    limits_segments: bool,
     segment_size: u64,
     /// The live bytes when they were last measured.
     live: u64,
@@ -66,7 +66,7 @@ pub(super) struct Throttle {
 impl Throttle {
     pub(super) const fn new(options: &Options) -> Self {
         Self {
-            is_enabled: options.background,
+            limits_segments: options.background,
             segment_size: options.segment_size,
             live: 0,
             limit: 0,
@@ -94,7 +94,7 @@ impl Throttle {
     #[cold]
     fn check_segments(&mut self, stream: &Stream) {
         self.checked = stream.active().id();
-        self.holds_entries |= self.is_enabled && self.is_exceeded(stream);
+        self.holds_entries |= self.limits_segments && self.is_exceeded(stream);
     }
 
     /// Updates the limit, and returns whether the sealed segments exceed it.
@@ -126,10 +126,8 @@ impl Throttle {
     }
 
     pub(super) fn record_mark(&mut self, group: GroupNumber) {
-        if self.is_enabled {
-            *self.marks.entry(group).or_default() += 1;
-            self.has_snapshot_backlog |= self.holds_mark(group);
-        }
+        *self.marks.entry(group).or_default() += 1;
+        self.has_snapshot_backlog |= self.holds_mark(group);
     }
 
     pub(super) const fn has_snapshot_backlog(&self) -> bool {

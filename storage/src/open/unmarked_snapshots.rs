@@ -1,0 +1,57 @@
+//! Limits the snapshots that were committed but never marked. A crash between the two steps leaves
+//! such a file, and only a later mark would release it. Repeated crashes could fill the disk so that
+//! no later snapshot fits.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    batch::groups::GroupNumber, directory::Inventory, failures::report, fs::Dir,
+    hard_state::data_loss::DataLoss, layout::SnapshotName, write::Wal,
+};
+
+/// Removes the snapshots that are newer than their group's mark, except for the newest
+/// `snapshots_kept`. Returns the removed paths. After a failure, the next open tries again.
+pub(super) fn remove_surplus(wal: &Wal, found: &Inventory) -> Vec<String> {
+    let mut by_group: BTreeMap<GroupNumber, Vec<SnapshotName>> = BTreeMap::new();
+    for (name, _) in found.snapshot_files() {
+        by_group.entry(name.group).or_default().push(name);
+    }
+    let kept = wal.options.snapshots_kept.max(1);
+    by_group.retain(|_, names| names.len() > kept);
+    // A backup may be copying the files.
+    if by_group.is_empty() || wal.fs.is_pinned() {
+        return Vec::new();
+    }
+    let mut removed = Vec::new();
+    for name in surplus(wal, by_group, kept) {
+        // DURABILITY: no directory sync. If the file reappears, the next open removes it again.
+        match wal.snapshots.remove(name) {
+            Ok(()) => removed.push(format!("{}/{}", Dir::Snapshots.name(), name.file_name())),
+            Err(e) => report(&*wal.fs, "delete snapshots", &e),
+        }
+    }
+    removed
+}
+
+/// Selects the files to remove. A damaged group keeps all, because its repair may need one whose
+/// mark was lost.
+fn surplus(
+    wal: &Wal,
+    mut by_group: BTreeMap<GroupNumber, Vec<SnapshotName>>,
+    kept: usize,
+) -> Vec<SnapshotName> {
+    let writer = wal.writer();
+    let mut surplus = Vec::new();
+    for group in writer.groups.all().filter(|group| group.corruption.is_none()) {
+        let Some(mut names) = by_group.remove(&group.log.number) else { continue };
+        let state = &group.log.version().state;
+        let marked = state.mark.map(|mark| SnapshotName::new(group.log.number, mark.id));
+        let has_marked = marked.is_none_or(|marked| names.contains(&marked));
+        if has_marked && state.data_loss() < Some(DataLoss::SyncedData) {
+            names.retain(|name| Some(*name) > marked);
+            names.truncate(names.len().saturating_sub(kept));
+            surplus.append(&mut names);
+        }
+    }
+    surplus
+}
