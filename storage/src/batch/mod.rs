@@ -278,7 +278,12 @@ impl Batch {
 
     /// Sets a metadata slot. A log has at most 16 slots of at most 4096 bytes each.
     pub fn save_meta(&mut self, key: u64, class: Class, value: impl Into<Bytes>) -> &mut Self {
-        self.push(Op::Meta { key, class, value: value.into() })
+        let mut value = value.into();
+        // The log keeps the value, which must not keep a larger buffer of the caller alive.
+        if value.len() <= META_LEN_MAX {
+            value = Bytes::copy_from_slice(&value);
+        }
+        self.push(Op::Meta { key, class, value })
     }
 
     /// Records a snapshot as the current one. Its file must already be committed. It must also still

@@ -183,7 +183,8 @@ impl Log {
     /// Like [`Log::write`], but does not wait while any thread syncs, renames, deletes or
     /// preallocates a file, unless [`Options::background`](crate::Options::background) is off.
     ///
-    /// It can still block in the `write` call of its own batch or another thread's. It also waits
+    /// It can still block in the `write` call of its own batch or another thread's, and while another
+    /// thread starts the writeback of a batch for many groups. It also waits
     /// for attempts to allocate space if the disk is full, or if the groups' metadata has outgrown
     /// the space that is reserved for a full disk.
     ///

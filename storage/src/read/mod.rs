@@ -219,6 +219,9 @@ impl LogReader {
     /// It stops at the end of the log, or before the payloads would exceed `max_bytes`. Payloads
     /// count with the length that they were written with, even if they are stored compressed. The
     /// first entry is returned regardless of its size. Later writes do not affect the iterator.
+    ///
+    /// It therefore keeps all of the log's current segments open. Drop it soon, because a trim frees
+    /// neither their space nor their descriptors until then.
     #[must_use]
     pub fn entries(&self, range: Range<Index>, max_bytes: u64) -> Entries {
         self.entries_of(self.published.version(), range, max_bytes)

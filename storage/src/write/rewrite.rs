@@ -30,7 +30,7 @@ use crate::{
         stored::{Lost, StoredEntries},
     },
     entry::{Entry, Index},
-    error::Result,
+    error::{Error, Result},
     group::{SpaceClass, Version, undo::Undo},
     layout::SegmentId,
     read::{
@@ -261,7 +261,10 @@ impl Rewriter {
         now: Instant,
     ) -> Result<u64> {
         match self.rewrite_readable(wal, from)? {
-            0 if has_live_entries(wal, from) => self.abandon(wal, from, now),
+            0 if has_live_entries(wal, from) => match blocking_entry(wal, from) {
+                Some((.., error)) if error.is_shortage() => Err(error),
+                _ => self.abandon(wal, from, now),
+            },
             len => Ok(len),
         }
     }
@@ -344,16 +347,21 @@ fn count_attempt<'a>(
     attempts
 }
 
-/// Describes the first live entry of a sealed segment if it is unreadable, and what to do about it.
-pub(super) fn describe_blocking_entry(wal: &Wal, segment: SegmentId) -> Option<String> {
+/// Returns the first live entry of a sealed segment and the error, if it is unreadable.
+fn blocking_entry(wal: &Wal, segment: SegmentId) -> Option<(Arc<PublishedLog>, Index, Error)> {
     let (log, live) = live_ranges(wal, segment, 0).next()?;
     let error = log.read(&log.version(), live.start).err()?;
+    Some((log, live.start, error))
+}
+
+/// Describes the first live entry of a sealed segment if it is unreadable, and what to do about it.
+pub(super) fn describe_blocking_entry(wal: &Wal, segment: SegmentId) -> Option<String> {
+    let (log, index, error) = blocking_entry(wal, segment)?;
     let key = wal.writer().groups.all().find(|group| group.log.number == log.number)?.key;
     let owner = if log.number == 0 { "the default log".to_owned() } else { format!("group {key}") };
     Some(format!(
-        "entry {} of {owner} blocks reclamation, because it cannot be read ({error:#}); \
-         trim past it, remove its group or add space",
-        live.start
+        "entry {index} of {owner} blocks reclamation, because it cannot be read ({error:#}); \
+         trim past it, remove its group or add space"
     ))
 }
 

@@ -4,7 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use crate::{
     Batch, Entry, EntryId, Error, Groups, Log, Options,
-    fs::{Dir, Fs, sim::SimFs},
+    fs::{
+        Dir, Fs,
+        sim::{Call, EIO, EMFILE, Effect, Fault, SimFs, When},
+    },
 };
 
 const SEGMENT: u64 = 128 << 10;
@@ -120,4 +123,69 @@ fn at_most_two_obsolete_snapshots_wait_for_their_deletion() {
         let _hold = groups.hold();
         assert!((20..30).map(&mut snapshot).max() > Some(10));
     }
+}
+
+fn commit_snapshot(log: &Log, index: u64) -> crate::SnapshotMark {
+    log.snapshots().begin(EntryId::new(index, 1), b"").unwrap().commit().unwrap()
+}
+
+#[test]
+fn obsolete_snapshots_do_not_pile_up_without_a_worker() {
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options().background(false)).unwrap();
+    for index in 1..20 {
+        log.try_write(Batch::new().mark_snapshot(commit_snapshot(&log, index))).unwrap();
+        assert!(fs.names(Dir::Snapshots).len() <= 4, "after snapshot {index}");
+    }
+}
+
+#[test]
+fn snapshots_that_were_never_marked_do_not_pile_up_across_restarts() {
+    let (fs, groups) = create();
+    let mut log = groups.default_log().unwrap();
+    log.mark_snapshot(commit_snapshot(&log, 1)).unwrap();
+    drop(log);
+    groups.close().unwrap();
+    for index in 2..10 {
+        let (log, _) = Log::open_on(Arc::new(fs.clone()), options()).unwrap();
+        commit_snapshot(&log, index);
+    }
+    let (log, _) = Log::open_on(Arc::new(fs), options()).unwrap();
+    let files = log.snapshots().list().unwrap();
+    assert_eq!(files.iter().map(|file| file.id.index).collect::<Vec<_>>(), [1, 8, 9]);
+}
+
+#[test]
+fn a_snapshot_that_cannot_be_deleted_does_not_keep_the_others() {
+    let (fs, groups) = create();
+    let log = groups.default_log().unwrap();
+    let marks: Vec<_> = (1..=5).map(|index| commit_snapshot(&log, index)).collect();
+    fs.inject(Fault::once(When::Kind(Call::Unlink, fs.count(Call::Unlink)), Effect::Fail(EIO)));
+    assert!(log.snapshots().remove_older(marks[4].id, 1).is_err());
+    assert_eq!(fs.names(Dir::Snapshots).len(), 2);
+}
+
+#[test]
+fn a_rewrite_that_lacks_descriptors_says_so() {
+    let fs = SimFs::new(1);
+    let options = options().background(false).recent_max(0);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
+    groups.add(1).unwrap().append_commands(1, ["lagging"]).unwrap();
+    let mut busy = groups.default_log().unwrap();
+    (0..40).for_each(|_| replace_entries(&mut busy, true));
+    busy.sync().unwrap();
+    let when = When::Kind(Call::Read, fs.count(Call::Read));
+    fs.inject(Fault::from_then_on(when, Effect::Fail(EMFILE)));
+    assert!(busy.reclaim().unwrap_err().is_shortage());
+    fs.clear_faults();
+    busy.reclaim().unwrap();
+    assert!(segments_len(&fs) <= 5 * SEGMENT);
+}
+
+#[test]
+fn a_slot_does_not_keep_the_buffer_of_its_caller() {
+    let buffer = bytes::Bytes::from(vec![7; 1 << 20]);
+    let mut log = create().1.default_log().unwrap();
+    log.write(Batch::new().save_meta(1, crate::Class::Ordered, buffer.slice(..8))).unwrap();
+    assert!(buffer.is_unique());
 }
