@@ -174,3 +174,44 @@ fn a_repair_from_peers_reports_a_reverted_slot() {
         check_procedures(&history, &flip_near(&history.fs, b"members 3 4 5", distance));
     }
 }
+
+/// Only the marker after the installation shows that the group has lost a batch.
+#[test]
+fn a_lost_installation_at_the_end_of_a_log_is_repeated() {
+    let history = History::write(Mode::Plain, &GROUPS, |logs| {
+        logs[0].append(3);
+        logs[0].commit();
+        logs[1].append(1);
+        logs[0].install();
+    });
+    for fault in Fault::all(&history.fs) {
+        if matches!(fault.kind, Kind::ZeroedPage(_)) && fault.dir == Dir::Root {
+            let trial = check_procedures(&history, &fault);
+            let ends = trial.repair(&trial.damaged(), None).unwrap();
+            assert_eq!(ends.get(&GROUPS[0]), Some(&history.models[&GROUPS[0]].next()), "{fault:?}");
+        }
+    }
+}
+
+#[test]
+fn a_cut_in_a_batch_of_rewritten_entries_keeps_those_before_it() {
+    let history = History::write(Mode::Plain, &GROUPS, |logs| {
+        logs[0].append(4);
+        logs[0].commit();
+        for _ in 0..6 {
+            logs[1].fill_segment();
+            logs[1].compact(0);
+        }
+        logs[1].fill_segment();
+    });
+    let third = history.models[&GROUPS[0]].entry(GROUPS[0], 3).unwrap();
+    let Fault { dir, name, kind: Kind::FlippedBit(offset) } =
+        flip_near(&history.fs, &third.payload, 1)
+    else {
+        unreachable!("the fault flips a bit");
+    };
+    assert!(name > Fault::in_segment(2, Kind::Deleted).name, "the entries were not rewritten");
+    let fault = Fault { dir, name, kind: Kind::Truncated(offset) };
+    let trial = check_procedures(&history, &fault);
+    assert_eq!(trial.repair(&trial.damaged(), None).unwrap()[&GROUPS[0]], 3);
+}

@@ -174,6 +174,11 @@ impl LogPlanner<'_> {
         ours.hidden.vote && ours.ledger.is_end_lost && self.theirs.is_some_and(is_later)
     }
 
+    /// Returns a planner for an edited copy of the salvaged local log.
+    const fn with_log<'b>(&'b self, log: &'b SalvagedLog) -> LogPlanner<'b> {
+        LogPlanner { ours: LogSource { log, ..self.ours }, ..*self }
+    }
+
     /// Plans with `log` in place of the salvaged local log.
     fn plan_from(&self, mut log: Cow<'_, SalvagedLog>) -> Result<LogPlan, RepairError> {
         let mut staged_end = None;
@@ -184,7 +189,7 @@ impl LogPlanner<'_> {
         let Ledger { state, is_end_lost, .. } = &log.ledger;
         let committed_end = if *is_end_lost { 0 } else { state.first_uncommitted() };
         let end = state.next.max(staged_end.unwrap_or(committed_end));
-        let planner = LogPlanner { ours: LogSource { log: &log, ..self.ours }, ..*self };
+        let planner = self.with_log(&log);
         let plan = planner.plan_up_to(end)?;
         planner.assert_invariants(&plan);
         Ok(plan)
@@ -195,11 +200,11 @@ impl LogPlanner<'_> {
     fn plan_with_trim(&self) -> Result<LogPlan, RepairError> {
         let untrimmed = self.plan()?;
         let old = &self.ours.log.ledger;
-        let is_cut = (untrimmed.loss.is_some() || old.is_end_lost) && self.peer_slots.is_none();
-        if !is_cut {
+        if untrimmed.loss.is_none() && !old.is_end_lost {
             return Ok(untrimmed);
         }
-        let installed = self.find_lost_install(&untrimmed)?;
+        // A node that repairs from its peers gets a later snapshot from its leader.
+        let installed = self.find_lost_install(&untrimmed)?.filter(|_| self.peer_slots.is_none());
         let marked = untrimmed
             .state
             .mark
@@ -223,7 +228,7 @@ impl LogPlanner<'_> {
         accept_snapshot(&mut log.ledger, mark);
         // Unlike the application's trim, this one does not clear `maybe_lost`.
         log.ledger.state.copy_losses_from(old);
-        let mut plan = LogPlanner { ours: LogSource { log: &log, ..self.ours }, ..*self }.plan()?;
+        let mut plan = self.with_log(&log).plan()?;
         plan.trimmed = Some(self.loss(old.first, Some(mark.id.index)));
         Ok(plan)
     }

@@ -127,13 +127,28 @@ fn a_group_whose_key_is_lost_is_dropped_only_with_consent() {
 }
 
 #[test]
-fn a_repair_quarantines_the_snapshot_of_lost_entries() {
+fn a_repair_continues_the_snapshot_of_lost_entries() {
     let (fs, mut log) = committed_up_to_4(1, 1);
     log.rotate_now().unwrap();
     log.append_commands(1, ["lost"; 4]).unwrap();
     mark_snapshot(&mut log, 8);
     log.close().unwrap();
     fs.zero(Dir::Root, &segments(&fs).pop().unwrap(), 0..BATCHES_OFFSET);
+    let planned = run(&fs, RepairOptions::default().for_group(None)).unwrap().plan;
+    assert_eq!(planned.after, Some((9, 9)));
+    assert!(planned.steps.contains(&Step::FallBack(Some(EntryId::new(8, 1)))));
+}
+
+/// No batch is lost, so the log shows that it never marked the file.
+#[test]
+fn a_repair_quarantines_an_unmarked_snapshot_of_dropped_entries() {
+    let (fs, mut log) = committed_up_to_4(1, 1);
+    log.append_commands(1, ["corrupt", "b", "c", "d"]).unwrap();
+    let _unmarked = log.snapshots().begin(EntryId::new(8, 1), b"").unwrap().commit().unwrap();
+    log.close().unwrap();
+    let bytes = fs.read_file(Dir::Root, FILE).unwrap();
+    let offset = bytes.windows(7).position(|window| window == b"corrupt").unwrap();
+    fs.flip_bit(Dir::Root, FILE, offset as u64, 0);
     let planned = run(&fs, RepairOptions::default().for_group(None)).unwrap().plan;
     assert_eq!(planned.after, Some((1, 5)));
     assert!(fs.names(Dir::Snapshots).is_empty());

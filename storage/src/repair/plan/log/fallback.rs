@@ -8,8 +8,6 @@
 //! INVARIANT: the fallback keeps at least the entries that the plan without it keeps, apart from
 //! those that the new snapshot covers or contradicts.
 
-use std::borrow::Cow;
-
 use super::{LogPlan, LogPlanner};
 use crate::{
     batch::SnapshotMark,
@@ -41,9 +39,10 @@ impl LogPlanner<'_> {
         let mark = theirs.log.ledger.state.mark.filter(|_| base != Base::Empty);
         let plan = match mark {
             // The log reaches the snapshot, which therefore only needs to be marked.
-            Some(_) if (first..=own.state.next).contains(&start) => self.plan_marking(mark, first),
-            Some(mark) if start > first && may_trim => self.plan_replacing(mark, theirs),
-            _ if start <= first && own.lacks_base() => self.plan_marking(mark, start),
+            _ if start <= own.state.next && own.lacks_base() => {
+                self.plan_marking(mark, start.min(first))
+            }
+            Some(mark) if start > own.state.next && may_trim => self.plan_replacing(mark, theirs),
             _ => return Ok(own),
         }?;
         let is_better = plan.state.next > own.state.next
@@ -64,7 +63,7 @@ impl LogPlanner<'_> {
             log.ledger.state.prev = mark.map(|mark| mark.id);
         }
         log.ledger.state.mark = mark;
-        let mut plan = self.plan_from(Cow::Owned(log))?;
+        let mut plan = self.with_log(&log).plan()?;
         plan.snapshot_step.get_or_insert(Step::FallBack(mark.map(|mark| mark.id)));
         plan.commit_through(mark.map_or(0, |mark| mark.id.index));
         Ok(plan)
@@ -105,7 +104,7 @@ impl LogPlanner<'_> {
         }
         let mut log = ours.clone();
         truncate(&mut log.ledger, index);
-        let planner = LogPlanner { ours: LogSource { log: &log, ..self.ours }, ..*self };
+        let planner = self.with_log(&log);
         let mut plan = planner.fall_back(planner.plan_with_trim()?, true)?;
         let Ledger { state: old, is_end_lost, .. } = &ours.ledger;
         let next = plan.state.next;

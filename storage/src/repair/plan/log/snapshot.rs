@@ -108,8 +108,8 @@ impl LogPlanner<'_> {
             Some(next) if id.term > 0 && have_same_leader(id, next) => true,
             // The log had committed the snapshot's last entry, and has nothing left before it.
             Some(_) => log.has_committed(id.index) && plan.state.is_empty(),
-            // No entry can contradict the file, and committed entries would be lost without it.
-            None => log.has_committed(plan.state.next) || plan.hopeless.is_some(),
+            // No entry can contradict the file.
+            None => true,
         };
         // Unless a batch is lost, the log itself shows that it never marked the file.
         let may_be_marked = log.slots_doubtful || log.has_indexed_loss || !log.has_state;
