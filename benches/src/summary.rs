@@ -89,7 +89,9 @@ impl fmt::Display for Workload {
             Self::Steady(_) => write!(f, "append {shape} + fsync"),
             Self::Growing(_) => write!(f, "append {shape} + fsync, growing log"),
             Self::Threads(count) => write!(f, "append {shape} + fsync, {count} threads"),
-            Self::Buffered => write!(f, "append {shape}, fsync per 32 MiB"),
+            Self::Buffered => {
+                write!(f, "append {shape}, fsync per {} MiB", buffered::SYNC_INTERVAL >> 20)
+            }
         }
     }
 }

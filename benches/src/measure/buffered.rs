@@ -1,8 +1,8 @@
 //! Bulk append: writes 1 GiB to a growing store and syncs once at the end.
 //!
 //! The baseline is a single growing file with one sync. A second reference uses segment-sized files
-//! and syncs once per write window. It does the same I/O as hardlog, which keeps unsynced data in
-//! memory and therefore syncs whenever the write window is full.
+//! and syncs as often as hardlog, which keeps unsynced data in memory and therefore syncs without
+//! being asked. The log does so on a background thread, whereas the references wait for each sync.
 //!
 //! [`timed`] appends the same batches for a fixed time instead, in bounded space.
 
@@ -24,11 +24,12 @@ use crate::{
 /// What each call appends.
 pub const BATCH: Shape = Shape { count: 256, len: 256 };
 /// The names of the contenders that precede the stores in the result of [`rounds`].
-pub const REFERENCES: [&str; 2] = ["a growing file", "files of 64 MiB with a sync for each 32 MiB"];
+pub const REFERENCES: [&str; 2] = ["a growing file", "files of 64 MiB with a sync for each 8 MiB"];
 /// The default segment size.
 const SEGMENT: usize = 64 << 20;
-/// The default write window, which limits the unsynced bytes.
-const WINDOW: usize = 32 << 20;
+/// The unsynced bytes at which a log with default options starts a sync: half of
+/// `Options::recent_max`, which is a lower limit than `Options::write_window`.
+pub const SYNC_INTERVAL: usize = 8 << 20;
 
 /// Runs the rounds for the [`REFERENCES`] and `kinds`. Each trial includes its final sync.
 ///
@@ -42,7 +43,7 @@ pub fn rounds(plan: &Plan, kinds: &[Kind], mib: u64) -> Result<Rounds<Trial>> {
         let dir = scratch.path();
         let Some(kind) = contender.checked_sub(REFERENCES.len()) else {
             let limits =
-                if contender == RAW { (usize::MAX, usize::MAX) } else { (SEGMENT, WINDOW) };
+                if contender == RAW { (usize::MAX, usize::MAX) } else { (SEGMENT, SYNC_INTERVAL) };
             return raw_files(dir, count, limits);
         };
         let log = Contender::growing(plan, &kinds[kind], dir)?;
@@ -85,7 +86,7 @@ pub fn figures(plan: &Plan) -> Result<Vec<Figure>> {
 }
 
 /// Runs rounds of appends to a steady hardlog, each with one sync at its end. The baseline
-/// overwrites a preallocated file, and syncs as often as the write window forces the log to.
+/// overwrites a preallocated file, and syncs after every [`SYNC_INTERVAL`] bytes, as the log does.
 ///
 /// # Errors
 /// Returns any error from the log or the raw file.
@@ -103,7 +104,7 @@ pub fn timed(plan: &Plan) -> Result<Rounds<Trial>> {
         let trial = Trial::run(scratch.path(), plan.span(), || {
             raw.append(&joined)?;
             written += joined.len();
-            if written % raw.size().min(WINDOW) == 0 { raw.sync() } else { Ok(()) }
+            if written % raw.size().min(SYNC_INTERVAL) == 0 { raw.sync() } else { Ok(()) }
         })?;
         Ok(trial.including(|| raw.sync())?)
     })
@@ -115,8 +116,8 @@ fn append(log: &Contender, payloads: &[Bytes], span: Duration, count: usize) -> 
     trial.including(|| log.append(&payloads[..1], Sync::Yes))
 }
 
-/// Writes `count` batches to growing files of `len` bytes, and syncs after every `window` bytes.
-fn raw_files(dir: &Path, count: usize, (len, window): (usize, usize)) -> Result<Trial> {
+/// Writes `count` batches to growing files of `len` bytes, and syncs after every `interval` bytes.
+fn raw_files(dir: &Path, count: usize, (len, interval): (usize, usize)) -> Result<Trial> {
     let joined = BATCH.payloads().concat();
     let mut file = RawFile::growing(&dir.join("0"))?;
     let mut written = 0;
@@ -126,7 +127,7 @@ fn raw_files(dir: &Path, count: usize, (len, window): (usize, usize)) -> Result<
         }
         file.append(&joined)?;
         written += joined.len();
-        if written % window == 0 { file.sync() } else { Ok(()) }
+        if written % interval == 0 { file.sync() } else { Ok(()) }
     })?;
     Ok(trial.including(|| file.sync())?)
 }
