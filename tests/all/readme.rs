@@ -1,5 +1,5 @@
-//! Checks the documentation: the README's example runs, every link is valid, and the README lists
-//! every page.
+//! Checks the documentation: the README's example runs, every link is valid, and the manual's index
+//! lists every page.
 
 use std::{
     collections::BTreeSet,
@@ -45,14 +45,14 @@ fn every_link_leads_to_a_file_and_a_heading_that_exist() {
 }
 
 #[test]
-fn the_readme_lists_every_page() {
+fn the_index_lists_every_page() {
     let root = hardlog_tests::repository();
-    let readme = text(&root, Path::new("README.md"));
+    let index = Path::new("docs/README.md");
     let listed: BTreeSet<PathBuf> =
-        links(&readme).iter().map(|link| target(Path::new("README.md"), link).0).collect();
+        links(&text(&root, index)).iter().map(|link| target(index, link).0).collect();
     let missing: Vec<PathBuf> =
         pages(&root).into_iter().filter(|page| !listed.contains(page)).collect();
-    assert_eq!(missing, [PathBuf::from("README.md")], "pages that the README does not link to");
+    assert_eq!(missing, [index], "pages that docs/README.md does not link to");
 }
 
 #[test]
