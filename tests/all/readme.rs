@@ -36,6 +36,16 @@ fn the_example_of_the_readme_can_be_run_again() {
 }
 
 #[test]
+fn the_guide_shows_the_raft_rs_example_that_is_a_doc_test() {
+    let root = hardlog_tests::repository();
+    let adapter = text(&root, Path::new("adapters/raft-rs/README.md"));
+    let tested = adapter.split("```rust\n").nth(1).and_then(|rest| rest.split("```").next());
+    let tested = tested.expect("the adapter's README should have an example");
+    let guide = text(&root, Path::new("docs/embedding.md"));
+    assert!(guide.contains(tested), "docs/embedding.md must show:\n{tested}");
+}
+
+#[test]
 fn every_link_leads_to_a_file_and_a_heading_that_exist() {
     let root = hardlog_tests::repository();
     let pages = pages(&root);
