@@ -29,7 +29,7 @@ use rustix::{
     io::Errno,
 };
 
-use super::{FILE_MODE, owner::Owner, sync::Syncs, system};
+use super::{FILE_MODE, group_access::GroupAccessSource, owner::Owner, sync::Syncs, system};
 use crate::fs::{Dir, OUT_OF_INODES, lock_unpoisoned};
 
 /// Flags for opening directories.
@@ -42,6 +42,7 @@ pub(super) struct Dirs {
     pub(super) syncs: Syncs,
     root: OnceLock<Arc<File>>,
     owner: OnceLock<Owner>,
+    group_access: GroupAccessSource,
     /// Whether the log's lock was taken through the root's handle.
     pub(super) locked: Arc<AtomicBool>,
     /// Serializes probes for pins, which would otherwise mistake each other for a pin.
@@ -65,6 +66,7 @@ impl Dirs {
             syncs: Syncs::default(),
             root: OnceLock::new(),
             owner: OnceLock::new(),
+            group_access: GroupAccessSource::default(),
             locked: Arc::default(),
             pin_probe: Mutex::default(),
             subdirs: Default::default(),
@@ -110,10 +112,13 @@ impl Dirs {
         Ok(*self.owner.get_or_init(|| owner))
     }
 
-    /// Creates a file in `dir` that belongs to the log's owner. After an error, there is no file.
+    /// Creates a file in `dir` with the log's owner and group access. After an error, there is no
+    /// file.
     pub(super) fn create(&self, dir: &File, name: &str) -> io::Result<File> {
+        let access = self.group_access.for_file(&*self.get(Dir::Root)?)?;
         let file = create_file(dir, name)?;
-        self.adopt(dir, name, &file).inspect_err(|_| {
+        let granted = self.group_access.grant(access, &file);
+        granted.and_then(|()| self.adopt(dir, name, &file)).inspect_err(|_| {
             // DURABILITY: no sync. The file is empty, and nothing refers to it.
             let _ = rustix::fs::unlinkat(dir, name, AtFlags::empty());
         })?;
@@ -161,7 +166,11 @@ impl Dirs {
         let new =
             rustix::fs::openat(&root, dir.name(), DIR_FLAGS | OFlags::NOFOLLOW, Mode::empty());
         let new = new.map(File::from).map_err(io::Error::from);
-        new.and_then(|new| self.adopt(&root, dir.name(), &new)).inspect_err(|_| {
+        let hand_over = |new: File| {
+            self.group_access.grant(self.group_access.for_subdir(&root)?, &new)?;
+            self.adopt(&root, dir.name(), &new)
+        };
+        new.and_then(hand_over).inspect_err(|_| {
             // DURABILITY: no sync. The directory is empty.
             let _ = rustix::fs::unlinkat(&root, dir.name(), AtFlags::REMOVEDIR);
         })?;

@@ -23,6 +23,11 @@ const TMPFS: u32 = 0x0102_1994;
 const XFS: u32 = 0x5846_5342;
 const ZFS: u32 = 0x2FC1_2FC1;
 
+/// The extended attribute that holds a file's access control list.
+const ACL_ATTRIBUTE: &str = "system.posix_acl_access";
+/// The kernel's limit for the value of an extended attribute.
+const ATTRIBUTE_LEN_MAX: usize = 64 << 10;
+
 /// The `fcntl` command that sets an open file description lock.
 pub(super) const SET_LOCK: Option<libc::c_int> = Some(libc::F_OFD_SETLK);
 /// The `fcntl` command that queries such locks.
@@ -31,6 +36,24 @@ pub(super) const GET_LOCK: libc::c_int = libc::F_OFD_GETLK;
 /// Returns whether [`GET_LOCK`] reports every `flock` in this directory. Never true on Linux.
 pub(super) fn reports_flocks(_dir: &fs::File) -> bool {
     false
+}
+
+/// Returns the encoded access control list of a file, if it has one.
+pub(super) fn acl(file: &fs::File) -> io::Result<Option<Vec<u8>>> {
+    let mut acl = vec![0; ATTRIBUTE_LEN_MAX];
+    match rustix::fs::fgetxattr(file, ACL_ATTRIBUTE, &mut acl[..]) {
+        Err(Errno::NODATA | Errno::OPNOTSUPP | Errno::NOSYS) => Ok(None),
+        len => Ok(Some(acl[..len?].to_vec())),
+    }
+}
+
+/// Replaces or removes the access control list of a file.
+pub(super) fn set_acl(file: &fs::File, acl: Option<&[u8]>) -> io::Result<()> {
+    let flags = rustix::fs::XattrFlags::empty();
+    Ok(match acl {
+        Some(acl) => rustix::fs::fsetxattr(file, ACL_ATTRIBUTE, acl, flags),
+        None => rustix::fs::fremovexattr(file, ACL_ATTRIBUTE),
+    }?)
 }
 
 /// Makes the contents and length of a file durable.

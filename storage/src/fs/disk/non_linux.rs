@@ -62,3 +62,13 @@ pub(super) const fn rename_blocks(_dir: &fs::File) -> u64 {
 pub(super) const fn reports_all_free_space(_file: &fs::File) -> bool {
     false
 }
+
+/// Always `None`, because access control lists are not copied on these systems.
+pub(super) fn acl(_file: &fs::File) -> io::Result<Option<Vec<u8>>> {
+    Ok(None)
+}
+
+/// Does nothing, because [`acl`] finds none.
+pub(super) fn set_acl(_file: &fs::File, _acl: Option<&[u8]>) -> io::Result<()> {
+    Ok(())
+}

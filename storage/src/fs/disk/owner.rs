@@ -40,15 +40,7 @@ pub(super) struct Owner {
 impl Owner {
     /// Finds the owner of the log in `root`.
     pub(super) fn of(root: &File) -> io::Result<Self> {
-        let mut newest = None;
-        for entry in rustix::fs::Dir::read_from(root)? {
-            let name = entry?.file_name().to_string_lossy().into_owned();
-            // The names of segments are numbers of equal length.
-            let number = name.strip_suffix(".wal");
-            if number.is_some_and(|number| number.parse::<u64>().is_ok()) {
-                newest = newest.max(Some(name));
-            }
-        }
+        let newest = newest_segment(root)?;
         let dir = rustix::fs::fstat(root)?;
         let stat = |name: String| rustix::fs::statat(root, name, AtFlags::SYMLINK_NOFOLLOW);
         let (stat, has_log) = match newest.map(stat) {
@@ -111,4 +103,18 @@ impl Owner {
         let mode = file.metadata()?.mode();
         file.set_permissions(Permissions::from_mode(mode | ((mode & OWNER_BITS) >> 3)))
     }
+}
+
+/// Returns the name of the newest segment in `root`.
+pub(super) fn newest_segment(root: &File) -> io::Result<Option<String>> {
+    let mut newest = None;
+    for entry in rustix::fs::Dir::read_from(root)? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        // The names of segments are numbers of equal length.
+        let number = name.strip_suffix(".wal");
+        if number.is_some_and(|number| number.parse::<u64>().is_ok()) {
+            newest = newest.max(Some(name));
+        }
+    }
+    Ok(newest)
 }

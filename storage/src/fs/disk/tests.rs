@@ -12,6 +12,7 @@ use super::{
 };
 use crate::fs::{holder::HOLDER_LEN_MAX, write_full};
 
+mod group_access;
 #[cfg(target_os = "linux")]
 mod linux;
 
