@@ -145,7 +145,7 @@ pub(crate) struct Driver {
     unmarked_snapshot: Option<SnapshotMark>,
     /// A snapshot from the leader, to which the next save resets the log.
     install: Option<SnapshotMark>,
-    /// The marked snapshot, if start-up found it corrupt. The entries that it covers are kept until
+    /// The marked snapshot, if start-up or the scrubber found it corrupt. Entries are kept until
     /// a new one is marked.
     corrupt_snapshot: Option<EntryId>,
     retained_entries: u64,

@@ -133,6 +133,7 @@ impl Driver {
     pub(super) fn replace_corrupt_snapshot(&mut self) {
         let marked = self.log.snapshot_mark().map(|mark| mark.id);
         self.corrupt_snapshot.take_if(|id| marked != Some(*id));
+        self.corrupt_snapshot = self.corrupt_snapshot.or(self.log.damaged_snapshot());
         if self.corrupt_snapshot.is_some_and(|id| id.index <= self.dispatched) {
             self.request_needed_snapshot();
         }

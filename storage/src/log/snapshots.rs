@@ -5,7 +5,9 @@ use std::time::Instant;
 use super::{Log, Ticket};
 use crate::{
     batch::{Op, SnapshotMark},
+    entry::EntryId,
     error::Result,
+    layout::SnapshotName,
     snapshot::SnapshotStore,
 };
 
@@ -36,6 +38,16 @@ impl Log {
     #[must_use]
     pub fn snapshot_mark(&self) -> Option<SnapshotMark> {
         self.reader.snapshot_mark()
+    }
+
+    /// The marked snapshot, if the scrubber has found its file corrupt, unreadable or missing.
+    ///
+    /// Take a new snapshot then, and trim no entries until it is marked. It may cover the same entry.
+    #[must_use]
+    pub fn damaged_snapshot(&self) -> Option<EntryId> {
+        let id = self.snapshot_mark()?.id;
+        let name = SnapshotName::new(self.reader.published.number, id);
+        self.wal().snapshots.scrubs().is_damaged(name).then_some(id)
     }
 
     /// The logical size of the log's entries; see

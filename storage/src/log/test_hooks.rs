@@ -9,7 +9,10 @@ use super::Log;
 use crate::{
     error::Result,
     group::SpaceClass,
-    write::{scrub::Scrubber, worker::Worker},
+    write::{
+        scrub::{Scrubber, snapshots},
+        worker::Worker,
+    },
 };
 
 /// The background worker's state and its simulated clock.
@@ -51,11 +54,12 @@ impl Log {
         state.run_tasks(self.wal(), *now);
     }
 
-    /// Scrubs all sealed segments on the calling thread.
+    /// Scrubs all sealed segments and marked snapshots on the calling thread.
     #[doc(hidden)]
     pub fn scrub_now(&self) {
         for segment in self.wal().sealed_segments() {
             Scrubber::new(self.wal()).scrub_and_report(&segment);
         }
+        snapshots::scrub_all(self.wal());
     }
 }

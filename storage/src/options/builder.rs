@@ -113,8 +113,8 @@ impl Options {
         /// [`Log::reclaim`](crate::Log::reclaim) regularly then, because otherwise the entries of an
         /// idle group retain all later segments until the disk is full.
         background: bool,
-        /// Bytes per second at which the scrubber verifies sealed segments; 16 MiB by default.
-        /// 0 disables scrubbing.
+        /// Bytes per second at which the scrubber verifies sealed segments and marked snapshots;
+        /// 16 MiB by default. 0 disables scrubbing.
         scrub_rate: u64,
         /// The idle time after which the log writes a marker, a small record that proves the last
         /// synced batch durable; 200 ms by default. A time below 1 ms is raised to 1 ms.

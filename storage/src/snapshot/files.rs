@@ -18,6 +18,7 @@ use std::{
     },
 };
 
+use super::scrubs::ScrubRecords;
 use crate::{
     batch::groups::GroupNumber,
     directory::{self, WritePermit},
@@ -39,6 +40,7 @@ pub(super) type Listing = BTreeMap<SnapshotName, u64>;
 pub(super) struct SnapshotFiles {
     pub(super) fs: Arc<dyn Fs>,
     pub(super) permit: WritePermit,
+    pub(super) scrubs: ScrubRecords,
     /// Whether this process holds the directory lock until `permit` is revoked.
     is_owner: bool,
     cached: Mutex<Option<Listing>>,
@@ -51,6 +53,7 @@ impl SnapshotFiles {
         Self {
             fs,
             permit: Default::default(),
+            scrubs: Default::default(),
             is_owner,
             cached: Default::default(),
             next_part: Default::default(),
@@ -134,6 +137,7 @@ impl SnapshotFiles {
         let rename = || self.fs.rename((Dir::Snapshots, unfinished), (Dir::Snapshots, &name));
         // After an error the file may have either name, so the next call lists the directory.
         self.permit.run(rename).inspect_err(|_| self.invalidate())?;
+        self.scrubs.forget(to);
         if let Some(listing) = &mut *self.cached() {
             listing.insert(to, len);
         }
@@ -146,6 +150,7 @@ impl SnapshotFiles {
         if let Some(listing) = &mut *self.cached() {
             listing.remove(&name);
         }
+        self.scrubs.forget(name);
         self.unlink(&name.file_name()).inspect_err(|_| self.invalidate())
     }
 

@@ -58,6 +58,7 @@ pub(crate) mod format;
 mod keys;
 mod reader;
 mod receiver;
+pub(crate) mod scrubs;
 pub(crate) mod store;
 #[cfg(test)]
 mod tests;

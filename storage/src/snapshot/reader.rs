@@ -110,6 +110,15 @@ impl SnapshotReader {
     ) -> Result<Self> {
         let path = fs.file_path(dir, name);
         let file = fs.open(dir, name, Access::Read).map_err(|e| Error::io("open", &path, e))?;
+        Self::from_file(file, path, log_id)
+    }
+
+    /// Like [`Self::open_in`], for a file that is already open.
+    pub(super) fn from_file(
+        file: Arc<dyn File>,
+        path: PathBuf,
+        log_id: Option<LogId>,
+    ) -> Result<Self> {
         let file_len = file.len().map_err(|e| Error::io("stat", &path, e))?;
         let read = |buf: &mut [u8], offset| {
             read_full(&*file, buf, offset).map_err(|e| Error::io("read", &path, e))
@@ -321,14 +330,34 @@ impl SnapshotReader {
     /// Reads chunk `number` into `buf` and verifies it, then decrypts it if the file has been
     /// unlocked. Returns the hasher of its stored bytes.
     fn load(&mut self, number: u64) -> Result<Hasher> {
+        self.load_in_steps(number, usize::MAX, |_| {})
+    }
+
+    pub(crate) const fn chunk_count(&self) -> u64 {
+        self.layout.chunk_count
+    }
+
+    /// Like [`Self::load`], but reads at most `step_len` bytes at once, and passes the length of
+    /// each read to `after_step`.
+    pub(crate) fn load_in_steps(
+        &mut self,
+        number: u64,
+        step_len: usize,
+        mut after_step: impl FnMut(u64),
+    ) -> Result<Hasher> {
         self.loaded = None;
         let len = self.layout.chunk_len(number);
         let offset = self.layout.chunk_offset(number);
         // `open` checked the chunk size against its limit and the layout against the file length.
         debug_assert!(len <= self.header.chunk_size, "chunk {number} has {len} bytes");
         self.buf.resize(CHUNK_HEADER_LEN + len as usize, 0);
-        let got = read_full(&*self.file, &mut self.buf, offset)
-            .map_err(|e| Error::io("read", &self.path, e))?;
+        let mut got = 0;
+        for step in self.buf.chunks_mut(step_len) {
+            let at = offset + got as u64;
+            got +=
+                read_full(&*self.file, step, at).map_err(|e| Error::io("read", &self.path, e))?;
+            after_step(step.len() as u64);
+        }
         let mut body = Hasher::new();
         body.update(&self.buf[CHUNK_HEADER_LEN..]);
         let header = chunk_header(self.header_crc, number, len, &body);

@@ -9,8 +9,11 @@
 //! damage, the log's reads of that segment bypass all caches and its mapping too. Otherwise a
 //! cached copy would hide the faulty entries until it is evicted, when the peers may have trimmed
 //! them.
+//!
+//! Segments take turns with the marked snapshots (`snapshots`), within the same rate.
 
 mod schedule;
+pub(crate) mod snapshots;
 #[cfg(test)]
 mod tests;
 
@@ -20,7 +23,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use self::schedule::Schedule;
+use self::{schedule::Schedule, snapshots::SnapshotScrubber};
 use crate::{
     batch::BadPayload,
     error::{Error, Evidence, Reason, Result},
@@ -46,6 +49,8 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// The scrubber's thread.
 pub(crate) fn run(wal: &Weak<Wal>) {
     let mut schedule = Schedule::default();
+    let mut snapshots = SnapshotScrubber::default();
+    let mut is_snapshots_turn = true;
     let mut has_warned = false;
     let started = Instant::now();
     let mut paused_until = started;
@@ -61,16 +66,26 @@ pub(crate) fn run(wal: &Weak<Wal>) {
         let due = next_due(&wal, &mut schedule);
         let oldest = if schedule.is_behind() { Some(started) } else { schedule.oldest_scrub() };
         metrics::oldest_unverified(oldest.map(|at| at.elapsed()).unwrap_or_default());
-        let Some(segment) = due.filter(|_| wal.options.scrub_rate > 0) else {
+        let now = Instant::now();
+        if wal.options.scrub_rate == 0 {
+            drop(due);
             wal.scrub_wake.wait(PAUSE);
             continue;
-        };
-        let now = Instant::now();
+        }
         if now < paused_until {
-            drop(segment);
+            drop(due);
             wal.scrub_wake.wait((paused_until - now).min(PAUSE));
             continue;
         }
+        let is_idle = due.is_none();
+        let Some(segment) = due.filter(|_| !is_snapshots_turn) else {
+            is_snapshots_turn = false;
+            if !snapshots.take_turn(&wal, now) && is_idle {
+                wal.scrub_wake.wait(PAUSE);
+            }
+            continue;
+        };
+        is_snapshots_turn = true;
         let coverage = Scrubber::new(&wal).scrub_and_report(&segment);
         // A scrub does not pause after its last step, which is the only one of a small segment.
         let time_for = |bytes| Duration::from_secs_f64(ratio(bytes, wal.options.scrub_rate));

@@ -331,3 +331,25 @@ fn a_pending_refill_of_an_entry_that_is_then_trimmed_is_dropped() {
     cluster.settle("and on");
     cluster.check();
 }
+
+#[test]
+fn a_snapshot_that_the_scrubber_finds_damaged_is_replaced_on_an_idle_node() {
+    let mut cluster = cluster(SMALL_SEGMENTS);
+    // In the first pass, the new snapshot covers the same entry as the damaged one.
+    for command in [None, Some("after the snapshot")] {
+        cluster.snapshot(1);
+        cluster.rounds(10);
+        command.into_iter().for_each(|command| cluster.settle(command));
+        let disk = cluster.machine(1).disk.clone();
+        for name in disk.names(Dir::Snapshots) {
+            disk.flip_bit(Dir::Snapshots, &name, 20, 0);
+        }
+        let log = cluster.machine(1).driver.log();
+        log.scrub_now();
+        assert!(log.damaged_snapshot().is_some());
+        cluster.rounds(150);
+        let log = cluster.machine(1).driver.log();
+        log.snapshots().verify(log.snapshot_mark().unwrap().id).unwrap();
+        assert_eq!(log.damaged_snapshot(), None);
+    }
+}

@@ -1,5 +1,7 @@
 //! What the scrubber reads, and when.
 
+mod snapshots;
+
 use std::cell::Cell;
 
 use super::{
