@@ -232,7 +232,7 @@ fn entries(log: &Log) -> Vec<String> {
 
 type FixtureBuilder = (&'static str, fn() -> SimFs);
 
-const BUILDERS: [FixtureBuilder; 14] = [
+const BUILDERS: [FixtureBuilder; 15] = [
     ("empty", empty),
     ("all-kinds", all_kinds),
     ("reset", reset),
@@ -248,6 +248,7 @@ const BUILDERS: [FixtureBuilder; 14] = [
     ("reused-file", reused_file),
     ("end-mark", reused_file),
     ("end-mark-without-sum", unread_file),
+    ("lost-vote", lost_vote),
 ];
 
 fn options() -> Options {
@@ -370,6 +371,30 @@ fn torn_tail() -> SimFs {
     let sector = at.next_multiple_of(512);
     killed.zero(Dir::Root, &name, sector..sector + 512);
     killed
+}
+
+/// A log whose State records a lost vote, and no `maybe_lost`.
+fn lost_vote() -> SimFs {
+    let sim = torn_tail();
+    let (name, at) = find(&sim, &entry(11, 1, 2000));
+    sim.truncate_file(Dir::Root, &name, at + 3);
+    let (mut log, _) = Log::open_on(Arc::new(sim.clone()), options()).unwrap();
+    log.trim_prefix(10).unwrap();
+    log.rotate_now().unwrap();
+    log.close().unwrap();
+    sim
+}
+
+#[test]
+fn only_the_fixture_with_a_record_of_lost_data_reports_one() {
+    for (name, path) in list_fixtures("v1", &BUILDERS) {
+        let Ok((log, _)) = Log::open_on(Arc::new(load(&path.join("data"))), options()) else {
+            continue;
+        };
+        let tail = log.maybe_lost().map(|_| hardlog::DataLoss::UnprovenTail);
+        let expected = if name == "lost-vote" { Some(hardlog::DataLoss::Vote) } else { tail };
+        assert_eq!(log.data_loss(), expected, "{name}");
+    }
 }
 
 /// The torn log after two opens: unproven batches were copied, and `maybe_lost` is still set.

@@ -10,6 +10,7 @@
 //! | `copies` | An interrupted backup or recovery never opens as a shorter log |
 //! | `crash` | The guarantees hold after a power cut, SIGKILL or corrupt sector, and the engine agrees with the model |
 //! | `damage` | No flipped bit, truncation, or lost block or file returns wrong data |
+//! | `data_loss` | The record of a loss lasts until it is acknowledged |
 //! | `disks` | A log recovers from a full disk on real file systems |
 //! | `encryption` | An encrypted directory reveals no data, and a wrong key changes nothing |
 //! | `faulty` | No payload that may be intact is destroyed, and a refill lasts |
@@ -43,6 +44,7 @@ mod crash;
 mod damage;
 #[cfg(test)]
 mod data_loss;
+#[cfg(test)]
 mod disks;
 #[cfg(test)]
 mod encryption;
