@@ -11,20 +11,40 @@ pub enum Loss {
     /// The log is complete.
     None,
     /// Writes at the end were dropped, as after any power cut. The plain store starts, and a `Node`
-    /// restricts its voting. The log records a repair that dropped entries in the same way.
+    /// restricts its voting.
     Tail,
+    /// Synced data is missing, but no vote. Only a `Node` may start, and it restricts its voting.
+    SyncedData,
     /// Synced data is missing, and may include a vote. Nothing may start on the log.
     Vote,
 }
 
 impl Loss {
-    /// Reads the log's record of its losses, which [`open_log`](crate::open::open_log) completes.
+    /// Reads the log's record of its losses.
     #[must_use]
     pub fn of(log: &Log) -> Self {
-        match log.meta(RECOVERY_SLOT).as_deref() {
-            _ if log.data_loss() == Some(DataLoss::Vote) => Self::Vote,
-            None | Some([]) if log.maybe_lost().is_none() => Self::None,
-            _ => Self::Tail,
+        let is_recovering = log.meta(RECOVERY_SLOT).is_some_and(|value| !value.is_empty());
+        match log.data_loss() {
+            // The plain store never acknowledges a tail, which counts only until it is trimmed.
+            None | Some(DataLoss::UnprovenTail) => {
+                if is_recovering || log.maybe_lost().is_some() {
+                    Self::Tail
+                } else {
+                    Self::None
+                }
+            }
+            Some(DataLoss::SyncedData) => Self::SyncedData,
+            Some(_) => Self::Vote,
+        }
+    }
+
+    /// Returns the loss if it forbids a start, with or without the protection of a `Node`.
+    #[must_use]
+    pub fn forbidding_start(self, has_node: bool) -> Option<Self> {
+        match self {
+            Self::None | Self::Tail => None,
+            Self::SyncedData => (!has_node).then_some(self),
+            Self::Vote => Some(self),
         }
     }
 }

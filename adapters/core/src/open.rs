@@ -1,8 +1,8 @@
 //! Opens a log directory, and records a possibly lost vote so that no node starts on it.
 //!
-//! A truncated segment, for example from an interrupted copy, may have contained a synced vote.
-//! Only the first open detects the truncation. Later opens report just `maybe_lost`, from which a
-//! node would recover automatically and could then vote twice in one term.
+//! A truncated segment, for example from an interrupted copy, may have contained a synced vote. The
+//! log records that itself. These functions also store it in a slot, which outlasts an export and
+//! which earlier releases read.
 
 use std::path::Path;
 
@@ -24,7 +24,7 @@ pub fn open_log(dir: impl AsRef<Path>, options: Options) -> Result<(Log, Recover
     let (mut log, report) = Log::open(dir, options)?;
     if report.vote_maybe_lost() {
         log.save_meta(RECOVERY_SLOT, Class::Ordered, VOTE_LOST)?;
-        // DURABILITY: the next open cannot detect the truncation.
+        // DURABILITY: the next open does not set the slot.
         log.sync()?;
     }
     Ok((log, report))
@@ -50,7 +50,7 @@ pub fn open_groups(dir: impl AsRef<Path>, options: Options) -> Result<(Groups, R
         log.save_meta(RECOVERY_SLOT, Class::Ordered, VOTE_LOST)?;
         last = Some(log);
     }
-    // DURABILITY: the next open cannot detect the truncation. One sync covers all groups.
+    // DURABILITY: the next open does not set the slots. One sync covers all groups.
     last.map_or(Ok(()), |log| log.sync())?;
     Ok((groups, report))
 }

@@ -18,7 +18,10 @@ mod snapshots;
 
 use std::{
     io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use futures_channel::oneshot;
@@ -26,7 +29,7 @@ use hardlog::{
     Batch, Class, Entry, EntryId, Error as LogError, Log, SnapshotStore, Syncer, Ticket,
     types::FaultyEntry,
 };
-use hardlog_adapter_core::{open::prepare_log, recovery};
+use hardlog_adapter_core::{loss::Loss, open::prepare_log, recovery};
 
 use self::purge::DeferredPurge;
 #[cfg(feature = "v0_9-plain")]
@@ -66,6 +69,7 @@ pub(crate) struct Backend {
     current: Mutex<Option<EntryId>>,
     /// Whether the log has no background threads, so that calls must sync by themselves.
     inline: bool,
+    has_node: AtomicBool,
 }
 
 impl Backend {
@@ -81,6 +85,7 @@ impl Backend {
             current: Mutex::default(),
             log: Some(Mutex::new(log)),
             inline,
+            has_node: AtomicBool::new(false),
         })
     }
 
@@ -91,7 +96,16 @@ impl Backend {
     /// Fails if no node may run on the log. `get_log_state` checks this, because every start of
     /// openraft and every migration calls it.
     pub(crate) fn check_loss(&self) -> Result<(), Error> {
-        if recovery::is_vote_lost(&self.log()) { Err(Error::VoteLost) } else { Ok(()) }
+        match Loss::of(&self.log()).forbidding_start(self.has_node.load(Ordering::Relaxed)) {
+            None => Ok(()),
+            Some(Loss::SyncedData) => Err(Error::DataLost),
+            Some(_) => Err(Error::VoteLost),
+        }
+    }
+
+    /// Records that a `Node` restricts the voting after a loss.
+    pub(crate) fn attach_node(&self) {
+        self.has_node.store(true, Ordering::Relaxed);
     }
 
     /// A number that increases each time the log is opened.

@@ -105,6 +105,7 @@ pub(crate) struct Answer<N, L> {
 
 impl<N: Ord + Clone + Debug, L: Ord + Clone + Debug> NodeState<N, L> {
     pub(crate) async fn new(id: N, backend: Arc<Backend>, timing: Timing) -> Result<Self, Error> {
+        backend.attach_node();
         backend.check_loss()?;
         let reader = backend.log().reader();
         let batch_max = backend.log().batch_max();

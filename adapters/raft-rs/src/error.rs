@@ -62,6 +62,14 @@ pub enum Error {
          check that the snapshot and the log belong to the same node"
     )]
     SnapshotConflict(Index),
+    /// A repair or a truncation has dropped synced data, so the node's vote could elect a leader
+    /// that lacks a committed entry. A `Node` can start on such a log.
+    #[error(
+        "cannot start the node: a repair has dropped synced data from its log; replace this member \
+         with one that has a new id and an empty log, start it with Node, or call \
+         Log::acknowledge_loss if the group has no other member"
+    )]
+    DataLost,
 }
 
 impl Error {

@@ -29,7 +29,8 @@
 //! | Topic | File |
 //! |---|---|
 //! | Overview of hardlog | `README.md` |
-//! | Creating a log, power cuts, stalled disks, compression and encryption | `adapters/core/README.md` |
+//! | Creating a log, stalled disks | `docs/embedding.md` |
+//! | Power cuts, compression and encryption | `adapters/core/README.md` |
 //! | Migration from another store | `docs/migration.md` |
 //! | The engine, including groups | `docs/library.md` |
 //! | Terms | `docs/glossary.md` |

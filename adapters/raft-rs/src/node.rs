@@ -65,9 +65,10 @@ impl Node {
     /// [`Error::MembershipLost`].
     pub fn new(
         config: &Config,
-        storage: LogStorage,
+        mut storage: LogStorage,
         logger: &slog::Logger,
     ) -> tikv_raft::Result<Self> {
+        storage.has_node = true;
         storage.check_loss()?;
         let compacted = storage.log().prev_id().map_or(0, |id| id.index);
         if compacted > 0 && !storage.is_initialized() {

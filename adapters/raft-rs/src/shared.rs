@@ -28,7 +28,8 @@ impl SharedStorage {
     /// Wraps a new or existing log.
     ///
     /// # Errors
-    /// `VoteLost` if the log [may have lost a vote](crate::open_log); those of [`LogStorage::new`].
+    /// `VoteLost` if the log [may have lost a vote](crate::open_log); `DataLost`; those of
+    /// [`LogStorage::new`].
     pub fn new(log: Log) -> Result<Self> {
         let mut storage = LogStorage::new(log)?;
         storage.check_loss()?;

@@ -14,7 +14,7 @@
 use std::sync::{Mutex, atomic::AtomicU64};
 
 use hardlog::{Index, Log, Ticket, types::FaultyEntry};
-use hardlog_adapter_core::{open::prepare_log, recovery};
+use hardlog_adapter_core::{loss::Loss, open::prepare_log};
 use tikv_raft::{
     GetEntriesContext, RaftState, Storage, StorageError,
     eraftpb::{ConfState, Entry, Snapshot},
@@ -48,6 +48,8 @@ pub struct LogStorage {
     pub(crate) offers: Mutex<Offers>,
     /// Whether snapshots are stored beside the log. Otherwise the application keeps them.
     pub(crate) stores_snapshots: bool,
+    /// Whether a `Node` restricts the voting after a loss.
+    pub(crate) has_node: bool,
 }
 
 impl LogStorage {
@@ -55,7 +57,7 @@ impl LogStorage {
     /// node joins an existing group and receives its state from the leader.
     ///
     /// Pass the storage to `RawNode::new` or [`Node::new`](crate::Node::new). Both fail if the log
-    /// [may have lost a vote](crate::open_log).
+    /// [may have lost a vote](crate::open_log), and the first also if it has lost synced data.
     ///
     /// # Errors
     /// `IndexZero`; `ForeignConfState` if slot [`CONF_STATE_SLOT`] holds other data. Errors from the
@@ -75,6 +77,7 @@ impl LogStorage {
             is_starting: true,
             offers: Mutex::default(),
             stores_snapshots: true,
+            has_node: false,
         };
         storage.restore_membership()?;
         storage.restore_commit()?;
@@ -164,7 +167,11 @@ impl LogStorage {
 
     /// Fails if no node may run on the log.
     pub(crate) fn check_loss(&self) -> Result<()> {
-        if recovery::is_vote_lost(&self.log) { Err(Error::VoteLost) } else { Ok(()) }
+        match Loss::of(&self.log).forbidding_start(self.has_node) {
+            None => Ok(()),
+            Some(Loss::SyncedData) => Err(Error::DataLost),
+            Some(_) => Err(Error::VoteLost),
+        }
     }
 
     /// Returns the term of an entry. `Trimmed` and `BeyondEnd` reach raft-rs as `Compacted` and

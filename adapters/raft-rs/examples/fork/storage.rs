@@ -3,7 +3,7 @@
 //! The application keeps its snapshots. Entries are stored as protobuf messages, so the adapter
 //! cannot read this log.
 
-use hardlog::{Batch, Class, EntryId, Log, RecoveryReport};
+use hardlog::{Batch, Class, DataLoss, EntryId, Log};
 use protobuf::Message;
 use tikv_raft::{
     Error, GetEntriesContext, RaftState, Result, Storage, StorageError,
@@ -11,21 +11,15 @@ use tikv_raft::{
 };
 
 const CONF_STATE_SLOT: u64 = 1;
-/// Empty, unless an open or a repair has found that a vote may be lost.
-const RECOVERY_SLOT: u64 = u64::MAX;
 
 pub(crate) struct ForkStorage(Log);
 
 impl ForkStorage {
-    /// Takes the result of `Log::open`.
-    pub(crate) fn new((mut log, report): (Log, RecoveryReport)) -> Result<Self> {
-        let is_recorded = log.meta(RECOVERY_SLOT).is_some_and(|value| !value.is_empty());
-        if is_recorded || report.vote_maybe_lost() {
-            return Err(
-                StorageError::Other("a vote may be lost; replace this member".into()).into()
-            );
+    pub(crate) fn new(log: Log) -> Result<Self> {
+        if log.data_loss() >= Some(DataLoss::SyncedData) {
+            let why = "the log has lost synced data; replace this member";
+            return Err(StorageError::Other(why.into()).into());
         }
-        log.save_meta(RECOVERY_SLOT, Class::Ordered, &[]).map_err(convert)?;
         Ok(Self(log))
     }
 

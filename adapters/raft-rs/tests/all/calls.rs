@@ -157,7 +157,9 @@ fn the_shared_storage_matches_a_synced_store_in_every_crash_state() {
 #[test]
 fn the_storage_for_forks_matches_a_synced_store_in_every_crash_state() {
     compare(
-        |disk| ForkStorage::new(Log::open_on(Arc::new(disk.clone()), options()).unwrap()).unwrap(),
+        |disk| {
+            ForkStorage::new(Log::open_on(Arc::new(disk.clone()), options()).unwrap().0).unwrap()
+        },
         |storage, call| match call {
             Call::Save(sent, entries, state) => storage.save(sent, entries, Some(state)).unwrap(),
             Call::Members(index, members) => storage.save_conf_state(*index, members).unwrap(),

@@ -297,6 +297,27 @@ fn no_node_starts_on_a_log_that_may_have_lost_a_vote_until_that_is_accepted() {
 }
 
 #[test]
+fn only_a_node_starts_on_a_log_that_has_lost_synced_entries() {
+    let disk = SimFs::new(1);
+    let mut storage = open(&disk);
+    storage.bootstrap(voters(&[1, 2, 3])).unwrap();
+    storage.log_mut().append_commands(1, [""; 2]).unwrap();
+    storage.close().unwrap();
+    let fs: Arc<dyn Fs> = Arc::new(disk.clone());
+    let request = RepairOptions { keep_to: Some(1), ..RepairOptions::default() };
+    let how = ApplyOptions { accept: Some(2..=3), options: options(), ..ApplyOptions::default() };
+    repair::apply(&fs, &request, &how).unwrap();
+    let log = || hardlog::Log::open_on(Arc::clone(&fs), options()).unwrap().0;
+    assert!(matches!(SharedStorage::new(log()), Err(Error::DataLost)));
+    let error = RawNode::new(&Config::new(1), open(&disk), &logger()).err().unwrap();
+    assert!(error.to_string().contains("has dropped synced data"), "{error}");
+    assert!(Node::new(&Config::new(1), open(&disk), &logger()).unwrap().recovery().is_some());
+    let mut accepted = log();
+    accepted.acknowledge_loss().unwrap();
+    SharedStorage::new(accepted).unwrap();
+}
+
+#[test]
 fn no_node_starts_on_a_compacted_log_without_a_membership_until_one_is_saved() {
     let disk = SimFs::new(1);
     let mut storage = open(&disk);

@@ -354,6 +354,41 @@ async fn no_node_starts_on_a_log_that_may_have_lost_a_vote_until_that_is_accepte
     }
 }
 
+#[tokio::test]
+async fn only_a_node_starts_on_a_log_that_has_lost_synced_entries() {
+    use hardlog::repair::{self, ApplyOptions, RepairOptions};
+
+    let options = || Options::new().segment_size(1 << 20);
+    let dir = tempfile::tempdir().unwrap();
+    let parts = |log| {
+        let store = LogStore::<C, MessagePack>::open(log).unwrap();
+        let machine = StateMachine::open(&store, Lines::default()).unwrap();
+        (store, machine)
+    };
+    let (store, machine) = parts(Log::create(&dir, options()).unwrap());
+    let node = Node::start(1, Arc::default(), Link::default(), store, machine).await.unwrap();
+    node.initialize(members(&[1, 2, 3])).await.unwrap();
+    node.wait(None).log_index_at_least(Some(0), "initialized").await.unwrap();
+    node.close().await.unwrap();
+    let (mut log, _) = open_log(&dir, options()).unwrap();
+    log.append_commands(log.hard_state().term, ["dropped"]).unwrap();
+    log.close().unwrap();
+    let fs: Arc<dyn hardlog::fs::Fs> = Arc::new(hardlog::fs::DiskFs::new(dir.path()));
+    let request = RepairOptions { keep_to: Some(0), ..RepairOptions::default() };
+    let how = ApplyOptions { accept: Some(1..=1), options: options(), ..ApplyOptions::default() };
+    repair::apply(&fs, &request, &how).unwrap();
+
+    let (store, machine) = parts(open_log(&dir, options()).unwrap().0);
+    let handle = store.log();
+    let plain = Raft::new(1, Arc::default(), Link::default(), store, machine).await;
+    assert!(plain.err().unwrap().to_string().contains("has dropped synced data"));
+    handle.close().await.unwrap();
+    let (store, machine) = parts(open_log(&dir, options()).unwrap().0);
+    let node = Node::start(1, Arc::default(), Link::default(), store, machine).await.unwrap();
+    assert!(node.recovery().is_some());
+    node.close().await.unwrap();
+}
+
 /// Returns what a power cut leaves of a leader whose last commit is not yet synced.
 async fn leader_without_its_last_commit() -> SimFs {
     let cluster = Cluster::new(1, &[1, 2, 3]).await;
