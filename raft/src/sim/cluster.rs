@@ -19,6 +19,7 @@ mod host;
 mod limits;
 mod log_repair;
 mod loss;
+mod mistakes;
 mod nodes;
 mod offline;
 mod peer_states;

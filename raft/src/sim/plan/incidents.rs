@@ -36,10 +36,14 @@ pub(in crate::sim) enum Incident {
     Rescue,
     Restore,
     EditedPeers,
+    SecondCluster,
+    WrongPeers,
+    OldCopy,
+    WipedDirectory,
 }
 
 impl Incident {
-    const ALL: [Self; 18] = [
+    const ALL: [Self; 22] = [
         Self::Blackout,
         Self::AbsentVoter,
         Self::SlowLeader,
@@ -58,6 +62,10 @@ impl Incident {
         Self::Rescue,
         Self::Restore,
         Self::EditedPeers,
+        Self::SecondCluster,
+        Self::WrongPeers,
+        Self::OldCopy,
+        Self::WipedDirectory,
     ];
 }
 
@@ -95,7 +103,7 @@ impl Plan {
             }
             // Waiting for all voters would mask bugs in the other election rules.
             (Some(_), _) => self.setting.policy.maybe_lost_grace = Some(Duration::ZERO),
-            (None, 12..22) => self.script(Incident::ALL[rng.below(Incident::ALL.len())], rng),
+            (None, 12..24) => self.script(Incident::ALL[rng.below(Incident::ALL.len())], rng),
             (None, _) => {
                 let policy = &mut self.setting.policy;
                 let grace = [Some(0), Some(1), Some(30), None][rng.below(4)];

@@ -55,6 +55,10 @@ impl Run {
             Incident::Rescue => self.rescue(leader),
             Incident::Restore => self.restore(leader),
             Incident::EditedPeers => self.edited_peers(leader),
+            Incident::SecondCluster => self.second_cluster(leader),
+            Incident::WrongPeers => self.wrong_peers(leader),
+            Incident::OldCopy => self.old_copy(),
+            Incident::WipedDirectory => self.wiped_directory(),
         }
     }
 

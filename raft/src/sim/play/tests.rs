@@ -66,3 +66,24 @@ fn rescue_restore_and_edited_peers_have_their_expected_outcomes() {
         assert_eq!(run.cluster.violation, None, "{incident:?}");
     }
 }
+
+#[test]
+fn an_operators_mistake_with_one_node_harms_no_other() {
+    let mistakes = [
+        Incident::SecondCluster,
+        Incident::WrongPeers,
+        Incident::OldCopy,
+        Incident::WipedDirectory,
+    ];
+    for seed in 0..hardlog_effort::setting("HARDLOG_MISTAKE_SEEDS", hardlog_effort::budget(1, 20)) {
+        for incident in mistakes {
+            let mut rng = Rng::new(seed);
+            let mut plan = Plan::draw(&mut rng, None);
+            plan.script(incident, &mut rng);
+            let mut run = Run::new(plan, seed, rng.next_u64());
+            let outcome = run.run_incident(incident);
+            assert_eq!(run.cluster.violation, None, "{incident:?} with seed {seed}");
+            assert_eq!(outcome, Ok(()), "{incident:?} with seed {seed}");
+        }
+    }
+}
