@@ -2,7 +2,8 @@
 //!
 //! Every leader states the identity in the no-op entry that begins its term, and invents one if it
 //! knows none. A node adopts it when that entry commits. A node that does not receive the entry,
-//! because a snapshot covers it, takes the identity from a peer's greeting.
+//! because a snapshot covers it, takes the identity from the greeting of the leader that sends the
+//! snapshot, or of a peer that it has recorded.
 //!
 //! Earlier releases ignore the data of a no-op entry, and drop it with their next snapshot. During
 //! an upgrade, a leader may therefore invent a second identity. The one of the later term wins.

@@ -2,7 +2,7 @@
 //!
 //! | node | connections | identity |
 //! |---|---|---|
-//! | known: a member or a configured peer | accepted | recorded |
+//! | known: a member or a configured peer | accepted | recorded, if `decision` allows it |
 //! | removed | refused | |
 //! | unknown | accepted | not recorded |
 //!
@@ -56,6 +56,11 @@ pub(crate) struct History {
 impl History {
     pub(crate) fn of<L: LogView>(core: &Core<L>) -> Self {
         Self { has_commit: core.commit() > 0, identity: core.cluster_identity() }
+    }
+
+    /// Whether there is a commit, and whether there is an identity.
+    pub(super) fn stage(self) -> (bool, bool) {
+        (self.has_commit, self.identity.is_some())
     }
 }
 

@@ -9,6 +9,9 @@
 //!   a node with committed entries only if two members of its own cluster make it.
 //! - A wiped founder commits alone, so its former peers look like another cluster. It stops if a
 //!   mistake in one peer's settings cannot explain their claim, and the stop is not recorded.
+//!
+//! Recording a peer is permanent too, because its id is then refused with any other log. See
+//! [`may_record`].
 
 /// How the peer's cluster relates to this node's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +55,8 @@ pub(super) struct Facts {
     pub(super) is_at_stored_address: bool,
     /// Another peer has also claimed that this node was wiped.
     pub(super) has_second_witness: bool,
+    /// Only one side has a commit, or only one has an identity. An earlier release does not say.
+    pub(super) histories_differ: bool,
 }
 
 /// What an accepted peer may do.
@@ -86,9 +91,11 @@ pub(super) fn decide(facts: Facts) -> Decision {
     let is_believed = facts.peer_has_commit && (facts.peer_is_known || facts.is_alone);
     match (facts.cluster, facts.claim) {
         (OtherIdentity, Claim::None | Claim::Stranger | Claim::RolledBack) => Decision::Refuse,
-        (OtherFounders, Claim::None | Claim::Stranger | Claim::RolledBack) => {
-            Decision::RefuseFounder
-        }
+        (OtherFounders, Claim::None | Claim::Stranger | Claim::RolledBack)
+        | (Unproven, Claim::Stranger) => match facts.peer_has_commit {
+            true => Decision::RefuseFounder,
+            false => Decision::Refuse,
+        },
 
         (Same | Unproven, Claim::None) if facts.peer_is_retired => {
             Decision::Accept(Access::RepairsOnly)
@@ -96,7 +103,6 @@ pub(super) fn decide(facts: Facts) -> Decision {
         (Same | Unproven, Claim::None) => Decision::Accept(Access::Full),
 
         (Same, Claim::Stranger) => Decision::Refuse,
-        (Unproven, Claim::Stranger) => Decision::RefuseFounder,
 
         (Same | Unproven, Claim::RolledBack) if is_believed => Decision::Retire,
         (Same | Unproven, Claim::RolledBack) => Decision::Refuse,
@@ -109,6 +115,15 @@ pub(super) fn decide(facts: Facts) -> Decision {
     }
 }
 
+/// Whether to record the peer's log, and to adopt what it knows about the cluster.
+///
+/// While the histories differ, the peer may be of another cluster, or an empty directory in the
+/// place of a member. The side that catches up connects again.
+pub(super) fn may_record(facts: Facts) -> bool {
+    decide(facts) == Decision::Accept(Access::Full)
+        && (facts.cluster == Cluster::Same || !facts.histories_differ)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -119,7 +134,7 @@ mod tests {
             [Cluster::Same, Cluster::Unproven, Cluster::OtherIdentity, Cluster::OtherFounders]
         {
             for claim in [Claim::None, Claim::Stranger, Claim::Wiped, Claim::RolledBack] {
-                all.extend((0..=u8::MAX).map(|bits| Facts {
+                all.extend((0..512).map(|bits| Facts {
                     cluster,
                     claim,
                     has_dialled: bits & 1 != 0,
@@ -130,6 +145,7 @@ mod tests {
                     peer_is_retired: bits & 32 != 0,
                     is_at_stored_address: bits & 64 != 0,
                     has_second_witness: bits & 128 != 0,
+                    histories_differ: bits & 256 != 0,
                 }));
             }
         }
@@ -153,7 +169,7 @@ mod tests {
                     let is_witness = !is_foreign && facts.peer_is_known && facts.peer_has_commit;
                     !is_witness || facts.claim != Claim::RolledBack
                 }
-                Decision::RefuseFounder => facts.cluster != Cluster::Same,
+                Decision::RefuseFounder => facts.peer_has_commit && facts.cluster != Cluster::Same,
                 Decision::Stop => facts.peer_has_commit && facts.is_alone,
                 Decision::Retire => {
                     facts.peer_has_commit && (!facts.has_commit || !is_foreign && is_proven)

@@ -24,9 +24,9 @@ use std::{
 use hardlog::LogId;
 
 use super::{
-    Purpose, Wire,
+    Channel, Purpose, Wire,
     admission::{Admission, Founding},
-    decision::{Access, Claim, Cluster, Decision, Facts, decide},
+    decision::{Access, Claim, Cluster, Decision, Facts, decide, may_record},
     frame::invalid_data,
     greeting::{Greeting, SenderStatus},
     hello::{Hello, SUPPORTS_V4, VERSION, VERSION_3, Verdict},
@@ -204,9 +204,8 @@ impl Handshaker {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Replaces the admission. Returns the nodes that were accepted without a record, and now get
-    /// one or are removed.
-    /// Their connections must be closed, so that a new handshake records or refuses them.
+    /// Replaces the admission. Returns the nodes without a record on which the decision may have
+    /// changed. Their connections must be closed, so that a new handshake records or refuses them.
     pub(crate) fn set_admission(&self, admission: Admission) -> BTreeSet<NodeId> {
         let mut peers = self.peers();
         let is_decided =
@@ -214,8 +213,11 @@ impl Handshaker {
         let (mut decided, unknown): (BTreeSet<_>, _) =
             std::mem::take(&mut peers.unknown).into_iter().partition(is_decided);
         peers.unknown = unknown;
-        if peers.admission.is_joining && !admission.is_joining {
-            decided.extend(admission.known.iter().filter(|id| **id != self.id));
+        let has_joined = peers.admission.is_joining && !admission.is_joining;
+        let has_advanced = peers.admission.history.stage() != admission.history.stage();
+        if has_joined || has_advanced && !admission.is_joining {
+            let lacks_record = |id: &&NodeId| **id != self.id && !peers.seen.contains_key(id);
+            decided.extend(admission.known.union(&peers.unknown).filter(lacks_record));
         }
         peers.admission = admission;
         decided
@@ -304,8 +306,11 @@ impl Handshaker {
         drop(peers);
         match decide(facts) {
             Decision::Accept(access) => {
-                if is_recorded && access == Access::Full {
+                if is_recorded && may_record(facts) {
                     self.record(exchange);
+                }
+                if access == Access::Full {
+                    self.report_missing_history(exchange, is_founder);
                 }
                 if facts.peer_is_known {
                     self.counters.mark_answered(peer);
@@ -329,13 +334,28 @@ impl Handshaker {
         // used to reject this peer from now on.
         if let Some(received) = exchange.received {
             self.counters.on_peer_counter(peer, received.counters.own);
-            received.founding.into_iter().for_each(|founding| self.learn_from(peer, founding));
+            received.founding.into_iter().for_each(|founding| self.learn_origin(founding));
         }
         if let Some(identity) = exchange.status().and_then(|status| status.history.identity) {
             (self.on_report)(Report::IdentityLearned(identity));
         }
         if self.peers().seen.insert(peer, (log_id, incarnation)) != Some((log_id, incarnation)) {
             (self.on_report)(Report::PeerSeen { peer, log_id, incarnation });
+        }
+    }
+
+    /// Reports what one side lacks, whether or not the peer is recorded.
+    fn report_missing_history(&self, exchange: &Exchange, is_founder: bool) {
+        let founding = exchange.received.and_then(|greeting| greeting.founding);
+        if is_founder && founding.is_some_and(|founding| founding.has_no_members) {
+            (self.on_report)(Report::FounderWithoutMembers);
+        }
+        // Only a leader opens this channel, and its snapshot replaces the entry with the identity.
+        let sends_snapshot =
+            !exchange.has_dialled && exchange.hello.purpose == Channel::Snapshot.into();
+        let identity = exchange.status().and_then(|status| status.history.identity);
+        if let Some(identity) = identity.filter(|_| sends_snapshot) {
+            (self.on_report)(Report::IdentityLearned(identity));
         }
     }
 
@@ -346,12 +366,9 @@ impl Handshaker {
         }
     }
 
-    /// Acts on the greeting of a known peer of the same cluster.
-    fn learn_from(&self, peer: NodeId, founding: Founding) {
+    /// Adopts the origin of a recorded peer.
+    fn learn_origin(&self, founding: Founding) {
         let mut peers = self.peers();
-        if founding.has_no_members && peers.admission.founders.contains(&peer) {
-            (self.on_report)(Report::FounderWithoutMembers);
-        }
         // Members from earlier releases can have different origins. They agree on the lowest.
         if founding.origin.is_known()
             && (!peers.origin.is_known() || founding.origin < peers.origin)

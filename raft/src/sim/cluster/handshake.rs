@@ -28,13 +28,22 @@ pub(super) fn perform_handshake(
     version: u16,
     reports_verdict: bool,
 ) -> Option<Rejection> {
-    let hello = |from: &Handshaker, to| from.hello(version, to, Channel::Control, Verdict::Welcome);
+    open_channel(Channel::Control, [one, other], version, reports_verdict)
+}
+
+fn open_channel(
+    channel: Channel,
+    [one, other]: [&Handshaker; 2],
+    version: u16,
+    reports_verdict: bool,
+) -> Option<Rejection> {
+    let hello = |from: &Handshaker, to| from.hello(version, to, channel, Verdict::Welcome);
     // The initiator sends its hello first, and receives none if it is rejected.
     for (receiver, sender) in [(other, one), (one, other)] {
         let verdict = receiver.check_hello(&hello(sender, receiver.id));
         if verdict != Verdict::Welcome {
             // A real node learns of the rejection at the latest when it initiates a connection.
-            let reply = receiver.hello(version, sender.id, Channel::Control, verdict);
+            let reply = receiver.hello(version, sender.id, channel, verdict);
             if reports_verdict && sender.check_hello(&reply) == Verdict::Welcome {
                 let greets = version >= VERSION && verdict != Verdict::Stranger;
                 let _rejected = sender.finish(&Exchange {
@@ -142,7 +151,7 @@ impl SimCluster {
                 .as_ref()
                 .is_some_and(|process| process.core().cluster_identity().is_none())
         {
-            perform_handshake(sender, receiver, VERSION, false);
+            open_channel(Channel::Snapshot, [sender, receiver], VERSION, false);
         }
     }
 

@@ -3,6 +3,7 @@
 use super::{Exchange, Handshaker, Peers};
 use crate::transport::{
     decision::{Claim, Cluster, Facts},
+    greeting::SenderStatus,
     hello::Verdict,
 };
 
@@ -16,8 +17,13 @@ impl Handshaker {
         let is_old_copy = exchange.received.is_some_and(|received| {
             (1..exchange.sent.counters.heard).contains(&received.counters.own)
         });
-        let shares_origin =
-            founding.map_or(exchange.has_dialled, |other| other.origin == peers.origin);
+        // A wiped founder cannot know that its cluster began with a rescue.
+        let shares_origin = founding.map_or(exchange.has_dialled, |other| {
+            other.origin == peers.origin || other.origin.is_rescued() && !peers.origin.is_rescued()
+        });
+        // Both sides compare the two greetings, so that they come to the same result.
+        let stage = |status: SenderStatus| status.history.stage();
+        let stages = exchange.sent.status.map(stage).zip(status.map(stage));
         Facts {
             cluster: cluster(peers, exchange, claim),
             claim,
@@ -33,6 +39,7 @@ impl Handshaker {
             peer_is_retired: is_old_copy || status.is_some_and(|status| status.repairs_only),
             is_at_stored_address: status.is_some_and(|status| status.dialled_stored_address),
             has_second_witness: peers.witnesses.iter().any(|witness| *witness != peer),
+            histories_differ: stages.is_some_and(|(own, other)| own != other),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::mpsc::{Receiver, channel};
 
-use super::{super::Channel, *};
+use super::*;
 use crate::{
     core::ClusterIdentity,
     membership::{MEMBERS_MAX, Membership},
@@ -248,4 +248,69 @@ fn a_retired_copy_of_an_earlier_release_is_recognized_by_its_counter() {
         received.counters.own = own;
         assert_eq!(one.finish(hello, Some(received), true), Ok(access));
     }
+}
+
+#[test]
+fn a_node_without_an_identity_takes_it_only_from_the_sender_of_a_snapshot() {
+    // Node 4 is catching up, and its address for node 3 is that of another cluster.
+    let joiner = node(4, admission(&[], &[1, 2, 3, 4]));
+    let foreign = member(3, &[1, 2, 3, 4], 9);
+    assert_eq!((joiner.meet(&foreign), foreign.meet(&joiner)), (Ok(()), Ok(())));
+    assert!(joiner.reports.try_recv().is_err() && foreign.reports.try_recv().is_err());
+
+    let leader = member(1, &[1, 2, 3, 4], 8);
+    let hello = leader.handshaker.hello(VERSION, 4, Channel::Snapshot, Verdict::Welcome);
+    let received = leader.handshaker.greeting(4, Verdict::Welcome, None);
+    joiner.finish(hello, Some(received), false).unwrap();
+    let Ok(Report::IdentityLearned(identity)) = joiner.reports.try_recv() else { panic!() };
+    assert_eq!(identity.number, 8);
+
+    let mut caught_up = admission(&[], &[1, 2, 3, 4]);
+    caught_up.history.identity = Some(identity);
+    assert_eq!(joiner.handshaker.set_admission(caught_up), [1, 2, 3].into());
+    assert_eq!(joiner.meet(&foreign), Err(GreetingError::OtherIdentity(3)));
+    joiner.meet(&member(3, &[1, 2, 3, 4], 8)).unwrap();
+    assert!(
+        joiner.reports.try_iter().any(|report| matches!(report, Report::PeerSeen { peer: 3, .. }))
+    );
+}
+
+#[test]
+fn a_start_on_an_empty_directory_does_not_take_the_id_of_a_member() {
+    const ALL: &[NodeId] = &[1, 3, 4];
+    let mut founding = admission(&[3, 4], &[3, 4]);
+    founding.history.has_commit = false;
+    for empty in [admission(&[], &[]), founding] {
+        // Node 4 was added while node 3 was down.
+        let mut four = member(4, ALL, 8);
+        four.handshaker.peers.get_mut().unwrap().origin = Origin::default();
+        let mut empty = node(3, empty);
+        empty.handshaker.log_id = LogId([2; 16]);
+        four.meet(&empty).unwrap();
+        four.meet(&member(3, ALL, 8)).unwrap();
+    }
+}
+
+#[test]
+fn a_founder_with_wrong_peers_and_no_commit_stops_no_other_founder() {
+    let [right, wrong] = [(1, &[1, 2, 3][..]), (3, &[1, 2, 3, 4])].map(|(id, founders)| {
+        let mut admission = admission(founders, founders);
+        admission.history.has_commit = false;
+        node(id, admission)
+    });
+    assert_eq!(right.meet(&wrong), Err(GreetingError::OtherFounders(3)));
+    assert!(right.reports.try_recv().is_err());
+}
+
+#[test]
+fn the_wiped_founder_of_a_rescued_cluster_stops_when_its_peers_reach_it() {
+    let wiped = member(1, &[1], 8);
+    let is_stopped_by = |id| {
+        let mut peer = member(id, &[1, 2, 3], 9);
+        peer.handshaker.peers.get_mut().unwrap().origin = Origin::rescued(LogId([2; 16]), 9);
+        let received = peer.handshaker.greeting(1, Verdict::Log, None);
+        wiped.finish(peer.hello(VERSION, &wiped), Some(received), false).unwrap_err();
+        matches!(wiped.reports.try_recv(), Ok(Report::Displaced { .. }))
+    };
+    assert_eq!([2, 3].map(is_stopped_by), [false, true]);
 }
