@@ -68,6 +68,15 @@ impl Credentials {
         let algorithms = ring::default_provider().signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, others, at, algorithms)
     }
+
+    /// Whether `why` concerns the validity period of another certificate than the node's own.
+    fn blames_chain(&self, why: &Why, at: UnixTime) -> bool {
+        let is_about_time =
+            |why: &Why| matches!(why, Why::ExpiredContext { .. } | Why::NotValidYetContext { .. });
+        let alone = self.chain.first().map(|own| self.verifier.verify_client_cert(own, &[], at));
+        is_about_time(why)
+            && !matches!(alone, Some(Err(RustlsError::InvalidCertificate(why))) if is_about_time(&why))
+    }
 }
 
 /// The names of the inputs in error messages. These are the paths if they were read from files.
@@ -232,6 +241,15 @@ impl Tls {
             Err(RustlsError::InvalidCertificate(Why::UnknownIssuer | Why::BadSignature)) => {
                 return Ok(Some(format!(
                     "{name} was not issued by {authority}; peers that trust only that CA reject it"
+                )));
+            }
+            Err(RustlsError::InvalidCertificate(why))
+                if self.credentials.blames_chain(&why, now) =>
+            {
+                let why = reasons::of_certificate(&why);
+                return Ok(Some(format!(
+                    "{name} includes an issuer's certificate that {why}; peers that need it reject \
+                     this node"
                 )));
             }
             Err(RustlsError::InvalidCertificate(why)) => {

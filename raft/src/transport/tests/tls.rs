@@ -294,3 +294,19 @@ fn a_node_is_told_why_its_certificate_is_refused() {
     assert_eq!(error, "the peer rejected this node's certificate as issued by an untrusted CA");
     assert!(serving.join().unwrap().is_err());
 }
+
+#[test]
+fn an_expired_issuer_in_the_chain_causes_only_a_warning() {
+    let root = authority();
+    let mut issuer = CertificateParams::default();
+    issuer.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    issuer.distinguished_name.push(rcgen::DnType::CommonName, "intermediate");
+    issuer.not_after = rcgen::date_time_ymd(2021, 1, 1);
+    let issuer = CertifiedIssuer::signed_by(issuer, KeyPair::generate().unwrap(), &root).unwrap();
+    let key = KeyPair::generate().unwrap();
+    let chain = [params().signed_by(&key, &issuer).unwrap().der().clone(), issuer.der().clone()];
+    let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
+    let tls = Tls::new(vec![root.der().clone()], &chain, &key).unwrap();
+    let warning = tls.warning(1, 7).unwrap().unwrap();
+    assert!(warning.contains("an issuer's certificate that expired"), "{warning}");
+}
