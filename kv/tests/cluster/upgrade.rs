@@ -1,7 +1,10 @@
-//! A rolling upgrade under load, with membership changes while the releases are mixed.
+//! Rolling upgrades under load, with membership changes while the releases are mixed. Any earlier
+//! release can be upgraded, but going back is tested only with the previous one.
 //!
 //! ```sh
-//! HARDLOG_EARLIER_KV=PATH cargo test -p hardlog-kv --test cluster upgrade -- --ignored
+//! export HARDLOG_EARLIER_KV=PATH
+//! cargo test -p hardlog-kv --test cluster upgrade::a_rolling -- --ignored
+//! cargo test -p hardlog-kv --test cluster upgrade::going_back -- --ignored
 //! ```
 
 use std::{
@@ -56,10 +59,15 @@ impl MixedCluster<'_> {
         until("a commit", || self.field(id, "commit").filter(|now| Some(now) != commit.as_ref()));
     }
 
-    fn upgrade(&mut self, id: u64) {
+    fn restart(&mut self, id: u64, program: &Path) {
         self.nodes.kill(id).unwrap();
-        self.start(id, Path::new(PROGRAM));
+        self.start(id, program);
         self.lead(id);
+    }
+
+    fn remove(&mut self, id: u64) {
+        self.order(&["RAFT", "REMOVE", &id.to_string()], || !is_member(self, id));
+        self.nodes.kill(id).unwrap();
     }
 
     fn add(&mut self, program: &Path) -> u64 {
@@ -75,9 +83,9 @@ impl MixedCluster<'_> {
     }
 }
 
-#[test]
-#[ignore = "needs HARDLOG_EARLIER_KV, the path of an earlier release's hardlog-kv"]
-fn a_rolling_upgrade_under_load_loses_no_write() {
+/// Starts three nodes of the earlier release, and runs `steps` with the path of its program
+/// while a client writes. Checks that no acknowledged write is lost.
+fn run_under_load(steps: impl FnOnce(&mut MixedCluster<'_>, &Path)) {
     let earlier = std::fs::canonicalize(std::env::var("HARDLOG_EARLIER_KV").unwrap()).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let program = dir.path().join("hardlog-kv");
@@ -96,25 +104,54 @@ fn a_rolling_upgrade_under_load_loses_no_write() {
             .collect::<Vec<_>>()
     });
 
-    cluster.lead(3);
-    cluster.upgrade(1);
-    let old_joiner = cluster.add(&earlier);
-    cluster.add(Path::new(PROGRAM));
-    cluster.lead(2);
-    let has_left = || !is_member(&cluster, 3);
-    cluster.order(&["RAFT", "REMOVE", "3"], has_left);
-    cluster.nodes.kill(3).unwrap();
-    cluster.upgrade(2);
-    cluster.upgrade(old_joiner);
+    steps(&mut cluster, &earlier);
 
     finished.store(true, Ordering::Relaxed);
     let acknowledged = writer.join().unwrap();
-    println!("{} writes were acknowledged", acknowledged.len());
+    eprintln!("{} writes were acknowledged", acknowledged.len());
     assert!(!acknowledged.is_empty());
     let mut client = Client::new(cluster.nodes.addresses(), TIMEOUT);
     for key in &acknowledged {
         assert_eq!(client.call(&["GET", key]).unwrap(), Reply::text("v"), "{key}");
     }
+}
+
+#[test]
+#[ignore = "needs HARDLOG_EARLIER_KV, the path of an earlier release's hardlog-kv"]
+fn a_rolling_upgrade_under_load_loses_no_write() {
+    run_under_load(|cluster, earlier| {
+        let current = Path::new(PROGRAM);
+        cluster.lead(3);
+        cluster.restart(1, current);
+        let old_joiner = cluster.add(earlier);
+        cluster.add(current);
+        cluster.lead(2);
+        cluster.remove(3);
+        cluster.restart(2, current);
+        cluster.restart(old_joiner, current);
+    });
+}
+
+#[test]
+#[ignore = "needs HARDLOG_EARLIER_KV, the path of the previous release's hardlog-kv"]
+fn going_back_halfway_through_an_upgrade_loses_no_write() {
+    run_under_load(|cluster, previous| {
+        let current = Path::new(PROGRAM);
+        cluster.lead(3);
+        cluster.restart(1, current);
+        cluster.restart(2, current);
+        // The previous release must also read a directory that it has not created.
+        let new_joiner = cluster.add(current);
+        cluster.restart(2, previous);
+        cluster.remove(3);
+        cluster.restart(new_joiner, previous);
+        cluster.restart(1, previous);
+        let old_joiner = cluster.add(previous);
+        // The second attempt starts with the one node that knows no identity of the cluster.
+        for id in [old_joiner, 1, 2, new_joiner] {
+            cluster.restart(id, current);
+        }
+    });
 }
 
 /// Whether node 1 lists the node's address among its members.
