@@ -51,6 +51,14 @@ fn a_committed_entry_survives_its_loss_on_one_voter() {
 }
 
 #[test]
+fn a_lost_entry_survives_a_torn_tail_on_another_voter() {
+    let bounds =
+        Bounds { lost_entries: 1, torn_tails: 1, commands: budget(0, 1), ..Bounds::default() };
+    assert_holds(bounds);
+    assert_finds(bounds, BrokenRule::AbstainsAfterTornTail, PROGRESS);
+}
+
+#[test]
 fn a_full_disk_loses_no_committed_entry() {
     let bounds =
         Bounds { full_disks: 1, commands: 1, elections: budget(0, 1), ..Bounds::default() };
