@@ -215,10 +215,11 @@ impl Handshaker {
         peers.unknown = unknown;
         let has_joined = peers.admission.is_joining && !admission.is_joining;
         let has_advanced = peers.admission.history.stage() != admission.history.stage();
+        let lacks_record = |id: &&NodeId| **id != self.id && !peers.seen.contains_key(id);
         if has_joined || has_advanced && !admission.is_joining {
-            let lacks_record = |id: &&NodeId| **id != self.id && !peers.seen.contains_key(id);
             decided.extend(admission.known.union(&peers.unknown).filter(lacks_record));
         }
+        decided.extend(admission.members.difference(&peers.admission.members).filter(lacks_record));
         peers.admission = admission;
         decided
     }

@@ -3,7 +3,7 @@
 use super::{Exchange, Handshaker, Peers};
 use crate::transport::{
     decision::{Claim, Cluster, Facts},
-    greeting::SenderStatus,
+    greeting::Greeting,
     hello::Verdict,
 };
 
@@ -21,9 +21,6 @@ impl Handshaker {
         let shares_origin = founding.map_or(exchange.has_dialled, |other| {
             other.origin == peers.origin || other.origin.is_rescued() && !peers.origin.is_rescued()
         });
-        // Both sides compare the two greetings, so that they come to the same result.
-        let stage = |status: SenderStatus| status.history.stage();
-        let stages = exchange.sent.status.map(stage).zip(status.map(stage));
         Facts {
             cluster: cluster(peers, exchange, claim),
             claim,
@@ -39,7 +36,7 @@ impl Handshaker {
             peer_is_retired: is_old_copy || status.is_some_and(|status| status.repairs_only),
             is_at_stored_address: status.is_some_and(|status| status.dialled_stored_address),
             has_second_witness: peers.witnesses.iter().any(|witness| *witness != peer),
-            histories_differ: stages.is_some_and(|(own, other)| own != other),
+            histories_differ: histories_differ(exchange),
         }
     }
 
@@ -79,4 +76,18 @@ fn cluster(peers: &Peers, exchange: &Exchange, claim: Claim) -> Cluster {
         Some(false) => Cluster::OtherIdentity,
         None => Cluster::Unproven,
     }
+}
+
+/// Compares only the two greetings, so that both sides come to the same result.
+fn histories_differ(exchange: &Exchange) -> bool {
+    let Some((own, other)) = exchange.sent.status.zip(exchange.status()) else { return false };
+    let lists_receiver = |greeting: Greeting| {
+        greeting.founding.is_some_and(|founding| !founding.has_no_members && !founding.excludes_you)
+    };
+    // A member that an earlier release has caught up has no identity. It must take its peers', or it
+    // would invent another one as leader.
+    let are_members =
+        lists_receiver(exchange.sent) && exchange.received.is_some_and(lists_receiver);
+    own.history.has_commit != other.history.has_commit
+        || own.history.identity.is_some() != other.history.identity.is_some() && !are_members
 }

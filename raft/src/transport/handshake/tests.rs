@@ -251,28 +251,34 @@ fn a_retired_copy_of_an_earlier_release_is_recognized_by_its_counter() {
 }
 
 #[test]
-fn a_node_without_an_identity_takes_it_only_from_the_sender_of_a_snapshot() {
-    // Node 4 is catching up, and its address for node 3 is that of another cluster.
-    let joiner = node(4, admission(&[], &[1, 2, 3, 4]));
-    let foreign = member(3, &[1, 2, 3, 4], 9);
+fn a_node_that_catches_up_neither_records_nor_believes_a_node_of_another_cluster() {
+    const ALL: &[NodeId] = &[1, 2, 3, 4];
+    let joiner = node(4, admission(&[], ALL));
+    // Its address for node 3 is wrong.
+    let foreign = member(3, &[1, 2, 3], 9);
     assert_eq!((joiner.meet(&foreign), foreign.meet(&joiner)), (Ok(()), Ok(())));
-    assert!(joiner.reports.try_recv().is_err() && foreign.reports.try_recv().is_err());
+    assert!(joiner.reports.try_recv().is_err());
 
-    let leader = member(1, &[1, 2, 3, 4], 8);
-    let hello = leader.handshaker.hello(VERSION, 4, Channel::Snapshot, Verdict::Welcome);
-    let received = leader.handshaker.greeting(4, Verdict::Welcome, None);
-    joiner.finish(hello, Some(received), false).unwrap();
-    let Ok(Report::IdentityLearned(identity)) = joiner.reports.try_recv() else { panic!() };
-    assert_eq!(identity.number, 8);
-
-    let mut caught_up = admission(&[], &[1, 2, 3, 4]);
-    caught_up.history.identity = Some(identity);
+    let mut caught_up = admission(&[], ALL);
+    caught_up.history.identity = Some(ClusterIdentity { term: 8, number: 8 });
     assert_eq!(joiner.handshaker.set_admission(caught_up), [1, 2, 3].into());
     assert_eq!(joiner.meet(&foreign), Err(GreetingError::OtherIdentity(3)));
-    joiner.meet(&member(3, &[1, 2, 3, 4], 8)).unwrap();
-    assert!(
-        joiner.reports.try_iter().any(|report| matches!(report, Report::PeerSeen { peer: 3, .. }))
-    );
+    joiner.meet(&member(3, ALL, 8)).unwrap();
+    let is_recorded = |report| matches!(report, Report::PeerSeen { peer: 3, .. });
+    assert!(joiner.reports.try_iter().any(is_recorded));
+}
+
+#[test]
+fn a_joining_node_takes_the_identity_only_from_the_sender_of_a_snapshot() {
+    let joiner = node(4, admission(&[], &[]));
+    let leader = member(1, &[1, 4], 8);
+    for channel in [Channel::Control, Channel::Log, Channel::Snapshot] {
+        let hello = leader.handshaker.hello(VERSION, 4, channel, Verdict::Welcome);
+        let received = leader.handshaker.greeting(4, Verdict::Welcome, None);
+        joiner.finish(hello, Some(received), false).unwrap();
+        let is_learned = matches!(joiner.reports.try_recv(), Ok(Report::IdentityLearned(_)));
+        assert_eq!(is_learned, channel == Channel::Snapshot, "{channel:?}");
+    }
 }
 
 #[test]
@@ -313,4 +319,12 @@ fn the_wiped_founder_of_a_rescued_cluster_stops_when_its_peers_reach_it() {
         matches!(wiped.reports.try_recv(), Ok(Report::Displaced { .. }))
     };
     assert_eq!([2, 3].map(is_stopped_by), [false, true]);
+}
+
+#[test]
+fn a_member_that_an_earlier_release_caught_up_takes_the_identity_from_another_member() {
+    let four = node(4, admission(&[], &[1, 2, 4]));
+    four.meet(&member(2, &[1, 2, 4], 8)).unwrap();
+    let is_learned = |report| matches!(report, Report::IdentityLearned(it) if it.number == 8);
+    assert!(four.reports.try_iter().any(is_learned));
 }
