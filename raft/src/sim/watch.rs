@@ -343,9 +343,13 @@ impl Checks {
             }
             self.elected(id, term)?;
         }
-        // The mirror does not contain entries that the core has yet to write.
-        if core.last_id() == log.last_id().unwrap_or_default() {
+        // The mirror lacks the core's unwritten entries. A leader on a full disk keeps them for long.
+        let written = log.last_id().unwrap_or_default();
+        let is_prefix = core.term_at(written.index) == Lookup::Present(written.term);
+        if core.last_id() == written || is_prefix {
             self.commits(id, term, commit)?;
+        }
+        if core.last_id() == written {
             self.check_active_configuration(id, core)?;
         }
         Ok(())
