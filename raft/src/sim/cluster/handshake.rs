@@ -19,6 +19,8 @@ use crate::{
 pub(super) struct Rejection {
     rejected: NodeId,
     verdict: Verdict,
+    /// The nodes belong to different clusters, so each rejects the other.
+    is_mutual: bool,
 }
 
 /// Connects `one` to `other`, exchanging hellos and rollback counters as a real connection does.
@@ -53,7 +55,7 @@ fn open_channel(
                     received: greets.then(|| receiver.greeting(sender.id, verdict, None)),
                 });
             }
-            return Some(Rejection { rejected: sender.id, verdict });
+            return Some(Rejection { rejected: sender.id, verdict, is_mutual: false });
         }
     }
     let first = one.greeting(other.id, Verdict::Welcome, None);
@@ -67,14 +69,16 @@ fn open_channel(
             received: (version >= VERSION).then_some(received),
         });
         Some(match result.err()? {
-            GreetingError::Rejected(_, verdict) => Rejection { rejected: own.id, verdict },
+            GreetingError::Rejected(_, verdict) => {
+                Rejection { rejected: own.id, verdict, is_mutual: false }
+            }
             GreetingError::RolledBack(_) => {
-                Rejection { rejected: own.id, verdict: Verdict::Incarnation }
+                Rejection { rejected: own.id, verdict: Verdict::Incarnation, is_mutual: false }
             }
             // One of the two is no member of the other's cluster.
             GreetingError::OtherFounders(_) | GreetingError::OtherIdentity(_) => {
                 let rejected = if own.knows(peer.id) { own.id } else { peer.id };
-                Rejection { rejected, verdict: Verdict::Stranger }
+                Rejection { rejected, verdict: Verdict::Stranger, is_mutual: true }
             }
         })
     });
@@ -125,8 +129,12 @@ impl SimCluster {
                 }
             }
         }
-        if let Some(Rejection { rejected, verdict }) = refused.filter(|_| !accepted) {
-            self.on_peer_rejected(rejected, verdict);
+        if let Some(Rejection { rejected, verdict, is_mutual }) = refused.filter(|_| !accepted) {
+            // A wiped founder commits alone, and a removed node misses a change of the identity.
+            let has_left =
+                |id: &NodeId| self.hosts[id].lost_state || self.checks.memberships.was_removed(*id);
+            let outsider = [from, to].into_iter().find(|id| is_mutual && has_left(id));
+            self.on_peer_rejected(outsider.unwrap_or(rejected), verdict);
         }
         if self.setting.identity_checks && accepted {
             self.check_admitted(from, to);
