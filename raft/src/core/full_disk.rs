@@ -2,8 +2,10 @@
 //!
 //! If all disks are full, a new leader could not commit the first entry of its term, and would serve
 //! no reads. The current leader therefore keeps the entries that its log has refused in memory, as
-//! during a slow write, and accepts no more. It still replicates them. If they commit, the followers
-//! have space for a quorum without it, and it steps down.
+//! during a slow write, and accepts no more. It still replicates them. If the followers store all of
+//! them, they have space for a quorum without it. It then commits those entries and steps down.
+
+use hardlog::Index;
 
 use super::{Core, LogView, Role};
 
@@ -24,8 +26,17 @@ impl<L: LogView> Core<L> {
         let needed = self.commit.max(self.configurations.newest().index);
         leader.refused_save == Some(self.saves.next_number())
             && leader.committed_in_term
-// Without a new entry, the followers could not show that they have space.
-&& self.log.tail_bytes() > 0
+            // Without a new entry, the followers could not show that they have space.
+            && self.log.tail_bytes() > 0
             && needed < self.log.tail_start()
+    }
+
+    /// Lowers the index that a quorum has `agreed` on, if it has only some of the refused entries.
+    /// The followers may then be full too, and a commit would make this leader step down.
+    pub(super) fn committable_index(&self, agreed: Index) -> Index {
+        match self.waits_for_space() && agreed < self.last_id().index {
+            true => agreed.min(self.log.tail_start() - 1),
+            false => agreed,
+        }
     }
 }

@@ -347,7 +347,7 @@ impl<L: LogView> Core<L> {
     /// only once that is durable.
     pub(super) fn advance_commit(&mut self) {
         let own = self.intact_index();
-        let Role::Leader(leader) = &mut self.role else { return };
+        let Role::Leader(leader) = &self.role else { return };
         let match_index =
             |id| if id == self.id { own } else { leader.peers.get(&id).map_or(0, |p| p.matched) };
         let membership = &self.configurations.newest().membership;
@@ -358,10 +358,12 @@ impl<L: LogView> Core<L> {
             }
             false => membership.agreed(match_index),
         };
+        let agreed = self.committable_index(agreed);
         let own_term = self.log.term_at(agreed) == Lookup::Present(self.term);
         if agreed <= self.commit || !(own_term || self.config.has(Mutation::OldTermCounted)) {
             return;
         }
+        let Role::Leader(leader) = &mut self.role else { return };
         leader.committed_in_term = true;
         while let Some((index, bytes)) = leader.uncommitted.front().copied() {
             if index > agreed {

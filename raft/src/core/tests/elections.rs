@@ -443,6 +443,25 @@ fn abandoning_unsaved_changes_is_like_a_restart() {
 }
 
 #[test]
+fn a_leader_with_a_full_disk_stays_while_its_followers_store_only_some_of_its_entries() {
+    let mut net = Net::new(3, Config::production(), 1);
+    net.elect(1);
+    let written = net.propose(1, "a");
+    net.settle();
+    let refused = [net.propose(1, "b"), net.propose(1, "c")];
+    let _ = net.core(1).ready();
+    assert!(net.core(1).wait_for_space());
+    for (id, commit) in [(refused[0], written), (refused[1], refused[1])] {
+        for from in [2, 3] {
+            let reply = Body::AppendReply(AppendReply::Accepted { matched: id.index });
+            net.core(1).step(message_from(from, 1, id.term, reply));
+        }
+        assert_eq!(net.core(1).commit(), commit.index);
+        assert_eq!(net.core(1).waits_for_space(), commit == written);
+    }
+}
+
+#[test]
 fn a_node_with_a_full_disk_delays_its_own_campaign_but_still_votes() {
     let mut net = Net::new(3, classic(), 1);
     net.core(1).abandon_unsaved("its disk is full");
