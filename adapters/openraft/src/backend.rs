@@ -104,6 +104,7 @@ impl Backend {
     }
 
     /// Records that a `Node` restricts the voting after a loss.
+    #[cfg(any(feature = "v0_9", feature = "v0_10"))]
     pub(crate) fn attach_node(&self) {
         self.has_node.store(true, Ordering::Relaxed);
     }
