@@ -113,7 +113,8 @@ fn followers_report_unresponsive_members_and_the_last_leader() {
     until("no member is reported as silent", || silent(&cluster, stays) == Some(vec![]));
     cluster.kill(gone);
     until("the stopped node is reported as silent", || silent(&cluster, stays) == Some(vec![gone]));
-    assert_eq!(silent(&cluster, leader), Some(vec![gone]));
+    // The leader publishes its own view only after it has sent the notice.
+    until("the leader reports it too", || silent(&cluster, leader) == Some(vec![gone]));
     cluster.restart(gone);
     until("the restarted node is no longer reported as silent", || {
         silent(&cluster, stays) == Some(vec![])
