@@ -37,6 +37,8 @@ impl SimCluster {
         host.initialized = disk.is_some();
         host.damaged = is_wrong;
         host.retired = false;
+        // A power cut of the other directory did not touch this one, which may hold unsynced data.
+        host.last_stop = End::Kill;
         let previous = std::mem::replace(&mut host.disk, disk.unwrap_or(empty));
         self.start(id);
         previous
