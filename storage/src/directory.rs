@@ -13,7 +13,7 @@ use std::{
 
 pub(crate) use crate::layout::BALLAST;
 use crate::{
-    entry::{Index, Term},
+    entry::{EntryId, Index, Term},
     error::{Error, Result},
     fs::{Dir, DirEntry, Fs, Kind, LockState, Process, is_known_to_lack, is_shortage},
     layout::{BALLAST_SCRATCH, Classified, SegmentId, SnapshotName, classify, segment_name},
@@ -92,6 +92,14 @@ impl Inventory {
     pub fn bytes(&self) -> u64 {
         let files = self.segments.values().chain(self.indexes.values());
         files.chain(self.snapshots.values()).chain(self.group_snapshots.values()).sum()
+    }
+
+    /// Returns whether the directory has the group's snapshot file for the entry `id`.
+    pub(crate) fn has_snapshot(&self, number: u32, id: EntryId) -> bool {
+        match number {
+            0 => self.snapshots.contains_key(&(id.index, id.term)),
+            _ => self.group_snapshots.contains_key(&(number, id.index, id.term)),
+        }
     }
 
     /// The snapshot files of all groups and their lengths, in the order of [`SnapshotName`].

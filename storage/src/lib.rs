@@ -194,6 +194,7 @@
 // A hidden module is public because it was released, or because other crates of this repository
 // use it. Each of its items that applications need has one page, at the root or in another module.
 mod aliases;
+mod assess;
 #[cfg(feature = "tools")]
 pub mod backup;
 #[doc(hidden)]

@@ -176,6 +176,8 @@ fn outside_fs(files: &[Source]) -> Vec<String> {
 
 fn impure(files: &[Source]) -> Vec<String> {
     let pure = [
+        "storage/src/assess/effect.rs",
+        "storage/src/assess/ledger",
         "storage/src/batch/",
         "storage/src/segment/header.rs",
         "storage/src/segment/verdict.rs",

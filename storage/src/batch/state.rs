@@ -211,6 +211,14 @@ impl LogState {
         Arc::make_mut(&mut self.slots).insert(key, slot);
     }
 
+    /// Returns the keys of the slots whose values fail authentication. `log_id` is that of the
+    /// group.
+    pub(crate) fn invalid_slots(&self, codec: &Codec, log_id: LogId) -> impl Iterator<Item = u64> {
+        let is_invalid =
+            move |(key, slot): &(&u64, &Slot)| slot.decode(codec, log_id, **key).is_err();
+        self.slots.iter().filter(is_invalid).map(|(key, _)| *key)
+    }
+
     /// Returns the slots of [`Class::Promise`].
     pub(crate) fn promise_slots(&self) -> impl Iterator<Item = (u64, &Slot)> {
         let slots = self.slots.iter().map(|(&key, slot)| (key, slot));

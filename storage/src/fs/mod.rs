@@ -17,6 +17,7 @@
 pub mod disk;
 mod holder;
 mod map;
+pub(crate) mod overlay;
 pub(crate) mod paced;
 mod process;
 pub(crate) mod reread;

@@ -22,12 +22,12 @@ use std::{
 };
 
 use crate::{
+    assess::finding::{Code, Finding, Severity},
     entry::{EntryId, Index},
     envelope::MasterKey,
     error::{Error, Result},
     fs::Fs,
     inspect::{
-        finding::{Code, Finding, Severity},
         live_entries::{LiveEntries, LiveItem, Plaintext},
         report::{Outcome, VerifyReport},
     },

@@ -13,6 +13,10 @@ use std::ops::{ControlFlow, RangeInclusive};
 pub use follow::follow;
 
 use crate::{
+    assess::{
+        finding::{Code, Finding, ReadFailure},
+        stored_entry::StoredEntry,
+    },
     batch::{
         Class, EntryRun, Section, SnapshotMark,
         groups::{GroupNumber, changes::GroupChanges, rows::StateRow},
@@ -25,10 +29,8 @@ use crate::{
     inspect::{
         changed::check_exists,
         envelopes::GroupDecoder,
-        finding::{Code, Finding, ReadFailure},
         report::{Role, SegmentReport, VerifyReport},
-        stored_entry::StoredEntry,
-        verify::{Verified, VerifyOptions, verify_with_segments},
+        verify::{Verified, VerifyOptions, verify_as_summary},
     },
     layout::{SegmentId, segment_name},
     segment::{
@@ -205,8 +207,8 @@ fn dump_to(
     let mut position = None;
     let quick = VerifyOptions::new().quick(true).group(options.group);
     let keys = (!options.stored).then_some(&options.keys[..]);
-    let Verified { mut report, codec, .. } = verify_with_segments(fs, quick, keys, &mut |_| {})?;
-    let codec = if options.stored { Codec::default() } else { codec };
+    let Verified { mut report, assessment, .. } = verify_as_summary(fs, quick, keys, &mut |_| {})?;
+    let codec = if options.stored { Codec::default() } else { assessment.codec };
     let mut options = options.clone();
     if let Some((tail, (_, next))) = options.tail.zip(report.summary.window) {
         let from = next.saturating_sub(tail);
@@ -231,7 +233,7 @@ fn dump_to(
         if let Err(e) = check_exists(fs, Dir::Root, &segment_name(segment.id))
             && !is_stopped
         {
-            troubles.push(ReadFailure::new(segment.file.clone(), e));
+            troubles.push(ReadFailure::new(segment.file.clone(), &e));
         }
         match read {
             Ok((next, stopped)) => {
@@ -240,7 +242,7 @@ fn dump_to(
             }
             // The segment was deleted by a trim after the directory was listed.
             Err(e) if e.is_not_found() => position = None,
-            Err(e) => troubles.push(ReadFailure::new(segment.file.clone(), e)),
+            Err(e) => troubles.push(ReadFailure::new(segment.file.clone(), &e)),
         }
     }
     if flow.is_continue() {

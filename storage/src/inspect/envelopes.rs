@@ -10,16 +10,15 @@
 use bytes::Bytes;
 
 use crate::{
-    batch::{Section, groups::GroupNumber},
+    assess::stored_entry::StoredEntry,
     directory::list_files,
-    entry::{EntryId, LogId},
+    entry::LogId,
     envelope::{Codec, Decoder, Encoding, MasterKey, Mode},
     error::{Result, unless_lost},
     fs::Fs,
-    inspect::stored_entry::StoredEntry,
     open,
     options::Options,
-    segment::{file::SegmentFile, header::SegmentHeader, scan::FoundBatch, walk::WalkEvent},
+    segment::{file::SegmentFile, header::SegmentHeader},
 };
 
 /// Checks that one of `keys` opens the log in `fs`, and returns that key. Returns `None` if the log
@@ -79,46 +78,4 @@ impl GroupDecoder {
         let envelope = Bytes::copy_from_slice(entry.payload);
         self.decoder.entry(self.log_id, entry.id, &envelope, Some(entry.checksum)).ok()
     }
-}
-
-/// An entry whose stored bytes match their CRC, but are not a valid envelope.
-pub(crate) struct InvalidEntry {
-    pub(crate) number: GroupNumber,
-    pub(crate) id: EntryId,
-    pub(crate) batch: FoundBatch,
-}
-
-/// Decodes all entries in the batch that `event` reports, and returns the invalid ones.
-pub(crate) fn invalid_entries(
-    codec: &Codec,
-    header: &SegmentHeader,
-    event: &WalkEvent<'_>,
-) -> Vec<InvalidEntry> {
-    let (at, bytes) = match event {
-        _ if codec.mode() == Mode::Plain => return Vec::new(),
-        WalkEvent::Batch(at, bytes, _) => (*at, *bytes),
-        WalkEvent::BadBody(bad) => (bad.at, bad.bytes),
-        _ => return Vec::new(),
-    };
-    let copy = Bytes::copy_from_slice(bytes);
-    let mut decoder = codec.decoder();
-    let mut invalid = Vec::new();
-    for section in header.format.sections(&at.header, bytes).map_while(Result::ok) {
-        let number = section.number;
-        let log_id = header.log_id.of_group(section.number);
-        let mut check = |StoredEntry { id, payload, checksum, is_intact, .. }| {
-            let envelope = copy.slice_ref(payload);
-            if is_intact && decoder.entry(log_id, id, &envelope, Some(checksum)).is_err() {
-                invalid.push(InvalidEntry { number, id, batch: *at });
-            }
-        };
-        if let Section::Entries(run) | Section::Rewrite(run) = &section.body {
-            for i in 0..run.count {
-                check(StoredEntry::in_run(at, &copy, run, i));
-            }
-        } else if let Some(refill) = StoredEntry::in_refill(at, &copy, section.body) {
-            check(refill);
-        }
-    }
-    invalid
 }

@@ -22,48 +22,41 @@
 //! Inspection takes no lock, writes nothing, maps no file and needs only read permission. It works
 //! on a running node, on a read-only mount and on forensic copies. It continues past damage and
 //! reports the region that it skipped. Its memory use depends on the number of segments and groups
-//! and on the largest batch, not on the size of the log.
+//! and on the newest segment, not on the size of the log.
 //!
 //! Inspection cannot get a consistent view of a log that is being written, so it confirms errors by
 //! reading such a log again. To fix damage, see [`repair`](crate::repair). To dump a log or to
 //! compare replicas, use `wal-tool`, which can print JSON.
 
-// Inspection shares the codecs, the segment reader and the retention rules with the open path, so
-// that the two cannot interpret the format differently.
-
-mod analyze;
-pub(crate) mod chain;
 mod changed;
-pub(crate) mod contribution;
 mod diff;
 mod dump;
 pub(crate) mod envelopes;
-mod finding;
+mod files;
 mod hex;
-mod indexed_gaps;
-pub(crate) mod ledger;
 mod live_entries;
-pub(crate) mod overlay;
-pub(crate) mod prefetch;
 mod report;
-pub(crate) mod salvage;
-mod scan;
 mod single_file;
 mod snapshots;
 mod stats;
-mod stored_entry;
+mod summarize;
 #[cfg(test)]
 mod tests;
 mod verify;
 
+#[cfg(feature = "tools")]
+pub(crate) use self::verify::{Verified, verify_for_reading};
 pub use self::{
-    finding::{Code, Finding, ReadFailure, Severity},
     live_entries::{LiveEntries, LiveEntry, LiveItem},
     report::{
-        Condition, Contents, GroupSummary, Outcome, Role, SegmentReport, SnapshotReport, Summary,
+        Condition, GroupSummary, Outcome, Role, SegmentReport, SnapshotReport, Summary,
         VerifyReport,
     },
     verify::{Progress, VerifyOptions, verify, verify_with_keys},
+};
+pub use crate::assess::{
+    contents::Contents,
+    finding::{Code, Finding, ReadFailure, Severity},
 };
 pub use crate::directory::{Inventory, list_files};
 

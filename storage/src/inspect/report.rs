@@ -6,12 +6,15 @@ use std::{fmt, path::PathBuf, time::Duration};
 use bytes::Bytes;
 
 use crate::{
+    assess::{
+        contents::Contents,
+        finding::{Code, Finding, ReadFailure, Severity},
+    },
     batch::{Class, SnapshotMark, groups::GroupNumber},
-    entry::{EntryId, Index, LogId, Term},
+    entry::{EntryId, Index, LogId},
     envelope::{KeyId, Mode},
     fs::LockState,
     hard_state::{HardState, data_loss::DataLoss},
-    inspect::finding::{Code, Finding, ReadFailure, Severity},
     layout::SegmentId,
 };
 
@@ -202,24 +205,6 @@ pub struct SnapshotReport {
     pub marked: bool,
     /// Whether its header and trailer are valid and, if it was read in full, all its chunks.
     pub sound: bool,
-}
-
-/// Counts from scanning a segment.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Contents {
-    /// The lowest and highest entry index, including truncated entries.
-    pub indexes: Option<(Index, Index)>,
-    /// Lowest and highest term of the entries.
-    pub terms: Option<(Term, Term)>,
-    /// The number of batches, excluding State and markers.
-    pub batches: u64,
-    /// The number of markers.
-    pub markers: u64,
-    /// The number of entries.
-    pub entries: u64,
-    /// The stored size of the entries' payloads, in bytes.
-    pub bytes: u64,
 }
 
 /// The overall result of a verification. The discriminant is the exit code of `wal-tool`.

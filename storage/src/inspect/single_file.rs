@@ -15,8 +15,7 @@ use std::{
 use crate::{
     batch::PAGE,
     error::{Error, Result},
-    fs::{Access, Dir, DirEntry, File, Fs, Kind, LockState, read_full},
-    inspect::overlay::read_only,
+    fs::{Access, Dir, DirEntry, File, Fs, Kind, LockState, overlay::read_only, read_full},
     layout::{Classified, classify, segment_name},
     segment::header::{BATCHES_OFFSET, SEGMENT_MAGIC, SegmentHeader},
 };

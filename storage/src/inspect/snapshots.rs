@@ -1,16 +1,14 @@
 //! Verifies snapshot files and checks them against each group's latest snapshot mark.
 
 use crate::{
+    assess::finding::{Code, Finding, ReadFailure, Severity},
     batch::groups::GroupNumber,
     directory::Inventory,
     entry::EntryId,
     envelope::{Codec, Mode},
     error::{Damage, Error, Evidence, Reason},
     fs::{Dir, Fs},
-    inspect::{
-        finding::{Code, Finding, ReadFailure, Severity},
-        report::{SnapshotReport, VerifyReport},
-    },
+    inspect::report::{SnapshotReport, VerifyReport},
     layout::SnapshotName,
     snapshot::{SnapshotReader, format::HEADER_LEN},
 };
@@ -48,16 +46,6 @@ pub(crate) fn check(
         read(&file.name, file_len);
         report.snapshots.push(file);
     }
-    let fs = access.fs;
-    for group in report.groups.iter().filter(|_| !fs.is_part()) {
-        let number = group.number;
-        if let Some(mark) = group.log.mark.filter(|mark| !inventory.has_snapshot(number, mark.id)) {
-            let name = SnapshotName::new(number, mark.id).file_name();
-            let path = fs.file_path(Dir::Snapshots, &name);
-            let detail = "the log requires this snapshot and cannot be opened without it";
-            report.findings.push(Finding::error(Code::W502, path, detail).for_group(number));
-        }
-    }
 }
 
 /// Verifies the checksums of a snapshot file whose directory has no segment. Nothing says which log
@@ -82,7 +70,7 @@ fn check_lone_file(
             report.findings.push(finding.at(damage.offset, 0));
         }
         Err(e) => {
-            report.troubles.push(ReadFailure::new(fs.file_path(Dir::Snapshots, &file.name), e))
+            report.troubles.push(ReadFailure::new(fs.file_path(Dir::Snapshots, &file.name), &e))
         }
     }
 }
@@ -137,7 +125,7 @@ fn check_file(
         }
         // The file was deleted after the directory was listed.
         Err(e) if e.is_not_found() && !file.marked => {}
-        Err(e) => report.troubles.push(ReadFailure::new(path, e)),
+        Err(e) => report.troubles.push(ReadFailure::new(path, &e)),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Verifies a log: reads its files and combines the results into one report.
 //!
-//! `chain` and `scan` read the segments, `analyze` combines the results, and `snapshots` checks the
+//! `assess` reads the segments, `summarize` presents the result, and `snapshots` checks the
 //! snapshot files. If the log is in use, verification is repeated when it finds problems, and only
 //! those that appear in every pass are reported.
 //!
@@ -9,19 +9,22 @@
 use std::{collections::BTreeSet, time::Instant};
 
 use crate::{
-    directory::list_files,
+    assess::{
+        Assessment, Depth, Request,
+        finding::{Finding, ReadFailure, Severity},
+        headers::SegmentHeaders,
+    },
+    directory::{Inventory, list_files},
     envelope::{Codec, MasterKey, Mode},
     error::Result,
     fs::{Fs, Uncached},
     inspect::{
-        analyze::{Analyzer, conclude},
-        chain::{ChainScan, SegmentHeaders},
         envelopes::unlock,
-        finding::{Finding, ReadFailure, Severity},
-        prefetch::{ScanDepth, ScannedSegment},
         report::VerifyReport,
         snapshots::{self, SnapshotAccess},
+        summarize::{conclude, finish, summarize},
     },
+    layout::segment_name,
     options::Options,
 };
 
@@ -131,7 +134,7 @@ pub fn verify(
     options: VerifyOptions,
     progress: &mut dyn FnMut(Progress<'_>),
 ) -> Result<VerifyReport> {
-    verify_with_segments(fs, options, None, progress).map(|verified| verified.report)
+    verify_as_summary(fs, options, None, progress).map(|verified| verified.report)
 }
 
 /// Like [`verify`], but also authenticates the metadata slots of an encrypted log, and the entries
@@ -145,27 +148,40 @@ pub fn verify_with_keys(
     keys: &[MasterKey],
     progress: &mut dyn FnMut(Progress<'_>),
 ) -> Result<VerifyReport> {
-    verify_with_segments(fs, options, Some(keys), progress).map(|verified| verified.report)
+    verify_as_summary(fs, options, Some(keys), progress).map(|verified| verified.report)
 }
 
-/// A report, with what is needed to read the log that it describes.
+/// A report, with the assessment and the list of files that it describes.
 pub(crate) struct Verified {
     pub(crate) report: VerifyReport,
-    /// The scanned segments of the chain, newest first.
-    pub(crate) segments: Vec<ScannedSegment>,
-    /// Decodes nothing if the report is [`unauthenticated`](VerifyReport::unauthenticated).
-    pub(crate) codec: Codec,
+    /// Its codec decodes nothing if the report is [`unauthenticated`](VerifyReport::unauthenticated).
+    pub(crate) assessment: Assessment,
+    pub(crate) inventory: Inventory,
 }
 
 /// Runs [`verify_with_keys`], or [`verify`] if `keys` is `None`.
-pub(crate) fn verify_with_segments(
+pub(super) fn verify_as_summary(
     fs: &dyn Fs,
     options: VerifyOptions,
     keys: Option<&[MasterKey]>,
     progress: &mut dyn FnMut(Progress<'_>),
 ) -> Result<Verified> {
+    repeat(|| verify_once(fs, options, keys, true, progress))
+}
+
+/// Like [`verify_with_keys`], for a caller that reads the entries that the assessment locates.
+pub(crate) fn verify_for_reading(
+    fs: &dyn Fs,
+    options: VerifyOptions,
+    keys: &[MasterKey],
+) -> Result<Verified> {
+    repeat(|| verify_once(fs, options, Some(keys), false, &mut |_| {}))
+}
+
+/// Runs `verify_once` until its findings are confirmed.
+fn repeat(mut verify_once: impl FnMut() -> Result<Verified>) -> Result<Verified> {
     let started = Instant::now();
-    let mut verified = verify_once(fs, options, keys, progress)?;
+    let mut verified = verify_once()?;
     for pass in 1..PASSES_MAX {
         let report = &verified.report;
         // A segment that the writer deletes during a pass can cause a false warning. The same
@@ -175,7 +191,7 @@ pub(crate) fn verify_with_segments(
             break;
         }
         // The writer creates, extends and deletes files during a pass, so errors must be confirmed.
-        let again = verify_once(fs, options, keys, progress)?;
+        let again = verify_once()?;
         verified = Verified { report: keep_repeated_findings(report, again.report), ..again };
     }
     conclude(&mut verified.report);
@@ -204,6 +220,7 @@ fn verify_once(
     fs: &dyn Fs,
     options: VerifyOptions,
     keys: Option<&[MasterKey]>,
+    is_summary: bool,
     progress: &mut dyn FnMut(Progress<'_>),
 ) -> Result<Verified> {
     let device = Uncached::new(fs);
@@ -225,24 +242,23 @@ fn verify_once(
         _ => Codec::default(),
     };
     let threads = options.thread_count();
-    let depth = if options.quick { ScanDepth::Quick } else { ScanDepth::Full(&codec) };
-    let chain = ChainScan::walk(fs, &headers, depth, threads, &mut |path, len| {
-        read(&path.file_name().unwrap_or_default().to_string_lossy(), len);
-    });
-    let mut analyzer = Analyzer::new(fs, &found, &chain, &codec, options.quick);
-    analyzer.analyze(options.group)?;
-    snapshots::check(
-        SnapshotAccess { fs: snapshot_fs, codec: &codec, quick: quick_snapshots },
-        &found,
-        &mut analyzer.report,
-        &mut read,
-    );
-    let mut report = analyzer.finish();
+    let depth = if options.quick { Depth::Quick } else { Depth::Entries };
+    let request = Request { threads, is_summary, ..Request::new(fs, &found, &codec, depth) };
+    let assessment = request.run_with(headers, &mut |id, len| read(&segment_name(id), len));
+    let mut report = summarize(fs, &found, &assessment, options.group)?;
+    report.quick = options.quick;
+    for name in &found.irregular {
+        let file = fs.root().join(name);
+        let message = format!("{}: not a regular file", file.display());
+        report.troubles.push(ReadFailure::Io { file, message });
+    }
+    let access = SnapshotAccess { fs: snapshot_fs, codec: &codec, quick: quick_snapshots };
+    snapshots::check(access, &found, &mut report, &mut read);
+    finish(fs, &assessment, &mut report);
     report.cached = device.has_used_cache();
     let after = fs.lock_state();
     if after.may_be_live() {
         report.lock = after;
     }
-    let segments = chain.segments;
-    Ok(Verified { report, segments, codec })
+    Ok(Verified { report, assessment, inventory: found })
 }

@@ -1,259 +1,183 @@
-//! Determines which groups are corrupt, and keeps what is known about them.
+//! Applies the assessment of a damaged directory to the logs that an open has indexed.
 //!
-//! ```text
-//!   gaps ─▶ find the groups that wrote there ─▶ mark them corrupt; keep their earlier state
-//!                                            ╰▶ groups unknown: the open fails
-//! ```
-//!
-//! Used by `open` and `sealed`, on top of `batch::groups::attribution`. Does no I/O.
+//! An open that meets nothing unexpected needs no assessment. Otherwise it asks for one, which
+//! decides whether the directory opens, which groups are corrupt and which entries are faulty.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
+    faulty::Suspects,
     outline::SegmentOutline,
     replay::ReplayState,
-    sealed::{Chain, LostSegment},
+    report::{MissingMarkers, RecoveryReport},
+    sealed::Chain,
 };
 use crate::{
-    batch::{
-        groups::{
-            GroupNumber,
-            attribution::{GapAttribution, LostRange},
-            corruption::{CorruptGroups, GroupCorruption},
-            hard_states::LiveGroup,
-            rows::StateRow,
-        },
-        hard_state::GroupHardState,
-        state::LogState,
+    assess::{
+        Assessment, Depth, Request,
+        defect::{Defect, Scope},
+        effect::Effect,
+        finding::Code,
+    },
+    batch::groups::{
+        GroupNumber,
+        corruption::{CorruptGroups, GroupCorruption},
     },
     directory::Inventory,
-    entry::{EntryId, Index},
     envelope::{Codec, Mode},
     error::{Error, Evidence, Reason, Result},
     fs::{Dir, Fs},
     group::Version,
     layout::{SegmentId, snapshot_name},
-    segment::{Segment, file::SegmentFile, segment_path},
+    options::{OnDamage, Options},
+    segment::{Segment, segment_path},
 };
 
-impl SegmentOutline {
-    /// Collects the evidence about which groups wrote the batches that are missing in this segment.
-    pub(super) fn gap_attribution(&self) -> GapAttribution {
-        let mut attribution = GapAttribution::default();
-        attribution.begin_segment();
-        for row in self.rows.values().filter(|row| row.number != 0 || !self.lost.group0_row) {
-            attribution.observe_row(row.number, row.last_write_seq);
-        }
-        let mut gaps = self.lost.gaps.iter().copied().peekable();
-        while let Some(gap) = gaps.next_if(|gap| gap.prev_seq.is_none()) {
-            attribution.add_gap(gap);
-        }
-        attribution.end_state();
-        let mut markers = self.lost.markers.iter().peekable();
-        for item in self.batches.iter() {
-            while let Some(gap) = gaps.next_if(|gap| gap.from <= item.offset) {
-                attribution.add_gap(gap);
-            }
-            if let Some(changes) = &item.changes {
-                attribution.observe(item.seq, changes);
-            }
-            if let Some((_, marker)) = markers.next_if(|(offset, _)| *offset == item.offset) {
-                attribution.observe(item.seq, marker);
-            }
-        }
-        for gap in gaps {
-            attribution.add_gap(gap);
-        }
-        attribution
+/// The assessment of the directory that is being opened, which is made only if it is needed.
+pub(super) struct Damage<'a> {
+    request: Request<'a>,
+    assessment: Option<Assessment>,
+}
+
+impl<'a> Damage<'a> {
+    pub(super) fn new(
+        fs: &'a dyn Fs,
+        inventory: &'a Inventory,
+        codec: &'a Codec,
+        options: &Options,
+    ) -> Self {
+        let request = Request::new(fs, inventory, codec, Depth::Quick);
+        let needs_snapshots = options.needs_snapshot;
+        Self { request: Request { needs_snapshots, is_summary: true, ..request }, assessment: None }
     }
 
-    /// Marks the groups that lost batches in the gaps of the newest segment.
+    /// Assesses the directory if the open has met something unexpected.
     ///
     /// # Errors
-    /// `Corrupt` if the groups that wrote in a gap cannot be determined.
-    pub(super) fn attribute_gaps(&mut self, found: &SegmentFile) -> Result<()> {
-        if !self.lost.is_any() {
+    /// `Corrupt` if the directory cannot be opened; `Io`.
+    pub(super) fn assess_if(&mut self, is_unexpected: bool) -> Result<()> {
+        if !is_unexpected || self.assessment.is_some() {
             return Ok(());
         }
-        let attribution = self.gap_attribution();
-        if let Some(gap) = attribution.first_unattributed() {
-            let default_cause = (Reason::State, Evidence::BornEnd(found.header.initial_synced_len));
-            let (reason, evidence) = self.lost.first.unwrap_or(default_cause);
-            return Err(Error::corrupt(&found.path, gap.from, reason, evidence).unattributed());
-        }
-        let affected = attribution
-            .affected_groups()
-            .iter()
-            .map(|(&number, gap)| (number, GroupCorruption::of_gap(gap)));
-        self.mark_corrupt(found.header.id, affected);
-        Ok(())
+        let assessment = self.assessment.insert(self.request.run());
+        assessment.troubles.check()?;
+        assessment.refusal().map_or(Ok(()), |defect| Err(defect.error()))
     }
 
-    /// Marks the `affected` groups as corrupt, along with those that have a corrupt metadata slot.
-    /// If a group's State row is lost, builds a substitute from what is still known.
+    /// Marks the groups that cannot be opened as corrupt. `end` is the end of valid data.
+    ///
+    /// # Errors
+    /// As [`Self::assess_if`].
     pub(super) fn mark_corrupt(
         &mut self,
-        segment: SegmentId,
-        affected: impl IntoIterator<Item = (GroupNumber, GroupCorruption)>,
-    ) {
-        let slots = self.lost.slots.iter().map(|&(number, offset)| {
-            (number, GroupCorruption { segment, offset, reason: Reason::Payload })
-        });
-        for (number, corruption) in affected.into_iter().chain(slots) {
-            let known = self.corrupt_groups.entry(number).or_insert(corruption);
-            *known = if corruption.offset < known.offset { corruption } else { *known };
-        }
-        let row = |number, key, first: Index, hard_state: &GroupHardState| {
-            let mut state = LogState::new(first);
-            hard_state.copy_to(&mut state);
-            StateRow { number, key, state, ..StateRow::default() }
+        logs: &mut ReplayState,
+        chain: &Chain,
+        end: u64,
+    ) -> Result<()> {
+        let Request { inventory, codec, needs_snapshots, .. } = self.request;
+        let log_id = logs.segment.header.log_id;
+        let is_unexpected = |(number, Version { state, index, .. }): (GroupNumber, &Version)| {
+            let has_invalid_slot = codec.mode() == Mode::Encrypted
+                && state.invalid_slots(codec, log_id.of_group(number)).next().is_some();
+            let lacks_snapshot = needs_snapshots
+                && state.mark.is_some_and(|mark| !inventory.has_snapshot(number, mark.id));
+            has_invalid_slot || lacks_snapshot || !index.covers(state.first, state.next)
         };
-        if self.lost.group0_row {
-            self.rows.insert(0, row(0, 0, 1, &self.hard_states.group0));
-            let at = self.lost.gaps.first().map(GroupCorruption::of_gap);
-            self.corrupt_groups.extend(at.map(|corruption| (0, corruption)));
-            self.lost.rows.push(0);
-        }
-        for (&number, corruption) in
-            self.corrupt_groups.iter().filter(|(_, corruption)| corruption.reason == Reason::State)
-        {
-            let Some(LiveGroup { created, hard_state }) = self.hard_states.others.get(&number)
-            else {
-                continue;
-            };
-            if corruption.segment == segment && !self.rows.contains_key(&number) {
-                self.rows.insert(number, row(number, created.key, created.first, hard_state));
-                self.lost.rows.push(number);
+        let is_unexpected = logs.usable().any(is_unexpected);
+        self.assess_if(is_unexpected)?;
+        let Some(assessment) = &self.assessment else { return Ok(()) };
+        for (&number, &cause) in &assessment.newly_corrupt {
+            if logs.get(number).is_some() {
+                logs.corrupt_groups.entry(number).or_insert(cause);
             }
         }
+        logs.check_indexes(chain, end)
     }
 
-    /// Returns the groups marked corrupt by their State rows or by [`Self::mark_corrupt`].
-    pub(super) fn all_corrupt_groups(&self) -> CorruptGroups {
-        let recorded = self.rows.values().filter_map(|row| Some((row.number, row.corruption?)));
-        let mut all = self.corrupt_groups.clone();
-        // A group that was corrupt already keeps its first cause.
-        all.extend(recorded);
-        all
-    }
-}
-
-impl GroupCorruption {
-    /// Returns the corruption to record for a group that lost data in `gap`.
-    pub(crate) const fn of_gap(gap: &LostRange) -> Self {
-        let reason = if gap.prev_seq.is_none() { Reason::State } else { Reason::BatchHead };
-        Self { segment: gap.segment, offset: gap.from, reason }
-    }
-}
-
-impl Inventory {
-    /// Returns whether the directory has the group's snapshot file for the entry `id`.
-    pub(crate) fn has_snapshot(&self, number: GroupNumber, id: EntryId) -> bool {
-        match number {
-            0 => self.snapshots.contains_key(&(id.index, id.term)),
-            _ => self.group_snapshots.contains_key(&(number, id.index, id.term)),
+    /// Returns the entries with corrupt payloads, and the segments that need the damage flag.
+    ///
+    /// # Errors
+    /// `Corrupt` if there is such an entry under `OnDamage::Refuse`.
+    pub(super) fn suspects(&self, chain: &Chain, on_damage: OnDamage) -> Result<Suspects> {
+        let flagged = chain.segments.iter().filter(|it| it.is_flagged).map(|it| it.segment.id());
+        let mut found =
+            Suspects { entries: Vec::new(), segments: Vec::new(), flagged: flagged.collect() };
+        let Some(assessment) = &self.assessment else { return Ok(found) };
+        if on_damage == OnDamage::Refuse {
+            check_payloads(&assessment.defects)?;
         }
+        // A scan would miss batches that the index file of such a segment describes.
+        let lossy = assessment.defects.iter().filter(|defect| defect.scope.writers().is_some());
+        let lossy = lossy.map(|defect| defect.site.segment);
+        let unscanned = assessment.segments.iter().filter(|segment| segment.counts.is_none());
+        let lossy = lossy.chain(unscanned.map(|segment| segment.header.id));
+        found.segments.extend(lossy.filter(|id| found.flagged.contains(id)));
+        for (&number, log) in &assessment.logs {
+            for (id, location) in log.ledger.faulty_entries() {
+                found.entries.push((number, id));
+                found.segments.push(location.segment);
+            }
+        }
+        Ok(found)
     }
+
+    /// Adds the damage that has no effect to `report`.
+    pub(super) fn report_harmless(&self, report: &mut RecoveryReport) {
+        let defects = self.assessment.iter().flat_map(|assessment| &assessment.defects);
+        let mut batches = BTreeMap::new();
+        for Defect { site, finding, evidence, effect, .. } in defects {
+            if finding.code == Code::W102 {
+                let file = finding.file.clone();
+                let to = finding.offset + finding.len;
+                let missing =
+                    MissingMarkers { file, from: finding.offset, to, evidence: *evidence };
+                report.missing_markers.push(missing);
+            } else if finding.len > 0 && !finding.is_not_zero() {
+                *batches.entry(site).or_insert(true) &= *effect == Effect::Harmless;
+            }
+        }
+        report.harmless_damage = batches.values().filter(|is_harmless| **is_harmless).count();
+    }
+}
+
+/// Fails with the first batch that has corrupt payloads of live entries.
+fn check_payloads(defects: &[Defect]) -> Result<()> {
+    let mut live = defects.iter().filter_map(|defect| match defect.scope {
+        Scope::Payload(_, id) if defect.effect != Effect::Harmless => Some((defect, id.index)),
+        _ => None,
+    });
+    let Some((defect, first)) = live.next() else { return Ok(()) };
+    let in_batch = live.take_while(|(other, _)| other.site == defect.site);
+    let last = in_batch.last().map_or(first, |(_, index)| index);
+    Err(defect.error().with_entries(Some((first, last))))
 }
 
 impl ReplayState {
-    /// Marks a group as corrupt if it depends on a corrupt part of a sealed segment. Returns the
-    /// number of corruptions that affect no live data.
-    pub(super) fn check_sealed(&mut self, chain: &Chain) -> usize {
-        let mut harmless = 0;
-        for (&number, &corruption) in
-            chain.segments.iter().flat_map(|sealed| &sealed.damage.corrupt_groups)
-        {
-            self.mark_corrupt(corruption, |other| other == number);
-            harmless += usize::from(!self.corrupt_groups.contains_key(&number));
-        }
-        for LostSegment { corruption, writers } in &chain.lost {
-            self.mark_corrupt(*corruption, |number| writers.may_include(number));
-        }
-        harmless
+    /// Returns the logs of the groups that are not corrupt.
+    fn usable(&self) -> impl Iterator<Item = (GroupNumber, &Version)> {
+        self.iter().filter(|(number, _)| !self.corrupt_groups.contains_key(number))
     }
 
-    /// Marks each group selected by `is_affected` as corrupt if it is missing entries or has live
-    /// entries in or before the corrupt segment. Newer segments fully describe the other groups.
-    fn mark_corrupt(
-        &mut self,
-        corruption: GroupCorruption,
-        is_affected: impl Fn(GroupNumber) -> bool,
-    ) {
-        let affected = self.select(|number, Version { state, index, .. }| {
-            let is_old = || index.oldest().is_some_and(|oldest| oldest <= corruption.segment);
-            is_affected(number) && (is_old() || !index.covers(state.first, state.next))
-        });
-        self.mark_all(affected, corruption);
-    }
-
-    /// Marks the groups that are missing entries as corrupt. `offset` is the end of valid data.
-    ///
-    /// # Errors
-    /// `Corrupt` if there is such a group and the format cannot mark it.
-    pub(super) fn check_entries(&mut self, offset: u64) -> Result<()> {
-        let incomplete = self.select(|_, log| !log.index.covers(log.state.first, log.state.next));
+    /// Keeps a log from opening whose index cannot serve all of its entries. The assessment has
+    /// normally marked it already, but it does not apply all of the writer's rules.
+    fn check_indexes(&mut self, chain: &Chain, end: u64) -> Result<()> {
         let Segment { header, path, .. } = &*self.segment;
         let reason = Reason::Entries;
-        if let Some(log) = incomplete.first().and_then(|&number| self.get(number)) {
-            let indexes = log.state.next.checked_sub(1).map(|last| (log.state.first, last));
-            let corrupt = || Error::corrupt(path, offset, reason, Evidence::Chain);
-            header.confine(|| corrupt().with_entries(indexes))?;
+        let cause = |(number, Version { state, index, .. }): (GroupNumber, &Version)| {
+            let mut stops = chain.segments.iter().filter_map(|sealed| sealed.stopped.get(&number));
+            let rejected = stops.find(|stop| {
+                stop.reason == reason && index.oldest().is_some_and(|oldest| oldest <= stop.segment)
+            });
+            let missing = GroupCorruption { segment: header.id, offset: end, reason };
+            let missing = (!index.covers(state.first, state.next)).then_some(missing);
+            Some((number, rejected.copied().or(missing)?))
+        };
+        let incomplete: CorruptGroups = self.usable().filter_map(cause).collect();
+        if !incomplete.is_empty() {
+            header.confine(|| Error::corrupt(path, end, reason, Evidence::Chain))?;
         }
-        self.mark_all(incomplete, GroupCorruption { segment: header.id, offset, reason });
+        self.corrupt_groups.extend(incomplete);
         Ok(())
-    }
-
-    /// Marks a group as corrupt if the current value of one of its slots fails authentication. An
-    /// older value is not used instead, because the slot may hold a vote. `offset` is the end of
-    /// valid data.
-    ///
-    /// # Errors
-    /// As [`Self::check_entries`].
-    pub(super) fn check_slots(&mut self, codec: &Codec, offset: u64) -> Result<()> {
-        if codec.mode() != Mode::Encrypted {
-            return Ok(());
-        }
-        let Segment { header, path, .. } = &*self.segment;
-        let reason = Reason::Envelope;
-        let affected = self.select(|number, log| {
-            let log_id = header.log_id.of_group(number);
-            log.state.slots.iter().any(|(&key, slot)| slot.decode(codec, log_id, key).is_err())
-        });
-        if !affected.is_empty() {
-            header.confine(|| Error::corrupt(path, offset, reason, Evidence::ValidChecksum))?;
-        }
-        self.mark_all(affected, GroupCorruption { segment: header.id, offset, reason });
-        Ok(())
-    }
-
-    /// Marks a group as corrupt if the file that its snapshot mark names is missing. Such a group
-    /// is corrupt only while the file is missing, because this cause is not stored in State.
-    ///
-    /// # Errors
-    /// As [`Self::check_entries`].
-    pub(super) fn check_snapshots(&mut self, fs: &dyn Fs, inventory: &Inventory) -> Result<()> {
-        let affected = self.select(|number, log| {
-            log.state.mark.is_some_and(|mark| !inventory.has_snapshot(number, mark.id))
-        });
-        if !affected.is_empty() {
-            self.segment.header.confine(|| self.missing_snapshot(fs))?;
-        }
-        let segment = self.segment.id();
-        let reason = Reason::MissingSnapshot;
-        self.mark_all(affected, GroupCorruption { segment, offset: 0, reason });
-        Ok(())
-    }
-
-    fn select(&self, is_selected: impl Fn(GroupNumber, &Version) -> bool) -> Vec<GroupNumber> {
-        self.iter().filter_map(|(number, log)| is_selected(number, log).then_some(number)).collect()
-    }
-
-    /// Marks the groups as corrupt. A group that is corrupt already keeps its first cause.
-    fn mark_all(&mut self, numbers: Vec<GroupNumber>, corruption: GroupCorruption) {
-        for number in numbers {
-            self.corrupt_groups.entry(number).or_insert(corruption);
-        }
     }
 
     /// Fails if group 0 is corrupt.
@@ -295,10 +219,10 @@ impl ReplayState {
     ) -> BTreeSet<SegmentId> {
         let mut quarantined: BTreeSet<SegmentId> =
             self.newly_corrupt(outline).values().map(|corruption| corruption.segment).collect();
-        if let Some(last) = chain.lost.last() {
+        if let Some(lost) = chain.oldest_lost {
             let in_chain: BTreeSet<_> = chain.segments.iter().map(|it| it.segment.id()).collect();
-            let oldest = outline.hard_states.shared.oldest_segment.min(last.corruption.segment);
-            let before = segments.range(oldest..last.corruption.segment).map(|(&id, _)| id);
+            let oldest = outline.hard_states.shared.oldest_segment.min(lost);
+            let before = segments.range(oldest..lost).map(|(&id, _)| id);
             quarantined.extend(before.filter(|id| !in_chain.contains(id)));
         }
         quarantined.retain(|id| segments.contains_key(id));

@@ -24,7 +24,7 @@ impl IndexBuilders {
     pub(super) fn of(outline: &SegmentOutline) -> Self {
         let builders = outline.rows.iter().map(|(&number, row)| {
             // State may not tell where a corrupt log ends, and a repair may need all its entries.
-            let is_corrupt = row.corruption.is_some() || outline.lost.rows.contains(&number);
+            let is_corrupt = row.corruption.is_some() || outline.lost_rows.contains(&number);
             (number, EntryIndexBuilder::new(if is_corrupt { Index::MAX } else { row.state.next }))
         });
         Self(builders.collect())

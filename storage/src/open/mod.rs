@@ -7,14 +7,14 @@
 //!
 //! The successor starts with a State record as of the sealed length of the old segment. It then
 //! contains a copy of the batches between that point and the end of valid data, and the latest hard
-//! state. `outline` and `sealed` do the reading; `commit` and `write::successor` the writing.
+//! state. `outline` and `sealed` do the reading; `commit` and `write::successor` the writing. If the
+//! reading meets damage, `damage` asks `assess` what it means.
 //!
 //! INVARIANT: before the rename, only `LOCK` and temporary files (`tmp/`, `snapshots/*.part`) are
 //! modified, so an interrupted recovery can be repeated with the same result. On a full disk,
 //! `commit` also deletes files that recovery does not need. See "Opening" in docs/format.md.
 
 pub(crate) mod batch_list;
-pub(crate) mod chain;
 mod commit;
 mod damage;
 mod faulty;
@@ -25,7 +25,6 @@ pub(crate) mod preserved;
 pub(crate) mod replay;
 pub(crate) mod report;
 mod sealed;
-pub(crate) mod tail;
 mod truncated_snapshots;
 mod unmarked_snapshots;
 
@@ -36,26 +35,28 @@ use std::{any::Any, collections::BTreeSet, sync::Arc, time::Instant};
 use bytes::Bytes;
 
 use crate::{
+    assess::{effect::tail_loss, records::losses_in},
     batch::{
-        BadPayload, PAGE,
+        PAGE,
         change::Change,
         groups::{GroupNumber, changes::GroupChanges, corruption::CorruptGroups, state_bytes_of},
         vectored::CachedBytes,
     },
     directory::{Inventory, is_log, lock, occupied},
-    entry::{EntryId, LogId},
+    entry::LogId,
     envelope::Codec,
     error::{Error, Evidence, Reason, Result},
     fs::{Dir, Fs, LockState, disk::is_unreadable, reread::Reread},
     group::{Version, index::load::read_sealed_end},
-    hard_state::slots::RECOVERY_SLOT,
+    hard_state::{data_loss::DataLoss, slots::RECOVERY_SLOT},
     layout::SegmentId,
     metrics,
     open::{
         batch_list::BatchRecord,
         commit::{clean_tmp, commit},
+        damage::Damage,
         faulty::Suspects,
-        outline::{BadBatch, SegmentOutline, read_segment},
+        outline::{Condition, SegmentOutline, read_segment},
         replay::ReplayState,
         report::RecoveryReport,
         sealed::{ChainSegment, load_chain},
@@ -63,10 +64,10 @@ use crate::{
     options::{OnDamage, Options, SEGMENT_SIZE_MIN},
     read::batch_cache::{BatchCache, CachedBatch, DurablePoint},
     segment::{
-        Segment,
         file::SegmentFile,
         length::LengthVerdict,
         scan::BufferedReader,
+        segment_path,
         verdict::{Row, Verdict},
         walk::WalkEnd,
     },
@@ -251,9 +252,7 @@ fn read_newest(fs: &dyn Fs, found: &SegmentFile) -> Result<SegmentOutline> {
         let evidence = Evidence::IndexWithoutSuccessor;
         return Err(Error::corrupt(&found.path, offset, Reason::MissingSegment, evidence));
     }
-    let mut outline = read_segment(found, None)?;
-    outline.attribute_gaps(found)?;
-    Ok(outline)
+    read_segment(found, None)
 }
 
 fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
@@ -261,8 +260,18 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let inventory = inventory(fs)?;
     let (found, codec) = open_newest(fs, &inventory, options)?;
     let header = found.header;
-    let outline = read_newest(fs, &found)?;
+    let mut outline = read_newest(fs, &found)?;
+    let mut damage = Damage::new(fs, &inventory, &codec, options);
+    damage.assess_if(outline.condition != Condition::Intact)?;
+    if outline.condition == Condition::LostChanges {
+        outline.mark_corrupt(header.id, losses_in(fs, &found, None)?);
+    }
     let (chain, builders) = load_chain(shared, &inventory.segments, &header, &outline)?;
+    damage.assess_if(chain.is_damaged)?;
+    if let Some(id) = chain.foreign {
+        // The open would delete it with the other segment files outside the chain.
+        return Err(Error::corrupt(segment_path(fs, id), 0, Reason::ForeignLog, Evidence::Chain));
+    }
     let file_len = found.len;
     let segment = Arc::new(found.into_segment(outline.group0().end()));
     let is_small = is_small_and_intact(&outline, replace_max(options))
@@ -282,12 +291,11 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let (base, tail) = replay_all(&mut newest, &outline, base_pos)?;
     apply_ending(&mut newest, &outline, &codec)?;
     let mut report = report_of(&chain.segments, &outline, &newest, &inventory);
-    report.harmless_damage = newest.check_sealed(&chain);
-    newest.check_entries(outline.ending.valid_end)?;
-    newest.check_slots(&codec, outline.ending.valid_end)?;
-    if options.needs_snapshot {
-        newest.check_snapshots(fs, &inventory)?;
-    }
+    damage.mark_corrupt(&mut newest, &chain, outline.ending.valid_end)?;
+    damage.report_harmless(&mut report);
+    // A corrupt payload in one group must not block the others.
+    let on_damage = if header.confines_damage() { OnDamage::Faulty } else { options.on_damage };
+    let faulty = damage.suspects(&chain, on_damage)?;
     let quarantined = newest.segments_to_quarantine(&outline, &chain, &inventory.segments);
     let sealed = chain.segments;
     let mut durable = base;
@@ -299,9 +307,6 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
         durable = last.map_or(base, |last| DurablePoint { end: last.end, seq: last.seq });
     }
     report.batches_again = unproven;
-    // A corrupt payload in one group must not block the others.
-    let on_damage = if header.confines_damage() { OnDamage::Faulty } else { options.on_damage };
-    let faulty = handle_bad_payloads(on_damage, &newest, &outline.bad, &sealed, &mut report)?;
     Ok(Diagnosis {
         codec,
         sealed,
@@ -323,19 +328,17 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
 
 /// Applies the newest hard states, and records what the end of the newest segment may have lost.
 fn apply_ending(newest: &mut ReplayState, outline: &SegmentOutline, codec: &Codec) -> Result<()> {
-    let WalkEnd { seq, verdict, length, .. } = outline.ending;
-    // A truncated file can have lost batches of any group, however long that group was idle.
-    let lost_from = if length == LengthVerdict::Truncated { 0 } else { seq.saturating_add(1) };
-    newest.apply_hard_states(
-        &outline.hard_states,
-        (verdict == Verdict::Unproven).then_some(lost_from),
-    );
-    if length == LengthVerdict::Truncated {
-        // The successor's State stores this mark. The application therefore learns that the file was
-        // truncated even if the process crashes before it reads the report.
-        let log_id = newest.segment.header.log_id;
-        for (&number, group) in &mut newest.groups {
-            group.version.state.mark_vote_in_doubt(codec, log_id.of_group(number))?;
+    let SegmentOutline { ending, hard_states, .. } = outline;
+    newest.apply_hard_states(hard_states);
+    let log_id = newest.segment.header.log_id;
+    for (&number, group) in &mut newest.groups {
+        let Version { state, seq, .. } = &mut group.version;
+        let Some(loss) = tail_loss(ending, hard_states, number, *seq) else { continue };
+        state.mark_tail_lost();
+        if loss == DataLoss::Vote {
+            // The successor's State stores this mark. The application therefore learns that the
+            // file was truncated even if the process crashes before it reads the report.
+            state.mark_vote_in_doubt(codec, log_id.of_group(number))?;
         }
     }
     Ok(())
@@ -357,11 +360,9 @@ fn must_seal_all(outline: &SegmentOutline) -> bool {
 /// Returns whether the segment is intact up to the end of valid data and its batches total at most
 /// `max` bytes.
 fn is_small_and_intact(outline: &SegmentOutline, max: u64) -> bool {
-    let is_intact =
-        outline.bad.is_empty() && outline.missing_markers.is_empty() && !outline.lost.is_any();
     let batches = || outline.batches.positions().filter(|item| item.is_batch);
     let mut len = 0;
-    is_intact
+    outline.condition == Condition::Intact
         && batches().all(|batch| {
             len += batch.end - batch.offset;
             len <= max
@@ -377,8 +378,7 @@ fn may_be_standby(fs: &dyn Fs, outline: &SegmentOutline, file_len: u64) -> bool 
             || changes.any(|c| matches!(c, Change::Entries(_)))
     };
     let mut len = 0;
-    outline.bad.is_empty()
-        && !outline.lost.is_any()
+    outline.condition <= Condition::MarkersMissing
         && !Ballast::is_standby_complete_in(fs)
         && outline.batches.iter().filter(|item| item.changes.as_ref().is_some_and(has_entries)).all(
             |item| {
@@ -434,8 +434,6 @@ fn report_of(
     let newest_segment = &replayed.segment;
     let group0 = replayed.group0();
     let marked = group0.mark.map(|mark| mark.id);
-    let in_sealed = sealed.iter().flat_map(|older| &older.damage.missing_markers);
-    let missing_markers = outline.missing_markers.iter().chain(in_sealed);
     let scanned = sealed.iter().filter(|older| older.scanned.is_some() || older.is_flagged);
     let WalkEnd { valid_end, row, verdict, dropped, header_count, .. } = outline.ending;
     RecoveryReport {
@@ -454,66 +452,9 @@ fn report_of(
         window: (group0.first, group0.next),
         lost_snapshot: marked.filter(|&id| !inventory.has_snapshot(0, id)),
         foreign: inventory.foreign.clone(),
-        missing_markers: missing_markers.cloned().collect(),
         scanned: scanned.map(|older| older.segment.id()).collect(),
         ..RecoveryReport::default()
     }
-}
-
-/// Handles corrupt payloads of live entries: fails under `OnDamage::Refuse`, and otherwise returns
-/// the entries and their segments.
-fn handle_bad_payloads(
-    on_damage: OnDamage,
-    newest: &ReplayState,
-    newest_bad: &[BadBatch],
-    sealed: &[ChainSegment],
-    report: &mut RecoveryReport,
-) -> Result<Suspects> {
-    let flagged = sealed.iter().filter(|it| it.is_flagged).map(|it| it.segment.id()).collect();
-    let unscannable = sealed.iter().filter(|it| it.damage.needs_index);
-    let segments = unscannable.map(|it| it.segment.id()).collect();
-    let mut faulty = Suspects { entries: Vec::new(), segments, flagged };
-    let older = sealed.iter().flat_map(|it| it.damage.bad.iter().map(|bad| (&it.segment, bad)));
-    for (segment, bad) in older.chain(newest_bad.iter().map(|bad| (&newest.segment, bad))) {
-        let mut live: Vec<(GroupNumber, EntryId)> = Vec::new();
-        for BadPayload { number, id, .. } in &bad.payloads {
-            if let Some(log) = newest.get(*number)
-                && is_live_copy(log, segment, bad.offset, id)?
-            {
-                live.push((*number, *id));
-            }
-        }
-        let Some(((_, first), (_, last))) = live.first().zip(live.last()) else {
-            report.harmless_damage += 1;
-            continue;
-        };
-        if on_damage == OnDamage::Refuse {
-            let indexes = Some((first.index, last.index));
-            let corrupt = Error::corrupt(&segment.path, bad.offset, Reason::Payload, bad.evidence);
-            return Err(corrupt.with_entries(indexes));
-        }
-        faulty.entries.append(&mut live);
-        faulty.segments.push(segment.id());
-    }
-    faulty.entries.sort_unstable();
-    Ok(faulty)
-}
-
-/// Returns whether the batch at `offset` of `segment` holds the live copy of the entry `id`.
-fn is_live_copy(newest: &Version, segment: &Segment, offset: u64, id: &EntryId) -> Result<bool> {
-    let inside = (newest.state.first..newest.state.next).contains(&id.index);
-    if !inside || newest.index.id(id.index) != Some(*id) {
-        return Ok(false);
-    }
-    if let Some((refill, at)) = newest.index.refill_location(id.index) {
-        return Ok(refill.id() == segment.id() && u64::from(at) == offset);
-    }
-    let location = newest.index.find(id.index, newest.state.next)?;
-    Ok(location.is_some_and(|location| {
-        location.segment.id() == segment.id()
-            && u64::from(location.row.offset) <= offset
-            && location.end.is_none_or(|end| offset < u64::from(end))
-    }))
 }
 
 #[cfg(test)]

@@ -1,46 +1,35 @@
 //! Scans one segment for recovery, up to the end of valid data or to its sealed length.
 //!
-//! The scan uses `segment::walk`. It records each gap (a range of lost batches), and `damage` then
-//! determines which groups the gap affects. If the format cannot confine damage to some groups, the
-//! first gap fails the open.
+//! The scan uses `segment::walk`, and keeps what is needed to index the batches. It only notes that
+//! there is damage. The caller then asks `assess` what that means.
 
 use std::{collections::BTreeMap, ops::ControlFlow};
 
 use crate::{
     batch::{
-        BadPayload, block_start,
+        block_start,
         change::Change,
         groups::{
             GroupNumber,
-            attribution::LostRange,
             changes::GroupChanges,
             corruption::CorruptGroups,
-            hard_states::LatestHardStates,
+            hard_states::{LatestHardStates, LiveGroup},
             rows::{DecodedState, StateRow},
         },
+        hard_state::GroupHardState,
         state::LogState,
     },
     entry::Index,
-    error::{Error, Evidence, Reason, Result},
-    open::{
-        batch_list::{BatchList, BatchPosition, BatchRecord},
-        report::MissingMarkers,
-    },
+    error::{Reason, Result},
+    layout::SegmentId,
+    open::batch_list::{BatchList, BatchPosition, BatchRecord},
     segment::{
         file::SegmentFile,
         header::BATCHES_OFFSET,
         scan::FoundBatch,
-        walk::{BadBody, Gap, GapCause, WalkEnd, WalkEvent},
+        walk::{BadBody, Gap, WalkEnd, WalkEvent},
     },
 };
-
-/// A batch that was durable and has a valid header but a corrupt body.
-#[derive(Clone, Debug)]
-pub(crate) struct BadBatch {
-    pub(crate) offset: u64,
-    pub(crate) payloads: Vec<BadPayload>,
-    pub(crate) evidence: Evidence,
-}
 
 /// The result of scanning a segment.
 #[derive(Clone, Debug, Default)]
@@ -54,42 +43,61 @@ pub(crate) struct SegmentOutline {
     /// past the end of valid data.
     pub(crate) durable: u64,
     pub(crate) hard_states: LatestHardStates,
-    pub(crate) bad: Vec<BadBatch>,
-    pub(crate) missing_markers: Vec<MissingMarkers>,
-    pub(crate) lost: SegmentLoss,
-    /// Corrupt groups in addition to those marked in their State rows.
-    pub(crate) corrupt_groups: CorruptGroups,
-}
-
-/// The data lost in a segment, other than entry payloads.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct SegmentLoss {
-    pub(crate) gaps: Vec<LostRange>,
-    /// The reason and evidence for the first gap.
-    pub(crate) first: Option<(Reason, Evidence)>,
+    /// The worst damage that the scan met.
+    pub(crate) condition: Condition,
     /// Position in the batch list of the placeholder for the last gap.
-    last: usize,
-    /// The offset and contents of each marker after the first gap.
-    pub(crate) markers: Vec<(u64, GroupChanges)>,
-    /// The group and batch offset of each corrupt metadata slot value.
-    pub(crate) slots: Vec<(GroupNumber, u64)>,
-    /// Whether the State row of group 0 is lost.
-    pub(crate) group0_row: bool,
-    /// Groups whose lost State row was replaced by a substitute.
-    pub(crate) rows: Vec<GroupNumber>,
+    last_gap: usize,
+    /// The groups whose State row is lost. They have a substitute in `rows`.
+    pub(crate) lost_rows: Vec<GroupNumber>,
+    /// Corrupt groups in addition to those marked in their State rows.
+    corrupt_groups: CorruptGroups,
 }
 
-impl SegmentLoss {
-    /// Returns whether anything other than entry payloads is lost.
-    pub(crate) const fn is_any(&self) -> bool {
-        !self.gaps.is_empty() || !self.slots.is_empty()
-    }
+/// The damage in a segment, from the mildest to the worst.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Condition {
+    #[default]
+    Intact,
+    MarkersMissing,
+    /// Payloads or padding are corrupt, but every change can be indexed.
+    BadBodies,
+    /// Batches or slot values are lost.
+    LostChanges,
 }
 
 impl SegmentOutline {
     /// Returns the state of group 0 at the start of the segment.
     pub(super) fn group0(&self) -> &LogState {
         &self.rows[&0].state
+    }
+
+    /// Stops the indexing of the groups that have `lost` changes in this segment. If a group's State
+    /// row is lost, builds a substitute from what is still known.
+    pub(super) fn mark_corrupt(&mut self, segment: SegmentId, lost: CorruptGroups) {
+        for (number, corruption) in lost {
+            let known = self.corrupt_groups.entry(number).or_insert(corruption);
+            *known = if corruption.offset < known.offset { corruption } else { *known };
+        }
+        for (&number, corruption) in &self.corrupt_groups {
+            if (corruption.segment, corruption.reason) == (segment, Reason::State)
+                && let Some(LiveGroup { created, hard_state }) =
+                    self.hard_states.others.get(&number)
+                && !self.rows.contains_key(&number)
+            {
+                self.rows
+                    .insert(number, substitute_row(number, created.key, created.first, hard_state));
+                self.lost_rows.push(number);
+            }
+        }
+    }
+
+    /// Returns the groups marked corrupt by their State rows or by [`Self::mark_corrupt`].
+    pub(super) fn all_corrupt_groups(&self) -> CorruptGroups {
+        let recorded = self.rows.values().filter_map(|row| Some((row.number, row.corruption?)));
+        let mut all = self.corrupt_groups.clone();
+        // A group that was corrupt already keeps its first cause.
+        all.extend(recorded);
+        all
     }
 
     /// Returns group 0's first index at the end of the segment, and its lowest truncation point.
@@ -148,32 +156,40 @@ impl SegmentOutline {
             is_previous_proven = proven;
         }
         // The batches to copy must be contiguous, so never seal before a gap.
-        self.batches.last_before(block_start(unproven, block)).max(self.lost.last)
+        self.batches.last_before(block_start(unproven, block)).max(self.last_gap)
     }
+}
+
+fn substitute_row(
+    number: GroupNumber,
+    key: u64,
+    first: Index,
+    hard_state: &GroupHardState,
+) -> StateRow<LogState> {
+    let mut state = LogState::new(first);
+    hard_state.copy_to(&mut state);
+    StateRow { number, key, state, ..StateRow::default() }
 }
 
 /// Scans a segment. `sealed` is the sealed length recorded by its successor, if it has one.
 ///
 /// # Errors
-/// `Corrupt` if a batch with a valid checksum is malformed, or for damage that the format cannot
-/// confine to some groups. `Io`.
+/// `Corrupt` if an undamaged State has no row for group 0; `Io`.
 pub(crate) fn read_segment(segment: &SegmentFile, sealed: Option<u64>) -> Result<SegmentOutline> {
     let mut reader =
         OutlineReader { segment, outline: SegmentOutline::default(), has_state: false };
-    let mut first_error = None;
     let (ending, hard_states) = segment.walk(sealed, false, |event| {
-        let Err(e) = reader.on_event(event) else { return ControlFlow::Continue(()) };
-        first_error = Some(e);
-        ControlFlow::Break(())
+        reader.on_event(event);
+        ControlFlow::Continue(())
     })?;
-    first_error.map_or(Ok(()), Err)?;
-    let has_group0 = reader.has_group0();
     let mut outline = reader.outline;
-    if !has_group0 && outline.lost.gaps.is_empty() {
-        return Err(segment.corrupt_state());
+    if !outline.rows.contains_key(&0) {
+        if outline.condition < Condition::LostChanges {
+            return Err(segment.corrupt_state());
+        }
+        outline.rows.insert(0, substitute_row(0, 0, 1, &hard_states.group0));
+        outline.lost_rows.push(0);
     }
-    outline.lost.group0_row = !has_group0;
-    outline.rows.entry(0).or_default();
     let durable = outline.durable.max(ending.durable);
     Ok(SegmentOutline { ending, hard_states, durable, ..outline })
 }
@@ -186,18 +202,19 @@ struct OutlineReader<'a> {
 }
 
 impl OutlineReader<'_> {
-    fn on_event(&mut self, event: WalkEvent<'_>) -> Result<()> {
+    fn on_event(&mut self, event: WalkEvent<'_>) {
         match event {
             WalkEvent::State(at, decoded) => self.state(at, decoded),
             WalkEvent::Batch(at, _, changes) => self.add(at.offset, at, Some(changes)),
-            WalkEvent::BadBody(bad) => self.bad_body(bad)?,
-            WalkEvent::Gap(gap) => self.gap(&gap)?,
-            WalkEvent::MarkersMissing { from, to, evidence } => {
-                self.markers_missing(from, to, evidence);
-            }
+            WalkEvent::BadBody(bad) => self.bad_body(bad),
+            WalkEvent::Gap(gap) => self.gap(&gap),
+            WalkEvent::MarkersMissing { .. } => self.note(Condition::MarkersMissing),
             WalkEvent::NotZero { .. } => {}
         }
-        Ok(())
+    }
+
+    fn note(&mut self, condition: Condition) {
+        self.outline.condition = self.outline.condition.max(condition);
     }
 
     fn state(&mut self, at: &FoundBatch, decoded: DecodedState) {
@@ -211,59 +228,28 @@ impl OutlineReader<'_> {
         }
     }
 
-    fn bad_body(&mut self, bad: BadBody<'_>) -> Result<()> {
-        let BadBody { at, changes, payloads, only_payloads_bad, slots, evidence, .. } = bad;
-        let SegmentFile { header, path, .. } = self.segment;
-        let offset = at.offset;
-        // If only payloads are corrupt, the IDs of the entries are still known.
-        if !(only_payloads_bad && self.has_group0()) {
-            header.confine(|| Error::corrupt(path, offset, self.reason(), evidence))?;
-            if at.state {
-                // The next event reports which State rows are corrupt.
-                return Ok(());
-            }
-            if !at.header.is_marker() {
-                self.outline.lost.slots.extend(slots.iter().map(|number| (*number, offset)));
-            }
+    fn bad_body(&mut self, bad: BadBody<'_>) {
+        let BadBody { at, changes, only_payloads_bad, .. } = bad;
+        self.note(if only_payloads_bad { Condition::BadBodies } else { Condition::LostChanges });
+        // For State, the next event has the rows.
+        if !at.state {
+            self.add(at.offset, at, Some(changes));
         }
-        self.outline.bad.push(BadBatch { offset, payloads, evidence });
-        self.add(offset, at, Some(changes));
-        Ok(())
     }
 
     /// Records a gap. A placeholder without changes takes its position in the batch list.
-    fn gap(&mut self, gap: &Gap) -> Result<()> {
-        let SegmentFile { header, path, .. } = self.segment;
-        let reason = self.reason();
-        let corrupt = |reason| Error::corrupt(path, gap.from, reason, gap.evidence);
-        match gap.cause {
-            GapCause::Malformed => return Err(corrupt(Reason::Meaning)),
-            GapCause::NoState => return Err(corrupt(reason)),
-            _ => header.confine(|| corrupt(reason))?,
-        }
-        let SegmentOutline { lost, batches, .. } = &mut self.outline;
-        lost.first.get_or_insert((reason, gap.evidence));
-        if !gap.in_state && gap.lost == Some(0) {
-            // The gap contained only a marker.
-            self.markers_missing(gap.from, gap.to, gap.evidence);
-            return Ok(());
-        }
-        lost.gaps.push(gap.lost_range(header.id));
-        if !gap.in_state {
-            lost.last = batches.len();
+    fn gap(&mut self, gap: &Gap) {
+        self.note(Condition::LostChanges);
+        if !gap.in_state && !gap.held_only_markers() {
+            let SegmentOutline { last_gap, batches, .. } = &mut self.outline;
+            *last_gap = batches.len();
             let seq = gap.seq.wrapping_sub(1).wrapping_add(gap.lost.unwrap_or(0));
             batches.push(BatchRecord::placeholder(gap.from, gap.to, seq));
         }
-        Ok(())
-    }
-
-    fn markers_missing(&mut self, from: u64, to: u64, evidence: Evidence) {
-        let file = self.segment.path.clone();
-        self.outline.missing_markers.push(MissingMarkers { file, from, to, evidence });
     }
 
     fn add(&mut self, offset: u64, at: &FoundBatch, changes: Option<GroupChanges>) {
-        let SegmentOutline { lost, batches, durable, .. } = &mut self.outline;
+        let SegmentOutline { batches, durable, .. } = &mut self.outline;
         let marker = at.header.is_marker();
         let seq = at.header.seq;
         if !std::mem::replace(&mut self.has_state, true) {
@@ -274,22 +260,9 @@ impl OutlineReader<'_> {
                 self.segment.first_seq(),
             ));
         }
-        if let Some(changes) = changes.as_ref().filter(|_| marker && !lost.gaps.is_empty()) {
-            lost.markers.push((offset, changes.clone()));
-        }
         *durable = at.header.durable.max(*durable);
         let changes = changes.filter(|_| !marker);
         batches.push(BatchRecord { offset, end: at.end(), seq, marker, changes });
-    }
-
-    /// Returns whether the State row of group 0 has been read.
-    fn has_group0(&self) -> bool {
-        self.outline.rows.contains_key(&0)
-    }
-
-    /// Returns the reason to report for an unreadable batch at the current position.
-    fn reason(&self) -> Reason {
-        if self.has_group0() { Reason::BatchHead } else { Reason::State }
     }
 }
 

@@ -1,17 +1,18 @@
-//! Replays the batches of a segment to rebuild the set of groups and the log of each.
+//! Builds the index of each group from the batches of a segment, with the writer's own rules.
 //!
 //! ```text
 //!   State, one row per group ─▶ batches in order ─▶ latest hard state from any valid header
 //! ```
 //!
-//! `open` replays the newest segment, and `sealed` replays older ones in isolation. Does no I/O.
+//! `open` indexes the newest segment, and `sealed` older ones in isolation. What damage means is
+//! for `assess` to decide: this module only stops at the point that it is given. Does no I/O.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
     batch::{
         groups::{
-            GroupNumber, IDLE_SEQS, NewGroup,
+            GroupNumber, NewGroup,
             changes::{GroupChanges, RewriteRecord},
             corruption::{CorruptGroups, GroupCorruption},
             hard_states::{LatestHardStates, LiveGroup},
@@ -58,7 +59,7 @@ impl ReplayState {
         });
         let groups = groups.collect();
         let mut replayed = Self { segment, groups, corrupt_groups: outline.all_corrupt_groups() };
-        for &number in &outline.lost.rows {
+        for &number in &outline.lost_rows {
             let Some(Version { state, index, .. }) = replayed.get_mut(number) else { continue };
             // The group's State row is lost, so take its index range from the sealed segments. The
             // group cannot be opened, but this keeps its remaining entries on disk.
@@ -174,9 +175,8 @@ impl ReplayState {
     }
 
     /// Takes the set of groups and their hard state from the newest valid batch headers, including
-    /// those past the end of valid data. If `lost` is set, the batches from that sequence number on
-    /// are lost and may have been durable.
-    pub(crate) fn apply_hard_states(&mut self, latest: &LatestHardStates, lost: Option<u64>) {
+    /// those past the end of valid data.
+    pub(crate) fn apply_hard_states(&mut self, latest: &LatestHardStates) {
         let exists = |number: &GroupNumber| *number == 0 || latest.others.contains_key(number);
         self.groups.retain(|number, _| exists(number));
         self.corrupt_groups.retain(|number, _| exists(number));
@@ -184,20 +184,7 @@ impl ReplayState {
             self.create(number, *created);
         }
         for (number, group) in &mut self.groups {
-            let Version { state, seq, .. } = &mut group.version;
-            // A group that was idle for more than `IDLE_SEQS` has a marker after its next batch.
-            // Such a group can have lost a batch only if a header past the end of valid data shows
-            // that it wrote.
-            let may_lose = |lost: u64| {
-                lost.saturating_sub(*seq) <= IDLE_SEQS.into()
-                    || latest.wrote_after_end.contains(number)
-            };
-            if lost.is_some_and(may_lose) {
-                // Set `maybe_lost` before the hard state is copied below. A commit index from a
-                // header past the end of valid data must not narrow the reported loss, because it
-                // is unknown what else was lost.
-                state.mark_tail_lost();
-            }
+            let state = &mut group.version.state;
             latest.others.get(number).map_or(&latest.group0, |it| &it.hard_state).copy_to(state);
         }
     }

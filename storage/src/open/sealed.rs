@@ -1,6 +1,7 @@
 //! Loads the sealed segments that recovery needs, each from its index file or by scanning it.
 //!
-//! `chain` decides which segments those are. This module only reads.
+//! `assess::chain` decides which segments those are. This module only reads, and only notes that
+//! there is damage.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,13 +9,14 @@ use std::{
 };
 
 use crate::{
-    batch::groups::{
-        GroupNumber,
-        attribution::{GapImpact, LostRange},
-        corruption::{CorruptGroups, GroupCorruption},
+    assess::{
+        chain::{ChainWalk, Link, OlderEntries},
+        records::losses_in,
+        stale_copy::reaches_sealed_end,
     },
+    batch::groups::{GroupNumber, corruption::CorruptGroups},
     entry::Index,
-    error::{Error, Evidence, Reason, Result, unless_lost},
+    error::{Error, Evidence, Reason, Result},
     fs::Fs,
     group::index::{
         IndexRow, SegmentIndex,
@@ -24,12 +26,9 @@ use crate::{
     },
     layout::SegmentId,
     open::{
-        chain::{ChainBreak, ChainWalk, Link, Mismatch, OlderEntries, Writers, observe_successor},
         index_builders::{IndexBuilders, IndexWithRows},
-        outline::{BadBatch, SegmentOutline, read_segment},
+        outline::{Condition, SegmentOutline, read_segment},
         replay::ReplayState,
-        report::MissingMarkers,
-        tail::reaches_sealed_end,
     },
     segment::{Segment, file::SegmentFile, header::SegmentHeader, segment_path},
 };
@@ -38,7 +37,12 @@ use crate::{
 #[derive(Default)]
 pub(crate) struct Chain {
     pub(crate) segments: Vec<ChainSegment>,
-    pub(crate) lost: Vec<LostSegment>,
+    /// The oldest segment that is missing or entirely unusable.
+    pub(crate) oldest_lost: Option<SegmentId>,
+    /// Some segment is lost, damaged or flagged.
+    pub(crate) is_damaged: bool,
+    /// The first segment file outside the chain that belongs to another log.
+    pub(crate) foreign: Option<SegmentId>,
 }
 
 /// A sealed segment of the chain.
@@ -49,32 +53,16 @@ pub(crate) struct ChainSegment {
     pub(crate) scanned: Option<Vec<(GroupNumber, SegmentIndex)>>,
     /// Whether the index file has the damage flag.
     pub(crate) is_flagged: bool,
-    pub(crate) damage: SegmentDamage,
-}
-
-/// The damage that a scan found in a sealed segment.
-#[derive(Default)]
-pub(crate) struct SegmentDamage {
-    pub(crate) bad: Vec<BadBatch>,
-    pub(crate) missing_markers: Vec<MissingMarkers>,
-    /// Groups that lost data in this segment.
-    pub(crate) corrupt_groups: CorruptGroups,
-    /// Whether a scan misses batches that the index file describes.
-    pub(crate) needs_index: bool,
-}
-
-/// A segment of the chain that is missing or entirely unusable.
-pub(crate) struct LostSegment {
-    pub(crate) corruption: GroupCorruption,
-    pub(crate) writers: Writers,
+    is_damaged: bool,
+    /// The groups whose index of this segment is incomplete, because their replay stopped.
+    pub(crate) stopped: CorruptGroups,
 }
 
 /// Loads the segments before `newest` and adds each to the index builders of the groups. `files`
 /// lists the segment files in the directory.
 ///
 /// # Errors
-/// `Corrupt` if a file belongs to another log or has another mode, or for damage that cannot be
-/// [confined](SegmentHeader::confine) to some groups. `Io`.
+/// `NewerFormat`, `Io`.
 pub(crate) fn load_chain(
     fs: &Arc<dyn Fs>,
     files: &BTreeMap<SegmentId, u64>,
@@ -99,36 +87,22 @@ pub(crate) fn load_chain(
                 let older = OlderEntries { end: segment.older_end, lowest_truncation };
                 let next = walk.next(&segment.header, Some(older));
                 builders.add(segment, indexes);
+                chain.is_damaged |= loaded.is_damaged;
                 chain.segments.push(loaded);
                 next
             }
-            Err(Error::Corrupt(damage))
-                if !matches!(damage.reason, Reason::Meaning | Reason::MixedModes) =>
-            {
-                let segment = link.record.id;
-                let offset = damage.offset;
-                let reason = damage.reason;
-                newest.confine(|| Error::Corrupt(damage))?;
-                let ChainBreak { writers, resume } = walk.skip(&link)?;
-                let corruption = GroupCorruption { segment, offset, reason };
-                chain.lost.push(LostSegment { corruption, writers });
-                resume
+            Err(Error::Corrupt(_)) => {
+                chain.is_damaged = true;
+                chain.oldest_lost = Some(link.record.id);
+                walk.skip(&link)?.resume
             }
             Err(e) => return Err(e),
         };
     }
-    // The open is about to delete the segment files outside the chain. Fail if one of them belongs
-    // to another log, because that file must not be deleted.
     let ids = chain.segments.iter().map(|sealed| sealed.segment.id());
     let ids: BTreeSet<SegmentId> = ids.chain([newest.id]).collect();
-    match walk.foreign(&ids)?.first() {
-        Some(&id) => Err(chain_error(&**fs, id, Reason::ForeignLog)),
-        None => Ok((chain, builders)),
-    }
-}
-
-fn chain_error(fs: &dyn Fs, id: SegmentId, reason: Reason) -> Error {
-    Error::corrupt(segment_path(fs, id), 0, reason, Evidence::Chain)
+    chain.foreign = walk.foreign(&ids)?.first().copied();
+    Ok((chain, builders))
 }
 
 /// A sealed segment whose header matches the record in its successor.
@@ -153,19 +127,16 @@ impl SealedSegment {
         corrupt_groups: &CorruptGroups,
     ) -> Result<Arc<Self>> {
         let id = link.record.id;
-        let missing = || chain_error(&**fs, id, Reason::MissingSegment);
+        let missing =
+            || Error::corrupt(segment_path(&**fs, id), 0, Reason::MissingSegment, Evidence::Chain);
         let file = match SegmentFile::open(&**fs, id) {
             Err(e) if e.is_not_found() => return Err(missing()),
             other => other?.sealed_by(Some(link.record)),
         };
-        walk.check(&link, &file.header).map_err(|mismatch| match mismatch {
-            Mismatch::ForeignLog => chain_error(&**fs, id, Reason::ForeignLog),
-            Mismatch::MixedModes => chain_error(&**fs, id, Reason::MixedModes),
-            Mismatch::OtherSegment => missing(),
-        })?;
+        walk.check(&link, &file.header).map_err(|_| missing())?;
         if file.len < link.record.sealed_len {
-            // The file is shorter than its sealed length. A single log fails here; a multi-group
-            // segment is read up to the end of the file.
+            // The file is shorter than its sealed length. Only a multi-group segment is read up
+            // to the end of the file.
             file.header.confine(missing)?;
         }
         let here = corrupt_groups.iter().filter(|(_, corruption)| corruption.segment == id);
@@ -179,10 +150,12 @@ impl SealedSegment {
         let file = &self.file;
         let record = &self.link.record;
         let identity = SegmentIdentity::new(&file.header, record.sealed_len, record.last_seq);
-        let loaded = |older_end, scanned, damage| {
+        let loaded = |older_end, is_damaged: bool| {
             let segment = self.segment(older_end);
             segment.seal(record.sealed_len, record.last_seq);
-            ChainSegment { segment, scanned, is_flagged: false, damage }
+            let is_damaged = is_damaged || file.len < record.sealed_len;
+            let stopped = CorruptGroups::new();
+            ChainSegment { segment, scanned: None, is_flagged: false, is_damaged, stopped }
         };
         if let Some(index) = IndexFile::read_into(&*self.fs, record.id, buf)?
             // The zeros that make a segment look like a stale copy may be damage that was repaired.
@@ -195,33 +168,18 @@ impl SealedSegment {
             };
             let older_end = file.retention_state(record.sealed_len)?.map_or(0, |state| state.end());
             let is_flagged = index.identity != identity;
-            let damage =
-                if is_flagged { self.find_bad_payloads()? } else { SegmentDamage::default() };
             let indexes = index.groups.into_iter().map(with_rows).collect();
-            return Ok((ChainSegment { is_flagged, ..loaded(older_end, None, damage) }, indexes));
+            return Ok((ChainSegment { is_flagged, ..loaded(older_end, is_flagged) }, indexes));
         }
         let (outline, replayed) = self.scan()?;
         let scanned: Vec<_> = replayed.segment_indexes().collect();
         let indexes = scanned.iter().map(|(number, index)| (*number, (index.clone(), None)));
         let indexes = indexes.collect();
-        let mut corrupt_groups = replayed.corrupt_groups;
-        corrupt_groups.retain(|_, corruption| corruption.segment == record.id);
-        let older_end = outline.group0().end();
-        let SegmentOutline { bad, missing_markers, .. } = outline;
-        let damage = SegmentDamage { bad, missing_markers, corrupt_groups, needs_index: false };
-        Ok((loaded(older_end, Some(scanned), damage), indexes))
-    }
-
-    /// Scans a segment that its index file describes, for the payloads that `OnDamage::Refuse` must
-    /// reject. Other damage cannot fail the open, because the index file still locates every entry.
-    fn find_bad_payloads(&self) -> Result<SegmentDamage> {
-        let record = &self.link.record;
-        let Some(outline) = unless_lost(read_segment(&self.file, Some(record.sealed_len)))? else {
-            return Ok(SegmentDamage { needs_index: true, ..SegmentDamage::default() });
-        };
-        let needs_index = outline.lost.is_any() || outline.ending.seq != record.last_seq;
-        let SegmentOutline { bad, missing_markers, .. } = outline;
-        Ok(SegmentDamage { bad, missing_markers, needs_index, ..SegmentDamage::default() })
+        let mut stopped = replayed.corrupt_groups;
+        stopped.retain(|_, corruption| corruption.segment == record.id);
+        let is_damaged = outline.condition != Condition::Intact || !stopped.is_empty();
+        let loaded = loaded(outline.group0().end(), is_damaged);
+        Ok((ChainSegment { scanned: Some(scanned), stopped, ..loaded }, indexes))
     }
 
     fn segment(&self, older_end: Index) -> Arc<Segment> {
@@ -233,38 +191,17 @@ impl SealedSegment {
         let file = &self.file;
         let record = &self.link.record;
         let mut outline = read_segment(file, Some(record.sealed_len))?;
-        let from = outline.ending.valid_end;
-        let to = record.sealed_len;
-        let seq = outline.ending.seq;
-        if seq != record.last_seq {
-            let evidence = Evidence::SealedEnd(to);
-            file.header
-                .confine(|| Error::corrupt(&file.path, from, Reason::MissingBatch, evidence))?;
-            outline.lost.gaps.push(LostRange { segment: record.id, from, to, prev_seq: Some(seq) });
+        if outline.ending.seq != record.last_seq {
+            outline.condition = Condition::LostChanges;
         }
-        if outline.lost.is_any() {
-            self.mark_lost_groups(&mut outline)?;
+        if outline.condition == Condition::LostChanges {
+            outline.mark_corrupt(record.id, self.corrupt_groups.clone());
+            outline.mark_corrupt(record.id, losses_in(&*self.fs, file, Some(self.link))?);
         }
         let isolated = self.segment(outline.group0().end());
         let mut replayed = ReplayState::begin(&outline, IndexBuilders::of(&outline), isolated);
         outline.batches.iter().try_for_each(|batch| replayed.replay(&batch))?;
         Ok((outline, replayed))
-    }
-
-    /// Marks the groups that lost batches in this segment's gaps, using the last write sequence
-    /// numbers in the successor's State.
-    fn mark_lost_groups(&self, outline: &mut SegmentOutline) -> Result<()> {
-        let mut attribution = outline.gap_attribution();
-        observe_successor(&*self.fs, self.link.successor, &mut attribution)?;
-        let of_gap = |(number, impact)| match impact {
-            GapImpact::Unaffected => None,
-            GapImpact::Affected(gap) | GapImpact::Unknown(gap) => {
-                Some((number, GroupCorruption::of_gap(&gap)))
-            }
-        };
-        let affected = attribution.impacts().filter_map(of_gap);
-        outline.mark_corrupt(self.link.record.id, affected.chain(self.corrupt_groups.clone()));
-        Ok(())
     }
 
     /// Scans the segment for the rows of one group.

@@ -18,9 +18,7 @@ use crate::{
     envelope::Stored,
     error::{Error, Result},
     fs::{Dir, Fs, uncached},
-    inspect::{
-        VerifyOptions, VerifyReport, envelopes::options_for, salvage::LogSource, verify_with_keys,
-    },
+    inspect::{VerifyOptions, VerifyReport, envelopes::options_for, verify_with_keys},
     layout::{SnapshotName, segment_name},
     log::groups::Groups,
     open::{preserved::preserve, report::RecoveryReport},
@@ -33,6 +31,7 @@ use crate::{
         copy::copy_groups,
         cursor,
         plan::{LogPlan, PlanMode, RepairWork, SegmentSpec},
+        salvage::LogSource,
     },
     snapshot::SnapshotStore,
 };

@@ -14,19 +14,19 @@
 use std::ops::{ControlFlow, Range, RangeInclusive};
 
 use crate::{
+    assess::ledger::Ledger,
     directory::list,
     entry::Index,
     error::Result,
-    fs::{Dir, Fs, Kind},
-    inspect::{
-        ledger::Ledger,
+    fs::{
+        Dir, Fs, Kind,
         overlay::{Overlay, RootFiles},
-        salvage::{LogSource, read_store},
     },
     layout::{Classified, classify},
     repair::{
         Plan, Refusal, RepairError, Step, cursor,
         plan::{LogPlan, RepairWork},
+        salvage::{LogSource, read_store},
     },
 };
 
@@ -46,7 +46,7 @@ impl Check<'_> {
     pub(super) fn run(&self, staged: &[String]) -> Result<(), RepairError> {
         let RepairWork { local, write: Some(spec), .. } = self.work else { return Ok(()) };
         let fs = &Overlay { fs: self.to, files: &self.files_after(staged)? };
-        let store = &read_store(fs, local.codec.clone())?;
+        let store = &read_store(fs, &local.codec)?;
         let rebuilt = spec.logs.iter().map(|log| (log.number, log.new_number, Some(log)));
         let copied = spec.copied.iter().map(|&number| (number, number, None));
         for (number, new_number, planned) in rebuilt.chain(copied) {

@@ -15,6 +15,7 @@ use std::{
 use byteorder::{ByteOrder, LittleEndian as LE};
 
 use crate::{
+    assess::{AssessedLog, Assessment},
     batch::{
         BATCH_HEADER_LEN, BatchHeader, GroupSection, GroupSections, Section,
         groups::{GroupNumber, changes::GroupChange, seq_distance},
@@ -23,7 +24,6 @@ use crate::{
     error::Result,
     fs::Fs,
     hard_state::slots::RECOVERY_SLOT,
-    inspect::salvage::{Salvage, SalvagedLog},
     repair::build::SegmentWriter,
     segment::{file::SegmentFile, walk::WalkEvent},
 };
@@ -34,7 +34,7 @@ use crate::{
 /// repaired from a peer.
 pub(super) fn copy_groups(
     fs: &dyn Fs,
-    store: &Salvage,
+    store: &Assessment,
     groups: &[GroupNumber],
     writer: &mut SegmentWriter<'_>,
 ) -> Result<()> {
@@ -77,7 +77,7 @@ pub(super) fn copy_groups(
 
 /// Returns whether the new State row of `log` already has the final value of what `section` sets.
 /// Replaying the section would then erase the record of a loss.
-fn is_superseded(section: &Section<'_>, log: &SalvagedLog) -> bool {
+fn is_superseded(section: &Section<'_>, log: &AssessedLog) -> bool {
     match section {
         Section::AcknowledgeLoss => true,
         Section::Meta(slot) => slot.key == RECOVERY_SLOT && log.hidden.vote,

@@ -6,6 +6,7 @@ use std::ops::{ControlFlow, Range, RangeInclusive};
 use bytes::Bytes;
 
 use crate::{
+    assess::ledger::{EntryRange, EntryStatus, Origin},
     batch::{
         BATCH_HEADER_LEN, BatchHeader, GroupSection, GroupSections, Section, groups::GroupNumber,
         stored::StoredEntry,
@@ -14,10 +15,7 @@ use crate::{
     envelope::PlainChecksum,
     error::{Error, Evidence, Reason, Result},
     fs::read_full,
-    inspect::{
-        ledger::{EntryRange, EntryStatus, Origin},
-        salvage::LogSource,
-    },
+    repair::salvage::LogSource,
     segment::scan::{Scan, ScanStep},
 };
 
@@ -53,7 +51,7 @@ pub(crate) fn read_stored(
     for range in source.log.ledger.ranges.iter().filter(|p| p.first <= last && p.last >= first) {
         let first = range.first.max(first);
         let last = range.last.min(last);
-        if read_range(source, EntryRange { first, last, ..*range }, each)?.is_break() {
+        if read_range(source, range.part(first, last), each)?.is_break() {
             break;
         }
     }
@@ -65,7 +63,8 @@ fn read_range(
     range: EntryRange,
     each: EntryVisitor<'_, StoredEntry>,
 ) -> Result<ControlFlow<()>> {
-    let EntryRange { first: mut next, last, status: EntryStatus::Intact { location, .. } } = range
+    let EntryRange { first: mut next, last, status: EntryStatus::Intact { location, .. }, .. } =
+        range
     else {
         return Err(Error::corrupt(source.fs.root(), 0, Reason::Payload, Evidence::Chain));
     };

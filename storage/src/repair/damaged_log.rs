@@ -24,18 +24,18 @@ use bytes::Bytes;
 use self::staging::delete_staging_log;
 use crate::{
     Batch,
+    assess::{
+        Assessment,
+        ledger::{
+            Ledger,
+            accept::{accept_entry, accept_snapshot, anchor, truncate},
+        },
+    },
     directory::{self, Inventory, list_files},
     entry::{Entry, EntryId, Index, LogId},
     error::{Error, InvalidBatch, Result, unless_lost},
     fs::{Fs, disk::DiskFs},
     hard_state::HardState,
-    inspect::{
-        ledger::{
-            Ledger,
-            accept::{accept_entry, accept_snapshot, anchor, truncate},
-        },
-        salvage::{Salvage, salvage},
-    },
     layout::{PEER_REPAIR_DIR, SegmentId},
     log::Log,
     open::report::RecoveryReport,
@@ -48,6 +48,7 @@ use crate::{
         plan::PlanMode,
         reader::reader,
         retry_reads,
+        salvage::salvage,
     },
     snapshot::{SnapshotOffer, SnapshotReceiver, SnapshotStore},
 };
@@ -80,7 +81,7 @@ pub struct DamagedLog {
     /// The highest id of any segment or index file.
     newest: SegmentId,
     /// The damaged log as it is on disk.
-    salvaged: Salvage,
+    salvaged: Assessment,
     /// The salvaged ledger, updated with the entries received from peers.
     ledger: Ledger,
     /// The staging log, which is created when the first reply arrives.

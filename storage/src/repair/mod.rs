@@ -49,6 +49,7 @@ mod plan;
 mod reader;
 mod recover;
 mod replica;
+mod salvage;
 
 use std::{fmt, ops::RangeInclusive, sync::Arc};
 

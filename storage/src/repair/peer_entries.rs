@@ -13,11 +13,11 @@
 //! This module does no I/O.
 
 use crate::{
-    entry::{EntryId, FaultyEntry, Index},
-    inspect::ledger::{
+    assess::ledger::{
         EntryStatus, Ledger,
         accept::{accept_entry, accept_snapshot, anchor},
     },
+    entry::{EntryId, FaultyEntry, Index},
 };
 
 /// The next data that a damaged log needs from its peers.

@@ -24,27 +24,30 @@ use bytes::Bytes;
 use self::{diagnosis::Diagnosis, log::LogPlanner};
 pub(crate) use self::{log::LogPlan, segment::SegmentSpec};
 use crate::{
+    assess::{AssessedLog, Assessment},
     envelope::Mode,
     error::{Error, GroupError, Result},
     fs::{Fs, Uncached},
     inspect::{
-        Code, Finding, Inventory, ReadFailure, Severity, VerifyOptions, VerifyReport, list_files,
-        salvage::{LogSource, Salvage, SalvagedLog, salvage},
-        verify_with_keys,
+        Code, Finding, Inventory, ReadFailure, Severity, Verified, VerifyOptions, VerifyReport,
+        list_files, verify_for_reading,
     },
     layout::{SegmentId, index_name, segment_name},
     options::Options,
     repair::{
         GroupOutcome, Loss, Obstacle, Plan, Refusal, RepairError, RepairOptions, RepairRequest,
-        Step, build::SEGMENT_MAX, format::write_step,
+        Step,
+        build::SEGMENT_MAX,
+        format::write_step,
+        salvage::{self, LogSource, salvage},
     },
 };
 
 /// The internal details that `apply` needs in addition to the public fields of the plan.
 #[derive(Clone, Default)]
 pub(crate) struct RepairWork {
-    pub(crate) local: Salvage,
-    pub(crate) replica: Option<Salvage>,
+    pub(crate) local: Assessment,
+    pub(crate) replica: Option<Assessment>,
     /// The segment to write, or `None` if opening the log is enough to repair it.
     pub(crate) write: Option<SegmentSpec>,
     /// The newest segment at planning time, used to detect a concurrent open.
@@ -99,11 +102,10 @@ impl RepairRequest<'_> {
         options: &Options,
         mode: PlanMode<'_>,
     ) -> Result<Plan, RepairError> {
-        let report =
-            &verify_with_keys(fs, VerifyOptions::new(), options.master_keys(), &mut |_| {})?;
-        let inventory = &list_files(fs)?;
+        let verified = verify_for_reading(fs, VerifyOptions::new(), options.master_keys())?;
+        let Verified { ref report, assessment, ref inventory } = verified;
         let mut plan = Plan::unchanged(report, self.group)?;
-        match salvage(fs, inventory, options)? {
+        match salvage::extend(fs, inventory, assessment)? {
             Some(local) => {
                 let local = if plan.hopeless.is_none() { local.readable()? } else { local };
                 let unknown =
@@ -252,8 +254,8 @@ impl Planner<'_> {
 
     fn log_planner<'r>(
         &'r self,
-        log: &'r SalvagedLog,
-        replica: Option<&'r Salvage>,
+        log: &'r AssessedLog,
+        replica: Option<&'r Assessment>,
     ) -> LogPlanner<'r> {
         LogPlanner {
             ours: LogSource { log, ..self.selected },
@@ -272,7 +274,7 @@ impl Planner<'_> {
     fn restore_groups(
         &self,
         plan: &mut Plan,
-        replica: &Salvage,
+        replica: &Assessment,
     ) -> Result<Vec<LogPlan>, RepairError> {
         let store = self.selected.store;
         let damaged = &self.diagnosis.groups;
@@ -397,7 +399,7 @@ impl Planner<'_> {
     }
 }
 
-fn read_replica(fs: &dyn Fs, options: &Options) -> Result<Salvage, RepairError> {
+fn read_replica(fs: &dyn Fs, options: &Options) -> Result<Assessment, RepairError> {
     let unreadable = || Refusal::Hopeless("the replica has no readable segment header".into());
     Ok(salvage(fs, &list_files(fs)?, options)?.ok_or_else(unreadable)?.readable()?)
 }
@@ -442,7 +444,7 @@ impl Plan {
 
     /// Returns whether the plan copies data from an encrypted replica into an unencrypted log.
     fn stores_decrypted_data(&self) -> bool {
-        let is_encrypted = |store: &Salvage| store.codec.mode() == Mode::Encrypted;
+        let is_encrypted = |store: &Assessment| store.codec.mode() == Mode::Encrypted;
         let is_fetch = |step: &Step| matches!(step, Step::Fetch(..) | Step::FetchSnapshot(..));
         self.steps.iter().any(is_fetch)
             && self.work.as_ref().is_some_and(|work| {

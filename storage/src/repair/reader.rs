@@ -10,15 +10,15 @@ use std::{
 };
 
 use crate::{
+    assess::{
+        Assessment,
+        ledger::{EntryRange, EntryStatus, Origin},
+    },
     error::Result,
     fs::Fs,
     group::{
         Version,
         index::{EntryIndex, IndexRow, TermRun},
-    },
-    inspect::{
-        ledger::{EntryRange, EntryStatus, Origin},
-        salvage::Salvage,
     },
     layout::SegmentId,
     options::{OnDamage, Options},
@@ -32,7 +32,7 @@ use crate::{
 
 /// Returns a reader over the intact entries of a single log. `store` is the result of reading the
 /// damaged directory `fs` with `salvage`.
-pub(crate) fn reader(fs: &dyn Fs, store: &Salvage, options: &Options) -> Result<LogReader> {
+pub(crate) fn reader(fs: &dyn Fs, store: &Assessment, options: &Options) -> Result<LogReader> {
     let mut segments: BTreeMap<SegmentId, Arc<Segment>> = BTreeMap::new();
     // Opens each segment file once, however many ranges of entries it stores.
     let mut open_segment = |id: SegmentId| -> Result<Arc<Segment>> {
@@ -42,7 +42,7 @@ pub(crate) fn reader(fs: &dyn Fs, store: &Salvage, options: &Options) -> Result<
         };
         let SegmentFile { file, path, header, len, .. } = SegmentFile::open(fs, id)?;
         let segment = Segment::new(header, file, path, 0, len);
-        if let Some(sealed) = store.segment(id).and_then(|found| found.sealed) {
+        if let Some(sealed) = store.segment(id).and_then(|found| found.sealed()) {
             segment.seal(sealed.sealed_len, sealed.last_seq);
         }
         Ok(Arc::clone(vacant.insert(Arc::new(segment))))
@@ -51,7 +51,7 @@ pub(crate) fn reader(fs: &dyn Fs, store: &Salvage, options: &Options) -> Result<
     let mut readable_rows = Vec::new();
     let mut term_runs = Vec::new();
     let mut refills = BTreeMap::new();
-    for EntryRange { first, last, status } in ledger.certain_ranges(0) {
+    for EntryRange { first, last, status, .. } in ledger.certain_ranges(0) {
         debug_assert_eq!(
             status.id(last),
             ledger.certain_id(last),

@@ -18,18 +18,18 @@ use std::{
 };
 
 use crate::{
-    batch::SnapshotMark,
-    entry::{EntryId, Index},
-    envelope::Mode,
-    error::Result,
-    inspect::{
+    assess::{
+        AssessedLog,
         ledger::{
             EntryStatus, Ledger,
             accept::{anchor, missing_last_id},
         },
-        salvage::{LogSource, SalvagedLog},
     },
-    repair::{Refusal, RepairError, cursor},
+    batch::SnapshotMark,
+    entry::{EntryId, Index},
+    envelope::Mode,
+    error::Result,
+    repair::{Refusal, RepairError, cursor, salvage::LogSource},
 };
 
 /// How many entries before the first unusable one are also compared by checksum.
@@ -148,7 +148,7 @@ fn check_mark(ours: &Ledger, theirs: &Ledger) -> Result<(), Refusal> {
 }
 
 /// Checks that the logs have not committed different entries at the index of a missing last entry.
-fn check_committed_last(ours: &SalvagedLog, theirs: &SalvagedLog) -> Result<(), Refusal> {
+fn check_committed_last(ours: &AssessedLog, theirs: &AssessedLog) -> Result<(), Refusal> {
     let Some(own) = missing_last_id(&ours.ledger) else { return Ok(()) };
     let is_committed = ours.has_committed(own.index) && theirs.has_committed(own.index);
     match theirs.ledger.certain_id(own.index) {
@@ -169,7 +169,7 @@ fn term_conflict(own: EntryId, other: EntryId) -> Refusal {
 /// - precedes a local entry,
 /// - stands for a committed entry, or
 /// - takes the place of an entry that is known to be different.
-fn first_doubtful(local: &SalvagedLog, theirs: &Ledger, merged: &MergedEntries) -> Option<Index> {
+fn first_doubtful(local: &AssessedLog, theirs: &Ledger, merged: &MergedEntries) -> Option<Index> {
     let ours = &local.ledger;
     let runs = merged.sources.chunk_by(|a, b| a.theirs == b.theirs).filter(|run| run[0].theirs);
     let unjoined = runs.map(|run| run[0].first).find(|&at| !follows_local(ours, theirs, at));

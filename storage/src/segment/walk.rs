@@ -6,7 +6,7 @@
 //!    State Batch  Batch Batch  Gap  Batch  BadBody Batch  (WalkEnd)
 //! ```
 //!
-//! `open`, `inspect` and `repair` all use this reader, so the tools and recovery cannot disagree
+//! `open`, `assess`, `inspect` and `repair` all use this reader, so the tools and recovery cannot disagree
 //! about a batch. Each caller decides whether to continue after a gap. `scan` decodes the batches,
 //! and `evidence` classifies the positions at which the scan stops.
 //!
@@ -85,6 +85,12 @@ impl WalkEvent<'_> {
 }
 
 impl Gap {
+    /// Returns whether the sequence numbers show that no batch is lost.
+    pub(crate) fn held_only_markers(&self) -> bool {
+        let is_invalid = matches!(self.cause, GapCause::Malformed | GapCause::NoState);
+        !self.in_state && self.lost == Some(0) && !is_invalid
+    }
+
     pub(crate) fn lost_range(&self, segment: SegmentId) -> LostRange {
         let before = (!self.in_state).then(|| self.seq.wrapping_sub(1));
         LostRange { segment, from: self.from, to: self.to, prev_seq: before }
@@ -106,6 +112,7 @@ pub(crate) struct BadBody<'a> {
 }
 
 /// A byte range that was durable and is now unreadable.
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Gap {
     pub(crate) cause: GapCause,
     pub(crate) from: u64,

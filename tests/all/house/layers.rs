@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Source, assert_none, sources};
 
 /// All layers, lowest first.
-const LAYERS: [&str; 24] = [
+const LAYERS: [&str; 25] = [
     "fs",
     "entry",
     "hard_state",
@@ -22,6 +22,7 @@ const LAYERS: [&str; 24] = [
     "stream",
     "group",
     "snapshot",
+    "assess",
     "read",
     "write",
     "open",

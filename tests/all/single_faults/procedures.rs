@@ -1,11 +1,11 @@
 //! Runs the documented procedures on a damaged directory, and compares the results with the model.
 
-use std::{collections::BTreeMap, error::Error, sync::Arc};
+use std::{collections::BTreeMap, error::Error, ops::ControlFlow, sync::Arc};
 
 use hardlog::{
     Batch, DataLoss, Entry, Groups, Log, backup,
     fs::{Dir, Fs, sim::SimFs},
-    inspect::{self, Outcome, VerifyOptions},
+    inspect::{self, Condition, LiveEntries, LiveItem, Outcome, VerifyOptions},
     repair::{ApplyOptions, Examined, MissingData, RepairOptions, retry_reads},
 };
 
@@ -19,8 +19,10 @@ type Procedure = fn(&Trial<'_>) -> Checked;
 /// For each log, one past the last index that its snapshot and entries supply without a gap.
 pub(super) type Ends = BTreeMap<Key, u64>;
 
-pub(super) const ALL: [(&str, Procedure); 7] = [
+pub(super) const ALL: [(&str, Procedure); 9] = [
+    ("status", status),
     ("start", start),
+    ("refill", refill),
     ("backup", back_up),
     ("repair alone", repair_alone),
     ("repair from a replica", repair_from_replica),
@@ -165,11 +167,69 @@ const fn is_good(outcome: Outcome) -> bool {
     matches!(outcome, Outcome::Clean | Outcome::Heals)
 }
 
+/// A quick verification finds every log that does not open, and the tools read no wrong entry.
+fn status(trial: &Trial<'_>) -> Checked {
+    let fs = trial.damaged();
+    let keys = trial.history.options.master_keys();
+    let quick = VerifyOptions::new().quick(true);
+    let Ok(report) = inspect::verify_with_keys(&fs, quick, keys, &mut |_| {}) else {
+        return Ok(());
+    };
+    let ends = trial.served(&trial.damaged())?;
+    for (&key, model) in &trial.history.models {
+        let group = report.groups.iter().find(|group| group.key == key);
+        let is_whole = report.troubles.is_empty()
+            && group.map_or(is_good(report.outcome()), |it| it.condition == Condition::Whole);
+        ensure!(!is_whole || ends.contains_key(&key), "{key:?} does not open: {report}");
+        let Ok(view) = LiveEntries::with_keys(&fs, key, keys) else { continue };
+        let is_reported = |index| view.report().summary.maybe_lost.is_some_and(|it| it <= index);
+        let mut wrong = None;
+        let _ = view.entries(&fs, 0..=u64::MAX, &mut |item| {
+            if let LiveItem::Entry(entry) = item
+                && entry.sound
+                && let Some(own) = model.entry(key, entry.id.index)
+                && (own.id, &own.payload[..]) != (entry.id, entry.payload)
+            {
+                wrong = wrong.or(Some(entry.id.index));
+            }
+            ControlFlow::Continue(())
+        });
+        let is_excused = trial.may_lose_votes() || wrong.is_none_or(is_reported);
+        ensure!(is_excused, "{key:?} yields the replaced entry {wrong:?}");
+    }
+    Ok(())
+}
+
 /// A directory that verifies, before or after a start, serves everything.
 fn start(trial: &Trial<'_>) -> Checked {
     let fs = trial.damaged();
     let ends = trial.served(&fs)?;
     if !trial.needs_repair || verifies(&fs) { trial.ensure_complete(&ends) } else { Ok(()) }
+}
+
+/// Once its faulty entries are refilled, a log that was complete stays so across restarts.
+fn refill(trial: &Trial<'_>) -> Checked {
+    let fs = trial.damaged();
+    let Some(groups) = trial.open(&fs).ok().filter(|_| trial.needs_repair) else { return Ok(()) };
+    let mut ends = Ends::new();
+    for (&key, model) in &trial.history.models {
+        let Ok(mut log) = key.map_or_else(|| groups.default_log(), |key| groups.get(key)) else {
+            continue;
+        };
+        log.scrub_now();
+        for faulty in log.faulty_entries() {
+            log.refill(&model.entry(key, faulty.id.index).ok_or("an unknown entry is faulty")?)?;
+        }
+        ends.insert(key, trial.judge(key, &log)?);
+    }
+    groups.close()?;
+    ends.retain(|key, end| *end == trial.history.models[key].next());
+    for _ in 0..2 {
+        let later = trial.served(&fs)?;
+        let is_kept = ends.iter().all(|(key, end)| later.get(key) == Some(end));
+        ensure!(is_kept, "the refilled logs end at {ends:?}, but after a restart at {later:?}");
+    }
+    Ok(())
 }
 
 fn back_up(trial: &Trial<'_>) -> Checked {

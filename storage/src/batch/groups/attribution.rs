@@ -12,8 +12,8 @@
 //! State records every group's last write. A gap is *attributed* once a later marker or State
 //! covers all of it, because the set of affected groups is then complete.
 //!
-//! `open`, `inspect` and `repair` pass the State rows, batches and gaps that they read to a
-//! [`GapAttribution`] in file order, across consecutive segments.
+//! `assess` passes the State rows, batches and gaps that it reads to a [`GapAttribution`] in file
+//! order, across consecutive segments.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -221,6 +221,7 @@ impl GapAttribution {
     }
 
     /// Returns the groups known to have lost data, each with the first gap that could have held it.
+    #[cfg(test)]
     pub(crate) const fn affected_groups(&self) -> &BTreeMap<GroupNumber, LostRange> {
         &self.affected
     }

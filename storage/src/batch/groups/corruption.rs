@@ -1,6 +1,6 @@
 //! The record of why a group is corrupt. Every State repeats it until the group is removed.
 
-use super::GroupNumber;
+use super::{GroupNumber, attribution::LostRange};
 use crate::{error::Reason, layout::SegmentId};
 
 /// The damage that made a group corrupt. Replay ignores the group's later sections, except for
@@ -28,6 +28,12 @@ const REASONS: [Reason; 8] = [
 ];
 
 impl GroupCorruption {
+    /// Returns the corruption to record for a group that lost data in `gap`.
+    pub(crate) const fn of_gap(gap: &LostRange) -> Self {
+        let reason = if gap.prev_seq.is_none() { Reason::State } else { Reason::BatchHead };
+        Self { segment: gap.segment, offset: gap.from, reason }
+    }
+
     /// Returns whether the group stays corrupt until it is removed. If so, replay ignores its later
     /// writes.
     pub(crate) fn is_permanent(&self) -> bool {

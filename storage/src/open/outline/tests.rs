@@ -2,27 +2,41 @@
 
 use super::*;
 use crate::{
+    assess::{
+        defect::{Defect, Scope},
+        finding::Code,
+        records::scan,
+    },
     batch::{Class, Op, PAGE, SnapshotMark},
     entry::{Entry, EntryId},
+    error::{Error, Evidence},
     hard_state::HardState,
     segment::{
+        header::Predecessor,
         scan::test_segment::{CountingFile, TestSegment, with_groups},
         verdict::{Row, Verdict},
     },
 };
 
-fn read(segment: &TestSegment, sealed: Option<u64>) -> Result<SegmentOutline> {
+/// Returns the defects that an assessment finds in the segment.
+fn defects(segment: &TestSegment, sealed: Option<u64>) -> Vec<Defect> {
     let file = CountingFile::of(segment).file(segment.header);
-    let outline = read_segment(&file, sealed)?;
-    // A multi-group scan returns losses instead of failing. Convert them to the single-log error.
-    let SegmentLoss { first, gaps, slots, .. } = &outline.lost;
-    let missing = outline.missing_markers.first().map_or(0, |missing| missing.from);
-    let at = gaps.first().map_or(missing, |gap| gap.from);
-    let slot = slots.first().map(|(_, at)| (*at, (Reason::BatchHead, Evidence::Chain)));
-    match first.map(|first| (at, first)).or(slot) {
-        Some((at, (reason, evidence))) => Err(Error::corrupt(&file.path, at, reason, evidence)),
-        None => Ok(outline),
-    }
+    let sealed =
+        sealed.map(|sealed_len| Predecessor { id: 1, salt: 0, sealed_len, last_seq: segment.seq });
+    scan(file, sealed).expect("readable").defects
+}
+
+/// Fails with the first lost change, in either format.
+fn read(segment: &TestSegment, sealed: Option<u64>) -> Result<SegmentOutline> {
+    let outline = read_segment(&CountingFile::of(segment).file(segment.header), sealed)?;
+    let defects = defects(segment, sealed);
+    assert_eq!(
+        outline.condition == Condition::Intact,
+        defects.iter().all(|it| it.finding.is_not_zero())
+    );
+    let lost = defects.iter().find(|defect| defect.scope.writers().is_some());
+    assert_eq!(outline.condition == Condition::LostChanges, lost.is_some());
+    lost.map_or(Ok(outline), |defect| Err(defect.error()))
 }
 
 fn open(segment: &TestSegment) -> SegmentOutline {
@@ -65,7 +79,7 @@ fn row_1_corruption_within_the_initial_synced_length_is_rejected() {
     marker.zero(marker.initial_offsets.1, end);
     let outline = open(&marker);
     assert_eq!((outline.ending.valid_end, outline.ending.verdict), (marker.at, Verdict::CleanEnd));
-    assert_eq!(outline.missing_markers[0].evidence, Evidence::BornEnd(end));
+    assert_eq!(defects(&marker, None)[0].evidence, Evidence::BornEnd(end));
 }
 
 #[test]
@@ -107,7 +121,9 @@ fn row_2_tolerates_missing_markers() {
     let sealed_len = segment.at;
     segment.zero(marker, after);
     let outline = read(&segment, Some(sealed_len)).expect("only a marker is missing");
-    assert_eq!((outline.ending.valid_end, outline.missing_markers.len()), (sealed_len, 1));
+    let codes: Vec<_> =
+        defects(&segment, Some(sealed_len)).iter().map(|it| it.finding.code).collect();
+    assert_eq!((outline.ending.valid_end, codes), (sealed_len, vec![Code::W102]));
     assert_eq!(outline.batches.iter().last().map(|item| item.offset), Some(last));
 }
 
@@ -254,9 +270,11 @@ fn corrupt_durable_payloads_are_reported() {
     segment.flip(bad + 40 + 16 + 32 + 24 + 5);
     let outline = open(&segment);
     assert_eq!((outline.ending.seq, outline.ending.verdict), (2, Verdict::CleanEnd));
-    let [found] = outline.bad.as_slice() else { panic!("{:?}", outline.bad) };
-    let [payload] = found.payloads.as_slice() else { panic!("{found:?}") };
-    assert_eq!((found.offset, payload.id), (bad, EntryId::new(2, 4)));
+    let defects = defects(&segment, None);
+    let [found @ Defect { scope: Scope::Payload(0, id), .. }] = &defects[..] else {
+        panic!("{defects:?}")
+    };
+    assert_eq!((found.site.offset, *id), (bad, EntryId::new(2, 4)));
     assert!(matches!(found.evidence, Evidence::LaterBatch { durable: 1, .. }));
 }
 
@@ -271,7 +289,7 @@ fn a_corrupt_unproven_payload_ends_the_log_but_its_hard_state_is_kept() {
     let outline = open(&segment);
     assert_eq!(ended(&outline), (torn, Some(Row::Otherwise), Verdict::Unproven));
     assert_eq!(outline.hard_states.group0.term_and_vote, Some((3, Some(2))));
-    assert!(outline.bad.is_empty());
+    assert_eq!(outline.condition, Condition::Intact);
 }
 
 #[test]
@@ -282,7 +300,8 @@ fn a_corrupt_slot_is_not_treated_as_a_corrupt_payload() {
     segment.durable = 1;
     segment.entry(1, 10);
     segment.flip(at + 40 + 16 + 24);
-    assert_eq!(refused(&segment, None).1, Reason::BatchHead);
+    let reason = if segment.header.confines_damage() { Reason::Payload } else { Reason::BatchHead };
+    assert_eq!(refused(&segment, None).1, reason);
 }
 
 #[test]

@@ -10,11 +10,14 @@ use crate::{
     envelope::Mode,
     error::{Error, Result},
     fs::{Dir, DirEntry, Fs, Kind},
-    inspect::salvage::{LogSource, salvage},
     layout::{Classified, classify},
     log::Log,
     options::{OnDamage, Options},
-    repair::{cursor, peer_entries::accept},
+    repair::{
+        cursor,
+        peer_entries::accept,
+        salvage::{LogSource, salvage},
+    },
 };
 
 /// The staging log's slot that identifies the damaged log state it was created for.

@@ -9,15 +9,13 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    batch::groups::GroupNumber,
+    assess::{AssessedLog, Assessment},
+    batch::groups::{GroupNumber, corruption::GroupCorruption},
     entry::Index,
     fs::Dir,
-    inspect::{
-        Code, Finding, Outcome, Severity, VerifyReport,
-        salvage::{LogSource, Salvage, SalvagedLog},
-    },
+    inspect::{Code, Finding, Outcome, Severity, VerifyReport},
     layout::{Classified, SegmentId, classify},
-    repair::{GroupOutcome, GroupPlan, Obstacle},
+    repair::{GroupOutcome, GroupPlan, Obstacle, salvage::LogSource},
 };
 
 /// The damage in a directory, and what it means for the selected log.
@@ -48,6 +46,8 @@ impl Diagnosis {
             return Self { foreign, ..Self::of_whole_directory(report) };
         }
         let groups = DamagedGroups::of(store, report);
+        let newest = store.newest().header.id;
+        let is_newest_refused = store.refusal().is_some_and(|defect| defect.site.segment == newest);
         let is_fixed_by_open = |f: &Finding| {
             f.severity == Severity::Warning
                 && matches!(f.code, Code::W101 | Code::W103 | Code::W104)
@@ -55,7 +55,7 @@ impl Diagnosis {
         Self {
             is_damaged: groups.contains(log) || store.has_unattributed_gap,
             needs_rebuild: groups.contains(log),
-            needs_segment: store.has_unattributed_gap || !foreign.is_empty(),
+            needs_segment: store.has_unattributed_gap || is_newest_refused || !foreign.is_empty(),
             needs_open: findings.iter().any(is_fixed_by_open) || !groups.unrecorded.is_empty(),
             unproven: log.unproven,
             foreign,
@@ -93,41 +93,17 @@ pub(super) struct DamagedGroups {
 }
 
 impl DamagedGroups {
-    fn of(store: &Salvage, report: &VerifyReport) -> Self {
+    fn of(store: &Assessment, report: &VerifyReport) -> Self {
         let mut found = Self::default();
-        let newest = store.newest().header.id;
-        let needs = |number: GroupNumber, segment: SegmentId| {
-            let at = report.groups.binary_search_by_key(&number, |group| group.number).ok();
-            at.and_then(|at| report.groups[at].oldest).is_some_and(|oldest| oldest <= segment)
-        };
-        for finding in report.findings.iter().filter(|f| f.severity == Severity::Error) {
-            let numbers = finding.numbers.iter().copied();
-            match (finding.code, segment_of(finding)) {
-                (code, _) if code.is_faulty_entry() => {}
-                (Code::W502, _) => found.unusable.extend(numbers),
-                (_, Some(id)) if id < newest => {
-                    let needed = |number: &GroupNumber| needs(*number, id);
-                    if finding.is_lost_file() {
-                        found.unrecorded.extend(numbers.filter(needed));
-                    } else if finding.numbers.is_empty() {
-                        found.broken.extend(store.logs.keys().copied().filter(needed));
-                    } else {
-                        found.broken.extend(numbers.filter(needed));
-                    }
-                }
-                _ => found.broken.extend(numbers),
-            }
-        }
-        let trusted = store.segments.iter().filter(|segment| segment.has_trusted_index);
-        let trusted: BTreeSet<SegmentId> = trusted.map(|segment| segment.header.id).collect();
+        let errors = report.findings.iter().filter(|finding| finding.severity == Severity::Error);
+        let beyond_payloads = errors.filter(|finding| !finding.code.is_faulty_entry());
+        found.broken.extend(beyond_payloads.flat_map(|finding| &finding.numbers));
+        found.unusable.extend(store.newly_corrupt.keys());
         for (&number, log) in &store.logs {
-            let is_incomplete = log.ledger.has_missing()
-                || log.lost_in.is_some_and(|id| id != newest && needs(number, id));
-            // With an index file, an open notices lost batches only when their entries are read.
-            let is_unnoticed = log.lost_in.map_or(log.has_indexed_loss, |id| trusted.contains(&id));
-            if log.corruption.is_some() || (is_incomplete && !is_unnoticed) {
+            let cause = store.newly_corrupt.get(&number);
+            if log.corruption.is_some() || cause.is_some_and(GroupCorruption::is_permanent) {
                 found.unrecorded.insert(number);
-            } else if is_incomplete || log.ledger.is_uncertain() {
+            } else if log.ledger.has_missing() || log.ledger.is_uncertain() {
                 found.broken.insert(number);
             }
         }
@@ -138,17 +114,17 @@ impl DamagedGroups {
     }
 
     /// Returns whether the group has lost more than payloads.
-    fn is_broken(&self, log: &SalvagedLog) -> bool {
+    fn is_broken(&self, log: &AssessedLog) -> bool {
         self.broken.contains(&log.number)
     }
 
     /// Returns whether the group has lost any data.
-    pub(super) fn contains(&self, log: &SalvagedLog) -> bool {
+    pub(super) fn contains(&self, log: &AssessedLog) -> bool {
         self.is_broken(log) || log.ledger.first_unusable() < log.ledger.state.next
     }
 
     /// Describes an added group as it will be if the repair does not rebuild it.
-    pub(super) fn unchanged(&self, log: &SalvagedLog) -> Option<GroupPlan> {
+    pub(super) fn unchanged(&self, log: &AssessedLog) -> Option<GroupPlan> {
         let fate = match (self.unusable.contains(&log.number), log.unproven) {
             (true, _) => GroupOutcome::Corrupt,
             (false, Some(_)) => GroupOutcome::Doubtful,

@@ -9,20 +9,21 @@ use std::{borrow::Cow, ops::ControlFlow};
 use bytes::Bytes;
 
 use crate::{
+    assess::{
+        AssessedLog,
+        ledger::{Ledger, accept::accept_snapshot},
+    },
     batch::{Class, Slot, SnapshotMark, groups::GroupNumber, state::LogState},
     entry::{EntryId, Index},
     error::Result,
     hard_state::{data_loss::DataLoss, slots::REPAIRED_SLOT},
-    inspect::{
-        Code, SnapshotReport, VerifyReport,
-        ledger::{Ledger, accept::accept_snapshot},
-        salvage::{LogSource, SalvagedLog},
-    },
+    inspect::{Code, SnapshotReport, VerifyReport},
     layout::SnapshotName,
     repair::{
         Loss, Refusal, RepairError, RepairOptions, Step, cursor,
         peer_entries::accept,
         replica::{MergedEntries, Source, merge},
+        salvage::LogSource,
     },
 };
 
@@ -175,12 +176,12 @@ impl LogPlanner<'_> {
     }
 
     /// Returns a planner for an edited copy of the salvaged local log.
-    const fn with_log<'b>(&'b self, log: &'b SalvagedLog) -> LogPlanner<'b> {
+    const fn with_log<'b>(&'b self, log: &'b AssessedLog) -> LogPlanner<'b> {
         LogPlanner { ours: LogSource { log, ..self.ours }, ..*self }
     }
 
     /// Plans with `log` in place of the salvaged local log.
-    fn plan_from(&self, mut log: Cow<'_, SalvagedLog>) -> Result<LogPlan, RepairError> {
+    fn plan_from(&self, mut log: Cow<'_, AssessedLog>) -> Result<LogPlan, RepairError> {
         let mut staged_end = None;
         if let Some(staged) = self.theirs.filter(|_| self.peer_slots.is_some()) {
             accept(&mut log.to_mut().ledger, &staged.log.ledger);
@@ -221,7 +222,7 @@ impl LogPlanner<'_> {
     /// Plans `log` with `mark` as its snapshot, and without the entries that this covers.
     fn plan_after_snapshot(
         &self,
-        mut log: SalvagedLog,
+        mut log: AssessedLog,
         mark: SnapshotMark,
     ) -> Result<LogPlan, RepairError> {
         let old = &self.ours.log.ledger.state;

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use super::log::LogPlan;
 use crate::{
+    assess::{AssessedLog, Assessment, ledger::EntryStatus},
     batch::{
         groups::{GroupNumber, SharedState, rows::StateRow},
         hard_state::GroupHardState,
@@ -17,11 +18,7 @@ use crate::{
     entry::{EntryId, Index},
     error::Result,
     hard_state::slots::RECOVERY_SLOT,
-    inspect::{
-        Finding, Severity,
-        ledger::EntryStatus,
-        salvage::{Salvage, SalvagedLog},
-    },
+    inspect::{Finding, Severity},
     layout::{SegmentId, segment_name},
     repair::format::as_single_log,
     segment::header::{Predecessor, SegmentHeader},
@@ -59,7 +56,7 @@ impl SegmentSpec {
     }
 
     /// Plans a single-log segment that replaces all others.
-    pub(super) fn replacing_all(id: SegmentId, store: &Salvage, mut log: LogPlan) -> Self {
+    pub(super) fn replacing_all(id: SegmentId, store: &Assessment, mut log: LogPlan) -> Self {
         log.start_after(0, None);
         let newest = store.newest();
         let predecessor = Some(Predecessor {
@@ -75,7 +72,7 @@ impl SegmentSpec {
     /// without dropped ones.
     pub(super) fn after_intact(
         id: SegmentId,
-        store: &Salvage,
+        store: &Assessment,
         mut log: LogPlan,
         findings: &[Finding],
     ) -> Self {
@@ -88,7 +85,7 @@ impl SegmentSpec {
                 && oldest.is_some_and(|before| finding.file_name() == segment_name(before.id))
         });
         let intact = store.segments.iter().take_while(|segment| segment.is_intact && !is_broken);
-        let sealed = intact.map_while(|segment| Some((segment.sealed?, segment.last)));
+        let sealed = intact.map_while(|segment| Some((segment.sealed()?, segment.last)));
         let live =
             sealed.filter_map(|(kept, last)| Some((kept, last.filter(|l| l.index >= first)?)));
         // Dropped entries would come back if damage destroyed the record of their truncation.
@@ -113,7 +110,11 @@ impl SegmentSpec {
     }
 
     /// Plans a multi-group segment that replaces the newest one.
-    pub(super) fn replacing_newest(id: SegmentId, store: &Salvage, mut logs: Vec<LogPlan>) -> Self {
+    pub(super) fn replacing_newest(
+        id: SegmentId,
+        store: &Assessment,
+        mut logs: Vec<LogPlan>,
+    ) -> Self {
         for log in &mut logs {
             let initial = &store.logs[&log.number].initial;
             log.start_after(initial.next, initial.last);
@@ -131,7 +132,7 @@ impl SegmentSpec {
 
     /// Returns the segment's State rows, sorted by group number. Each has the group's index range
     /// as of the end of the predecessor segment, and the hard state that it has after the repair.
-    pub(crate) fn state_rows(&self, store: &Salvage) -> Result<Vec<StateRow<LogState>>> {
+    pub(crate) fn state_rows(&self, store: &Assessment) -> Result<Vec<StateRow<LogState>>> {
         let rebuilt = self.logs.iter().map(|log| {
             Ok(StateRow {
                 number: log.new_number,
@@ -149,13 +150,17 @@ impl SegmentSpec {
 }
 
 /// Returns the header of a new segment with the format, mode and keys of `store`.
-fn new_header(store: &Salvage, id: SegmentId, predecessor: Option<Predecessor>) -> SegmentHeader {
+fn new_header(
+    store: &Assessment,
+    id: SegmentId,
+    predecessor: Option<Predecessor>,
+) -> SegmentHeader {
     SegmentHeader { id, predecessor, encoding: store.codec.encoding(), ..store.newest().header }
 }
 
 /// Returns the State row of a group whose batches are copied: its state at the end of the
 /// predecessor segment, with the latest hard state and record of losses.
-fn unchanged_row(store: &Salvage, log: &SalvagedLog) -> Result<StateRow<LogState>> {
+fn unchanged_row(store: &Assessment, log: &AssessedLog) -> Result<StateRow<LogState>> {
     let mut state = log.initial.clone();
     // The slots that identify the application may have been written after `initial`.
     let mut latest = log.ledger.state.clone();
@@ -168,7 +173,7 @@ fn unchanged_row(store: &Salvage, log: &SalvagedLog) -> Result<StateRow<LogState
     }
     GroupHardState::of(&latest).copy_to(&mut state);
     state.copy_losses_from(&latest);
-    let SalvagedLog { number, key, initial_write_seq: last_write_seq, corruption, .. } = *log;
+    let AssessedLog { number, key, initial_write_seq: last_write_seq, corruption, .. } = *log;
     Ok(StateRow { number, key: key.unwrap_or(0), last_write_seq, corruption, state })
 }
 

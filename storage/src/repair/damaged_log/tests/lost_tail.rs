@@ -10,7 +10,7 @@ fn truncate_keeping_segments(fs: &SimFs, last: Index) {
     planned.steps.clear();
     let work = planned.work.as_mut().unwrap();
     let mut newest_first = work.local.segments.iter().rev();
-    let (sealed, end) = newest_first.find_map(|it| it.sealed.zip(it.last)).unwrap();
+    let (sealed, end) = newest_first.find_map(|it| it.sealed().zip(it.last)).unwrap();
     let write = work.write.as_mut().unwrap();
     write.header.predecessor = Some(sealed);
     write.logs[0].state.next = end.index + 1;

@@ -10,19 +10,20 @@
 
 use super::{LogPlan, LogPlanner};
 use crate::{
-    batch::SnapshotMark,
-    entry::{EntryId, Index},
-    error::Result,
-    inspect::{
+    assess::{
+        AssessedLog,
         ledger::{
             Ledger,
             accept::{anchor, truncate},
         },
-        salvage::{LogSource, SalvagedLog},
     },
+    batch::SnapshotMark,
+    entry::{EntryId, Index},
+    error::Result,
     repair::{
         RepairError, Step,
         replica::{have_same_leader, known_id},
+        salvage::LogSource,
     },
     snapshot::Base,
 };
@@ -134,7 +135,7 @@ fn base_of(theirs: LogSource<'_>) -> Result<Option<Base>> {
 
 /// Returns whether the local entries after the committed snapshot `id`, if any, belong to its
 /// history.
-fn is_shown_to_continue(ours: &SalvagedLog, theirs: &SalvagedLog, id: EntryId) -> bool {
+fn is_shown_to_continue(ours: &AssessedLog, theirs: &AssessedLog, id: EntryId) -> bool {
     anchor(&ours.ledger, id.index).is_none_or(|next| {
         ours.has_committed(next.index)
             || have_same_leader(id, next)

@@ -5,10 +5,11 @@
 
 use super::{LogPlan, LogPlanner};
 use crate::{
+    assess::ledger::accept::anchor,
     batch::{SnapshotMark, state::LogState},
     entry::{EntryId, Index},
     error::Result,
-    inspect::{SnapshotReport, ledger::accept::anchor},
+    inspect::SnapshotReport,
     layout::SnapshotName,
     repair::{
         Refusal, Step,

@@ -4,7 +4,7 @@
 //! Its length may match too, because segments are preallocated. Only the last batches are missing:
 //! the file has zeros in a range that the successor records as durable.
 //!
-//! `open::sealed` and `inspect` run this check when an index file lets them skip the scan. It reads
+//! `open::sealed` and `discover` run this check when an index file lets them skip the scan. It reads
 //! only the batch headers from the last index row on, which is a few KiB.
 
 use std::io;

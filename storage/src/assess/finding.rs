@@ -178,13 +178,6 @@ impl Finding {
         self.severity == Severity::Error && codes.contains(&self.code)
     }
 
-    /// Returns whether this is an error that makes the group unusable.
-    pub(crate) fn stops_group(&self, number: GroupNumber) -> bool {
-        self.severity == Severity::Error
-            && !self.code.is_faulty_entry()
-            && self.numbers.contains(&number)
-    }
-
     /// Returns a finding for a durable batch that has a valid header but a corrupt body.
     pub(crate) fn bad_body(
         code: Code,
@@ -295,16 +288,6 @@ impl Finding {
         self
     }
 
-    /// Records the affected entries of a group. If several groups are affected, `indexes` is
-    /// cleared, because it can describe only one.
-    pub(crate) fn affects_entries(&mut self, number: GroupNumber, first: Index, last: Index) {
-        let others = self.numbers.iter().any(|other| *other != number);
-        self.indexes = (!others).then_some((first, last));
-        if !self.numbers.contains(&number) {
-            self.numbers.push(number);
-        }
-    }
-
     pub(crate) fn at(mut self, offset: u64, len: u64) -> Self {
         self.offset = offset;
         self.len = len;
@@ -392,11 +375,13 @@ pub enum ReadFailure {
 
 impl ReadFailure {
     /// Converts an error that occurred while reading `file`.
-    pub(crate) fn new(file: PathBuf, error: Error) -> Self {
+    pub(crate) fn new(file: PathBuf, error: &Error) -> Self {
         match error {
-            Error::NewerFormat { path, found, supported } => {
-                Self::NewerFormat { file: path, found, supported }
-            }
+            Error::NewerFormat { path, found, supported } => Self::NewerFormat {
+                file: path.clone(),
+                found: found.clone(),
+                supported: supported.clone(),
+            },
             other => Self::Io { file, message: other.to_string() },
         }
     }

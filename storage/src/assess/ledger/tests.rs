@@ -3,6 +3,8 @@
 use super::*;
 use crate::{fs::sim::Rng, hard_state::HardState};
 
+const APPENDED: EntryLocation = EntryLocation { segment: 1, offset: 8192, origin: Origin::Append };
+
 fn run(first: Index, count: u64, term: Term) -> Change {
     Change::Entries(AppendedRun { first: EntryId::new(first, term), count, bytes: 0 })
 }
@@ -103,7 +105,7 @@ fn a_bad_payload_is_named_and_a_refill_replaces_it() {
     let mut ledger = Ledger::unknown();
     assert!(ledger.reconcile(&LogState::new(1)));
     assert!(ledger.replay(&[run(1, 5, 1)], 1, 8192));
-    ledger.mark_bad_payload(EntryId::new(3, 1), Some(77));
+    ledger.mark_bad_payload(EntryId::new(3, 1), Some(77), APPENDED);
     assert_eq!((ledger.first_unusable(), ledger.ranges.len()), (3, 3));
     assert!(!ledger.replay(&[Change::Refill(EntryId::new(3, 2))], 1, 9000), "another term");
     assert!(ledger.replay(&[Change::Refill(EntryId::new(3, 1))], 1, 9000));
@@ -217,7 +219,7 @@ fn apply_arbitrary_record(ledger: &mut Ledger, rng: &mut Rng) {
     let prev = index.checked_sub(1).filter(|_| term > 0).map(|index| EntryId::new(index, term));
     let change = match rng.below(13) {
         0 | 1 => return ledger.add_gap(),
-        2 => return ledger.mark_bad_payload(id, None),
+        2 => return ledger.mark_bad_payload(id, None, APPENDED),
         3 => {
             ledger.record_rewrite(&entries, 1, 0);
             return ledger.confirm_rewritten(&entries);

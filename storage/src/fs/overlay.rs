@@ -1,4 +1,4 @@
-//! Presents a chosen set of files as the root of a log directory, so that the replay can read the
+//! Presents a chosen set of files as the root of a log directory, so that an assessment can read the
 //! directory as it once was, or as it is about to be. Nothing can be written through it.
 
 use std::{
@@ -22,7 +22,7 @@ pub(crate) struct Overlay<'a> {
     pub(crate) files: &'a RootFiles,
 }
 
-pub(super) fn read_only<T>() -> io::Result<T> {
+pub(crate) fn read_only<T>() -> io::Result<T> {
     Err(ErrorKind::ReadOnlyFilesystem.into())
 }
 

@@ -1,6 +1,6 @@
 //! Walks the segment chain backwards, following the predecessor recorded in each segment header.
 //!
-//! Recovery (`sealed`) and inspection both drive a [`ChainWalk`], so they classify every segment
+//! An open (`open::sealed`) and `discover` both drive a [`ChainWalk`], so they classify every segment
 //! file in the same way:
 //!
 //! | Class | Rule |
@@ -10,9 +10,9 @@
 //! | Foreign | It has the id of another log. An open refuses the directory |
 //! | Obsolete | The walk does not reach it. An open deletes it |
 //!
-//! The caller reads each segment, because recovery and inspection need different things from it.
-//! After a lost segment, recovery continues only where an index file records a sealed length.
-//! Inspection also reads the segments in between, so that a repair can salvage their entries.
+//! The caller reads each segment, because the two need different things from it.
+//! After a lost segment, an open continues only where an index file records a sealed length.
+//! An assessment also reads the segments in between, so that a repair can salvage their entries.
 //!
 //! An error that says nothing about a file, such as a lack of descriptors, fails the open.
 //!
@@ -102,6 +102,11 @@ impl<'a> ChainWalk<'a> {
     ) -> Self {
         let oldest = newest.recorded(shared).map(|shared| shared.oldest_segment);
         Self { fs, files, log_id: newest.log_id, mode: newest.mode(), oldest, first }
+    }
+
+    /// Returns whether the groups that need no lost segment can be opened.
+    pub(crate) const fn confines_damage(&self) -> bool {
+        self.oldest.is_some()
     }
 
     /// Returns the link to follow from a segment, or `None` if the log needs no older one. `older`
@@ -229,6 +234,23 @@ impl Writers {
             rows.into_iter().filter(|(_, last)| *last > seq).map(|(number, _)| number).collect()
         };
         Ok(Self(last_write_seqs(fs, link.successor)?.map(later)))
+    }
+
+    pub(crate) fn of(groups: impl IntoIterator<Item = GroupNumber>) -> Self {
+        Self(Some(groups.into_iter().collect()))
+    }
+
+    /// Adds further groups.
+    pub(crate) fn and(self, groups: impl IntoIterator<Item = GroupNumber>) -> Self {
+        self.0.map_or(Self::UNKNOWN, |known| Self::of(known.into_iter().chain(groups)))
+    }
+
+    pub(crate) const fn known(&self) -> Option<&BTreeSet<GroupNumber>> {
+        self.0.as_ref()
+    }
+
+    pub(crate) const fn are_known(&self) -> bool {
+        self.0.is_some()
     }
 
     pub(crate) fn may_include(&self, number: GroupNumber) -> bool {

@@ -1,6 +1,6 @@
 //! Applies the rewrites of reclamation to a ledger.
 
-use super::{EntryLocation, EntryRange, EntryStatus, Ledger, Origin, SuspectRange};
+use super::{EntryLocation, EntryRange, EntryStatus, Ledger, Origin, PayloadSize, SuspectRange};
 use crate::{
     batch::{change::AppendedRun, state::LogState},
     layout::SegmentId,
@@ -21,7 +21,7 @@ impl Ledger {
             let tag = run.first.tag;
             let location = EntryLocation { segment, offset, origin: Origin::Rewrite };
             let status = EntryStatus::Intact { term, tag, location };
-            self.put(EntryRange { first: from, last: to, status });
+            self.put(EntryRange::stored(from, to, status, PayloadSize::of(run)));
         }
         self.assert_bounds();
     }

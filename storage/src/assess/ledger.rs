@@ -5,7 +5,7 @@
 //! 11..16 intact   17 bad payload (id and CRC known)   18..20 missing   21..22 intact
 //! ```
 //!
-//! `salvage` feeds the ledger batch by batch, starting at the oldest segment. There is no I/O here.
+//! `replay` feeds the ledger batch by batch, starting at the oldest segment. There is no I/O here.
 //!
 //! INVARIANT: `ranges` is sorted and covers every index in `first..next` exactly once, whatever
 //! records are replayed.
@@ -19,11 +19,16 @@
 //!   entries, and by Log Matching a confirmed entry confirms all entries before it.
 
 pub(crate) mod accept;
+mod listings;
+mod range;
 mod rewrites;
 
 use std::ops::Range;
 
+use self::range::PayloadSize;
+pub(crate) use self::range::{EntryLocation, EntryRange, EntryStatus, Origin};
 use crate::{
+    assess::site::Site,
     batch::{
         change::{AppendedRun, Change},
         state::LogState,
@@ -33,71 +38,8 @@ use crate::{
     snapshot::LogStart,
 };
 
-/// Where the payloads of a range of entries are stored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct EntryLocation {
-    pub(crate) segment: SegmentId,
-    /// The offset of the batch at which reading starts. The entries are in that batch and the
-    /// following ones, with no unreadable bytes in between.
-    pub(crate) offset: u64,
-    /// The kind of section that holds the payloads.
-    pub(crate) origin: Origin,
-}
-
-/// The operation that wrote a payload to its current location.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Origin {
-    /// The original append.
-    Append,
-    /// A refill, which replaced a corrupt payload.
-    Refill,
-    /// A rewrite from an older segment. The entire range is in that one batch.
-    Rewrite,
-}
-
-/// What is known about a range of entries.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum EntryStatus {
-    /// The ids are known and the payloads are readable.
-    Intact { term: Term, tag: u64, location: EntryLocation },
-    /// A single entry whose payload is corrupt. Its id is known, and usually the CRC of its
-    /// plaintext.
-    BadPayload { term: Term, tag: u64, crc: Option<u32> },
-    /// The entries existed, but nothing else is known about them.
-    Missing,
-}
-
-impl EntryStatus {
-    pub(crate) fn id(&self, index: Index) -> Option<EntryId> {
-        match *self {
-            Self::Intact { term, tag, .. } | Self::BadPayload { term, tag, .. } => {
-                Some(EntryId { index, term, tag })
-            }
-            Self::Missing => None,
-        }
-    }
-}
-
-/// An inclusive range of entries with the same status.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct EntryRange {
-    pub(crate) first: Index,
-    pub(crate) last: Index,
-    pub(crate) status: EntryStatus,
-}
-
-impl EntryRange {
-    pub(crate) fn is_intact(&self) -> bool {
-        matches!(self.status, EntryStatus::Intact { .. })
-    }
-
-    /// Returns whether the entry `id`, appended to `segment`, can extend this range.
-    fn continues_with(&self, id: EntryId, segment: SegmentId) -> bool {
-        let EntryStatus::Intact { location, .. } = self.status else { return false };
-        (location.segment, location.origin) == (segment, Origin::Append)
-            && self.status.id(self.last + 1) == Some(id)
-    }
-}
+/// A summary keeps the ids of at least this many of the newest ranges.
+const EXACT_RANGES: usize = 2048;
 
 /// The entries `low..high`, which the lost batches of one gap may have replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,6 +66,10 @@ pub(crate) struct Ledger {
     pub(crate) commit_before_gap: Option<Index>,
     /// The lowest index from which the log was truncated after a gap.
     pub(crate) replaced_from: Option<Index>,
+    /// The gap in which entries that turn out to be missing were lost.
+    pub(super) last_gap: Site,
+    /// The number of ranges that [`Self::summarize`] last left.
+    summarized_len: usize,
 }
 
 impl Ledger {
@@ -152,7 +98,7 @@ impl Ledger {
     pub(crate) fn lower_start_to(&mut self, first: Index) {
         if first < self.state.first {
             let last = self.state.first - 1;
-            self.ranges.insert(0, EntryRange { first, last, status: EntryStatus::Missing });
+            self.ranges.insert(0, EntryRange::missing(first, last, Site::default()));
             self.state.first = first;
         }
     }
@@ -194,7 +140,7 @@ impl Ledger {
                 first >= self.state.next || self.certain_status(last) == status,
                 "entries {first}..={last} do not all have the status {status:?}"
             );
-            (first < self.state.next).then_some(EntryRange { first, last, status })
+            Some(EntryRange { first, last, status, ..*self.range_at(first)? })
         };
         let first = range_from(from.max(self.state.first));
         std::iter::successors(first, move |range| range_from(range.last.checked_add(1)?))
@@ -259,11 +205,7 @@ impl Ledger {
                     self.is_end_lost = false;
                     self.start_unknown = false;
                 }
-                Change::Refill(id) => {
-                    let location = EntryLocation { segment, offset, origin: Origin::Refill };
-                    let status = EntryStatus::Intact { term: id.term, tag: id.tag, location };
-                    is_consistent &= self.replace(*id, status);
-                }
+                Change::Refill(id) => is_consistent &= self.refill(*id, segment, offset),
                 Change::HardState(hs) => self.confirm_term(hs.term),
                 Change::Meta(..) | Change::Mark(_) | Change::AcknowledgeLoss => {}
             }
@@ -273,9 +215,48 @@ impl Ledger {
         is_consistent
     }
 
-    /// Marks the payload of an appended or refilled entry as corrupt.
-    pub(crate) fn mark_bad_payload(&mut self, id: EntryId, crc: Option<u32>) {
-        let _ = self.replace(id, EntryStatus::BadPayload { term: id.term, tag: id.tag, crc });
+    fn refill(&mut self, id: EntryId, segment: SegmentId, offset: u64) -> bool {
+        let location = EntryLocation { segment, offset, origin: Origin::Refill };
+        self.replace(id, EntryStatus::Intact { term: id.term, tag: id.tag, location })
+    }
+
+    /// Records that the payload which was written to `location` is corrupt.
+    pub(crate) fn mark_bad_payload(
+        &mut self,
+        id: EntryId,
+        crc: Option<u32>,
+        location: EntryLocation,
+    ) {
+        let _ =
+            self.replace(id, EntryStatus::BadPayload { term: id.term, tag: id.tag, crc, location });
+    }
+
+    /// Returns the entries whose payloads are corrupt.
+    pub(crate) fn faulty_entries(&self) -> impl Iterator<Item = (EntryId, EntryLocation)> {
+        let faulty = self.ranges.iter().filter(|range| !range.is_intact());
+        faulty.filter_map(|range| range.status.id(range.first).zip(range.status.location()))
+    }
+
+    /// Returns whether one of `indexes` is live and has not been written again after `segment`.
+    pub(super) fn has_written_by(&self, indexes: Range<Index>, segment: SegmentId) -> bool {
+        let from = self.ranges.partition_point(|range| range.last < indexes.start);
+        let mut ranges = self.ranges[from..].iter().take_while(|range| range.first < indexes.end);
+        let written_in = |range: &EntryRange| {
+            range.status.location().map_or(range.home.segment, |it| it.segment)
+        };
+        !indexes.is_empty() && ranges.any(|range| written_in(range) <= segment)
+    }
+
+    /// Joins old ranges that differ only in their ids, so that their number does not grow with the
+    /// number of entries.
+    pub(super) fn summarize(&mut self) {
+        if self.ranges.len() < 2 * self.summarized_len.max(EXACT_RANGES) {
+            return;
+        }
+        let exact = self.ranges.split_off(self.ranges.len() - EXACT_RANGES);
+        self.ranges.dedup_by(|next, range| range.absorb(next));
+        self.ranges.extend(exact);
+        self.summarized_len = self.ranges.len();
     }
 
     fn append(&mut self, run: &AppendedRun, location: EntryLocation) -> bool {
@@ -303,11 +284,11 @@ impl Ledger {
         let may_extend = !std::mem::take(&mut self.start_new_range);
         match self.ranges.last_mut() {
             Some(range) if may_extend && range.continues_with(run.first, location.segment) => {
-                range.last = last;
+                range.extend(last, PayloadSize::of(run));
             }
             _ => {
                 let status = EntryStatus::Intact { term, tag, location };
-                self.ranges.push(EntryRange { first: from, last, status });
+                self.ranges.push(EntryRange::stored(from, last, status, PayloadSize::of(run)));
             }
         }
         self.state.apply(&Change::Entries(*run), None);
@@ -322,7 +303,7 @@ impl Ledger {
         } else if next > self.state.next {
             let first = self.state.next;
             let last = next - 1;
-            self.ranges.push(EntryRange { first, last, status: EntryStatus::Missing });
+            self.ranges.push(EntryRange::missing(first, last, self.last_gap));
             self.state.next = next;
             self.state.last = None;
         }
@@ -337,7 +318,7 @@ impl Ledger {
         if self.commit_before_gap.is_some() {
             self.replaced_from = Some(self.replaced_from.map_or(from, |lowest| lowest.min(from)));
         }
-        self.ranges.retain(|range| range.first < from);
+        self.ranges.truncate(self.ranges.partition_point(|range| range.first < from));
         if let Some(range) = self.ranges.last_mut() {
             range.last = range.last.min(from.saturating_sub(1));
         }
@@ -354,7 +335,7 @@ impl Ledger {
     fn trim(&mut self, to: Index) {
         // An inferred first index can be too high.
         self.lower_start_to(to);
-        self.ranges.retain(|range| range.last >= to);
+        self.ranges.drain(..self.ranges.partition_point(|range| range.last < to));
         if let Some(range) = self.ranges.first_mut() {
             range.first = range.first.max(to);
         }
@@ -378,11 +359,11 @@ impl Ledger {
     /// different entry.
     fn replace(&mut self, id: EntryId, status: EntryStatus) -> bool {
         self.start_new_range = true;
-        let at = self.range_at(id.index);
-        if at.is_none_or(|range| range.status.id(id.index).is_some_and(|found| found != id)) {
-            return false;
-        }
-        self.put(EntryRange { first: id.index, last: id.index, status });
+        let fits = |range: &EntryRange| range.status.id(id.index).is_none_or(|found| found == id);
+        let Some(old) = self.range_at(id.index).copied().filter(fits) else { return false };
+        let rewrite = status.location().filter(|location| location.origin == Origin::Rewrite);
+        let home = rewrite.map_or(old.home, |location| Site::of(location.segment));
+        self.put(EntryRange { first: id.index, last: id.index, status, home, ..old });
         true
     }
 
@@ -423,7 +404,7 @@ impl Ledger {
         let first = indexes.start.max(self.state.first);
         let end = indexes.end.min(self.state.next);
         if first < end {
-            self.put(EntryRange { first, last: end - 1, status: EntryStatus::Missing });
+            self.put(EntryRange::missing(first, end - 1, self.last_gap));
         }
     }
 

@@ -3,7 +3,7 @@
 //! A scan cannot tell what a lost batch did, so it has to distrust the entries around it. An open
 //! instead uses the index file, which was written from the undamaged log: the only entries that it
 //! cannot read are those that the file locates in a lost batch. Once they are refilled, rewritten
-//! or dropped, the damage is harmless. Verification and repair apply the same rule through this
+//! or dropped, the damage is harmless. The assessment applies the same rule through this
 //! module. The successor's State repeats everything else that a lost batch can have changed.
 
 use std::{
@@ -11,6 +11,7 @@ use std::{
     ops::{ControlFlow, Range},
 };
 
+use super::{AssessedSegment, IndexUse};
 use crate::{
     batch::{
         change::Change,
@@ -19,14 +20,40 @@ use crate::{
     entry::Index,
     error::{Result, unless_lost},
     fs::Fs,
-    group::index::{
-        IndexRow, SegmentIndex,
-        file::{IndexFile, SegmentIdentity},
-        load::read_rows,
+    group::index::{IndexRow, SegmentIndex, file::IndexFile, load::read_rows},
+    segment::{
+        file::SegmentFile,
+        walk::{BadBody, WalkEvent},
     },
-    inspect::{contribution::IndexedLoss, prefetch::ScannedSegment},
-    segment::{file::SegmentFile, header::Predecessor, walk::WalkEvent},
 };
+
+/// What each group has lost in the unreadable batches of a segment.
+pub(super) type IndexedLosses = BTreeMap<GroupNumber, IndexedLoss>;
+
+/// What one group has lost in the unreadable batches of a segment.
+#[derive(Clone, Debug, Default)]
+pub(super) struct IndexedLoss {
+    /// The entries whose append is unreadable, in order.
+    pub(super) appended: Vec<Range<Index>>,
+    /// The entries whose rewrite or refill is unreadable.
+    copied: Vec<Range<Index>>,
+    /// The index and batch offset of each readable refill in the segment.
+    pub(super) refills: BTreeMap<Index, u64>,
+}
+
+impl IndexedLoss {
+    /// Returns the entries of which the segment has no readable copy.
+    pub(super) fn entries(&self) -> impl Iterator<Item = Range<Index>> {
+        let without_refills = |range: &Range<Index>| {
+            let refilled = self.refills.range(range.clone()).map(|(&index, _)| index);
+            let mut start = range.start;
+            refilled
+                .chain([range.end])
+                .map(move |end| std::mem::replace(&mut start, end.saturating_add(1))..end)
+        };
+        self.appended.iter().chain(&self.copied).flat_map(without_refills)
+    }
+}
 
 /// Compares a group's index rows with the appends that a walk finds.
 struct RowCheck {
@@ -75,65 +102,36 @@ impl RowCheck {
     }
 }
 
-/// Sets [`ScannedSegment::indexed_losses`] if the segment has lost batches that a flagged index file
-/// describes, and corrects its contributions. `newest` is the newest segment of the chain.
-pub(super) fn resolve(
+/// Returns what each group has lost in a sealed segment, if it has a gap after its State and its
+/// index file has the damage flag. The file must have been written from the undamaged log.
+pub(super) fn flagged_losses(
     fs: &dyn Fs,
-    scanned: &mut ScannedSegment,
-    newest: &ScannedSegment,
-) -> Result<()> {
-    let id = scanned.header.id;
-    let has_gap =
-        scanned.scan.iter().flat_map(|scan| &scan.findings.list).any(|found| found.is_gap());
-    // If an open has marked a group as corrupt here, the index file comes from a scan too.
-    let is_complete = newest.scan.as_ref().is_some_and(|scan| {
-        scan.logs.get(&0).is_some_and(|log| log.initial.is_some())
-            && scan.corrupt_groups.values().all(|corruption| corruption.segment != id)
-    });
-    let Some(sealed) = scanned.sealed.filter(|_| has_gap && is_complete) else { return Ok(()) };
-    let identity = SegmentIdentity::new(&scanned.header, sealed.sealed_len, sealed.last_seq);
-    let index = IndexFile::read(fs, id)?.filter(|file| file.describes(&identity.damaged()));
-    let checked = index.map(|index| check_rows(fs, index, sealed)).transpose()?.flatten();
-    let Some(CheckedRows { checks, readable, has_state: true }) = checked else { return Ok(()) };
-    let mut losses = BTreeMap::new();
-    for (number, check) in checks {
-        let index = &check.index;
-        let contribution = scanned.logs.entry(number).or_default();
-        contribution.first_listed = index.rows.first().map(|row| row.first);
-        contribution.lowest_truncation = index.lowest_truncation;
-        contribution.next = Some(index.next);
-        contribution.refills =
-            index.refills.iter().map(|&(index, at)| (index, at.into())).collect();
-        contribution.rewritten.clone_from(&index.rewritten);
-        losses.insert(number, check.into_loss(&readable));
+    segment: &AssessedSegment,
+) -> Result<Option<IndexedLosses>> {
+    if segment.index != IndexUse::Flagged {
+        return Ok(None);
     }
-    scanned.indexed_losses = Some(losses);
-    Ok(())
+    Ok(check_rows(fs, segment)?.filter(|it| it.has_gap && it.has_state).map(|it| it.losses))
 }
 
-/// Returns what each group has lost in a sealed segment according to its index file, whether or not
-/// the running log has flagged that file. The file must have been written from the undamaged log.
-pub(super) fn losses(
-    fs: &dyn Fs,
-    scanned: &ScannedSegment,
-) -> Result<Option<BTreeMap<GroupNumber, IndexedLoss>>> {
-    let Some(sealed) = scanned.sealed.filter(|_| scanned.indexed) else { return Ok(None) };
-    let Some(index) = IndexFile::read(fs, sealed.id)? else { return Ok(None) };
-    Ok(check_rows(fs, index, sealed)?.map(|CheckedRows { checks, readable, .. }| {
-        checks.into_iter().map(|(number, check)| (number, check.into_loss(&readable))).collect()
-    }))
+/// Like [`flagged_losses`], whether or not the running log has noticed the damage.
+pub(super) fn losses(fs: &dyn Fs, segment: &AssessedSegment) -> Result<Option<IndexedLosses>> {
+    Ok(check_rows(fs, segment)?.map(|checked| checked.losses))
 }
 
 /// The result of comparing a segment with its index file.
 struct CheckedRows {
-    checks: BTreeMap<GroupNumber, RowCheck>,
-    /// The offsets of the readable batches with refills or rewrites.
-    readable: BTreeSet<u64>,
+    losses: IndexedLosses,
+    has_gap: bool,
     has_state: bool,
 }
 
-/// Walks the segment. Returns `None` if its end or a row of `index` is lost.
-fn check_rows(fs: &dyn Fs, index: IndexFile, sealed: Predecessor) -> Result<Option<CheckedRows>> {
+/// Walks the segment. Returns `None` if its end or a part of its index file is lost.
+fn check_rows(fs: &dyn Fs, segment: &AssessedSegment) -> Result<Option<CheckedRows>> {
+    let Some(sealed) = segment.sealed().filter(|_| segment.index != IndexUse::None) else {
+        return Ok(None);
+    };
+    let Some(index) = IndexFile::read(fs, sealed.id)? else { return Ok(None) };
     let mut checks = BTreeMap::new();
     for group in index.groups {
         let Some(rows) = read_rows(fs, sealed.id, &group.rows)? else { return Ok(None) };
@@ -141,6 +139,7 @@ fn check_rows(fs: &dyn Fs, index: IndexFile, sealed: Predecessor) -> Result<Opti
     }
     let Some(file) = unless_lost(SegmentFile::open(fs, sealed.id))? else { return Ok(None) };
     let file = file.sealed_by(Some(sealed));
+    // The offsets of the readable batches with refills or rewrites.
     let mut readable = BTreeSet::new();
     let mut observe = |offset: u64, changes: &GroupChanges| {
         if matches!(changes, GroupChanges::Rewritten(_)) {
@@ -162,7 +161,12 @@ fn check_rows(fs: &dyn Fs, index: IndexFile, sealed: Predecessor) -> Result<Opti
         }
     };
     let mut has_state = true;
+    let mut has_gap = false;
     let walked = file.walk(Some(sealed.sealed_len), true, |event| {
+        has_gap |= matches!(
+            event,
+            WalkEvent::Gap(_) | WalkEvent::BadBody(BadBody { only_payloads_bad: false, .. })
+        );
         match event {
             WalkEvent::Batch(at, _, changes) => observe(at.offset, &changes),
             WalkEvent::BadBody(bad) if bad.at.state => has_state = false,
@@ -176,5 +180,6 @@ fn check_rows(fs: &dyn Fs, index: IndexFile, sealed: Predecessor) -> Result<Opti
         ControlFlow::Continue(())
     });
     let is_complete = unless_lost(walked)?.is_some() && file.len >= sealed.sealed_len;
-    Ok(is_complete.then_some(CheckedRows { checks, readable, has_state }))
+    let losses = checks.into_iter().map(|(number, check)| (number, check.into_loss(&readable)));
+    Ok(is_complete.then(|| CheckedRows { losses: losses.collect(), has_gap, has_state }))
 }

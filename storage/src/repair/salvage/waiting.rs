@@ -3,39 +3,39 @@
 
 use std::sync::Arc;
 
-use super::{
-    Salvage,
-    group::{PreservedFiles, SalvagedLog},
-    read_store,
-};
+use super::read_store;
 use crate::{
+    assess::{AssessedLog, Assessment, group::PreservedFiles},
     batch::hard_state::GroupHardState,
     directory::Inventory,
     error::Result,
-    fs::{Dir, Fs},
-    inspect::overlay::{Overlay, RootFiles},
+    fs::{
+        Dir, Fs,
+        overlay::{Overlay, RootFiles},
+    },
     layout::segment_name,
     open::preserved::Preserved,
 };
 
 /// Replaces the log of each group that State records as corrupt, if its files were preserved.
-pub(super) fn reassess(fs: &dyn Fs, names: &Inventory, store: &mut Salvage) -> Result<()> {
+pub(super) fn reassess(fs: &dyn Fs, names: &Inventory, store: &mut Assessment) -> Result<()> {
     if !store.logs.values().any(|log| log.is_marked_corrupt) {
         return Ok(());
     }
     for state in Preserved::all(fs)? {
         let files = root_files(&state, names);
-        let mut then = read_store(&Overlay { fs, files: &files }, store.codec.clone())?;
+        let mut then = read_store(&Overlay { fs, files: &files }, &store.codec)?;
         let lens = then.segments.iter().filter_map(|it| Some((it.header.id, it.sealed_len?)));
         let preserved = Arc::new(PreservedFiles { files, sealed_lens: lens.collect() });
         for log in store.logs.values_mut().filter(|log| log.is_marked_corrupt) {
             let hard_state = log.ledger.state.hard_state;
             if then.log_id == store.log_id
                 && log.corruption.is_some_and(|cause| state.describes(log.number, &cause))
-                && let Some(earlier) = then.logs.remove(&log.number)
+                && let Some(mut earlier) = then.logs.remove(&log.number)
                 && earlier.ledger.state.hard_state.same_promise(&hard_state)
             {
-                adopt(log, SalvagedLog { preserved: Some(Arc::clone(&preserved)), ..earlier });
+                earlier.preserved = Some(Arc::clone(&preserved));
+                adopt(log, earlier);
             }
         }
     }
@@ -50,17 +50,15 @@ fn root_files(state: &Preserved, names: &Inventory) -> RootFiles {
 }
 
 /// Takes the contents of `log` from `earlier`, and keeps its place in the current segments.
-fn adopt(log: &mut SalvagedLog, mut earlier: SalvagedLog) {
+fn adopt(log: &mut AssessedLog, mut earlier: AssessedLog) {
     // An open or a repair may have recorded a loss since.
     let state = &mut earlier.ledger.state;
     GroupHardState::of(&log.ledger.state).copy_to(state);
     state.maybe_lost = state.maybe_lost.into_iter().chain(log.initial.maybe_lost).min();
     state.loss = state.loss.max(log.initial.loss);
-    *log = SalvagedLog {
-        initial: std::mem::take(&mut log.initial),
-        initial_write_seq: log.initial_write_seq,
-        corruption: log.corruption,
-        is_marked_corrupt: true,
-        ..earlier
-    };
+    earlier.initial = std::mem::take(&mut log.initial);
+    earlier.initial_write_seq = log.initial_write_seq;
+    earlier.corruption = log.corruption;
+    earlier.is_marked_corrupt = true;
+    *log = earlier;
 }

@@ -1,35 +1,37 @@
-//! What the salvage knows about one group, and the effect of each record on it. Does no I/O.
+//! What the assessment knows about one group, and the effect of each record on it. Does no I/O.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
+use super::{
+    finding::Code,
+    indexed_gaps::IndexedLoss,
+    ledger::{EntryLocation, EntryStatus, Ledger, Origin},
+    site::Site,
+};
 use crate::{
     batch::{
-        Class, PAGE,
+        PAGE,
         change::Change,
         groups::{
             GroupNumber, NewGroup, corruption::GroupCorruption, rows::StateRow, seq_distance,
         },
+        hard_state::GroupHardState,
         state::LogState,
     },
-    entry::{Index, LogId, Term},
-    envelope::Codec,
-    error::{Reason, Result},
-    hard_state::slots::RECOVERY_SLOT,
-    inspect::{
-        contribution::IndexedLoss,
-        ledger::{EntryLocation, EntryStatus, Ledger, Origin},
-        overlay::RootFiles,
-    },
+    entry::{Index, Term},
+    error::Reason,
+    fs::overlay::RootFiles,
+    hard_state::data_loss::DataLoss,
     layout::SegmentId,
     segment::{header::BATCHES_OFFSET, walk::Gap},
 };
 
-/// The salvaged log of one group.
+/// The assessed log of one group.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SalvagedLog {
+pub(crate) struct AssessedLog {
     pub(crate) number: GroupNumber,
     /// `None` for group 0, and during the replay for a group whose key is not known yet.
     pub(crate) key: Option<u64>,
@@ -44,6 +46,8 @@ pub(crate) struct SalvagedLog {
     /// The group's row in a State, or the Create section that added the group, was read and can be
     /// trusted. If not, the first index is only inferred.
     pub(crate) has_state: bool,
+    /// The newest segment is readable, and shows the group's index range.
+    pub(crate) is_current: bool,
     /// The newest State of a single log is unreadable. It may have recorded a loss of entries.
     pub(crate) is_stateless: bool,
     /// Which parts of the hard state may have been lost.
@@ -54,7 +58,10 @@ pub(crate) struct SalvagedLog {
     pub(crate) commit_seen: u64,
     /// Set if the tail is unproven: entries from this index on may have been lost.
     pub(crate) unproven: Option<u64>,
-    /// Why the group cannot be opened, according to State or to damage in the newest segment.
+    /// What the group may have lost after the valid data, and its `maybe_lost` apart from that.
+    tail: Option<(DataLoss, Option<Index>)>,
+    /// The cause that a repair records if it leaves the group as it is. It comes from State or from
+    /// damage in the newest segment.
     pub(crate) corruption: Option<GroupCorruption>,
     /// An earlier open or repair recorded the group as corrupt in State.
     pub(crate) is_marked_corrupt: bool,
@@ -63,24 +70,24 @@ pub(crate) struct SalvagedLog {
     pub(super) unmarked_in: Option<SegmentId>,
     /// The newest segment in which the group lost a batch that no flagged index file describes.
     pub(crate) lost_in: Option<SegmentId>,
-    /// The group may have lost a batch that a flagged index file describes.
+    /// The group may have lost a batch that an index file describes.
     pub(crate) has_indexed_loss: bool,
     /// Set if the ledger locates the entries in preserved files instead of the current segments.
-    pub(super) preserved: Option<Arc<PreservedFiles>>,
+    pub(crate) preserved: Option<Arc<PreservedFiles>>,
 }
 
 /// The segments of the directory at the time when a group was found corrupt.
 #[derive(Debug)]
-pub(super) struct PreservedFiles {
-    pub(super) files: RootFiles,
-    pub(super) sealed_lens: BTreeMap<SegmentId, u64>,
+pub(crate) struct PreservedFiles {
+    pub(crate) files: RootFiles,
+    pub(crate) sealed_lens: BTreeMap<SegmentId, u64>,
 }
 
-/// A segment that has lost batches.
+/// A place at which batches are lost.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct GapSite {
-    pub(super) segment: SegmentId,
-    /// Its index file shows what they held; see `inspect::indexed_gaps`.
+    pub(super) site: Site,
+    /// The index file shows what they held; see `indexed_gaps`.
     pub(super) is_indexed: bool,
 }
 
@@ -118,7 +125,7 @@ impl HiddenHardState {
     }
 }
 
-impl SalvagedLog {
+impl AssessedLog {
     /// Returns a log about which nothing is known yet.
     pub(super) fn unknown(number: GroupNumber) -> Self {
         Self { number, ledger: Ledger::unknown(), initial: LogState::new(1), ..Self::default() }
@@ -161,6 +168,7 @@ impl SalvagedLog {
             if self.last_write_seq.replace(last_write_seq).is_some_and(|s| s != last_write_seq) {
                 self.add_gap(gap);
             }
+            self.expect_loss_in(gap);
             if !self.has_state {
                 // The start was only inferred, so a lower one does not show a lost reset.
                 self.ledger.lower_start_to(state.first);
@@ -187,18 +195,121 @@ impl SalvagedLog {
         }
     }
 
+    /// Returns the end of the entries so far, if `row` continues elsewhere without an explanation.
+    pub(super) fn end_contradicted_by(&self, row: &StateRow<LogState>) -> Option<Index> {
+        let ended = self.ledger.state.next;
+        let LogState { first, next, .. } = row.state;
+        let is_end_known = self.is_end_known()
+            && row.corruption.is_none()
+            && self.last_write_seq.is_none_or(|seq| seq == row.last_write_seq);
+        // A repair starts its segment with an empty log if all older entries were trimmed.
+        let is_restart = ended < next && first == next;
+        (is_end_known && ended != next && !is_restart).then_some(ended)
+    }
+
+    /// Describes why no writer can have made `change` to the log so far.
+    pub(super) fn conflict_with(&self, change: &Change) -> Option<(Code, String)> {
+        let state = &self.ledger.state;
+        let LogState { first, next, .. } = *state;
+        // A lost batch can have moved the start.
+        let is_start_known = self.has_state && self.ledger.commit_before_gap.is_none();
+        let outside = |what, index| format!("found {what} {index} in a log of {first}..{next}");
+        match *change {
+            _ if !self.is_end_known() => None,
+            Change::Entries(run) if run.first.index != next => {
+                Some((Code::W401, format!("found entry {}, expected {next}", run.first.index)))
+            }
+            Change::Entries(run) if run.first.term < state.last_term() => Some((
+                Code::W402,
+                format!("term {} after term {}", run.first.term, state.last_term()),
+            )),
+            Change::Truncate(from) if is_start_known && !(first..=next).contains(&from) => {
+                Some((Code::W401, outside("a truncation from", from)))
+            }
+            Change::Trim(to, _) if is_start_known && to < first => {
+                Some((Code::W401, outside("a trim to", to)))
+            }
+            _ => None,
+        }
+    }
+
+    const fn is_end_known(&self) -> bool {
+        !(self.ledger.start_unknown || self.ledger.is_end_lost || self.is_marked_corrupt)
+    }
+
+    /// Applies a marker of a single log.
+    pub(super) fn observe_marker(&mut self, changes: &[Change]) {
+        for change in changes {
+            let Change::HardState(hard_state) = change else { continue };
+            self.ledger.confirm_term(hard_state.term);
+            // A marker's commit index is not applied, but still shows what was committed.
+            self.commit_seen = self.commit_seen.max(hard_state.commit);
+        }
+    }
+
+    /// Records that the batches of a segment are not read, so only the next State shows the bounds
+    /// of the log.
+    pub(super) const fn skip_batches(&mut self) {
+        self.last_write_seq = None;
+        self.has_state = false;
+        self.ledger.is_end_lost = true;
+    }
+
+    /// Attributes the entries that turn out to be missing next to `gap`.
+    pub(super) fn expect_loss_in(&mut self, gap: Option<GapSite>) {
+        self.ledger.last_gap = gap.map_or(self.ledger.last_gap, |gap| gap.site);
+    }
+
+    /// Records what the group may have lost after the valid data of the newest segment.
+    pub(super) fn lose_tail(&mut self, loss: Option<DataLoss>) {
+        let Some(loss) = loss else { return };
+        if loss == DataLoss::Vote {
+            self.hidden = HiddenHardState::ALL;
+        }
+        self.tail = Some((loss, self.ledger.state.maybe_lost));
+        self.ledger.state.mark_tail_lost();
+        self.unproven = Some(self.ledger.state.first_uncommitted());
+    }
+
+    /// Returns the state that an open continues from. It replays no batch of a corrupt group.
+    pub(super) const fn recorded_state(&self) -> &LogState {
+        if self.is_marked_corrupt { &self.initial } else { &self.ledger.state }
+    }
+
+    /// Returns the state that an open recovers. If the log `is_live`, an incomplete batch at its
+    /// end is a write in progress.
+    pub(crate) fn recovered_state(&self, is_live: bool) -> LogState {
+        let mut state = self.recorded_state().clone();
+        GroupHardState::of(&self.ledger.state).copy_to(&mut state);
+        match self.tail {
+            Some((_, maybe_lost)) if is_live && !self.is_marked_corrupt => {
+                state.maybe_lost = maybe_lost;
+            }
+            Some((loss, _)) if !is_live => {
+                state.mark_tail_lost();
+                if loss == DataLoss::Vote {
+                    state.record_loss(loss);
+                }
+            }
+            _ => {}
+        }
+        state
+    }
+
     /// Records that the group lost batches at the current position.
     pub(super) fn add_gap(&mut self, gap: Option<GapSite>) {
+        self.expect_loss_in(gap);
         if gap.is_some_and(|gap| gap.is_indexed) {
             return self.ledger.add_indexed_gap();
         }
         self.ledger.add_gap();
         self.slots_doubtful = true;
-        self.lost_in = self.lost_in.max(gap.map(|gap| gap.segment));
+        self.lost_in = self.lost_in.max(gap.map(|gap| gap.site.segment));
     }
 
     /// Marks the entries that the lost batches of `segment` appended as missing, after its replay.
     pub(super) fn apply_indexed_loss(&mut self, segment: SegmentId, loss: &IndexedLoss) {
+        self.has_indexed_loss = true;
         for range in &loss.appended {
             let mut start = range.start;
             for (&index, &offset) in loss.refills.range(range.clone()) {
@@ -215,52 +326,13 @@ impl SalvagedLog {
     }
 
     /// Records that the batch at this position holds a corrupt slot value of the group.
-    pub(super) fn lose_slot(&mut self, segment: SegmentId, offset: u64) {
+    pub(crate) fn lose_slot(&mut self, segment: SegmentId, offset: u64) {
         self.slots_doubtful = true;
         self.corruption.get_or_insert(GroupCorruption { segment, offset, reason: Reason::Payload });
     }
 
-    /// Drops the slots whose values fail authentication. `store_id` is the id of the directory.
-    /// The group then counts as corrupt in the segment `newest`.
-    pub(super) fn drop_invalid_slots(
-        &mut self,
-        codec: &Codec,
-        store_id: LogId,
-        newest: SegmentId,
-    ) -> Result<()> {
-        let log_id = store_id.of_group(self.number);
-        let slots = Arc::clone(&self.ledger.state.slots);
-        for (key, slot) in slots.iter().filter(|(key, s)| s.decode(codec, log_id, **key).is_err()) {
-            Arc::make_mut(&mut self.ledger.state.slots).remove(key);
-            self.hidden.any = true;
-            // A `Promise` slot may hold the application's vote, or a record that it was lost.
-            self.hidden.vote |= slot.class == Class::Promise;
-            if *key == RECOVERY_SLOT && slot.class == Class::Ordered {
-                // The slot may have recorded a lost vote, and a missing slot records nothing.
-                self.ledger.state.mark_recovery_slot(codec, log_id)?;
-                self.hidden.vote = true;
-            }
-            self.lose_slot(newest, BATCHES_OFFSET);
-        }
-        Ok(())
-    }
-
-    /// Restores `prev`, the id of the entry before the first, if the State that recorded it is
-    /// lost. If the snapshot covers the first entry, that entry is trimmed and becomes `prev`.
-    pub(super) fn restore_prev(&mut self) {
-        let LogState { first, prev, mark, .. } = self.ledger.state;
-        let Some(mark) = mark.filter(|_| first > 1 && prev.is_none()) else { return };
-        if mark.id.index == first - 1 {
-            self.ledger.state.prev = Some(mark.id);
-        } else if mark.id.index >= first
-            && let Some(id) = self.ledger.certain_id(first)
-        {
-            let _ = self.ledger.replay(&[Change::Trim(first + 1, Some(id))], 0, 0);
-        }
-    }
-
     /// Confirms the entries of the latest term that is known.
-    pub(super) fn confirm_latest_term(&mut self) {
+    pub(crate) fn confirm_latest_term(&mut self) {
         self.ledger.confirm_term(self.latest_term());
     }
 

@@ -1,0 +1,281 @@
+//! Finds the segments of the chain, from newest to oldest, and reports the links that are broken.
+//!
+//! `chain` has the rules, which an open applies too. After a lost segment, this module continues
+//! with the next older one, whose sealed length may then be unknown.
+//!
+//! The newest segment is read here, and its records are kept for the replay. The assessment of a
+//! log that is in use therefore describes the time at which it began.
+
+use std::ops::ControlFlow;
+
+use super::{
+    AssessedSegment, Assessment, Depth, IndexUse, Request,
+    chain::{ChainBreak, ChainWalk, Link, Mismatch, OlderEntries, Writers},
+    contents::GroupContents,
+    defect::{Defect, Scope},
+    finding::{Code, Finding},
+    headers::SegmentHeaders,
+    indexed_gaps,
+    records::{self, Record, SegmentScan},
+    site::Site,
+    stale_copy::reaches_sealed_end,
+};
+use crate::{
+    error::{Evidence, Reason, Result, unless_lost},
+    group::index::{
+        file::{IndexFile, SegmentIdentity},
+        load::read_sealed_end,
+    },
+    layout::{SegmentId, index_name},
+    segment::{
+        file::SegmentFile,
+        header::{Predecessor, SegmentHeader},
+        segment_path,
+    },
+};
+
+/// The input of the replay.
+pub(super) struct Chain {
+    /// Oldest first, and never empty.
+    pub(super) segments: Vec<AssessedSegment>,
+    pub(super) newest: NewestSegment,
+}
+
+/// The contents of the last segment of the chain.
+pub(super) struct NewestSegment {
+    pub(super) records: Vec<Record>,
+    /// `None` after a read error.
+    pub(super) scan: Option<SegmentScan>,
+    /// Where its index file says that it was sealed. If so, its successor is lost.
+    pub(super) sealed: Option<Predecessor>,
+}
+
+/// Finds the chain, and adds its defects to `store`. Returns `None` if no header is readable.
+pub(super) fn discover(
+    request: Request<'_>,
+    mut headers: SegmentHeaders,
+    store: &mut Assessment,
+) -> Option<Chain> {
+    store.troubles = std::mem::take(&mut headers.troubles);
+    store.headers = headers;
+    let mut discovery = Discovery { request, store };
+    let (segment, newest) = discovery.find_newest()?;
+    let segments = discovery.follow(segment, &newest);
+    Some(Chain { segments, newest })
+}
+
+struct Discovery<'a, 's> {
+    request: Request<'a>,
+    store: &'s mut Assessment,
+}
+
+impl Discovery<'_, '_> {
+    /// Reads the newest segment that shows which groups exist.
+    fn find_newest(&mut self) -> Option<(AssessedSegment, NewestSegment)> {
+        let mut candidates = self.store.headers.valid.values().rev().copied();
+        let (mut header, mut len) = candidates.next()?;
+        let older = candidates.next();
+        let mut newest = self.read_newest(&header);
+        // The end of State and a marker both record the next group number, which is at least 1.
+        let lacks_groups = |scan: &mut SegmentScan| {
+            header.format.lists_groups() && scan.has_gap && scan.latest.shared.next_group == 0
+        };
+        if let Some(older) = older
+            && let Some(scan) = newest.scan.take_if(lacks_groups)
+        {
+            // Treat the segment as lost, as if both copies of its header were corrupt.
+            self.store.defects.extend(scan.defects);
+            self.store.omitted += scan.omitted;
+            (header, len) = older;
+            newest = self.read_newest(&header);
+        }
+        self.store.log_id = header.log_id;
+        self.store.is_newest_lost =
+            header.id != self.store.headers.newest || newest.sealed.is_some();
+        let sealed_len = newest.sealed.map(|sealed| sealed.sealed_len);
+        Some((AssessedSegment { sealed_len, ..AssessedSegment::new(header, len, None) }, newest))
+    }
+
+    fn read_newest(&mut self, header: &SegmentHeader) -> NewestSegment {
+        let fs = self.request.fs;
+        let is_newest_file = header.id == self.store.headers.newest;
+        let sealed = if is_newest_file { self.check_unsealed(header) } else { None };
+        let mut records = Vec::new();
+        let scan = SegmentFile::open(fs, header.id).and_then(|file| {
+            records::read(file, sealed, &self.request.entry_codec(), &mut |record| {
+                records.push(record);
+                ControlFlow::Continue(())
+            })
+        });
+        NewestSegment { records, scan: self.value(scan), sealed }
+    }
+
+    /// Checks the index file of the newest segment. Only a sealed segment has one.
+    fn check_unsealed(&mut self, header: &SegmentHeader) -> Option<Predecessor> {
+        let Request { fs, inventory, .. } = self.request;
+        let id = header.id;
+        let sealed = self.value(read_sealed_end(fs, header))?;
+        if sealed.is_some() {
+            let name = index_name(id);
+            let detail = format!(
+                "the index file {name} shows that segment {id} was sealed, so a newer one existed"
+            );
+            let successor = segment_path(fs, id.saturating_add(1));
+            self.store.index_findings.push(Finding::error(Code::W301, successor, detail));
+        } else if inventory.indexes.contains_key(&id) {
+            self.report_index(id, "it belongs to no sealed segment and will be rebuilt or deleted");
+        }
+        sealed
+    }
+
+    /// Returns the chain that ends with `last`, oldest first.
+    fn follow(&mut self, last: AssessedSegment, newest: &NewestSegment) -> Vec<AssessedSegment> {
+        let Request { fs, inventory, .. } = self.request;
+        let scan = newest.scan.as_ref();
+        let shared = scan.map(|scan| scan.latest.shared).unwrap_or_default();
+        let group0 = scan.and_then(|scan| scan.groups.get(&0)).filter(|it| it.initial.is_some());
+        let first = group0.map(|contents| contents.first);
+        let walk = ChainWalk::new(fs, &inventory.segments, &last.header, shared, first);
+        // If only one segment file is being inspected, do not follow its predecessor link.
+        let older = group0.and_then(GroupContents::older_entries);
+        let mut next = walk.next(&last.header, older).filter(|_| !fs.is_part());
+        let needs_older_entries = !last.header.format.records_oldest_segment();
+        let mut segments = vec![last];
+        // The newest segment that an open reaches after the lost ones so far.
+        let mut reachable = Some(SegmentId::MAX);
+        while let Some(mut segment) = next.and_then(|it| self.resolve(&walk, it, &mut reachable)) {
+            let id = segment.header.id;
+            segment.is_cut_off = Some(id) > reachable;
+            let checked = self.check_index(&mut segment);
+            self.value(checked);
+            // If an open has marked a group as corrupt here, the index file comes from a scan too.
+            let mut causes = scan.iter().flat_map(|scan| scan.recorded_corrupt.values());
+            if group0.is_some() && causes.all(|cause| cause.segment != id) {
+                let losses = indexed_gaps::flagged_losses(fs, &segment);
+                segment.indexed_losses = self.value(losses).flatten();
+                segment.follows_index = segment.indexed_losses.is_some();
+            }
+            let older = needs_older_entries.then(|| self.older_entries(&segment)).flatten();
+            next = walk.next(&segment.header, older);
+            segments.push(segment);
+        }
+        segments.reverse();
+        let ids = segments.iter().map(|segment| segment.header.id).collect();
+        self.store.foreign = self.value(walk.foreign(&ids)).unwrap_or_default();
+        segments
+    }
+
+    fn older_entries(&mut self, segment: &AssessedSegment) -> Option<OlderEntries> {
+        if let IndexUse::Trusted | IndexUse::Flagged = segment.index {
+            return segment.groups.get(&0)?.older_entries();
+        }
+        let file = SegmentFile::open(self.request.fs, segment.header.id);
+        let scan = self.value(file.and_then(|file| records::scan(file, segment.sealed())))?;
+        scan.groups.get(&0)?.older_entries()
+    }
+
+    /// Returns the segment that `link` names or, if that is lost, the next older one.
+    fn resolve(
+        &mut self,
+        walk: &ChainWalk<'_>,
+        link: Link,
+        reachable: &mut Option<SegmentId>,
+    ) -> Option<AssessedSegment> {
+        let fs = self.request.fs;
+        let id = link.record.id;
+        let path = segment_path(fs, id);
+        let named = format!("the file that segment {} names as its predecessor", link.successor);
+        let lost =
+            |finding, reason| Defect::new(Site::of(id), finding).because(reason, Evidence::Chain);
+        let other = || Finding::error(Code::W302, &path, format!("not {named}"));
+        let headers = &self.store.headers;
+        let defect = match headers.valid.get(&id) {
+            Some(&(header, len)) => match walk.check(&link, &header) {
+                Ok(()) => return Some(AssessedSegment::new(header, len, Some(link))),
+                Err(Mismatch::OtherSegment) => Some(lost(other(), Reason::MissingSegment)),
+                Err(Mismatch::MixedModes) => Some(lost(other(), Reason::MixedModes)),
+                Err(Mismatch::ForeignLog) => {
+                    Some(lost(headers.foreign_log(fs, id), Reason::ForeignLog))
+                }
+            },
+            // The file could not be read, so it may be intact.
+            None if self.store.troubles.concern(&path) => None,
+            None => {
+                let missing =
+                    lost(Finding::error(Code::W301, &path, &named), Reason::MissingSegment);
+                Some(headers.defects.get(&id).cloned().unwrap_or(missing))
+            }
+        };
+        let mut resumed = None;
+        if let Some(defect) = defect {
+            let unknown = ChainBreak { writers: Writers::UNKNOWN, resume: None };
+            let ChainBreak { writers, resume } = self.value(walk.skip(&link)).unwrap_or(unknown);
+            *reachable = resume.map(|link| link.record.id).min(*reachable);
+            resumed = resume;
+            let is_invalid = defect.reason == Reason::MixedModes;
+            let scope = if is_invalid { Scope::Invalid(writers) } else { Scope::Batches(writers) };
+            self.store.defects.push(defect.destroying(scope));
+            self.store.lost_segments.insert(id);
+        }
+        let valid = &self.store.headers.valid;
+        let older = walk.newest_before(&link, valid.values().map(|(header, _)| header))?;
+        let &(header, len) = valid.get(&older)?;
+        // Read the segment as an open does. A single log does not open, and its repair can also use
+        // the batches after the sealed length, whose copies are lost.
+        let is_resumed = |link: &Link| {
+            walk.confines_damage() && link.record.id == older && walk.check(link, &header).is_ok()
+        };
+        let segment = AssessedSegment::new(header, len, resumed.filter(is_resumed));
+        Some(AssessedSegment { has_successor: false, ..segment })
+    }
+
+    /// Determines what an open does with the index file of a sealed segment, and reports one that
+    /// is missing or corrupt.
+    fn check_index(&mut self, segment: &mut AssessedSegment) -> Result<()> {
+        let Request { fs, inventory, depth, .. } = self.request;
+        let Some(sealed) = segment.sealed() else { return Ok(()) };
+        let identity = SegmentIdentity::new(&segment.header, sealed.sealed_len, sealed.last_seq);
+        let index = IndexFile::read(fs, sealed.id)?;
+        if let Some(index) =
+            index.filter(|it| it.describes(&identity) || it.describes(&identity.damaged()))
+        {
+            // An open reads the rows only on first use, so a quick assessment skips them too.
+            segment.has_valid_index = depth == Depth::Quick || index.are_rows_valid(fs)?;
+            let file = SegmentFile::open(fs, sealed.id)?;
+            let state = unless_lost(file.retention_state(sealed.sealed_len))?;
+            let is_cut = file.len < sealed.sealed_len && !file.header.confines_damage();
+            segment.index = match state {
+                None => IndexUse::Ignored,
+                Some(_) if is_cut => IndexUse::Ignored,
+                Some(_) if index.identity != identity => IndexUse::Flagged,
+                Some(_) if reaches_sealed_end(&file, index.last, &sealed)? => IndexUse::Trusted,
+                Some(_) => IndexUse::Ignored,
+            };
+            if let Some((state, listing)) = state.flatten().zip(index.groups.first()) {
+                let mut contents = GroupContents::starting_with(state.first, state.next);
+                contents.observe_listing(listing);
+                segment.groups.insert(0, contents);
+            }
+        }
+        if !segment.has_valid_index {
+            let why = match inventory.indexes.contains_key(&sealed.id) {
+                true => "it is corrupt or describes another segment",
+                false => "it is missing",
+            };
+            self.report_index(
+                sealed.id,
+                &format!("{why}: the next open rebuilds it from the segment"),
+            );
+        }
+        Ok(())
+    }
+
+    fn report_index(&mut self, id: SegmentId, detail: &str) {
+        let path = self.request.fs.root().join(index_name(id));
+        self.store.index_findings.push(Finding::warning(Code::W104, path, detail));
+    }
+
+    fn value<T>(&mut self, result: Result<T>) -> Option<T> {
+        self.store.troubles.value(self.request.fs, result)
+    }
+}

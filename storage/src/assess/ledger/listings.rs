@@ -1,0 +1,94 @@
+//! Applies a group's part of an index file to a ledger, in place of the batches of its segment.
+//!
+//! An index file has neither trims nor hard states, so only the next State completes the ledger.
+
+use super::{EntryLocation, EntryRange, EntryStatus, Ledger, Origin, PayloadSize};
+use crate::{
+    assess::site::Site,
+    entry::{EntryId, Index},
+    group::index::file::GroupListing,
+    layout::SegmentId,
+    segment::header::BATCHES_OFFSET,
+};
+
+impl Ledger {
+    /// Applies what the index file of `segment` lists for this log.
+    pub(crate) fn apply_listing(&mut self, segment: SegmentId, listing: &GroupListing) {
+        let GroupListing { index, rows, .. } = listing;
+        let appended = (rows.first < rows.next).then_some(rows.first);
+        if let Some(from) = index.lowest_truncation.into_iter().chain(appended).min() {
+            self.drop_from(from);
+        }
+        let location = EntryLocation { segment, offset: BATCHES_OFFSET, origin: Origin::Append };
+        let size = PayloadSize { bytes: rows.bytes, count: rows.next.saturating_sub(rows.first) };
+        let ends = index.runs.iter().skip(1).map(|run| run.first).chain([rows.next]);
+        for (run, next) in index.runs.iter().zip(ends) {
+            let first = EntryId { index: run.first.max(rows.first), term: run.term, tag: run.tag };
+            self.put_listed(first, next.min(rows.next), location, size);
+        }
+        for run in &index.rewritten {
+            let location =
+                EntryLocation { segment, offset: run.offset.into(), origin: Origin::Rewrite };
+            let count = run.next.saturating_sub(run.first.index);
+            self.put_listed(
+                run.first,
+                run.next,
+                location,
+                PayloadSize { bytes: run.bytes.into(), count },
+            );
+        }
+        for &(index, offset) in &index.refills {
+            if let Some(id) = self.id(index) {
+                self.refill(id, segment, offset.into());
+            }
+        }
+        self.assert_coverage();
+    }
+
+    /// Moves the entries that the index file lists as rewritten, but whose batch was not found, into
+    /// `gap`. An open looks for them there, whatever older segments hold.
+    pub(crate) fn locate_lost_rewrites(&mut self, listing: &GroupListing, gap: Site) {
+        for run in &listing.index.rewritten {
+            let from = self.ranges.partition_point(|range| range.last < run.first.index);
+            let ranges = self.ranges[from..].iter().take_while(|range| range.first < run.next);
+            let lost = ranges.filter(|range| range.home.segment < gap.segment);
+            let moved = |range: &EntryRange| EntryRange {
+                first: range.first.max(run.first.index),
+                last: range.last.min(run.next - 1),
+                home: gap,
+                ..*range
+            };
+            let moved: Vec<_> = lost.map(moved).filter(|range| range.first <= range.last).collect();
+            moved.into_iter().for_each(|range| self.put(range));
+        }
+    }
+
+    fn drop_from(&mut self, from: Index) {
+        if from > self.state.first && !self.start_unknown {
+            return self.truncate(from);
+        }
+        self.start_at(0);
+        self.suspects.clear();
+        self.start_unknown = true;
+    }
+
+    /// Inserts the entries from `first` to before `next`, and widens the log to hold them.
+    fn put_listed(
+        &mut self,
+        first: EntryId,
+        next: Index,
+        location: EntryLocation,
+        size: PayloadSize,
+    ) {
+        if first.index >= next {
+            return;
+        }
+        if self.start_unknown {
+            self.start_at(first.index);
+        }
+        self.lower_start_to(first.index);
+        self.move_end_to(next.max(self.state.next));
+        let status = EntryStatus::Intact { term: first.term, tag: first.tag, location };
+        self.put(EntryRange::stored(first.index, next - 1, status, size));
+    }
+}

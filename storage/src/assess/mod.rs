@@ -1,0 +1,288 @@
+//! Assesses the damage in a log directory. It only reads, takes no lock and maps no file.
+//!
+//! ```text
+//!   discover ─▶ records ─▶ replay ─▶ judge ─▶ Assessment ─▶ open, verify, LiveEntries, repair
+//!   the chain   of each    one ledger  the effect
+//!               segment    per group   of each defect
+//! ```
+//!
+//! The replay runs from the oldest segment to the newest and continues past every gap. For each
+//! group, its [`Ledger`](ledger::Ledger) says which entries are intact, in doubt or lost, and its
+//! [`AssessedLog`] says the same of the vote and the slots. `judge` then decides, with the tables in
+//! `effect`, what each [`Defect`] means for each group. A single log is a store whose only group is
+//! group 0.
+//!
+//! Callers differ only in the [`Depth`] to which they read. An open builds its index with the
+//! writer's own code, and asks for an assessment as soon as it meets anything unexpected.
+//!
+//! INVARIANT: memory use grows with the newest segment's batches and with the number of groups,
+//! segments, truncations and defects. It also grows with the number of term changes, unless
+//! [`Request::is_summary`] is set.
+
+pub(crate) mod chain;
+pub(crate) mod contents;
+pub(crate) mod defect;
+mod discover;
+pub(crate) mod effect;
+pub(crate) mod finding;
+pub(crate) mod group;
+pub(crate) mod headers;
+mod indexed_gaps;
+mod judge;
+pub(crate) mod ledger;
+mod prefetch;
+pub(crate) mod records;
+mod replay;
+pub(crate) mod site;
+pub(crate) mod stale_copy;
+pub(crate) mod stored_entry;
+pub(crate) mod troubles;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+pub(crate) use self::group::AssessedLog;
+use self::{
+    chain::Link,
+    contents::{Contents, GroupContents},
+    defect::Defect,
+    effect::Effect,
+    finding::Finding,
+    headers::SegmentHeaders,
+    indexed_gaps::IndexedLosses,
+    troubles::Troubles,
+};
+use crate::{
+    batch::groups::{GroupNumber, SharedState, corruption::CorruptGroups},
+    directory::Inventory,
+    entry::{EntryId, LogId},
+    envelope::Codec,
+    fs::Fs,
+    layout::SegmentId,
+    segment::{
+        header::{Predecessor, SegmentHeader},
+        walk::WalkEnd,
+    },
+};
+
+/// How much of the directory is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Depth {
+    /// What an open reads: the newest segment, and the sealed ones that no index file replaces.
+    Quick,
+    /// Every batch.
+    Batches,
+    /// Every batch, and every entry is decoded.
+    Entries,
+}
+
+/// The parameters of an assessment.
+#[derive(Clone, Copy)]
+pub(crate) struct Request<'a> {
+    pub(crate) fs: &'a dyn Fs,
+    pub(crate) inventory: &'a Inventory,
+    /// Decodes slots and entries. The default codec decodes nothing.
+    pub(crate) codec: &'a Codec,
+    pub(crate) depth: Depth,
+    /// How many segments are read in parallel. It does not affect the result.
+    pub(crate) threads: usize,
+    /// The caller reads no entry, so the ledgers may forget the ids of old ones.
+    pub(crate) is_summary: bool,
+    /// A missing snapshot file stops its group.
+    pub(crate) needs_snapshots: bool,
+}
+
+/// Everything that could be read from a possibly damaged directory, and what its damage means.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Assessment {
+    pub(crate) log_id: LogId,
+    pub(crate) codec: Codec,
+    pub(crate) headers: SegmentHeaders,
+    /// The chain, oldest first. It is empty only if no segment has a readable header.
+    pub(crate) segments: Vec<AssessedSegment>,
+    /// The segments that the chain names, but that are missing or unusable.
+    pub(crate) lost_segments: BTreeSet<SegmentId>,
+    /// See [`ChainWalk::foreign`](chain::ChainWalk::foreign).
+    pub(crate) foreign: Vec<SegmentId>,
+    /// The live groups by number. Group 0 is present unless `segments` is empty.
+    pub(crate) logs: BTreeMap<GroupNumber, AssessedLog>,
+    /// The state that belongs to no group.
+    pub(crate) shared: SharedState,
+    /// How the newest segment ends, if it is readable.
+    pub(crate) ending: Option<WalkEnd>,
+    /// A newer segment than the last of `segments` existed, but is missing or unreadable.
+    pub(crate) is_newest_lost: bool,
+    /// Some lost batches cannot be attributed to a group, so an open refuses all groups.
+    pub(crate) has_unattributed_gap: bool,
+    /// The groups that batches or snapshot files name, but whose keys were lost in an unattributed
+    /// gap. They are not in `logs`, although nothing shows that they were removed.
+    pub(crate) keyless_groups: BTreeSet<GroupNumber>,
+    /// The highest sequence number of a valid batch.
+    pub(crate) last_seq: u64,
+    /// The damage, with the defects that an open reports first at the front.
+    pub(crate) defects: Vec<Defect>,
+    /// The number of further defects. None of them has a worse effect than those in `defects`.
+    pub(crate) omitted: u64,
+    /// The problems of index files.
+    pub(crate) index_findings: Vec<Finding>,
+    /// The groups that the newest State records as corrupt. Further damage to them is irrelevant.
+    pub(crate) recorded_corrupt: CorruptGroups,
+    /// The other groups that cannot be opened, each with its first cause.
+    pub(crate) newly_corrupt: CorruptGroups,
+    pub(crate) troubles: Troubles,
+}
+
+/// A segment of the chain.
+#[derive(Clone, Debug)]
+pub(crate) struct AssessedSegment {
+    pub(crate) header: SegmentHeader,
+    /// The length of the file.
+    len: u64,
+    /// The successor's reference to this segment, or what replaces it if the successor is lost.
+    link: Option<Link>,
+    /// The next segment of the chain is the successor.
+    has_successor: bool,
+    /// A lost segment hides this one from an open.
+    is_cut_off: bool,
+    pub(crate) index: IndexUse,
+    /// The index file is valid, as far as it was read.
+    pub(crate) has_valid_index: bool,
+    /// What each group has lost in unreadable batches, according to the index file.
+    indexed_losses: Option<IndexedLosses>,
+    /// The replay takes `indexed_losses` to be all that was lost.
+    follows_index: bool,
+    /// The sealed length according to the successor or, if that is lost, the index file.
+    pub(crate) sealed_len: Option<u64>,
+    /// The segment has no damage and is consistent with the segments before it.
+    pub(crate) is_intact: bool,
+    /// The offset at which its valid data ends.
+    pub(crate) end: u64,
+    /// The id of the last entry of group 0 at the end of this segment, if there is one.
+    pub(crate) last: Option<EntryId>,
+    /// The number of batches and markers, if the segment was scanned.
+    pub(crate) counts: Option<Contents>,
+    /// The contents for group 0 and for each group whose entries the segment changes.
+    pub(crate) groups: BTreeMap<GroupNumber, GroupContents>,
+}
+
+/// What an open does with the index file of a segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum IndexUse {
+    /// There is no valid one, so it scans the segment.
+    None,
+    /// The segment has lost its State or its end, so it scans the segment.
+    Ignored,
+    /// It reads the file instead of the segment.
+    Trusted,
+    /// The file has the damage flag, so it reads both.
+    Flagged,
+}
+
+impl<'a> Request<'a> {
+    /// Returns a request that reads on the calling thread, and keeps the id of every entry.
+    pub(crate) const fn new(
+        fs: &'a dyn Fs,
+        inventory: &'a Inventory,
+        codec: &'a Codec,
+        depth: Depth,
+    ) -> Self {
+        Self { fs, inventory, codec, depth, threads: 1, is_summary: false, needs_snapshots: true }
+    }
+
+    /// Assesses the directory. Read errors are in [`Assessment::troubles`].
+    pub(crate) fn run(self) -> Assessment {
+        self.run_with(SegmentHeaders::read(self.fs, self.inventory), &mut |_, _| {})
+    }
+
+    /// Like [`Self::run`], for headers that have been read. Calls `progress` with the id and the
+    /// length of each segment that it has finished.
+    pub(crate) fn run_with(
+        self,
+        headers: SegmentHeaders,
+        progress: &mut dyn FnMut(SegmentId, u64),
+    ) -> Assessment {
+        let mut blank = Assessment { codec: self.codec.clone(), ..Assessment::default() };
+        let Some(mut chain) = discover::discover(self, headers, &mut blank) else { return blank };
+        let mut store = blank.clone();
+        replay::replay(self, &mut store, &chain, progress);
+        let follows_indexes = store.should_follow_indexes();
+        let mut has_news = false;
+        for (member, replayed) in chain.segments.iter_mut().zip(&mut store.segments) {
+            if replayed.is_intact || member.indexed_losses.is_some() {
+                continue;
+            }
+            let losses = indexed_gaps::losses(self.fs, member);
+            member.indexed_losses = store.troubles.value(self.fs, losses).flatten();
+            member.follows_index = follows_indexes && member.indexed_losses.is_some();
+            has_news |= member.follows_index;
+            replayed.indexed_losses.clone_from(&member.indexed_losses);
+        }
+        if has_news {
+            store = Assessment { troubles: store.troubles, ..blank };
+            replay::replay(self, &mut store, &chain, &mut |_, _| {});
+        }
+        judge::judge(self, &mut store);
+        store
+    }
+}
+
+impl Assessment {
+    /// Returns whether entries are in doubt that an open may serve through an index file. An open
+    /// that finds a group corrupt rebuilds such a file from the damaged segment, so the newest
+    /// segment must show that this has not happened. No index file makes up for a lost segment.
+    fn should_follow_indexes(&self) -> bool {
+        !self.is_newest_lost
+            && self.segments.iter().rev().skip(1).all(|segment| segment.has_successor)
+            && self.logs.values().all(|log| log.corruption.is_none())
+            && self.logs.values().any(|log| log.ledger.is_uncertain())
+    }
+
+    /// Returns the newest readable segment.
+    pub(crate) fn newest(&self) -> &AssessedSegment {
+        self.segments.last().expect("the caller has checked that a segment is readable")
+    }
+
+    pub(crate) fn segment(&self, id: SegmentId) -> Option<&AssessedSegment> {
+        let at = self.segments.binary_search_by_key(&id, |segment| segment.header.id).ok()?;
+        Some(&self.segments[at])
+    }
+
+    pub(crate) fn group0(&self) -> &AssessedLog {
+        &self.logs[&0]
+    }
+
+    /// Returns the first defect that keeps the whole directory from opening.
+    pub(crate) fn refusal(&self) -> Option<&Defect> {
+        self.defects.iter().find(|defect| defect.effect == Effect::Refused)
+    }
+}
+
+impl AssessedSegment {
+    fn new(header: SegmentHeader, len: u64, link: Option<Link>) -> Self {
+        let sealed_len = link.map(|link| link.record.sealed_len);
+        Self {
+            header,
+            len,
+            link,
+            has_successor: link.is_some(),
+            is_cut_off: false,
+            index: IndexUse::None,
+            has_valid_index: false,
+            indexed_losses: None,
+            follows_index: false,
+            sealed_len,
+            is_intact: false,
+            end: sealed_len.unwrap_or(len),
+            last: None,
+            counts: None,
+            groups: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the successor's record of this segment.
+    pub(crate) fn sealed(&self) -> Option<Predecessor> {
+        self.link.map(|link| link.record)
+    }
+}
+
+#[cfg(test)]
+mod tests;

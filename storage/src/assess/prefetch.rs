@@ -1,0 +1,121 @@
+//! Reads sealed segments in parallel, in the order in which the replay needs them.
+//!
+//! INVARIANT: each thread holds two scan buffers and a bounded number of records.
+//! INVARIANT: a result depends only on its segment, so the thread count does not affect it.
+
+use std::{
+    ops::ControlFlow,
+    sync::mpsc::{Receiver, SyncSender, sync_channel},
+    thread,
+};
+
+use super::{
+    AssessedSegment, Depth, Request,
+    records::{Record, RecordVisitor, SegmentScan, read_linked},
+};
+use crate::{envelope::Codec, error::Result, segment::file::SegmentFile};
+
+/// The number of records in a message, and of messages that a thread may be ahead.
+const CHUNK_LEN: usize = 1024;
+const CHUNKS_MAX: usize = 32;
+
+enum Message {
+    Records(Vec<Record>),
+    End(Box<Result<SegmentScan>>),
+}
+
+/// Reads the segments that it was created for. They must be requested in their order, and all of
+/// them if there are threads.
+pub(super) struct Prefetcher<'a> {
+    request: Request<'a>,
+    threads: Vec<Receiver<Message>>,
+    requested: usize,
+}
+
+/// Calls `work` with a reader for `segments`.
+pub(super) fn with_prefetch(
+    request: Request<'_>,
+    segments: &[AssessedSegment],
+    work: impl FnOnce(&mut Prefetcher<'_>),
+) {
+    // A quick assessment skips most segments.
+    let count = match request.threads {
+        threads if threads > 1 && request.depth != Depth::Quick => threads.min(segments.len()),
+        _ => 0,
+    };
+    thread::scope(|scope| {
+        let threads = (0..count).map(|number| {
+            let (to, from) = sync_channel(CHUNKS_MAX);
+            // If the thread cannot be started, its channel is closed and the caller reads instead.
+            let _ = thread::Builder::new().spawn_scoped(scope, move || {
+                let mut own = segments.iter().skip(number).step_by(count);
+                own.try_for_each(|segment| send_segment(request, segment, &to))
+            });
+            from
+        });
+        work(&mut Prefetcher { request, threads: threads.collect(), requested: 0 });
+    });
+}
+
+impl Prefetcher<'_> {
+    /// Passes the records of the next segment to `each`.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub(super) fn read(
+        &mut self,
+        segment: &AssessedSegment,
+        each: &mut dyn FnMut(&Record),
+    ) -> Result<SegmentScan> {
+        let thread = self.requested.checked_rem(self.threads.len()).map(|at| &self.threads[at]);
+        self.requested += 1;
+        for message in thread.into_iter().flatten() {
+            match message {
+                Message::Records(records) => records.iter().for_each(&mut *each),
+                Message::End(result) => return *result,
+            }
+        }
+        read(self.request, segment, &mut |record| {
+            each(&record);
+            ControlFlow::Continue(())
+        })
+    }
+}
+
+/// Breaks if the receiver is gone.
+fn send_segment(
+    request: Request<'_>,
+    segment: &AssessedSegment,
+    to: &SyncSender<Message>,
+) -> ControlFlow<()> {
+    let send = |message| match to.send(message) {
+        Ok(()) => ControlFlow::Continue(()),
+        Err(_) => ControlFlow::Break(()),
+    };
+    let mut chunk = Vec::new();
+    let result = read(request, segment, &mut |record| {
+        chunk.push(record);
+        if chunk.len() < CHUNK_LEN {
+            return ControlFlow::Continue(());
+        }
+        send(Message::Records(std::mem::take(&mut chunk)))
+    });
+    send(Message::Records(chunk))?;
+    send(Message::End(Box::new(result)))
+}
+
+fn read(
+    request: Request<'_>,
+    segment: &AssessedSegment,
+    each: RecordVisitor<'_>,
+) -> Result<SegmentScan> {
+    let file = SegmentFile::open(request.fs, segment.header.id)?;
+    read_linked(request.fs, file, segment.link, &request.entry_codec(), each)
+}
+
+impl Request<'_> {
+    /// Returns the codec with which entries are checked.
+    pub(super) fn entry_codec(&self) -> Codec {
+        if self.depth == Depth::Entries { self.codec.clone() } else { Codec::default() }
+    }
+}

@@ -1,0 +1,433 @@
+//! Reads one segment into the records that the replay needs, and lists its defects.
+//!
+//! The result depends on no other segment's records, so segments can be read in parallel.
+//!
+//! INVARIANT: apart from the records, which the caller receives one by one, memory use does not
+//! grow with the length of the file.
+
+mod losses;
+
+use std::{collections::BTreeMap, ops::ControlFlow};
+
+pub(super) use self::losses::cut_short;
+pub(crate) use self::losses::losses_in;
+use super::{
+    chain::{Link, Writers},
+    contents::{Contents, GroupContents},
+    defect::{Defect, Scope},
+    finding::{Code, Finding},
+    ledger::Origin,
+    stored_entry::{InvalidEntry, invalid_entries},
+};
+use crate::{
+    batch::{
+        BadPayload,
+        change::{AppendedRun, Change, Changes},
+        decode_state_lossy,
+        groups::{
+            GroupNumber,
+            attribution::GapAttribution,
+            changes::{GroupChange, GroupChanges, RewriteRecord},
+            corruption::CorruptGroups,
+            hard_states::LatestHardStates,
+            rows::StateRow,
+        },
+        one_or_many::OneOrMany,
+        state::LogState,
+    },
+    entry::EntryId,
+    envelope::{Codec, PlainChecksum},
+    error::{Reason, Result},
+    fs::Fs,
+    segment::{
+        file::SegmentFile,
+        header::Predecessor,
+        scan::FoundBatch,
+        walk::{BadBody, Gap, GapCause, WalkEnd, WalkEvent},
+    },
+};
+
+/// The most defects of a segment that are kept, of those that lose batches and of the others.
+pub(super) const DEFECTS_MAX: usize = 1000;
+
+/// A part of a segment, without its payloads.
+#[derive(Clone, Debug)]
+pub(super) enum Record {
+    /// The rows of a State batch.
+    State(Vec<StateRow<LogState>>),
+    /// The offset of a damaged State batch, and its rows that have corrupt slot values. Those slots
+    /// are omitted.
+    DamagedState(u64, Vec<(GroupNumber, LogState)>),
+    Batch(Batch),
+    /// A batch with corrupt bodies, and the groups whose slot values in it are corrupt.
+    DamagedBatch(Box<Batch>, Vec<GroupNumber>),
+    /// An unreadable entry of the batch before this record.
+    Faulty(FaultyPayload),
+    Gap(Box<Gap>),
+    /// Unreadable bytes that held only markers.
+    MarkersMissing,
+}
+
+/// A batch or a marker. Consecutive batches that only continue one run of entries are joined.
+#[derive(Clone, Debug)]
+pub(super) struct Batch {
+    pub(super) offset: u64,
+    pub(super) seq: u64,
+    /// The sequence number of the last batch that was joined to this one.
+    pub(super) last_seq: u64,
+    pub(super) is_marker: bool,
+    pub(super) changes: GroupChanges,
+}
+
+/// An entry whose payload is corrupt or cannot be decoded.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FaultyPayload {
+    pub(super) number: GroupNumber,
+    pub(super) id: EntryId,
+    pub(super) offset: u64,
+    pub(super) origin: Origin,
+    /// `None` for an invalid envelope. No disk fault explains one, so its checksum is not trusted.
+    pub(super) checksum: Option<PlainChecksum>,
+}
+
+/// What is known about a segment once all of its records have been read.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SegmentScan {
+    pub(super) ending: WalkEnd,
+    /// The groups that exist and their latest hard states.
+    pub(super) latest: LatestHardStates,
+    /// What the segment itself shows about the groups that wrote in its gaps.
+    pub(super) attribution: GapAttribution,
+    pub(crate) defects: Vec<Defect>,
+    pub(super) omitted: u64,
+    pub(super) counts: Contents,
+    pub(super) groups: BTreeMap<GroupNumber, GroupContents>,
+    /// The groups that State records as corrupt.
+    pub(super) recorded_corrupt: CorruptGroups,
+    pub(super) has_gap: bool,
+    /// The length of the file.
+    pub(super) len: u64,
+    pub(super) has_both_headers: bool,
+    /// The sequence number of the last batch that lies wholly inside the file.
+    last_whole_seq: u64,
+    /// The groups with rewritten entries in the batch at which the file was cut.
+    cut_rewrites: Vec<GroupNumber>,
+}
+
+/// Receives each record, and returns whether to continue.
+pub(super) type RecordVisitor<'a> = &'a mut dyn FnMut(Record) -> ControlFlow<()>;
+
+/// Reads a segment, up to the sealed length if `link` is its successor's reference to it. Entries
+/// are decoded with `codec`.
+///
+/// # Errors
+/// `Io`.
+pub(super) fn read_linked(
+    fs: &dyn Fs,
+    file: SegmentFile,
+    link: Option<Link>,
+    codec: &Codec,
+    each: RecordVisitor<'_>,
+) -> Result<SegmentScan> {
+    let mut scan = read(file.clone(), link.map(|link| link.record), codec, each)?;
+    if let Some(link) = link {
+        scan.consult_successor(fs, &file, &link)?;
+    }
+    Ok(scan)
+}
+
+/// Like [`read_linked`], without the evidence in a successor.
+///
+/// # Errors
+/// `Io`.
+pub(super) fn read(
+    file: SegmentFile,
+    sealed: Option<Predecessor>,
+    codec: &Codec,
+    each: RecordVisitor<'_>,
+) -> Result<SegmentScan> {
+    let sealed_len = sealed.map(|sealed| sealed.sealed_len);
+    let scan = SegmentScan {
+        groups: BTreeMap::from([(0, GroupContents::default())]),
+        len: file.len,
+        has_both_headers: file.copies == [true; 2],
+        last_whole_seq: file.first_seq(),
+        ..SegmentScan::default()
+    };
+    let file = &file.sealed_by(sealed).zero_extended(sealed_len);
+    let flow = ControlFlow::Continue(());
+    let mut reader = Reader { file, codec, each, flow, pending: None, kept: [0; 2], scan };
+    reader.scan.attribution.begin_segment();
+    let (ending, latest) = file.walk(sealed_len, true, |event| {
+        reader.on_event(event);
+        reader.flow
+    })?;
+    reader.flush();
+    let mut scan = SegmentScan { ending, latest, ..reader.scan };
+    scan.groups.retain(|number, contents| *number == 0 || contents.is_changed);
+    scan.attribute_gaps(&file.header, None);
+    Ok(scan)
+}
+
+/// Like [`read`] without decoding, for a caller that needs no record.
+///
+/// # Errors
+/// `Io`.
+pub(crate) fn scan(file: SegmentFile, sealed: Option<Predecessor>) -> Result<SegmentScan> {
+    read(file, sealed, &Codec::default(), &mut |_| ControlFlow::Continue(()))
+}
+
+struct Reader<'a, 'e> {
+    file: &'a SegmentFile,
+    codec: &'a Codec,
+    each: RecordVisitor<'e>,
+    flow: ControlFlow<()>,
+    /// The last batch, which the next one may continue.
+    pending: Option<Batch>,
+    /// The number of defects that were kept: those that lose no batch, and the others.
+    kept: [usize; 2],
+    scan: SegmentScan,
+}
+
+impl Reader<'_, '_> {
+    fn on_event(&mut self, event: WalkEvent<'_>) {
+        let SegmentFile { header, path, .. } = self.file;
+        let event = match event {
+            // Such a gap would otherwise count as unattributed, although no group wrote in it.
+            WalkEvent::Gap(gap) if header.confines_damage() && gap.held_only_markers() => {
+                WalkEvent::MarkersMissing { from: gap.from, to: gap.to, evidence: gap.evidence }
+            }
+            event => event,
+        };
+        event.report_to(header.id, &mut self.scan.attribution);
+        let invalid = invalid_entries(self.codec, header, &event);
+        match event {
+            WalkEvent::State(_, state) => self.on_state(state.rows),
+            WalkEvent::Batch(at, _, changes) => self.on_batch(at, changes),
+            WalkEvent::BadBody(bad) => self.on_bad_body(bad),
+            WalkEvent::Gap(gap) => self.on_gap(gap),
+            WalkEvent::MarkersMissing { from, to, evidence } => {
+                self.report(self.defect(Finding::markers_missing(path, from, to, evidence)));
+                self.emit(Record::MarkersMissing);
+            }
+            WalkEvent::NotZero { from, to } => {
+                self.report(self.defect(Finding::nonzero_padding(path, from, to)));
+            }
+        }
+        for InvalidEntry { number, id, batch, origin } in invalid {
+            self.report_payload(number, id, Finding::invalid_envelope(path, &batch, id));
+            let offset = batch.offset;
+            self.emit(Record::Faulty(FaultyPayload { number, id, offset, origin, checksum: None }));
+        }
+    }
+
+    fn on_state(&mut self, rows: Vec<StateRow<LogState>>) {
+        for StateRow { number, state, corruption, .. } in &rows {
+            self.scan.groups.insert(*number, GroupContents::starting_with(state.first, state.next));
+            // A stored cause names an older segment. The walk has added any other.
+            let recorded = corruption.filter(|cause| cause.segment != self.file.header.id);
+            self.scan.recorded_corrupt.extend(recorded.map(|cause| (*number, cause)));
+        }
+        self.emit(Record::State(rows));
+    }
+
+    fn on_batch(&mut self, at: &FoundBatch, changes: GroupChanges) {
+        let batch = self.count(at, changes);
+        if !self.join(&batch) {
+            self.flush();
+            self.pending = Some(batch);
+        }
+    }
+
+    /// Extends the pending batch, if both only append to one group and `next` continues the run.
+    fn join(&mut self, next: &Batch) -> bool {
+        let header = &self.file.header;
+        let Some(pending) = &mut self.pending else { return false };
+        let Some((number, link, run)) = next.plain_append() else { return false };
+        let GroupChanges::Writes(OneOrMany::One(group)) = &mut pending.changes else {
+            return false;
+        };
+        let GroupChange { changes: Changes::One(Change::Entries(joined)), .. } = group else {
+            return false;
+        };
+        let last = joined.last();
+        let continues = (group.number, group.is_destroyed) == (number, false)
+            && !pending.is_marker
+            && pending.offset >= header.initial_synced_len
+            && link == u32::from(header.format.records_writers())
+            && last.index.checked_add(1).map(|index| EntryId { index, ..last }) == Some(run.first);
+        if continues {
+            joined.count += run.count;
+            joined.bytes += run.bytes;
+            pending.last_seq = next.seq;
+        }
+        continues
+    }
+
+    /// Adds a batch to the segment's counts.
+    fn count(&mut self, at: &FoundBatch, changes: GroupChanges) -> Batch {
+        let is_marker = at.header.is_marker();
+        let seq = at.header.seq;
+        let is_whole = at.end() <= self.scan.len;
+        if is_whole {
+            self.scan.last_whole_seq = seq;
+        }
+        self.scan.counts.markers += u64::from(is_marker);
+        self.scan.counts.batches += u64::from(!is_marker);
+        for group in changes.per_group().iter().filter(|_| !is_marker) {
+            let first = group.created.as_ref().map(|created| created.first);
+            let new = || first.map(|it| GroupContents::starting_with(it, it)).unwrap_or_default();
+            let contents = self.scan.groups.entry(group.number).or_insert_with(new);
+            group.changes.iter().for_each(|change| contents.observe(change));
+        }
+        if let GroupChanges::Rewritten(records) = &changes {
+            for record in records {
+                self.scan.groups.entry(record.number()).or_default().is_changed = true;
+                self.scan.cut_rewrites.extend((!is_whole).then_some(record.number()));
+                if let RewriteRecord::Lost(number, id, _) = *record {
+                    let detail = "the payload was already unreadable when the entry was rewritten";
+                    let finding = Finding::error(Code::W202, &self.file.path, detail);
+                    self.report_payload(number, id, finding.at(at.offset, 0));
+                }
+            }
+        }
+        Batch { offset: at.offset, seq, last_seq: seq, is_marker, changes }
+    }
+
+    fn on_bad_body(&mut self, bad: BadBody<'_>) {
+        let BadBody { at, bytes, changes, payloads, only_payloads_bad, slots, evidence } = bad;
+        let SegmentFile { header, path, .. } = self.file;
+        let finding = |code| Finding::bad_body(code, path, at, evidence);
+        if !only_payloads_bad {
+            self.report_bad_slots(at, &slots, finding(Code::W201));
+        } else if payloads.is_empty() {
+            let detail = "only the padding is damaged";
+            self.report(self.defect(finding(Code::W105).into_obsolete().with_detail(detail)));
+        }
+        if at.state {
+            // In a single log, the walk sends no `WalkEvent::State` for a damaged State, even if
+            // only its padding is corrupt.
+            let numbers = if header.confines_damage() { &slots[..] } else { &[0] };
+            let row = |&number| Some((number, decode_state_lossy(&at.header, bytes, number)?));
+            return self
+                .emit(Record::DamagedState(at.offset, numbers.iter().filter_map(row).collect()));
+        }
+        let mut faulty = Vec::new();
+        for BadPayload { number, id, stored, computed, checksum } in payloads {
+            let origin = origin_of(&changes, number, id);
+            let suffix = if origin == Origin::Refill { ", in the refilled payload" } else { "" };
+            let detail = format!("stored {stored:08x} computed {computed:08x}{suffix}");
+            self.report_payload(number, id, finding(Code::W202).with_detail(detail));
+            let checksum = Some(checksum);
+            faulty.push(FaultyPayload { number, id, offset: at.offset, origin, checksum });
+        }
+        let batch = self.count(at, changes);
+        self.emit(Record::DamagedBatch(Box::new(batch), slots));
+        faulty.into_iter().for_each(|payload| self.emit(Record::Faulty(payload)));
+    }
+
+    fn report_bad_slots(&mut self, at: &FoundBatch, groups: &[GroupNumber], finding: Finding) {
+        let finding = finding.with_detail("checksum mismatch in a metadata value");
+        let is_confined = self.file.header.confines_damage();
+        if is_confined && at.header.is_marker() {
+            // A marker only repeats data that is also stored elsewhere.
+            let finding = Finding { numbers: groups.to_vec(), ..finding };
+            return self.report(self.defect(finding.into_obsolete()));
+        }
+        let reason = match (at.state, is_confined) {
+            (true, _) => Reason::State,
+            (false, true) => Reason::Payload,
+            (false, false) => Reason::BatchHead,
+        };
+        let groups = if is_confined { groups } else { &[0] };
+        let scope = Scope::Changes(Writers::of(groups.iter().copied()));
+        self.report(Defect { reason, scope, ..self.defect(finding) });
+    }
+
+    fn on_gap(&mut self, gap: Gap) {
+        let count = gap.next_seq.map_or(0, |next| next.saturating_sub(gap.seq));
+        let mut finding = Finding::gap(&self.file.path, &gap);
+        if count > 0 {
+            let lost = if count == 1 { "batch is" } else { "batches are" };
+            finding.detail.push_str(&format!("; {count} {lost} lost"));
+        }
+        // `attribute_gaps` finds the writers.
+        let (reason, scope) = match gap.cause {
+            GapCause::Malformed => (Reason::Meaning, Scope::Invalid(Writers::UNKNOWN)),
+            GapCause::NoState => (Reason::State, Scope::Changes(Writers::UNKNOWN)),
+            _ if gap.in_state => (Reason::State, Scope::Batches(Writers::UNKNOWN)),
+            _ => (Reason::BatchHead, Scope::Batches(Writers::UNKNOWN)),
+        };
+        self.report(Defect { reason, scope, ..self.defect(finding) });
+        self.scan.has_gap = true;
+        self.emit(Record::Gap(Box::new(gap)));
+    }
+
+    fn defect(&self, finding: Finding) -> Defect {
+        Defect::within(self.file.header.id, finding)
+    }
+
+    fn report_payload(&mut self, number: GroupNumber, id: EntryId, finding: Finding) {
+        let defect = self.defect(finding.entry(id).for_group(number));
+        self.report(Defect {
+            reason: Reason::Payload,
+            scope: Scope::Payload(number, id),
+            ..defect
+        });
+    }
+
+    fn report(&mut self, mut defect: Defect) {
+        let loses_changes = defect.scope.writers().is_some();
+        let kept = &mut self.kept[usize::from(loses_changes)];
+        if *kept == DEFECTS_MAX {
+            self.scan.omitted += 1;
+            return;
+        }
+        *kept += 1;
+        if loses_changes && *kept == DEFECTS_MAX {
+            // This one stands for those that are omitted, which may affect any group.
+            defect.scope = Scope::Changes(Writers::UNKNOWN);
+        }
+        self.scan.defects.push(defect);
+    }
+
+    fn emit(&mut self, record: Record) {
+        self.flush();
+        self.send(record);
+    }
+
+    fn flush(&mut self) {
+        if let Some(batch) = self.pending.take() {
+            self.send(Record::Batch(batch));
+        }
+    }
+
+    fn send(&mut self, record: Record) {
+        if self.flow.is_continue() {
+            self.flow = (self.each)(record);
+        }
+    }
+}
+
+impl Batch {
+    /// Returns the group, the link and the entries, if the batch only appends one run of entries.
+    fn plain_append(&self) -> Option<(GroupNumber, u32, AppendedRun)> {
+        let [GroupChange { number, link, created: None, changes, is_destroyed: false }] =
+            self.changes.per_group()
+        else {
+            return None;
+        };
+        let Changes::One(Change::Entries(run)) = changes else { return None };
+        (!self.is_marker).then_some((*number, *link, *run))
+    }
+}
+
+/// Returns the kind of section in which a batch holds the payload of an entry.
+fn origin_of(changes: &GroupChanges, number: GroupNumber, id: EntryId) -> Origin {
+    let mut own = changes.per_group().iter().filter(|group| group.number == number);
+    match changes {
+        GroupChanges::Rewritten(_) => Origin::Rewrite,
+        _ if own.any(|group| group.changes.contains(&Change::Refill(id))) => Origin::Refill,
+        _ => Origin::Append,
+    }
+}

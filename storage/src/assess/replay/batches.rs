@@ -1,0 +1,317 @@
+//! Applies the records of one segment to the logs of their groups. Does no I/O.
+
+use std::sync::Arc;
+
+use super::SegmentReplay;
+use crate::{
+    assess::{
+        AssessedLog,
+        chain::Writers,
+        defect::{Defect, Scope},
+        finding::{Code, Finding},
+        group::{GapSite, HiddenHardState},
+        ledger::{EntryLocation, Origin},
+        records::{Batch, FaultyPayload, Record},
+        site::Site,
+    },
+    batch::{
+        change::Change,
+        groups::{
+            GroupNumber,
+            changes::{GroupChange, GroupChanges, RewriteRecord},
+            rows::StateRow,
+            summary::MarkerSummary,
+        },
+        hard_state::GroupHardState,
+        state::LogState,
+    },
+    error::{Evidence, Reason},
+    segment::{header::BATCHES_OFFSET, segment_path, walk::Gap},
+};
+
+impl SegmentReplay<'_> {
+    pub(super) fn on_record(&mut self, record: &Record) {
+        match record {
+            Record::State(rows) => rows.iter().for_each(|row| self.on_row(row)),
+            Record::DamagedState(offset, rows) => self.on_damaged_state(*offset, rows),
+            Record::Batch(batch) => self.on_batch(batch, &[]),
+            Record::DamagedBatch(batch, bad_slots) => {
+                self.is_intact = false;
+                self.on_batch(batch, bad_slots);
+            }
+            &Record::Faulty(FaultyPayload { number, id, offset, origin, checksum }) => {
+                self.is_intact = false;
+                let crc = checksum.map(|checksum| self.store.codec.plain_crc(checksum));
+                let location = EntryLocation { segment: self.header.id, offset, origin };
+                self.log(number).ledger.mark_bad_payload(id, crc, location);
+            }
+            Record::Gap(gap) => self.on_gap(gap),
+            Record::MarkersMissing => self.skip_bytes(),
+        }
+    }
+
+    fn on_row(&mut self, row: &StateRow<LogState>) {
+        let header = self.header;
+        let gap = self.last_gap;
+        // A stored cause names an older segment.
+        let has_bad_slot = row.corruption.is_some_and(|cause| cause.segment == header.id);
+        if row.corruption.is_none() || has_bad_slot {
+            self.log(row.number).unmarked_in = Some(header.id);
+        }
+        self.rows_read.insert(row.number);
+        if has_bad_slot {
+            // `on_damaged_state` has applied it.
+            return;
+        }
+        self.has_state = Some(true);
+        let log = self.log(row.number);
+        // A single-log segment has no links, and `lose_batches` has already recorded each of its
+        // gaps. Clear the sequence number so that `apply_row` does not record one again.
+        log.last_write_seq = log.last_write_seq.filter(|_| header.format.records_writers());
+        let contradicted_end = log.end_contradicted_by(row);
+        // Only a row that could have recorded a corruption shows that no slot was lost.
+        let has_all_slots = header.confines_damage() && row.corruption.is_none();
+        let is_consistent = log.apply_row(row.clone(), gap);
+        log.slots_doubtful &= !has_all_slots;
+        self.is_intact &= is_consistent;
+        if let Some(ended) = contradicted_end.filter(|_| self.is_predecessor_complete)
+            && let Some(older) = header.predecessor
+        {
+            let next = row.state.next;
+            let detail =
+                format!("the entries end before {ended} but the next segment continues at {next}");
+            let finding =
+                Finding::error(Code::W401, segment_path(self.request.fs, older.id), detail);
+            let defect = Defect::within(older.id, finding.for_group(row.number));
+            self.report(defect.destroying(Scope::Contradiction(row.number)));
+        }
+    }
+
+    /// Applies the rows of a State batch that have corrupt slot values. The header checksum covers
+    /// all their other fields. A corrupt slot keeps its value from the previous segment.
+    fn on_damaged_state(&mut self, offset: u64, rows: &[(GroupNumber, LogState)]) {
+        self.is_intact = false;
+        let segment = self.header.id;
+        let gap = self.last_gap;
+        for (number, state) in rows {
+            let mut state = state.clone();
+            let log = self.log(*number);
+            for (&key, slot) in log.ledger.state.slots.iter() {
+                Arc::make_mut(&mut state.slots).entry(key).or_insert_with(|| slot.clone());
+            }
+            log.commit_seen = log.commit_seen.max(state.hard_state.commit);
+            if !log.is_marked_corrupt {
+                log.expect_loss_in(gap);
+                if !log.has_state {
+                    log.ledger.lower_start_to(state.first);
+                }
+                let _ = log.ledger.reconcile(&state);
+            }
+            log.initial = state;
+            log.has_state = true;
+            log.lose_slot(segment, offset);
+            self.has_state = Some(true);
+            self.hidden.any = true;
+        }
+    }
+
+    /// Applies a batch or marker. `bad_slots` lists the groups whose slot values in it are corrupt.
+    fn on_batch(&mut self, batch: &Batch, bad_slots: &[GroupNumber]) {
+        self.handle_missing_state();
+        match &batch.changes {
+            GroupChanges::Marker(summary) => self.on_marker(batch.seq, summary),
+            GroupChanges::Rewritten(records) => {
+                records.iter().for_each(|record| self.on_rewrite(record, batch.offset));
+            }
+            GroupChanges::Writes(groups) => {
+                for group in groups.iter() {
+                    let has_bad_slot = bad_slots.contains(&group.number);
+                    self.hidden.observe(&group.changes, batch.is_marker && !has_bad_slot);
+                    match batch.is_marker {
+                        true => self.log(group.number).observe_marker(&group.changes),
+                        false => self.on_write(batch, group, has_bad_slot),
+                    }
+                    if group.is_destroyed {
+                        self.destroy(group.number);
+                    }
+                }
+            }
+        }
+    }
+
+    fn on_marker(&mut self, seq: u64, summary: &MarkerSummary<GroupHardState>) {
+        let gap = self.last_gap;
+        for &(number, created) in &summary.created {
+            self.log(number).create(created, summary.since.is_none());
+        }
+        for &(number, distance) in &summary.writers {
+            self.log(number).check_link(seq, distance, gap);
+        }
+        for (number, hard_state) in &summary.hard_states {
+            let term = hard_state.term_and_vote.map_or(0, |(term, _)| term);
+            self.log(*number).ledger.confirm_term(term);
+        }
+        for number in &summary.destroyed {
+            self.destroy(*number);
+        }
+    }
+
+    fn on_write(&mut self, batch: &Batch, group: &GroupChange, has_bad_slot: bool) {
+        let GroupChange { number, link, created, changes, .. } = group;
+        let segment = self.header.id;
+        let gap = self.last_gap;
+        // The batches that a segment is created with are copies, also of a corrupt group's.
+        let is_new_write = batch.offset >= self.header.initial_synced_len;
+        let is_summary = self.request.is_summary;
+        self.created.extend(created.as_ref().map(|_| *number));
+        let log = self.log(*number);
+        if let Some(created) = created {
+            log.create(**created, false);
+        }
+        if *link != 0 {
+            log.check_link(batch.seq, *link, gap);
+        }
+        log.last_write_seq = Some(batch.last_seq);
+        if is_new_write && !log.is_marked_corrupt {
+            // A corrupt group cannot be written to.
+            log.unmarked_in = Some(segment);
+        }
+        let mut is_consistent = true;
+        let mut conflicts = Vec::new();
+        // Slot values may be corrupt, but the header checksum covers all other changes.
+        for change in changes.iter().filter(|it| !has_bad_slot || !matches!(it, Change::Meta(..))) {
+            conflicts.extend(log.conflict_with(change).map(|conflict| (change, conflict)));
+            is_consistent &= log.ledger.replay([change], segment, batch.offset);
+        }
+        log.commit_seen = log.commit_seen.max(log.ledger.state.hard_state.commit);
+        if has_bad_slot {
+            log.lose_slot(segment, batch.offset);
+        }
+        if is_summary {
+            log.ledger.summarize();
+        }
+        self.is_intact &= is_consistent;
+        for (change, conflict) in conflicts {
+            self.report_conflict(*number, batch.offset, change, conflict);
+        }
+    }
+
+    fn report_conflict(
+        &mut self,
+        number: GroupNumber,
+        offset: u64,
+        change: &Change,
+        (code, detail): (Code, String),
+    ) {
+        // A batch without a link does not reveal that its group has lost the one before.
+        if self.has_gap {
+            return;
+        }
+        let path = segment_path(self.request.fs, self.header.id);
+        let mut finding = Finding::error(code, path, detail).for_group(number).at(offset, 0);
+        if let Change::Entries(run) = change {
+            finding =
+                finding.entries(Some((run.first.index, run.last().index)), Some(run.first.term));
+        }
+        let scope = match code {
+            Code::W402 => Scope::Contradiction(number),
+            _ => Scope::Changes(Writers::of([number])),
+        };
+        let defect = Defect::within(self.header.id, finding).destroying(scope);
+        self.report(defect.because(Reason::Entries, Evidence::Chain));
+    }
+
+    /// Forgets a destroyed group. Group 0 always exists.
+    fn destroy(&mut self, number: GroupNumber) {
+        if number != 0 {
+            self.store.logs.remove(&number);
+        }
+    }
+
+    fn on_rewrite(&mut self, record: &RewriteRecord, offset: u64) {
+        let segment = self.header.id;
+        let mut run = record.run();
+        let codec = self.request.codec;
+        let AssessedLog { ledger, is_marked_corrupt, .. } = self.log(record.number());
+        // The background worker rewrites the entries that a corrupt group had before the damage,
+        // even those that the group replaced in batches after the damage. Ignore the rewritten
+        // copies of the replaced entries.
+        if let Some(replaced) = ledger.replaced_from.filter(|_| *is_marked_corrupt) {
+            run.count = run.count.min(replaced.saturating_sub(run.first.index));
+        }
+        if *is_marked_corrupt && run.count > 0 {
+            ledger.distrust_moved(&run);
+        }
+        match *record {
+            _ if run.count == 0 => return,
+            RewriteRecord::Entries(..) => ledger.record_rewrite(&run, segment, offset),
+            RewriteRecord::Lost(_, id, lost) => {
+                let location = EntryLocation { segment, offset, origin: Origin::Rewrite };
+                ledger.mark_bad_payload(
+                    id,
+                    lost.checksum.map(|sum| codec.plain_crc(sum)),
+                    location,
+                );
+            }
+        }
+        if !*is_marked_corrupt {
+            ledger.confirm_rewritten(&run);
+        }
+    }
+
+    fn on_gap(&mut self, gap: &Gap) {
+        self.skip_bytes();
+        self.has_gap = true;
+        self.last_gap = Some(self.gap_at(gap.from));
+        if HiddenHardState::may_be_in(gap) {
+            self.hidden = HiddenHardState::ALL;
+            self.hiding_gap = Some(gap.from);
+        }
+        if gap.in_state || gap.from == BATCHES_OFFSET {
+            self.state_gap.get_or_insert(gap.from);
+        }
+        if gap.from == BATCHES_OFFSET {
+            self.handle_missing_state();
+        }
+        if gap.lost != Some(0) {
+            self.lose_batches(gap.from);
+        }
+    }
+
+    /// Records unreadable bytes. No range of entries may span them.
+    fn skip_bytes(&mut self) {
+        self.is_intact = false;
+        for log in self.store.logs.values_mut() {
+            log.ledger.end_range();
+        }
+    }
+
+    const fn gap_at(&self, offset: u64) -> GapSite {
+        let site = Site { segment: self.header.id, offset };
+        GapSite { site, is_indexed: self.segment.follows_index }
+    }
+
+    /// Records that batches were lost at the current position, which is `offset`.
+    pub(super) fn lose_batches(&mut self, offset: u64) {
+        let gap = Some(self.gap_at(offset));
+        self.is_intact = false;
+        self.last_gap = gap;
+        // Otherwise the links in later records show which groups lost a batch.
+        if !self.header.format.records_writers() {
+            self.log(0).add_gap(gap);
+        }
+    }
+
+    /// Handles the absence of State, if no row has been read by now. Each log keeps its state from
+    /// the end of the previous segment, or else starts at the first entry found.
+    fn handle_missing_state(&mut self) {
+        if self.has_state.is_some() {
+            return;
+        }
+        self.has_state = Some(false);
+        if !self.store.segments.is_empty() || self.header.predecessor.is_some() {
+            self.hidden = HiddenHardState::ALL;
+            self.log(0).slots_doubtful |= !self.is_predecessor_complete;
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! Reads the entries of a [`LiveEntries`] from the locations in its ranges, each segment once.
+
+use std::ops::{ControlFlow, RangeInclusive};
+
+use super::{LiveEntries, LiveEntry, LiveItem, Plaintext, SegmentView};
+use crate::{
+    assess::{
+        finding::{Code, Finding},
+        ledger::{EntryLocation, EntryRange, Origin},
+        stored_entry::StoredEntry,
+    },
+    batch::{EntryRun, Section},
+    entry::Index,
+    error::{Error, Result, unless_lost},
+    fs::Fs,
+    inspect::envelopes::GroupDecoder,
+    layout::SegmentId,
+    segment::{file::SegmentFile, scan::FoundBatch, walk::WalkEvent},
+};
+
+/// Breaks with the error that ends the iteration, or with `None` if the caller has ended it.
+type Flow<T = ()> = ControlFlow<Option<Error>, T>;
+
+pub(super) struct EntryEmitter<'a, 'e> {
+    fs: &'a dyn Fs,
+    view: &'a LiveEntries,
+    decoder: Option<GroupDecoder>,
+    each: &'e mut dyn FnMut(LiveItem<'_>) -> ControlFlow<()>,
+    /// The next index to read, and one past the last.
+    next: Index,
+    end: Index,
+    /// The first index that has not been emitted. The entries from here to `next` are missing.
+    emitted: Index,
+    /// The most recent damage, reported as the cause of the next missing range.
+    cause: Option<Finding>,
+}
+
+impl<'a, 'e> EntryEmitter<'a, 'e> {
+    pub(super) fn new(
+        fs: &'a dyn Fs,
+        view: &'a LiveEntries,
+        each: &'e mut dyn FnMut(LiveItem<'_>) -> ControlFlow<()>,
+        indexes: RangeInclusive<Index>,
+    ) -> Self {
+        let decoder = GroupDecoder::new(&view.codec, view.report.summary.log_id);
+        let next = *indexes.start();
+        let end = indexes.end().saturating_add(1);
+        Self { fs, view, decoder, each, next, end, emitted: next, cause: None }
+    }
+
+    pub(super) fn run(mut self) -> Result<()> {
+        self.emit_all().break_value().flatten().map_or(Ok(()), Err)
+    }
+
+    fn emit_all(&mut self) -> Flow {
+        let mut walked = None;
+        for range in self.ranges(self.end) {
+            let appended = range.status.location().filter(|it| it.origin == Origin::Append);
+            if let Some(EntryLocation { segment, .. }) = appended
+                && self.next <= range.last
+                && walked.replace(segment) != Some(segment)
+            {
+                self.skip_to(range.first)?;
+                self.walk(segment)?;
+            }
+        }
+        self.skip_to(self.end)?;
+        self.emit_missing()
+    }
+
+    /// Returns the ranges with entries from the next one up to, but excluding, `end`.
+    fn ranges(&self, end: Index) -> impl Iterator<Item = &'a EntryRange> + use<'a> {
+        let ranges = &self.view.ranges;
+        let from = ranges.partition_point(|range| range.last < self.next);
+        ranges[from..].iter().take_while(move |range| range.first < end)
+    }
+
+    /// Emits the live entries that were appended to a segment, and all others between them.
+    fn walk(&mut self, id: SegmentId) -> Flow {
+        let Some((view, file)) = self.open(id)? else { return Flow::Continue(()) };
+        let mut flow = Flow::Continue(());
+        let walked = file.walk(view.sealed, true, |event| {
+            flow = match event {
+                WalkEvent::Batch(at, ..) if at.offset >= view.end => return ControlFlow::Break(()),
+                WalkEvent::Batch(at, bytes, _) => self.emit_appended(&file, at, bytes),
+                WalkEvent::BadBody(bad) => self.emit_appended(&file, bad.at, bad.bytes),
+                WalkEvent::Gap(gap) => {
+                    self.cause = Some(Finding::gap(&file.path, &gap));
+                    Flow::Continue(())
+                }
+                _ => Flow::Continue(()),
+            };
+            let is_done = flow.is_break() || self.next == self.end;
+            if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        flow?;
+        or_stop(walked.map(drop))
+    }
+
+    /// Opens a segment, unless it was deleted or replaced after the view was created.
+    fn open(&self, id: SegmentId) -> Flow<Option<(&'a SegmentView, SegmentFile)>> {
+        let Some(view) = self.view.segments.get(&id) else { return Flow::Continue(None) };
+        match SegmentFile::open(self.fs, id) {
+            Ok(file) if file.header == view.header => {
+                Flow::Continue(Some((view, file.zero_extended(view.sealed))))
+            }
+            Err(e) if !e.is_not_found() => Flow::Break(Some(e)),
+            _ => Flow::Continue(None),
+        }
+    }
+
+    fn emit_appended(&mut self, file: &SegmentFile, at: &FoundBatch, bytes: &[u8]) -> Flow {
+        let segment = file.header.id;
+        let runs =
+            file.sections_of(self.view.group, at, bytes).filter_map(|section| match section {
+                Section::Entries(run) => Some((run, self.end)),
+                _ => None,
+            });
+        // A later run of the batch replaces the entries from its first index on.
+        let mut runs: Vec<(EntryRun<'_>, Index)> = runs.collect();
+        let mut replaced = self.end;
+        for (run, end) in runs.iter_mut().rev() {
+            *end = replaced.min(run.last().saturating_add(1));
+            replaced = replaced.min(run.first.index);
+        }
+        for (run, end) in runs {
+            for index in run.first.index.max(self.next)..end {
+                if self.is_live_copy(index, segment, at.offset) {
+                    self.skip_to(index)?;
+                    self.emit_from_run(&run, segment, at, bytes)?;
+                }
+            }
+        }
+        Flow::Continue(())
+    }
+
+    /// Returns whether the entry `index` in the batch at `offset` is live. A copy that was
+    /// truncated precedes the location of the live one.
+    fn is_live_copy(&self, index: Index, segment: SegmentId, offset: u64) -> bool {
+        let LiveEntries { ranges, segments, .. } = self.view;
+        let range = ranges.get(ranges.partition_point(|range| range.last < index));
+        let location =
+            range.filter(|range| range.first <= index).and_then(|it| it.status.location());
+        let rows = segments.get(&segment).map_or(&[][..], |view| &view.rows);
+        let row = rows[..rows.partition_point(|row| row.first <= index)].last();
+        location.is_some_and(|it| {
+            (it.segment, it.origin) == (segment, Origin::Append) && it.offset <= offset
+        }) && row.is_none_or(|row| u64::from(row.offset) <= offset)
+    }
+
+    /// Emits the refilled and rewritten entries before `end`. All others up to there are missing.
+    fn skip_to(&mut self, end: Index) -> Flow {
+        if self.next >= end {
+            return Flow::Continue(());
+        }
+        for range in self.ranges(end) {
+            self.next = self.next.max(range.first);
+            let next = end.min(range.last.saturating_add(1));
+            match range.status.location() {
+                Some(location) if location.origin != Origin::Append => {
+                    self.emit_copies(location, next)?;
+                }
+                Some(_) => {}
+                None => {
+                    self.cause = self.view.causes.get(&range.home).cloned().or(self.cause.take())
+                }
+            }
+            self.next = next;
+        }
+        self.next = end;
+        Flow::Continue(())
+    }
+
+    /// Emits the entries before `end` from the batch at `location`, which refilled or rewrote them.
+    fn emit_copies(&mut self, location: EntryLocation, end: Index) -> Flow {
+        let EntryLocation { segment, offset, origin } = location;
+        let Some((view, file)) = self.open(segment)? else { return Flow::Continue(()) };
+        let batch = file.read_batch(view.sealed, offset);
+        let batch =
+            if origin == Origin::Refill { unless_lost(batch).map(Option::flatten) } else { batch };
+        let Some((at, bytes)) = or_stop(batch)? else {
+            let detail = "cannot read the batch that they were refilled or rewritten in";
+            self.cause = Some(Finding::error(Code::W201, &file.path, detail).at(offset, 0));
+            return Flow::Continue(());
+        };
+        let sections = file.sections_of(self.view.group, &at, &bytes);
+        if origin == Origin::Refill {
+            let refills =
+                sections.filter_map(|section| StoredEntry::in_refill(&at, &bytes, section));
+            let Some(refill) = refills.filter(|it| it.id.index == self.next).last() else {
+                return Flow::Continue(());
+            };
+            let live = LiveEntry { refilled: true, ..LiveEntry::new(&refill, segment, &at) };
+            return self.emit(&refill, live);
+        }
+        for section in sections {
+            let Section::Rewrite(run) = section else { continue };
+            for index in run.first.index.max(self.next)..end.min(run.last().saturating_add(1)) {
+                self.next = index;
+                self.emit_from_run(&run, segment, &at, &bytes)?;
+            }
+        }
+        Flow::Continue(())
+    }
+
+    /// Emits the next entry, which `run` holds.
+    fn emit_from_run(
+        &mut self,
+        run: &EntryRun<'_>,
+        segment: SegmentId,
+        at: &FoundBatch,
+        bytes: &[u8],
+    ) -> Flow {
+        let index = self.next;
+        // INVARIANT: a run holds at most 2^32 entries, and `index` is one of them.
+        let i = u32::try_from(index - run.first.index).unwrap_or(u32::MAX);
+        debug_assert!(i < run.count, "entry {index} is number {i} of {}", run.count);
+        let stored = StoredEntry::in_run(at, bytes, run, i);
+        self.emit(&stored, LiveEntry::new(&stored, segment, at))
+    }
+
+    /// Emits the next entry, after the missing ones before it.
+    fn emit(&mut self, stored: &StoredEntry<'_>, live: LiveEntry<'_>) -> Flow {
+        debug_assert_eq!(self.next, live.id.index, "entries are not emitted consecutively");
+        self.emit_missing()?;
+        self.next += 1;
+        self.emitted = self.next;
+        self.decode(stored, live).map_break(|()| None)
+    }
+
+    fn emit_missing(&mut self) -> Flow {
+        if self.emitted == self.next {
+            return Flow::Continue(());
+        }
+        let first = std::mem::replace(&mut self.emitted, self.next);
+        (self.each)(LiveItem::Missing((first, self.next - 1), self.cause.take()))
+            .map_break(|()| None)
+    }
+
+    /// Emits `live`, after replacing its stored payload with the plaintext.
+    fn decode(&mut self, stored: &StoredEntry<'_>, live: LiveEntry<'_>) -> ControlFlow<()> {
+        let Some(decoder) = &mut self.decoder else { return (self.each)(LiveItem::Entry(live)) };
+        let crc = self.view.codec.plain_crc(stored.checksum);
+        let decoded = stored.is_intact.then(|| decoder.decode(stored));
+        (self.each)(LiveItem::Entry(match &decoded {
+            Some(Some(payload)) => {
+                let plaintext = Plaintext { len: Some(payload.len()), crc: Some(crc) };
+                LiveEntry { crc, payload, plaintext, ..live }
+            }
+            // No disk fault explains an invalid envelope, so its checksum is not trusted either.
+            Some(None) => LiveEntry { sound: false, plaintext: Plaintext::default(), ..live },
+            None => LiveEntry { plaintext: Plaintext { len: None, crc: Some(crc) }, ..live },
+        }))
+    }
+}
+
+fn or_stop<T>(result: Result<T>) -> Flow<T> {
+    result.map_or_else(|e| Flow::Break(Some(e)), Flow::Continue)
+}

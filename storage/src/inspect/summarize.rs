@@ -1,0 +1,239 @@
+//! Presents an [`Assessment`] as a [`VerifyReport`]. It decides nothing about damage, and does no
+//! I/O.
+//!
+//! It adds the findings that an open does not check: those about obsolete files, and about a state
+//! that is readable but that no Raft node can have.
+
+use std::{path::Path, time::Duration};
+
+use super::{
+    files::{check_files, segment_rows},
+    report::{Condition, GroupSummary, Summary, VerifyReport},
+};
+use crate::{
+    assess::{
+        AssessedLog, Assessment,
+        finding::{Code, Finding, Severity},
+    },
+    batch::{
+        groups::{GroupNumber, corruption::GroupCorruption},
+        state::LogState,
+    },
+    directory::Inventory,
+    envelope::Mode,
+    error::{Error, GroupError, Result},
+    fs::Fs,
+    segment::{length::LengthVerdict, segment_path, verdict::Verdict},
+};
+
+/// The maximum number of findings in a report. Further findings are only counted.
+const FINDINGS_MAX: usize = 10_000;
+
+/// Returns the report on the segments and logs of `store`. It has a row even for a single log.
+///
+/// # Errors
+/// `Group` if the `selected` group does not exist.
+pub(super) fn summarize(
+    fs: &dyn Fs,
+    inventory: &Inventory,
+    store: &Assessment,
+    selected: Option<u64>,
+) -> Result<VerifyReport> {
+    let is_live = inventory.lock.is_held();
+    let newest = segment_path(fs, store.headers.newest);
+    let mut findings = check_files(fs, inventory, store);
+    findings.extend(store.defects.iter().map(|defect| defect.finding.clone()));
+    findings.extend(store.index_findings.iter().cloned());
+    check_tail(store, &newest, is_live, &mut findings);
+    let mut groups = Vec::new();
+    for (&number, log) in &store.logs {
+        let state = log.recovered_state(is_live);
+        if let Some(cause) = store.recorded_corrupt.get(&number) {
+            findings.push(corrupt_group(number, cause, &newest));
+        } else if log.is_current && log.corruption.is_none() && !log.ledger.is_end_lost {
+            check_consistency(number, &state, &newest, &mut findings);
+        }
+        groups.push(group_summary(store, log, &state));
+    }
+    if groups.is_empty() {
+        groups.push(group_summary(store, &AssessedLog::default(), &LogState::default()));
+    }
+    let Some(selected) = groups.iter().find(|group| group.key == selected) else {
+        return Err(Error::Group { key: selected.unwrap_or(0), why: GroupError::Unknown });
+    };
+    let encoding = store.headers.newest_valid().map(|header| header.encoding).unwrap_or_default();
+    Ok(VerifyReport {
+        path: inventory.path.clone(),
+        lock: inventory.lock.clone(),
+        summary: selected.log.clone(),
+        segments: segment_rows(fs, inventory, store, selected.number),
+        groups,
+        snapshots: Vec::new(),
+        findings,
+        omitted: store.omitted,
+        troubles: store.troubles.list.clone(),
+        foreign: inventory.foreign.clone(),
+        bytes: inventory.bytes(),
+        quick: false,
+        cached: false,
+        took: Duration::ZERO,
+        mode: encoding.mode(),
+        key_id: encoding.key_id(),
+        unauthenticated: encoding.mode() == Mode::Encrypted && store.codec.mode() == Mode::Plain,
+    })
+}
+
+/// Reports the bytes after the valid data of the newest segment.
+fn check_tail(store: &Assessment, path: &Path, is_live: bool, findings: &mut Vec<Finding>) {
+    let Some(ending) = store.ending.filter(|ending| ending.verdict == Verdict::Unproven) else {
+        return;
+    };
+    let mut tail = Finding::unproven_tail(path, &store.newest().header, &ending, is_live);
+    // A live writer may have extended the file since its length was read.
+    match ending.length.warning().filter(|_| !is_live) {
+        Some(warning) if ending.length == LengthVerdict::Truncated => {
+            findings.push(Finding::warning(Code::W107, path, warning).at(tail.offset, 0));
+        }
+        Some(warning) => tail.detail = format!("{}; {warning}", tail.detail),
+        None => {}
+    }
+    findings.push(tail);
+}
+
+/// Returns the finding for a group that an earlier open marked as corrupt.
+fn corrupt_group(number: GroupNumber, cause: &GroupCorruption, path: &Path) -> Finding {
+    let (severity, advice) = match number {
+        0 => (Severity::Error, "run wal-tool repair"),
+        _ => (Severity::Warning, "remove the group, add it again, and let it join as a new member"),
+    };
+    let GroupCorruption { segment, offset, reason } = cause;
+    let detail =
+        format!("caused by damage at offset {offset:#x} of segment {segment} ({reason}): {advice}");
+    Finding::new(Code::W106, severity, path, detail).for_group(number)
+}
+
+/// Checks that the commit index, term and snapshot mark are consistent with the entries.
+fn check_consistency(
+    number: GroupNumber,
+    state: &LogState,
+    path: &Path,
+    findings: &mut Vec<Finding>,
+) {
+    let hs = state.hard_state;
+    let finding = |code, detail: String| Finding::error(code, path, detail).for_group(number);
+    if hs.commit > 0 && hs.commit >= state.next {
+        let detail = format!(
+            "the commit index is {} but the log ends before entry {}",
+            hs.commit, state.next
+        );
+        findings.push(finding(Code::W403, detail));
+    }
+    // A term of 0 means that the application keeps its hard state elsewhere.
+    if let Some(last) = state.last_id().filter(|last| hs.term > 0 && last.term > hs.term) {
+        let detail = format!(
+            "the hard state has term {} but entry {} has term {}",
+            hs.term, last.index, last.term
+        );
+        findings.push(finding(Code::W404, detail).entry(last));
+    }
+    if let Some(mark) = state.mark
+        && mark.id.index.saturating_add(1) < state.first
+    {
+        let detail = format!(
+            "the marked snapshot ends at entry {} but the log starts at {}",
+            mark.id.index, state.first
+        );
+        let indexes = Some((mark.id.index + 1, state.first - 1));
+        findings.push(finding(Code::W504, detail).entries(indexes, None));
+    }
+}
+
+/// Describes a group, which an open recovers in `state`.
+fn group_summary(store: &Assessment, log: &AssessedLog, state: &LogState) -> GroupSummary {
+    let number = log.number;
+    let log_id = store.segments.last().map(|_| store.log_id.of_group(number));
+    let mut summary = Summary { log_id, ..Summary::default() };
+    if store.ending.is_some() {
+        summary = Summary {
+            log_id,
+            window: log.is_current.then_some((state.first, state.next)),
+            prev: state.prev,
+            last: state.last_id(),
+            hard_state: state.hard_state,
+            slots: state.slots.len(),
+            meta: Vec::new(),
+            mark: state.mark,
+            maybe_lost: state.maybe_lost,
+            loss: state.data_loss(),
+        };
+        // The default codec would pass encrypted values through.
+        let has_key = store.codec.mode() == store.newest().header.mode();
+        for (&key, slot) in state.slots.iter().filter(|_| has_key) {
+            let value = slot.decode(&store.codec, store.log_id.of_group(number), key);
+            summary.meta.extend(value.ok().map(|value| (key, slot.class, value)));
+        }
+    }
+    let stored = || log.ledger.ranges.iter().filter(|it| store.segment(it.home.segment).is_some());
+    let is_corrupt = store.recorded_corrupt.contains_key(&number);
+    GroupSummary {
+        key: log.key,
+        number,
+        log: summary,
+        bytes: stored().fold(0, |sum: u64, range| sum.saturating_add(range.bytes())),
+        oldest: stored().map(|range| range.home.segment).min(),
+        condition: if is_corrupt { Condition::Corrupt } else { Condition::Whole },
+        verified: false,
+    }
+}
+
+/// Completes the report of one pass, after its snapshots have been checked.
+pub(super) fn finish(fs: &dyn Fs, store: &Assessment, report: &mut VerifyReport) {
+    if !store.headers.newest_valid().is_some_and(|newest| newest.format.lists_groups()) {
+        report.groups.clear();
+    }
+    let has_read_all = store.troubles.is_empty() && report.troubles.is_empty() && !fs.is_part();
+    for group in &mut report.groups {
+        group.verified = !report.quick && report.omitted == 0 && has_read_all;
+    }
+    // A running process writes index files in the background.
+    let is_live = report.lock.is_held();
+    for finding in report.findings.iter_mut().filter(|it| is_live && it.code == Code::W104) {
+        finding.severity = Severity::Note;
+    }
+}
+
+/// Derives each group's condition from the findings that remain after the last verification pass.
+/// Also fills in each finding's group keys, and sorts the findings. If there are too many, the most
+/// severe are kept.
+pub(super) fn conclude(report: &mut VerifyReport) {
+    let VerifyReport { findings, groups, omitted, .. } = report;
+    let mut unattributed = Condition::Whole;
+    for finding in findings.iter_mut() {
+        let condition = match (finding.severity, finding.code) {
+            (Severity::Error, code) if code.is_faulty_entry() => Condition::Lacking,
+            (Severity::Error, _) => Condition::Corrupt,
+            _ => Condition::Whole,
+        };
+        for number in &finding.numbers {
+            if let Ok(at) = groups.binary_search_by_key(number, |group| group.number) {
+                groups[at].condition = groups[at].condition.max(condition);
+                finding.groups.push(groups[at].key);
+            }
+        }
+        if finding.numbers.is_empty() {
+            unattributed = unattributed.max(condition);
+        }
+    }
+    // A finding that is not attributed to a group may affect any of them.
+    for group in groups.iter_mut() {
+        group.condition = group.condition.max(unattributed);
+    }
+    if findings.len() > FINDINGS_MAX {
+        findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+        *omitted += (findings.len() - FINDINGS_MAX) as u64;
+        findings.truncate(FINDINGS_MAX);
+    }
+    findings.sort_by(|a, b| {
+        (&a.file, a.offset, a.code, a.indexes).cmp(&(&b.file, b.offset, b.code, b.indexes))
+    });
+}

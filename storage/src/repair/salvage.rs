@@ -1,0 +1,232 @@
+//! Extends the [`Assessment`] of a directory with what only a repair may assume.
+//!
+//! An open trusts nothing that it cannot read. A repair may also use the files that were preserved
+//! for a corrupt group, and a snapshot whose mark is lost. It runs this on both the damaged
+//! directory and the replica. Only reads.
+
+mod waiting;
+
+use std::sync::Arc;
+
+use crate::{
+    assess::{
+        AssessedLog, Assessment, Depth, Request, headers::SegmentHeaders,
+        ledger::accept::accept_snapshot,
+    },
+    batch::{Class, change::Change, state::LogState},
+    directory::{Inventory, list_files},
+    entry::{EntryId, LogId},
+    envelope::{Codec, Mode},
+    error::{Error, Evidence, Reason, Result, unless_lost},
+    fs::{Fs, overlay::Overlay},
+    hard_state::slots::RECOVERY_SLOT,
+    inspect::envelopes::unlock,
+    layout::{SegmentId, SnapshotName},
+    options::Options,
+    segment::{file::SegmentFile, header::BATCHES_OFFSET, segment_path},
+    snapshot::SnapshotReader,
+};
+
+/// One group's log in a salvaged directory, with everything that is needed to read it.
+#[derive(Clone, Copy)]
+pub(crate) struct LogSource<'a> {
+    pub(crate) fs: &'a dyn Fs,
+    pub(crate) store: &'a Assessment,
+    pub(crate) log: &'a AssessedLog,
+}
+
+/// Reads the directory `fs`. Returns `Ok(None)` if no segment has a readable header.
+///
+/// # Errors
+/// As [`extend`]; `Key` if the directory is encrypted and `options` lacks its master key.
+pub(crate) fn salvage(
+    fs: &dyn Fs,
+    names: &Inventory,
+    options: &Options,
+) -> Result<Option<Assessment>> {
+    let headers = SegmentHeaders::read(fs, names);
+    let Some(newest) = headers.newest_valid() else { return Ok(None) };
+    check_mode(fs, &headers)?;
+    let codec = unlock(fs, newest, options)?;
+    extend(
+        fs,
+        names,
+        Request::new(fs, names, &codec, Depth::Entries).run_with(headers, &mut |_, _| {}),
+    )
+}
+
+/// Turns a full assessment of `fs` into the result of [`salvage`].
+///
+/// # Errors
+/// `Io`; `Corrupt` if the newest segment of an encrypted log is not encrypted.
+pub(crate) fn extend(
+    fs: &dyn Fs,
+    names: &Inventory,
+    mut store: Assessment,
+) -> Result<Option<Assessment>> {
+    let Some(newest) = store.segments.last().map(|segment| segment.header) else { return Ok(None) };
+    check_mode(fs, &store.headers)?;
+    if store.segments.iter().any(|segment| segment.counts.is_none()) {
+        // A read error interrupted the replay.
+        store.troubles.check()?;
+    }
+    waiting::reassess(fs, names, &mut store)?;
+    let records_writers = newest.format.records_writers();
+    for log in store.logs.values_mut() {
+        if records_writers && log.hidden.vote {
+            // A repair keeps these entries even if a newer term is lost. The group then has an
+            // earlier state of its log, and reports `maybe_lost`.
+            log.confirm_latest_term();
+        }
+        log.drop_invalid_slots(&store.codec, store.log_id, newest.id)?;
+    }
+    store.adopt_snapshot(fs, names)?;
+    if records_writers && store.has_unattributed_gap {
+        store.keyless_groups.extend(names.group_snapshots.keys().map(|(number, ..)| *number));
+        store.keyless_groups.retain(|number| !store.logs.contains_key(number));
+    } else {
+        store.keyless_groups.clear();
+    }
+    for log in store.logs.values_mut() {
+        log.restore_prev();
+    }
+    Ok(Some(store))
+}
+
+/// A repair adopts the mode of the newest segment, and must never remove a log's encryption.
+fn check_mode(fs: &dyn Fs, headers: &SegmentHeaders) -> Result<()> {
+    let Some(newest) = headers.newest_valid() else { return Ok(()) };
+    let mut of_this_log = headers.valid.values().filter(|(it, _)| it.log_id == newest.log_id);
+    if newest.mode() != Mode::Encrypted && of_this_log.any(|(it, _)| it.mode() == Mode::Encrypted) {
+        let path = segment_path(fs, newest.id);
+        return Err(Error::corrupt(&path, 0, Reason::MixedModes, Evidence::Chain));
+    }
+    Ok(())
+}
+
+/// Assesses the directory as it is, without the additions of [`salvage`].
+///
+/// # Errors
+/// `Io`, `NewerFormat`, `NotALog`.
+pub(crate) fn read_store(fs: &dyn Fs, codec: &Codec) -> Result<Assessment> {
+    Request::new(fs, &list_files(fs)?, codec, Depth::Entries).run().readable()
+}
+
+impl Assessment {
+    /// Returns `self` if no read error occurred.
+    ///
+    /// # Errors
+    /// `Io`, `NewerFormat`.
+    pub(crate) fn readable(self) -> Result<Self> {
+        self.troubles.check().map(|()| self)
+    }
+
+    /// Returns the log of the group with this key, or that of group 0 for `None`.
+    pub(crate) fn find<'a>(&'a self, fs: &'a dyn Fs, key: Option<u64>) -> Option<LogSource<'a>> {
+        let log = self.logs.values().find(|log| log.key == key)?;
+        Some(LogSource { fs, store: self, log })
+    }
+
+    /// If the State that named the snapshot of a single log is lost, marks the newest intact
+    /// snapshot that leaves no gap before the first entry, and trims the entries that it covers.
+    /// This precedes planning, so that lost entries that the snapshot covers are neither requested
+    /// from peers nor reported as a loss. Planning restores other lost marks without a trim.
+    ///
+    /// A snapshot file can exist without ever having been marked, so one that the log contradicts
+    /// is ignored. Accepting it would drop the entries after it.
+    fn adopt_snapshot(&mut self, fs: &dyn Fs, names: &Inventory) -> Result<()> {
+        let log = self.group0();
+        let state = &log.ledger.state;
+        let is_mark_known = state.mark.is_some() || (log.has_state && !log.slots_doubtful);
+        if !log.is_stateless || is_mark_known || state.first <= 1 {
+            return Ok(());
+        }
+        let source = LogSource { fs, store: self, log };
+        for (&(index, term), _) in names.snapshots.range((state.first - 1, 0)..).rev() {
+            let mark = source.intact_snapshot(EntryId::new(index, term))?.map(|it| it.mark());
+            if let Some(mark) = mark.filter(|mark| log.ledger.may_have_held(mark.id)) {
+                let log = self.logs.get_mut(&0).expect("group 0 always exists");
+                accept_snapshot(&mut log.ledger, mark);
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl AssessedLog {
+    /// Drops the slots whose values fail authentication. `store_id` is the id of the directory.
+    /// The group then counts as corrupt in the segment `newest`.
+    fn drop_invalid_slots(
+        &mut self,
+        codec: &Codec,
+        store_id: LogId,
+        newest: SegmentId,
+    ) -> Result<()> {
+        let log_id = store_id.of_group(self.number);
+        let slots = Arc::clone(&self.ledger.state.slots);
+        for (key, slot) in slots.iter().filter(|(key, s)| s.decode(codec, log_id, **key).is_err()) {
+            Arc::make_mut(&mut self.ledger.state.slots).remove(key);
+            self.hidden.any = true;
+            // A `Promise` slot may hold the application's vote, or a record that it was lost.
+            self.hidden.vote |= slot.class == Class::Promise;
+            if *key == RECOVERY_SLOT && slot.class == Class::Ordered {
+                // The slot may have recorded a lost vote, and a missing slot records nothing.
+                self.ledger.state.mark_recovery_slot(codec, log_id)?;
+                self.hidden.vote = true;
+            }
+            self.lose_slot(newest, BATCHES_OFFSET);
+        }
+        Ok(())
+    }
+
+    /// Restores `prev`, the id of the entry before the first, if the State that recorded it is
+    /// lost. If the snapshot covers the first entry, that entry is trimmed and becomes `prev`.
+    fn restore_prev(&mut self) {
+        let LogState { first, prev, mark, .. } = self.ledger.state;
+        let Some(mark) = mark.filter(|_| first > 1 && prev.is_none()) else { return };
+        if mark.id.index == first - 1 {
+            self.ledger.state.prev = Some(mark.id);
+        } else if mark.id.index >= first
+            && let Some(id) = self.ledger.certain_id(first)
+        {
+            let _ = self.ledger.replay(&[Change::Trim(first + 1, Some(id))], 0, 0);
+        }
+    }
+}
+
+impl LogSource<'_> {
+    /// Returns the id that the group's snapshot files carry.
+    pub(crate) fn log_id(&self) -> LogId {
+        self.store.log_id.of_group(self.log.number)
+    }
+
+    /// Opens a segment in which the ledger locates entries. Also returns its sealed length.
+    pub(crate) fn open_segment(&self, id: SegmentId) -> Result<(SegmentFile, Option<u64>)> {
+        let (file, sealed_len) = match &self.log.preserved {
+            None => {
+                let sealed_len = self.store.segment(id).and_then(|segment| segment.sealed_len);
+                (SegmentFile::open(self.fs, id)?, sealed_len)
+            }
+            Some(preserved) => {
+                let fs = Overlay { fs: self.fs, files: &preserved.files };
+                (SegmentFile::open(&fs, id)?, preserved.sealed_lens.get(&id).copied())
+            }
+        };
+        Ok((file.zero_extended(sealed_len), sealed_len))
+    }
+
+    pub(crate) fn snapshot_name(&self, id: EntryId) -> String {
+        SnapshotName::new(self.log.number, id).file_name()
+    }
+
+    pub(crate) fn open_snapshot(&self, id: EntryId) -> Result<SnapshotReader> {
+        let mut reader = SnapshotReader::open(self.fs, self.log_id(), &self.snapshot_name(id))?;
+        reader.unlock(&self.store.codec).map(|()| reader)
+    }
+
+    /// Opens a snapshot if its file exists and all of its checksums match.
+    pub(crate) fn intact_snapshot(&self, id: EntryId) -> Result<Option<SnapshotReader>> {
+        unless_lost(self.open_snapshot(id).and_then(|mut reader| reader.verify().map(|()| reader)))
+    }
+}
