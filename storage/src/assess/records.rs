@@ -75,6 +75,8 @@ pub(super) struct Batch {
     pub(super) seq: u64,
     /// The sequence number of the last batch that was joined to this one.
     pub(super) last_seq: u64,
+    /// The number of entries in the batches that were joined to this one.
+    pub(super) joined_count: u64,
     pub(super) is_marker: bool,
     pub(super) changes: GroupChanges,
 }
@@ -260,6 +262,7 @@ impl Reader<'_, '_> {
             joined.count += run.count;
             joined.bytes += run.bytes;
             pending.last_seq = next.seq;
+            pending.joined_count += run.count;
         }
         continues
     }
@@ -291,7 +294,7 @@ impl Reader<'_, '_> {
                 }
             }
         }
-        Batch { offset: at.offset, seq, last_seq: seq, is_marker, changes }
+        Batch { offset: at.offset, seq, last_seq: seq, joined_count: 0, is_marker, changes }
     }
 
     fn on_bad_body(&mut self, bad: BadBody<'_>) {

@@ -192,14 +192,14 @@ impl SegmentReplay<'_> {
         }
         self.is_intact &= is_consistent;
         for (change, conflict) in conflicts {
-            self.report_conflict(*number, batch.offset, change, conflict);
+            self.report_conflict(*number, batch, change, conflict);
         }
     }
 
     fn report_conflict(
         &mut self,
         number: GroupNumber,
-        offset: u64,
+        batch: &Batch,
         change: &Change,
         (code, detail): (Code, String),
     ) {
@@ -208,10 +208,12 @@ impl SegmentReplay<'_> {
             return;
         }
         let path = segment_path(self.request.fs, self.header.id);
-        let mut finding = Finding::error(code, path, detail).for_group(number).at(offset, 0);
+        let mut finding = Finding::error(code, path, detail).for_group(number).at(batch.offset, 0);
         if let Change::Entries(run) = change {
-            finding =
-                finding.entries(Some((run.first.index, run.last().index)), Some(run.first.term));
+            finding = finding.entries(
+                Some((run.first.index, run.last().index - batch.joined_count)),
+                Some(run.first.term),
+            );
         }
         let scope = match code {
             Code::W402 => Scope::Contradiction(number),
