@@ -1,7 +1,7 @@
 //! `export`: writes the log as newline-delimited JSON, from which `import` can recreate it.
 //!
 //! ```text
-//!   "header"     index range, previous entry id, hard state, metadata, marked snapshot
+//!   "header"     index range, previous entry id, hard state, metadata, marked snapshot, losses
 //!   "snapshot"   length and metadata of the marked snapshot; "piece" rows hold its payload
 //!   "entry"      one row per entry, in index order
 //!   "end"        number of entries, and a checksum of all preceding bytes
@@ -122,7 +122,7 @@ fn check_whole(fs: &DiskFs, report: &VerifyReport) -> Result<(), Failure> {
     if matches!(report.lock, LockState::Held(_)) {
         return Err(Error::Locked { path: fs.root().into(), holder: fs.lock_holder() }.into());
     }
-    // A lost vote that a slot records is no obstacle, because the export has that slot.
+    // A recorded loss is no obstacle, because the export has that record.
     if matches!(report.outcome(), Outcome::Clean | Outcome::Heals) && report.losses().count() == 0 {
         return Ok(());
     }
@@ -232,7 +232,7 @@ fn header(summary: &Summary) -> Value {
         let promise = *class == Class::Promise;
         json!({ "key": key, "promise": promise, "base64": number::base64(value) })
     };
-    json!({
+    let mut header = json!({
         "schema": "wal-tool.export/1",
         "row": "header",
         "first": summary.window.map(|(first, _)| first),
@@ -244,7 +244,11 @@ fn header(summary: &Summary) -> Value {
         "meta": summary.meta.iter().map(slot).collect::<Vec<_>>(),
         "snapshot": summary.mark.map(|mark| json::id(&mark.id)),
         "maybe_lost": summary.maybe_lost,
-    })
+    });
+    if let Some(loss) = summary.data_loss() {
+        header["data_loss"] = json::loss_name(loss).into();
+    }
+    header
 }
 
 /// Writes the marked snapshot, if there is one. Returns `false` if it cannot be read completely.

@@ -4,13 +4,17 @@
 //! durable, so an interrupted import is never mistaken for a valid log.
 
 use std::{
+    collections::BTreeMap,
     io::Write,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use hardlog::{
-    Batch, Class, Entry, EntryId, Groups, HardState, Log, MasterKey, Mode, Options, SnapshotMark,
-    SnapshotStore, SnapshotWriter,
+    Batch, Class, DataLoss, Entry, EntryId, Groups, HardState, Log, MasterKey, Mode, Options,
+    SnapshotMark, SnapshotStore, SnapshotWriter,
+    fs::DiskFs,
+    repair::{InheritedLoss, inherit_losses},
 };
 use serde_json::{Value, json};
 
@@ -19,6 +23,7 @@ use crate::{
     exit::{self, CLEAN, CommandResult, Failure},
     export::GROUPS_SCHEMA,
     groups::describe_affected,
+    json,
     keys::NewLogMode,
     next, number,
     out::{Out, note},
@@ -27,6 +32,9 @@ use crate::{
 
 /// Bytes of entries that are buffered before they are appended.
 const BATCH: usize = 1 << 20;
+
+/// The losses to record, by the key of their group.
+type Losses = BTreeMap<Option<u64>, InheritedLoss>;
 
 /// Arguments of `import`.
 #[derive(Debug, clap::Args)]
@@ -75,52 +83,66 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
 /// Creates the directory, and returns the number of entries in all its logs.
 fn import(lines: &mut Lines<'_>, dir: &Path, options: Options) -> Result<u64, Failure> {
     let first_row = lines.next()?;
+    let mut losses = Losses::new();
     let entries = if first_row["schema"] == GROUPS_SCHEMA {
         let count = lines.number(&first_row, "count")?;
-        import_groups(lines, count, Groups::create(dir, options)?)?
+        import_groups(lines, count, Groups::create(dir, options.clone())?, &mut losses)?
     } else {
-        let mut log = Log::create(dir, options.first_index(begin(lines, &first_row)?))?;
+        let mut log = Log::create(dir, options.clone().first_index(begin(lines, &first_row)?))?;
         let entries = import_log(lines, &first_row, &mut log)?;
+        losses.extend(missing_loss(lines, &first_row, &log)?.map(|loss| (None, loss)));
         log.close()?;
-        if may_have_lost(&first_row) {
-            note_maybe_lost("the source");
-        }
         entries
     };
     // Other text, such as the signature of a mail, may follow.
     if lines.next().is_ok_and(|row| row["row"].is_string()) {
         return Err(lines.invalid("a second export follows the first; use export --all-groups"));
     }
+    if let Some(named) = describe_affected(&losses.keys().copied().collect::<Vec<_>>()) {
+        inherit_losses(Arc::new(DiskFs::new(dir)), options, losses)?;
+        note(&format!(
+            "the source ({named}) may have lost entries; the imported log records this too"
+        ));
+    }
     Ok(entries)
 }
 
 /// Imports the default log and `count` groups.
-fn import_groups(lines: &mut Lines<'_>, count: u64, groups: Groups) -> Result<u64, Failure> {
-    let header = lines.next()?;
-    let mut entries = import_log(lines, &header, &mut groups.default_log()?)?;
-    let mut doubtful = Vec::from_iter(may_have_lost(&header).then_some(None));
-    for _ in 0..count {
-        let row = lines.next()?;
-        let key = lines.number(&row, "key")?;
+fn import_groups(
+    lines: &mut Lines<'_>,
+    count: u64,
+    groups: Groups,
+    losses: &mut Losses,
+) -> Result<u64, Failure> {
+    let mut entries = 0;
+    for number in 0..=count {
+        let key = match number {
+            0 => None,
+            _ => Some(lines.next().and_then(|row| lines.number(&row, "key"))?),
+        };
         let header = lines.next()?;
-        entries += import_log(lines, &header, &mut groups.add(key)?)?;
-        doubtful.extend(may_have_lost(&header).then_some(Some(key)));
+        let mut log = key.map_or_else(|| groups.default_log(), |key| groups.add(key))?;
+        entries += import_log(lines, &header, &mut log)?;
+        losses.extend(missing_loss(lines, &header, &log)?.map(|loss| (key, loss)));
     }
     groups.close()?;
-    if let Some(named) = describe_affected(&doubtful) {
-        note_maybe_lost(&format!("the source ({named})"));
-    }
     Ok(entries)
 }
 
-fn may_have_lost(header: &Value) -> bool {
-    !header["maybe_lost"].is_null()
-}
-
-fn note_maybe_lost(source: &str) {
-    note(&format!(
-        "{source} may have lost entries (maybe_lost); the imported log does not record this"
-    ));
+/// Returns the loss that `header` records, unless the imported slots of `log` already do.
+fn missing_loss(
+    lines: &Lines<'_>,
+    header: &Value,
+    log: &Log,
+) -> Result<Option<InheritedLoss>, Failure> {
+    let maybe_lost = header["maybe_lost"].as_u64();
+    let named = json::LOSSES.iter().find(|(name, _)| header["data_loss"] == *name);
+    if named.is_none() && !header["data_loss"].is_null() {
+        return Err(lines.invalid("the header has an unknown data_loss"));
+    }
+    let loss = named.map(|(_, loss)| *loss).or(maybe_lost.map(|_| DataLoss::UnprovenTail));
+    let is_recorded = log.data_loss() >= loss && maybe_lost.is_none();
+    Ok(loss.filter(|_| !is_recorded).map(|loss| InheritedLoss { loss, maybe_lost }))
 }
 
 /// Returns the index at which the import of the log with this header starts to append.

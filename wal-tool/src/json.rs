@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use hardlog::{
-    EntryId, Verdict,
+    DataLoss, EntryId, Verdict,
     fs::LockState,
     inspect::{
         Contents, Finding, GroupSummary, ReadFailure, SegmentReport, SnapshotReport, Summary,
@@ -95,7 +95,19 @@ fn summary(summary: &Summary) -> Value {
         "slots": summary.slots,
         "mark": mark,
         "maybe_lost": summary.maybe_lost,
+        "data_loss": summary.data_loss().map(loss_name),
     })
+}
+
+/// The name of each kind of loss, from the mildest to the worst.
+pub(crate) const LOSSES: [(&str, DataLoss); 3] = [
+    ("unproven-tail", DataLoss::UnprovenTail),
+    ("synced-data", DataLoss::SyncedData),
+    ("vote", DataLoss::Vote),
+];
+
+pub(crate) fn loss_name(loss: DataLoss) -> &'static str {
+    LOSSES.iter().find(|(_, known)| *known == loss).map_or("vote", |(name, _)| name)
 }
 
 /// Converts one segment of the report `of`.

@@ -17,9 +17,9 @@ use std::{
 };
 
 use hardlog::{
-    MasterKey, Options,
+    DataLoss, MasterKey, Options,
     fs::{Dir, Fs, LockState, disk::DiskFs},
-    inspect::{self, Severity},
+    inspect::{self, Outcome, Severity, VerifyReport},
     repair::{
         self, Applied, ApplyOptions, GroupOutcome, GroupPlan, Loss, Plan, RepairOptions,
         RepairRequest,
@@ -482,13 +482,27 @@ fn print_applied(applied: &Applied, dir: &Path, backup: &Path, out: &mut Out) ->
     out.line(&format!("RESULT  {verdict} after full verification"))?;
     verify::print_corrupt_groups(report, out)?;
     if plan.vows_doubtful || report.vote_maybe_lost() {
-        out.line(verify::VOTE_WARNING)?;
-    } else if plan.loss.is_some() {
-        let step = "if the node has peers, start it so that it does not vote until it has caught \
-                    up; for hardlog-kv, pass --abstain";
-        paragraph("  next: ", step, out)?;
+        return out.line(verify::VOTE_WARNING);
     }
-    Ok(())
+    paragraph("  next: ", &next_step(plan, report, dir), out)
+}
+
+/// Returns what to do after a repair that has kept every vote.
+fn next_step(plan: &Plan, report: &VerifyReport, dir: &Path) -> String {
+    let group = report.groups.iter().find(|group| group.key == plan.group);
+    let log = group.map_or(&report.summary, |group| &group.log);
+    let has_loss = log.data_loss() >= Some(DataLoss::SyncedData);
+    let step = if has_loss && plan.trimmed.is_some() && log.mark.is_none() {
+        "replace the node, because no snapshot covers the dropped entries"
+    } else if has_loss {
+        "if the node has peers, start it so that it does not vote until it has caught up; for \
+         hardlog-kv, pass --abstain"
+    } else if report.outcome_as_copy() == Outcome::Damaged {
+        return format!("{} shows the damage that remains", next::verify(dir));
+    } else {
+        "start the node"
+    };
+    step.to_owned()
 }
 
 fn loss(loss: &Loss) -> Value {

@@ -155,6 +155,10 @@ fn any(of: &[Value]) -> Value {
     json!({ "anyOf": of })
 }
 
+fn data_loss() -> Value {
+    one_of(&crate::json::LOSSES.map(|(name, _)| name))
+}
+
 fn exit_code() -> Value {
     json!({ "enum": [0, 1, 2, 3, 4, 5, 6, 7, 8, 130] })
 }

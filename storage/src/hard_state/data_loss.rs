@@ -7,6 +7,7 @@ use super::slots::{
     ABSTAIN_SLOT, FIRST_MEMBERS_SLOT, MAYBE_LOST_SLOT, NODE_SLOT, RECOVERY_SLOT, REPAIRED_SLOT,
     TAIL_IN_DOUBT, VOTE_IN_DOUBT, is_identity,
 };
+use crate::entry::Index;
 
 /// What a log may have lost, in order of severity. A more severe loss includes the lesser ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -19,6 +20,15 @@ pub enum DataLoss {
     SyncedData,
     /// A synced term or vote may be lost, so the node could vote twice in one term.
     Vote,
+}
+
+/// The record of losses that a log takes over from the one that it was copied from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct InheritedLoss {
+    /// See [`Log::data_loss`](crate::Log::data_loss).
+    pub loss: DataLoss,
+    /// See [`Log::maybe_lost`](crate::Log::maybe_lost).
+    pub maybe_lost: Option<Index>,
 }
 
 impl DataLoss {

@@ -21,6 +21,7 @@ use crate::{
     },
     error::{Error, Evidence, Reason, Result},
     group::{GroupEntry, GroupList, Version, index::SegmentIndex, undo::Undo},
+    hard_state::data_loss::InheritedLoss,
     open::{batch_list::BatchRecord, index_builders::IndexBuilders, outline::SegmentOutline},
     read::batch_cache::UndoRecords,
     segment::Segment,
@@ -186,6 +187,17 @@ impl ReplayState {
         for (number, group) in &mut self.groups {
             let state = &mut group.version.state;
             latest.others.get(number).map_or(&latest.group0, |it| &it.hard_state).copy_to(state);
+        }
+    }
+
+    /// Adds `losses` to the records of the groups with these keys.
+    pub(super) fn inherit_losses(&mut self, losses: &BTreeMap<Option<u64>, InheritedLoss>) {
+        for (&number, ReplayedGroup { key, version }) in &mut self.groups {
+            let Some(inherited) = losses.get(&(number != 0).then_some(*key)) else { continue };
+            let state = &mut version.state;
+            state.record_loss(inherited.loss);
+            let from = state.maybe_lost.into_iter().chain(inherited.maybe_lost).min();
+            state.maybe_lost = from.map(|from| from.max(state.first));
         }
     }
 

@@ -1,5 +1,6 @@
 //! The options of a log, with their units, ranges and defaults.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{OmittedSync, OnDamage, ReadMode, SEGMENT_SIZE_MAX, SEGMENT_SIZE_MIN};
@@ -7,6 +8,7 @@ use crate::{
     envelope::{MasterKey, Mode, Settings},
     error::Error,
     fs::SyncPoint,
+    hard_state::data_loss::InheritedLoss,
 };
 
 /// Options for [`Log::create`](crate::Log::create) and [`Log::open`](crate::Log::open).
@@ -34,6 +36,8 @@ pub struct Options {
     pub(crate) carry: bool,
     /// Whether an open fails if the marked snapshot is missing.
     pub(crate) needs_snapshot: bool,
+    /// The losses that an open records, by the key of their group.
+    pub(crate) inherited_losses: BTreeMap<Option<u64>, InheritedLoss>,
     pub(crate) envelope: Settings,
 }
 
@@ -64,6 +68,7 @@ impl Default for Options {
             sum_files: true,
             carry: true,
             needs_snapshot: true,
+            inherited_losses: BTreeMap::new(),
             envelope: Settings::default(),
         }
     }

@@ -44,6 +44,7 @@ mod copy;
 mod cursor;
 mod damaged_log;
 mod format;
+mod inherit;
 mod peer_entries;
 mod plan;
 mod reader;
@@ -71,6 +72,12 @@ pub use self::{
     plan::plan,
     recover::{Recovered, recover},
 };
+
+// The part of wal-tool's `import` that needs the engine's internals.
+#[doc(hidden)]
+pub use self::inherit::inherit_losses;
+#[doc(hidden)]
+pub use crate::hard_state::data_loss::InheritedLoss;
 
 // Released names.
 #[doc(hidden)]

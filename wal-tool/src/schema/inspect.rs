@@ -4,8 +4,8 @@
 use serde_json::{Value, json};
 
 use super::{
-    Definition, base64, boolean, count, exit_code, hex, list, list_or_count, object, one_of,
-    or_null, part, span, text, top_level as named, verdict, with_exit_and_dir, with_mode,
+    Definition, base64, boolean, count, data_loss, exit_code, hex, list, list_or_count, object,
+    one_of, or_null, part, span, text, top_level as named, verdict, with_exit_and_dir, with_mode,
 };
 
 type Fields = Vec<(&'static str, Value)>;
@@ -151,6 +151,7 @@ fn log() -> Value {
         ("slots", count()),
         ("mark", or_null(mark)),
         ("maybe_lost", or_null(count())),
+        ("data_loss", or_null(data_loss())),
     ])
 }
 

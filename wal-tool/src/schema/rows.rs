@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::{
-    Definition, any, base64, boolean, count, exit_code, hex, inspect, list, object, one_of,
-    or_null, part, span, text, top_level as named, with_exit_and_dir,
+    Definition, any, base64, boolean, count, data_loss, exit_code, hex, inspect, list, object,
+    one_of, or_null, part, span, text, top_level as named, with_exit_and_dir,
 };
 
 type Fields = Vec<(&'static str, Value)>;
@@ -127,6 +127,7 @@ fn header() -> Fields {
         ("meta", list(part("slot"))),
         ("snapshot", or_null(part("entry-id"))),
         ("maybe_lost", or_null(count())),
+        ("data_loss?", data_loss()),
     ]
 }
 

@@ -213,6 +213,67 @@ fn a_lock_left_by_another_host_does_not_hide_a_truncated_segment() {
     assert!(report.vote_maybe_lost());
 }
 
+/// Creates `n1` with a group, and lets an open record that both logs may have lost their votes.
+fn record_lost_votes(home: &std::path::Path) {
+    elections(home);
+    let (groups, _) = Groups::open(home.join("n1"), logs::options()).expect("open the log");
+    let mut group = groups.add(7).expect("add a group");
+    group.append_commands(1, [vec![1; 9000]]).expect("append an entry");
+    drop(group);
+    groups.close().expect("close cleanly");
+    let files = fs::read_dir(home.join("n1")).expect("list the directory");
+    let paths = files.map(|file| file.expect("list the directory").path());
+    let newest = paths.filter(|path| path.extension().is_some_and(|it| it == "wal")).max();
+    let file = fs::OpenOptions::new().write(true).open(newest.expect("a segment exists"));
+    file.and_then(|file| file.set_len(20_001)).expect("truncate the segment");
+    let (groups, report) = Groups::open(home.join("n1"), logs::options()).expect("open the log");
+    assert!(report.vote_maybe_lost() && report.group_count == Some(1), "{report}");
+    groups.close().expect("close cleanly");
+}
+
+#[test]
+fn an_import_keeps_the_record_of_a_loss() {
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    let home = home.path();
+    record_lost_votes(home);
+    for (name, flag) in [("all", "--all-groups"), ("one", "--group 7")] {
+        succeed(home, &format!("export n1 {flag} -o {name}.ndjson"));
+        succeed(home, &format!("import {name} {name}.ndjson"));
+        let status = text(&tool(home, &format!("status {name} --json")).stdout);
+        assert!(status.contains(r#""data_loss": "vote""#), "{status}");
+        let (groups, _) = Groups::open(home.join(name), logs::options()).expect("open the copy");
+        let log = if name == "all" { groups.get(7) } else { groups.default_log() };
+        let log = log.expect("open the log");
+        assert_eq!((log.data_loss(), log.maybe_lost()), (Some(hardlog::DataLoss::Vote), Some(1)));
+    }
+}
+
+/// `HARDLOG_EARLIER_TOOL` is the wal-tool of a release that does not know the record of losses.
+#[test]
+#[ignore = "needs the program of an earlier release"]
+fn a_downgrade_keeps_a_log_with_a_recorded_loss() {
+    let program = std::env::var_os("HARDLOG_EARLIER_TOOL").expect("set HARDLOG_EARLIER_TOOL");
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    let home = home.path();
+    record_lost_votes(home);
+    let entries = |export: &[u8]| {
+        let rows = text(export).lines().map(str::to_owned).collect::<Vec<_>>();
+        rows.into_iter().filter(|row| row.contains(r#""row":"entry""#)).collect::<Vec<_>>()
+    };
+    let before = entries(&tool(home, "export n1").stdout);
+    assert!(!before.is_empty());
+    // The repair only opens the log, which writes a new State.
+    fs::write(home.join("n1/tmp/00000000000000000099.wal"), "").expect("write the file");
+    for arguments in ["repair n1 --apply --yes", "verify n1", "export n1"] {
+        let mut command = std::process::Command::new(&program);
+        let output = command.current_dir(home).args(arguments.split(' ')).output().expect("run it");
+        assert!(code(&output) <= 1, "{arguments}: {output:?}");
+        assert!(arguments != "export n1" || entries(&output.stdout) == before);
+    }
+    let (groups, _) = Groups::open(home.join("n1"), logs::options()).expect("upgrade again");
+    assert_eq!(groups.get(7).expect("open the group").maybe_lost(), Some(1));
+}
+
 #[test]
 fn a_snapshot_import_does_not_consume_the_report_of_a_lost_vote() {
     let home = tempfile::tempdir().expect("create a temporary directory");

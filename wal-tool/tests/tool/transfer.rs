@@ -27,8 +27,7 @@ fn export_and_import_round_trip() {
         let imported = tool(home, &format!("import {name}-again out.ndjson --segment-size 65536"));
         assert_eq!(code(&imported), 0, "{name}: {imported:?}");
         let again = tool(home, &format!("export {name}-again"));
-        let lost = text(&first.stdout).contains("\"maybe_lost\":null");
-        assert!(text(&again.stdout) == text(&first.stdout) || !lost, "{name}");
+        assert!(text(&again.stdout) == text(&first.stdout), "{name}");
         let verified = tool(home, &format!("verify {name}-again"));
         assert_eq!(code(&verified), 0, "{name}: {}", text(&verified.stdout));
         let compared = tool(home, &format!("diff {name} {name}-again"));
