@@ -158,6 +158,7 @@
 //! | append from many threads, with shared syncs | [`Appender`], from [`Log::appender`] |
 //! | send a large snapshot in pieces | [`snapshot`] |
 //! | run many Raft groups in one directory | [`Groups`]: one [`Log`] each, with shared files and syncs |
+//! | write to many groups by key, from any thread | [`GroupWriter`], from [`Groups::writer`] |
 //! | repair damaged payloads from a peer | [`Options::on_damage`], [`Log::faulty_entries`], [`Log::refill`] |
 //! | repair a log that does not open | [`mod@repair`] |
 //!
@@ -237,7 +238,10 @@ pub use {
     entry::{Entry, EntryId},
     error::kinds::{Error, Result},
     hard_state::{HardState, data_loss::DataLoss},
-    log::{Log, Syncer, Ticket, groups::Groups},
+    log::{
+        Log, Syncer, Ticket,
+        groups::{Groups, batch::GroupBatch, writer::GroupWriter},
+    },
     open::report::RecoveryReport,
     options::builder::Options,
     read::LogReader,

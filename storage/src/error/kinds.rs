@@ -141,7 +141,7 @@ pub enum Error {
         /// The option and its valid range.
         what: &'static str,
     },
-    /// A group cannot be opened, added or removed.
+    /// A group cannot be opened, written to, added or removed.
     #[error("group {key}: {why}")]
     Group {
         /// The group's key.

@@ -19,7 +19,7 @@ use crate::entry::Index;
 #[doc(inline)]
 pub use crate::hard_state::HardStateError;
 
-/// Why a group cannot be opened, added or removed.
+/// Why a group cannot be opened, written to, added or removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum GroupError {

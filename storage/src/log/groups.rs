@@ -1,24 +1,29 @@
 //! The logs of many Raft groups in one directory, with one sequence of batches and shared syncs.
 //!
-//! Each group's handle is an ordinary [`Log`] on the shared `engine`.
+//! Each group's handle is an ordinary [`Log`] on the shared `engine`. `table` finds a group by its
+//! key, and `writer` writes to groups whose handles the application does not hold.
+
+pub(crate) mod batch;
+mod table;
+pub(crate) mod writer;
 
 use std::{
-    collections::BTreeSet,
+    io::ErrorKind,
     path::Path,
-    slice,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use self::{table::GroupTable, writer::GroupWriter};
 use super::{Log, Ticket, checked, engine::Engine, open_or_create};
 use crate::{
     batch::{
         Batch, Format, Op,
-        groups::{GroupNumber, NewGroup, write::GroupOps},
+        groups::{NewGroup, write::GroupOps},
     },
     entry::Index,
     envelope::Mode,
     error::{Damage, Error, GroupError, InvalidBatch, Result},
-    fs::{Fs, disk::DiskFs},
+    fs::{Dir, Fs, disk::DiskFs},
     group::{Version, prefetch::prefetch_shared},
     layout::SegmentId,
     open::{self, report::RecoveryReport},
@@ -34,7 +39,8 @@ use crate::{
 ///
 /// The application identifies each group by a key of its choice. A group has at most one handle at
 /// a time, an ordinary [`Log`]. All groups share files, so one fdatasync serves all of them.
-/// Corruption stops only the groups that it affects.
+/// Corruption stops only the groups that it affects. To write by key from any thread, without
+/// holding the handles, use [`Groups::writer`].
 ///
 /// ```
 /// # let dir = tempfile::tempdir().unwrap();
@@ -58,8 +64,7 @@ pub struct Groups {
     pub(crate) engine: Arc<Engine>,
     /// Serializes the creation and removal of groups.
     changing: Mutex<()>,
-    /// Groups that existed at open and have not had a handle since.
-    unread: Mutex<BTreeSet<GroupNumber>>,
+    table: Arc<GroupTable>,
 }
 
 /// Defers the deletion of a directory's files. See [`Groups::hold`].
@@ -125,8 +130,8 @@ impl Groups {
     }
 
     fn of_new((engine, report): (Arc<Engine>, RecoveryReport)) -> (Self, RecoveryReport) {
-        let numbers = engine.wal().writer().groups.logs().iter().map(|log| log.number).collect();
-        (Self { engine, changing: Mutex::new(()), unread: Mutex::new(numbers) }, report)
+        let table = Arc::new(GroupTable::new(&engine));
+        (Self { engine, changing: Mutex::new(()), table }, report)
     }
 
     /// Durably creates an empty group. Use it only for a member that has never voted.
@@ -150,9 +155,11 @@ impl Groups {
         let mut sorted = keys.clone();
         sorted.sort_unstable();
         let duplicate = sorted.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0]);
-        let existing = keys.iter().copied().find(|&key| self.find(key).is_ok());
+        let existing = keys.iter().copied().find(|&key| self.table.find(key).is_ok());
         if let Some(key) = duplicate.or(existing) {
-            self.find(key).map_or(Ok(()), |number| self.check(number))?;
+            if let Ok(group) = self.table.find(key) {
+                self.table.check_intact(group.reader.published.number)?;
+            }
             return Err(Error::Group { key, why: GroupError::Exists });
         }
         if keys.is_empty() {
@@ -177,17 +184,21 @@ impl Groups {
             ..group_ops(log, &[])
         };
         let parts: Vec<_> = logs.iter().zip(&keys).map(created).collect();
-        self.write_durably(BatchWrite { logs: &logs, parts: &parts })?;
-        let handle = |(log, &key): (&Arc<PublishedLog>, _)| self.handle(key, log.number);
-        logs.iter().zip(&keys).map(handle).collect()
+        let written = wal.write_groups(BatchWrite { logs: &logs, parts: &parts }, true);
+        self.table.refresh(&keys);
+        self.wait(written?)?;
+        keys.into_iter().map(|key| self.get(key)).collect()
     }
 
-    /// Returns the handle of an existing group.
+    /// Returns the handle of an existing group. If a [`GroupWriter`] is writing to the group, this
+    /// waits for that write.
     ///
     /// # Errors
     /// `Group` if the key is unknown or the handle is in use; `Corrupt` if the group is corrupt.
     pub fn get(&self, key: u64) -> Result<Log> {
-        self.handle(key, self.find(key)?)
+        let group = self.table.find(key)?;
+        self.table.check(&group)?;
+        Ok(self.table.lock(&group)?.into_log())
     }
 
     /// Returns the handle of the default log, which every directory has and [`Log::open`] opens.
@@ -195,7 +206,14 @@ impl Groups {
     /// # Errors
     /// `Group` with key 0 if the handle is in use; `Corrupt` if the log needs `wal-tool repair`.
     pub fn default_log(&self) -> Result<Log> {
-        self.handle(0, 0)
+        self.table.check_intact(0)?;
+        Log::of(&self.engine, 0).ok_or(Error::Group { key: 0, why: GroupError::InUse })
+    }
+
+    /// Returns a handle with which any thread can write to groups by key.
+    #[must_use]
+    pub fn writer(&self) -> GroupWriter {
+        GroupWriter { table: Arc::clone(&self.table) }
     }
 
     /// Durably removes a group and its entries, even if it is corrupt. The key can then be reused.
@@ -206,15 +224,36 @@ impl Groups {
     /// `Group` if the key is unknown or the handle is in use. After `Full`, `Io` or `Poisoned`, the
     /// group may or may not have been removed.
     pub fn remove(&self, key: u64) -> Result<()> {
+        self.remove_all([key])
+    }
+
+    /// Removes groups atomically, with one sync. A key may be repeated.
+    ///
+    /// # Errors
+    /// As [`Groups::remove`], for any of the groups; `TooLarge` if their removal does not fit in
+    /// one batch. After `Group` or `TooLarge`, no group was removed.
+    pub fn remove_all(&self, keys: impl IntoIterator<Item = u64>) -> Result<()> {
+        let mut keys: Vec<u64> = keys.into_iter().collect();
+        keys.sort_unstable();
+        keys.dedup();
         let _changing = self.begin_change()?;
-        // Acquire the group's handle, so that no other thread can open the group during its
-        // removal.
-        let number = self.find(key)?;
-        let in_use = Error::Group { key, why: GroupError::InUse };
-        let handle = Log::of(&self.engine, number).ok_or(in_use)?;
-        let log = &handle.reader.published;
-        let parts = &[GroupOps { is_destroyed: true, ..group_ops(log, &[]) }];
-        self.write_durably(BatchWrite { logs: slice::from_ref(log), parts })
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let groups: Vec<_> = keys.iter().map(|&key| self.table.find(key)).collect::<Result<_>>()?;
+        // No other thread can write to the groups or get their handles during the removal.
+        let locked = self.table.lock_all(&groups)?;
+        let logs: Vec<_> = groups.iter().map(|group| Arc::clone(&group.reader.published)).collect();
+        let removal = |log| GroupOps { is_destroyed: true, ..group_ops(log, &[]) };
+        let parts: Vec<_> = logs.iter().map(Arc::as_ref).map(removal).collect();
+        let write = BatchWrite { logs: &logs, parts: &parts };
+        let written = self.engine.wal().write_groups(write, true);
+        self.table.refresh(&keys);
+        for group in locked {
+            // A thread that waits for the lock must not find the handle of a removed group.
+            drop(group.into_log());
+        }
+        self.wait(written?)
     }
 
     /// Writes batches to several groups atomically, also across a crash. The changes are visible
@@ -226,27 +265,8 @@ impl Groups {
         &self,
         parts: impl IntoIterator<Item = (&'a mut Log, &'a Batch)>,
     ) -> Result<Ticket> {
-        let mut batches: Vec<_> = parts.into_iter().collect();
-        batches.retain(|(_, batch)| !batch.is_empty());
-        for (log, _) in batches.iter() {
-            prefetch_shared(&log.reader.published);
-        }
-        let mut logs = Vec::with_capacity(batches.len());
-        let mut parts = Vec::with_capacity(batches.len());
-        for (log, batch) in batches {
-            if !Arc::ptr_eq(&log.engine, &self.engine) {
-                return Err(Error::Invalid(InvalidBatch::OtherDirectory));
-            }
-            log.prepare_refills(&batch.ops, true)?;
-            parts.push(group_ops(&log.reader.published, &batch.ops));
-            logs.push(Arc::clone(&log.reader.published));
-        }
-        let wal = self.engine.wal();
-        if logs.is_empty() {
-            return Ok(Ticket::new(wal, wal.writer().stream.offsets().seq()));
-        }
-        let seq = wal.write_groups(BatchWrite { logs: &logs, parts: &parts }, true)?;
-        Ok(Ticket::new(wal, seq))
+        let changes = parts.into_iter().map(|(log, batch)| (&*log, &*batch.ops));
+        write_parts(&self.engine, changes.collect())
     }
 
     /// Durably clears [`Log::data_loss`] and [`Log::maybe_lost`] in all groups, normally with one
@@ -267,7 +287,7 @@ impl Groups {
         for logs in affected.chunks(most.max(1)) {
             let parts: Vec<_> =
                 logs.iter().map(|log| group_ops(log, &[Op::AcknowledgeLoss])).collect();
-            self.write_durably(BatchWrite { logs, parts: &parts })?;
+            self.wait(wal.write_groups(BatchWrite { logs, parts: &parts }, true)?)?;
         }
         Ok(())
     }
@@ -317,6 +337,27 @@ impl Groups {
         added.map(info).collect()
     }
 
+    /// The total length of the directory's files in bytes, including snapshots, quarantined files,
+    /// and the space that is reserved in `tmp/`. The call lists the files, and does not stop the
+    /// log from changing them meanwhile.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn disk_usage(&self) -> Result<u64> {
+        let fs = &*self.engine.wal().fs;
+        let mut total = 0;
+        for dir in Dir::ALL {
+            match fs.list(dir) {
+                Ok(files) => {
+                    total = files.iter().map(|file| file.len).fold(total, u64::saturating_add);
+                }
+                Err(e) if e.kind() == ErrorKind::NotFound && dir != Dir::Root => {}
+                Err(e) => return Err(Error::io("list", fs.dir_path(dir), e)),
+            }
+        }
+        Ok(total)
+    }
+
     /// Syncs, writes and syncs a final marker, and stops all writes. Remaining handles can only
     /// read, and the directory stays locked until the last of them is dropped.
     ///
@@ -334,34 +375,9 @@ impl Groups {
         Ok(self.changing.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn find(&self, key: u64) -> Result<GroupNumber> {
-        let number = self.engine.wal().writer().groups.find(key);
-        number.ok_or(Error::Group { key, why: GroupError::Unknown })
-    }
-
-    /// Fails if the group is corrupt.
-    fn check(&self, number: GroupNumber) -> Result<()> {
-        let root = self.engine.wal().fs.root();
-        let writer = self.engine.wal().writer();
-        let damage = writer.groups.damage(number, root, writer.stream.chain());
-        damage.map_or(Ok(()), |damage| Err(Error::Corrupt(Box::new(damage))))
-    }
-
-    fn handle(&self, key: u64, number: GroupNumber) -> Result<Log> {
-        self.check(number)?;
-        let log = Log::of(&self.engine, number);
-        let log = log.ok_or(Error::Group { key, why: GroupError::InUse })?;
-        let is_first = self.unread.lock().unwrap_or_else(PoisonError::into_inner).remove(&number);
-        if is_first && number != 0 {
-            open::read_uncommitted(self.engine.wal(), &log.reader.published);
-        }
-        Ok(log)
-    }
-
-    /// Writes a batch and makes it durable.
-    fn write_durably(&self, write: BatchWrite<'_>) -> Result<()> {
+    /// Makes the batch `seq` durable.
+    fn wait(&self, seq: u64) -> Result<()> {
         let wal = self.engine.wal();
-        let seq = wal.write_groups(write, true)?;
         wal.watermark.wait(seq, &|| wal.sync())
     }
 
@@ -370,6 +386,31 @@ impl Groups {
     pub fn oldest_pending_io(&self) -> Option<std::time::Duration> {
         self.engine.wal().read_shared.pending_io.oldest()
     }
+}
+
+/// Writes the operations on several logs of `engine` as one batch. The caller has the exclusive use
+/// of each log.
+fn write_parts(engine: &Arc<Engine>, mut changes: Vec<(&Log, &[Op<'_>])>) -> Result<Ticket> {
+    changes.retain(|(_, ops)| !ops.is_empty());
+    for (log, _) in changes.iter() {
+        prefetch_shared(&log.reader.published);
+    }
+    let mut logs = Vec::with_capacity(changes.len());
+    let mut parts = Vec::with_capacity(changes.len());
+    for (log, ops) in changes {
+        if !Arc::ptr_eq(&log.engine, engine) {
+            return Err(Error::Invalid(InvalidBatch::OtherDirectory));
+        }
+        log.prepare_refills(ops, true)?;
+        parts.push(group_ops(&log.reader.published, ops));
+        logs.push(Arc::clone(&log.reader.published));
+    }
+    let wal = engine.wal();
+    if logs.is_empty() {
+        return Ok(Ticket::new(wal, wal.writer().stream.offsets().seq()));
+    }
+    let seq = wal.write_groups(BatchWrite { logs: &logs, parts: &parts }, true)?;
+    Ok(Ticket::new(wal, seq))
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@ mod damage;
 mod ids;
 mod readable;
 mod refill;
+mod writer;
 
 use std::sync::Arc;
 

@@ -1,0 +1,148 @@
+//! Writes batches that are addressed by key, from any thread.
+//!
+//! A write borrows each group's handle from `table`, and then takes the path of `Groups::write`.
+
+use std::{borrow::Cow, fmt, sync::Arc};
+
+use super::{batch::GroupBatch, table::GroupTable, write_parts};
+use crate::{
+    batch::{Op, one_or_many::OneOrMany},
+    entry::Index,
+    error::Result,
+    log::{Syncer, Ticket},
+    read::LogReader,
+};
+
+/// Writes to the groups of a directory by key, from any number of threads.
+///
+/// Get one from [`Groups::writer`](crate::Groups::writer), and clone it or share it by reference.
+///
+/// ```
+/// # let dir = tempfile::tempdir().unwrap();
+/// # let path = dir.path().join("store");
+/// use hardlog::{Entry, GroupBatch, Groups, Options, Result};
+///
+/// let groups = Groups::create(&path, Options::new())?;
+/// drop(groups.add_all(0..8)?); // the writer cannot use a group whose `Log` you hold
+/// let threads: Vec<_> = (0..4)
+///     .map(|thread| {
+///         let writer = groups.writer();
+///         std::thread::spawn(move || -> Result<()> {
+///             let mut batch = GroupBatch::new();
+///             batch.replace_tail(thread, [Entry::new(1, 1, "set x 1")]);
+///             batch.replace_tail(thread + 4, [Entry::new(1, 1, "set y 2")]);
+///             let ticket = writer.write(&batch)?; // both groups or neither
+///             writer.syncer().wait(ticket) // the threads share syncs
+///         })
+///     })
+///     .collect();
+/// for thread in threads {
+///     thread.join().expect("no panic")?;
+/// }
+/// assert_eq!(groups.writer().reader(7)?.at(1)?.payload, "set y 2");
+/// groups.close()?;
+/// # Ok::<(), hardlog::Error>(())
+/// ```
+///
+/// # Sharing groups
+///
+/// Threads encode their batches in parallel, unless the batches have a group in common. They then
+/// take turns, in no particular order.
+///
+/// A writer and a [`Log`](crate::Log) can serve different groups at once, or the same group one
+/// after the other. [`Groups::get`](crate::Groups::get) waits for a running write to its group, and
+/// later writes to that group fail until the `Log` is dropped. The default log has no key, so a
+/// writer cannot reach it.
+///
+/// Like a `Log`, a writer keeps the directory locked until it is dropped.
+#[derive(Clone)]
+pub struct GroupWriter {
+    pub(super) table: Arc<GroupTable>,
+}
+
+impl GroupWriter {
+    /// Writes a batch atomically, also across a crash. It is visible immediately and durable after
+    /// a sync. The call may block on a sync or a rotation. An empty batch writes nothing.
+    ///
+    /// # Errors
+    /// `Group` if a key is unknown or the group's [`Log`](crate::Log) is held elsewhere, and
+    /// `Corrupt` if a group is corrupt; nothing was written. Otherwise as
+    /// [`Log::write`](crate::Log::write), for the changes of any group.
+    pub fn write(&self, batch: &GroupBatch) -> Result<Ticket> {
+        let table = &*self.table;
+        table.engine.wal().check_process()?;
+        let mut groups = Vec::new();
+        for (key, _) in batch.parts() {
+            let group = table.find(key)?;
+            table.check(&group)?;
+            groups.push(group);
+        }
+        let locked = table.lock_all(&groups)?;
+        let changes = locked.iter().zip(batch.parts()).map(|(group, (_, batch))| {
+            let log = group.log();
+            (log, without_empty_truncations(&batch.ops, log.next_log_index()))
+        });
+        let changes: Vec<_> = changes.collect();
+        write_parts(&table.engine, changes.iter().map(|(log, ops)| (*log, &**ops)).collect())
+    }
+
+    /// Returns a reader of the group `key`, even if its [`Log`](crate::Log) is held elsewhere. Only
+    /// the first use of a group after an open can wait for the disk.
+    ///
+    /// The reader stays with this group if the key is later removed and added again.
+    ///
+    /// # Errors
+    /// `Group` if the key is unknown; `Corrupt` if the group is corrupt.
+    pub fn reader(&self, key: u64) -> Result<LogReader> {
+        let group = self.table.find(key)?;
+        self.table.check(&group)?;
+        Ok(group.reader.clone())
+    }
+
+    /// A handle with which any thread can wait for durability.
+    #[must_use]
+    pub fn syncer(&self) -> Syncer {
+        Syncer { wal: Arc::clone(self.table.engine.wal()) }
+    }
+
+    /// The limit for [`GroupBatch::size`]; see [`Log::batch_max`](crate::Log::batch_max).
+    #[must_use]
+    pub fn batch_max(&self) -> u64 {
+        self.table.engine.wal().options.batch_max
+    }
+}
+
+impl fmt::Debug for GroupWriter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("GroupWriter").field(&self.table.engine).finish()
+    }
+}
+
+/// Borrows `ops` for a log whose next index is `next`, and omits the truncations that remove
+/// nothing. Most calls of [`GroupBatch::replace_tail`] thus cost no more than an append.
+///
+/// After an invalid operation, `next` may be wrong. That operation then fails the whole batch.
+fn without_empty_truncations<'a>(ops: &'a [Op<'_>], mut next: Index) -> OneOrMany<Op<'a>> {
+    let mut kept = OneOrMany::default();
+    for op in ops {
+        match op {
+            Op::TruncateFrom(from) if *from == next => continue,
+            Op::TruncateFrom(index) | Op::Reset { first: index, .. } => next = *index,
+            Op::TrimBefore { first, .. } => next = next.max(*first),
+            Op::Entries(entries) => {
+                next = next.wrapping_add(entries.len() as u64);
+                kept.push(Op::Entries(Cow::Borrowed(entries)));
+                continue;
+            }
+            Op::Stored(stored) => next = next.wrapping_add(stored.entries().len() as u64),
+            Op::HardState(_)
+            | Op::Meta { .. }
+            | Op::SnapshotMark(_)
+            | Op::Refill(_)
+            | Op::StoredRefill(_)
+            | Op::AcknowledgeLoss => {}
+        }
+        kept.push(op.clone());
+    }
+    kept
+}
