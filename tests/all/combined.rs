@@ -8,7 +8,7 @@ use std::{ops::Range, process::Command};
 
 use hardlog_effort::{budget, is_full};
 use hardlog_tests::{
-    combined::{Coverage, add_coverage, run_threads, simulate},
+    combined::{Coverage, add_coverage, run_shared_writer, run_threads, simulate},
     mode::Mode,
 };
 
@@ -91,4 +91,18 @@ fn the_store_matches_the_model_with_real_threads_and_files() {
         add_coverage(&mut coverage, run_threads(seed, Mode::of_seed(seed), dir.path()).unwrap());
     }
     assert_reached(&coverage, &["backups restored under threads", "callbacks under threads"]);
+}
+
+#[test]
+fn a_shared_writer_matches_the_model_with_real_threads_and_power_cuts() {
+    let mut coverage = Coverage::new();
+    for seed in 0..budget(2, 60) {
+        add_coverage(&mut coverage, run_shared_writer(seed, Mode::of_seed(seed)).unwrap());
+    }
+    let events = [
+        "shared writes",
+        "shared writes refused for a held log",
+        "shared writes refused for an unknown key",
+    ];
+    assert_reached(&coverage, &events);
 }

@@ -14,7 +14,8 @@
 //! engine spaces its attempts to read an unreadable entry by the real clock. Neither normally
 //! affects a run, and a failure says so if it does not repeat.
 //! [`run_threads`] applies the same model to real threads on a real file system, [`volume`] to
-//! one that fills up and loses power, and [`shortage`] to a shortage at every call.
+//! one that fills up and loses power, [`run_shared_writer`] to threads that write to the same
+//! groups, and [`shortage`] to a shortage at every call.
 
 /// Returns a failure from the enclosing function unless the condition holds.
 macro_rules! ensure {
@@ -34,6 +35,7 @@ mod heap;
 mod history;
 mod keys;
 mod restart;
+mod shared_writer;
 pub mod shortage;
 mod space;
 mod store;
@@ -89,9 +91,19 @@ pub fn simulate(seed: u64, mode: Mode, verbose: bool) -> Check<Coverage> {
 /// As [`simulate`]. The seed determines the workload but not the interleaving.
 pub fn run_threads(seed: u64, mode: Mode, dir: &Path) -> Check<Coverage> {
     let dir = dir.to_owned();
-    supervise(seed, mode, move || threads::run(seed, mode, &dir)).map_err(|failure| {
-        format!("{failure} (not repeatable: the seed does not determine how threads interleave)")
-    })
+    supervise(seed, mode, move || threads::run(seed, mode, &dir)).map_err(unrepeatable)
+}
+
+/// Runs one seed in which real threads share a writer, on a simulated disk that loses power.
+///
+/// # Errors
+/// As [`run_threads`].
+pub fn run_shared_writer(seed: u64, mode: Mode) -> Check<Coverage> {
+    supervise(seed, mode, move || shared_writer::run(seed, mode)).map_err(unrepeatable)
+}
+
+fn unrepeatable(failure: String) -> String {
+    format!("{failure} (not repeatable: the seed does not determine how threads interleave)")
 }
 
 /// Adds the counts in `more` to `total`.

@@ -50,19 +50,22 @@ impl Op {
 #[must_use]
 pub fn batch_of(ops: &[Op]) -> Batch {
     let mut batch = Batch::new();
-    for op in ops {
-        match op.clone() {
-            Op::Entries(entries) => batch.append(entries),
-            Op::Hard(hs) => batch.save_hard_state(hs),
-            Op::Meta(class, value) => batch.meta(slot_of(class), class, value),
-            Op::Truncate(from) => batch.trim_tail(from),
-            Op::Trim(first) => batch.trim_prefix(first),
-            Op::Reset(first, prev) => batch.reset(first, prev),
-            Op::Mark(mark) => batch.mark_snapshot(mark),
-            Op::Acknowledge => batch.acknowledge_loss(),
-        };
-    }
+    ops.iter().for_each(|op| add_op(&mut batch, op));
     batch
+}
+
+/// Adds `op` to a batch.
+pub fn add_op(batch: &mut Batch, op: &Op) {
+    match op.clone() {
+        Op::Entries(entries) => batch.append(entries),
+        Op::Hard(hs) => batch.save_hard_state(hs),
+        Op::Meta(class, value) => batch.meta(slot_of(class), class, value),
+        Op::Truncate(from) => batch.trim_tail(from),
+        Op::Trim(first) => batch.trim_prefix(first),
+        Op::Reset(first, prev) => batch.reset(first, prev),
+        Op::Mark(mark) => batch.mark_snapshot(mark),
+        Op::Acknowledge => batch.acknowledge_loss(),
+    };
 }
 
 fn slot_of(class: Class) -> u64 {

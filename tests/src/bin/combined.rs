@@ -7,7 +7,9 @@ use std::{
 };
 
 use hardlog_tests::{
-    combined::{Check, CountingAllocator, Coverage, add_coverage, run_threads, simulate},
+    combined::{
+        Check, CountingAllocator, Coverage, add_coverage, run_shared_writer, run_threads, simulate,
+    },
     mode::Mode,
 };
 
@@ -71,8 +73,9 @@ fn main() -> io::Result<ExitCode> {
     {
         let mode = args.mode.unwrap_or(Mode::of_seed(seed));
         let uses_threads = args.threads_every.is_some_and(|every| seed.is_multiple_of(every));
-        let threaded = uses_threads.then(|| run_in_temporary_directory(seed, mode));
-        for result in threaded.into_iter().chain([simulate(seed, mode, args.verbose)]) {
+        let threaded = uses_threads
+            .then(|| [run_in_temporary_directory(seed, mode), run_shared_writer(seed, mode)]);
+        for result in threaded.into_iter().flatten().chain([simulate(seed, mode, args.verbose)]) {
             match result {
                 Ok(more) => {
                     passed += 1;
