@@ -1,17 +1,22 @@
 //! Batched Readys of many groups, as a TiKV-style store writes them.
 //!
-//! One thread writes one entry to each of several groups in one batch, and syncs. A group with 200
+//! A thread writes one entry to each of several groups in one batch, and syncs. A group with 200
 //! entries is trimmed to its last 50 in the same batch. The store is then closed, evicted from the
 //! page cache and opened again, and every group's log is read and verified.
 //!
-//! The raw baseline writes the same payloads per commit, but only for the duration of a trial.
+//! If there are several threads, each has its own share of the groups.
+//!
+//! The raw baseline writes the same payloads per commit, but on one thread, and only for the
+//! duration of a trial.
 
 mod hardlog;
 mod script;
 pub mod settings;
 
 use std::{
+    panic::resume_unwind,
     path::Path,
+    thread,
     time::{Duration, Instant},
 };
 
@@ -24,9 +29,10 @@ use crate::{
     raw::RawFile,
     rounds::{RAW, Rounds, Schedule},
     shape::Shape,
+    stats::Samples,
     store::Result,
     table::{Quantity, decimal, mebibytes, time, whole},
-    trial::Trial,
+    trial::{Start, Trial},
 };
 
 /// The changes of one group in a batch.
@@ -44,13 +50,16 @@ pub struct Ready<'a> {
     pub trim_before: Option<u64>,
 }
 
+/// Writes the Readys of distinct groups in one batch, and returns once it is durable.
+pub type Writer<'a> = Box<dyn FnMut(&[Ready<'_>]) -> Result<()> + Send + 'a>;
+
 /// A store that holds the logs of many groups, and reclaims space in the background.
 pub trait Store {
-    /// Writes the Readys of distinct groups in one batch, and returns once it is durable.
+    /// Returns a writer for each of `count` threads.
     ///
     /// # Errors
     /// Returns any error from the store.
-    fn commit(&mut self, readys: &[Ready<'_>]) -> Result<()>;
+    fn writers(&mut self, count: usize) -> Result<Vec<Writer<'_>>>;
 
     /// Adds the index and payload of all of a group's entries to `entries`. Returns the group's
     /// commit index, or 0 if it has none.
@@ -80,6 +89,7 @@ pub struct Kind {
 pub struct Outcome {
     commits: Trial,
     batch: Shape,
+    writers: u32,
     open_nanos: f64,
     replay_nanos: f64,
 }
@@ -110,7 +120,10 @@ pub const QUANTITIES: [Quantity<Outcome>; 12] = [
     // By then, a store that recycles its files needs no new blocks.
     Quantity::new(
         "second half: entries/s",
-        |of| Trial::from(of.commits.samples.second_half()).rate() * of.batch.count as f64,
+        |of| {
+            let rate_per_writer = Trial::from(of.commits.samples.second_half()).rate();
+            rate_per_writer * f64::from(of.writers) * of.batch.count as f64
+        },
         whole,
     ),
     Quantity::new("second half: p99", |of| of.commits.samples.second_half().percentile(0.99), time),
@@ -136,7 +149,7 @@ pub fn run(
             return measure(tempfile::tempdir_in(dir)?.path(), &kinds[contender - 1], &script);
         }
         let commits = Trial::run(dir, schedule.span, || raw.commit(&joined))?;
-        Ok(Outcome { commits, batch, open_nanos: f64::NAN, replay_nanos: f64::NAN })
+        Ok(Outcome { commits, batch, writers: 1, open_nanos: f64::NAN, replay_nanos: f64::NAN })
     })
 }
 
@@ -144,14 +157,7 @@ pub fn run(
 fn measure(dir: &Path, kind: &Kind, script: &Script) -> Result<Outcome> {
     let settings = script.settings();
     let mut store = (kind.open)(dir, settings)?;
-    let mut readys = Vec::new();
-    let mut number = 0;
-    let commits = Trial::run_at_most(dir, Duration::MAX, script.batch_count(), || {
-        readys.clear();
-        readys.extend(script.batch(number));
-        number += 1;
-        store.commit(&readys)
-    })?;
+    let commits = commit_all(dir, store.writers(settings.writers as usize)?, script)?;
     let commits = Trial { disk_bytes: disk::used(dir)? as f64, ..commits };
     store.close()?;
 
@@ -162,7 +168,37 @@ fn measure(dir: &Path, kind: &Kind, script: &Script) -> Result<Outcome> {
     let replayed = replay(&mut *store, script).map_err(|why| format!("{}: {why}", kind.name))?;
     store.close()?;
     let replay_nanos = replayed.as_secs_f64() * 1e9;
-    Ok(Outcome { commits, batch: settings.batch(), open_nanos, replay_nanos })
+    let writers = settings.writers;
+    Ok(Outcome { commits, batch: settings.batch(), writers, open_nanos, replay_nanos })
+}
+
+/// Runs each writer on its own thread. The samples are in the order of the script.
+fn commit_all(dir: &Path, writers: Vec<Writer<'_>>, script: &Script) -> Result<Trial> {
+    let count = writers.len();
+    let run = |first: usize, mut commit: Writer<'_>| -> Result<Vec<Duration>> {
+        let mut readys = Vec::new();
+        let mut times = Vec::new();
+        for number in (first..script.batch_count()).step_by(count) {
+            let started = Instant::now();
+            readys.clear();
+            readys.extend(script.batch(number));
+            commit(&readys)?;
+            times.push(started.elapsed());
+        }
+        Ok(times)
+    };
+    let start = Start::now(dir);
+    let times: Vec<_> = thread::scope(|scope| {
+        let spawn = |(first, commit)| scope.spawn(move || run(first, commit));
+        let threads: Vec<_> = writers.into_iter().enumerate().map(spawn).collect();
+        let joined = threads.into_iter().map(|thread| thread.join());
+        joined.map(|done| done.unwrap_or_else(|panic| resume_unwind(panic))).collect::<Result<_>>()
+    })?;
+    let mut trial = start.finish(Samples::default());
+    for number in 0..script.batch_count() {
+        trial.samples.push(times[number % count][number / count]);
+    }
+    Ok(trial)
 }
 
 /// Reads and verifies every group's log. Returns the time of the reads alone.
@@ -194,5 +230,14 @@ mod tests {
         let other = Script::new(&Settings { is_skewed: false, ..settings }).unwrap();
         let mut store = (HARDLOG.open)(dir.path(), &settings).unwrap();
         assert!(replay(&mut *store, &other).is_err());
+    }
+
+    #[test]
+    fn a_replay_returns_what_several_threads_have_written() {
+        let dir = tempfile::tempdir().unwrap();
+        let settings =
+            Settings { groups: 14, batch_groups: 4, writers: 3, mib: 1, ..Settings::DEFAULT };
+        let outcome = measure(dir.path(), &HARDLOG, &Script::new(&settings).unwrap()).unwrap();
+        assert_eq!(outcome.commits.samples.len(), 1024);
     }
 }

@@ -35,6 +35,11 @@ impl Script {
         let mut live = vec![Vec::<usize>::new(); settings.groups as usize];
         while steps.len() < batch_count * batch.count {
             let group = draw(settings, &mut rng);
+            // The writers take the batches in turn, and each has its own groups.
+            let writers = settings.writers as usize;
+            if group as usize % writers != steps.len() / batch.count % writers {
+                continue;
+            }
             let log = &mut live[group as usize];
             let batch_start = steps.len() - steps.len() % batch.count;
             if log.last().is_some_and(|&step| step >= batch_start) {

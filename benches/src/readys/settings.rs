@@ -9,10 +9,12 @@ pub const USAGE: &str = "\
 options of readys; a list runs each of its values:
   --groups 1000,10000    the number of groups
   --batch 64             the groups per batch, such as 8,64,256
+  --writers 1            the threads that write, each to its own groups, such as 1,4
   --entry 256B           the size of an entry, such as 256B,4KiB
   --choice skewed        how groups are drawn: skewed (floor(u³ × groups)) or uniform
   --commit-index no      whether every Ready also stores a commit index: yes or no
   --scrub yes            whether hardlog's scrubber runs: yes or no
+  --purge-mib 512        raft-engine's purge threshold
   --mib 1200             the payload per round";
 
 /// The parameters of one measurement.
@@ -22,6 +24,8 @@ pub struct Settings {
     pub groups: u32,
     /// The number of groups in each batch.
     pub batch_groups: u32,
+    /// The number of threads that write.
+    pub writers: u32,
     /// The size of each payload in bytes.
     pub entry_len: usize,
     /// Whether groups with low numbers are written more often.
@@ -30,6 +34,8 @@ pub struct Settings {
     pub has_commit: bool,
     /// Whether hardlog's scrubber runs, as it does by default.
     pub has_scrubber: bool,
+    /// raft-engine's purge threshold in MiB.
+    pub purge_mib: u32,
     /// The total payload in MiB.
     pub mib: u32,
 }
@@ -39,10 +45,12 @@ impl Settings {
     pub const DEFAULT: Self = Self {
         groups: 1000,
         batch_groups: 64,
+        writers: 1,
         entry_len: 256,
         is_skewed: true,
         has_commit: false,
         has_scrubber: true,
+        purge_mib: 512,
         mib: 1200,
     };
 
@@ -51,8 +59,9 @@ impl Settings {
     }
 
     pub(super) fn check(&self) -> Result<()> {
-        if self.batch_groups > self.groups {
-            return Err(format!("cannot run {self}: lower --batch or raise --groups").into());
+        if self.batch_groups > self.groups / self.writers {
+            let advice = "lower --batch or --writers, or raise --groups";
+            return Err(format!("cannot run {self}: {advice}").into());
         }
         if !self.batch().is_valid() {
             return Err(format!("cannot run {self}: lower --batch or --entry").into());
@@ -71,7 +80,14 @@ impl fmt::Display for Settings {
             f,
             "readys of {groups} {choice} groups, {}{commit}, {mib} MiB{scrubber}",
             self.batch()
-        )
+        )?;
+        if self.writers > 1 {
+            write!(f, ", {} writers", self.writers)?;
+        }
+        if self.purge_mib != Self::DEFAULT.purge_mib {
+            write!(f, ", purge at {} MiB", self.purge_mib)?;
+        }
+        Ok(())
     }
 }
 
@@ -80,10 +96,12 @@ impl fmt::Display for Settings {
 pub struct Selection {
     groups: Vec<u32>,
     batch_groups: Vec<u32>,
+    writers: Vec<u32>,
     entry_len: Vec<usize>,
     is_skewed: Vec<bool>,
     has_commit: Vec<bool>,
     has_scrubber: Vec<bool>,
+    purge_mib: Vec<u32>,
     mib: Vec<u32>,
 }
 
@@ -99,10 +117,12 @@ impl Selection {
         match option {
             "--groups" => self.groups = list(value, positive)?,
             "--batch" => self.batch_groups = list(value, positive)?,
+            "--writers" => self.writers = list(value, positive)?,
             "--entry" => self.entry_len = list(value, len)?,
             "--choice" => self.is_skewed = either("skewed", "uniform")?,
             "--commit-index" => self.has_commit = either("yes", "no")?,
             "--scrub" => self.has_scrubber = either("yes", "no")?,
+            "--purge-mib" => self.purge_mib = list(value, positive)?,
             "--mib" => self.mib = list(value, positive)?,
             _ => return None,
         }
@@ -122,10 +142,12 @@ impl Selection {
         };
         vary(&mut all, &self.groups, |of| &mut of.groups);
         vary(&mut all, &self.batch_groups, |of| &mut of.batch_groups);
+        vary(&mut all, &self.writers, |of| &mut of.writers);
         vary(&mut all, &self.entry_len, |of| &mut of.entry_len);
         vary(&mut all, &self.is_skewed, |of| &mut of.is_skewed);
         vary(&mut all, &self.has_commit, |of| &mut of.has_commit);
         vary(&mut all, &self.has_scrubber, |of| &mut of.has_scrubber);
+        vary(&mut all, &self.purge_mib, |of| &mut of.purge_mib);
         vary(&mut all, &self.mib, |of| &mut of.mib);
         all
     }

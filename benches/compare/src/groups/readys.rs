@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use hardlog_benches::{
-    readys::{self, HARDLOG, Kind, QUANTITIES, Ready, Store, settings::Settings},
+    readys::{self, HARDLOG, Kind, QUANTITIES, Ready, Store, Writer, settings::Settings},
     rounds::Schedule,
 };
 use raft_engine::{Command, Config, Engine, LogBatch, ReadableSize};
@@ -43,38 +43,46 @@ pub fn run(
 
 struct RaftEngine {
     engine: Arc<Engine>,
-    /// Started by the first write, so that no purge competes with the replay.
+    /// Started with the writers, so that no purge competes with the replay.
     purger: Option<Purger>,
-    batch: LogBatch,
     fetched: Vec<Entry>,
 }
 
-fn open(dir: &Path, _settings: &Settings) -> Result<Box<dyn Store>> {
+fn open(dir: &Path, settings: &Settings) -> Result<Box<dyn Store>> {
     let engine = Arc::new(Engine::open(Config {
         target_file_size: ReadableSize::mb(64),
-        purge_threshold: ReadableSize::mb(512),
+        purge_threshold: ReadableSize::mb(settings.purge_mib.into()),
         ..config(dir)?
     })?);
-    let batch = LogBatch::with_capacity(1024);
-    Ok(Box::new(RaftEngine { engine, purger: None, batch, fetched: Vec::new() }))
+    Ok(Box::new(RaftEngine { engine, purger: None, fetched: Vec::new() }))
+}
+
+/// Writes and syncs the Readys. `batch` is empty before and afterwards.
+fn commit(engine: &Engine, batch: &mut LogBatch, readys: &[Ready<'_>]) -> Result<()> {
+    for ready in readys {
+        let region = region(ready.group.into());
+        batch.add_entries::<Entries>(region, &[entry(ready.index, ready.payload)])?;
+        if let Some(commit) = ready.commit {
+            let state = HardState { term: 1, vote: 1, commit, ..HardState::default() };
+            batch.put_message(region, STATE_KEY.to_vec(), &state)?;
+        }
+        if let Some(index) = ready.trim_before {
+            batch.add_command(region, Command::Compact { index });
+        }
+    }
+    engine.write(batch, true)?;
+    Ok(())
 }
 
 impl Store for RaftEngine {
-    fn commit(&mut self, readys: &[Ready<'_>]) -> Result<()> {
+    fn writers(&mut self, count: usize) -> Result<Vec<Writer<'_>>> {
         self.purger.get_or_insert_with(|| Purger::start(Arc::clone(&self.engine), PURGE_INTERVAL));
-        for ready in readys {
-            let region = region(ready.group.into());
-            self.batch.add_entries::<Entries>(region, &[entry(ready.index, ready.payload)])?;
-            if let Some(commit) = ready.commit {
-                let state = HardState { term: 1, vote: 1, commit, ..HardState::default() };
-                self.batch.put_message(region, STATE_KEY.to_vec(), &state)?;
-            }
-            if let Some(index) = ready.trim_before {
-                self.batch.add_command(region, Command::Compact { index });
-            }
-        }
-        self.engine.write(&mut self.batch, true)?;
-        Ok(())
+        let engine = &*self.engine;
+        let writer = |_| -> Writer<'_> {
+            let mut batch = LogBatch::with_capacity(1024);
+            Box::new(move |readys| commit(engine, &mut batch, readys))
+        };
+        Ok((0..count).map(writer).collect())
     }
 
     fn replay(&mut self, group: u32, entries: &mut Vec<(u64, Bytes)>) -> Result<u64> {
@@ -104,7 +112,9 @@ mod tests {
         let schedule = Schedule { repeats_max: Some(0), ..Schedule::new(1, Duration::ZERO) };
         let settings =
             Settings { groups: 9, batch_groups: 8, mib: 1, has_commit: true, ..Settings::DEFAULT };
-        let table = run(dir.path(), &schedule, &settings, &ALL).unwrap();
-        assert_eq!(table.rows[0].ratios.len(), 1);
+        for settings in [settings, Settings { groups: 36, writers: 4, ..settings }] {
+            let table = run(dir.path(), &schedule, &settings, &ALL).unwrap();
+            assert_eq!(table.rows[0].ratios.len(), 1);
+        }
     }
 }
