@@ -217,7 +217,12 @@ mod tests {
             assert_eq!(base64(bytes.as_bytes()), encoded);
             assert_eq!(decode_base64(encoded).as_deref(), Some(bytes.as_bytes()));
         }
-        for bad in ["Z", "Zg=", "Z===", "====", "Zg==Zg==", "Zm9*"] {
+        assert_eq!(base64(b"\xfb\xff"), "+/8=");
+        // The unused bits of the last digit are ignored.
+        assert_eq!(decode_base64("Zh=="), decode_base64("Zg=="));
+        assert_eq!(decode_base64("+/9="), Some(b"\xfb\xff".to_vec()));
+        let bad_padding = ["Z", "Zg", "Zg=", "Z===", "====", "Zg==Zg==", "Z=g=", "Zm9v===="];
+        for bad in bad_padding.into_iter().chain(["Zm9*", "-_8=", "Zm9v\n", "Zm 9"]) {
             assert_eq!(decode_base64(bad), None, "{bad}");
         }
         assert_eq!(hex(&[0, 255, 16]), "00ff10");

@@ -188,5 +188,23 @@ mod tests {
         }
         // An unpaired surrogate, and an incomplete code unit at the end.
         assert_eq!(text(b"\xff\xfea\0\0\xd8b\0c"), "a\u{fffd}b".as_bytes());
+        assert_eq!(text(b"\xfe\xff\xdc\0\0b"), "\u{fffd}b".as_bytes());
+        // Only the first byte order mark is stripped.
+        assert_eq!(text(b"\xff\xfe\xff\xfea\0"), "\u{feff}a".as_bytes());
+        assert_eq!(text(b"\xef\xbb\xbfa\xff"), b"a\xff");
+    }
+
+    #[test]
+    fn a_growing_source_may_end_within_a_character() {
+        let saved: Vec<u8> = "\u{feff}a🙂b".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for len in 2..saved.len() {
+            let mut decoded = Decoded::new(&saved[..len]);
+            let mut text = Vec::new();
+            decoded.read_to_end(&mut text).unwrap();
+            assert_eq!(decoded.consumed(), len as u64);
+            decoded.replace_source(&saved[len..]);
+            decoded.read_to_end(&mut text).unwrap();
+            assert_eq!(text, "a🙂b".as_bytes(), "{len}");
+        }
     }
 }

@@ -30,7 +30,10 @@ fn compressing() -> Settings {
 #[test]
 fn key_files_are_accepted_in_every_form() {
     let (upper, url_safe) = (HEX.to_uppercase(), BASE64.replace('+', "-").replace('/', "_"));
-    let texts = [HEX, &upper, BASE64, &url_safe, BASE64.trim_end_matches('=')];
+    let mixed = BASE64.replacen('+', "-", 1).replacen('/', "_", 1);
+    let indented = format!(" \t{BASE64} ");
+    let unpadded = [BASE64, &url_safe].map(|text| text.trim_end_matches('='));
+    let texts = [HEX, &upper, BASE64, &url_safe, &mixed, &indented, unpadded[0], unpadded[1]];
     for form in texts.map(str::as_bytes).into_iter().chain([&RAW[..]]) {
         for start in ["", "\u{feff}"] {
             for end in ["", "\n", "\r", "\r\n"] {
@@ -66,6 +69,13 @@ fn other_key_files_get_an_error_that_names_the_file_and_not_its_contents() {
         format!("{HEX}{}x", " ".repeat(5000)),
         BASE64.replace('=', "A"),
         format!("{}B=", &BASE64[..42]),
+        format!("{}B", &BASE64[..42]),
+        format!("{}A=", &BASE64[..41]),
+        format!("{}A==", &BASE64[..41]),
+        format!("{BASE64}="),
+        BASE64.replace('I', " "),
+        BASE64.replace('+', ","),
+        format!("+{}", &HEX[1..]),
     ];
     for contents in files {
         std::fs::write(&path, &contents).unwrap();

@@ -97,7 +97,7 @@ fn import_accepts_other_encodings_and_line_endings() {
         let code_units = "\u{feff}".encode_utf16().chain(crlf.encode_utf16());
         code_units.flat_map(to_bytes).collect::<Vec<u8>>()
     };
-    let cases: [(&str, Vec<u8>); 7] = [
+    let cases = [
         ("as it was written", whole.clone()),
         ("no last line end", printed.trim_end().into()),
         ("CRLF", crlf.clone().into()),
@@ -105,6 +105,11 @@ fn import_accepts_other_encodings_and_line_endings() {
         ("blank lines", printed.replace('\n', " \n\n").into()),
         ("UTF-16, little-endian", wide(u16::to_le_bytes)),
         ("UTF-16, big-endian", wide(u16::to_be_bytes)),
+        ("UTF-16 and one more byte", [wide(u16::to_le_bytes), b"\n".to_vec()].concat()),
+        ("a mark on every line", printed.replace('\n', "\n\u{feff}").into()),
+        ("CRLF converted twice", printed.replace('\n', "\r\r\n").into()),
+        ("LF and CR", printed.replace('\n', "\n\r").into()),
+        ("CR as spacing", printed.replace(',', "\r, ").into()),
     ];
     for (what, bytes) in cases {
         fs::write(home.join("in"), bytes).expect("write the file");
