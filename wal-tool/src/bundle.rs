@@ -1,11 +1,11 @@
 //! `bundle`: creates a tar archive with everything needed to diagnose a log on another machine.
 //!
 //! ```text
-//!   NAME/README.txt      describes the archive and any sensitive data in it
-//!   NAME/bundle.json     lists the included and omitted files
-//!   NAME/*.txt *.json    output of the read-only commands
-//!   NAME/hex/…           hex dumps of damaged regions             ┐ omitted by --redact
-//!   NAME/log/…           the log's files, up to a size limit      ┘
+//!   bundle-NAME/README.txt      describes the archive and any sensitive data in it
+//!   bundle-NAME/bundle.json     lists the included and omitted files
+//!   bundle-NAME/*.txt *.json    output of the read-only commands
+//!   bundle-NAME/hex/…           hex dumps of damaged regions             ┐ omitted by --redact
+//!   bundle-NAME/log/…           the log's files, up to a size limit      ┘
 //! ```
 //!
 //! The command runs the read-only commands with their output captured in memory. Like them, it
@@ -17,7 +17,10 @@
 //!
 //! INVARIANT: the command is given no master key, so it cannot decrypt.
 
-use std::path::{Path, PathBuf};
+use std::{
+    io::{self, BufReader, Read},
+    path::{Path, PathBuf},
+};
 
 use hardlog::{
     Mode,
@@ -27,6 +30,7 @@ use hardlog::{
 use serde_json::{Value, json};
 
 use crate::{
+    archive::Archive,
     args::{Format, GroupSelector, number as parse},
     dump,
     exit::{self, CommandResult, Failure},
@@ -34,7 +38,7 @@ use crate::{
     out::Out,
     snapshot,
     staging::StagedFile,
-    stats, status, tar, verify,
+    stats, status, verify,
 };
 
 /// Number of entries from the end of the log to include in the dump.
@@ -77,7 +81,9 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let name = name(&args.dir);
     let output = args.output.clone().unwrap_or_else(|| format!("{name}.bundle.tar").into());
     let mut file = StagedFile::new(&output)?;
-    let mut tar = tar::Writer::new(&mut file, &name, disk.now());
+    // With the log's own name, an archive that is unpacked beside the log would end up inside it.
+    let root = format!("bundle-{name}");
+    let mut tar = Archive::new(&mut file, &root, disk.now());
     let mut list = BundleListing::default();
     out.spinner("bundling");
     add_reports(args, &report, &mut tar, &mut list)?;
@@ -118,7 +124,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
         // GNU tar takes `a:b` for a file on the host `a`.
         let here = if output.to_string_lossy().contains(':') { "." } else { "" };
         let unpack = format!("tar xf {}", next::shell_quote(&Path::new(here).join(&output)));
-        out.next(&[unpack, format!("less {}/README.txt", next::shell_quote(Path::new(&name)))])?;
+        out.next(&[unpack, format!("less {}/README.txt", next::shell_quote(Path::new(&root)))])?;
     } else {
         manifest["bytes"] = json!(bytes);
         out.object(&manifest)?;
@@ -177,7 +183,7 @@ fn readme(privacy_note: &str, manifest: &Value) -> String {
 fn add_reports(
     args: &Args,
     report: &VerifyReport,
-    tar: &mut tar::Writer<'_>,
+    tar: &mut Archive<'_>,
     list: &mut BundleListing,
 ) -> Result<(), Failure> {
     let (dir, selector) = (&args.dir, GroupSelector::default());
@@ -235,7 +241,7 @@ fn without_holder(text: &[u8]) -> Vec<u8> {
 fn add_hex_dumps(
     args: &Args,
     report: &VerifyReport,
-    tar: &mut tar::Writer<'_>,
+    tar: &mut Archive<'_>,
     list: &mut BundleListing,
 ) -> Result<(), Failure> {
     let bad = report.findings.iter().filter(|finding| finding.severity > Severity::Note);
@@ -274,7 +280,7 @@ fn files(
     args: &Args,
     disk: &DiskFs,
     report: &VerifyReport,
-    tar: &mut tar::Writer<'_>,
+    tar: &mut Archive<'_>,
     list: &mut BundleListing,
 ) -> Result<(), Failure> {
     let mut remaining = args.files_max;
@@ -308,27 +314,26 @@ fn files(
             continue;
         }
         remaining -= len;
-        copy(&*file, &archive_path, len, tar)?;
+        let contents = LenientReader { file: &*file, offset: 0 };
+        tar.copy(&archive_path, len, BufReader::with_capacity(CHUNK_LEN, contents))?;
         list.files.push((archive_path, len));
     }
     Ok(())
 }
 
-/// Copies exactly `len` bytes, as the tar header requires. Pads with zeros if the file has shrunk
-/// or a read fails.
-fn copy(file: &dyn File, name: &str, len: u64, tar: &mut tar::Writer<'_>) -> Result<(), Failure> {
-    let mut body = tar.begin(name, len)?;
-    let mut piece = vec![0; CHUNK_LEN];
-    let mut offset = 0;
-    while offset < len {
-        let want = usize::try_from((len - offset).min(CHUNK_LEN as u64)).unwrap_or(CHUNK_LEN);
-        let got = file.read_at(&mut piece[..want], offset).unwrap_or(0);
-        if got == 0 {
-            piece.fill(0);
-        }
-        let got = if got == 0 { want } else { got };
-        body.write_bytes(&piece[..got])?;
-        offset += got as u64;
+/// Reads a file from its start. A read that fails yields zeros, so that the rest is still copied.
+struct LenientReader<'a> {
+    file: &'a dyn File,
+    offset: u64,
+}
+
+impl Read for LenientReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let len = self.file.read_at(buffer, self.offset).unwrap_or_else(|_| {
+            buffer.fill(0);
+            buffer.len()
+        });
+        self.offset += len as u64;
+        Ok(len)
     }
-    body.end()
 }

@@ -8,6 +8,7 @@ use std::{
 };
 
 use crc32fast::Hasher;
+use encoding_rs_io::DecodeReaderBytesBuilder;
 use hardlog::{Entry, EntryId};
 use serde_json::Value;
 
@@ -17,71 +18,44 @@ use crate::{exit::Failure, number};
 const LINE_MAX: u64 = 48 << 20;
 /// The most JSON values in a line. A parsed value takes far more memory than its text.
 const VALUES_MAX: usize = 4096;
+/// The size of one read of the input.
+const BUFFER_LEN: usize = 1 << 20;
 /// The UTF-8 byte order mark.
 const UTF8_BOM: &[u8] = b"\xEF\xBB\xBF";
 
-/// Converts UTF-16 input, which PowerShell redirection produces, to UTF-8, and passes other input
-/// through unchanged. Exports are ASCII, so each UTF-16 code unit becomes one byte.
-struct Utf16Reader<R> {
-    from: R,
-    /// For UTF-16, the position of the low byte in each code unit, as given by the byte order mark.
-    /// `None` for UTF-8.
-    low_byte: Option<usize>,
-    /// Bytes that were read but not yet returned.
-    pending: Vec<u8>,
-    started: bool,
+/// Converts input that starts with a UTF-16 byte order mark, as PowerShell redirection produces it,
+/// to UTF-8. Other input passes through unchanged.
+fn decoded(input: impl Read) -> impl BufRead {
+    let decoder = DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(input);
+    BufReader::with_capacity(BUFFER_LEN, decoder)
 }
 
-impl<R: Read> Utf16Reader<R> {
-    const fn new(from: R) -> Self {
-        Self { from, low_byte: None, pending: Vec::new(), started: false }
-    }
-
-    fn fill(&mut self, want: usize) -> io::Result<()> {
-        while self.pending.len() < want {
-            let missing = (want - self.pending.len()) as u64;
-            if Read::take(&mut self.from, missing).read_to_end(&mut self.pending)? == 0 {
-                break;
-            }
-        }
-        Ok(())
-    }
-}
-
-impl<R: Read> Read for Utf16Reader<R> {
-    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        if !std::mem::replace(&mut self.started, true) {
-            self.fill(2)?;
-            self.low_byte = match *self.pending {
-                [0xFF, 0xFE] => Some(0),
-                [0xFE, 0xFF] => Some(1),
-                _ => None,
-            };
-            if self.low_byte.is_some() {
-                self.pending.clear();
-            }
-        }
-        let Some(low) = self.low_byte else {
-            if self.pending.is_empty() {
-                return self.from.read(buf);
-            }
-            let len = self.pending.len().min(buf.len());
-            buf[..len].copy_from_slice(&self.pending[..len]);
-            self.pending.drain(..len);
-            return Ok(len);
+/// Appends the next line and its end to `line`. Returns whether the line has an end.
+///
+/// LF and CRLF end a line. So does CR, unless it is spacing within a JSON object. No string in an
+/// export contains a brace, so counting them is enough to tell.
+fn read_line(input: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<bool> {
+    let mut depth = 0_u64;
+    let mut is_after_cr = false;
+    loop {
+        let buffer = match input.fill_buf() {
+            Err(e) if e.kind() == io::ErrorKind::Interrupted => continue,
+            buffer => buffer?,
         };
-        self.fill(2 * buf.len().min(32 << 10))?;
-        let units = self.pending.as_chunks::<2>().0;
-        for (to, pair) in buf.iter_mut().zip(units) {
-            if pair[1 - low] != 0 || !pair[low].is_ascii() {
-                let text = "the UTF-16 input contains non-ASCII characters, so it is not an export";
-                return Err(io::Error::new(io::ErrorKind::InvalidData, text));
-            }
-            *to = pair[low];
+        if buffer.is_empty() || is_after_cr && buffer[0] != b'\n' {
+            return Ok(is_after_cr);
         }
-        let count = units.len();
-        self.pending.clear();
-        Ok(count)
+        let at = buffer.iter().position(|byte| matches!(byte, b'\n' | b'\r' | b'{' | b'}'));
+        let len = at.map_or(buffer.len(), |at| at + 1);
+        line.extend_from_slice(&buffer[..len]);
+        input.consume(len);
+        match line.last() {
+            Some(b'\n') => return Ok(true),
+            Some(b'\r') => is_after_cr = depth == 0,
+            Some(b'{') => depth += 1,
+            Some(b'}') => depth = depth.saturating_sub(1),
+            _ => {}
+        }
     }
 }
 
@@ -105,11 +79,11 @@ impl Lines<'_> {
     /// Opens a file, or standard input for `-`.
     pub(crate) fn open(path: &Path) -> Result<Self, Failure> {
         let input: Box<dyn BufRead> = if path == Path::new("-") {
-            Box::new(BufReader::new(Utf16Reader::new(io::stdin().lock())))
+            Box::new(decoded(io::stdin().lock()))
         } else {
             let file = fs::File::open(path);
             let file = file.map_err(|e| Failure::Io(format!("open {}: {e}", path.display())))?;
-            Box::new(BufReader::with_capacity(1 << 20, Utf16Reader::new(file)))
+            Box::new(decoded(file))
         };
         Ok(Self { input, line: Vec::new(), checksum: Hasher::new(), number: 0, bytes: 0 })
     }
@@ -121,15 +95,14 @@ impl Lines<'_> {
             self.line.clear();
             self.number += 1;
             let mut input = Read::take(&mut self.input, LINE_MAX + 1);
-            let read = input.read_until(b'\n', &mut self.line);
-            let read = read.map_err(|e| Failure::Io(format!("read the export: {e}")))?;
-            if read == 0 {
+            let read = read_line(&mut input, &mut self.line);
+            let has_newline = read.map_err(|e| Failure::Io(format!("read the export: {e}")))?;
+            if self.line.is_empty() {
                 return Err(self.invalid("the export is truncated"));
             }
-            if read as u64 > LINE_MAX {
+            if self.line.len() as u64 > LINE_MAX {
                 return Err(self.over_limit(&format!("{} MiB", LINE_MAX >> 20)));
             }
-            let has_newline = self.line.last() == Some(&b'\n');
             self.line.truncate(self.line.trim_ascii_end().len());
             if self.line.starts_with(UTF8_BOM) {
                 self.line.drain(..UTF8_BOM.len());
@@ -196,5 +169,24 @@ impl Lines<'_> {
             return Err(self.invalid("checksum mismatch: the export was modified or damaged"));
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_ends_at_lf_or_crlf_or_at_a_cr_outside_an_object() {
+        let expected = ["{}\r\n", "{{}\r,\r}\r", "\r", "{\n", "}\r", "{}"];
+        let text = expected.concat();
+        for capacity in [1, 2, 64] {
+            let mut input = BufReader::with_capacity(capacity, text.as_bytes());
+            for expected in expected {
+                let mut line = Vec::new();
+                let has_end = read_line(&mut input, &mut line).unwrap();
+                assert_eq!((&line[..], has_end), (expected.as_bytes(), expected != "{}"));
+            }
+        }
     }
 }

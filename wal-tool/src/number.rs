@@ -1,5 +1,10 @@
 //! Formats numbers, bytes and text for display, and decodes base64. Performs no I/O.
 
+use base64::{
+    Engine, alphabet,
+    engine::{GeneralPurpose, general_purpose::PAD},
+};
+
 /// Formats `48213` as `48 213`.
 pub(crate) fn grouped(number: u64) -> String {
     let mut out = Vec::with_capacity(DECIMALS_MAX);
@@ -57,67 +62,25 @@ pub(crate) fn span(first: u64, last: u64) -> String {
     if first == last { grouped(first) } else { format!("{}..{}", grouped(first), grouped(last)) }
 }
 
-const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+/// Padded base64 (RFC 4648). Decoding ignores the unused bits of the last digit.
+const BASE64: GeneralPurpose =
+    GeneralPurpose::new(&alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));
 
-/// Encodes as padded base64 (RFC 4648).
+/// Encodes as padded base64.
 pub(crate) fn base64(bytes: &[u8]) -> String {
-    let mut out = Vec::with_capacity(bytes.len().div_ceil(3) * 4);
-    base64_into(&mut out, bytes);
-    String::from_utf8(out).expect("base64 is ASCII")
+    BASE64.encode(bytes)
 }
 
-/// Like [`base64`], but appends to `out`.
+/// Like [`base64()`], but appends to `out`.
 pub(crate) fn base64_into(out: &mut Vec<u8>, bytes: &[u8]) {
-    let (threes, rest) = bytes.as_chunks::<3>();
-    let digit = |word: u32, shift: u32| DIGITS[(word >> shift & 63) as usize];
-    let begin = out.len();
-    out.resize(begin + threes.len() * 4, 0);
-    let (fours, _) = out[begin..].as_chunks_mut::<4>();
-    for (three, four) in threes.iter().zip(fours) {
-        let word = u32::from(three[0]) << 16 | u32::from(three[1]) << 8 | u32::from(three[2]);
-        *four = [digit(word, 18), digit(word, 12), digit(word, 6), digit(word, 0)];
-    }
-    match *rest {
-        [one] => {
-            let word = u32::from(one) << 16;
-            out.extend([digit(word, 18), digit(word, 12), b'=', b'=']);
-        }
-        [one, two] => {
-            let word = u32::from(one) << 16 | u32::from(two) << 8;
-            out.extend([digit(word, 18), digit(word, 12), digit(word, 6), b'=']);
-        }
-        _ => {}
-    }
+    let start = out.len();
+    out.resize(start + bytes.len().div_ceil(3) * 4, 0);
+    BASE64.encode_slice(bytes, &mut out[start..]).expect("three bytes take four digits");
 }
 
 /// Decodes padded base64. Returns `None` if the input is invalid.
 pub(crate) fn decode_base64(text: &str) -> Option<Vec<u8>> {
-    let digits = text.as_bytes();
-    let (fours, rest) = digits.as_chunks::<4>();
-    if !rest.is_empty() {
-        return None;
-    }
-    let byte = |word: u32, shift: u32| u8::try_from(word >> shift & 255).unwrap_or(0);
-    // Build a reverse lookup table to avoid searching the alphabet for each digit.
-    let mut values = [None; 256];
-    for (value, digit) in (0_u32..).zip(DIGITS) {
-        values[usize::from(*digit)] = Some(value);
-    }
-    let mut out = Vec::with_capacity(fours.len() * 3);
-    for (at, four) in fours.iter().enumerate() {
-        let pads = four.iter().rev().take_while(|digit| **digit == b'=').count();
-        if pads > 2 || (pads > 0 && at + 1 < fours.len()) {
-            return None;
-        }
-        let mut word = 0_u32;
-        for digit in &four[..4 - pads] {
-            word = word << 6 | values[usize::from(*digit)]?;
-        }
-        let word = word << (6 * pads);
-        let bytes = [byte(word, 16), byte(word, 8), byte(word, 0)];
-        out.extend_from_slice(&bytes[..3 - pads]);
-    }
-    Some(out)
+    BASE64.decode(text).ok()
 }
 
 /// Encodes as lower-case hexadecimal.

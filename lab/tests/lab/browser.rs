@@ -14,6 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use base64::{Engine, prelude::BASE64_STANDARD};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -224,7 +225,7 @@ impl Browser {
         self.frame();
         let answer = self.call("Page.captureScreenshot", json!({ "format": "png" }));
         let text = answer["data"].as_str().unwrap();
-        std::fs::write(to, base64(text)).unwrap();
+        std::fs::write(to, BASE64_STANDARD.decode(text).unwrap()).unwrap();
     }
 
     /// Sets the viewport size.
@@ -233,23 +234,4 @@ impl Browser {
             json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": false });
         self.call("Emulation.setDeviceMetricsOverride", metrics);
     }
-}
-
-/// Decodes base64.
-fn base64(text: &str) -> Vec<u8> {
-    let digit = |c: u8| match c {
-        b'A'..=b'Z' => u32::from(c - b'A'),
-        b'a'..=b'z' => u32::from(c - b'a') + 26,
-        b'0'..=b'9' => u32::from(c - b'0') + 52,
-        b'+' => 62,
-        _ => 63,
-    };
-    let digits: Vec<u8> = text.bytes().filter(|c| *c != b'=').collect();
-    let mut bytes = Vec::new();
-    for four in digits.chunks(4) {
-        let bits = four.iter().fold(0, |bits, c| bits << 6 | digit(*c)) << (6 * (4 - four.len()));
-        let places = [16, 8, 0].into_iter().take(four.len() - 1);
-        bytes.extend(places.map(|place| u8::try_from(bits >> place & 255).unwrap()));
-    }
-    bytes
 }

@@ -6,13 +6,15 @@
 
 use std::io::{self, BufRead, Read};
 
+use encoding_rs::{Decoder, UTF_16BE, UTF_16LE};
+
 /// The encoding of the input.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Encoding {
     /// UTF-8 or binary data, which is passed through.
     Plain,
-    /// UTF-16. `high_first` means big-endian.
-    Utf16 { high_first: bool },
+    /// The decoder keeps an incomplete character until more input arrives. It is never told that
+    /// the input has ended, because a followed file may still grow.
+    Utf16(Decoder),
 }
 
 /// A reader that yields UTF-8 and counts the source bytes consumed.
@@ -22,25 +24,13 @@ pub(crate) struct Decoded<R> {
     /// Decoded bytes. Those from `decoded_at` onwards have not been consumed yet.
     decoded: Vec<u8>,
     decoded_at: usize,
-    /// The first byte of an incomplete code unit.
-    half_unit: Option<u8>,
-    /// A high surrogate whose low surrogate has not been read yet.
-    high_surrogate: Option<u16>,
     /// The number of source bytes consumed.
     consumed: u64,
 }
 
 impl<R: BufRead> Decoded<R> {
     pub(crate) fn new(from: R) -> Self {
-        Self {
-            from,
-            encoding: None,
-            decoded: Vec::new(),
-            decoded_at: 0,
-            half_unit: None,
-            high_surrogate: None,
-            consumed: 0,
-        }
+        Self { from, encoding: None, decoded: Vec::new(), decoded_at: 0, consumed: 0 }
     }
 
     /// Replaces the source with a reader that is positioned where the previous one ended.
@@ -70,43 +60,33 @@ impl<R: BufRead> Decoded<R> {
         self.consumed += len as u64;
         let prefix = &prefix[..len];
         let letter = |byte: u8| byte.is_ascii_graphic() || byte.is_ascii_whitespace();
-        let (encoding, bom_len) = match *prefix {
+        let utf16 = |form: &'static encoding_rs::Encoding| {
+            Encoding::Utf16(form.new_decoder_without_bom_handling())
+        };
+        let (mut encoding, bom_len) = match *prefix {
             [0xef, 0xbb, 0xbf, ..] => (Encoding::Plain, 3),
-            [0xff, 0xfe, ..] => (Encoding::Utf16 { high_first: false }, 2),
-            [0xfe, 0xff, ..] => (Encoding::Utf16 { high_first: true }, 2),
-            [a, 0, b, 0] if letter(a) && letter(b) => (Encoding::Utf16 { high_first: false }, 0),
-            [0, a, 0, b] if letter(a) && letter(b) => (Encoding::Utf16 { high_first: true }, 0),
+            [0xff, 0xfe, ..] => (utf16(UTF_16LE), 2),
+            [0xfe, 0xff, ..] => (utf16(UTF_16BE), 2),
+            [a, 0, b, 0] if letter(a) && letter(b) => (utf16(UTF_16LE), 0),
+            [0, a, 0, b] if letter(a) && letter(b) => (utf16(UTF_16BE), 0),
             _ => (Encoding::Plain, 0),
         };
-        self.encoding = Some(encoding);
         let text = &prefix[bom_len..];
-        match encoding {
+        match &mut encoding {
             Encoding::Plain => self.decoded.extend_from_slice(text),
-            Encoding::Utf16 { high_first } => self.decode_units(text, high_first),
+            Encoding::Utf16(decoder) => decode(decoder, text, &mut self.decoded),
         }
+        self.encoding = Some(encoding);
         Ok(())
     }
+}
 
-    /// Decodes UTF-16 `bytes` into the output buffer.
-    fn decode_units(&mut self, bytes: &[u8], high_first: bool) {
-        for &byte in bytes {
-            let Some(first) = self.half_unit.take() else {
-                self.half_unit = Some(byte);
-                continue;
-            };
-            let pair = if high_first { [byte, first] } else { [first, byte] };
-            let unit = u16::from_le_bytes(pair);
-            if self.high_surrogate.is_none() && (0xd800..0xdc00).contains(&unit) {
-                self.high_surrogate = Some(unit);
-                continue;
-            }
-            let units = self.high_surrogate.take().into_iter().chain([unit]);
-            for letter in char::decode_utf16(units) {
-                let letter = letter.unwrap_or(char::REPLACEMENT_CHARACTER);
-                self.decoded.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
-            }
-        }
-    }
+/// Decodes all of `bytes`, and replaces the contents of `out` with the result.
+fn decode(decoder: &mut Decoder, bytes: &[u8], out: &mut Vec<u8>) {
+    let len_max = decoder.max_utf8_buffer_length(bytes.len());
+    out.resize(len_max.expect("a buffer is far smaller than the address space"), 0);
+    let (_, _, len, _) = decoder.decode_to_utf8(bytes, out, false);
+    out.truncate(len);
 }
 
 impl<R: BufRead> BufRead for Decoded<R> {
@@ -117,19 +97,20 @@ impl<R: BufRead> BufRead for Decoded<R> {
         if self.decoded_at == self.decoded.len() {
             self.decoded.clear();
             self.decoded_at = 0;
-            match self.encoding {
+            match &mut self.encoding {
                 Some(Encoding::Plain) => return self.from.fill_buf(),
                 // A partial code unit yields no output, and an empty buffer would signal end of
                 // file.
-                Some(Encoding::Utf16 { high_first }) => {
+                Some(Encoding::Utf16(decoder)) => {
                     while self.decoded.is_empty() {
-                        let bytes = self.from.fill_buf()?.to_vec();
+                        let bytes = self.from.fill_buf()?;
                         if bytes.is_empty() {
                             break;
                         }
-                        self.from.consume(bytes.len());
-                        self.consumed += bytes.len() as u64;
-                        self.decode_units(&bytes, high_first);
+                        decode(decoder, bytes, &mut self.decoded);
+                        let len = bytes.len();
+                        self.from.consume(len);
+                        self.consumed += len as u64;
                     }
                 }
                 None => {}

@@ -136,20 +136,9 @@ mod tests {
 
     /// Returns the SHA-256 hash in base64, as a content security policy requires.
     fn hash(text: &str) -> String {
+        use base64::{Engine, prelude::BASE64_STANDARD};
         use sha2::{Digest, Sha256};
-        const DIGITS: &[u8; 64] =
-            b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-        let digest = Sha256::digest(text.as_bytes());
-        let mut encoded = String::with_capacity(44);
-        for chunk in digest.chunks(3) {
-            let bytes = [0, 1, 2].map(|at| u32::from(chunk.get(at).copied().unwrap_or(0)));
-            let bits = bytes[0] << 16 | bytes[1] << 8 | bytes[2];
-            for place in 0..4 {
-                let digit = DIGITS[(bits >> (18 - 6 * place) & 63) as usize];
-                encoded.push(if place <= chunk.len() { char::from(digit) } else { '=' });
-            }
-        }
-        encoded
+        BASE64_STANDARD.encode(Sha256::digest(text.as_bytes()))
     }
 
     #[test]

@@ -12,12 +12,16 @@ use std::{
     path::Path,
 };
 
+use base64ct::{Base64Unpadded, Encoding};
+
 use super::crypto;
 use crate::error::KeyError;
 
 /// Reading stops at this many bytes, in case the path names a large file or a device.
 const READ_MAX: usize = 256;
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+/// The number of base64 digits in a key, without padding.
+const BASE64_LEN: usize = 43;
 const UTF16_MARK: u16 = 0xfeff;
 /// The usual extensions of key files. No encoded key ends like this.
 const EXTENSIONS: [&str; 6] = ["key", "hex", "b64", "bin", "pem", "txt"];
@@ -62,7 +66,8 @@ pub(super) fn parse(contents: &[u8]) -> Option<[u8; 32]> {
         .or_else(|| decode_utf16(contents, |[high, low]| u16::from_le_bytes([low, high])))
 }
 
-/// Decodes text in UTF-16, which is what redirection in Windows PowerShell writes.
+/// Decodes text in UTF-16, which is what redirection in Windows PowerShell writes. Only ASCII
+/// matters here, and a general decoder would leave copies of the key that cannot be erased.
 fn decode_utf16(contents: &[u8], unit: fn([u8; 2]) -> u16) -> Option<[u8; 32]> {
     let (pairs, []) = contents.as_chunks() else { return None };
     let units = pairs.iter().map(|pair| unit(*pair)).skip_while(|unit| *unit == UTF16_MARK);
@@ -78,12 +83,7 @@ fn decode_utf16(contents: &[u8], unit: fn([u8; 2]) -> u16) -> Option<[u8; 32]> {
 
 fn decode_text(text: &[u8]) -> Option<[u8; 32]> {
     let text = text.trim_ascii();
-    match text.len() {
-        64 => decode_digits(text, 4, |digit| char::from(digit).to_digit(16)),
-        44 => decode_digits(text.strip_suffix(b"=")?, 6, base64_digit),
-        43 => decode_digits(text, 6, base64_digit),
-        _ => None,
-    }
+    decode_hex(text).or_else(|| decode_base64(text.strip_suffix(b"=").unwrap_or(text)))
 }
 
 fn raw(contents: &[u8]) -> Option<[u8; 32]> {
@@ -91,32 +91,27 @@ fn raw(contents: &[u8]) -> Option<[u8; 32]> {
     matches!(rest, b"" | b"\n" | b"\r" | b"\r\n").then_some(*key)
 }
 
-/// Concatenates digits of `width` bits each. Bits after the 256th must be zero.
-fn decode_digits(text: &[u8], width: u32, value: fn(u8) -> Option<u32>) -> Option<[u8; 32]> {
+fn decode_hex(text: &[u8]) -> Option<[u8; 32]> {
+    let digits: &[u8; 64] = text.try_into().ok()?;
+    let value = |digit| u8::try_from(char::from(digit).to_digit(16)?).ok();
     let mut key = [0; 32];
-    let mut bytes = key.iter_mut();
-    let mut pending = 0;
-    let mut bits = 0;
-    for &digit in text {
-        pending = pending << width | value(digit)?;
-        bits += width;
-        if bits >= 8 {
-            bits -= 8;
-            *bytes.next()? = u8::try_from(pending >> bits).ok()?;
-            pending &= (1 << bits) - 1;
-        }
+    for (byte, [high, low]) in key.iter_mut().zip(digits.as_chunks().0) {
+        *byte = value(*high)? << 4 | value(*low)?;
     }
-    (pending == 0).then_some(key)
+    Some(key)
 }
 
-/// Accepts both the standard and the URL-safe alphabet.
-fn base64_digit(digit: u8) -> Option<u32> {
-    Some(u32::from(match digit {
-        b'A'..=b'Z' => digit - b'A',
-        b'a'..=b'z' => digit - b'a' + 26,
-        b'0'..=b'9' => digit - b'0' + 52,
-        b'+' | b'-' => 62,
-        b'/' | b'_' => 63,
-        _ => return None,
-    }))
+/// Accepts the digits of both the standard and the URL-safe alphabet. Bits after the 256th must be
+/// zero.
+fn decode_base64(text: &[u8]) -> Option<[u8; 32]> {
+    let mut digits: [u8; BASE64_LEN] = text.try_into().ok()?;
+    for digit in &mut digits {
+        // Arithmetic instead of branches, whose timing would depend on the key.
+        *digit -= u8::from(*digit == b'-') * (b'-' - b'+');
+        *digit -= u8::from(*digit == b'_') * (b'_' - b'/');
+    }
+    let mut key = [0; 32];
+    let is_valid = Base64Unpadded::decode(&digits[..], &mut key).is_ok();
+    crypto::erase(&mut digits);
+    is_valid.then_some(key)
 }

@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::{code, directories as logs, text, tool};
 
 fn unpacked(home: &Path, archive: &str, into: &str) {
-    fs::create_dir(home.join(into)).expect("create the directory");
+    fs::create_dir_all(home.join(into)).expect("create the directory");
     let tar = Command::new("tar").args(["xf", archive, "-C", into]).current_dir(home).output();
     let tar = tar.expect("there is tar");
     assert!(tar.status.success() && tar.stderr.is_empty(), "{tar:?}");
@@ -22,7 +22,7 @@ fn a_bundle_contains_the_reports_and_the_log_files() {
     let output = tool(home, "bundle n1");
     assert_eq!(code(&output), 3, "{output:?}");
     unpacked(home, "n1.bundle.tar", "all");
-    let read = |name: &str| fs::read(home.join("all/n1").join(name)).expect(name);
+    let read = |name: &str| fs::read(home.join("all/bundle-n1").join(name)).expect(name);
     let manifest: Value = serde_json::from_slice(&read("bundle.json")).expect("parse the JSON");
     assert_eq!(manifest["left_out"].as_array().map(Vec::len), Some(0), "{manifest:#}");
     for file in manifest["files"].as_array().expect("the JSON value is an array") {
@@ -53,7 +53,7 @@ fn a_bundle_contains_the_reports_and_the_log_files() {
     // Damaged files take priority under a small size limit.
     assert_eq!(code(&tool(home, "bundle n1 -o small.tar --files-max 70000")), 3);
     unpacked(home, "small.tar", "small");
-    let golden = fs::read_dir(home.join("small/n1/log")).expect("list the directory");
+    let golden = fs::read_dir(home.join("small/bundle-n1/log")).expect("list the directory");
     let golden = golden.map(|entry| {
         entry
             .expect("read the directory entry")
@@ -63,10 +63,26 @@ fn a_bundle_contains_the_reports_and_the_log_files() {
     });
     let segments: Vec<String> = golden.filter(|name| name.ends_with(".wal")).collect();
     assert_eq!(segments, ["00000000000000000002.wal"]);
-    let printed = fs::read_to_string(home.join("small/n1/bundle.json")).expect("read the file");
+    let printed =
+        fs::read_to_string(home.join("small/bundle-n1/bundle.json")).expect("read the file");
     assert!(printed.contains("would exceed --files-max"), "{printed}");
     assert_eq!(code(&tool(home, "bundle nowhere")), 4);
     assert!(!home.join("nowhere.bundle.tar").exists());
+}
+
+#[test]
+fn a_bundle_that_is_unpacked_beside_the_log_does_not_change_it() {
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    let home = home.path();
+    logs::write_to(&logs::bad_payload(), &home.join("n1"));
+    let count = || fs::read_dir(home.join("n1")).expect("list the directory").count();
+    let before = count();
+    let printed = text(&tool(home, "bundle n1").stdout);
+    assert!(printed.contains("tar xf n1.bundle.tar"), "{printed}");
+    unpacked(home, "n1.bundle.tar", ".");
+    assert!(printed.contains("less bundle-n1/README.txt"), "{printed}");
+    assert!(home.join("bundle-n1/README.txt").is_file());
+    assert_eq!(count(), before);
 }
 
 #[test]

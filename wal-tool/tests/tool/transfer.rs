@@ -109,6 +109,7 @@ fn import_accepts_other_encodings_and_line_endings() {
         ("a mark on every line", printed.replace('\n', "\n\u{feff}").into()),
         ("CRLF converted twice", printed.replace('\n', "\r\r\n").into()),
         ("LF and CR", printed.replace('\n', "\n\r").into()),
+        ("CR", printed.replace('\n', "\r").into()),
         ("CR as spacing", printed.replace(',', "\r, ").into()),
     ];
     for (what, bytes) in cases {
