@@ -21,9 +21,9 @@ use crate::{
 
 /// The default segment size.
 const FILE_LEN: usize = 64 << 20;
-/// The bytes that the log zero-fills in one step.
+/// The bytes that are zero-filled in one step.
 const FILL_STEP: usize = 32 << 10;
-/// The log zero-fills its first segment this many times as fast as it writes.
+/// The file is zero-filled this many times as fast as it is written.
 const FILL_RATE: usize = 2;
 /// How much is zero-filled before the first write.
 const FILL_LEAD: usize = 1 << 20;

@@ -41,9 +41,9 @@ use crate::{
 /// Without a background worker, a write that finds no prepared space zero-fills this much plus a
 /// quarter of the bytes written to the segment.
 const FILL_LEN_MIN: u64 = 256 << 10;
-/// From this many bytes per sync, zero-filling saves too little time to justify writing every byte
-/// twice.
-const LARGE_SYNC_LEN: u64 = 16 << 10;
+/// From this many bytes per sync, nothing is zero-filled. A network volume transfers about as much
+/// during one round trip, so writing every byte twice would cost more than it saves.
+const LARGE_SYNC_LEN: u64 = 96 << 10;
 /// Writeback is started early whenever this many bytes have accumulated.
 const WRITEBACK_LEN: u64 = 2 << 20;
 /// For a write, a segment is new while its batches total at most that write's length divided by this
@@ -186,6 +186,16 @@ impl Stream {
         let error = self.poison(format!("{}; report this bug", violation()));
         debug_assert!(holds, "{error}");
         Err(error)
+    }
+
+    /// A moving average of the bytes that a sync covers.
+    pub(crate) const fn mean_sync_len(&self) -> u64 {
+        self.mean_sync_len
+    }
+
+    /// Whether all of the active segment is ready for writes.
+    pub(crate) fn is_preallocated(&self) -> bool {
+        self.active().preallocated_len() >= self.options.segment_size
     }
 
     /// Whether syncs are currently so large that zero-filling is skipped.

@@ -375,10 +375,10 @@ impl Wal {
             groups.record_marker(seq);
         }
         let frees_segment = retention.unproven() == Some(seq) && retention.has_unproven_segments();
-        // While syncs are large, the next file is not preallocated, so the worker need not be woken
-        // for it.
-        let has_next_file = space.file_pool().is_ready() || stream.has_large_syncs();
-        if tasks.record_write(stream.offsets().end(), has_next_file) || frees_segment {
+        let is_prepared = space.file_pool().is_ready() && stream.is_preallocated();
+        let needs_zeros = !is_prepared && !stream.has_large_syncs();
+        let size = self.options.segment_size;
+        if tasks.record_write(stream.offsets().end(), size, needs_zeros) || frees_segment {
             self.worker_wake.now();
             if !self.options.background {
                 space.top_up_pool(stream);

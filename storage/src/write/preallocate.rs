@@ -1,44 +1,56 @@
 //! The background worker's preallocation: zero-fills ahead of the writer, and prepares or recycles
 //! the file for the next segment.
 //!
-//! Small writes are slower in space that is allocated but has never been written, so that space is
-//! zero-filled unless syncs are large. A sync of batches also waits for the zeros that were written
-//! since the previous one. The zeros are therefore spread as evenly as possible over the writes.
+//! The first sync of a block that is only allocated must also record that the block is in use. With
+//! a journal, that takes two or three round trips instead of one. Space is therefore zero-filled
+//! before it is written, unless syncs are so large that bandwidth matters more than round trips
+//! (`Stream::has_large_syncs`).
+//!
+//! | File | What its zeros cost a sync of batches | Steps |
+//! |---|---|---|
+//! | The next segment | Only a place in the device's queue | Short, at the pace of the writer |
+//! | The active segment | The journal's round trips, whatever their length | Long and rare |
+//!
+//! The active segment needs zeros only if no file was ready for it, as in a new log.
 
 use std::sync::Arc;
 
 use crate::{
     batch::end_mark::untouched_from,
     error::{Error, Result},
-    fs::{Dir, Fs, SyncPoint},
+    fs::{Dir, Fs, SyncPoint, paced::IO_STEP},
     group::SpaceClass,
     layout::{PoolFile, SegmentId},
     segment::{FILL_STEP, build::BlankFile, fill, page_checksums::PageChecksums},
-    stream::{Stream, file_pool::reuse},
-    write::{
-        Wal, Writer,
-        tasks::{FILL_RATE, PACED_STEP, URGENT_INTERVAL},
-    },
+    stream::file_pool::reuse,
+    write::{Wal, Writer, tasks::URGENT_INTERVAL},
 };
 
 /// The limit on the pace for the next file. If that file is not complete in time, the next segment
 /// is zero-filled while it is active, and the file serves a later one.
 const FILL_RATE_MAX: u64 = 4;
-/// If the worker has this many bytes or more to zero-fill at once, it syncs after each such step. A
-/// sync of batches may have to wait for one of them.
+/// The most zeros that become due in one round of the worker, so that its other tasks get their turn
+/// even if the disk cannot keep up.
+const ROUND_LEN_MAX: u64 = 1 << 20;
+/// An idle log zero-fills the next file in steps of this length, and syncs after each. If writes
+/// resume, a sync of batches may have to wait for one of them.
 const SYNCED_STEP: u64 = 256 << 10;
-
-/// Work on the next file starts when the active segment has used its room divided by this number.
-const FILL_START_DIVISOR: u64 = 8;
+/// Work on the next file starts when this many eighths of the active segment's room are used. A
+/// smaller log thus has no second file, and a trim may still provide one that needs no zeros.
+const FILL_START_EIGHTHS: u64 = 3;
 /// The next file should be complete when this many sixteenths of the room are used.
 const FILL_DEADLINE_SIXTEENTHS: u64 = 15;
-/// An idle log completes the next file at once if this many eighths of the room are used.
-const IDLE_FILL_EIGHTHS: u64 = 3;
+
+/// A step of zeros in the active segment should last for this many syncs.
+const SYNCS_PER_ACTIVE_STEP: u64 = 256;
+/// The shortest such step. It covers the writes between several wake-ups of the worker.
+const ACTIVE_STEP_MIN: u64 = 256 << 10;
+/// The longest such step. A sync of batches may have to wait for all of it.
+const ACTIVE_STEP_MAX: u64 = 4 << 20;
 
 /// Prepares disk space before the writer needs it. It does its I/O without the writer lock.
 #[derive(Debug, Default)]
 pub(super) struct Preallocator {
-    active: ActiveFill,
     /// A partly zero-filled file for the next segment. Complete files are in the file pool.
     partial: Option<BlankFile>,
     /// How much of that file should be zero-filled by now.
@@ -57,13 +69,13 @@ impl Preallocator {
         if wal.health.is_halted() {
             return;
         }
-        wal.report("zero-fill the active segment", self.active.run(wal));
+        wal.report("zero-fill the active segment", fill_active(wal));
         wal.report("recycle a segment", self.recycle_trimmed(wal));
         self.delete_excess(wal);
         // The tasks above can take long enough for the writer to resume.
         let is_idle = idle_after == Some(wal.writer().tasks.writes());
         wal.report("preallocate the next segment", self.prepare_next_file(wal, is_idle));
-        wal.report("checksum a recycled segment", checksum_active(wal, &mut self.active));
+        wal.report("checksum a recycled segment", checksum_active(wal));
     }
 
     /// Prepares the next file from a trimmed segment, if there is one, to avoid zero-filling.
@@ -96,7 +108,7 @@ impl Preallocator {
         let Some(blank) = reuse(&*wal.fs, next) else { return Ok(()) };
         self.discard(&*wal.fs);
         let blank = self.partial.insert(blank);
-        let read = blank.read_page_checksums(&*wal.fs, keep_reading(wal, &mut self.active));
+        let read = blank.read_page_checksums(&*wal.fs, keep_reading(wal));
         self.finish_or_discard(wal, read)?;
         // Nothing is zero-filled while syncs are large, so a short file is ready as it is.
         let Writer { space, stream, .. } = &mut *wal.writer();
@@ -116,8 +128,8 @@ impl Preallocator {
         }
     }
 
-    /// Zero-fills the file for the next rotation as far as it is due. Dirty pages delay the
-    /// writer's next sync, so each step is small and is written back immediately.
+    /// Zero-fills the file for the next rotation as far as it is due. A sync of batches waits for
+    /// the device's queue, so only one short step is in it at a time.
     fn prepare_next_file(&mut self, wal: &Wal, idle: bool) -> Result<()> {
         let Some(target) = self.advance_due_len(wal, idle) else { return Ok(()) };
         let len = wal.options.segment_size;
@@ -133,18 +145,21 @@ impl Preallocator {
             }
         };
         while result.is_ok() && next.len < target && !wal.worker_wake.is_stopped() {
-            let needs_sync = target - next.len >= SYNCED_STEP;
-            let to = len.min(next.len + if needs_sync { SYNCED_STEP } else { PACED_STEP });
-            result = fill(&*next.file, next.len, to).and_then(|()| {
-                next.file.write_back(next.len, to - next.len);
-                // DURABILITY: for performance only: the zeros reach the disk before batches replace
-                // them, and a sync of batches waits for at most one step.
-                if needs_sync || to == len { next.file.sync() } else { Ok(()) }
+            let from = next.len;
+            let to = len.min(from + if idle { SYNCED_STEP } else { IO_STEP });
+            result = fill(&*next.file, from, to).and_then(|()| {
+                if idle || to == len {
+                    // DURABILITY: for performance only: the blocks are recorded as written before
+                    // batches replace the zeros.
+                    return next.file.sync();
+                }
+                // DURABILITY: no sync, because nothing depends on the zeros. Each sync would commit
+                // the journal, which can hold up the writer.
+                next.file.write_back_and_wait(from, to - from)
             });
             next.len = to;
-            // A whole file takes hundreds of syncs, and `try_write` must not wait for all of them.
-            if needs_sync && to < len {
-                wal.report("unblock try_write", wal.make_requested_room());
+            if to < target {
+                run_urgent_tasks(wal);
             }
         }
         let path = || wal.fs.root().join(Dir::Tmp.name()).join(&next.name);
@@ -154,9 +169,9 @@ impl Preallocator {
 
     /// How much of the next file should be zero-filled by now, or `None` if there is nothing to do.
     ///
-    /// The zeros that are missing are spread over the writes between an eighth and fifteen
-    /// sixteenths of the active segment. They wait for those of that segment, and a late start
-    /// raises the pace. If the log is idle, the whole file is due at once from three eighths.
+    /// The zeros that are missing are spread over the writes between three eighths and fifteen
+    /// sixteenths of the active segment, so a late start raises the pace. If the log is idle, the
+    /// whole file is due at once from three eighths.
     fn advance_due_len(&mut self, wal: &Wal, idle: bool) -> Option<u64> {
         let Writer { space, stream, .. } = &mut *wal.writer();
         let active = stream.active().id();
@@ -171,16 +186,16 @@ impl Preallocator {
         }
         let size = wal.options.segment_size;
         let room = size - wal.options.reserve();
-        let start = room / FILL_START_DIVISOR;
+        let start = room / 8 * FILL_START_EIGHTHS;
         let deadline = room / 16 * FILL_DEADLINE_SIXTEENTHS;
         let from = if active == last_active { last_end.max(start) } else { start };
-        if idle && end >= room / 8 * IDLE_FILL_EIGHTHS {
+        if idle && end >= start {
             self.due_len = size;
-        } else if end > from && stream.active().preallocated_len() >= size {
+        } else if end > from {
             let written = end - from;
             let share =
                 (size - self.due_len) * written / deadline.saturating_sub(from).max(written);
-            self.due_len += share.min(FILL_RATE_MAX * written);
+            self.due_len += share.min(FILL_RATE_MAX * written).min(ROUND_LEN_MAX);
         }
         // Round down, or the first step would complete the file of a small segment far too early.
         let due = whole_steps(self.due_len, size);
@@ -204,61 +219,45 @@ impl Preallocator {
     }
 }
 
-/// Paces the zero-filling of the active segment, if its file was not prepared in advance.
-#[derive(Debug, Default)]
-struct ActiveFill {
-    segment: SegmentId,
-    /// The write offset when `due_len` was last updated.
-    end: u64,
-    /// How much of the segment should be zero-filled by now.
-    due_len: u64,
-}
-
-impl ActiveFill {
-    fn run(&mut self, wal: &Wal) -> Result<()> {
-        let size = wal.options.segment_size;
-        loop {
-            let mut writer = wal.writer();
-            let due = whole_steps(self.advance(&writer.stream, wal.options.reserve()), size);
-            let segment = Arc::clone(writer.stream.active());
-            let from = segment.preallocated_len();
-            if from >= due || writer.space.is_full() || wal.worker_wake.is_stopped() {
-                return Ok(());
-            }
-            writer.space.set_filling(true);
-            drop(writer);
-            let filled = segment.fill_step(size, PACED_STEP - from % PACED_STEP);
-            wal.writer().space.set_filling(false);
-            filled?;
-            // DURABILITY: only a hint that shortens the next sync of batches. The range is empty if
-            // the segment has been sealed and shortened meanwhile.
-            segment.file.write_back(from, segment.preallocated_len().saturating_sub(from));
-        }
+/// Zero-fills one step of the active segment, if less than a step of zeros is left for the writer.
+fn fill_active(wal: &Wal) -> Result<()> {
+    let size = wal.options.segment_size;
+    let mut writer = wal.writer();
+    let Writer { stream, space, .. } = &mut *writer;
+    let segment = Arc::clone(stream.active());
+    let from = segment.preallocated_len();
+    let end = stream.offsets().end();
+    let step =
+        (SYNCS_PER_ACTIVE_STEP * stream.mean_sync_len()).clamp(ACTIVE_STEP_MIN, ACTIVE_STEP_MAX);
+    // The first step allocates the whole segment, which a nearly empty log should not occupy.
+    let lead = step.min(end.saturating_sub(segment.header.initial_synced_len));
+    let is_due = from < size.min(end + wal.options.reserve() + lead);
+    if !is_due || stream.has_large_syncs() || space.is_full() || stream.health.is_halted() {
+        return Ok(());
     }
-
-    /// Returns how much of the active segment should be zero-filled, after the latest writes.
-    fn advance(&mut self, stream: &Stream, reserve: u64) -> u64 {
-        let end = stream.offsets().end();
-        if self.segment != stream.active().id() || stream.has_large_syncs() {
-            *self = Self { segment: stream.active().id(), end, due_len: 0 };
-        }
-        if !stream.has_large_syncs() {
-            let paced = self.due_len + FILL_RATE * (end - self.end);
-            self.due_len = paced.max(end + reserve + FILL_STEP);
-            self.end = end;
-        }
-        self.due_len
-    }
+    space.set_filling(true);
+    drop(writer);
+    let filled = (0..step.min(size - from).div_ceil(FILL_STEP))
+        .take_while(|_| !wal.worker_wake.is_stopped())
+        .try_for_each(|_| {
+            segment.fill_step(size, FILL_STEP - segment.preallocated_len() % FILL_STEP)
+        });
+    wal.writer().space.set_filling(false);
+    filled?;
+    // DURABILITY: only a hint that shortens the next sync of batches. The range is empty if the
+    // segment has been sealed and shortened meanwhile.
+    segment.file.write_back(from, segment.preallocated_len().saturating_sub(from));
+    Ok(())
 }
 
 /// Rounds `len` down to whole steps, unless it reaches the end of a file of `size` bytes.
 const fn whole_steps(len: u64, size: u64) -> u64 {
-    if len >= size { size } else { len / PACED_STEP * PACED_STEP }
+    if len >= size { size } else { len / IO_STEP * IO_STEP }
 }
 
 /// Computes the checksums of the stale pages after the write offset, if the active segment is a
 /// recycled file that has not been read yet.
-fn checksum_active(wal: &Wal, active: &mut ActiveFill) -> Result<()> {
+fn checksum_active(wal: &Wal) -> Result<()> {
     let (segment, end) = {
         let stream = &wal.writer().stream;
         (Arc::clone(stream.active()), stream.offsets().end())
@@ -270,7 +269,7 @@ fn checksum_active(wal: &Wal, active: &mut ActiveFill) -> Result<()> {
     // has overwritten, so a stale value for such a page is harmless.
     let file = &*segment.file;
     let from = untouched_from(end);
-    let read = |len| PageChecksums::read(file, from, len, keep_reading(wal, active));
+    let read = |len| PageChecksums::read(file, from, len, keep_reading(wal));
     match file.len().and_then(read) {
         Ok(sums) => {
             sums.and_then(|sums| segment.page_checksums.set(Arc::new(sums)).err());
@@ -290,15 +289,20 @@ fn checksum_active(wal: &Wal, active: &mut ActiveFill) -> Result<()> {
     }
 }
 
+/// Runs the tasks that must not wait until a long one has ended.
+fn run_urgent_tasks(wal: &Wal) {
+    wal.report("unblock try_write", wal.make_requested_room());
+    wal.report("zero-fill the active segment", fill_active(wal));
+}
+
 /// Returns the callback of a long read, which gets the offset that the read has reached. It runs
 /// the urgent tasks, and returns false if the worker should stop.
-fn keep_reading(wal: &Wal, active: &mut ActiveFill) -> impl FnMut(u64) -> bool {
+fn keep_reading(wal: &Wal) -> impl FnMut(u64) -> bool {
     let mut due_at = 0;
     move |offset| {
         if offset >= due_at {
             due_at = offset + URGENT_INTERVAL;
-            wal.report("unblock try_write", wal.make_requested_room());
-            wal.report("zero-fill the active segment", active.run(wal));
+            run_urgent_tasks(wal);
         }
         !wal.worker_wake.is_stopped()
     }

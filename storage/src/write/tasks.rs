@@ -10,15 +10,11 @@ use crate::{
     write::{Writer, full::SpaceRequest, index_files::Rotation},
 };
 
-/// The zeros that are written at a time while the application is writing. Larger steps raise the
-/// 99th percentile of its syncs, and smaller ones only add requests.
-pub(super) const PACED_STEP: u64 = 32 << 10;
-/// The active segment is zero-filled this many times as fast as it is written. It is then complete
-/// when it is half full, and the next file is filled at about the same pace.
-pub(super) const FILL_RATE: u64 = 2;
-/// While the next file is not ready, the worker is woken after this many written bytes. It then
-/// owes about one step of zeros.
-const FILL_STRIDE: u64 = PACED_STEP / FILL_RATE;
+/// While there is space to zero-fill, the worker is woken this many times per segment, but after no
+/// fewer and no more written bytes than the limits below.
+const FILL_WAKES_PER_SEGMENT: u64 = 16;
+const FILL_STRIDE_MIN: u64 = 16 << 10;
+const FILL_STRIDE_MAX: u64 = 64 << 10;
 /// The worker is woken at least once per this many written bytes.
 const STRIDE: u64 = 1 << 20;
 /// A long read by the worker runs the urgent tasks whenever it has read this many bytes.
@@ -139,10 +135,15 @@ impl PendingTasks {
         self.writes
     }
 
-    /// Counts a write that ends at offset `at`. Returns whether to wake the worker.
-    pub(super) fn record_write(&mut self, at: u64, has_next_file: bool) -> bool {
+    /// Counts a write that ends at offset `at` in a segment of `size` bytes. Returns whether to
+    /// wake the worker.
+    pub(super) fn record_write(&mut self, at: u64, size: u64, needs_zeros: bool) -> bool {
         self.writes += 1;
-        let step = if has_next_file { STRIDE } else { FILL_STRIDE };
+        let step = if needs_zeros {
+            (size / FILL_WAKES_PER_SEGMENT).clamp(FILL_STRIDE_MIN, FILL_STRIDE_MAX)
+        } else {
+            STRIDE
+        };
         // A lower offset means that the log has rotated.
         let due = at.checked_sub(self.last_wake).is_none_or(|written| written >= step);
         if due {
@@ -157,13 +158,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_worker_is_woken_more_often_while_the_next_file_is_not_ready() {
+    fn the_worker_is_woken_more_often_while_there_is_space_to_zero_fill() {
         let mut tasks = PendingTasks::default();
-        let mut wakes = |at, has_next_file| tasks.record_write(at, has_next_file);
+        let mut wakes = |at, needs_zeros| tasks.record_write(at, 64 << 20, needs_zeros);
         let at = 2 * STRIDE;
-        assert!(wakes(at, false), "far enough for anything");
-        assert!(!wakes(at + FILL_STRIDE - 8, false) && wakes(at + FILL_STRIDE, false));
-        assert!(wakes(8192, false), "another segment");
-        assert!(!wakes(8184 + STRIDE, true) && wakes(8192 + STRIDE, true));
+        assert!(wakes(at, true), "far enough for anything");
+        assert!(!wakes(at + FILL_STRIDE_MAX - 8, true) && wakes(at + FILL_STRIDE_MAX, true));
+        assert!(wakes(8192, true), "another segment");
+        assert!(!wakes(8184 + STRIDE, false) && wakes(8192 + STRIDE, false));
     }
 }

@@ -10,12 +10,16 @@ use super::*;
 use crate::{
     Batch, Entry, Groups, Log, Options,
     fs::sim::{Call, SimFs},
-    segment::FILL_STEP,
 };
 
 const MIB: u64 = 1 << 20;
 /// A payload whose sync is small enough for zero-filling.
 const SMALL: usize = 12 << 10;
+
+/// A payload whose sync is too large for it.
+const LARGE: usize = 128 << 10;
+/// The writes of one step of zeros in the next file.
+const WRITES_PER_STEP: u64 = IO_STEP / FILL_STEP;
 
 /// A log without background threads, on a disk that counts calls.
 fn create() -> (SimFs, Log) {
@@ -38,11 +42,10 @@ fn fill_to(log: &mut Log, offset: u64) {
 /// the most zero-fill writes in one round, and the number of syncs.
 fn fill_next_file(fs: &SimFs, log: &mut Log, preallocator: &mut Preallocator) -> (u64, u64) {
     let (mut most, mut syncs) = (0, 0);
-    // The first round catches up with the writes so far.
-    preallocator.active.run(log.wal()).unwrap();
     while !log.wal().writer().space.file_pool().is_ready() {
         assert_eq!(log.incarnation(), 1, "the file is complete before it is needed");
         append_synced(log, SMALL, 1);
+        fill_active(log.wal()).unwrap();
         let before = (fs.count(Call::Write), fs.count(Call::Sync));
         preallocator.run(log.wal(), None);
         most = most.max(fs.count(Call::Write) - before.0);
@@ -61,32 +64,32 @@ fn the_next_file_is_filled_at_the_pace_of_the_writer_and_synced_once() {
         assert!(preallocator.partial.is_none(), "too early");
     }
     let (most, syncs) = fill_next_file(&fs, &mut log, &mut preallocator);
-    assert!(most <= 2 && syncs == 1, "{most} writes in one round, {syncs} syncs");
+    assert!(most <= WRITES_PER_STEP && syncs == 1, "{most} writes in one round, {syncs} syncs");
 }
 
 #[test]
 fn a_start_after_large_syncs_raises_the_pace_without_a_burst() {
     let (fs, mut log) = create();
     let mut preallocator = Preallocator::default();
-    append_synced(&mut log, 64 << 10, 12);
+    append_synced(&mut log, LARGE, 14);
     preallocator.run(log.wal(), None);
     assert!(preallocator.partial.is_none());
     append_synced(&mut log, 100, 16);
     let (most, syncs) = fill_next_file(&fs, &mut log, &mut preallocator);
-    assert!(most <= 2 && syncs == 1, "{most} writes in one round, {syncs} syncs");
+    assert!(most <= WRITES_PER_STEP && syncs == 1, "{most} writes in one round, {syncs} syncs");
 }
 
 #[test]
 fn a_start_near_the_end_of_the_segment_causes_no_burst() {
     let (fs, mut log) = create();
     let mut preallocator = Preallocator::default();
-    append_synced(&mut log, 64 << 10, 50);
+    append_synced(&mut log, LARGE, 25);
     append_synced(&mut log, 100, 16);
     preallocator.run(log.wal(), None);
     while log.incarnation() == 1 {
         let before = fs.count(Call::Write);
         preallocator.run(log.wal(), None);
-        assert!(fs.count(Call::Write) - before <= 3);
+        assert!(fs.count(Call::Write) - before <= WRITES_PER_STEP);
         append_synced(&mut log, SMALL, 1);
     }
     assert!(preallocator.partial.is_some());
@@ -96,6 +99,7 @@ fn a_start_near_the_end_of_the_segment_causes_no_burst() {
 fn an_idle_log_completes_the_next_file_and_syncs_after_every_256_kib() {
     let (fs, mut log) = create();
     fill_to(&mut log, 2 * MIB);
+    fill_active(log.wal()).unwrap();
     let (writes, syncs) = (fs.count(Call::Write), fs.count(Call::Sync));
     Preallocator::default().prepare_next_file(log.wal(), true).unwrap();
     assert!(log.wal().writer().space.file_pool().is_ready());
@@ -117,7 +121,7 @@ fn create_counting_zeros() -> (Log, Arc<AtomicU64>) {
     let log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
     let counted = Arc::clone(&zeros);
     fs.on_step(move |_, step| {
-        if step.call == Call::Write && [PACED_STEP, FILL_STEP].contains(&step.len) {
+        if step.call == Call::Write && step.len == FILL_STEP {
             counted.fetch_add(step.len, Ordering::Relaxed);
         }
     });
@@ -125,12 +129,12 @@ fn create_counting_zeros() -> (Log, Arc<AtomicU64>) {
 }
 
 #[test]
-fn syncs_of_64_kib_need_no_zero_filling_even_with_small_syncs_in_between() {
+fn large_syncs_need_no_zero_filling_even_with_small_syncs_in_between() {
     let (mut log, zeros) = create_counting_zeros();
-    append_synced(&mut log, 64 << 10, 32);
+    append_synced(&mut log, LARGE, 32);
     let (before, first) = (zeros.load(Ordering::Relaxed), log.incarnation());
     for round in 0..64 {
-        append_synced(&mut log, if round % 8 == 0 { 100 } else { 64 << 10 }, 1);
+        append_synced(&mut log, if round % 8 == 0 { 100 } else { LARGE }, 1);
         log.run_worker(Duration::ZERO);
     }
     // Each rotation zero-fills the segment reserve and one step.
@@ -159,6 +163,66 @@ fn a_log_that_is_trimmed_late_in_each_segment_stops_zero_filling() {
     assert!(filled[0] > MIB && filled[4..] == [0; 4], "{filled:?}");
 }
 
+/// Runs a round of the worker after each of `count` commits to a new log. Returns how many of their
+/// syncs had to allocate, because they were the first for zeros in the segment or for a batch that
+/// did not replace zeros.
+fn count_allocating_syncs(len: usize, count: u64) -> u64 {
+    let fs = SimFs::new(3);
+    let options = Options::new().segment_size(16 * MIB).manual_worker(true);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
+    let allocating = Arc::new(AtomicU64::new(0));
+    let counted = Arc::clone(&allocating);
+    let mut written = std::collections::BTreeMap::new();
+    let mut has_grown = false;
+    fs.on_step(move |fs, step| match step.call {
+        Call::Write if step.dir == Dir::Root => {
+            let start = written.entry(step.name.clone()).or_insert_with(|| {
+                let file = fs.open(Dir::Root, &step.name, crate::fs::Access::Read).unwrap();
+                file.written().unwrap().unwrap()
+            });
+            has_grown |= step.offset + step.len > *start;
+            *start = (step.offset + step.len).max(*start);
+        }
+        Call::Sync if step.dir == Dir::Root && std::mem::take(&mut has_grown) => {
+            counted.fetch_add(1, Ordering::Relaxed);
+        }
+        _ => {}
+    });
+    for _ in 0..count {
+        append_synced(&mut log, len, 1);
+        log.run_worker(Duration::ZERO);
+    }
+    allocating.load(Ordering::Relaxed)
+}
+
+#[test]
+fn few_syncs_of_a_growing_log_allocate_and_none_after_its_first_segment() {
+    assert!((1..=6).contains(&count_allocating_syncs(1 << 10, 1000)));
+    for (len, per_segment) in [(16 << 10, 950), (64 << 10, 235)] {
+        let first = count_allocating_syncs(len, per_segment);
+        assert!((1..=8).contains(&first), "{first} syncs of {len} bytes");
+        assert_eq!(count_allocating_syncs(len, per_segment * 3 / 2), first, "{len} bytes");
+    }
+}
+
+#[test]
+fn a_small_idle_log_allocates_no_segment_and_a_larger_one_no_second_file() {
+    let fs = SimFs::new(3);
+    let options = Options::new().segment_size(4 * MIB).manual_worker(true);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
+    let created = fs.used();
+    let idle = |log: &Log| (0..2).for_each(|_| log.run_worker(Duration::from_secs(1)));
+    append_synced(&mut log, SMALL, 2);
+    idle(&log);
+    assert_eq!(fs.used(), created);
+    while log.wal().writer().stream.offsets().end() < MIB {
+        append_synced(&mut log, SMALL, 1);
+        log.run_worker(Duration::ZERO);
+    }
+    idle(&log);
+    assert!(fs.used() < created + 4 * MIB, "{} bytes", fs.used());
+}
+
 #[test]
 fn the_first_batches_after_an_open_use_preallocated_space() {
     let (fs, mut log) = create();
@@ -174,7 +238,8 @@ fn a_requested_rotation_does_not_wait_until_the_whole_next_file_is_filled() {
     let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
     let (mut log, mut probe) = (groups.add(1).unwrap(), groups.add(2).unwrap());
     // Nothing is zero-filled for large syncs, so the whole file is due once the log is idle.
-    append_synced(&mut log, 64 << 10, 53);
+    append_synced(&mut log, LARGE, 26);
+    append_synced(&mut log, 64 << 10, 1);
     log.run_worker(Duration::ZERO);
     let (tried, results) = channel();
     fs.on_step(move |_, step| {
