@@ -42,15 +42,15 @@ fn one_fdatasync_serves_all_groups() {
     });
     assert_eq!(calls, Calls { writes: 64, syncs: 1, ..Calls::default() }, "as separate batches");
 
-    // The first batch after a sync also starts its writeback.
-    for count in [1, 3] {
+    // The first batch also starts its writeback, if the previous sync covered only one batch.
+    for (count, others) in [(1, 0), (3, 1), (1, 0)] {
         let ((), calls) = fs.during(|| {
             let tickets: Vec<_> = (0..count).map(|_| write_to_all(&groups, &mut logs)).collect();
             for ticket in tickets {
                 logs[63].syncer().wait(ticket).unwrap();
             }
         });
-        assert_eq!(calls, Calls { reads: 0, writes: count, syncs: 1, others: 1 }, "as one batch");
+        assert_eq!(calls, Calls { reads: 0, writes: count, syncs: 1, others }, "as one batch");
     }
 }
 

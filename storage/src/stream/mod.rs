@@ -67,6 +67,8 @@ pub(crate) struct Stream {
     buffer: WriteBuffer,
     /// A moving average of the bytes that a sync covers.
     mean_sync_len: u64,
+    /// The last sync covered several batches.
+    was_sync_shared: bool,
     /// Writeback has been started up to this offset.
     writeback_end: u64,
     /// A lower bound for `batch_max` in the headers of future segments. It is raised when a batch
@@ -144,6 +146,7 @@ impl Stream {
             syncing: false,
             buffer: WriteBuffer::default(),
             mean_sync_len: 0,
+            was_sync_shared: false,
             batch_max_min: 0,
             pending_io: Arc::new(PendingIo::new()),
         }
@@ -381,6 +384,11 @@ impl Stream {
         Ok(WrittenBatch { segment, offset, end, seq, bytes: bytes.into_cached(len) })
     }
 
+    /// Whether the next batch will probably have a sync to itself.
+    pub(crate) fn expects_sole_batch(&self) -> bool {
+        self.offsets.unsynced() == 0 && !self.was_sync_shared
+    }
+
     /// Starts writeback of all writes since the last sync or writeback, including the trailer.
     pub(crate) fn write_back_all(&mut self) {
         let end = self.offsets.end();
@@ -511,6 +519,7 @@ impl Stream {
         // The limit lets the average recover quickly from one very large sync.
         let len = self.offsets.unsynced().min(8 * self.large_sync_len());
         self.mean_sync_len = (7 * self.mean_sync_len + len) / 8;
+        self.was_sync_shared = self.offsets.seq() - self.offsets.durable() > 1;
         self.writeback_end = self.offsets.end();
         self.syncing = true;
         Ok(Some((Arc::clone(self.active()), self.offsets.sync_coverage())))

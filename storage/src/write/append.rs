@@ -347,10 +347,9 @@ impl Wal {
             let seq = writer.stream.offsets().seq() + 1;
             write.link(bytes.prefix_mut(), seq, |at| effect_at(at).before);
         }
-        // Only the first batch after a sync is written back early, because each such request writes
-        // a partly filled page that the next batch dirties again.
-        let overlaps =
-            write.logs.len() >= OVERLAP_GROUPS_MIN && writer.stream.offsets().unsynced() == 0;
+        // An early writeback includes a partly filled page. If another batch dirties that again, the
+        // sync has to wait for the writeback before it can start its own, which takes twice as long.
+        let overlaps = write.logs.len() >= OVERLAP_GROUPS_MIN && writer.stream.expects_sole_batch();
         let WrittenBatch { segment, offset, end, seq, bytes } =
             writer.stream.append(bytes, marker)?;
         if overlaps {
