@@ -21,7 +21,7 @@ use std::{
 use hardlog::{
     Batch, Entry, Groups, Log, Options, RecoveryReport, backup::backup, fs::disk::DiskFs,
 };
-use hardlog_adapter_core::recovery::is_vote_lost;
+use hardlog_adapter_core::loss::Loss;
 
 use crate::{
     Error, Group, ImportOptions, Refusal, Result, entries, io_error, publish, view,
@@ -36,7 +36,7 @@ const CHUNK: u64 = 4 << 20;
 ///
 /// # Errors
 /// `InUse` if a process has one of the logs open, or opens one during the import.
-/// `Refused` if logs were skipped because they report `maybe_lost` or hold several groups; `to`
+/// `Refused` if logs were skipped because they record a loss or hold several groups; `to`
 /// then contains the others, if there are any. After any other error, `to` is not created.
 pub fn join_logs(from: &Path, to: &Path) -> Result<Vec<Group>> {
     join_logs_with(from, to, &ImportOptions::default())
@@ -69,17 +69,7 @@ fn join_into(
     for (&id, dir) in &dirs {
         let group_error = |e| Error::Log { group: id, source: in_dir(dir, &source, e).into() };
         let (old, report) = open_copy(id, dir, &source, options)?;
-        if let Some(count @ 1..) = report.group_count {
-            let why = format!("the directory holds {count} more groups; --logs copies single logs");
-            refused.push(Refusal { group: id, why });
-        } else if report.vote_maybe_lost() || is_vote_lost(&old) {
-            let why = "the log was truncated and may have lost a vote; if it is a copy, copy it \
-                       again, and otherwise replace the node with a new member";
-            refused.push(Refusal { group: id, why: why.to_owned() });
-        } else if let Some(index) = old.maybe_lost() {
-            let why = format!(
-                "entries from index {index} on may be lost; run the node until it has recovered"
-            );
+        if let Some(why) = reason_to_skip(&old, &report) {
             refused.push(Refusal { group: id, why });
         } else {
             let mut new = groups.add(id).map_err(group_error)?;
@@ -110,6 +100,33 @@ fn join_into(
     publish(&built, to)?;
     fs::remove_dir(partial).map_err(|e| io_error(partial, e))?;
     if refused.is_empty() { Ok(imported) } else { Err(Error::Refused { refused, imported }) }
+}
+
+/// Why a log must not be copied, if so. A copy has no record of losses, so a node would trust it.
+fn reason_to_skip(log: &Log, report: &RecoveryReport) -> Option<String> {
+    if let Some(count @ 1..) = report.group_count {
+        return Some(format!("the directory holds {count} more groups; --logs copies single logs"));
+    }
+    let has_node = false;
+    match Loss::of(log).forbidding_start(has_node) {
+        Some(Loss::SyncedData) => Some(
+            "a repair has dropped synced data from the log; run it with Node until it has \
+             recovered, or replace the node with a new member"
+                .to_owned(),
+        ),
+        Some(_) => Some(
+            "the log was damaged and may have lost a vote; if it is a copy, copy it again, and \
+             otherwise replace the node with a new member"
+                .to_owned(),
+        ),
+        // The plain store starts on such a log, but a `Node` needs the record.
+        None => log.maybe_lost().map(|index| {
+            format!(
+                "entries from index {index} on may be lost; run the node until it has recovered \
+                 or, without Node, until it has trimmed its log past that index"
+            )
+        }),
+    }
 }
 
 /// The directory of each group in `from`.

@@ -7,7 +7,7 @@ use hardlog_import::{Committed, Error, ImportOptions, import, import_with};
 use hardlog_raft_rs::{
     LogStorage,
     raft::{
-        Config as RaftConfig, GetEntriesContext, RawNode, Storage,
+        Config as RaftConfig, GetEntriesContext, RawNode, Storage, StorageError,
         eraftpb::{ConfState, Entry, HardState, Message as RaftMessage, MessageType},
     },
 };
@@ -67,6 +67,23 @@ fn every_group_is_imported_as_a_log_that_raft_rs_can_start_from() {
         RawNode::new(&RaftConfig::new(1), storage, &logger()).unwrap();
     }
     assert!(!dir.path().join("logs.partial").exists());
+}
+
+/// The voters of `--voters` are in no entry, so a joiner that replayed the log would not know them.
+#[test]
+fn a_member_that_joins_an_imported_group_gets_no_entries_without_a_snapshot() {
+    let dir = tempfile::tempdir().unwrap();
+    let (from, to) = (dir.path().join("engine"), dir.path().join("logs"));
+    let engine = open(&from);
+    append(&engine, 1, &(1..=10).map(|i| entry(i, 1, 10)).collect::<Vec<_>>());
+    put(&engine, 1, b"R", local_state(&hard_state(1, 1, 10), 10));
+    drop(engine);
+    import(&plan(&from, &to)).unwrap();
+    let mut storage = LogStorage::new(Log::open(to.join("1"), Options::new()).unwrap().0).unwrap();
+    let for_peer = || GetEntriesContext::empty(true);
+    assert_eq!(storage.entries(1, 11, None, for_peer()).unwrap().len(), 10);
+    storage.save_conf_state(10, &ConfState::from((vec![1, 2, 3], vec![]))).unwrap();
+    assert_eq!(storage.entries(1, 11, None, for_peer()), Err(StorageError::Compacted.into()));
 }
 
 #[test]

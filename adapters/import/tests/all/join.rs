@@ -5,9 +5,14 @@ use std::{
     io::Write,
     path::{Path, PathBuf},
     process::Command,
+    sync::Arc,
 };
 
-use hardlog::{Batch, Class, Entry, EntryId, Groups, HardState, Log, Options};
+use hardlog::{
+    Batch, Class, Entry, EntryId, Groups, HardState, Log, Options,
+    fs::{DiskFs, Fs},
+    repair::{self, ApplyOptions, RepairOptions},
+};
 use hardlog_import::{Error, join_logs};
 
 /// A log that was trimmed, with a snapshot and slots of both classes.
@@ -154,6 +159,24 @@ fn a_log_that_may_have_lost_a_vote_is_skipped_and_no_empty_target_is_created() {
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
         hardlog_raft_rs::open_log(from.join("3"), Options::new()).unwrap().0.close().unwrap();
     }
+}
+
+#[test]
+fn a_log_that_has_lost_synced_entries_is_skipped_even_after_a_trim() {
+    let dir = tempfile::tempdir().unwrap();
+    let from = dir.path().join("logs");
+    written(&from, 3);
+    let fs: Arc<dyn Fs> = Arc::new(DiskFs::new(from.join("3")));
+    let request = RepairOptions { keep_to: Some(295), ..RepairOptions::default() };
+    let how = ApplyOptions { accept: Some(296..=300), ..ApplyOptions::default() };
+    repair::apply(&fs, &request, &how).unwrap();
+    let (mut log, _) = Log::open_on(fs, Options::new()).unwrap();
+    log.append_commands(9, ["a", "b", "c"]).unwrap();
+    log.trim_prefix(298).unwrap();
+    assert_eq!(log.maybe_lost(), None);
+    log.close().unwrap();
+    let error = join_logs(&from, &dir.path().join("store")).unwrap_err();
+    assert!(error.to_string().contains("dropped synced data"), "{error}");
 }
 
 #[test]
