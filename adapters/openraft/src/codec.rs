@@ -6,6 +6,7 @@
 
 mod fingerprint;
 mod message_pack;
+mod nested_options;
 mod omitted;
 
 use std::{any::type_name, collections::BTreeMap};
@@ -71,10 +72,9 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// The recommended codec: MessagePack with field and variant names.
 ///
 /// It is self-describing, so `skip_serializing_if`, `flatten`, tagged and untagged enums and
-/// `serde_json::Value` work, and structs may gain fields that have defaults. As in JSON,
-/// `Some(None)` and `Some(())` decode as `None`, so `check` and `migrate` reject them.
-/// Store binary data as `bytes::Bytes` or with
-/// `serde_bytes`, because serde encodes a plain `Vec<u8>` as a list of numbers.
+/// `serde_json::Value` work, and structs may gain fields that have defaults. Unlike JSON, it tells
+/// `Some(None)` and `Some(())` from `None`, with extension type 83. Store binary data as
+/// `bytes::Bytes` or with `serde_bytes`, because serde encodes a plain `Vec<u8>` as a list of numbers.
 ///
 /// `check` rejects a command with more than 1,000 levels of sequences, maps and structs. Only the
 /// stack limits the nesting of enums.
@@ -87,7 +87,7 @@ pub struct MessagePack;
 impl<T: Serialize + DeserializeOwned> Codec<T> for MessagePack {
     fn encode(value: &T) -> Result<Vec<u8>, BoxError> {
         let mut bytes = Vec::with_capacity(ENCODED_LEN_GUESS);
-        value.serialize(
+        nested_options::Marked::new(value).serialize(
             &mut rmp_serde::Serializer::new(&mut bytes).with_struct_map().with_human_readable(),
         )?;
         Ok(bytes)

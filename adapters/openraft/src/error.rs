@@ -130,8 +130,8 @@ pub enum Error {
     },
     /// The codec decodes its encoding of a value as a different value. Nothing was written.
     #[error(
-        "cannot store {what}: {codec} would return a different value, such as None for Some(None); \
-         change the type, or use a codec that preserves it, as Bincode does for nested options"
+        "cannot store {what}: {codec} would return a different value; change the type or its serde \
+         attributes, or use a codec that preserves it"
     )]
     Changed {
         /// What was to be stored.

@@ -12,7 +12,10 @@ use rmp_serde::{
 };
 use serde::{Deserialize, de::DeserializeOwned};
 
-use super::BoxError;
+use super::{
+    BoxError,
+    nested_options::{self, Input, Restoring},
+};
 
 /// A longer value gets a decoder of its own, so that no thread keeps large buffers.
 const REUSE_LEN_MAX: usize = 16 << 10;
@@ -30,8 +33,15 @@ thread_local! {
 }
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], depth_max: usize) -> Result<T, BoxError> {
+    if nested_options::may_occur_in(bytes) {
+        let rest = Cell::new(bytes);
+        let input = Input(&rest);
+        let mut decoder = Deserializer::new(input).with_human_readable();
+        return decode_all(&mut decoder, depth_max, |it| T::deserialize(Restoring::new(it, input)));
+    }
     if bytes.len() > REUSE_LEN_MAX {
-        return decode_all(&mut Deserializer::new(bytes).with_human_readable(), depth_max);
+        let mut decoder = Deserializer::new(bytes).with_human_readable();
+        return decode_all(&mut decoder, depth_max, |it| T::deserialize(it));
     }
     let idle = IDLE.try_with(Cell::take).ok().flatten();
     let mut decoder =
@@ -39,20 +49,21 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], depth_max: usize) -> Res
     let input = decoder.get_mut();
     input.set_position(0);
     bytes.clone_into(input.get_mut());
-    let value = decode_all(&mut decoder, depth_max)?;
+    let value = decode_all(&mut decoder, depth_max, |it| T::deserialize(it))?;
     // This fails only while the thread exits.
     let _ = IDLE.try_with(|idle| idle.set(Some(decoder)));
     Ok(value)
 }
 
 /// Decodes one value, which must end the input.
-fn decode_all<T: DeserializeOwned>(
-    decoder: &mut Decoder<impl std::io::Read>,
+fn decode_all<T, R: std::io::Read>(
+    decoder: &mut Decoder<R>,
     depth_max: usize,
+    decode_value: impl FnOnce(&mut Decoder<R>) -> Result<T, Error>,
 ) -> Result<T, BoxError> {
     // The decoder's limit is exclusive.
     decoder.set_max_depth(depth_max + 1);
-    let value = T::deserialize(&mut *decoder)?;
+    let value = decode_value(decoder)?;
     match u8::deserialize(decoder) {
         Err(Error::InvalidMarkerRead(_)) => Ok(value),
         _ => Err("unexpected bytes follow the value".into()),

@@ -9,7 +9,7 @@ use std::{
 
 use hardlog::fs::sim::SimFs;
 use hardlog_openraft::{
-    Bincode, Codec, Error, MessagePack, ValueKind, v0_9,
+    Bincode, BoxError, Codec, Error, MessagePack, ValueKind, v0_9,
     v0_10::{Codecs, LogStore},
 };
 use openraft::{
@@ -18,7 +18,7 @@ use openraft::{
     storage::{IOFlushed, RaftLogStorage},
     type_config::alias::{EntryOf, VoteOf},
 };
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
     log::id,
@@ -47,6 +47,7 @@ enum Command {
 #[serde(tag = "op")]
 enum Tagged {
     Route { to: BTreeMap<u64, IpAddr> },
+    Update { name: Option<Option<String>>, value: Option<serde_json::Value> },
 }
 
 impl fmt::Display for Command {
@@ -58,8 +59,9 @@ impl fmt::Display for Command {
 openraft::declare_raft_types!(C: D = Command, R = ());
 openraft09::declare_raft_types!(Config09: D = Command, R = ());
 
-fn commands() -> [Command; 4] {
+fn commands() -> [Command; 5] {
     [
+        Command::Tagged(Tagged::Update { name: Some(None), value: Some(serde_json::Value::Null) }),
         Command::Put { ttl: None },
         Command::Tagged(Tagged::Route { to: [(1, [127, 0, 0, 1].into())].into() }),
         Command::Flat { rest: [("a".to_owned(), 1)].into() },
@@ -169,6 +171,65 @@ fn the_message_pack_format_is_stable_and_strict() {
     assert!(<MessagePack as Codec<String>>::decode(b"\xdb\xff\xff\xff\xff").is_err());
 }
 
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Newtype(Option<Option<()>>);
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+enum Shape {
+    Unit,
+    Newtype(Option<Newtype>),
+    Tuple(Option<Newtype>, i64, f32),
+    Struct { keyed: BTreeMap<Option<()>, Option<Newtype>>, text: Option<String> },
+    Flat(Flat),
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Flat {
+    #[serde(flatten)]
+    rest: BTreeMap<String, Option<Newtype>>,
+}
+
+#[test]
+fn message_pack_preserves_nested_options_in_every_position() {
+    type Value = (Vec<Option<Shape>>, [u16; 2], u128);
+    let decode = <MessagePack as Codec<Value>>::decode;
+    let inner = [None, Some(None), Some(Some(()))].map(|it| Some(Newtype(it)));
+    for option in inner.into_iter().chain([None]) {
+        let keyed = [(None, option.clone()), (Some(()), None)].into();
+        let shapes = [
+            Shape::Unit,
+            Shape::Newtype(option.clone()),
+            Shape::Tuple(option.clone(), i64::MIN, 0.5),
+            Shape::Struct { keyed, text: Some("text".to_owned()) },
+            Shape::Flat(Flat { rest: [("key".to_owned(), option)].into() }),
+        ];
+        // The first number has the bytes with which a nested option starts.
+        let value = (shapes.map(Some).to_vec(), [0xD453, 1], u128::MAX);
+        let bytes = MessagePack::encode(&value).unwrap();
+        assert_eq!(decode(&bytes).unwrap(), value);
+        assert!((0..bytes.len()).all(|len| decode(&bytes[..len]).is_err()));
+        assert!(decode(&[&bytes[..], &[0]].concat()).is_err());
+    }
+    let stored = MessagePack::encode(&[None, Some(None), Some(Some(7))]).unwrap();
+    assert_eq!(stored, b"\x93\xc0\xd4\x53\x01\x07");
+    // Earlier releases, which use rmp-serde alone, must not misread it.
+    assert!(rmp_serde::from_slice::<[Option<Option<u8>>; 3]>(&stored).is_err());
+    assert!(rmp_serde::from_slice::<[Option<serde_json::Value>; 3]>(&stored).is_err());
+}
+
+/// Decodes `Some(None)` and `Some(())` as `None`.
+struct Json;
+
+impl<T: Serialize + DeserializeOwned> Codec<T> for Json {
+    fn encode(value: &T) -> Result<Vec<u8>, BoxError> {
+        Ok(serde_json::to_vec(value)?)
+    }
+
+    fn decode(bytes: &[u8]) -> Result<T, BoxError> {
+        Ok(serde_json::from_slice(bytes)?)
+    }
+}
+
 #[test]
 fn a_command_that_the_codec_would_change_fails_the_check_and_a_migration() {
     let patch = |value| Command::Patch((0..50).map(|key| (key, value)).collect());
@@ -179,8 +240,9 @@ fn a_command_that_the_codec_would_change_fails_the_check_and_a_migration() {
         (Command::Remove((0..50).collect()), true),
     ] {
         LogStore::<C, Bincode>::check(&command).unwrap();
-        assert_eq!(LogStore::<C, MessagePack>::check(&command).is_ok(), is_preserved);
-        assert_eq!(v0_9::LogStore::<Config09, MessagePack>::check(&command).is_ok(), is_preserved);
+        LogStore::<C, MessagePack>::check(&command).unwrap();
+        assert_eq!(LogStore::<C, Json>::check(&command).is_ok(), is_preserved);
+        assert_eq!(v0_9::LogStore::<Config09, Json>::check(&command).is_ok(), is_preserved);
 
         let disk = SimFs::new(1);
         append::<Bincode>(&disk, &command).unwrap();
@@ -189,8 +251,8 @@ fn a_command_that_the_codec_would_change_fails_the_check_and_a_migration() {
         let mut old = LogStore::<C>::inline(open(&disk.kill_image()));
         let mut old_09 = v0_9::LogStore::<Config09>::inline(open(&disk));
         let results = [
-            now(LogStore::<C, MessagePack>::migrate(&mut old, &targets[0], options())),
-            now(v0_9::LogStore::<_, MessagePack>::migrate(&mut old_09, &targets[1], options())),
+            now(LogStore::<C, Json>::migrate(&mut old, &targets[0], options())),
+            now(v0_9::LogStore::<_, Json>::migrate(&mut old_09, &targets[1], options())),
         ];
         assert_eq!(targets.map(|target| target.exists()), [is_preserved; 2], "{results:?}");
         for error in results.into_iter().filter_map(Result::err) {
