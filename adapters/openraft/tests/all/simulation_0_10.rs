@@ -25,7 +25,7 @@ use openraft::{
     network::RPCOption,
     raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse},
     rt::deterministic_rng::DeterministicRng,
-    storage::{IOFlushed, RaftLogStorage, RaftLogStorageExt, Snapshot},
+    storage::{IOFlushed, RaftLogStorage, RaftLogStorageExt, RaftStateMachine, Snapshot},
     type_config::alias::{EntryOf, LogIdOf, SnapshotOf, VoteOf},
 };
 use tokio::task::JoinHandle;
@@ -39,7 +39,7 @@ use crate::app::Advanced;
 /// Whether a restarted leader resumes its term, so that the store may have to demote its vote.
 const RESUMES_TERMS: bool = false;
 const QUICK_SEED_COUNT: u64 = 2;
-const FULL_SEED_COUNT: u64 = 28;
+const FULL_SEED_COUNT: u64 = 21;
 /// A leader sends an entry while its own sync is still in progress.
 const SENDS_BEFORE_SYNC: bool = true;
 
@@ -70,7 +70,7 @@ fn spawn<F: Future<Output: Send> + Send + 'static>(future: F) -> JoinHandle<F::O
 /// A node draws a new timeout for each election, so all nodes keep the default range.
 fn vary_timeouts(_: &mut Config, _: usize) {}
 
-fn vary_options(config: &mut Config, rng: &mut Rng) {
+fn vary_options(config: &mut Config, rng: &mut Rng, _has_large_state: bool) {
     // Fewer heartbeats and ticks make a run much faster.
     config.heartbeat_interval *= 2;
     let mut flag = || [None, Some(false), Some(true)][rng.below(3)];
@@ -100,7 +100,12 @@ async fn truncate_after(store: &mut impl RaftLogStorage<C>, last: LogId) {
     store.truncate_after(Some(last)).await.unwrap();
 }
 
-async fn read_vote(store: &mut LogStore<C>) -> Option<Vote> {
+async fn apply(machine: &mut impl RaftStateMachine<C>, entries: Vec<Entry>) {
+    let entries = entries.into_iter().map(|entry| Ok((entry, None)));
+    machine.apply(futures_util::stream::iter(entries)).await.unwrap();
+}
+
+async fn read_vote(store: &mut impl RaftLogStorage<C>) -> Option<Vote> {
     store.get_log_reader().await.read_vote().await.unwrap()
 }
 

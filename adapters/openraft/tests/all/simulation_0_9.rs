@@ -25,7 +25,7 @@ use openraft09::{
         AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest,
         InstallSnapshotResponse, VoteRequest, VoteResponse,
     },
-    storage::{LogFlushed, RaftLogStorage, RaftLogStorageExt},
+    storage::{LogFlushed, RaftLogStorage, RaftLogStorageExt, RaftStateMachine},
 };
 use tokio::spawn;
 
@@ -37,8 +37,8 @@ use crate::app::Config09 as C;
 
 /// Whether a restarted leader resumes its term, so that the store may have to demote its vote.
 const RESUMES_TERMS: bool = true;
-const QUICK_SEED_COUNT: u64 = 8;
-const FULL_SEED_COUNT: u64 = 100;
+const QUICK_SEED_COUNT: u64 = 4;
+const FULL_SEED_COUNT: u64 = 75;
 /// A leader waits for the sync of an entry before it sends the entry.
 const SENDS_BEFORE_SYNC: bool = false;
 
@@ -63,8 +63,9 @@ fn vary_timeouts(config: &mut Config, rank: usize) {
     config.election_timeout_max = config.election_timeout_min + 1;
 }
 
-fn vary_options(config: &mut Config, rng: &mut Rng) {
-    config.snapshot_max_chunk_size = [16, config.snapshot_max_chunk_size][rng.below(2)];
+fn vary_options(config: &mut Config, rng: &mut Rng, has_large_state: bool) {
+    let chunk_len = if has_large_state { 16 << 10 } else { 16 };
+    config.snapshot_max_chunk_size = [chunk_len, config.snapshot_max_chunk_size][rng.below(2)];
     config.replication_lag_threshold = [2, config.replication_lag_threshold][rng.below(2)];
 }
 
@@ -76,7 +77,11 @@ async fn truncate_after(store: &mut impl RaftLogStorage<C>, last: LogId) {
     store.truncate(LogId { index: last.index + 1, ..last }).await.unwrap();
 }
 
-async fn read_vote(store: &mut LogStore<C>) -> Option<Vote> {
+async fn apply(machine: &mut impl RaftStateMachine<C>, entries: Vec<Entry>) {
+    machine.apply(entries).await.unwrap();
+}
+
+async fn read_vote(store: &mut impl RaftLogStorage<C>) -> Option<Vote> {
     store.read_vote().await.unwrap()
 }
 

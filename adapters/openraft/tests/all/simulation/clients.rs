@@ -8,29 +8,47 @@ use std::{
 
 use hardlog_openraft::App;
 
-use super::{BasicNode, Counts, Entry, EntryPayload, Server, ensure_linearizable};
+use super::{
+    BasicNode, Counts, Entry, EntryPayload, Server, ensure_linearizable, storage::SEGMENT_LEN,
+};
 
 /// Long enough to span several sectors, so that a power cut can tear it.
 pub(super) const COMMAND_LEN: usize = 1100;
 
-/// The numbers of the applied writes. The response to a write is the new length.
+/// Fits a batch. A few such commands fill a segment, and make the state larger than one.
+pub(super) const LARGE_COMMAND_LEN: usize = SEGMENT_LEN / 4;
+
+/// The replicated state. The response to a write is the number of writes so far.
 #[derive(Clone, Default)]
-pub(crate) struct Writes(pub(super) Vec<u64>);
+pub(crate) struct Writes {
+    pub(super) numbers: Vec<u64>,
+    /// The total length of the large commands, which a snapshot contains as padding.
+    padding_len: usize,
+    /// The entries that were applied since the state was restored.
+    pub(super) recent: Vec<Entry>,
+}
 
 impl App<Entry, usize> for Writes {
     fn apply(&mut self, entry: &Entry) -> usize {
         if let EntryPayload::Normal(command) = &entry.payload {
-            self.0.push(command.split_once(' ').unwrap().0.parse().unwrap());
+            self.numbers.push(command.split_once(' ').unwrap().0.parse().unwrap());
+            if command.len() >= LARGE_COMMAND_LEN {
+                self.padding_len += command.len();
+            }
         }
-        self.0.len()
+        self.recent.push(entry.clone());
+        self.numbers.len()
     }
 
     fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
-        out.write_all(&serde_json::to_vec(&self.0)?)
+        write!(out, "{}\n{}", serde_json::to_string(&self.numbers)?, "x".repeat(self.padding_len))
     }
 
     fn read_from(input: &mut dyn Read) -> io::Result<Self> {
-        Ok(Self(serde_json::from_str(&io::read_to_string(input)?)?))
+        let text = io::read_to_string(input)?;
+        let (numbers, padding) = text.split_once('\n').unwrap();
+        let numbers = serde_json::from_str(numbers)?;
+        Ok(Self { numbers, padding_len: padding.len(), recent: Vec::new() })
     }
 }
 
@@ -48,7 +66,7 @@ pub(super) struct History {
 
 impl History {
     pub(super) fn observe(&mut self, server: &Server) {
-        let state = &server.writes.read().unwrap().0;
+        let state = &server.writes.read().unwrap().numbers;
         let common_len = state.len().min(self.longest.len());
         if state[..common_len] == self.longest[..common_len] {
             self.longest.extend(&state[common_len..]);
@@ -71,10 +89,14 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) async fn write(self) {
+        self.write_with_len(COMMAND_LEN).await;
+    }
+
+    pub(super) async fn write_with_len(self, command_len: usize) {
         let earlier_len = self.history().acknowledged_len;
         self.history().started_count += 1;
         let number = self.history().started_count;
-        let command = format!("{number} {}", "x".repeat(COMMAND_LEN));
+        let command = format!("{number} {}", "x".repeat(command_len));
         let Ok(response) = self.server.raft.client_write(command).await else { return };
         let len = response.data;
         let mut history = self.history();
@@ -84,6 +106,7 @@ impl Client {
         }
         history.acknowledged_len = history.acknowledged_len.max(len);
         history.counts.writes += 1;
+        history.counts.large_writes += u64::from(command_len == LARGE_COMMAND_LEN);
     }
 
     pub(super) async fn read(self) {

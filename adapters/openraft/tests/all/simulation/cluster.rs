@@ -12,11 +12,13 @@ use hardlog_adapter_core::recovery::DEFAULT_GRACE_PERIOD;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    BasicNode, Config, Counts, Link, SENDS_BEFORE_SYNC, Server, SnapshotPolicy,
+    BasicNode, Config, Counts, Link, MemoryLog, SENDS_BEFORE_SYNC, Server, SnapshotPolicy,
     clients::{Client, History},
     network::Network,
-    server::{Mode, Storage},
-    spawn, vary_options, vary_timeouts,
+    server::Mode,
+    spawn,
+    storage::Storage,
+    vary_options, vary_timeouts,
 };
 
 pub(super) const IDS: RangeInclusive<u64> = 1..=5;
@@ -32,6 +34,8 @@ pub(super) struct Cluster {
     pub(super) mode: Mode,
     config: Config,
     pub(super) has_snapshots: bool,
+    /// Whether the faults include large commands and full disks.
+    pub(super) has_large_state: bool,
     /// Orders the election timeouts.
     ranks: Vec<u64>,
     /// The node that starts without `enable_elect`.
@@ -48,10 +52,17 @@ impl Cluster {
         let mut rng = Rng::new(seed);
         // With delayed syncs, a snapshot would be written by a worker thread.
         let has_delayed_syncs = SENDS_BEFORE_SYNC && rng.below(3) == 0;
-        let config = random_config(&mut rng, !has_delayed_syncs);
-        let has_own_machine = mode != Mode::Control && seed % 3 == 1;
-        let storage =
-            |id| (id, Storage::new(seed.wrapping_mul(8) + id, has_delayed_syncs, has_own_machine));
+        let has_large_state = !has_delayed_syncs && rng.below(2) == 0;
+        let config = random_config(&mut rng, !has_delayed_syncs, has_large_state);
+        let has_own_machine = rng.below(2) == 0;
+        // Each node is then migrated when it first stops. Snapshots are not part of a migration.
+        let starts_in_memory = has_own_machine && rng.below(4) == 0;
+        let storage = |id| {
+            let mut storage =
+                Storage::new(seed.wrapping_mul(8) + id, has_delayed_syncs, has_own_machine);
+            storage.memory = (starts_in_memory || mode == Mode::Control).then(MemoryLog::default);
+            (id, storage)
+        };
         let network = Network { rng: Rng::new(rng.next_u64()), ..Network::default() };
         // Without real data loss, even a node that never waits must be safe.
         let grace_period = match rng.below(8) {
@@ -65,6 +76,7 @@ impl Cluster {
             mode,
             config,
             has_snapshots: !has_delayed_syncs,
+            has_large_state,
             ranks: IDS.collect(),
             passive: None,
             grace_period,
@@ -126,7 +138,10 @@ impl Cluster {
                 self.network().servers.insert(id, server);
             }
             Err(_) if self.storages[&id].is_without_power() => self.cut_power(id).await,
-            Err(error) => panic!("node {id} does not start: {error}"),
+            Err(error) => {
+                self.assert_full(id, &error.to_string());
+                self.cut_power(id).await;
+            }
         }
     }
 
@@ -137,33 +152,44 @@ impl Cluster {
             self.assert_running(server).await;
         }
         let storage = self.storages.get_mut(&id).unwrap();
-        if self.mode != Mode::Control {
-            storage.cut_power(&mut rng);
-            if let Some(server) = server {
-                drop(spawn(async move { server.raft.shutdown().await.is_ok() }));
+        if let Some(server) = server {
+            if storage.memory.is_some() {
+                server.raft.shutdown().await.unwrap();
+                // The state machine outlives the shutdown, and may still be storing a snapshot.
+                sleep(Duration::from_millis(1)).await;
             }
-        } else if let Some(server) = server {
-            server.raft.shutdown().await.unwrap();
-            // The state machine outlives the shutdown, and may still be storing a snapshot.
-            sleep(Duration::from_millis(1)).await;
-            storage.disk = storage.disk.kill_image();
+            storage.flush_machine(&server.writes.read().unwrap(), &mut rng);
+            drop(spawn(async move { server.raft.shutdown().await.is_ok() }));
         }
+        storage.cut_power(&mut rng);
+        let is_ahead = !storage.flushed.is_empty();
+        let is_migrated = self.mode != Mode::Control && storage.migrate(rng.next_u64()).await;
+        let counts = &mut self.history().counts;
+        counts.machines_past_snapshot += u64::from(is_ahead);
+        counts.migrations += u64::from(is_migrated);
     }
 
-    /// Only a power cut may stop a node.
+    /// Only a power cut or a full disk may stop a node.
     async fn assert_running(&self, server: &Server) {
-        if let Err(error) = server.members().await {
-            let id = server.id;
-            assert!(self.storages[&id].is_without_power(), "node {id} stopped: {error}");
+        if let Err(error) = server.members().await
+            && !self.storages[&server.id].is_without_power()
+        {
+            self.assert_full(server.id, &error.to_string());
         }
     }
 
-    /// Lets one step pass, stops the nodes that have lost power, and checks the history.
+    fn assert_full(&self, id: u64, error: &str) {
+        assert!(self.storages[&id].is_full, "node {id} does not run: {error}");
+        self.history().counts.stops_on_full_disks += 1;
+    }
+
+    /// Lets one step pass, stops the nodes that have lost power or failed, and checks the history.
     pub(super) async fn step(&mut self) {
         sleep(STEP).await;
         for server in self.servers() {
             self.history().observe(&server);
-            if self.storages[&server.id].is_without_power() {
+            let storage = &self.storages[&server.id];
+            if storage.is_without_power() || (storage.is_full && server.members().await.is_err()) {
                 self.cut_power(server.id).await;
             }
         }
@@ -211,12 +237,15 @@ impl Cluster {
         members.all(|server| server.applied_len() >= needed && !server.is_recovering())
     }
 
-    /// Restarts all nodes with `Raft::new`, and returns whether they catch up.
-    pub(super) async fn catches_up_without_node(&mut self) -> bool {
+    /// Restarts all nodes with their current logs in another mode, and returns whether they catch up.
+    pub(super) async fn catches_up_as(&mut self, mode: Mode) -> bool {
         for id in IDS {
             self.cut_power(id).await;
+            if mode == Mode::Control {
+                self.storages.get_mut(&id).unwrap().move_to_memory(self.passive == Some(id)).await;
+            }
         }
-        self.mode = Mode::Bare;
+        self.mode = mode;
         self.catches_up().await
     }
 
@@ -230,7 +259,7 @@ impl Cluster {
 }
 
 /// A quarter of the seeds keep openraft's defaults.
-fn random_config(rng: &mut Rng, has_snapshots: bool) -> Config {
+fn random_config(rng: &mut Rng, has_snapshots: bool, has_large_state: bool) -> Config {
     let mut config = Config::default();
     if rng.below(4) == 0 {
         return config;
@@ -242,6 +271,6 @@ fn random_config(rng: &mut Rng, has_snapshots: bool) -> Config {
         1.. if has_snapshots => SnapshotPolicy::LogsSinceLast(4 + rng.below(12) as u64),
         _ => SnapshotPolicy::Never,
     };
-    vary_options(&mut config, rng);
+    vary_options(&mut config, rng, has_large_state);
     config
 }

@@ -1,13 +1,13 @@
 //! The faults of one run, and the requests that the clients send meanwhile.
 
-use std::{collections::BTreeSet, ops::Range};
+use std::{collections::BTreeSet, ops::Range, time::Duration};
 
 use hardlog::fs::sim::Call;
+use tokio::time::sleep;
 
 use super::{
-    clients::COMMAND_LEN,
+    clients::{COMMAND_LEN, LARGE_COMMAND_LEN},
     cluster::{Cluster, IDS},
-    server::Mode,
     spawn,
 };
 
@@ -19,6 +19,10 @@ const LAST_PAUSE_STEPS: Range<usize> = 2..12;
 const POWER_CUT_STEPS: Range<usize> = 2..3;
 /// The steps between the starts of two nodes.
 const START_STEPS: Range<usize> = 0..5;
+/// Together these commands are larger than two segments.
+const LARGE_COMMAND_COUNT: usize = 9;
+/// The time in which a membership change completes, with the additions of its learners.
+const CHANGE_MS_MAX: usize = 90;
 
 impl Cluster {
     pub(super) async fn inject_faults(&mut self) {
@@ -33,13 +37,16 @@ impl Cluster {
             self.wait_for_leader().await;
         }
         self.serve(LAST_PAUSE_STEPS).await;
+        if self.rng.below(3) == 0 {
+            return self.restart_retiring_leader().await;
+        }
         let count = [2, 5, 5, 5][self.rng.below(4)];
         self.cut_power_of(count).await;
         self.start_some(IDS.count()).await;
     }
 
     async fn inject_fault(&mut self) {
-        match self.rng.below(12) {
+        match self.rng.below(if self.has_large_state { 16 } else { 12 }) {
             0..4 => {
                 let count = [1, 2, 3, 5, 5][self.rng.below(5)];
                 self.cut_power_of(count).await;
@@ -53,8 +60,50 @@ impl Cluster {
             6 => self.network().separated = self.leader().await.into_iter().collect(),
             7 => self.network().is_lossy ^= true,
             8 => self.take_snapshots().await,
-            _ => self.change_membership().await,
+            9..12 => self.change_membership(None).await,
+            12 => self.grow_state().await,
+            _ => self.fill_disks().await,
         }
+    }
+
+    async fn grow_state(&mut self) {
+        for _ in 0..LARGE_COMMAND_COUNT {
+            for client in self.leaders().await {
+                drop(spawn(client.write_with_len(LARGE_COMMAND_LEN)));
+            }
+            self.step().await;
+        }
+    }
+
+    /// Some nodes run out of space, and are restarted both before and after it is freed.
+    async fn fill_disks(&mut self) {
+        let count = [1, 2, 5][self.rng.below(3)];
+        let is_for_snapshots = self.rng.below(2) == 0;
+        for id in self.random_ids(count) {
+            self.storages.get_mut(&id).unwrap().fill(is_for_snapshots);
+        }
+        self.grow_state().await;
+        self.take_snapshots().await;
+        self.serve(LAST_PAUSE_STEPS).await;
+        self.start_some(IDS.count()).await;
+        self.storages.values().for_each(|storage| storage.free_space());
+        self.step().await;
+        self.storages.values_mut().for_each(|storage| storage.is_full = false);
+        self.start_some(IDS.count()).await;
+    }
+
+    /// The leader gives up its vote, but is cut off at some stage of the change and then restarts.
+    async fn restart_retiring_leader(&mut self) {
+        let leader = self.leader().await;
+        self.change_membership(leader).await;
+        sleep(Duration::from_millis(self.rng.below(CHANGE_MS_MAX) as u64)).await;
+        self.network().separated = leader.into_iter().collect();
+        self.step().await;
+        let is_total = self.rng.below(2) == 0;
+        for id in IDS.filter(|id| is_total || leader == Some(*id)) {
+            self.cut_power(id).await;
+        }
+        self.start_some(IDS.count()).await;
     }
 
     /// Sends requests to the leaders for a random number of steps.
@@ -131,7 +180,7 @@ impl Cluster {
     fn schedule_power_cut(&self, id: u64, ops: Option<u64>) {
         let disk = &self.storages[&id].disk;
         match ops {
-            _ if self.mode == Mode::Control => {}
+            _ if self.storages[&id].memory.is_some() => {}
             Some(ops) => disk.cut_at(disk.ops() + ops),
             None => disk.on_step(|disk, step| {
                 if step.call == Call::Write && step.len >= COMMAND_LEN as u64 {
@@ -162,9 +211,11 @@ impl Cluster {
         }
     }
 
-    async fn change_membership(&mut self) {
+    async fn change_membership(&mut self, excluded: Option<u64>) {
         let count = [1, 2, 3, 3, 3, 4, 5][self.rng.below(7)];
-        let voters: BTreeSet<_> = self.random_ids(count).into_iter().collect();
+        let candidates = self.random_ids(IDS.count()).into_iter();
+        let voters: BTreeSet<_> =
+            candidates.filter(|id| Some(*id) != excluded).take(count).collect();
         let retain = self.rng.below(2) == 0;
         for client in self.leaders().await {
             drop(spawn(client.change_membership(voters.clone(), retain)));

@@ -1,18 +1,20 @@
-//! A differential simulation of `Node`, on simulated disks and in virtual time. The parent module
-//! supplies the types of one openraft version.
+//! A differential simulation of the plain store and of `Node`, on simulated disks and in virtual
+//! time. The parent module supplies the types of one openraft version.
 //!
-//! Each seed mixes power cuts, partitions, lost and delayed messages, start orders, snapshots and
-//! membership changes, under its own options of openraft. No disk loses synced data. All nodes must
-//! apply the same writes, an acknowledged write must keep its position, and a read must see every
-//! write that was acknowledged before it began. Every fourth seed passes the `LogStore` straight to
-//! `Raft::new`, and checks only these rules. In every third, the state machine has its own disk.
+//! Each seed mixes power cuts, full disks, partitions, lost and delayed messages, start orders,
+//! snapshots, membership changes and retiring leaders, under its own options of openraft. In half of
+//! the seeds, the state machine has its own disk, and restarts behind or ahead of the log. Some of
+//! those migrate their nodes one by one. No disk loses synced data. All nodes must apply the same
+//! writes, an acknowledged write must keep its position, and a read must see every write that was
+//! acknowledged before it began.
 //!
 //! Once the faults and the grace period have ended, every member must catch up. The control is the
 //! same seed on the plain library, with a log in memory that loses nothing. openraft itself can
 //! stall, for example if the only electable voter does not campaign, and the two runs may elect
-//! different leaders. A stall is therefore a failure if the control catches up and `Raft::new` also
-//! does so on the stalled disks. This excuses one real difference: a former leader without
-//! `enable_elect` resumes its term on the control, but a `LogStore` makes it stand for election.
+//! different leaders. A stall is therefore a failure if the control catches up, and the stalled logs
+//! also do so without `Node` or after they are moved to memory. This excuses one real difference: a
+//! former leader without `enable_elect` resumes its term on the control, but a `LogStore` makes it
+//! stand for election.
 //!
 //! The logs have no background threads, and the timeouts derive from the seed. A seed usually
 //! repeats, but a failure may need several attempts, above all in the third of the seeds for 0.10
@@ -27,6 +29,7 @@ mod cluster;
 mod faults;
 mod network;
 mod server;
+mod storage;
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
@@ -42,10 +45,10 @@ use super::*;
 
 /// The control runs for one seed in this many, and for every seed that stalls.
 const CONTROL_INTERVAL: u64 = 4;
-/// One seed in this many runs without `Node`.
-const BARE_INTERVAL: u64 = 4;
 /// The number of seeds from which the counts are meaningful.
 const COVERAGE_SEEDS_MIN: u64 = 20;
+/// The same for the situations that only some seeds have.
+const RARE_COVERAGE_SEEDS_MIN: u64 = 50;
 
 /// Shows that the seeds reach the situations that they are meant to test.
 #[derive(Clone, Copy, Debug, Default)]
@@ -55,6 +58,11 @@ struct Counts {
     recoveries: u64,
     snapshot_transfers: u64,
     membership_changes: u64,
+    large_writes: u64,
+    stops_on_full_disks: u64,
+    migrations: u64,
+    /// The stops after which a state machine has applied more than its snapshot.
+    machines_past_snapshot: u64,
 }
 
 #[derive(Debug, Default)]
@@ -69,10 +77,10 @@ struct Totals {
 /// How a run ended.
 enum Outcome {
     CaughtUp,
-    /// The plain library does not catch up on these disks either.
+    /// The plain library does not catch up with these logs either.
     LibraryStall,
     /// Holds a description of the nodes.
-    NodeStall(String),
+    AdapterStall(String),
 }
 
 #[expect(clippy::print_stdout, reason = "shows the stalls that do not fail the test")]
@@ -84,9 +92,10 @@ fn run(seed: u64, mode: Mode, counts: &mut Counts) -> Outcome {
         if !cluster.catches_up().await {
             let stalled = cluster.describe().await;
             println!("{mode:?} stalled:\n{stalled}");
-            let is_node_at_fault = mode == Mode::Node && cluster.catches_up_without_node().await;
+            let is_at_fault = (mode == Mode::Node && cluster.catches_up_as(Mode::Plain).await)
+                || (mode != Mode::Control && cluster.catches_up_as(Mode::Control).await);
             outcome =
-                if is_node_at_fault { Outcome::NodeStall(stalled) } else { Outcome::LibraryStall };
+                if is_at_fault { Outcome::AdapterStall(stalled) } else { Outcome::LibraryStall };
         }
         *counts = cluster.counts();
         outcome
@@ -95,8 +104,7 @@ fn run(seed: u64, mode: Mode, counts: &mut Counts) -> Outcome {
     builder.enable_time().start_paused(true).build().unwrap().block_on(with_seed(seed, history))
 }
 
-fn check_seed(seed: u64, totals: &mut Totals) {
-    let mode = if seed.is_multiple_of(BARE_INTERVAL) { Mode::Bare } else { Mode::Node };
+fn check_seed(seed: u64, mode: Mode, totals: &mut Totals) {
     let outcome = run(seed, mode, &mut totals.counts);
     if matches!(outcome, Outcome::CaughtUp) && seed % CONTROL_INTERVAL != 1 {
         return;
@@ -107,21 +115,31 @@ fn check_seed(seed: u64, totals: &mut Totals) {
     totals.control_stalls += u64::from(!is_control_live);
     match outcome {
         Outcome::CaughtUp => {}
-        Outcome::NodeStall(nodes) if is_control_live => {
+        Outcome::AdapterStall(nodes) if is_control_live => {
             panic!("only the plain library catches up from\n{nodes}")
         }
-        Outcome::NodeStall(_) | Outcome::LibraryStall => totals.library_stalls += 1,
+        Outcome::AdapterStall(_) | Outcome::LibraryStall => totals.library_stalls += 1,
     }
 }
 
 #[test]
 fn a_node_is_as_safe_and_as_available_as_the_plain_library() {
+    check_seeds(Mode::Node);
+}
+
+#[test]
+fn the_plain_store_is_as_safe_and_as_available_as_a_synced_one() {
+    check_seeds(Mode::Plain);
+}
+
+#[expect(clippy::print_stdout, reason = "names the seed that fails")]
+fn check_seeds(mode: Mode) {
     let first = setting("HARDLOG_SEED", 1);
     let count = setting("HARDLOG_ROUNDS", budget(QUICK_SEED_COUNT, FULL_SEED_COUNT));
     let mut totals = Totals::default();
     for seed in first..first + count {
         println!("seed {seed}");
-        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| check_seed(seed, &mut totals))) {
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| check_seed(seed, mode, &mut totals))) {
             println!(
                 "seed {seed} failed; rerun it with: HARDLOG_SEED={seed} HARDLOG_ROUNDS=1 \
                  cargo test -p hardlog-openraft --test all {}",
@@ -137,8 +155,13 @@ fn a_node_is_as_safe_and_as_available_as_the_plain_library() {
     if count >= COVERAGE_SEEDS_MIN {
         let counts = totals.counts;
         assert!(counts.writes > count * 5 && counts.reads > count * 5, "{totals:?}");
-        assert!(counts.recoveries > count / 2, "{totals:?}");
+        assert!(mode == Mode::Plain || counts.recoveries > count / 2, "{totals:?}");
         assert!(counts.snapshot_transfers > count / 10, "{totals:?}");
         assert!(counts.membership_changes > count / 5, "{totals:?}");
+    }
+    if count >= RARE_COVERAGE_SEEDS_MIN {
+        let counts = totals.counts;
+        assert!(counts.large_writes.min(counts.machines_past_snapshot) > count / 2, "{totals:?}");
+        assert!(counts.stops_on_full_disks.min(counts.migrations) > 0, "{totals:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! One running node of the simulation, and the storage that outlives it.
+//! One running node of the simulation.
 
 use std::{
     error::Error,
@@ -7,21 +7,17 @@ use std::{
 };
 
 use hardlog::{
-    Log, Options, SnapshotStore,
-    fs::{
-        Fs,
-        sim::{Model, Rng, SimFs, is_power_off},
-    },
+    SnapshotStore,
+    fs::{Fs, sim::SimFs},
 };
-use hardlog_openraft::{MessagePack, SharedLog};
+use hardlog_openraft::SharedLog;
 use tokio::time::sleep;
 
-use super::{C, Config, Link, LogStore, MemoryLog, Node, Raft, StateMachine, Writes, spawn};
+use super::{
+    Config, Link, Node, Raft, RaftStateMachine, StateMachine, Writes, apply, spawn,
+    storage::{Storage, Store},
+};
 
-/// Small segments force rotations.
-const SEGMENT_LEN: u64 = 32 << 10;
-/// Holds a whole run, because a rotation with delayed syncs would use a worker thread.
-const LARGE_SEGMENT_LEN: u64 = 512 << 10;
 const SYNC_DELAY: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,65 +25,9 @@ pub(super) enum Mode {
     /// `Node::start` on a `LogStore`.
     Node,
     /// `Raft::new` on a `LogStore`.
-    Bare,
-    /// `Raft::new` on a `MemoryLog`. The disk holds only the snapshots, and loses nothing.
+    Plain,
+    /// `Raft::new` on a `MemoryLog`.
     Control,
-}
-
-pub(super) struct Storage {
-    pub(super) disk: SimFs,
-    memory: MemoryLog,
-    /// If set, the state machine has this disk, and shares nothing with the log store.
-    machine_disk: Option<SimFs>,
-    /// Whether an append returns before its sync, so that a leader can lose what it has sent.
-    has_delayed_syncs: bool,
-}
-
-impl Storage {
-    pub(super) fn new(seed: u64, has_delayed_syncs: bool, has_own_machine: bool) -> Self {
-        let storage = Self {
-            disk: SimFs::new(seed),
-            memory: MemoryLog::default(),
-            machine_disk: has_own_machine.then(|| SimFs::new(!seed)),
-            has_delayed_syncs,
-        };
-        for disk in storage.machine_disk.iter().chain([&storage.disk]) {
-            Log::create_on(Arc::new(disk.clone()), storage.options()).unwrap().close().unwrap();
-        }
-        storage
-    }
-
-    fn options(&self) -> Options {
-        let len = if self.has_delayed_syncs { LARGE_SEGMENT_LEN } else { SEGMENT_LEN };
-        Options::new().segment_size(len).background(false)
-    }
-
-    fn open(&self, disk: SimFs) -> hardlog::Result<Log> {
-        Ok(Log::open_on(Arc::new(disk), self.options())?.0)
-    }
-
-    pub(super) fn is_without_power(&self) -> bool {
-        self.disk.free_space().is_err_and(|error| is_power_off(&error))
-    }
-
-    /// Replaces the disk with one of the states that a power cut may leave.
-    pub(super) fn cut_power(&mut self, rng: &mut Rng) {
-        let images = self.disk.crash_images(Model::Strict, 6, rng);
-        let mut images: Vec<_> = images.filter(|image| image.harmed.is_none()).collect();
-        // The node's remaining tasks must not acknowledge anything that the image lacks.
-        self.disk.cut_at(0);
-        if let Some(disk) = &mut self.machine_disk {
-            let image = disk.kill_image();
-            std::mem::replace(disk, image).cut_at(0);
-        }
-        rng.shuffle(&mut images);
-        // Few states have a torn write, so prefer those.
-        let is_torn = |disk: &SimFs| self.open(disk.kill_image()).unwrap().maybe_lost().is_some();
-        // An idle disk has at most the two states with and without its last committed id.
-        let tried_count = if images.len() > 2 { 3 } else { 0 };
-        let torn = images.iter().take(tried_count).position(|image| is_torn(&image.fs));
-        self.disk = images.swap_remove(torn.unwrap_or(0)).fs;
-    }
 }
 
 pub(crate) struct Server {
@@ -111,30 +51,32 @@ impl Server {
         let machine_log =
             storage.machine_disk.clone().map(|disk| storage.open(disk)).transpose()?;
         let snapshots = machine_log.as_ref().unwrap_or(&log).snapshots();
-        let machine_store = machine_log.map(LogStore::inline);
-        let has_delayed_syncs = storage.has_delayed_syncs && mode != Mode::Control;
-        let store: LogStore<C, MessagePack> =
-            if has_delayed_syncs { LogStore::new(log) } else { LogStore::inline(log) };
+        let machine_store = machine_log.map(Store::inline);
+        let has_delayed_syncs = storage.has_delayed_syncs && storage.memory.is_none();
+        let store = if has_delayed_syncs { Store::new(log) } else { Store::inline(log) };
         if has_delayed_syncs {
             drop(spawn(sync_periodically(store.log(), storage.disk.clone())));
         }
-        let machine =
+        let mut machine =
             StateMachine::open(machine_store.as_ref().unwrap_or(&store), Writes::default())?;
+        let restored_index = machine.applied_state().await?.0.map(|id| id.index);
+        let flushed = storage.flushed.iter().filter(|it| Some(it.log_id.index) > restored_index);
+        apply(&mut machine, flushed.cloned().collect()).await;
         let writes = machine.app();
         let config = Arc::new(config.validate()?);
         let mut node = None;
-        let raft = match mode {
-            Mode::Node => {
+        let raft = match &storage.memory {
+            Some(memory) => Raft::new(id, config, link, memory.clone(), machine).await?,
+            None if mode == Mode::Node => {
                 Raft::clone(node.insert(Node::start(id, config, link, store, machine).await?))
             }
-            Mode::Bare => Raft::new(id, config, link, store, machine).await?,
-            Mode::Control => Raft::new(id, config, link, storage.memory.clone(), machine).await?,
+            None => Raft::new(id, config, link, store, machine).await?,
         };
         Ok(Arc::new(Self { id, raft, node, writes, snapshots }))
     }
 
     pub(super) fn applied_len(&self) -> usize {
-        self.writes.read().unwrap().0.len()
+        self.writes.read().unwrap().numbers.len()
     }
 
     pub(super) fn is_recovering(&self) -> bool {
