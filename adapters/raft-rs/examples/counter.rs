@@ -132,7 +132,7 @@ const KEPT_ENTRIES: u64 = 1_000;
 
 /// Takes a snapshot if a follower needs one, or if the last one is old. Run it about once a second.
 /// If it fails, for example on a full disk, the node can keep running.
-fn take_snapshot_if_due(node: &mut Node, service: &impl Service) -> Result {
+pub(crate) fn take_snapshot_if_due(node: &mut Node, service: &impl Service) -> Result {
     let applied = node.raft.raft_log.applied;
     let storage = node.mut_store();
     let is_wanted = storage.snapshot_wanted().is_some_and(|index| applied >= index);

@@ -1,11 +1,12 @@
 //! The start-up and the Ready loop of an application with its own `RawNode`, `Storage` and on-disk
-//! state machine. It uses hardlog only for the log.
+//! state machine. It uses hardlog only for the log, and proposes no `ConfChangeV2`.
 
 use hardlog_raft_rs::{
     SharedStorage,
     protobuf::Message as _,
     raft::{
-        self, Config, GetEntriesContext, RaftState, RawNode, Storage, StorageError,
+        self, Config, GetEntriesContext, INVALID_ID, RaftState, RawNode, StateRole, Storage,
+        StorageError,
         eraftpb::{ConfChange, Entry, EntryType, Message, Snapshot, SnapshotMetadata},
     },
     slog::Logger,
@@ -77,6 +78,11 @@ pub(crate) fn process<M: Machine>(
                 }
             }
             node.mut_store().machine.apply(&entry)?;
+        }
+        // raft-rs does not depose a leader that is no longer a voter.
+        if node.raft.state == StateRole::Leader && !node.raft.promotable() {
+            let term = node.raft.term;
+            node.raft.become_follower(term, INVALID_ID);
         }
         node.advance_apply();
     }

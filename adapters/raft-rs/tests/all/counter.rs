@@ -1,7 +1,7 @@
 //! Runs the loop of `examples/counter.rs`, also on a full disk.
 
 #[path = "../../examples/counter.rs"]
-mod program;
+pub(crate) mod program;
 
 use std::io::{Read, Write};
 

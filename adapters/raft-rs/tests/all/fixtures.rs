@@ -1,16 +1,18 @@
 //! Test fixtures: logs on simulated disks, entries, snapshots and a silent logger.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, io, sync::Arc};
 
 use hardlog::{
     Log, Options,
-    fs::{Fs, sim::SimFs},
+    backup::backup,
+    fs::{DiskFs, Fs, sim::SimFs},
 };
 use hardlog_raft_rs::{
-    Error, LogStorage, SharedStorage, Update,
+    Error, LogStorage, SharedStorage, Source, Update, migrate,
     raft::{
-        GetEntriesContext, Storage,
+        self, GetEntriesContext, Storage, StorageError,
         eraftpb::{ConfState, Entry, HardState, Snapshot},
+        storage::MemStorage,
     },
 };
 
@@ -31,6 +33,29 @@ pub(crate) fn open(disk: &SimFs) -> LogStorage {
 
 pub(crate) fn open_shared(disk: &SimFs) -> Result<SharedStorage, Error> {
     SharedStorage::new(Log::open_on(Arc::new(disk.clone()), options())?.0)
+}
+
+/// Gives each founder the migrated log of a store that has two entries, and the founders in neither.
+pub(crate) fn migrate_founders(founders: &[u64], disks: &BTreeMap<u64, SimFs>) {
+    let old = MemStorage::new_with_conf_state(voters(founders));
+    old.wl().append(&[entry(1, 1), with_data(2, 1, "old")]).unwrap();
+    old.wl().set_hardstate(hard_state(1, founders[0], 2));
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path().join("log");
+    migrate(&Source::new(&old, 0), &dir, options()).unwrap();
+    for id in founders {
+        backup(&DiskFs::new(&dir), &disks[id], &mut |_| {}).unwrap();
+    }
+}
+
+/// Whether an error of the adapter, the engine, a snapshot file or raft-rs reports a full disk.
+pub(crate) fn is_full(error: &(dyn std::error::Error + 'static)) -> bool {
+    if let Some(raft::Error::Store(StorageError::Other(source))) = error.downcast_ref() {
+        return is_full(&**source);
+    }
+    error.downcast_ref().is_some_and(Error::is_full)
+        || matches!(error.downcast_ref(), Some(hardlog::Error::Full { .. }))
+        || error.downcast_ref().map(io::Error::kind) == Some(io::ErrorKind::StorageFull)
 }
 
 pub(crate) fn new_storage() -> LogStorage {

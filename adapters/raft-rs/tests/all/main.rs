@@ -6,6 +6,7 @@ mod async_save;
 mod calls;
 mod cluster;
 mod codecs;
+mod control;
 mod counter;
 mod crash;
 mod encryption;

@@ -1,8 +1,9 @@
 //! Simulates the application in `examples/plain`, whose state machine lags and fails.
 //!
-//! Each seed mixes power cuts, full disks, partitions, compactions and new members. As in a migrated
-//! log, the founders are in no entry. All nodes must apply the same entries and know the founders,
-//! and all five must catch up once the faults end.
+//! Each seed mixes power cuts, full disks, partitions, compactions, retiring leaders and new members.
+//! The founders are in no entry, and every second seed starts from migrated logs. All nodes must
+//! apply the same entries and know the founders. All five must catch up once the faults end, unless
+//! the [control](crate::control) stalls too.
 //!
 //! `HARDLOG_SEED` sets the first seed, and `HARDLOG_ROUNDS` their number.
 
@@ -23,22 +24,26 @@ use hardlog::fs::{
     sim::{Model, Rng, SimFs},
 };
 use hardlog_effort::{budget, setting};
-use hardlog_raft_rs::{
-    Error,
-    raft::{
-        Config, SnapshotStatus, StateRole,
-        eraftpb::{ConfChange, Entry, Message, MessageType, Snapshot, SnapshotMetadata},
+use hardlog_raft_rs::raft::{
+    Config, SnapshotStatus, StateRole,
+    eraftpb::{
+        ConfChange, ConfChangeType, Entry, Message, MessageType, Snapshot, SnapshotMetadata,
     },
 };
 
 use self::server::{Machine, Result, Server, Store};
-use crate::fixtures::{logger, open_shared, voters};
+use crate::{
+    control,
+    fixtures::{is_full, logger, migrate_founders, open_shared, voters},
+};
 
 const IDS: RangeInclusive<u64> = 1..=5;
 const FOUNDERS: [u64; 3] = [1, 2, 3];
 const FAULTY_TICK_COUNT: usize = 400;
 const HEALTHY_TICK_COUNT: usize = 2000;
 const ELECTION_TICKS: usize = 10;
+/// A snapshot is larger than a segment.
+const SNAPSHOT_WORD_COUNT: usize = 8 << 10;
 const INJECTED: &str = "the state machine failed";
 
 #[derive(Clone, Default)]
@@ -91,12 +96,12 @@ impl Machine for Database {
     }
 
     fn serialize(&self) -> Vec<u8> {
-        self.state.hash.to_le_bytes().to_vec()
+        self.state.hash.to_le_bytes().repeat(SNAPSHOT_WORD_COUNT)
     }
 
     fn install(&mut self, snapshot: &Snapshot) -> Result {
         let installed = snapshot.get_metadata().clone();
-        let hash = u64::from_le_bytes(snapshot.get_data().try_into()?);
+        let hash = u64::from_le_bytes(snapshot.get_data()[..8].try_into()?);
         self.state = State { index: installed.index, hash, installed };
         self.world.borrow_mut().install_count += 1;
         self.flush()
@@ -110,7 +115,7 @@ impl Machine for Database {
 #[derive(Default)]
 struct Cluster {
     rng: Rng,
-    pre_vote: bool,
+    config: Config,
     kept_count: u64,
     world: Rc<RefCell<World>>,
     disks: BTreeMap<u64, SimFs>,
@@ -122,13 +127,18 @@ struct Cluster {
 impl Cluster {
     fn new(seed: u64) -> Self {
         let mut rng = Rng::new(seed);
-        Self {
-            pre_vote: rng.below(2) == 0,
-            kept_count: [0, 5, u64::MAX][rng.below(3)],
-            disks: IDS.map(|id| (id, SimFs::new(seed * 8 + id))).collect(),
-            rng,
-            ..Self::default()
+        let disks = IDS.map(|id| (id, SimFs::new(seed * 8 + id))).collect();
+        if seed.is_multiple_of(2) {
+            migrate_founders(&FOUNDERS, &disks);
         }
+        let config = Config {
+            pre_vote: rng.below(2) == 0,
+            check_quorum: true,
+            election_tick: ELECTION_TICKS,
+            max_size_per_msg: 1 << 20,
+            ..Config::default()
+        };
+        Self { config, kept_count: [0, 5, u64::MAX][rng.below(3)], disks, rng, ..Self::default() }
     }
 
     /// Runs a step that yields node `id`. Only an injected fault may make it fail.
@@ -141,7 +151,7 @@ impl Cluster {
             }
             // raft-rs panics if a read fails.
             _ if self.disks[&id].free_space().is_err() => self.cut_power(id),
-            Ok(Err(error)) if error.downcast_ref().is_some_and(Error::is_full) => {
+            Ok(Err(error)) if is_full(&*error) => {
                 self.world.borrow_mut().full_count += 1;
             }
             Ok(Err(error)) => assert_eq!(error.to_string(), INJECTED),
@@ -160,13 +170,7 @@ impl Cluster {
             }
             let world = Rc::clone(&cluster.world);
             let state = world.borrow().flushed.get(&id).cloned().unwrap_or_default();
-            let config = Config {
-                pre_vote: cluster.pre_vote,
-                check_quorum: true,
-                election_tick: ELECTION_TICKS,
-                max_size_per_msg: 1 << 20,
-                ..Config::new(id)
-            };
+            let config = Config { id, ..cluster.config.clone() };
             server::start(config, Store { log, machine: Database { id, state, world } }, &logger())
         });
     }
@@ -223,7 +227,7 @@ impl Cluster {
     fn request(&mut self, leader: u64) {
         let command = self.rng.next_u64().to_le_bytes().repeat(400);
         match self.rng.below(60) as u64 {
-            node_id @ (4 | 5) => {
+            node_id @ 2..=5 => {
                 let addition = ConfChange { node_id, ..ConfChange::default() };
                 self.call(leader, |node| node.propose_conf_change(Vec::new(), addition));
             }
@@ -246,7 +250,17 @@ impl Cluster {
             99..104 => self.isolated = None,
             104..112 => self.world.borrow_mut().failing = Some((id, self.rng.below(2) == 0)),
             112..127 => self.with(id, |node| node.mut_store().compact(kept_count)),
+            127..135 if id != FOUNDERS[0] => self.retire(id),
             _ => {}
+        }
+    }
+
+    /// If the node leads, it removes itself. A later request adds it again.
+    fn retire(&mut self, node_id: u64) {
+        if self.nodes.get(&node_id).is_some_and(|node| node.raft.state == StateRole::Leader) {
+            let mut removal = ConfChange { node_id, ..ConfChange::default() };
+            removal.set_change_type(ConfChangeType::RemoveNode);
+            self.call(node_id, |node| node.propose_conf_change(Vec::new(), removal));
         }
     }
 
@@ -270,6 +284,7 @@ fn an_application_survives_outages_full_disks_and_new_members() {
     let count = setting("HARDLOG_ROUNDS", budget(6, 20));
     let mut install_count = 0;
     let mut full_count = 0;
+    let mut stall_count = 0;
     for seed in first..first + count {
         println!("seed {seed}");
         let mut cluster = Cluster::new(seed);
@@ -277,9 +292,15 @@ fn an_application_survives_outages_full_disks_and_new_members() {
             cluster.inject_fault();
             cluster.tick();
         }
-        assert!(cluster.catches_up(), "seed {seed} stalled");
+        if !cluster.catches_up() {
+            let is_live = control::catches_up(&cluster.disks, &cluster.config, &mut cluster.rng);
+            assert!(!is_live, "only the control catches up in seed {seed}");
+            stall_count += 1;
+        }
         install_count += cluster.world.borrow().install_count;
         full_count += cluster.world.borrow().full_count;
     }
+    println!("installs: {install_count}, full disks: {full_count}, library stalls: {stall_count}");
+    assert!(stall_count <= count / 20, "{stall_count}");
     assert!(install_count > count && full_count >= count / 2, "{install_count}, {full_count}");
 }

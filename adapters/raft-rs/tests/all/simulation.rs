@@ -1,13 +1,14 @@
-//! A differential simulation of `Node`, on simulated disks and in virtual time.
+//! A differential simulation of the plain store and of `Node`, on simulated disks and in virtual time.
 //!
-//! Each seed mixes power cuts, partitions, start orders, snapshots, leader transfers, learners and
-//! joint membership changes, under its own options of raft-rs and with `save` or `save_async`. No
-//! disk loses synced data. All nodes must apply the same entries, and a read on any node must see
-//! every entry that was applied before it began.
+//! Each seed mixes power cuts, full disks, partitions, start orders, snapshots, leader transfers,
+//! learners and joint membership changes, under its own options of raft-rs. It saves with `save`,
+//! with `save_async`, or in the loop of `examples/counter.rs`. A quarter of the seeds start from
+//! migrated logs. No disk loses synced data. All nodes must apply the same entries, and a read on any
+//! node must see every entry that was applied before it began.
 //!
 //! Once the faults and the grace period have ended, every member must catch up. raft-rs itself can
-//! stall after a membership change, so the plain library is the control: a stall is a failure if
-//! plain `RawNode`s resume on the same disks.
+//! stall after a membership change, so a stall is a failure only if the same logs catch up without
+//! `Node`, or in the [control](crate::control).
 //!
 //! `HARDLOG_SEED` sets the first seed, and `HARDLOG_ROUNDS` their number.
 
@@ -26,16 +27,17 @@ use hardlog::fs::{
     sim::{Model, Rng, SimFs, is_power_off},
 };
 use hardlog_effort::{budget, setting};
-use hardlog_raft_rs::{
-    Error, Node,
-    raft::{
-        Config, SnapshotStatus,
-        eraftpb::{Message, MessageType},
-    },
+use hardlog_raft_rs::raft::{
+    Config, SnapshotStatus,
+    eraftpb::{Message, MessageType},
 };
 
-use self::server::{Driver, Output, Server};
-use crate::fixtures::{open, voters};
+use self::server::{Driver, Output, Raft, Server};
+use crate::{
+    control,
+    counter::program::Result,
+    fixtures::{is_full, migrate_founders, open, voters},
+};
 
 const IDS: RangeInclusive<u64> = 1..=5;
 const FAULTY_TICKS_MAX: usize = 400;
@@ -68,6 +70,8 @@ struct Cluster {
 struct Counts {
     recoveries: u64,
     reads: u64,
+    /// The calls that a full disk has failed.
+    full_disks: u64,
     joint_memberships: u64,
     learner_memberships: u64,
     /// The seeds in which the plain library stalls too.
@@ -75,14 +79,20 @@ struct Counts {
 }
 
 impl Cluster {
-    fn new(seed: u64, counts: Counts) -> Self {
+    fn new(seed: u64, is_plain: bool, counts: Counts) -> Self {
         let mut rng = Rng::new(seed);
         let config = random::config(&mut rng);
-        let driver = Driver { is_plain: false, is_async: rng.below(3) == 0 };
+        let is_async = rng.below(3) == 0;
+        let is_example = !is_plain && !is_async && rng.below(2) == 0;
+        let driver = Driver { is_plain, is_async, is_example };
         let disks: BTreeMap<_, _> = IDS.map(|id| (id, SimFs::new(seed * 8 + id))).collect();
         let founders: Vec<u64> = IDS.take([1, 3, 3, 5][rng.below(4)]).collect();
-        for id in &founders {
-            open(&disks[id]).bootstrap(voters(&founders)).unwrap();
+        if seed.is_multiple_of(4) {
+            migrate_founders(&founders, &disks);
+        } else {
+            for id in &founders {
+                open(&disks[id]).bootstrap(voters(&founders)).unwrap();
+            }
         }
         Self {
             // Without real data loss, even a node that never waits must be safe.
@@ -121,11 +131,12 @@ impl Cluster {
         // raft-rs panics if a read fails.
         match catch_unwind(AssertUnwindSafe(start)) {
             Ok(Ok(mut server)) => {
-                server.node.set_grace_period(self.grace_period);
-                self.counts.recoveries += u64::from(server.is_recovering());
+                server.set_grace_period(self.grace_period);
+                self.counts.recoveries += u64::from(server.recovery().is_some());
                 self.servers.insert(id, server);
             }
             _ if self.is_without_power(id) => self.cut_power(id),
+            Ok(Err(error)) if is_full(&*error) => self.counts.full_disks += 1,
             Ok(Err(error)) => panic!("node {id} does not start: {error}"),
             Err(panic) => resume_unwind(panic),
         }
@@ -138,22 +149,32 @@ impl Cluster {
         self.servers.remove(&id);
         self.rng.shuffle(&mut images);
         // Few states have a torn write, so prefer those.
-        let is_torn = |disk: &SimFs| open(&disk.kill_image()).log().maybe_lost().is_some();
+        let is_torn = |disk: &SimFs| {
+            let copy = disk.kill_image();
+            copy.set_capacity(None);
+            open(&copy).log().maybe_lost().is_some()
+        };
         let torn = images.iter().take(3).position(|image| is_torn(&image.fs));
         self.disks.insert(id, images.swap_remove(torn.unwrap_or(0)).fs);
     }
 
     /// Runs an action on a running node, handles its Readies, and checks the results.
-    fn with(&mut self, id: u64, action: impl FnOnce(&mut Server) -> Result<(), Error>) {
+    fn with(&mut self, id: u64, action: impl FnOnce(&mut Server) -> Result) {
         let Some(server) = self.servers.get_mut(&id) else { return };
         let mut output = Output::default();
         let run = || action(server).and_then(|()| server.process(&mut output));
         match catch_unwind(AssertUnwindSafe(run)) {
             Ok(Ok(())) => {}
             _ if self.is_without_power(id) => self.cut_power(id),
+            // The application stops, and is started again later.
+            Ok(Err(error)) if is_full(&*error) => {
+                self.servers.remove(&id);
+                self.counts.full_disks += 1;
+            }
             Ok(Err(error)) => panic!("node {id} failed: {error}"),
             Err(panic) => resume_unwind(panic),
         }
+        self.counts.full_disks += output.retry_count;
         self.wire.extend(output.messages);
         for (index, hash) in output.applied {
             let first = *self.applied.entry(index).or_insert(hash);
@@ -171,7 +192,7 @@ impl Cluster {
     }
 
     /// As [`with`](Self::with), for a call whose result does not matter.
-    fn call<T>(&mut self, id: u64, call: impl FnOnce(&mut Node) -> T) {
+    fn call<T>(&mut self, id: u64, call: impl FnOnce(&mut Raft) -> T) {
         self.with(id, |server| {
             call(&mut server.node);
             Ok(())
@@ -254,6 +275,8 @@ impl Cluster {
                 let keep = self.rng.below(10) as u64;
                 self.with(id, |server| server.snapshot(keep));
             }
+            59..61 => self.disks[&id].set_capacity(Some(self.disks[&id].used())),
+            61..67 => self.disks[&id].set_capacity(None),
             _ => {}
         }
     }
@@ -268,10 +291,10 @@ impl Cluster {
                 self.cut_power(id);
             }
             self.start(id);
-            self.servers.get_mut(&id).unwrap().node.set_grace_period(self.grace_period);
+            self.servers.get_mut(&id).unwrap().set_grace_period(self.grace_period);
         }
         let goal = self.last_applied() + 1;
-        let has_caught_up = |server: &Server| server.applied >= goal && !server.is_recovering();
+        let has_caught_up = |server: &Server| server.applied >= goal && server.recovery().is_none();
         for tick in 0..HEALTHY_TICK_COUNT {
             self.tick(false);
             for leader in self.leaders() {
@@ -289,11 +312,12 @@ impl Cluster {
     }
 
     fn describe(&self) -> String {
-        let line = |(id, Server { node, .. }): (&u64, &Server)| {
+        let line = |(id, server): (&u64, &Server)| {
+            let node = &server.node;
             let (raft, log) = (&node.raft, &node.raft.raft_log);
             let position = (log.last_term(), log.last_index(), log.committed);
             let members = raft.prs().conf();
-            let (role, recovery) = ((raft.state, raft.term), node.recovery());
+            let (role, recovery) = ((raft.state, raft.term), server.recovery());
             format!("node {id}: {role:?}, log {position:?}, {members:?}, {recovery:?}\n")
         };
         self.servers.iter().map(line).collect()
@@ -313,6 +337,7 @@ impl Cluster {
     /// Ends the faults with a power cut that follows a partition or a leader's retirement. Later
     /// faults would often end a stall.
     fn inject_last_faults(&mut self) {
+        self.disks.values().for_each(|disk| disk.set_capacity(None));
         IDS.for_each(|id| self.start(id));
         self.separated.clear();
         self.serve(QUIET_TICK_COUNT, |_| {});
@@ -367,8 +392,12 @@ impl Cluster {
             let stalled = self.describe();
             self.servers.clear();
             self.wire.clear();
-            self.driver.is_plain = true;
-            assert!(!self.catches_up(), "only the plain library catches up from\n{stalled}");
+            let is_live = control::catches_up(&self.disks, &self.config, &mut self.rng);
+            assert!(!is_live, "only the control catches up from\n{stalled}");
+            if !self.driver.is_plain {
+                self.driver.is_plain = true;
+                assert!(!self.catches_up(), "only the plain store catches up from\n{stalled}");
+            }
             self.counts.library_stalls += 1;
         }
         self.counts
@@ -377,15 +406,26 @@ impl Cluster {
 
 #[test]
 fn a_node_is_as_safe_and_as_available_as_the_plain_library() {
+    check_seeds(false);
+}
+
+#[test]
+fn the_plain_store_is_as_safe_and_as_available_as_a_synced_one() {
+    check_seeds(true);
+}
+
+#[expect(clippy::print_stdout, reason = "names the seed that fails")]
+fn check_seeds(is_plain: bool) {
     let first = setting("HARDLOG_SEED", 1);
     let count = setting("HARDLOG_ROUNDS", budget(10, 30));
     let mut counts = Counts::default();
     for seed in first..first + count {
         println!("seed {seed}");
-        counts = Cluster::new(seed, counts).run();
+        counts = Cluster::new(seed, is_plain, counts).run();
     }
     println!("{counts:?}");
-    assert!(counts.recoveries > count / 2 && counts.reads > count, "{counts:?}");
+    assert!(is_plain || counts.recoveries > count / 2, "{counts:?}");
+    assert!(counts.reads > count && counts.full_disks >= count / 10, "{counts:?}");
     assert!(counts.joint_memberships.min(counts.learner_memberships) >= count / 4, "{counts:?}");
     assert!(counts.library_stalls <= count / 4, "{counts:?}");
 }
