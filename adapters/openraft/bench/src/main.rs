@@ -136,9 +136,11 @@ fn print(settings: &Settings<'_>, clients: usize, rounds: &Rounds<Trial>) -> io:
         writeln!(out, "| {name} | {} |", cells.join(" | "))?;
     }
     let find = |wanted| rows.iter().find(|(name, _)| *name == wanted).map(|(_, trials)| trials);
-    if let Some((ours, theirs)) = find("hardlog").zip(find("rocksdb")) {
-        let cells = QUANTITIES.map(|of| with_range(of.ratios(ours, theirs), decimal));
-        writeln!(out, "| hardlog ÷ rocksdb | {} |", cells.join(" | "))?;
+    for (first, second) in [("hardlog", "rocksdb"), ("plain", "hardlog")] {
+        if let Some((ours, theirs)) = find(first).zip(find(second)) {
+            let cells = QUANTITIES.map(|of| with_range(of.ratios(ours, theirs), decimal));
+            writeln!(out, "| {first} ÷ {second} | {} |", cells.join(" | "))?;
+        }
     }
     writeln!(out)
 }
