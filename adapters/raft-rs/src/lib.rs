@@ -19,6 +19,11 @@
 //! [disk-usage]: #further-reading
 //! [assumes]: #further-reading
 //! [shards]: #further-reading
+//! [switch]: #further-reading
+//! [move]: #further-reading
+//! [same-path]: #further-reading
+//! [guide]: #further-reading
+//! [git]: #further-reading
 //!
 #![doc = include_str!("../README.md")]
 //!
@@ -29,12 +34,12 @@
 //! | Topic | File |
 //! |---|---|
 //! | Overview of hardlog | `README.md` |
-//! | Creating a log, stalled disks | `docs/embedding.md` |
+//! | Creating a log, disk usage, stalled disks | `docs/embedding.md` |
 //! | Power cuts, compression and encryption | `adapters/core/README.md` |
 //! | Migration from another store | `docs/migration.md` |
 //! | The engine, including groups | `docs/library.md` |
 //! | Terms | `docs/glossary.md` |
-//! | Example programs | `adapters/raft-rs/examples` |
+//! | Example programs | `adapters/raft-rs/examples`, `adapters/switch/raft-rs` |
 //!
 //! # Modules
 //!
