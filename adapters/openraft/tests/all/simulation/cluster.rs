@@ -42,6 +42,8 @@ pub(super) struct Cluster {
     pub(super) passive: Option<u64>,
     grace_period: Duration,
     pub(super) storages: BTreeMap<u64, Storage>,
+    /// Copies of the storages before the last nodes were started.
+    pub(super) at_last_restart: BTreeMap<u64, Storage>,
     network: Arc<Mutex<Network>>,
     history: Arc<Mutex<History>>,
 }
@@ -81,6 +83,7 @@ impl Cluster {
             passive: None,
             grace_period,
             storages: IDS.map(storage).collect(),
+            at_last_restart: BTreeMap::new(),
             network: Arc::new(Mutex::new(network)),
             history: Arc::default(),
         };
@@ -237,15 +240,27 @@ impl Cluster {
         members.all(|server| server.applied_len() >= needed && !server.is_recovering())
     }
 
-    /// Restarts all nodes with their current logs in another mode, and returns whether they catch up.
-    pub(super) async fn catches_up_as(&mut self, mode: Mode) -> bool {
+    /// Restarts all nodes with `Raft::new`, and returns whether they catch up.
+    pub(super) async fn catches_up_without_node(&mut self) -> bool {
         for id in IDS {
             self.cut_power(id).await;
-            if mode == Mode::Control {
-                self.storages.get_mut(&id).unwrap().move_to_memory(self.passive == Some(id)).await;
-            }
         }
-        self.mode = mode;
+        self.mode = Mode::Plain;
+        self.catches_up().await
+    }
+
+    /// Returns to the last restart, and returns whether the nodes catch up with those logs in memory.
+    /// The current logs would not do, because the elections during a stall can make it permanent.
+    pub(super) async fn catches_up_in_memory(&mut self) -> bool {
+        for id in IDS {
+            self.cut_power(id).await;
+        }
+        self.mode = Mode::Control;
+        self.history = Arc::default();
+        self.storages = std::mem::take(&mut self.at_last_restart);
+        for (id, storage) in &mut self.storages {
+            storage.move_to_memory(self.passive == Some(*id)).await;
+        }
         self.catches_up().await
     }
 

@@ -21,8 +21,10 @@ const POWER_CUT_STEPS: Range<usize> = 2..3;
 const START_STEPS: Range<usize> = 0..5;
 /// Together these commands are larger than two segments.
 const LARGE_COMMAND_COUNT: usize = 9;
-/// The time in which a membership change completes, with the additions of its learners.
-const CHANGE_MS_MAX: usize = 90;
+/// The time in which a membership change adds its learners.
+const ADDITIONS_MS_MAX: usize = 100;
+/// About the time in which a joint configuration is committed.
+const ROUND_TRIP_MS: usize = 14;
 
 impl Cluster {
     pub(super) async fn inject_faults(&mut self) {
@@ -38,10 +40,12 @@ impl Cluster {
         }
         self.serve(LAST_PAUSE_STEPS).await;
         if self.rng.below(3) == 0 {
-            return self.restart_retiring_leader().await;
+            self.stop_retiring_leader().await;
+        } else {
+            let count = [2, 5, 5, 5][self.rng.below(4)];
+            self.cut_power_of(count).await;
         }
-        let count = [2, 5, 5, 5][self.rng.below(4)];
-        self.cut_power_of(count).await;
+        self.at_last_restart = self.storages.iter().map(|(id, it)| (*id, it.copy())).collect();
         self.start_some(IDS.count()).await;
     }
 
@@ -75,16 +79,25 @@ impl Cluster {
         }
     }
 
-    /// Some nodes run out of space, and are restarted both before and after it is freed.
+    /// Some nodes run out of space, and are restarted both before and after it is freed. A node that
+    /// was cut off meanwhile fails to install the leader's snapshot.
     async fn fill_disks(&mut self) {
         let count = [1, 2, 5][self.rng.below(3)];
         let is_for_snapshots = self.rng.below(2) == 0;
-        for id in self.random_ids(count) {
-            self.storages.get_mut(&id).unwrap().fill(is_for_snapshots);
+        let is_lagging = self.rng.below(2) == 0;
+        let mut ids = self.random_ids(count);
+        if is_lagging {
+            ids = self.follower().await.into_iter().collect();
+            self.network().separated = ids.iter().copied().collect();
+        }
+        for id in ids {
+            self.storages.get_mut(&id).unwrap().fill(is_for_snapshots || is_lagging);
         }
         self.grow_state().await;
         self.take_snapshots().await;
-        self.serve(LAST_PAUSE_STEPS).await;
+        self.step().await;
+        self.network().separated.clear();
+        self.serve(PAUSE_STEPS).await;
         self.start_some(IDS.count()).await;
         self.storages.values().for_each(|storage| storage.free_space());
         self.step().await;
@@ -92,18 +105,26 @@ impl Cluster {
         self.start_some(IDS.count()).await;
     }
 
-    /// The leader gives up its vote, but is cut off at some stage of the change and then restarts.
-    async fn restart_retiring_leader(&mut self) {
+    /// The leader gives up its vote, but is cut off at some stage of the change and then stops.
+    async fn stop_retiring_leader(&mut self) {
+        // If it is the only voter, no other candidate can win without it.
+        if self.rng.below(2) == 0 {
+            for client in self.leaders().await {
+                let voters = BTreeSet::from([client.server.id]);
+                drop(spawn(client.change_membership(voters, true)));
+            }
+            self.serve(POWER_CUT_STEPS).await;
+        }
         let leader = self.leader().await;
         self.change_membership(leader).await;
-        sleep(Duration::from_millis(self.rng.below(CHANGE_MS_MAX) as u64)).await;
+        self.wait_for_joint_configuration().await;
+        sleep(Duration::from_millis(self.rng.below(ROUND_TRIP_MS) as u64)).await;
         self.network().separated = leader.into_iter().collect();
         self.step().await;
         let is_total = self.rng.below(2) == 0;
         for id in IDS.filter(|id| is_total || leader == Some(*id)) {
             self.cut_power(id).await;
         }
-        self.start_some(IDS.count()).await;
     }
 
     /// Sends requests to the leaders for a random number of steps.
@@ -138,6 +159,22 @@ impl Cluster {
     async fn replaceable_leader(&self) -> Option<u64> {
         let leader = self.leaders().await.pop()?.server;
         (leader.members().await.ok()?.voter_count >= 3).then_some(leader.id)
+    }
+
+    /// A member that does not lead.
+    async fn follower(&self) -> Option<u64> {
+        let leader = self.leaders().await.pop()?.server;
+        leader.members().await.ok()?.ids.into_iter().find(|id| *id != leader.id)
+    }
+
+    async fn wait_for_joint_configuration(&self) {
+        let Some(leader) = self.leaders().await.pop() else { return };
+        for _ in 0..ADDITIONS_MS_MAX {
+            if leader.server.members().await.is_ok_and(|members| members.is_joint) {
+                return;
+            }
+            sleep(Duration::from_millis(1)).await;
+        }
     }
 
     async fn wait_for_leader(&mut self) {
@@ -211,12 +248,13 @@ impl Cluster {
         }
     }
 
-    async fn change_membership(&mut self, excluded: Option<u64>) {
+    async fn change_membership(&mut self, retiring: Option<u64>) {
         let count = [1, 2, 3, 3, 3, 4, 5][self.rng.below(7)];
         let candidates = self.random_ids(IDS.count()).into_iter();
         let voters: BTreeSet<_> =
-            candidates.filter(|id| Some(*id) != excluded).take(count).collect();
-        let retain = self.rng.below(2) == 0;
+            candidates.filter(|id| Some(*id) != retiring).take(count).collect();
+        // openraft 0.9 does not resume a leader that is no member at all, so it would stall itself.
+        let retain = self.rng.below(2) == 0 || retiring.is_some();
         for client in self.leaders().await {
             drop(spawn(client.change_membership(voters.clone(), retain)));
         }

@@ -12,7 +12,7 @@ use super::{Entry, LogId, Vote};
 #[derive(Clone, Default)]
 pub(super) struct MemoryLog(Arc<Mutex<Contents>>);
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Contents {
     pub(super) vote: Option<Vote>,
     pub(super) committed: Option<LogId>,
@@ -21,6 +21,11 @@ pub(super) struct Contents {
 }
 
 impl MemoryLog {
+    /// An independent copy.
+    pub(super) fn copy(&self) -> Self {
+        Self(Arc::new(Mutex::new(self.lock().clone())))
+    }
+
     pub(super) fn lock(&self) -> MutexGuard<'_, Contents> {
         self.0.lock().unwrap()
     }

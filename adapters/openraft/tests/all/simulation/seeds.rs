@@ -11,10 +11,10 @@
 //! Once the faults and the grace period have ended, every member must catch up. The control is the
 //! same seed on the plain library, with a log in memory that loses nothing. openraft itself can
 //! stall, for example if the only electable voter does not campaign, and the two runs may elect
-//! different leaders. A stall is therefore a failure if the control catches up, and the stalled logs
-//! also do so without `Node` or after they are moved to memory. This excuses one real difference: a
-//! former leader without `enable_elect` resumes its term on the control, but a `LogStore` makes it
-//! stand for election.
+//! different leaders. A stall is therefore a failure if the control catches up, and so do either
+//! the stalled logs without `Node`, or the logs of the last restart once they are moved to memory.
+//! This excuses one real difference: a former leader without `enable_elect` resumes its term on the
+//! control, but a `LogStore` makes it stand for election.
 //!
 //! The logs have no background threads, and the timeouts derive from the seed. A seed usually
 //! repeats, but a failure may need several attempts, above all in the third of the seeds for 0.10
@@ -89,15 +89,16 @@ fn run(seed: u64, mode: Mode, counts: &mut Counts) -> Outcome {
         let mut cluster = Cluster::new(seed, mode, *counts).await;
         cluster.inject_faults().await;
         let mut outcome = Outcome::CaughtUp;
-        if !cluster.catches_up().await {
+        let has_caught_up = cluster.catches_up().await;
+        *counts = cluster.counts();
+        if !has_caught_up {
             let stalled = cluster.describe().await;
             println!("{mode:?} stalled:\n{stalled}");
-            let is_at_fault = (mode == Mode::Node && cluster.catches_up_as(Mode::Plain).await)
-                || (mode != Mode::Control && cluster.catches_up_as(Mode::Control).await);
+            let is_at_fault = (mode == Mode::Node && cluster.catches_up_without_node().await)
+                || (mode != Mode::Control && cluster.catches_up_in_memory().await);
             outcome =
                 if is_at_fault { Outcome::AdapterStall(stalled) } else { Outcome::LibraryStall };
         }
-        *counts = cluster.counts();
         outcome
     };
     let mut builder = tokio::runtime::Builder::new_current_thread();

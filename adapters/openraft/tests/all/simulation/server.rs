@@ -90,6 +90,7 @@ impl Server {
             Members {
                 ids: membership.nodes().map(|(id, _)| *id).collect(),
                 voter_count: membership.voter_ids().count(),
+                is_joint: membership.get_joint_config().len() > 1,
             }
         });
         members.await
@@ -115,6 +116,7 @@ pub(super) struct Members {
     /// The voters and learners.
     pub(super) ids: Vec<u64>,
     pub(super) voter_count: usize,
+    pub(super) is_joint: bool,
 }
 
 /// Does the work of the log's background threads until the power fails.

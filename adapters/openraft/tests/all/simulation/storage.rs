@@ -54,6 +54,17 @@ impl Storage {
         storage
     }
 
+    /// An independent copy, as the end of the process would leave it.
+    pub(super) fn copy(&self) -> Self {
+        Self {
+            disk: self.disk.kill_image(),
+            memory: self.memory.as_ref().map(MemoryLog::copy),
+            machine_disk: self.machine_disk.as_ref().map(SimFs::kill_image),
+            flushed: self.flushed.clone(),
+            ..*self
+        }
+    }
+
     fn disks(&self) -> impl Iterator<Item = &SimFs> {
         self.machine_disk.iter().chain([&self.disk])
     }
@@ -97,14 +108,16 @@ impl Storage {
         self.flushed = state.recent[..count].to_vec();
     }
 
-    /// Replaces the disk with one of the states that a power cut may leave.
+    /// Replaces the disk with one of the states that a power cut may leave. On a full disk, often only
+    /// the process ends.
     pub(super) fn cut_power(&mut self, rng: &mut Rng) {
         if let Some(disk) = &mut self.machine_disk {
             let image = disk.kill_image();
             std::mem::replace(disk, image).cut_at(0);
         }
-        if self.memory.is_some() {
-            self.disk = self.disk.kill_image();
+        if self.memory.is_some() || (self.is_full && rng.below(3) > 0) {
+            let image = self.disk.kill_image();
+            std::mem::replace(&mut self.disk, image).cut_at(0);
             return;
         }
         let images = self.disk.crash_images(Model::Strict, 6, rng);
