@@ -28,7 +28,7 @@ use hardlog::fs::{
 };
 use hardlog_effort::{budget, setting};
 use hardlog_raft_rs::raft::{
-    Config, SnapshotStatus,
+    Config, INVALID_ID, SnapshotStatus,
     eraftpb::{Message, MessageType},
 };
 
@@ -60,6 +60,8 @@ struct Cluster {
     wire: Vec<Message>,
     /// The nodes on one side of a partition.
     separated: BTreeSet<u64>,
+    /// The node whose asynchronous saves do not finish for now.
+    slow: Option<u64>,
     /// The hash at each index that any node has applied.
     applied: BTreeMap<u64, u64>,
     counts: Counts,
@@ -104,6 +106,7 @@ impl Cluster {
             servers: BTreeMap::new(),
             wire: Vec::new(),
             separated: BTreeSet::new(),
+            slow: None,
             applied: BTreeMap::new(),
             counts,
         }
@@ -205,7 +208,7 @@ impl Cluster {
         for id in IDS {
             let Some(server) = self.servers.get_mut(&id) else { continue };
             server.tick(&self.config, &mut self.rng);
-            let is_sync_due = !is_lossy || self.rng.below(2) == 0;
+            let is_sync_due = !is_lossy || (self.rng.below(2) == 0 && self.slow != Some(id));
             self.with(id, |server| if is_sync_due { server.sync() } else { Ok(()) });
         }
         for message in std::mem::take(&mut self.wire) {
@@ -277,8 +280,21 @@ impl Cluster {
             }
             59..61 => self.disks[&id].set_capacity(Some(self.disks[&id].used())),
             61..67 => self.disks[&id].set_capacity(None),
+            67..70 => self.slow = self.slow.xor(Some(id)),
+            70..72 => self.depose_slow_leader(),
             _ => {}
         }
+    }
+
+    /// A leader learns of a later term while its disk is slow, as from a node that campaigns.
+    fn depose_slow_leader(&mut self) {
+        let Some(leader) = self.leaders().pop() else { return };
+        self.slow = Some(leader);
+        self.write(leader);
+        self.call(leader, |node| {
+            let term = node.raft.term + 1;
+            node.raft.become_follower(term, INVALID_ID);
+        });
     }
 
     /// Starts all nodes without faults, and returns whether every member applies a new entry.
@@ -337,6 +353,7 @@ impl Cluster {
     /// Ends the faults with a power cut that follows a partition or a leader's retirement. Later
     /// faults would often end a stall.
     fn inject_last_faults(&mut self) {
+        self.slow = None;
         self.disks.values().for_each(|disk| disk.set_capacity(None));
         IDS.for_each(|id| self.start(id));
         self.separated.clear();
@@ -385,6 +402,14 @@ impl Cluster {
     }
 
     fn run(mut self) -> Counts {
+        // A sole voter, which needs no reply to lead again, rarely stays alone for long.
+        if self.driver.is_async && self.rng.below(2) == 0 {
+            IDS.for_each(|id| self.start(id));
+            self.write_for(self.config.max_election_tick());
+            self.depose_slow_leader();
+            self.write_for(self.config.max_election_tick());
+            self.slow = None;
+        }
         let tick_count = self.rng.below(FAULTY_TICKS_MAX);
         self.serve(tick_count, Self::inject_fault);
         self.inject_last_faults();
