@@ -1,7 +1,7 @@
 //! Starts and stops the nodes of one run, sends them requests, and checks that they catch up.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ops::RangeInclusive,
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
@@ -42,10 +42,19 @@ pub(super) struct Cluster {
     pub(super) passive: Option<u64>,
     grace_period: Duration,
     pub(super) storages: BTreeMap<u64, Storage>,
-    /// Copies of the storages before the last nodes were started.
-    pub(super) at_last_restart: BTreeMap<u64, Storage>,
+    pub(super) last_restart: Restart,
     network: Arc<Mutex<Network>>,
     history: Arc<Mutex<History>>,
+}
+
+/// The state before the last nodes were started, from which the control repeats their start.
+#[derive(Default)]
+pub(super) struct Restart {
+    pub(super) storages: BTreeMap<u64, Storage>,
+    pub(super) running: Vec<u64>,
+    pub(super) separated: BTreeSet<u64>,
+    /// `None` if all nodes start at once.
+    pub(super) start_seed: Option<u64>,
 }
 
 impl Cluster {
@@ -83,7 +92,7 @@ impl Cluster {
             passive: None,
             grace_period,
             storages: IDS.map(storage).collect(),
-            at_last_restart: BTreeMap::new(),
+            last_restart: Restart::default(),
             network: Arc::new(Mutex::new(network)),
             history: Arc::default(),
         };
@@ -257,10 +266,16 @@ impl Cluster {
         }
         self.mode = Mode::Control;
         self.history = Arc::default();
-        self.storages = std::mem::take(&mut self.at_last_restart);
+        let restart = std::mem::take(&mut self.last_restart);
+        self.storages = restart.storages;
+        self.network().separated = restart.separated;
         for (id, storage) in &mut self.storages {
             storage.move_to_memory(self.passive == Some(*id)).await;
         }
+        for id in restart.running {
+            self.start(id).await;
+        }
+        self.start_gradually(restart.start_seed).await;
         self.catches_up().await
     }
 

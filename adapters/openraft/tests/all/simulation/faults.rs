@@ -2,12 +2,12 @@
 
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
-use hardlog::fs::sim::Call;
+use hardlog::fs::sim::{Call, Rng};
 use tokio::time::sleep;
 
 use super::{
     clients::{COMMAND_LEN, LARGE_COMMAND_LEN},
-    cluster::{Cluster, IDS},
+    cluster::{Cluster, IDS, Restart},
     spawn,
 };
 
@@ -39,14 +39,28 @@ impl Cluster {
             self.wait_for_leader().await;
         }
         self.serve(LAST_PAUSE_STEPS).await;
-        if self.rng.below(3) == 0 {
+        let is_retiring = self.rng.below(3) == 0;
+        if is_retiring {
             self.stop_retiring_leader().await;
         } else {
             let count = [2, 5, 5, 5][self.rng.below(4)];
             self.cut_power_of(count).await;
         }
-        self.at_last_restart = self.storages.iter().map(|(id, it)| (*id, it.copy())).collect();
-        self.start_some(IDS.count()).await;
+        // openraft 0.9 stalls by itself if a node campaigns before a retiring leader is back.
+        let start_seed = Some(self.rng.next_u64()).filter(|_| !is_retiring);
+        let running = self.servers().iter().map(|server| server.id).collect();
+        let separated = self.network().separated.clone();
+        let storages = self.storages.iter().map(|(id, it)| (*id, it.copy())).collect();
+        self.last_restart = Restart { storages, running, separated, start_seed };
+        self.start_gradually(start_seed).await;
+    }
+
+    /// With a seed, starts all nodes in the order and with the pauses that derive from it.
+    pub(super) async fn start_gradually(&mut self, seed: Option<u64>) {
+        if let Some(seed) = seed {
+            self.rng = Rng::new(seed);
+            self.start_some(IDS.count()).await;
+        }
     }
 
     async fn inject_fault(&mut self) {
