@@ -1,11 +1,11 @@
 //! Interrupts backups, recoveries and repairs at each call (`hardlog_tests::copies`). Negative
 //! controls omit one sync at a time, and must then find a failure.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use hardlog::{
     Entry, EntryId, HardState, Log,
-    fs::{Dir, sim::SimFs},
+    fs::{Dir, Fs, sim::SimFs},
 };
 use hardlog_effort::{budget, is_full};
 use hardlog_tests::{
@@ -156,5 +156,60 @@ fn a_repair_deletes_nothing_until_its_backup_is_durable() {
         let missed = interrupt_truncation_backup(&from, &wrap_fs(skip));
         println!("backup before truncation without {skip:?}: {missed:?}");
         assert!(missed.is_err(), "no failure without {skip:?}");
+    }
+}
+
+/// Returns the files of a killed node with `count` synced entries. One copy of the segment header is
+/// corrupt. That is a lasting warning, for which a log in use is verified twice.
+fn killed_with_warning(count: u64) -> SimFs {
+    let fs = SimFs::new(22);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options().segment_size(1 << 20)).unwrap();
+    log.save_vote(2, 1).unwrap();
+    for index in 1..=count {
+        log.append(&[Entry::new(index, 2, vec![7; 4000])]).unwrap();
+        log.sync().unwrap();
+    }
+    let killed = fs.kill_image();
+    killed.flip_bit(Dir::Root, &hardlog::layout::segment_name(1), 20, 0);
+    killed
+}
+
+/// An open moves the last batches to a segment that the backup may not have listed. It replaces a
+/// small segment, and seals a larger one before its end.
+#[test]
+fn a_backup_is_complete_at_whichever_call_the_node_starts() {
+    for count in [2, 90] {
+        let original = killed_with_warning(count);
+        let mut complete_count = 0;
+        for start_at in 0.. {
+            let fs = original.kill_image();
+            let node = Arc::new(Mutex::new((0, Some(fs.lock().unwrap()))));
+            let source = Intercepted::new(fs.clone(), {
+                let node = Arc::clone(&node);
+                move |_| {
+                    let (calls, lock) = &mut *node.lock().unwrap();
+                    if *calls == start_at {
+                        *lock = None;
+                        let options = options().segment_size(1 << 20);
+                        Log::open_on(Arc::new(fs.clone()), options).unwrap().0.close().unwrap();
+                        *lock = Some(fs.lock().unwrap());
+                    }
+                    *calls += 1;
+                    Ok(())
+                }
+            });
+            let copy = SimFs::new(23);
+            let made = hardlog::backup::backup(&source, &copy, &mut |_| {});
+            if made.is_ok_and(|made| made.report.outcome_as_copy().code() <= 1) {
+                let (log, _) = Log::open_on(Arc::new(copy), options()).unwrap();
+                let found = (log.last_log_index(), log.hard_state().term);
+                assert_eq!(found, (Some(count), 2), "the node started at call {start_at}");
+                complete_count += 1;
+            }
+            if node.lock().unwrap().0 <= start_at {
+                assert_eq!(complete_count, start_at + 1, "some backups failed");
+                break;
+            }
+        }
     }
 }

@@ -187,16 +187,29 @@ fn repeat(mut verify_once: impl FnMut() -> Result<Verified>) -> Result<Verified>
         // A segment that the writer deletes during a pass can cause a false warning. The same
         // warning cannot recur in the next pass, so warnings cause only one repetition.
         let has_warnings = pass == 1 && report.count(Severity::Warning) > 0;
-        if !report.lock.may_be_live() || !(has_warnings || has_errors(report)) {
+        let is_unconfirmed = report.lock.may_be_live() && (has_warnings || has_errors(report));
+        if !is_unconfirmed && !is_outdated(&verified) {
             break;
         }
         // The writer creates, extends and deletes files during a pass, so errors must be confirmed.
         let again = verify_once()?;
         verified = Verified { report: keep_repeated_findings(report, again.report), ..again };
     }
+    if is_outdated(&verified) {
+        let file = verified.report.path.clone();
+        let why = "the log started a new segment whenever it was read; try again";
+        let message = format!("cannot read the end of {}: {why}", file.display());
+        verified.report.troubles.push(ReadFailure::Io { file, message });
+    }
     conclude(&mut verified.report);
     verified.report.took = started.elapsed();
     Ok(verified)
+}
+
+/// Returns whether the writer sealed or replaced the newest listed segment before it was read. Its
+/// last batches may then be in a file that the pass has not seen, and no finding says so.
+fn is_outdated(verified: &Verified) -> bool {
+    verified.assessment.is_newest_lost && !has_errors(&verified.report)
 }
 
 fn has_errors(report: &VerifyReport) -> bool {
