@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use allocation_counter::measure;
-use hardlog::{Batch, Entry, Groups, Log, Options};
+use hardlog::{Batch, Entry, Groups, Log, Options, fs::DiskFs, repair::RepairOptions};
 use hardlog_effort::budget;
 
 const GROUPS: u64 = 1000;
@@ -146,4 +146,23 @@ fn a_vote_and_an_entry_cost_a_group_at_most_2_kib_beyond_the_cache_limit() {
         println!("recent_max {recent_max}: {used} bytes for {GROUPS} groups");
         assert!(used <= recent_max + GROUPS * 2048, "{used} bytes with recent_max {recent_max}");
     }
+}
+
+#[test]
+fn planning_a_repair_does_not_read_the_log_once_for_each_group() {
+    const BATCHES: u64 = 3000;
+    const COUNT: u64 = 16;
+    let home = tempfile::tempdir().unwrap();
+    let [damaged, replica] = ["damaged", "replica"].map(|name| home.path().join(name));
+    for dir in [&damaged, &replica] {
+        interleaved(dir, BATCHES, COUNT).close().unwrap();
+    }
+    std::fs::remove_file(damaged.join(hardlog::layout::segment_name(3))).unwrap();
+    let replica = DiskFs::new(replica);
+    let request = RepairOptions { replica: Some(&replica), ..RepairOptions::default() };
+    let before = bytes_read();
+    let plan = hardlog::repair::plan(&DiskFs::new(damaged), &request).unwrap();
+    let multiple = (bytes_read() - before) / (BATCHES * COUNT * PAYLOAD_LEN as u64);
+    assert!(plan.groups.iter().filter(|group| group.rebuilt).count() > 100);
+    assert!(multiple < 20, "the plan read the entries {multiple} times");
 }

@@ -59,6 +59,7 @@ use crate::{
     fs::Fs,
     layout::SegmentId,
     segment::{
+        appends::AppendCache,
         header::{Predecessor, SegmentHeader},
         walk::WalkEnd,
     },
@@ -129,6 +130,8 @@ pub(crate) struct Assessment {
     /// The other groups that cannot be opened, each with its first cause.
     pub(crate) newly_corrupt: CorruptGroups,
     pub(crate) troubles: Troubles,
+    /// Filled by those who read the entries.
+    pub(crate) appends: AppendCache,
 }
 
 /// A segment of the chain.

@@ -1,12 +1,12 @@
 //! Reads the entries of a salvaged log in index order and verifies their checksums. Holds one
-//! batch and one read buffer in memory.
+//! batch and one read buffer in memory, and for groups the offsets of the batches.
 
 use std::ops::{ControlFlow, Range, RangeInclusive};
 
 use bytes::Bytes;
 
 use crate::{
-    assess::ledger::{EntryRange, EntryStatus, Origin},
+    assess::ledger::{EntryLocation, EntryRange, EntryStatus, Origin},
     batch::{
         BATCH_HEADER_LEN, BatchHeader, GroupSection, GroupSections, Section, groups::GroupNumber,
         stored::StoredEntry,
@@ -16,8 +16,14 @@ use crate::{
     error::{Error, Evidence, Reason, Result},
     fs::read_full,
     repair::salvage::LogSource,
-    segment::scan::{Scan, ScanStep},
+    segment::{
+        file::SegmentFile,
+        scan::{BufferedReader, FoundBatch, ReadContext, Scan, ScanStep, batch_at},
+    },
 };
+
+/// Fewer bytes between two wanted batches are read with them, to save a system call.
+const SKIP_MIN: u32 = 8 << 10;
 
 /// A callback that receives each entry and returns whether to continue.
 pub(crate) type EntryVisitor<'a, T> = &'a mut dyn FnMut(T) -> Result<ControlFlow<()>>;
@@ -63,55 +69,125 @@ fn read_range(
     range: EntryRange,
     each: EntryVisitor<'_, StoredEntry>,
 ) -> Result<ControlFlow<()>> {
-    let EntryRange { first: mut next, last, status: EntryStatus::Intact { location, .. }, .. } =
-        range
-    else {
+    let EntryStatus::Intact { location, .. } = range.status else {
         return Err(Error::corrupt(source.fs.root(), 0, Reason::Payload, Evidence::Chain));
     };
-    let (segment, end) = source.open_segment(location.segment)?;
-    let context = segment.read_context(end.or(Some(u64::MAX)));
-    let corrupt = |offset, reason| Error::corrupt(&segment.path, offset, reason, Evidence::Chain);
+    let (segment, sealed_len) = source.open_segment(location.segment)?;
+    let number = source.log.number;
+    let mut reader = RangeReader { segment: &segment, number, range, next: range.first, each };
     if segment.header.mode() != source.store.codec.mode() {
-        return Err(corrupt(0, Reason::MixedModes));
+        return Err(reader.corrupt(0, Reason::MixedModes));
     }
-    let mut header = [0; BATCH_HEADER_LEN];
-    read_full(&*segment.file, &mut header, location.offset).map_err(|e| segment.io(e))?;
-    // The scan starts in the middle of the segment, where the expected sequence number is not
-    // known. Take it from the first batch's own header. Later batches must be consecutive.
-    let seq =
-        BatchHeader::peek(&header, context.salt, location.offset).map_or(0, |header| header.seq);
-    let mut scan = Scan::new(&*segment.file, context, location.offset, seq.wrapping_sub(1));
-    while next <= last {
-        let scan_offset = scan.offset;
-        let (step, bytes) = scan.next().map_err(|e| segment.io(e))?;
-        let (ScanStep::Batch(at) | ScanStep::BadBody(at)) = step else {
-            return Err(corrupt(scan_offset, Reason::BatchHead));
-        };
-        // Most batches of a multi-group segment hold no wanted entry and need no copy.
+    let context = segment.read_context(sealed_len.or(Some(u64::MAX)));
+    let flow = if location.origin == Origin::Append && segment.header.format.records_writers() {
+        let cache = source.log.preserved.as_ref().map_or(&source.store.appends, |it| &it.appends);
+        let appends = cache.of(&segment, sealed_len)?;
+        let batches = appends.get(&number).map_or(&[][..], Vec::as_slice);
+        let from = batches.partition_point(|batch| u64::from(batch.start) < location.offset);
+        reader.read_listed(&context, &batches[from..])?
+    } else {
+        reader.read_consecutive(context, location)?
+    };
+    if flow.is_continue() && reader.next <= range.last {
+        return Err(reader.corrupt(location.offset, Reason::BatchHead));
+    }
+    Ok(flow)
+}
+
+/// Passes the entries of one intact range to a visitor.
+struct RangeReader<'a, 'e> {
+    segment: &'a SegmentFile,
+    number: GroupNumber,
+    range: EntryRange,
+    /// The next entry to pass on.
+    next: Index,
+    each: EntryVisitor<'e, StoredEntry>,
+}
+
+impl RangeReader<'_, '_> {
+    /// Reads the batches from `location` on.
+    fn read_consecutive(
+        &mut self,
+        context: ReadContext,
+        location: EntryLocation,
+    ) -> Result<ControlFlow<()>> {
+        let segment = self.segment;
+        let mut header = [0; BATCH_HEADER_LEN];
+        read_full(&*segment.file, &mut header, location.offset).map_err(|e| segment.io(e))?;
+        // The scan starts in the middle of the segment, where the expected sequence number is not
+        // known. Take it from the first batch's own header. Later batches must be consecutive.
+        let first = BatchHeader::peek(&header, context.salt, location.offset);
+        let mut context = context;
+        if let Some(first) = first.filter(|_| location.origin != Origin::Append) {
+            // A refilled or rewritten range is stored in one batch, so do not read ahead.
+            context.end = context.end.min(location.offset + first.len() as u64);
+        }
+        let seq = first.map_or(0, |first| first.seq).wrapping_sub(1);
+        let mut scan = Scan::new(&*segment.file, context, location.offset, seq);
+        while self.next <= self.range.last {
+            let offset = scan.offset;
+            let (step, bytes) = scan.next().map_err(|e| segment.io(e))?;
+            let (ScanStep::Batch(at) | ScanStep::BadBody(at)) = step else {
+                return Err(self.corrupt(offset, Reason::BatchHead));
+            };
+            if self.visit(&at, bytes, location.origin)?.is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+            scan.skip_to(at.end(), at.header.seq);
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    /// Reads only `batches`, and so skips most of those of other groups.
+    fn read_listed(
+        &mut self,
+        context: &ReadContext,
+        batches: &[Range<u32>],
+    ) -> Result<ControlFlow<()>> {
+        let segment = self.segment;
+        for nearby in batches.chunk_by(|a, b| b.start.saturating_sub(a.end) < SKIP_MIN) {
+            let end = nearby.last().map_or(0, |last| last.end.into());
+            let mut buffer = BufferedReader::new(&*segment.file, end);
+            for batch in nearby {
+                if self.next > self.range.last {
+                    return Ok(ControlFlow::Continue(()));
+                }
+                let offset = batch.start.into();
+                let found = batch_at(&mut buffer, context, offset).map_err(|e| segment.io(e))?;
+                let at = found.ok_or_else(|| self.corrupt(offset, Reason::BatchHead))?;
+                let bytes = buffer.get(offset, at.header.len()).map_err(|e| segment.io(e))?;
+                if self.visit(&at, bytes, Origin::Append)?.is_break() {
+                    return Ok(ControlFlow::Break(()));
+                }
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    /// Passes on the next entries, as far as the batch holds them.
+    fn visit(&mut self, at: &FoundBatch, bytes: &[u8], origin: Origin) -> Result<ControlFlow<()>> {
         let mut copy = None;
-        let sections = own_sections(&at.header, bytes, source.log.number);
-        while next <= last
-            && let Some(id) = range.status.id(next)
-            && let Some(Payload { body, crc, checksum }) =
-                find_payload(&sections, id, location.origin)
+        let sections = own_sections(&at.header, bytes, self.number);
+        while self.next <= self.range.last
+            && let Some(id) = self.range.status.id(self.next)
+            && let Some(Payload { body, crc, checksum }) = find_payload(&sections, id, origin)
             && bytes.get(body.clone()).is_some()
         {
             let payload = copy.get_or_insert_with(|| Bytes::copy_from_slice(bytes)).slice(body);
             if crc32fast::hash(&payload) != crc {
-                return Err(corrupt(at.offset, Reason::Payload));
+                return Err(self.corrupt(at.offset, Reason::Payload));
             }
-            if each(StoredEntry { entry: Entry { id, payload }, checksum })?.is_break() {
+            if (self.each)(StoredEntry { entry: Entry { id, payload }, checksum })?.is_break() {
                 return Ok(ControlFlow::Break(()));
             }
-            next += 1;
+            self.next += 1;
         }
-        scan.skip_to(at.end(), at.header.seq);
-        // A refilled or rewritten range is stored in one batch, so it cannot continue in the next.
-        if location.origin != Origin::Append && next <= last {
-            return Err(corrupt(at.offset, Reason::BatchHead));
-        }
+        Ok(ControlFlow::Continue(()))
     }
-    Ok(ControlFlow::Continue(()))
+
+    fn corrupt(&self, offset: u64, reason: Reason) -> Error {
+        Error::corrupt(&self.segment.path, offset, reason, Evidence::Chain)
+    }
 }
 
 /// The position of a stored payload in its batch, and its checksums.
