@@ -264,12 +264,18 @@ fn a_downgrade_keeps_a_log_with_a_recorded_loss() {
     assert!(!before.is_empty());
     // The repair only opens the log, which writes a new State.
     fs::write(home.join("n1/tmp/00000000000000000099.wal"), "").expect("write the file");
-    for arguments in ["repair n1 --apply --yes", "verify n1", "export n1"] {
+    let earlier = |arguments: &str| {
         let mut command = std::process::Command::new(&program);
         let output = command.current_dir(home).args(arguments.split(' ')).output().expect("run it");
         assert!(code(&output) <= 1, "{arguments}: {output:?}");
-        assert!(arguments != "export n1" || entries(&output.stdout) == before);
-    }
+        output.stdout
+    };
+    let plan: serde_json::Value =
+        serde_json::from_slice(&earlier("repair n1 --json")).expect("parse the plan");
+    let digest = plan["digest"].as_str().expect("the plan has a digest");
+    let applied = text(&earlier(&format!("repair n1 --apply --plan-digest {digest}")));
+    assert!(applied.contains("open the log"), "{applied}");
+    assert_eq!(entries(&earlier("export n1")), before);
     let (groups, _) = Groups::open(home.join("n1"), logs::options()).expect("upgrade again");
     assert_eq!(groups.get(7).expect("open the group").maybe_lost(), Some(1));
 }
