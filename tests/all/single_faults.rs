@@ -1,8 +1,8 @@
 //! Generated histories × every file and page × each kind of fault × each procedure of
 //! `docs/recovery.md`, judged by a model of the acknowledged writes.
 //!
-//! `HARDLOG_FAULT_HISTORIES` sets the number of histories. Of each one's faults, every
-//! `HARDLOG_FAULT_STRIDE`th is tried.
+//! `HARDLOG_FAULT_HISTORIES` sets the number of histories, and `HARDLOG_FAULT_SEED` the first. Of
+//! each one's faults, every `HARDLOG_FAULT_STRIDE`th is tried.
 
 mod double_faults;
 mod faults;
@@ -28,7 +28,8 @@ fn search(keys: &[history::Key]) {
     let stride: usize = setting("HARDLOG_FAULT_STRIDE", budget(13, 3));
     let mut wrong = Vec::new();
     let mut repair_count = 0;
-    for seed in 0..setting("HARDLOG_FAULT_HISTORIES", 2) {
+    let first: u64 = setting("HARDLOG_FAULT_SEED", 0);
+    for seed in first..first + setting("HARDLOG_FAULT_HISTORIES", 2) {
         let history = History::generate(seed, keys);
         for fault in Fault::all(&history.fs).iter().step_by(stride) {
             let trial = Trial::new(&history, fault);

@@ -466,6 +466,7 @@ impl Ledger {
         }
         if let Some(last) = recorded.last {
             self.confirm(last);
+            self.drop_replaced(last);
         }
         self.confirm_term(recorded.hard_state.term);
         self.state = recorded.clone();
@@ -473,6 +474,18 @@ impl Ledger {
         self.prune_suspects();
         self.assert_coverage();
         is_consistent
+    }
+
+    /// Marks the last entry as missing if it is suspect, and State has another id for it.
+    fn drop_replaced(&mut self, last: EntryId) {
+        let is_other = self.id(last.index).is_some_and(|own| own != last);
+        if is_other && self.may_be_replaced(last.index) {
+            self.mark_missing(last.index..self.state.next);
+            for suspect in &mut self.suspects {
+                suspect.high = suspect.high.min(last.index);
+            }
+            self.prune_suspects();
+        }
     }
 
     /// Returns whether the log has entries of which not even the id is known.

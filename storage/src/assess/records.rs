@@ -388,7 +388,7 @@ impl Reader<'_, '_> {
         }
         *kept += 1;
         if loses_changes && *kept == DEFECTS_MAX {
-            // This one stands for those that are omitted, which may affect any group.
+            // Later defects are omitted, so assume that this one affects every group.
             defect.scope = Scope::Changes(Writers::UNKNOWN);
         }
         self.scan.defects.push(defect);

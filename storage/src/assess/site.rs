@@ -2,7 +2,7 @@
 
 use crate::layout::SegmentId;
 
-/// An offset in a segment. Offset 0 stands for the whole segment, and segment 0 for an unknown one.
+/// An offset in a segment. Offset 0 means the whole segment, and segment 0 an unknown one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Site {
     pub(crate) segment: SegmentId,

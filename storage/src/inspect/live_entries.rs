@@ -161,8 +161,9 @@ impl LiveEntries {
         let ledger = store.logs.remove(&group).map(|log| log.ledger).unwrap_or_default();
         let (first, next) =
             report.summary.window.unwrap_or((ledger.state.first, ledger.state.next));
-        // Without a confirmed finding, a doubt only comes from the changes of a running writer.
-        let ranges = if is_damaged { ledger.certain_ranges(0).collect() } else { ledger.ranges };
+        // In a quick assessment without findings, a doubt comes only from a running writer.
+        let ranges =
+            if rows.is_some() { ledger.ranges } else { ledger.certain_ranges(0).collect() };
         let segments = store.segments.iter().map(|segment| {
             let id = segment.header.id;
             let sealed = segment.sealed_len;

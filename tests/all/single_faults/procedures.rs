@@ -222,6 +222,8 @@ fn refill(trial: &Trial<'_>) -> Checked {
         }
         ends.insert(key, trial.judge(key, &log)?);
     }
+    // Seal the refills, so that a quick assessment finds them only in an index file.
+    groups.default_log().and_then(|mut log| log.rotate_now()).ok();
     groups.close()?;
     ends.retain(|key, end| *end == trial.history.models[key].next());
     for _ in 0..2 {
@@ -229,6 +231,8 @@ fn refill(trial: &Trial<'_>) -> Checked {
         let is_kept = ends.iter().all(|(key, end)| later.get(key) == Some(end));
         ensure!(is_kept, "the refilled logs end at {ends:?}, but after a restart at {later:?}");
     }
+    let quick = inspect::verify(&fs, VerifyOptions::new().quick(true), &mut |_| {})?;
+    ensure!(quick.outcome() != Outcome::Damaged || !verifies(&fs), "only status finds {quick}");
     Ok(())
 }
 

@@ -2,7 +2,9 @@
 //!
 //! An index file has neither trims nor hard states, so only the next State completes the ledger.
 
-use super::{EntryLocation, EntryRange, EntryStatus, Ledger, Origin, PayloadSize};
+use super::{
+    EntryLocation, EntryRange, EntryStatus, Ledger, Origin, PayloadSize, range::UNKNOWN_ID,
+};
 use crate::{
     assess::site::Site,
     entry::{EntryId, Index},
@@ -38,9 +40,10 @@ impl Ledger {
             );
         }
         for &(index, offset) in &index.refills {
-            if let Some(id) = self.id(index) {
-                self.refill(id, segment, offset.into());
-            }
+            // An index file does not repeat the id, which is lost if the original batch is.
+            let (term, tag) = UNKNOWN_ID;
+            let id = self.id(index).unwrap_or(EntryId { index, term, tag });
+            self.refill(id, segment, offset.into());
         }
         self.assert_coverage();
     }

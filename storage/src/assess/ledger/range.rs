@@ -7,8 +7,8 @@ use crate::{
     layout::SegmentId,
 };
 
-/// The term and tag of entries whose ids a summary has forgotten. No entry can have them.
-const FORGOTTEN: (Term, u64) = (Term::MAX, u64::MAX);
+/// The term and tag of readable entries whose ids are not known. No entry can have them.
+pub(super) const UNKNOWN_ID: (Term, u64) = (Term::MAX, u64::MAX);
 
 /// Where the payloads of a range of entries are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +55,7 @@ impl EntryStatus {
     pub(crate) fn id(&self, index: Index) -> Option<EntryId> {
         match *self {
             Self::Intact { term, tag, .. } | Self::BadPayload { term, tag, .. } => {
-                ((term, tag) != FORGOTTEN).then_some(EntryId { index, term, tag })
+                ((term, tag) != UNKNOWN_ID).then_some(EntryId { index, term, tag })
             }
             Self::Missing => None,
         }
@@ -157,7 +157,7 @@ impl EntryRange {
         }
         self.size = PayloadSize { bytes: self.bytes(), count: self.count() };
         self.extend(next.last, PayloadSize { bytes: next.bytes(), count: next.count() });
-        let (term, tag) = FORGOTTEN;
+        let (term, tag) = UNKNOWN_ID;
         self.status = EntryStatus::Intact { term, tag, location };
         true
     }

@@ -75,6 +75,15 @@ fn an_append_at_a_lower_index_reveals_a_lost_truncation() {
 }
 
 #[test]
+fn a_state_with_another_last_entry_shows_that_the_suspect_one_was_replaced() {
+    let mut ledger = with_gap();
+    let last = Some(EntryId::new(8, 3));
+    assert!(ledger.reconcile(&LogState { next: 9, last, ..LogState::new(1) }));
+    assert_eq!((ledger.id(8), accept::missing_last_id(&ledger)), (None, last));
+    assert_eq!(ledger.first_unusable(), 4, "the entries before it stay suspect");
+}
+
+#[test]
 fn the_next_segments_state_determines_the_end_of_the_log() {
     let mut ledger = with_gap();
     let mut recorded = LogState { first: 1, next: 12, ..LogState::new(1) };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::SegmentReplay;
 use crate::{
     assess::{
-        AssessedLog,
+        AssessedLog, Request,
         chain::Writers,
         defect::{Defect, Scope},
         finding::{Code, Finding},
@@ -233,7 +233,7 @@ impl SegmentReplay<'_> {
     fn on_rewrite(&mut self, record: &RewriteRecord, offset: u64) {
         let segment = self.header.id;
         let mut run = record.run();
-        let codec = self.request.codec;
+        let Request { codec, is_summary, .. } = self.request;
         let AssessedLog { ledger, is_marked_corrupt, .. } = self.log(record.number());
         // The background worker rewrites the entries that a corrupt group had before the damage,
         // even those that the group replaced in batches after the damage. Ignore the rewritten
@@ -258,6 +258,9 @@ impl SegmentReplay<'_> {
         }
         if !*is_marked_corrupt {
             ledger.confirm_rewritten(&run);
+        }
+        if is_summary {
+            ledger.summarize();
         }
     }
 
