@@ -40,7 +40,7 @@ impl Fault {
                 let last = last as u64;
                 let mut kinds = vec![Kind::Deleted, Kind::Truncated(0)];
                 // A shortened newest segment can pass for an earlier state of the log.
-                if name != newest_segment(fs) {
+                if !is_newest_segment(fs, &name) {
                     kinds.push(Kind::Truncated(last / 2));
                 }
                 for page in (0..=last / PAGE).map(|number| number * PAGE) {
@@ -60,7 +60,7 @@ impl Fault {
 
     /// Returns whether the fault destroys all of the newest segment, and so every copy of a vote.
     pub(super) fn may_destroy_votes(&self, fs: &SimFs) -> bool {
-        self.name == newest_segment(fs) && matches!(self.kind, Kind::Deleted | Kind::Truncated(_))
+        is_newest_segment(fs, &self.name) && matches!(self.kind, Kind::Deleted | Kind::Truncated(_))
     }
 
     /// Returns a copy of `intact` with this fault.
@@ -91,6 +91,9 @@ impl Fault {
     }
 }
 
-fn newest_segment(fs: &SimFs) -> String {
-    fs.names(Dir::Root).into_iter().rfind(|name| name.ends_with(".wal")).unwrap()
+fn is_newest_segment(fs: &SimFs, name: &str) -> bool {
+    fs.names(Dir::Root)
+        .into_iter()
+        .rfind(|name| name.ends_with(".wal"))
+        .is_some_and(|it| it == name)
 }
