@@ -3,6 +3,8 @@
 pub(crate) mod data_loss;
 pub mod slots;
 
+#[doc(hidden)]
+pub use self::data_loss::InheritedLoss;
 use crate::entry::{Index, Term};
 
 /// Term, vote and commit index.

@@ -12,9 +12,8 @@ use std::{
 
 use hardlog::{
     Batch, Class, DataLoss, Entry, EntryId, Groups, HardState, Log, MasterKey, Mode, Options,
-    SnapshotMark, SnapshotStore, SnapshotWriter,
-    fs::DiskFs,
-    repair::{InheritedLoss, inherit_losses},
+    SnapshotMark, SnapshotStore, SnapshotWriter, fs::DiskFs, hard_state::InheritedLoss,
+    repair::inherit_losses,
 };
 use serde_json::{Value, json};
 

@@ -76,8 +76,6 @@ pub use self::{
 // The part of wal-tool's `import` that needs the engine's internals.
 #[doc(hidden)]
 pub use self::inherit::inherit_losses;
-#[doc(hidden)]
-pub use crate::hard_state::data_loss::InheritedLoss;
 
 // Released names.
 #[doc(hidden)]
