@@ -4,7 +4,6 @@
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
 use super::finding::ReadFailure;
@@ -19,7 +18,50 @@ pub(crate) struct Troubles {
     /// One item for each file, except for those that a running writer has deleted meanwhile.
     pub(crate) list: Vec<ReadFailure>,
     /// The first error that makes the assessment incomplete, even if it is about a deleted file.
-    first: Option<(PathBuf, Arc<Error>)>,
+    first: Option<SavedError>,
+}
+
+/// What is needed to raise an error again. Unlike an `io::Error`, it can be cloned, and keeps the
+/// public types that hold it unwind safe.
+#[derive(Clone, Debug)]
+struct SavedError {
+    failure: ReadFailure,
+    kind: io::ErrorKind,
+    /// By this number, callers tell a shortage from an unreadable sector.
+    code: Option<i32>,
+}
+
+impl SavedError {
+    fn of(file: PathBuf, error: &Error) -> Self {
+        match error {
+            Error::Io { source, .. } => Self {
+                failure: ReadFailure::Io { file, message: source.to_string() },
+                kind: source.kind(),
+                code: source.raw_os_error(),
+            },
+            _ => Self {
+                failure: ReadFailure::new(file, error),
+                kind: io::ErrorKind::Other,
+                code: None,
+            },
+        }
+    }
+
+    fn into_error(self) -> Error {
+        match self.failure {
+            ReadFailure::NewerFormat { file: path, found, supported } => {
+                Error::NewerFormat { path, found, supported }
+            }
+            ReadFailure::Io { file, message } => {
+                let by_kind = || io::Error::new(self.kind, message);
+                Error::io(
+                    "read",
+                    file,
+                    self.code.map_or_else(by_kind, io::Error::from_raw_os_error),
+                )
+            }
+        }
+    }
 }
 
 impl Troubles {
@@ -27,7 +69,7 @@ impl Troubles {
         if !error.is_not_found() && !self.concern(&file) {
             self.list.push(ReadFailure::new(file.clone(), &error));
         }
-        self.first.get_or_insert_with(|| (file, Arc::new(error)));
+        self.first.get_or_insert_with(|| SavedError::of(file, &error));
     }
 
     /// Returns the value of `result`, or records its error.
@@ -55,21 +97,6 @@ impl Troubles {
     /// # Errors
     /// `Io`, `NewerFormat`.
     pub(crate) fn check(&self) -> Result<()> {
-        let Some((file, error)) = &self.first else { return Ok(()) };
-        Err(match &**error {
-            Error::NewerFormat { path, found, supported } => Error::NewerFormat {
-                path: path.clone(),
-                found: found.clone(),
-                supported: supported.clone(),
-            },
-            Error::Io { source, .. } => Error::io("read", file, copy_of(source)),
-            other => Error::io("read", file, io::Error::other(other.to_string())),
-        })
+        self.first.clone().map_or(Ok(()), |first| Err(first.into_error()))
     }
-}
-
-/// Keeps the error number, by which callers tell a shortage from an unreadable sector.
-fn copy_of(error: &io::Error) -> io::Error {
-    let by_kind = || io::Error::new(error.kind(), error.to_string());
-    error.raw_os_error().map_or_else(by_kind, io::Error::from_raw_os_error)
 }
