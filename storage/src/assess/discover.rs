@@ -114,6 +114,9 @@ impl Discovery<'_, '_> {
     fn check_unsealed(&mut self, header: &SegmentHeader) -> Option<Predecessor> {
         let Request { fs, inventory, .. } = self.request;
         let id = header.id;
+        // If a running writer has sealed the segment since the listing, its successor is not lost.
+        // The file then still has every batch that was synced at the time of the listing.
+        inventory.indexes.get(&id)?;
         let sealed = self.value(read_sealed_end(fs, header))?;
         if sealed.is_some() {
             let name = index_name(id);
@@ -122,7 +125,7 @@ impl Discovery<'_, '_> {
             );
             let successor = segment_path(fs, id.saturating_add(1));
             self.store.index_findings.push(Finding::error(Code::W301, successor, detail));
-        } else if inventory.indexes.contains_key(&id) {
+        } else {
             self.report_index(id, "it belongs to no sealed segment and will be rebuilt or deleted");
         }
         sealed

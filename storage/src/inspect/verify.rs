@@ -206,8 +206,8 @@ fn repeat(mut verify_once: impl FnMut() -> Result<Verified>) -> Result<Verified>
     Ok(verified)
 }
 
-/// Returns whether the writer sealed or replaced the newest listed segment before it was read. Its
-/// last batches may then be in a file that the pass has not seen, and no finding says so.
+/// Returns whether the newest segment's last batches may be in a file that the listing missed,
+/// because the writer changed the directory meanwhile, and no finding says so.
 fn is_outdated(verified: &Verified) -> bool {
     verified.assessment.is_newest_lost && !has_errors(&verified.report)
 }
