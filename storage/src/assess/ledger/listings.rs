@@ -40,6 +40,10 @@ impl Ledger {
             );
         }
         for &(index, offset) in &index.refills {
+            // The refill may be the first trace of an entry whose batch ended an earlier segment.
+            if !self.start_unknown {
+                self.move_end_to(index.saturating_add(1).max(self.state.next));
+            }
             // An index file does not repeat the id, which is lost if the original batch is.
             let (term, tag) = UNKNOWN_ID;
             let id = self.id(index).unwrap_or(EntryId { index, term, tag });
