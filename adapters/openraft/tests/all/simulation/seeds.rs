@@ -14,7 +14,7 @@
 //! different leaders. A stall is therefore a failure if the control catches up, and so do either
 //! the stalled logs without `Node`, or the logs of the last restart once they are moved to memory.
 //! This excuses one real difference: a former leader without `enable_elect` resumes its term on the
-//! control, but a `LogStore` makes it stand for election.
+//! control, but a `LogStore` makes it start an election.
 //!
 //! The logs have no background threads, and the timeouts derive from the seed. A seed usually
 //! repeats, but a failure may need several attempts, above all in the third of the seeds for 0.10
