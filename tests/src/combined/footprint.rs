@@ -1,6 +1,6 @@
 //! The step that checks a settled store's disk usage and memory against the documented limits.
 //!
-//! The limits are those of "Disk usage" in docs/durability.md and "Memory" in docs/library.md.
+//! The limits are those of "Disk usage" in docs/disk-space.md and "Memory" in docs/library.md.
 //! `space` checks that trimmed entries are freed, and this module checks everything around them.
 
 use hardlog::{
