@@ -342,7 +342,8 @@ impl Ledger {
         for suspect in &mut self.suspects {
             suspect.low = suspect.low.max(to);
         }
-        self.start_unknown = false;
+        // A trim shows where the log starts, but not where it ends.
+        self.is_end_lost |= std::mem::take(&mut self.start_unknown);
         self.prune_suspects();
     }
 

@@ -9,9 +9,7 @@ use crate::{
 impl Ledger {
     /// Records that entries were rewritten to a new location, which supersedes the old one.
     pub(crate) fn record_rewrite(&mut self, run: &AppendedRun, segment: SegmentId, offset: u64) {
-        if self.state.prev.is_none() {
-            self.extend_to_cover(run);
-        }
+        self.extend_to_cover(run);
         let LogState { first, next, .. } = self.state;
         let from = run.first.index.max(first);
         let to = run.last().index.min(next.saturating_sub(1));
@@ -26,16 +24,17 @@ impl Ledger {
         self.assert_bounds();
     }
 
-    /// Widens the log's index range to include the rewritten entries `run`, if that range was only
-    /// inferred and no State has confirmed it. Only live entries are rewritten, so the log must
-    /// have held `run`.
+    /// Widens the log's index range to include the rewritten entries `run`, at each end that is only
+    /// inferred. Only live entries are rewritten, so the log must have held `run`.
     fn extend_to_cover(&mut self, run: &AppendedRun) {
         let from = run.first.index;
         let last = run.last();
         if self.start_unknown {
             self.reset_as_lost(from);
         }
-        self.lower_start_to(from);
+        if self.state.prev.is_none() {
+            self.lower_start_to(from);
+        }
         if self.is_end_lost && last.index >= self.state.next {
             self.move_end_to(last.index.saturating_add(1));
             self.state.last = Some(last);
@@ -61,6 +60,7 @@ impl Ledger {
         if self.certain_id(last.index) == Some(last) {
             return;
         }
+        self.extend_to_cover(run);
         let low = run.first.index;
         let high = last.index.saturating_add(1);
         // Each term needs its own range, because these terms may come from different histories.
