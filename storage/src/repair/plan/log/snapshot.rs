@@ -61,7 +61,7 @@ impl LogPlanner<'_> {
         }
         // A lost batch may have marked a newer snapshot, which released the file of this one.
         let mut newer = self.replayable_snapshots(plan.state.first);
-        if let Some(id) = newer.find(|&id| id.index < plan.state.next && self.continues(id, plan)) {
+        if let Some(id) = newer.find(|&id| id.index < plan.state.next && self.continues(id)) {
             return self.mark(plan, Some(id));
         }
         plan.hopeless = Some(format!(
@@ -91,14 +91,14 @@ impl LogPlanner<'_> {
     /// Returns the mark of a snapshot past the end of `plan` that a lost batch may have marked.
     pub(super) fn find_lost_install(&self, plan: &LogPlan) -> Result<Option<SnapshotMark>> {
         let confirmed = self.intact_snapshots().filter(|&id| {
-            is_past_log(id.index, plan.state.next, plan.state.mark) && self.continues(id, plan)
+            is_past_log(id.index, plan.state.next, plan.state.mark) && self.continues(id)
         });
         confirmed.last().map(|id| Ok(self.ours.open_snapshot(id)?.mark())).transpose()
     }
 
     /// Returns whether the local entries after the snapshot `id` are shown to continue it. A file
     /// holds committed state, but it can exist without ever having been installed.
-    fn continues(&self, id: EntryId, plan: &LogPlan) -> bool {
+    fn continues(&self, id: EntryId) -> bool {
         let log = self.ours.log;
         let next = anchor(&log.ledger, id.index);
         let is_in_replica = |id: EntryId| {
@@ -107,8 +107,7 @@ impl LogPlanner<'_> {
         let is_shown_locally = match next {
             Some(next) if log.has_committed(next.index) => true,
             Some(next) if id.term > 0 && have_same_leader(id, next) => true,
-            // The log had committed the snapshot's last entry, and has nothing left before it.
-            Some(_) => log.has_committed(id.index) && plan.state.is_empty(),
+            Some(_) => log.has_committed(id.index),
             // No entry can contradict the file.
             None => true,
         };
