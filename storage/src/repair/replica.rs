@@ -168,13 +168,14 @@ fn term_conflict(own: EntryId, other: EntryId) -> Refusal {
 ///
 /// - precedes a local entry,
 /// - stands for a committed entry, or
-/// - takes the place of an entry that is known to be different.
+/// - takes the place of a different entry, unless the current leader would have replaced that too.
 fn first_doubtful(local: &AssessedLog, theirs: &Ledger, merged: &MergedEntries) -> Option<Index> {
     let ours = &local.ledger;
     let runs = merged.sources.chunk_by(|a, b| a.theirs == b.theirs).filter(|run| run[0].theirs);
     let unjoined = runs.map(|run| run[0].first).find(|&at| !follows_local(ours, theirs, at));
     let last_local = merged.sources.iter().rfind(|source| !source.theirs);
     let may_lack_committed = !has_current_leader(ours, theirs);
+    let may_replace = !may_lack_committed && !local.hidden.vote;
     let ends_differently = missing_last_id(ours)
         .is_some_and(|own| theirs.id(own.index).is_some_and(|other| other != own));
     // Within a source, neither log changes its term.
@@ -182,7 +183,7 @@ fn first_doubtful(local: &AssessedLog, theirs: &Ledger, merged: &MergedEntries) 
         last_local.is_some_and(|source| at < source.first)
             || (may_lack_committed && local.has_committed(at))
             || ends_differently
-            || ours.id(at).is_some_and(|own| Some(own) != theirs.id(at))
+            || (!may_replace && ours.id(at).is_some_and(|own| Some(own) != theirs.id(at)))
     });
     // Suspect entries that the replica also has may end the log, if a loss follows them anyway.
     let unshared = unconfirmed.and_then(|from| {

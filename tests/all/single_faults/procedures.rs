@@ -6,7 +6,7 @@ use hardlog::{
     Batch, DataLoss, Entry, Groups, Log, backup,
     fs::{Dir, Fs, sim::SimFs},
     inspect::{self, Condition, LiveEntries, LiveItem, Outcome, VerifyOptions},
-    repair::{ApplyOptions, Examined, MissingData, RepairOptions, retry_reads},
+    repair::{ApplyOptions, Examined, MissingData, Refusal, RepairError, RepairOptions, retry_reads},
 };
 
 use super::{
@@ -58,6 +58,10 @@ impl<'a> Trial<'a> {
 
     fn may_lose_votes(&self) -> bool {
         self.fault.may_destroy_votes(&self.history.fs)
+    }
+
+    fn commit_of(&self, key: Key) -> u64 {
+        self.history.models.get(&key).map_or(0, |model| model.hard_state.commit)
     }
 
     fn open(&self, fs: &SimFs) -> hardlog::Result<Groups> {
@@ -138,7 +142,15 @@ impl<'a> Trial<'a> {
         while let Some(key) = pending.pop() {
             let request = RepairOptions { replica, ..RepairOptions::default() }.for_group(key);
             let request = request.with_keys(options.master_keys());
-            let plan = request.plan(&*disk)?;
+            let plan = match request.plan(&*disk) {
+                // If later terms may be lost, nothing shows which uncommitted entry is the newer.
+                Err(RepairError::Refused(Refusal::ReplicaConflicts { index, .. }))
+                    if self.may_lose_votes() && index > self.commit_of(key) =>
+                {
+                    continue;
+                }
+                plan => plan?,
+            };
             if let Some(why) = &plan.hopeless {
                 let is_expected = self.fault.dir == Dir::Snapshots || self.may_lose_votes();
                 ensure!(is_expected, "{key:?} is refused: {why}");

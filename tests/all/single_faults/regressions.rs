@@ -215,3 +215,59 @@ fn a_cut_in_a_batch_of_rewritten_entries_keeps_those_before_it() {
     let trial = check_procedures(&history, &fault);
     assert_eq!(trial.repair(&trial.damaged(), None).unwrap()[&GROUPS[0]], 3);
 }
+
+/// Without the State, the trim is the first record of the group, and does not show where it ends.
+#[test]
+fn entries_that_were_rewritten_after_a_trim_survive_the_loss_of_the_state() {
+    let history = History::write(Mode::Plain, &GROUPS, |logs| {
+        logs[0].append(6);
+        logs[0].commit();
+        logs[0].append(2);
+        for _ in 0..2 {
+            logs[1].fill_segment();
+            logs[1].compact(0);
+        }
+        logs[1].fill_segment();
+        logs[0].compact(2);
+        logs[1].compact(0);
+        logs[1].fill_segment();
+    });
+    let oldest = history.fs.names(Dir::Root).into_iter().find(|name| name.ends_with(".wal"));
+    let fault = Fault::in_segment(5, Kind::ZeroedPage(STATE_OFFSET));
+    assert_eq!(oldest.as_ref(), Some(&fault.name), "the entries were not rewritten");
+    check_lossless(&history, &fault);
+}
+
+#[test]
+fn a_committed_installation_is_repeated_although_a_later_leader_wrote_the_next_entry() {
+    let history = History::write(Mode::Plain, &[None], |logs| {
+        logs[0].append(3);
+        logs[0].commit();
+        logs[0].set_slot(b"precedes the mark batch.".to_vec());
+        logs[0].install();
+        logs[0].commit();
+        logs[0].elect();
+        logs[0].append(2);
+    });
+    check_lossless(&history, &flip_near(&history.fs, b"precedes the mark batch.", 40));
+}
+
+#[test]
+fn a_replica_supplies_the_uncommitted_entries_that_replaced_those_of_an_earlier_term() {
+    let history = History::write(Mode::Plain, &[None], |logs| {
+        logs[0].fill_segment();
+        logs[0].append(1);
+        logs[0].elect();
+        logs[0].append(2);
+    });
+    for fault in Fault::all(&history.fs) {
+        check_procedures(&history, &fault);
+    }
+}
+
+/// The refills are in a sealed segment, and the lost batch ended the segment before it.
+#[test]
+fn a_quick_verification_finds_refills_past_the_last_readable_entry() {
+    let history = History::generate(0, &[Some(1), Some(2), Some(3)]);
+    check_procedures(&history, &Fault::in_segment(10, Kind::GarbledPage(9 * PAGE)));
+}
