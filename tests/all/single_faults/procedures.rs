@@ -6,7 +6,9 @@ use hardlog::{
     Batch, DataLoss, Entry, Groups, Log, backup,
     fs::{Dir, Fs, sim::SimFs},
     inspect::{self, Condition, LiveEntries, LiveItem, Outcome, VerifyOptions},
-    repair::{ApplyOptions, Examined, MissingData, Refusal, RepairError, RepairOptions, retry_reads},
+    repair::{
+        ApplyOptions, Examined, MissingData, Refusal, RepairError, RepairOptions, retry_reads,
+    },
 };
 
 use super::{

@@ -159,11 +159,36 @@ fn a_lost_installation_of_a_snapshot_is_repeated_if_the_replica_confirms_it() {
     }
 }
 
+/// Like [`with_lost_install`], but the lost batch appended the entries up to 100, so the log has
+/// not committed the snapshot's last entry.
+fn with_lost_entries_and_unmarked_snapshot() -> SimFs {
+    let fs = SimFs::new(2);
+    let (_groups, mut log) = create(&fs, None);
+    append_ten(&mut log);
+    log.save_commit(10).unwrap();
+    log.save_term(3).unwrap();
+    let (file, offset) = position(&log);
+    log.append_commands(3, ["lost"; 90]).unwrap();
+    log.append_commands(3, ["later"; 5]).unwrap();
+    log.snapshots().begin(EntryId::new(100, 2), b"").unwrap().commit().unwrap();
+    log.sync().unwrap();
+    log.marker_now().unwrap();
+    let fs = fs.kill_image();
+    fs.flip_bit(Dir::Root, &file, offset + 20, 3);
+    fs
+}
+
+#[test]
+fn a_replica_that_contradicts_a_committed_snapshot_is_refused() {
+    let (replica, _) = with_installed_snapshot(None, 1, 5);
+    assert_eq!(conflict(&with_lost_install(None, 5), &replica, None), 100);
+}
+
 #[test]
 fn an_unmarked_snapshot_is_not_joined_to_entries_that_may_have_another_history() {
     for (replica_term, replica_count) in [(1, 5), (2, 0)] {
         let (replica, _) = with_installed_snapshot(None, replica_term, replica_count);
-        let fs = with_lost_install(None, 5);
+        let fs = with_lost_entries_and_unmarked_snapshot();
         // The replica's snapshot is used, but only with the entries that the replica confirms.
         let plan = from(&replica, None).plan(&fs).unwrap();
         assert_eq!(plan.after, Some((101, 101 + replica_count as u64)), "{replica_term}");
