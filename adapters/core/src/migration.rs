@@ -7,6 +7,9 @@
 //! INVARIANT: `DIR` holds a log only if every copy was finished, synced and read back. A node
 //! started on a partial copy could vote twice or forget acknowledged entries.
 
+#[doc(hidden)]
+pub mod access;
+
 use std::{
     fs,
     hash::{DefaultHasher, Hash, Hasher},
@@ -118,6 +121,7 @@ impl Drop for Staging {
 impl Migration {
     /// Starts a migration into `dir`, which must be missing or empty and not a mount point. The
     /// copy is built in the sibling `<dir>.migrating`, replacing that of an interrupted migration.
+    /// If root runs it, the log belongs to the owner of `dir`, or else of its parent.
     ///
     /// # Errors
     /// `TargetExists`; `Io` if another migration into `dir` is running; `Target`.
@@ -136,6 +140,7 @@ impl Migration {
         if staging.exists() {
             discard_unfinished(&staging)?;
         }
+        access::create_log_dir(&staging, &target).map_err(io_error("create", &staging))?;
         let groups = Groups::create(&staging, options.clone())?;
         let staging = Staging(staging);
         Ok(Self { groups, staging, target, options, started_count: 0, finished: Vec::new() })

@@ -64,6 +64,7 @@ fn join_into(
     fs::create_dir_all(partial).map_err(|e| io_error(partial, e))?;
     let (built, source) = (partial.join("groups"), partial.join("source"));
     let directory_error = |source| Error::Groups { path: built.clone(), source };
+    crate::create_log_dir(&built, to)?;
     let groups = Groups::create(&built, options.target()).map_err(directory_error)?;
     let (mut expected, mut imported, mut refused) = (BTreeMap::new(), Vec::new(), Vec::new());
     for (&id, dir) in &dirs {

@@ -30,6 +30,7 @@ use std::{
 };
 
 use hardlog::{MasterKey, Options};
+use hardlog_adapter_core::migration::access;
 pub use join::{join_logs, join_logs_with};
 pub use source::{Group, StateKey};
 use source::{Source, members_of};
@@ -326,8 +327,12 @@ fn import_into(
     // The target is created unless every group that was found had to be skipped.
     let should_publish = !copies.is_empty() || refused.is_empty();
     let built = if should_publish && options.together {
+        create_log_dir(&partial.join("groups"), &plan.to)?;
         target::copy_together(&source, &copies, partial, &options.target())?
     } else {
+        for name in copies.iter().map(|copy| copy.found.group.id.to_string()) {
+            create_log_dir(&partial.join(&name), &plan.to.join(&name))?;
+        }
         target::copy_separately(&source, &copies, partial, &options.target())?;
         partial.to_owned()
     };
@@ -355,6 +360,11 @@ fn check_outside(to: &Path, from: &[&Path]) -> Result<()> {
     Ok(())
 }
 
+/// Creates the directory of a log that will be published as `target`, with the owner of that place.
+fn create_log_dir(dir: &Path, target: &Path) -> Result<()> {
+    access::create_log_dir(dir, target).map_err(|e| io_error(dir, e))
+}
+
 /// Renames the finished directory to `to`, durably.
 fn publish(partial: &Path, to: &Path) -> Result<()> {
     let parent = match to.parent() {
@@ -365,6 +375,7 @@ fn publish(partial: &Path, to: &Path) -> Result<()> {
         let opened = fs::File::open(dir);
         opened.and_then(|dir| dir.sync_all()).map_err(|e| io_error(dir, e))
     };
+    access::inherit_access(partial, to).map_err(|e| io_error(partial, e))?;
     // DURABILITY: syncs the directory's entries before the rename, and its parent afterwards. The
     // logs were synced when they were closed.
     sync(partial)?;

@@ -68,3 +68,28 @@ fn a_migration_reports_what_it_has_copied() {
     let expected = [(Some(7), 1..1, true), (Some(8), 1..1, false), (None, 1..3, false)];
     assert_eq!(copied.collect::<Vec<_>>(), expected);
 }
+
+#[cfg(unix)]
+#[test]
+fn the_log_gets_the_owner_and_mode_of_its_directory() {
+    use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+
+    for (exists, mode) in [(true, 0o750), (false, 0o700)] {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("log");
+        if exists {
+            fs::create_dir(&dir).unwrap();
+            fs::set_permissions(&dir, fs::Permissions::from_mode(mode)).unwrap();
+        }
+        let model = if exists { &dir } else { root.path() };
+        // Only root can give a directory away.
+        let _ = chown(model, Some(61_234), Some(61_234));
+        let owner = model.metadata().unwrap().uid();
+        copied(&dir).finish().unwrap();
+        let found = dir.metadata().unwrap();
+        assert_eq!((found.uid(), found.mode() & 0o777), (owner, mode));
+        for file in fs::read_dir(&dir).unwrap() {
+            assert_eq!(file.unwrap().metadata().unwrap().uid(), owner);
+        }
+    }
+}
