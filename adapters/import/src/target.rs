@@ -90,9 +90,9 @@ fn copy(source: &Source, copy: &GroupCopy, log: Log) -> Result<LogStorage> {
     let hard_state = Some(&group.hard_state);
     storage.write(Update { hard_state, ..Update::default() }).map_err(group_error)?;
     if let Some(members) = members {
-        // Recorded before the first entry, so that no membership change in the log counts as
-        // applied.
-        storage.save_conf_state(group.first - 1, members).map_err(group_error)?;
+        // The index is unknown. With 0, no membership change in the log counts as applied, and the
+        // state machine's own record of a change replaces this membership.
+        storage.save_conf_state(0, members).map_err(group_error)?;
     }
     Ok(storage)
 }

@@ -59,6 +59,10 @@ impl LogStorage {
         if index <= stored_at {
             return Ok(false);
         }
+        // No membership is older than the founders, and the change may have been compacted.
+        if stored_at == 0 && self.log.first_log_index() > 1 {
+            return Ok(true);
+        }
         let known = self.log.first_log_index().saturating_sub(1)..self.log.next_log_index();
         let mut since = (stored_at + 1).max(known.start)..=index;
         Ok(!known.contains(&index) || since.any(|index| self.is_change(index)))

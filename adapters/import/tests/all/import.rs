@@ -87,6 +87,49 @@ fn a_member_that_joins_an_imported_group_gets_no_entries_without_a_snapshot() {
 }
 
 #[test]
+fn the_membership_of_the_state_machine_replaces_wrong_voters() {
+    let dir = tempfile::tempdir().unwrap();
+    let from = dir.path().join("engine");
+    let engine = open(&from);
+    append(&engine, 1, &(21..=30).map(|i| entry(i, 1, 10)).collect::<Vec<_>>());
+    put(&engine, 1, b"R", local_state(&hard_state(1, 1, 30), 30));
+    drop(engine);
+    let members = ConfState::from((vec![1, 2, 3, 4, 5], vec![]));
+    for changed_at in [9, 20] {
+        let to = dir.path().join(changed_at.to_string());
+        import(&plan(&from, &to)).unwrap();
+        let log = Log::open(to.join("1"), Options::new()).unwrap().0;
+        let mut storage = LogStorage::new(log).unwrap();
+        storage.save_conf_state(changed_at, &members).unwrap();
+        assert_eq!(storage.initial_state().unwrap().conf_state, members);
+    }
+}
+
+#[cfg(unix)]
+#[test]
+fn the_logs_get_the_owner_of_the_target() {
+    use std::os::unix::fs::{MetadataExt, chown};
+
+    let dir = tempfile::tempdir().unwrap();
+    let from = dir.path().join("engine");
+    written(&from);
+    for (together, lock) in [(false, "7/LOCK"), (true, "LOCK")] {
+        let to = dir.path().join(together.to_string());
+        fs::create_dir(&to).unwrap();
+        // Only root can give a directory away.
+        let _ = chown(&to, Some(61_234), Some(61_234));
+        let owner = to.metadata().unwrap().uid();
+        let mut options = ImportOptions::default();
+        options.committed = vec![Committed { group: Some(11), index: 5, term: 5 }];
+        options.together = together;
+        import_with(&plan(&from, &to), &options).unwrap();
+        for path in to.join(lock).ancestors().take_while(|path| path.starts_with(&to)) {
+            assert_eq!(path.metadata().unwrap().uid(), owner, "{path:?}");
+        }
+    }
+}
+
+#[test]
 fn all_groups_go_into_one_directory() {
     let dir = tempfile::tempdir().unwrap();
     let (from, to) = (dir.path().join("engine"), dir.path().join("store"));
