@@ -85,11 +85,8 @@ pub fn migrate<S: Storage>(
     options: Options,
 ) -> Result<()> {
     let mut migration = Migration::begin(dir, options)?;
-    let copied = copy_source(source, &mut migration, None)?;
-    // A store that has only been bootstrapped is not at a wrong path.
-    if copied.members == ConfState::default() {
-        migration.check_not_empty()?;
-    }
+    copy_log(source, &mut migration, None)?;
+    migration.check_not_empty()?;
     migration.finish()
 }
 
@@ -102,15 +99,6 @@ pub fn copy_log<S: Storage>(
     migration: &mut Migration,
     group: Option<u64>,
 ) -> Result<()> {
-    copy_source(source, migration, group).map(drop)
-}
-
-/// Implements [`copy_log`], and returns the state that it copied.
-fn copy_source<S: Storage>(
-    source: &Source<'_, S>,
-    migration: &mut Migration,
-    group: Option<u64>,
-) -> Result<State> {
     let mut copy = migration.start_log(group)?;
     let state = source.state().map_err(MigrationError::from_source)?;
     let State { first, last, prev, hard_state: HardState { commit, .. }, .. } = state;
@@ -147,7 +135,7 @@ fn copy_source<S: Storage>(
         return invalid("it changed during the copy; stop the node first".to_owned());
     }
     copy.finish();
-    Ok(state)
+    Ok(())
 }
 
 fn write_snapshot(log: &Log, snapshot: &Snapshot) -> Result<SnapshotMark> {

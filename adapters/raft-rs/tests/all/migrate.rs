@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use hardlog::{Groups, Log, Options};
 use hardlog_raft_rs::{
-    LogStorage, Migration, Node, Source, copy_log, migrate,
+    LogStorage, Migration, MigrationError, Node, Source, copy_log, migrate,
     raft::{
         Config, GetEntriesContext, RaftState, Result, Storage,
         eraftpb::{Entry, Snapshot},
@@ -145,4 +145,15 @@ fn groups_migrate_together_with_their_snapshots() {
     assert_eq!(full.snapshot(0, 2), Ok(state));
     assert_eq!(all_entries(&full), entries(1)[150..]);
     assert!(!empty.is_initialized());
+}
+
+/// Many stores take their founders from the configuration, so they have them at a wrong path too.
+#[test]
+fn an_empty_source_is_refused_even_if_it_has_founders() {
+    let dir = tempfile::tempdir().unwrap();
+    for old in [MemStorage::new(), MemStorage::new_with_conf_state(voters(&[1, 2, 3]))] {
+        let result = migrate(&Source::new(&old, 0), dir.path().join("log"), options());
+        assert!(matches!(result, Err(MigrationError::EmptySource)), "{result:?}");
+        assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
+    }
 }
