@@ -1,5 +1,7 @@
 //! The errors of this adapter, and their conversion to raft-rs errors.
 
+use std::io;
+
 use hardlog::Index;
 use tikv_raft::StorageError;
 
@@ -17,7 +19,7 @@ pub enum Error {
     Log(#[from] hardlog::Error),
     /// Snapshot data could not be written or read.
     #[error("cannot write or read snapshot data: {0}")]
-    Snapshot(#[from] std::io::Error),
+    Snapshot(#[from] io::Error),
     /// The snapshot is older than the compacted part of the log.
     #[error("cannot install the snapshot at index {index}: the log already starts at {first}")]
     SnapshotOutOfDate {
@@ -78,7 +80,12 @@ impl Error {
     pub fn is_full(&self) -> bool {
         match self {
             Self::Log(error) => matches!(error, hardlog::Error::Full { .. }),
-            Self::Snapshot(error) => error.kind() == std::io::ErrorKind::StorageFull,
+            Self::Snapshot(error) => {
+                matches!(
+                    hardlog::Error::from(io::Error::from(error.kind())),
+                    hardlog::Error::Full { .. }
+                )
+            }
             _ => false,
         }
     }

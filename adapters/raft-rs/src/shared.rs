@@ -65,6 +65,9 @@ impl SharedStorage {
     /// As [`save`](Self::save), and sets metadata slots of the application, given as key and value,
     /// in the same batch. They are durable on return. Read them with `lock().log().meta(key)`.
     ///
+    /// If that exceeds `Options::batch_max`, the slots are in the last of several batches. A crash
+    /// may then keep the update without them, but never the reverse.
+    ///
     /// # Errors
     /// `ReservedSlot`; `Invalid` for more than 14 slots or a value above 4 KiB; those of `save`.
     pub fn save_with_slots<'a>(

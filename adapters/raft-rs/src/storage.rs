@@ -11,7 +11,11 @@
 //! INVARIANT: the commit index is at least the last compacted index and the index of the marked
 //! snapshot. raft-rs cannot start otherwise.
 
-use std::sync::{Mutex, atomic::AtomicU64};
+use std::{
+    sync::{Mutex, atomic::AtomicU64},
+    thread,
+    time::{Duration, Instant},
+};
 
 use hardlog::{Index, Log, Ticket, types::FaultyEntry};
 use hardlog_adapter_core::{loss::Loss, open::prepare_log};
@@ -31,6 +35,10 @@ use crate::{
 /// The metadata slot of the log that holds the membership. The adapter also uses
 /// [`RECOVERY_SLOT`](crate::RECOVERY_SLOT), which leaves 14 slots to the application.
 pub const CONF_STATE_SLOT: u64 = 1;
+
+/// How long a read that raft-rs cannot postpone waits for file descriptors or memory.
+const SHORTAGE_WAIT_MAX: Duration = Duration::from_secs(10);
+const SHORTAGE_PAUSE: Duration = Duration::from_millis(10);
 
 /// A log that implements raft-rs's `Storage`.
 ///
@@ -200,8 +208,8 @@ impl LogStorage {
     }
 }
 
-/// raft-rs handles only `Compacted`, `Unavailable` and `SnapshotTemporarilyUnavailable`. It panics
-/// on other errors, such as corruption or an I/O error.
+/// raft-rs handles only `Compacted`, `Unavailable` and the two temporary errors. It panics on the
+/// others, such as corruption or an I/O error.
 impl Storage for LogStorage {
     fn initial_state(&self) -> tikv_raft::Result<RaftState> {
         self.check_loss()?;
@@ -211,6 +219,10 @@ impl Storage for LogStorage {
 
     /// Always reads synchronously. To replication, entry 1 appears compacted if a new member could
     /// not derive the membership from the entries, so that it receives a snapshot.
+    ///
+    /// If the process lacks file descriptors or memory, a read for a peer fails with
+    /// `LogTemporarilyUnavailable`, and raft-rs repeats it after the peer's next heartbeat response.
+    /// It needs no `on_entries_fetched`. Any other read keeps trying for up to 10 s.
     ///
     /// # Panics
     /// If `high` is past the end of the log, as the trait specifies.
@@ -225,7 +237,21 @@ impl Storage for LogStorage {
         if low == 1 && context.can_async() && self.entries_omit_founders()? {
             return Err(StorageError::Compacted.into());
         }
-        Ok(self.entries_between(low, high, max_size.into())?)
+        let max_size = max_size.into();
+        let mut waiting_since = None;
+        loop {
+            let read = self.entries_between(low, high, max_size);
+            if !matches!(&read, Err(Error::Log(error)) if error.is_shortage()) {
+                return Ok(read?);
+            }
+            if context.can_async() {
+                return Err(StorageError::LogTemporarilyUnavailable.into());
+            }
+            if waiting_since.get_or_insert_with(Instant::now).elapsed() > SHORTAGE_WAIT_MAX {
+                return Ok(read?);
+            }
+            thread::sleep(SHORTAGE_PAUSE);
+        }
     }
 
     fn term(&self, index: u64) -> tikv_raft::Result<u64> {

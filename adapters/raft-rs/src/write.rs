@@ -158,7 +158,10 @@ impl LogStorage {
     ) -> Result<Changes<'a>> {
         let current = self.log.hard_state();
         let hard_state = match (update.hard_state, installed) {
-            (Some(hs), _) => Some(convert::hard_state(hs)),
+            // A compaction or a membership change may have overtaken a Ready that is saved late.
+            (Some(hs), _) => {
+                Some(HardState { commit: hs.commit.max(current.commit), ..convert::hard_state(hs) })
+            }
             (None, Some(installed)) => Some(after_install(current, installed.id)),
             (None, None) => None,
         };
@@ -298,8 +301,9 @@ impl LogStorage {
 
     /// Writes the changes as one batch, or splits them if they exceed the batch limit.
     pub(crate) fn write_changes(&mut self, changes: &Changes<'_>) -> Result<Ticket> {
+        let part_count = changes.entries.len() + usize::from(changes.installed.is_some());
         match self.log.write(&changes.batch()) {
-            Err(hardlog::Error::TooLarge { .. }) if changes.entries.len() > 1 => {
+            Err(hardlog::Error::TooLarge { .. }) if part_count > 1 => {
                 let (head, tail) = changes.entries.split_at(changes.entries.len() / 2);
                 // No entry may have a later term than the node. Nor may the commit index lag: a node
                 // that holds a membership change must know that the previous one is committed.
@@ -314,6 +318,12 @@ impl LogStorage {
                     slots: changes.slots,
                     ..Changes::default()
                 })
+            }
+            Err(hardlog::Error::TooLarge { .. })
+                if part_count == 1 && !changes.slots.is_empty() =>
+            {
+                self.write_changes(&Changes { slots: &[], ..*changes })?;
+                self.write_changes(&Changes { slots: changes.slots, ..Changes::default() })
             }
             other => Ok(other?),
         }

@@ -49,6 +49,7 @@ impl ForkStorage {
         batch.append(entries.iter().map(encode).collect::<Result<Vec<_>>>()?);
         if let Some(&HardState { term, vote, commit, .. }) = hard_state {
             let vote = (vote != 0).then_some(vote);
+            let commit = commit.max(self.0.hard_state().commit);
             batch.save_hard_state(hardlog::HardState { term, vote, commit });
         }
         self.write(&batch)
@@ -94,9 +95,12 @@ impl Storage for ForkStorage {
         low: u64,
         high: u64,
         max_size: impl Into<Option<u64>>,
-        _: GetEntriesContext,
+        context: GetEntriesContext,
     ) -> Result<Vec<Entry>> {
         let decode = |stored: hardlog::Result<hardlog::Entry>| {
+            if context.can_async() && stored.as_ref().is_err_and(hardlog::Error::is_shortage) {
+                return Err(StorageError::LogTemporarilyUnavailable.into());
+            }
             let mut entry = Entry::default();
             entry.merge_from_bytes(&stored.map_err(convert)?.payload)?;
             Ok(entry)

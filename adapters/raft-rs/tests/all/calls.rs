@@ -8,13 +8,13 @@ use std::sync::{Arc, mpsc};
 
 use hardlog::{
     Log,
-    fs::sim::{Model, Rng, SimFs},
+    fs::sim::{self, EMFILE, Effect, Fault, Model, Rng, SimFs, When},
 };
 use hardlog_effort::budget;
 use hardlog_raft_rs::{
     CONF_STATE_SLOT, Error, RECOVERY_SLOT, SharedStorage, Update,
     raft::{
-        GetEntriesContext, Result, Storage,
+        GetEntriesContext, Result, Storage, StorageError,
         eraftpb::{ConfState, Entry, HardState, Snapshot},
         storage::MemStorage,
     },
@@ -29,6 +29,8 @@ enum Call {
     Save(Snapshot, Vec<Entry>, HardState),
     Members(u64, ConfState),
     CompactThrough(u64),
+    /// A Ready that is saved after a compaction or a membership has raised the commit index.
+    SaveLate(HardState),
 }
 
 /// The answers of a storage, except for the term and vote.
@@ -66,7 +68,7 @@ fn next_call(model: &MemStorage, rng: &mut Rng) -> Call {
     let last = model.last_index().unwrap();
     let mut from = last + 1;
     let mut sent = Snapshot::default();
-    match below(8) {
+    match below(9) {
         0 if commit > 0 => {
             let members = voters(&[1, 2 + below(100)]);
             model.wl().set_conf_state(members.clone());
@@ -83,6 +85,7 @@ fn next_call(model: &MemStorage, rng: &mut Rng) -> Call {
             sent = snapshot(commit, term, &[1, 2 + below(100)], "");
             model.wl().apply_snapshot(sent.clone()).unwrap();
         }
+        8 if commit > 0 => return Call::SaveLate(hard_state(term, vote, below(commit))),
         choice if choice == 4 || term == 0 => {
             term += 1;
             vote = below(3);
@@ -128,7 +131,7 @@ fn compare<S: Storage>(open: fn(&SimFs) -> S, make: fn(&mut S, &Call)) {
                 let mut later = allowed.iter().skip_while(|state| state.0 != contents);
                 assert!(later.any(|state| state.1 == vote), "seed {seed}: {contents:?} {vote:?}");
             }
-            if !matches!(call, Call::CompactThrough(_)) {
+            if !matches!(call, Call::CompactThrough(_) | Call::SaveLate(_)) {
                 allowed = vec![view(&model)];
                 let synced = disk.crash_images(Model::Strict, 1, &mut rng).next().unwrap().fs;
                 assert_eq!(view(&open(&synced)), allowed[0], "seed {seed}");
@@ -150,6 +153,9 @@ fn the_shared_storage_matches_a_synced_store_in_every_crash_state() {
                 storage.save_conf_state(*index, members).unwrap();
             }
             Call::CompactThrough(index) => drop(storage.compact(index + 1).unwrap()),
+            Call::SaveLate(state) => {
+                storage.save(Update { hard_state: Some(state), ..Update::default() }).unwrap();
+            }
         },
     );
 }
@@ -164,6 +170,7 @@ fn the_storage_for_forks_matches_a_synced_store_in_every_crash_state() {
             Call::Save(sent, entries, state) => storage.save(sent, entries, Some(state)).unwrap(),
             Call::Members(index, members) => storage.save_conf_state(*index, members).unwrap(),
             Call::CompactThrough(index) => storage.compact_through(*index).unwrap(),
+            Call::SaveLate(state) => storage.save(&Snapshot::default(), &[], Some(state)).unwrap(),
         },
     );
 }
@@ -217,4 +224,63 @@ fn the_log_continues_any_snapshot_of_the_application() {
         assert_eq!(state.conf_state, voters(members));
     }
     assert!(matches!(compacted_to(2, 2), Err(Error::SnapshotConflict(2))));
+}
+
+#[test]
+fn the_largest_entry_can_be_saved_with_slots_and_a_snapshot() {
+    let members: Vec<_> = (1..500).map(|id| id << 20).collect();
+    let sent = snapshot(4, 1, &members, "");
+    let large: &[(u64, &[u8])] = &[(7, &[1; 4096])];
+    for (snapshot, slots) in [(None, large), (Some(&sent), &[]), (Some(&sent), large)] {
+        let disk = SimFs::new(1);
+        let storage = open_shared(&disk).unwrap();
+        let images = capture_crash_states(&disk);
+        let index = if snapshot.is_some() { 5 } else { 1 };
+        let len = usize::try_from(storage.lock().log().batch_max()).unwrap() - 1025;
+        let entries = &[with_data(index, 1, &"x".repeat(len))];
+        let update = Update { snapshot, entries, hard_state: Some(&hard_state(1, 1, index)) };
+        storage.save_with_slots(update, slots).unwrap();
+        let mut states: Vec<_> = images.try_iter().collect();
+        states.extend(disk.crash_images(Model::Strict, 1, &mut Rng::new(1)).map(|it| it.fs));
+        let mut found = (false, false);
+        for image in states {
+            let storage = open_shared(&image).unwrap();
+            let commit = storage.initial_state().unwrap().hard_state.commit;
+            found = (commit == index, storage.lock().log().meta(7).is_some());
+            assert_ne!(found, (false, true), "the slot precedes its Ready");
+        }
+        assert_eq!(found, (true, !slots.is_empty()));
+    }
+}
+
+#[test]
+fn a_lack_of_descriptors_delays_a_read() {
+    let disk = SimFs::new(1);
+    let entries: Vec<_> = (1..=40).map(|it| with_data(it, 1, &"x".repeat(3000))).collect();
+    open_shared(&disk).unwrap().save(Update { entries: &entries, ..Update::default() }).unwrap();
+    let storage = open_shared(&disk).unwrap();
+    let read = |can_async| storage.entries(1, 41, None, GetEntriesContext::empty(can_async));
+    // A read on a real disk reopens the file if its descriptor is not cached.
+    let next_read = When::Kind(sim::Call::Read, disk.count(sim::Call::Read));
+    disk.inject(Fault::from_then_on(next_read, Effect::Fail(EMFILE)));
+    assert_eq!(read(true), Err(StorageError::LogTemporarilyUnavailable.into()));
+    let failure_count = disk.faults_triggered();
+    std::thread::scope(|scope| {
+        let reader = scope.spawn(|| read(false));
+        while disk.faults_triggered() < 3 * failure_count && !reader.is_finished() {
+            std::thread::yield_now();
+        }
+        disk.clear_faults();
+        assert!(reader.join().unwrap().unwrap() == entries);
+    });
+}
+
+#[test]
+fn every_lack_of_space_counts_as_a_full_disk() {
+    use std::io::ErrorKind::{FileTooLarge, OutOfMemory, QuotaExceeded, StorageFull};
+
+    for kind in [StorageFull, QuotaExceeded, FileTooLarge, OutOfMemory] {
+        let engine = || hardlog::Error::from(std::io::Error::from(kind));
+        assert_eq!(Error::Snapshot(engine().into()).is_full(), Error::Log(engine()).is_full());
+    }
 }

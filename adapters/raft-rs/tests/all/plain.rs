@@ -1,9 +1,9 @@
 //! Simulates the application in `examples/plain`, whose state machine lags and fails.
 //!
-//! Each seed mixes power cuts, full disks, partitions, compactions, retiring leaders and new members.
-//! The founders are in no entry, and every second seed starts from migrated logs. All nodes must
-//! apply the same entries and know the founders. All five must catch up once the faults end, unless
-//! the [control](crate::control) stalls too.
+//! Each seed mixes power cuts, full disks, a lack of descriptors, partitions, compactions, retiring
+//! leaders and new members. The founders are in no entry, and every second seed starts from migrated
+//! logs. All nodes must apply the same entries and know the founders. All five must catch up once the
+//! faults end, unless the [control](crate::control) stalls too.
 //!
 //! `HARDLOG_SEED` sets the first seed, and `HARDLOG_ROUNDS` their number.
 
@@ -21,7 +21,7 @@ use std::{
 
 use hardlog::fs::{
     Fs,
-    sim::{Model, Rng, SimFs},
+    sim::{Call, EMFILE, Effect, Fault, Model, Rng, SimFs, When},
 };
 use hardlog_effort::{budget, setting};
 use hardlog_raft_rs::raft::{
@@ -154,6 +154,7 @@ impl Cluster {
             Ok(Err(error)) if is_full(&*error) => {
                 self.world.borrow_mut().full_count += 1;
             }
+            Ok(Err(error)) if error.to_string().contains(&format!("os error {EMFILE}")) => {}
             Ok(Err(error)) => assert_eq!(error.to_string(), INJECTED),
             Err(panic) => resume_unwind(panic),
         }
@@ -251,6 +252,11 @@ impl Cluster {
             104..112 => self.world.borrow_mut().failing = Some((id, self.rng.below(2) == 0)),
             112..127 => self.with(id, |node| node.mut_store().compact(kept_count)),
             127..135 if id != FOUNDERS[0] => self.retire(id),
+            135..150 => {
+                // A read on a real disk reopens the file if its descriptor is not cached.
+                let next_read = When::Kind(Call::Read, disk.count(Call::Read));
+                disk.inject(Fault::once(next_read, Effect::Fail(EMFILE)));
+            }
             _ => {}
         }
     }
@@ -266,6 +272,7 @@ impl Cluster {
 
     fn catches_up(&mut self) -> bool {
         self.isolated = None;
+        self.disks.values().for_each(SimFs::clear_faults);
         let goal = self.world.borrow().applied.len() as u64 + 1;
         (0..HEALTHY_TICK_COUNT).any(|_| {
             self.disks.values().for_each(|disk| disk.set_capacity(None));
