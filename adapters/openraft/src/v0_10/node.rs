@@ -29,6 +29,7 @@ use openraft::{
 use super::{
     Codecs, Config, LogStore,
     log::{entry_id, log_id},
+    release::resumes_terms,
     voters::voter_sets,
 };
 use crate::{
@@ -72,12 +73,31 @@ impl<C: Config, SM: RaftStateMachine<C>> Inner<C, SM> {
             self.raft.runtime_config().elect(true);
         }
     }
+
+    /// Starts the election that `enable_leader_restore` would have started without the recovery,
+    /// unless the node has seen another leader or candidate since.
+    async fn restore_leader(&self) {
+        let is_own =
+            |vote: &VoteOf<C>| vote.is_committed() && *vote.leader_id().node_id() == self.state.id;
+        let Some(start_vote) = self.start_vote.clone().filter(is_own) else { return };
+        if self.config.enable_elect || !restores_leader::<C>(&self.config) {
+            return;
+        }
+        let is_unchanged = self
+            .raft
+            .with_raft_state(move |raft| raft.vote_ref().leader_id() == start_vote.leader_id());
+        if is_unchanged.await.unwrap_or(false) {
+            // This fails only if the node has stopped.
+            drop(self.raft.trigger().elect(false).await);
+        }
+    }
 }
 
 impl<C: Config, SM: RaftStateMachine<C>, K: Codecs<C>> Node<C, SM, K> {
     /// Starts a node, as `Raft::new` does. `machine` may be any state machine.
     ///
-    /// `enable_leader_restore` is always off. `allow_log_reversion` is on unless `config` sets it.
+    /// `enable_leader_restore` takes effect only after any recovery, and never with an alpha of
+    /// openraft. `allow_log_reversion` is on unless `config` sets it.
     ///
     /// # Errors
     /// `CodecMismatch`; `VoteLost` if [`open_log`](crate::open_log) found a truncated log;
@@ -106,8 +126,7 @@ impl<C: Config, SM: RaftStateMachine<C>, K: Codecs<C>> Node<C, SM, K> {
         let is_recovering = state.status().is_some();
         let adjusted = openraft::Config {
             enable_elect: config.enable_elect && !is_recovering,
-            // A leader that resumed its term could serve stale reads and reuse log ids.
-            enable_leader_restore: Some(false),
+            enable_leader_restore: Some(restores_leader::<C>(&config) && !is_recovering),
             allow_log_reversion: config.allow_log_reversion.or(Some(true)),
             ..(*config).clone()
         };
@@ -190,6 +209,12 @@ impl<C: Config, SM: RaftStateMachine<C>, K: Codecs<C>> Node<C, SM, K> {
     }
 }
 
+/// Whether a former leader stands for election at its start. With an alpha it would resume its term
+/// instead, and could then serve stale reads and reuse log ids.
+fn restores_leader<C: Config>(config: &openraft::Config) -> bool {
+    config.enable_leader_restore != Some(false) && !resumes_terms::<C>()
+}
+
 /// Ensures that the state machine and its snapshot continue the log.
 async fn prepare_machine<C: Config>(
     backend: &Arc<Backend>,
@@ -252,7 +277,8 @@ async fn recover<C: Config, SM: RaftStateMachine<C>>(
         let answers = join_all(probes).await;
         state.record(&voter_sets::<C>(&members), answers, sent..started.elapsed());
         if state.try_finish(log_id::<C>).await {
-            return node.resume_elections();
+            node.resume_elections();
+            return node.restore_leader().await;
         }
         drop(node);
         C::sleep(Duration::from_millis(timing.heartbeat_interval)).await;

@@ -27,7 +27,7 @@ use self::scenarios::Link;
 use crate::{
     app::{Advanced as C, Lines},
     log::{entry, id},
-    power::{new_disk, open_logs},
+    power::{LARGE_LEN, PowerCut, new_disk, open_logs},
 };
 
 type Node = v0_10::Node<C, StateMachine<C, Lines, MessagePack>>;
@@ -68,21 +68,32 @@ impl RaftNetworkV2<C> for Link {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_former_leader_does_not_resume_its_term_even_with_enable_leader_restore() {
-    let start = async |disk, enable_elect| {
+async fn a_former_leader_without_enable_elect_is_restored_in_a_new_term() {
+    let start = async |disk, enable_elect, restores| {
         let config =
-            Config { enable_elect, enable_leader_restore: Some(true), ..Config::default() };
+            Config { enable_elect, enable_leader_restore: Some(restores), ..Config::default() };
         let store = LogStore::inline(open_logs(&disk, 1).remove(0));
         let machine = StateMachine::open(&store, Lines::default()).unwrap();
         Node::start(1, Arc::new(config), Link::default(), store, machine).await.unwrap()
     };
     let disk = new_disk(1, 1);
-    let node = start(disk.clone(), true).await;
+    let node = start(disk.clone(), true, true).await;
     node.initialize(BTreeMap::from([(1, BasicNode::default())])).await.unwrap();
     node.wait(None).applied_index_at_least(Some(1), "leads").await.unwrap();
-    let node = start(disk.kill_image(), false).await;
-    tokio::time::sleep(Duration::from_millis(100)).await;
-    assert_eq!(node.current_leader().await, None);
+    let term = async |node: &Node| node.with_raft_state(|it| it.vote_ref().leader_id.term).await;
+    let old_term = term(&node).await.unwrap();
+    let intact = disk.kill_image();
+    let cut = PowerCut::during_next_append(&disk);
+    node.client_write("x".repeat(LARGE_LEN)).await.unwrap();
+    // With the torn log, the election waits for the end of the recovery.
+    for disk in [intact, cut.torn_disk()] {
+        for restores in [false, true] {
+            let node = start(disk.kill_image(), false, restores).await;
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            assert_eq!(node.current_leader().await, restores.then_some(1));
+            assert_eq!(term(&node).await.unwrap(), old_term + u64::from(restores));
+        }
+    }
 }
 
 /// openraft refuses to start if the log has entries of an older term at or after the applied index.
