@@ -41,7 +41,8 @@
 //!   back. With 0.9 and the alphas of 0.10, `read_vote` then returns the vote as not committed.
 //!   Stable 0.10 never resumes a term, and always gets the vote as it was saved.
 //! - A truncation is durable when it returns. Purges and the committed id are ordered with the
-//!   appends but are not synced separately. A later append cannot become durable without them.
+//!   appends, so a later append cannot become durable without them. They are synced only where
+//!   openraft could not recover from their loss.
 //! - A payload that does not decode, or that does not match its entry header, causes an [`Error`],
 //!   never a panic.
 //! - A snapshot is durable and marked in the log before the entries it covers are purged. openraft

@@ -21,6 +21,11 @@
 //!
 //! openraft 0.10 purges only after the installation, so nothing is deferred for it.
 //!
+//! At its start, openraft repeats a purge only if the snapshot's id is greater than the log's last
+//! one, and it compares the leaders first. It overlooks a shorter log that ends with entries of a
+//! later leader, and then appends after an index gap. Such a log must not outlast a purge, nor the
+//! start of a state machine.
+//!
 //! INVARIANT: a write that is valid only after the purge (entries after an index gap, or a
 //! committed id past the end of the log) waits for the purge. Votes never wait.
 
@@ -117,23 +122,34 @@ impl Backend {
     /// past the end, the log continues after it. If the log has a different entry at that index,
     /// that entry and all later ones conflict with the committed history and are removed too.
     ///
-    /// DURABILITY: not synced. If a crash loses the purge, openraft or `Node::start` repeats it. It
-    /// follows the mark of the snapshot that covers it, so it cannot become durable without that.
+    /// DURABILITY: synced only if openraft would not repeat the purge after a crash. It follows the
+    /// mark of the snapshot that covers it, so it cannot become durable without that.
     pub(crate) async fn purge(self: &Arc<Self>, id: EntryId) -> Result<(), Error> {
-        self.purge_or_defer(id, false).await
+        let must_sync = first_of_later_leader(&self.log(), id).is_some();
+        self.purge_or_defer(id, false).await?;
+        if must_sync {
+            let ticket = self.log().written();
+            self.wait_durable(ticket).await?;
+        }
+        Ok(())
+    }
+
+    /// At the start of a state machine, repeats the purge for its snapshot `id` if openraft would not.
+    pub(super) fn repeat_purge(&self, id: EntryId) -> Result<(), Error> {
+        let mut log = self.log();
+        if log.next_log_index() <= id.index && first_of_later_leader(&log, id).is_some() {
+            // DURABILITY: needs no sync. If a crash loses it, the next start repeats it.
+            log.write(Batch::new().trim_through(id))?;
+        }
+        Ok(())
     }
 
     /// As [`purge`](Self::purge), for a snapshot whose installation may still fail.
     #[cfg(feature = "v0_9-plain")]
     pub(crate) async fn purge_after_install(self: &Arc<Self>, id: EntryId) -> Result<(), Error> {
         self.finish_purge().await?;
-        // Entries of a later leader cannot precede the snapshot. They would also make the log seem
-        // newer than the snapshot, so that openraft would not repeat the purge.
-        let (first, next) = self.reader.index_range();
-        let is_later = |index: &Index| {
-            self.log().id_at(*index).is_ok_and(|found| (found.term, found.tag) > (id.term, id.tag))
-        };
-        let conflict = (first..next.min(id.index)).rev().take_while(is_later).last();
+        // The purge itself must wait, but these entries are useless even if the installation fails.
+        let conflict = first_of_later_leader(&self.log(), id);
         if let Some(index) = conflict {
             self.truncate_after(index.checked_sub(1)).await?;
         }
@@ -205,4 +221,13 @@ impl Backend {
     pub(super) fn deferred(&self) -> MutexGuard<'_, DeferredPurge> {
         self.deferred.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// The first entry before the committed entry `id` that a later leader has written. It conflicts with
+/// the committed history.
+fn first_of_later_leader(log: &Log, id: EntryId) -> Option<Index> {
+    let is_later = |index: &Index| {
+        log.id_at(*index).is_ok_and(|found| (found.term, found.tag) > (id.term, id.tag))
+    };
+    (log.first_log_index()..log.next_log_index().min(id.index)).rev().take_while(is_later).last()
 }

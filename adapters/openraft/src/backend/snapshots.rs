@@ -78,6 +78,7 @@ impl Backend {
             // Unverified data is no fallback; report what is wrong with the marked snapshot.
             info = self.snapshots.verify(mark.id)?;
         }
+        self.repeat_purge(info.id)?;
         *self.current() = Some(info.id);
         self.current_snapshot()
     }

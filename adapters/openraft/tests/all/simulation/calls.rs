@@ -41,6 +41,12 @@ fn draw(model: &MemoryLog, rng: &mut Rng) -> Call {
         (2 | 3, Some(id)) => Call::Commit(id),
         (4, Some(id)) if id.index + 1 < next => Call::TruncateAfter(id),
         (5, _) => Call::Purge(log_id(term, next + 2)),
+        // A later leader has committed the entries of an earlier term, which this log lacks.
+        (6, Some(id))
+            if !RESUMES_TERMS && model.last_id().is_some_and(|last| precedes(id, last)) =>
+        {
+            Call::Purge(LogId { index: next + 2, ..id })
+        }
         _ => {
             let command = "x".repeat(rng.below(3000));
             let entry = |index| Entry {
@@ -50,6 +56,10 @@ fn draw(model: &MemoryLog, rng: &mut Rng) -> Call {
             Call::Append((next..=next + rng.below(3) as u64).map(entry).collect())
         }
     }
+}
+
+fn precedes(id: LogId, later: LogId) -> bool {
+    id.leader_id < later.leader_id
 }
 
 async fn make(store: &mut impl RaftLogStorage<C>, call: Call) {
@@ -87,6 +97,7 @@ async fn compare(seed: u64) {
     for _ in 0..CALL_COUNT {
         let call = draw(&model, &mut rng);
         let old_vote = model.lock().vote;
+        let old_last = model.lock().last_id();
         make(&mut model, call.clone()).await;
         make(&mut store, call.clone()).await;
         let vote = model.lock().vote;
@@ -99,7 +110,13 @@ async fn compare(seed: u64) {
             let found = read_vote(&mut found).await;
             assert!(is_restored(found, old_vote) || is_restored(found, vote), "seed {seed}");
         }
-        if matches!(call, Call::Append(_) | Call::TruncateAfter(_)) {
+        let must_sync = match call {
+            Call::Append(_) | Call::TruncateAfter(_) => true,
+            // openraft repeats a purge past the end only if its id is greater than the last one.
+            Call::Purge(id) => old_last.is_some_and(|last| last.index < id.index && id < last),
+            Call::Vote(_) | Call::Commit(_) => false,
+        };
+        if must_sync {
             allowed.drain(..allowed.len() - 1);
         }
         let mut synced = open(&disk.crash_images(Model::Strict, 1, &mut rng).next().unwrap().fs);
