@@ -38,6 +38,8 @@ use crate::app::Advanced;
 
 /// Whether a restarted leader resumes its term, so that the store may have to demote its vote.
 const RESUMES_TERMS: bool = false;
+/// Whether a membership change on a removed leader fails a debug assertion, with any log store.
+const REMOVED_LEADER_PANICS: bool = false;
 const QUICK_SEED_COUNT: u64 = 2;
 const FULL_SEED_COUNT: u64 = 21;
 /// A leader sends an entry while its own sync is still in progress.

@@ -37,6 +37,8 @@ use crate::app::Config09 as C;
 
 /// Whether a restarted leader resumes its term, so that the store may have to demote its vote.
 const RESUMES_TERMS: bool = true;
+/// Whether a membership change on a removed leader fails a debug assertion, with any log store.
+const REMOVED_LEADER_PANICS: bool = true;
 const QUICK_SEED_COUNT: u64 = 4;
 const FULL_SEED_COUNT: u64 = 75;
 /// A leader waits for the sync of an entry before it sends the entry.

@@ -9,7 +9,8 @@ use std::{
 use hardlog_openraft::App;
 
 use super::{
-    BasicNode, Counts, Entry, EntryPayload, Server, ensure_linearizable, storage::SEGMENT_LEN,
+    BasicNode, Counts, Entry, EntryPayload, REMOVED_LEADER_PANICS, Server, ensure_linearizable,
+    storage::SEGMENT_LEN,
 };
 
 /// Long enough to span several sectors, so that a power cut can tear it.
@@ -133,6 +134,10 @@ impl Client {
                 return;
             }
         }
+        // From an unfinished joint configuration, the first of the two steps can already remove the
+        // leader, which is then asked for the second.
+        let is_joint = self.server.members().await.is_ok_and(|members| members.is_joint);
+        let retain = retain || (is_joint && REMOVED_LEADER_PANICS);
         if self.is_member().await && raft.change_membership(voters, retain).await.is_ok() {
             self.history().counts.membership_changes += 1;
         }

@@ -146,6 +146,8 @@ fn check_seeds(mode: Mode) {
                  cargo test -p hardlog-openraft --test all {}",
                 module_path!().trim_start_matches("all::")
             );
+            let control = catch_unwind(|| run(seed, Mode::Control, &mut Counts::default()));
+            println!("the plain library panics on this seed too: {}", control.is_err());
             resume_unwind(panic);
         }
     }
