@@ -12,6 +12,8 @@
 //! thread can still block on a lock that such a write holds.
 
 mod close;
+#[cfg(feature = "v0_10")]
+mod offers;
 mod purge;
 mod read;
 mod snapshots;
@@ -34,7 +36,10 @@ use hardlog_adapter_core::{loss::Loss, open::prepare_log, recovery};
 use self::purge::DeferredPurge;
 #[cfg(feature = "v0_9-plain")]
 pub(crate) use self::purge::MachineHandle;
-pub(crate) use self::read::{READ_MAX, Reader};
+pub(crate) use self::{
+    read::{READ_MAX, Reader},
+    snapshots::must_replace,
+};
 use crate::{
     codec,
     error::Error,
@@ -67,6 +72,8 @@ pub(crate) struct Backend {
     snapshots: SnapshotStore,
     /// The id of the snapshot reported to openraft. Its index never decreases.
     current: Mutex<Option<EntryId>>,
+    #[cfg(feature = "v0_10")]
+    verification: Arc<Mutex<offers::Verification>>,
     /// Whether the log has no background threads, so that calls must sync by themselves.
     inline: bool,
     has_node: AtomicBool,
@@ -83,6 +90,8 @@ impl Backend {
             syncer: log.syncer(),
             snapshots: log.snapshots(),
             current: Mutex::default(),
+            #[cfg(feature = "v0_10")]
+            verification: Arc::default(),
             log: Some(Mutex::new(log)),
             inline,
             has_node: AtomicBool::new(false),

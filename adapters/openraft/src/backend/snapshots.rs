@@ -116,6 +116,15 @@ impl Backend {
     }
 }
 
+/// Whether reading the current snapshot has failed in a way that a new file can remedy. Logs that.
+pub(crate) fn must_replace<T>(read: &Result<T, Error>) -> bool {
+    let Err(Error::Log(error)) = read else { return false };
+    if !error.is_shortage() {
+        tracing::warn!(%error, "cannot send the snapshot; replacing it with a new one");
+    }
+    !error.is_shortage()
+}
+
 #[cfg(test)]
 mod tests {
     use hardlog::{Log, Options};

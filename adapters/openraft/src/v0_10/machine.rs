@@ -26,7 +26,7 @@ use openraft::{
 use super::{Codecs, Config, LogStore, log::entry_id};
 use crate::{
     app::App,
-    backend::{Backend, STAGED_SNAPSHOT},
+    backend::{Backend, STAGED_SNAPSHOT, must_replace},
     codec::{self, Bincode, Codec},
     error::{Error, ValueKind},
     pool::Pool,
@@ -184,8 +184,13 @@ where
         Ok(())
     }
 
+    /// Builds a new snapshot once the file has turned out to be corrupt.
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<C, SnapshotReader>>> {
-        let Some(snapshot) = self.backend.current_snapshot()? else { return Ok(None) };
+        let offered = self.backend.offer_snapshot();
+        if must_replace(&offered) {
+            return self.get_snapshot_builder().await.build_snapshot().await.map(Some);
+        }
+        let Some(snapshot) = offered? else { return Ok(None) };
         Ok(Some(Snapshot { meta: decode_meta::<C, K>(&snapshot)?, snapshot }))
     }
 }

@@ -29,7 +29,7 @@ use openraft09::{
 use super::{Codecs, Config, LogStore, log::entry_id, transfer};
 use crate::{
     app::App,
-    backend::{Backend, MachineHandle},
+    backend::{Backend, MachineHandle, must_replace},
     codec::{self, Bincode, Codec},
     digest::SnapshotDigest,
     error::{Error, ValueKind},
@@ -179,8 +179,13 @@ where
         Ok(())
     }
 
+    /// Builds a new snapshot if the file is corrupt.
     async fn get_current_snapshot(&mut self) -> Fallible<Option<Snapshot<C>>, C> {
-        current::<C, K>(&self.backend).await
+        let current = current::<C, K>(&self.backend).await;
+        if must_replace(&current) {
+            return self.get_snapshot_builder().await.build_snapshot().await.map(Some);
+        }
+        current.map_err(read::<C>)
     }
 }
 
@@ -198,7 +203,8 @@ where
             stored.await.map_err(write::<C>)?;
             self.app = None;
         }
-        Ok(current::<C, K>(&self.backend).await?.expect("a snapshot was just stored"))
+        let current = current::<C, K>(&self.backend).await.map_err(read::<C>)?;
+        Ok(current.expect("a snapshot was just stored"))
     }
 }
 
@@ -223,7 +229,7 @@ fn decode_meta<C: Config, K: Codecs<C>>(snapshot: &SnapshotReader) -> Result<Met
 }
 
 /// The current snapshot, read into memory.
-async fn current<C, K>(backend: &Arc<Backend>) -> Fallible<Option<Snapshot<C>>, C>
+async fn current<C, K>(backend: &Arc<Backend>) -> Result<Option<Snapshot<C>>, Error>
 where
     C: Config<SnapshotData = Cursor<Vec<u8>>>,
     K: Codecs<C>,
@@ -231,13 +237,16 @@ where
     let read = move |backend: &Backend| {
         let Some(mut file) = backend.current_snapshot()? else { return Ok(None) };
         let mut bytes = Vec::new();
-        io::Read::read_to_end(&mut file, &mut bytes).map_err(Error::App)?;
+        io::Read::read_to_end(&mut file, &mut bytes).map_err(hardlog::Error::from)?;
         let mut meta = decode_meta::<C, K>(&file)?;
         transfer::add_digest(&mut meta.snapshot_id, SnapshotDigest::of(&file));
         Ok::<_, Error>(Some(Snapshot { meta, snapshot: Box::new(Cursor::new(bytes)) }))
     };
-    let read = backend.offload(Pool::Snapshot, read).await.and_then(|read| read);
-    read.map_err(|e| StorageIOError::read_snapshot(None, AnyError::new(&e)).into())
+    backend.offload(Pool::Snapshot, read).await?
+}
+
+fn read<C: Config>(error: Error) -> StorageError<C::NodeId> {
+    StorageIOError::read_snapshot(None, AnyError::new(&error)).into()
 }
 
 fn write<C: Config>(error: Error) -> StorageError<C::NodeId> {

@@ -3,6 +3,7 @@
 use std::{
     io::{Read, Write},
     sync::{Arc, Mutex},
+    time::{Duration, Instant},
 };
 
 use futures_util::stream;
@@ -247,5 +248,63 @@ fn a_corrupt_snapshot_is_not_replaced_by_one_of_dropped_entries() {
         let store = v0_10::LogStore::<C>::inline(open(&disk));
         let machine = Machine::open(&store, Lines::default());
         assert_eq!(machine.ok().and_then(|mut machine| applied(&mut machine).0), restored);
+    }
+}
+
+/// openraft asks for the current snapshot again after each failed transfer.
+#[tokio::test]
+async fn a_snapshot_that_becomes_corrupt_or_is_deleted_is_replaced() {
+    let name = hardlog::layout::snapshot_name(499, 1);
+    // The header, the payload and the whole file.
+    for offset in [Some(20), Some(5000), None] {
+        let disk = SimFs::new(1);
+        let options = crate::power_cuts::options().background(true);
+        let (log, _) = hardlog::Log::open_on(Arc::new(disk.clone()), options).unwrap();
+        let mut machine = Machine::open(&v0_10::LogStore::new(log), Lines::default()).unwrap();
+        apply(&mut machine, 0..500);
+        machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
+        match offset {
+            Some(offset) => disk.flip_bit(Dir::Snapshots, &name, offset, 3),
+            None => disk.unlink(Dir::Snapshots, &name).unwrap(),
+        }
+        let started = Instant::now();
+        loop {
+            let mut file = machine.get_current_snapshot().await.unwrap().unwrap().snapshot;
+            if let Ok(text) = std::io::read_to_string(&mut file) {
+                assert_eq!(text.lines().count(), 500);
+                break;
+            }
+            assert!(started.elapsed() < Duration::from_secs(20), "the snapshot stays corrupt");
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    }
+}
+
+/// openraft compares terms first, so it does not repeat a purge that lies past such a log.
+#[test]
+fn a_log_that_ends_in_a_later_term_continues_after_an_installed_snapshot() {
+    use openraft::storage::{IOFlushed, RaftLogStorage};
+
+    let last = id(2, 2, 20);
+    let last_id = |store: &mut v0_10::LogStore<C>| now(store.get_log_state()).unwrap().last_log_id;
+    let disk = SimFs::new(1);
+    let (mut store, mut machine) = started(&disk);
+    now(store.append([entry(1, 1, 0), entry(3, 3, 1)], IOFlushed::noop())).unwrap();
+    let meta = SnapshotMeta { last_log_id: Some(last), ..SnapshotMeta::default() };
+    let files = machine.snapshots();
+    let received = v0_10::receive::<C, hardlog_openraft::Bincode>(&files, &meta, &mut &b""[..]);
+    let images = crash_images_of(&disk, 1, || {
+        now(machine.install_snapshot(&meta, received.unwrap())).unwrap();
+        now(store.purge(last)).unwrap();
+    });
+    // With the application's own state machine, only the durability of the purge helps.
+    for image in disk.crash_images(Model::Strict, 8, &mut Rng::new(1)) {
+        let mut store = v0_10::LogStore::inline(open(&image.fs));
+        assert!(image.harmed.is_some() || last_id(&mut store) == Some(last));
+    }
+    for image in images {
+        let (mut store, mut machine) = started(&image);
+        let expected = if applied(&mut machine).0.is_some() { last } else { id(3, 3, 1) };
+        assert_eq!(last_id(&mut store), Some(expected));
     }
 }

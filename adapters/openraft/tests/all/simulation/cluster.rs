@@ -110,7 +110,7 @@ impl Cluster {
         self.network.lock().unwrap()
     }
 
-    fn history(&self) -> MutexGuard<'_, History> {
+    pub(super) fn history(&self) -> MutexGuard<'_, History> {
         self.history.lock().unwrap()
     }
 

@@ -17,6 +17,8 @@ const PAUSE_STEPS: Range<usize> = 2..25;
 const LAST_PAUSE_STEPS: Range<usize> = 2..12;
 /// The steps in which a scheduled power cut can meet a write.
 const POWER_CUT_STEPS: Range<usize> = 2..3;
+/// The steps in which a follower misses a write, but does not campaign.
+const LAGGING_STEPS: Range<usize> = 3..6;
 /// The steps between the starts of two nodes.
 const START_STEPS: Range<usize> = 0..5;
 /// Together these commands are larger than two segments.
@@ -117,6 +119,27 @@ impl Cluster {
         self.step().await;
         self.storages.values_mut().for_each(|storage| storage.is_full = false);
         self.start_some(IDS.count()).await;
+    }
+
+    /// A follower must catch up from a leader whose snapshot is corrupt. No node may restart
+    /// afterwards, because it could need that snapshot itself.
+    pub(super) async fn survive_corrupt_snapshot(&mut self) {
+        if !self.has_snapshots || self.replaceable_leader().await.is_none() {
+            return;
+        }
+        self.network().separated = self.follower().await.into_iter().collect();
+        self.serve(LAGGING_STEPS).await;
+        self.take_snapshots().await;
+        self.step().await;
+        let Some(leader) = self.leaders().await.pop().map(|client| client.server) else { return };
+        let Some(file) = leader.snapshots.list().unwrap().pop() else { return };
+        self.storages[&leader.id].corrupt(&file, &mut self.rng);
+        leader.raft.trigger().purge_log(file.id.index).await.unwrap();
+        self.step().await;
+        assert!(self.catches_up().await, "after a corruption:\n{}", self.describe().await);
+        let newest = leader.snapshots.list().unwrap().pop().unwrap();
+        let is_replaced = leader.snapshots.verify(newest.id).is_ok();
+        self.history().counts.replaced_snapshots += u64::from(is_replaced);
     }
 
     /// The leader gives up its vote, but is cut off at some stage of the change and then stops.

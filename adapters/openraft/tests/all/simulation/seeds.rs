@@ -6,7 +6,7 @@
 //! the seeds, the state machine has its own disk, and restarts behind or ahead of the log. Some of
 //! those migrate their nodes one by one. No disk loses synced data. All nodes must apply the same
 //! writes, an acknowledged write must keep its position, and a read must see every write that was
-//! acknowledged before it began.
+//! acknowledged before it began. Some seeds end with a follower that needs a corrupt snapshot.
 //!
 //! Once the faults and the grace period have ended, every member must catch up. The control is the
 //! same seed on the plain library, with a log in memory that loses nothing. openraft itself can
@@ -45,6 +45,8 @@ use super::*;
 
 /// The control runs for one seed in this many, and for every seed that stalls.
 const CONTROL_INTERVAL: u64 = 4;
+/// One seed in this many ends with a corrupt snapshot on the leader.
+const CORRUPTION_INTERVAL: u64 = 2;
 /// The number of seeds from which the counts are meaningful.
 const COVERAGE_SEEDS_MIN: u64 = 20;
 /// The same for the situations that only some seeds have.
@@ -63,6 +65,7 @@ struct Counts {
     migrations: u64,
     /// The stops after which a state machine has applied more than its snapshot.
     machines_past_snapshot: u64,
+    replaced_snapshots: u64,
 }
 
 #[derive(Debug, Default)]
@@ -90,6 +93,9 @@ fn run(seed: u64, mode: Mode, counts: &mut Counts) -> Outcome {
         cluster.inject_faults().await;
         let mut outcome = Outcome::CaughtUp;
         let has_caught_up = cluster.catches_up().await;
+        if has_caught_up && mode != Mode::Control && seed.is_multiple_of(CORRUPTION_INTERVAL) {
+            cluster.survive_corrupt_snapshot().await;
+        }
         *counts = cluster.counts();
         if !has_caught_up {
             let stalled = cluster.describe().await;
@@ -166,5 +172,6 @@ fn check_seeds(mode: Mode) {
         let counts = totals.counts;
         assert!(counts.large_writes.min(counts.machines_past_snapshot) > count / 2, "{totals:?}");
         assert!(counts.stops_on_full_disks.min(counts.migrations) > 0, "{totals:?}");
+        assert!(counts.replaced_snapshots > 0, "{totals:?}");
     }
 }

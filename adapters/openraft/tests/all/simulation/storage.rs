@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use hardlog::{
-    Log, Options,
+    Log, Options, SnapshotInfo,
     backup::backup,
     fs::{
-        DiskFs, Fs,
+        Dir, DiskFs, Fs,
         sim::{Model, Rng, SimFs, is_power_off},
     },
+    layout::snapshot_name,
 };
 use hardlog_openraft::{Codec, MessagePack, MigrationError};
 
@@ -90,6 +91,13 @@ impl Storage {
             disk.set_capacity(Some(disk.used()));
             self.is_full = true;
         }
+    }
+
+    /// Flips a bit in a snapshot file.
+    pub(super) fn corrupt(&self, file: &SnapshotInfo, rng: &mut Rng) {
+        let name = snapshot_name(file.id.index, file.id.term);
+        let disk = self.machine_disk.as_ref().unwrap_or(&self.disk);
+        disk.flip_bit(Dir::Snapshots, &name, rng.next_u64() % file.file_len, 0);
     }
 
     pub(super) fn free_space(&self) {
