@@ -110,6 +110,8 @@ pub(super) struct CauseEvidence {
     pub(super) is_in_chain: bool,
     /// Nothing shows that the group was usable in the damaged segment's State.
     pub(super) may_hide_cause: bool,
+    /// The corrupt slot values are of class `Ordered`, so they are no part of the hard state.
+    pub(super) is_ordered: bool,
 }
 
 /// Returns which parts of a corrupt group's hard state may be lost.
@@ -120,12 +122,12 @@ pub(super) struct CauseEvidence {
 /// reclaimed, the two cases look the same.
 pub(super) const fn hidden_by(cause: CauseEvidence) -> HiddenHardState {
     use Reason::{BatchHead, Meaning, Payload, State};
-    let CauseEvidence { reason, is_attributed, is_in_chain, may_hide_cause } = cause;
+    let CauseEvidence { reason, is_attributed, is_in_chain, may_hide_cause, is_ordered } = cause;
     match (reason, may_hide_cause, is_attributed || is_in_chain) {
         // The lost row may have held an earlier cause, which the open could not see.
         (State, true, _) => HiddenHardState::ALL,
         (BatchHead | State | Meaning, _, false) => HiddenHardState::ALL,
-        (Payload, _, _) => HiddenHardState { vote: false, any: true },
+        (Payload, _, _) => HiddenHardState { vote: false, any: !is_ordered },
         _ => HiddenHardState { vote: false, any: false },
     }
 }
@@ -200,14 +202,20 @@ mod tests {
         for reason in
             [BatchHead, State, Entries, MissingSegment, MissingBatch, Meaning, Header, Payload]
         {
-            for bits in 0u8..8 {
-                let [is_attributed, is_in_chain, may_hide_cause] =
-                    [1, 2, 4].map(|bit| bits & bit != 0);
-                let cause = CauseEvidence { reason, is_attributed, is_in_chain, may_hide_cause };
+            for bits in 0u8..16 {
+                let [is_attributed, is_in_chain, may_hide_cause, is_ordered] =
+                    [1, 2, 4, 8].map(|bit| bits & bit != 0);
+                let cause = CauseEvidence {
+                    reason,
+                    is_attributed,
+                    is_in_chain,
+                    may_hide_cause,
+                    is_ordered,
+                };
                 let may_be_of_repair =
                     [BatchHead, State, Meaning].contains(&reason) && !is_attributed && !is_in_chain;
                 let vote = may_be_of_repair || reason == State && may_hide_cause;
-                let any = vote || reason == Payload;
+                let any = vote || reason == Payload && !is_ordered;
                 assert_eq!(hidden_by(cause), HiddenHardState { vote, any }, "{cause:?}");
             }
         }

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     batch::{
-        PAGE,
+        Class, PAGE,
         change::Change,
         groups::{
             GroupNumber, NewGroup, corruption::GroupCorruption, rows::StateRow, seq_distance,
@@ -54,8 +54,12 @@ pub(crate) struct AssessedLog {
     pub(crate) hidden: HiddenHardState,
     /// Lost batches or an unreadable State may have held newer metadata slot values.
     pub(crate) slots_doubtful: bool,
+    /// Every corrupt slot value is known to be of class `Ordered`.
+    pub(super) has_only_ordered_losses: bool,
     /// The highest commit index in any valid record.
     pub(crate) commit_seen: u64,
+    /// The commit index in the slot of the openraft adapter, or 0. Only a repair reads it.
+    pub(crate) commit_in_slot: Index,
     /// Set if the tail is unproven: entries from this index on may have been lost.
     pub(crate) unproven: Option<u64>,
     /// What the group may have lost after the valid data, and its `maybe_lost` apart from that.
@@ -154,6 +158,7 @@ impl AssessedLog {
         self.key = (number != 0).then_some(key);
         self.corruption = corruption;
         self.is_marked_corrupt = corruption.is_some();
+        self.has_only_ordered_losses &= corruption.is_some();
         self.commit_seen = self.commit_seen.max(state.hard_state.commit);
         // An open stops replaying a corrupt group at the damage, and guesses the index range if the
         // row itself was lost. The group's rows in later segments repeat the state at which that
@@ -326,21 +331,34 @@ impl AssessedLog {
         }
     }
 
-    /// Records that the batch at this position holds a corrupt slot value of the group.
-    pub(crate) fn lose_slot(&mut self, segment: SegmentId, offset: u64) {
+    /// Records that the batch at this position holds a corrupt slot value of the group. `class` is
+    /// `Promise` unless the slot is known to be `Ordered`.
+    pub(crate) fn lose_slot(&mut self, segment: SegmentId, offset: u64, class: Class) {
+        self.has_only_ordered_losses =
+            class == Class::Ordered && (self.corruption.is_none() || self.has_only_ordered_losses);
         self.slots_doubtful = true;
         self.corruption.get_or_insert(GroupCorruption { segment, offset, reason: Reason::Payload });
     }
 
-    /// Confirms the entries of the latest term that is known.
-    pub(crate) fn confirm_latest_term(&mut self) {
-        self.ledger.confirm_term(self.latest_term());
+    /// Confirms the entries of the latest leader that is known.
+    pub(crate) fn confirm_latest_leader(&mut self) {
+        let state = &self.ledger.state;
+        if let Some(last) = state.last_id().filter(|last| last.term >= state.hard_state.term) {
+            self.ledger.confirm_leader(last);
+        } else {
+            self.ledger.confirm_term(state.hard_state.term);
+        }
     }
 
     /// Returns the latest term that the hard state or an entry shows.
     pub(crate) fn latest_term(&self) -> Term {
         let state = &self.ledger.state;
         state.hard_state.term.max(state.last_term())
+    }
+
+    /// Returns the commit index that the log ends with, wherever it is stored.
+    pub(crate) fn commit(&self) -> Index {
+        self.ledger.state.hard_state.commit.max(self.commit_in_slot)
     }
 
     /// Returns whether a record shows `index` as committed. Commit index 0 shows no entry.

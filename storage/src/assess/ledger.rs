@@ -15,8 +15,9 @@
 //!
 //! - The commit index at the time of the gap. Only a repair drops committed entries, and it removes
 //!   them from the chain or records that in two segments.
-//! - A later entry or hard state with the same term. Only a leader of a newer term replaces
-//!   entries, and by Log Matching a confirmed entry confirms all entries before it.
+//! - A later entry or hard state of the same leader. Only a newer leader replaces entries, and by
+//!   Log Matching a confirmed entry confirms all entries before it. Tags tell the leaders of one
+//!   term apart, so a hard state confirms only entries without a tag.
 
 pub(crate) mod accept;
 mod listings;
@@ -40,6 +41,11 @@ use crate::{
 
 /// A summary keeps the ids of at least this many of the newest ranges.
 const EXACT_RANGES: usize = 2048;
+
+/// Returns whether one leader created both entries, which then belong to one history.
+pub(crate) fn have_same_leader(a: EntryId, b: EntryId) -> bool {
+    (a.term, a.tag) == (b.term, b.tag)
+}
 
 /// The entries `low..high`, which the lost batches of one gap may have replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -277,7 +283,7 @@ impl Ledger {
             self.move_end_to(from);
         }
         self.is_end_lost = false;
-        self.confirm_term(run.first.term);
+        self.confirm_leader(run.first);
         let term = run.first.term;
         let tag = run.first.tag;
         let last = run.last().index;
@@ -414,20 +420,30 @@ impl Ledger {
         self.start_new_range = true;
     }
 
-    /// Records later evidence that the log still held `id`, which confirms all entries up to it.
+    /// Records later evidence that `id` was the last entry of the log.
     fn confirm(&mut self, id: EntryId) {
+        self.confirm_through(id);
+        self.confirm_leader(id);
+    }
+
+    /// Confirms the entries up to `id`, which no lost batch has replaced, if the log has that entry.
+    pub(crate) fn confirm_through(&mut self, id: EntryId) {
         if self.id(id.index) == Some(id) {
             for suspect in self.suspects.iter_mut().filter(|suspect| id.index < suspect.high) {
                 suspect.low = suspect.low.max(id.index + 1);
             }
             self.prune_suspects();
         }
-        self.confirm_term(id.term);
     }
 
-    /// Records that a later hard state or entry has this term, which confirms the term's entries.
+    /// Records that a later hard state has this term.
     pub(crate) fn confirm_term(&mut self, term: Term) {
-        if term == 0 {
+        self.confirm_leader(EntryId::new(0, term));
+    }
+
+    /// Confirms the entries of the leader that created `later`, because no other has followed it.
+    pub(crate) fn confirm_leader(&mut self, later: EntryId) {
+        if later.term == 0 {
             return;
         }
         for at in 0..self.suspects.len() {
@@ -436,7 +452,7 @@ impl Ledger {
             let newest = self.ranges.iter().rev().find_map(|range| {
                 let last = range.last.min(high - 1);
                 let inside = range.first < high && last >= low;
-                let same = range.status.id(last).is_some_and(|id| id.term == term);
+                let same = range.status.id(last).is_some_and(|id| have_same_leader(id, later));
                 (inside && same).then_some(last)
             });
             if let Some(last) = newest {

@@ -189,9 +189,7 @@ impl Planner<'_> {
                 Some(fs) => Some(read_replica(fs, self.options)?),
                 None => None,
             };
-        let may_lack_groups = store.has_unattributed_gap
-            && store.newest().header.format.lists_groups()
-            && !self.mode.rewrite_all;
+        let may_lack_groups = store.may_hide_groups() && !self.mode.rewrite_all;
         if let Some(replica) = replica.as_ref().filter(|_| may_lack_groups) {
             let ours: BTreeSet<_> = store.logs.values().filter_map(|log| log.key).collect();
             let theirs: BTreeSet<_> = replica.logs.values().filter_map(|log| log.key).collect();

@@ -23,6 +23,7 @@ use crate::{
         ledger::{
             EntryStatus, Ledger,
             accept::{anchor, missing_last_id},
+            have_same_leader,
         },
     },
     batch::SnapshotMark,
@@ -108,7 +109,7 @@ pub(crate) fn merge(
     merged.end = at;
     check_term_order(ours, theirs, &merged.sources)?;
     merged.replica_end = first_later.or((!theirs.is_end_lost).then_some(theirs.state.next));
-    merged.confirmed = last_confirmed(ours, theirs);
+    merged.confirmed = last_confirmed(ours, replica.log);
     merged.unproven = unproven(ours, &merged);
     merged.maybe_stale = first_doubtful(local.log, theirs, &merged);
     Ok(merged)
@@ -117,11 +118,6 @@ pub(crate) fn merge(
 /// Returns the id of the entry at `index`, which may also be the one just before the log's first.
 pub(super) fn known_id(log: &Ledger, index: Index) -> Option<EntryId> {
     log.certain_id(index).or(log.state.prev.filter(|prev| prev.index == index))
-}
-
-/// Returns whether one leader created both entries, which then belong to one history.
-pub(super) fn have_same_leader(a: EntryId, b: EntryId) -> bool {
-    (a.term, a.tag) == (b.term, b.tag)
 }
 
 /// Checks that the logs agree on the entry just before the first one of each.
@@ -158,7 +154,10 @@ fn check_committed_last(ours: &AssessedLog, theirs: &AssessedLog) -> Result<(), 
 }
 
 fn term_conflict(own: EntryId, other: EntryId) -> Refusal {
-    let [ours, theirs] = [own, other].map(|id| format!("of term {}", id.term));
+    let [ours, theirs] = [own, other].map(|id| match own.term == other.term {
+        true => format!("of term {} with tag {}", id.term, id.tag),
+        false => format!("of term {}", id.term),
+    });
     Refusal::ReplicaConflicts { index: own.index, ours, theirs }
 }
 
@@ -233,7 +232,8 @@ fn check_term_order(ours: &Ledger, theirs: &Ledger, sources: &[Source]) -> Resul
 }
 
 /// Returns the last index that the replica's commit index or Log Matching confirms.
-fn last_confirmed(ours: &Ledger, theirs: &Ledger) -> Index {
+fn last_confirmed(ours: &Ledger, replica: &AssessedLog) -> Index {
+    let theirs = &replica.ledger;
     let from = ours.first_unusable();
     let last_ids =
         |log| Ledger::certain_ranges(log, from).filter_map(|range| range.status.id(range.last));
@@ -241,7 +241,7 @@ fn last_confirmed(ours: &Ledger, theirs: &Ledger) -> Index {
     let last_by_leader: BTreeMap<_, _> = own_ids.map(|id| ((id.term, id.tag), id.index)).collect();
     last_ids(theirs)
         .filter_map(|id| Some(id.index.min(*last_by_leader.get(&(id.term, id.tag))?)))
-        .fold(theirs.state.hard_state.commit, Index::max)
+        .fold(replica.commit(), Index::max)
 }
 
 /// Returns the first unconfirmed index of each copied range that has one.

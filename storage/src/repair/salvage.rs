@@ -19,7 +19,7 @@ use crate::{
     envelope::{Codec, Mode},
     error::{Error, Evidence, Reason, Result, unless_lost},
     fs::{Fs, overlay::Overlay},
-    hard_state::slots::RECOVERY_SLOT,
+    hard_state::slots::{OpenraftSlots, RECOVERY_SLOT},
     inspect::envelopes::unlock,
     layout::{SegmentId, SnapshotName},
     options::Options,
@@ -76,12 +76,13 @@ pub(crate) fn extend(
         if records_writers && log.hidden.vote {
             // A repair keeps these entries even if a newer term is lost. The group then has an
             // earlier state of its log, and reports `maybe_lost`.
-            log.confirm_latest_term();
+            log.confirm_latest_leader();
         }
         log.drop_invalid_slots(&store.codec, store.log_id, newest.id)?;
+        log.apply_committed_slot(&store.codec, store.log_id);
     }
     store.adopt_snapshot(fs, names)?;
-    if records_writers && store.has_unattributed_gap {
+    if store.may_hide_groups() {
         store.keyless_groups.extend(names.group_snapshots.keys().map(|(number, ..)| *number));
         store.keyless_groups.retain(|number| !store.logs.contains_key(number));
     } else {
@@ -119,6 +120,13 @@ impl Assessment {
     /// `Io`, `NewerFormat`.
     pub(crate) fn readable(self) -> Result<Self> {
         self.troubles.check().map(|()| self)
+    }
+
+    /// Returns whether the damage may have destroyed every record of a group. The first group is
+    /// added in a new segment, so the one before it still has the format of a single log.
+    pub(crate) fn may_hide_groups(&self) -> bool {
+        let lists_groups = self.newest().header.format.lists_groups();
+        self.is_newest_lost || (lists_groups && self.has_unattributed_gap)
     }
 
     /// Returns the log of the group with this key, or that of group 0 for `None`.
@@ -175,9 +183,26 @@ impl AssessedLog {
                 self.ledger.state.mark_recovery_slot(codec, log_id)?;
                 self.hidden.vote = true;
             }
-            self.lose_slot(newest, BATCHES_OFFSET);
+            self.lose_slot(newest, BATCHES_OFFSET, slot.class);
         }
         Ok(())
+    }
+
+    /// Uses the openraft adapter's committed id in place of the commit index that its log lacks. The
+    /// slot outlives an entry that an earlier repair has dropped, so the log must not contradict it.
+    fn apply_committed_slot(&mut self, codec: &Codec, store_id: LogId) {
+        let log_id = store_id.of_group(self.number);
+        let state = &self.ledger.state;
+        let slots = OpenraftSlots::detect(state.hard_state, |key| {
+            let slot = state.slots.get(&key)?;
+            Some((slot.class, slot.decode(codec, log_id, key).ok()?))
+        });
+        let committed = slots.and_then(|slots| slots.committed);
+        if let Some(id) = committed.filter(|id| self.ledger.may_have_held(*id)) {
+            self.ledger.confirm_through(id);
+            self.commit_in_slot = id.index;
+            self.commit_seen = self.commit_seen.max(id.index);
+        }
     }
 
     /// Restores `prev`, the id of the entry before the first, if the State that recorded it is

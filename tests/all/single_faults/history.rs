@@ -6,6 +6,7 @@ use bytes::Bytes;
 use hardlog::{
     Batch, Class, Entry, EntryId, Groups, HardState, Log, Options,
     fs::sim::{Rng, SimFs},
+    hard_state::slots::OpenraftSlots,
 };
 use hardlog_tests::mode::{Mode, ModeOptions, noise};
 
@@ -15,9 +16,21 @@ pub(super) type Key = Option<u64>;
 /// The ordered slot that the histories write.
 pub(super) const SLOT: u64 = 20;
 
+/// How the application uses its log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Style {
+    /// It saves its term, vote and commit index as the hard state.
+    #[default]
+    HardState,
+    /// Like the openraft adapter, it keeps them in slots, and tags tell the leaders of a term apart.
+    /// Two terms of the model share one term of the log.
+    Slots,
+}
+
 /// What one log has acknowledged.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Model {
+    pub(super) style: Style,
     /// The term of each entry, including the trimmed ones.
     pub(super) terms: BTreeMap<u64, u64>,
     pub(super) hard_state: HardState,
@@ -34,7 +47,25 @@ impl Model {
         let term = *self.terms.get(&index)?;
         let seed = key.unwrap_or(0) << 48 | term << 32 | index;
         let len = 40 + Rng::new(seed).below(if index.is_multiple_of(16) { 5000 } else { 900 });
-        Some(Entry::new(index, term, noise(seed, len)))
+        Some(Entry::with_id(self.id(index, term), noise(seed, len)))
+    }
+
+    const fn id(&self, index: u64, term: u64) -> EntryId {
+        match self.style {
+            Style::HardState => EntryId::new(index, term),
+            Style::Slots => EntryId { index, term: term.div_ceil(2), tag: term },
+        }
+    }
+
+    /// Returns whether `log` has the latest vote.
+    pub(super) fn is_vote_in(&self, log: &Log) -> bool {
+        match self.style {
+            Style::HardState => log.hard_state().same_promise(&self.hard_state),
+            Style::Slots => {
+                log.meta(OpenraftSlots::VOTE).as_deref()
+                    == Some(&self.hard_state.term.to_le_bytes())
+            }
+        }
     }
 }
 
@@ -66,15 +97,33 @@ impl Member {
     }
 
     pub(super) fn commit(&mut self) {
-        self.model.hard_state.commit = self.model.next() - 1;
-        self.write(Batch::new().save_hard_state(self.model.hard_state));
+        let index = self.model.next() - 1;
+        self.model.hard_state.commit = index;
+        let id = self.model.terms.get(&index).map(|&term| self.model.id(index, term));
+        let words: Vec<_> = id.iter().flat_map(|id| [id.index, id.term, id.tag]).collect();
+        self.save(OpenraftSlots::COMMITTED, Class::Ordered, &words);
+    }
+
+    fn save_vote(&mut self) {
+        self.save(OpenraftSlots::VOTE, Class::Promise, &[self.model.hard_state.term]);
+    }
+
+    /// Saves the model's hard state, or else `words` in `slot`.
+    fn save(&mut self, slot: u64, class: Class, words: &[u64]) {
+        let value: Vec<_> = words.iter().flat_map(|word| word.to_le_bytes()).collect();
+        let mut batch = Batch::new();
+        match self.model.style {
+            Style::HardState => batch.save_hard_state(self.model.hard_state),
+            Style::Slots => batch.save_meta(slot, class, value),
+        };
+        self.write(&batch);
     }
 
     /// Votes for a new leader, which drops the uncommitted entries.
     pub(super) fn elect(&mut self) {
         let HardState { term, commit, .. } = self.model.hard_state;
         self.model.hard_state = self.model.hard_state.with_vote(term + 1, 1 + term % 3);
-        self.write(Batch::new().save_hard_state(self.model.hard_state));
+        self.save_vote();
         if !self.model.terms.split_off(&(commit + 1)).is_empty() {
             self.write(Batch::new().trim_tail(commit + 1));
         }
@@ -96,15 +145,16 @@ impl Member {
 
     /// Installs a leader's snapshot past the end of the log.
     pub(super) fn install(&mut self) {
-        let id = EntryId::new(self.model.next() + 5, self.model.hard_state.term);
+        let term = self.model.hard_state.term;
+        let id = self.model.id(self.model.next() + 5, term);
         let skipped = self.model.next()..=id.index;
-        self.model.terms.extend(skipped.map(|index| (index, id.term)));
+        self.model.terms.extend(skipped.map(|index| (index, term)));
         self.model.hard_state.commit = id.index;
         self.mark(id.index, Batch::new().reset(id.index + 1, Some(id)));
     }
 
     fn mark(&mut self, index: u64, batch: &mut Batch) {
-        let id = EntryId::new(index, self.model.terms[&index]);
+        let id = self.model.id(index, self.model.terms[&index]);
         let mut file = self.log.snapshots().begin(id, b"").unwrap();
         file.write_all(&snapshot_contents(index)).unwrap();
         self.model.snapshot_index = index;
@@ -133,6 +183,15 @@ pub(super) struct History {
 impl History {
     /// Runs `script` on one log for each key. The logs have voted in term 1.
     pub(super) fn write(mode: Mode, keys: &[Key], script: impl FnOnce(&mut [Member])) -> Self {
+        Self::write_as(Style::HardState, mode, keys, script)
+    }
+
+    pub(super) fn write_as(
+        style: Style,
+        mode: Mode,
+        keys: &[Key],
+        script: impl FnOnce(&mut [Member]),
+    ) -> Self {
         let fs = SimFs::new(1);
         let options = Options::new().segment_size(64 << 10).background(false);
         let options = ModeOptions::new(mode, 1).apply(options);
@@ -140,7 +199,7 @@ impl History {
         let mut members = Vec::new();
         for &key in keys {
             let log = key.map_or_else(|| groups.default_log(), |key| groups.add(key)).unwrap();
-            let mut member = Member { key, log, model: Model::default() };
+            let mut member = Member { key, log, model: Model { style, ..Model::default() } };
             member.elect();
             members.push(member);
         }
@@ -168,7 +227,8 @@ impl History {
         for (&key, model) in &self.models {
             let log = key.map_or_else(|| groups.default_log(), |key| groups.add(key)).unwrap();
             let mut peer = Member { key, log, model: model.clone() };
-            peer.write(Batch::new().save_hard_state(HardState { commit: 0, ..model.hard_state }));
+            peer.model.hard_state.commit = 0;
+            peer.save_vote();
             for index in 1..model.next() {
                 peer.log.append(model.entry(key, index).as_slice()).unwrap();
             }
@@ -183,7 +243,8 @@ impl History {
 
     pub(super) fn generate(seed: u64, keys: &[Key]) -> Self {
         let mut rng = Rng::new(seed);
-        Self::write(Mode::of_seed(seed), keys, |members| {
+        let style = if seed % 3 == 1 { Style::Slots } else { Style::HardState };
+        Self::write_as(style, Mode::of_seed(seed), keys, |members| {
             for _ in 0..60 + rng.below(60) {
                 let member = &mut members[rng.below(members.len())];
                 match rng.below(50) {

@@ -13,7 +13,7 @@ use hardlog::{
 
 use super::{
     faults::Fault,
-    history::{History, Key, SLOT},
+    history::{History, Key, SLOT, Style},
 };
 
 type Checked<T = ()> = Result<T, Box<dyn Error>>;
@@ -80,14 +80,16 @@ impl<'a> Trial<'a> {
         for index in log.first_log_index()..next {
             let entry = log.at(index).ok();
             if entry.is_none() || entry != model.entry(key, index) {
-                let is_harmless =
-                    entry.is_none() || index > hard_state.commit && is_reported(index);
+                // Without its newest segment, a log can only return to an earlier state.
+                let is_earlier =
+                    self.may_lose_votes() && index > hard_state.commit && is_reported(index);
+                let is_harmless = entry.is_none() || is_earlier;
                 ensure!(is_harmless, "{key:?} serves the replaced entry {index}");
                 end = end.min(index);
             }
         }
         ensure!(next >= model.next() || is_reported(next), "{key:?} silently ends before {next}");
-        let has_vote = hard_state.same_promise(&model.hard_state);
+        let has_vote = model.is_vote_in(log);
         let is_excused = self.may_lose_votes() && log.data_loss() == Some(DataLoss::Vote);
         ensure!(has_vote || is_excused, "{key:?} went back to {hard_state:?}");
         let has_slot = log.meta(SLOT) == model.slot;
@@ -285,8 +287,14 @@ fn repair_from_replica(trial: &Trial<'_>) -> Checked {
             trial.keep_running(&fs)?;
         }
         let ends = trial.repair(&fs, Some(&trial.history.fs))?;
-        if !trial.may_lose_votes() {
-            trial.ensure_complete(&ends)?;
+        for (key, model) in trial.history.models.iter().filter(|_| !trial.may_lose_votes()) {
+            // A vote in a slot does not show which leader's uncommitted entries are the newer ones.
+            let least = match model.style {
+                Style::HardState => model.next(),
+                Style::Slots => model.hard_state.commit + 1,
+            };
+            let end = ends.get(key);
+            ensure!(end >= Some(&least), "{key:?} ends at {end:?}, before {least}");
         }
     }
     Ok(())

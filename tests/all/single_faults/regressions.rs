@@ -1,11 +1,14 @@
 //! Scripted histories, each with a fault that needs an unusual layout to do harm.
 
-use hardlog::fs::{Dir, sim::SimFs};
+use hardlog::{
+    fs::{Dir, sim::SimFs},
+    repair::{self, RepairOptions, Step},
+};
 use hardlog_tests::{files::find_all, mode::Mode};
 
 use super::{
     faults::{Fault, Kind, PAGE},
-    history::{History, Key},
+    history::{History, Key, Style},
     procedures::{self, Trial},
 };
 
@@ -270,4 +273,69 @@ fn a_replica_supplies_the_uncommitted_entries_that_replaced_those_of_an_earlier_
 fn a_quick_verification_finds_refills_past_the_last_readable_entry() {
     let history = History::generate(0, &[Some(1), Some(2), Some(3)]);
     check_procedures(&history, &Fault::in_segment(10, Kind::GarbledPage(9 * PAGE)));
+}
+
+/// The first replacement is by another leader of the same term, and the second by one of the next.
+#[test]
+fn a_log_without_a_hard_state_does_not_keep_replaced_entries() {
+    for (earlier_elections, later_entries) in [(0, 0), (0, 9), (1, 0), (1, 9)] {
+        for key in [None, Some(1)] {
+            let history = History::write_as(Style::Slots, Mode::Plain, &[key], |logs| {
+                logs[0].log.rotate_now().unwrap();
+                (0..earlier_elections).for_each(|_| logs[0].elect());
+                logs[0].append(3);
+                logs[0].commit();
+                logs[0].append(2);
+                logs[0].elect();
+                logs[0].append(2);
+                logs[0].commit();
+                (0..later_entries).for_each(|_| logs[0].append(1));
+            });
+            for fault in Fault::all(&history.fs) {
+                if matches!(fault.kind, Kind::ZeroedPage(_)) {
+                    check_procedures(&history, &fault);
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_corrupt_ordered_slot_of_a_group_puts_no_vote_in_doubt() {
+    let history = History::write(Mode::Plain, &GROUPS, |logs| {
+        for members in [b"members 1 2 3", b"members 3 4 5"] {
+            logs[0].set_slot(members.to_vec());
+            logs[0].append(5);
+        }
+    });
+    let fs = flip_near(&history.fs, b"members 1 2 3", 0).apply(&history.fs);
+    let options = RepairOptions { replica: Some(&history.fs), ..RepairOptions::default() };
+    let groups = repair::plan(&fs, &options).unwrap().groups;
+    assert_eq!((groups[0].rebuilt, groups[0].obstacle), (true, None));
+}
+
+#[test]
+fn a_replica_replaces_the_lost_snapshot_of_an_empty_log_with_its_entries() {
+    let history = History::write_as(Style::Slots, Mode::Plain, &[None], |logs| logs[0].install());
+    let name = history.fs.names(Dir::Snapshots).remove(0);
+    let fault = Fault { dir: Dir::Snapshots, name, kind: Kind::Deleted };
+    let replica = History::write_as(Style::Slots, Mode::Plain, &[None], |logs| logs[0].append(6));
+    let trial = check_procedures(&history, &fault);
+    trial.ensure_complete(&trial.repair(&trial.damaged(), Some(&replica.fs)).unwrap()).unwrap();
+}
+
+/// The segment before the first group still has the format of a single log.
+#[test]
+fn the_loss_of_the_segment_with_the_first_group_is_announced() {
+    let history = History::write(Mode::Plain, &[Some(7)], |logs| {
+        logs[0].append(3);
+        let log = &mut logs[0].log;
+        let file = log.snapshots().begin(log.id_at(3).unwrap(), b"").unwrap();
+        log.mark_snapshot(file.commit().unwrap()).unwrap();
+    });
+    let fs = Fault::in_segment(2, Kind::Deleted).apply(&history.fs);
+    let options = RepairOptions { replica: Some(&history.fs), ..RepairOptions::default() };
+    let plan = repair::plan(&fs, &options).unwrap();
+    assert!(plan.steps.contains(&Step::DropGroup(1)), "{:?}", plan.steps);
+    assert_eq!(plan.replica_only_groups, [7]);
 }

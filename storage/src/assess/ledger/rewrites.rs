@@ -1,6 +1,9 @@
 //! Applies the rewrites of reclamation to a ledger.
 
-use super::{EntryLocation, EntryRange, EntryStatus, Ledger, Origin, PayloadSize, SuspectRange};
+use super::{
+    EntryLocation, EntryRange, EntryStatus, Ledger, Origin, PayloadSize, SuspectRange,
+    have_same_leader,
+};
 use crate::{
     batch::{change::AppendedRun, state::LogState},
     layout::SegmentId,
@@ -63,11 +66,11 @@ impl Ledger {
         self.extend_to_cover(run);
         let low = run.first.index;
         let high = last.index.saturating_add(1);
-        // Each term needs its own range, because these terms may come from different histories.
+        // Each leader needs its own range, because these leaders may come from different histories.
         let before = low.checked_sub(1).and_then(|index| self.id(index));
-        let continues_term = before.is_some_and(|id| id.term == last.term);
+        let continues_leader = before.is_some_and(|id| have_same_leader(id, last));
         match self.suspects.last_mut() {
-            Some(suspect) if continues_term && suspect.high == low => suspect.high = high,
+            Some(suspect) if continues_leader && suspect.high == low => suspect.high = high,
             _ => self.suspects.push(SuspectRange { low, high }),
         }
         self.prune_suspects();

@@ -15,6 +15,7 @@ use crate::{
         site::Site,
     },
     batch::{
+        Class,
         change::Change,
         groups::{
             GroupNumber,
@@ -109,7 +110,7 @@ impl SegmentReplay<'_> {
             }
             log.initial = state;
             log.has_state = true;
-            log.lose_slot(segment, offset);
+            log.lose_slot(segment, offset, Class::Promise);
             self.has_state = Some(true);
             self.hidden.any = true;
         }
@@ -185,7 +186,11 @@ impl SegmentReplay<'_> {
         }
         log.commit_seen = log.commit_seen.max(log.ledger.state.hard_state.commit);
         if has_bad_slot {
-            log.lose_slot(segment, batch.offset);
+            let is_promise =
+                |it: &Change| matches!(it, Change::Meta(_, slot) if slot.class == Class::Promise);
+            let class =
+                if changes.iter().any(is_promise) { Class::Promise } else { Class::Ordered };
+            log.lose_slot(segment, batch.offset, class);
         }
         if is_summary {
             log.ledger.summarize();

@@ -96,7 +96,7 @@ impl SegmentReplay<'_> {
             tail = tail.max(may_have_written.then_some(DataLoss::UnprovenTail));
             if !log.hidden.vote {
                 // No newer term is lost, so no leader has replaced the entries of this one.
-                log.confirm_latest_term();
+                log.ledger.confirm_term(log.ledger.state.hard_state.term);
             }
         } else {
             log.hidden = self.hidden;
@@ -159,6 +159,7 @@ impl SegmentReplay<'_> {
                 is_attributed: segment == self.header.id && !is_end_lost,
                 is_in_chain: chain.contains(&segment),
                 may_hide_cause: log.unmarked_in < Some(segment),
+                is_ordered: log.has_only_ordered_losses,
             });
             log.slots_doubtful = true;
         }

@@ -15,16 +15,13 @@ use crate::{
         ledger::{
             Ledger,
             accept::{anchor, truncate},
+            have_same_leader,
         },
     },
     batch::SnapshotMark,
     entry::{EntryId, Index},
     error::Result,
-    repair::{
-        RepairError, Step,
-        replica::{have_same_leader, known_id},
-        salvage::LogSource,
-    },
+    repair::{RepairError, Step, replica::known_id, salvage::LogSource},
     snapshot::Base,
 };
 
@@ -60,6 +57,8 @@ impl LogPlanner<'_> {
     ) -> Result<LogPlan, RepairError> {
         let mut log = self.ours.log.clone();
         if first < log.ledger.state.first {
+            // In an empty log, only `prev` can confirm the replica's entries.
+            log.ledger.state.last = log.ledger.state.last_id();
             log.ledger.lower_start_to(first);
             log.ledger.state.prev = mark.map(|mark| mark.id);
         }

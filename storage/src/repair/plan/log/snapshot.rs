@@ -5,16 +5,13 @@
 
 use super::{LogPlan, LogPlanner};
 use crate::{
-    assess::ledger::accept::anchor,
+    assess::ledger::{accept::anchor, have_same_leader},
     batch::{SnapshotMark, state::LogState},
     entry::{EntryId, Index},
     error::Result,
     inspect::SnapshotReport,
     layout::SnapshotName,
-    repair::{
-        Refusal, Step,
-        replica::{have_same_leader, known_id},
-    },
+    repair::{Refusal, Step, replica::known_id},
     snapshot::{Base, is_past_log},
 };
 
