@@ -187,6 +187,16 @@ impl<N: Ord + Clone + Debug, L: Ord + Clone + Debug> NodeState<N, L> {
         recovery.poll(configs, self.started + probed.end);
     }
 
+    /// Lets the log continue a snapshot through `index` that the state machine has installed. The
+    /// purge would otherwise wait for the next write, and an idle cluster makes none.
+    #[cfg(feature = "v0_9")]
+    pub(crate) async fn record_snapshot(&self, index: Index) {
+        let Some(backend) = self.backend.upgrade() else { return };
+        if let Err(error) = backend.finish_purge_through(index).await {
+            tracing::warn!(node = ?self.id, %error, "cannot purge the log; retrying");
+        }
+    }
+
     /// Ends the recovery and returns true if the log has caught up.
     pub(crate) async fn try_finish(&self, log_id: fn(EntryId) -> Result<L, Error>) -> bool {
         let last = self.reader.last_id().and_then(|id| log_id(id).ok());

@@ -17,7 +17,7 @@
 //!
 //! The application's own state machine marks nothing. But openraft 0.9 makes no further write until
 //! the installation has succeeded, so the purge is deferred until the next write. If the node stops
-//! before that, openraft repeats the purge at its start.
+//! before that, openraft repeats the purge at its start. A recovering `Node` does not wait for a write.
 //!
 //! openraft 0.10 purges only after the installation, so nothing is deferred for it.
 //!
@@ -158,9 +158,14 @@ impl Backend {
 
     /// Performs a purge that was deferred until the next write.
     async fn finish_purge(self: &Arc<Self>) -> Result<(), Error> {
+        self.finish_purge_through(Index::MAX).await
+    }
+
+    /// As `finish_purge`, if a snapshot that was installed through `index` covers the purge.
+    pub(crate) async fn finish_purge_through(self: &Arc<Self>, index: Index) -> Result<(), Error> {
         let due = {
             let deferred = self.deferred();
-            deferred.purge.filter(|_| deferred.machines.is_none())
+            deferred.covered_by(index).filter(|_| deferred.machines.is_none())
         };
         let Some(id) = due else { return Ok(()) };
         self.purge(id).await

@@ -232,6 +232,11 @@ async fn recover<C: Config>(
         let sent = started.elapsed();
         let answers = join_all(probes).await;
         state.record(members.get_joint_config(), answers, sent..started.elapsed());
+        // The metrics show a snapshot only once its installation has succeeded.
+        let installed = raft.metrics().borrow().snapshot.as_ref().map(|id| id.index);
+        if let Some(index) = installed {
+            state.record_snapshot(index).await;
+        }
         if state.try_finish(log_id::<C>).await {
             return node.resume_elections();
         }

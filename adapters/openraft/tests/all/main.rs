@@ -9,6 +9,7 @@ mod cluster_0_9;
 mod codecs;
 mod encryption;
 mod groups;
+mod idle_recovery_0_9;
 mod installs;
 mod log;
 mod machine;
