@@ -3,13 +3,13 @@
 #
 # usage: adapters/simulate.sh [SECONDS [FIRST_SEED]]
 #
-# Each simulation starts rounds of 100 seeds for SECONDS (900 by default), and then prints its seeds
+# Each simulation starts rounds of 50 seeds for SECONDS (900 by default), and then prints its seeds
 # and its CPU time. It stops at its first failure, and prints how that ended.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 seconds=${1:-900}
 first=${2:-$(date +%s)}
-round=100
+round=50
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
