@@ -290,7 +290,7 @@ pub(crate) enum SearchHit<'a> {
 /// Calls `each` for every valid batch header and end mark from offset `from` on, until it breaks.
 ///
 /// The search skips the bodies of valid batches. It ignores a header whose sequence number exceeds
-/// `seq` by more than the number of batches that the rest of the file could hold.
+/// `seq` by more than the number of batches that fit between `from` and the end of the file.
 pub(crate) fn search(
     file: &dyn File,
     context: ReadContext,
@@ -299,6 +299,7 @@ pub(crate) fn search(
     mut each: impl FnMut(SearchHit<'_>) -> ControlFlow<()>,
 ) -> io::Result<()> {
     let mut reader = BufferedReader::new(file, context.end);
+    let batches_max = context.end.saturating_sub(from) / BATCH_HEADER_LEN as u64 + 1;
     let mut offset = from.next_multiple_of(8);
     while offset + END_MARK_LEN as u64 <= context.end {
         let chunk = reader.get(offset, CHUNK.min(64 << 10))?;
@@ -309,7 +310,6 @@ pub(crate) fn search(
             None => offset += (chunk.len() - END_MARK_LEN + 8) as u64 & !7,
             Some(skip) => {
                 offset += skip as u64;
-                let batches_max = (context.end - offset) / BATCH_HEADER_LEN as u64 + 1;
                 match batch_at(&mut reader, &context, offset)? {
                     Some(at) if at.header.seq <= seq.saturating_add(batches_max) => {
                         let bytes = reader.get(offset, at.header.len())?;

@@ -122,6 +122,15 @@ fn search_continues_past_a_corrupt_batch_and_skips_valid_bodies() {
 }
 
 #[test]
+fn search_finds_the_last_batch_of_a_sealed_segment_after_many_lost_ones() {
+    let mut segment = TestSegment::fresh();
+    let offsets: Vec<u64> = (1..=20).map(|index| segment.entry(index, 1)).collect();
+    offsets[..19].iter().for_each(|offset| segment.flip(offset + 8));
+    segment.bytes.truncate(usize::try_from(segment.at).expect("small"));
+    assert_eq!(found(&segment, offsets[0], 1), offsets[19..]);
+}
+
+#[test]
 fn search_ignores_an_implausibly_high_sequence_number() {
     let mut segment = TestSegment::fresh();
     let start = segment.at;
