@@ -268,11 +268,21 @@ fn a_replica_supplies_the_uncommitted_entries_that_replaced_those_of_an_earlier_
     }
 }
 
-/// The refills are in a sealed segment, and the lost batch ended the segment before it.
+/// The refills are in a sealed segment. They follow the last readable entry in the first history,
+/// and precede the first one in the second.
 #[test]
-fn a_quick_verification_finds_refills_past_the_last_readable_entry() {
+fn a_quick_verification_finds_refills_outside_the_readable_entries() {
     let history = History::generate(0, &[Some(1), Some(2), Some(3)]);
     check_procedures(&history, &Fault::in_segment(10, Kind::GarbledPage(9 * PAGE)));
+    let history = History::generate(72, &[Some(1), Some(2), Some(3)]);
+    check_procedures(&history, &Fault::in_segment(5, Kind::Truncated(8444)));
+}
+
+/// The open seals the segment after the one batch of group 3 that follows the gap.
+#[test]
+fn an_intact_group_stays_usable_after_the_damaged_segment_is_sealed() {
+    let history = History::generate(81, &[Some(1), Some(2), Some(3)]);
+    check_procedures(&history, &Fault::in_segment(6, Kind::ZeroedPage(11 * PAGE)));
 }
 
 /// The first replacement is by another leader of the same term, and the second by one of the next.

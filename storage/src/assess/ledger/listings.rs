@@ -2,6 +2,8 @@
 //!
 //! An index file has neither trims nor hard states, so only the next State completes the ledger.
 
+use std::ops::Range;
+
 use super::{
     EntryLocation, EntryRange, EntryStatus, Ledger, Origin, PayloadSize, range::UNKNOWN_ID,
 };
@@ -40,10 +42,8 @@ impl Ledger {
             );
         }
         for &(index, offset) in &index.refills {
-            // The refill may be the first trace of an entry whose batch ended an earlier segment.
-            if !self.start_unknown {
-                self.move_end_to(index.saturating_add(1).max(self.state.next));
-            }
+            // The refill may be the first trace of an entry whose batch is lost.
+            self.widen_to(index..index.saturating_add(1));
             // An index file does not repeat the id, which is lost if the original batch is.
             let (term, tag) = UNKNOWN_ID;
             let id = self.id(index).unwrap_or(EntryId { index, term, tag });
@@ -79,6 +79,17 @@ impl Ledger {
         self.start_unknown = true;
     }
 
+    /// Widens the log to hold `indexes`. The entries that this adds are missing in the last gap.
+    fn widen_to(&mut self, indexes: Range<Index>) {
+        if self.start_unknown {
+            self.start_at(indexes.start);
+        }
+        let added = indexes.start..self.state.first;
+        self.lower_start_to(indexes.start);
+        self.mark_missing(added);
+        self.move_end_to(indexes.end.max(self.state.next));
+    }
+
     /// Inserts the entries from `first` to before `next`, and widens the log to hold them.
     fn put_listed(
         &mut self,
@@ -90,11 +101,7 @@ impl Ledger {
         if first.index >= next {
             return;
         }
-        if self.start_unknown {
-            self.start_at(first.index);
-        }
-        self.lower_start_to(first.index);
-        self.move_end_to(next.max(self.state.next));
+        self.widen_to(first.index..next);
         let status = EntryStatus::Intact { term: first.term, tag: first.tag, location };
         self.put(EntryRange::stored(first.index, next - 1, status, size));
     }
