@@ -192,8 +192,9 @@ impl Segment {
     pub(crate) fn record_scattered_read(&self, offset: u64) {
         if let Some(sealed) = self.sealed()
             && !self.bypasses_cache.load(Ordering::Relaxed)
+            && let Some(range) = self.scattered_reads.record(sealed.len, offset)
         {
-            self.scattered_reads.record(&*self.file, sealed.len, offset);
+            self.file.read_ahead(range.start, range.end - range.start);
         }
     }
 
