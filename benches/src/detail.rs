@@ -17,6 +17,7 @@ use crate::{
         self, Plan, State, buffered, latency,
         open::{opened, restarted},
         read::reads,
+        replay,
         sealed::{self, Fill},
         syncs,
         trim::trim_half,
@@ -32,7 +33,7 @@ use crate::{
 /// A group of measurements: its `--only` name and the function that runs it.
 type Group = (&'static str, fn(&Plan) -> Result<Vec<Figure>>);
 
-const GROUPS: [Group; 11] = [
+const GROUPS: [Group; 12] = [
     ("latency", latency::figures),
     ("growing", |plan| writes::one_writer(plan, State::Growing)),
     ("steady", |plan| writes::one_writer(plan, State::Steady)),
@@ -44,6 +45,7 @@ const GROUPS: [Group; 11] = [
     ("sealed", |plan| large_log(plan, 64)),
     ("single", |plan| large_log(plan, 1)),
     ("readys", batched_readys),
+    ("replay", replay::figures),
 ];
 
 /// Runs the child process that `words` asks for, or returns `None` if they do not ask for one.

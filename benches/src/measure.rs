@@ -5,6 +5,7 @@ pub mod buffered;
 pub mod latency;
 pub mod open;
 pub mod read;
+pub mod replay;
 pub mod sealed;
 pub mod synced;
 pub mod syncs;

@@ -1,6 +1,9 @@
 //! Compares the write throughput of the checkout with that of an earlier commit, in one process.
 //!
 //! A disk's speed drifts by more than a typical regression, so the two engines take turns of 100 ms.
+//! If the disk's limits are what is measured, one engine's background work must not fall into the
+//! other's turn. With `--alone`, each turn therefore has a new log and lasts for seconds.
+//!
 //! `benches/against` builds this program with the earlier engine. Built by itself, it compares the
 //! checkout with itself, which shows the noise.
 
@@ -13,6 +16,10 @@ use std::{
 
 const TURN: Duration = Duration::from_millis(100);
 const TURN_COUNT: usize = 100;
+const ALONE_TURN: Duration = Duration::from_secs(3);
+const ALONE_TURN_COUNT: usize = 5;
+/// The number of batches between two syncs of [`Workload::Bulk`].
+const BULK_BATCH_COUNT: usize = 1024;
 const GROUP_COUNT: usize = 1000;
 const GROUPS_PER_BATCH: usize = 64;
 /// A steady log is trimmed to this many bytes whenever it has twice as many.
@@ -32,6 +39,8 @@ enum Workload {
         count: usize,
         len: usize,
     },
+    /// 64 MiB in batches of 256 × 256 B, and one sync.
+    Bulk,
     /// The batched Readys of `docs/benchmarking.md`.
     Readys,
 }
@@ -44,13 +53,23 @@ const WORKLOADS: [Workload; 5] = [
     Workload::Readys,
 ];
 
+const ALONE_WORKLOADS: [Workload; 5] = [
+    Workload::Growing { count: 1, len: 4 << 10 },
+    Workload::Growing { count: 64, len: 256 },
+    Workload::Growing { count: 1, len: 64 << 10 },
+    Workload::Growing { count: 1, len: 1 << 20 },
+    Workload::Bulk,
+];
+
 /// Defines the workloads for one engine. The two have the same API, but no type in common.
 macro_rules! workloads {
     ($module:ident, $engine:ident) => {
         mod $module {
             use std::path::Path;
 
-            use super::{Commit, GROUP_COUNT, RETAINED_LEN, Result, Workload, draw_groups};
+            use super::{
+                BULK_BATCH_COUNT, Commit, GROUP_COUNT, RETAINED_LEN, Result, Workload, draw_groups,
+            };
             use $engine::{Batch, Entry, Groups, Log, Options};
 
             pub(super) fn start(workload: Workload, dir: &Path) -> Result<Commit> {
@@ -59,8 +78,20 @@ macro_rules! workloads {
                     Workload::Steady { count, len } => {
                         one_writer(dir, count, len, RETAINED_LEN / len as u64)
                     }
+                    Workload::Bulk => bulk(dir),
                     Workload::Readys => readys(dir),
                 }
+            }
+
+            fn bulk(dir: &Path) -> Result<Commit> {
+                let mut log = Log::create(dir, Options::new())?;
+                let payloads = vec![bytes::Bytes::from(vec![7; 256]); 256];
+                Ok(Box::new(move || {
+                    for _ in 0..BULK_BATCH_COUNT {
+                        log.append_commands(1, payloads.iter().cloned())?;
+                    }
+                    Ok(log.sync()?)
+                }))
             }
 
             fn one_writer(dir: &Path, count: usize, len: usize, retained: u64) -> Result<Commit> {
@@ -123,46 +154,70 @@ fn draw_groups(seed: &mut u64) -> [bool; GROUP_COUNT] {
 }
 
 /// Returns the commits per second of one turn.
-fn take_turn(commit: &mut Commit) -> Result<f64> {
+fn take_turn(commit: &mut Commit, span: Duration) -> Result<f64> {
     let started = Instant::now();
     let mut count = 0;
-    while started.elapsed() < TURN {
+    while started.elapsed() < span {
         commit()?;
         count += 1;
     }
     Ok(f64::from(count) / started.elapsed().as_secs_f64())
 }
 
-fn compare(workload: Workload, dir: &Path) -> Result<String> {
-    let dir = tempfile::tempdir_in(dir)?;
-    let mut commits = [
-        of_checkout::start(workload, &dir.path().join("checkout"))?,
-        of_commit::start(workload, &dir.path().join("commit"))?,
-    ];
+/// Returns the table's row. `turn` gets 0 for the checkout or 1 for the commit, and returns a rate.
+fn compare(
+    workload: Workload,
+    turn_count: usize,
+    mut turn: impl FnMut(usize) -> Result<f64>,
+) -> Result<String> {
     let mut means = [0.0; 2];
     let mut ratios = Vec::new();
-    for turn in 0..TURN_COUNT {
+    for round in 0..turn_count {
         let mut rates = [0.0; 2];
-        for engine in [turn % 2, 1 - turn % 2] {
-            rates[engine] = take_turn(&mut commits[engine])?;
-            means[engine] += rates[engine] / TURN_COUNT as f64;
+        for engine in [round % 2, 1 - round % 2] {
+            rates[engine] = turn(engine)?;
+            means[engine] += rates[engine] / turn_count as f64;
         }
         ratios.push(rates[0] / rates[1]);
     }
     ratios.sort_by(f64::total_cmp);
     let [checkout, commit] = means;
-    let median = ratios[TURN_COUNT / 2];
+    let median = ratios[turn_count / 2];
     let ratio = checkout / commit;
-    Ok(format!("| {workload:?} | {checkout:.0} | {commit:.0} | {ratio:.3} | {median:.3} |"))
+    Ok(format!("| {workload:?} | {checkout:.1} | {commit:.1} | {ratio:.3} | {median:.3} |"))
+}
+
+fn compare_in_turns(workload: Workload, dir: &Path) -> Result<String> {
+    let dir = tempfile::tempdir_in(dir)?;
+    let mut commits = [
+        of_checkout::start(workload, &dir.path().join("checkout"))?,
+        of_commit::start(workload, &dir.path().join("commit"))?,
+    ];
+    compare(workload, TURN_COUNT, |engine| take_turn(&mut commits[engine], TURN))
+}
+
+fn compare_alone(workload: Workload, dir: &Path) -> Result<String> {
+    compare(workload, ALONE_TURN_COUNT, |engine| {
+        let dir = tempfile::tempdir_in(dir)?;
+        let start = [of_checkout::start, of_commit::start][engine];
+        let mut commit = start(workload, &dir.path().join("log"))?;
+        take_turn(&mut commit, ALONE_TURN)
+    })
 }
 
 fn main() -> Result<()> {
-    let dir = std::env::args_os().nth(1).ok_or("usage: against DIR")?;
+    let words: Vec<_> = std::env::args_os().skip(1).collect();
+    let (dir, is_alone) = match &words[..] {
+        [dir] => (Path::new(dir), false),
+        [dir, flag] if flag == "--alone" => (Path::new(dir), true),
+        _ => return Err("usage: against DIR [--alone]".into()),
+    };
     let mut out = io::stdout();
     writeln!(out, "| workload | checkout, commits/s | earlier commit | ratio | median of turns |")?;
     writeln!(out, "|---|--:|--:|--:|--:|")?;
-    for workload in WORKLOADS {
-        writeln!(out, "{}", compare(workload, dir.as_ref())?)?;
+    for workload in if is_alone { ALONE_WORKLOADS } else { WORKLOADS } {
+        let compare = if is_alone { compare_alone } else { compare_in_turns };
+        writeln!(out, "{}", compare(workload, dir)?)?;
     }
     Ok(())
 }

@@ -30,8 +30,9 @@ const USAGE: &str = "\
 usage: modelled-volume [OPTION]... COMMAND [ARGUMENT]...
 
 Creates a file system on a modelled network volume, runs COMMAND, and removes the volume. Each
-argument `{}` is replaced by the volume's directory. It needs root and Linux with FUSE.
+argument `{}` is replaced by the directories of all volumes. It needs root and Linux with FUSE.
 
+  --volumes 1        the number of volumes, each with its own limits
   --fs ext4          the file system: ext4 or xfs
   --latency-us 600   the time that is added to each read and write; requests overlap
   --iops 3000        reads and writes per second, each of up to 256 KiB
@@ -44,6 +45,7 @@ struct Settings<'a> {
     file_system: FileSystem,
     limits: Limits,
     len: usize,
+    volume_count: u32,
     program: &'a str,
     arguments: &'a [String],
 }
@@ -65,6 +67,7 @@ fn parse(mut words: &[String]) -> Option<Settings<'_>> {
     let mut file_system = FileSystem::Ext4;
     let mut limits = Limits::DEFAULT;
     let mut gib = 3;
+    let mut volume_count = 1;
     while let [option, value, rest @ ..] = words
         && option.starts_with('-')
     {
@@ -74,6 +77,7 @@ fn parse(mut words: &[String]) -> Option<Settings<'_>> {
             "--latency-us" => limits.latency = Duration::from_micros(positive()?.into()),
             "--iops" => limits.iops = positive()?,
             "--mibs" => limits.mibs = positive()?,
+            "--volumes" => volume_count = positive()?,
             "--gib" => gib = positive()?,
             _ => return None,
         }
@@ -81,7 +85,7 @@ fn parse(mut words: &[String]) -> Option<Settings<'_>> {
     }
     let (program, arguments) = words.split_first().filter(|(first, _)| !first.starts_with('-'))?;
     let len = usize::try_from(u64::from(gib) << 30).ok()?;
-    Some(Settings { file_system, limits, len, program, arguments })
+    Some(Settings { file_system, limits, len, volume_count, program, arguments })
 }
 
 fn run(settings: &Settings<'_>) -> Result<ExitCode> {
@@ -90,11 +94,12 @@ fn run(settings: &Settings<'_>) -> Result<ExitCode> {
     for signal in [SIGHUP, SIGINT, SIGTERM] {
         signal_hook::flag::register(signal, Arc::default())?;
     }
-    let volume = Volume::mount(settings.file_system, settings.limits, settings.len)?;
+    let mount = |_| Volume::mount(settings.file_system, settings.limits, settings.len);
+    let volumes = (0..settings.volume_count).map(mount).collect::<Result<Vec<_>>>()?;
     let mut command = Command::new(settings.program);
     for argument in settings.arguments {
         if argument == "{}" {
-            command.arg(volume.dir());
+            command.args(volumes.iter().map(Volume::dir));
         } else {
             command.arg(argument);
         }

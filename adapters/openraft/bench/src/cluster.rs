@@ -16,6 +16,7 @@ use hardlog_benches::{
 };
 use hardlog_openraft::v0_10::message_pack::{LogStore, Node};
 use openraft::{BasicNode, Config, Raft, SnapshotPolicy};
+use tempfile::TempDir;
 
 use crate::{
     C,
@@ -26,7 +27,8 @@ use crate::{
 
 /// The size of a command in bytes.
 pub const COMMAND_LEN: usize = 256;
-const NODES: u64 = 3;
+/// The size of the cluster.
+pub const NODES: usize = 3;
 const LEADER: u64 = 0;
 /// The clients first write for this fraction of a trial without being measured.
 const WARM_UP_DIVISOR: u32 = 10;
@@ -43,21 +45,28 @@ pub enum Store {
     Memory,
 }
 
-/// Measures `clients` clients that each write one command at a time for `span`.
-pub async fn trial(store: Store, dir: &Path, clients: usize, span: Duration) -> Result<Trial> {
+/// Measures `clients` clients that each write one command at a time for `span`. There is one node
+/// for each of `dirs`.
+pub async fn trial(
+    store: Store,
+    dirs: &[TempDir],
+    clients: usize,
+    span: Duration,
+) -> Result<Trial> {
     let network = Network::default();
-    for id in 0..NODES {
-        let member = start(store, id, &dir.join(id.to_string()), network.clone()).await?;
+    for (id, dir) in (0..).zip(dirs) {
+        let member = start(store, id, &dir.path().join("log"), network.clone()).await?;
         network.members().insert(id, member);
     }
     let leader = network.members()[&LEADER].raft().clone();
-    let nodes: BTreeMap<_, _> = (0..NODES).map(|id| (id, BasicNode::default())).collect();
+    let nodes: BTreeMap<_, _> =
+        (0..dirs.len() as u64).map(|id| (id, BasicNode::default())).collect();
     leader.initialize(nodes).await?;
     // The second entry is the new leader's blank one.
     leader.wait(Some(TIMEOUT)).applied_index_at_least(Some(1), "the first election").await?;
 
     let warm_up = write(&leader, clients, span / WARM_UP_DIVISOR).await?;
-    let start = Start::now(dir);
+    let start = Start::now(dirs[0].path());
     let trial = start.finish(write(&leader, clients, span).await?);
 
     let last = leader.client_write(String::new()).await?;

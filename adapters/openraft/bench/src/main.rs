@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use cluster::{COMMAND_LEN, Store};
+use cluster::{COMMAND_LEN, NODES, Store};
 use hardlog_benches::{
     data::Rng,
     raw::RawFile,
@@ -29,9 +29,10 @@ use hardlog_benches::{
 openraft::declare_raft_types!(pub C: D = String, R = u64);
 
 const USAGE: &str = "\
-usage: hardlog-openraft-bench DIR [OPTION]...
+usage: hardlog-openraft-bench DIR [DIR DIR] [OPTION]...
 
-Measures a three-node openraft cluster on several log stores, and prints Markdown tables.
+Measures a three-node openraft cluster on several log stores, and prints Markdown tables. The nodes
+share one directory, or each has its own.
 
   --stores A,B       run only these stores: hardlog (with Node), plain, rocksdb, memory
   --clients 1,256    the numbers of clients
@@ -58,7 +59,8 @@ const QUANTITIES: [Quantity<Trial>; 4] = [
 const RAW_DIVISOR: u32 = 4;
 
 struct Settings<'a> {
-    dir: &'a Path,
+    /// The directory of each node. The raw baseline uses the first.
+    dirs: [&'a Path; NODES],
     stores: Vec<(&'static str, Store)>,
     clients: Vec<usize>,
     schedule: Schedule,
@@ -71,16 +73,22 @@ fn main() -> ExitCode {
         return ExitCode::from(2);
     };
     if let Err(error) = run(&settings) {
-        eprintln!("cannot measure in {}: {error}", settings.dir.display());
+        eprintln!("cannot measure in {}: {error}", settings.dirs[0].display());
         return ExitCode::FAILURE;
     }
     ExitCode::SUCCESS
 }
 
 fn parse(args: &[String]) -> Option<Settings<'_>> {
-    let mut words = args.iter().map(String::as_str);
+    let dir_count = args.iter().take_while(|word| !word.starts_with('-')).count();
+    let (dirs, options) = args.split_at(dir_count);
+    let dirs = match dirs {
+        [shared] => [Path::new(shared); NODES],
+        own => <&[String; NODES]>::try_from(own).ok()?.each_ref().map(Path::new),
+    };
+    let mut words = options.iter().map(String::as_str);
     let mut settings = Settings {
-        dir: Path::new(words.next().filter(|dir| !dir.starts_with('-'))?),
+        dirs,
         stores: STORES.to_vec(),
         clients: vec![1, 256],
         schedule: Schedule::new(5, Duration::from_secs(3)),
@@ -104,7 +112,8 @@ fn parse(args: &[String]) -> Option<Settings<'_>> {
 }
 
 fn run(settings: &Settings<'_>) -> Result<()> {
-    let Settings { dir, stores, schedule, .. } = settings;
+    let Settings { dirs, stores, schedule, .. } = settings;
+    let dir = dirs[0];
     let raw_dir = tempfile::tempdir_in(dir)?;
     let mut raw = RawFile::prepared_until(raw_dir.path(), &|| false)?;
     let payload = Rng(1).bytes(COMMAND_LEN);
@@ -113,11 +122,11 @@ fn run(settings: &Settings<'_>) -> Result<()> {
             if contender == RAW {
                 return Ok(Trial::run(dir, schedule.span / RAW_DIVISOR, || raw.commit(&payload))?);
             }
-            let scratch = tempfile::tempdir_in(dir)?;
+            let scratch = dirs.iter().map(tempfile::tempdir_in).collect::<io::Result<Vec<_>>>()?;
             // Dropping the runtime ends every task of this trial before its files are removed.
             let runtime = tokio::runtime::Builder::new_multi_thread().enable_time().build()?;
             let (_, store) = stores[contender - 1];
-            runtime.block_on(cluster::trial(store, scratch.path(), clients, schedule.span))
+            runtime.block_on(cluster::trial(store, &scratch, clients, schedule.span))
         })?;
         print(settings, clients, &rounds)?;
     }
