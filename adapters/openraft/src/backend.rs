@@ -77,6 +77,8 @@ pub(crate) struct Backend {
     /// Whether the log has no background threads, so that calls must sync by themselves.
     inline: bool,
     has_node: AtomicBool,
+    /// Whether entries have been passed to [`Self::append`].
+    has_appended: AtomicBool,
 }
 
 impl Backend {
@@ -95,6 +97,7 @@ impl Backend {
             log: Some(Mutex::new(log)),
             inline,
             has_node: AtomicBool::new(false),
+            has_appended: AtomicBool::new(false),
         })
     }
 
@@ -154,6 +157,11 @@ impl Backend {
             self.wait_for_purge(first.index()).await?;
         }
         self.set_first_index(&entries).await?;
+        if let Some(first) = entries.first()
+            && !self.has_appended.swap(true, Ordering::Relaxed)
+        {
+            self.expose_missed_purge(first.index()).await?;
+        }
         let mut batch = Batch::new();
         batch.append(entries.iter().cloned());
         let ticket = match self.try_write(&batch) {

@@ -24,7 +24,7 @@
 //! At its start, openraft repeats a purge only if the snapshot's id is greater than the log's last
 //! one, and it compares the leaders first. It overlooks a shorter log that ends with entries of a
 //! later leader, and then appends after an index gap. Such a log must not outlast a purge, nor the
-//! start of a state machine.
+//! start of a state machine, nor that append.
 //!
 //! INVARIANT: a write that is valid only after the purge (entries after an index gap, or a
 //! committed id past the end of the log) waits for the purge. Votes never wait.
@@ -142,6 +142,17 @@ impl Backend {
             log.write(Batch::new().trim_through(id))?;
         }
         Ok(())
+    }
+
+    /// Drops the uncommitted entries if openraft's first append, at `index`, would leave a gap. The
+    /// application's own snapshot then covers them, but its id is unknown here. The append fails,
+    /// and the next start finds a log that ends before the snapshot.
+    pub(super) async fn expose_missed_purge(self: &Arc<Self>, index: Index) -> Result<(), Error> {
+        if index <= self.log().next_log_index() {
+            return Ok(());
+        }
+        tracing::warn!(index, "a crash has interrupted the purge for a snapshot; restart the node");
+        self.truncate_after(self.committed()?.map(|id| id.index)).await
     }
 
     /// As [`purge`](Self::purge), for a snapshot whose installation may still fail.

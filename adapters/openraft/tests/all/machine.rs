@@ -308,3 +308,23 @@ fn a_log_that_ends_in_a_later_term_continues_after_an_installed_snapshot() {
         assert_eq!(last_id(&mut store), Some(expected));
     }
 }
+
+/// The application has installed its own snapshot of entry 20, and a crash has preceded the purge.
+#[test]
+fn an_append_after_a_missed_purge_lets_the_next_start_repeat_it() {
+    use openraft::storage::{IOFlushed, RaftLogStorage};
+
+    let disk = SimFs::new(1);
+    let start = || v0_10::LogStore::<C>::inline(open(&disk));
+    let mut store = start();
+    now(store.append([entry(1, 1, 0), entry(3, 3, 1)], IOFlushed::noop())).unwrap();
+    now(store.save_committed(Some(id(1, 1, 0)))).unwrap();
+    now(store.append([entry(3, 3, 2)], IOFlushed::noop())).unwrap();
+    drop(store);
+    now(start().append([entry(4, 1, 21)], IOFlushed::noop())).unwrap_err();
+
+    let mut store = start();
+    assert_eq!(now(store.get_log_state()).unwrap().last_log_id, Some(id(1, 1, 0)));
+    now(store.purge(id(2, 2, 20))).unwrap();
+    now(store.append([entry(4, 1, 21)], IOFlushed::noop())).unwrap();
+}
