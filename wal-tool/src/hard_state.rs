@@ -4,7 +4,10 @@
 //! slot, encoded with the application's codec and node id type, and the committed id in another
 //! slot.
 
-use hardlog::{HardState, Index, hard_state::slots::OpenraftSlots, inspect::Summary};
+use hardlog::{
+    HardState, Index,
+    inspect::{OpenraftSlots, Summary},
+};
 use serde_json::{Value, json};
 
 use crate::number;

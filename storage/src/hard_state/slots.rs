@@ -1,12 +1,8 @@
-//! The metadata slots that `hardlog-raft` and the adapters use.
+//! The metadata slots that `hardlog-raft` uses.
 //!
 //! They are defined here because earlier releases look for a lost vote only in a slot. Other
 //! applications are free to use the same keys for their own purposes: a log counts as a node's only
 //! if it has both an identity in [`NODE_SLOT`] and an ordered [`FIRST_MEMBERS_SLOT`].
-
-use bytes::Bytes;
-
-use crate::{Class, EntryId, HardState};
 
 /// The node's identity: the byte 1, then the node id and the cluster id, each a little-endian
 /// `u64`. This slot and slots 2 to 5 have the class `Ordered`.
@@ -57,44 +53,6 @@ pub const VOTE_IN_DOUBT: &[u8] = &[2];
 /// Returns whether `value` has the form of the identity in [`NODE_SLOT`].
 pub(crate) fn is_identity(value: &[u8]) -> bool {
     matches!(value, [1, ids @ ..] if ids.len() == 2 * size_of::<u64>())
-}
-
-/// What can be read of the openraft adapter's state without the application's types. The adapter
-/// leaves the hard state empty, and keeps its vote and the committed id in two slots.
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OpenraftSlots {
-    /// The id that was last saved as committed.
-    pub committed: Option<EntryId>,
-}
-
-impl OpenraftSlots {
-    /// The `Promise` slot of the vote.
-    pub const VOTE: u64 = 1;
-    /// The `Ordered` slot of the committed id: empty, or index, term and tag as little-endian `u64`.
-    pub const COMMITTED: u64 = 2;
-
-    /// Returns `None` unless a log has the adapter's layout. `slot` returns a slot by its key.
-    pub fn detect(
-        hard_state: HardState,
-        slot: impl Fn(u64) -> Option<(Class, Bytes)>,
-    ) -> Option<Self> {
-        let HardState { term: 0, vote: None, .. } = hard_state else { return None };
-        let (Class::Promise, _) = slot(Self::VOTE)? else { return None };
-        let (Class::Ordered, id) = slot(Self::COMMITTED).unwrap_or((Class::Ordered, Bytes::new()))
-        else {
-            return None;
-        };
-        let committed = match id.as_chunks() {
-            ([], []) => None,
-            (&[index, term, tag], []) => {
-                let [index, term, tag] = [index, term, tag].map(u64::from_le_bytes);
-                Some(EntryId { index, term, tag })
-            }
-            _ => return None,
-        };
-        Some(Self { committed })
-    }
 }
 
 #[doc(hidden)]

@@ -1,0 +1,43 @@
+//! Recognizes the log of the openraft adapter, for the tools and for a repair.
+
+use bytes::Bytes;
+
+use crate::{batch::Class, entry::EntryId, hard_state::HardState};
+
+/// What can be read of the openraft adapter's state without the application's types. The adapter
+/// leaves the hard state empty, and keeps its vote and the committed id in two slots.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OpenraftSlots {
+    /// The id that was last saved as committed.
+    pub committed: Option<EntryId>,
+}
+
+impl OpenraftSlots {
+    /// The `Promise` slot of the vote.
+    pub const VOTE: u64 = 1;
+    /// The `Ordered` slot of the committed id: empty, or index, term and tag as little-endian `u64`.
+    pub const COMMITTED: u64 = 2;
+
+    /// Returns `None` unless a log has the adapter's layout. `slot` returns a slot by its key.
+    pub fn detect(
+        hard_state: HardState,
+        slot: impl Fn(u64) -> Option<(Class, Bytes)>,
+    ) -> Option<Self> {
+        let HardState { term: 0, vote: None, .. } = hard_state else { return None };
+        let (Class::Promise, _) = slot(Self::VOTE)? else { return None };
+        let (Class::Ordered, id) = slot(Self::COMMITTED).unwrap_or((Class::Ordered, Bytes::new()))
+        else {
+            return None;
+        };
+        let committed = match id.as_chunks() {
+            ([], []) => None,
+            (&[index, term, tag], []) => {
+                let [index, term, tag] = [index, term, tag].map(u64::from_le_bytes);
+                Some(EntryId { index, term, tag })
+            }
+            _ => return None,
+        };
+        Some(Self { committed })
+    }
+}
