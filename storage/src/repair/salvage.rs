@@ -19,8 +19,8 @@ use crate::{
     envelope::{Codec, Mode},
     error::{Error, Evidence, Reason, Result, unless_lost},
     fs::{Fs, overlay::Overlay},
-    hard_state::slots::{OpenraftSlots, RECOVERY_SLOT},
-    inspect::envelopes::unlock,
+    hard_state::slots::RECOVERY_SLOT,
+    inspect::{OpenraftSlots, envelopes::unlock},
     layout::{SegmentId, SnapshotName},
     options::Options,
     segment::{file::SegmentFile, header::BATCHES_OFFSET, segment_path},
@@ -207,7 +207,7 @@ impl AssessedLog {
 
     /// Restores `prev`, the id of the entry before the first, if the State that recorded it is
     /// lost. If the snapshot covers the first entry, that entry is trimmed and becomes `prev`.
-    fn restore_prev(&mut self) {
+    pub(super) fn restore_prev(&mut self) {
         let LogState { first, prev, mark, .. } = self.ledger.state;
         let Some(mark) = mark.filter(|_| first > 1 && prev.is_none()) else { return };
         if mark.id.index == first - 1 {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use hardlog::{
     Batch, Class, Entry, EntryId, Groups, HardState, Log, Options,
     fs::sim::{Rng, SimFs},
-    hard_state::slots::OpenraftSlots,
+    inspect::OpenraftSlots,
 };
 use hardlog_tests::mode::{Mode, ModeOptions, noise};
 
@@ -177,7 +177,7 @@ pub(super) struct History {
     pub(super) fs: SimFs,
     pub(super) options: Options,
     pub(super) models: BTreeMap<Key, Model>,
-    peers: OnceCell<[SimFs; 3]>,
+    peers: OnceCell<[SimFs; 4]>,
 }
 
 impl History {
@@ -210,18 +210,24 @@ impl History {
         Self { fs, options, models, peers: OnceCell::new() }
     }
 
-    /// Returns peers without a snapshot, with an older one and with a newer one.
-    pub(super) fn peers(&self) -> &[SimFs; 3] {
+    /// Returns peers without a snapshot, with an older one and with a newer one. The last has a newer
+    /// one too, but has trimmed nothing.
+    pub(super) fn peers(&self) -> &[SimFs; 4] {
         self.peers.get_or_init(|| {
             let older = |model: &Model| model.snapshot_index / 2;
             let newer = |model: &Model| (model.snapshot_index + model.next()) / 2;
-            [self.peer(|_| 0), self.peer(older), self.peer(newer)]
+            [
+                self.peer(|_| 0, true),
+                self.peer(older, true),
+                self.peer(newer, true),
+                self.peer(newer, false),
+            ]
         })
     }
 
     /// Returns a peer that has committed every entry. `snapshot_at` gives the index of its
-    /// snapshot, if that is not 0, and the peer has trimmed the entries up to there.
-    fn peer(&self, snapshot_at: fn(&Model) -> u64) -> SimFs {
+    /// snapshot, if that is not 0, and the peer `trims` the entries up to there.
+    fn peer(&self, snapshot_at: fn(&Model) -> u64, trims: bool) -> SimFs {
         let fs = SimFs::new(5);
         let groups = Groups::create_on(Arc::new(fs.clone()), self.options.clone()).unwrap();
         for (&key, model) in &self.models {
@@ -234,7 +240,7 @@ impl History {
             }
             peer.commit();
             if let index @ 1.. = snapshot_at(model) {
-                peer.mark(index, Batch::new().trim_prefix(index + 1));
+                peer.mark(index, Batch::new().trim_prefix(if trims { index + 1 } else { 1 }));
             }
         }
         groups.close().unwrap();

@@ -96,6 +96,11 @@ impl<'a> Trial<'a> {
         ensure!(has_slot || log.maybe_lost().is_some(), "{key:?} silently lost a slot");
         let mark = log.snapshot_mark().filter(|mark| log.snapshots().verify(mark.id).is_ok());
         let covered = mark.map_or(0, |mark| mark.id.index);
+        let first = log.first_log_index();
+        if first > 1 && covered + 1 >= first {
+            let prev = model.entry(key, first - 1).map(|entry| entry.id);
+            ensure!(log.prev_id() == prev, "{key:?} starts after {:?}", log.prev_id());
+        }
         Ok(if covered + 1 < log.first_log_index() { 0 } else { end })
     }
 

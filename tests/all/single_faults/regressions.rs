@@ -1,6 +1,9 @@
 //! Scripted histories, each with a fault that needs an unusual layout to do harm.
 
+use std::sync::Arc;
+
 use hardlog::{
+    Log,
     fs::{Dir, sim::SimFs},
     repair::{self, RepairOptions, Step},
 };
@@ -348,4 +351,26 @@ fn the_loss_of_the_segment_with_the_first_group_is_announced() {
     let plan = repair::plan(&fs, &options).unwrap();
     assert!(plan.steps.contains(&Step::DropGroup(1)), "{:?}", plan.steps);
     assert_eq!(plan.replica_only_groups, [7]);
+}
+
+/// The lost State was the only record of the log's start and of its snapshot.
+#[test]
+fn a_log_that_takes_a_newer_snapshot_knows_the_id_before_its_first_entry() {
+    let history = History::write(Mode::Plain, &[None], |logs| {
+        logs[0].install();
+        logs[0].log.rotate_now().unwrap();
+        logs[0].log.reclaim().unwrap();
+        (0..16).for_each(|_| logs[0].append(1));
+        logs[0].commit();
+    });
+    // A restart copies a small segment, so the first entries then share a page with the State.
+    let options = history.options.clone().segment_size(1 << 20);
+    let (log, _) = Log::open_on(Arc::new(history.fs.clone()), options).unwrap();
+    log.close().unwrap();
+    history.fs.settle();
+    for fault in Fault::all(&history.fs) {
+        if fault.kind == Kind::ZeroedPage(STATE_OFFSET) {
+            check_procedures(&history, &fault);
+        }
+    }
 }

@@ -63,6 +63,9 @@ impl LogPlanner<'_> {
             log.ledger.state.prev = mark.map(|mark| mark.id);
         }
         log.ledger.state.mark = mark;
+        if !log.has_state {
+            log.restore_prev();
+        }
         let mut plan = self.with_log(&log).plan()?;
         plan.snapshot_step.get_or_insert(Step::FallBack(mark.map(|mark| mark.id)));
         plan.commit_through(mark.map_or(0, |mark| mark.id.index));
