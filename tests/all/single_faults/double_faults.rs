@@ -96,7 +96,7 @@ fn check_log(history: &History, key: Key, log: &Log) -> Result<(), String> {
     let Some(id) = log.snapshot_mark().map(|mark| mark.id) else { return Ok(()) };
     let mut bytes = Vec::new();
     let is_read = log.snapshots().open(id).is_ok_and(|mut it| it.read_to_end(&mut bytes).is_ok());
-    if model.terms.get(&id.index) != Some(&id.term)
+    if model.entry(key, id.index).map(|entry| entry.id) != Some(id)
         || is_read && bytes != snapshot_contents(id.index)
     {
         return Err(format!("has a wrong snapshot {id:?}"));
