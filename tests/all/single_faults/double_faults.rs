@@ -16,7 +16,7 @@ use hardlog_effort::{budget, setting};
 
 use super::{
     faults::Fault,
-    history::{History, Key, snapshot_contents},
+    history::{History, Key, Style, snapshot_contents},
 };
 
 const PAIRS_PER_HISTORY: u64 = 100;
@@ -28,7 +28,8 @@ fn no_two_faults_yield_wrong_data() {
     let mut opened_count = 0;
     for seed in 0..count.div_ceil(PAIRS_PER_HISTORY) {
         let keys: &[Key] = if seed % 3 == 1 { &[None] } else { &[Some(1), Some(2), Some(3)] };
-        let history = History::generate(seed, keys);
+        // `check_log` finds the committed entries by the hard state.
+        let history = History::generate_as(Style::HardState, seed, keys);
         let faults = Fault::all(&history.fs);
         let mut rng = Rng::new(seed);
         for _ in 0..PAIRS_PER_HISTORY.min(count) {

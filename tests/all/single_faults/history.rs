@@ -248,8 +248,12 @@ impl History {
     }
 
     pub(super) fn generate(seed: u64, keys: &[Key]) -> Self {
-        let mut rng = Rng::new(seed);
         let style = if seed % 3 == 1 { Style::Slots } else { Style::HardState };
+        Self::generate_as(style, seed, keys)
+    }
+
+    pub(super) fn generate_as(style: Style, seed: u64, keys: &[Key]) -> Self {
+        let mut rng = Rng::new(seed);
         Self::write_as(style, Mode::of_seed(seed), keys, |members| {
             for _ in 0..60 + rng.below(60) {
                 let member = &mut members[rng.below(members.len())];
