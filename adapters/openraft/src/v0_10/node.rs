@@ -209,8 +209,8 @@ impl<C: Config, SM: RaftStateMachine<C>, K: Codecs<C>> Node<C, SM, K> {
     }
 }
 
-/// Whether a former leader stands for election at its start. With an alpha it would resume its term
-/// instead, and could then serve stale reads and reuse log ids.
+/// Whether a former leader starts an election when it restarts. With an alpha of openraft, it would
+/// resume its term instead, and could then serve stale reads and reuse log ids.
 fn restores_leader<C: Config>(config: &openraft::Config) -> bool {
     config.enable_leader_restore != Some(false) && !resumes_terms::<C>()
 }
