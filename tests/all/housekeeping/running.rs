@@ -123,10 +123,10 @@ fn an_open_log_survives_the_deletion_of_its_preallocated_segment() {
     let removed: [(&str, Change); 2] = [
         // Retry, because the log may be creating a file there.
         ("tmp/", |p| while fs::remove_dir_all(p.at("tmp")).is_err() {}),
+        // Retry, because the log may rename a file after it was listed.
         ("its contents", |p| {
-            names_of(&p.at("tmp"))
-                .iter()
-                .for_each(|n| fs::remove_file(p.at("tmp").join(n)).unwrap())
+            let remove = |name: &String| fs::remove_file(p.at("tmp").join(name)).is_ok();
+            while !names_of(&p.at("tmp")).iter().all(remove) {}
         }),
     ];
     for (what, change) in removed {
