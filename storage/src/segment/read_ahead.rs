@@ -5,8 +5,8 @@
 //! a chunk starts once its small reads have taken about as long as one read of the whole chunk, so
 //! at most half of the time is wasted if no more reads follow.
 //!
-//! A chunk is loaded in steps, one step ahead of its readers. A request for whole chunks would block
-//! the reader until the device's queue had room, and leave the device idle while it caught up.
+//! A chunk is loaded in steps, half a step ahead of its readers. A request for whole chunks would
+//! block the reader until the device's queue had room, and leave the device idle while it caught up.
 
 use std::{
     ops::Range,
@@ -18,8 +18,10 @@ use std::{
 
 /// The bytes that are loaded at once.
 const STEP_LEN: u64 = 256 << 10;
-const STEPS_PER_CHUNK: usize = 4;
-const CHUNK_LEN: u64 = STEP_LEN * STEPS_PER_CHUNK as u64;
+/// A read in the second half of a step also loads the next one.
+const HALF_LEN: u64 = STEP_LEN / 2;
+const HALVES_PER_CHUNK: usize = 8;
+const CHUNK_LEN: u64 = HALF_LEN * HALVES_PER_CHUNK as u64;
 /// The number of small reads of a chunk that precede its loading.
 const READS_BEFORE_LOAD: u8 = 3;
 /// Limits the counters if a damaged header states a huge length. No segment has more chunks.
@@ -33,9 +35,9 @@ pub(super) struct ScatteredReads(OnceLock<Box<[Chunk]>>);
 struct Chunk {
     /// The reads before the loading started.
     early: AtomicU8,
-    /// The later reads of each step. A count wraps around, so a step that has been evicted is
-    /// loaded again after at most 256 reads.
-    steps: [AtomicU8; STEPS_PER_CHUNK],
+    /// The later reads of each half of a step. A count wraps around, so data that has been evicted
+    /// is loaded again after at most 256 reads.
+    halves: [AtomicU8; HALVES_PER_CHUNK],
 }
 
 impl ScatteredReads {
@@ -44,15 +46,16 @@ impl ScatteredReads {
     pub(super) fn record(&self, len: u64, offset: u64) -> Option<Range<u64>> {
         let all = 0..len.div_ceil(CHUNK_LEN).min(CHUNKS_MAX);
         let chunks = self.0.get_or_init(|| all.map(|_| Chunk::default()).collect());
-        let step = usize::try_from(offset / STEP_LEN).ok()?;
-        let chunk = chunks.get(step / STEPS_PER_CHUNK).filter(|_| offset < len)?;
+        let half = usize::try_from(offset / HALF_LEN).ok()?;
+        let chunk = chunks.get(half / HALVES_PER_CHUNK).filter(|_| offset < len)?;
         if chunk.early.load(Ordering::Relaxed) < READS_BEFORE_LOAD {
             chunk.early.fetch_add(1, Ordering::Relaxed);
             return None;
         }
-        let is_first = chunk.steps[step % STEPS_PER_CHUNK].fetch_add(1, Ordering::Relaxed) == 0;
+        let is_first = chunk.halves[half % HALVES_PER_CHUNK].fetch_add(1, Ordering::Relaxed) == 0;
         let start = offset - offset % STEP_LEN;
-        is_first.then(|| start..len.min(start + 2 * STEP_LEN))
+        let end = (offset + HALF_LEN + 1).next_multiple_of(STEP_LEN);
+        is_first.then(|| start..len.min(end))
     }
 }
 
@@ -61,15 +64,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn loading_starts_after_a_few_reads_and_stays_one_step_ahead() {
+    fn loading_starts_after_a_few_reads_and_stays_half_a_step_ahead() {
         let reads = ScatteredReads::default();
         let len = CHUNK_LEN + 100;
         for _ in 0..READS_BEFORE_LOAD {
             assert_eq!(reads.record(len, 10), None);
         }
-        assert_eq!(reads.record(len, 10), Some(0..2 * STEP_LEN));
-        assert_eq!(reads.record(len, 20), None);
-        assert_eq!(reads.record(len, STEP_LEN + 1), Some(STEP_LEN..3 * STEP_LEN));
+        assert_eq!(reads.record(len, 10), Some(0..STEP_LEN));
+        assert_eq!(reads.record(len, HALF_LEN - 1), None);
+        assert_eq!(reads.record(len, HALF_LEN), Some(0..2 * STEP_LEN));
+        assert_eq!(reads.record(len, STEP_LEN + 1), Some(STEP_LEN..2 * STEP_LEN));
         assert_eq!(reads.record(len, CHUNK_LEN - 1), Some(3 * STEP_LEN..len));
         assert_eq!(reads.record(len, CHUNK_LEN), None, "each chunk has its own count");
     }
