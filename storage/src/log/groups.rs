@@ -251,7 +251,7 @@ impl Groups {
         self.table.refresh(&keys);
         for group in locked {
             // A thread that waits for the lock must not find the handle of a removed group.
-            drop(group.into_log());
+            group.discard();
         }
         self.wait(written?)
     }

@@ -137,6 +137,11 @@ impl LockedGroup<'_> {
         self.0.as_ref().expect("a locked group has a parked handle")
     }
 
+    /// Drops the handle before it unlocks the group, which would otherwise seem to be in use.
+    pub(super) fn discard(mut self) {
+        *self.0 = None;
+    }
+
     /// Takes the handle out of the table, and unlocks the group.
     pub(super) fn into_log(mut self) -> Log {
         self.0.take().expect("a locked group has a parked handle")

@@ -269,3 +269,25 @@ fn the_disk_usage_includes_the_ballast_and_the_snapshots() {
     let file_count = Dir::ALL.map(|dir| fs.names(dir).len() as u64).iter().sum::<u64>();
     assert!(fs.used() - groups.disk_usage().unwrap() < file_count * fs.block());
 }
+
+#[test]
+fn a_failed_removal_does_not_make_a_group_seem_in_use() {
+    let fs = Arc::new(SimFs::new(1));
+    let groups = Groups::create_on(fs, options().segment_size(1 << 20).batch_max(4096)).unwrap();
+    for first in (0..300).step_by(50) {
+        groups.add_all(first..first + 50).unwrap();
+    }
+    let writer = groups.writer();
+    let mut batch = GroupBatch::new();
+    batch.group(0).trim_tail(1);
+    thread::scope(|scope| {
+        let removals = scope.spawn(|| {
+            for _ in 0..1000 {
+                assert!(matches!(groups.remove_all(0..300), Err(Error::TooLarge { .. })));
+            }
+        });
+        while !removals.is_finished() {
+            writer.write(&batch).unwrap();
+        }
+    });
+}
