@@ -140,6 +140,7 @@ impl Options {
         ///
         /// Waiting files occupy space that a trim would otherwise free, and trimmed payloads remain
         /// in recycled files until they are overwritten. Set this to 0 to delete each trimmed file.
+        /// The file for the next segment is then still preallocated.
         reuse_files: usize,
         /// Whether to accept a file system that cannot flush the drive's cache; false by default,
         /// so that an open fails there with an error of kind `Unsupported`. This affects only

@@ -22,14 +22,15 @@
 //! | [`Leftovers`] | Repeating deletions after a shortage | with its own lock |
 //! | [`IndexWriter`] | Index files | with its own lock |
 //! | [`Presence`] | Detecting segments that another program has removed | without a lock |
-//! | `Worker`, `Preallocator`, `Scrubber` | Background tasks | On their threads |
+//! | [`Preallocator`] | Zero-filling, and the file for the next segment | with its own lock |
+//! | `Worker`, `Scrubber` | Background tasks | On their threads |
 //!
 //! A single log is a store with one group. [`Format`] describes what differs on disk.
 //!
-//! INVARIANT (lock order): `rewriter`, `sync_lock` or `finishing`, `slow_io`, `writer`, the
-//! deleter, then one of the batch cache, a published log or the index writer. Batches are synced
-//! outside the writer lock, except by a [`Rotator`]. A sync's coverage is captured before it
-//! starts.
+//! INVARIANT (lock order): `preallocator` or `rewriter`, `sync_lock` or `finishing`, `slow_io`,
+//! `writer`, the deleter, then one of the batch cache, a published log or the index writer. Batches
+//! are synced outside the writer lock, except by a [`Rotator`]. A sync's coverage is captured
+//! before it starts.
 //! INVARIANT: a thread that syncs, renames, deletes or preallocates under the writer lock holds it
 //! as a [`SlowWriter`], so that `try_write` does not wait for it. The exceptions are admission on a
 //! full disk, and growing the standby files for a larger State.
@@ -73,6 +74,7 @@ use self::{
     full::SpaceReserve,
     index_files::IndexWriter,
     leftovers::Leftovers,
+    preallocate::Preallocator,
     presence::Presence,
     reclaim::Reclaimer,
     registry::{GroupRegistry, Logs},
@@ -135,6 +137,7 @@ pub(crate) struct Wal {
     pub(crate) watermark: Watermark,
     pub(crate) indexes: Arc<IndexWriter>,
     deleter: Deleter,
+    preallocator: Mutex<Preallocator>,
     pub(crate) leftovers: Arc<Leftovers>,
     presence: Presence,
     worker_wake: Arc<Wake>,
@@ -213,6 +216,7 @@ impl Wal {
         let last_written = stream.active().id();
         Self {
             deleter: Deleter::new(&fs, &read_shared, &indexes),
+            preallocator: Mutex::default(),
             leftovers,
             presence: Presence::default(),
             snapshots,

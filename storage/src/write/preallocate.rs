@@ -64,7 +64,8 @@ impl Preallocator {
     /// far, from which this call detects that writes have resumed.
     pub(super) fn run(&mut self, wal: &Wal, idle_after: Option<u64>) {
         if wal.writer().space.is_full() {
-            return self.discard(&*wal.fs);
+            self.release(&*wal.fs);
+            return;
         }
         if wal.health.is_halted() {
             return;
@@ -204,11 +205,23 @@ impl Preallocator {
 
     /// Deletes the partial file if work on it failed, and adds it to the pool if it is complete.
     fn finish_or_discard(&mut self, wal: &Wal, result: Result<()>) -> Result<()> {
-        result.inspect_err(|_| self.discard(&*wal.fs))?;
+        if result.is_err() {
+            self.release(&*wal.fs);
+            return result;
+        }
         if let Some(complete) = self.partial.take_if(|file| file.len >= wal.options.segment_size) {
             wal.writer().space.file_pool().put(complete);
         }
         Ok(())
+    }
+
+    /// Deletes the partial file, and returns whether there was one. Work on another file starts
+    /// from nothing, at the pace of the writer.
+    pub(super) fn release(&mut self, fs: &dyn Fs) -> bool {
+        let has_partial = self.partial.is_some();
+        self.discard(fs);
+        self.due_len = 0;
+        has_partial
     }
 
     fn discard(&mut self, fs: &dyn Fs) {

@@ -19,7 +19,7 @@ use std::{
 use crate::{
     error::{Error, Result},
     read::published::unsynced_memory_max,
-    write::{Wal, full::SpaceReserve, preallocate::Preallocator, reclaim::Pacer},
+    write::{Wal, full::SpaceReserve, lock, reclaim::Pacer},
 };
 
 /// How often the worker audits the files. It looks for segments that another program has removed,
@@ -36,7 +36,6 @@ pub(crate) struct Worker {
     writes: u64,
     written_at: Instant,
     audited_at: Instant,
-    preallocator: Preallocator,
     pacer: Pacer,
 }
 
@@ -59,13 +58,7 @@ pub(crate) fn run(wal: &Weak<Wal>) {
 
 impl Worker {
     pub(crate) fn new(now: Instant) -> Self {
-        Self {
-            writes: 0,
-            written_at: now,
-            audited_at: now,
-            preallocator: Default::default(),
-            pacer: Default::default(),
-        }
+        Self { writes: 0, written_at: now, audited_at: now, pacer: Default::default() }
     }
 
     /// Runs each task once. Reads no clock, so that tests can drive it.
@@ -97,7 +90,7 @@ impl Worker {
             wal.shorten_segments();
             wal.report("restock the ballast", wal.with_space(SpaceReserve::audit));
         }
-        self.preallocator.run(wal, is_idle.then_some(self.writes));
+        lock(&wal.preallocator).run(wal, is_idle.then_some(self.writes));
         wal.report("write index files", wal.indexes.write_pending());
         evict_batches(wal);
         wal.mark_damaged();

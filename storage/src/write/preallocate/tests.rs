@@ -279,3 +279,32 @@ fn a_partial_file_counts_against_the_limit_of_the_pool() {
     files.retain(|name| PoolFile::parse(name).is_some());
     assert_eq!(files.len(), 2, "{files:?}");
 }
+
+/// The worker stops filling the next file when syncs become large, so no rotation can use it.
+#[test]
+fn a_write_gets_the_space_of_a_partial_file() {
+    for waits in [true, false] {
+        let fs = SimFs::new(3);
+        let options = Options::new().segment_size(4 * MIB).manual_worker(true);
+        let mut log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
+        append_synced(&mut log, SMALL, 8);
+        log.run_worker(Duration::ZERO);
+        fs.set_capacity(Some(fs.used() + 6 * MIB));
+        for _ in 0..160 {
+            append_synced(&mut log, SMALL, 1);
+            log.run_worker(Duration::ZERO);
+        }
+        let is_next_file = |name: &String| PoolFile::parse(name).is_some();
+        assert!(fs.names(Dir::Tmp).iter().any(is_next_file));
+        while log.next_log_index() < 190 {
+            let mut batch = Batch::new();
+            batch.append([Entry::new(log.next_log_index(), 1, vec![7; 200_000])]);
+            match if waits { log.write(&batch) } else { log.try_write(&batch) } {
+                Ok(_) => log.sync().unwrap(),
+                Err(error) => assert!(matches!(error, Error::WouldBlock), "{waits}: {error}"),
+            }
+            log.run_worker(Duration::ZERO);
+        }
+        assert_eq!(log.incarnation(), 2);
+    }
+}
