@@ -380,7 +380,11 @@ fn a_log_with_read_only_files_opens_for_its_owner() {
     const NOBODY: u32 = 65534;
     let temp_dir = tempfile::tempdir().unwrap();
     let (ack, theirs) = (temp_dir.path().join("ack"), temp_dir.path().join("theirs"));
-    fs::copy(env!("CARGO_BIN_EXE_ack"), &ack).unwrap();
+    // Copy in another process. A child of a parallel test could inherit a descriptor that is open
+    // for writing, and running the copy would then fail with `ETXTBSY`.
+    let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_ack")).arg(&ack).status().unwrap();
+    assert!(copied.success());
+    fs::set_permissions(&ack, Permissions::from_mode(0o755)).unwrap();
     fs::create_dir(&theirs).unwrap();
     fs::set_permissions(temp_dir.path(), Permissions::from_mode(0o755)).unwrap();
     let is_root = fs::metadata(&theirs).unwrap().uid() == 0;

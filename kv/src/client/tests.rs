@@ -88,9 +88,10 @@ fn a_write_is_not_sent_to_a_server_that_ignores_ping() {
 
 #[test]
 fn a_call_times_out_if_no_node_is_listening() {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap();
-    drop(listener);
+    // The socket does not listen, but keeps the port from being given to another test's server.
+    let reserved = tokio::net::TcpSocket::new_v4().unwrap();
+    reserved.bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+    let address = reserved.local_addr().unwrap();
     let mut client = Client::new(vec![address], Duration::from_millis(120));
     let error = client.call(&["SET", "a", "1"]).unwrap_err();
     assert!(matches!(error, ClientError::Unavailable { .. }), "{error}");

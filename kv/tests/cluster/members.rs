@@ -54,9 +54,17 @@ fn role(cluster: &TestCluster, id: u64) -> Option<String> {
     peer_field(cluster, id, "role")
 }
 
-/// Returns a port that was free a moment ago. Nothing else should request it by number.
+/// Returns a port for a node. On Linux, it stays bound until the tests end, so that the system does
+/// not give it to another test. A node can still listen on it, because both set `SO_REUSEADDR`.
 pub(crate) fn free() -> u16 {
-    std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+    let port = socket.local_addr().unwrap().port();
+    if cfg!(target_os = "linux") {
+        std::mem::forget(socket);
+    }
+    port
 }
 
 /// Starts node 4, and returns it with its client address and its argument for RAFT ADD.

@@ -1,6 +1,11 @@
 //! Kills a process at random times while many threads commit through one `Appender`.
 
-use std::{fs, process::Command, thread::sleep, time::Duration};
+use std::{
+    fs,
+    process::Command,
+    thread::sleep,
+    time::{Duration, Instant},
+};
 
 use hardlog::fs::sim::Rng;
 use hardlog_effort::budget;
@@ -18,8 +23,18 @@ fn acknowledged_commits_survive_kills() {
     let harness = Harness::new("threads");
     let mut rng = Rng::new(0x0ADD_5EED);
     fs::write(&harness.acks, "").unwrap();
-    for round in 1..=budget(4, 12) {
+    let all_have_committed = || {
+        let lines = fs::read_to_string(&harness.acks).unwrap();
+        (0..8).all(|n| lines.contains(&format!(" thread {n} "))) && lines.contains("committed ")
+    };
+    let rounds = budget(4, 12);
+    for round in 1..=rounds {
         let mut child = start(&harness, 1_000_000).spawn().unwrap();
+        // On a busy machine, every earlier run may have been killed during its open.
+        let due = Instant::now() + Duration::from_secs(60);
+        while round == rounds && !all_have_committed() && Instant::now() < due {
+            sleep(Duration::from_millis(5));
+        }
         sleep(Duration::from_millis(50 + rng.next_u64() % 250));
         child.kill().unwrap();
         let output = child.wait_with_output().unwrap();
@@ -29,10 +44,8 @@ fn acknowledged_commits_survive_kills() {
             assert_eq!(code, 0, "round {round}: {printed}");
         }
     }
-    let lines = fs::read_to_string(&harness.acks).unwrap();
-    let threads = (0..8).filter(|n| lines.contains(&format!(" thread {n} "))).count();
     println!("{} lines", harness.lines());
-    assert!(threads == 8 && lines.contains("committed "), "{} lines", harness.lines());
+    assert!(all_have_committed(), "{} lines", harness.lines());
 }
 
 #[test]

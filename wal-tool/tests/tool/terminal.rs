@@ -245,6 +245,13 @@ fn ctrl_c_never_leaves_a_plan_partly_applied() {
         let mut terminal = Terminal::new(home.path(), "repair n1 --apply --accept-loss 200..600");
         terminal.wait_for("Type yes:");
         terminal.type_in("yes\n");
+        // On a busy machine, every delay may end before the repair has begun. The last rounds
+        // therefore wait for its first step, which creates the backup next to the log.
+        let start = Instant::now();
+        while at >= 12 && fs::read_dir(home.path()).expect("list the directory").count() == 1 {
+            assert!(start.elapsed() < LONG, "no backup was started: {}", terminal.screen());
+            thread::sleep(Duration::from_millis(1));
+        }
         thread::sleep(Duration::from_micros(at * at * 300));
         terminal.type_in(CTRL_C);
         let (code, screen) = terminal.end();

@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    io::{ErrorKind, Seek, SeekFrom, Write},
+    io::{ErrorKind, Read, Seek, SeekFrom, Write},
     net::TcpListener,
     ops::ControlFlow,
     path::{Path, PathBuf},
@@ -120,14 +120,19 @@ pub(super) fn with_snapshots() -> Cluster {
 pub(super) fn corrupt_snapshots(dir: &Path) {
     for file in fs::read_dir(dir.join("snapshots")).unwrap() {
         let path = file.unwrap().path();
-        let mut bytes = match fs::read(&path) {
+        let mut file = match fs::File::options().read(true).write(true).open(path) {
             // A running node deletes its older snapshots in the background.
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
-            read => read.unwrap(),
+            opened => opened.unwrap(),
         };
+        let mut bytes = Vec::new();
+        file.read_to_end(&mut bytes).unwrap();
         let middle = bytes.len() / 2;
-        bytes[middle] ^= 1;
-        fs::write(path, bytes).unwrap();
+        // A snapshot that the node has just begun is still empty.
+        let Some(&byte) = bytes.get(middle) else { continue };
+        // Write in place, so that a file that is renamed or deleted meanwhile is not recreated.
+        file.seek(SeekFrom::Start(middle as u64)).unwrap();
+        file.write_all(&[byte ^ 1]).unwrap();
     }
 }
 
