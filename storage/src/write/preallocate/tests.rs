@@ -283,13 +283,15 @@ fn a_partial_file_counts_against_the_limit_of_the_pool() {
 /// The worker stops filling the next file when syncs become large, so no rotation can use it.
 #[test]
 fn a_write_gets_the_space_of_a_partial_file() {
-    for waits in [true, false] {
+    // With less free space, the rotation itself fails, and not only the new segment's extension.
+    let cases = [6 * MIB, 4 * MIB + MIB / 16].map(|free| [(free, true), (free, false)]);
+    for (free, waits) in cases.concat() {
         let fs = SimFs::new(3);
         let options = Options::new().segment_size(4 * MIB).manual_worker(true);
         let mut log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
         append_synced(&mut log, SMALL, 8);
         log.run_worker(Duration::ZERO);
-        fs.set_capacity(Some(fs.used() + 6 * MIB));
+        fs.set_capacity(Some(fs.used() + free));
         for _ in 0..160 {
             append_synced(&mut log, SMALL, 1);
             log.run_worker(Duration::ZERO);
