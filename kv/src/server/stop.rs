@@ -3,7 +3,7 @@
 //! A leader first transfers leadership, and redirects its clients before it closes their
 //! connections. Client libraries that lose the connection to a master otherwise retry its address
 //! for seconds before they look for the new one. Requests are paused during the transfer, so that
-//! none is rejected.
+//! none is rejected if the new leader is known within a second.
 //!
 //! ```text
 //! Serving ─▶ HandingOver ─▶ Leaving ─▶ Stopping
@@ -19,7 +19,9 @@ use crate::shared::Phase;
 
 /// How long to wait for writes in flight before transferring leadership.
 const WRITES_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long to wait for the new leader, and then for clients to follow the redirect.
+/// How long to wait for the new leader, which must first sync its vote.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long to wait for clients to follow the redirect.
 const REDIRECT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The interval at which to poll for the new leader.
@@ -36,7 +38,7 @@ impl Server {
             timeout(WRITES_TIMEOUT, shared.write_permits.acquire_many(shared.write_permits_max))
                 .await;
         let transfer_result = hand_over.await;
-        let other_node_is_leader = timeout(REDIRECT_TIMEOUT, self.other_node_is_leader()).await;
+        let other_node_is_leader = timeout(SUCCESSOR_TIMEOUT, self.other_node_is_leader()).await;
         drop(writes);
         shared.enter(Phase::Leaving);
         if other_node_is_leader == Ok(true) {

@@ -5,6 +5,8 @@ use std::{
     net::{Shutdown, SocketAddr, TcpStream},
 };
 
+use tokio::time::{Instant, sleep_until};
+
 use super::*;
 use crate::{
     access::{DEFAULT_USER, Password, throttle::FAILURES_FREE},
@@ -142,6 +144,13 @@ fn stalled_clients_are_disconnected_but_idle_ones_are_not() {
 /// see an error.
 #[test]
 fn a_request_during_a_leadership_transfer_is_redirected() {
+    // A successor with a slow disk announces itself long after this node has stepped down.
+    for election_ms in [0, 500] {
+        assert_redirected_after(Duration::from_millis(election_ms));
+    }
+}
+
+fn assert_redirected_after(election: Duration) {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
@@ -158,13 +167,21 @@ fn a_request_during_a_leadership_transfer_is_redirected() {
     let mut from = BufReader::new(socket.try_clone().unwrap());
     socket.write_all(b"PING\r\n").unwrap();
     assert_eq!(Reply::read(&mut from).unwrap(), Reply::Simple("PONG".into()));
-    let handed = runtime.block_on(server.redirect_clients(async {
+    let (stepped_down, election_started) = tokio::sync::oneshot::channel();
+    let elect = async {
+        sleep_until(election_started.await.unwrap() + election).await;
+        replica.refuse(Refusal::NotLeader { leader: Some(2) });
+    };
+    let redirect = server.redirect_clients(async {
         socket.write_all(b"SET foo 1\r\nGET foo\r\n").unwrap();
         // Give an incorrect server enough time to reply.
         tokio::time::sleep(Duration::from_millis(50)).await;
-        replica.refuse(Refusal::NotLeader { leader: Some(2) });
+        replica.refuse(Refusal::NotLeader { leader: None });
+        stepped_down.send(Instant::now()).unwrap();
         "handed over"
-    }));
+    });
+    // The election is polled first, so that it precedes the timeout even if this thread is late.
+    let ((), handed) = runtime.block_on(async { tokio::join!(biased; elect, redirect) });
     assert_eq!(handed, "handed over");
     for _ in 0..2 {
         let moved = Reply::error("MOVED 12182 127.0.0.1:7002");
