@@ -375,7 +375,7 @@ impl Driver {
             }
             Report::SnapshotUnreadable { to } => {
                 self.transfers.remove(to);
-                self.core.snapshot_failed(to);
+                self.core.snapshot_unreadable(to);
                 // The file is probably corrupt. The state machine is intact, so take a new one.
                 self.applier.request_snapshot();
             }

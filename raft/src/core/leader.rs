@@ -50,6 +50,8 @@ pub(super) struct Leader {
     pub(super) stuck_ticks: u32,
     /// The last save for which the log had no space: see `full_disk`.
     pub(super) refused_save: Option<SaveNumber>,
+    /// The match index of each follower at the time that its snapshot could not be read.
+    pub(super) unserved: BTreeMap<NodeId, Index>,
     reads: Reads,
     pub(super) lease: Lease,
     pub(super) sampler: Sampler,
@@ -106,6 +108,7 @@ impl<L: LogView> Core<L> {
             unreadable: None,
             stuck_ticks: 0,
             refused_save: None,
+            unserved: BTreeMap::new(),
             reads: Reads::default(),
             lease: Lease::default(),
             sampler: Sampler::default(),

@@ -112,6 +112,8 @@ pub(super) struct TestCluster {
     pub(super) machines: BTreeMap<NodeId, Machine>,
     pub(super) wire: Vec<Message>,
     pub(super) cut: Vec<NodeId>,
+    /// Two nodes between which no Raft message arrives.
+    pub(super) cut_link: Option<[NodeId; 2]>,
     pub(super) history: History,
     /// Commands that were acknowledged to their callers.
     pub(super) done: Arc<Mutex<Vec<String>>>,
@@ -138,6 +140,7 @@ impl TestCluster {
             machines: BTreeMap::new(),
             wire: Vec::new(),
             cut: Vec::new(),
+            cut_link: None,
             history: History::default(),
             done: Arc::default(),
             refused: Arc::default(),
@@ -308,7 +311,9 @@ impl TestCluster {
 
     pub(super) fn deliver(&mut self, message: Message) {
         let (from, to) = (message.from, message.to);
-        if self.cut.contains(&from) || self.cut.contains(&to) {
+        let is_link_cut =
+            self.cut_link.is_some_and(|link| link == [from, to] || link == [to, from]);
+        if self.cut.contains(&from) || self.cut.contains(&to) || is_link_cut {
             return;
         }
         let machine = self.machine(to);

@@ -2,7 +2,10 @@
 
 use hardlog::{
     EntryId, SnapshotMark,
-    fs::sim::{Call, EMFILE, ENOSPC, Effect, Fault, When},
+    fs::{
+        Dir, Fs,
+        sim::{Call, EMFILE, ENOSPC, Effect, Fault, When},
+    },
 };
 
 use super::{
@@ -171,6 +174,67 @@ fn a_leader_with_a_full_disk_serves_reads_until_its_followers_have_space() {
     cluster.machine(leader).disk.clear_faults();
     cluster.settle("last");
     cluster.check();
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Follower {
+    Healthy,
+    Full,
+    CutFromLeader,
+    NeedsUnreadableSnapshot,
+}
+
+/// Starts three nodes, fills the leader's disk, and puts the second follower into `state`.
+fn full_leader_with(state: Follower) -> (TestCluster, u64) {
+    let mut cluster = TestCluster::new(3, 1, 1 << 30);
+    cluster.settle("first");
+    let leader = cluster.leader().unwrap();
+    let follower = 1 + leader % 3;
+    match state {
+        Follower::Healthy => {}
+        Follower::Full => fill_disk(&mut cluster, follower),
+        Follower::CutFromLeader => cluster.cut_link = Some([leader, follower]),
+        Follower::NeedsUnreadableSnapshot => {
+            cluster.cut = vec![follower];
+            for n in 0..10 {
+                cluster.propose(leader, command(n, 100));
+                cluster.rounds(3);
+            }
+            cluster.snapshot(leader);
+            cluster.rounds(700);
+            assert!(cluster.machine(leader).driver.log().first_log_index() > 5);
+            let disk = &cluster.machine(leader).disk;
+            for name in disk.names(Dir::Snapshots) {
+                disk.unlink(Dir::Snapshots, &name).unwrap();
+            }
+        }
+    }
+    fill_disk(&mut cluster, leader);
+    cluster.cut.clear();
+    cluster.propose(leader, "refused".to_owned());
+    (cluster, leader)
+}
+
+#[test]
+fn a_leader_with_a_full_disk_stays_only_if_its_followers_cannot_commit() {
+    use Follower::{CutFromLeader, Full, Healthy, NeedsUnreadableSnapshot};
+
+    for state in [Healthy, Full, CutFromLeader, NeedsUnreadableSnapshot] {
+        let (mut cluster, full) = full_leader_with(state);
+        cluster.rounds(400);
+        let leader = cluster.leader().unwrap();
+        assert_eq!(leader == full, state == Full, "{state:?}");
+        cluster.propose(leader, "later".to_owned());
+        let read = cluster.read(leader);
+        cluster.rounds(50);
+        read.try_recv().unwrap().unwrap();
+        let is_committed = cluster.done.lock().unwrap().iter().any(|done| done == "later");
+        assert_eq!(is_committed, state != Full, "{state:?}");
+        (1..=3).for_each(|id| cluster.machine(id).disk.clear_faults());
+        cluster.cut_link = None;
+        cluster.settle("last");
+        cluster.check();
+    }
 }
 
 /// Writes an empty snapshot file without marking it.
