@@ -11,7 +11,7 @@
 
 use bytes::Bytes;
 use hardlog::{
-    Batch, Class, Index, Log, Term,
+    Batch, Class, DataLoss, Index, Log, Term,
     hard_state::slots::{ABSTAIN_SLOT, MAYBE_LOST_SLOT, VOTE_IN_DOUBT},
 };
 
@@ -37,7 +37,10 @@ impl Restriction {
     /// The restriction that the log records or reports, if any.
     pub(crate) fn of(log: &Log) -> Option<Self> {
         let maybe_lost = log.maybe_lost().into_iter().chain(stored_index(log)).min();
+        // The damage may also have destroyed the slots by which the engine recognizes a node's log.
+        let is_vote_lost = log.data_loss() == Some(DataLoss::Vote);
         let reason = stored_reason(|slot| log.meta(slot))
+            .max(is_vote_lost.then_some(VotingRestriction::LostVote))
             .or(maybe_lost.map(|_| VotingRestriction::MaybeLost))?;
         Some(Self { reason, maybe_lost })
     }

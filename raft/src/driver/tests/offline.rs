@@ -3,8 +3,8 @@
 use std::{io::Write, sync::Arc};
 
 use hardlog::{
-    Batch, Entry, EntryId, Index,
-    fs::{Dir, Fs, sim::SimFs},
+    Batch, DataLoss, Entry, EntryId, Index, Log, Options,
+    fs::{Access, Dir, Fs, sim::SimFs},
     repair::{self, ApplyOptions, RepairOptions},
 };
 
@@ -73,6 +73,26 @@ fn abstaining_shows_in_the_status_and_ends_on_an_idle_cluster() {
         cluster.rounds(120);
         assert!(cluster.leader().is_some_and(|leader| leader != cluster.cut[0]));
     }
+}
+
+#[test]
+fn a_lost_vote_restricts_the_node_wherever_its_only_segment_is_cut() {
+    const SEGMENT: &str = "00000000000000000001.wal";
+    let mut cluster = TestCluster::new(3, 1, 1 << 30);
+    cluster.settle("first");
+    let mut lost_votes = 0;
+    for len in (12 << 10..32 << 10).step_by(64) {
+        let disk = cluster.machine(1).disk.kill_image();
+        disk.open(Dir::Root, SEGMENT, Access::ReadWrite).unwrap().truncate(len).unwrap();
+        let options = Options::new().segment_size(cluster.segment_size).background(false);
+        let Ok((log, _)) = Log::open_on(Arc::new(disk), options) else { continue };
+        if log.data_loss() == Some(DataLoss::Vote) {
+            let reason = Restriction::of(&log).map(|restriction| restriction.reason);
+            assert_eq!(reason, Some(VotingRestriction::LostVote), "{len} bytes");
+            lost_votes += 1;
+        }
+    }
+    assert!(lost_votes > 0);
 }
 
 #[test]
