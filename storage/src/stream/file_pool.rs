@@ -41,6 +41,9 @@ pub(crate) struct FilePool {
     ready: Vec<BlankFile>,
     /// Files of trimmed segments, oldest first.
     waiting: Vec<TrimmedFile>,
+    /// The name of the file that the background worker is preparing, and a handle of it. The worker
+    /// does its I/O without a lock, so it must ask whether the file has been released meanwhile.
+    partial: Option<(String, Arc<dyn File>)>,
 }
 
 /// The file of a trimmed segment.
@@ -75,6 +78,7 @@ impl FilePool {
             options: options.clone(),
             ready: Vec::new(),
             waiting: Vec::new(),
+            partial: None,
         }
     }
 
@@ -91,6 +95,31 @@ impl FilePool {
     /// Adds a prepared file.
     pub(crate) fn put(&mut self, blank: BlankFile) {
         self.ready.push(blank);
+    }
+
+    /// Records the file that the worker is preparing, so that a full disk can take its space.
+    pub(crate) fn begin_partial(&mut self, blank: &BlankFile) {
+        debug_assert!(!self.has_partial(), "tmp/{} is a second partial file", blank.name);
+        self.partial = Some((blank.name.clone(), Arc::clone(&blank.file)));
+    }
+
+    pub(crate) const fn has_partial(&self) -> bool {
+        self.partial.is_some()
+    }
+
+    /// Leaves the partial file to the worker. Returns false if it has been released.
+    pub(crate) fn end_partial(&mut self) -> bool {
+        self.partial.take().is_some()
+    }
+
+    /// Deletes the partial file. Returns false if there was none.
+    pub(crate) fn release_partial(&mut self) -> bool {
+        let Some((name, file)) = self.partial.take() else { return false };
+        remove(&*self.fs, &name);
+        // If this fails, the space is freed once the worker has closed the file.
+        // DURABILITY: no sync, because nothing depends on the file.
+        let _ = file.truncate(0);
+        true
     }
 
     /// Whether a file in `tmp/` is a pool file from an earlier open that may be overwritten.
@@ -201,7 +230,7 @@ impl FilePool {
         for name in deleted.iter() {
             remove(&*self.fs, name);
         }
-        !deleted.is_empty()
+        self.release_partial() || !deleted.is_empty()
     }
 
     /// Runs `allocate`, and once more after deleting the pool's files if the disk is full.

@@ -9,7 +9,7 @@
 
 use std::{
     slice,
-    sync::{Arc, MutexGuard, TryLockError, Weak},
+    sync::{Arc, MutexGuard, Weak},
     time::Instant,
 };
 
@@ -286,12 +286,12 @@ impl Wal {
     #[cold]
     fn reclaim_for_write(&self) {
         if self.options.background {
-            // The worker deletes at a limited rate, so delete its partial file and the obsolete
-            // segments here. This also waits for a running deletion. An appender can outlive the
-            // directory lock, and its retry then fails.
+            // The worker deletes at a limited rate, so delete the obsolete segments here, and a
+            // partial file that it has just allocated. This also waits for a running deletion. An
+            // appender can outlive the directory lock, and its retry then fails.
             let mut preallocator = super::lock(&self.preallocator);
             let _ = self.snapshots.permit().run(move || {
-                preallocator.release(&*self.fs);
+                preallocator.release(self);
                 drop(preallocator);
                 self.delete_segments(|_| true);
                 Ok(())
@@ -310,15 +310,10 @@ impl Wal {
         if requests.sync {
             self.sync()?;
         }
-        // The lock is taken if the preallocator has made this call, or a write is freeing the file.
-        let frees_next_file = || match self.preallocator.try_lock() {
-            Ok(mut preallocator) => preallocator.release(&*self.fs),
-            Err(error) => matches!(error, TryLockError::WouldBlock),
-        };
         let record = |class, rotates, result: Result<()>| match result {
             Ok(()) => {}
             // This round of the worker frees the space, and `try_write` then asks again.
-            Err(Error::Full { .. }) if self.has_deletable_segment() || frees_next_file() => {}
+            Err(Error::Full { .. }) if self.has_deletable_segment() => {}
             Err(e) => {
                 let mut writer = self.writer();
                 let conditions = Conditions::of(&writer, rotates);

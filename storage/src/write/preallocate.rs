@@ -18,11 +18,11 @@ use std::sync::Arc;
 use crate::{
     batch::end_mark::untouched_from,
     error::{Error, Result},
-    fs::{Dir, Fs, SyncPoint, paced::IO_STEP},
+    fs::{Dir, SyncPoint, paced::IO_STEP},
     group::SpaceClass,
     layout::{PoolFile, SegmentId},
     segment::{FILL_STEP, build::BlankFile, fill, page_checksums::PageChecksums},
-    stream::file_pool::reuse,
+    stream::file_pool::{FilePool, reuse},
     write::{Wal, Writer, tasks::URGENT_INTERVAL},
 };
 
@@ -51,7 +51,7 @@ const ACTIVE_STEP_MAX: u64 = 4 << 20;
 /// Prepares disk space before the writer needs it. It does its I/O without the writer lock.
 #[derive(Debug, Default)]
 pub(super) struct Preallocator {
-    /// A partly zero-filled file for the next segment. Complete files are in the file pool.
+    /// A partly zero-filled file for the next segment. The file pool may release it at any time.
     partial: Option<BlankFile>,
     /// How much of that file should be zero-filled by now.
     due_len: u64,
@@ -64,9 +64,10 @@ impl Preallocator {
     /// far, from which this call detects that writes have resumed.
     pub(super) fn run(&mut self, wal: &Wal, idle_after: Option<u64>) {
         if wal.writer().space.is_full() {
-            self.release(&*wal.fs);
+            self.release(wal);
             return;
         }
+        self.forget_released(wal);
         if wal.health.is_halted() {
             return;
         }
@@ -107,14 +108,13 @@ impl Preallocator {
             space.file_pool().take_recyclable(stream.active().id())
         };
         let Some(blank) = reuse(&*wal.fs, next) else { return Ok(()) };
-        self.discard(&*wal.fs);
-        let blank = self.partial.insert(blank);
+        let blank = self.replace_partial(wal, blank);
         let read = blank.read_page_checksums(&*wal.fs, keep_reading(wal));
         self.finish_or_discard(wal, read)?;
         // Nothing is zero-filled while syncs are large, so a short file is ready as it is.
         let Writer { space, stream, .. } = &mut *wal.writer();
-        if let Some(short) = self.partial.take_if(|_| stream.has_large_syncs()) {
-            space.file_pool().put(short);
+        if stream.has_large_syncs() {
+            self.finish(space.file_pool());
         }
         Ok(())
     }
@@ -140,12 +140,13 @@ impl Preallocator {
             None => {
                 let name = PoolFile::Preallocated.name(wal.writer().stream.active().id() + 1);
                 // DURABILITY: no directory sync: the next open cleans up leftovers in tmp/.
-                let next = self.partial.insert(BlankFile::create(&*wal.fs, name)?);
+                let next = self.replace_partial(wal, BlankFile::create(&*wal.fs, name)?);
                 result = next.file.allocate(len);
                 next
             }
         };
-        while result.is_ok() && next.len < target && !wal.worker_wake.is_stopped() {
+        let may_continue = || !wal.worker_wake.is_stopped() && !is_released(wal);
+        while result.is_ok() && next.len < target && may_continue() {
             let from = next.len;
             let to = len.min(from + if idle { SYNCED_STEP } else { IO_STEP });
             result = fill(&*next.file, from, to).and_then(|()| {
@@ -205,31 +206,61 @@ impl Preallocator {
 
     /// Deletes the partial file if work on it failed, and adds it to the pool if it is complete.
     fn finish_or_discard(&mut self, wal: &Wal, result: Result<()>) -> Result<()> {
+        if self.forget_released(wal) {
+            return Ok(());
+        }
         if result.is_err() {
-            self.release(&*wal.fs);
-            return result;
+            self.release(wal);
+        } else if self.partial.as_ref().is_some_and(|file| file.len >= wal.options.segment_size) {
+            self.finish(wal.writer().space.file_pool());
         }
-        if let Some(complete) = self.partial.take_if(|file| file.len >= wal.options.segment_size) {
-            wal.writer().space.file_pool().put(complete);
-        }
-        Ok(())
+        result
     }
 
-    /// Deletes the partial file, and returns whether there was one. Work on another file starts
-    /// from nothing, at the pace of the writer.
-    pub(super) fn release(&mut self, fs: &dyn Fs) -> bool {
-        let has_partial = self.partial.is_some();
-        self.discard(fs);
+    /// Makes the partial file ready for use, unless the pool has released it.
+    fn finish(&mut self, pool: &mut FilePool) {
+        if let Some(file) = self.partial.take()
+            && pool.end_partial()
+        {
+            pool.put(file);
+        }
+    }
+
+    /// Deletes the partial file. Work on another file starts from nothing, at the pace of the writer.
+    pub(super) fn release(&mut self, wal: &Wal) {
+        wal.writer().space.file_pool().release_partial();
+        self.partial = None;
         self.due_len = 0;
-        has_partial
     }
 
-    fn discard(&mut self, fs: &dyn Fs) {
-        if let Some(partial) = self.partial.take() {
-            // DURABILITY: no sync: the next open deletes leftovers in tmp/.
-            let _ = fs.unlink(Dir::Tmp, &partial.name);
+    /// Closes the partial file if the pool has released it, and returns whether it has.
+    fn forget_released(&mut self, wal: &Wal) -> bool {
+        let is_released = self.partial.is_some() && is_released(wal);
+        if is_released {
+            self.release(wal);
         }
+        is_released
     }
+
+    /// Makes `blank` the partial file, and deletes the previous one.
+    fn replace_partial(&mut self, wal: &Wal, blank: BlankFile) -> &mut BlankFile {
+        let mut writer = wal.writer();
+        let is_previous_named = writer.space.file_pool().end_partial();
+        writer.space.file_pool().begin_partial(&blank);
+        drop(writer);
+        if let Some(previous) = self.partial.take()
+            && is_previous_named
+        {
+            // DURABILITY: no sync: the next open deletes leftovers in tmp/.
+            let _ = wal.fs.unlink(Dir::Tmp, &previous.name);
+        }
+        self.partial.insert(blank)
+    }
+}
+
+/// Whether the pool has deleted the partial file to free space.
+fn is_released(wal: &Wal) -> bool {
+    !wal.writer().space.file_pool().has_partial()
 }
 
 /// Zero-fills one step of the active segment, if less than a step of zeros is left for the writer.

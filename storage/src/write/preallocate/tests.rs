@@ -9,7 +9,10 @@ use std::{
 use super::*;
 use crate::{
     Batch, Entry, Groups, Log, Options,
-    fs::sim::{Call, SimFs},
+    fs::{
+        Fs,
+        sim::{Call, SimFs},
+    },
 };
 
 const MIB: u64 = 1 << 20;
@@ -308,5 +311,52 @@ fn a_write_gets_the_space_of_a_partial_file() {
             log.run_worker(Duration::ZERO);
         }
         assert_eq!(log.incarnation(), 2);
+    }
+}
+
+/// Returns a store on a nearly full disk, whose next file is partial or complete.
+fn nearly_full(is_complete: bool) -> (SimFs, Groups, Log) {
+    let fs = SimFs::new(3);
+    let options = Options::new().segment_size(4 * MIB).manual_worker(true);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
+    let mut log = groups.add(0).unwrap();
+    while log.incarnation() < 2 {
+        append_synced(&mut log, LARGE, 1);
+        log.run_worker(Duration::ZERO);
+    }
+    for _ in 0..170 {
+        append_synced(&mut log, SMALL, 1);
+        log.run_worker(Duration::ZERO);
+    }
+    if is_complete {
+        log.run_worker(Duration::from_secs(1));
+    }
+    let mut writer = log.wal().writer();
+    let pool = writer.space.file_pool();
+    assert_eq!((pool.is_ready(), pool.has_partial()), (is_complete, !is_complete));
+    drop(writer);
+    fs.set_capacity(Some(fs.used() + MIB / 16));
+    (fs, groups, log)
+}
+
+/// The worker does not run here, so each call must get the space by itself.
+#[test]
+fn a_partial_file_gives_up_its_space_like_a_complete_one() {
+    for is_complete in [true, false] {
+        let (_fs, groups, log) = nearly_full(is_complete);
+        groups.add_all(1..600).unwrap();
+        // The worker must not continue with the released file.
+        log.run_worker(Duration::from_secs(1));
+        assert!(!log.wal().writer().space.file_pool().has_partial());
+
+        let (fs, _groups, mut log) = nearly_full(is_complete);
+        fs.set_capacity(Some(fs.used() + 2 * MIB));
+        let _pin = fs.pin().unwrap();
+        log.trim_prefix(log.last_log_index().unwrap()).unwrap();
+        let pinned = fs.names(Dir::Root);
+        append_synced(&mut log, LARGE, 20);
+        assert_eq!(log.incarnation(), 3);
+        let names = fs.names(Dir::Root);
+        assert!(pinned.iter().all(|name| names.contains(name)), "{is_complete}: {names:?}");
     }
 }
