@@ -20,9 +20,6 @@ use serde::{
 
 use crate::error::{Error, ValueKind};
 
-/// The initial size of an encoder's buffer. Growing it from nothing costs more than the encoding.
-const ENCODED_LEN_GUESS: usize = 512;
-
 /// The on-disk encoding of values of type `T`.
 ///
 /// A codec is a type parameter of the log store, so it has no state. Stored bytes must remain
@@ -81,16 +78,9 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MessagePack;
 
-// serde decodes tagged and flattened values through a buffer that always claims to be
-// human-readable. Types such as `IpAddr` only survive that buffer if they were encoded in the same
-// mode.
 impl<T: Serialize + DeserializeOwned> Codec<T> for MessagePack {
     fn encode(value: &T) -> Result<Vec<u8>, BoxError> {
-        let mut bytes = Vec::with_capacity(ENCODED_LEN_GUESS);
-        nested_options::Marked::new(value).serialize(
-            &mut rmp_serde::Serializer::new(&mut bytes).with_struct_map().with_human_readable(),
-        )?;
-        Ok(bytes)
+        message_pack::encode(value)
     }
 
     fn decode(bytes: &[u8]) -> Result<T, BoxError> {

@@ -1,4 +1,4 @@
-//! Decodes MessagePack with one decoder per thread.
+//! Encodes MessagePack, and decodes it with one decoder per thread.
 //!
 //! rmp-serde offers its human-readable mode only for readers, and copies each string from a reader
 //! into a buffer. Growing a new buffer for every entry costs more than the rest of the decoding.
@@ -6,16 +6,19 @@
 use std::{cell::Cell, io::Cursor};
 
 use rmp_serde::{
-    Deserializer,
+    Deserializer, Serializer,
     config::{DefaultConfig, HumanReadableConfig},
     decode::{Error, ReadReader},
 };
-use serde::{Deserialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    BoxError,
-    nested_options::{self, Input, Restoring},
+    BoxError, fingerprint,
+    nested_options::{self, Input, Marked, Restoring},
 };
+
+/// The initial size of an encoder's buffer. Growing it from nothing costs more than the encoding.
+const ENCODED_LEN_GUESS: usize = 512;
 
 /// A longer value gets a decoder of its own, so that no thread keeps large buffers.
 const REUSE_LEN_MAX: usize = 16 << 10;
@@ -30,6 +33,37 @@ type Decoder<R> = Deserializer<ReadReader<R>, HumanReadableConfig<DefaultConfig>
 thread_local! {
     /// Empty while it is in use, and after an error, which leaves its state unknown.
     static IDLE: Cell<Option<Decoder<Cursor<Vec<u8>>>>> = const { Cell::new(None) };
+}
+
+/// Marks nested options, unless the type only understands the plain encoding. That is so for a field
+/// that omits `None`, and whose `deserialize_with` function reads a nil as `Some(None)`.
+pub(super) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>, BoxError> {
+    let marked = serialize(&Marked::new(value))?;
+    if !nested_options::may_occur_in(&marked) {
+        return Ok(marked);
+    }
+    let plain = serialize(value)?;
+    if plain == marked {
+        return Ok(marked);
+    }
+    let original = fingerprint::of(value);
+    let is_unchanged =
+        |bytes: &[u8]| decode::<T>(bytes, DEPTH_MAX).map(|it| fingerprint::of(&it) == original);
+    let needs_plain = match is_unchanged(&marked) {
+        Ok(true) => false,
+        Ok(false) => is_unchanged(&plain).unwrap_or(false),
+        Err(_) => true,
+    };
+    Ok(if needs_plain { plain } else { marked })
+}
+
+/// serde decodes tagged and flattened values through a buffer that always claims to be
+/// human-readable. Types such as `IpAddr` only survive that buffer if they were encoded in the same
+/// mode.
+fn serialize(value: &impl Serialize) -> Result<Vec<u8>, BoxError> {
+    let mut bytes = Vec::with_capacity(ENCODED_LEN_GUESS);
+    value.serialize(&mut Serializer::new(&mut bytes).with_struct_map().with_human_readable())?;
+    Ok(bytes)
 }
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], depth_max: usize) -> Result<T, BoxError> {

@@ -217,6 +217,45 @@ fn message_pack_preserves_nested_options_in_every_position() {
     assert!(rmp_serde::from_slice::<[Option<serde_json::Value>; 3]>(&stored).is_err());
 }
 
+/// The usual way to tell an absent field from a null.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[serde(bound(deserialize = "T: Deserialize<'de>"))]
+struct Nullable<T> {
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
+    field: Option<T>,
+    nested: Option<Option<u8>>,
+}
+
+fn present<'de, T: Deserialize<'de>, D: serde::Deserializer<'de>>(
+    from: D,
+) -> Result<Option<T>, D::Error> {
+    T::deserialize(from).map(Some)
+}
+
+#[test]
+fn message_pack_is_never_worse_than_the_plain_encoding_of_earlier_releases() {
+    fn compare<T>(fields: &[T])
+    where
+        T: Clone + fmt::Debug + PartialEq + Serialize + DeserializeOwned,
+    {
+        for field in fields.iter().cloned().map(Some).chain([None]) {
+            for nested in [None, Some(None), Some(Some(1))] {
+                let value = Nullable { field: field.clone(), nested };
+                let plain = rmp_serde::to_vec_named(&value).unwrap();
+                let earlier: Nullable<T> = rmp_serde::from_slice(&plain).unwrap();
+                let bytes = MessagePack::encode(&value).unwrap();
+                let decoded: Nullable<T> = MessagePack::decode(&bytes).unwrap();
+                assert!(earlier != value || decoded == value, "{value:?} became {decoded:?}");
+            }
+        }
+    }
+    compare(&[None, Some(5_u32)]);
+    compare(&[None, Some(None), Some(Some(5_u32))]);
+    compare(&[None, Some(serde_json::Value::Null), Some(5.into())]);
+    compare(&[serde_json::Value::Null, 5.into()]);
+    compare(&[()]);
+}
+
 /// Decodes `Some(None)` and `Some(())` as `None`.
 struct Json;
 
