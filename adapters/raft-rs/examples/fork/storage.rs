@@ -1,6 +1,6 @@
 //! A raft-rs `Storage` directly on `hardlog::Log`, to copy into an application that uses a fork.
 //!
-//! The application keeps its snapshots. Entries are stored as protobuf messages, so the adapter
+//! The application keeps its snapshots, and must add them to `snapshot`. Entries are stored as protobuf messages, so the adapter
 //! cannot read this log.
 
 use hardlog::{Batch, Class, DataLoss, EntryId, Log};
@@ -35,11 +35,7 @@ impl ForkStorage {
         if !snapshot.is_empty() {
             let meta = snapshot.get_metadata();
             batch.reset(meta.index + 1, Some(EntryId::new(meta.index, meta.term)));
-            batch.save_meta(
-                CONF_STATE_SLOT,
-                Class::Ordered,
-                meta.get_conf_state().write_to_bytes()?,
-            );
+            put_conf_state(&mut batch, meta.index, meta.get_conf_state())?;
         } else if let Some(first) = entries.first()
             && first.index < self.0.next_log_index()
         {
@@ -55,10 +51,25 @@ impl ForkStorage {
         self.write(&batch)
     }
 
-    /// Saves the membership as of the applied entry `index`, or 0 for the founders.
+    /// Saves the membership as of the applied entry `index`, or 0 for the founders. Does nothing
+    /// if the stored one is newer.
     pub(crate) fn save_conf_state(&mut self, index: u64, members: &ConfState) -> Result<()> {
-        let encoded = members.write_to_bytes()?;
-        self.write(self.commit(index).save_meta(CONF_STATE_SLOT, Class::Ordered, encoded))
+        if index < self.conf_state()?.0 {
+            return Ok(());
+        }
+        let mut batch = self.commit(index);
+        put_conf_state(&mut batch, index, members)?;
+        self.write(&batch)
+    }
+
+    /// The membership and its index. After a restart, skip the changes up to that index.
+    pub(crate) fn conf_state(&self) -> Result<(u64, ConfState)> {
+        let Some(stored) = self.0.meta(CONF_STATE_SLOT) else { return Ok(Default::default()) };
+        let Some((index, members)) = stored.split_first_chunk() else {
+            let why = "the log has a membership in another format; check the directory";
+            return Err(StorageError::Other(why.into()).into());
+        };
+        Ok((u64::from_le_bytes(*index), ConfState::parse_from_bytes(members)?))
     }
 
     /// Removes the entries through `index`, which the application's durable state must include.
@@ -86,7 +97,7 @@ impl Storage for ForkStorage {
         state.hard_state.term = saved.term;
         state.hard_state.vote = saved.vote.unwrap_or(0);
         state.hard_state.commit = saved.commit;
-        state.conf_state.merge_from_bytes(&self.0.meta(CONF_STATE_SLOT).unwrap_or_default())?;
+        state.conf_state = self.conf_state()?.1;
         Ok(state)
     }
 
@@ -97,6 +108,11 @@ impl Storage for ForkStorage {
         max_size: impl Into<Option<u64>>,
         context: GetEntriesContext,
     ) -> Result<Vec<Entry>> {
+        // A peer with an empty log may have joined later. No entry names the founders, so without a
+        // snapshot it would take itself for the only voter. Only reads for a peer can be asynchronous.
+        if low == 1 && context.can_async() && self.conf_state()?.0 > 0 {
+            return Err(StorageError::Compacted.into());
+        }
         let decode = |stored: hardlog::Result<hardlog::Entry>| {
             if context.can_async() && stored.as_ref().is_err_and(hardlog::Error::is_shortage) {
                 return Err(StorageError::LogTemporarilyUnavailable.into());
@@ -123,10 +139,17 @@ impl Storage for ForkStorage {
         Ok(self.0.next_log_index() - 1)
     }
 
-    /// An application that compacts returns its own snapshot here.
+    /// Return the application's snapshot here. A member that is added needs one that includes it,
+    /// even if the log is never compacted.
     fn snapshot(&self, _request_index: u64, _to: u64) -> Result<Snapshot> {
         Err(StorageError::SnapshotTemporarilyUnavailable.into())
     }
+}
+
+fn put_conf_state(batch: &mut Batch, index: u64, members: &ConfState) -> Result<()> {
+    let encoded = [&index.to_le_bytes()[..], &members.write_to_bytes()?].concat();
+    batch.save_meta(CONF_STATE_SLOT, Class::Ordered, encoded);
+    Ok(())
 }
 
 fn convert(error: hardlog::Error) -> Error {

@@ -138,6 +138,25 @@ fn compare<S: Storage>(open: fn(&SimFs) -> S, make: fn(&mut S, &Call)) {
             }
         }
     }
+    check_membership_rules(open, make);
+}
+
+/// Checks two deliberate differences, each of which prevents a second leader.
+fn check_membership_rules<S: Storage>(open: fn(&SimFs) -> S, make: fn(&mut S, &Call)) {
+    let disk = SimFs::new(1);
+    let mut storage = open(&disk);
+    let read = |from: &S, for_peer| from.entries(1, 2, None, GetEntriesContext::empty(for_peer));
+    make(&mut storage, &Call::Members(0, voters(&[1])));
+    let entries = (1..=3).map(|index| entry(index, 1)).collect();
+    make(&mut storage, &Call::Save(Snapshot::default(), entries, hard_state(1, 1, 3)));
+    assert!(read(&storage, true).is_ok(), "every peer is a founder");
+    make(&mut storage, &Call::Members(3, voters(&[1, 2, 3])));
+    for mut storage in [open(&disk.kill_image()), storage] {
+        assert_eq!(read(&storage, true), Err(StorageError::Compacted.into()));
+        assert!(read(&storage, false).is_ok());
+        make(&mut storage, &Call::Members(2, voters(&[1, 2])));
+        assert_eq!(storage.initial_state().unwrap().conf_state, voters(&[1, 2, 3]));
+    }
 }
 
 #[test]
