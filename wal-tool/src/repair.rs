@@ -273,7 +273,8 @@ fn human(plan: &Plan, command: &PlanCommand<'_>, out: &mut Out) -> io::Result<()
             format!("--plan-digest {}", plan.digest),
         ];
         next.extend(plan.to_accept().map(|loss| format!("--accept-loss {}", loss.range())));
-        out.line("  nothing was changed; to apply this plan, run:")?;
+        let accepting = if plan.loss.is_some() { " and accept its loss" } else { "" };
+        out.line(&format!("  nothing was changed; to apply this plan{accepting}, run:"))?;
         for line in next::broken(&next, COLUMNS - 4) {
             out.line(&format!("    {line}"))?;
         }
@@ -362,6 +363,11 @@ pub(crate) fn warnings(plan: &Plan, out: &mut Out) -> io::Result<()> {
             number::grouped(index)
         );
         paragraph("  ", &text, out)?;
+    }
+    if plan.data_loss == Some(DataLoss::SyncedData) && plan.loss.is_none() {
+        let text = "the log will record lost synced data: until it has caught up, this node must \
+                    not vote";
+        paragraph("  ", text, out)?;
     }
     if plan.vows_doubtful {
         let text =
@@ -499,6 +505,9 @@ fn next_step(plan: &Plan, report: &VerifyReport, dir: &Path) -> String {
          hardlog-kv, pass --abstain"
     } else if report.outcome_as_copy() == Outcome::Damaged {
         return format!("{} shows the damage that remains", next::verify(dir));
+    } else if plan.slots_doubtful {
+        "start the node if it can recover the metadata that may be lost, as it can under openraft; \
+         otherwise replace it"
     } else {
         "start the node"
     };

@@ -355,6 +355,9 @@ pub struct Plan {
     /// The lowest index that the repaired log will report as possibly lost, until the application
     /// acknowledges the loss.
     pub maybe_lost: Option<Index>,
+    /// The loss that the rebuilt log will record, even if no entry is dropped. `None` if it will
+    /// record none, or if the plan does not rebuild it.
+    pub data_loss: Option<crate::DataLoss>,
     /// A newer term, vote or `Class::Promise` slot may have been lost, so the node could vote twice
     /// in one term.
     pub vows_doubtful: bool,

@@ -213,6 +213,7 @@ impl Planner<'_> {
             }
             plan.after = Some((rebuilt.state.first, rebuilt.state.next));
             plan.maybe_lost = rebuilt.state.maybe_lost;
+            plan.data_loss = rebuilt.state.data_loss();
             plan.bytes = planner.estimate_len(&rebuilt)?;
             plan.record_group(log.key, Ok(&rebuilt));
             logs.push(rebuilt);
@@ -425,6 +426,7 @@ impl Plan {
             trimmed: None,
             unproven: None,
             maybe_lost: None,
+            data_loss: None,
             vows_doubtful: false,
             slots_doubtful: false,
             groups: Vec::new(),

@@ -39,7 +39,9 @@ fn repair_from(fs: &SimFs, replica: &SimFs) -> (Plan, Log) {
     let how = ApplyOptions { accept, options: options(), ..ApplyOptions::default() };
     let applied = apply(&shared, &request, &how).unwrap();
     assert_eq!(applied.report.outcome(), Outcome::Clean, "{}", applied.report);
-    (planned, Log::open_on(shared, options()).unwrap().0)
+    let (log, _) = Log::open_on(shared, options()).unwrap();
+    assert_eq!(planned.data_loss, log.data_loss());
+    (planned, log)
 }
 
 #[test]
@@ -73,4 +75,26 @@ fn a_replica_that_contradicts_a_committed_entry_is_refused() {
     let replica = of_later_leader(2);
     let planned = plan(&fs, &RepairOptions { replica: Some(&replica), ..RepairOptions::default() });
     assert!(matches!(planned, Err(RepairError::Refused(Refusal::ReplicaConflicts { .. }))));
+}
+
+/// The replica has trimmed all that could be compared, so only its term shows that it is foreign.
+#[test]
+fn a_snapshot_of_an_earlier_term_than_a_committed_entry_is_refused() {
+    for (term, is_refused) in [(3, false), (4, true)] {
+        let (fs, mut log) = committed_up_to_4(1, term);
+        log.append_commands(term, ["kept"]).unwrap();
+        log.save_commit(5).unwrap();
+        log.sync().unwrap();
+        let damaged = log.wal().writer().stream.offsets().end();
+        log.append_commands(term, ["lost"]).unwrap();
+        log.save_vote(term + 1, 1).unwrap();
+        log.close().unwrap();
+        fs.flip_bit(Dir::Root, FILE, damaged + 20, 3);
+        let replica = of_later_leader(8);
+        let request = RepairOptions { replica: Some(&replica), ..RepairOptions::default() };
+        match plan(&fs, &request) {
+            Ok(planned) => assert_eq!((planned.after, is_refused), (Some((9, 9)), false)),
+            Err(error) => assert!(is_refused && error.to_string().contains("conflicts"), "{error}"),
+        }
+    }
 }

@@ -21,7 +21,7 @@ use crate::{
     batch::SnapshotMark,
     entry::{EntryId, Index},
     error::Result,
-    repair::{RepairError, Step, replica::known_id, salvage::LogSource},
+    repair::{Refusal, RepairError, Step, replica::known_id, salvage::LogSource},
     snapshot::Base,
 };
 
@@ -78,6 +78,7 @@ impl LogPlanner<'_> {
         mark: SnapshotMark,
         theirs: LogSource<'_>,
     ) -> Result<LogPlan, RepairError> {
+        check_may_follow(self.ours.log, mark.id)?;
         let mut log = self.ours.log.clone();
         if !is_shown_to_continue(&log, theirs.log, mark.id) {
             log.ledger.mark_missing(mark.id.index + 1..Index::MAX);
@@ -133,6 +134,25 @@ fn base_of(theirs: LogSource<'_>) -> Result<Option<Base>> {
         files.extend(theirs.intact_snapshot(mark.id)?.map(|_| mark.id));
     }
     Ok(ledger.start(ledger.state.first).bases(&files).first().copied())
+}
+
+/// Checks that the snapshot `id` is not of an earlier term than a committed entry that it covers.
+/// Nothing else can be compared if the two logs do not overlap.
+fn check_may_follow(ours: &AssessedLog, id: EntryId) -> Result<(), Refusal> {
+    let before_damage = ours.ledger.first_unusable().saturating_sub(1);
+    let committed = [ours.commit_seen, before_damage]
+        .into_iter()
+        .map(|index| index.min(id.index))
+        .filter(|index| ours.has_committed(*index))
+        .filter_map(|index| known_id(&ours.ledger, index));
+    match committed.map(|own| own.term).max() {
+        Some(term) if term > id.term => Err(Refusal::ReplicaConflicts {
+            index: id.index,
+            ours: format!("of term {term} or higher"),
+            theirs: format!("of term {}", id.term),
+        }),
+        _ => Ok(()),
+    }
 }
 
 /// Returns whether the local entries after the committed snapshot `id`, if any, belong to its
