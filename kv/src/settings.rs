@@ -114,8 +114,8 @@ pub(crate) struct Settings {
     /// true]
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = values::boolean)]
     slow_leader_transfer: Option<bool>,
-    /// Segment size in MiB. Use the same value on every node, and never reduce it. Commands are
-    /// limited to a quarter of it, and to 16 MiB [default: 64]
+    /// Segment size in MiB, from 4 to 1024. Use the same value on every node, and never reduce it.
+    /// Commands are limited to a quarter of it, and to 16 MiB [default: 64]
     #[arg(long, value_parser = values::mebibytes(4..=1 << 10))]
     segment: Option<u64>,
     /// Tick length in milliseconds. An unresponsive leader is replaced after 15 to 30 ticks, and a

@@ -338,8 +338,8 @@ pub(crate) fn write_snapshots(
                 tracing::error!(
                     index = job.id.index,
                     %error,
-                    "failed to write a snapshot; the log grows until one succeeds. Check the disk \
-                     and `FrozenSnapshot::write_to`"
+                    "failed to write a snapshot; the log grows until one succeeds. If the disk \
+                     is full, free space; the node retries by itself"
                 );
             }
         }

@@ -36,6 +36,7 @@ impl Driver {
                 }
                 self.trimmed(first, ticket);
                 if has_entries && self.full_ticks.take().is_some() {
+                    tracing::info!("the log has room; accepting entries");
                     self.core.shorten_pause();
                 }
             }
