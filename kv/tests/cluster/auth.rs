@@ -18,7 +18,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 use tempfile::TempDir;
 
 use crate::{
-    harness::{PROGRAM, TIMEOUT, has, printed, redis_cli, until, write_with_retry},
+    harness::{PROGRAM, TIMEOUT, has, printed, redis_cli, temp_dir, until, write_with_retry},
     python::{PYTHON, has_library},
 };
 
@@ -55,7 +55,7 @@ struct Secured {
 
 impl Secured {
     fn start(node_count: usize, more: &[&str]) -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir();
         certify(dir.path(), "ca", &["server", "client"]);
         std::fs::write(dir.path().join("data.txt"), format!("{DATA}\n")).unwrap();
         std::fs::write(dir.path().join("admin.txt"), format!("{ADMIN}\r\n")).unwrap();
@@ -258,7 +258,7 @@ fn wrong_credentials_are_explained_and_no_output_shows_a_password() {
 
 #[test]
 fn unusable_files_prevent_startup() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     certify(dir.path(), "ca", &["server", "client"]);
     for (flags, why) in [
         ("--password-file=missing.txt", "missing.txt"),

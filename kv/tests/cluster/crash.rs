@@ -72,7 +72,7 @@ fn write_with_client(
 fn ten_leaders_are_killed_and_every_acknowledged_write_is_on_every_node() {
     let with_redis = has("redis-cli");
     // Use short election timeouts, because the test is about the writes around each failover.
-    let mut cluster = TestCluster::start_with(&["--tick=20"]);
+    let mut cluster = TestCluster::start_in(tempfile::tempdir().unwrap(), &["--tick=20"]);
     let addresses = cluster.nodes.addresses();
     let stop = AtomicBool::new(false);
     let (redis, (own, counter)) = std::thread::scope(|scope| {

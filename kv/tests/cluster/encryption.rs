@@ -19,7 +19,7 @@ use hardlog_kv::{
 use tempfile::TempDir;
 
 use crate::{
-    harness::{PROGRAM, TIMEOUT, info, until, write_with_retry},
+    harness::{PROGRAM, TIMEOUT, info, temp_dir, until, write_with_retry},
     members::ExtraNode,
 };
 
@@ -37,7 +37,7 @@ struct Nodes {
 impl Nodes {
     /// Prepares nodes 1 to `count`.
     fn new(count: usize) -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir();
         fs::write(dir.path().join("old.key"), "a1".repeat(32) + "\n").unwrap();
         fs::write(dir.path().join("new.key"), [7; 32]).unwrap();
         let options = NodeOptions { program: PROGRAM.into(), arguments: Vec::new() };

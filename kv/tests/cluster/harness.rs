@@ -21,6 +21,11 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 /// The program under test.
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_hardlog-kv");
 
+/// Creates a directory for nodes, whose syncs do not wait for other tests.
+pub(crate) fn temp_dir() -> TempDir {
+    tempfile::tempdir_in(hardlog_effort::low_latency_temp_dir()).unwrap()
+}
+
 /// A three-node cluster. Dropping it kills the nodes and deletes their files.
 pub(crate) struct TestCluster {
     pub(crate) nodes: LocalCluster,
@@ -35,16 +40,21 @@ impl TestCluster {
 
     /// Starts a cluster with additional arguments for each node.
     pub(crate) fn start_with(arguments: &[&str]) -> Self {
-        let arguments: Vec<String> = arguments.iter().map(|a| (*a).to_owned()).collect();
-        Self::start_prepared(|_| arguments, |_, _| ())
+        Self::start_in(temp_dir(), arguments)
     }
 
-    /// Starts a cluster with arguments that depend on its directory, running `prepare` first.
+    /// Starts a cluster in `dir`. On a disk, the leader can change at any time.
+    pub(crate) fn start_in(dir: TempDir, arguments: &[&str]) -> Self {
+        let arguments: Vec<String> = arguments.iter().map(|a| (*a).to_owned()).collect();
+        Self::start_prepared(dir, |_| arguments, |_, _| ())
+    }
+
+    /// Starts a cluster in `dir` with arguments that depend on it, running `prepare` first.
     pub(crate) fn start_prepared(
+        dir: TempDir,
         arguments: impl FnOnce(&Path) -> Vec<String>,
         prepare: impl FnOnce(&Path, &mut LocalCluster),
     ) -> Self {
-        let dir = tempfile::tempdir().unwrap();
         let arguments = arguments(dir.path());
         let options = NodeOptions { program: PROGRAM.into(), arguments };
         let mut nodes = LocalCluster::open(dir.path(), 3, options).unwrap();

@@ -13,7 +13,7 @@ use hardlog_raft::status::StoredStatus;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{
-    harness::{PROGRAM, TIMEOUT, until, write_with_retry},
+    harness::{PROGRAM, TIMEOUT, temp_dir, until, write_with_retry},
     members::{ExtraNode, free},
     monitor::get,
 };
@@ -36,7 +36,7 @@ struct Pod {
 impl Pod {
     fn new(ordinal: usize) -> Self {
         let [client, raft, http] = [(); 3].map(|()| SocketAddr::from(([127, 0, 0, 1], free())));
-        Self { ordinal, volume: tempfile::tempdir().unwrap(), client, raft, http }
+        Self { ordinal, volume: temp_dir(), client, raft, http }
     }
 
     fn address(&self) -> String {

@@ -12,7 +12,7 @@ use hardlog_kv::{
     resp::Reply,
 };
 
-use crate::harness::{PROGRAM, TIMEOUT, TestCluster, info, until, write_with_retry};
+use crate::harness::{PROGRAM, TIMEOUT, TestCluster, info, temp_dir, until, write_with_retry};
 
 /// A node started outside the `LocalCluster`, which is killed on drop.
 pub(crate) struct ExtraNode(pub(crate) Child);
@@ -110,7 +110,7 @@ fn a_learner_is_added_and_promoted_and_clients_find_it_and_one_is_removed() {
     for n in 0..50 {
         assert_eq!(client.call(&["SET", &format!("key-{n}"), "v"]).unwrap(), Reply::OK);
     }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (_extra, address, place) = start_joining_node(&cluster, dir.path());
     order(&cluster, &["RAFT", "ADD", "4", &place, "LEARNER"]);
     assert_eq!(role(&cluster, 4).as_deref(), Some("learner"));
@@ -230,7 +230,7 @@ fn a_removal_that_leaves_no_live_majority_needs_force() {
 #[test]
 fn a_joining_node_is_not_added_under_the_id_of_a_member() {
     let cluster = TestCluster::start();
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (_extra, _, place) = start_joining_node(&cluster, dir.path());
     let id = 1 + cluster.leader() % 3;
     let number = id.to_string();

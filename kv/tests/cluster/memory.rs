@@ -9,7 +9,7 @@ use std::{
 use hardlog_kv::client::Connection;
 
 use crate::{
-    harness::{PROGRAM, TestCluster, info, until, write_with_retry},
+    harness::{PROGRAM, TestCluster, info, temp_dir, until, write_with_retry},
     members::{ExtraNode, free},
 };
 
@@ -36,7 +36,7 @@ fn status_kib(process: u32, field: &str) -> u64 {
 
 #[test]
 fn requests_to_a_node_without_monitoring_leave_no_memory_behind() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let address = SocketAddr::from(([127, 0, 0, 1], free()));
     let node = Command::new(PROGRAM)
         .args(["serve", "--id=1", "--create", "--cluster=2a", "--segment=4"])

@@ -16,7 +16,7 @@ use hardlog_kv::{
 };
 
 use crate::{
-    harness::{PROGRAM, TIMEOUT, TestCluster, info, until, write_with_retry},
+    harness::{PROGRAM, TIMEOUT, TestCluster, info, temp_dir, until, write_with_retry},
     monitor::{get, http_address, metric},
 };
 
@@ -81,7 +81,7 @@ fn an_idle_node_stops_when_its_directory_is_removed() {
 
 #[test]
 fn a_node_whose_output_was_closed_stops_gracefully() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let options = NodeOptions { program: PROGRAM.into(), arguments: Vec::new() };
     let cluster = LocalCluster::open(dir.path(), 1, options).unwrap();
     let start = |arguments: &[&str]| {
@@ -128,7 +128,7 @@ fn a_node_whose_output_was_closed_stops_gracefully() {
 
 #[test]
 fn a_startup_error_prints_its_cause_once() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let mut serve = Command::new(PROGRAM);
     serve.args(["serve", "--id=1", "--peers=1=127.0.0.1:0@0", "--dir"]).arg(dir.path().join("n"));
     let printed = String::from_utf8(serve.output().unwrap().stderr).unwrap();
@@ -180,7 +180,7 @@ fn a_stopping_node_answers_requests_in_flight_and_closes_its_log() {
 
 #[test]
 fn an_unknown_or_missing_setting_prevents_startup() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let file = dir.path().join("node.toml");
     std::fs::write(&file, "id = 1\nmax-client = 3\n").unwrap();
     let start = |envs: &[(&str, &str)]| {

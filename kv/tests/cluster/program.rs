@@ -9,7 +9,7 @@ use std::{
 
 use hardlog_kv::{client::Connection, members::Members};
 
-use crate::harness::{PROGRAM, until};
+use crate::harness::{PROGRAM, temp_dir, until};
 
 /// A running `hardlog-kv cluster` process.
 struct Running {
@@ -89,7 +89,7 @@ fn text(output: &Output) -> String {
 
 #[test]
 fn a_cluster_stops_on_ctrl_c_and_restarts_with_its_data() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let mut first = Running::start(dir.path());
     let set = first.client(&["SET", "greeting", "hello"]);
     assert_eq!((text(&set).as_str(), set.status.code()), ("OK\n", Some(0)));
@@ -115,7 +115,7 @@ fn a_cluster_stops_on_ctrl_c_and_restarts_with_its_data() {
 /// unable to reach each other.
 #[test]
 fn a_second_start_is_rejected_and_changes_nothing() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let mut first = Running::start(dir.path());
     assert_eq!(text(&first.client(&["SET", "greeting", "hello"])), "OK\n");
     let file = || std::fs::read_to_string(dir.path().join("cluster")).unwrap();
@@ -138,7 +138,7 @@ fn a_second_start_is_rejected_and_changes_nothing() {
 
 #[test]
 fn ports_that_other_programs_took_are_named_and_replaced_and_the_data_is_there() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let mut first = Running::start(dir.path());
     assert_eq!(text(&first.client(&["SET", "greeting", "hello"])), "OK\n");
     first.signal("-INT");
@@ -161,7 +161,7 @@ fn ports_that_other_programs_took_are_named_and_replaced_and_the_data_is_there()
 
 #[test]
 fn a_command_that_is_printed_works_as_printed() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let cluster = Running::start(dir.path());
     let command = cluster.printed.lines().find(|line| line.contains(" client --connect ")).unwrap();
     let shell = Command::new("sh").args(["-c", command]).output().unwrap();
@@ -170,7 +170,7 @@ fn a_command_that_is_printed_works_as_printed() {
 
 #[test]
 fn a_cluster_whose_output_was_closed_stops_its_nodes_gracefully() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let mut cluster = Command::new(PROGRAM);
     let mut child =
         cluster.args(["cluster", "--dir"]).arg(dir.path()).stdout(Stdio::piped()).spawn().unwrap();
@@ -188,7 +188,7 @@ fn a_cluster_whose_output_was_closed_stops_its_nodes_gracefully() {
 
 #[test]
 fn nodes_do_not_outlive_a_cluster_that_is_killed() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let mut cluster = Running::start(dir.path());
     assert_eq!(text(&cluster.client(&["SET", "greeting", "hello"])), "OK\n");
     cluster.child.kill().unwrap();
@@ -201,7 +201,7 @@ fn nodes_do_not_outlive_a_cluster_that_is_killed() {
 
 #[test]
 fn a_node_that_is_killed_is_reported_and_not_restarted() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let mut cluster = Running::start(dir.path());
     let address = cluster.nodes[1].parse().unwrap();
     let info = crate::harness::info(address, "process_id").unwrap();
@@ -217,7 +217,7 @@ fn a_node_that_is_killed_is_reported_and_not_restarted() {
 
 #[test]
 fn the_restart_command_keeps_the_nodes_password_and_key_without_showing_the_password() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let key = dir.path().join("master key");
     std::fs::write(&key, [1; 32]).unwrap();
     let password = ("HARDLOG_KV_PASSWORD", "s3cret");
@@ -244,7 +244,7 @@ fn the_restart_command_keeps_the_nodes_password_and_key_without_showing_the_pass
 
 #[test]
 fn the_client_exits_with_1_on_an_error_reply_or_an_unreachable_cluster() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let cluster = Running::start(dir.path());
     let refused = cluster.client(&["NONSENSE"]);
     assert_eq!(refused.status.code(), Some(1));
@@ -264,7 +264,7 @@ fn the_client_exits_with_1_on_an_error_reply_or_an_unreachable_cluster() {
 #[test]
 fn the_demo_completes_every_step() {
     // Use a relative path, as a user would.
-    let here = tempfile::tempdir().unwrap();
+    let here = temp_dir();
     let mut demo = Command::new(PROGRAM);
     let output = demo.args(["demo", "--dir", "shown"]).current_dir(&here).output().unwrap();
     let printed = text(&output);

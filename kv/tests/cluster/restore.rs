@@ -12,7 +12,7 @@ use hardlog_kv::{client::Client, resp::Reply};
 use serde_json::json;
 
 use crate::{
-    harness::{PROGRAM, TIMEOUT, TestCluster, info, until, write_with_retry},
+    harness::{PROGRAM, TIMEOUT, TestCluster, info, temp_dir, until, write_with_retry},
     members::{ExtraNode, free},
 };
 
@@ -45,7 +45,7 @@ fn serve(root: &Path, arguments: &str) -> ExtraNode {
 
 #[test]
 fn a_deleted_key_is_restored_into_a_new_cluster_that_can_grow() {
-    let (cluster, root) = (TestCluster::start(), tempfile::tempdir().unwrap());
+    let (cluster, root) = (TestCluster::start(), temp_dir());
     let (root, mut original) = (root.path(), cluster.client());
     write_with_retry(&mut original, &["SET", "precious", "v"]);
     cluster.settle();

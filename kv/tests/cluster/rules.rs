@@ -14,7 +14,7 @@ use hardlog_kv::{client::Connection, resp::Reply};
 use tempfile::TempDir;
 
 use crate::{
-    harness::{PROGRAM, info, until},
+    harness::{PROGRAM, info, temp_dir, until},
     members::{ExtraNode, free},
 };
 
@@ -34,7 +34,7 @@ fn run(command: &mut Command) -> (bool, String) {
 
 /// Returns a directory with the plain log of a stopped node in `b/log`, and a key in `key`.
 fn stopped_node() -> TempDir {
-    let root = tempfile::tempdir().unwrap();
+    let root = temp_dir();
     fs::create_dir(root.path().join("b")).unwrap();
     fs::write(root.path().join("key"), "0123456789abcdef".repeat(4)).unwrap();
     let (ok, text) = run(&mut program(root.path(), &format!("{SERVE} --dir=b/log --create")));
@@ -160,7 +160,7 @@ fn root_leaves_no_file_that_the_owner_cannot_use() {
 
 #[test]
 fn every_subcommand_fails_even_if_its_output_is_closed() {
-    let root = tempfile::tempdir().unwrap();
+    let root = temp_dir();
     fs::write(root.path().join("file"), "").unwrap();
     let (_, help) = run(&mut program(root.path(), "--help"));
     let table = help.lines().skip_while(|line| *line != "Commands:").skip(1);
@@ -181,7 +181,7 @@ fn every_subcommand_fails_even_if_its_output_is_closed() {
 
 #[test]
 fn a_variable_that_should_name_a_file_is_not_echoed_and_must_not_be_empty() {
-    let root = tempfile::tempdir().unwrap();
+    let root = temp_dir();
     fs::write(root.path().join("key"), "0123456789abcdef".repeat(4)).unwrap();
     let serve = format!("{SERVE} --dir=new --create");
     for (words, name) in [
@@ -218,7 +218,7 @@ fn serve_after(root: &Path, before: &str) -> (ExtraNode, SocketAddr) {
 
 #[test]
 fn the_soft_limit_on_open_files_is_raised_and_a_low_hard_limit_is_reported() {
-    let root = tempfile::tempdir().unwrap();
+    let root = temp_dir();
     let (_node, address) = serve_after(root.path(), "ulimit -Sn 256; ulimit -Hn 600");
     assert_eq!(until("the node", || info(address, "maxclients")), "344");
     let errors = || fs::read_to_string(root.path().join("errors")).unwrap();
@@ -229,7 +229,7 @@ fn the_soft_limit_on_open_files_is_raised_and_a_low_hard_limit_is_reported() {
 
 #[test]
 fn each_user_may_send_its_previous_password() {
-    let root = tempfile::tempdir().unwrap();
+    let root = temp_dir();
     let variables = "export HARDLOG_KV_PASSWORD=a HARDLOG_KV_PREVIOUS_PASSWORD=b \
                      HARDLOG_KV_ADMIN_PASSWORD=c HARDLOG_KV_PREVIOUS_ADMIN_PASSWORD=d";
     let (_node, address) = serve_after(root.path(), variables);

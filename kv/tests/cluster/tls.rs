@@ -5,7 +5,7 @@ use std::{path::Path, process::Command};
 use hardlog_kv::resp::Reply;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 
-use crate::harness::{PROGRAM, TestCluster};
+use crate::harness::{PROGRAM, TestCluster, temp_dir};
 
 fn files(dir: &Path) -> [String; 3] {
     let argument = |name: &str, file: &str| format!("--tls-{name}={}", dir.join(file).display());
@@ -34,7 +34,8 @@ fn certify(dir: &Path) {
 
 #[test]
 fn a_cluster_over_tls_serves_and_survives_its_leader() {
-    let mut cluster = TestCluster::start_prepared(|dir| files(dir).to_vec(), |dir, _| certify(dir));
+    let mut cluster =
+        TestCluster::start_prepared(temp_dir(), |dir| files(dir).to_vec(), |dir, _| certify(dir));
     let mut client = cluster.client();
     assert_eq!(client.call(&["SET", "foo", "1"]).unwrap(), Reply::OK);
     let leader = cluster.leader();
@@ -46,7 +47,7 @@ fn a_cluster_over_tls_serves_and_survives_its_leader() {
 
 #[test]
 fn missing_certificates_are_reported_at_startup() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let node = dir.path().join("node");
     let out = Command::new(PROGRAM)
         .args(["serve", "--id=1", "--peers=1=127.0.0.1:1@2", "--create", "--dir"])
@@ -61,7 +62,7 @@ fn missing_certificates_are_reported_at_startup() {
 
 #[test]
 fn a_certificate_for_another_node_prevents_startup() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     std::fs::write(dir.path().join("cluster"), "cluster 000000000000002a\n").unwrap();
     certify(dir.path());
     let node = dir.path().join("node");
@@ -82,7 +83,7 @@ fn a_certificate_for_another_node_prevents_startup() {
 fn a_certificate_can_come_from_a_pipe() {
     use std::io::Write;
 
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     std::fs::write(dir.path().join("cluster"), "cluster 000000000000002a\n").unwrap();
     certify(dir.path());
     let (reader, mut writer) = std::io::pipe().unwrap();

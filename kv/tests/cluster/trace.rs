@@ -9,11 +9,11 @@ use std::{
 
 use hardlog_raft::trace::{EventKind, Reader};
 
-use crate::harness::{TestCluster, until, write_with_retry};
+use crate::harness::{TestCluster, temp_dir, until, write_with_retry};
 
 #[test]
 fn every_process_writes_a_trace_and_messages_are_found_at_both_ends() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let path = dir.path().join("trace");
     let cluster = TestCluster::start_with(&["--trace", path.to_str().unwrap()]);
     let mut client = cluster.client();

@@ -4,7 +4,11 @@
 //! Only the number of seeds, crash states, damaged bits or seconds may depend on the effort. A
 //! regression test must detect its fault at both levels.
 
+mod temp_dir;
+
 use std::{env, fmt::Debug, str::FromStr};
+
+pub use temp_dir::low_latency_temp_dir;
 
 const EFFORT: &str = "HARDLOG_TEST_EFFORT";
 

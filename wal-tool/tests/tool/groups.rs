@@ -174,6 +174,14 @@ fn a_single_segment_of_a_multi_group_directory_can_be_inspected() {
     assert!(text(&got.stdout).contains("set key-300 "), "{got:?}");
 }
 
+struct SetOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for SetOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
 /// Segments are created and deleted while the tool reads the directory.
 #[test]
 fn a_busy_directory_is_never_reported_as_damaged() {
@@ -183,7 +191,9 @@ fn a_busy_directory_is_never_reported_as_damaged() {
     let mut logs = groups.add_all(1..=8).expect("add the groups");
     let (next_index, should_stop) = (AtomicU64::new(1), AtomicBool::new(false));
     thread::scope(|scope| {
-        scope.spawn(|| {
+        // Also stops the writer after a panic, which the scope would otherwise never report.
+        let _stop = SetOnDrop(&should_stop);
+        let writer = scope.spawn(|| {
             while !should_stop.load(Ordering::Relaxed) {
                 let next = next_index.fetch_add(1, Ordering::Relaxed);
                 for log in &mut logs {
@@ -197,7 +207,7 @@ fn a_busy_directory_is_never_reported_as_damaged() {
         let commands = ["verify busy", "groups busy", "busy", "ls busy", "backup busy busy-backup"];
         let mut failures = Vec::new();
         // A segment fills after about eight entries per group, so the loop spans many rotations.
-        while next_index.load(Ordering::Relaxed) < 300 {
+        while next_index.load(Ordering::Relaxed) < 300 && !writer.is_finished() {
             for command in commands {
                 let output = tool(home.path(), command);
                 if code(&output) > 0 || text(&output.stdout).contains(" corrupt: ") {
@@ -206,7 +216,6 @@ fn a_busy_directory_is_never_reported_as_damaged() {
             }
             fs::remove_dir_all(home.path().join("busy-backup")).expect("remove the directory");
         }
-        should_stop.store(true, Ordering::Relaxed);
         assert!(failures.is_empty(), "{}", failures.join("\n"));
     });
 }

@@ -42,6 +42,7 @@ fn option(name: &str, default: u64) -> u64 {
 fn behind_a_proxy(arguments: &[&str]) -> (TestCluster, Proxy) {
     let mut proxy = None;
     let cluster = TestCluster::start_prepared(
+        tempfile::tempdir().unwrap(),
         |_| arguments.iter().map(|argument| (*argument).to_owned()).collect(),
         |_, nodes| {
             let mut between = Proxy::default();
