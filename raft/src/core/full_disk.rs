@@ -28,11 +28,18 @@ impl<L: LogView> Core<L> {
         self.waits_for_space()
     }
 
+    /// Whether this node leads, and its log has refused the pending save. It accepts no more entries
+    /// then, or the followers might never hold all of them.
+    pub(super) fn has_refused_save(&self) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        leader.refused_save == Some(self.saves.next_number())
+    }
+
     /// Whether this node leads only to serve reads, until its pending save fits.
     pub(crate) fn waits_for_space(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let needed = self.commit.max(self.configurations.newest().index);
-        leader.refused_save == Some(self.saves.next_number())
+        self.has_refused_save()
             && leader.committed_in_term
             // Without a new entry, the followers could not show that they have space.
             && self.log.tail_bytes() > 0

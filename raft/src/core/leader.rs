@@ -188,7 +188,7 @@ impl<L: LogView> Core<L> {
     // ---- proposals
 
     pub(super) fn propose_command(&mut self, command: &Bytes) -> Result<EntryId, Refused> {
-        let waits_for_space = self.waits_for_space();
+        let has_refused_save = self.has_refused_save();
         let not_leader = Refused::NotLeader { leader: self.leader };
         let Role::Leader(leader) = &mut self.role else { return Err(not_leader) };
         if leader.transfer.is_some() {
@@ -201,7 +201,7 @@ impl<L: LogView> Core<L> {
         if leader.uncommitted_bytes >= self.config.uncommitted_bytes_max
             || self.log.tail_bytes() >= self.config.unsaved_bytes_max
             || self.apply_lag.backlog_is_full
-            || waits_for_space
+            || has_refused_save
         {
             return Err(Refused::Busy);
         }
@@ -311,6 +311,7 @@ impl<L: LogView> Core<L> {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
         peer.mark_active();
+        leader.unserved.remove(&from);
         if peer.progress == Progress::Snapshot {
             self.out.snapshots.chunks_wanted.push((from, id, offset));
         }

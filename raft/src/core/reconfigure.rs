@@ -60,7 +60,7 @@ impl<L: LogView> Core<L> {
         if let Some(id) = next.voters().iter().find(lags) {
             return Err(Refused::NotCaughtUp(id));
         }
-        if self.log.tail_bytes() >= self.config.unsaved_bytes_max || self.waits_for_space() {
+        if self.log.tail_bytes() >= self.config.unsaved_bytes_max || self.has_refused_save() {
             return Err(Refused::Busy);
         }
         Ok(next)

@@ -461,6 +461,29 @@ fn a_leader_with_a_full_disk_stays_while_its_followers_store_only_some_of_its_en
     }
 }
 
+/// A new entry would start the wait again, and clients can propose one at any time.
+#[test]
+fn a_leader_with_a_full_disk_accepts_no_entry_between_its_wait_and_its_resignation() {
+    let mut net = Net::new(3, Config::production(), 1);
+    net.elect(1);
+    net.propose(1, "a");
+    net.settle();
+    let refused = net.propose(1, "b");
+    let _ = net.core(1).ready();
+    assert!(net.core(1).wait_for_space());
+    let stored = Body::AppendReply(AppendReply::Accepted { matched: refused.index });
+    net.core(1).step(message_from(2, 1, refused.term, stored));
+
+    // A reply to a later attempt shows that the snapshot could be read after all.
+    net.core(1).snapshot_unreadable(3);
+    net.core(1).on_snapshot_reply(3, refused, 0);
+    assert!(net.core(1).waits_for_space());
+
+    net.core(1).snapshot_unreadable(3);
+    assert!(!net.core(1).waits_for_space());
+    assert_eq!(net.core(1).propose(&"c".into()), Err(crate::core::Refused::Busy));
+}
+
 #[test]
 fn a_node_with_a_full_disk_delays_its_own_campaign_but_still_votes() {
     let mut net = Net::new(3, classic(), 1);
