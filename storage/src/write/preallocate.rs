@@ -228,7 +228,9 @@ impl Preallocator {
 
     /// Deletes the partial file. Work on another file starts from nothing, at the pace of the writer.
     pub(super) fn release(&mut self, wal: &Wal) {
-        wal.writer().space.file_pool().release_partial();
+        if !is_released(wal) {
+            wal.with_space(|space, _| space.file_pool().release_partial());
+        }
         self.partial = None;
         self.due_len = 0;
     }
@@ -258,7 +260,7 @@ impl Preallocator {
     }
 }
 
-/// Whether the pool has deleted the partial file to free space.
+/// Whether the pool has no partial file. If the worker has one, it was deleted to free space.
 fn is_released(wal: &Wal) -> bool {
     !wal.writer().space.file_pool().has_partial()
 }
