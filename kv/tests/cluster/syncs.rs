@@ -34,9 +34,14 @@ fn pipeline(count: usize, value: &str) -> String {
     (0..count).map(|n| format!("SET key-{n} {value}\r\n")).collect()
 }
 
+/// Writes share a sync only if it takes some time.
+fn start_on_disk() -> TestCluster {
+    TestCluster::start_in(tempfile::tempdir().unwrap(), &[])
+}
+
 #[test]
 fn a_pipeline_received_in_one_read_is_one_batch_and_one_sync() {
-    let cluster = TestCluster::start();
+    let cluster = start_on_disk();
     let leader = cluster.leader();
     let http = http_address(&cluster, leader);
     let counts = || {
@@ -61,7 +66,7 @@ fn a_pipeline_received_in_one_read_is_one_batch_and_one_sync() {
 
 #[test]
 fn a_pipeline_of_a_thousand_writes_costs_few_syncs() {
-    let cluster = TestCluster::start();
+    let cluster = start_on_disk();
     let leader = cluster.leader();
     let http = http_address(&cluster, leader);
     let syncs = || metric(http, "raft_wal_fsync_duration_seconds_count").unwrap();
@@ -77,7 +82,7 @@ fn a_pipeline_of_a_thousand_writes_costs_few_syncs() {
 fn writes_of_many_connections_at_once_share_syncs() {
     const CLIENTS: usize = 64;
     const ROUNDS: usize = 20;
-    let cluster = TestCluster::start();
+    let cluster = start_on_disk();
     let leader = cluster.leader();
     let (address, http) = (cluster.address(leader), http_address(&cluster, leader));
     let syncs = || metric(http, "raft_wal_fsync_duration_seconds_count").unwrap();
