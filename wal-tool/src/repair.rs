@@ -555,6 +555,7 @@ fn object(plan: &Plan, dir: &Path) -> Value {
         "accept_loss": plan.to_accept().map(Loss::range),
         "unproven": plan.unproven,
         "maybe_lost": plan.maybe_lost,
+        "data_loss": plan.data_loss.map(json::loss_name),
         "vows_doubtful": plan.vows_doubtful,
         "slots_doubtful": plan.slots_doubtful,
         "ways_out": plan.next_steps(),

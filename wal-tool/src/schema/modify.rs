@@ -111,6 +111,7 @@ fn plan() -> Fields {
         // The index from which entries may have been lost, although no loss is proven.
         ("unproven", or_null(count())),
         ("maybe_lost", or_null(count())),
+        ("data_loss", or_null(super::data_loss())),
         // Whether a newer term or vote may be lost, so that the node could vote twice.
         ("vows_doubtful", boolean()),
         // Whether a newer value of a metadata slot may be lost.
