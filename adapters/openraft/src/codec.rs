@@ -73,6 +73,9 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// `Some(None)` and `Some(())` from `None`, with extension type 83. Store binary data as
 /// `bytes::Bytes` or with `serde_bytes`, because serde encodes a plain `Vec<u8>` as a list of numbers.
 ///
+/// If a `deserialize_with` function cannot read that extension, the whole value is stored without
+/// it. `check` rejects the value if that would change one of its other fields.
+///
 /// `check` rejects a command with more than 1,000 levels of sequences, maps and structs. Only the
 /// stack limits the nesting of enums.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
