@@ -81,7 +81,7 @@ impl Throttle {
     /// Whether a write of this class has to wait for segments to be reclaimed.
     #[inline(always)]
     pub(super) fn holds_write(&mut self, stream: &Stream, class: SpaceClass) -> bool {
-        if stream.active().id() != self.checked {
+        if stream.active().id() > self.checked {
             self.check_segments(stream);
         }
         if !self.holds_entries || class == SpaceClass::Entries {
@@ -113,9 +113,10 @@ impl Throttle {
         self.holds_entries
     }
 
-    /// Admits entries for the rest of the active segment.
+    /// Admits entries for the rest of the active segment, or for its successor if a failed rewrite
+    /// has made it unwritable. The waiting write would otherwise repeat that rewrite forever.
     pub(super) fn release_entries(&mut self, stream: &Stream) {
-        self.checked = stream.active().id();
+        self.checked = stream.active().id() + u64::from(stream.health.is_halted());
         self.holds_entries = false;
         self.passed = 0;
     }

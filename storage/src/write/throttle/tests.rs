@@ -165,6 +165,28 @@ fn a_snapshot_that_cannot_be_deleted_does_not_keep_the_others() {
     assert_eq!(fs.names(Dir::Snapshots).len(), 2);
 }
 
+/// Batches fail, but new segments can be created, so each failed rewrite is followed by a rotation.
+#[test]
+fn a_write_ends_although_the_rewrites_that_it_waits_for_keep_failing() {
+    const WRITE_COUNT: u64 = 100;
+    let (fs, groups) = create();
+    groups.add(1).unwrap().append_commands(1, [vec![7; 4000]]).unwrap();
+    let mut busy = groups.default_log().unwrap();
+    (0..20).for_each(|_| replace_entries(&mut busy, true));
+    busy.sync().unwrap();
+    let when = When::Kind(Call::Write, fs.count(Call::Write));
+    fs.inject(Fault::from_then_on(when, Effect::Short(2000)));
+    let renames_max = fs.count(Call::Rename) + 10 * WRITE_COUNT;
+    fs.on_step(move |fs, _| assert!(fs.count(Call::Rename) < renames_max, "endless rotations"));
+    let mut batch = Batch::new();
+    batch.append([Entry::new(busy.next_log_index(), 1, vec![7; 30_000])]);
+    for _ in 0..WRITE_COUNT {
+        assert!(busy.write(&batch).unwrap_err().is_shortage());
+    }
+    fs.clear_faults();
+    busy.write(&batch).unwrap();
+}
+
 #[test]
 fn a_rewrite_that_lacks_descriptors_says_so() {
     let fs = SimFs::new(1);
