@@ -176,7 +176,8 @@ impl SpaceReserve {
     /// `Io`.
     pub(super) fn extend_for(&mut self, stream: &mut Stream, request: SpaceRequest) -> Result<()> {
         if !self.is_full() {
-            match stream.room(request.len, self.keep_free(request.class)) {
+            let keep_free = self.keep_free(request.class);
+            match self.file_pool.release_if_full(|| stream.room(request.len, keep_free)) {
                 Err(Error::Full { .. }) => {
                     self.set_full(stream);
                 }

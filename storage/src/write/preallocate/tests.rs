@@ -308,6 +308,9 @@ fn a_write_gets_the_space_of_a_partial_file() {
                 Ok(_) => log.sync().unwrap(),
                 Err(error) => assert!(matches!(error, Error::WouldBlock), "{waits}: {error}"),
             }
+            // A full disk would start a reclamation pass, which refuses entries while it runs.
+            log.wal().make_requested_room().unwrap();
+            assert!(!log.wal().is_full(), "{free} bytes, {waits}");
             log.run_worker(Duration::ZERO);
         }
         assert_eq!(log.incarnation(), 2);
