@@ -103,7 +103,7 @@ impl Cluster {
         let address = |l: &TcpListener| l.local_addr().unwrap();
         let peers = listeners.iter().map(|(id, l)| (*id, address(l))).collect();
         let mut cluster = Self {
-            dir: tempfile::tempdir_in(hardlog_effort::low_latency_temp_dir()).unwrap(),
+            dir: tempfile::tempdir().unwrap(),
             peers,
             nodes: BTreeMap::new(),
             config,

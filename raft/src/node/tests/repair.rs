@@ -22,7 +22,8 @@ use super::{
     membership::change,
 };
 use crate::{
-    Change, Config, Error, Member, NodeId, ProposeError, status::RecoveryState, types::RepairConfig,
+    Change, Config, Error, Member, NodeId, ProposeError, rollback, status::RecoveryState,
+    types::RepairConfig,
 };
 
 /// Commands that fill several segments.
@@ -192,6 +193,12 @@ pub(super) fn with_learner() -> Cluster {
     cluster.join(2, listener);
     let add = Change::AddLearner { id: 2, member, promote: false };
     until("the new node is added", || change(&cluster.handle(1), add.clone()).is_ok());
+    // If the first counter were in the newest segment, losing that would look like a rollback.
+    until("the voter has raised its rollback counter", || {
+        let report =
+            inspect::verify(&DiskFs::new(cluster.dir(1)), VerifyOptions::new(), &mut |_| {});
+        report.is_ok_and(|it| it.summary.meta.iter().any(|(slot, ..)| *slot == rollback::SLOT))
+    });
     filled(cluster)
 }
 
