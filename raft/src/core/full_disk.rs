@@ -6,7 +6,7 @@
 //! them, they have space for a quorum without it. It then commits those entries and steps down.
 //!
 //! A follower that the leader cannot reach or bring up to date never stores them, whether it has
-//! space or not. It counts as having space, or the leader could block a healthy majority for good.
+//! space or not. It counts as having space, or the leader could block a healthy majority forever.
 
 use hardlog::Index;
 
