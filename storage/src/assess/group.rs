@@ -54,7 +54,7 @@ pub(crate) struct AssessedLog {
     pub(crate) hidden: HiddenHardState,
     /// Lost batches or an unreadable State may have held newer metadata slot values.
     pub(crate) slots_doubtful: bool,
-    /// Every corrupt slot value is known to be of class `Ordered`.
+    /// Every corrupt slot value is known to be of class `Ordered`, or a later marker repeats it.
     pub(super) has_only_ordered_losses: bool,
     /// The highest commit index in any valid record.
     pub(crate) commit_seen: u64,
@@ -120,11 +120,12 @@ impl HiddenHardState {
     }
 
     /// Clears the flags that a later single-log batch resolves. A marker repeats the entire hard
-    /// state; a hard state section repeats only the term and vote.
+    /// state; a hard state section repeats only the term and vote. If its term is 0, the
+    /// application keeps them elsewhere, possibly in a slot.
     pub(super) fn observe(&mut self, changes: &[Change], is_marker: bool) {
         if is_marker {
             *self = Self::default();
-        } else if changes.iter().any(|change| matches!(change, Change::HardState(_))) {
+        } else if changes.iter().any(|it| matches!(it, Change::HardState(hs) if hs.term > 0)) {
             self.vote = false;
         }
     }

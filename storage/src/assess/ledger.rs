@@ -42,9 +42,10 @@ use crate::{
 /// A summary keeps the ids of at least this many of the newest ranges.
 const EXACT_RANGES: usize = 2048;
 
-/// Returns whether one leader created both entries, which then belong to one history.
+/// Returns whether one leader created both entries, which then belong to one history. An
+/// application without terms gives every entry term 0, so that term shows nothing.
 pub(crate) fn have_same_leader(a: EntryId, b: EntryId) -> bool {
-    (a.term, a.tag) == (b.term, b.tag)
+    a.term > 0 && (a.term, a.tag) == (b.term, b.tag)
 }
 
 /// The entries `low..high`, which the lost batches of one gap may have replaced.
@@ -422,8 +423,11 @@ impl Ledger {
 
     /// Records later evidence that `id` was the last entry of the log.
     fn confirm(&mut self, id: EntryId) {
-        self.confirm_through(id);
-        self.confirm_leader(id);
+        // Without terms, an entry that replaced this one has the same id.
+        if id.term > 0 {
+            self.confirm_through(id);
+            self.confirm_leader(id);
+        }
     }
 
     /// Confirms the entries up to `id`, which no lost batch has replaced, if the log has that entry.

@@ -91,6 +91,9 @@ struct SegmentReplay<'a> {
     hidden: HiddenHardState,
     /// The start offset of the last gap that may hide a hard state update.
     hiding_gap: Option<u64>,
+    /// The previous record may have lost a hard state update, whose only other copy is the marker
+    /// that follows it.
+    depends_on_marker: bool,
 }
 
 impl<'a> SegmentReplay<'a> {
@@ -123,6 +126,7 @@ impl<'a> SegmentReplay<'a> {
             created: BTreeSet::new(),
             hidden: HiddenHardState::default(),
             hiding_gap: None,
+            depends_on_marker: false,
         }
     }
 

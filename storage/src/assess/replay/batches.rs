@@ -15,7 +15,7 @@ use crate::{
         site::Site,
     },
     batch::{
-        Class,
+        Class, PAGE,
         change::Change,
         groups::{
             GroupNumber,
@@ -32,6 +32,7 @@ use crate::{
 
 impl SegmentReplay<'_> {
     pub(super) fn on_record(&mut self, record: &Record) {
+        self.check_second_copy(record);
         match record {
             Record::State(rows) => rows.iter().for_each(|row| self.on_row(row)),
             Record::DamagedState(offset, rows) => self.on_damaged_state(*offset, rows),
@@ -49,6 +50,34 @@ impl SegmentReplay<'_> {
             Record::Gap(gap) => self.on_gap(gap),
             Record::MarkersMissing => self.skip_bytes(),
         }
+    }
+
+    /// Notices if separate damage has destroyed a hard state update and the marker that repeats it.
+    fn check_second_copy(&mut self, record: &Record) {
+        let (may_be_marker, may_be_update) = match record {
+            Record::DamagedBatch(batch, bad_slots) if batch.is_marker => {
+                (!bad_slots.is_empty(), false)
+            }
+            Record::DamagedBatch(batch, bad_slots) => {
+                let mut groups = batch.changes.per_group().iter();
+                (false, groups.any(|it| bad_slots.contains(&it.number) && sets_promise(it)))
+            }
+            Record::Gap(gap) => (gap.from.is_multiple_of(PAGE), true),
+            Record::MarkersMissing => (true, false),
+            Record::State(_) | Record::DamagedState(..) | Record::Batch(_) => (false, false),
+            // It describes the previous record.
+            Record::Faulty(_) => return,
+        };
+        if self.depends_on_marker && may_be_marker {
+            self.hidden = HiddenHardState::ALL;
+            if let Record::DamagedBatch(marker, bad_slots) = record {
+                let segment = self.header.id;
+                for &number in bad_slots {
+                    self.log(number).lose_slot(segment, marker.offset, Class::Promise);
+                }
+            }
+        }
+        self.depends_on_marker = may_be_update;
     }
 
     fn on_row(&mut self, row: &StateRow<LogState>) {
@@ -70,8 +99,8 @@ impl SegmentReplay<'_> {
         // gaps. Clear the sequence number so that `apply_row` does not record one again.
         log.last_write_seq = log.last_write_seq.filter(|_| header.format.records_writers());
         let contradicted_end = log.end_contradicted_by(row);
-        // Only a row that could have recorded a corruption shows that no slot was lost.
-        let has_all_slots = header.confines_damage() && row.corruption.is_none();
+        // A row repeats all slots, unless an open stopped replaying its group at the damage.
+        let has_all_slots = row.corruption.is_none();
         let is_consistent = log.apply_row(row.clone(), gap);
         log.slots_doubtful &= !has_all_slots;
         self.is_intact &= is_consistent;
@@ -120,7 +149,7 @@ impl SegmentReplay<'_> {
     fn on_batch(&mut self, batch: &Batch, bad_slots: &[GroupNumber]) {
         self.handle_missing_state();
         match &batch.changes {
-            GroupChanges::Marker(summary) => self.on_marker(batch.seq, summary),
+            GroupChanges::Marker(summary) => self.on_marker(batch.seq, summary, bad_slots),
             GroupChanges::Rewritten(records) => {
                 records.iter().for_each(|record| self.on_rewrite(record, batch.offset));
             }
@@ -140,7 +169,12 @@ impl SegmentReplay<'_> {
         }
     }
 
-    fn on_marker(&mut self, seq: u64, summary: &MarkerSummary<GroupHardState>) {
+    fn on_marker(
+        &mut self,
+        seq: u64,
+        summary: &MarkerSummary<GroupHardState>,
+        bad_slots: &[GroupNumber],
+    ) {
         let gap = self.last_gap;
         for &(number, created) in &summary.created {
             self.log(number).create(created, summary.since.is_none());
@@ -150,7 +184,13 @@ impl SegmentReplay<'_> {
         }
         for (number, hard_state) in &summary.hard_states {
             let term = hard_state.term_and_vote.map_or(0, |(term, _)| term);
-            self.log(*number).ledger.confirm_term(term);
+            let log = self.log(*number);
+            log.ledger.confirm_term(term);
+            let is_in_doubt = log.corruption.is_some() && !log.is_marked_corrupt;
+            if is_in_doubt && !bad_slots.contains(number) {
+                // The marker repeats the `Promise` slots whose values were corrupt.
+                log.has_only_ordered_losses = true;
+            }
         }
         for number in &summary.destroyed {
             self.destroy(*number);
@@ -186,10 +226,7 @@ impl SegmentReplay<'_> {
         }
         log.commit_seen = log.commit_seen.max(log.ledger.state.hard_state.commit);
         if has_bad_slot {
-            let is_promise =
-                |it: &Change| matches!(it, Change::Meta(_, slot) if slot.class == Class::Promise);
-            let class =
-                if changes.iter().any(is_promise) { Class::Promise } else { Class::Ordered };
+            let class = if sets_promise(group) { Class::Promise } else { Class::Ordered };
             log.lose_slot(segment, batch.offset, class);
         }
         if is_summary {
@@ -324,4 +361,10 @@ impl SegmentReplay<'_> {
             self.log(0).slots_doubtful |= !self.is_predecessor_complete;
         }
     }
+}
+
+fn sets_promise(group: &GroupChange) -> bool {
+    let is_promise =
+        |it: &Change| matches!(it, Change::Meta(_, slot) if slot.class == Class::Promise);
+    group.changes.iter().any(is_promise)
 }
