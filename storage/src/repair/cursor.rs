@@ -17,8 +17,9 @@ use crate::{
     fs::read_full,
     repair::salvage::LogSource,
     segment::{
+        appends::BatchPart,
         file::SegmentFile,
-        scan::{BufferedReader, FoundBatch, ReadContext, Scan, ScanStep, batch_at},
+        scan::{BufferedReader, ReadContext, Scan, ScanStep},
     },
 };
 
@@ -54,7 +55,9 @@ pub(crate) fn read_stored(
     each: EntryVisitor<'_, StoredEntry>,
 ) -> Result<()> {
     let (first, last) = indexes.into_inner();
-    for range in source.log.ledger.ranges.iter().filter(|p| p.first <= last && p.last >= first) {
+    let ranges = &source.log.ledger.ranges;
+    let from = ranges.partition_point(|range| range.last < first);
+    for range in ranges[from..].iter().take_while(|range| range.first <= last) {
         let first = range.first.max(first);
         let last = range.last.min(last);
         if read_range(source, range.part(first, last), each)?.is_break() {
@@ -78,15 +81,17 @@ fn read_range(
     if segment.header.mode() != source.store.codec.mode() {
         return Err(reader.corrupt(0, Reason::MixedModes));
     }
-    let context = segment.read_context(sealed_len.or(Some(u64::MAX)));
-    let flow = if location.origin == Origin::Append && segment.header.format.records_writers() {
+    let flow = if location.origin != Origin::Refill && segment.header.format.records_writers() {
         let cache = source.log.preserved.as_ref().map_or(&source.store.appends, |it| &it.appends);
         let appends = cache.of(&segment, sealed_len)?;
-        let batches = appends.get(&number).map_or(&[][..], Vec::as_slice);
-        let from = batches.partition_point(|batch| u64::from(batch.start) < location.offset);
-        reader.read_listed(&context, &batches[from..])?
+        let parts = appends.get(&number).map_or(&[][..], Vec::as_slice);
+        let parts = &parts[parts.partition_point(|part| u64::from(part.batch) < location.offset)..];
+        // A rewritten range is stored in one batch, so do not read ahead.
+        let count =
+            if location.origin == Origin::Append { parts.len() } else { parts.len().min(1) };
+        reader.read_listed(&parts[..count], location.origin)?
     } else {
-        reader.read_consecutive(context, location)?
+        reader.read_consecutive(segment.read_context(sealed_len.or(Some(u64::MAX))), location)?
     };
     if flow.is_continue() && reader.next <= range.last {
         return Err(reader.corrupt(location.offset, Reason::BatchHead));
@@ -130,7 +135,7 @@ impl RangeReader<'_, '_> {
             let (ScanStep::Batch(at) | ScanStep::BadBody(at)) = step else {
                 return Err(self.corrupt(offset, Reason::BatchHead));
             };
-            if self.visit(&at, bytes, location.origin)?.is_break() {
+            if self.visit(at.offset, &at.header, bytes, location.origin)?.is_break() {
                 return Ok(ControlFlow::Break(()));
             }
             scan.skip_to(at.end(), at.header.seq);
@@ -138,25 +143,37 @@ impl RangeReader<'_, '_> {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Reads only `batches`, and so skips most of those of other groups.
-    fn read_listed(
-        &mut self,
-        context: &ReadContext,
-        batches: &[Range<u32>],
-    ) -> Result<ControlFlow<()>> {
+    /// Reads only `parts`, and so skips most of the data of other groups.
+    fn read_listed(&mut self, parts: &[BatchPart], origin: Origin) -> Result<ControlFlow<()>> {
         let segment = self.segment;
-        for nearby in batches.chunk_by(|a, b| b.start.saturating_sub(a.end) < SKIP_MIN) {
-            let end = nearby.last().map_or(0, |last| last.end.into());
+        let is_near = |a: &Range<u32>, b: &Range<u32>| b.start.saturating_sub(a.end) < SKIP_MIN;
+        let is_compact = |part: &BatchPart| is_near(&part.sections, &part.bodies);
+        let are_near =
+            |a: &BatchPart, b: &BatchPart| is_near(&a.bodies, &b.sections) && is_compact(b);
+        let mut bytes = Vec::new();
+        for nearby in parts.chunk_by(are_near) {
+            let end = nearby.last().map_or(0, |last| last.bodies.end.into());
             let mut buffer = BufferedReader::new(&*segment.file, end);
-            for batch in nearby {
+            for part in nearby {
                 if self.next > self.range.last {
                     return Ok(ControlFlow::Continue(()));
                 }
-                let offset = batch.start.into();
-                let found = batch_at(&mut buffer, context, offset).map_err(|e| segment.io(e))?;
-                let at = found.ok_or_else(|| self.corrupt(offset, Reason::BatchHead))?;
-                let bytes = buffer.get(offset, at.header.len()).map_err(|e| segment.io(e))?;
-                if self.visit(&at, bytes, Origin::Append)?.is_break() {
+                // The part is decoded as a batch of its own.
+                bytes.clear();
+                bytes.resize(BATCH_HEADER_LEN, 0);
+                let mut apart = BufferedReader::new(&*segment.file, part.sections.end.into());
+                let reader = if is_compact(part) { &mut buffer } else { &mut apart };
+                let sections = reader.get(part.sections.start.into(), part.sections.len());
+                bytes.extend_from_slice(sections.map_err(|e| segment.io(e))?);
+                if crc32fast::hash(&bytes[BATCH_HEADER_LEN..]) != part.sections_crc {
+                    return Err(self.corrupt(part.batch.into(), Reason::BatchHead));
+                }
+                let bodies = buffer.get(part.bodies.start.into(), part.bodies.len());
+                bytes.extend_from_slice(bodies.map_err(|e| segment.io(e))?);
+                let sections_len = part.sections.end - part.sections.start;
+                let body_len = part.bodies.end - part.bodies.start;
+                let header = BatchHeader { sections_len, body_len, seq: 0, durable: 0, flags: 0 };
+                if self.visit(part.batch.into(), &header, &bytes, origin)?.is_break() {
                     return Ok(ControlFlow::Break(()));
                 }
             }
@@ -165,9 +182,15 @@ impl RangeReader<'_, '_> {
     }
 
     /// Passes on the next entries, as far as the batch holds them.
-    fn visit(&mut self, at: &FoundBatch, bytes: &[u8], origin: Origin) -> Result<ControlFlow<()>> {
+    fn visit(
+        &mut self,
+        offset: u64,
+        header: &BatchHeader,
+        bytes: &[u8],
+        origin: Origin,
+    ) -> Result<ControlFlow<()>> {
         let mut copy = None;
-        let sections = own_sections(&at.header, bytes, self.number);
+        let sections = own_sections(header, bytes, self.number);
         while self.next <= self.range.last
             && let Some(id) = self.range.status.id(self.next)
             && let Some(Payload { body, crc, checksum }) = find_payload(&sections, id, origin)
@@ -175,7 +198,7 @@ impl RangeReader<'_, '_> {
         {
             let payload = copy.get_or_insert_with(|| Bytes::copy_from_slice(bytes)).slice(body);
             if crc32fast::hash(&payload) != crc {
-                return Err(self.corrupt(at.offset, Reason::Payload));
+                return Err(self.corrupt(offset, Reason::Payload));
             }
             if (self.each)(StoredEntry { entry: Entry { id, payload }, checksum })?.is_break() {
                 return Ok(ControlFlow::Break(()));

@@ -1,7 +1,7 @@
-//! Remembers which batches of a multi-group segment hold each group's appended entries.
+//! Remembers where each group's entries are in the batches of a multi-group segment.
 //!
-//! A repair reads the entries of one group after another. Without this list, it would scan the
-//! batches of all groups once for each of them.
+//! A repair reads the entries of one group after another. Without this list, it would read the
+//! batches of all groups once for each of them, and a batch that many groups share as often.
 
 use std::{
     collections::BTreeMap,
@@ -9,15 +9,28 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use super::{file::SegmentFile, walk::WalkEvent};
+use super::{file::SegmentFile, scan::FoundBatch, walk::WalkEvent};
 use crate::{
-    batch::{change::Change, groups::GroupNumber},
+    batch::{GroupSection, GroupSections, Section, groups::GroupNumber},
     error::Result,
     layout::SegmentId,
 };
 
-/// For each group, the byte ranges of the batches that append to it, in file order.
-pub(crate) type Appends = BTreeMap<GroupNumber, Vec<Range<u32>>>;
+/// For each group, its part of each batch that appends or rewrites its entries, in file order.
+pub(crate) type Appends = BTreeMap<GroupNumber, Vec<BatchPart>>;
+
+/// The bytes of a batch that hold one group's entries. All offsets are those in the file.
+#[derive(Clone, Debug)]
+pub(crate) struct BatchPart {
+    /// The offset of the batch.
+    pub(crate) batch: u32,
+    /// The sections from the group's first one with entries to its last.
+    pub(crate) sections: Range<u32>,
+    /// The CRC of those sections, computed when the batch header was valid.
+    pub(crate) sections_crc: u32,
+    /// The bodies of those sections.
+    pub(crate) bodies: Range<u32>,
+}
 
 /// The [`Appends`] of the segments that have been asked for. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -42,20 +55,43 @@ impl AppendCache {
 fn scan(file: &SegmentFile, sealed_len: Option<u64>) -> Result<Appends> {
     let mut appends = Appends::new();
     file.walk(sealed_len, false, |event| {
-        let (at, changes) = match event {
-            WalkEvent::Batch(at, _, changes) => (at, changes),
-            WalkEvent::BadBody(bad) => (bad.at, bad.changes),
+        let (at, bytes) = match event {
+            WalkEvent::Batch(at, bytes, _) => (at, bytes),
+            WalkEvent::BadBody(bad) => (bad.at, bad.bytes),
             _ => return ControlFlow::Continue(()),
         };
-        let (Ok(start), Ok(end)) = (u32::try_from(at.offset), u32::try_from(at.end())) else {
-            return ControlFlow::Break(());
-        };
-        for group in changes.per_group() {
-            if group.changes.iter().any(|change| matches!(change, Change::Entries(_))) {
-                appends.entry(group.number).or_default().push(start..end);
-            }
+        let Some(parts) = parts_of(at, bytes) else { return ControlFlow::Break(()) };
+        for (number, part) in parts {
+            appends.entry(number).or_default().push(part);
         }
         ControlFlow::Continue(())
     })?;
     Ok(appends)
+}
+
+/// Returns each group's part of a batch, or `None` if the batch lies beyond any valid segment.
+fn parts_of(at: &FoundBatch, bytes: &[u8]) -> Option<Vec<(GroupNumber, BatchPart)>> {
+    let mut spans: BTreeMap<GroupNumber, (Range<usize>, Range<usize>)> = BTreeMap::new();
+    let mut all = GroupSections::of(&at.header, bytes);
+    let position = |all: &GroupSections<'_>| at.header.metadata_len() - all.remaining_len();
+    loop {
+        let from = position(&all);
+        let Some(Ok(GroupSection { number, body, .. })) = all.next() else { break };
+        let (Section::Entries(run) | Section::Rewrite(run)) = body else { continue };
+        let start = run.payload(0).0.start;
+        let (sections, bodies) = spans.entry(number).or_insert((from..from, start..start));
+        sections.end = position(&all);
+        bodies.end = run.payload(run.count - 1).0.end;
+    }
+    let in_file = |offset: usize| u32::try_from(at.offset + offset as u64).ok();
+    let parts = spans.into_iter().map(|(number, (sections, bodies))| {
+        let part = BatchPart {
+            batch: in_file(0)?,
+            sections: in_file(sections.start)?..in_file(sections.end)?,
+            sections_crc: crc32fast::hash(bytes.get(sections)?),
+            bodies: in_file(bodies.start)?..in_file(bodies.end)?,
+        };
+        Some((number, part))
+    });
+    parts.collect()
 }
