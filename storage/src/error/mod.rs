@@ -257,15 +257,12 @@ impl std::fmt::Display for Damage {
         if self.needs_offline_repair {
             return write!(
                 f,
-                "; a multi-group directory cannot be repaired from peers; nothing was changed; \
-                 next: wal-tool repair {dir} --from-replica OTHER"
+                "; a log without terms or a multi-group directory cannot be repaired from peers; \
+                 nothing was changed; next: wal-tool repair {dir} --from-replica OTHER"
             );
         }
         if group.is_some() {
-            return write!(
-                f,
-                "; next: remove the group, add it again, and let it join its peers as a new member"
-            );
+            return write!(f, "; next: wal-tool repair {dir} --from-replica OTHER");
         }
         write!(f, "; nothing was changed; next: wal-tool verify {dir}")
     }

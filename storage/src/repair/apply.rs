@@ -13,14 +13,13 @@ use std::{
 
 use crate::{
     batch::{Op, state::LogState, stored::StoredEntry},
-    directory::{self, list_files},
+    directory::{self, Inventory, list_files},
     entry::{Entry, Index},
     envelope::Stored,
     error::{Error, Result},
     fs::{Dir, Fs, uncached},
-    inspect::{VerifyOptions, VerifyReport, envelopes::options_for, verify_with_keys},
+    inspect::{VerifyOptions, VerifyReport, verify_with_keys},
     layout::{SnapshotName, segment_name},
-    log::groups::Groups,
     open::{preserved::preserve, report::RecoveryReport},
     options::Options,
     repair::{
@@ -30,7 +29,8 @@ use crate::{
         check::Check,
         copy::copy_groups,
         cursor,
-        plan::{LogPlan, PlanMode, RepairWork, SegmentSpec},
+        opened::open_once,
+        plan::{LogPlan, PlanMode, RepairWork, SegmentSpec, findings_by_file},
         salvage::LogSource,
     },
     snapshot::SnapshotStore,
@@ -91,6 +91,7 @@ pub struct Applied {
 /// # Errors
 /// `Refused` if a safety check fails, in which case the log is unchanged. `Locked` if a process has
 /// the log open. `Key`. `Io` or `Full` if the repair was interrupted; make a new plan and apply it.
+/// `Diverged` if the log that finally opens is not the planned one.
 pub fn apply(
     fs: &Arc<dyn Fs>,
     repair_options: &RepairOptions<'_>,
@@ -123,19 +124,6 @@ impl RepairRequest<'_> {
     }
 }
 
-/// Opens and closes the directory that `work` has produced, which runs normal recovery.
-pub(crate) fn open_once(
-    fs: &Arc<dyn Fs>,
-    work: &RepairWork,
-    options: &Options,
-) -> Result<RecoveryReport> {
-    let options = options_for(&work.local.codec.encoding(), options).background(false);
-    // Only the application knows how many snapshots it keeps, and no plan lists their deletion.
-    let options = options.snapshots_kept(usize::MAX);
-    let (groups, report) = Groups::open_on(Arc::clone(fs), options)?;
-    groups.close().map(|()| report)
-}
-
 /// Takes the directory lock and executes all steps except the final open.
 pub(crate) fn execute(
     fs: &Arc<dyn Fs>,
@@ -152,13 +140,17 @@ pub(crate) fn execute(
         let given = plan.digest.clone();
         return Err(Refusal::PlanChanged { given, now: "unknown".to_owned() }.into());
     }
-    check_free_space(&**fs, plan.bytes)?;
+    make_room(&**fs, &found, plan.bytes)?;
     if let Some(to) = how.backup {
         // What is left to do if a run was interrupted after its rename. That run's backup stays.
         let is_remainder =
             work.write.is_none() || (repair_options.is_manual_edit() && plan.to_accept().is_none());
         match Destination::of(to, &found, work.local.log_id)? {
-            Destination::Resumable => backup(&**fs, to, &found, how.link)?,
+            Destination::Resumable => {
+                backup(&**fs, to, &found, how.link)?;
+                // The backup may be on the same file system.
+                make_room(&**fs, &found, plan.bytes)?;
+            }
             Destination::EarlierBackup if is_remainder => {}
             Destination::EarlierBackup | Destination::Taken => {
                 return Err(Refusal::PlaceTaken(to.root().display().to_string()).into());
@@ -173,8 +165,32 @@ pub(crate) fn execute(
     let newly_corrupt = unmarked.filter_map(|log| Some((log.number, log.corruption?)));
     preserve(&**fs, &found, &newly_corrupt.collect());
     let rebuild = Rebuild { plan, work, from: &**fs, replica: repair_options.replica, to: fs };
-    rebuild.run(write.clone(), &how.options, u64::MAX)?;
+    if let Err(error) = rebuild.run(write.clone(), &how.options, u64::MAX) {
+        // DURABILITY: no directory sync, because nothing depends on a name in `tmp/`.
+        let _ = fs.unlink(Dir::Tmp, &segment_name(write.header.id));
+        return Err(error);
+    }
     Ok(remove(&**fs, plan)?)
+}
+
+/// Refuses the repair unless `needed` bytes are free. If they are not, first deletes the temporary
+/// files, which include those of an interrupted repair. The caller must hold the directory lock.
+fn make_room(fs: &dyn Fs, found: &Inventory, needed: u64) -> Result<(), RepairError> {
+    match check_free_space(fs, needed) {
+        Err(RepairError::Refused(Refusal::NoRoom { .. })) => {}
+        other => return other,
+    }
+    for (path, _) in &found.temporary {
+        let (dir, name) =
+            path.split_once('/').map_or((Dir::Tmp, &**path), |it| (Dir::Snapshots, it.1));
+        // DURABILITY: no directory sync. If the file reappears, the next open removes it.
+        if let Err(error) = fs.unlink(dir, name)
+            && error.kind() != ErrorKind::NotFound
+        {
+            tracing::warn!(path, %error, "failed to delete a temporary file");
+        }
+    }
+    check_free_space(fs, needed)
 }
 
 /// Checks that the digest matches, that repair is possible and that any loss was accepted.
@@ -219,10 +235,10 @@ pub(crate) fn dir_of(name: &str) -> Dir {
 
 /// Preserves damaged files in `quarantine/` before they are removed from the log.
 fn quarantine(fs: &dyn Fs, plan: &Plan) -> Result<()> {
+    let by_file = findings_by_file(&plan.findings);
     for name in plan.quarantined() {
         let mut note = format!("{name}: quarantined by repair plan {}\n", plan.digest);
-        let about = plan.findings.iter().filter(|finding| finding.file_name() == *name);
-        for finding in about {
+        for finding in by_file.get(name).into_iter().flatten() {
             note.push_str(&format!("{finding}\n"));
         }
         quarantine_with_note(fs, dir_of(name), name, &note)?;
@@ -300,7 +316,8 @@ impl Rebuild<'_> {
     }
 
     fn in_replica(&self, log: &LogPlan) -> Option<LogSource<'_>> {
-        self.work.replica.as_ref()?.find(self.replica?, log.key)
+        let store = self.work.replica.as_ref()?;
+        Some(LogSource { fs: self.replica?, store, log: store.logs.get(&log.replica_number?)? })
     }
 
     /// Copies the contents of a lost snapshot from the replica into a new file, and makes the new
@@ -311,7 +328,7 @@ impl Rebuild<'_> {
         };
         let mut reader = theirs.open_snapshot(id)?;
         let mut writer = store.begin(id, reader.meta())?;
-        let mut buf = vec![0; CHUNK];
+        let mut buf = vec![0; usize::try_from(reader.len()).map_or(CHUNK, |len| len.min(CHUNK))];
         let mut position = 0;
         while let read @ 1.. = reader.read_at(&mut buf, position)? {
             // A write error is reported by `commit`.

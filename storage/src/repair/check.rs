@@ -11,7 +11,10 @@
 //! | Entry that was not usable | It is committed only if the replica supplied it |
 //! | Any other group | It still exists, and has all of its usable committed entries |
 
-use std::ops::{ControlFlow, Range, RangeInclusive};
+use std::{
+    borrow::Cow,
+    ops::{ControlFlow, Range, RangeInclusive},
+};
 
 use crate::{
     assess::ledger::Ledger,
@@ -106,13 +109,17 @@ impl Check<'_> {
         };
         let ledger = &new.log.ledger;
         let first = planned.state.first;
-        let next = planned.sources.last().map_or(planned.write_from, |source| source.last + 1);
+        let next = planned.end();
         if (ledger.state.first, ledger.state.next, ledger.first_unusable()) != (first, next, next) {
             return Ok(Some(format!("not hold the planned entries from {first} to before {next}")));
         }
-        let mut theirs = self.work.replica.iter().flat_map(|store| store.logs.values());
-        let replica = theirs.find(|log| log.key == old.log.key).map(|log| &log.ledger);
-        if let Some(index) = first_unfounded(ledger, &old.log.ledger, replica) {
+        let theirs = self.work.replica.as_ref().zip(planned.replica_number);
+        let replica = theirs.map(|(store, number)| &store.logs[&number].ledger);
+        let mut ours = Cow::Borrowed(&old.log.ledger);
+        if let Some(id) = planned.confirmed_suspect {
+            ours.to_mut().confirm_through(id);
+        }
+        if let Some(index) = first_unfounded(ledger, &ours, replica) {
             return Ok(Some(format!("commit entry {index}, which is in doubt")));
         }
         // A snapshot from a peer replaces the entries that it covers without an announcement.

@@ -80,7 +80,7 @@ pub(super) fn copy_groups(
 fn is_superseded(section: &Section<'_>, log: &AssessedLog) -> bool {
     match section {
         Section::AcknowledgeLoss => true,
-        Section::Meta(slot) => slot.key == RECOVERY_SLOT && log.hidden.vote,
+        Section::Meta(slot) => slot.key == RECOVERY_SLOT && log.hidden.any,
         _ => false,
     }
 }

@@ -17,7 +17,7 @@
 
 mod staging;
 
-use std::{any::Any, fmt, path::Path, sync::Arc};
+use std::{any::Any, fmt, io, path::Path, sync::Arc};
 
 use bytes::Bytes;
 
@@ -44,7 +44,8 @@ use crate::{
     repair::{
         ApplyOptions, Refusal, RepairError, RepairOptions,
         apply::execute,
-        peer_entries::{MissingData, next_want},
+        opened::open_log,
+        peer_entries::{MissingData, depends_on_termless_id, next_want},
         plan::PlanMode,
         reader::reader,
         retry_reads,
@@ -102,13 +103,14 @@ impl Log {
     /// Data from peers is staged in the log's `healing` subdirectory until the repair completes.
     /// It has the log's mode and master keys.
     ///
-    /// A multi-group directory that fails to open cannot be repaired this way. Repair it from a
+    /// A multi-group directory that fails to open cannot be repaired this way, and neither can
+    /// missing entries of term 0, because their ids identify no leader. Repair those from a
     /// peer's directory with `wal-tool repair DIR --from-replica OTHER`, or call
     /// [`repair::apply`](crate::repair::apply()) with [`RepairOptions::replica`].
     ///
     /// # Errors
     /// `NotALog`, `Locked`, `NewerFormat`, `Key`, `Io`, `Full`. `Corrupt` if no segment header is
-    /// readable, or if a multi-group directory fails to open.
+    /// readable, or if the log fails to open and peers cannot repair it.
     pub fn examine(dir: impl AsRef<Path>, options: Options) -> Result<Examined> {
         let staging = DiskFs::new(dir.as_ref().join(PEER_REPAIR_DIR));
         Self::examine_on(Arc::new(DiskFs::new(dir.as_ref())), Arc::new(staging), options)
@@ -145,6 +147,9 @@ impl DamagedLog {
         let Some(salvaged) = salvage(&*fs, &names, &options)? else { return Err(why) };
         if salvaged.newest().header.confines_damage() {
             // The repair could mark other groups as corrupt, which an operator has to review.
+            return Err(why.needs_offline_repair());
+        }
+        if depends_on_termless_id(&salvaged.group0().ledger) {
             return Err(why.needs_offline_repair());
         }
         let salvaged = salvaged.readable()?;
@@ -417,7 +422,7 @@ impl DamagedLog {
     ///
     /// # Errors
     /// `Refused` if a vote may be lost, if data is still needed from peers, or if the repair does
-    /// not fit in one segment; `Full`, `Io`.
+    /// not fit in one segment; `Full` if the disk has no room for it; `Io`, `Diverged`.
     pub fn repair(self, promises: &[(u64, Bytes)]) -> Result<(Log, RecoveryReport), RepairError> {
         let refuse = |why: &str| Err(Refusal::Hopeless(why.to_owned()).into());
         if self.vote_maybe_lost() {
@@ -448,8 +453,15 @@ impl DamagedLog {
             return refuse("cannot repair from peers: entries would be lost");
         }
         let how = ApplyOptions { options, ..ApplyOptions::default() };
-        execute(&fs, &repair_options, &plan, &how)?;
-        let opened = Log::open_on(disk, how.options)?;
+        execute(&fs, &repair_options, &plan, &how).map_err(|error| match error {
+            // The caller retries after a shortage, but not after a refusal.
+            RepairError::Refused(refusal @ Refusal::NoRoom { .. }) => {
+                let source = io::Error::new(io::ErrorKind::StorageFull, refusal);
+                Error::Full { op: "repair", path: fs.root().to_path_buf(), source }.into()
+            }
+            other => other,
+        })?;
+        let opened = open_log(&disk, plan.work.as_deref(), &how.options)?;
         delete_staging_log(&*staging)?;
         Ok(opened)
     }

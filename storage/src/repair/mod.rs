@@ -9,7 +9,7 @@
 //! 1. Plan again, and check the digest and the accepted loss.
 //! 2. Lock the directory, back it up, and quarantine the damaged files.
 //! 3. Write a new segment in `tmp/`, sync it, check it, and rename it into place.
-//! 4. Delete the replaced files, open the log and verify it.
+//! 4. Delete the replaced files, open the log, compare it with the plan, and verify it.
 //!
 //! Existing files are never modified. Like every open, a repair writes one new segment: a State
 //! batch, the entries that the retained segments do not hold intact, and a marker. The rename is
@@ -31,7 +31,8 @@
 //! INVARIANT: an entry that is corrupt, or that a lost batch may have replaced, is never treated as
 //! intact. It is either fetched from a replica or dropped and reported.
 //!
-//! INVARIANT: a readable entry is dropped only if the caller accepts the exact range.
+//! INVARIANT: a readable entry is dropped only if the caller accepts the exact range, or if the
+//! snapshot of a group that is not selected covers it.
 //!
 //! Repair cannot make a node safe again after it has lost acknowledged entries. In that case the
 //! log records the [loss](crate::Log::data_loss), and [`Plan::next_steps`] lists the options.
@@ -45,6 +46,7 @@ mod cursor;
 mod damaged_log;
 mod format;
 mod inherit;
+mod opened;
 mod peer_entries;
 mod plan;
 mod reader;
@@ -289,6 +291,10 @@ pub struct GroupPlan {
     pub rebuilt: bool,
     /// Why the group stays damaged, or `None` if it has no damage after the repair.
     pub obstacle: Option<Obstacle>,
+    /// The entries at its start that a snapshot replaces, because some of them are lost.
+    pub trimmed: Option<Loss>,
+    /// The loss that its log records after the repair.
+    pub data_loss: Option<crate::DataLoss>,
 }
 
 /// The reason why a repair leaves a damaged group as it is.
@@ -359,7 +365,7 @@ pub struct Plan {
     /// record none, or if the plan does not rebuild it.
     pub data_loss: Option<crate::DataLoss>,
     /// A newer term, vote or `Class::Promise` slot may have been lost, so the node could vote twice
-    /// in one term.
+    /// in one term. The repaired log records this as [`DataLoss::Vote`](crate::DataLoss::Vote).
     pub vows_doubtful: bool,
     /// A newer value of a metadata slot may have been lost.
     pub slots_doubtful: bool,
@@ -422,8 +428,8 @@ impl Plan {
         }
         if self.groups.iter().any(|group| group.fate == GroupOutcome::Corrupt) {
             ways.push(
-                "each corrupt group: remove it, add it again under its key, and let it join its \
-                 peers as a new member; under its old identity it must not vote",
+                "each group that no replica restores: remove it, add it again under its key, and \
+                 let it join its peers as a new member; under its old identity it must not vote",
             );
         }
         if self.dropped_group_count() > 0 || !self.replica_only_groups.is_empty() {
@@ -484,6 +490,12 @@ pub enum RepairError {
     /// An error from the log or the file system.
     #[error(transparent)]
     Log(#[from] Error),
+    /// The repair was applied, but the log that then opened is not the planned one, as described.
+    #[error(
+        "the repaired log differs from the plan: {0}; do not start the node: check the disk, and \
+         repeat the repair on its backup or replace the node"
+    )]
+    Diverged(String),
 }
 
 impl From<Refusal> for RepairError {

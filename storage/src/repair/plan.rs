@@ -1,23 +1,30 @@
 //! Builds a repair plan from the verification findings and the salvaged directory: the steps, the
 //! entries lost, and a digest.
 //!
-//! `diagnosis` finds the damaged logs, `log` plans each log that is rebuilt, and `segment` plans
-//! the one segment that holds them all. Planning only reads. Every decision that depends on the
-//! directory contents is made here, so that `apply` only has to execute the plan.
+//! `diagnosis` finds the damaged logs, `groups` chooses those that a replica restores, `log` plans
+//! each log that is rebuilt, and `segment` plans the one segment that holds them all. Planning only
+//! reads. Every decision that depends on the directory contents is made here, so that `apply` only
+//! has to execute the plan.
 //!
 //! The *selected log* is the group that the request names, or else the default log. A log is
 //! *rebuilt* if the repair writes its entries again, from local data or a replica.
 //!
 //! INVARIANT: only the selected log can lose an entry or be opened with a possibly lost vote,
 //! because the plan reports both for that log alone. Any other group is either restored from the
-//! replica without such a loss or left as it is. The exception is a group whose key is lost: the
-//! plan drops it with a step of its own, which the caller must accept.
+//! replica without such a loss or left as it is. Entries that its snapshot covers are not lost. The
+//! exception is a group whose key is lost: the plan drops it with a step of its own, which the
+//! caller must accept.
 
 mod diagnosis;
+mod groups;
 mod log;
 mod segment;
 
-use std::{collections::BTreeSet, fmt, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::Arc,
+};
 
 use bytes::Bytes;
 
@@ -28,6 +35,7 @@ use crate::{
     envelope::Mode,
     error::{Error, GroupError, Result},
     fs::{Fs, Uncached},
+    hard_state::data_loss::DataLoss,
     inspect::{
         Code, Finding, Inventory, ReadFailure, Severity, Verified, VerifyOptions, VerifyReport,
         list_files, verify_for_reading,
@@ -35,8 +43,7 @@ use crate::{
     layout::{SegmentId, index_name, segment_name},
     options::Options,
     repair::{
-        GroupOutcome, Loss, Obstacle, Plan, Refusal, RepairError, RepairOptions, RepairRequest,
-        Step,
+        GroupOutcome, Loss, Plan, Refusal, RepairError, RepairOptions, RepairRequest, Step,
         build::SEGMENT_MAX,
         format::write_step,
         salvage::{self, LogSource, salvage},
@@ -105,9 +112,12 @@ impl RepairRequest<'_> {
         let verified = verify_for_reading(fs, VerifyOptions::new(), options.master_keys())?;
         let Verified { ref report, assessment, ref inventory } = verified;
         let mut plan = Plan::unchanged(report, self.group)?;
+        let is_truncated = report.findings.iter().any(|finding| finding.code == Code::W107);
         match salvage::extend(fs, inventory, assessment)? {
             Some(local) => {
-                let local = if plan.hopeless.is_none() { local.readable()? } else { local };
+                // A node that repairs itself needs the error, to retry after a shortage.
+                let reports_troubles = plan.hopeless.is_some() && mode.peer_slots.is_none();
+                let local = if reports_troubles { local } else { local.readable()? };
                 let unknown =
                     Error::Group { key: self.group.unwrap_or(0), why: GroupError::Unknown };
                 let selected = local.find(fs, self.group).ok_or(unknown)?;
@@ -121,6 +131,7 @@ impl RepairRequest<'_> {
                     inventory,
                     selected,
                     diagnosis,
+                    is_truncated,
                 };
                 if let Some(work) = planner.run(&mut plan)? {
                     let newest = inventory.segments.keys().next_back().copied();
@@ -136,7 +147,7 @@ impl RepairRequest<'_> {
         if !self.allows_plaintext && plan.stores_decrypted_data() {
             return Err(Refusal::Plaintext.into());
         }
-        plan.vows_doubtful |= report.findings.iter().any(|finding| finding.code == Code::W107);
+        plan.vows_doubtful |= is_truncated || plan.data_loss == Some(DataLoss::Vote);
         let groups = (plan.dropped_group_count() > 0).then_some(Loss::WHOLE_GROUPS);
         let losses = [groups, plan.trimmed, plan.loss, groups];
         plan.dropped = losses.into_iter().flatten().reduce(Loss::through);
@@ -155,6 +166,8 @@ struct Planner<'a> {
     /// The log that the plan's top-level fields describe.
     selected: LogSource<'a>,
     diagnosis: Diagnosis,
+    /// The newest segment was truncated externally.
+    is_truncated: bool,
 }
 
 impl Planner<'_> {
@@ -195,9 +208,11 @@ impl Planner<'_> {
             let theirs: BTreeSet<_> = replica.logs.values().filter_map(|log| log.key).collect();
             plan.replica_only_groups = theirs.difference(&ours).copied().collect();
         }
+        let source = self.repair_options.replica.zip(replica.as_ref());
         let mut logs = Vec::new();
         if rebuilds_selected {
-            let planner = self.log_planner(log, replica.as_ref());
+            let theirs = source.and_then(|(fs, store)| store.find(fs, log.key));
+            let planner = self.log_planner(log, theirs);
             let rebuilt = planner.plan_selected()?;
             plan.loss = rebuilt.loss;
             plan.trimmed = rebuilt.trimmed;
@@ -218,8 +233,8 @@ impl Planner<'_> {
             plan.record_group(log.key, Ok(&rebuilt));
             logs.push(rebuilt);
         }
-        if let Some(replica) = replica.as_ref().filter(|_| is_whole_store) {
-            logs.extend(self.restore_groups(plan, replica)?);
+        if let Some((fs, replica)) = source.filter(|_| is_whole_store) {
+            logs.extend(self.restore_groups(plan, fs, replica)?);
         }
         if logs.is_empty() && !diagnosis.needs_segment {
             plan.steps.extend(diagnosis.needs_open.then_some(Step::Open));
@@ -254,72 +269,16 @@ impl Planner<'_> {
     fn log_planner<'r>(
         &'r self,
         log: &'r AssessedLog,
-        replica: Option<&'r Assessment>,
+        theirs: Option<LogSource<'r>>,
     ) -> LogPlanner<'r> {
         LogPlanner {
             ours: LogSource { log, ..self.selected },
-            theirs: replica
-                .zip(self.repair_options.replica)
-                .and_then(|(store, fs)| store.find(fs, log.key)),
+            theirs,
             repair_options: self.repair_options,
             report: self.report,
+            is_truncated: self.is_truncated,
             peer_slots: self.mode.peer_slots,
         }
-    }
-
-    /// Plans each damaged added group that the replica can restore without any loss, and records
-    /// for each other damaged group why it cannot be restored. An *added* group is any group but
-    /// the default log.
-    fn restore_groups(
-        &self,
-        plan: &mut Plan,
-        replica: &Assessment,
-    ) -> Result<Vec<LogPlan>, RepairError> {
-        let store = self.selected.store;
-        let damaged = &self.diagnosis.groups;
-        let mut restored = Vec::new();
-        for log in store.logs.values().filter(|log| log.number != 0 && damaged.contains(log)) {
-            let planner = self.log_planner(log, Some(replica));
-            let mut result = match planner.plan_unselected() {
-                Err(RepairError::Refused(Refusal::ReplicaConflicts { index, .. })) => {
-                    Err(Obstacle::ReplicaConflicts(index))
-                }
-                Err(e) => return Err(e),
-                Ok(rebuilt) if rebuilt.vows_doubtful => Err(Obstacle::VoteMayBeLost),
-                Ok(_) if !log.has_state => Err(Obstacle::StateLost),
-                Ok(_) if planner.theirs.is_none() => Err(Obstacle::NotInReplica),
-                Ok(rebuilt) if rebuilt.hopeless.is_some() || rebuilt.has_snapshot_gap() => {
-                    Err(Obstacle::SnapshotLost)
-                }
-                Ok(rebuilt) if rebuilt.loss.is_some() || log.has_committed(rebuilt.state.next) => {
-                    Err(Obstacle::EntriesLost(rebuilt.state.next))
-                }
-                Ok(rebuilt) => Ok(rebuilt),
-            };
-            let len = result.as_ref().map_or(Ok(0), |rebuilt| planner.estimate_len(rebuilt))?;
-            if plan.bytes + store.newest().end + len > SEGMENT_MAX {
-                result = result.and(Err(Obstacle::SegmentFull));
-            } else {
-                plan.bytes += len;
-            }
-            plan.record_group(log.key, result.as_ref().map_err(|obstacle| *obstacle));
-            if let Ok(LogPlan { state, vows_doubtful, .. }) = &result {
-                let old = log.ledger.state.first..log.ledger.state.next;
-                debug_assert!(
-                    state.first <= old.start && state.next >= old.end,
-                    "group {:?} is not selected, but shrinks from {old:?} to {:?}",
-                    log.key,
-                    state.first..state.next
-                );
-                debug_assert!(
-                    !vows_doubtful && !log.hidden.vote,
-                    "group {:?} is not selected, but may have lost its vote",
-                    log.key
-                );
-            }
-            restored.extend(result);
-        }
-        Ok(restored)
     }
 
     fn plan_segment(&self, plan: &mut Plan, mut logs: Vec<LogPlan>) -> SegmentSpec {
@@ -348,6 +307,8 @@ impl Planner<'_> {
                 plan.bytes
             ));
         }
+        let snapshots = write.logs.iter().filter_map(LogPlan::fetched_snapshot);
+        plan.bytes = snapshots.map(|(_, len)| len).fold(plan.bytes, u64::saturating_add);
         write
     }
 
@@ -367,9 +328,9 @@ impl Planner<'_> {
         let drops_data = plan.loss.is_some()
             || !keyless.is_empty()
             || plan.groups.iter().any(|g| g.fate == GroupOutcome::Corrupt);
+        let by_file = findings_by_file(&self.report.findings);
         let is_preserved = |id: &SegmentId| {
-            let name = segment_name(*id);
-            let findings = self.report.findings.iter().filter(|f| f.file_name() == name);
+            let findings = by_file.get(&segment_name(*id)).into_iter().flatten();
             // W106 names the newest segment, but is not damage to that file.
             let damage = findings.filter(|f| f.code != Code::W106 || f.severity == Severity::Error);
             let severity = damage.map(|finding| finding.severity).max();
@@ -396,6 +357,15 @@ impl Planner<'_> {
         steps.extend(segments.chain(indexes).chain(snapshots).chain(orphans).map(Step::Remove));
         steps.push(Step::Open);
     }
+}
+
+/// Groups `findings` by the name of their file.
+pub(super) fn findings_by_file(findings: &[Finding]) -> BTreeMap<String, Vec<&Finding>> {
+    let mut by_file: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for finding in findings {
+        by_file.entry(finding.file_name()).or_default().push(finding);
+    }
+    by_file
 }
 
 fn read_replica(fs: &dyn Fs, options: &Options) -> Result<Assessment, RepairError> {
@@ -452,22 +422,6 @@ impl Plan {
             })
     }
 
-    /// Records that an added group is rebuilt, or why it is not.
-    fn record_group(&mut self, key: Option<u64>, result: Result<&LogPlan, Obstacle>) {
-        let at = self.groups.binary_search_by_key(&key, |group| Some(group.key));
-        let Some(group) = at.ok().map(|at| &mut self.groups[at]) else { return };
-        group.rebuilt = result.is_ok();
-        group.obstacle = result.err();
-        if let Ok(LogPlan { state, .. }) = result {
-            group.fate = if state.maybe_lost.is_some() {
-                GroupOutcome::Doubtful
-            } else {
-                GroupOutcome::Kept
-            };
-            group.window = (state.first, state.next);
-        }
-    }
-
     /// Computes the digest from the plan's contents and the ids and lengths of the input files.
     fn compute_digest(&mut self, found: &Inventory) {
         // An FNV-1a hash of `Debug` output. It identifies a plan and is not cryptographic.
@@ -484,7 +438,8 @@ impl Plan {
             add(&(&self.groups, &found.group_snapshots));
         }
         add(&(&found.segments, &found.snapshots));
-        for finding in &self.findings {
+        // The leftovers of an interrupted repair do not change the plan, or the path of its backup.
+        for finding in self.findings.iter().filter(|finding| finding.code != Code::W103) {
             let Finding { code, offset, len, indexes, detail, .. } = finding;
             add(&(code, finding.file_name(), offset, len, indexes, detail));
         }

@@ -17,8 +17,9 @@ use crate::{
     options::Options,
     repair::{
         Plan, Refusal, RepairError, RepairOptions, RepairRequest,
-        apply::{Rebuild, dir_of, open_once},
+        apply::{Rebuild, dir_of},
         backup::check_free_space,
+        opened::open_once,
         plan::PlanMode,
     },
 };

@@ -9,6 +9,9 @@
 //! if both logs hold an entry of one leader at or after its index (Raft's Log Matching property).
 //! Other copies are reported as unproven, and may only end the log: see [`first_doubtful`].
 //!
+//! An application without terms stores every entry with term 0, and keeps the real term in the
+//! payload. Equal ids then prove nothing, and only equal checksums show that both logs hold an entry.
+//!
 //! INVARIANT: a copied entry is placed next to a local one only if both are shown to belong to one
 //! history. A leader checks only a follower's last entry, so Raft would never correct the join.
 
@@ -66,6 +69,20 @@ pub(crate) struct MergedEntries {
     /// One past the replica's last entry that the local log may have held, unless the replica has
     /// lost its end too.
     pub(crate) replica_end: Option<Index>,
+    /// A suspect local entry that equals a confirmed one of the replica, if `sources` ends before
+    /// it. By Log Matching, it confirms the suspect entries that the replica has trimmed.
+    pub(crate) confirmed_suspect: Option<EntryId>,
+}
+
+/// What the payload checksums show about the entries that have the same id in both logs.
+#[derive(Clone, Copy, Debug, Default)]
+struct Agreement {
+    /// The last equal entry that no lost batch can have replaced.
+    last_equal: Option<Index>,
+    /// The first equal entry that is suspect.
+    first_equal_suspect: Option<Index>,
+    /// The first suspect entry without a term that is not shown to equal the replica's.
+    first_different: Option<Index>,
 }
 
 /// Chooses the ranges of `replica` that replace the unusable ranges of `local`, up to but excluding
@@ -80,7 +97,7 @@ pub(crate) fn merge(
     let ours = &local.log.ledger;
     let theirs = &replica.log.ledger;
     let first_unusable = ours.first_unusable();
-    check_agreement(local, replica)?;
+    let agreement = check_agreement(local, replica)?;
     check_starts(ours, theirs)?;
     check_mark(ours, theirs)?;
     check_committed_last(local.log, replica.log)?;
@@ -109,15 +126,34 @@ pub(crate) fn merge(
     merged.end = at;
     check_term_order(ours, theirs, &merged.sources)?;
     merged.replica_end = first_later.or((!theirs.is_end_lost).then_some(theirs.state.next));
-    merged.confirmed = last_confirmed(ours, replica.log);
+    merged.confirmed = last_confirmed(ours, replica.log, agreement);
+    let shared =
+        agreement.first_equal_suspect.filter(|at| (merged.end..=merged.confirmed).contains(at));
+    merged.confirmed_suspect = shared.and_then(|at| ours.id(at));
     merged.unproven = unproven(ours, &merged);
-    merged.maybe_stale = first_doubtful(local.log, theirs, &merged);
+    merged.maybe_stale = first_doubtful(local.log, theirs, &merged, agreement);
     Ok(merged)
 }
 
 /// Returns the id of the entry at `index`, which may also be the one just before the log's first.
 pub(super) fn known_id(log: &Ledger, index: Index) -> Option<EntryId> {
     log.certain_id(index).or(log.state.prev.filter(|prev| prev.index == index))
+}
+
+/// Returns whether the replica is shown to hold, or to have just trimmed, the local entry `own`.
+pub(super) fn is_in_replica(
+    local: LogSource<'_>,
+    replica: LogSource<'_>,
+    own: EntryId,
+) -> Result<bool> {
+    let at = own.index;
+    let theirs = &replica.log.ledger;
+    let has_same_id = known_id(theirs, at) == Some(own);
+    if !has_same_id || own.term > 0 {
+        return Ok(has_same_id);
+    }
+    let are_readable = local.log.ledger.is_usable(at) && theirs.is_usable(at);
+    Ok(are_readable && checksums(local, at..=at)? == checksums(replica, at..=at)?)
 }
 
 /// Checks that the logs agree on the entry just before the first one of each.
@@ -168,10 +204,16 @@ fn term_conflict(own: EntryId, other: EntryId) -> Refusal {
 /// - precedes a local entry,
 /// - stands for a committed entry, or
 /// - takes the place of a different entry, unless the current leader would have replaced that too.
-fn first_doubtful(local: &AssessedLog, theirs: &Ledger, merged: &MergedEntries) -> Option<Index> {
+fn first_doubtful(
+    local: &AssessedLog,
+    theirs: &Ledger,
+    merged: &MergedEntries,
+    agreement: Agreement,
+) -> Option<Index> {
     let ours = &local.ledger;
     let runs = merged.sources.chunk_by(|a, b| a.theirs == b.theirs).filter(|run| run[0].theirs);
-    let unjoined = runs.map(|run| run[0].first).find(|&at| !follows_local(ours, theirs, at));
+    let mut starts = runs.map(|run| run[0].first);
+    let unjoined = starts.find(|&at| !follows_local(ours, theirs, at, agreement));
     let last_local = merged.sources.iter().rfind(|source| !source.theirs);
     let may_lack_committed = !has_current_leader(ours, theirs);
     let may_replace = !may_lack_committed && !local.hidden.vote;
@@ -190,7 +232,12 @@ fn first_doubtful(local: &AssessedLog, theirs: &Ledger, merged: &MergedEntries) 
         let copies = rest.take_while(|source| source.theirs);
         copies.map(|source| source.first.max(from)).find(|&at| ours.id(at) != theirs.id(at))
     });
-    unjoined.into_iter().chain(unshared.or(unconfirmed)).min()
+    // Without terms, nothing shows that the replica's leader would have replaced a local entry.
+    let replacing = agreement.first_different.and_then(|from| {
+        let mut copies = unconfirmed_sources(merged);
+        copies.find(|source| source.last >= from).map(|source| source.first.max(from))
+    });
+    [unjoined, unshared.or(unconfirmed), replacing].into_iter().flatten().min()
 }
 
 /// Returns whether the replica's last entry is from the local node's current term or a later one.
@@ -200,7 +247,7 @@ fn has_current_leader(ours: &Ledger, theirs: &Ledger) -> bool {
     let ids = theirs.certain_ranges(0).filter_map(|range| range.status.id(range.last));
     ids.last().is_some_and(|last| match term {
         // The application has no terms, or stores its hard state elsewhere.
-        0 => last.term == 0,
+        0 => false,
         // Tags distinguish several leaders of one term.
         _ => last.term > term || (last.term == term && last.tag == 0),
     })
@@ -208,13 +255,15 @@ fn has_current_leader(ours: &Ledger, theirs: &Ledger) -> bool {
 
 /// Returns whether the replica's entry at `index` is shown to follow the local entry before it,
 /// given that the logs agree on every id that both know.
-fn follows_local(ours: &Ledger, theirs: &Ledger, index: Index) -> bool {
+fn follows_local(ours: &Ledger, theirs: &Ledger, index: Index, agreement: Agreement) -> bool {
     let Some(before) = index.checked_sub(1).and_then(|at| ours.id(at)) else { return true };
     let committed = ours.state.hard_state.commit.min(theirs.state.hard_state.commit);
-    known_id(theirs, before.index).is_some()
+    let is_shared = |id: EntryId| id.term > 0 && known_id(theirs, id.index).is_some();
+    is_shared(before)
         || before.index <= committed
+        || agreement.last_equal >= Some(before.index)
         || theirs.id(index).is_some_and(|copied| have_same_leader(before, copied))
-        || anchor(ours, index).is_some_and(|later| theirs.certain_id(later.index).is_some())
+        || anchor(ours, index).is_some_and(is_shared)
 }
 
 /// Checks that no copy has a later term than the local entry after it, which the replica may lack.
@@ -232,24 +281,30 @@ fn check_term_order(ours: &Ledger, theirs: &Ledger, sources: &[Source]) -> Resul
 }
 
 /// Returns the last index that the replica's commit index or Log Matching confirms.
-fn last_confirmed(ours: &Ledger, replica: &AssessedLog) -> Index {
+fn last_confirmed(ours: &Ledger, replica: &AssessedLog, agreement: Agreement) -> Index {
     let theirs = &replica.ledger;
     let from = ours.first_unusable();
     let last_ids =
         |log| Ledger::certain_ranges(log, from).filter_map(|range| range.status.id(range.last));
-    let own_ids = last_ids(ours).chain(missing_last_id(ours));
+    let own_ids = last_ids(ours).chain(missing_last_id(ours)).filter(|id| id.term > 0);
     let last_by_leader: BTreeMap<_, _> = own_ids.map(|id| ((id.term, id.tag), id.index)).collect();
     last_ids(theirs)
         .filter_map(|id| Some(id.index.min(*last_by_leader.get(&(id.term, id.tag))?)))
+        .chain(agreement.last_equal.filter(|index| *index >= from))
         .fold(replica.commit(), Index::max)
+}
+
+/// Returns the unconfirmed part of each copied range that has one.
+fn unconfirmed_sources(merged: &MergedEntries) -> impl Iterator<Item = Source> {
+    let copies = merged.sources.iter().filter(|source| source.theirs);
+    copies
+        .filter(|source| source.last > merged.confirmed)
+        .map(|source| Source { first: source.first.max(merged.confirmed + 1), ..*source })
 }
 
 /// Returns the first unconfirmed index of each copied range that has one.
 fn unconfirmed_starts(merged: &MergedEntries) -> impl Iterator<Item = Index> {
-    let copies = merged.sources.iter().filter(|source| source.theirs);
-    copies
-        .filter(|source| source.last > merged.confirmed)
-        .map(|source| source.first.max(merged.confirmed + 1))
+    unconfirmed_sources(merged).map(|source| source.first)
 }
 
 /// Returns the first unconfirmed index among the copied entries and, if the local tail is lost, the
@@ -262,49 +317,71 @@ fn unproven(ours: &Ledger, merged: &MergedEntries) -> Option<Index> {
 /// Checks that the logs agree on the id of every entry that both know, and on payload checksums
 /// from shortly before the first unusable entry. For a corrupt local payload, the checksum in its
 /// batch header is compared.
-fn check_agreement(local: LogSource<'_>, replica: LogSource<'_>) -> Result<(), RepairError> {
+fn check_agreement(local: LogSource<'_>, replica: LogSource<'_>) -> Result<Agreement, RepairError> {
     let ours = &local.log.ledger;
     let theirs = &replica.log.ledger;
     let checked_from = ours.first_unusable().saturating_sub(COMPARED_BEFORE_DAMAGE);
-    let conflict = |index, [ours, theirs]: [String; 2]| {
-        Err(Refusal::ReplicaConflicts { index, ours, theirs }.into())
-    };
-    for range in &ours.ranges {
-        let mut at = range.first;
-        while at <= range.last {
-            let step_end =
-                if at < checked_from { checked_from - 1 } else { at.saturating_add(COMPARE_STEP) };
-            let last = theirs.same_status_until(at).min(ours.same_status_until(at)).min(step_end);
-            // A lost batch can have replaced a suspect entry only by one with another id. Term 0
-            // means that the application has no terms.
-            let same_id = ours.id(at).filter(|own| own.term > 0 && Some(*own) == theirs.id(at));
-            match ours.certain_id(at).or(same_id).zip(theirs.certain_id(at)) {
-                Some((own, other)) if own != other => {
-                    return Err(term_conflict(own, other).into());
-                }
-                Some(_) if at >= checked_from && theirs.is_usable(at) => {
-                    let own = match range.status {
-                        EntryStatus::BadPayload { crc, .. } => Vec::from_iter(crc),
-                        _ => checksums(local, at..=last)?,
-                    };
-                    let mut pairs =
-                        (at..=last).zip(own.into_iter().zip(checksums(replica, at..=last)?));
-                    if let Some((index, (own, other))) = pairs.find(|(_, (a, b))| a != b) {
-                        // A checksum would reveal a short payload of an encrypted log.
-                        let modes = [local, replica].map(|log| log.store.codec.mode());
-                        let described = match modes.contains(&Mode::Encrypted) {
-                            true => ["of another checksum", "of one checksum"].map(str::to_owned),
-                            false => [own, other].map(|crc| format!("of checksum {crc:08x}")),
-                        };
-                        return conflict(index, described);
-                    }
-                }
-                _ => {}
+    let mut agreement = Agreement::default();
+    let mut at = ours.state.first;
+    while at < ours.state.next {
+        let step_end =
+            if at < checked_from { checked_from - 1 } else { at.saturating_add(COMPARE_STEP) };
+        let last = theirs.same_status_until(at).min(ours.same_status_until(at)).min(step_end);
+        match ours.id(at).zip(theirs.certain_id(at)) {
+            Some((own, other)) if own == other && at >= checked_from && theirs.is_usable(at) => {
+                agreement.compare(local, replica, at..=last)?;
             }
-            at = last + 1;
+            Some((own, other)) if own != other && ours.certain_id(at).is_some() => {
+                return Err(term_conflict(own, other).into());
+            }
+            _ => {}
         }
+        at = last + 1;
     }
-    Ok(())
+    Ok(agreement)
+}
+
+impl Agreement {
+    /// Compares the checksums of `indexes`, which have one status and the same ids in both logs.
+    fn compare(
+        &mut self,
+        local: LogSource<'_>,
+        replica: LogSource<'_>,
+        indexes: RangeInclusive<Index>,
+    ) -> Result<(), RepairError> {
+        let ours = &local.log.ledger;
+        let first = *indexes.start();
+        let is_suspect = ours.certain_id(first).is_none();
+        // A lost batch can have replaced an entry with one of the same id only if it has no term.
+        let may_differ = is_suspect && ours.id(first).is_some_and(|id| id.term == 0);
+        let own = match ours.range_at(first).map(|range| range.status) {
+            Some(EntryStatus::BadPayload { crc, .. }) => Vec::from_iter(crc),
+            _ => checksums(local, indexes.clone())?,
+        };
+        let other = checksums(replica, indexes.clone())?;
+        let equal_count = own.iter().zip(&other).take_while(|(own, other)| own == other).count();
+        let end = first + equal_count as u64;
+        if let Some((&own, &other)) = own.get(equal_count).zip(other.get(equal_count))
+            && !may_differ
+        {
+            // A checksum would reveal a short payload of an encrypted log.
+            let modes = [local, replica].map(|log| log.store.codec.mode());
+            let [ours, theirs] = match modes.contains(&Mode::Encrypted) {
+                true => ["of another checksum", "of one checksum"].map(str::to_owned),
+                false => [own, other].map(|crc| format!("of checksum {crc:08x}")),
+            };
+            return Err(Refusal::ReplicaConflicts { index: end, ours, theirs }.into());
+        }
+        if end > first && !is_suspect {
+            self.last_equal = Some(end - 1);
+        } else if end > first && self.first_different.is_none() {
+            self.first_equal_suspect.get_or_insert(first);
+        }
+        if may_differ && indexes.contains(&end) {
+            self.first_different.get_or_insert(end);
+        }
+        Ok(())
+    }
 }
 
 /// Computes the payload checksums of the entries in the inclusive `range`.

@@ -5,8 +5,12 @@ mod dropped;
 mod fallback;
 mod joins;
 mod losses;
+mod many_groups;
 mod marked_groups;
+mod promises;
 mod replicas;
+mod space;
+mod termless;
 mod truncations;
 
 use std::sync::Arc;
@@ -81,9 +85,9 @@ fn a_vote_is_in_doubt_only_if_every_copy_of_it_is_lost() {
     for (target, then, wanted) in [
         (Target::Vote, nothing as fn(&mut Log), (false, None)),
         (Target::Marker, nothing, (false, None)),
-        (Target::Both, nothing, (true, never)),
+        (Target::Both, nothing, (true, never.clone())),
         // A later hard state repeats the vote, but not the `Class::Promise` slots.
-        (Target::Both, commit, (true, None)),
+        (Target::Both, commit, (true, never)),
         (Target::Both, marker, (false, None)),
     ] {
         assert_eq!(repaired(&corrupted(target, true, then)), wanted, "{target:?}");

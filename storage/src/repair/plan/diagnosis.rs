@@ -13,6 +13,7 @@ use crate::{
     batch::groups::{GroupNumber, corruption::GroupCorruption},
     entry::Index,
     fs::Dir,
+    hard_state::data_loss::DataLoss,
     inspect::{Code, Finding, Outcome, Severity, VerifyReport},
     layout::{Classified, SegmentId, classify},
     repair::{GroupOutcome, GroupPlan, Obstacle, salvage::LogSource},
@@ -132,7 +133,10 @@ impl DamagedGroups {
         };
         let window = (log.ledger.state.first, log.ledger.state.next);
         let obstacle = self.contains(log).then_some(Obstacle::NotRequested);
-        Some(GroupPlan { key: log.key?, fate, window, rebuilt: false, obstacle })
+        let lost_vote = log.hidden.any.then_some(DataLoss::Vote);
+        let data_loss = log.ledger.state.data_loss().max(lost_vote);
+        let key = log.key?;
+        Some(GroupPlan { key, fate, window, rebuilt: false, obstacle, trimmed: None, data_loss })
     }
 }
 

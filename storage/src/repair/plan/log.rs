@@ -17,7 +17,7 @@ use crate::{
     entry::{EntryId, Index},
     error::Result,
     hard_state::{data_loss::DataLoss, slots::REPAIRED_SLOT},
-    inspect::{Code, SnapshotReport, VerifyReport},
+    inspect::{SnapshotReport, VerifyReport},
     layout::SnapshotName,
     repair::{
         Loss, Refusal, RepairError, RepairOptions, Step, cursor,
@@ -38,6 +38,10 @@ pub(crate) struct LogPlan {
     /// The group's number in the new segment. A recovered group becomes group 0.
     pub(crate) new_number: GroupNumber,
     pub(crate) key: Option<u64>,
+    /// The number of the replica's group with the same key.
+    pub(crate) replica_number: Option<GroupNumber>,
+    /// See [`MergedEntries::confirmed_suspect`].
+    pub(crate) confirmed_suspect: Option<EntryId>,
     /// The state after the repair.
     pub(crate) state: LogState,
     /// The index of the first entry to write. Earlier entries stay in older segments.
@@ -74,13 +78,18 @@ impl LogPlan {
         Some((self.sources.first()?.first, self.sources.last()?.last))
     }
 
+    /// Returns one past the last index of the repaired log.
+    pub(crate) fn end(&self) -> Index {
+        self.sources.last().map_or(self.write_from, |source| source.last + 1)
+    }
+
     /// Returns whether entries are missing between the marked snapshot and the log.
     pub(super) fn has_snapshot_gap(&self) -> bool {
         self.state.mark.is_some_and(|mark| mark.id.index.saturating_add(1) < self.state.first)
     }
 
     /// Returns whether no state remains from which the log could be replayed.
-    fn lacks_base(&self) -> bool {
+    pub(super) fn lacks_base(&self) -> bool {
         let is_start_lost = self.trimmed.is_some() && self.state.mark.is_none();
         self.hopeless.is_some() || self.has_snapshot_gap() || is_start_lost
     }
@@ -118,6 +127,8 @@ pub(super) struct LogPlanner<'a> {
     pub(super) theirs: Option<LogSource<'a>>,
     pub(super) repair_options: RepairOptions<'a>,
     pub(super) report: &'a VerifyReport,
+    /// The newest segment was truncated externally.
+    pub(super) is_truncated: bool,
     /// See [`PlanMode::peer_slots`](super::PlanMode::peer_slots).
     pub(super) peer_slots: Option<&'a [(u64, Bytes)]>,
 }
@@ -132,7 +143,7 @@ impl LogPlanner<'_> {
             Err(conflict @ RepairError::Refused(Refusal::ReplicaConflicts { index, .. })) => {
                 self.plan_without_replaced(index)?.ok_or(conflict)?
             }
-            own => self.fall_back(own?, true)?,
+            own => self.fall_back(own?)?,
         };
         // A trim that the caller requests loses nothing that the application needs.
         let is_start_lost = plan.lacks_base() && self.repair_options.keep_from.is_none();
@@ -142,12 +153,12 @@ impl LogPlanner<'_> {
         Ok(plan)
     }
 
-    /// Plans another group, which keeps its first entries.
+    /// Plans another group. The caller must reject a plan that loses data.
     ///
     /// # Errors
     /// As [`Self::plan_selected`].
     pub(super) fn plan_unselected(&self) -> Result<LogPlan, RepairError> {
-        self.fall_back(self.plan()?, false)
+        self.fall_back(self.plan_with_trim()?)
     }
 
     fn plan(&self) -> Result<LogPlan, RepairError> {
@@ -159,6 +170,9 @@ impl LogPlanner<'_> {
                 let mut log = self.ours.log.clone();
                 log.ledger.add_gap();
                 self.plan_from(Cow::Owned(log))
+            }
+            Err(conflict @ RepairError::Refused(Refusal::ReplicaConflicts { index, .. })) => {
+                self.plan_before_divergence(index)?.ok_or(conflict)
             }
             result => result,
         }
@@ -190,10 +204,38 @@ impl LogPlanner<'_> {
         let Ledger { state, is_end_lost, .. } = &log.ledger;
         let committed_end = if *is_end_lost { 0 } else { state.first_uncommitted() };
         let end = state.next.max(staged_end.unwrap_or(committed_end));
+        let mut merged = self.with_log(&log).merge(end)?;
+        let confirmed_suspect = merged.confirmed_suspect;
+        if let Some(id) = confirmed_suspect {
+            log.to_mut().ledger.confirm_through(id);
+            merged = self.with_log(&log).merge(end)?;
+        }
         let planner = self.with_log(&log);
-        let plan = planner.plan_up_to(end)?;
+        let plan = LogPlan { confirmed_suspect, ..planner.plan_up_to(end, merged)? };
         planner.assert_invariants(&plan);
         Ok(plan)
+    }
+
+    /// Chooses the source of each entry from the first unusable one up to, but excluding, `end`.
+    fn merge(&self, end: Index) -> Result<MergedEntries, RepairError> {
+        let ledger = &self.ours.log.ledger;
+        let Some(theirs) = self.theirs else {
+            let end = ledger.first_unusable();
+            let is_peer_repair = self.peer_slots.is_some();
+            let unproven = (is_peer_repair && ledger.is_end_lost).then_some(end);
+            return Ok(MergedEntries { end, unproven, ..MergedEntries::default() });
+        };
+        let mut merged = merge(self.ours, theirs, end)?;
+        if self.peer_slots.is_some() {
+            // Each entry from a peer was already confirmed by an anchor, which is a later entry
+            // that both logs hold (see `peer_entries`). Only a lost end remains unproven.
+            merged.unproven = ledger.is_end_lost.then_some(merged.end);
+            merged.confirmed_suspect = None;
+        } else if let Some(index) = merged.maybe_stale {
+            merged.end = index;
+            merged.unproven = merged.unproven.map(|unproven| unproven.min(index));
+        }
+        Ok(merged)
     }
 
     /// Like [`Self::plan`]. If the log would end before its snapshot does, trims the entries that
@@ -275,10 +317,10 @@ impl LogPlanner<'_> {
         );
     }
 
-    /// Estimates the bytes that `plan` writes, beyond those of the replaced segments.
+    /// Estimates the bytes that `plan` adds to the new segment, beyond those of the replaced ones.
     pub(super) fn estimate_len(&self, plan: &LogPlan) -> Result<u64> {
         let store = self.ours.store;
-        let mut len = plan.fetched_snapshot().map_or(0, |(_, len)| len);
+        let mut len = 0;
         let overhead = ENTRY_OVERHEAD + store.codec.mode().entry_overhead();
         for source in &plan.sources {
             if store.newest().header.confines_damage() {
@@ -296,27 +338,17 @@ impl LogPlanner<'_> {
     }
 
     /// Plans a log that is known to have had entries up to, but excluding, the index `end`.
-    fn plan_up_to(&self, end: Index) -> Result<LogPlan, RepairError> {
+    fn plan_up_to(&self, end: Index, merged: MergedEntries) -> Result<LogPlan, RepairError> {
         let log = self.ours.log;
         let ledger = &self.ours.log.ledger;
         let first_unusable = ledger.first_unusable();
-        let mut merged = match self.theirs {
-            Some(theirs) => merge(self.ours, theirs, end)?,
-            None => MergedEntries { end: first_unusable, ..MergedEntries::default() },
-        };
-        if self.peer_slots.is_some() {
-            // Each entry from a peer was already confirmed by an anchor, which is a later entry
-            // that both logs hold (see `peer_entries`). Only a lost end remains unproven.
-            merged.unproven = ledger.is_end_lost.then_some(merged.end);
-        } else if let Some(index) = merged.maybe_stale {
-            merged.end = index;
-            merged.unproven = merged.unproven.map(|unproven| unproven.min(index));
-        }
         let next = self.next_index(&merged)?;
         let first = self.first_index(next)?;
         let number = log.number;
         let key = log.key;
-        let mut plan = LogPlan { number, new_number: number, key, ..LogPlan::default() };
+        let replica_number = self.theirs.map(|theirs| theirs.log.number);
+        let mut plan =
+            LogPlan { number, new_number: number, key, replica_number, ..LogPlan::default() };
         // A replica makes up for a lost end only if it has all the entries known to be committed,
         // has not trimmed the next one, and was copied to its end.
         let continues = self.theirs.is_some_and(|theirs| {
@@ -442,7 +474,9 @@ impl LogPlanner<'_> {
         for (key, value) in self.peer_slots.unwrap_or_default() {
             state.set_slot(*key, Slot::encode(codec, log_id, *key, Class::Promise, value)?);
         }
-        if ours.hidden.vote || self.report.findings.iter().any(|f| f.code == Code::W107) {
+        // A repair from peers announces nothing, and refuses a log whose vote may be lost.
+        let is_announced = plan.vows_doubtful && self.peer_slots.is_none();
+        if is_announced || ours.hidden.vote || self.is_truncated {
             state.mark_vote_in_doubt(codec, log_id)?;
         }
         // The ledger ignores the slots in the rows that follow a group's corruption.

@@ -164,7 +164,7 @@ fn unchanged_row(store: &Assessment, log: &AssessedLog) -> Result<StateRow<LogSt
     let mut state = log.initial.clone();
     // The slots that identify the application may have been written after `initial`.
     let mut latest = log.ledger.state.clone();
-    if log.hidden.vote {
+    if log.hidden.any {
         latest.mark_vote_in_doubt(&store.codec, store.log_id.of_group(log.number))?;
         if let Some(slot) = latest.slots.get(&RECOVERY_SLOT) {
             // `copy_groups` omits the writes that would replace this value.

@@ -14,3 +14,21 @@ fn deleting_the_staging_log_keeps_foreign_files() {
         assert_eq!(names, ["notes.txt"], "{dir:?}");
     }
 }
+
+#[test]
+fn a_repair_without_room_fails_with_a_shortage_and_can_be_repeated() {
+    let peer = open(&healthy(2)).reader();
+    let fs = healthy(1);
+    fs.remove_file(Dir::Root, &crate::layout::segment_name(2));
+    let staging = SimFs::new(3);
+    let mut damaged = damaged_log(&fs, &staging);
+    while let Some(want) = damaged.missing() {
+        damaged.stage(&fetch(&peer, want, COUNT)).unwrap();
+    }
+    fs.set_capacity(Some(1 << 20));
+    let failed = damaged.repair(&[]).map(drop);
+    assert!(matches!(&failed, Err(RepairError::Log(e)) if e.is_shortage()), "{failed:?}");
+    fs.set_capacity(None);
+    let (log, _) = damaged_log(&fs, &staging).repair(&[]).unwrap();
+    assert!((1..=COUNT).all(|index| log.at(index).unwrap() == entry(index)));
+}

@@ -8,6 +8,8 @@
 //! INVARIANT: the fallback keeps at least the entries that the plan without it keeps, apart from
 //! those that the new snapshot covers or contradicts.
 
+use std::borrow::Cow;
+
 use super::{LogPlan, LogPlanner};
 use crate::{
     assess::{
@@ -21,14 +23,17 @@ use crate::{
     batch::SnapshotMark,
     entry::{EntryId, Index},
     error::Result,
-    repair::{Refusal, RepairError, Step, replica::known_id, salvage::LogSource},
+    repair::{
+        Refusal, RepairError, Step,
+        replica::{is_in_replica, known_id},
+        salvage::LogSource,
+    },
     snapshot::Base,
 };
 
 impl LogPlanner<'_> {
-    /// Returns `own`, or a better plan that continues the replica's snapshot. Unless `may_trim` is
-    /// set, that plan keeps the first entries of the log.
-    pub(super) fn fall_back(&self, own: LogPlan, may_trim: bool) -> Result<LogPlan, RepairError> {
+    /// Returns `own`, or a better plan that continues the replica's snapshot.
+    pub(super) fn fall_back(&self, own: LogPlan) -> Result<LogPlan, RepairError> {
         let is_needed = own.lacks_base() || own.loss.is_some();
         let Some(theirs) = self.offline_replica().filter(|_| is_needed) else { return Ok(own) };
         let Some(base) = base_of(theirs)? else { return Ok(own) };
@@ -36,16 +41,22 @@ impl LogPlanner<'_> {
         let start = base.id().map_or(theirs.log.ledger.state.first, |id| id.index + 1);
         let mark = theirs.log.ledger.state.mark.filter(|_| base != Base::Empty);
         let plan = match mark {
+            Some(mark) if start > own.state.next => self.plan_replacing(mark, theirs),
+            _ if start > own.state.next || !own.lacks_base() => return Ok(own),
+            Some(mark) if self.may_contradict(mark.id) => self.plan_replacing(mark, theirs),
             // The log reaches the snapshot, which therefore only needs to be marked.
-            _ if start <= own.state.next && own.lacks_base() => {
-                self.plan_marking(mark, start.min(first))
-            }
-            Some(mark) if start > own.state.next && may_trim => self.plan_replacing(mark, theirs),
-            _ => return Ok(own),
+            _ => self.plan_marking(mark, start.min(first)),
         }?;
         let is_better = plan.state.next > own.state.next
             || plan.state.next == own.state.next && own.lacks_base();
         Ok(if is_better && !plan.lacks_base() { plan } else { own })
+    }
+
+    /// Returns whether the local entry at the end of the snapshot `id` may be that of a deposed
+    /// leader although it has the same id.
+    fn may_contradict(&self, id: EntryId) -> bool {
+        let log = self.ours.log;
+        id.term == 0 && id.index >= log.ledger.state.first && !log.has_committed(id.index)
     }
 
     /// Plans the log with `mark` in place of its own, and with the replica's entries from `first`
@@ -72,7 +83,7 @@ impl LogPlanner<'_> {
         Ok(plan)
     }
 
-    /// Plans the log after the replica's snapshot `mark`, which covers the first lost entry.
+    /// Plans the log after the replica's snapshot `mark`, without the entries that it covers.
     fn plan_replacing(
         &self,
         mark: SnapshotMark,
@@ -80,7 +91,7 @@ impl LogPlanner<'_> {
     ) -> Result<LogPlan, RepairError> {
         check_may_follow(self.ours.log, mark.id)?;
         let mut log = self.ours.log.clone();
-        if !is_shown_to_continue(&log, theirs.log, mark.id) {
+        if !is_shown_to_continue(self.ours, theirs, mark.id)? {
             log.ledger.mark_missing(mark.id.index + 1..Index::MAX);
         }
         let mut plan = self.plan_after_snapshot(log, mark)?;
@@ -101,7 +112,7 @@ impl LogPlanner<'_> {
         let is_replaced = ours.commit_seen > 0
             && !ours.has_committed(index)
             && theirs.log.has_committed(index)
-            && ids(index).is_some_and(|(own, other)| !have_same_leader(own, other))
+            && ids(index).is_some_and(|(own, other)| own != other)
             && index.checked_sub(1).and_then(ids).is_some_and(|(own, other)| own == other);
         if !is_replaced || index < ours.ledger.state.first {
             return Ok(None);
@@ -109,7 +120,7 @@ impl LogPlanner<'_> {
         let mut log = ours.clone();
         truncate(&mut log.ledger, index);
         let planner = self.with_log(&log);
-        let mut plan = planner.fall_back(planner.plan_with_trim()?, true)?;
+        let mut plan = planner.fall_back(planner.plan_with_trim()?)?;
         let Ledger { state: old, is_end_lost, .. } = &ours.ledger;
         let next = plan.state.next;
         if next < old.next {
@@ -117,6 +128,34 @@ impl LogPlanner<'_> {
             plan.state.maybe_lost = plan.state.maybe_lost.into_iter().chain([next]).min();
         }
         Ok(Some(plan))
+    }
+
+    /// Plans the log as if the replica ended before `index`, if the logs diverge there, after all
+    /// damage. The local entries from `index` on stay until a leader replaces them.
+    pub(super) fn plan_before_divergence(
+        &self,
+        index: Index,
+    ) -> Result<Option<LogPlan>, RepairError> {
+        let Some(theirs) = self.offline_replica() else { return Ok(None) };
+        let ours = self.ours.log;
+        let Ledger { state, is_end_lost, .. } = &ours.ledger;
+        let ids = |at| ours.ledger.certain_id(at).zip(theirs.log.ledger.certain_id(at));
+        let Some(shared) = index.checked_sub(1) else { return Ok(None) };
+        let is_after_damage = ours.ledger.first_unusable() < index
+            && ours.ledger.are_usable(shared, state.next.saturating_sub(1))
+            && !is_end_lost;
+        let is_uncommitted =
+            !ours.has_committed(index) && state.mark.is_none_or(|mark| mark.id.index < index);
+        let diverges = ids(shared).is_some_and(|(own, other)| have_same_leader(own, other))
+            && ids(index).is_some_and(|(own, other)| own != other);
+        if !(is_after_damage && is_uncommitted && diverges) {
+            return Ok(None);
+        }
+        let mut log = theirs.log.clone();
+        truncate(&mut log.ledger, index);
+        let planner = LogPlanner { theirs: Some(LogSource { log: &log, ..theirs }), ..*self };
+        let plan = planner.plan_from(Cow::Borrowed(ours))?;
+        Ok(Some(plan).filter(|plan| plan.loss.is_none() && !plan.lacks_base()))
     }
 
     /// Returns the replica of an offline repair. A node that repairs from its peers asks them for a
@@ -157,10 +196,13 @@ fn check_may_follow(ours: &AssessedLog, id: EntryId) -> Result<(), Refusal> {
 
 /// Returns whether the local entries after the committed snapshot `id`, if any, belong to its
 /// history.
-fn is_shown_to_continue(ours: &AssessedLog, theirs: &AssessedLog, id: EntryId) -> bool {
-    anchor(&ours.ledger, id.index).is_none_or(|next| {
-        ours.has_committed(next.index)
-            || have_same_leader(id, next)
-            || known_id(&theirs.ledger, next.index) == Some(next)
-    })
+fn is_shown_to_continue(ours: LogSource<'_>, theirs: LogSource<'_>, id: EntryId) -> Result<bool> {
+    let ledger = &ours.log.ledger;
+    let Some(next) = anchor(ledger, id.index) else { return Ok(true) };
+    if ours.log.has_committed(next.index) || have_same_leader(id, next) {
+        return Ok(true);
+    }
+    // The replica may have trimmed the snapshot's last entry, and then has no checksum for it.
+    let later = anchor(ledger, id.index.saturating_add(1)).filter(|_| next.term == 0);
+    is_in_replica(ours, theirs, later.unwrap_or(next))
 }

@@ -99,11 +99,12 @@ impl LogPlanner<'_> {
         let log = self.ours.log;
         let next = anchor(&log.ledger, id.index);
         let is_in_replica = |id: EntryId| {
-            self.theirs.is_some_and(|it| known_id(&it.log.ledger, id.index) == Some(id))
+            let other = self.theirs.and_then(|it| known_id(&it.log.ledger, id.index));
+            other.is_some_and(|other| have_same_leader(id, other))
         };
         let is_shown_locally = match next {
             Some(next) if log.has_committed(next.index) => true,
-            Some(next) if id.term > 0 && have_same_leader(id, next) => true,
+            Some(next) if have_same_leader(id, next) => true,
             Some(_) => log.has_committed(id.index),
             // No entry can contradict the file.
             None => true,
@@ -152,7 +153,11 @@ impl LogPlanner<'_> {
     /// The group's snapshot files, oldest first.
     fn snapshots(&self) -> impl Iterator<Item = &SnapshotReport> {
         let group = |file: &SnapshotReport| SnapshotName::parse(&file.name).map(|name| name.group);
-        self.report.snapshots.iter().filter(move |file| group(file) == Some(self.ours.log.number))
+        let number = Some(self.ours.log.number);
+        // The report is sorted by group.
+        let all = &self.report.snapshots;
+        let from = all.partition_point(|file| group(file) < number);
+        all[from..].iter().take_while(move |file| group(file) == number)
     }
 
     /// The intact snapshots, oldest first.

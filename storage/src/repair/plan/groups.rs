@@ -1,0 +1,90 @@
+//! Restores the damaged groups that a request does not select.
+//!
+//! Nobody accepts a loss for such a group, so it is rebuilt only if it keeps its vote and every
+//! entry that no snapshot covers. The time for one group does not depend on the number of groups.
+
+use std::collections::BTreeMap;
+
+use super::{LogPlan, Planner, log::LogPlanner};
+use crate::{
+    assess::Assessment,
+    fs::Fs,
+    repair::{
+        GroupOutcome, Obstacle, Plan, Refusal, RepairError, build::SEGMENT_MAX, salvage::LogSource,
+    },
+};
+
+impl Planner<'_> {
+    /// Plans each damaged added group that the replica `fs` can restore, and records for each other
+    /// damaged group why it cannot be restored. An *added* group is any group but the default log.
+    pub(super) fn restore_groups(
+        &self,
+        plan: &mut Plan,
+        fs: &dyn Fs,
+        replica: &Assessment,
+    ) -> Result<Vec<LogPlan>, RepairError> {
+        let store = self.selected.store;
+        let damaged = &self.diagnosis.groups;
+        let by_key: BTreeMap<_, _> = replica.logs.values().map(|log| (log.key, log)).collect();
+        let mut restored = Vec::new();
+        for log in store.logs.values().filter(|log| log.number != 0 && damaged.contains(log)) {
+            let theirs = by_key.get(&log.key).map(|&log| LogSource { fs, store: replica, log });
+            let planner = self.log_planner(log, theirs);
+            let mut result = plan_without_loss(&planner)?;
+            let len = result.as_ref().map_or(Ok(0), |rebuilt| planner.estimate_len(rebuilt))?;
+            if plan.bytes + store.newest().end + len > SEGMENT_MAX {
+                result = result.and(Err(Obstacle::SegmentFull));
+            } else {
+                plan.bytes += len;
+            }
+            plan.record_group(log.key, result.as_ref().map_err(|obstacle| *obstacle));
+            restored.extend(result);
+        }
+        Ok(restored)
+    }
+}
+
+/// Returns the plan for one group, or the reason why it must stay as it is.
+fn plan_without_loss(planner: &LogPlanner<'_>) -> Result<Result<LogPlan, Obstacle>, RepairError> {
+    let log = planner.ours.log;
+    let rebuilt = match planner.plan_unselected() {
+        Err(RepairError::Refused(Refusal::ReplicaConflicts { index, .. })) => {
+            return Ok(Err(Obstacle::ReplicaConflicts(index)));
+        }
+        other => other?,
+    };
+    let next = rebuilt.state.next;
+    Ok(if rebuilt.vows_doubtful {
+        Err(Obstacle::VoteMayBeLost)
+    } else if !log.has_state {
+        Err(Obstacle::StateLost)
+    } else if planner.theirs.is_none() {
+        Err(Obstacle::NotInReplica)
+    } else if rebuilt.lacks_base() {
+        Err(Obstacle::SnapshotLost)
+    } else if rebuilt.loss.is_some() || next < log.ledger.state.next || log.has_committed(next) {
+        Err(Obstacle::EntriesLost(next))
+    } else {
+        Ok(rebuilt)
+    })
+}
+
+impl Plan {
+    /// Records that an added group is rebuilt, or why it is not.
+    pub(super) fn record_group(&mut self, key: Option<u64>, result: Result<&LogPlan, Obstacle>) {
+        let at = self.groups.binary_search_by_key(&key, |group| Some(group.key));
+        let Some(group) = at.ok().map(|at| &mut self.groups[at]) else { return };
+        group.rebuilt = result.is_ok();
+        group.obstacle = result.err();
+        if let Ok(LogPlan { state, trimmed, .. }) = result {
+            group.fate = if state.maybe_lost.is_some() {
+                GroupOutcome::Doubtful
+            } else {
+                GroupOutcome::Kept
+            };
+            group.window = (state.first, state.next);
+            group.trimmed = *trimmed;
+            group.data_loss = state.data_loss();
+        }
+    }
+}
