@@ -2,7 +2,8 @@
 //! `docs/recovery.md`, judged by a model of the acknowledged writes.
 //!
 //! `HARDLOG_FAULT_HISTORIES` sets the number of histories, and `HARDLOG_FAULT_SEED` the first. Of
-//! each one's faults, every `HARDLOG_FAULT_STRIDE`th is tried.
+//! each one's faults, every `HARDLOG_FAULT_STRIDE`th is tried. Unreadable sectors have a search
+//! of their own, over every sector, size of folio and `OnDamage`, with `HARDLOG_SECTOR_STRIDE`.
 
 mod double_faults;
 mod faults;
@@ -10,9 +11,17 @@ mod history;
 mod procedures;
 mod regressions;
 
+use hardlog::OnDamage;
 use hardlog_effort::{budget, setting};
+use hardlog_tests::mode::Mode;
 
-use self::{faults::Fault, history::History, procedures::Trial};
+use self::{
+    faults::Fault,
+    history::{History, Key, Style},
+    procedures::Trial,
+};
+
+const GROUPS: [Key; 3] = [Some(1), Some(2), Some(3)];
 
 #[test]
 fn no_single_fault_of_a_single_log_is_mishandled() {
@@ -21,26 +30,77 @@ fn no_single_fault_of_a_single_log_is_mishandled() {
 
 #[test]
 fn no_single_fault_of_groups_is_mishandled() {
-    search(&[Some(1), Some(2), Some(3)]);
+    search(&GROUPS);
 }
 
-fn search(keys: &[history::Key]) {
+#[test]
+fn no_unreadable_sector_of_a_single_log_is_mishandled() {
+    search_sectors(&[None]);
+}
+
+#[test]
+fn no_unreadable_sector_of_groups_is_mishandled() {
+    search_sectors(&GROUPS);
+}
+
+fn search(keys: &[Key]) {
     let stride: usize = setting("HARDLOG_FAULT_STRIDE", budget(13, 3));
-    let mut wrong = Vec::new();
-    let mut repair_count = 0;
-    let first: u64 = setting("HARDLOG_FAULT_SEED", 0);
-    for seed in first..first + setting("HARDLOG_FAULT_HISTORIES", 2) {
+    let mut results = Results::default();
+    for seed in seeds(2) {
         let history = History::generate(seed, keys);
         for fault in Fault::all(&history.fs).iter().step_by(stride) {
-            let trial = Trial::new(&history, fault);
-            repair_count += usize::from(trial.needs_repair);
-            for (name, procedure) in procedures::ALL {
-                if let Err(why) = procedure(&trial) {
-                    wrong.push(format!("history {seed}, {fault:?}, {name}: {why}"));
-                }
+            results.add(seed, &Trial::new(&history, fault));
+        }
+    }
+    results.check();
+}
+
+fn search_sectors(keys: &[Key]) {
+    let stride: usize = setting("HARDLOG_SECTOR_STRIDE", budget(211, 29));
+    let mut results = Results::default();
+    for seed in seeds(3) {
+        // Only a larger segment has several folios of 64 KiB.
+        let segment_size = if seed % 3 == 0 { 256 << 10 } else { 64 << 10 };
+        let options = history::options(Mode::of_seed(seed), segment_size);
+        let history = History::generate_with(options, Style::of_seed(seed), seed, keys);
+        let faults = Fault::all_sectors(&history.fs);
+        let policies = [OnDamage::Refuse, OnDamage::Faulty];
+        let all = faults.iter().flat_map(|fault| policies.map(|policy| (fault, policy)));
+        for (fault, policy) in all.skip(usize::try_from(seed).unwrap() % stride).step_by(stride) {
+            results.add(seed, &Trial::with_policy(&history, fault, policy));
+        }
+    }
+    results.check();
+}
+
+fn seeds(default_count: u64) -> std::ops::Range<u64> {
+    let first: u64 = setting("HARDLOG_FAULT_SEED", 0);
+    first..first + setting("HARDLOG_FAULT_HISTORIES", default_count)
+}
+
+#[derive(Default)]
+struct Results {
+    trial_count: usize,
+    repair_count: usize,
+    wrong: Vec<String>,
+}
+
+impl Results {
+    fn add(&mut self, seed: u64, trial: &Trial<'_>) {
+        self.trial_count += 1;
+        self.repair_count += usize::from(trial.needs_repair);
+        for (name, procedure) in procedures::ALL {
+            if let Err(why) = procedure(trial) {
+                let Trial { fault, on_damage, .. } = trial;
+                self.wrong.push(format!("history {seed}, {fault:?}, {on_damage:?}, {name}: {why}"));
             }
         }
     }
-    assert!(wrong.is_empty(), "{} results are wrong:\n{}", wrong.len(), wrong.join("\n"));
-    assert!(repair_count > 0, "no fault needed a repair");
+
+    fn check(&self) {
+        let Self { trial_count, repair_count, wrong } = self;
+        println!("tried {trial_count} faults, of which {repair_count} needed a repair");
+        assert!(wrong.is_empty(), "{} results are wrong:\n{}", wrong.len(), wrong.join("\n"));
+        assert!(*repair_count > 0, "no fault needed a repair");
+    }
 }

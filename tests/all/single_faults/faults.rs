@@ -3,7 +3,9 @@
 use hardlog::fs::{Dir, sim::SimFs};
 
 pub(super) const PAGE: u64 = 4096;
-const SECTOR: u64 = 512;
+pub(super) const SECTOR: u64 = 512;
+/// Units in which Linux fails a read through the page cache.
+pub(super) const FOLIO_LENS: [u64; 3] = [PAGE, 64 << 10, 1 << 20];
 
 /// One fault in one file.
 #[derive(Clone, Debug)]
@@ -23,7 +25,21 @@ pub(super) enum Kind {
     /// The page's sectors have their previous contents.
     StalePage(u64),
     UnreadableSector(u64),
+    /// An unreadable sector, which makes reads through the page cache fail for a whole folio.
+    UnreadableFolio {
+        offset: u64,
+        folio_len: u64,
+        reads: Reads,
+    },
+    GarbledSector(u64),
     FlippedBit(u64),
+}
+
+/// How a system can read a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reads {
+    CachedOrDirect,
+    OnlyCached,
 }
 
 impl Fault {
@@ -58,9 +74,29 @@ impl Fault {
         all
     }
 
-    /// Returns whether the fault destroys all of the newest segment, and so every copy of a vote.
+    /// Lists an unreadable sector for each sector that holds data, for the two pages after the data
+    /// and for a sample of the others, with each size of folio.
+    pub(super) fn all_sectors(fs: &SimFs) -> Vec<Self> {
+        let mut all = Vec::new();
+        for dir in [Dir::Root, Dir::Snapshots] {
+            for name in fs.names(dir) {
+                let bytes = fs.read_file(dir, &name).unwrap();
+                let kinds = unreadable_sectors(&bytes).into_iter();
+                all.extend(kinds.map(|kind| Self { dir, name: name.clone(), kind }));
+            }
+        }
+        all
+    }
+
+    /// Returns whether the fault destroys several pages of the newest segment, and so perhaps every
+    /// copy of a vote.
     pub(super) fn may_destroy_votes(&self, fs: &SimFs) -> bool {
-        is_newest_segment(fs, &self.name) && matches!(self.kind, Kind::Deleted | Kind::Truncated(_))
+        let is_wide = match self.kind {
+            Kind::Deleted | Kind::Truncated(_) => true,
+            Kind::UnreadableFolio { folio_len, reads: Reads::OnlyCached, .. } => folio_len > PAGE,
+            _ => false,
+        };
+        is_wide && is_newest_segment(fs, &self.name)
     }
 
     /// Returns a copy of `intact` with this fault.
@@ -76,6 +112,16 @@ impl Fault {
             Kind::ZeroedPage(start) => fs.zero(dir, name, page(start)),
             Kind::GarbledPage(start) => fs.garble(dir, name, page(start), start),
             Kind::UnreadableSector(offset) => fs.make_unreadable(dir, name, offset / SECTOR),
+            Kind::UnreadableFolio { offset, folio_len, reads } => {
+                fs.make_unreadable(dir, name, offset / SECTOR);
+                fs.set_folio_len(folio_len);
+                if reads == Reads::OnlyCached {
+                    fs.disable_cache_bypass();
+                }
+            }
+            Kind::GarbledSector(start) => {
+                fs.garble(dir, name, start..len.min(start + SECTOR), start);
+            }
             Kind::FlippedBit(offset) => fs.flip_bit(dir, name, offset, 0),
             Kind::StalePage(start) => {
                 for (sector, old) in intact.replaced(dir, name) {
@@ -89,6 +135,28 @@ impl Fault {
         }
         fs
     }
+}
+
+fn unreadable_sectors(bytes: &[u8]) -> Vec<Kind> {
+    let data_end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last as u64 + 1);
+    let mut kinds = Vec::new();
+    for (number, sector) in (0..).zip(bytes.chunks(usize::try_from(SECTOR).unwrap())) {
+        let offset = number * SECTOR;
+        let has_data = sector.iter().any(|byte| *byte != 0);
+        let is_after_data = (data_end..data_end + 2 * PAGE).contains(&offset);
+        let fault = |folio_len, reads| Kind::UnreadableFolio { offset, folio_len, reads };
+        if has_data || is_after_data || number % 13 == 0 {
+            kinds.extend(FOLIO_LENS.map(|len| fault(len, Reads::CachedOrDirect)));
+        }
+        // Without direct reads, all sectors of a folio have the same effect. The additional size
+        // hits the end of a small segment, and spares its header.
+        for len in FOLIO_LENS.into_iter().chain([4 * PAGE]) {
+            if offset.is_multiple_of(len) && offset < data_end + len {
+                kinds.push(fault(len, Reads::OnlyCached));
+            }
+        }
+    }
+    kinds
 }
 
 fn is_newest_segment(fs: &SimFs, name: &str) -> bool {

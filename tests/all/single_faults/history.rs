@@ -25,6 +25,28 @@ pub(super) enum Style {
     /// Like the openraft adapter, it keeps them in slots, and tags tell the leaders of a term apart.
     /// Two terms of the model share one term of the log.
     Slots,
+    /// Like an application of raft-engine, it gives every entry term 0. Its vote and commit index
+    /// are in slots that the engine does not know.
+    Termless,
+}
+
+impl Style {
+    pub(super) const fn of_seed(seed: u64) -> Self {
+        match seed % 5 {
+            1 => Self::Slots,
+            2 => Self::Termless,
+            _ => Self::HardState,
+        }
+    }
+
+    /// Returns the slot in which this style keeps what the openraft adapter keeps in `slot`.
+    const fn slot(self, slot: u64) -> u64 {
+        match self {
+            Self::HardState | Self::Slots => slot,
+            Self::Termless if slot == OpenraftSlots::VOTE => SLOT + 1,
+            Self::Termless => SLOT + 2,
+        }
+    }
 }
 
 /// What one log has acknowledged.
@@ -54,6 +76,7 @@ impl Model {
         match self.style {
             Style::HardState => EntryId::new(index, term),
             Style::Slots => EntryId { index, term: term.div_ceil(2), tag: term },
+            Style::Termless => EntryId::new(index, 0),
         }
     }
 
@@ -61,12 +84,16 @@ impl Model {
     pub(super) fn is_vote_in(&self, log: &Log) -> bool {
         match self.style {
             Style::HardState => log.hard_state().same_promise(&self.hard_state),
-            Style::Slots => {
-                log.meta(OpenraftSlots::VOTE).as_deref()
+            Style::Slots | Style::Termless => {
+                log.meta(self.style.slot(OpenraftSlots::VOTE)).as_deref()
                     == Some(&self.hard_state.term.to_le_bytes())
             }
         }
     }
+}
+
+pub(super) fn options(mode: Mode, segment_size: u64) -> Options {
+    ModeOptions::new(mode, 1).apply(Options::new().segment_size(segment_size).background(false))
 }
 
 pub(super) fn snapshot_contents(index: u64) -> Vec<u8> {
@@ -114,7 +141,9 @@ impl Member {
         let mut batch = Batch::new();
         match self.model.style {
             Style::HardState => batch.save_hard_state(self.model.hard_state),
-            Style::Slots => batch.save_meta(slot, class, value),
+            style @ (Style::Slots | Style::Termless) => {
+                batch.save_meta(style.slot(slot), class, value)
+            }
         };
         self.write(&batch);
     }
@@ -192,9 +221,16 @@ impl History {
         keys: &[Key],
         script: impl FnOnce(&mut [Member]),
     ) -> Self {
+        Self::write_with(options(mode, 64 << 10), style, keys, script)
+    }
+
+    pub(super) fn write_with(
+        options: Options,
+        style: Style,
+        keys: &[Key],
+        script: impl FnOnce(&mut [Member]),
+    ) -> Self {
         let fs = SimFs::new(1);
-        let options = Options::new().segment_size(64 << 10).background(false);
-        let options = ModeOptions::new(mode, 1).apply(options);
         let groups = Groups::create_on(Arc::new(fs.clone()), options.clone()).unwrap();
         let mut members = Vec::new();
         for &key in keys {
@@ -248,13 +284,16 @@ impl History {
     }
 
     pub(super) fn generate(seed: u64, keys: &[Key]) -> Self {
-        let style = if seed % 3 == 1 { Style::Slots } else { Style::HardState };
-        Self::generate_as(style, seed, keys)
+        Self::generate_as(Style::of_seed(seed), seed, keys)
     }
 
     pub(super) fn generate_as(style: Style, seed: u64, keys: &[Key]) -> Self {
+        Self::generate_with(options(Mode::of_seed(seed), 64 << 10), style, seed, keys)
+    }
+
+    pub(super) fn generate_with(options: Options, style: Style, seed: u64, keys: &[Key]) -> Self {
         let mut rng = Rng::new(seed);
-        Self::write_as(style, Mode::of_seed(seed), keys, |members| {
+        Self::write_with(options, style, keys, |members| {
             for _ in 0..60 + rng.below(60) {
                 let member = &mut members[rng.below(members.len())];
                 match rng.below(50) {

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, error::Error, ops::ControlFlow, sync::Arc};
 
 use hardlog::{
-    Batch, DataLoss, Entry, Groups, Log, backup,
+    Batch, DataLoss, Entry, Groups, Log, OnDamage, Options, backup,
     fs::{Dir, Fs, sim::SimFs},
     inspect::{self, Condition, LiveEntries, LiveItem, Outcome, VerifyOptions},
     repair::{
@@ -12,7 +12,7 @@ use hardlog::{
 };
 
 use super::{
-    faults::Fault,
+    faults::{Fault, Kind, Reads},
     history::{History, Key, SLOT, Style},
 };
 
@@ -21,9 +21,10 @@ type Procedure = fn(&Trial<'_>) -> Checked;
 /// For each log, one past the last index that its snapshot and entries supply without a gap.
 pub(super) type Ends = BTreeMap<Key, u64>;
 
-pub(super) const ALL: [(&str, Procedure); 9] = [
+pub(super) const ALL: [(&str, Procedure); 10] = [
     ("status", status),
     ("start", start),
+    ("start beside a bad sector", start_beside_bad_sector),
     ("refill", refill),
     ("backup", back_up),
     ("repair alone", repair_alone),
@@ -44,14 +45,22 @@ macro_rules! ensure {
 /// A history with one fault.
 pub(super) struct Trial<'a> {
     history: &'a History,
-    fault: &'a Fault,
+    pub(super) fault: &'a Fault,
+    pub(super) on_damage: OnDamage,
+    options: Options,
     /// Verification rejects the directory.
     pub(super) needs_repair: bool,
 }
 
 impl<'a> Trial<'a> {
     pub(super) fn new(history: &'a History, fault: &'a Fault) -> Self {
-        Self { history, fault, needs_repair: !verifies(&fault.apply(&history.fs)) }
+        Self::with_policy(history, fault, OnDamage::Refuse)
+    }
+
+    pub(super) fn with_policy(history: &'a History, fault: &'a Fault, on_damage: OnDamage) -> Self {
+        let options = history.options.clone().on_damage(on_damage);
+        let needs_repair = !verifies(&fault.apply(&history.fs));
+        Self { history, fault, on_damage, options, needs_repair }
     }
 
     pub(super) fn damaged(&self) -> SimFs {
@@ -67,7 +76,7 @@ impl<'a> Trial<'a> {
     }
 
     fn open(&self, fs: &SimFs) -> hardlog::Result<Groups> {
-        Ok(Groups::open_on(Arc::new(fs.clone()), self.history.options.clone())?.0)
+        Ok(Groups::open_on(Arc::new(fs.clone()), self.options.clone())?.0)
     }
 
     /// Checks that `log` has no wrong data and reports its losses. Returns its value for [`Ends`].
@@ -146,7 +155,7 @@ impl<'a> Trial<'a> {
     /// Repairs the default log and then each damaged group, and accepts every loss.
     pub(super) fn repair(&self, fs: &SimFs, replica: Option<&dyn Fs>) -> Checked<Ends> {
         let disk = retry_reads(Arc::new(fs.clone()));
-        let options = &self.history.options;
+        let options = &self.options;
         let mut pending = vec![None];
         while let Some(key) = pending.pop() {
             let request = RepairOptions { replica, ..RepairOptions::default() }.for_group(key);
@@ -228,6 +237,29 @@ fn start(trial: &Trial<'_>) -> Checked {
     if !trial.needs_repair || verifies(&fs) { trial.ensure_complete(&ends) } else { Ok(()) }
 }
 
+/// An unreadable sector never passes for a torn write. If it can be told from the rest of its folio,
+/// it costs no more than other bytes in its place would.
+fn start_beside_bad_sector(trial: &Trial<'_>) -> Checked {
+    let Kind::UnreadableFolio { offset, reads, .. } = trial.fault.kind else { return Ok(()) };
+    if let Ok(groups) = trial.open(&trial.damaged()) {
+        for (&key, model) in &trial.history.models {
+            if let Ok(log) = key.map_or_else(|| groups.default_log(), |key| groups.get(key)) {
+                let next = log.next_log_index();
+                ensure!(next == model.next(), "{key:?} drops the entries from {next} on");
+            }
+        }
+    }
+    if reads == Reads::OnlyCached || trial.on_damage == OnDamage::Refuse {
+        return Ok(());
+    }
+    let garbled = Fault { kind: Kind::GarbledSector(offset), ..trial.fault.clone() };
+    let least = trial.served(&garbled.apply(&trial.history.fs))?;
+    let ends = trial.served(&trial.damaged())?;
+    let is_no_worse = least.iter().all(|(key, end)| ends.get(key) >= Some(end));
+    ensure!(is_no_worse, "the logs end at {ends:?}, but with a garbled sector at {least:?}");
+    Ok(())
+}
+
 /// Once its faulty entries are refilled, a log that was complete stays so across restarts.
 fn refill(trial: &Trial<'_>) -> Checked {
     let fs = trial.damaged();
@@ -296,7 +328,7 @@ fn repair_from_replica(trial: &Trial<'_>) -> Checked {
             // A vote in a slot does not show which leader's uncommitted entries are the newer ones.
             let least = match model.style {
                 Style::HardState => model.next(),
-                Style::Slots => model.hard_state.commit + 1,
+                Style::Slots | Style::Termless => model.hard_state.commit + 1,
             };
             let end = ends.get(key);
             ensure!(end >= Some(&least), "{key:?} ends at {end:?}, before {least}");
@@ -318,7 +350,7 @@ fn repair_from_other_snapshot(trial: &Trial<'_>) -> Checked {
 /// The peers have every entry, and offer no snapshot.
 fn repair_from_peers(trial: &Trial<'_>) -> Checked {
     let Some(model) = trial.history.models.get(&None) else { return Ok(()) };
-    let options = trial.history.options.clone();
+    let options = trial.options.clone();
     let examined = Log::examine_on(Arc::new(trial.damaged()), Arc::new(SimFs::new(3)), options);
     let mut log = match examined {
         Ok(Examined::Open(log, _)) => log,
@@ -344,7 +376,7 @@ fn repair_from_peers(trial: &Trial<'_>) -> Checked {
 }
 
 fn recover(trial: &Trial<'_>) -> Checked {
-    let options = &trial.history.options;
+    let options = &trial.options;
     let from = retry_reads(Arc::new(trial.damaged()));
     for &key in trial.history.models.keys().filter(|_| trial.needs_repair) {
         let to: Arc<dyn Fs> = Arc::new(SimFs::new(4));

@@ -14,7 +14,7 @@ use super::{
     inode::Inode,
     state::{Ino, State},
 };
-use crate::fs::{Dir, SECTOR};
+use crate::fs::{Dir, PAGE, SECTOR};
 
 impl SimFs {
     /// The names of the files in `dir`, sorted.
@@ -150,6 +150,17 @@ impl SimFs {
             assert!(sector * SECTOR < inode.live.len, "{name} ends before sector {sector}");
             inode.unreadable.insert(sector);
         });
+    }
+
+    /// Makes a read through the page cache fail if an unreadable sector is in one of its folios,
+    /// the aligned units of `len` bytes in which the kernel caches a file. Other reads then fail in
+    /// whole pages, unless they ask for single sectors.
+    ///
+    /// # Panics
+    /// If `len` is not a positive multiple of 4,096.
+    pub fn set_folio_len(&self, len: u64) {
+        assert!(len > 0 && len.is_multiple_of(PAGE), "a folio cannot have {len} bytes");
+        self.state().folio_len = Some(len);
     }
 
     /// Simulates a failed background writeback of the file's dirty pages. The next sync of the file

@@ -19,7 +19,7 @@ use super::{
     state::{Ino, Key, State},
     step_on,
 };
-use crate::fs::{Access, Dir, Errno, File, SECTOR, lock_unpoisoned};
+use crate::fs::{Access, Dir, Errno, File, PAGE, SECTOR, lock_unpoisoned};
 
 /// Maximum length of a simulated file, in bytes.
 const FILE_LEN_MAX: u64 = 1 << 32;
@@ -115,11 +115,17 @@ impl SimFile {
 
 impl File for SimFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        let bypasses_cache = self.bypasses_cache.load(Ordering::Relaxed);
+        let unit = match self.fs.state().folio_len {
+            None => SECTOR,
+            Some(_) if bypasses_cache => PAGE,
+            Some(len) => len,
+        };
         self.read_only_call(Call::Read, |inode| {
-            if inode.is_unreadable(offset, buf.len() as u64) {
+            if inode.is_unit_unreadable(offset, buf.len() as u64, unit) {
                 return Err(Errno::IO.into());
             }
-            if self.bypasses_cache.load(Ordering::Relaxed) {
+            if bypasses_cache {
                 return Ok(inode.read_uncached(buf, offset));
             }
             Ok(inode.live.read(buf, offset))

@@ -247,9 +247,14 @@ impl Inode {
 
     /// Whether any byte of the range lies in a sector that cannot be read.
     pub(super) fn is_unreadable(&self, offset: u64, len: u64) -> bool {
+        self.is_unit_unreadable(offset, len, SECTOR)
+    }
+
+    /// Like [`Self::is_unreadable`], for a read that fetches aligned units of `unit` bytes.
+    pub(super) fn is_unit_unreadable(&self, offset: u64, len: u64, unit: u64) -> bool {
         let end = offset.saturating_add(len).min(self.live.len);
-        offset < end
-            && self.unreadable.range(offset / SECTOR..end.div_ceil(SECTOR)).next().is_some()
+        let sectors = (offset - offset % unit) / SECTOR..end.next_multiple_of(unit) / SECTOR;
+        offset < end && self.unreadable.range(sectors).next().is_some()
     }
 
     /// Records the new versions of those sectors of `page` that are in `written`.

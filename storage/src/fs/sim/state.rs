@@ -95,6 +95,8 @@ pub(super) struct State {
     pub(super) weak_sync_allowed: bool,
     /// Whether all reads go through the page cache.
     pub(super) lacks_cache_bypass: bool,
+    /// The unit in which reads through the page cache fail, if it is larger than a sector.
+    pub(super) folio_len: Option<u64>,
     pub(super) is_locked: bool,
     /// How often the lock was acquired. The count identifies the holder in messages.
     pub(super) locks_taken: u64,
@@ -153,6 +155,8 @@ impl State {
             whole_block: self.whole_block,
             reported_block: self.reported_block,
             weak_sync: self.weak_sync,
+            lacks_cache_bypass: self.lacks_cache_bypass,
+            folio_len: self.folio_len,
             rng: self.rng.clone(),
             clock: self.clock,
             ..Self::default()
