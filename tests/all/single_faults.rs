@@ -10,6 +10,7 @@ mod faults;
 mod history;
 mod procedures;
 mod regressions;
+mod sectors;
 
 use hardlog::OnDamage;
 use hardlog_effort::{budget, setting};
@@ -56,7 +57,7 @@ fn search(keys: &[Key]) {
 }
 
 fn search_sectors(keys: &[Key]) {
-    let stride: usize = setting("HARDLOG_SECTOR_STRIDE", budget(211, 29));
+    let stride: usize = setting("HARDLOG_SECTOR_STRIDE", budget(211, 31));
     let mut results = Results::default();
     for seed in seeds(3) {
         // Only a larger segment has several folios of 64 KiB.

@@ -272,6 +272,14 @@ impl File for Intercepted<dyn File> {
         self.pass(CallKind::Read)?.read_direct(buf, offset)
     }
 
+    fn read_sectors(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.pass(CallKind::Read)?.read_sectors(buf, offset)
+    }
+
+    fn wait(&self, pause: Duration) {
+        self.inner.wait(pause);
+    }
+
     fn bypass_cache(&self) -> bool {
         self.inner.bypass_cache()
     }

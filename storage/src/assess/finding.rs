@@ -204,6 +204,7 @@ impl Finding {
         let unproven = "no later record shows that it was durable";
         let detail = match ending.later_header_count {
             _ if is_live => "the running process may be in the middle of a write".to_owned(),
+            _ if ending.evidence.unreadable().is_some() => ending.evidence.to_string(),
             0 if header.recycled => {
                 "the segment is recycled and stale data follows its last batch; no record shows \
                  whether durable batches were lost"

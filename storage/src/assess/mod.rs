@@ -37,6 +37,7 @@ pub(crate) mod site;
 pub(crate) mod stale_copy;
 pub(crate) mod stored_entry;
 pub(crate) mod troubles;
+pub(crate) mod unreadable;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -10,7 +10,7 @@ use super::CopiedFile;
 use crate::{
     batch::{PAGE, is_zero, marker_offset},
     error::{Error, Result},
-    fs::{Access, Dir, File, Fs, read_full, reread::Retries, write_full},
+    fs::{Access, Dir, File, Fs, read_full, write_full},
     layout::unfinished_name,
 };
 
@@ -69,23 +69,7 @@ pub(crate) fn copy(
     to: FileLocation<'_>,
     end: Option<u64>,
 ) -> Result<CopiedFile> {
-    copy_with_retries(from, to, end, None)
-}
-
-/// Like [`copy`]. With `retries`, a sector that stays unreadable is copied as garbage.
-pub(super) fn copy_with_retries(
-    from: FileLocation<'_>,
-    to: FileLocation<'_>,
-    end: Option<u64>,
-    retries: Option<&Retries>,
-) -> Result<CopiedFile> {
     let (file, len) = open(from)?;
-    let read_chunk = |buf: &mut [u8], offset| match retries {
-        Some(retries) => retries
-            .read_full(from.fs, (&*file, from.name), buf, offset)
-            .map_err(|e| Error::io("read", path(from), e)),
-        None => read(from, &*file, buf, offset),
-    };
     let mut crc = crc32fast::Hasher::new();
     let mut offset = 0;
     let mut chunk = buffer_for(len);
@@ -103,7 +87,7 @@ pub(super) fn copy_with_retries(
         loop {
             let left = end.map_or(u64::MAX, |end| end.saturating_sub(at));
             let want = usize::try_from(left).unwrap_or(usize::MAX).min(chunk.len());
-            let got = read_chunk(&mut chunk[..want], at)?;
+            let got = read(from, &*file, &mut chunk[..want], at)?;
             at = put(&chunk[..got], got < want || at + got as u64 >= len)?;
             if got < want || want == 0 {
                 break;

@@ -12,8 +12,8 @@
 //! Files are copied and verified as they are stored, so an encrypted log needs no key.
 //!
 //! The copy and any linked files are checked on the device. The source is read through the page
-//! cache, which may still hold the contents of a sector that has gone bad. A sector of a sealed
-//! segment that stays unreadable is copied as garbage, which the verification then judges.
+//! cache, which may still hold the contents of a sector that has gone bad. A sector that
+//! stays unreadable is copied as garbage, which the verification then judges.
 //!
 //! INVARIANT: the source is never modified, and no existing file in the target is overwritten.
 //! INVARIANT: a file gets its final name in the target only after its contents are durable.
@@ -37,7 +37,7 @@ use self::{
 use crate::{
     directory::{Inventory, list_files},
     error::{Error, Result},
-    fs::{Dir, Fs, reread::Retries},
+    fs::{Dir, Fs, reread::Reread},
     inspect::{Code, Outcome, VerifyOptions, VerifyReport, verify},
     layout::{index_name, segment_name},
 };
@@ -140,8 +140,9 @@ pub fn backup_since(
     let mut failure = String::new();
     for _ in 0..ATTEMPTS_MAX {
         let pin = pin(from);
+        let disk = Reread::new(from);
+        let from: &dyn Fs = &disk;
         let mut report = verify(from, VerifyOptions::new().quick(true), &mut |_| {})?;
-        let retries = Retries::new();
         let mut transfer = BackupAttempt {
             from,
             to,
@@ -150,7 +151,6 @@ pub fn backup_since(
             files: Vec::new(),
             linked_count: 0,
             durable_newest: None,
-            retries: &retries,
         };
         let copied = transfer.run(&report);
         let BackupAttempt { files, linked_count: shared, .. } = transfer;
@@ -159,6 +159,7 @@ pub fn backup_since(
             Err(error) if error.is_not_found() => explain_deletion(&error, pin_error),
             Err(error) => return Err(error),
             Ok(()) => {
+                let has_garbage = !disk.lost_ranges().is_empty();
                 let copy = verify(to, VerifyOptions::new(), &mut |_| {})?;
                 if !is_usable(&copy) {
                     let _pin = self::pin(from);
@@ -172,7 +173,7 @@ pub fn backup_since(
                     report.cached |= copy.cached;
                     // Only the copy can show whether the source's bad sectors matter.
                     let is_unreadable = report.outcome() == Outcome::Unreadable;
-                    if retries.has_lost_sectors() || is_unreadable && is_usable(&copy) {
+                    if has_garbage || is_unreadable && is_usable(&copy) {
                         report = as_source(copy, &report);
                     }
                     return Ok(Backup { files, shared, report });
@@ -211,7 +212,7 @@ pub fn restore(
     let mut files = Vec::new();
     copy_in_order(to, files_in_copy_order(&list_files(from)?), |phase| -> Result<()> {
         for file in phase {
-            let copied = copy_checked(file.at(from), file.at(to), None, None)?;
+            let copied = copy_checked(file.at(from), file.at(to), None)?;
             progress(&copied);
             files.push(copied);
         }

@@ -10,17 +10,18 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::ErrorKind,
+    ops::Range,
 };
 
 use super::{
     BaseBackup, CopiedFile,
-    copy::{FileLocation, checksum, copy_with_retries, open, path, read},
+    copy::{FileLocation, checksum, copy, open, path, read},
     sync_all_names, sync_newest_name,
 };
 use crate::{
     directory::Inventory,
-    error::{Error, Result},
-    fs::{Dir, File, Fs, reread::Retries},
+    error::{Error, Evidence, Result},
+    fs::{Dir, File, Fs},
     inspect::{Code, Condition, Role, SegmentReport, VerifyOptions, VerifyReport, verify},
     layout::{Classified, SegmentId, SnapshotName, classify, index_name, segment_name},
     segment::header::{BATCHES_OFFSET, SegmentHeader},
@@ -38,8 +39,6 @@ pub(super) struct BackupAttempt<'a> {
     pub(super) linked_count: usize,
     /// The newest segment, once its name is durable in the target.
     pub(super) durable_newest: Option<SegmentId>,
-    /// For the bad sectors of sealed segments, which may hold only entries that were refilled.
-    pub(super) retries: &'a Retries,
 }
 
 impl BackupAttempt<'_> {
@@ -132,6 +131,7 @@ impl BackupAttempt<'_> {
         let at = FileLocation::new(self.from, Dir::Root, name.as_str());
         let (file, _) = open(at)?;
         let headers = read_prefix(&*file, at)?;
+        let assessed = file.lost_ranges();
         let is_recycled = SegmentHeader::decode(&headers).is_ok_and(|header| header.recycled);
         let is_torn = || source.findings.iter().any(|finding| finding.code == Code::W101);
         let omit_tail = match segment.role {
@@ -139,14 +139,18 @@ impl BackupAttempt<'_> {
             Role::Active if is_damaged_from(segment.id, source) => false,
             // The tail may hold half of a write in progress.
             Role::Active if source.lock.is_held() => true,
-            // The tail of a recycled segment holds trimmed payloads. A torn tail is kept, because
-            // the copy would otherwise appear to end cleanly.
-            Role::Active => is_recycled && !is_torn(),
+            // The tail of a recycled segment holds trimmed payloads, and garbage for a bad sector
+            // would look like a torn write. A torn tail is kept, because the copy would otherwise
+            // appear to end cleanly.
+            Role::Active => (is_recycled || !assessed.is_empty()) && !is_torn(),
             // A scan that meets damage can end before the data does.
             Role::Sealed => is_recycled && source.findings.iter().all(|f| f.file != segment.file),
             Role::Leftover | Role::Unreadable => false,
         };
         self.file(Dir::Root, &name, omit_tail.then_some(segment.end))?;
+        if segment.role == Role::Active {
+            check_garbage(at, &file.lost_ranges(), &assessed, source)?;
+        }
         // Detect whether the writer recycled the file during the copy. Recycling overwrites the
         // headers before any other byte, so comparing them is enough.
         if read_prefix(&*file, at)? != headers {
@@ -168,12 +172,31 @@ impl BackupAttempt<'_> {
         let linked = self.linkable.and_then(|earlier| earlier.link(from));
         self.linked_count += usize::from(linked.is_some());
         let to = FileLocation { fs: self.to, ..from };
-        let is_sealed = matches!(classify(dir, name), Classified::Segment(id) if Some(id) < self.durable_newest);
-        let retries = is_sealed.then_some(self.retries);
-        let file = linked.map_or_else(|| copy_checked(from, to, end, retries), Ok)?;
+        let file = linked.map_or_else(|| copy_checked(from, to, end), Ok)?;
         (self.progress)(&file);
         self.files.push(file);
         Ok(())
+    }
+}
+
+/// Fails if the garbage for the `lost` ranges of the newest segment could make synced data in its
+/// copy pass for a torn write. `source` takes the `assessed` ones into account.
+fn check_garbage(
+    at: FileLocation<'_>,
+    lost: &[Range<u64>],
+    assessed: &[Range<u64>],
+    source: &VerifyReport,
+) -> Result<()> {
+    let is_new = |range: &&Range<u64>| !assessed.contains(range);
+    let new = lost.iter().find(is_new).map(|range| Evidence::Unreadable(range.start));
+    let damage = source.findings.iter().filter(|finding| finding.code != Code::W101);
+    let mut evidence = damage.filter_map(|finding| finding.evidence).chain(new);
+    match evidence.find(|it| it.unreadable().is_some()) {
+        Some(why) => {
+            let why = std::io::Error::other(format!("{why}; repair the log first"));
+            Err(Error::io("copy", path(at), why))
+        }
+        None => Ok(()),
     }
 }
 
@@ -195,9 +218,8 @@ pub(super) fn copy_checked(
     from: FileLocation<'_>,
     to: FileLocation<'_>,
     end: Option<u64>,
-    retries: Option<&Retries>,
 ) -> Result<CopiedFile> {
-    let copied = copy_with_retries(from, to, end, retries)?;
+    let copied = copy(from, to, end)?;
     if checksum(to)? != copied {
         let why = "the file differs from what was just written to it; check the target disk";
         return Err(Error::io("read back", path(to), std::io::Error::other(why)));

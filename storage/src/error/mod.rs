@@ -234,6 +234,19 @@ pub enum Evidence {
     /// The checksum of the stored bytes is valid, so they were written completely.
     #[error("the checksum of the stored bytes is valid")]
     ValidChecksum,
+    /// The sector at this offset cannot be read, which no torn write causes.
+    #[error("the sector at offset {0:#x} cannot be read, and may have held synced data")]
+    Unreadable(u64),
+}
+
+impl Evidence {
+    /// Returns the offset of the unreadable sector, if that is the evidence.
+    pub(crate) const fn unreadable(self) -> Option<u64> {
+        match self {
+            Self::Unreadable(offset) => Some(offset),
+            _ => None,
+        }
+    }
 }
 
 impl std::fmt::Display for Damage {

@@ -1,15 +1,17 @@
 //! An [`Fs`] wrapper that retries unreadable sectors and then treats them as corrupt.
 //!
-//! Recovery, repair and backups retry only after a plain read has failed, so a healthy log costs
-//! nothing extra.
+//! An open, a verification, a backup and a repair all see a bad sector through this wrapper, so they
+//! assess the same bytes. `sectors` narrows a failed read to those that are bad. An open uses the
+//! wrapper only after a plain read has failed, so a healthy log costs nothing extra.
 //!
-//! INVARIANT: a lost sector reads as garbage. It looks like neither zeros nor a valid batch.
+//! INVARIANT: a lost sector reads as garbage. It looks like neither zeros nor a valid batch, and
+//! [`File::lost_ranges`] tells it from a torn write.
 
 use std::{
     any::Any,
     collections::{BTreeMap, BTreeSet},
-    io,
-    ops::Range,
+    fmt, io,
+    ops::{Deref, Range},
     path::Path,
     sync::{
         Arc, Mutex,
@@ -21,8 +23,10 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    Access, Dir, DirEntry, File, Fs, LockState, PAGE, SECTOR, disk::is_unreadable, lock_unpoisoned,
-    read_full,
+    Access, Dir, DirEntry, File, Fs, LockState, SECTOR,
+    disk::is_unreadable,
+    lock_unpoisoned, read_full,
+    sectors::{FailedRead, failure_of, part_of, ranges_between, read_around},
 };
 
 /// Number of failed reads after which a sector is considered lost.
@@ -43,84 +47,63 @@ struct Unreadable {
     source: io::Error,
 }
 
-/// Wraps a file system to retry unreadable sectors. See the module documentation.
+/// Wraps a file system to retry unreadable sectors. See the module documentation. `P` is a reference
+/// or a pointer to the wrapped file system.
 #[derive(Clone, Debug)]
-pub(crate) struct Reread(Arc<RereadShared>);
-
-#[derive(Debug)]
-struct RereadShared {
-    fs: Arc<dyn Fs>,
-    retries: Retries,
-    lost: Mutex<BTreeMap<(Dir, String), Arc<LostSectors>>>,
+pub(crate) struct Reread<P> {
+    fs: P,
+    retries: Arc<Retries>,
 }
 
 /// The retries of one operation, over all of its files.
 #[derive(Debug)]
-pub(crate) struct Retries {
+struct Retries {
     pauses_left: AtomicU32,
     /// The file name and the error of the first lost sector.
     first_error: Mutex<Option<(String, io::Error)>>,
+    lost: Mutex<BTreeMap<(Dir, String), Arc<LostSectors>>>,
 }
 
 /// The numbers of the lost sectors of one file.
 #[derive(Debug, Default)]
 struct LostSectors(Mutex<BTreeSet<u64>>);
 
-impl Reread {
-    pub(crate) fn new(fs: Arc<dyn Fs>) -> Self {
-        Self(Arc::new(RereadShared { fs, retries: Retries::new(), lost: Mutex::default() }))
+impl<P> Reread<P> {
+    pub(crate) fn new(fs: P) -> Self {
+        let pauses_left = AtomicU32::new(PAUSES_MAX);
+        let retries =
+            Retries { pauses_left, first_error: Mutex::default(), lost: Mutex::default() };
+        Self { fs, retries: Arc::new(retries) }
     }
 
     /// Takes the file name and the error of the first lost sector. The error includes the offset.
     pub(crate) fn take_first_error(&self) -> Option<(String, io::Error)> {
-        lock_unpoisoned(&self.0.retries.first_error).take()
+        lock_unpoisoned(&self.retries.first_error).take()
+    }
+
+    /// Returns the directory, the file name and the byte range of each run of lost sectors.
+    pub(crate) fn lost_ranges(&self) -> Vec<(Dir, String, Range<u64>)> {
+        let mut all = Vec::new();
+        for ((dir, name), lost) in &*lock_unpoisoned(&self.retries.lost) {
+            let ranges = lost.ranges_in(&(0..u64::MAX));
+            all.extend(ranges.into_iter().map(|range| (*dir, name.clone(), range)));
+        }
+        all
     }
 
     /// Stops retrying, so new failures are returned as errors. Sectors that are already lost stay
     /// lost.
     pub(crate) fn stop_retrying(&self) {
-        self.0.retries.pauses_left.store(0, Relaxed);
+        self.retries.pauses_left.store(0, Relaxed);
     }
 }
 
 impl Retries {
-    pub(crate) fn new() -> Self {
-        Self { pauses_left: AtomicU32::new(PAUSES_MAX), first_error: Mutex::default() }
+    /// Counts a pause before a retry. Returns false if the limit has been reached.
+    fn take_pause(&self) -> bool {
+        self.pauses_left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
     }
 
-    pub(crate) fn has_lost_sectors(&self) -> bool {
-        lock_unpoisoned(&self.first_error).is_some()
-    }
-
-    /// Reads like [`Reread`], for a caller that only borrows `fs` and reads each range once.
-    /// `name` is the name of `file`.
-    pub(crate) fn read_full(
-        &self,
-        fs: &dyn Fs,
-        (file, name): (&dyn File, &str),
-        buf: &mut [u8],
-        offset: u64,
-    ) -> io::Result<usize> {
-        match read_full(file, buf, offset) {
-            Err(e) if is_unreadable(&e) => {}
-            read => return read,
-        }
-        let lost = &LostSectors::default();
-        SectorReader { fs, file, name, lost, retries: self }.read(buf, offset)
-    }
-
-    /// Pauses before a retry. Returns false, without pausing, if the limit has been reached.
-    fn wait(&self, fs: &dyn Fs) -> bool {
-        let left =
-            self.pauses_left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
-        if left {
-            fs.wait(RETRY_PAUSE);
-        }
-        left
-    }
-}
-
-impl RereadShared {
     fn lost(&self, dir: Dir, name: &str) -> Arc<LostSectors> {
         Arc::clone(lock_unpoisoned(&self.lost).entry((dir, name.to_owned())).or_default())
     }
@@ -136,9 +119,19 @@ impl LostSectors {
         lock_unpoisoned(&self.0).extend(range.start / SECTOR..range.end.div_ceil(SECTOR));
     }
 
-    fn touches(&self, range: &Range<u64>) -> bool {
+    /// Returns the lost parts of `range`, in order.
+    fn ranges_in(&self, range: &Range<u64>) -> Vec<Range<u64>> {
+        let mut ranges: Vec<Range<u64>> = Vec::new();
         let sectors = range.start / SECTOR..range.end.div_ceil(SECTOR);
-        !sectors.is_empty() && lock_unpoisoned(&self.0).range(sectors).next().is_some()
+        for sector in lock_unpoisoned(&self.0).range(sectors) {
+            let start = range.start.max(sector * SECTOR);
+            let end = range.end.min((sector + 1) * SECTOR);
+            match ranges.last_mut() {
+                Some(last) if last.end == start => last.end = end,
+                _ => ranges.push(start..end),
+            }
+        }
+        ranges
     }
 
     fn is_empty(&self) -> bool {
@@ -152,123 +145,65 @@ struct RereadFile {
     file: Arc<dyn File>,
     name: String,
     lost: Arc<LostSectors>,
-    shared: Arc<RereadShared>,
+    retries: Arc<Retries>,
 }
 
-/// An unreadable range and its error.
-struct FailedRead {
-    range: Range<u64>,
-    source: io::Error,
-}
-
-/// A buffer and the file offset of its first byte.
-struct ReadBuffer<'a> {
-    buf: &'a mut [u8],
-    offset: u64,
-}
-
-impl ReadBuffer<'_> {
-    fn part(&mut self, range: &Range<u64>) -> &mut [u8] {
-        let at = |offset: u64| usize::try_from(offset - self.offset).unwrap_or(usize::MAX);
-        let from = at(range.start);
-        let to = at(range.end);
-        &mut self.buf[from..to]
-    }
-}
-
-/// Reads a range in which some sectors are unreadable.
-struct SectorReader<'a> {
-    fs: &'a dyn Fs,
-    file: &'a dyn File,
-    name: &'a str,
-    lost: &'a LostSectors,
-    retries: &'a Retries,
-}
-
-impl SectorReader<'_> {
+impl RereadFile {
     /// Fills `buf` up to the end of the file, with garbage for the lost sectors.
-    fn read(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+    fn read_with_garbage(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         let range = offset..offset.saturating_add(buf.len() as u64).min(self.file.len()?);
         if range.is_empty() {
             return Ok(0);
         }
-        let mut to = ReadBuffer { buf, offset };
         let mut failed = Vec::new();
-        for page in split_aligned(&range, PAGE) {
-            failed.extend(self.page(&mut to, page)?);
+        for part in ranges_between(range.clone(), &self.lost.ranges_in(&range)) {
+            failed.extend(read_around(&*self.file, part_of(buf, offset, &part), part.start)?);
         }
-        let mut attempts = 1;
-        while !failed.is_empty() && attempts < FAILURES_MAX && self.retries.wait(self.fs) {
-            attempts += 1;
-            let again = failed.into_iter().map(|read| self.try_read(&mut to, read.range));
-            failed = again.filter_map(Result::transpose).collect::<io::Result<_>>()?;
+        for _ in 1..FAILURES_MAX {
+            failed = self.retry(failed, buf, offset)?;
         }
-        if attempts == FAILURES_MAX {
-            self.mark_lost(&mut to, failed);
-        } else if let Some(error) = first_error(failed) {
-            return Err(error);
+        self.mark_lost(failed);
+        for lost in self.lost.ranges_in(&range) {
+            part_of(buf, offset, &lost).fill(LOST);
         }
-        Ok(usize::try_from(range.end - range.start).unwrap_or(usize::MAX))
+        Ok(part_of(buf, offset, &range).len())
     }
 
-    /// Reads `range`. Returns `Some` if it is unreadable.
-    fn try_read(
+    /// Reads the `failed` ranges into `buf` after a pause, and returns those that fail again.
+    fn retry(
         &self,
-        to: &mut ReadBuffer<'_>,
-        range: Range<u64>,
-    ) -> io::Result<Option<FailedRead>> {
-        match read_full(self.file, to.part(&range), range.start) {
-            Err(source) if is_unreadable(&source) => Ok(Some(FailedRead { range, source })),
-            read => read.map(|_| None),
+        mut failed: Vec<FailedRead>,
+        buf: &mut [u8],
+        offset: u64,
+    ) -> io::Result<Vec<FailedRead>> {
+        if failed.is_empty() {
+            return Ok(failed);
         }
+        if !self.retries.take_pause() {
+            return Err(failed.swap_remove(0).source);
+        }
+        self.file.wait(RETRY_PAUSE);
+        let mut again = Vec::new();
+        for FailedRead { range, .. } in failed {
+            // This tries the page cache too, which may hold the last good copy.
+            let read = read_full(&*self.file, part_of(buf, offset, &range), range.start);
+            again.extend(failure_of(read, range)?);
+        }
+        Ok(again)
     }
 
-    /// Reads the readable sectors of a page and returns the ranges that failed.
-    fn page(&self, to: &mut ReadBuffer<'_>, page: Range<u64>) -> io::Result<Vec<FailedRead>> {
-        let is_known = self.lost.touches(&page);
-        if !is_known && self.try_read(to, page.clone())?.is_none() {
-            return Ok(Vec::new());
-        }
-        let mut failed = Vec::new();
-        for (at, sector) in split_aligned(&page, SECTOR).enumerate() {
-            if self.lost.touches(&sector) {
-                to.part(&sector).fill(LOST);
-                continue;
-            }
-            failed.extend(self.try_read(to, sector)?);
-            // A failed read can take seconds. If the first two sectors fail, assume that the kernel
-            // reads whole pages and skip the rest.
-            if at == 1 && failed.len() == 2 && !is_known {
-                return Ok(vec![FailedRead { range: page, ..failed.remove(1) }]);
-            }
-        }
-        Ok(failed)
-    }
-
-    fn mark_lost(&self, to: &mut ReadBuffer<'_>, failed: Vec<FailedRead>) {
+    fn mark_lost(&self, failed: Vec<FailedRead>) {
         let bytes: u64 = failed.iter().map(|read| read.range.end - read.range.start).sum();
         for FailedRead { range, .. } in &failed {
-            to.part(range).fill(LOST);
             self.lost.insert(range);
         }
-        let Some(error) = first_error(failed) else { return };
-        let name = self.name;
+        let Some(FailedRead { range, source }) = failed.into_iter().next() else { return };
+        let offset = range.start - range.start % SECTOR;
+        let error = io::Error::new(source.kind(), Unreadable { offset, source });
+        let name = &self.name;
         tracing::error!(name, bytes, %error, "read failed three times; treating data as corrupt");
-        lock_unpoisoned(&self.retries.first_error).get_or_insert_with(|| (name.to_owned(), error));
+        lock_unpoisoned(&self.retries.first_error).get_or_insert_with(|| (name.clone(), error));
     }
-}
-
-/// Returns the error of the first failed range, with its offset.
-fn first_error(failed: Vec<FailedRead>) -> Option<io::Error> {
-    let FailedRead { range, source } = failed.into_iter().next()?;
-    Some(io::Error::new(source.kind(), Unreadable { offset: range.start, source }))
-}
-
-/// Splits `range` at the multiples of `size`.
-fn split_aligned(range: &Range<u64>, size: u64) -> impl Iterator<Item = Range<u64>> + use<> {
-    let Range { start, end } = *range;
-    let numbers = start / size..end.div_ceil(size);
-    numbers.map(move |number| start.max(number * size)..end.min((number + 1) * size))
 }
 
 impl File for RereadFile {
@@ -278,15 +213,37 @@ impl File for RereadFile {
 
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         let range = offset..offset.saturating_add(buf.len() as u64);
-        if !self.lost.touches(&range) {
-            match self.file.read_at(buf, offset) {
-                Err(e) if is_unreadable(&e) => {}
+        if self.lost.ranges_in(&range).is_empty() {
+            match read_full(&*self.file, buf, offset) {
+                Err(e) if is_unreadable(&e) && self.retries.pauses_left.load(Relaxed) > 0 => {}
                 read => return read,
             }
         }
-        let RereadShared { fs, retries, .. } = &*self.shared;
-        SectorReader { fs: &**fs, file: &*self.file, name: &self.name, lost: &self.lost, retries }
-            .read(buf, offset)
+        self.read_with_garbage(buf, offset)
+    }
+
+    fn lost_ranges(&self) -> Vec<Range<u64>> {
+        // The wrapped file may be one of these too.
+        let mut ranges = self.file.lost_ranges();
+        ranges.extend(self.lost.ranges_in(&(0..u64::MAX)));
+        ranges.sort_by_key(|range| range.start);
+        ranges
+    }
+
+    fn wait(&self, pause: Duration) {
+        self.file.wait(pause);
+    }
+
+    fn read_ahead(&self, offset: u64, len: u64) {
+        self.file.read_ahead(offset, len);
+    }
+
+    fn allocated(&self) -> io::Result<u64> {
+        self.file.allocated()
+    }
+
+    fn inode(&self) -> io::Result<Option<(u64, u64)>> {
+        self.file.inode()
     }
 
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<usize> {
@@ -329,116 +286,116 @@ impl File for RereadFile {
     }
 }
 
-impl Fs for Reread {
+impl<P: Deref<Target: Fs> + Send + Sync + fmt::Debug> Fs for Reread<P> {
     fn root(&self) -> &Path {
-        self.0.fs.root()
+        self.fs.root()
     }
 
     fn is_part(&self) -> bool {
-        self.0.fs.is_part()
+        self.fs.is_part()
     }
 
     fn make_dirs(&self) -> io::Result<()> {
-        self.0.fs.make_dirs()
+        self.fs.make_dirs()
     }
 
     fn list(&self, dir: Dir) -> io::Result<Vec<DirEntry>> {
-        self.0.fs.list(dir)
+        self.fs.list(dir)
     }
 
     fn open(&self, dir: Dir, name: &str, access: Access) -> io::Result<Arc<dyn File>> {
-        let file = self.0.fs.open(dir, name, access)?;
+        let file = self.fs.open(dir, name, access)?;
         if access == Access::ReadWrite {
             return Ok(file);
         }
-        let lost = self.0.lost(dir, name);
-        let shared = Arc::clone(&self.0);
-        Ok(Arc::new(RereadFile { file, name: name.to_owned(), lost, shared }))
+        let lost = self.retries.lost(dir, name);
+        let retries = Arc::clone(&self.retries);
+        Ok(Arc::new(RereadFile { file, name: name.to_owned(), lost, retries }))
     }
 
     fn create(&self, dir: Dir, name: &str) -> io::Result<Arc<dyn File>> {
-        self.0.forget(dir, name);
-        self.0.fs.create(dir, name)
+        self.retries.forget(dir, name);
+        self.fs.create(dir, name)
     }
 
     fn rename(&self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()> {
         for (dir, name) in [from, to] {
-            self.0.forget(dir, name);
+            self.retries.forget(dir, name);
         }
-        self.0.fs.rename(from, to)
+        self.fs.rename(from, to)
     }
 
     fn link(&self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()> {
-        self.0.fs.link(from, to)
+        self.fs.link(from, to)
     }
 
     fn unlink(&self, dir: Dir, name: &str) -> io::Result<()> {
-        self.0.forget(dir, name);
-        self.0.fs.unlink(dir, name)
+        self.retries.forget(dir, name);
+        self.fs.unlink(dir, name)
     }
 
     fn sync_dir(&self, dir: Dir) -> io::Result<()> {
-        self.0.fs.sync_dir(dir)
+        self.fs.sync_dir(dir)
     }
 
     fn check_sync(&self, weak: bool) -> io::Result<()> {
-        self.0.fs.check_sync(weak)
+        self.fs.check_sync(weak)
     }
 
     fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
-        self.0.fs.lock()
+        self.fs.lock()
     }
 
     fn pin(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
-        self.0.fs.pin()
+        self.fs.pin()
     }
 
     fn is_pinned(&self) -> bool {
-        self.0.fs.is_pinned()
+        self.fs.is_pinned()
     }
 
     fn lock_holder(&self) -> Option<String> {
-        self.0.fs.lock_holder()
+        self.fs.lock_holder()
     }
 
     fn lock_state(&self) -> LockState {
-        self.0.fs.lock_state()
+        self.fs.lock_state()
     }
 
     fn close_idle(&self) {
-        self.0.fs.close_idle();
+        self.fs.close_idle();
     }
 
     fn free_space(&self) -> io::Result<u64> {
-        self.0.fs.free_space()
+        self.fs.free_space()
     }
 
     fn is_out_of_inodes(&self) -> bool {
-        self.0.fs.is_out_of_inodes()
+        self.fs.is_out_of_inodes()
     }
 
     fn free_space_in(&self, dir: Dir) -> io::Result<u64> {
-        self.0.fs.free_space_in(dir)
+        self.fs.free_space_in(dir)
     }
 
     fn rename_space(&self) -> u64 {
-        self.0.fs.rename_space()
+        self.fs.rename_space()
     }
 
     fn block(&self) -> u64 {
-        self.0.fs.block()
+        self.fs.block()
     }
 
     fn random(&self) -> io::Result<u64> {
-        self.0.fs.random()
+        self.fs.random()
     }
 
     fn now(&self) -> Duration {
-        self.0.fs.now()
+        self.fs.now()
     }
 
     fn wait(&self, pause: Duration) {
-        self.0.fs.wait(pause);
+        self.fs.wait(pause);
     }
 }
 

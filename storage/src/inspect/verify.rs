@@ -13,11 +13,12 @@ use crate::{
         Assessment, Depth, Request,
         finding::{Finding, ReadFailure, Severity},
         headers::SegmentHeaders,
+        unreadable,
     },
     directory::{Inventory, list_files},
     envelope::{Codec, MasterKey, Mode},
     error::Result,
-    fs::{Fs, Uncached},
+    fs::{Fs, Uncached, reread::Reread},
     inspect::{
         envelopes::unlock,
         report::VerifyReport,
@@ -166,10 +167,16 @@ pub(super) fn verify_as_summary(
     keys: Option<&[MasterKey]>,
     progress: &mut dyn FnMut(Progress<'_>),
 ) -> Result<Verified> {
-    repeat(|| verify_once(fs, options, keys, true, progress))
+    let disk = Reread::new(fs);
+    let mut verified = repeat(|| verify_once(&disk, options, keys, true, progress))?;
+    let Verified { report, assessment, .. } = &mut verified;
+    let failure = unreadable::report(fs, assessment, disk.lost_ranges(), &mut report.findings);
+    report.troubles.extend(failure);
+    Ok(verified)
 }
 
 /// Like [`verify_with_keys`], for a caller that reads the entries that the assessment locates.
+/// Bad sectors must look the same to both, so only `fs` itself retries reads.
 pub(crate) fn verify_for_reading(
     fs: &dyn Fs,
     options: VerifyOptions,

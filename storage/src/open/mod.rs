@@ -178,7 +178,7 @@ fn diagnose_again(fs: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let found = diagnose(&(Arc::new(disk.clone()) as Arc<dyn Fs>), options);
     disk.stop_retrying();
     let (is_damaged, on_damage) = match &found {
-        Ok(found) => (found.report.verdict == Some(Verdict::Unproven), found.on_damage),
+        Ok(found) => (found.report.unreadable.is_some(), found.on_damage),
         Err(e) => (matches!(e, Error::Corrupt(_)), options.on_damage),
     };
     match disk.take_first_error().filter(|_| is_damaged && on_damage == OnDamage::Refuse) {
@@ -449,6 +449,7 @@ fn report_of(
         dropped_bytes: if verdict == Verdict::Unproven { dropped } else { 0 },
         batches_beyond: header_count,
         length: outline.ending.length,
+        unreadable: outline.ending.evidence.unreadable(),
         maybe_lost: group0.maybe_lost,
         window: (group0.first, group0.next),
         lost_snapshot: marked.filter(|&id| !inventory.has_snapshot(0, id)),

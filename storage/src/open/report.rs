@@ -106,6 +106,8 @@ pub struct RecoveryReport {
     /// The previous master key, if this open has replaced it with `key_id`.
     pub rotated_from: Option<KeyId>,
     pub(crate) length: LengthVerdict,
+    /// The offset of an unreadable sector among the dropped bytes.
+    pub(crate) unreadable: Option<u64>,
 }
 
 impl RecoveryReport {
@@ -152,6 +154,11 @@ impl RecoveryReport {
                 Verdict::Unproven if self.vote_maybe_lost() => {
                     write!(f, "\n  {name} is truncated after {offset:#x}")?
                 }
+                Verdict::Unproven if self.unreadable.is_some() => write!(
+                    f,
+                    "\n  {name} is damaged after {offset:#x}: {}; check the disk",
+                    Evidence::Unreadable(self.unreadable.unwrap_or_default())
+                )?,
                 Verdict::Unproven if self.reused_file => write!(
                     f,
                     "\n  {name} ends at {offset:#x} in a recycled file, followed by data of an \

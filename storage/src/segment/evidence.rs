@@ -13,10 +13,12 @@ use crate::{
         is_zero, marker_offset,
     },
     error::{Evidence, Result},
+    fs::sectors::ranges_between,
     segment::{
         file::SegmentFile,
         page_checksums::PageChecksums,
         scan::{FoundBatch, ReadContext, SearchHit, content_end, search},
+        unreadable::UnreadableTail,
         verdict::{Observed, Row, Verdict, classify},
     },
 };
@@ -83,13 +85,16 @@ impl SegmentFile {
             TailContent::NoChecksum => tail.highest_seq.is_none_or(|seq| seq < at.seq),
             TailContent::Other(_) => false,
         };
+        // Only now has every sector of the tail been read.
+        let unreadable = UnreadableTail::new(self.file.lost_ranges(), at.valid_end);
         let observed = Observed {
             before_initial_synced_len,
             before_sealed_end,
             recorded_durable: tail.durable.is_some_and(|(_, durable)| durable >= at.seq),
             only_markers_missing: tail.resume_at.is_some(),
-            untouched,
+            untouched: untouched && !unreadable.hides_next_write(),
             marker_was_due: at.marker_due,
+            is_unreadable: unreadable.is_damage(tail.known_end()),
         };
         let (row, verdict) = classify(&observed);
         let evidence = match row {
@@ -98,7 +103,8 @@ impl SegmentFile {
             Row::StatedDurable => tail.durable.map_or(Evidence::Chain, |(offset, durable)| {
                 Evidence::LaterBatch { offset, durable }
             }),
-            Row::Zeros | Row::Otherwise => Evidence::Chain,
+            Row::Zeros => Evidence::Chain,
+            Row::Otherwise => unreadable.start().map_or(Evidence::Chain, Evidence::Unreadable),
         };
         Ok(Classification { row, verdict, evidence, tail })
     }
@@ -147,9 +153,30 @@ impl SegmentFile {
 
     /// Examines the bytes from the end of valid data to the end of the file.
     fn tail_content(&self, context: &ReadContext, at: SuspectPoint) -> Result<TailContent> {
+        let content = self.content_as_read(context, at)?;
+        let unreadable = UnreadableTail::new(self.file.lost_ranges(), at.valid_end);
+        if !at.zero_header || unreadable.ranges.is_empty() || unreadable.hides_next_write() {
+            return Ok(content);
+        }
+        // The bad sectors are in unused space, unless the readable ones show a write.
+        if self.end_mark(context, at)?.is_some() {
+            return Ok(TailContent::NoChecksum);
+        }
+        for part in ranges_between(at.valid_end..context.end, &unreadable.ranges) {
+            if content_end(&*self.file, part.start, part.end).map_err(|e| self.io(e))? > part.start
+            {
+                return Ok(content);
+            }
+        }
+        Ok(TailContent::Zeros)
+    }
+
+    /// Like [`Self::tail_content`], but takes unreadable sectors for garbage.
+    fn content_as_read(&self, context: &ReadContext, at: SuspectPoint) -> Result<TailContent> {
         let io = |e| self.io(e);
         if at.zero_header
-            && let Some(mark) = self.end_mark(context, at)?
+            && let Some((mark, is_rest_zero)) = self.end_mark(context, at)?
+            && (mark.tail_checksum == 0 || is_rest_zero)
         {
             if mark.tail_checksum == 0 {
                 return Ok(TailContent::NoChecksum);
@@ -168,16 +195,16 @@ impl SegmentFile {
         Ok(if empty { TailContent::Zeros } else { TailContent::Other(content) })
     }
 
-    /// Returns the end mark after the zero header, if it belongs to the last valid batch. A mark
-    /// with a checksum is accepted only if the rest of its page is zero.
-    fn end_mark(&self, context: &ReadContext, at: SuspectPoint) -> Result<Option<EndMark>> {
+    /// Returns the end mark after the zero header, if it belongs to the last valid batch, and
+    /// whether the rest of its page is zero.
+    fn end_mark(&self, context: &ReadContext, at: SuspectPoint) -> Result<Option<(EndMark, bool)>> {
         let from = at.valid_end + BATCH_HEADER_LEN as u64;
         let to = untouched_from(at.valid_end).min(context.end);
         let bytes =
             self.read(from, usize::try_from(to.saturating_sub(from)).unwrap_or_default())?;
         let mark = EndMark::decode(&bytes, context.salt, from);
         let mark = mark.filter(|mark| mark.seq.wrapping_add(1) == at.seq);
-        Ok(mark.filter(|mark| mark.tail_checksum == 0 || is_zero(&bytes[END_MARK_LEN..])))
+        Ok(mark.map(|mark| (mark, is_zero(&bytes[END_MARK_LEN..]))))
     }
 }
 
@@ -217,6 +244,11 @@ pub(crate) struct TailScan {
 }
 
 impl TailScan {
+    /// Returns the end of the invalid bytes at the end of valid data, if a valid header shows it.
+    fn known_end(&self) -> Option<u64> {
+        self.at_valid_end.map(|at| at.end()).or(self.first.map(|next| next.offset))
+    }
+
     fn observe(&mut self, context: &ReadContext, suspect: SuspectPoint, found: SearchHit<'_>) {
         match found {
             SearchHit::Batch(at, bytes) => {

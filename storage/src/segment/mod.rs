@@ -25,6 +25,7 @@ pub(crate) mod length;
 pub(crate) mod page_checksums;
 mod read_ahead;
 pub(crate) mod scan;
+mod unreadable;
 pub(crate) mod verdict;
 pub(crate) mod walk;
 

@@ -23,6 +23,8 @@ pub(crate) struct Observed {
     /// The position directly follows State or a batch that changed the hard state. A marker was
     /// part of the same write, so zeros here mean that data is missing.
     pub(crate) marker_was_due: bool,
+    /// Unreadable sectors interrupt batches that were written, or could hold both copies of a vote.
+    pub(crate) is_unreadable: bool,
 }
 
 /// The reason that a segment's valid data ends where it does.
@@ -36,7 +38,7 @@ pub enum Verdict {
     /// Only markers are damaged, and no batch is lost. A marker is a record that repeats the term
     /// and vote and shows which batches are durable.
     MarkersMissing,
-    /// Data that was durable is damaged.
+    /// Data that was durable is damaged, or data that may have been durable cannot be read.
     Corrupt,
 }
 
@@ -71,6 +73,7 @@ pub(crate) const fn classify(seen: &Observed) -> (Row, Verdict) {
         (false, false, false) if seen.untouched && !seen.marker_was_due => {
             (Row::Zeros, Verdict::CleanEnd)
         }
+        (false, false, false) if seen.is_unreadable => (Row::Otherwise, if_durable),
         (false, false, false) => (Row::Otherwise, Verdict::Unproven),
     }
 }
@@ -80,13 +83,14 @@ mod tests {
     use super::*;
 
     fn all() -> impl Iterator<Item = Observed> {
-        (0u8..64).map(|bits| Observed {
+        (0u8..128).map(|bits| Observed {
             before_initial_synced_len: bits & 1 != 0,
             before_sealed_end: bits & 2 != 0,
             recorded_durable: bits & 4 != 0,
             only_markers_missing: bits & 8 != 0,
             untouched: bits & 16 != 0,
             marker_was_due: bits & 32 != 0,
+            is_unreadable: bits & 64 != 0,
         })
     }
 
@@ -120,7 +124,8 @@ mod tests {
         for observed in all() {
             let durable = observed.before_initial_synced_len
                 || observed.before_sealed_end
-                || observed.recorded_durable;
+                || observed.recorded_durable
+                || observed.is_unreadable && (!observed.untouched || observed.marker_was_due);
             let (_, verdict) = classify(&observed);
             match verdict {
                 Verdict::Corrupt => assert!(durable, "{observed:?}"),

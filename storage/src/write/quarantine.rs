@@ -14,7 +14,11 @@ use std::{
 
 use crate::{
     error::{Error, Result},
-    fs::{Access, Dir, File, Fs, disk::is_unreadable, read_full, write_full},
+    fs::{
+        Access, Dir, File, Fs, read_full,
+        sectors::{part_of, read_around},
+        write_full,
+    },
     layout::{SegmentId, segment_name},
 };
 
@@ -22,8 +26,6 @@ use crate::{
 const MAX: u32 = 1000;
 /// The size of each read while copying or comparing.
 const CHUNK: usize = 1 << 20;
-/// The size of each read when retrying a chunk that failed.
-const PAGE: usize = 4096;
 
 /// Durably quarantines segments.
 ///
@@ -103,7 +105,7 @@ pub(crate) fn copy(fs: &dyn Fs, from: &dyn File, target: &str) -> io::Result<()>
         .inspect_err(|_| drop(fs.unlink(Dir::Quarantine, &part)))
 }
 
-/// Reads the chunk at offset `at` of a file of `len` bytes. Unreadable pages read as zeros.
+/// Reads the chunk at offset `at` of a file of `len` bytes. Unreadable sectors read as zeros.
 ///
 /// # Errors
 /// Any error that does not indicate a bad sector, because the data may then be intact.
@@ -112,12 +114,8 @@ fn read_chunk(file: &dyn File, at: u64, len: u64) -> io::Result<Vec<u8>> {
     if read_full(file, &mut chunk, at).is_ok() {
         return Ok(chunk);
     }
-    for (offset, page) in (at..).step_by(PAGE).zip(chunk.chunks_mut(PAGE)) {
-        page.fill(0);
-        match read_full(file, page, offset) {
-            Err(e) if !is_unreadable(&e) => return Err(e),
-            _ => {}
-        }
+    for failed in read_around(file, &mut chunk, at)? {
+        part_of(&mut chunk, at, &failed.range).fill(0);
     }
     Ok(chunk)
 }

@@ -289,14 +289,23 @@ fn refill(trial: &Trial<'_>) -> Checked {
     Ok(())
 }
 
+/// A good backup is complete. A bad sector does not keep a log that verifies from having one.
 fn back_up(trial: &Trial<'_>) -> Checked {
-    let copy = SimFs::new(2);
-    match backup::backup(&trial.damaged(), &copy, &mut |_| {}) {
-        Ok(made) if is_good(made.report.outcome_as_copy()) => {
-            trial.ensure_complete(&trial.served(&copy)?)
+    let is_good_backup = |fs: &SimFs| {
+        let copy = SimFs::new(2);
+        match backup::backup(fs, &copy, &mut |_| {}) {
+            Ok(made) if is_good(made.report.outcome_as_copy()) => {
+                trial.ensure_complete(&trial.served(&copy)?).map(|()| true)
+            }
+            _ => Ok(false),
         }
-        _ => Ok(()),
+    };
+    let fs = trial.damaged();
+    if !is_good_backup(&fs)? && matches!(trial.fault.kind, Kind::UnreadableFolio { .. }) {
+        trial.served(&fs)?;
+        ensure!(!verifies(&fs) || is_good_backup(&fs)?, "no good backup, even after a start");
     }
+    Ok(())
 }
 
 /// A repair keeps the logs that an open serves in full, and waiting for it costs nothing.

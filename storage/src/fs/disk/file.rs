@@ -322,6 +322,12 @@ impl File for DiskFile {
         }
     }
 
+    #[cfg(target_os = "linux")]
+    fn read_sectors(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        let sector = system::sector_len(&*self.open()?).ok_or(ErrorKind::Unsupported)?;
+        read_unaligned(buf, offset, sector, |sectors, at| self.read_direct(sectors, at))
+    }
+
     fn bypass_cache(&self) -> bool {
         if self.direct_block.load(Ordering::Relaxed) > 0 {
             return true;

@@ -157,11 +157,7 @@ pub(super) fn read_direct(file: &fs::File, buf: &mut [u8], offset: u64) -> io::R
 /// Returns whether [`read_direct`] can reach the storage of `file`.
 pub(super) fn direct_reads(file: &fs::File) -> DirectReads {
     // ext4 with `data=journal` accepts `O_DIRECT` and ignores it. Since Linux 6.1 it says so here.
-    let is_ignored = || {
-        statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).is_ok_and(|stat| {
-            stat.stx_mask & StatxFlags::DIOALIGN.bits() != 0 && stat.stx_dio_offset_align == 0
-        })
-    };
+    let is_ignored = || direct_alignment(file) == Some(0);
     match file_system_type(file) {
         Some(TMPFS) => DirectReads::Unnecessary,
         // ZFS may serve even direct reads from its own cache.
@@ -169,6 +165,22 @@ pub(super) fn direct_reads(file: &fs::File) -> DirectReads {
         _ if is_ignored() => DirectReads::Impossible,
         _ => DirectReads::Possible,
     }
+}
+
+/// Returns the smallest unit in which [`read_direct`] reaches the storage of `file`, if it does.
+pub(super) fn sector_len(file: &fs::File) -> Option<usize> {
+    if direct_reads(file) != DirectReads::Possible {
+        return None;
+    }
+    // A smaller read than a file system supports may silently go through the page cache.
+    let len = direct_alignment(file).map_or_else(|| super::block_of(Some(file)), u64::from);
+    usize::try_from(len).ok()
+}
+
+/// Returns the alignment that direct I/O needs, or 0 if there is none, if the kernel reports it.
+fn direct_alignment(file: &fs::File) -> Option<u32> {
+    let stat = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).ok()?;
+    (stat.stx_mask & StatxFlags::DIOALIGN.bits() != 0).then_some(stat.stx_dio_offset_align)
 }
 
 /// Returns the name of the file system of `file`, if overwriting a block may need new space there.

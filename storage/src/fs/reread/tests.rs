@@ -1,7 +1,10 @@
 //! Tests transient and permanent read errors.
 
 use super::*;
-use crate::fs::sim::{Call, EIO, Effect, Fault, SimFs, When};
+use crate::fs::{
+    PAGE,
+    sim::{Call, EIO, Effect, Fault, SimFs, When},
+};
 
 const LEN: usize = 20_000;
 
@@ -16,7 +19,7 @@ fn disk(bad: &[u64]) -> SimFs {
     disk
 }
 
-fn open(fs: &Reread) -> Arc<dyn File> {
+fn open(fs: &dyn Fs) -> Arc<dyn File> {
     fs.open(Dir::Root, "f", Access::Read).unwrap()
 }
 
@@ -50,8 +53,28 @@ fn only_unreadable_sectors_are_lost_and_they_are_not_read_again() {
 }
 
 #[test]
+fn a_failed_folio_is_narrowed_to_its_bad_sectors_if_the_device_can_be_read() {
+    for (reads_device, lost) in [(true, 9 * SECTOR..10 * SECTOR), (false, 0..4 * PAGE)] {
+        let disk = disk(&[9]);
+        disk.set_folio_len(4 * PAGE);
+        if !reads_device {
+            disk.disable_cache_bypass();
+        }
+        let plain = open(&disk);
+        assert!(read(&*plain, 0, 100).is_err());
+        assert_eq!(read_full(&*plain, &mut [0; 100], 0).is_ok(), reads_device);
+        let inner = Reread::new(&disk);
+        let file = open(&Reread::new(&inner));
+        let mut expected = bytes();
+        part_of(&mut expected, 0, &lost).fill(LOST);
+        assert_eq!(read(&*file, 0, LEN).unwrap(), expected);
+        assert_eq!(file.lost_ranges(), [lost]);
+    }
+}
+
+#[test]
 fn a_transient_read_error_loses_nothing() {
-    for failures in 1..=4 {
+    for failures in 1..=u64::from(FAILURES_MAX) {
         let disk = disk(&[]);
         let fs = Reread::new(Arc::new(disk.clone()));
         for number in 0..failures {
@@ -82,7 +105,7 @@ fn after_retries_stop_new_failures_are_errors() {
     disk.make_unreadable(Dir::Root, "f", 21);
     assert_eq!(read(&*file, 9 * 512, 512).unwrap(), [LOST; 512]);
     let before = disk.now();
-    assert!(read(&*file, 0, LEN).is_err());
+    assert!(is_unreadable(&read(&*file, 0, LEN).unwrap_err()));
     assert_eq!(disk.now() - before, Duration::from_secs(1));
 }
 

@@ -8,6 +8,7 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -19,7 +20,7 @@ use super::{
     state::{Ino, Key, State},
     step_on,
 };
-use crate::fs::{Access, Dir, Errno, File, PAGE, SECTOR, lock_unpoisoned};
+use crate::fs::{Access, Dir, Errno, File, Fs, PAGE, SECTOR, lock_unpoisoned};
 
 /// Maximum length of a simulated file, in bytes.
 const FILE_LEN_MAX: u64 = 1 << 32;
@@ -206,6 +207,24 @@ impl File for SimFile {
             }
             Ok(inode.durable.read(buf, offset))
         })
+    }
+
+    fn read_sectors(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        let State { lacks_cache_bypass, folio_len, .. } = *self.fs.state();
+        // Without folios, `read_at` is exact already.
+        if lacks_cache_bypass || folio_len.is_none() {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+        self.read_only_call(Call::Read, |inode| {
+            if inode.is_unreadable(offset, buf.len() as u64) {
+                return Err(Errno::IO.into());
+            }
+            Ok(inode.read_uncached(buf, offset))
+        })
+    }
+
+    fn wait(&self, pause: Duration) {
+        self.fs.wait(pause);
     }
 
     fn bypass_cache(&self) -> bool {

@@ -184,14 +184,14 @@ fn a_corrupt_state_batch_is_an_error_and_later_batches_are_still_read() {
 }
 
 #[test]
-fn an_unreadable_sector_is_reported_as_an_io_error() {
+fn an_unreadable_sector_is_reported_as_damage() {
     let fs = healthy(20);
     let name = segment_name(segments(&fs)[0]);
     fs.make_unreadable(Dir::Root, &name, 20_000 / 512);
     let report = verify_fully(&fs);
-    assert_eq!(report.outcome(), Outcome::Unreadable, "{:?}", report.findings);
-    assert_eq!(report.outcome().code(), 4);
-    assert_eq!(report.troubles.len(), 1);
+    assert_eq!(report.outcome(), Outcome::Damaged, "{:?}", report.findings);
+    let note = "the disk cannot read 512 bytes at offset 0x4e00";
+    assert!(report.findings.iter().any(|finding| finding.detail.contains(note)), "{report}");
     let file = fs.open(Dir::Root, &name, crate::fs::Access::Read).expect("opens");
     assert!(file.read_at(&mut [0; 512], 20_000 / 512 * 512).is_err(), "the sector is bad");
 }
