@@ -25,7 +25,7 @@ pub enum Error {
     BatchTooSmall {
         /// The batch size that [`Config`](crate::Config) requires, including overhead.
         needed: u64,
-        /// Largest batch of the log, in bytes: at most half a segment.
+        /// Largest batch of the log, in bytes; see [`hardlog::Options::batch_max`].
         batch_max: u64,
     },
     /// The node is not one of the peers, or has id 0.

@@ -32,8 +32,10 @@ pub enum OnDamage {
 /// How sealed segments are read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReadMode {
-    /// Memory-maps a segment once the scrubber has verified it, and uses positioned reads until
-    /// then. This saves a system call per [`Log::at`](crate::Log::at) and a copy per scan.
+    /// Memory-maps a segment at its first read after the scrubber has verified it, and uses
+    /// positioned reads until then. This saves a system call per [`Log::at`](crate::Log::at) and a
+    /// copy per scan. All logs of a process together map at most 16,384 files, and a quarter of its
+    /// limit on address space. They read any further segments with positioned reads.
     ///
     /// **This can kill the process.** Reading an entry raises SIGBUS if the kernel cannot reload an
     /// evicted page, because of a bad sector or a lost disk, or if another program has truncated
@@ -63,3 +65,10 @@ impl OmittedSync {
 pub const SEGMENT_SIZE_MIN: u64 = 32 * 1024;
 /// Largest segment: offsets inside a batch are 32 bits wide.
 pub const SEGMENT_SIZE_MAX: u64 = 1 << 30;
+/// The upper bound of `Options::batch_max`.
+pub(crate) const BATCH_MAX_LIMIT: u64 = 512 << 20;
+
+/// The segment reserve of a segment of `len` bytes; see `Options::reserve`.
+pub(crate) fn reserve_of(len: u64) -> u64 {
+    (len / 8).min(1 << 20)
+}

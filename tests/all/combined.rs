@@ -40,6 +40,7 @@ fn run(runs: &[(Range<u64>, Mode)]) -> Coverage {
         "entries refilled",
         "repairs",
         "disk usage checked",
+        "waits checked",
     ];
     assert_reached(&coverage, &events);
     coverage

@@ -40,7 +40,7 @@ fn a_power_cut_leaves_all_groups_as_they_were_after_one_batch() {
 #[test]
 fn no_damaged_sector_causes_a_silent_loss_in_any_group() {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
-    for seed in 0..budget(1, 12) {
+    for seed in 0..budget(2, 12) {
         let outcome =
             history(seed, 0).0.damage().unwrap_or_else(|what| panic!("seed {seed}: {what}"));
         outcome

@@ -4,7 +4,8 @@
 //! steps on a simulated disk. After every restart, repair and restore, the store is compared with
 //! the states that the model in `history` allows. The test also checks progress: a store that
 //! opened once opens again, trimmed space is freed, every callback runs, and a successful backup
-//! restores. `footprint` checks the limits on disk usage and memory.
+//! restores. `footprint` checks the limits on disk usage and memory, and `waits` the limit on the
+//! I/O for which a write waits.
 //!
 //! A seed can run in any [`Mode`]. The choices that only some modes need, such as key rotations,
 //! have their own generator, so that they do not change the seed's history in plain mode.
@@ -41,6 +42,7 @@ mod space;
 mod store;
 mod threads;
 pub mod volume;
+mod waits;
 mod workload;
 mod world;
 mod writes;

@@ -263,11 +263,11 @@ fn sealed(dir: &Path) -> PathBuf {
 fn at(dir: &Path, runs: u64, mapped: bool) {
     let path = sealed(dir);
     let mode = if mapped { ReadMode::Mapped } else { ReadMode::Positioned };
-    // Only the background scrubber maps segments, so mapped reads need it. It is idle afterwards.
+    // A segment is mapped only after the scrubber has verified it, which is idle afterwards.
     let options = options().read_mode(mode).background(mapped).scrub_rate(u64::MAX);
     let (log, _) = Log::open(&path, options).expect("the log should be readable");
     if mapped {
-        wait_until_mapped(&path);
+        wait_until_mapped(&path, &log.reader());
     }
     let reader = log.reader();
     // Warm up: the first read of an entry looks up and caches its location.
@@ -283,7 +283,7 @@ fn read(reader: &LogReader, index: u64) {
     assert_eq!(hint::black_box(payload).len(), PAYLOAD);
 }
 
-fn wait_until_mapped(log: &Path) {
+fn wait_until_mapped(log: &Path, reader: &LogReader) {
     let (started, wanted) = (Instant::now(), format!("{}", log.display()));
     let mapped = || {
         let maps = fs::read_to_string("/proc/self/maps").unwrap_or_default();
@@ -292,6 +292,7 @@ fn wait_until_mapped(log: &Path) {
     loop {
         // Polling is counted too, so sleep long enough that one poll almost always suffices.
         std::thread::sleep(Duration::from_millis(500));
+        read(reader, 1);
         if mapped() {
             return;
         }

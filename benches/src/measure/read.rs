@@ -44,7 +44,7 @@ pub fn reads(plan: &Plan, log: &Path, fill: Fill) -> Result<Vec<Figure>> {
         };
         let store = (HARDLOG.open)(log, &options)?;
         if is_mapped {
-            wait_until_mapped(log)?;
+            wait_until_mapped(log, &*store, fill.last_index())?;
         }
         let reader = Reader { plan, store: &*store, segment: &segment, fill, is_mapped };
         let (scan, scan_nanos) = reader.scan()?;
@@ -66,12 +66,17 @@ pub fn reads(plan: &Plan, log: &Path, fill: Fill) -> Result<Vec<Figure>> {
     Ok(all)
 }
 
-/// Waits until all sealed segments are mapped. The scrubber maps each one after verifying it.
-fn wait_until_mapped(log: &Path) -> Result<()> {
+/// Waits until all sealed segments are mapped. A read maps one once the scrubber has verified it.
+fn wait_until_mapped(log: &Path, store: &dyn Store, last_index: u64) -> Result<()> {
+    /// The entries in about 1 MiB, so that each segment gets a read.
+    const STRIDE: usize = (1 << 20) / PAYLOAD;
     let sealed = segments(log)?.len() - 1;
     let started = Instant::now();
     let wanted = log.display().to_string();
     loop {
+        for index in (1..=last_index).step_by(STRIDE).chain([last_index]) {
+            store.read(index)?;
+        }
         let maps = fs::read_to_string("/proc/self/maps")?;
         let mapped = maps.lines().filter(|l| l.contains(&wanted) && l.contains(".wal")).count();
         if mapped >= sealed {

@@ -286,8 +286,8 @@ impl Batch {
         self.push(Op::Meta { key, class, value })
     }
 
-    /// Records a snapshot as the current one. Its file must already be committed. It must also still
-    /// exist, or the next open fails: a later mark lets the log delete it.
+    /// Records a snapshot as the current one. Its file must already be committed. Writing the batch
+    /// fails if the log has deleted that file, which a later mark allows.
     pub fn mark_snapshot(&mut self, mark: SnapshotMark) -> &mut Self {
         self.push(Op::SnapshotMark(mark))
     }

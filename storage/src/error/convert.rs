@@ -39,6 +39,27 @@ impl Error {
         None
     }
 
+    /// Copies the error of a write, for each caller that it concerns.
+    pub(crate) fn duplicate(&self) -> Self {
+        let copy = |source: &io::Error| match source.raw_os_error() {
+            Some(code) => io::Error::from_raw_os_error(code),
+            None => io::Error::new(source.kind(), source.to_string()),
+        };
+        match self {
+            Self::Io { op, path, source } => {
+                Self::Io { op, path: path.clone(), source: copy(source) }
+            }
+            Self::Full { op, path, source } => {
+                Self::Full { op, path: path.clone(), source: copy(source) }
+            }
+            Self::Invalid(invalid) => Self::Invalid(*invalid),
+            &Self::TooLarge { len, max } => Self::TooLarge { len, max },
+            Self::Poisoned { why } => Self::Poisoned { why: why.clone() },
+            // Writes and syncs return no other errors.
+            other => Self::Poisoned { why: other.to_string() },
+        }
+    }
+
     fn kind(&self) -> ErrorKind {
         match self {
             Self::Io { source, .. } | Self::Full { source, .. } => source.kind(),

@@ -66,7 +66,8 @@ pub trait File: Send + Sync + fmt::Debug {
     }
 
     /// Like [`File::write_back`], but waits until the device has accepted the range, so that the
-    /// caller cannot fill the device's queue. This makes nothing durable. Does not wait by default.
+    /// caller cannot fill the device's queue. Nothing may rely on this for durability. It may
+    /// wait only in some calls, for all earlier ranges, and does not wait by default.
     ///
     /// # Errors
     /// A failed writeback. A later [`File::sync`] may not report it again, so the caller must

@@ -6,18 +6,63 @@
 //!
 //! A page that becomes unreadable later, or an external truncation of the file, still kills the
 //! process with `SIGBUS`. Files are therefore mapped only with `ReadMode::Mapped`.
+//!
+//! All logs of a process share one budget, so that they leave address space for the application.
 
 use std::{
     fs::File,
     io,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{Ordering, fence},
     },
 };
 
 use bytes::Bytes;
 use memmap2::Mmap;
+
+use super::lock_unpoisoned;
+
+/// The most mappings in the process: a quarter of Linux's default limit.
+const COUNT_MAX: usize = 16_384;
+
+/// The number and the total length of the mappings in the process.
+static MAPPED: Mutex<(usize, u64)> = Mutex::new((0, 0));
+
+/// The part of the process's budget that one mapping uses.
+struct Reservation {
+    len: u64,
+}
+
+impl Reservation {
+    /// Returns `None` unless all mappings together stay within `len_max` bytes and [`COUNT_MAX`].
+    fn new(len: u64, len_max: u64) -> Option<Self> {
+        let (count, total) = &mut *lock_unpoisoned(&MAPPED);
+        if *count >= COUNT_MAX || total.saturating_add(len) > len_max {
+            return None;
+        }
+        *count += 1;
+        *total += len;
+        Some(Self { len })
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        let (count, total) = &mut *lock_unpoisoned(&MAPPED);
+        *count -= 1;
+        *total -= self.len;
+    }
+}
+
+/// A quarter of the address space that the process may use.
+fn mapped_len_max() -> u64 {
+    #[cfg(unix)]
+    if let Some(limit) = rustix::process::getrlimit(rustix::process::Resource::As).current {
+        return limit / 4;
+    }
+    u64::MAX
+}
 
 /// Shared by a file handle and its mappings. The reference count shows whether a mapping remains.
 #[derive(Clone, Debug, Default)]
@@ -37,6 +82,7 @@ impl Maps {
 struct Mapped {
     map: Mmap,
     _counted: Maps,
+    _reservation: Reservation,
 }
 
 impl AsRef<[u8]> for Mapped {
@@ -45,7 +91,7 @@ impl AsRef<[u8]> for Mapped {
     }
 }
 
-/// Maps all of `file` for reading.
+/// Maps all of `file` for reading, or returns `None` if that would exceed the process's budget.
 ///
 /// The mapping stays alive, and counted in `maps`, as long as any clone or slice of the returned
 /// bytes exists, even after the file is unlinked.
@@ -53,7 +99,10 @@ impl AsRef<[u8]> for Mapped {
 /// # Errors
 /// Any `mmap` error, such as lack of memory or an unsupported file system.
 #[expect(unsafe_code, reason = "mmap has no safe wrapper; see the SAFETY comment")]
-pub(super) fn map(file: &File, maps: &Maps) -> io::Result<Bytes> {
+pub(super) fn map(file: &File, maps: &Maps) -> io::Result<Option<Bytes>> {
+    let Some(reservation) = Reservation::new(file.metadata()?.len(), mapped_len_max()) else {
+        return Ok(None);
+    };
     // SAFETY: `Mmap` is unsound if bytes that are read through it change or are truncated away.
     // The engine maps only files that it has sealed or renamed into place, and unlinking leaves the
     // mapped inode intact. It shortens a segment only beyond the sealed length, where no reader
@@ -61,5 +110,22 @@ pub(super) fn map(file: &File, maps: &Maps) -> io::Result<Bytes> {
     // mapping remains. A later open, which cannot see this mapping, deletes the file instead (see
     // `stream::file_pool`). The directory lock excludes other writers.
     let map = unsafe { Mmap::map(file) }?;
-    Ok(Bytes::from_owner(Mapped { map, _counted: Maps::clone(maps) }))
+    let mapped = Mapped { map, _counted: Maps::clone(maps), _reservation: reservation };
+    Ok(Some(Bytes::from_owner(mapped)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mappings_share_a_budget_and_return_their_part() {
+        // Far more than the other tests of this process map.
+        const LEN: u64 = 1 << 50;
+        let reserve = || Reservation::new(LEN, 5 * LEN / 2);
+        let (first, second) = (reserve(), reserve());
+        assert!(first.is_some() && second.is_some() && reserve().is_none());
+        drop(first);
+        assert!(reserve().is_some());
+    }
 }

@@ -28,10 +28,20 @@ pub(crate) enum ReplayedChange {
 impl Format {
     /// The size limit of State and its marker. A single log needs no such limit, because the limits
     /// on metadata slots already keep its State small.
-    pub(crate) fn state_len_max(self, segment_size: u64) -> u64 {
+    pub(crate) const fn state_len_max(self) -> u64 {
         match self {
             Self::SingleLog => u64::MAX,
-            Self::Groups => (segment_size / 2).min(64 << 20),
+            // The segments for a larger State could exceed the 32-bit offsets of the index.
+            Self::Groups => 448 << 20,
+        }
+    }
+
+    /// The bytes that a segment should hold, so that a State of `state_len` bytes is at most an
+    /// eighth of them. A single log always keeps the configured size.
+    pub(crate) const fn segment_len_min(self, state_len: u64) -> u64 {
+        match self {
+            Self::SingleLog => 0,
+            Self::Groups => 8 * state_len,
         }
     }
 

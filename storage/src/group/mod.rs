@@ -33,7 +33,7 @@ use crate::{
     entry::Index,
     envelope::Mode,
     error::{Error, InvalidBatch, Result},
-    segment::Segment,
+    segment::{Segment, header::BATCH_LEN_MAX},
 };
 
 /// A view of a group's log, as readers see it. It does not change while anyone holds a reference.
@@ -192,6 +192,20 @@ pub(crate) fn plan_batch(
     let marker = needs_marker.then(Vec::new);
     let effect = first.expect("a batch writes to at least one group");
     Ok(PlannedBatch { bytes, marker, space_class, effect, others, growth })
+}
+
+/// Encodes a batch that truncates a group's entries and appends them again. Unlike a caller's batch,
+/// it may truncate committed entries.
+///
+/// # Errors
+/// As [`plan_batch`].
+pub(crate) fn plan_relocation(part: &GroupOps<'_>, before: &Version) -> Result<PlannedBatch> {
+    let changes = changes_of_ops(part.ops);
+    let after = plan(before, &changes, false)?;
+    let effect = Effect { before: before.seq, changes, after, changes_hard_state: false };
+    let bytes = encode_groups(std::slice::from_ref(part), BATCH_LEN_MAX)?;
+    let space_class = SpaceClass::Rewrite;
+    Ok(PlannedBatch { bytes, marker: None, space_class, effect, others: Vec::new(), growth: 0 })
 }
 
 /// The bytes by which `part` makes State and its marker grow.

@@ -12,7 +12,10 @@
 //! latest at the segment of the first live entry, because each earlier entry was either trimmed or
 //! removed by a truncation in that segment or a later one.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::RangeInclusive,
+};
 
 use crate::{
     batch::{Format, groups::GroupNumber},
@@ -100,9 +103,12 @@ impl Retention {
         self.released > self.oldest
     }
 
-    /// Whether a mark or a removal is not proven durable.
-    pub(crate) fn has_unproven_snapshots(&self) -> bool {
-        self.unproven.iter().any(|(_, release)| !matches!(release, Release::SegmentsBefore(_)))
+    /// Whether a mark or a removal of one of the `groups` is not proven durable.
+    pub(crate) fn has_unproven_snapshots(&self, groups: &RangeInclusive<GroupNumber>) -> bool {
+        self.unproven.iter().any(|(_, release)| match release {
+            Release::Mark(number, _) | Release::Removal(number) => groups.contains(number),
+            Release::SegmentsBefore(_) => false,
+        })
     }
 
     /// Applies the releases up to the sequence number `proven`. Returns whether there were any.
@@ -143,9 +149,18 @@ impl Retention {
         !self.snapshots.is_empty()
     }
 
-    /// Takes the snapshots to delete now.
-    pub(crate) fn take_snapshots(&mut self) -> ObsoleteSnapshots {
-        let mut obsolete = std::mem::take(&mut self.snapshots);
+    /// Takes the snapshots to delete now, for the first `count` of the `groups` that have any.
+    pub(crate) fn take_snapshots(
+        &mut self,
+        groups: RangeInclusive<GroupNumber>,
+        count: usize,
+    ) -> ObsoleteSnapshots {
+        let taken = self.snapshots.range(groups).take(count);
+        let mut obsolete: ObsoleteSnapshots =
+            taken.map(|(number, mark)| (*number, *mark)).collect();
+        for number in obsolete.keys() {
+            self.snapshots.remove(number);
+        }
         for (_, release) in &self.unproven {
             // A later batch, which is not proven durable yet, may have marked an older snapshot.
             // That snapshot must be kept.
@@ -160,9 +175,10 @@ impl Retention {
     }
 
     /// Takes back the snapshots whose deletion failed. Releases proven since then take precedence.
-    pub(crate) fn retry_snapshots(&mut self, mut failed: ObsoleteSnapshots) {
-        failed.append(&mut self.snapshots);
-        self.snapshots = failed;
+    pub(crate) fn retry_snapshots(&mut self, failed: ObsoleteSnapshots) {
+        for (number, mark) in failed {
+            self.snapshots.entry(number).or_insert(mark);
+        }
     }
 }
 
@@ -219,9 +235,12 @@ mod tests {
         retention.record(4, Release::Removal(2));
         retention.record(5, Release::Mark(1, id(8)));
         retention.record(6, Release::Mark(1, id(3)));
-        assert!(retention.has_unproven_snapshots() && retention.take_snapshots().is_empty());
+        assert!(
+            retention.has_unproven_snapshots(&(0..=9))
+                && retention.take_snapshots(0..=9, 9).is_empty()
+        );
         retention.prove(5);
-        assert_eq!(retention.take_snapshots(), [(1, Some(id(3))), (2, None)].into());
+        assert_eq!(retention.take_snapshots(0..=9, 9), [(1, Some(id(3))), (2, None)].into());
         assert_eq!(retention.oldest(), 1);
     }
 }

@@ -4,7 +4,7 @@
 //! next sync writes them.
 
 use std::{
-    fmt, io,
+    fmt,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     sync::{Arc, Weak},
 };
@@ -126,7 +126,7 @@ impl Appender {
         // because the envelope is bound to the index.
         let entry = wal.codec().compress(payload);
         let index = wal.watermark.commit(&self.0, entry, &|| poison_on_panic(wal, || wal.sync()));
-        index.map(|index| EntryId::new(index, *term)).map_err(|e| copy_error(&e))
+        index.map(|index| EntryId::new(index, *term)).map_err(|e| e.duplicate())
     }
 
     /// The term of its entries.
@@ -170,27 +170,6 @@ fn poison_on_panic<T>(wal: &Wal, operation: impl FnOnce() -> T) -> T {
         wal.writer().stream.poison("a thread panicked during a write".to_owned());
         resume_unwind(panic)
     })
-}
-
-/// Copies an error for one member of a write group.
-fn copy_error(error: &Error) -> Error {
-    let copy = |source: &io::Error| match source.raw_os_error() {
-        Some(code) => io::Error::from_raw_os_error(code),
-        None => io::Error::new(source.kind(), source.to_string()),
-    };
-    match error {
-        Error::Io { op, path, source } => {
-            Error::Io { op, path: path.clone(), source: copy(source) }
-        }
-        Error::Full { op, path, source } => {
-            Error::Full { op, path: path.clone(), source: copy(source) }
-        }
-        Error::Invalid(invalid) => Error::Invalid(*invalid),
-        &Error::TooLarge { len, max } => Error::TooLarge { len, max },
-        Error::Poisoned { why } => Error::Poisoned { why: why.clone() },
-        // Writes and syncs return no other errors.
-        other => Error::Poisoned { why: other.to_string() },
-    }
 }
 
 #[cfg(test)]

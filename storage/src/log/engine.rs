@@ -6,7 +6,7 @@ use std::{
     any::Any,
     fmt, io,
     sync::{
-        Arc, Mutex, Weak,
+        Arc, Mutex, PoisonError, Weak,
         mpsc::{Sender, channel},
     },
     thread::{self, JoinHandle},
@@ -15,16 +15,19 @@ use std::{
 use super::test_hooks::ManualWorker;
 use crate::{
     error::{Error, Result},
+    failures::report,
     fs::Fs,
     open::{Opened, report::RecoveryReport},
     options::Options,
-    write::{Wal, scrub, wake::Wake, worker},
+    write::{Wal, requests, scrub, wake::Wake, worker},
 };
 
 /// An open directory. It shuts down, without syncing, when the last handle is dropped.
 pub(crate) struct Engine {
     wal: Arc<Wal>,
     threads: Threads,
+    /// Started by the first `try_write` that needs it.
+    request_thread: Mutex<Option<JoinHandle<()>>>,
     /// Stops the stall monitor.
     monitor_wake: Arc<Wake>,
     pub(super) manual_worker: Mutex<Option<ManualWorker>>,
@@ -53,7 +56,25 @@ impl Engine {
         let wal = Arc::new(wal);
         threads.run(&wal);
         let manual_worker = Mutex::default();
-        Ok((Arc::new(Self { wal, threads, monitor_wake, manual_worker, _lock: lock }), report))
+        let request_thread = Mutex::default();
+        let engine =
+            Self { wal, threads, request_thread, monitor_wake, manual_worker, _lock: lock };
+        Ok((Arc::new(engine), report))
+    }
+
+    /// Starts the thread that serves `try_write`, unless it is running. If that fails, the
+    /// background worker does its work between rounds.
+    pub(super) fn start_request_thread(&self) {
+        let mut thread = self.request_thread.lock().unwrap_or_else(PoisonError::into_inner);
+        if thread.is_some() || !self.wal.options.has_threads() {
+            return;
+        }
+        let wal = Arc::downgrade(&self.wal);
+        let builder = thread::Builder::new().name("hardlog-request".to_owned());
+        match builder.spawn(move || requests::run(&wal)) {
+            Ok(handle) => *thread = Some(handle),
+            Err(e) => report(&*self.wal.fs, "start the request thread", &e),
+        }
     }
 
     pub(crate) const fn wal(&self) -> &Arc<Wal> {
@@ -73,6 +94,8 @@ impl fmt::Debug for Engine {
 
 impl Drop for Engine {
     fn drop(&mut self) {
+        let request_thread = self.request_thread.get_mut().unwrap_or_else(PoisonError::into_inner);
+        self.threads.handles.extend(request_thread.take());
         if self.wal.check_process().is_err() {
             // A forked child has no threads to join, and must not flush its parent's batches.
             return std::mem::forget(std::mem::take(&mut self.threads));

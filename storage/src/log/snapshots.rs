@@ -27,10 +27,6 @@ impl Log {
     /// `Full`, `Io`, `Poisoned`. For a snapshot that is older than the current one, and that the log
     /// may therefore have deleted, also the errors of [`SnapshotStore::open`].
     pub fn mark_snapshot(&mut self, mark: SnapshotMark) -> Result<Ticket> {
-        let order = |mark: SnapshotMark| (mark.id.index, mark.id.term);
-        if self.snapshot_mark().is_some_and(|current| order(mark) < order(current)) {
-            self.snapshots().open(mark.id)?;
-        }
         self.put(&[Op::SnapshotMark(mark)])
     }
 

@@ -54,6 +54,12 @@ impl Log {
         state.run_tasks(self.wal(), *now);
     }
 
+    /// Runs only the steps that `try_write` has requested, as the request thread does.
+    #[doc(hidden)]
+    pub fn serve_requests(&self) {
+        self.wal().serve_requests(Instant::now());
+    }
+
     /// Scrubs all sealed segments and marked snapshots on the calling thread.
     #[doc(hidden)]
     pub fn scrub_now(&self) {

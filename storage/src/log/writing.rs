@@ -10,7 +10,7 @@ use super::{Appender, Log, Syncer, Ticket};
 use crate::{
     batch::{Batch, Class, Op, split_to_fit},
     entry::{Entry, EntryId, Index, Term},
-    error::Result,
+    error::{Error, Result},
     hard_state::HardState,
 };
 
@@ -190,14 +190,19 @@ impl Log {
     ///
     /// # Errors
     /// As [`Log::write`]. After `WouldBlock`, nothing was written; another thread is making room or
-    /// maintaining the files, so retry later.
+    /// maintaining the files, so retry later. If that work fails, every call that needs it returns
+    /// its error until another attempt succeeds.
     pub fn try_write(&mut self, batch: &Batch) -> Result<Ticket> {
         if batch.is_empty() {
             return Ok(self.written());
         }
-        self.prepare_refills(&batch.ops, false)?;
-        let seq = self.wal().write(&self.reader.published, &batch.ops, false)?;
-        Ok(Ticket::new(self.wal(), seq))
+        let prepared = self.prepare_refills(&batch.ops, false);
+        let seq =
+            prepared.and_then(|()| self.wal().write(&self.reader.published, &batch.ops, false));
+        if matches!(seq, Err(Error::WouldBlock)) {
+            self.engine.start_request_thread();
+        }
+        Ok(Ticket::new(self.wal(), seq?))
     }
 
     /// Creates an [`Appender`] for the log's current term.
@@ -241,12 +246,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::{
-        Options,
-        error::{Error, InvalidBatch},
-        fs::sim::SimFs,
-        hard_state::HardStateError,
-    };
+    use crate::{Options, error::InvalidBatch, fs::sim::SimFs, hard_state::HardStateError};
 
     fn log() -> Log {
         let options = Options::new().segment_size(64 << 10).background(false);

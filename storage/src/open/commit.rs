@@ -182,7 +182,7 @@ impl<'a> Committer<'a> {
         let keep = |name: &str, len| {
             let writer = &mut *self.wal.writer();
             let is_ballast = writer.space.ballast().claim(name, len);
-            let is_preallocated = !is_ballast && writer.space.file_pool().may_adopt(name, len);
+            let is_preallocated = !is_ballast && writer.file_pool().may_adopt(name, len);
             preallocated.extend(is_preallocated.then(|| name.to_owned()));
             is_ballast || is_preallocated
         };

@@ -37,9 +37,8 @@ use bytes::Bytes;
 use crate::{
     assess::{effect::tail_loss, records::losses_in},
     batch::{
-        PAGE,
         change::Change,
-        groups::{GroupNumber, changes::GroupChanges, corruption::CorruptGroups, state_bytes_of},
+        groups::{GroupNumber, changes::GroupChanges, corruption::CorruptGroups},
         vectored::CachedBytes,
     },
     directory::{Inventory, is_log, lock, occupied},
@@ -61,7 +60,7 @@ use crate::{
         report::RecoveryReport,
         sealed::{ChainSegment, load_chain},
     },
-    options::{OnDamage, Options, SEGMENT_SIZE_MIN},
+    options::{OnDamage, Options},
     read::batch_cache::{BatchCache, CachedBatch, DurablePoint},
     segment::{
         file::SegmentFile,
@@ -123,7 +122,7 @@ pub(crate) fn open(fs: Arc<dyn Fs>, mut options: Options, needs_group0: bool) ->
         return Err(Error::NotALog { path: fs.root().to_path_buf() });
     }
     let lock = lock(&*fs)?;
-    let mut diagnosis = match diagnose(&fs, &options) {
+    let diagnosis = match diagnose(&fs, &options) {
         Err(Error::Io { source, .. }) if is_unreadable(&source) => {
             tracing::warn!(error = %source, "failed to read part of the log; retrying");
             diagnose_again(&fs, &options)?
@@ -134,17 +133,6 @@ pub(crate) fn open(fs: Arc<dyn Fs>, mut options: Options, needs_group0: bool) ->
         diagnosis.newest.check_group0(&*fs)?;
     }
     options.on_damage = diagnosis.on_damage;
-    let state_len: u64 = diagnosis.newest.versions().map(|log| state_bytes_of(&log.state)).sum();
-    if state_len > diagnosis.newest.segment.header.format.state_len_max(options.segment_size) {
-        // The groups were added under a larger `segment_size`. With the configured size, their
-        // State would leave no room for entries.
-        let needed = (2 * state_len + SEGMENT_SIZE_MIN).next_multiple_of(PAGE);
-        options.segment_size = options.segment_size.max(needed);
-        tracing::warn!(
-            options.segment_size,
-            "raised segment_size to fit the metadata of all groups"
-        );
-    }
     preserved::preserve(&*fs, &diagnosis.inventory, &diagnosis.newly_corrupt);
     let corrupt = diagnosis.newest.corrupt_groups.clone();
     let (wal, mut report) = commit(fs, options, diagnosis)?;

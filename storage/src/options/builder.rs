@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{OmittedSync, OnDamage, ReadMode, SEGMENT_SIZE_MAX, SEGMENT_SIZE_MIN};
+use super::{
+    BATCH_MAX_LIMIT, OmittedSync, OnDamage, ReadMode, SEGMENT_SIZE_MAX, SEGMENT_SIZE_MIN,
+    reserve_of,
+};
 use crate::{
     envelope::{MasterKey, Mode, Settings},
     error::Error,
@@ -16,6 +19,8 @@ use crate::{
 pub struct Options {
     pub(crate) segment_size: u64,
     pub(crate) batch_max: u64,
+    /// Whether the application chose `batch_max`. Only the default depends on `segment_size`.
+    pub(crate) is_batch_max_set: bool,
     pub(crate) write_window: u64,
     pub(crate) recent_max: u64,
     pub(crate) first_index: u64,
@@ -34,6 +39,7 @@ pub struct Options {
     pub(crate) gather_always: bool,
     pub(crate) sum_files: bool,
     pub(crate) carry: bool,
+    pub(crate) shrink_slack: u64,
     /// Whether an open fails if the marked snapshot is missing.
     pub(crate) needs_snapshot: bool,
     /// The losses that an open records, by the key of their group.
@@ -49,6 +55,7 @@ impl Default for Options {
         Self {
             segment_size: 64 << 20,
             batch_max: 32 << 20,
+            is_batch_max_set: false,
             write_window: 32 << 20,
             recent_max: 16 << 20,
             first_index: 1,
@@ -67,6 +74,7 @@ impl Default for Options {
             gather_always: false,
             sum_files: true,
             carry: true,
+            shrink_slack: 1 << 20,
             needs_snapshot: true,
             inherited_losses: BTreeMap::new(),
             envelope: Settings::default(),
@@ -88,17 +96,15 @@ impl Options {
     }
 
     setters! {
-        /// The size of a segment file: 32 KiB to 1 GiB, rounded up to 4 KiB; 64 MiB by default.
-        /// A batch, and therefore an entry, is limited to half of it.
+        /// The size to which a segment file grows: 32 KiB to 1 GiB, rounded up to 4 KiB; 64 MiB by
+        /// default. A segment is longer if a single batch needs that, or if the metadata of all
+        /// groups would take more than an eighth of it.
         segment_size: u64,
-        /// Largest batch in bytes, at most half a segment; 32 MiB by default. It applies before
-        /// compression and encryption; see [`Log::batch_max`](crate::Log::batch_max).
-        batch_max: u64,
         /// Bytes that may be written and not yet synced before `write` waits; 32 MiB by default.
         /// [`Options::recent_max`] limits them too.
         write_window: u64,
         /// The memory for the cache of recent batches, including its bookkeeping; 16 MiB by
-        /// default. Batches stay in it until they are durable, so a write waits for a sync once
+        /// default. An idle log releases it. Batches stay in it until they are durable, so a write waits for a sync once
         /// unsynced batches use this much memory, or 1 MiB if that is more.
         ///
         /// The caches of entry locations and of large batch headers may use up to a half and a
@@ -149,6 +155,16 @@ impl Options {
         /// On such a file system, a power cut can lose acknowledged entries, votes and snapshots,
         /// and can corrupt the log. A process crash loses nothing.
         weak_sync: bool,
+    }
+
+    /// The largest batch, and therefore the largest entry, in bytes: at least 4 KiB, and lowered to
+    /// 512 MiB. The default is 32 MiB or half of `segment_size`, whichever is less. The limit applies
+    /// before compression and encryption; see [`Log::batch_max`](crate::Log::batch_max).
+    #[must_use]
+    pub fn batch_max(mut self, batch_max: u64) -> Self {
+        self.batch_max = batch_max;
+        self.is_batch_max_set = true;
+        self
     }
 
     /// Whether new entries are compressed with LZ4; false by default. It needs the Cargo feature
@@ -227,6 +243,15 @@ impl Options {
         self
     }
 
+    /// The unneeded bytes of files that a small log tolerates before it shrinks. Tests lower it,
+    /// because their segments are smaller than the default of 1 MiB.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn shrink_slack(mut self, len: u64) -> Self {
+        self.shrink_slack = len;
+        self
+    }
+
     /// Starts no threads, so that a deterministic test can run the background tasks through
     /// `Log::run_worker`. Callbacks run as they do without `background`.
     #[doc(hidden)]
@@ -245,7 +270,7 @@ impl Options {
     /// votes, truncations, trims and snapshot marks still fit on a full disk: an eighth of the
     /// segment, at most 1 MiB. It is separate from the ballast, which consists of files in `tmp/`.
     pub(crate) fn reserve(&self) -> u64 {
-        (self.segment_size / 8).min(1 << 20)
+        reserve_of(self.segment_size)
     }
 
     /// Validates the options and rounds the sizes.
@@ -255,7 +280,8 @@ impl Options {
             return bad("segment_size must be between 32 KiB and 1 GiB");
         }
         self.segment_size = self.segment_size.next_multiple_of(4096);
-        self.batch_max = self.batch_max.min(self.segment_size / 2);
+        let limit = if self.is_batch_max_set { BATCH_MAX_LIMIT } else { self.segment_size / 2 };
+        self.batch_max = self.batch_max.min(limit);
         if self.batch_max < 4096 {
             return bad("batch_max must be at least 4 KiB");
         }

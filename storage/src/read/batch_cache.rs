@@ -10,7 +10,7 @@
 //! location, for as long as a version from before the copy exists. Its readers look for the batch
 //! there, and the file may not contain it.
 
-use std::{collections::VecDeque, ops::Range, sync::Arc};
+use std::{cell::Cell, collections::VecDeque, ops::Range, sync::Arc};
 
 use crate::{
     batch::{groups::GroupNumber, one_or_many::OneOrMany, vectored::CachedBytes},
@@ -79,6 +79,8 @@ pub(crate) struct BatchCache {
     /// segment is a standby file, because a successor will replace that segment and copy its
     /// batches.
     pub(crate) keeps_active: bool,
+    /// Whether a batch was added or found since [`Self::take_was_used`].
+    was_used: Cell<bool>,
 }
 
 impl BatchCache {
@@ -102,7 +104,12 @@ impl BatchCache {
             base,
             is_complete,
             keeps_active: false,
+            was_used: Cell::new(false),
         }
+    }
+
+    pub(crate) fn take_was_used(&self) -> bool {
+        self.was_used.take()
     }
 
     pub(crate) fn push(&mut self, batch: CachedBatch) {
@@ -115,6 +122,7 @@ impl BatchCache {
             batch.offset,
             last().map(|last| (last.seq, last.end))
         );
+        self.was_used.set(true);
         self.bytes += memory_use(&batch);
         self.batches.push_back(batch);
     }
@@ -337,6 +345,7 @@ impl BatchCache {
         };
         search(&self.batches)
             .or_else(|| self.copied_tails.iter().find_map(|tail| search(&tail.batches)))
+            .inspect(|_| self.was_used.set(true))
     }
 }
 

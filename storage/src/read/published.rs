@@ -35,6 +35,8 @@ use crate::{
 
 /// Between syncs, the batch cache may exceed `recent_max` by that limit divided by this number.
 pub(crate) const CACHE_EXCESS_DIVISOR: u64 = 16;
+/// What an idle log keeps in the batch cache, so that a small active segment can still be replaced.
+const IDLE_CACHE_MAX: u64 = 256 << 10;
 /// The header cache is limited to `recent_max` divided by this number.
 const HEADER_CACHE_DIVISOR: u64 = 4;
 
@@ -141,6 +143,11 @@ impl ReadShared {
     /// should drop them outside of any lock.
     pub(crate) fn evict(&self, stable_end: u64) -> Vec<CachedBatch> {
         self.recent().evict(self.recent_max, stable_end)
+    }
+
+    /// Like [`Self::evict`], but keeps only the few newest batches of an idle log.
+    pub(crate) fn release_cache(&self, stable_end: u64) -> Vec<CachedBatch> {
+        self.recent().evict(self.recent_max.min(IDLE_CACHE_MAX), stable_end)
     }
 }
 

@@ -25,8 +25,8 @@ pub(crate) const SEGMENT_MAGIC: [u8; 8] = *b"hardlog\n";
 pub(crate) const FORMAT_MAJOR: u16 = 1;
 /// The minor format version that this release writes. Readers accept any minor version.
 pub(crate) const FORMAT_MINOR: u16 = 0;
-/// The upper bound for `batch_max`: half of the largest configurable segment size.
-pub(crate) const BATCH_LEN_MAX: u64 = 512 << 20;
+/// The upper bound for `batch_max`.
+pub(crate) const BATCH_LEN_MAX: u64 = crate::options::BATCH_MAX_LIMIT;
 /// The length limit for a batch of rewritten entries, which `batch_max` does not bound.
 ///
 /// Earlier releases ignored `batch_max` when they rewrote entries. Such a batch holds one entry of

@@ -8,7 +8,7 @@
 //!   The sync that makes the entries durable also makes that length durable.
 //!
 //! The *reserve* is that space at the end of a segment. Entries may not use it, so that votes,
-//! truncations and trims still fit on a full disk. It is an eighth of the configured segment size,
+//! truncations and trims still fit on a full disk. It is an eighth of the segment's length,
 //! at least one page and at most 1 MiB. If durable entries end within the reserve, the file was
 //! therefore longer once.
 //!

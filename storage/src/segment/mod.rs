@@ -73,7 +73,10 @@ pub(crate) struct Segment {
     allocated: AtomicU64,
     /// Serializes changes to the preallocated space.
     filling: Mutex<()>,
-    map: OnceLock<Bytes>,
+    /// Whether reads may map the file, because the scrubber has verified it.
+    is_mappable: AtomicBool,
+    /// The result of the first attempt to map the file.
+    map: OnceLock<Option<Bytes>>,
     /// Whether reads must go to the device, and so may not use `map`.
     bypasses_cache: AtomicBool,
     scattered_reads: ScatteredReads,
@@ -114,6 +117,7 @@ impl Segment {
             preallocated_len: AtomicU64::new(preallocated_len),
             allocated: AtomicU64::new(0),
             filling: Mutex::new(()),
+            is_mappable: AtomicBool::new(false),
             map: OnceLock::new(),
             bypasses_cache: AtomicBool::new(false),
             scattered_reads: ScatteredReads::default(),
@@ -184,9 +188,13 @@ impl Segment {
         self.sealed_end.get().copied()
     }
 
-    /// Returns the memory map, if there is one that reads may use.
+    /// Returns the memory map, if reads may use one. The first such call maps the file.
     pub(crate) fn mapped(&self) -> Option<&Bytes> {
-        self.map.get().filter(|_| !self.bypasses_cache.load(Ordering::Relaxed))
+        if !self.is_mappable.load(Ordering::Acquire) || self.bypasses_cache.load(Ordering::Relaxed)
+        {
+            return None;
+        }
+        self.map.get_or_init(|| self.map()).as_ref()
     }
 
     /// Announces a small read at `offset`, which may start reading the data around it.
@@ -220,14 +228,22 @@ impl Segment {
         Ok(Some(Arc::new(Self { sealed_end: self.sealed_end.clone(), ..reopened })))
     }
 
-    /// Maps the file up to its sealed length. The caller must have read all of that.
-    pub(crate) fn map(&self) -> Result<()> {
-        let sealed = self.sealed().expect("only a sealed segment is mapped");
-        if let Some(mut bytes) = self.file.map().map_err(|e| Error::io("map", &self.path, e))? {
-            bytes.truncate(usize::try_from(sealed.len).unwrap_or(usize::MAX));
-            let _ = self.map.set(bytes);
-        }
-        Ok(())
+    /// Lets reads map the sealed file. The caller must have read all of its data.
+    pub(crate) fn allow_mapping(&self) {
+        assert!(self.sealed().is_some(), "segment {} is mapped before it is sealed", self.id());
+        self.is_mappable.store(true, Ordering::Release);
+    }
+
+    /// Maps the file up to its sealed length. A failure says nothing about the data, and reads then
+    /// continue without a map.
+    #[cold]
+    fn map(&self) -> Option<Bytes> {
+        let mapped = self.file.map().inspect_err(|error| {
+            tracing::warn!(segment = self.id(), %error, "failed to map a segment; using pread");
+        });
+        let mut bytes = mapped.ok()??;
+        bytes.truncate(usize::try_from(self.sealed()?.len).unwrap_or(usize::MAX));
+        Some(bytes)
     }
 
     /// Writes `pieces` contiguously at `offset` with one call. A short write is treated as a

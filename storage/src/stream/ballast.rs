@@ -139,7 +139,7 @@ impl Ballast {
         self.standby.iter_mut().try_for_each(|file| file.grow(before))?;
         if before < target || before > 2 * target {
             // Leave a margin, because groups are added one at a time.
-            let len = (target + state_len / 2).next_multiple_of(PAGE);
+            let len = (target + state_len / 8).next_multiple_of(PAGE);
             let grown = self.standby.iter_mut().try_for_each(|file| file.grow(len));
             self.standby_len = if grown.is_ok() { len } else { before };
             for file in &mut self.standby {

@@ -37,6 +37,8 @@ use crate::{
 pub(crate) struct FilePool {
     fs: Arc<dyn Fs>,
     options: Options,
+    /// The length of the longest file that is worth keeping; 0 in a small log.
+    file_len_max: u64,
     /// Files that are ready for use. The last one is used first.
     ready: Vec<BlankFile>,
     /// Files of trimmed segments, oldest first.
@@ -76,10 +78,32 @@ impl FilePool {
         Self {
             fs: Arc::clone(fs),
             options: options.clone(),
+            file_len_max: options.segment_size,
             ready: Vec::new(),
             waiting: Vec::new(),
             partial: None,
         }
+    }
+
+    /// Makes the pool accept only files of at most `len` bytes.
+    pub(crate) const fn set_file_len_max(&mut self, len: u64) {
+        self.file_len_max = len;
+    }
+
+    /// The most files that the pool holds. Lengthened segments take no more space together than
+    /// `Options::reuse_files` regular ones, but one of them is always allowed.
+    fn capacity(&self) -> usize {
+        let Options { reuse_files, segment_size, .. } = self.options;
+        let count = reuse_files as u64 * segment_size / self.file_len_max.max(segment_size);
+        usize::try_from(count).map_or(reuse_files, |count| count.max(1).min(reuse_files))
+    }
+
+    /// The disk space of all files in the pool.
+    pub(crate) fn disk_len(&self) -> u64 {
+        let ready: u64 = self.ready.iter().map(|blank| blank.len).sum();
+        let waiting: u64 = self.waiting.iter().map(|file| file.segment.disk_len()).sum();
+        let partial = if self.has_partial() { self.options.segment_size } else { 0 };
+        ready + waiting + partial
     }
 
     /// Whether a file is ready for the next segment.
@@ -87,9 +111,9 @@ impl FilePool {
         !self.ready.is_empty()
     }
 
-    /// Whether the pool holds fewer files than `Options::reuse_files` allows.
-    pub(crate) const fn has_room(&self) -> bool {
-        self.waiting.len() + self.ready.len() < self.options.reuse_files
+    /// Whether the pool holds fewer files than it may.
+    pub(crate) fn has_room(&self) -> bool {
+        self.waiting.len() + self.ready.len() < self.capacity()
     }
 
     /// Adds a prepared file.
@@ -125,7 +149,7 @@ impl FilePool {
     /// Whether a file in `tmp/` is a pool file from an earlier open that may be overwritten.
     pub(crate) fn may_adopt(&self, name: &str, len: u64) -> bool {
         let is_spare = PoolFile::parse(name).is_some_and(|kind| kind != PoolFile::Mapped);
-        is_spare && len <= self.options.segment_size && self.options.reuse_files > 0
+        is_spare && len <= self.file_len_max && self.options.reuse_files > 0
     }
 
     /// Adopts files for which [`Self::may_adopt`] is true, whatever they contain. Deletes the
@@ -136,7 +160,7 @@ impl FilePool {
     pub(crate) fn adopt(&mut self, names: Vec<String>) -> Vec<String> {
         let mut deleted = Vec::new();
         for name in names {
-            let blank = if self.ready.len() < self.options.reuse_files {
+            let blank = if self.ready.len() < self.capacity() {
                 recycle_leftover(&*self.fs, &name).unwrap_or_else(|e| {
                     tracing::debug!(name, error = %e, "cannot recycle a file in tmp/; deleting it");
                     None
@@ -162,8 +186,7 @@ impl FilePool {
     pub(crate) fn recycle(&mut self, segment: &Arc<Segment>, active: SegmentId) -> bool {
         // A file of another size or from an earlier process may have unwritten blocks. A suspect
         // file, such as one whose sync failed, may have unreadable blocks.
-        let fits =
-            segment.created_by_process && segment.preallocated_len() <= self.options.segment_size;
+        let fits = segment.created_by_process && segment.preallocated_len() <= self.file_len_max;
         let fits = fits && !segment.is_suspect();
         if self.options.reuse_files == 0 || !fits {
             return false;
@@ -210,7 +233,7 @@ impl FilePool {
     /// Takes the trimmed files by which the pool exceeds its limit, if `preparing` more files count
     /// as part of it. A file that has a reader does not count, because deleting it frees nothing.
     pub(crate) fn take_excess(&mut self, preparing: usize) -> Vec<TrimmedFile> {
-        let mut room = self.options.reuse_files.saturating_sub(self.ready.len() + preparing);
+        let mut room = self.capacity().saturating_sub(self.ready.len() + preparing);
         let is_excess = |file: &mut TrimmedFile| {
             if file.has_reader() {
                 return false;

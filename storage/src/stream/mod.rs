@@ -14,22 +14,26 @@ pub(crate) mod file_pool;
 pub(crate) mod health;
 pub(crate) mod offsets;
 mod primitives;
+mod room;
+mod sizing;
 pub(crate) mod stall;
 pub(crate) mod watermark;
 
-use std::{io::ErrorKind, ops::Range, sync::Arc};
+use std::{ops::Range, sync::Arc};
 
+pub(crate) use self::room::{Growth, Room, WriteLen};
 use self::{
     buffer::WriteBuffer,
     health::Health,
     offsets::{SyncCoverage, WriteOffsets},
+    sizing::Sizing,
     stall::{IoSlot, PendingIo},
 };
 use crate::{
     batch::{
         BATCH_HEADER_LEN, HeaderParams, LARGE_BATCH_LEN, PAGE, complete_header,
         end_mark::{EndMark, untouched_from},
-        marker_offset, pad_to_block, padded_end,
+        marker_offset, pad_to_block,
         vectored::{CachedBytes, EncodedBatch},
     },
     error::{Error, Result},
@@ -38,17 +42,8 @@ use crate::{
     segment::{FILL_STEP, Segment},
 };
 
-/// Without a background worker, a write that finds no prepared space zero-fills this much plus a
-/// quarter of the bytes written to the segment.
-const FILL_LEN_MIN: u64 = 256 << 10;
-/// From this many bytes per sync, nothing is zero-filled. A network volume transfers about as much
-/// during one round trip, so writing every byte twice would cost more than it saves.
-const LARGE_SYNC_LEN: u64 = 96 << 10;
 /// Writeback is started early whenever this many bytes have accumulated.
 const WRITEBACK_LEN: u64 = 2 << 20;
-/// For a write, a segment is new while its batches total at most that write's length divided by this
-/// number. A write that does not fit extends a new segment, because a successor would be no better.
-const NEW_SEGMENT_DIVISOR: u64 = 4;
 
 /// The chain of segments and the writer's position in it.
 #[derive(Debug)]
@@ -57,6 +52,7 @@ pub(crate) struct Stream {
     /// All segment files, oldest first, the active one last.
     chain: Vec<Arc<Segment>>,
     offsets: WriteOffsets,
+    sizing: Sizing,
     pub(crate) health: Arc<Health>,
     /// The unsynced bytes at which writes wait: `Options::write_window`, or 0 after
     /// [`Self::require_sync`].
@@ -80,47 +76,6 @@ pub(crate) struct Stream {
 /// The active segment cannot be written, and contains batches that are not durable.
 pub(crate) struct Unwritable;
 
-/// Whether a batch can be written now, or what must happen first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Room {
-    /// The batch can be written to the active segment now.
-    Here,
-    /// After a sync, because the write window is full or unsynced batches fill the batch cache.
-    AfterSync,
-    /// After the running reclamation pass on a full disk has ended.
-    AfterReclaim,
-    /// After more of the active segment is preallocated.
-    AfterExtension(Extension),
-    /// After a rotation, because the active segment cannot take the batch.
-    InSuccessor,
-}
-
-/// Space that a write needs in the active segment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Extension {
-    end: u64,
-    /// How much to zero-fill at a time, or `None` if the space only has to be allocated.
-    zero_step: Option<u64>,
-}
-
-/// How the active segment's file is extended when a write reaches its end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Growth {
-    /// To the full segment size at once.
-    WholeSegment,
-    /// Only as far as the write requires, because the disk is full.
-    AsNeeded,
-    /// Not at all, because it is a standby file and must keep the same length as the other one.
-    Fixed,
-}
-
-/// The lengths of a batch and of the marker that is written with it.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct WriteLen {
-    pub(crate) batch: usize,
-    pub(crate) marker: Option<usize>,
-}
-
 /// A batch and its location in a segment.
 #[derive(Clone, Debug)]
 pub(crate) struct WrittenBatch {
@@ -135,14 +90,19 @@ pub(crate) struct WrittenBatch {
 impl Stream {
     /// Creates a stream positioned at `offsets` in the last segment of the non-empty `chain`.
     pub(crate) fn new(options: &Options, chain: Vec<Arc<Segment>>, offsets: WriteOffsets) -> Self {
+        let data_len = |segment: &Arc<Segment>| {
+            Some(segment.sealed()?.len.saturating_sub(segment.header.initial_synced_len))
+        };
+        let sealed_len = chain.iter().filter_map(data_len).fold(0, u64::saturating_add);
         Self {
             options: options.clone(),
+            sizing: Sizing::new(options.segment_size, sealed_len),
             chain,
             writeback_end: offsets.end(),
             offsets,
             health: Arc::default(),
             write_window: options.write_window,
-            growth: Growth::WholeSegment,
+            growth: Growth::Ahead,
             syncing: false,
             buffer: WriteBuffer::default(),
             mean_sync_len: 0,
@@ -196,101 +156,6 @@ impl Stream {
         self.mean_sync_len
     }
 
-    /// Whether all of the active segment is ready for writes.
-    pub(crate) fn is_preallocated(&self) -> bool {
-        self.active().preallocated_len() >= self.options.segment_size
-    }
-
-    /// Whether syncs are currently so large that zero-filling is skipped.
-    pub(crate) fn has_large_syncs(&self) -> bool {
-        self.would_have_large_syncs(0)
-    }
-
-    /// Like [`Self::has_large_syncs`], after writing `more` bytes.
-    fn would_have_large_syncs(&self, more: u64) -> bool {
-        self.mean_sync_len.max(self.offsets.unsynced() + more) >= self.large_sync_len()
-    }
-
-    fn large_sync_len(&self) -> u64 {
-        LARGE_SYNC_LEN.min(self.options.segment_size / 16)
-    }
-
-    /// How much a write zero-fills if it finds no prepared space. It starts small, because the next
-    /// sync has to flush the zeros too.
-    fn zero_fill_len(&self) -> u64 {
-        if self.options.background {
-            return FILL_STEP;
-        }
-        let written = self.offsets.end().saturating_sub(self.active().header.initial_synced_len);
-        FILL_LEN_MIN + written / 4
-    }
-
-    /// Like [`Self::check_room`], but extends the segment if the write needs that.
-    ///
-    /// # Errors
-    /// `Full` or `Io`; nothing was written.
-    pub(crate) fn room(&mut self, len: WriteLen, keep_free: u64) -> Result<Room> {
-        match self.check_room(len, keep_free) {
-            Room::AfterExtension(Extension { end, zero_step }) => {
-                self.extend(end, zero_step).map(|()| Room::Here)
-            }
-            room => Ok(room),
-        }
-    }
-
-    /// Extends the segment if that needs no I/O, because its file is allocated and either needs no
-    /// zero-filling or `may_skip_zeros`. The caller ensures that no other thread is extending it.
-    pub(crate) fn extend_without_io(&self, extension: Extension, may_skip_zeros: bool) -> bool {
-        let Extension { end, zero_step } = extension;
-        let len = end.next_multiple_of(PAGE).max(self.options.segment_size);
-        (may_skip_zeros || zero_step.is_none())
-            && self.active().disk_len() >= len
-            && self.extend(end, None).is_ok()
-    }
-
-    /// Whether a write fits in the active segment and leaves `keep_free` bytes after it.
-    #[inline(always)]
-    pub(crate) fn check_room(&mut self, len: WriteLen, keep_free: u64) -> Room {
-        let WriteLen { batch, marker } = len;
-        if self.health.is_halted() {
-            return Room::InSuccessor;
-        }
-        // A write can exceed the segment's batch limit: a rewritten entry may date from a higher
-        // limit, and a marker may name many groups. It then needs a segment with a higher limit.
-        let longest =
-            marker.map_or(0, |len| len as u64 + self.offsets.block() + PAGE).max(batch as u64);
-        if longest > self.active().header.batch_max {
-            self.batch_max_min = self.batch_max_min.max(longest);
-            return Room::InSuccessor;
-        }
-        let at = self.offsets.end();
-        let end = at + batch as u64;
-        let marked = |len| padded_end(marker_offset(end), len as u64, self.offsets.block());
-        let end = self.written_to(marker.map_or(end, marked));
-        let unsynced = self.offsets.unsynced();
-        // The write's own length does not count, or smaller writes could keep it out forever.
-        if unsynced > 0 && unsynced >= self.write_window {
-            return Room::AfterSync;
-        }
-        let mut needed = end + keep_free;
-        if needed > self.active().preallocated_len() {
-            if needed > self.options.segment_size {
-                let new_until =
-                    self.active().header.initial_synced_len + batch as u64 / NEW_SEGMENT_DIVISOR;
-                if at > new_until {
-                    return Room::InSuccessor;
-                }
-                if self.growth == Growth::WholeSegment {
-                    // Leave room for the batches that may be written before the caller retries.
-                    needed += new_until - at;
-                }
-            }
-            let zero_step = (!self.would_have_large_syncs(end - at)).then(|| self.zero_fill_len());
-            return Room::AfterExtension(Extension { end: needed, zero_step });
-        }
-        Room::Here
-    }
-
     /// Makes the next write wait for a sync, as if the write window were full.
     pub(crate) const fn require_sync(&mut self) {
         self.write_window = 0;
@@ -298,30 +163,7 @@ impl Stream {
 
     /// Whether anything was written to the active segment after it was created.
     pub(crate) fn has_writes(&self) -> bool {
-        self.offsets.end() > self.active().header.initial_synced_len
-    }
-
-    /// Prepares the active segment up to `end`, zero-filling it in steps of `zero_step` if given.
-    fn extend(&self, end: u64, zero_step: Option<u64>) -> Result<()> {
-        // Keep the length a whole number of pages, so that recovery can take any other length as
-        // evidence that the file was truncated.
-        let segment = self.active();
-        let end = end.next_multiple_of(PAGE);
-        let len = match self.growth {
-            Growth::WholeSegment => end.max(self.options.segment_size),
-            Growth::AsNeeded => end,
-            Growth::Fixed => {
-                return Err(Error::io("extend", &segment.path, ErrorKind::StorageFull.into()));
-            }
-        };
-        let _io = self.pending_io.begin(IoSlot::Writer);
-        while segment.preallocated_len() < end {
-            match zero_step {
-                Some(step) => segment.fill_step(len, step)?,
-                None => segment.reserve(len, end)?,
-            }
-        }
-        Ok(())
+        self.written_len() > 0
     }
 
     /// The end of a write, including its trailer, whose last batch or marker ends at `end`.
@@ -426,7 +268,7 @@ impl Stream {
         complete_header(&mut marker, HeaderParams { salt, offset, seq, durable, marker: true });
         let end = offset + marker.len() as u64;
         let need = self.written_to(end);
-        let size = self.options.segment_size;
+        let size = self.segment_len();
         // Without a background worker, the space may not be preallocated yet.
         if self.active().preallocated_len() < need
             && need <= size
@@ -553,6 +395,7 @@ impl Stream {
         debug_assert!(next.id() > old, "segment {} cannot follow segment {old}", next.id());
         // The successor already has the buffered batches, from the batch cache.
         self.buffer.clear();
+        self.sizing.record_rotation(self.written_len());
         self.active().seal(sealed_len, last_seq);
         self.offsets = WriteOffsets::new(
             self.offsets.block(),

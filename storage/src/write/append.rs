@@ -15,7 +15,7 @@ use std::{
 
 use crate::{
     batch::{
-        Op,
+        Op, SnapshotMark,
         groups::{
             NewGroup, seq_distance,
             write::{GroupOps, relink},
@@ -25,16 +25,16 @@ use crate::{
     envelope::Mode,
     error::{Error, InvalidBatch, Result},
     group::{
-        Effect, PlannedBatch, SpaceClass, Version, plan_batch, prefetch::prefetch_shared,
-        retention::Release, undo::Undo,
+        Effect, PlannedBatch, SpaceClass, Version, plan_batch, plan_relocation,
+        prefetch::prefetch_shared, retention::Release, undo::Undo,
     },
     metrics,
     read::{batch_cache::CachedBatch, published::PublishedLog},
     segment::Segment,
     stream::{Room, WriteLen, WrittenBatch},
     write::{
-        CLOSED, Wal, Writer, encode::Unindexed, full::SpaceRequest, tasks::Conditions,
-        throttle::Backlog,
+        CLOSED, Wal, Writer, encode::Unindexed, full::SpaceRequest, old_snapshots::marks_in,
+        tasks::Conditions, throttle::Backlog,
     },
 };
 
@@ -69,6 +69,8 @@ impl Wal {
     /// Like [`Self::write`], for one atomic batch to any number of groups.
     pub(crate) fn write_groups(&self, write: BatchWrite<'_>, wait: bool) -> Result<u64> {
         self.check_process()?;
+        let has_marks = write.parts.iter().any(|part| marks_in(part.ops).next().is_some());
+        let _kept_snapshots = if has_marks { self.check_marks(write.marks(), wait)? } else { None };
         let (stored, parts): (_, Vec<_>);
         let mut write = write;
         if self.mode() != Mode::Plain {
@@ -117,6 +119,30 @@ impl Wal {
         Ok((seq, first))
     }
 
+    /// Writes operations that store the entries of `version` again without changing its state.
+    /// Returns false, and writes nothing, if that is no longer the log's version.
+    pub(super) fn write_relocation(
+        &self,
+        log: &Arc<PublishedLog>,
+        version: &Version,
+        ops: &[Op<'_>],
+    ) -> Result<bool> {
+        let write = BatchWrite { logs: slice::from_ref(log), parts: &[group_ops(log, ops)] };
+        let mut batch = plan_relocation(&write.parts[0], version)?;
+        // The batch bypasses the checks of committed entries, so it must not change anything.
+        if batch.effect.after != version.state {
+            return Ok(false);
+        }
+        let writer = self.with_room(true, |writer| {
+            if !write.is_unchanged_since(&batch) {
+                return Ok(None);
+            }
+            writer.prepare(write, &mut batch).map(Some)
+        })?;
+        let Some(mut writer) = writer else { return Ok(false) };
+        self.append(&mut writer, write, batch).map(|_| true)
+    }
+
     /// Writes the batch that `plan` builds from the groups' current versions. Fails if the handle
     /// `owner` has been dropped.
     fn write_planned(
@@ -150,6 +176,7 @@ impl Wal {
             }
             Err(e) => {
                 let failed = writer.stream.active().id();
+                writer.tasks.record_failed_write(&e);
                 drop(writer);
                 // Try to continue in a new segment. The batch may or may not survive a crash.
                 if wait && let Err(next) = self.rotator().rotate_if_active(failed, SpaceClass::Vote)
@@ -176,13 +203,15 @@ impl Wal {
     ) -> Result<Option<MutexGuard<'_, Writer>>> {
         let mut may_reclaim = true;
         let mut steps = 0;
+        // Whether this call has done the reclamation that the throttle demands of it.
+        let mut has_paid = false;
         loop {
             let mut writer = if wait { self.writer() } else { self.try_writer()? };
             writer.stream.health.check_poison()?;
             let Some(request) = make_request(&mut writer)? else { return Ok(None) };
-            if let Some(backlog) = request.backlog {
-                drop(writer);
-                self.reduce_backlog(backlog, wait)?;
+            if let Some(backlog) = writer.backlog(request, has_paid) {
+                self.reduce_backlog(writer, backlog, wait)?;
+                has_paid |= matches!(backlog, Backlog::Segments(_));
                 continue;
             }
             if !wait && request.class == SpaceClass::Entries && self.deleter.is_freeing(&writer) {
@@ -201,6 +230,7 @@ impl Wal {
                         "{request:?} at {:?} uses the segment reserve",
                         stream.offsets()
                     );
+                    writer.charge(request, has_paid);
                     return Ok(Some(writer));
                 }
                 room => room,
@@ -211,7 +241,10 @@ impl Wal {
                 {
                     drop(writer);
                     match self.rotator().into_room(&mut make_request) {
-                        Ok(Some(writer)) => return Ok(Some(writer)),
+                        Ok(Some(mut writer)) => {
+                            writer.charge(request, has_paid);
+                            return Ok(Some(writer));
+                        }
                         result => result.map(drop),
                     }
                 }
@@ -233,27 +266,29 @@ impl Wal {
         }
     }
 
-    /// Runs one step of the reclamation that a write waits for, or leaves it to the worker if the
-    /// caller cannot `wait`.
+    /// Runs the reclamation that a write waits for, or requests it if the caller cannot `wait`.
     #[cold]
-    fn reduce_backlog(&self, backlog: Backlog, wait: bool) -> Result<()> {
+    fn reduce_backlog(
+        &self,
+        mut writer: MutexGuard<'_, Writer>,
+        backlog: Backlog,
+        wait: bool,
+    ) -> Result<()> {
         if !wait {
-            self.worker_wake.now();
+            writer.tasks.request_reclamation(backlog);
+            self.announce_request();
             return Err(Error::WouldBlock);
         }
+        drop(writer);
         let mut reclaimer = self.reclaimer();
         // An appender can outlive the directory lock.
         self.health.check_poison()?;
-        let result = match backlog {
-            Backlog::Segments => reclaimer.catch_up(Instant::now()),
-            Backlog::Snapshots => reclaimer.delete_snapshots(),
-        };
-        self.report("reclaim space", result);
+        self.report("reclaim space", reclaimer.reduce_backlog(backlog, Instant::now()));
         Ok(())
     }
 
-    /// Runs the step that must precede the write according to `room`, or leaves it to the worker if
-    /// the caller cannot `wait`.
+    /// Runs the step that must precede the write according to `room`, or requests it if the caller
+    /// cannot `wait`.
     #[cold]
     fn make_room(
         &self,
@@ -265,7 +300,7 @@ impl Wal {
         let room = room?;
         let active = writer.stream.active().id();
         if !wait {
-            self.worker_wake.now();
+            self.announce_request();
             let conditions = Conditions::of(&writer, room == Room::InSuccessor);
             return Err(writer.tasks.request_room(room, request, conditions));
         }
@@ -304,36 +339,6 @@ impl Wal {
         }
     }
 
-    /// Runs what [`Self::make_room`] has left to the worker.
-    pub(super) fn make_requested_room(&self) -> Result<()> {
-        let requests = self.writer().tasks.take_requests();
-        if requests.sync {
-            self.sync()?;
-        }
-        let record = |class, rotates, result: Result<()>| match result {
-            Ok(()) => {}
-            // This round of the worker frees the space, and `try_write` then asks again.
-            Err(Error::Full { .. }) if self.has_deletable_segment() => {}
-            Err(e) => {
-                let mut writer = self.writer();
-                let conditions = Conditions::of(&writer, rotates);
-                writer.tasks.record_failure(class, conditions, e);
-            }
-        };
-        for (segment, class) in requests.rotations {
-            record(class, true, self.rotator().rotate_if_active(segment, class));
-        }
-        for (class, request) in requests.extensions {
-            let extended = self.with_space(|space, stream| space.extend_for(stream, request));
-            record(class, false, extended);
-        }
-        if requests.damage_record {
-            let failure = self.record_urgent_damage().err();
-            self.writer().tasks.damage_failure = failure;
-        }
-        Ok(())
-    }
-
     /// Appends and publishes a batch. Returns its sequence number and any batch evicted from the
     /// cache, which the caller drops after releasing the lock.
     fn append(
@@ -361,7 +366,7 @@ impl Wal {
         if write.logs.len() > 1 {
             write.prefetch_rows();
         }
-        writer.space.record_state_growth(growth);
+        writer.space.record_state_growth(&mut writer.stream, growth);
         let active = writer.stream.active();
         let undo = (0..write.logs.len()).map(|at| write.group(at).undo(active, effect_at(at)));
         let undo = write.logs.iter().map(|log| log.number).zip(undo).collect();
@@ -374,12 +379,15 @@ impl Wal {
         let Writer { stream, groups, retention, space, tasks, last_written, .. } = writer;
         *last_written = segment;
         if is_marked {
+            // Every batch that removes groups has a marker.
+            let removed = write.parts.iter().filter(|part| part.is_destroyed);
+            groups.remove(removed.map(|part| part.number));
             groups.record_marker(seq);
         }
         let frees_segment = retention.unproven() == Some(seq) && retention.has_unproven_segments();
         let is_prepared = space.file_pool().is_ready() && stream.is_preallocated();
         let needs_zeros = !is_prepared && !stream.has_large_syncs();
-        let size = self.options.segment_size;
+        let size = stream.segment_len();
         if tasks.record_write(stream.offsets().end(), size, needs_zeros) || frees_segment {
             self.worker_wake.now();
             if !self.options.background {
@@ -419,6 +427,12 @@ impl GroupWrite<'_> {
 impl<'a> BatchWrite<'a> {
     const fn group(self, at: usize) -> GroupWrite<'a> {
         GroupWrite { log: &self.logs[at], part: &self.parts[at] }
+    }
+
+    /// The snapshot marks in the batch, each with its log.
+    fn marks(self) -> impl Iterator<Item = (&'a PublishedLog, SnapshotMark)> {
+        let groups = self.logs.iter().zip(self.parts);
+        groups.flat_map(|(log, part)| marks_in(part.ops).map(move |mark| (&**log, mark)))
     }
 
     /// Loads what planning needs of each group into the processor's cache.
@@ -469,17 +483,12 @@ impl Writer {
     #[inline(always)]
     fn prepare(&mut self, write: BatchWrite<'_>, batch: &mut PlannedBatch) -> Result<SpaceRequest> {
         let format = self.format();
-        let is_held =
-            self.throttle.holds_write(&self.stream, batch.space_class) && !self.space.is_full();
-        let mut backlog = is_held.then_some(Backlog::Segments);
+        let mut held_mark = None;
         if !batch.is_plain_append() {
-            let is_held = |part: &GroupOps<'_>| {
-                part.ops.iter().any(|op| matches!(op, Op::SnapshotMark(_)))
-                    && self.throttle.holds_mark(part.number)
+            let is_held = |part: &&GroupOps<'_>| {
+                marks_in(part.ops).next().is_some() && self.throttle.holds_mark(part.number)
             };
-            if self.throttle.has_snapshot_backlog() && write.parts.iter().any(is_held) {
-                backlog = Some(Backlog::Snapshots);
-            }
+            held_mark = write.parts.iter().find(is_held).map(|part| part.number);
             batch.validate(format, write.logs[0].mode)?;
             let adds_groups = write.parts.iter().any(|part| part.created.is_some());
             self.space.reserve_state(&mut self.stream, batch.growth, adds_groups)?;
@@ -495,7 +504,26 @@ impl Writer {
         }
         let len =
             WriteLen { batch: batch.bytes.len(), marker: batch.marker.as_ref().map(Vec::len) };
-        Ok(SpaceRequest { len, class: batch.space_class, backlog })
+        Ok(SpaceRequest { len, class: batch.space_class, held_mark })
+    }
+
+    /// The reclamation that a write has to wait for. See [`Wal::with_room`] for `has_paid`.
+    #[inline(always)]
+    fn backlog(&mut self, request: SpaceRequest, has_paid: bool) -> Option<Backlog> {
+        if let Some(group) = request.held_mark {
+            return Some(Backlog::Snapshots(group));
+        }
+        let cost = self.throttle.owed(&self.stream, request.class, request.len)?;
+        // Passes reclaim the space of a full disk.
+        if has_paid || self.space.is_full() { None } else { Some(Backlog::Segments(cost)) }
+    }
+
+    /// Takes the cost of an admitted write from the throttle's credit, unless it `has_paid`.
+    #[inline(always)]
+    fn charge(&mut self, request: SpaceRequest, has_paid: bool) {
+        if !has_paid {
+            self.throttle.charge(request.class, request.len);
+        }
     }
 
     /// Publishes a group's version after the last batch, which was written at `offset`.
@@ -521,7 +549,6 @@ impl Writer {
         if part.is_destroyed {
             // A reader of the group must not keep its segments open.
             log.update(|version| version.clear(self.stream.active()));
-            self.groups.remove(log.number);
             self.retention.record(seq, Release::Removal(log.number));
         }
         if drops_entries {

@@ -9,11 +9,7 @@
 //! INVARIANT: urgent damage is recorded before a refill is written, so that a log opens after its
 //! refills. The exception is a segment whose index file was deleted or damaged since the open.
 
-use crate::{
-    error::{Error, Result},
-    group::SpaceClass,
-    write::Wal,
-};
+use crate::{error::Result, group::SpaceClass, write::Wal};
 
 impl Wal {
     /// Records the damage that reads have found, as far as that is possible now.
@@ -26,7 +22,7 @@ impl Wal {
         self.report("flag index files", self.indexes.update_flags(|| self.sealed_segments()));
     }
 
-    /// Records urgent damage before a refill, or leaves that to the worker unless `wait` is set.
+    /// Records urgent damage before a refill, or requests that unless `wait` is set.
     ///
     /// # Errors
     /// `WouldBlock` unless `wait` is set; `Full`, `Io`, `Poisoned`.
@@ -41,8 +37,8 @@ impl Wal {
         }
         let mut writer = self.try_writer()?;
         writer.stream.health.check_poison()?;
-        self.worker_wake.now();
-        Err(writer.tasks.request_damage_record().unwrap_or(Error::WouldBlock))
+        self.announce_request();
+        Err(writer.tasks.request_damage_record())
     }
 
     /// Gives each segment with urgent damage a durable index file with the damage flag.

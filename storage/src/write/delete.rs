@@ -1,4 +1,4 @@
-//! Deletes the segments, index files and snapshots that `group::retention` has declared obsolete.
+//! Deletes the segments and index files that `group::retention` has declared obsolete.
 //!
 //! Obsolete segments stay in the chain until they are deleted. A large file takes long to unlink,
 //! so the background worker does that without the writer lock.
@@ -21,13 +21,12 @@ use crate::{
     error::{Error, Result},
     failures::report,
     fs::{Dir, Fs},
-    group::retention::ObsoleteSnapshots,
     layout::{index_name, segment_name},
     options::Options,
     read::published::ReadShared,
     segment::Segment,
     stream::stall::IoSlot,
-    write::{Wal, Writer, index_files::IndexWriter, lock},
+    write::{Writer, index_files::IndexWriter, lock},
 };
 
 /// A sealed segment is shortened if its unused space exceeds its length divided by this number. A
@@ -131,15 +130,16 @@ impl Deleter {
             return None;
         }
         self.check_oldest(&writer).ok()?;
-        let Writer { space, stream, retention, tasks, .. } = &mut *writer;
+        let Writer { stream, retention, tasks, .. } = &mut *writer;
         // Space is freed only when a file is closed, so drop the versions that refer to the file.
         self.indexes.discard_before(retention.oldest());
         self.read_shared.recent().release_before(retention.oldest());
         let versions = (!tasks.has_rotations()).then(|| self.read_shared.recent().take_versions());
         let segment = stream.pop_oldest();
-        let is_recycled = !space.is_full()
+        let active = stream.active().id();
+        let is_recycled = !writer.space.is_full()
             && segment.mark_unlinked().is_ok()
-            && space.file_pool().recycle(&segment, stream.active().id());
+            && writer.file_pool().recycle(&segment, active);
         self.is_unlinking.store(true, Ordering::Release);
         drop(io);
         drop(writer);
@@ -230,28 +230,9 @@ impl Deleter {
             }
         }
     }
-
-    /// Takes the snapshots that may be deleted now.
-    pub(super) fn take_snapshots(&self, writer: &mut Writer) -> ObsoleteSnapshots {
-        if !writer.retention.has_obsolete_snapshots() || self.is_deferred(writer.space.is_full()) {
-            return ObsoleteSnapshots::new();
-        }
-        writer.retention.take_snapshots()
-    }
 }
 
 /// Whether the chain starts with an obsolete segment.
 pub(super) fn has_obsolete(writer: &Writer) -> bool {
     writer.stream.chain()[0].id() < writer.retention.oldest()
-}
-
-/// Deletes obsolete snapshots. Returns the deletions to retry.
-pub(super) fn unlink_snapshots(wal: &Wal, obsolete: ObsoleteSnapshots) -> ObsoleteSnapshots {
-    if !obsolete.is_empty()
-        && let Err(e) = wal.snapshots.remove_obsolete(&obsolete, wal.options.snapshots_kept)
-    {
-        report(&*wal.fs, "delete snapshots", &e);
-        return obsolete;
-    }
-    ObsoleteSnapshots::new()
 }

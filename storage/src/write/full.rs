@@ -17,13 +17,15 @@
 //! INVARIANT: while a standby file is missing, the active segment holds only as many batches as fit
 //! in the other one, and all of them stay in memory. A successor can therefore always replace it.
 
+mod pool_size;
+
 use std::{
     io::{self, ErrorKind},
     sync::Arc,
 };
 
 use crate::{
-    batch::PAGE,
+    batch::groups::GroupNumber,
     directory::lacks_space,
     error::{Error, Result},
     fs::{Fs, OUT_OF_INODES},
@@ -33,7 +35,7 @@ use crate::{
     stream::{
         Growth, Room, Stream, WriteLen, ballast::Ballast, file_pool::FilePool, stall::IoSlot,
     },
-    write::{throttle::Backlog, wake::Wake},
+    write::wake::Wake,
 };
 
 /// Votes and opens may use a standby file's capacity divided by this number.
@@ -44,15 +46,6 @@ const TRIM_QUARTERS: u64 = 3;
 const KEPT_FOR_TRIMS_DIVISOR: u64 = 4;
 /// Other writes during a pass are limited to the segment size divided by this number.
 const PASS_ALLOWANCE_DIVISOR: u64 = 16;
-
-/// The rewrite pool is sized as if a segment held at least its size divided by this number.
-const CAPACITY_MIN_DIVISOR: u64 = 4;
-/// The pool's margin includes the overhead of this many segments.
-const MARGIN_ROTATIONS: u64 = 4;
-/// The margin also includes the peak demand divided by this number.
-const MARGIN_DIVISOR: u64 = 8;
-/// The pool's size is rounded up to steps, of which a segment has this many.
-const POOL_STEPS_PER_SEGMENT: u64 = 16;
 
 /// The ballast and the file pool, and the rules for using their space. The writer lock protects
 /// this state.
@@ -73,6 +66,8 @@ pub(crate) struct SpaceReserve {
     pub(super) blocking_entry: Option<String>,
     /// The background worker is zero-filling the active segment, so extending it would wait.
     is_filling: bool,
+    /// The last attempt to restock the ballast found no space.
+    lacks_ballast: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -94,8 +89,8 @@ struct DiskFull {
 pub(super) struct SpaceRequest {
     pub(super) len: WriteLen,
     pub(super) class: SpaceClass,
-    /// What the write has to wait for, even if there is room.
-    pub(super) backlog: Option<Backlog>,
+    /// A group whose obsolete snapshots must be deleted before the write may mark another one.
+    pub(super) held_mark: Option<GroupNumber>,
 }
 
 impl SpaceReserve {
@@ -117,6 +112,7 @@ impl SpaceReserve {
             full: None,
             blocking_entry: None,
             is_filling: false,
+            lacks_ballast: false,
         }
     }
 
@@ -160,7 +156,7 @@ impl SpaceReserve {
         if self.full.is_some() {
             return self.admit_on_full_disk(stream, request);
         }
-        Ok(match stream.check_room(request.len, self.keep_free(request.class)) {
+        Ok(match stream.check_room(request.len, keep_free(stream, request)) {
             Room::AfterExtension(extension)
                 if !self.is_filling && stream.extend_without_io(extension, !wait) =>
             {
@@ -176,7 +172,7 @@ impl SpaceReserve {
     /// `Io`.
     pub(super) fn extend_for(&mut self, stream: &mut Stream, request: SpaceRequest) -> Result<()> {
         if !self.is_full() {
-            let keep_free = self.keep_free(request.class);
+            let keep_free = keep_free(stream, request);
             match self.file_pool.release_if_full(|| stream.room(request.len, keep_free)) {
                 Err(Error::Full { .. }) => {
                     self.set_full(stream);
@@ -190,12 +186,6 @@ impl SpaceReserve {
 
     pub(super) const fn set_filling(&mut self, is_filling: bool) {
         self.is_filling = is_filling;
-    }
-
-    /// The bytes at the end of a segment that a write of this class may not use: the segment
-    /// reserve for new and rewritten entries, and none for other writes.
-    fn keep_free(&self, class: SpaceClass) -> u64 {
-        if class >= SpaceClass::Rewrite { self.options.reserve() } else { 0 }
     }
 
     #[cold]
@@ -226,15 +216,15 @@ impl SpaceReserve {
         }
     }
 
-    /// Admits entries, and leaves the full-disk state, if the ballast and a whole segment can be
-    /// allocated.
+    /// Admits entries, and leaves the full-disk state, if the ballast can be allocated and the
+    /// active segment can grow as usual.
     fn admit_entries(&mut self, stream: &mut Stream, len: WriteLen) -> Result<Room> {
         self.restock(stream)?;
         let room = self.file_pool.release_if_full(|| {
             if !stream.health.is_halted() {
-                stream.active().reserve(self.options.segment_size, 0)?;
+                stream.active().reserve(stream.next_file_len(), 0)?;
             }
-            stream.room(len, self.options.reserve())
+            stream.room(len, stream.reserve_after(len))
         })?;
         if room == Room::Here {
             self.clear_full(stream);
@@ -308,7 +298,7 @@ impl SpaceReserve {
         Ok(room)
     }
 
-    /// Checks that State still fits in a segment after it grows by `growth` bytes, and grows the
+    /// Checks that State stays within its limit after it grows by `growth` bytes, and grows the
     /// standby files to hold it.
     pub(super) fn reserve_state(
         &mut self,
@@ -320,8 +310,8 @@ impl SpaceReserve {
             return Ok(());
         }
         let len = self.state_len.saturating_add_signed(growth);
-        if len > stream.active().header.format.state_len_max(self.options.segment_size) {
-            let what = "the combined metadata of all groups would exceed half a segment or 64 MiB";
+        if len > stream.active().header.format.state_len_max() {
+            let what = "the combined metadata of all groups would exceed 448 MiB";
             return Err(Error::Options { what });
         }
         let Err(e) = self.restock_standby(stream, len) else { return Ok(()) };
@@ -331,8 +321,14 @@ impl SpaceReserve {
         if fits && !adds_groups { Ok(()) } else { Err(e) }
     }
 
-    pub(super) const fn record_state_growth(&mut self, growth: i64) {
-        self.state_len = self.state_len.saturating_add_signed(growth);
+    /// Records a change in the length of State, which that of the segments follows.
+    #[inline(always)]
+    pub(super) fn record_state_growth(&mut self, stream: &mut Stream, growth: i64) {
+        if growth != 0 {
+            self.state_len = self.state_len.saturating_add_signed(growth);
+            let len_min = stream.active().header.format.segment_len_min(self.state_len);
+            stream.set_segment_len_min(len_min);
+        }
     }
 
     // ---- rotation
@@ -391,7 +387,7 @@ impl SpaceReserve {
 
     /// Refuses entries and limits other writes until [`Self::end_pass`].
     pub(super) fn begin_pass(&mut self, stream: &mut Stream) {
-        let allowance = self.options.segment_size / PASS_ALLOWANCE_DIVISOR;
+        let allowance = stream.segment_len() / PASS_ALLOWANCE_DIVISOR;
         let full = self.set_full(stream);
         full.pass_allowance = Some(allowance);
         full.is_exhausted = true;
@@ -419,7 +415,7 @@ impl SpaceReserve {
 
     /// Whether the ballast is complete and the disk has room for `count` more segments.
     pub(super) fn has_free_segments(&mut self, stream: &mut Stream, count: u64) -> bool {
-        self.restock(stream).is_ok() && !lacks_space(&*self.fs, count * self.options.segment_size)
+        self.restock(stream).is_ok() && !lacks_space(&*self.fs, count * stream.next_file_len())
     }
 
     /// Leaves the full-disk state if space has become available.
@@ -443,7 +439,7 @@ impl SpaceReserve {
         debug_assert!(self.has_both_standby_files(), "entries resume with {count} standby files");
         self.set_standby_used(stream, None);
         self.full = None;
-        stream.growth = Growth::WholeSegment;
+        stream.growth = Growth::Ahead;
         self.blocking_entry = None;
     }
 
@@ -454,8 +450,20 @@ impl SpaceReserve {
     /// # Errors
     /// `Full`.
     pub(super) fn restock(&mut self, stream: &mut Stream) -> Result<()> {
+        let restocked = self.resize_ballast(stream);
+        self.lacks_ballast = restocked.is_err();
+        restocked
+    }
+
+    /// Whether the ballast waits for space. It would take that of a new file for the next segment.
+    pub(super) const fn lacks_ballast(&self) -> bool {
+        self.lacks_ballast
+    }
+
+    fn resize_ballast(&mut self, stream: &mut Stream) -> Result<()> {
         let target = self.pool_target(stream);
-        if self.is_full() {
+        // The target of a large log varies with its segments, and its pool does not follow each dip.
+        if self.is_full() || !stream.is_large() || self.ballast.pool_len() > 2 * target {
             self.ballast.shrink_pool(target);
         }
         self.restock_standby(stream, self.state_len)?;
@@ -478,6 +486,12 @@ impl SpaceReserve {
         Ok(())
     }
 
+    /// The part of the rewrite pool that follows the data in the segments.
+    pub(super) fn rewrite_pool_share(&self) -> u64 {
+        let fixed = pool_size::fixed_len(&self.ballast, self.segment_overhead());
+        self.ballast.pool_len().saturating_sub(fixed)
+    }
+
     /// Whether [`Self::top_up_pool`] has anything to do.
     pub(super) fn is_pool_short(&self, stream: &Stream) -> bool {
         !self.is_full() && self.ballast.pool_len() < self.pool_target(stream)
@@ -492,35 +506,8 @@ impl SpaceReserve {
         }
     }
 
-    /// The size of the rewrite pool: the most space that rewriting the segments in order can need
-    /// at any point, assuming that everything in them is live, and the space for a rename.
     fn pool_target(&self, stream: &Stream) -> u64 {
-        if !stream.active().header.format.can_rewrite() {
-            return self.ballast.rename_len();
-        }
-        let segment_size = self.options.segment_size;
-        let overhead = self.segment_overhead();
-        let capacity =
-            segment_size.saturating_sub(overhead).max(segment_size / CAPACITY_MIN_DIVISOR);
-        let mut written = 0_u64;
-        let mut freed = 0;
-        let mut peak = 0;
-        for segment in stream.chain() {
-            // Count the active segment's data twice, so that the pool grows before the writer needs
-            // it.
-            let active_end = || (2 * stream.offsets().end()).min(segment_size);
-            let end = segment.sealed().map_or_else(active_end, |sealed| sealed.len);
-            written += end.saturating_sub(segment.header.initial_synced_len.min(overhead));
-            peak =
-                peak.max((written + written.div_ceil(capacity) * overhead).saturating_sub(freed));
-            freed += segment.disk_len();
-        }
-        // The margin includes one standby file, because a pass first recreates the one that is in
-        // use. The rest of the margin covers restarts and votes during the pass.
-        let margin =
-            self.ballast.standby_len() + MARGIN_ROTATIONS * overhead + peak / MARGIN_DIVISOR;
-        let step = (segment_size / POOL_STEPS_PER_SEGMENT).next_multiple_of(PAGE);
-        (peak + margin).next_multiple_of(step) + self.ballast.rename_len()
+        pool_size::target(stream, &self.ballast, self.segment_overhead())
     }
 
     /// The most bytes of batches that can be copied to a standby file.
@@ -570,6 +557,13 @@ impl SpaceReserve {
         {}
         self.has_both_standby_files()
     }
+}
+
+/// The bytes at the end of a segment that a write may not use: the segment reserve for new and
+/// rewritten entries, and none for other writes.
+#[inline(always)]
+fn keep_free(stream: &Stream, request: SpaceRequest) -> u64 {
+    if request.class >= SpaceClass::Rewrite { stream.reserve_after(request.len) } else { 0 }
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@
 //! |---|---|---|
 //! | [`GroupRegistry`] | The groups, and the contents of markers | Under the writer lock |
 //! | [`SpaceReserve`] | The ballast, and admission on a full disk | Under the writer lock |
-//! | [`PendingTasks`] | Requests to the background worker | Under the writer lock |
+//! | [`PendingTasks`] | Requests to the background threads | Under the writer lock |
 //! | [`Throttle`] | Holding back writes that outrun reclamation | Under the writer lock |
 //! | [`Rotator`] | Switching to a new segment | While it holds the sync and writer locks |
 //! | [`Reclaimer`] | Making segments obsolete | While it holds the `rewriter` lock |
@@ -23,14 +23,15 @@
 //! | [`IndexWriter`] | Index files | with its own lock |
 //! | [`Presence`] | Detecting segments that another program has removed | without a lock |
 //! | [`Preallocator`] | Zero-filling, and the file for the next segment | with its own lock |
-//! | `Worker`, `Scrubber` | Background tasks | On their threads |
+//! | `Shrinker` | Freeing the space that a small log does not need | In the worker |
+//! | `Worker`, `Scrubber`, [`requests`] | Background tasks | On their threads |
 //!
 //! A single log is a store with one group. [`Format`] describes what differs on disk.
 //!
-//! INVARIANT (lock order): `preallocator` or `rewriter`, `sync_lock` or `finishing`, `slow_io`,
-//! `writer`, the deleter, then one of the batch cache, a published log or the index writer. Batches
-//! are synced outside the writer lock, except by a [`Rotator`]. A sync's coverage is captured
-//! before it starts.
+//! INVARIANT (lock order): `late_marks`, `preallocator` or `rewriter`, `sync_lock` or `finishing`,
+//! `slow_io`, `writer`, the deleter, then one of the batch cache, a published log or the index
+//! writer. A deletion only tries `late_marks`. Batches are synced outside the writer lock, except by
+//! a [`Rotator`]. A sync's coverage is captured before it starts.
 //! INVARIANT: a thread that syncs, renames, deletes or preallocates under the writer lock holds it
 //! as a [`SlowWriter`], so that `try_write` does not wait for it. The exceptions are admission on a
 //! full disk, and growing the standby files for a larger State.
@@ -44,13 +45,16 @@ pub(crate) mod encode;
 mod full;
 pub(crate) mod index_files;
 mod leftovers;
+mod old_snapshots;
 mod preallocate;
 mod presence;
 pub(crate) mod quarantine;
 pub(crate) mod reclaim;
 pub(crate) mod registry;
+pub(crate) mod requests;
 mod rewrite;
 pub(crate) mod scrub;
+mod shrink;
 pub(crate) mod successor;
 mod sync;
 mod tasks;
@@ -65,7 +69,7 @@ use std::{
     ops::{Deref, DerefMut},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard, TryLockError,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
 };
 
@@ -74,6 +78,7 @@ use self::{
     full::SpaceReserve,
     index_files::IndexWriter,
     leftovers::Leftovers,
+    old_snapshots::ALL_GROUPS,
     preallocate::Preallocator,
     presence::Presence,
     reclaim::Reclaimer,
@@ -105,6 +110,7 @@ use crate::{
     snapshot::SnapshotStore,
     stream::{
         Stream,
+        file_pool::FilePool,
         health::{CLOSED, Health},
         offsets::WriteOffsets,
         watermark::Watermark,
@@ -124,6 +130,10 @@ pub(crate) struct Wal {
     pub(crate) snapshots: SnapshotStore,
     /// Locked while a thread rewrites entries or deletes files to reclaim space.
     rewriter: Mutex<Rewriter>,
+    /// The threads that wait for `rewriter`. The worker gives it up for them.
+    rewriter_waiters: AtomicUsize,
+    /// Shared by the writes that mark an older snapshot, and exclusive while snapshots are deleted.
+    late_marks: RwLock<()>,
     sync_lock: Mutex<()>,
     /// Held by `finish_rotations`, so that no call returns before the index files are queued.
     finishing: Mutex<()>,
@@ -141,6 +151,7 @@ pub(crate) struct Wal {
     pub(crate) leftovers: Arc<Leftovers>,
     presence: Presence,
     worker_wake: Arc<Wake>,
+    request_wake: Wake,
     scrub_wake: Wake,
 }
 
@@ -193,7 +204,7 @@ impl Wal {
 
     pub(crate) fn new(fs: Arc<dyn Fs>, options: Options, contents: WalContents) -> Self {
         static INSTANCES: AtomicU64 = AtomicU64::new(0);
-        let WalContents { log_id, codec, stream, groups, cache } = contents;
+        let WalContents { log_id, codec, mut stream, groups, cache } = contents;
         let leftovers = Arc::new(Leftovers::new(fs));
         let fs: Arc<dyn Fs> = leftovers.clone();
         let snapshots =
@@ -209,7 +220,7 @@ impl Wal {
         let mut space = SpaceReserve::new(&fs, &options, &read_shared, &worker_wake);
         let state_lens = groups.logs().iter().map(|log| state_bytes_of(&log.version().state));
         let state_len: u64 = state_lens.sum();
-        space.record_state_growth(state_len.cast_signed());
+        space.record_state_growth(&mut stream, state_len.cast_signed());
         let retention = Retention::new(stream.chain()[0].id());
         let tasks = PendingTasks::default();
         let throttle = Throttle::new(&options);
@@ -228,6 +239,8 @@ impl Wal {
             log_id,
             instance: INSTANCES.fetch_add(1, Ordering::Relaxed),
             rewriter: Mutex::default(),
+            rewriter_waiters: AtomicUsize::new(0),
+            late_marks: RwLock::new(()),
             sync_lock: Mutex::new(()),
             finishing: Mutex::new(()),
             slow_io: RwLock::new(()),
@@ -244,6 +257,7 @@ impl Wal {
             group0,
             indexes,
             worker_wake,
+            request_wake: Wake::default(),
             scrub_wake: Wake::default(),
         }
     }
@@ -304,7 +318,32 @@ impl Wal {
 
     /// Waits for a running reclamation, and takes the lock for another one.
     pub(crate) fn reclaimer(&self) -> Reclaimer<'_> {
-        Reclaimer::new(self, lock(&self.rewriter))
+        self.rewriter_waiters.fetch_add(1, Ordering::Relaxed);
+        let rewriter = lock(&self.rewriter);
+        self.rewriter_waiters.fetch_sub(1, Ordering::Relaxed);
+        Reclaimer::new(self, rewriter)
+    }
+
+    /// Takes the lock for a reclamation, unless one is running.
+    fn try_reclaimer(&self) -> Option<Reclaimer<'_>> {
+        match self.rewriter.try_lock() {
+            Ok(rewriter) => Some(Reclaimer::new(self, rewriter)),
+            Err(TryLockError::Poisoned(lock)) => Some(Reclaimer::new(self, lock.into_inner())),
+            Err(TryLockError::WouldBlock) => None,
+        }
+    }
+
+    /// Whether the worker should end its reclamation, because a write waits for the lock or the log
+    /// is being closed.
+    fn should_yield_reclaimer(&self) -> bool {
+        self.rewriter_waiters.load(Ordering::Relaxed) > 0
+            || self.worker_wake.is_stopped()
+            || self.writer().tasks.has_backlog_request()
+    }
+
+    /// The length at which a segment is full.
+    fn segment_len(&self) -> u64 {
+        self.writer().stream.segment_len()
     }
 
     /// The logs of all groups, in the order of their numbers.
@@ -338,9 +377,7 @@ impl Wal {
             return self.worker_wake.now();
         }
         self.deleter.delete_all(writer);
-        let obsolete = self.deleter.take_snapshots(writer);
-        let failed = delete::unlink_snapshots(self, obsolete);
-        writer.retention.retry_snapshots(failed);
+        self.delete_snapshots_locked(writer);
     }
 
     fn has_deletable_segment(&self) -> bool {
@@ -375,7 +412,7 @@ impl Wal {
     /// Deletes all obsolete segments and snapshots now, and frees the unused space of the others.
     pub(crate) fn delete_obsolete(&self) {
         self.delete_segments(|_| true);
-        self.delete_snapshots();
+        self.delete_snapshots(ALL_GROUPS, || true);
         self.shorten_segments();
     }
 
@@ -383,13 +420,6 @@ impl Wal {
     fn shorten_segments(&self) {
         let oversized = self.deleter.oversized(&self.writer(), &self.options, usize::MAX);
         self.deleter.shorten(oversized, self.is_full());
-    }
-
-    /// Deletes obsolete snapshots without holding the writer lock.
-    fn delete_snapshots(&self) {
-        let obsolete = self.deleter.take_snapshots(&mut self.writer());
-        let failed = delete::unlink_snapshots(self, obsolete);
-        self.writer().retention.retry_snapshots(failed);
     }
 
     /// After rotations, advances each group to the new active segment and queues the index files.
@@ -415,6 +445,7 @@ impl Wal {
     /// Stops all writes and syncs, and completes the remaining waiters and callbacks.
     pub(crate) fn shut_down(&self) {
         self.worker_wake.stop();
+        self.request_wake.stop();
         self.scrub_wake.stop();
         {
             let _reclaimer = self.reclaimer();
@@ -438,6 +469,14 @@ impl Writer {
     /// The format of the active segment.
     pub(crate) fn format(&self) -> Format {
         self.stream.active().header.format
+    }
+
+    /// The pool of files for future segments, set up for the files that the log can use now.
+    pub(crate) fn file_pool(&mut self) -> &mut FilePool {
+        let len_max = if self.stream.is_large() { self.stream.segment_len() } else { 0 };
+        let pool = self.space.file_pool();
+        pool.set_file_len_max(len_max);
+        pool
     }
 
     /// Creates or grows the ballast files; see [`SpaceReserve::restock`].

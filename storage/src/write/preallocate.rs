@@ -23,7 +23,7 @@ use crate::{
     layout::{PoolFile, SegmentId},
     segment::{FILL_STEP, build::BlankFile, fill, page_checksums::PageChecksums},
     stream::file_pool::{FilePool, reuse},
-    write::{Wal, Writer, tasks::URGENT_INTERVAL},
+    write::{Wal, Writer},
 };
 
 /// The limit on the pace for the next file. If that file is not complete in time, the next segment
@@ -48,6 +48,9 @@ const ACTIVE_STEP_MIN: u64 = 256 << 10;
 /// The longest such step. A sync of batches may have to wait for all of it.
 const ACTIVE_STEP_MAX: u64 = 4 << 20;
 
+/// A long read checks on the active segment's zeros whenever it has read this many bytes.
+const READ_STRIDE: u64 = 1 << 20;
+
 /// Prepares disk space before the writer needs it. It does its I/O without the writer lock.
 #[derive(Debug, Default)]
 pub(super) struct Preallocator {
@@ -57,6 +60,8 @@ pub(super) struct Preallocator {
     due_len: u64,
     /// The active segment and its write offset when `due_len` was last updated.
     position: (SegmentId, u64),
+    /// The number of writes after which an idle log has tried to complete the next file.
+    completed_after: Option<u64>,
 }
 
 impl Preallocator {
@@ -71,11 +76,15 @@ impl Preallocator {
         if wal.health.is_halted() {
             return;
         }
-        wal.report("zero-fill the active segment", fill_active(wal));
+        refill_active(wal);
         wal.report("recycle a segment", self.recycle_trimmed(wal));
         self.delete_excess(wal);
         // The tasks above can take long enough for the writer to resume.
         let is_idle = idle_after == Some(wal.writer().tasks.writes());
+        // An idle log makes one attempt. If that fails, or the ballast takes the file's space, more
+        // attempts would only write zeros without end.
+        let is_idle =
+            is_idle && std::mem::replace(&mut self.completed_after, idle_after) != idle_after;
         wal.report("preallocate the next segment", self.prepare_next_file(wal, is_idle));
         wal.report("checksum a recycled segment", checksum_active(wal));
     }
@@ -133,7 +142,7 @@ impl Preallocator {
     /// the device's queue, so only one short step is in it at a time.
     fn prepare_next_file(&mut self, wal: &Wal, idle: bool) -> Result<()> {
         let Some(target) = self.advance_due_len(wal, idle) else { return Ok(()) };
-        let len = wal.options.segment_size;
+        let len = wal.segment_len();
         let mut result = Ok(());
         let next = match &mut self.partial {
             Some(next) => next,
@@ -146,7 +155,7 @@ impl Preallocator {
             }
         };
         let may_continue = || !wal.worker_wake.is_stopped() && !is_released(wal);
-        while result.is_ok() && next.len < target && may_continue() {
+        while result.is_ok() && next.len < target.min(len) && may_continue() {
             let from = next.len;
             let to = len.min(from + if idle { SYNCED_STEP } else { IO_STEP });
             result = fill(&*next.file, from, to).and_then(|()| {
@@ -161,7 +170,7 @@ impl Preallocator {
             });
             next.len = to;
             if to < target {
-                run_urgent_tasks(wal);
+                refill_active(wal);
             }
         }
         let path = || wal.fs.root().join(Dir::Tmp.name()).join(&next.name);
@@ -186,8 +195,14 @@ impl Preallocator {
         if space.file_pool().is_ready() || !idle && stream.has_large_syncs() {
             return None;
         }
-        let size = wal.options.segment_size;
-        let room = size - wal.options.reserve();
+        if space.lacks_ballast() || !stream.is_large() {
+            // The ballast has the first claim on free space, and a small log needs no second file.
+            self.due_len = 0;
+            return None;
+        }
+        let size = stream.segment_len();
+        let room = size - stream.reserve();
+        self.due_len = self.due_len.min(size);
         let start = room / 8 * FILL_START_EIGHTHS;
         let deadline = room / 16 * FILL_DEADLINE_SIXTEENTHS;
         let from = if active == last_active { last_end.max(start) } else { start };
@@ -211,7 +226,7 @@ impl Preallocator {
         }
         if result.is_err() {
             self.release(wal);
-        } else if self.partial.as_ref().is_some_and(|file| file.len >= wal.options.segment_size) {
+        } else if self.partial.as_ref().is_some_and(|file| file.len >= wal.segment_len()) {
             self.finish(wal.writer().space.file_pool());
         }
         result
@@ -267,7 +282,6 @@ fn is_released(wal: &Wal) -> bool {
 
 /// Zero-fills one step of the active segment, if less than a step of zeros is left for the writer.
 fn fill_active(wal: &Wal) -> Result<()> {
-    let size = wal.options.segment_size;
     let mut writer = wal.writer();
     let Writer { stream, space, .. } = &mut *writer;
     let segment = Arc::clone(stream.active());
@@ -275,15 +289,16 @@ fn fill_active(wal: &Wal) -> Result<()> {
     let end = stream.offsets().end();
     let step =
         (SYNCS_PER_ACTIVE_STEP * stream.mean_sync_len()).clamp(ACTIVE_STEP_MIN, ACTIVE_STEP_MAX);
-    // The first step allocates the whole segment, which a nearly empty log should not occupy.
+    // A step may lengthen the file, which a nearly empty log should not need.
     let lead = step.min(end.saturating_sub(segment.header.initial_synced_len));
-    let is_due = from < size.min(end + wal.options.reserve() + lead);
-    if !is_due || stream.has_large_syncs() || space.is_full() || stream.health.is_halted() {
+    let due = stream.segment_len().min(end + stream.reserve() + lead);
+    if from >= due || stream.has_large_syncs() || space.is_full() || stream.health.is_halted() {
         return Ok(());
     }
+    let size = stream.file_len_for(due);
     space.set_filling(true);
     drop(writer);
-    let filled = (0..step.min(size - from).div_ceil(FILL_STEP))
+    let filled = (0..step.min(size.saturating_sub(from)).div_ceil(FILL_STEP))
         .take_while(|_| !wal.worker_wake.is_stopped())
         .try_for_each(|_| {
             segment.fill_step(size, FILL_STEP - segment.preallocated_len() % FILL_STEP)
@@ -335,20 +350,19 @@ fn checksum_active(wal: &Wal) -> Result<()> {
     }
 }
 
-/// Runs the tasks that must not wait until a long one has ended.
-fn run_urgent_tasks(wal: &Wal) {
-    wal.report("unblock try_write", wal.make_requested_room());
+/// Keeps the active segment's zeros ahead of the writer during a long task.
+fn refill_active(wal: &Wal) {
     wal.report("zero-fill the active segment", fill_active(wal));
 }
 
-/// Returns the callback of a long read, which gets the offset that the read has reached. It runs
-/// the urgent tasks, and returns false if the worker should stop.
+/// Returns the callback of a long read, which gets the offset that the read has reached. It calls
+/// [`refill_active`], and returns false if the worker should stop.
 fn keep_reading(wal: &Wal) -> impl FnMut(u64) -> bool {
     let mut due_at = 0;
     move |offset| {
         if offset >= due_at {
-            due_at = offset + URGENT_INTERVAL;
-            run_urgent_tasks(wal);
+            due_at = offset + READ_STRIDE;
+            refill_active(wal);
         }
         !wal.worker_wake.is_stopped()
     }

@@ -11,12 +11,13 @@
 //! runs in *passes*, which may use the ballast and during which new entries are rejected.
 
 use std::{
-    collections::VecDeque,
+    ops::RangeInclusive,
     sync::MutexGuard,
     time::{Duration, Instant},
 };
 
 use crate::{
+    batch::groups::GroupNumber,
     error::{Error, Result},
     fs::SyncPoint,
     group::SpaceClass,
@@ -24,8 +25,10 @@ use crate::{
     write::{
         Wal, Writer,
         full::SpaceReserve,
+        old_snapshots::ALL_GROUPS,
         rewrite::{Rewriter, describe_blocking_entry, has_live_entries},
-        usage::Usage,
+        throttle::{Backlog, COST_FACTOR},
+        usage::{SegmentUsage, Usage},
     },
 };
 
@@ -50,13 +53,13 @@ const DELETION_BURST: i64 = 16 << 20;
 /// One round of the worker rewrites at most this many bytes and one more batch, so that its other
 /// tasks do not wait for long.
 const ROUND_LEN: u64 = 1 << 20;
-/// The segments that are rewritten, and that are deleted, for each one that a throttled application
-/// fills. The rewrites may fill as many again.
-const CATCH_UP_REWRITES: u64 = 2;
-const CATCH_UP_DELETIONS: u64 = 2 * CATCH_UP_REWRITES;
+/// One round also deletes snapshots in at most this many steps.
+const ROUND_SNAPSHOT_STEPS: u32 = 8;
+/// The segments that a throttled write deletes before it starts to rewrite another one.
+const CATCH_UP_DELETIONS: u32 = 4;
 
 /// The log is *busy* if it is written fast enough to fill a segment in this time.
-const BUSY_FILL_TIME: Duration = Duration::from_secs(60);
+pub(super) const BUSY_FILL_TIME: Duration = Duration::from_secs(60);
 /// The number of dead segments that justifies a rotation of a busy log.
 const BUSY_DEAD_COUNT: usize = 4;
 /// That number applies only while the disk has room for this many segments.
@@ -79,6 +82,8 @@ pub(super) struct Pacer {
     last_round: Option<WriterPosition>,
     last_scan: Option<WriterPosition>,
     last_snapshot_check: Option<Instant>,
+    /// The group at which the deletion of snapshots continues.
+    next_snapshot_group: GroupNumber,
     last_full_disk_pass: Option<Instant>,
     /// Whether the log was busy between the last two scans.
     is_busy: bool,
@@ -88,9 +93,9 @@ pub(super) struct Pacer {
     source: Option<SegmentId>,
     /// The active segment with which the segments will occupy twice their last measured limit.
     behind_from: Option<SegmentId>,
-    /// The writer's position and the oldest needed segment when a scan last found nothing to
-    /// reclaim. A scan visits every group, and would find the same until one of the two changes.
-    settled_at: Option<(u64, SegmentId)>,
+    /// The writer's position and the needed segments when a scan last found nothing to reclaim. A
+    /// scan visits every group, and would find the same until one of the two changes.
+    settled_at: Option<(u64, RangeInclusive<SegmentId>)>,
     /// The rounds that have looked for segments to rewrite.
     scan_count: u64,
     /// Bytes by which deletion is ahead of its rate. Negative if the last round's writes allow more.
@@ -155,7 +160,7 @@ impl<'a> Reclaimer<'a> {
         let len: u64 = self.wal.sealed_segments().iter().map(|segment| segment.disk_len()).sum();
         let budget = if self.wal.options.background { 0 } else { len.cast_signed() };
         let rewritten = self.rewrite(&mut Pacer { budget, ..Pacer::default() }, now);
-        let marks = self.wal.writer().throttle.marks();
+        let marks = self.wal.writer().throttle.marks(ALL_GROUPS);
         let proven = self.prove_releases(!self.wal.is_full() && self.rotation_frees(1, None));
         self.wal.delete_obsolete();
         self.wal.writer().throttle.release_marks(&marks);
@@ -175,25 +180,24 @@ impl<'a> Reclaimer<'a> {
 
     /// One round of the background worker's reclamation.
     pub(super) fn reclaim_paced(mut self, pacer: &mut Pacer, now: Instant) -> Result<()> {
-        let size = self.wal.options.segment_size;
         let writer = self.wal.writer();
-        let Writer { stream, groups, retention, space, throttle, .. } = &*writer;
+        let Writer { stream, groups, retention, space, .. } = &*writer;
+        let size = stream.segment_len();
         let end = stream.offsets().end();
         let active = stream.active().id();
-        let position = active.wrapping_mul(size).wrapping_add(end);
+        let position = stream.position();
         let interval = scan_interval(groups.count());
         let is_scan_due = pacer.advance(WriterPosition { position, at: now }, size, groups.count());
         // Deleting snapshots lists their directory, which is slow with many groups.
-        let checks_snapshots = throttle.has_snapshot_backlog()
-            || pacer.last_snapshot_check.is_none_or(|last| now - last >= interval);
+        let checks_snapshots = pacer.last_snapshot_check.is_none_or(|last| now - last >= interval);
         let needs_proof = retention.has_unproven_segments();
-        let holds_entries = throttle.holds_entries();
         let pause = if space.is_exhausted() { EXHAUSTED_SCANS * interval } else { Duration::ZERO };
         let has_paused = pacer.last_full_disk_pass.is_none_or(|last| now - last >= pause);
         let needs_pass = space.is_full() && is_scan_due && has_paused;
-        let state = Some((position, retention.oldest()));
+        let state = Some((position, retention.oldest()..=active));
         let may_rewrite = !space.is_full() && stream.chain().len() > 1 && pacer.settled_at != state;
-        let needs_top_up = is_scan_due && space.is_pool_short(stream);
+        // A small log can outgrow its rewrite pool several times between two scans.
+        let needs_top_up = (is_scan_due || !stream.is_large()) && space.is_pool_short(stream);
         drop(writer);
 
         if needs_top_up {
@@ -202,21 +206,18 @@ impl<'a> Reclaimer<'a> {
         let mut result = if needs_proof { self.prove_releases(false) } else { Ok(()) };
         if checks_snapshots {
             pacer.last_snapshot_check = Some(now);
-            result = result.and(self.delete_snapshots());
+            result = result.and(self.delete_snapshots_paced(pacer));
         }
         self.wal.delete_segments(|len| {
             pacer.deletion_debt = pacer.deletion_debt.saturating_add_unsigned(len);
+            // The first call precedes any deletion, and each round may make one.
             (pacer.deletion_debt < DELETION_BURST || self.wal.is_full())
-                && !self.wal.worker_wake.is_stopped()
+                && (len == 0 || !self.wal.should_yield_reclaimer())
         });
-        if holds_entries {
-            result = result.and(self.catch_up(now));
-            self.wal.worker_wake.now();
-        }
         if needs_pass {
             pacer.last_full_disk_pass = Some(now);
             result = result.and(self.run_full_disk_pass(now));
-        } else if may_rewrite && !holds_entries && (is_scan_due || pacer.source.is_some()) {
+        } else if may_rewrite && (is_scan_due || pacer.source.is_some()) {
             pacer.scan_count += 1;
             let _span = tracing::trace_span!("scan", number = pacer.scan_count).entered();
             self.rewriter.is_behind = pacer.behind_from.is_some_and(|first| active >= first);
@@ -232,58 +233,107 @@ impl<'a> Reclaimer<'a> {
         result
     }
 
-    /// Proves the marks and removals durable, and deletes the snapshots that they have released.
-    pub(super) fn delete_snapshots(&self) -> Result<()> {
+    /// Deletes the obsolete snapshots of some groups. The next round continues with the others.
+    fn delete_snapshots_paced(&self, pacer: &mut Pacer) -> Result<()> {
+        let mut steps = 1..ROUND_SNAPSHOT_STEPS;
+        let continues = || steps.next().is_some() && !self.wal.should_yield_reclaimer();
+        let groups = pacer.next_snapshot_group..=GroupNumber::MAX;
+        let (next, result) = self.delete_snapshots(groups, continues);
+        pacer.next_snapshot_group = next.unwrap_or(0);
+        if next.is_some() {
+            pacer.last_snapshot_check = None;
+            self.wal.worker_wake.now();
+        }
+        result
+    }
+
+    /// Proves the marks and removals durable, and deletes the snapshots of `groups` that they have
+    /// released. See [`Wal::delete_snapshots`] for `continues` and the group in the result.
+    fn delete_snapshots(
+        &self,
+        groups: RangeInclusive<GroupNumber>,
+        continues: impl FnMut() -> bool,
+    ) -> (Option<GroupNumber>, Result<()>) {
         let writer = self.wal.writer();
-        let marks = writer.throttle.marks();
-        let needs_proof = writer.retention.has_unproven_snapshots();
+        let mut marks = writer.throttle.marks(groups.clone());
+        let needs_proof = writer.retention.has_unproven_snapshots(&groups);
         drop(writer);
         let result = if needs_proof { self.prove_releases(false) } else { Ok(()) };
-        self.wal.delete_snapshots();
+        let next = self.wal.delete_snapshots(groups, continues);
+        if let Some(next) = next {
+            marks.retain(|group, _| *group < next);
+        }
         self.wal.writer().throttle.release_marks(&marks);
-        result
+        (next, result)
     }
 
-    /// Runs one step of the work for which the throttle holds back entries. Admits them after the
-    /// last step, or after an error.
-    pub(super) fn catch_up(&mut self, now: Instant) -> Result<()> {
-        if !self.wal.writer().throttle.holds_entries() {
-            return Ok(());
-        }
-        let mut sources = std::mem::take(&mut self.rewriter.overdue);
-        let mut result = Ok(());
-        match sources.front() {
-            // Passes reclaim the space of a full disk.
-            _ if self.wal.is_full() => sources.clear(),
-            None => sources = self.begin_catch_up(),
-            Some(&source) => match self.rewriter.rewrite_batch(self.wal, source, now) {
-                Ok(1..) => {}
-                Ok(0) if !has_live_entries(self.wal, source) => drop(sources.pop_front()),
-                failed => {
-                    result = failed.map(drop);
-                    sources.clear();
+    /// Does the reclamation that a write waits for. The write may then proceed, even after an error.
+    pub(super) fn reduce_backlog(&mut self, backlog: Backlog, now: Instant) -> Result<()> {
+        match backlog {
+            Backlog::Segments(cost) => {
+                let mut left = cost;
+                while left > 0 {
+                    let step = self.catch_up(now);
+                    // If there is nothing to do, or it fails, admit a segment's worth of writes.
+                    let done = step.as_ref().ok().copied().flatten();
+                    let done = done.unwrap_or_else(|| left + COST_FACTOR * self.wal.segment_len());
+                    self.wal.writer().throttle.add_credit(done.saturating_sub(left));
+                    left = left.saturating_sub(done);
+                    step?;
                 }
-            },
+                Ok(())
+            }
+            Backlog::Snapshots(group) => self.delete_snapshots(group..=group, || true).1,
         }
-        if sources.is_empty() {
-            let Writer { throttle, stream, .. } = &mut *self.wal.writer();
-            throttle.release_entries(stream);
-        }
-        self.rewriter.overdue = sources;
-        result
     }
 
-    /// Deletes some obsolete segments, and returns those that still have to be rewritten.
-    fn begin_catch_up(&mut self) -> VecDeque<SegmentId> {
-        let size = self.wal.options.segment_size;
+    /// Rewrites one batch or deletes a few segments. Returns the bytes of old segments that this
+    /// counts for, which is not 0, or `None` if there is nothing to do.
+    fn catch_up(&mut self, now: Instant) -> Result<Option<u64>> {
+        let started = self.rewriter.overdue.take();
+        // Passes reclaim the space of a full disk.
+        if self.wal.is_full() || self.wal.worker_wake.is_stopped() {
+            return Ok(None);
+        }
+        let source = match started {
+            Some(source) => source,
+            None => {
+                let deleted = self.delete_some_segments();
+                let Some(source) = self.overdue_segment() else {
+                    // Only the deletions lag, and they have to outpace the writer too.
+                    let has_more = deleted > 0 && self.wal.has_deletable_segment();
+                    return Ok(has_more.then(|| deleted.div_ceil(COST_FACTOR)));
+                };
+                source
+            }
+        };
+        Ok(match self.rewriter.rewrite_batch(self.wal, source.id, now)? {
+            // The remaining entries are unreadable.
+            0 if has_live_entries(self.wal, source.id) => None,
+            0 => Some(source.len.saturating_sub(source.live).max(1)),
+            len => {
+                self.rewriter.overdue = Some(source);
+                Some(len)
+            }
+        })
+    }
+
+    /// Deletes up to [`CATCH_UP_DELETIONS`] obsolete segments, and returns their length.
+    fn delete_some_segments(&self) -> u64 {
         let mut deleted = 0;
+        let mut left = 0..CATCH_UP_DELETIONS;
         self.wal.delete_segments(|len| {
             deleted += len;
-            deleted < CATCH_UP_DELETIONS * size
+            left.next().is_some()
         });
+        deleted
+    }
+
+    /// The segment that throttled writes have to rewrite next, if any.
+    fn overdue_segment(&mut self) -> Option<SegmentUsage> {
         let usage = Usage::measure(self.wal);
         self.rewriter.is_behind = usage.exceeds_limit(2);
-        usage.oldest_sources(if self.rewriter.is_behind { CATCH_UP_REWRITES * size } else { 0 })
+        usage.due_usage().filter(|_| self.rewriter.is_behind)
     }
 
     /// The number of dead segments that justifies a rotation at offset `end` of the active segment.
@@ -291,7 +341,7 @@ impl<'a> Reclaimer<'a> {
     /// An early rotation wastes the rest of that segment. Its file is then shortened, so that writes
     /// need new blocks when it is recycled. A busy log soon rotates anyway, but needs room to do so.
     fn dead_count_min(&self, is_busy: bool, end: u64) -> usize {
-        let size = self.wal.options.segment_size;
+        let size = self.wal.segment_len();
         let has_room = |free| free >= BUSY_FREE_SEGMENTS * size;
         if is_busy && self.wal.fs.free_space().is_ok_and(has_room) {
             BUSY_DEAD_COUNT
@@ -359,6 +409,7 @@ impl<'a> Reclaimer<'a> {
                 len => {
                     pacer.source = Some(source);
                     pacer.budget = pacer.budget.saturating_sub_unsigned(len);
+                    self.wal.writer().throttle.add_credit(len);
                     rewritten += len;
                     if self.ends_round(rewritten, writes) {
                         self.wal.worker_wake.now();
@@ -384,16 +435,15 @@ impl<'a> Reclaimer<'a> {
     fn ends_round(&self, rewritten: u64, writes: u64) -> bool {
         let is_needed =
             || self.wal.worker_wake.is_woken() && self.wal.writer().tasks.writes() != writes;
-        self.wal.options.background && (rewritten >= ROUND_LEN || is_needed())
+        self.wal.options.background
+            && (rewritten >= ROUND_LEN || is_needed() || self.wal.should_yield_reclaimer())
     }
 
     /// Rewrites the live entries of a sealed segment. Returns false if some of them remain.
     fn rewrite_segment(&mut self, source: SegmentId, now: Instant) -> Result<bool> {
         while !self.wal.worker_wake.is_stopped()
             && self.rewriter.rewrite_batch(self.wal, source, now)? > 0
-        {
-            self.wal.report("unblock try_write", self.wal.make_requested_room());
-        }
+        {}
         Ok(!has_live_entries(self.wal, source))
     }
 

@@ -279,14 +279,27 @@ impl GroupRegistry {
         self.keys.insert(key, number);
     }
 
-    /// Unregisters a removed group. A marker follows its removal, and clears the list of writers.
-    pub(super) fn remove(&mut self, number: GroupNumber) {
-        if let Some(gone) = self.registered.remove(&number) {
-            self.keys.remove(&gone.key);
-            let at = self.position_of(number);
-            Arc::make_mut(&mut self.logs).remove(at);
-            self.removed.push(Arc::downgrade(&gone.log));
+    /// Unregisters removed groups. A marker follows their removal, and clears the list of writers.
+    pub(super) fn remove(&mut self, numbers: impl Iterator<Item = GroupNumber>) {
+        let mut positions = Vec::new();
+        for number in numbers {
+            if let Some(gone) = self.registered.remove(&number) {
+                self.keys.remove(&gone.key);
+                self.removed.push(Arc::downgrade(&gone.log));
+                positions.push(self.position_of(number));
+            }
         }
+        if positions.is_empty() {
+            return;
+        }
+        // One pass for all groups, because each removal would move the rest of the list.
+        positions.sort_unstable();
+        let mut positions = positions.into_iter().peekable();
+        let mut all = 0..;
+        Arc::make_mut(&mut self.logs).retain(|_| {
+            let at = all.next();
+            positions.next_if(|removed| Some(*removed) == at).is_none()
+        });
     }
 
     /// Moves the empty logs of removed groups to a new segment, so that their readers keep no

@@ -14,7 +14,7 @@
 //! longer. The size of the ballast depends on that.
 
 use std::{
-    collections::{BTreeSet, VecDeque},
+    collections::BTreeSet,
     ops::Range,
     sync::Arc,
     time::{Duration, Instant},
@@ -41,7 +41,12 @@ use crate::{
         scanned::ScannedEntries,
     },
     stream::{WriteLen, WrittenBatch},
-    write::{Wal, full::SpaceRequest, quarantine, tasks::URGENT_INTERVAL, usage::Usage},
+    write::{
+        Wal,
+        full::SpaceRequest,
+        quarantine,
+        usage::{SegmentUsage, Usage},
+    },
 };
 
 /// The most bytes that one batch normally rewrites, unless a single entry is larger. The
@@ -78,8 +83,8 @@ pub(super) struct Rewriter {
     /// Whether the segments occupy twice their limit. A writer that never pauses admits about one
     /// batch per write, so the batches must then be large.
     pub(super) is_behind: bool,
-    /// The segments to rewrite before the throttle admits entries again, oldest first.
-    pub(super) overdue: VecDeque<SegmentId>,
+    /// The segment that throttled writes are rewriting.
+    pub(super) overdue: Option<SegmentUsage>,
 }
 
 /// The progress of rewriting one segment.
@@ -124,24 +129,18 @@ impl Progress {
 
     /// Scans the segment for the remaining groups, if it has many and is not damaged.
     fn scan_if_due(&self, wal: &Wal) -> Option<ScannedEntries> {
-        if self.item_count <= 1 + wal.options.segment_size / SCAN_BYTES_PER_ITEM {
+        let segment_len = wal.segment_len();
+        if self.item_count <= 1 + segment_len / SCAN_BYTES_PER_ITEM {
             return None;
         }
         let mut sealed = wal.sealed_segments().into_iter();
         let segment = sealed.find(|it| it.id() == self.segment && !it.is_suspect())?;
         let logs = wal.logs();
         let remaining = &logs[logs.partition_point(|log| log.number < self.group)..];
-        let memory_max = wal.options.segment_size / SCAN_MEMORY_DIVISOR;
+        let memory_max = segment_len / SCAN_MEMORY_DIVISOR;
         let memory_max = usize::try_from(memory_max).unwrap_or(usize::MAX);
-        let mut due_at = URGENT_INTERVAL;
-        Some(ScannedEntries::scan(&segment, remaining, memory_max, |offset| {
-            if offset < due_at {
-                return true;
-            }
-            due_at = offset + URGENT_INTERVAL;
-            wal.report("unblock try_write", wal.make_requested_room());
-            !wal.worker_wake.is_stopped()
-        }))
+        let keep_going = |_| !wal.worker_wake.is_stopped();
+        Some(ScannedEntries::scan(&segment, remaining, memory_max, keep_going))
     }
 }
 
@@ -394,7 +393,7 @@ fn write_items(wal: &Wal, from: SegmentId, mut items: Vec<RewriteItem>) -> Resul
             bytes = encode(&items)?;
         }
         let len = WriteLen { batch: bytes.len(), marker: None };
-        Ok(Some(SpaceRequest { len, class: SpaceClass::Rewrite, backlog: None }))
+        Ok(Some(SpaceRequest { len, class: SpaceClass::Rewrite, held_mark: None }))
     })?;
     // The application has dropped or refilled these entries, which is progress too.
     let Some(mut writer) = writer else { return Ok(BATCH) };
@@ -404,7 +403,6 @@ fn write_items(wal: &Wal, from: SegmentId, mut items: Vec<RewriteItem>) -> Resul
     let WrittenBatch { segment, offset, end, seq, bytes } = writer.stream.append(bytes, None)?;
     let cached = CachedBatch { segment, offset, end, seq, bytes, undo };
     drop(wal.read_shared.cache_batch(cached, &mut writer.stream));
-    let mut rewritten = 0;
     for item in &items {
         let mut after = Version::clone(&item.log.version());
         for run in item.runs() {
@@ -415,12 +413,11 @@ fn write_items(wal: &Wal, from: SegmentId, mut items: Vec<RewriteItem>) -> Resul
                 "a rewrite changes an entry of group {}",
                 item.log.number
             );
-            rewritten += run.bytes + run.count;
         }
         item.log.publish(Arc::new(after));
     }
     writer.record_garbage();
-    Ok(rewritten)
+    Ok(end - offset)
 }
 
 fn first_live_range(version: &Version, segment: SegmentId) -> Option<Range<Index>> {
@@ -511,7 +508,7 @@ fn read_items(
 
 /// Reads the leading entries of `indexes`, up to the first error. Their payloads exceed `max` bytes
 /// only if there is just one.
-fn read_stored(
+pub(super) fn read_stored(
     log: &Arc<PublishedLog>,
     version: &Arc<Version>,
     indexes: Range<Index>,

@@ -202,8 +202,8 @@ impl<'a> Scrubber<'a> {
     }
 
     /// Verifies a sealed segment by reading `file` at `rate` bytes per second. Damaged entries are
-    /// read individually, which records them as faulty. With [`ReadMode::Mapped`], an intact
-    /// segment is then mapped.
+    /// read individually, which records them as faulty. With [`ReadMode::Mapped`], reads may
+    /// then map an intact segment.
     ///
     /// # Errors
     /// The first corruption that was found, or `Io`.
@@ -262,8 +262,8 @@ impl<'a> Scrubber<'a> {
             return Err(damage);
         }
         let is_complete = scan.offset >= end && self.options.read_mode == ReadMode::Mapped;
-        if is_complete && segment.mapped().is_none() {
-            segment.map()?;
+        if is_complete {
+            segment.allow_mapping();
         }
         Ok(())
     }

@@ -322,6 +322,7 @@ impl<'a> Rotator<'a> {
             seq: handover.sealed_at.seq,
             tail: &handover.tail,
             batch_max_min: writer.stream.batch_max_min(),
+            segment_len: writer.stream.segment_len(),
         };
         let factory =
             SegmentFactory { fs: &**fs, options, log_id: *log_id, codec: self.wal.codec() };

@@ -1,4 +1,4 @@
-//! The tasks that the writer leaves to the background worker, and when to wake the worker.
+//! The tasks that the writer leaves to the background threads, and when to wake the worker.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use crate::{
     group::SpaceClass,
     layout::SegmentId,
     stream::Room,
-    write::{Writer, full::SpaceRequest, index_files::Rotation},
+    write::{Writer, full::SpaceRequest, index_files::Rotation, throttle::Backlog},
 };
 
 /// While there is space to zero-fill, the worker is woken this many times per segment, but after no
@@ -17,10 +17,10 @@ const FILL_STRIDE_MIN: u64 = 16 << 10;
 const FILL_STRIDE_MAX: u64 = 64 << 10;
 /// The worker is woken at least once per this many written bytes.
 const STRIDE: u64 = 1 << 20;
-/// A long read by the worker runs the urgent tasks whenever it has read this many bytes.
-pub(super) const URGENT_INTERVAL: u64 = 1 << 20;
+/// From this many failed writes in a row, their error is a lasting one.
+const LASTING_FAILURES: u32 = 2;
 
-/// The steps that `try_write` could not wait for, and that the worker runs instead.
+/// The steps that `try_write` could not wait for, and that `requests` runs instead.
 #[derive(Debug, Default)]
 pub(super) struct RoomRequests {
     /// The write window is full.
@@ -32,6 +32,20 @@ pub(super) struct RoomRequests {
     pub(super) extensions: BTreeMap<SpaceClass, SpaceRequest>,
     /// A refill waits for urgent damage to be recorded.
     pub(super) damage_record: bool,
+}
+
+impl RoomRequests {
+    /// Requests the extension for a write, or else a rotation from the segment `active`.
+    fn add(&mut self, class: SpaceClass, active: SegmentId, extension: Option<SpaceRequest>) {
+        match extension {
+            Some(request) => {
+                self.extensions.insert(class, request);
+            }
+            None => {
+                self.rotations.insert((active, class));
+            }
+        }
+    }
 }
 
 /// The conditions under which a requested step ran. Its error is outdated once any of them changes,
@@ -59,17 +73,31 @@ impl Conditions {
     }
 }
 
-/// Work for the background worker. The writer lock protects it.
+/// A requested step that has failed, and has not succeeded since.
+#[derive(Debug)]
+struct Failure {
+    conditions: Conditions,
+    /// The write that needed an extension, or `None` for a rotation.
+    extension: Option<SpaceRequest>,
+    error: Error,
+}
+
+/// Work for the background threads. The writer lock protects it.
 #[derive(Debug, Default)]
 pub(super) struct PendingTasks {
     /// Rotations after which the groups have not been moved to the new segment.
     rotations: Vec<Rotation>,
     requests: RoomRequests,
-    /// The error of a request that failed in the worker. The next `try_write` of its class that
-    /// needs the same step under the same conditions returns it.
-    failures: BTreeMap<SpaceClass, (Conditions, Error)>,
-    /// The error with which the worker failed to record damage for a refill.
+    /// The reclamation that throttled calls of `try_write` wait for.
+    backlogs: BTreeSet<Backlog>,
+    /// Every `try_write` of a class that needs the same step under the same conditions returns its
+    /// error, until another attempt succeeds.
+    failures: BTreeMap<SpaceClass, Failure>,
+    /// The error of the last attempt to record damage for a refill.
     pub(super) damage_failure: Option<Error>,
+    /// The number of batches in a row whose write has failed, and the error of the last one.
+    failed_writes: u32,
+    write_failure: Option<Error>,
     /// The number of writes so far, from which the worker detects an idle log.
     writes: u64,
     /// The write offset at which the writer last woke the worker.
@@ -77,8 +105,8 @@ pub(super) struct PendingTasks {
 }
 
 impl PendingTasks {
-    /// Returns the error for the caller of `try_write`. Asks the worker to make room, unless that
-    /// error reports a failed attempt: the caller may give up, and would not see another failure.
+    /// Requests a step that makes room, and returns the error for the caller of `try_write`: that of
+    /// the last attempt if it has failed, and otherwise `WouldBlock`.
     pub(super) fn request_room(
         &mut self,
         room: Room,
@@ -86,37 +114,77 @@ impl PendingTasks {
         now: Conditions,
     ) -> Error {
         let class = request.class;
-        if matches!(room, Room::AfterExtension(_) | Room::InSuccessor)
-            && let Some((then, error)) = self.failures.remove(&class)
-            && then == now
-        {
-            return error;
-        }
         match room {
-            Room::Here | Room::AfterReclaim => {}
-            Room::AfterSync => self.requests.sync = true,
-            Room::AfterExtension(_) => {
-                self.requests.extensions.insert(class, request);
+            Room::Here | Room::AfterReclaim => return Error::WouldBlock,
+            Room::AfterSync => {
+                self.requests.sync = true;
+                return Error::WouldBlock;
             }
-            Room::InSuccessor => {
-                self.requests.rotations.insert((now.active, class));
-            }
+            Room::AfterExtension(_) => self.requests.add(class, now.active, Some(request)),
+            Room::InSuccessor => self.requests.add(class, now.active, None),
         }
-        Error::WouldBlock
+        let failure = self.failures.get(&class).filter(|failure| failure.conditions == now);
+        match (failure, &self.write_failure) {
+            (Some(failure), _) => failure.error.duplicate(),
+            // Each rotation succeeds, and the first write after it fails again.
+            (None, Some(error)) if self.failed_writes >= LASTING_FAILURES => error.duplicate(),
+            (None, _) => Error::WouldBlock,
+        }
     }
 
-    /// Asks the worker to record urgent damage, or returns the error of its last attempt.
-    pub(super) fn request_damage_record(&mut self) -> Option<Error> {
-        self.requests.damage_record = self.damage_failure.is_none();
-        self.damage_failure.take()
+    /// Requests that urgent damage be recorded, and returns the error for `try_write`.
+    pub(super) fn request_damage_record(&mut self) -> Error {
+        self.requests.damage_record = true;
+        self.damage_failure.as_ref().map_or(Error::WouldBlock, Error::duplicate)
+    }
+
+    pub(super) fn request_reclamation(&mut self, backlog: Backlog) {
+        self.backlogs.insert(backlog);
+    }
+
+    pub(super) fn has_backlog_request(&self) -> bool {
+        !self.backlogs.is_empty()
+    }
+
+    pub(super) fn take_backlogs(&mut self) -> BTreeSet<Backlog> {
+        std::mem::take(&mut self.backlogs)
     }
 
     pub(super) fn take_requests(&mut self) -> RoomRequests {
         std::mem::take(&mut self.requests)
     }
 
-    pub(super) fn record_failure(&mut self, class: SpaceClass, then: Conditions, error: Error) {
-        self.failures.insert(class, (then, error));
+    /// Records the result of a requested rotation, or of the extension for a write.
+    pub(super) fn record_attempt(
+        &mut self,
+        class: SpaceClass,
+        extension: Option<SpaceRequest>,
+        result: Result<(), (Conditions, Error)>,
+    ) {
+        match result {
+            Ok(()) => self.failures.remove(&class),
+            Err((conditions, error)) => {
+                self.failures.insert(class, Failure { conditions, extension, error })
+            }
+        };
+    }
+
+    /// Requests the failed steps again, so that no error outlives its cause for long. `now` gives
+    /// the current conditions of a rotation, which also show whether a full disk still is.
+    pub(super) fn retry_failures(&mut self, now: Conditions) {
+        let is_current = |then: Conditions| then == Conditions { rotates: then.rotates, ..now };
+        self.failures.retain(|_, failure| is_current(failure.conditions));
+        for (class, failure) in &self.failures {
+            if !matches!(failure.error, Error::Full { .. }) {
+                self.requests.add(*class, now.active, failure.extension);
+            }
+        }
+        self.requests.damage_record |= self.damage_failure.is_some();
+    }
+
+    pub(super) fn record_failed_write(&mut self, error: &Error) {
+        self.failed_writes = self.failed_writes.saturating_add(1);
+        self.write_failure = Some(error.duplicate());
     }
 
     pub(super) fn record_rotation(&mut self, rotation: Rotation) {
@@ -139,6 +207,7 @@ impl PendingTasks {
     /// wake the worker.
     pub(super) fn record_write(&mut self, at: u64, size: u64, needs_zeros: bool) -> bool {
         self.writes += 1;
+        self.failed_writes = 0;
         let step = if needs_zeros {
             (size / FILL_WAKES_PER_SEGMENT).clamp(FILL_STRIDE_MIN, FILL_STRIDE_MAX)
         } else {

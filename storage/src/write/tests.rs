@@ -1,6 +1,8 @@
 //! Slow file system calls must not delay `try_write` or readers.
 
 mod fairness;
+mod lengths;
+mod requests;
 mod safeguards;
 
 use std::{
@@ -116,8 +118,8 @@ fn trimmed_log() -> (SimFs, Log) {
     // The pin keeps the nearly empty segments from being shortened.
     let _pin = fs.pin().unwrap();
     for _ in 0..6 {
-        // This exceeds the initial space, so the whole segment is allocated.
         log.append_commands(1, [vec![7; 100_000]]).unwrap();
+        log.wal().writer().stream.active().reserve(16 << 20, 0).unwrap();
         log.rotate_now().unwrap();
     }
     log.trim_prefix(log.next_log_index()).unwrap();
@@ -290,7 +292,6 @@ fn the_error_of_a_requested_step_is_reported_only_while_that_step_is_still_neede
     };
     fail_extension(&mut log);
     assert!(matches!(try_append(&mut log, 400_000), Err(Error::Io { .. })));
-    fail_extension(&mut log);
     // Blocking writes extend the segment and fill it. The next `try_write` needs a rotation.
     for _ in 0..2 {
         log.append_commands(1, [vec![7; 400_000]]).unwrap();

@@ -1,24 +1,27 @@
 //! Holds back the writes that would let disk usage grow without bound. This module does no I/O.
 //!
 //! The background worker normally keeps up with the application. If it does not, a write runs steps
-//! of reclamation itself, and `try_write` returns `WouldBlock` until the worker has run them.
+//! of reclamation itself, and `try_write` returns `WouldBlock` until another thread has run them.
 //!
 //! | Write | Waits if | Until |
 //! |---|---|---|
-//! | entries | at the start of a segment, the segments exceed their bound and are growing | two old segments are rewritten |
-//! | other writes | entries wait, and many other writes have passed them | then too |
-//! | a snapshot mark | its group has two marks since snapshots were last deleted | they are deleted |
+//! | entries | at the start of the active segment, the segments exceeded their bound and were growing | twice its length of old segments is rewritten |
+//! | other writes | that holds, and they have filled a sixteenth of the segment | then too |
+//! | a snapshot mark | its group has two marks since its snapshots were last deleted | they are deleted |
 //!
-//! INVARIANT: every wait ends after a bounded amount of work, even if that work fails.
+//! Reclamation advances in whole batches. What it does beyond a write's cost is *credit*, which
+//! admits later writes.
+//!
+//! INVARIANT: every wait ends after work in proportion to the write, even if that work fails.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use crate::{
     batch::{PAGE, groups::GroupNumber},
     group::SpaceClass,
     layout::SegmentId,
     options::Options,
-    stream::Stream,
+    stream::{Stream, WriteLen},
 };
 
 /// The segments may occupy this multiple of the live data, plus [`SPARE_SEGMENTS`].
@@ -27,8 +30,10 @@ const SPARE_SEGMENTS: u64 = 8;
 /// A large trim leaves the segments far above their bound. While the worker deletes them, they
 /// count as growing only once they exceed their lowest size by this many segments.
 const GROWTH_SEGMENTS: u64 = 2;
-/// While entries wait, other writes may fill a segment divided by this number, so that elections
-/// continue. Each counts as a page, which is what a vote takes.
+/// The bytes of old segments that are rewritten for each byte that a throttled application writes.
+pub(super) const COST_FACTOR: u64 = 2;
+/// Writes without entries may fill a segment divided by this number without credit, so that
+/// elections continue.
 const PASSING_DIVISOR: u64 = 16;
 /// The marks that a group may write before its obsolete snapshots have to be deleted.
 const MARKS_MAX: u32 = 2;
@@ -37,10 +42,12 @@ const MARKS_MAX: u32 = 2;
 pub(super) type MarkCounts = BTreeMap<GroupNumber, u32>;
 
 /// The reclamation that a write has to wait for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Backlog {
-    Segments,
-    Snapshots,
+    /// This many bytes of old segments.
+    Segments(u64),
+    /// The obsolete snapshots of this group.
+    Snapshots(GroupNumber),
 }
 
 /// The writer lock protects this state.
@@ -48,77 +55,98 @@ pub(super) enum Backlog {
 pub(super) struct Throttle {
     /// Without a worker, the application decides when to reclaim segments.
     limits_segments: bool,
-    segment_size: u64,
     /// The live bytes when they were last measured.
     live: u64,
-    /// The size of the segments above which entries wait.
+    /// The size of the segments above which writes wait.
     limit: u64,
     /// The newest segment whose first write was checked against that limit.
     checked: SegmentId,
-    holds_entries: bool,
-    /// The bytes of other writes since entries began to wait.
-    passed: u64,
+    is_exceeded: bool,
+    credit: u64,
+    /// What writes without entries may still cost in the checked segment, without credit.
+    allowance: u64,
     marks: MarkCounts,
-    /// Whether a group has reached [`MARKS_MAX`].
-    has_snapshot_backlog: bool,
 }
 
 impl Throttle {
     pub(super) const fn new(options: &Options) -> Self {
         Self {
             limits_segments: options.background,
-            segment_size: options.segment_size,
             live: 0,
             limit: 0,
             checked: 0,
-            holds_entries: false,
-            passed: 0,
+            is_exceeded: false,
+            credit: 0,
+            allowance: 0,
             marks: MarkCounts::new(),
-            has_snapshot_backlog: false,
         }
     }
 
-    /// Whether a write of this class has to wait for segments to be reclaimed.
+    /// The credit that a write needs and does not have, or `None` if it need not wait.
     #[inline(always)]
-    pub(super) fn holds_write(&mut self, stream: &Stream, class: SpaceClass) -> bool {
+    pub(super) fn owed(
+        &mut self,
+        stream: &Stream,
+        class: SpaceClass,
+        len: WriteLen,
+    ) -> Option<u64> {
         if stream.active().id() > self.checked {
             self.check_segments(stream);
         }
-        if !self.holds_entries || class == SpaceClass::Entries {
-            return self.holds_entries;
+        if !self.is_exceeded || self.passes(class, cost(len)) {
+            return None;
         }
-        self.passed += PAGE;
-        self.passed > self.segment_size / PASSING_DIVISOR
+        Some(cost(len)).filter(|cost| *cost > self.credit)
     }
 
+    /// Records the admission of a write for which [`Self::owed`] has returned `None`.
+    #[inline(always)]
+    pub(super) fn charge(&mut self, class: SpaceClass, len: WriteLen) {
+        if !self.is_exceeded || class == SpaceClass::Rewrite {
+            return;
+        }
+        let passes = self.passes(class, cost(len));
+        let account = if passes { &mut self.allowance } else { &mut self.credit };
+        *account = account.saturating_sub(cost(len));
+    }
+
+    fn passes(&self, class: SpaceClass, cost: u64) -> bool {
+        match class {
+            SpaceClass::Entries => false,
+            SpaceClass::Rewrite => true,
+            SpaceClass::Vote | SpaceClass::Trim | SpaceClass::Reclaim => cost <= self.allowance,
+        }
+    }
+
+    /// Updates the limit, and compares the sealed segments with it.
     #[cold]
     fn check_segments(&mut self, stream: &Stream) {
-        self.checked = stream.active().id();
-        self.holds_entries |= self.limits_segments && self.is_exceeded(stream);
-    }
-
-    /// Updates the limit, and returns whether the sealed segments exceed it.
-    fn is_exceeded(&mut self, stream: &Stream) -> bool {
+        let size = stream.segment_len();
         let len: u64 = stream.chain().iter().rev().skip(1).map(|sealed| sealed.disk_len()).sum();
-        let bound = LIVE_FACTOR * self.live + SPARE_SEGMENTS * self.segment_size;
-        self.limit = self.limit.min(len + GROWTH_SEGMENTS * self.segment_size).max(bound);
-        len > self.limit
+        let bound = LIVE_FACTOR * self.live + SPARE_SEGMENTS * size;
+        self.limit = self.limit.min(len + GROWTH_SEGMENTS * size).max(bound);
+        self.checked = stream.active().id();
+        self.is_exceeded = self.limits_segments && len > self.limit;
+        self.allowance = COST_FACTOR * size / PASSING_DIVISOR;
+        if !self.is_exceeded {
+            self.credit = 0;
+        }
     }
 
     pub(super) const fn record_live(&mut self, live: u64) {
         self.live = live;
     }
 
-    pub(super) const fn holds_entries(&self) -> bool {
-        self.holds_entries
+    /// The bytes that reclamation has to process before a write of this `cost` has its credit.
+    pub(super) const fn missing_credit(&self, cost: u64) -> u64 {
+        if self.is_exceeded { cost.saturating_sub(self.credit) } else { 0 }
     }
 
-    /// Admits entries for the rest of the active segment, or for its successor if a failed rewrite
-    /// has made it unwritable. The waiting write would otherwise repeat that rewrite forever.
-    pub(super) fn release_entries(&mut self, stream: &Stream) {
-        self.checked = stream.active().id() + u64::from(stream.health.is_halted());
-        self.holds_entries = false;
-        self.passed = 0;
+    /// Records reclamation that no write has used. Only a throttled log saves it up.
+    pub(super) const fn add_credit(&mut self, len: u64) {
+        if self.is_exceeded {
+            self.credit = self.credit.saturating_add(len);
+        }
     }
 
     /// Whether a new mark of the group has to wait.
@@ -128,25 +156,25 @@ impl Throttle {
 
     pub(super) fn record_mark(&mut self, group: GroupNumber) {
         *self.marks.entry(group).or_default() += 1;
-        self.has_snapshot_backlog |= self.holds_mark(group);
     }
 
-    pub(super) const fn has_snapshot_backlog(&self) -> bool {
-        self.has_snapshot_backlog
-    }
-
-    pub(super) fn marks(&self) -> MarkCounts {
-        self.marks.clone()
+    pub(super) fn marks(&self, groups: RangeInclusive<GroupNumber>) -> MarkCounts {
+        self.marks.range(groups).map(|(group, count)| (*group, *count)).collect()
     }
 
     /// Records an attempt to delete the snapshots that the `handled` marks have made obsolete.
     pub(super) fn release_marks(&mut self, handled: &MarkCounts) {
-        self.marks.retain(|group, count| {
-            *count -= handled.get(group).unwrap_or(&0);
-            *count > 0
-        });
-        self.has_snapshot_backlog = self.marks.values().any(|count| *count >= MARKS_MAX);
+        for (group, handled) in handled {
+            if let Some(count) = self.marks.remove(group).filter(|count| count > handled) {
+                self.marks.insert(*group, count - handled);
+            }
+        }
     }
+}
+
+/// The credit that a write needs. A marker starts in a new page.
+fn cost(len: WriteLen) -> u64 {
+    COST_FACTOR * (len.batch as u64 + len.marker.map_or(0, |len| len as u64 + PAGE))
 }
 
 #[cfg(test)]

@@ -4,9 +4,9 @@
 //! also rewrite the live entries of all older ones.
 //!
 //! INVARIANT: while the disk has room, no segment is rewritten that is newer than the application's
-//! last write. An idle store therefore stops rewriting, even if State fills most of each segment.
+//! last write. An idle store therefore stops rewriting.
 
-use std::{collections::VecDeque, ops::Range, sync::Arc};
+use std::{ops::Range, sync::Arc};
 
 use crate::{
     entry::Index,
@@ -34,7 +34,7 @@ const COST_MAX_QUARTERS: u64 = 3;
 pub(super) struct SegmentUsage {
     pub(super) id: SegmentId,
     /// The disk space that deleting it frees.
-    len: u64,
+    pub(super) len: u64,
     /// The bytes that were written to it. 0 for the active segment.
     sealed_len: u64,
     /// The estimated bytes needed to rewrite its live entries; 0 only if it has none.
@@ -88,9 +88,9 @@ impl Usage {
         });
         let mut usage = Self {
             segments: segments.collect(),
-            segment_size: wal.options.segment_size,
+            segment_size: writer.stream.segment_len(),
             overhead: writer.space.segment_overhead(),
-            reserve: wal.options.reserve(),
+            reserve: writer.stream.reserve(),
             standby_len: writer.space.ballast().standby_len(),
             can_rewrite: writer.format().can_rewrite(),
             last_written: writer.last_written,
@@ -141,22 +141,14 @@ impl Usage {
         (capacity, self.sealed().iter().map(|segment| segment.live).sum())
     }
 
-    fn live(&self) -> u64 {
+    pub(super) fn live(&self) -> u64 {
         self.segments.iter().map(|segment| segment.live).sum()
     }
 
-    /// If a rewrite is due, the oldest segments with live entries that together occupy `len` bytes.
-    pub(super) fn oldest_sources(&self, len: u64) -> VecDeque<SegmentId> {
-        let mut left = if self.due().is_some() { len } else { 0 };
-        let mut sources = VecDeque::new();
-        for segment in self.sealed().iter().filter(|segment| segment.live > 0) {
-            if left == 0 || segment.id > self.last_written {
-                break;
-            }
-            sources.push_back(segment.id);
-            left = left.saturating_sub(segment.len);
-        }
-        sources
+    /// The measurement of the segment that [`Self::due`] selects.
+    pub(super) fn due_usage(&self) -> Option<SegmentUsage> {
+        let id = self.due()?;
+        self.segments.iter().find(|segment| segment.id == id).copied()
     }
 
     /// Whether the segments occupy more than `times` their usual limit.

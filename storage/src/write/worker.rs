@@ -1,9 +1,11 @@
 //! The background worker: runs the tasks that no caller should have to wait for.
 //!
-//! The worker runs in rounds, and tries each task once per round. The tasks make room for
-//! `try_write`, start writeback, sync, write idle markers, maintain the ballast, preallocate files,
-//! write index files, look for removed segments and reclaim space. Each task does a bounded step,
-//! and one that fails does not stop the others.
+//! The worker runs in rounds, and tries each task once per round. The tasks start writeback, sync,
+//! write idle markers, maintain the ballast, preallocate files, write index files, look for removed
+//! segments, release memory and reclaim space. One that fails does not stop the others.
+//!
+//! No write waits for a round: a blocking write runs the steps that it needs itself, and `requests`
+//! runs them for `try_write`.
 //!
 //! If `Options::background` is off, there is no worker, and a call that depends on a task runs that
 //! task itself. Durability does not depend on any of these tasks.
@@ -19,7 +21,7 @@ use std::{
 use crate::{
     error::{Error, Result},
     read::published::unsynced_memory_max,
-    write::{Wal, full::SpaceReserve, lock, reclaim::Pacer},
+    write::{Wal, full::SpaceReserve, lock, reclaim::Pacer, shrink::Shrinker, tasks::Conditions},
 };
 
 /// How often the worker audits the files. It looks for segments that another program has removed,
@@ -29,6 +31,9 @@ const AUDIT_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest time that the worker sleeps between two rounds of its tasks.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
 
+/// The batch cache is released once it has been neither written nor read for this long.
+const CACHE_IDLE_TIME: Duration = Duration::from_secs(2);
+
 /// The worker's state between rounds.
 #[derive(Debug)]
 pub(crate) struct Worker {
@@ -36,7 +41,10 @@ pub(crate) struct Worker {
     writes: u64,
     written_at: Instant,
     audited_at: Instant,
+    /// When the log was last written, or its cached batches were last read.
+    cache_used_at: Instant,
     pacer: Pacer,
+    shrinker: Shrinker,
 }
 
 /// The worker's thread.
@@ -58,12 +66,19 @@ pub(crate) fn run(wal: &Weak<Wal>) {
 
 impl Worker {
     pub(crate) fn new(now: Instant) -> Self {
-        Self { writes: 0, written_at: now, audited_at: now, pacer: Default::default() }
+        Self {
+            writes: 0,
+            written_at: now,
+            audited_at: now,
+            cache_used_at: now,
+            pacer: Pacer::default(),
+            shrinker: Shrinker::default(),
+        }
     }
 
     /// Runs each task once. Reads no clock, so that tests can drive it.
     pub(crate) fn run_tasks(&mut self, wal: &Wal, now: Instant) {
-        wal.report("unblock try_write", wal.make_requested_room());
+        wal.serve_requests(now);
         {
             let writer = wal.writer();
             if writer.stream.health.check_poison().is_err() {
@@ -89,13 +104,41 @@ impl Worker {
             }
             wal.shorten_segments();
             wal.report("restock the ballast", wal.with_space(SpaceReserve::audit));
+            retry_failed_requests(wal);
         }
         lock(&wal.preallocator).run(wal, is_idle.then_some(self.writes));
         wal.report("write index files", wal.indexes.write_pending());
-        evict_batches(wal);
+        self.evict_batches(wal, now);
         wal.mark_damaged();
         wal.report("reclaim space", wal.reclaimer().reclaim_paced(&mut self.pacer, now));
+        wal.report("shrink the log", self.shrinker.run(wal, now));
     }
+
+    /// Frees the cached batches that are no longer needed. The versions that wait for an index file
+    /// keep a copied tail in memory, and an idle log has no later sync that would free it.
+    fn evict_batches(&mut self, wal: &Wal, now: Instant) {
+        // The offset is valid only for the active segment, so no rotation may intervene.
+        let writer = wal.writer();
+        let stable_end = writer.stream.offsets().stable_end();
+        if wal.read_shared.recent().take_was_used() {
+            self.cache_used_at = now;
+        }
+        let evicted = if now - self.cache_used_at >= CACHE_IDLE_TIME {
+            wal.read_shared.release_cache(stable_end)
+        } else {
+            wal.read_shared.evict(stable_end)
+        };
+        drop(writer);
+        drop(evicted);
+    }
+}
+
+fn retry_failed_requests(wal: &Wal) {
+    let mut writer = wal.writer();
+    let now = Conditions::of(&writer, true);
+    writer.tasks.retry_failures(now);
+    drop(writer);
+    wal.report("unblock try_write", wal.make_requested_room());
 }
 
 /// Starts writeback of the accumulated batches. This takes CPU time and may wait for the device's
@@ -107,16 +150,6 @@ fn start_writeback(wal: &Wal) {
     drop(writer);
     // DURABILITY: only a hint that shortens the next sync. Nothing relies on it.
     segment.file.write_back(range.start, range.end - range.start);
-}
-
-/// Frees the cached batches that are no longer needed. The versions that wait for an index file
-/// keep a copied tail in memory, and an idle log has no later sync that would free it.
-fn evict_batches(wal: &Wal) {
-    // The offset is valid only for the active segment, so no rotation may intervene.
-    let writer = wal.writer();
-    let evicted = wal.read_shared.evict(writer.stream.offsets().stable_end());
-    drop(writer);
-    drop(evicted);
 }
 
 /// Syncs if unsynced batches fill half of the write window or of the batch cache. Otherwise, if the

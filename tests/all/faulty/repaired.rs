@@ -151,7 +151,8 @@ fn try_write_leaves_the_damaged_segment_to_the_worker_and_reports_its_failure() 
     node.log.run_worker(Duration::ZERO);
     assert!(matches!(node.log.try_write(&batch), Err(Error::Full { .. })));
     node.fs.set_capacity(None);
-    assert!(matches!(node.log.try_write(&batch), Err(Error::WouldBlock)));
+    // The error stays until another attempt succeeds.
+    assert!(matches!(node.log.try_write(&batch), Err(Error::Full { .. })));
     node.log.run_worker(Duration::from_secs(1));
     node.log.try_write(&batch).unwrap();
     assert_repaired(&node.close(), Some(1));

@@ -145,6 +145,8 @@ pub(super) struct Features {
     pub(super) changes_options: bool,
     /// Whether corruption is limited to structures that recovery does not need.
     pub(super) corrupts_only_redundant: bool,
+    /// Whether a batch may be longer than a segment.
+    has_long_batches: bool,
     segment_sizes: &'static [u64],
 }
 
@@ -166,8 +168,15 @@ impl Features {
             groups_max,
             changes_options: random.one_in(2),
             corrupts_only_redundant: random.one_in(2),
+            has_long_batches: random.one_in(4) && step_count > 50,
             segment_sizes,
         }
+    }
+
+    /// The highest batch limit of any open.
+    pub(super) fn batch_len_max(&self) -> u64 {
+        let size = self.segment_size_max();
+        if self.has_long_batches { 3 * size / 2 } else { self.segment_size_min() / 2 }
     }
 
     pub(super) const fn segment_size_min(&self) -> u64 {
@@ -198,9 +207,12 @@ impl Config {
         let recent_max = random.pick(&[0, 8 << 10, 64 << 10, 16 << 20]);
         let reuse_files = random.pick(&[0, 1, 2, 2, 4]);
         let read_mode = random.pick(&[ReadMode::Positioned, ReadMode::Mapped]);
+        let half = segment_size.next_multiple_of(4096) / 2;
+        let batch_max = random.pick(&[8 << 10, half / 2, half, half, features.batch_len_max()]);
         let options = Options::new()
             .segment_size(segment_size)
-            .batch_max(random.pick(&[8 << 10, segment_size / 4, u64::MAX, u64::MAX]))
+            .batch_max(batch_max)
+            .shrink_slack(random.pick(&[4 << 10, 1 << 20]))
             .write_window(random.pick(&[0, 16 << 10, 32 << 20, 32 << 20]))
             .recent_max(recent_max)
             .reuse_files(reuse_files)

@@ -120,7 +120,7 @@ impl World {
 
     /// `tmp/` holds two standby files, the rewrite pool and the files for future segments.
     fn check_temporary_files(&self, newest_segment: u64) -> Check {
-        let size = self.features.segment_size_max();
+        let size = self.segment_len_max();
         let metadata = self.metadata_peak();
         // A standby file shrinks only once it has twice the size that it needs.
         let standby = 2 * (self.reserve().max(STANDBY_MIN) + STANDBY_METADATA_FACTOR * metadata);
@@ -182,7 +182,18 @@ impl World {
 
     /// The largest segment reserve that the store may have used.
     fn reserve(&self) -> u64 {
-        (self.features.segment_size_max() / 8).min(RESERVE_MAX)
+        (self.segment_len_max() / 8).min(RESERVE_MAX)
+    }
+
+    /// The longest segment that the store may have had: one of the configured size, one of which
+    /// State is an eighth, or one for a long batch. The last two also have a reserve.
+    pub(super) fn segment_len_max(&self) -> u64 {
+        let size = self.features.segment_size_max();
+        let metadata = if self.as_groups { self.metadata_peak() } else { 0 };
+        let for_batch = SEGMENT_OVERHEAD + metadata + self.features.batch_len_max() * 5 / 4;
+        let for_batch = if self.features.batch_len_max() > size { for_batch } else { 0 };
+        let needed = (8 * metadata).max(for_batch) * 8 / 7;
+        if needed <= size { size } else { needed + size / 16 + PAGE }
     }
 
     /// The most metadata that the store has had. The ballast need not shrink with it.

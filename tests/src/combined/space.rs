@@ -114,7 +114,7 @@ impl World {
         }
         // Only groups can keep old entries, because a single log cannot rewrite them.
         let live: u64 = self.keys().into_iter().map(|key| self.live_bytes(key)).sum();
-        let (size, kept) = (self.features.segment_size_max(), live / 10);
+        let (size, kept) = (self.segment_len_max(), live / 10);
         self.release_and_reclaim(kept)?;
         let limit = 5 * size + (128 << 10) + self.space_factor() * kept;
         let (segments, others) = (self.bytes_in(Dir::Root)?, self.bytes_in(Dir::Snapshots)?);

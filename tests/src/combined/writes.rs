@@ -45,22 +45,12 @@ impl World {
 
     /// Writes one batch, sometimes through `try_write`. Returns whether the log accepted it.
     pub(super) fn write(&mut self, key: Key, ops: Vec<Op>) -> Check<bool> {
-        /// Worker rounds after which `try_write` must have an answer.
-        const ROUNDS_MAX: usize = 200;
-        let batch = batch_of(&ops);
-        let mut result = Err(Error::WouldBlock);
-        let rounds = if self.random.one_in(4) && !self.disk.is_faulty { ROUNDS_MAX } else { 0 };
-        if rounds == 0 {
-            result = self.store().log(key).write(&batch);
-        }
-        for round in 0..rounds {
-            result = self.store().log(key).try_write(&batch);
-            // The first call may return the failure of a rotation that an earlier write requested.
-            if result.is_ok() || round > 0 && !matches!(result, Err(Error::WouldBlock)) {
-                break;
-            }
-            self.run_worker();
-        }
+        let batch = [batch_of(&ops)];
+        let tries = self.random.one_in(4) && !self.disk.is_faulty;
+        let result = self.with_bounded_wait(&batch, |world| match tries {
+            true => world.try_until_answered(key, &batch[0]),
+            false => world.store().log(key).write(&batch[0]),
+        })?;
         self.record(&[(key, ops)], result)
     }
 
@@ -90,7 +80,8 @@ impl World {
         let max = self.store().default_log().batch_max();
         let (view, len) = (self.view(key), max - self.random.below(BATCH_OVERHEAD_MAX + 40));
         let ops = vec![workload::entries(&mut self.random, &view, 1, len)];
-        match self.store().log(key).write(&batch_of(&ops)) {
+        let batch = [batch_of(&ops)];
+        match self.with_bounded_wait(&batch, |world| world.store().log(key).write(&batch[0]))? {
             Err(Error::TooLarge { .. }) if len + BATCH_OVERHEAD_MAX > max => Ok(()),
             result => self.record(&[(key, ops)], result).map(drop),
         }
@@ -155,10 +146,15 @@ impl World {
             parts.insert(key, ops);
         }
         let batches: Vec<_> = parts.values().map(|ops| batch_of(ops)).collect();
-        let store = self.store();
-        let Some(groups) = &store.groups else { return Ok(()) };
-        let logs = store.logs.iter_mut().filter(|(key, _)| parts.contains_key(key));
-        let result = groups.write(logs.map(|(_, log)| log).zip(&batches));
+        if self.store().groups.is_none() {
+            return Ok(());
+        }
+        let result = self.with_bounded_wait(&batches, |world| {
+            let store = world.store();
+            let logs = store.logs.iter_mut().filter(|(key, _)| parts.contains_key(key));
+            let groups = store.groups.as_ref().expect("checked above");
+            groups.write(logs.map(|(_, log)| log).zip(&batches))
+        })?;
         self.record(&Vec::from_iter(parts), result).map(drop)
     }
 

@@ -349,7 +349,7 @@ impl File for DiskFile {
     }
 
     fn map(&self) -> io::Result<Option<Bytes>> {
-        map::map(&*self.open()?, &self.maps).map(Some)
+        map::map(&*self.open()?, &self.maps)
     }
 
     fn is_sole(&self) -> io::Result<bool> {

@@ -19,9 +19,16 @@ use super::{allocate::cannot_reserve, direct::DirectReads};
 const BCACHEFS: u32 = 0xCA45_1A4E;
 const BTRFS: u32 = 0x9123_683E;
 const EXT4: u32 = 0xEF53;
+const F2FS: u32 = 0xF2F5_2010;
 const TMPFS: u32 = 0x0102_1994;
 const XFS: u32 = 0x5846_5342;
 const ZFS: u32 = 0x2FC1_2FC1;
+
+/// Linux shortens a request for read-ahead to the larger of the device's request size and its
+/// read-ahead size. That is 256 KiB on many network volumes, and at least half as much by default.
+const READ_AHEAD_LEN: u64 = 256 << 10;
+/// Without a working `sync_file_range`, a file is synced at every multiple of this length.
+const FALLBACK_SYNC_LEN: u64 = 1 << 20;
 
 /// The extended attribute that holds a file's access control list.
 const ACL_ATTRIBUTE: &str = "system.posix_acl_access";
@@ -91,10 +98,21 @@ pub(super) fn reserve(file: &fs::File, range: Range<u64>) -> io::Result<()> {
 
 /// See [`File::read_ahead`](crate::fs::File::read_ahead).
 pub(super) fn read_ahead(file: &fs::File, offset: u64, len: u64) {
-    // No length would mean the rest of the file.
-    if let Some(len) = NonZeroU64::new(len) {
-        let _ = fadvise(file, offset, Some(len), Advice::WillNeed);
+    for range in read_ahead_requests(offset..offset.saturating_add(len)) {
+        // No length would mean the rest of the file.
+        if let Some(len) = NonZeroU64::new(range.end - range.start) {
+            let _ = fadvise(file, range.start, Some(len), Advice::WillNeed);
+        }
     }
+}
+
+/// Splits a range into requests that load all of it, even if the kernel shortens each to half of
+/// [`READ_AHEAD_LEN`]. A request for pages that are already being loaded starts no I/O.
+fn read_ahead_requests(range: Range<u64>) -> impl Iterator<Item = Range<u64>> {
+    let halves = (range.start / (READ_AHEAD_LEN / 2)..).map(|half| half * (READ_AHEAD_LEN / 2));
+    halves.take_while(move |start| *start < range.end).map(move |start| {
+        start.max(range.start)..range.end.min((start + 1).next_multiple_of(READ_AHEAD_LEN))
+    })
 }
 
 /// Starts writeback of a range; see [`File::write_back`](crate::fs::File::write_back).
@@ -110,10 +128,22 @@ pub(super) fn write_back(file: &fs::File, offset: u64, len: u64) {
 pub(super) fn write_back_and_wait(file: &fs::File, offset: u64, len: u64) -> io::Result<()> {
     // Some kernels and sandboxes reject the call. Starting writeback consumes no writeback error,
     // so its failure can be ignored, whereas a failure of the wait cannot.
-    if sync_range(file, offset, len, libc::SYNC_FILE_RANGE_WRITE).is_err() {
+    if writes_back_ranges(file_system_type(file))
+        && sync_range(file, offset, len, libc::SYNC_FILE_RANGE_WRITE).is_ok()
+    {
+        return sync_range(file, offset, len, libc::SYNC_FILE_RANGE_WAIT_AFTER);
+    }
+    if offset / FALLBACK_SYNC_LEN == offset.saturating_add(len) / FALLBACK_SYNC_LEN {
         return Ok(());
     }
-    sync_range(file, offset, len, libc::SYNC_FILE_RANGE_WAIT_AFTER)
+    // DURABILITY: for pacing only. A sync costs more than a writeback, so it covers several steps.
+    Ok(sync(file)?)
+}
+
+/// Whether `sync_file_range` is known to work on this type of file system. On a stacked one, such
+/// as overlayfs, it succeeds and does nothing, because the dirty pages belong to the file below.
+const fn writes_back_ranges(file_system: Option<u32>) -> bool {
+    matches!(file_system, Some(BTRFS | EXT4 | F2FS | TMPFS | XFS))
 }
 
 #[expect(unsafe_code, reason = "this call has no safe wrapper; see the SAFETY comment")]
@@ -243,5 +273,38 @@ pub(super) fn disable_copy_on_write(tmp: &fs::File) {
         && let Ok(flags) = ioctl_getflags(tmp)
     {
         let _ = ioctl_setflags(tmp, flags | IFlags::NOCOW);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn read_ahead_loads_a_range_whatever_the_kernel_cuts_a_request_to() {
+        for range in [0..512 << 10, 256 << 10..(512 << 10) + 100, 5000..300_000, 7..7] {
+            for limit in [128 << 10, 256 << 10, 1 << 20] {
+                let mut loaded = range.start;
+                let mut io_count = 0;
+                for request in read_ahead_requests(range.clone()) {
+                    assert!(request.start <= loaded, "{range:?} has a hole at {loaded}");
+                    let end = request.end.min(request.start + limit);
+                    io_count += u64::from(end > loaded);
+                    loaded = loaded.max(end);
+                }
+                assert_eq!(loaded, range.end);
+                assert!(io_count <= (range.end - range.start).div_ceil(limit.min(256 << 10)));
+            }
+        }
+    }
+
+    #[test]
+    fn writeback_of_ranges_is_not_trusted_on_stacked_or_unknown_file_systems() {
+        const OVERLAYFS: u32 = 0x794C_7630;
+        const FUSE: u32 = 0x6573_5546;
+        assert!(
+            ![Some(OVERLAYFS), Some(FUSE), Some(ZFS), None].into_iter().any(writes_back_ranges)
+        );
+        assert!([Some(EXT4), Some(XFS)].into_iter().all(writes_back_ranges));
     }
 }

@@ -1,8 +1,5 @@
 use std::{
-    sync::{
-        atomic::{AtomicU64, Ordering},
-        mpsc::channel,
-    },
+    sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
@@ -234,29 +231,18 @@ fn the_first_batches_after_an_open_use_preallocated_space() {
     assert_eq!(fs.count(Call::Write), writes + 1, "nothing but the batch");
 }
 
+/// The rewrite pool cannot reach its size, so each audit takes the space of the next file.
 #[test]
-fn a_requested_rotation_does_not_wait_until_the_whole_next_file_is_filled() {
-    let fs = SimFs::new(3);
-    let options = Options::new().segment_size(4 * MIB).manual_worker(true);
-    let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
-    let (mut log, mut probe) = (groups.add(1).unwrap(), groups.add(2).unwrap());
-    // Nothing is zero-filled for large syncs, so the whole file is due once the log is idle.
-    append_synced(&mut log, LARGE, 26);
-    append_synced(&mut log, 64 << 10, 1);
-    log.run_worker(Duration::ZERO);
-    let (tried, results) = channel();
-    fs.on_step(move |_, step| {
-        let is_next_file = step.name.starts_with("spare-") && step.name.ends_with(".wal");
-        if step.call == Call::Sync && is_next_file && probe.next_log_index() == 1 {
-            let entry = Entry::new(1, 1, vec![7; 300 << 10]);
-            tried.send(probe.try_write(Batch::new().append([entry])).is_ok()).unwrap();
-        }
-    });
-    log.run_worker(Duration::from_secs(1));
-    fs.clear_hook();
-    // The write needs a rotation, and then perhaps an extension of the new segment.
-    let results: Vec<_> = results.try_iter().collect();
-    assert!(matches!(results[..], [false, true] | [false, false, true]), "{results:?}");
+fn an_idle_store_does_not_fill_the_next_file_again_and_again() {
+    let (fs, groups, log) = nearly_full(true);
+    fs.set_capacity(Some(fs.used() + MIB / 2));
+    groups.add_all(1..1000).unwrap();
+    let idle = || (0..20).for_each(|_| log.run_worker(Duration::from_millis(500)));
+    idle();
+    assert!(log.wal().writer().space.lacks_ballast() && !log.wal().is_full());
+    let writes = fs.count(Call::Write);
+    idle();
+    assert_eq!(fs.count(Call::Write), writes);
 }
 
 /// The segments of a burst are sealed before they are filled, so their files are recycled as partial
@@ -266,6 +252,9 @@ fn a_partial_file_counts_against_the_limit_of_the_pool() {
     let fs = SimFs::new(3);
     let options = Options::new().segment_size(4 * MIB).manual_worker(true);
     let mut log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
+    // Only a large log recycles files.
+    append_synced(&mut log, LARGE, 8);
+    log.rotate_now().unwrap();
     let mut ends = Vec::new();
     for _ in 0..3 {
         append_synced(&mut log, 100, 1);
@@ -294,6 +283,7 @@ fn a_write_gets_the_space_of_a_partial_file() {
         let mut log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
         append_synced(&mut log, SMALL, 8);
         log.run_worker(Duration::ZERO);
+        log.wal().writer().stream.active().reserve(4 * MIB, 0).unwrap();
         fs.set_capacity(Some(fs.used() + free));
         for _ in 0..160 {
             append_synced(&mut log, SMALL, 1);

@@ -173,17 +173,18 @@ fn many_groups_can_vote_trim_and_be_removed_after_restarts_on_a_full_disk() {
 }
 
 #[test]
-fn no_state_outgrows_its_segment() {
-    let (_, groups, _) = create_two_groups();
+fn no_state_outgrows_its_limit() {
+    let (_, groups, [mut log, _]) = create_two_groups();
+    // Stands for the State of more than a million groups.
+    let grow =
+        |len| groups.engine.wal().with_space(|it, stream| it.record_state_growth(stream, len));
+    let others = (448 << 20) - 4000;
+    grow(others);
     let refused =
-        (0..).map(|key| groups.add_all(100 * key + 10..100 * key + 110)).find_map(Result::err);
-    assert!(matches!(refused, Some(Error::Options { .. })), "{refused:?}");
-    let count = groups.list().len();
-    assert!((100..140).contains(&count), "{count}");
-    let mut log = groups.get(10).unwrap();
-    let refused =
-        (0..16).find_map(|key| log.save_meta(key, crate::Class::Promise, &[1; 4096]).err());
-    assert!(matches!(refused, Some(Error::Options { .. })), "{refused:?}");
+        [groups.add_all(10..110).err(), log.save_meta(1, crate::Class::Promise, &[1; 4096]).err()];
+    assert!(refused.iter().all(|it| matches!(it, Some(Error::Options { .. }))), "{refused:?}");
+    grow(-others);
+    assert_eq!(groups.list().len(), 2);
     log.save_vote(2, 1).unwrap();
     log.rotate_now().unwrap();
 }

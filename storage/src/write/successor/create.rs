@@ -22,7 +22,7 @@ use crate::{
     error::{Error, Result},
     fs::{Access, BLOCK_MAX, Dir, Fs, SyncPoint, is_shortage},
     layout::{SegmentId, segment_name},
-    options::Options,
+    options::{Options, reserve_of},
     read::batch_cache::CachedBatch,
     read::published::CACHE_EXCESS_DIVISOR,
     segment::{
@@ -50,6 +50,8 @@ pub(crate) struct SuccessorPlan<'a> {
     pub(crate) tail: &'a [CachedBatch],
     /// The header must allow batches of at least this length.
     pub(crate) batch_max_min: u64,
+    /// The length at which the successor will be full.
+    pub(crate) segment_len: u64,
 }
 
 impl SuccessorPlan<'_> {
@@ -112,6 +114,7 @@ impl SegmentFactory<'_> {
             seq: 0,
             tail: &[],
             batch_max_min: 0,
+            segment_len: self.options.segment_size,
         };
         self.create(&plan, None, None, None)
             .map_err(|(CreateError::BeforeRename(e) | CreateError::AfterRename(e))| e)
@@ -255,8 +258,8 @@ impl SegmentFactory<'_> {
         // Zero-fill one `FILL_STEP` beyond the segment reserve for the first batches. The
         // background worker continues from there.
         let usual = |end: u64| {
-            let reserved = end + self.options.reserve();
-            reserved.max(self.options.segment_size.min(reserved + FILL_STEP))
+            let reserved = end + reserve_of(plan.segment_len);
+            reserved.max(plan.segment_len.min(reserved + FILL_STEP))
         };
         let room = |end| room.map_or_else(|| usual(end), |room| end + room);
         let marker = plan.marker(new.seq());

@@ -22,7 +22,7 @@ impl<'a> Rotator<'a> {
         loop {
             self.writer.stream.health.check_poison()?;
             let Some(request) = make_request(&mut self.writer)? else { return Ok(None) };
-            if request.backlog.is_some() {
+            if request.held_mark.is_some() {
                 return Ok(None);
             }
             let Writer { space, stream, .. } = &mut *self.writer;

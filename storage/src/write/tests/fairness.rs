@@ -74,7 +74,7 @@ fn a_waiting_write_gets_room_although_others_use_it_up_after_each_step() {
                 interfere(writer);
             }
             let len = WriteLen { batch: 4096, marker: None };
-            Ok(Some(SpaceRequest { len, class: SpaceClass::Entries, backlog: None }))
+            Ok(Some(SpaceRequest { len, class: SpaceClass::Entries, held_mark: None }))
         });
         let writer = room.unwrap().unwrap();
         assert!(writer.stream.health.halted().is_none() && !writer.stream.offsets().is_dirty());

@@ -1,6 +1,12 @@
 //! Disk usage stays bounded even if the background worker gets no time of its own.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use crate::{
     Batch, Entry, EntryId, Error, Groups, Log, Options,
@@ -210,4 +216,94 @@ fn a_slot_does_not_keep_the_buffer_of_its_caller() {
     let mut log = create().1.default_log().unwrap();
     log.write(Batch::new().save_meta(1, crate::Class::Ordered, buffer.slice(..8))).unwrap();
     assert!(buffer.is_unique());
+}
+
+/// Returns a counter of the bytes that are written to `fs` from now on.
+fn count_written(fs: &SimFs) -> Arc<AtomicU64> {
+    let written = Arc::new(AtomicU64::new(0));
+    let counted = Arc::clone(&written);
+    fs.on_step(move |_, step| {
+        if step.call == Call::Write {
+            counted.fetch_add(step.len, Ordering::Relaxed);
+        }
+    });
+    written
+}
+
+/// The oldest segments are entirely live, so that rewriting one of them fills a new one.
+#[test]
+fn a_throttled_write_waits_for_work_in_proportion_to_its_length() {
+    const COLD_COUNT: u64 = 12;
+    for may_block in [true, false] {
+        let (fs, groups) = create();
+        let (mut quiet, mut busy) = (groups.add(1).unwrap(), groups.add(2).unwrap());
+        while quiet.incarnation() < COLD_COUNT {
+            quiet.append_commands(1, [vec![7; 4000]]).unwrap();
+        }
+        while busy.incarnation() < 5 * COLD_COUNT + 12 {
+            busy.append_commands(1, [vec![7; 30_000]]).unwrap();
+        }
+        busy.trim_prefix(busy.next_log_index()).unwrap();
+        crate::write::usage::Usage::measure(busy.wal());
+        let written = count_written(&fs);
+        let oldest = || groups.list()[0].oldest;
+        let before = oldest();
+        for _ in 0..1000 {
+            let next = busy.next_log_index();
+            let mut batch = Batch::new();
+            batch.trim_prefix(next).append([Entry::new(next, 1, vec![7; 2000])]);
+            while let Err(error) =
+                if may_block { busy.write(&batch) } else { busy.try_write(&batch) }
+            {
+                assert!(matches!(error, Error::WouldBlock), "{error}");
+                busy.serve_requests();
+            }
+            // Most of this is the zero fill of one rotation.
+            let len = written.swap(0, Ordering::Relaxed);
+            assert!(len <= 5 * SEGMENT / 4, "a write waited for {len} bytes");
+        }
+        assert!(oldest() > before, "the writes were not throttled");
+    }
+}
+
+#[test]
+fn many_obsolete_snapshots_are_deleted_in_several_rounds_and_delay_no_mark() {
+    let (fs, groups) = create();
+    for mut log in groups.add_all(1..=200).unwrap() {
+        log.mark_snapshot(commit_snapshot(&log, 1)).unwrap();
+    }
+    let mut log = groups.add(0).unwrap();
+    groups.remove_all(1..=200).unwrap();
+    for index in 1..=4 {
+        let before = fs.count(Call::Unlink);
+        log.mark_snapshot(commit_snapshot(&log, index)).unwrap();
+        assert!(fs.count(Call::Unlink) - before <= 1, "only the group's own snapshot");
+    }
+    let count = || fs.names(Dir::Snapshots).len();
+    log.run_worker(Duration::ZERO);
+    assert!((100..200).contains(&count()), "{}", count());
+    (0..4).for_each(|_| log.run_worker(Duration::ZERO));
+    assert_eq!(count(), 2);
+}
+
+#[test]
+fn no_kind_of_write_marks_a_deleted_snapshot() {
+    let (fs, groups) = create();
+    let mut log = groups.add(1).unwrap();
+    let marks: Vec<_> = (1..=3).map(|index| commit_snapshot(&log, index)).collect();
+    log.mark_snapshot(marks[2]).unwrap();
+    log.reclaim().unwrap();
+    let mut batch = Batch::new();
+    batch.mark_snapshot(marks[0]);
+    let mut by_key = crate::GroupBatch::new();
+    by_key.group(1).mark_snapshot(marks[0]);
+    let mut results = vec![log.mark_snapshot(marks[0]), log.write(&batch), log.try_write(&batch)];
+    results.push(groups.write([(&mut log, &batch)]));
+    drop(log);
+    results.push(groups.writer().write(&by_key));
+    assert!(results.iter().all(|it| it.as_ref().is_err_and(Error::is_not_found)), "{results:?}");
+    groups.get(1).unwrap().write(Batch::new().mark_snapshot(marks[1])).unwrap();
+    groups.close().unwrap();
+    let (groups, _) = Groups::open_on(Arc::new(fs), options()).unwrap();
+    assert_eq!(groups.get(1).unwrap().snapshot_mark(), Some(marks[1]));
 }

@@ -1,0 +1,248 @@
+//! Decides whether a write fits in the active segment, and extends that segment's file.
+//!
+//! ```text
+//!   │ written │ zero-filled │ allocated │ not allocated yet │
+//!             ╰ write offset            ╰ `Sizing::file_len` ╰ `Sizing::segment_len`
+//! ```
+
+use std::io::ErrorKind;
+
+use super::{Stream, stall::IoSlot};
+use crate::{
+    batch::{PAGE, marker_offset, padded_end},
+    error::{Error, Result},
+    options::reserve_of,
+    segment::FILL_STEP,
+};
+
+/// Without a background worker, a write that finds no prepared space zero-fills this much plus a
+/// quarter of the bytes written to the segment.
+const FILL_LEN_MIN: u64 = 256 << 10;
+/// From this many bytes per sync, nothing is zero-filled. A network volume transfers about as much
+/// during one round trip, so writing every byte twice would cost more than it saves.
+const LARGE_SYNC_LEN: u64 = 96 << 10;
+/// For a write, a segment is new while its batches total at most that write's length divided by this
+/// number. A write that does not fit extends a new segment, because a successor would be no better.
+const NEW_SEGMENT_DIVISOR: u64 = 4;
+
+/// Whether a batch can be written now, or what must happen first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Room {
+    /// The batch can be written to the active segment now.
+    Here,
+    /// After a sync, because the write window is full or unsynced batches fill the batch cache.
+    AfterSync,
+    /// After the running reclamation pass on a full disk has ended.
+    AfterReclaim,
+    /// After more of the active segment is preallocated.
+    AfterExtension(Extension),
+    /// After a rotation, because the active segment cannot take the batch.
+    InSuccessor,
+}
+
+/// Space that a write needs in the active segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Extension {
+    end: u64,
+    /// How much to zero-fill at a time, or `None` if the space only has to be allocated.
+    zero_step: Option<u64>,
+}
+
+/// How the active segment's file is extended when a write reaches its end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Growth {
+    /// Ahead of the writer; see [`Sizing::file_len`](super::sizing::Sizing::file_len).
+    Ahead,
+    /// Only as far as the write requires, because the disk is full.
+    AsNeeded,
+    /// Not at all, because it is a standby file and must keep the same length as the other one.
+    Fixed,
+}
+
+/// The lengths of a batch and of the marker that is written with it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WriteLen {
+    pub(crate) batch: usize,
+    pub(crate) marker: Option<usize>,
+}
+
+impl Stream {
+    /// The length at which a segment is full.
+    pub(crate) const fn segment_len(&self) -> u64 {
+        self.sizing.segment_len()
+    }
+
+    /// The segment reserve of a segment of that length.
+    pub(crate) fn reserve(&self) -> u64 {
+        reserve_of(self.segment_len())
+    }
+
+    /// The bytes that must stay free after a batch of entries with this length.
+    ///
+    /// Recovery computes the reserve from the length of the file (`segment::length`), so a batch
+    /// that makes its segment longer needs a larger one.
+    #[inline(always)]
+    pub(crate) fn reserve_after(&self, len: WriteLen) -> u64 {
+        let end = self.end_of(len);
+        reserve_of(self.segment_len().max(end + end / 7 + 8))
+    }
+
+    /// Lengthens the segments, from the active one on, so that they hold `len_min` bytes.
+    pub(crate) fn set_segment_len_min(&mut self, len_min: u64) {
+        self.sizing.set_len_min(len_min);
+    }
+
+    /// The bytes of batches and markers that the log had when it was opened, or has written since.
+    pub(crate) fn position(&self) -> u64 {
+        self.sizing.position(self.written_len())
+    }
+
+    /// The length that the active segment's file would get if it had to grow now.
+    pub(crate) fn next_file_len(&self) -> u64 {
+        let end = self.offsets.end() + self.reserve();
+        self.sizing.file_len(end, self.written_len()).min(self.segment_len())
+    }
+
+    /// Whether the log has written enough to allocate whole segments, and to recycle their files.
+    pub(crate) fn is_large(&self) -> bool {
+        self.next_file_len() == self.segment_len()
+    }
+
+    /// Makes the files grow like those of a new log again.
+    pub(crate) fn restart_growth(&mut self) {
+        self.sizing.restart(self.written_len());
+    }
+
+    /// The length of the active segment's file once it has room up to `end`.
+    pub(crate) fn file_len_for(&self, end: u64) -> u64 {
+        let len = self.active().disk_len();
+        if len >= end { len } else { self.sizing.file_len(end, self.written_len()) }
+    }
+
+    /// The bytes that were written to the active segment after it was created.
+    pub(super) fn written_len(&self) -> u64 {
+        self.offsets.end().saturating_sub(self.active().header.initial_synced_len)
+    }
+
+    /// The offset up to which the next write changes the file, if it has this length.
+    #[inline(always)]
+    fn end_of(&self, len: WriteLen) -> u64 {
+        let end = self.offsets.end() + len.batch as u64;
+        let marked = |len| padded_end(marker_offset(end), len as u64, self.offsets.block());
+        self.written_to(len.marker.map_or(end, marked))
+    }
+
+    /// Whether all of the active segment is ready for writes.
+    pub(crate) fn is_preallocated(&self) -> bool {
+        self.active().preallocated_len() >= self.segment_len()
+    }
+
+    /// Whether syncs are currently so large that zero-filling is skipped.
+    pub(crate) fn has_large_syncs(&self) -> bool {
+        self.would_have_large_syncs(0)
+    }
+
+    /// Like [`Self::has_large_syncs`], after writing `more` bytes.
+    fn would_have_large_syncs(&self, more: u64) -> bool {
+        self.mean_sync_len.max(self.offsets.unsynced() + more) >= self.large_sync_len()
+    }
+
+    pub(super) fn large_sync_len(&self) -> u64 {
+        LARGE_SYNC_LEN.min(self.segment_len() / 16)
+    }
+
+    /// How much a write zero-fills if it finds no prepared space. It starts small, because the next
+    /// sync has to flush the zeros too.
+    fn zero_fill_len(&self) -> u64 {
+        if self.options.background {
+            return FILL_STEP;
+        }
+        FILL_LEN_MIN + self.written_len() / 4
+    }
+
+    /// Like [`Self::check_room`], but extends the segment if the write needs that.
+    ///
+    /// # Errors
+    /// `Full` or `Io`; nothing was written.
+    pub(crate) fn room(&mut self, len: WriteLen, keep_free: u64) -> Result<Room> {
+        match self.check_room(len, keep_free) {
+            Room::AfterExtension(Extension { end, zero_step }) => {
+                self.extend(end, zero_step).map(|()| Room::Here)
+            }
+            room => Ok(room),
+        }
+    }
+
+    /// Extends the segment if that needs no I/O, because its file is allocated and either needs no
+    /// zero-filling or `may_skip_zeros`. The caller ensures that no other thread is extending it.
+    pub(crate) fn extend_without_io(&self, extension: Extension, may_skip_zeros: bool) -> bool {
+        let Extension { end, zero_step } = extension;
+        (may_skip_zeros || zero_step.is_none())
+            && self.active().disk_len() >= end.next_multiple_of(PAGE)
+            && self.extend(end, None).is_ok()
+    }
+
+    /// Whether a write fits in the active segment and leaves `keep_free` bytes after it.
+    #[inline(always)]
+    pub(crate) fn check_room(&mut self, len: WriteLen, keep_free: u64) -> Room {
+        let WriteLen { batch, marker } = len;
+        if self.health.is_halted() {
+            return Room::InSuccessor;
+        }
+        // A write can exceed the segment's batch limit: a rewritten entry may date from a higher
+        // limit, and a marker may name many groups. It then needs a segment with a higher limit.
+        let longest =
+            marker.map_or(0, |len| len as u64 + self.offsets.block() + PAGE).max(batch as u64);
+        if longest > self.active().header.batch_max {
+            self.batch_max_min = self.batch_max_min.max(longest);
+            return Room::InSuccessor;
+        }
+        let at = self.offsets.end();
+        let end = self.end_of(len);
+        let unsynced = self.offsets.unsynced();
+        // The write's own length does not count, or smaller writes could keep it out forever.
+        if unsynced > 0 && unsynced >= self.write_window {
+            return Room::AfterSync;
+        }
+        let mut needed = end + keep_free;
+        if needed > self.active().preallocated_len() {
+            if needed > self.segment_len() {
+                let new_until =
+                    self.active().header.initial_synced_len + batch as u64 / NEW_SEGMENT_DIVISOR;
+                if at > new_until {
+                    return Room::InSuccessor;
+                }
+                if self.growth == Growth::Ahead {
+                    // Leave room for the batches that may be written before the caller retries.
+                    needed += new_until - at;
+                }
+            }
+            let zero_step = (!self.would_have_large_syncs(end - at)).then(|| self.zero_fill_len());
+            return Room::AfterExtension(Extension { end: needed, zero_step });
+        }
+        Room::Here
+    }
+
+    /// Prepares the active segment up to `end`, zero-filling it in steps of `zero_step` if given.
+    pub(super) fn extend(&self, end: u64, zero_step: Option<u64>) -> Result<()> {
+        // Keep the length a whole number of pages, so that recovery can take any other length as
+        // evidence that the file was truncated.
+        let segment = self.active();
+        let end = end.next_multiple_of(PAGE);
+        let len = match self.growth {
+            Growth::Ahead => self.file_len_for(end),
+            Growth::AsNeeded => end,
+            Growth::Fixed => {
+                return Err(Error::io("extend", &segment.path, ErrorKind::StorageFull.into()));
+            }
+        };
+        let _io = self.pending_io.begin(IoSlot::Writer);
+        while segment.preallocated_len() < end {
+            match zero_step {
+                Some(step) => segment.fill_step(len, step)?,
+                None => segment.reserve(len, end)?,
+            }
+        }
+        Ok(())
+    }
+}

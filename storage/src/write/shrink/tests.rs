@@ -1,0 +1,215 @@
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use crate::{
+    Entry, Groups, Log, Options,
+    fs::{
+        Dir, Fs,
+        sim::{Call, EIO, Effect, Fault, Model, Rng, SimFs, When},
+    },
+};
+
+const KIB: usize = 1 << 10;
+const MIB: u64 = 1 << 20;
+
+/// The key of the group that a test writes to, or `None` for a single log.
+const KINDS: [Option<u64>; 2] = [None, Some(7)];
+
+fn defaults() -> Options {
+    Options::new().manual_worker(true)
+}
+
+/// Options with which a log shrinks after a burst of a few dozen KiB.
+fn tiny() -> Options {
+    defaults().segment_size(256 << 10).shrink_slack(4 << 10)
+}
+
+fn create(options: Options, key: Option<u64>) -> (SimFs, Log) {
+    let fs = SimFs::new(1);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
+    (fs, key.map_or_else(|| groups.default_log(), |key| groups.add(key)).unwrap())
+}
+
+fn open(fs: &SimFs, options: Options, key: Option<u64>) -> Log {
+    let (groups, _) = Groups::open_on(Arc::new(fs.clone()), options).unwrap();
+    key.map_or_else(|| groups.default_log(), |key| groups.get(key)).unwrap()
+}
+
+/// Appends and commits `count` entries of `len` bytes, in changing terms.
+fn append(log: &mut Log, count: u64, len: usize) {
+    for _ in 0..count {
+        let index = log.next_log_index();
+        log.append(&[Entry::new(index, 1 + index / 3, vec![index.to_le_bytes()[0]; len])]).unwrap();
+        log.run_worker(Duration::ZERO);
+    }
+    log.save_commit(log.next_log_index() - 1).unwrap();
+    log.sync().unwrap();
+}
+
+fn keep_last(log: &mut Log, count: u64) {
+    log.trim_prefix(log.next_log_index() - count).unwrap();
+    log.sync().unwrap();
+}
+
+fn idle(log: &Log, seconds: u32) {
+    (0..2 * seconds).for_each(|_| log.run_worker(Duration::from_millis(500)));
+}
+
+fn entries(log: &Log) -> Vec<Entry> {
+    log.entries(log.first_log_index()..log.next_log_index(), u64::MAX).map(Result::unwrap).collect()
+}
+
+fn assert_small(fs: &SimFs, when: &str) {
+    let files = [Dir::Root, Dir::Tmp].map(|dir| fs.list(dir).unwrap());
+    assert!(fs.used() < 8 * MIB, "{} bytes {when}: {files:?}", fs.used());
+}
+
+#[test]
+fn a_log_of_200_kib_stays_below_8_mib_across_restarts_and_bursts() {
+    for key in KINDS {
+        let (fs, mut log) = create(defaults(), key);
+        append(&mut log, 50, 4 * KIB);
+        assert_small(&fs, "at first");
+        for _ in 0..hardlog_effort::budget(5, 100) {
+            drop(log);
+            log = open(&fs, defaults(), key);
+            append(&mut log, 1, 10);
+            assert_small(&fs, "after a restart");
+        }
+        // The entries that remain share their segment with the burst.
+        for restarts in [false, true] {
+            append(&mut log, hardlog_effort::budget(12, 150), 1024 * KIB);
+            append(&mut log, 50, 4 * KIB);
+            assert!(fs.used() > 12 * MIB);
+            if restarts {
+                drop(log);
+                log = open(&fs, defaults(), key);
+            }
+            keep_last(&mut log, 50);
+            let before = (entries(&log), log.hard_state());
+            idle(&log, 10);
+            assert_small(&fs, "after a burst");
+            let calls = fs.ops();
+            idle(&log, 100);
+            assert_eq!(fs.ops(), calls, "an idle log keeps writing");
+            assert!((entries(&log), log.hard_state()) == before);
+            drop(log);
+            log = open(&fs, defaults(), key);
+            assert!((entries(&log), log.hard_state()) == before);
+            assert_eq!(log.data_loss(), None);
+        }
+    }
+}
+
+/// A log with three live entries at the end of a burst.
+fn after_burst(key: Option<u64>) -> (SimFs, Log) {
+    let (fs, mut log) = create(tiny(), key);
+    append(&mut log, 10, 6 * KIB);
+    append(&mut log, 3, KIB);
+    keep_last(&mut log, 3);
+    (fs, log)
+}
+
+fn has_segment(fs: &SimFs, id: u64) -> bool {
+    fs.names(Dir::Root).contains(&crate::layout::segment_name(id))
+}
+
+#[test]
+fn every_crash_state_of_a_shrinking_log_has_all_entries() {
+    for key in KINDS {
+        let (fs, log) = after_burst(key);
+        let (burst, expected) = (log.incarnation(), (entries(&log), log.hard_state()));
+        let images = Arc::new(Mutex::new(Vec::new()));
+        let recorded = Arc::clone(&images);
+        fs.on_step(move |fs, _| {
+            let limit = hardlog_effort::budget(2, 20);
+            let cuts = fs.crash_images(Model::Strict, limit, &mut Rng::new(fs.ops()));
+            recorded.lock().unwrap().extend(cuts.map(|image| image.fs).chain([fs.kill_image()]));
+        });
+        idle(&log, 8);
+        assert!(!has_segment(&fs, burst));
+        for image in images.lock().unwrap().iter() {
+            let log = open(image, tiny(), key);
+            assert!((entries(&log), log.hard_state()) == expected);
+        }
+    }
+}
+
+#[test]
+fn a_log_shrinks_after_any_call_has_failed_once() {
+    for key in KINDS {
+        for call in [Call::Write, Call::Sync, Call::SyncDir, Call::Rename, Call::Read] {
+            for nth in 0..hardlog_effort::budget(3, 14) {
+                let (fs, log) = after_burst(key);
+                let (burst, expected) = (log.incarnation(), entries(&log));
+                fs.inject(Fault::once(When::Kind(call, fs.count(call) + nth), Effect::Fail(EIO)));
+                idle(&log, 8);
+                fs.clear_faults();
+                // A failed rename or directory sync poisons the log.
+                drop(log);
+                let log = open(&fs, tiny(), key);
+                idle(&log, 8);
+                assert!(entries(&log) == expected && !has_segment(&fs, burst), "{call:?} {nth}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_busy_held_or_larger_log_keeps_its_segments() {
+    let (fs, mut log) = after_burst(None);
+    let burst = log.incarnation();
+    let pin = fs.pin().unwrap();
+    idle(&log, 10);
+    assert_eq!(log.incarnation(), burst);
+    drop(pin);
+    for _ in 0..4 {
+        append(&mut log, 1, 10 * KIB);
+        keep_last(&mut log, 1);
+        idle(&log, 1);
+        assert_eq!(log.incarnation(), burst, "the log is busy");
+    }
+    append(&mut log, 1, 10 * KIB);
+    idle(&log, 10);
+    assert_eq!(log.incarnation(), burst, "the log is not small");
+    append(&mut log, 1, KIB);
+    keep_last(&mut log, 1);
+    idle(&log, 10);
+    assert!(!has_segment(&fs, burst));
+}
+
+#[test]
+fn an_unreadable_entry_keeps_its_segment_and_causes_one_attempt() {
+    for key in KINDS {
+        let (fs, mut log) = after_burst(key);
+        let burst = log.incarnation();
+        log.rotate_now().unwrap();
+        let name = crate::layout::segment_name(burst);
+        let bytes = fs.read_file(Dir::Root, &name).unwrap();
+        let payload = bytes.windows(KIB).position(|at| at.iter().all(|byte| *byte == 11));
+        fs.flip_bit(Dir::Root, &name, payload.unwrap() as u64, 0);
+        log.wal().read_shared.clear_caches();
+        idle(&log, 20);
+        let after = log.incarnation();
+        idle(&log, 200);
+        assert!(has_segment(&fs, burst) && log.incarnation() == after);
+        assert!(log.at(11).is_err() && log.at(12).is_ok() && log.at(13).is_ok());
+    }
+}
+
+#[test]
+fn an_idle_log_releases_its_cache_unless_it_is_being_read() {
+    let (_fs, mut log) = create(defaults(), None);
+    append(&mut log, 600, 10 * KIB);
+    let cached = || log.wal().read_shared.recent().held_len();
+    for _ in 0..10 {
+        log.at(1).unwrap();
+        idle(&log, 1);
+    }
+    assert!(cached() > 6000 * KIB);
+    idle(&log, 3);
+    assert!(cached() <= 256 * KIB);
+    assert_eq!(entries(&log).len(), 600);
+}
