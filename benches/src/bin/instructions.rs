@@ -30,13 +30,15 @@ use std::{
 };
 
 use bytes::Bytes;
-use hardlog::{Log, LogReader, Options, ReadMode};
+use hardlog::{Entry, GroupBatch, Groups, HardState, Log, LogReader, Options, ReadMode};
 use hardlog_benches::data::{PAYLOAD, Rng, entries, link};
 
 /// The fraction by which a count may exceed its limit.
 const MARGIN: f64 = 0.10;
 /// The number of entries in the log that the read cases use.
 const READ: u64 = 4096;
+/// The number of groups in a batch of Readys.
+const READYS: u64 = 64;
 /// Internal flag that runs a single case: `--case NAME RUNS DIR`.
 const CASE: &str = "--case";
 
@@ -51,10 +53,11 @@ struct Case {
     run: fn(&Path, u64),
 }
 
-const CASES: [Case; 7] = [
+const CASES: [Case; 8] = [
     Case { name: "append of 256 B", operations: 1, runs: 1000, run: |dir, n| append(dir, 1, n) },
     Case { name: "append of 64 x 256 B", operations: 1, runs: 100, run: |d, n| append(d, 64, n) },
     Case { name: "append of 256 B and sync", operations: 1, runs: 200, run: append_and_sync },
+    Case { name: "Ready, 64 per batch", operations: READYS, runs: 400, run: readys },
     Case { name: "at, mapped", operations: READ, runs: 8, run: |dir, n| at(dir, n, true) },
     Case { name: "at, positioned", operations: READ, runs: 8, run: |dir, n| at(dir, n, false) },
     Case { name: "scan, an entry", operations: READ, runs: 3, run: scan },
@@ -248,6 +251,23 @@ fn appends(log: &mut Log, count: usize, runs: u64, after: impl Fn(&Log)) {
         let batch = entries(log.next_log_index(), count, &payload);
         log.append(&batch).expect("benchmark I/O should succeed");
         after(log);
+    }
+}
+
+/// Writes batches by key, in which each group appends an entry and raises its commit index.
+fn readys(dir: &Path, runs: u64) {
+    let groups = Groups::create(dir.join("log"), options())
+        .expect("the scratch directory should be writable");
+    drop(groups.add_all(0..READYS).expect("benchmark I/O should succeed"));
+    let writer = groups.writer();
+    let payload = Rng(1).bytes(PAYLOAD);
+    for index in 1..=runs {
+        let mut batch = GroupBatch::new();
+        for key in 0..READYS {
+            batch.replace_tail(key, [Entry::new(index, 1, payload.clone())]);
+            batch.group(key).save_hard_state(HardState { term: 1, vote: None, commit: index - 1 });
+        }
+        writer.write(&batch).expect("benchmark I/O should succeed");
     }
 }
 

@@ -3,6 +3,8 @@
 //! A caller's ops and a batch read from a file convert to the same [`Change`] values, so writes and
 //! recovery share the validation in `group::rules`. This module does no I/O.
 
+use std::convert::Infallible;
+
 use crate::{
     batch::{Op, Slot, SnapshotMark, one_or_many::OneOrMany},
     entry::{Entry, EntryId, Index},
@@ -44,14 +46,28 @@ pub(crate) type Changes = OneOrMany<Change>;
 /// Converts a caller's ops to changes.
 pub(crate) fn changes_of_ops(ops: &[Op<'_>]) -> Changes {
     let mut changes = Changes::default();
+    let Ok(()) = try_for_each_change(ops, |change| {
+        changes.push(change);
+        Ok::<_, Infallible>(())
+    });
+    changes
+}
+
+/// Calls `visit` with each change of a caller's ops, until it fails.
+// Inlined because it is on the path of every append.
+#[inline(always)]
+pub(crate) fn try_for_each_change<E>(
+    ops: &[Op<'_>],
+    mut visit: impl FnMut(Change) -> Result<(), E>,
+) -> Result<(), E> {
     for op in ops {
         let change = match op {
             Op::Entries(entries) => {
-                push_runs(&mut changes, entries);
+                runs(entries).try_for_each(&mut visit)?;
                 continue;
             }
             Op::Stored(stored) => {
-                push_runs(&mut changes, stored.entries());
+                runs(stored.entries()).try_for_each(&mut visit)?;
                 continue;
             }
             Op::HardState(hs) => Change::HardState(*hs),
@@ -66,21 +82,20 @@ pub(crate) fn changes_of_ops(ops: &[Op<'_>]) -> Changes {
             Op::StoredRefill(stored) => Change::Refill(stored.entries()[0].id),
             Op::AcknowledgeLoss => Change::AcknowledgeLoss,
         };
-        changes.push(change);
+        visit(change)?;
     }
-    changes
+    Ok(())
 }
 
-// Inlined because it is on the path of every append.
 #[inline(always)]
-fn push_runs(changes: &mut Changes, entries: &[Entry]) {
+fn runs(entries: &[Entry]) -> impl Iterator<Item = Change> {
     let is_consecutive =
         |a: &Entry, b: &Entry| b.id == EntryId { index: a.id.index.wrapping_add(1), ..a.id };
-    for run in entries.chunk_by(is_consecutive) {
-        changes.push(Change::Entries(AppendedRun {
+    entries.chunk_by(is_consecutive).map(|run| {
+        Change::Entries(AppendedRun {
             first: run[0].id,
             count: run.len() as u64,
             bytes: run.iter().map(|entry| entry.payload.len() as u64).sum(),
-        }));
-    }
+        })
+    })
 }

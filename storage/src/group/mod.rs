@@ -15,7 +15,7 @@ use std::{borrow::Cow, sync::Arc};
 use self::{
     format::ReplayedChange,
     index::{EntryIndex, SegmentIndex},
-    rules::{can_follow, index_changes, plan, resolve_trims},
+    rules::{can_follow, index_changes, plan, plan_ops, resolve_trims},
 };
 use crate::{
     batch::{
@@ -111,6 +111,7 @@ pub(crate) struct Effect {
     /// Sequence number of the version that the batch was planned against. The effect must not be
     /// applied to any other version.
     pub(crate) before: u64,
+    /// The batch's changes, apart from those of the hard state.
     changes: Changes,
     pub(crate) after: LogState,
     /// Whether the batch changes the term, the vote or a `Class::Promise` slot.
@@ -118,7 +119,8 @@ pub(crate) struct Effect {
 }
 
 impl Effect {
-    /// Whether the batch appends one run of entries to the group and does nothing else to it.
+    /// Whether the batch appends one run of entries to the group, and changes at most its hard state
+    /// beside that.
     pub(crate) const fn is_plain_append(&self) -> bool {
         matches!(self.changes, Changes::One(Change::Entries(_)))
     }
@@ -131,10 +133,11 @@ impl Effect {
 }
 
 impl PlannedBatch {
-    /// Whether the batch only appends one run of entries. Planning has fully validated such a
-    /// batch.
-    pub(crate) const fn is_plain_append(&self) -> bool {
-        self.effect.is_plain_append() && self.others.is_empty()
+    /// Whether the batch is a plain append to each of its groups, and adds none. Planning has fully
+    /// validated such a batch.
+    #[inline(always)]
+    pub(crate) fn is_plain_append(&self) -> bool {
+        self.growth == 0 && self.effects().all(Effect::is_plain_append)
     }
 
     /// Rejects a batch that the reader could not decode.
@@ -238,8 +241,7 @@ impl Version {
     #[inline(always)]
     fn compute_effect(&self, ops: &[Op<'_>]) -> Result<(Effect, SpaceClass)> {
         let state = &self.state;
-        let changes = changes_of_ops(ops);
-        let after = plan(self, &changes, true)?;
+        let (after, changes) = plan_ops(self, ops)?;
         let changes_hard_state = !after.has_same_hard_state(state);
         let has_payload = |op: &Op<'_>| {
             matches!(op, Op::Entries(_) | Op::Refill(_) | Op::Stored(_) | Op::StoredRefill(_))

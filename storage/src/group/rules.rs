@@ -10,7 +10,7 @@ use std::borrow::Cow;
 use crate::{
     batch::{
         META_LEN_MAX, META_SLOTS_MAX, Op, Slot,
-        change::{AppendedRun, Change, changes_of_ops},
+        change::{AppendedRun, Change, Changes, try_for_each_change},
         one_or_many::OneOrMany,
         state::LogState,
     },
@@ -26,13 +26,27 @@ use crate::{
 /// # Errors
 /// The error for the first invalid change.
 pub(super) fn plan(before: &Version, changes: &[Change], strict: bool) -> Result<LogState> {
-    let Version { state, index: entry_index, .. } = before;
-    let appended = OneOrMany::default();
-    let mut planner = Planner { state: state.clone(), strict, appended, entry_index };
+    let mut planner = Planner::new(before, strict);
     for change in changes {
         planner.change(change)?;
     }
     Ok(planner.state)
+}
+
+/// Like [`plan`], for a caller's ops. Also returns their changes other than those of the hard state,
+/// which only the new state needs. The usual Ready then has one change, which needs no allocation.
+#[inline(always)]
+pub(super) fn plan_ops(before: &Version, ops: &[Op<'_>]) -> Result<(LogState, Changes)> {
+    let mut planner = Planner::new(before, true);
+    let mut changes = Changes::default();
+    try_for_each_change(ops, |change| {
+        planner.change(&change)?;
+        if !matches!(change, Change::HardState(_)) {
+            changes.push(change);
+        }
+        Ok::<_, Error>(())
+    })?;
+    Ok((planner.state, changes))
 }
 
 struct Planner<'a> {
@@ -43,7 +57,13 @@ struct Planner<'a> {
     entry_index: &'a EntryIndex,
 }
 
-impl Planner<'_> {
+impl<'a> Planner<'a> {
+    #[inline(always)]
+    fn new(before: &'a Version, strict: bool) -> Self {
+        let state = before.state.clone();
+        Self { state, strict, appended: OneOrMany::default(), entry_index: &before.index }
+    }
+
     fn change(&mut self, change: &Change) -> Result<()> {
         let mut before = None;
         match change {
@@ -188,7 +208,7 @@ pub(super) fn resolve_trims<'a, 'b>(
     let mut resolved = Cow::Borrowed(ops);
     for (at, op) in ops.iter().enumerate() {
         if let Op::TrimBefore { first, .. } = *op {
-            let prev = plan(before, &changes_of_ops(&ops[..=at]), true)?.prev;
+            let prev = plan_ops(before, &ops[..=at])?.0.prev;
             resolved.to_mut()[at] = Op::TrimBefore { first, prev };
         }
     }

@@ -40,7 +40,6 @@ impl Undo {
         let Version { state, index, seq } = &**before;
         let moves_only_the_end = |change: &Change| match change {
             Change::Entries(run) => index.continues_last_run(run.first),
-            Change::HardState(_) => true,
             _ => false,
         };
         // The cache accounts for copied tables through the version that copied them.

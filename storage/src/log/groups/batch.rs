@@ -97,6 +97,11 @@ impl GroupBatch {
         if parts.is_empty() { 0 } else { encoded_len(&parts) }
     }
 
+    /// An upper bound for the number of [`Self::parts`].
+    pub(super) fn group_count(&self) -> usize {
+        self.by_key.len()
+    }
+
     /// The groups that have changes, in ascending order of their keys.
     pub(super) fn parts(&self) -> impl Iterator<Item = (u64, &Batch)> {
         self.by_key.iter().map(|(key, batch)| (*key, batch)).filter(|(_, batch)| !batch.is_empty())

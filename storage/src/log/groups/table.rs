@@ -9,7 +9,7 @@
 //! removes groups. It is a separate copy so that a lookup never waits for the disk.
 
 use std::{
-    collections::BTreeMap,
+    collections::HashMap,
     fmt,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock},
 };
@@ -17,6 +17,7 @@ use std::{
 use crate::{
     batch::groups::GroupNumber,
     error::{Error, GroupError, Result},
+    group::prefetch::prefetch_shared,
     log::{Log, engine::Engine},
     open,
     read::{LogReader, published::PublishedLog},
@@ -25,7 +26,7 @@ use crate::{
 /// The added groups of one directory.
 pub(super) struct GroupTable {
     pub(super) engine: Arc<Engine>,
-    by_key: RwLock<BTreeMap<u64, Arc<KeyedGroup>>>,
+    by_key: RwLock<HashMap<u64, Arc<KeyedGroup>>>,
 }
 
 /// One added group. If its key is removed and added again, the new group gets another value.
@@ -67,6 +68,28 @@ impl GroupTable {
     pub(super) fn find(&self, key: u64) -> Result<Arc<KeyedGroup>> {
         let by_key = self.by_key.read().unwrap_or_else(PoisonError::into_inner);
         by_key.get(&key).cloned().ok_or(Error::Group { key, why: GroupError::Unknown })
+    }
+
+    /// Like [`Self::find`] and [`Self::check`] for each key.
+    pub(super) fn find_all(
+        &self,
+        keys: impl Iterator<Item = u64>,
+        count_max: usize,
+    ) -> Result<Vec<Arc<KeyedGroup>>> {
+        let by_key = self.by_key.read().unwrap_or_else(PoisonError::into_inner);
+        // Each pass starts the loads that the next one needs; see `group::prefetch`.
+        let mut found = Vec::with_capacity(count_max);
+        for key in keys {
+            let group = by_key.get(&key).ok_or(Error::Group { key, why: GroupError::Unknown });
+            found.push(group.inspect(|group| prefetch_shared(group))?);
+        }
+        let groups: Vec<_> = found.into_iter().map(Arc::clone).collect();
+        drop(by_key);
+        for group in &groups {
+            prefetch_shared(&group.reader.published);
+            self.check(group)?;
+        }
+        Ok(groups)
     }
 
     /// Fails if the group is corrupt. The first call also looks for faulty uncommitted entries.

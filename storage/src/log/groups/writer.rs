@@ -6,9 +6,10 @@ use std::{borrow::Cow, fmt, sync::Arc};
 
 use super::{batch::GroupBatch, table::GroupTable, write_parts};
 use crate::{
-    batch::{Op, one_or_many::OneOrMany},
+    batch::Op,
     entry::Index,
     error::Result,
+    group::prefetch::prefetch_shared,
     log::{Syncer, Ticket},
     read::LogReader,
 };
@@ -71,18 +72,16 @@ impl GroupWriter {
     pub fn write(&self, batch: &GroupBatch) -> Result<Ticket> {
         let table = &*self.table;
         table.engine.wal().check_process()?;
-        let mut groups = Vec::new();
-        for (key, _) in batch.parts() {
-            let group = table.find(key)?;
-            table.check(&group)?;
-            groups.push(group);
-        }
+        let groups = table.find_all(batch.parts().map(|(key, _)| key), batch.group_count())?;
         let locked = table.lock_all(&groups)?;
-        let changes = locked.iter().zip(batch.parts()).map(|(group, (_, batch))| {
+        for group in &groups {
+            prefetch_shared(&group.reader.published.newest());
+        }
+        let mut changes = Vec::with_capacity(locked.len());
+        for (group, (_, batch)) in locked.iter().zip(batch.parts()) {
             let log = group.log();
-            (log, without_empty_truncations(&batch.ops, log.next_log_index()))
-        });
-        let changes: Vec<_> = changes.collect();
+            changes.push((log, without_empty_truncations(&batch.ops, log.next_log_index())));
+        }
         write_parts(&table.engine, changes.iter().map(|(log, ops)| (*log, &**ops)).collect())
     }
 
@@ -122,8 +121,16 @@ impl fmt::Debug for GroupWriter {
 /// nothing. Most calls of [`GroupBatch::replace_tail`] thus cost no more than an append.
 ///
 /// After an invalid operation, `next` may be wrong. That operation then fails the whole batch.
-fn without_empty_truncations<'a>(ops: &'a [Op<'_>], mut next: Index) -> OneOrMany<Op<'a>> {
-    let mut kept = OneOrMany::default();
+fn without_empty_truncations<'a>(ops: &'a [Op<'a>], mut next: Index) -> Cow<'a, [Op<'a>]> {
+    // The usual Ready starts with its only truncation, and so needs no copy.
+    let ops = match ops {
+        [Op::TruncateFrom(from), rest @ ..] if *from == next => rest,
+        _ => ops,
+    };
+    if !ops.iter().any(|op| matches!(op, Op::TruncateFrom(_))) {
+        return Cow::Borrowed(ops);
+    }
+    let mut kept = Vec::with_capacity(ops.len());
     for op in ops {
         match op {
             Op::TruncateFrom(from) if *from == next => continue,
@@ -144,5 +151,5 @@ fn without_empty_truncations<'a>(ops: &'a [Op<'_>], mut next: Index) -> OneOrMan
         }
         kept.push(op.clone());
     }
-    kept
+    Cow::Owned(kept)
 }
