@@ -127,7 +127,7 @@ pub(crate) fn run_backup(args: &BackupArgs, out: &mut Out) -> CommandResult {
 fn print_damage(report: &VerifyReport, dir: &Path, out: &mut Out) -> std::io::Result<()> {
     report.losses().try_for_each(|loss| out.line(&format!("  {loss}")))?;
     if report.vote_maybe_lost() {
-        out.line(crate::verify::VOTE_WARNING)?;
+        out.line(crate::advice::VOTE_WARNING)?;
     }
     let codes: BTreeSet<_> = report.losses().map(|loss| loss.code).collect();
     let repair = (report.outcome() == Outcome::Damaged).then(|| next::repair_with_note(dir));

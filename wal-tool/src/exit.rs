@@ -35,9 +35,9 @@ pub(crate) const INTERRUPTED: u8 = 130;
 pub(crate) const CODES: &str = "\
 Exit codes:
   0    clean
-  1    the next open recovers automatically (torn tail, stale temporary file)
+  1    the next open recovers automatically (torn tail), or a group is corrupt
   2    invalid arguments
-  3    damage that needs peers or a repair (start the node first), or replicas conflict
+  3    damage that needs peers or a repair, or replicas conflict
   4    I/O error, or not a log
   5    the command needs to write, but another process has the log open
   6    refused for safety; nothing was changed
@@ -105,6 +105,7 @@ impl From<RepairError> for Failure {
     fn from(error: RepairError) -> Self {
         match error {
             RepairError::Log(error) => Self::Log(error),
+            RepairError::Diverged(_) => Self::Damaged(error.to_string()),
             error => Self::Refused(error.to_string()),
         }
     }

@@ -150,9 +150,9 @@ fn recoverable(code: Code) -> Explanation {
              that group. The damaged file is kept in quarantine/.",
             "The group may have lost entries or a vote, so its log cannot be opened. The other \
              groups are unaffected.",
-            "Remove the group, add it again under the same key, and let it join its peers as a \
-             new member, which receives a snapshot from one of them. The directory's default log \
-             cannot be removed; fix it with wal-tool repair DIR.",
+            "Stop the node, and restore all corrupt groups with wal-tool repair DIR \
+             --from-replica OTHER. If the plan cannot restore a group, remove it, add it again \
+             under the same key, and let it join its peers as a new member.",
         ),
         _ => page(
             "The damage affects only padding, entries that have since been trimmed, truncated or \

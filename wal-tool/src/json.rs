@@ -32,6 +32,7 @@ pub(crate) fn report(schema: &str, report: &VerifyReport, dir: &Path) -> Value {
         "schema": schema,
         "exit": report.outcome().code(),
         "verdict": report.outcome().name().to_lowercase(),
+        "advice": (!dir.is_file()).then(|| crate::advice::name(report.advice())),
         "dir": dir.display().to_string(),
         "quick": report.quick,
         "lock": lock(&report.lock),

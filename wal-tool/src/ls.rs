@@ -120,7 +120,7 @@ fn segments(report: &VerifyReport, args: &Args, out: &mut Out) -> io::Result<()>
         number::count(report.segments.len() as u64, "segment"),
         number::size(report.segments.iter().map(|segment| segment.len).sum()),
         live.map_or_else(unknown, |live| number::count_of(live, "live entry", "live entries")),
-        report.outcome().name().to_lowercase(),
+        crate::advice::verdict(report.outcome(), &report.findings).to_lowercase(),
         if args.quick { " (quick check)" } else { "" },
     ))
 }

@@ -6,6 +6,7 @@
 //! Read-only commands take no lock and write nothing to the log, so they are safe on a running
 //! node, a read-only mount or a damaged log. Commands that write say so in their help.
 
+mod advice;
 mod archive;
 mod args;
 mod backup;

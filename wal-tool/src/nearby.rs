@@ -71,7 +71,8 @@ fn list(dir: &Path, logs: &[PathBuf], out: &mut Out) -> io::Result<()> {
 
 fn summary(report: &VerifyReport) -> String {
     if !report.groups.is_empty() {
-        return format!("{}  {}", groups::counted(report), report.outcome().name());
+        let verdict = crate::advice::verdict(report.outcome(), &report.findings);
+        return format!("{}  {verdict}", groups::counted(report));
     }
     let window = match report.summary.window {
         Some((first, end)) if first < end => number::span(first, end - 1),

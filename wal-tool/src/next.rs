@@ -11,7 +11,7 @@ pub(crate) use hardlog::error::shell_quote;
 use hardlog::{
     Error,
     fs::disk::DiskFs,
-    inspect::{self, Code, Finding, Outcome, Severity, VerifyReport},
+    inspect::{self, Code, Finding, Severity},
 };
 
 use crate::{args::GroupSelector, number::columns};
@@ -122,24 +122,19 @@ pub(crate) fn broken(parts: &[String], width: usize) -> Vec<String> {
     lines
 }
 
-/// Returns whether all errors are of kinds that a node may repair from its peers. With any other
-/// error, an operator should investigate before starting the node.
-pub(crate) fn may_heal(report: &VerifyReport) -> bool {
-    use Code::{W201, W202, W203, W205, W301, W304, W501, W502, W503, W504};
-    let repairable_from_peers = [W201, W202, W203, W205, W301, W304, W501, W502, W503, W504];
-    let mut errors = report.findings.iter().filter(|f| f.severity == Severity::Error);
-    report.outcome() == Outcome::Damaged
-        && errors.all(|finding| repairable_from_peers.contains(&finding.code))
-}
-
 /// Suggests commands for a finding. For an error, the repair plan comes first.
 pub(crate) fn about(finding: &Finding, dir: &Path) -> Vec<String> {
     let error = finding.severity == Severity::Error;
     // A difference between replicas cannot be fixed by repairing one directory.
     let replicas = matches!(finding.code, Code::W601 | Code::W602);
-    let mut commands: Vec<String> =
-        repair(dir).filter(|_| error && !replicas).into_iter().collect();
-    commands.push(explain(finding.code));
+    let repair = repair(dir).filter(|_| error && !replicas);
+    repair.into_iter().chain(to_understand(finding, dir)).collect()
+}
+
+/// Suggests the commands that explain a finding and show its bytes.
+pub(crate) fn to_understand(finding: &Finding, dir: &Path) -> Vec<String> {
+    let error = finding.severity == Severity::Error;
+    let mut commands = vec![explain(finding.code)];
     let name = finding.file_name();
     let number = name.strip_suffix(".wal").and_then(|number| number.parse::<u64>().ok());
     if let Some(id) = number.filter(|_| error && finding.len > 0) {

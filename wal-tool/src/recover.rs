@@ -103,7 +103,7 @@ fn print_result(
         out.line(&format!("  {which} entries were recovered"))?;
     }
     if plan.vows_doubtful {
-        out.line(crate::verify::VOTE_WARNING)?;
+        out.line(crate::advice::VOTE_WARNING)?;
     }
     Ok(())
 }

@@ -7,8 +7,9 @@
 //! digest of a previously shown plan. The directory is always an explicit argument and never comes
 //! from the environment.
 
+mod summary;
+
 use std::{
-    collections::BTreeMap,
     fs, io,
     io::{BufRead, IsTerminal, Write},
     ops::RangeInclusive,
@@ -19,7 +20,7 @@ use std::{
 use hardlog::{
     DataLoss, MasterKey, Options,
     fs::{Dir, Fs, LockState, disk::DiskFs},
-    inspect::{self, Outcome, Severity, VerifyReport},
+    inspect::{self, Advice, Severity, VerifyReport},
     repair::{
         self, Applied, ApplyOptions, GroupOutcome, GroupPlan, Loss, Plan, RepairOptions,
         RepairRequest,
@@ -27,7 +28,9 @@ use hardlog::{
 };
 use serde_json::{Value, json};
 
+use self::summary::groups;
 use crate::{
+    advice,
     args::{Format, GroupSelector, indexes},
     exit::{self, CommandResult, Failure},
     interrupt, json, next, number,
@@ -38,8 +41,6 @@ use crate::{
 
 /// Maximum number of findings in text output.
 const FINDINGS_MAX: usize = 20;
-/// Maximum number of key ranges printed for unaffected groups.
-const KEYS_MAX: usize = 12;
 
 /// Arguments of `repair`.
 #[derive(Debug, clap::Args)]
@@ -233,12 +234,13 @@ fn human(plan: &Plan, command: &PlanCommand<'_>, out: &mut Out) -> io::Result<()
         .file_name()
         .map_or_else(|| dir.display().to_string(), |name| name.to_string_lossy().into_owned());
     let title = out.styled(Style::Strong, &title);
-    out.line(&format!("{title}  plan {}  found {}", plan.digest, plan.outcome.name()))?;
-    let notable = plan.findings.iter().filter(|f| f.severity > Severity::Note);
-    for finding in notable.clone().take(FINDINGS_MAX) {
+    let verdict = advice::verdict(plan.outcome, &plan.findings);
+    out.line(&format!("{title}  plan {}  found {verdict}", plan.digest))?;
+    let notable = verify::merged(plan.findings.iter().filter(|f| f.severity > Severity::Note));
+    for finding in notable.iter().take(FINDINGS_MAX) {
         verify::print(finding, dir, out)?;
     }
-    let hidden = notable.count().saturating_sub(FINDINGS_MAX) as u64;
+    let hidden = notable.len().saturating_sub(FINDINGS_MAX) as u64;
     if hidden > 0 {
         out.line(&format!(
             "  … and {}; run {}",
@@ -256,9 +258,7 @@ fn human(plan: &Plan, command: &PlanCommand<'_>, out: &mut Out) -> io::Result<()
         let no = out.styled(Style::Bad, "CANNOT REPAIR");
         paragraph(&format!("  {no}  "), why, out)?;
     }
-    for (number, step) in plan.steps.iter().enumerate() {
-        paragraph(&format!("  {}. ", number + 1), &step.to_string(), out)?;
-    }
+    summary::steps(plan, out)?;
     if plan.is_empty() {
         groups(plan, out)?;
         out.line(&format!("  {}", describe_empty(plan)))?;
@@ -320,7 +320,9 @@ fn losses(plan: &Plan, out: &mut Out) -> io::Result<()> {
     dropped(plan, out)?;
     missing_groups(plan, out)?;
     if plan.to_accept().is_none() && plan.hopeless.is_none() {
-        out.line("  no entry is dropped")?;
+        let trims = plan.groups.iter().any(|group| group.trimmed.is_some());
+        let but = if trims { ", except those that a snapshot covers" } else { "" };
+        out.line(&format!("  no entry is dropped{but}"))?;
     }
     warnings(plan, out)?;
     groups(plan, out)
@@ -380,61 +382,6 @@ pub(crate) fn warnings(plan: &Plan, out: &mut Out) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the label, if any, and the description of the plan's effect on a group.
-fn describe_group(group: &GroupPlan) -> (Option<&'static str>, String) {
-    const MAYBE_LOST: &str = "these logs report maybe_lost until the loss is acknowledged";
-    match (group.fate, group.obstacle) {
-        (GroupOutcome::Kept, None) if group.rebuilt => {
-            (None, "rebuilt; no data is lost".to_owned())
-        }
-        (GroupOutcome::Kept, None) => (None, "no data is lost".to_owned()),
-        (_, None) if group.rebuilt => (None, format!("rebuilt; {MAYBE_LOST}")),
-        (_, None) => (
-            Some("MAYBE LOST"),
-            format!(
-                "all readable entries are kept, but the last ones may be missing; {MAYBE_LOST}"
-            ),
-        ),
-        (GroupOutcome::Corrupt, Some(why)) => {
-            (Some("CORRUPT"), format!("these logs cannot be opened; {why}"))
-        }
-        (_, Some(why)) => (Some("DAMAGED"), format!("some data is unreadable; {why}")),
-    }
-}
-
-/// Prints the plan's effect on the groups, with one paragraph for each outcome.
-fn groups(plan: &Plan, out: &mut Out) -> io::Result<()> {
-    let mut outcomes: BTreeMap<_, Vec<&GroupPlan>> = BTreeMap::new();
-    for group in &plan.groups {
-        outcomes.entry((group.obstacle, group.rebuilt, group.fate)).or_default().push(group);
-    }
-    for same_outcome in outcomes.values().rev() {
-        let (word, message) = describe_group(same_outcome[0]);
-        let mut keys: Vec<(u64, u64)> = Vec::new();
-        for group in same_outcome {
-            match keys.last_mut() {
-                Some((_, last)) if last.checked_add(1) == Some(group.key) => *last = group.key,
-                _ => keys.push((group.key, group.key)),
-            }
-        }
-        // List every affected group; abbreviate only the unaffected ones.
-        let listed = if word.is_some() || same_outcome[0].rebuilt { keys.len() } else { KEYS_MAX };
-        // Print keys without digit grouping, so that they can be pasted.
-        let span = |&(first, last): &(u64, u64)| {
-            if first == last { first.to_string() } else { format!("{first}..{last}") }
-        };
-        let spans: Vec<String> = keys.iter().take(listed).map(span).collect();
-        let more = if keys.len() > listed { ", … (--json lists all)" } else { "" };
-        let prefix = word.map_or_else(
-            || "  ".to_owned(),
-            |word| format!("  {}  ", out.styled(Style::Bad, word)),
-        );
-        let count = number::count(same_outcome.len() as u64, "group");
-        paragraph(&prefix, &format!("{count} ({}{more}): {message}", spans.join(", ")), out)?;
-    }
-    Ok(())
-}
-
 const fn fate(fate: GroupOutcome) -> &'static str {
     match fate {
         GroupOutcome::Kept => "kept",
@@ -472,6 +419,7 @@ fn print_applied(applied: &Applied, dir: &Path, backup: &Path, out: &mut Out) ->
         object["schema"] = json!("wal-tool.repaired/1");
         object["exit"] = json!(report.outcome().code());
         object["verdict"] = json!(report.outcome().name().to_lowercase());
+        object["advice"] = json!(advice::name(advice_after(plan, report)));
         object["backup"] =
             if plan.is_empty() { Value::Null } else { json!(backup.display().to_string()) };
         return out.object(&object);
@@ -479,39 +427,37 @@ fn print_applied(applied: &Applied, dir: &Path, backup: &Path, out: &mut Out) ->
     if plan.is_empty() {
         return out.line(&describe_empty(plan));
     }
-    for (number, step) in plan.steps.iter().enumerate() {
-        paragraph(&format!("  {}. ", number + 1), &step.to_string(), out)?;
-    }
+    summary::steps(plan, out)?;
     losses(plan, out)?;
     out.line(&format!("  backup: {}", backup.display()))?;
-    let verdict = out.styled(Style::Strong, report.outcome().name());
+    let verdict = out.styled(Style::Strong, advice::verdict(report.outcome(), &report.findings));
     out.line(&format!("RESULT  {verdict} after full verification"))?;
-    verify::print_corrupt_groups(report, out)?;
-    if plan.vows_doubtful || report.vote_maybe_lost() {
-        return out.line(verify::VOTE_WARNING);
+    let advice = advice_after(plan, report);
+    advice::print(advice, report, dir, out)?;
+    match advice {
+        Advice::Replace if !report.vote_maybe_lost() => {
+            out.paragraph("  ", "No snapshot covers the dropped entries.")
+        }
+        Advice::Start | Advice::StartWithoutVoting if plan.slots_doubtful => out.paragraph(
+            "  ",
+            "Replace it instead if it cannot recover the metadata that may be lost. Under \
+             openraft it can.",
+        ),
+        Advice::Repair => {
+            print_options(plan, out)?;
+            out.next(&[next::verify(dir)])
+        }
+        _ => Ok(()),
     }
-    paragraph("  next: ", &next_step(plan, report, dir), out)
 }
 
-/// Returns what to do after a repair that has kept every vote.
-fn next_step(plan: &Plan, report: &VerifyReport, dir: &Path) -> String {
+/// Returns the advice for a repaired node. Only the plan shows that its first entries are lost.
+fn advice_after(plan: &Plan, report: &VerifyReport) -> Advice {
     let group = report.groups.iter().find(|group| group.key == plan.group);
     let log = group.map_or(&report.summary, |group| &group.log);
     let has_loss = log.data_loss() >= Some(DataLoss::SyncedData);
-    let step = if has_loss && plan.trimmed.is_some() && log.mark.is_none() {
-        "replace the node, because no snapshot covers the dropped entries"
-    } else if has_loss {
-        "if the node has peers, start it so that it does not vote until it has caught up; for \
-         hardlog-kv, pass --abstain"
-    } else if report.outcome_as_copy() == Outcome::Damaged {
-        return format!("{} shows the damage that remains", next::verify(dir));
-    } else if plan.slots_doubtful {
-        "start the node if it can recover the metadata that may be lost, as it can under openraft; \
-         otherwise replace it"
-    } else {
-        "start the node"
-    };
-    step.to_owned()
+    let is_start_lost = has_loss && plan.trimmed.is_some() && log.mark.is_none();
+    if is_start_lost { Advice::Replace } else { report.advice() }
 }
 
 fn loss(loss: &Loss) -> Value {
@@ -537,6 +483,8 @@ fn object(plan: &Plan, dir: &Path) -> Value {
             "window": range,
             "rebuilt": group.rebuilt,
             "obstacle": group.obstacle.map(|obstacle| obstacle.to_string()),
+            "trimmed": group.trimmed.as_ref().map(loss),
+            "data_loss": group.data_loss.map(json::loss_name),
         })
     };
     let mut object = json!({

@@ -6,13 +6,14 @@ use std::{
 };
 
 use hardlog::{
-    DataLoss, MasterKey,
+    MasterKey,
     fs::{Dir, LockState, holder_for_people},
     inspect::{self, Finding, Inventory, Outcome, Role, Severity, VerifyOptions, VerifyReport},
 };
 use serde_json::json;
 
 use crate::{
+    advice,
     args::{Format, GroupSelector},
     exit::{self, CommandResult},
     groups, hard_state, json, keys, next, number,
@@ -206,18 +207,17 @@ fn segments(report: &VerifyReport) -> String {
     text
 }
 
-/// Returns the findings for entries with a damaged payload but a known id. A running node fetches
-/// these from its peers.
+/// Returns the findings for entries with a damaged payload but a known id.
 fn faulty_findings(report: &VerifyReport) -> impl Iterator<Item = &Finding> {
     report.findings.iter().filter(|f| f.code.is_faulty_entry() && f.severity == Severity::Error)
 }
 
 fn verdict(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
-    let listed = report.findings.iter().filter(|f| f.severity > Severity::Note);
-    for finding in listed.clone().take(FINDINGS_MAX) {
+    let listed = verify::merged(report.findings.iter().filter(|f| f.severity > Severity::Note));
+    for finding in listed.iter().take(FINDINGS_MAX) {
         verify::print(finding, dir, out)?;
     }
-    let more = listed.count().saturating_sub(FINDINGS_MAX) as u64;
+    let more = listed.len().saturating_sub(FINDINGS_MAX) as u64;
     if more > 0 {
         out.line(&format!("  … and {}", number::count(more, "finding")))?;
     }
@@ -225,42 +225,21 @@ fn verdict(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
         out.line(&format!("  ? {trouble}"))?;
     }
     let outcome = report.outcome();
-    let count = faulty_findings(report).count();
-    let faulty = number::count_of(count as u64, "entry", "entries");
-    let them = if count == 1 { "it" } else { "them" };
-    let faulty = format!("{faulty} faulty: start the node to fetch {them} from peers");
-    let is_only_faulty = count > 0 && count == report.count(Severity::Error);
-    let (style, message) = match outcome {
-        Outcome::Damaged if is_only_faulty => (Style::Warn, faulty.as_str()),
-        Outcome::Clean | Outcome::Heals if report.vote_maybe_lost() => {
-            (Style::Bad, "the log will open, but a vote may be lost")
-        }
-        Outcome::Clean if report.data_loss() == Some(DataLoss::SyncedData) => {
-            (Style::Warn, "the log will open, but it has lost synced data")
-        }
-        Outcome::Clean => (Style::Good, "the log will open normally"),
-        Outcome::Heals if report.findings.iter().any(verify::is_group_warning) => {
-            (Style::Warn, "the healthy groups will open")
-        }
-        Outcome::Heals => (Style::Warn, "the next open recovers automatically"),
-        Outcome::Damaged if next::may_heal(report) => {
-            (Style::Bad, "start the node first: it may recover from its peers")
-        }
-        Outcome::Damaged => (Style::Bad, "the log needs attention before it is used"),
-        Outcome::Unreadable => (Style::Bad, "some files could not be read"),
-        Outcome::NewerFormat => (Style::Bad, "the log was written by a newer version"),
+    let style = match outcome {
+        Outcome::Clean => Style::Good,
+        Outcome::Heals => Style::Warn,
+        _ => Style::Bad,
     };
-    let word = out.styled(style, outcome.name());
-    out.line(&format!("  {:<11} {word}: {message}", "quick check"))?;
-    verify::print_corrupt_groups(report, out)?;
+    let word = out.styled(style, advice::verdict(outcome, &report.findings));
+    out.line(&format!("  {:<11} {word}", "quick check"))?;
     keys::print_unchecked(report, out)?;
+    let advice = report.advice();
+    advice::print(advice, report, dir, out)?;
     let mut commands = vec![format!("{}   (reads every byte)", next::verify(dir))];
     if !report.groups.is_empty() {
         commands.push(next::groups(dir));
     }
-    if outcome == Outcome::Damaged && !is_only_faulty {
-        commands.push(next::repair_with_note(dir));
-    }
+    commands.extend(advice::command(advice, dir));
     out.next(&commands)
 }
 

@@ -1,29 +1,29 @@
 //! `verify`: reads the whole log, reports every finding and prints a verdict.
 
 use std::{
+    collections::BTreeMap,
     io,
     path::{Path, PathBuf},
 };
 
 use hardlog::{
-    DataLoss, MasterKey, Verdict,
+    MasterKey, Verdict,
     error::Evidence,
     fs::LockState,
-    inspect::{Code, Finding, Outcome, Role, SegmentReport, Severity, VerifyOptions, VerifyReport},
+    inspect::{
+        Advice, Code, Finding, Outcome, Role, SegmentReport, Severity, VerifyOptions, VerifyReport,
+    },
 };
 use serde_json::json;
 
 use crate::{
+    advice::{self, is_group_warning},
     args::Format,
     exit::{self, CommandResult},
     groups, hard_state, json, keys, next, number,
     out::{Out, Style},
     source::{Source, title},
 };
-
-/// Follows the verdict if a term or vote may be lost, because the verdict alone can look harmless.
-pub(crate) const VOTE_WARNING: &str =
-    "  A vote may be lost: do not let this node vote under its old id.";
 
 /// Maximum number of intact segments, and of intact snapshots, listed in text output.
 const INTACT_MAX: usize = 12;
@@ -98,10 +98,11 @@ fn human(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
     }
     print_cached(report, out)?;
     list_intact(report, out)?;
-    for finding in report.findings.iter().take(FINDINGS_MAX) {
+    let findings = merged(&report.findings);
+    for finding in findings.iter().take(FINDINGS_MAX) {
         print(finding, dir, out)?;
     }
-    let hidden = report.findings.len().saturating_sub(FINDINGS_MAX) as u64 + report.omitted;
+    let hidden = findings.len().saturating_sub(FINDINGS_MAX) as u64 + report.omitted;
     if hidden > 0 {
         out.line(&format!("  … and {} (--json lists more)", number::count(hidden, "finding")))?;
     }
@@ -114,24 +115,27 @@ fn human(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
         out.paragraph("  ", &format!("unrelated files, ignored: {names}"))?;
     }
     result(report, out)?;
-    print_corrupt_groups(report, out)?;
     keys::print_unchecked(report, out)?;
-    advice(report, dir, out)
+    let advice = report.advice();
+    advice::print(advice, report, dir, out)?;
+    suggest(advice, report, dir, out)
 }
 
-/// Returns whether a finding only reports that an added group is recorded as corrupt.
-pub(crate) fn is_group_warning(finding: &Finding) -> bool {
-    finding.code == Code::W106 && finding.severity == Severity::Warning
-}
-
-/// Follows the verdict if groups are recorded as corrupt, because no open heals those.
-pub(crate) fn print_corrupt_groups(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
-    let count = report.findings.iter().filter(|finding| is_group_warning(finding)).count();
-    if count > 0 {
-        let groups = number::count(count as u64, "group");
-        out.line(&format!("  {groups} still corrupt: a restart does not repair a group."))?;
+/// Returns `findings`, with one finding for all the corrupt groups that have the same cause.
+pub(crate) fn merged<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> Vec<Finding> {
+    let mut merged: Vec<Finding> = Vec::new();
+    let mut causes: BTreeMap<&str, usize> = BTreeMap::new();
+    for finding in findings {
+        let at = match is_group_warning(finding) {
+            true => *causes.entry(&finding.detail).or_insert(merged.len()),
+            false => merged.len(),
+        };
+        match merged.get_mut(at) {
+            Some(first) => first.groups.extend(&finding.groups),
+            None => merged.push(finding.clone()),
+        }
     }
-    Ok(())
+    merged
 }
 
 /// Reports that the page cache was read in place of the disk, if it was.
@@ -280,7 +284,7 @@ fn result(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
         Outcome::Heals => Style::Warn,
         _ => Style::Bad,
     };
-    let word = out.styled(style, outcome.name());
+    let word = out.styled(style, advice::verdict(outcome, &report.findings));
     let errors = report.count(Severity::Error) as u64;
     let warnings = report.count(Severity::Warning) as u64;
     let coverage = match report.quick {
@@ -296,45 +300,13 @@ fn result(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
     out.pieces("RESULT  ", "   ", &pieces)
 }
 
-/// Prints advice and suggests the next commands.
-fn advice(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
-    let acknowledged = report.acknowledged().next();
-    if let Some((finding, (first, last))) = acknowledged.and_then(|f| Some((f, f.indexes?))) {
-        let (noun, is, was) =
-            if first == last { ("entry", "is", "it was") } else { ("entries", "are", "they were") };
-        let of = groups::describe_affected(&finding.groups)
-            .map_or(String::new(), |group| format!(" of {group}"));
-        let what = format!("{noun} {}{of} {is}", number::span(first, last));
-        let commit = number::grouped(report.commit_of(finding));
-        let message = format!("{what} at or below commit index {commit}: {was} acknowledged.");
-        out.pieces("  ", " ", &[message, "Do not truncate here.".to_owned()])?;
-    }
-    if let Some(lost) = report.summary.maybe_lost {
-        out.line(&format!(
-            "  maybe lost: entries from {} on; only the other replicas can confirm",
-            number::grouped(lost)
-        ))?;
-    }
-    if report.data_loss() == Some(DataLoss::SyncedData) {
-        out.line("  Synced data was lost: do not let this node vote until it has caught up.")?;
-    }
-    if report.vote_maybe_lost() {
-        out.line(VOTE_WARNING)?;
-    } else if next::may_heal(report) && next::repair(dir).is_some() {
-        out.line("  If the node repairs from peers, as hardlog-kv does, start it. Otherwise:")?;
-    }
-    let worst = report
-        .findings
-        .iter()
-        .max_by_key(|f| (f.severity, f.code == Code::W107, std::cmp::Reverse(f.code)));
-    if let Some(finding) = worst.filter(|f| f.severity > Severity::Note) {
-        let mut commands = next::about(finding, dir);
-        if let Some(first) = commands.first_mut().filter(|first| first.contains(" repair ")) {
-            *first = next::repair_with_note(dir);
-        }
-        out.next(&commands)?;
-    } else if report.outcome() == Outcome::Unreadable && next::repair(dir).is_some() {
-        out.next(&[next::repair_with_note(dir)])?;
-    }
-    Ok(())
+/// Suggests the command that follows from `advice`, and those that explain the worst finding.
+fn suggest(advice: Advice, report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
+    let rank = |f: &&Finding| {
+        (f.severity, f.code == Code::W107, f.code == Code::W106, std::cmp::Reverse(f.code))
+    };
+    let worst = report.findings.iter().max_by_key(rank).filter(|f| f.severity > Severity::Note);
+    let mut commands = Vec::from_iter(advice::command(advice, dir));
+    commands.extend(worst.into_iter().flat_map(|finding| next::to_understand(finding, dir)));
+    if commands.is_empty() { Ok(()) } else { out.next(&commands) }
 }

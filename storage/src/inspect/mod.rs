@@ -28,6 +28,7 @@
 //! reading such a log again. To fix damage, see [`repair`](crate::repair). To dump a log or to
 //! compare replicas, use `wal-tool`, which can print JSON.
 
+mod advice;
 mod changed;
 mod diff;
 mod dump;
@@ -48,6 +49,7 @@ mod verify;
 #[cfg(feature = "tools")]
 pub(crate) use self::verify::{Verified, verify_for_reading};
 pub use self::{
+    advice::Advice,
     live_entries::{LiveEntries, LiveEntry, LiveItem},
     report::{
         Condition, GroupSummary, Outcome, Role, SegmentReport, SnapshotReport, Summary,

@@ -9,6 +9,7 @@ use crate::{
     assess::{
         contents::Contents,
         finding::{Code, Finding, ReadFailure, Severity},
+        group::HiddenHardState,
     },
     batch::{Class, SnapshotMark, groups::GroupNumber},
     entry::{EntryId, Index, LogId},
@@ -43,6 +44,8 @@ pub struct Summary {
     pub maybe_lost: Option<Index>,
     /// The record of losses, apart from those in slots.
     pub(super) loss: Option<DataLoss>,
+    /// The hard state that damage may have destroyed, unless `loss` already accounts for it.
+    pub(super) hidden: HiddenHardState,
 }
 
 impl Summary {

@@ -4,7 +4,7 @@
 //! It adds the findings that an open does not check: those about obsolete files, and about a state
 //! that is readable but that no Raft node can have.
 
-use std::{path::Path, time::Duration};
+use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use super::{
     files::{check_files, segment_rows},
@@ -14,6 +14,7 @@ use crate::{
     assess::{
         AssessedLog, Assessment,
         finding::{Code, Finding, Severity},
+        group::HiddenHardState,
     },
     batch::{
         groups::{GroupNumber, corruption::GroupCorruption},
@@ -42,7 +43,17 @@ pub(super) fn summarize(
     let is_live = inventory.lock.is_held();
     let newest = segment_path(fs, store.headers.newest);
     let mut findings = check_files(fs, inventory, store);
-    findings.extend(store.defects.iter().map(|defect| defect.finding.clone()));
+    let causes: BTreeSet<_> = store.recorded_corrupt.values().map(|cause| cause.segment).collect();
+    for defect in &store.defects {
+        let mut finding = defect.finding.clone();
+        if finding.code == Code::W105
+            && !finding.is_not_zero()
+            && causes.contains(&defect.site.segment)
+        {
+            finding.detail.push_str("; only corrupt groups are affected");
+        }
+        findings.push(finding);
+    }
     findings.extend(store.index_findings.iter().cloned());
     check_tail(store, &newest, is_live, &mut findings);
     let mut groups = Vec::new();
@@ -102,13 +113,9 @@ fn check_tail(store: &Assessment, path: &Path, is_live: bool, findings: &mut Vec
 
 /// Returns the finding for a group that an earlier open marked as corrupt.
 fn corrupt_group(number: GroupNumber, cause: &GroupCorruption, path: &Path) -> Finding {
-    let (severity, advice) = match number {
-        0 => (Severity::Error, "run wal-tool repair"),
-        _ => (Severity::Warning, "remove the group, add it again, and let it join as a new member"),
-    };
+    let severity = if number == 0 { Severity::Error } else { Severity::Warning };
     let GroupCorruption { segment, offset, reason } = cause;
-    let detail =
-        format!("caused by damage at offset {offset:#x} of segment {segment} ({reason}): {advice}");
+    let detail = format!("caused by damage at offset {offset:#x} of segment {segment} ({reason})");
     Finding::new(Code::W106, severity, path, detail).for_group(number)
 }
 
@@ -152,7 +159,9 @@ fn check_consistency(
 fn group_summary(store: &Assessment, log: &AssessedLog, state: &LogState) -> GroupSummary {
     let number = log.number;
     let log_id = store.segments.last().map(|_| store.log_id.of_group(number));
-    let mut summary = Summary { log_id, ..Summary::default() };
+    // The open or repair that marked a group as corrupt has recorded a lost vote.
+    let hidden = if log.is_marked_corrupt { HiddenHardState::default() } else { log.hidden };
+    let mut summary = Summary { log_id, hidden, ..Summary::default() };
     if store.ending.is_some() {
         summary = Summary {
             log_id,
@@ -165,6 +174,7 @@ fn group_summary(store: &Assessment, log: &AssessedLog, state: &LogState) -> Gro
             mark: state.mark,
             maybe_lost: state.maybe_lost,
             loss: state.data_loss(),
+            hidden,
         };
         // The default codec would pass encrypted values through.
         let has_key = store.codec.mode() == store.newest().header.mode();

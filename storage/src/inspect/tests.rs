@@ -9,6 +9,7 @@ use crate::{
     layout::{index_name, segment_name},
 };
 
+mod advice;
 mod agreement;
 mod chain;
 mod counting;

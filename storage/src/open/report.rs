@@ -32,7 +32,7 @@ pub struct MissingMarkers {
 pub struct GroupReport {
     /// The application's key for the group, or `None` for the directory's default log (group 0).
     pub key: Option<u64>,
-    /// Set if the group is corrupt. A corrupt group cannot be opened, only removed.
+    /// Set if the group is corrupt. It cannot be opened until it is repaired from a replica.
     pub damage: Option<Damage>,
     /// Lowest index that recovery may have lost. Stays set until the application calls
     /// [`Batch::acknowledge_loss`](crate::Batch::acknowledge_loss).

@@ -105,6 +105,8 @@ pub(super) fn top_level() -> Vec<Definition> {
 fn report() -> Fields {
     with_exit_and_dir(vec![
         ("verdict", verdict()),
+        // What to do with the node. A single segment file has no advice.
+        ("advice", or_null(one_of(&crate::advice::NAMES))),
         ("quick", boolean()),
         ("lock", part("lock")),
         ("log", part("log")),

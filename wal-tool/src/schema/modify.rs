@@ -48,6 +48,9 @@ pub(super) fn parts() -> Vec<Definition> {
                 ("rebuilt", super::boolean()),
                 // Why the group is still damaged after the repair, if it is.
                 ("obstacle", or_null(text())),
+                // The entries at its start that a snapshot replaces.
+                ("trimmed", or_null(part("loss"))),
+                ("data_loss", or_null(super::data_loss())),
             ]),
         ),
         // One bucket of the latency histogram of `bench-disk`.
@@ -59,6 +62,7 @@ pub(super) fn parts() -> Vec<Definition> {
 pub(super) fn top_level() -> Vec<Definition> {
     let mut repaired = plan();
     repaired.push(("backup", or_null(text())));
+    repaired.push(("advice", one_of(&crate::advice::NAMES)));
     let mut backup = vec![("exit", exit_code()), ("dir", text()), ("to", text())];
     backup.extend(manifest());
     // The number of files that were hard-linked to an earlier backup instead of copied.

@@ -156,7 +156,7 @@ fn colour_is_optional_and_does_not_change_the_text() {
 }
 
 #[test]
-fn status_recommends_starting_the_node_for_faulty_entries() {
+fn status_advises_a_repair_for_faulty_entries_that_the_node_may_not_fetch() {
     let disk = logs::bad_payload();
     let options = logs::options().on_damage(OnDamage::Faulty);
     let (log, _) = Log::open_on(Arc::new(disk.clone()), options).expect("open the log");
@@ -167,8 +167,8 @@ fn status_recommends_starting_the_node_for_faulty_entries() {
     logs::write_to(&disk, &home.path().join("n1"));
     let output = tool(home.path(), "status n1");
     let printed = text(&output.stdout);
-    assert!(printed.contains("1 entry faulty: start the node to fetch it from peers"), "{printed}");
-    assert!(code(&output) == 3 && !printed.contains("repair"), "{printed}");
+    assert!(printed.contains("ADVICE  repair the node from a replica"), "{printed}");
+    assert!(code(&output) == 3 && !printed.contains("start the node"), "{printed}");
     let json = text(&tool(home.path(), "status n1 --json").stdout);
     assert!(json.contains("\"lacks\": 1,") || json.contains("\"lacks\":1,"), "{json}");
 }

@@ -300,7 +300,7 @@ fn repair_of_a_multi_group_directory_reports_the_corrupt_group() {
     assert_eq!(code(&done), 1, "{done:?}");
     assert!(text(&done.stdout).contains("1 group still corrupt"), "{done:?}");
     let status = tool(home.path(), "status n1");
-    assert!(text(&status.stdout).contains("the healthy groups will open"), "{status:?}");
+    assert!(text(&status.stdout).contains("quick check CORRUPT GROUPS"), "{status:?}");
     for command in ["verify n1", "groups n1", "status n1", "repair n1"] {
         assert_eq!(code(&tool(home.path(), command)), 1, "{command}");
     }
@@ -382,4 +382,55 @@ fn recover_warns_that_a_vote_may_be_lost() {
     let json: serde_json::Value =
         serde_json::from_str(&recover("--output b --json")).expect("the output is valid JSON");
     assert_eq!(json["vows_doubtful"], true);
+}
+
+/// Twenty groups with entries in each of three segments. With `compacts`, every other group has
+/// replaced its entries with a snapshot.
+fn twenty_groups(seed: u64, compacts: bool) -> SimFs {
+    let disk = SimFs::new(seed);
+    let groups = Groups::create_on(Arc::new(disk.clone()), logs::options()).expect("create");
+    let mut all = groups.add_all(1..=20).expect("add the groups");
+    for _ in 0..8 {
+        for log in &mut all {
+            log.append_commands(1, [vec![7; 1000]]).expect("append");
+        }
+    }
+    for log in all.iter_mut().step_by(2).filter(|_| compacts) {
+        let writer =
+            log.snapshots().begin(hardlog::EntryId::new(7, 1), b"").expect("begin a snapshot");
+        log.mark_snapshot(writer.commit().expect("commit it")).expect("mark it");
+        log.trim_prefix(8).expect("trim the log");
+    }
+    drop(all);
+    groups.close().expect("close cleanly");
+    disk
+}
+
+#[test]
+fn one_plan_restores_all_groups_of_a_lost_segment() {
+    let disk = twenty_groups(1, false);
+    let segments = disk.names(Dir::Root).into_iter().filter(|name| name.ends_with(".wal"));
+    disk.remove_file(Dir::Root, &segments.rev().nth(1).expect("a sealed segment"));
+    let home = set_up(&disk);
+    logs::write_to(&twenty_groups(2, true), &home.path().join("n2"));
+    let open = || Groups::open(home.path().join("n1"), logs::options()).expect("open the store").0;
+    open().close().expect("close cleanly");
+    for command in ["status n1", "verify n1"] {
+        let printed = text(&tool(home.path(), command).stdout);
+        assert!(printed.contains("ADVICE  repair the node from a replica"), "{printed}");
+        assert!(!printed.contains("HEALS") && printed.lines().count() < 30, "{printed}");
+    }
+    let plan = text(&tool(home.path(), "repair n1 --from-replica n2").stdout);
+    assert!(plan.contains("rebuild the logs of 20 groups"), "{plan}");
+    let done = text(&tool(home.path(), &suggested_arguments(&plan)).stdout);
+    assert!(done.contains("ADVICE  start the node\n"), "{done}");
+    let groups = open();
+    for key in 1..=20 {
+        let log = groups.get(key).expect("a restored group");
+        let first = if key % 2 == 1 { 8 } else { 1 };
+        assert_eq!(
+            (log.first_log_index(), log.next_log_index(), log.data_loss()),
+            (first, 9, None)
+        );
+    }
 }

@@ -1,7 +1,7 @@
 //! Restores the damaged groups that a request does not select.
 //!
-//! Nobody accepts a loss for such a group, so it is rebuilt only if it keeps its vote and every
-//! entry that no snapshot covers. The time for one group does not depend on the number of groups.
+//! The caller accepts no loss for such a group, so it is rebuilt only if it keeps its vote and
+//! every entry that no snapshot covers. The time for one group does not depend on their number.
 
 use std::collections::BTreeMap;
 

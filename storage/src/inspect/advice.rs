@@ -1,0 +1,144 @@
+//! Decides what an operator should do with a node, from the report on its directory.
+//!
+//! The first row that applies gives the advice:
+//!
+//! | Evidence | Advice |
+//! |---|---|
+//! | A file has a newer format | `Upgrade` |
+//! | A file cannot be read, and not because of a bad sector | `RestoreAccess` |
+//! | The default log, or every added group, may have lost a vote | `Replace` |
+//! | A node of `hardlog-raft` lacks only what its peers can supply | `StartAndFetch` |
+//! | A log is damaged, and has its vote | `Repair` |
+//! | Some groups may have lost a vote | `ReplaceGroups` |
+//! | A log records that synced data was lost | `StartWithoutVoting` |
+//! | Anything else | `Start` |
+
+use super::report::{Condition, GroupSummary, Outcome, Summary, VerifyReport};
+use crate::{
+    assess::finding::{Code, Finding, ReadFailure, Severity},
+    batch::Class,
+    hard_state::{
+        data_loss::DataLoss,
+        slots::{FIRST_MEMBERS_SLOT, NODE_SLOT, is_identity},
+    },
+};
+
+/// What to do with the node that owns a directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Advice {
+    /// Start it. The open recovers from anything that was found.
+    Start,
+    /// Start it, but do not let it vote until it has caught up, because it has lost synced data.
+    StartWithoutVoting,
+    /// Start it. It is a node of `hardlog-raft`, which can fetch the damaged data from its peers.
+    StartAndFetch,
+    /// Repair the directory from a replica.
+    Repair,
+    /// Start it, and replace the groups that [`VerifyReport::groups_to_replace`] lists.
+    ReplaceGroups,
+    /// Replace it with a node that has a new id, because it may have lost a vote.
+    Replace,
+    /// Remove the cause of a read error, and verify again.
+    RestoreAccess,
+    /// Verify it with a release that can read its format.
+    Upgrade,
+}
+
+impl VerifyReport {
+    /// Returns what to do with the node. A quick verification can miss damage in older segments.
+    #[must_use]
+    pub fn advice(&self) -> Advice {
+        let outcome = self.outcome();
+        let is_repairable = |group: &GroupSummary| {
+            group.condition != Condition::Whole && !self.has_lost_vote(&group.log)
+        };
+        let needs_repair = match self.groups.is_empty() {
+            true => outcome == Outcome::Damaged || outcome == Outcome::Unreadable,
+            false => self.groups.iter().any(is_repairable),
+        };
+        if outcome == Outcome::NewerFormat {
+            Advice::Upgrade
+        } else if !self.troubles.iter().all(|trouble| self.is_bad_sector(trouble)) {
+            Advice::RestoreAccess
+        } else if self.errors().any(|finding| finding.code == Code::W303) {
+            // The files of another log can hide the newest segment. A plan tells the cases apart.
+            Advice::Repair
+        } else if self.has_node_lost_vote() {
+            Advice::Replace
+        } else if outcome == Outcome::Damaged && self.can_fetch_from_peers() {
+            Advice::StartAndFetch
+        } else if needs_repair {
+            Advice::Repair
+        } else if self.groups_to_replace().next().is_some() {
+            Advice::ReplaceGroups
+        } else if self.logs_in_use().any(|log| log.data_loss() == Some(DataLoss::SyncedData)) {
+            Advice::StartWithoutVoting
+        } else {
+            Advice::Start
+        }
+    }
+
+    /// Returns the added groups that may have lost a vote, which no replica can supply.
+    pub fn groups_to_replace(&self) -> impl Iterator<Item = &GroupSummary> {
+        self.added().filter(|group| self.has_lost_vote(&group.log))
+    }
+
+    fn has_node_lost_vote(&self) -> bool {
+        let is_truncated = self.findings.iter().any(|finding| finding.code == Code::W107);
+        if is_truncated || self.summary.log_id.is_none() {
+            return true;
+        }
+        let default_log = self.groups.first().map_or(&self.summary, |group| &group.log);
+        let added_count = self.added().count();
+        let is_default_in_use = added_count == 0 || !default_log.is_unused();
+        (is_default_in_use && self.has_lost_vote(default_log))
+            || (added_count > 0 && self.groups_to_replace().count() == added_count)
+    }
+
+    fn has_lost_vote(&self, log: &Summary) -> bool {
+        // A repair from peers rebuilds the `Promise` slots of `hardlog-raft`.
+        let is_hidden = if self.is_raft_node() { log.hidden.vote } else { log.hidden.any };
+        is_hidden || log.data_loss() == Some(DataLoss::Vote)
+    }
+
+    /// Returns all logs, except a default log that the application of a multi-group store ignores.
+    fn logs_in_use(&self) -> impl Iterator<Item = &Summary> {
+        let groups = self.groups.iter().filter(|group| group.number > 0 || !group.log.is_unused());
+        groups.map(|group| &group.log).chain(self.groups.is_empty().then_some(&self.summary))
+    }
+
+    fn is_raft_node(&self) -> bool {
+        let slot = |key| {
+            let mut slots = self.summary.meta.iter();
+            slots.find(|slot| (slot.0, slot.1) == (key, Class::Ordered)).map(|slot| &slot.2)
+        };
+        self.groups.is_empty()
+            && slot(NODE_SLOT).is_some_and(|value| is_identity(value))
+            && slot(FIRST_MEMBERS_SLOT).is_some()
+    }
+
+    /// With any other error, an operator should investigate before the node starts.
+    fn can_fetch_from_peers(&self) -> bool {
+        use Code::{W201, W202, W203, W205, W206, W301, W304, W501, W502, W503, W504};
+        let codes = [W201, W202, W203, W205, W206, W301, W304, W501, W502, W503, W504];
+        self.is_raft_node() && self.errors().all(|finding| codes.contains(&finding.code))
+    }
+
+    /// A segment is known to end with an unproven tail only if all of its good sectors were read.
+    fn is_bad_sector(&self, trouble: &ReadFailure) -> bool {
+        self.findings.iter().any(|it| it.code == Code::W101 && trouble.concerns(&it.file))
+    }
+
+    fn errors(&self) -> impl Iterator<Item = &Finding> {
+        self.findings.iter().filter(|finding| finding.severity == Severity::Error)
+    }
+}
+
+impl Summary {
+    /// Returns whether nothing shows that the log was ever written to.
+    fn is_unused(&self) -> bool {
+        let is_empty = self.window.is_none_or(|(first, next)| first == next);
+        is_empty && self.hard_state.term == 0 && self.mark.is_none() && self.slots == 0
+    }
+}

@@ -1,0 +1,167 @@
+//! Prints the [`Advice`] for a node. `status`, `verify` and `repair` all end with it.
+//!
+//! The first line gives the outcome for the node, the next ones the reasons, and the last ones the
+//! commands to run.
+
+use std::{io, path::Path};
+
+use hardlog::{
+    DataLoss,
+    fs::LockState,
+    inspect::{Advice, Code, Finding, Outcome, Severity, VerifyReport},
+};
+
+use crate::{
+    groups, next, number,
+    out::{Out, Style},
+};
+
+/// Follows the verdict if a term or vote may be lost, because the verdict alone can look harmless.
+pub(crate) const VOTE_WARNING: &str =
+    "  A vote may be lost: do not let this node vote under its old id.";
+
+/// The values of the JSON field `advice`.
+pub(crate) const NAMES: [&str; 8] = [
+    "start",
+    "start without voting",
+    "start and fetch",
+    "repair",
+    "replace groups",
+    "replace",
+    "restore access",
+    "upgrade",
+];
+
+/// Returns the name of `advice` in JSON.
+pub(crate) const fn name(advice: Advice) -> &'static str {
+    match advice {
+        Advice::Start => "start",
+        Advice::StartWithoutVoting => "start without voting",
+        Advice::StartAndFetch => "start and fetch",
+        Advice::Repair => "repair",
+        Advice::ReplaceGroups => "replace groups",
+        Advice::RestoreAccess => "restore access",
+        Advice::Upgrade => "upgrade",
+        _ => "replace",
+    }
+}
+
+/// Returns whether a finding only reports that an added group is recorded as corrupt.
+pub(crate) fn is_group_warning(finding: &Finding) -> bool {
+    finding.code == Code::W106 && finding.severity == Severity::Warning
+}
+
+/// Returns the verdict in text output. A directory with corrupt groups opens, but does not heal.
+pub(crate) fn verdict(outcome: Outcome, findings: &[Finding]) -> &'static str {
+    match outcome {
+        Outcome::Heals if findings.iter().any(is_group_warning) => "CORRUPT GROUPS",
+        _ => outcome.name(),
+    }
+}
+
+/// Prints `advice` and its reasons. A single segment file shows too little of its node for that.
+pub(crate) fn print(
+    advice: Advice,
+    report: &VerifyReport,
+    dir: &Path,
+    out: &mut Out,
+) -> io::Result<()> {
+    if dir.is_file() {
+        return Ok(());
+    }
+    let is_live = matches!(report.lock, LockState::Held(_));
+    let start = if is_live { "keep the node running" } else { "start the node" };
+    let (style, action) = match advice {
+        Advice::Start => (Style::Good, start.to_owned()),
+        Advice::StartWithoutVoting => {
+            (Style::Warn, format!("{start}, but do not let it vote until it has caught up"))
+        }
+        Advice::StartAndFetch => {
+            (Style::Warn, format!("{start}: it repairs itself from its peers"))
+        }
+        Advice::Repair => (Style::Bad, "repair the node from a replica".to_owned()),
+        Advice::ReplaceGroups => {
+            let count = number::count(report.groups_to_replace().count() as u64, "group");
+            (Style::Bad, format!("replace {count}, and {start}"))
+        }
+        Advice::RestoreAccess => {
+            (Style::Bad, "make the files readable, and check again".to_owned())
+        }
+        Advice::Upgrade => (Style::Bad, "check the node with a newer release".to_owned()),
+        _ => (Style::Bad, "replace the node".to_owned()),
+    };
+    let action = out.styled(style, &action);
+    out.line(&format!("ADVICE  {action}"))?;
+    for reason in reasons(advice, report) {
+        out.paragraph("  ", &reason)?;
+    }
+    Ok(())
+}
+
+fn reasons(advice: Advice, report: &VerifyReport) -> Vec<String> {
+    let mut reasons = Vec::new();
+    if advice == Advice::Replace {
+        reasons
+            .push("Add a node with a new id and an empty directory, then remove this one.".into());
+        if report.vote_maybe_lost() || report.outcome() == Outcome::Damaged {
+            reasons.push(VOTE_WARNING.trim_start().to_owned());
+        }
+        return reasons;
+    }
+    if advice == Advice::StartAndFetch {
+        reasons.push("If repair from peers is turned off, repair it from a replica.".to_owned());
+    }
+    let corrupt_count = report.findings.iter().filter(|finding| is_group_warning(finding)).count();
+    if corrupt_count > 0 {
+        let groups = number::count(corrupt_count as u64, "group");
+        reasons.push(format!("{groups} still corrupt: a restart does not repair a group."));
+    }
+    reasons.extend(acknowledged(report));
+    let lost: Vec<_> = report.groups_to_replace().map(|group| group.key).collect();
+    if let Some(groups) = groups::describe_affected(&lost).filter(|_| report.troubles.is_empty()) {
+        reasons.push(format!(
+            "A vote may be lost in {groups}. Remove each such group, add it again, and let it join \
+             its peers as a new member."
+        ));
+    }
+    if let Some(index) = report.summary.maybe_lost {
+        let index = number::grouped(index);
+        reasons.push(format!(
+            "maybe lost: entries from {index} on; only the other replicas can confirm"
+        ));
+    }
+    if advice == Advice::StartWithoutVoting {
+        reasons.push("Synced data was lost. For hardlog-kv, pass --abstain.".to_owned());
+    } else if report.data_loss() == Some(DataLoss::SyncedData) {
+        reasons
+            .push("Synced data was lost: do not let this node vote until it has caught up.".into());
+    }
+    if advice == Advice::Repair {
+        let text = "Stop the node, and run repair with --from-replica OTHER, where OTHER is a copy \
+                    of a healthy node's log.";
+        reasons.push(text.to_owned());
+    }
+    reasons
+}
+
+/// Describes the first damaged entries that were committed.
+fn acknowledged(report: &VerifyReport) -> Option<String> {
+    let finding = report.acknowledged().next()?;
+    let (first, last) = finding.indexes?;
+    let (noun, is, was) =
+        if first == last { ("Entry", "is", "it was") } else { ("Entries", "are", "they were") };
+    let of = groups::describe_affected(&finding.groups)
+        .map_or(String::new(), |group| format!(" of {group}"));
+    let span = number::span(first, last);
+    let commit = number::grouped(report.commit_of(finding));
+    Some(format!(
+        "{noun} {span}{of} {is} at or below commit index {commit}: {was} acknowledged. Do not \
+         truncate here."
+    ))
+}
+
+/// Returns the command that follows from `advice`, if there is one.
+pub(crate) fn command(advice: Advice, dir: &Path) -> Option<String> {
+    let is_repairable = matches!(advice, Advice::Repair | Advice::StartAndFetch) && !dir.is_file();
+    is_repairable.then(|| next::repair_with_note(dir))
+}
