@@ -28,7 +28,6 @@ mod direct;
 mod dirs;
 mod file;
 pub(super) mod fork;
-mod group_access;
 #[cfg(target_os = "linux")]
 mod linux;
 mod lock;
@@ -73,7 +72,7 @@ use super::{
     format_lock_holder,
 };
 
-/// Mode of new files. Owner-only, because entries may be unencrypted. `group_access` may widen it.
+/// Mode of new files. Owner-only, because entries may be unencrypted. `owner` may widen it.
 const FILE_MODE: Mode = Mode::RUSR.union(Mode::WUSR);
 
 /// The free blocks that let most file systems add a directory entry, with the index blocks for it.

@@ -1,6 +1,6 @@
 //! Tells the process that opened a log from its forked children, without a system call.
 //!
-//! A child shares the log's descriptors and lock, but has its own copy of the write offset, so its
+//! A child shares the log's descriptors, but has its own copy of the write offset, so its
 //! writes would overwrite those of its parent. It also lacks the log's threads, and the locks that
 //! they held at the fork stay locked.
 

@@ -29,7 +29,7 @@ use rustix::{
     io::Errno,
 };
 
-use super::{FILE_MODE, group_access::GroupAccessSource, owner::Owner, sync::Syncs, system};
+use super::{FILE_MODE, fork::Unshared, owner::OwnershipSource, sync::Syncs, system};
 use crate::fs::{Dir, OUT_OF_INODES, lock_unpoisoned};
 
 /// Flags for opening directories.
@@ -40,9 +40,8 @@ pub(super) const DIR_FLAGS: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).uni
 pub(super) struct Dirs {
     pub(super) path: PathBuf,
     pub(super) syncs: Syncs,
-    root: OnceLock<Arc<File>>,
-    owner: OnceLock<Owner>,
-    group_access: GroupAccessSource,
+    root: OnceLock<Arc<Unshared>>,
+    ownership: OwnershipSource,
     /// Whether the log's lock was taken through the root's handle.
     pub(super) locked: Arc<AtomicBool>,
     /// Serializes probes for pins, which would otherwise mistake each other for a pin.
@@ -65,8 +64,7 @@ impl Dirs {
             path,
             syncs: Syncs::default(),
             root: OnceLock::new(),
-            owner: OnceLock::new(),
-            group_access: GroupAccessSource::default(),
+            ownership: OwnershipSource::default(),
             locked: Arc::default(),
             pin_probe: Mutex::default(),
             subdirs: Default::default(),
@@ -75,12 +73,19 @@ impl Dirs {
 
     /// Returns a handle of `dir`.
     pub(super) fn get(&self, dir: Dir) -> io::Result<Arc<File>> {
+        let root = self.root()?;
+        if dir == Dir::Root { Ok(root.handle()) } else { self.subdir(root, dir) }
+    }
+
+    /// Returns the handle of the root, through which it is also locked.
+    pub(super) fn root(&self) -> io::Result<&Arc<Unshared>> {
         if let Some(root) = self.root.get() {
-            return if dir == Dir::Root { Ok(Arc::clone(root)) } else { self.subdir(root, dir) };
+            return Ok(root);
         }
-        let fd = rustix::fs::open(&self.path, DIR_FLAGS, Mode::empty())?;
-        self.root.get_or_init(|| Arc::new(fd.into()));
-        self.get(dir)
+        let root = Unshared::open(|| {
+            Ok(Arc::new(rustix::fs::open(&self.path, DIR_FLAGS, Mode::empty())?.into()))
+        })?;
+        Ok(self.root.get_or_init(|| Arc::new(root)))
     }
 
     /// Returns a handle for adding an entry to `dir`, recreating the directory if it was deleted.
@@ -104,30 +109,21 @@ impl Dirs {
         Ok(fd)
     }
 
-    fn owner(&self) -> io::Result<Owner> {
-        if let Some(owner) = self.owner.get() {
-            return Ok(*owner);
-        }
-        let owner = Owner::of(&*self.get(Dir::Root)?)?;
-        Ok(*self.owner.get_or_init(|| owner))
-    }
-
     /// Creates a file in `dir` with the log's owner and group access. After an error, there is no
     /// file.
     pub(super) fn create(&self, dir: &File, name: &str) -> io::Result<File> {
-        let access = self.group_access.for_file(&*self.get(Dir::Root)?)?;
+        let wanted = self.ownership.for_file(self.root()?)?;
         let file = create_file(dir, name)?;
-        let granted = self.group_access.grant(access, &file);
-        granted.and_then(|()| self.adopt(dir, name, &file)).inspect_err(|_| {
+        self.ownership.apply(&wanted, dir, name, &file).inspect_err(|_| {
             // DURABILITY: no sync. The file is empty, and nothing refers to it.
             let _ = rustix::fs::unlinkat(dir, name, AtFlags::empty());
         })?;
         Ok(file)
     }
 
-    /// Gives the new file or directory `name` in `dir` to the log's owner.
-    pub(super) fn adopt(&self, dir: &File, name: &str, file: &File) -> io::Result<()> {
-        self.owner()?.adopt(dir, name, file)
+    /// Checks that this process can give the new file `name` in `dir` to the log's owner.
+    pub(super) fn try_hand_over(&self, dir: &File, name: &str, file: &File) -> io::Result<()> {
+        self.ownership.for_file(self.root()?)?.hand_over(dir, name, file).map(drop)
     }
 
     /// Makes all changes to the entries of `dir` durable.
@@ -158,7 +154,11 @@ impl Dirs {
 
     fn make_subdir(&self, dir: Dir) -> io::Result<bool> {
         let root = self.get(Dir::Root)?;
-        match rustix::fs::mkdirat(&root, dir.name(), Mode::RWXU) {
+        if rustix::fs::statat(&root, dir.name(), AtFlags::SYMLINK_NOFOLLOW).is_ok() {
+            return Ok(false);
+        }
+        let wanted = self.ownership.for_subdir(&root)?;
+        match wanted.make_dir(&root, dir.name()) {
             Ok(()) => {}
             Err(Errno::EXIST) => return Ok(false),
             Err(errno) => return Err(creation_error(&root, errno)),
@@ -166,14 +166,12 @@ impl Dirs {
         let new =
             rustix::fs::openat(&root, dir.name(), DIR_FLAGS | OFlags::NOFOLLOW, Mode::empty());
         let new = new.map(File::from).map_err(io::Error::from);
-        let hand_over = |new: File| {
-            self.group_access.grant(self.group_access.for_subdir(&root)?, &new)?;
-            self.adopt(&root, dir.name(), &new)
-        };
-        new.and_then(hand_over).inspect_err(|_| {
-            // DURABILITY: no sync. The directory is empty.
-            let _ = rustix::fs::unlinkat(&root, dir.name(), AtFlags::REMOVEDIR);
-        })?;
+        new.and_then(|new| self.ownership.apply(&wanted, &root, dir.name(), &new)).inspect_err(
+            |_| {
+                // DURABILITY: no sync. The directory is empty.
+                let _ = rustix::fs::unlinkat(&root, dir.name(), AtFlags::REMOVEDIR);
+            },
+        )?;
         Ok(true)
     }
 
@@ -191,7 +189,7 @@ impl Dirs {
 
     /// Returns whether the subdirectory was previously seen on the root's device.
     fn was_on_root_device(&self, dir: Dir) -> bool {
-        let disk = self.root.get().and_then(|root| rustix::fs::fstat(root).ok());
+        let disk = self.root.get().and_then(|root| rustix::fs::fstat(root.handle()).ok());
         disk.is_some_and(|root| self.subdirs[dir as usize].disk.get() == Some(&root.st_dev))
     }
 

@@ -63,6 +63,23 @@ pub(super) fn set_acl(file: &fs::File, acl: Option<&[u8]>) -> io::Result<()> {
     }?)
 }
 
+/// Runs `create` with a umask of 0 if that is possible without changing it for other threads.
+#[expect(unsafe_code, reason = "this call has no safe wrapper; see the SAFETY comment")]
+pub(super) fn without_umask<T: Send>(create: impl Fn() -> T + Sync) -> T {
+    let with_own_umask = || {
+        // SAFETY: no pointers are passed. The call only gives this thread, which is about to end,
+        // its own umask and working directory.
+        if unsafe { libc::unshare(libc::CLONE_FS) } == 0 {
+            rustix::process::umask(rustix::fs::Mode::empty());
+        }
+        create()
+    };
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, with_own_umask);
+        thread.ok().and_then(|thread| thread.join().ok()).unwrap_or_else(&create)
+    })
+}
+
 /// Makes the contents and length of a file durable.
 pub(super) fn sync(file: &fs::File) -> Result<(), Errno> {
     // DURABILITY: fdatasync. std's `sync_data` retries on `EINTR`, but the interrupted call may

@@ -9,8 +9,8 @@
 //! - A [`record`] lock on `LOCK`, which can be queried without acquiring it. Probing with a
 //!   try-lock would hold the lock for an instant and could make a starting node fail.
 //!
-//! INVARIANT: the process that acquired the locks releases them explicitly. A child process shares
-//! the descriptors until it calls exec, but neither keeps the locks alive nor releases them.
+//! INVARIANT: the process that acquired the locks releases them explicitly. A child process
+//! neither releases them nor keeps them alive, even if its parent crashes (see `fork`).
 
 use std::{
     fs,
@@ -33,6 +33,7 @@ use rustix::{
 use super::{
     dirs::Dirs,
     file::{nofollow_error, open, regular},
+    fork::Unshared,
     record, system,
 };
 use crate::fs::{
@@ -46,11 +47,11 @@ const RECORDED: &str = " \n";
 
 /// The log's lock, held until dropped.
 pub(super) struct DirLock {
-    pub(super) root: Arc<fs::File>,
+    pub(super) root: Arc<Unshared>,
     /// Whether the lock is held through this root handle, on which a second `flock` would succeed.
     taken: Arc<AtomicBool>,
     /// The `LOCK` file, once it is locked.
-    pub(super) file: Option<fs::File>,
+    pub(super) file: Option<Unshared>,
     /// ID of the process that acquired the lock.
     pub(super) process: u32,
 }
@@ -59,18 +60,18 @@ impl DirLock {
     /// # Errors
     /// `WouldBlock` if the lock is already held.
     pub(super) fn take(dirs: &Dirs) -> io::Result<Self> {
-        let root = dirs.get(Dir::Root)?;
+        let root = Arc::clone(dirs.root()?);
         let taken = Arc::clone(&dirs.locked);
         if taken.swap(true, Ordering::AcqRel) {
             return Err(ErrorKind::WouldBlock.into());
         }
         let mut lock = Self { root, taken, file: None, process: std::process::id() };
-        match Flock::try_lock_exclusive(&*lock.root) {
+        match Flock::try_lock_exclusive(&**lock.root) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Err(error),
             _ => {} // locked, or the file system cannot lock directories
         }
-        let file = open_lock(dirs)?;
-        Flock::try_lock_exclusive(&file)?;
+        let file = Unshared::open(|| open_lock(dirs).map(Arc::new))?;
+        Flock::try_lock_exclusive(&*file)?;
         let text = describe_self(record::take(&file));
         // DURABILITY: not synced, and errors such as a full disk are ignored. The text is only
         // informational; the kernel enforces the lock.
@@ -89,9 +90,9 @@ impl Drop for DirLock {
             // Clear the text before unlocking, so that a clean exit leaves no stale holder.
             let _ = file.set_len(0);
             record::release(file);
-            let _ = Flock::unlock(file);
+            let _ = Flock::unlock(&**file);
         }
-        let _ = Flock::unlock(&*self.root);
+        let _ = Flock::unlock(&**self.root);
         let was_taken = self.taken.swap(false, Ordering::Release);
         debug_assert!(was_taken, "process {} released a lock that it did not hold", self.process);
     }

@@ -72,3 +72,8 @@ pub(super) fn acl(_file: &fs::File) -> io::Result<Option<Vec<u8>>> {
 pub(super) fn set_acl(_file: &fs::File, _acl: Option<&[u8]>) -> io::Result<()> {
     Ok(())
 }
+
+/// Runs `create`. The umask applies, because all threads share it.
+pub(super) fn without_umask<T: Send>(create: impl Fn() -> T + Sync) -> T {
+    create()
+}

@@ -1,76 +1,227 @@
-//! Gives new files the owner of the log, so that a command run with `sudo` leaves no file that the
-//! service cannot open.
+//! Decides the owner, the group and the group's access of each new file and subdirectory.
 //!
-//! The owner is that of the newest segment. The directory is a poor guide, because it often belongs
-//! to root and is writable through its group. Its owner is used only while there is no segment.
+//! All three come from one segment, which is read again for each new file. A command run with `sudo`
+//! therefore leaves no file that the service cannot open, and a grant or a revocation, for example
+//! for backups, needs no restart. The permission bits of other users are never copied.
+//!
+//! The log's directory is a poor guide, because it often belongs to root, or has mode 0755 for a
+//! private log. It supplies the owner only while there is no segment, and the group access of a new
+//! subdirectory only if the segment has some.
 //!
 //! A process that may not change the owner is refused, unless the log is *shared* with a group: its
-//! directory is set-group-id, and that group can read and write the newest segment. Kubernetes
-//! prepares a volume like this for `fsGroup`, so that the user of a pod can change. New files are
-//! then shared in the same way.
+//! directory is set-group-id, and that group can read and write the segment. Kubernetes prepares a
+//! volume like this for `fsGroup`, so that the user of a pod can change. New files are then shared
+//! in the same way.
 
 use std::{
     fs::{File, Permissions},
     io::{self, ErrorKind},
     os::unix::fs::{MetadataExt, PermissionsExt, fchown},
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use rustix::{
-    fs::{Access, AtFlags, Mode},
+    fs::{Access, AtFlags, Mode, OFlags},
     io::Errno,
 };
 
-use crate::fs::is_shortage;
+use super::system;
+use crate::fs::{is_shortage, lock_unpoisoned};
 
 const ROOT_UID: u32 = 0;
 /// The permission bits of a file's owner.
 const OWNER_BITS: u32 = 0o700;
+/// The permission bits of a file's group. With an access control list, they limit its entries.
+const GROUP_BITS: u32 = 0o070;
 
-/// The user and group that a log belongs to.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Owner {
+/// What a new file or directory gets.
+#[derive(Clone, Debug)]
+pub(super) struct Ownership {
     uid: u32,
     gid: u32,
-    /// Whether a log exists. Anyone who may write to an empty directory may create a log in it.
-    has_log: bool,
-    /// Whether the log is shared with the group `gid`.
-    is_shared: bool,
+    /// `None` if the log is private.
+    access: Option<GroupAccess>,
+    other_users: OtherUsers,
 }
 
-impl Owner {
-    /// Finds the owner of the log in `root`.
-    pub(super) fn of(root: &File) -> io::Result<Self> {
-        let newest = newest_segment(root)?;
-        let dir = rustix::fs::fstat(root)?;
-        let stat = |name: String| rustix::fs::statat(root, name, AtFlags::SYMLINK_NOFOLLOW);
-        let (stat, has_log) = match newest.map(stat) {
-            None | Some(Err(Errno::NOENT)) => (dir, false),
-            Some(segment) => (segment?, true),
-        };
-        let is_shared = Mode::from_raw_mode(dir.st_mode).contains(Mode::SGID)
-            && dir.st_gid == stat.st_gid
-            && Mode::from_raw_mode(stat.st_mode).contains(Mode::RGRP | Mode::WGRP);
-        Ok(Self { uid: stat.st_uid, gid: stat.st_gid, has_log, is_shared })
+/// The access to a file that goes beyond its owner's.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct GroupAccess {
+    bits: u32,
+    acl: Option<Vec<u8>>,
+}
+
+/// What happens to the new file of a process that cannot give it to the log's owner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum OtherUsers {
+    /// Anyone who may write to an empty directory may create a log in it.
+    Keep,
+    Share,
+    Refuse,
+}
+
+/// Finds and applies the [`Ownership`] of one log.
+#[derive(Debug, Default)]
+pub(super) struct OwnershipSource {
+    /// The segment to copy from, and what it had when it was last read. The directory is listed
+    /// again only once that segment is gone.
+    segment: Mutex<Option<(String, Ownership)>>,
+    has_warned: AtomicBool,
+}
+
+impl OwnershipSource {
+    /// Returns the ownership for a new file of the log in `root`.
+    pub(super) fn for_file(&self, root: &File) -> io::Result<Ownership> {
+        let mut known = lock_unpoisoned(&self.segment);
+        let mut candidate = known.as_ref().map(|(name, _)| name.clone());
+        loop {
+            if let Some(name) = &candidate {
+                match self.of_segment(root, name) {
+                    Err(error) if error.kind() == ErrorKind::NotFound => {}
+                    found => return Ok(known.insert((name.clone(), found?)).1.clone()),
+                }
+            }
+            let newest = newest_segment(root)?;
+            if newest.is_none() || newest == candidate {
+                break;
+            }
+            candidate = newest;
+        }
+        // A repair may have moved the only segment away.
+        if let Some((_, last)) = &*known {
+            return Ok(last.clone());
+        }
+        let dir = root.metadata()?;
+        Ok(Ownership {
+            uid: dir.uid(),
+            gid: dir.gid(),
+            access: None,
+            other_users: OtherUsers::Keep,
+        })
     }
 
-    /// Hands over a file or directory that this process has just created as `name` in `dir`.
-    pub(super) fn adopt(self, dir: &File, name: &str, file: &File) -> io::Result<()> {
+    /// Returns the ownership for a new subdirectory of `root`.
+    pub(super) fn for_subdir(&self, root: &File) -> io::Result<Ownership> {
+        let of_files = self.for_file(root)?;
+        if of_files.access.is_none() {
+            return Ok(of_files);
+        }
+        let access = Some(GroupAccess::of(root)?);
+        Ok(Ownership { gid: root.metadata()?.gid(), access, ..of_files })
+    }
+
+    fn of_segment(&self, root: &File, name: &str) -> io::Result<Ownership> {
+        let stat = rustix::fs::statat(root, name, AtFlags::SYMLINK_NOFOLLOW)?;
+        let mode = Mode::from_raw_mode(stat.st_mode);
+        let other_users = OtherUsers::Refuse;
+        let mut found = Ownership { uid: stat.st_uid, gid: stat.st_gid, access: None, other_users };
+        if !mode.intersects(Mode::RWXG) {
+            return Ok(found);
+        }
+        if mode.contains(Mode::RGRP | Mode::WGRP) && inherited_group(root)? == Some(found.gid) {
+            found.other_users = OtherUsers::Share;
+        }
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let segment = rustix::fs::openat(root, name, flags, Mode::empty());
+        match segment.map_err(io::Error::from).and_then(|fd| GroupAccess::of(&fd.into())) {
+            Ok(access) => found.access = Some(access),
+            Err(error) if error.kind() == ErrorKind::NotFound => return Err(error),
+            Err(error) => self.stay_private(error)?,
+        }
+        Ok(found)
+    }
+
+    /// Gives `wanted` to a file or directory that this process has just created as `name` in `dir`.
+    pub(super) fn apply(
+        &self,
+        wanted: &Ownership,
+        dir: &File,
+        name: &str,
+        file: &File,
+    ) -> io::Result<()> {
+        // The owner changes last, because this process may be unable to change anything afterwards.
+        let is_granted = wanted.grant(file).or_else(|e| self.stay_private(e).map(|()| false))?;
+        let is_handed_over = wanted.hand_over(dir, name, file)?;
+        if is_granted || is_handed_over {
+            // DURABILITY: a later fdatasync need not persist the owner or the mode. A segment that
+            // lost them would pass that on to all later files.
+            rustix::fs::fsync(file)?;
+        }
+        Ok(())
+    }
+
+    /// The log works without the group access, so only a shortage is an error.
+    fn stay_private(&self, error: io::Error) -> io::Result<()> {
+        if is_shortage(&error) {
+            return Err(error);
+        }
+        if !self.has_warned.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                %error,
+                "cannot give a new file the group access of the log's segments, so it stays \
+                 private; add this user to their group, or make the log's directories set-group-id"
+            );
+        }
+        Ok(())
+    }
+}
+
+impl Ownership {
+    /// Creates the subdirectory `name`, with its final mode if it inherits the right group.
+    ///
+    /// It then inherits the set-group-id bit too. A change of its mode by a user outside the group
+    /// would clear that bit, and the files in it would get another group.
+    pub(super) fn make_dir(&self, root: &File, name: &str) -> Result<(), Errno> {
+        let parent = Mode::from_raw_mode(rustix::fs::fstat(root)?.st_mode);
+        match &self.access {
+            // With a list, the bits alone would admit the wrong users.
+            Some(GroupAccess { acl: None, .. }) if parent.contains(Mode::SGID) => {
+                let mode = Mode::RWXU | (parent & Mode::RWXG);
+                system::without_umask(|| rustix::fs::mkdirat(root, name, mode))
+            }
+            _ => rustix::fs::mkdirat(root, name, Mode::RWXU),
+        }
+    }
+
+    /// Sets the group and its access, unless the log is private. Returns whether they were others.
+    fn grant(&self, file: &File) -> io::Result<bool> {
+        let Some(access) = &self.access else { return Ok(false) };
+        let metadata = file.metadata()?;
+        let before = GroupAccess::of(file)?;
+        // INVARIANT: the bits are set last, so that they never apply to other users than intended.
+        if metadata.gid() != self.gid {
+            fchown(file, None, Some(self.gid))?;
+        }
+        if before.acl != access.acl {
+            system::set_acl(file, access.acl.as_deref())?;
+        }
+        if before != *access {
+            let mode = metadata.mode() & !GROUP_BITS | access.bits;
+            file.set_permissions(Permissions::from_mode(mode))?;
+        }
+        Ok(metadata.gid() != self.gid || before != *access)
+    }
+
+    /// Lets the log's owner open the new file `name` in `dir`. Returns whether that took a change.
+    pub(super) fn hand_over(&self, dir: &File, name: &str, file: &File) -> io::Result<bool> {
         // Root can open the files of any user.
         if self.uid == ROOT_UID {
-            return Ok(());
+            return Ok(false);
         }
         let creator = file.metadata()?.uid();
         if creator == self.uid {
-            return Ok(());
+            return Ok(false);
         }
-        let handed_over = match self.change_owner(dir, name, file) {
-            Err(_) if self.has_log && self.is_shared => self.share(file),
-            other => other,
+        let handed_over = match (self.change_owner(dir, name, file), self.other_users) {
+            (Err(_), OtherUsers::Keep) => return Ok(false),
+            (Err(_), OtherUsers::Share) => self.share(file),
+            (result, _) => result,
         };
         match handed_over {
-            // DURABILITY: a later fdatasync need not persist the owner or the mode.
-            Ok(()) => Ok(rustix::fs::fsync(file)?),
-            Err(_) if !self.has_log => Ok(()),
+            Ok(()) => Ok(true),
             Err(error) if is_shortage(&error) => Err(error),
             Err(error) => {
                 let owner = self.uid;
@@ -86,7 +237,7 @@ impl Owner {
 
     /// Changes the owner, unless this process could then no longer open the file. Root in a
     /// container may have the capability to change owners, but not the one to ignore permissions.
-    fn change_owner(self, dir: &File, name: &str, file: &File) -> io::Result<()> {
+    fn change_owner(&self, dir: &File, name: &str, file: &File) -> io::Result<()> {
         let before = file.metadata()?;
         fchown(file, Some(self.uid), Some(self.gid))?;
         let access = Access::READ_OK | Access::WRITE_OK;
@@ -98,15 +249,27 @@ impl Owner {
     }
 
     /// Gives the log's group the same access to the file as its creator has.
-    fn share(self, file: &File) -> io::Result<()> {
+    fn share(&self, file: &File) -> io::Result<()> {
         fchown(file, None, Some(self.gid))?;
         let mode = file.metadata()?.mode();
         file.set_permissions(Permissions::from_mode(mode | ((mode & OWNER_BITS) >> 3)))
     }
 }
 
+impl GroupAccess {
+    fn of(file: &File) -> io::Result<Self> {
+        Ok(Self { bits: file.metadata()?.mode() & GROUP_BITS, acl: system::acl(file)? })
+    }
+}
+
+/// Returns the group that new files in `dir` get, if the directory is set-group-id.
+fn inherited_group(dir: &File) -> io::Result<Option<u32>> {
+    let stat = rustix::fs::fstat(dir)?;
+    Ok(Mode::from_raw_mode(stat.st_mode).contains(Mode::SGID).then_some(stat.st_gid))
+}
+
 /// Returns the name of the newest segment in `root`.
-pub(super) fn newest_segment(root: &File) -> io::Result<Option<String>> {
+fn newest_segment(root: &File) -> io::Result<Option<String>> {
     let mut newest = None;
     for entry in rustix::fs::Dir::read_from(root)? {
         let name = entry?.file_name().to_string_lossy().into_owned();

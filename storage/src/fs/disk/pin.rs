@@ -4,19 +4,15 @@
 //! dies. The root directory and `LOCK` cannot be used, because the writer locks both exclusively.
 //! The writer probes for pins by taking the exclusive lock and releasing it at once.
 
-use std::{
-    fs::File,
-    io::{self, ErrorKind},
-    sync::Arc,
-};
+use std::io::{self, ErrorKind};
 
 use fs2::FileExt as Flock;
 
-use super::dirs::Dirs;
+use super::{dirs::Dirs, fork::Unshared};
 use crate::fs::{Dir, lock_unpoisoned};
 
 /// A lock on `tmp/`, held until dropped.
-pub(super) struct PinGuard(Arc<File>);
+pub(super) struct PinGuard(Unshared);
 
 impl Drop for PinGuard {
     fn drop(&mut self) {
@@ -25,9 +21,13 @@ impl Drop for PinGuard {
     }
 }
 
+fn open(dirs: &Dirs) -> io::Result<Unshared> {
+    Unshared::open(|| dirs.get(Dir::Tmp))
+}
+
 /// Takes a pin. Fails with `WouldBlock` during a probe.
 pub(super) fn take(dirs: &Dirs) -> io::Result<PinGuard> {
-    let dir = dirs.get(Dir::Tmp)?;
+    let dir = open(dirs)?;
     Flock::try_lock_shared(&*dir)?;
     Ok(PinGuard(dir))
 }
@@ -35,7 +35,7 @@ pub(super) fn take(dirs: &Dirs) -> io::Result<PinGuard> {
 /// Returns whether any process holds a pin, or false if the probe fails.
 pub(super) fn is_taken(dirs: &Dirs) -> bool {
     let _probing = lock_unpoisoned(&dirs.pin_probe);
-    let Ok(dir) = dirs.get(Dir::Tmp) else { return false };
+    let Ok(dir) = open(dirs) else { return false };
     let probe = Flock::try_lock_exclusive(&*dir).map(|()| drop(PinGuard(dir)));
     probe.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
 }

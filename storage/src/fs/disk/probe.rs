@@ -31,7 +31,7 @@ pub(super) fn check_file_system(dirs: &Dirs) -> io::Result<()> {
              trims can fail if it fills up; keep free space on it"
         );
     }
-    let adopt = |file: &fs::File| dirs.adopt(&tmp, RENAME_PROBE[0], file);
+    let adopt = |file: &fs::File| dirs.try_hand_over(&tmp, RENAME_PROBE[0], file);
     check_new_file(&tmp, adopt, |file| rustix::fs::fstat(file).map(drop))
 }
 

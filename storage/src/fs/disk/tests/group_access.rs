@@ -110,3 +110,36 @@ fn a_new_file_gets_the_access_control_list_of_the_segments() {
     disk.create(Dir::Tmp, "new").unwrap();
     assert_eq!(system::acl(&open("tmp/new")).unwrap(), Some(acl));
 }
+
+#[test]
+fn root_gives_new_files_the_owner_and_group_that_the_log_has_now() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let give = |uid, gid| {
+        tree(dir).iter().try_for_each(|path| std::os::unix::fs::chown(path, Some(uid), Some(gid)))
+    };
+    if give(61_234, 61_234).is_err() {
+        return eprintln!("skipped: needs root");
+    }
+    let mut log = Log::create(dir, options()).unwrap();
+    for (uid, gid) in [(61_234, 61_236), (61_235, 61_237)] {
+        give(uid, gid).unwrap();
+        set_modes(dir, 0o640, 0o750);
+        fs::remove_dir_all(dir.join("snapshots")).unwrap();
+        for path in write_files(&mut log, dir) {
+            let metadata = fs::metadata(&path).unwrap();
+            assert_eq!((metadata.uid(), metadata.gid()), (uid, gid), "{path:?}");
+        }
+    }
+}
+
+#[test]
+fn the_access_of_a_log_outlasts_its_only_segment() {
+    let (dir, disk) = new_disk();
+    disk.create(Dir::Root, "1.wal").unwrap();
+    set_modes(&dir.path().join("log/1.wal"), 0o640, 0);
+    disk.create(Dir::Tmp, "first").unwrap();
+    disk.rename((Dir::Root, "1.wal"), (Dir::Quarantine, "1.wal")).unwrap();
+    disk.create(Dir::Tmp, "second").unwrap();
+    assert_modes(&[dir.path().join("log/tmp/second")], 0o640, 0);
+}
