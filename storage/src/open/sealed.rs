@@ -5,7 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, Mutex},
 };
 
 use crate::{
@@ -17,7 +17,7 @@ use crate::{
     batch::groups::{GroupNumber, corruption::CorruptGroups},
     entry::Index,
     error::{Error, Evidence, Reason, Result},
-    fs::Fs,
+    fs::{Fs, lock_unpoisoned},
     group::index::{
         IndexRow, SegmentIndex,
         file::{GroupListing, IndexFile, RowsInfo, SegmentIdentity},
@@ -112,6 +112,14 @@ struct SealedSegment {
     link: Link,
     /// Groups whose corruption originates in this segment.
     corrupt_groups: CorruptGroups,
+    /// Set if the index file has become unusable since the open. One scan serves all groups.
+    scanned_rows: Mutex<Option<ScannedRows>>,
+}
+
+/// The index rows that a scan of a segment has found.
+struct ScannedRows {
+    rows: BTreeMap<GroupNumber, Vec<IndexRow>>,
+    corrupt_groups: CorruptGroups,
 }
 
 /// A segment's index for each group, starting with group 0.
@@ -141,7 +149,8 @@ impl SealedSegment {
         }
         let here = corrupt_groups.iter().filter(|(_, corruption)| corruption.segment == id);
         let corrupt_groups = here.map(|(&number, &corruption)| (number, corruption)).collect();
-        Ok(Arc::new(Self { fs: Arc::clone(fs), file, link, corrupt_groups }))
+        let scanned_rows = Mutex::default();
+        Ok(Arc::new(Self { fs: Arc::clone(fs), file, link, corrupt_groups, scanned_rows }))
     }
 
     /// Reads the index file into `buf`. Scans the segment instead if that file is unusable, or if
@@ -204,12 +213,21 @@ impl SealedSegment {
         Ok((outline, replayed))
     }
 
-    /// Scans the segment for the rows of one group.
+    /// Returns the rows of one group from a scan of the segment.
     fn scan_rows(&self, number: GroupNumber) -> Result<Vec<IndexRow>> {
-        let (_, replayed) = self.scan()?;
+        let mut known = lock_unpoisoned(&self.scanned_rows);
+        let scanned = match &mut *known {
+            Some(scanned) => scanned,
+            unknown => {
+                let (_, replayed) = self.scan()?;
+                let rows =
+                    replayed.segment_indexes().map(|(number, it)| (number, it.rows)).collect();
+                unknown.insert(ScannedRows { rows, corrupt_groups: replayed.corrupt_groups })
+            }
+        };
         // The replay of a group stops at a gap, and so may miss a truncation. If the group was
         // known to be corrupt there, its index file came from the same scan.
-        if let Some(corruption) = replayed.corrupt_groups.get(&number)
+        if let Some(corruption) = scanned.corrupt_groups.get(&number)
             && corruption.segment == self.link.record.id
             && !self.corrupt_groups.contains_key(&number)
         {
@@ -221,7 +239,7 @@ impl SealedSegment {
                 Evidence::Sealed,
             ));
         }
-        Ok(replayed.get(number).map(|log| log.active_index().rows).unwrap_or_default())
+        Ok(scanned.rows.get(&number).cloned().unwrap_or_default())
     }
 }
 

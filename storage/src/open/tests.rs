@@ -7,8 +7,11 @@ use std::sync::Arc;
 use crate::{
     Class, Entry, EntryId, Error, Groups, HardState, Log, Options,
     error::{Evidence, Reason},
-    fs::{Dir, Fs, sim::SimFs},
-    layout::{Classified, classify, segment_name},
+    fs::{
+        Dir, Fs,
+        sim::{Call, SimFs},
+    },
+    layout::{Classified, classify, index_name, segment_name},
 };
 
 fn options() -> Options {
@@ -227,4 +230,32 @@ fn groups_survive_a_kill_and_a_close() {
             disk = disk.kill_image();
         }
     }
+}
+
+#[test]
+fn one_scan_serves_all_groups_whose_index_file_was_deleted_after_the_open() {
+    const GROUP_COUNT: u64 = 40;
+    let entry = |key: u64| Entry::new(1, 1, key.to_le_bytes().to_vec());
+    let fs = SimFs::new(1);
+    let groups = Groups::create_on(on(&fs), options()).unwrap();
+    for (key, mut log) in (0..).zip(groups.add_all(0..GROUP_COUNT).unwrap()) {
+        log.append(&[entry(key)]).unwrap();
+    }
+    let sealed = newest(&fs);
+    groups.default_log().unwrap().rotate_now().unwrap();
+    groups.close().unwrap();
+    let count_reads = |deletes_index: bool| {
+        let fs = fs.kill_image();
+        let (groups, _) = Groups::open_on(on(&fs), options()).unwrap();
+        if deletes_index {
+            fs.remove_file(Dir::Root, &index_name(sealed));
+        }
+        let before = fs.count(Call::Read);
+        for key in 0..GROUP_COUNT {
+            assert_eq!(groups.get(key).unwrap().at(1).unwrap(), entry(key));
+        }
+        fs.count(Call::Read) - before
+    };
+    // Each group reads an index file, whereas they share a scan.
+    assert!(count_reads(true) < count_reads(false));
 }
