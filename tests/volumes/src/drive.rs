@@ -8,9 +8,10 @@
 //! | `stall` | Flushes block until the next command |
 //! | `cut` | Requests still succeed, but the next boot discards them |
 //! | `boot SEED` | Keeps the flushed writes and a random part of those that were cached at the cut |
+//! | `rot BYTE...` | Reads of the sectors with these contents fail until they are written again |
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     error::Error,
     io::{self, Write},
     sync::{Arc, Mutex, MutexGuard},
@@ -21,11 +22,11 @@ use fuser::{
     FileAttr, FileType, Filesystem, MountOption, ReplyAttr, ReplyData, ReplyEmpty, ReplyOpen,
     ReplyWrite, Request, consts::FOPEN_DIRECT_IO,
 };
-use hardlog::fs::sim::Rng;
+use hardlog::fs::sim::{EIO, Rng};
 
 /// XFS needs at least 300 MiB.
 const LEN: usize = 320 << 20;
-const SECTOR: usize = 512;
+pub(crate) const SECTOR: usize = 512;
 /// Writes before this offset are not torn, because file systems assume that of their superblock.
 const SUPERBLOCK_END: usize = 128 << 10;
 
@@ -37,11 +38,14 @@ struct Drive {
     /// The writes since the last flush and before the cut, with their offsets.
     cache: Vec<(usize, Vec<u8>)>,
     is_off: bool,
+    /// The offsets of the sectors that cannot be read.
+    unreadable: BTreeSet<usize>,
 }
 
 impl Drive {
     fn write(&mut self, offset: usize, data: &[u8]) {
         assert!((offset | data.len()).is_multiple_of(SECTOR), "an unaligned write at {offset}");
+        self.unreadable.retain(|at| !(offset..offset + data.len()).contains(at));
         let target = &mut self.contents[offset..offset + data.len()];
         if self.flushed.is_empty() && target == data {
             return;
@@ -53,6 +57,11 @@ impl Drive {
         if !self.is_off {
             self.cache.push((offset, data.to_vec()));
         }
+    }
+
+    fn rot(&mut self, contents: &[u8]) {
+        let sectors = (0..).step_by(SECTOR).zip(self.contents.chunks(SECTOR));
+        self.unreadable.extend(sectors.filter(|(_, sector)| *sector == contents).map(|(at, _)| at));
     }
 
     fn flush(&mut self) {
@@ -83,8 +92,13 @@ impl Drive {
 
 /// Mounts the drive on the file `path`, and executes commands until the input ends.
 pub(crate) fn serve(path: &str) -> Result<(), Box<dyn Error>> {
-    let drive =
-        Drive { contents: vec![0; LEN], flushed: HashMap::new(), cache: Vec::new(), is_off: false };
+    let drive = Drive {
+        contents: vec![0; LEN],
+        flushed: HashMap::new(),
+        cache: Vec::new(),
+        is_off: false,
+        unreadable: BTreeSet::new(),
+    };
     let image = Image { drive: Arc::new(Mutex::new(drive)), flushing: Arc::default() };
     let _session = fuser::spawn_mount2(image.clone(), path, &[MountOption::AllowOther])?;
     let mut _stalled = None;
@@ -94,6 +108,10 @@ pub(crate) fn serve(path: &str) -> Result<(), Box<dyn Error>> {
             ["stall"] => {}
             ["cut"] => image.drive().is_off = true,
             ["boot", seed] => image.drive().boot(seed.parse()?),
+            ["rot", ref bytes @ ..] => {
+                let contents: Result<Vec<u8>, _> = bytes.iter().map(|byte| byte.parse()).collect();
+                image.drive().rot(&contents?);
+            }
             _ => return Err(format!("unknown command: {line}").into()),
         }
         _stalled = (line == "stall").then(|| image.flushing.lock());
@@ -154,7 +172,12 @@ impl Filesystem for Image {
         reply: ReplyData,
     ) {
         let start = position(offset);
-        reply.data(&self.drive().contents[start..LEN.min(start + len as usize)]);
+        let range = start..LEN.min(start + len as usize);
+        let drive = self.drive();
+        match drive.unreadable.range(range.clone()).next() {
+            Some(_) => reply.error(EIO),
+            None => reply.data(&drive.contents[range]),
+        }
     }
 
     fn write(

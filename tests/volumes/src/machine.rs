@@ -61,6 +61,13 @@ impl Machine {
         run(mount.args(["-o", "nodiscard"]).args(&self.device).arg(self.mount_point())).map(drop)
     }
 
+    /// Makes the sectors with these `contents` unreadable, and empties the page cache.
+    pub(crate) fn make_unreadable(&mut self, contents: &[u8]) -> Check {
+        self.reboot(0)?;
+        let bytes: Vec<_> = contents.iter().map(u8::to_string).collect();
+        self.send(&format!("rot {}", bytes.join(" ")))
+    }
+
     /// Has the drive execute a command.
     fn send(&mut self, command: &str) -> Check {
         let input = self.drive.stdin.as_mut().expect("the input is a pipe");

@@ -1,10 +1,12 @@
-//! Runs the model test `hardlog_tests::combined::volume` on ext4, XFS or btrfs. Needs Linux, root
-//! and `/dev/fuse`.
+//! Runs the model test `hardlog_tests::combined::volume` on ext4, XFS or btrfs, and tries a bad
+//! sector below the first two. Needs Linux, root and `/dev/fuse`.
 //!
 //! ```text
 //!   log ─▶ file system ─▶ loop device ─▶ FUSE ─▶ drive with a volatile cache (a child process)
 //! ```
 
+#[cfg(target_os = "linux")]
+mod bad_sector;
 #[cfg(target_os = "linux")]
 mod drive;
 #[cfg(target_os = "linux")]

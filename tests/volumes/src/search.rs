@@ -1,4 +1,4 @@
-//! Runs a control that must lose data, and then seeds for a given time.
+//! Tries a bad sector, then runs a control that must lose data, and then seeds for a given time.
 
 use std::{
     error::Error,
@@ -20,6 +20,10 @@ pub(crate) fn run(system: &str, seconds: &str, first_seed: &str) -> Result<(), B
     let number = |text: &str| text.parse::<u64>().map_err(|_| crate::USAGE);
     let duration = Duration::from_secs(number(seconds)?);
     let first_seed = number(first_seed)?;
+    // btrfs reads nothing smaller than a block.
+    if system != "btrfs" {
+        crate::bad_sector::run(system)?;
+    }
     run_control(system)?;
     let started = Instant::now();
     let mut coverage = Coverage::new();
