@@ -71,6 +71,12 @@ impl<'a> Trial<'a> {
         self.fault.may_destroy_votes(&self.history.fs)
     }
 
+    /// Without terms or a commit index, nothing may confirm a replica's entries. A repair must then
+    /// report them as lost.
+    fn is_termless(&self) -> bool {
+        self.history.models.values().any(|model| model.style == Style::Termless)
+    }
+
     fn commit_of(&self, key: Key) -> u64 {
         self.history.models.get(&key).map_or(0, |model| model.hard_state.commit)
     }
@@ -337,7 +343,8 @@ fn repair_from_replica(trial: &Trial<'_>) -> Checked {
             // A vote in a slot does not show which leader's uncommitted entries are the newer ones.
             let least = match model.style {
                 Style::HardState => model.next(),
-                Style::Slots | Style::Termless => model.hard_state.commit + 1,
+                Style::Slots => model.hard_state.commit + 1,
+                Style::Termless => 0,
             };
             let end = ends.get(key);
             ensure!(end >= Some(&least), "{key:?} ends at {end:?}, before {least}");
@@ -349,7 +356,7 @@ fn repair_from_replica(trial: &Trial<'_>) -> Checked {
 fn repair_from_other_snapshot(trial: &Trial<'_>) -> Checked {
     for peer in trial.history.peers().iter().filter(|_| trial.needs_repair) {
         let ends = trial.repair(&trial.damaged(), Some(peer))?;
-        if !trial.may_lose_votes() {
+        if !trial.may_lose_votes() && !trial.is_termless() {
             trial.ensure_complete(&ends)?;
         }
     }
