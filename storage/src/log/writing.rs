@@ -186,7 +186,8 @@ impl Log {
     /// It can still block in the `write` call of its own batch or another thread's, and while another
     /// thread starts the writeback of a batch for many groups. It also waits
     /// for attempts to allocate space if the disk is full, or if the groups' metadata has outgrown
-    /// the space that is reserved for a full disk.
+    /// the space that is reserved for a full disk. A mark that is older than the current one opens its
+    /// snapshot's file.
     ///
     /// # Errors
     /// As [`Log::write`]. After `WouldBlock`, nothing was written; another thread is making room or

@@ -119,27 +119,31 @@ impl Wal {
         Ok((seq, first))
     }
 
-    /// Writes operations that store the entries of `version` again without changing its state.
-    /// Returns false, and writes nothing, if that is no longer the log's version.
+    /// Writes a batch that stores a log's entries again without changing its state. `ops_for` builds
+    /// it from the current version, under the writer lock. Returns false, and writes nothing, if
+    /// that returns `None` or the disk is full.
     pub(super) fn write_relocation(
         &self,
         log: &Arc<PublishedLog>,
-        version: &Version,
-        ops: &[Op<'_>],
+        ops_for: impl Fn(&Arc<Version>) -> Option<Vec<Op<'static>>>,
     ) -> Result<bool> {
-        let write = BatchWrite { logs: slice::from_ref(log), parts: &[group_ops(log, ops)] };
-        let mut batch = plan_relocation(&write.parts[0], version)?;
-        // The batch bypasses the checks of committed entries, so it must not change anything.
-        if batch.effect.after != version.state {
-            return Ok(false);
-        }
+        let write = BatchWrite { logs: slice::from_ref(log), parts: &[group_ops(log, &[])] };
+        let mut planned = None;
         let writer = self.with_room(true, |writer| {
-            if !write.is_unchanged_since(&batch) {
+            // On a full disk, the batch could take the segment reserve, as rewrites may.
+            if writer.space.is_full() {
                 return Ok(None);
             }
-            writer.prepare(write, &mut batch).map(Some)
+            if !planned.as_ref().is_some_and(|batch| write.is_unchanged_since(batch)) {
+                let version = log.version();
+                let Some(ops) = ops_for(&version) else { return Ok(None) };
+                let batch = plan_relocation(&group_ops(log, &ops), &version)?;
+                // It bypasses the checks of committed entries, so it must not change anything.
+                planned = Some(batch).filter(|batch| batch.effect.after == version.state);
+            }
+            planned.as_mut().map(|batch| writer.prepare(write, batch)).transpose()
         })?;
-        let Some(mut writer) = writer else { return Ok(false) };
+        let (Some(mut writer), Some(batch)) = (writer, planned) else { return Ok(false) };
         self.append(&mut writer, write, batch).map(|_| true)
     }
 

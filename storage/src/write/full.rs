@@ -68,6 +68,8 @@ pub(crate) struct SpaceReserve {
     is_filling: bool,
     /// The last attempt to restock the ballast found no space.
     lacks_ballast: bool,
+    /// The log has left the full-disk state since [`Self::take_has_resumed`].
+    has_resumed: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -113,6 +115,7 @@ impl SpaceReserve {
             blocking_entry: None,
             is_filling: false,
             lacks_ballast: false,
+            has_resumed: false,
         }
     }
 
@@ -418,6 +421,10 @@ impl SpaceReserve {
         self.restock(stream).is_ok() && !lacks_space(&*self.fs, count * stream.next_file_len())
     }
 
+    pub(super) fn take_has_resumed(&mut self) -> bool {
+        std::mem::take(&mut self.has_resumed)
+    }
+
     /// Leaves the full-disk state if space has become available.
     fn resume_if_room(&mut self, stream: &mut Stream) {
         let is_waiting = self.full.is_some_and(|full| full.pass_allowance.is_none());
@@ -439,6 +446,7 @@ impl SpaceReserve {
         debug_assert!(self.has_both_standby_files(), "entries resume with {count} standby files");
         self.set_standby_used(stream, None);
         self.full = None;
+        self.has_resumed = true;
         stream.growth = Growth::Ahead;
         self.blocking_entry = None;
     }

@@ -28,7 +28,7 @@ use crate::{
         old_snapshots::ALL_GROUPS,
         rewrite::{Rewriter, describe_blocking_entry, has_live_entries},
         throttle::{Backlog, COST_FACTOR},
-        usage::{SegmentUsage, Usage},
+        usage::{SegmentUsage, Usage, small_len_max},
     },
 };
 
@@ -455,7 +455,15 @@ impl<'a> Reclaimer<'a> {
         self.wal.finish_rotations();
         self.wal.with_space(SpaceReserve::begin_pass);
         let is_done = self.free_segments(now);
-        self.wal.with_space(|space, stream| space.end_pass(stream, matches!(is_done, Ok(true))));
+        let is_small = self.wal.writer().throttle.live() <= small_len_max(&self.wal.options);
+        self.wal.with_space(|space, stream| {
+            if is_small {
+                // The log can resume with a short file, even if the disk never has room for a
+                // whole segment.
+                stream.restart_growth();
+            }
+            space.end_pass(stream, matches!(is_done, Ok(true)));
+        });
         match is_done {
             // Running out of space does not fail the call, because the trims are durable. A later
             // pass may succeed after more trims, or after a reader closes a deleted file.

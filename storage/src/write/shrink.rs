@@ -1,4 +1,5 @@
-//! Frees the space that a small log has left over from a burst, once it is no longer busy.
+//! Frees the space that a small log has left over from a burst, once it is no longer busy
+//! or the burst has filled the disk.
 //!
 //! ```text
 //!   delete the files for future segments ─▶ rotate ─▶ move the live entries ─▶ rotate
@@ -11,55 +12,74 @@
 //! INVARIANT: shrinking changes no group's log, and drops no entry that it has not read intact.
 
 use std::{
+    ops::Range,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use crate::{
-    batch::Op,
+    batch::{Op, stored::StoredEntries},
     directory::lacks_space,
+    entry::Index,
     error::Result,
-    group::SpaceClass,
+    group::{SpaceClass, Version},
     layout::SegmentId,
     segment::FILL_STEP,
-    write::{Wal, Writer, reclaim::BUSY_FILL_TIME, rewrite::read_stored, usage::Usage},
+    write::{
+        Wal, Writer,
+        reclaim::BUSY_FILL_TIME,
+        rewrite::read_stored,
+        usage::{Usage, small_len_max},
+    },
 };
 
-/// A log is *small* if its live data is at most the segment size divided by this number.
-const SMALL_DIVISOR: u64 = 16;
 /// A small log may keep this multiple of its live data, which includes the rewrite pool's share.
 const LIVE_FACTOR: u64 = 3;
+/// The overhead of this many segments covers that in the rewrite pool of a store that has shrunk.
+const POOL_OVERHEADS: u64 = 3;
 /// A log shrinks only after it has not been busy for this long.
 const QUIET_TIME: Duration = Duration::from_secs(3);
-/// The time between two attempts that free little. It doubles while they leave too much.
+/// The time between two attempts that free little. It doubles while they fail.
 const PAUSE_MIN: Duration = Duration::from_secs(60);
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
 /// An attempt frees *much* if the log exceeds its limit by this multiple of `Options::shrink_slack`.
 const MUCH_FACTOR: u64 = 8;
+
+/// The result of an attempt to shrink the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outcome {
+    Shrunk,
+    /// The disk has too little room, or the log has become busy.
+    Postponed,
+    /// An entry cannot be moved until a write refills or trims it.
+    Unreadable,
+}
 
 /// Decides when to shrink the log. The background worker owns it.
 #[derive(Debug, Default)]
 pub(super) struct Shrinker {
     /// The start of the current period of [`QUIET_TIME`], and the writer's position then.
     period: Option<(Instant, u64)>,
-    /// The number of writes with which the log last needed no shrinking, or was shrunk.
+    /// The number of writes up to which another attempt would be futile.
     settled_after: Option<u64>,
-    last_attempt: Option<Instant>,
-    /// The attempts in a row that could not move all entries.
+    /// The time of the last attempt, and the writer's position after it.
+    last_attempt: Option<(Instant, u64)>,
+    /// The attempts in a row that met an error or an unreadable entry.
     failures: u32,
 }
 
 impl Shrinker {
     /// Shrinks the log if that is due.
     pub(super) fn run(&mut self, wal: &Wal, now: Instant) -> Result<()> {
-        if !self.ends_quiet_period(wal, now) {
-            return Ok(());
-        }
-        let writer = wal.writer();
+        let is_quiet = self.ends_quiet_period(wal, now);
+        let mut writer = wal.writer();
+        // Otherwise the active segment could fill a small disk again, without ever being sealed.
+        let has_resumed = writer.space.take_has_resumed();
         let writes = Some(writer.tasks.writes());
         let is_blocked = writer.space.is_full() || writer.stream.health.is_halted();
         drop(writer);
-        if writes == self.settled_after || is_blocked || wal.deleter.is_deferred(false) {
+        let is_due = has_resumed || is_quiet && writes != self.settled_after;
+        if !is_due || is_blocked || wal.deleter.is_deferred(false) {
             return Ok(());
         }
         let slack = wal.options.shrink_slack;
@@ -67,20 +87,29 @@ impl Shrinker {
             self.settled_after = writes;
             return Ok(());
         };
-        let pause = PAUSE_MAX.min(PAUSE_MIN * 2_u32.pow(self.failures.min(8)));
-        let has_paused = self.last_attempt.is_none_or(|last| now - last >= pause);
-        let frees_much = self.failures == 0 && excess(wal, live) > MUCH_FACTOR * slack;
-        if !has_paused && !frees_much {
+        if !self.may_repeat(wal, live, now) {
             return Ok(());
         }
-        self.last_attempt = Some(now);
-        let is_done = shrink(wal, live);
-        self.failures = if matches!(is_done, Ok(true)) { 0 } else { self.failures + 1 };
-        // An unreadable entry stays so until a write refills or trims it, but an error may pass.
-        if is_done.is_ok() {
+        let outcome = shrink(wal, live);
+        self.last_attempt = Some((now, wal.writer().stream.position()));
+        match outcome {
+            Ok(Outcome::Shrunk) => self.failures = 0,
+            Ok(Outcome::Postponed) => {}
+            Ok(Outcome::Unreadable) | Err(_) => self.failures = self.failures.saturating_add(1),
+        }
+        if matches!(outcome, Ok(Outcome::Shrunk | Outcome::Unreadable)) {
             self.settled_after = writes;
         }
-        is_done.map(drop)
+        outcome.map(drop)
+    }
+
+    /// Whether enough time has passed since the last attempt, or new writes have left much to free.
+    fn may_repeat(&self, wal: &Wal, live: u64, now: Instant) -> bool {
+        let Some((last, position)) = self.last_attempt else { return true };
+        let slack = wal.options.shrink_slack;
+        let has_written = wal.writer().stream.position() - position > slack;
+        now - last >= PAUSE_MAX.min(PAUSE_MIN * 2_u32.pow(self.failures.min(8)))
+            || self.failures == 0 && has_written && excess(wal, live) > MUCH_FACTOR * slack
     }
 
     /// Whether a period ends now in which the log was not busy.
@@ -101,13 +130,15 @@ fn small_live_len(wal: &Wal) -> Option<u64> {
         return None;
     }
     let live = Usage::measure(wal).live();
-    (live <= wal.options.segment_size / SMALL_DIVISOR).then_some(live)
+    (live <= small_len_max(&wal.options)).then_some(live)
 }
 
 /// The space of the two segments that remain after shrinking, with their `live` bytes.
 fn needed_len(writer: &Writer, live: u64) -> u64 {
-    let empty_segment = writer.space.segment_overhead() + writer.stream.reserve() + FILL_STEP;
-    2 * empty_segment + LIVE_FACTOR * live
+    let overhead = writer.space.segment_overhead();
+    let empty_segment = overhead + writer.stream.reserve() + FILL_STEP;
+    let pool = if writer.format().can_rewrite() { POOL_OVERHEADS * overhead } else { 0 };
+    2 * empty_segment + pool + LIVE_FACTOR * live
 }
 
 /// The bytes by which the log's files exceed what it needs for `live` bytes.
@@ -121,59 +152,101 @@ fn excess(wal: &Wal, live: u64) -> u64 {
     len.saturating_sub(needed_len(writer, live))
 }
 
-/// Returns false if the old segments have to stay.
-fn shrink(wal: &Wal, live: u64) -> Result<bool> {
+fn shrink(wal: &Wal, live: u64) -> Result<Outcome> {
     let _span = tracing::debug_span!("shrink", live).entered();
     wal.with_space(|space, stream| {
         stream.restart_growth();
         space.file_pool().release_all();
     });
     if excess(wal, live) <= wal.options.shrink_slack {
-        return Ok(true);
+        return Ok(Outcome::Shrunk);
     }
     // A failed rotation would make the disk count as full, although the active segment has room.
     let needed = needed_len(&wal.writer(), live);
     if lacks_space(&*wal.fs, 2 * needed) {
-        return Ok(false);
+        return Ok(Outcome::Postponed);
     }
     wal.rotator().rotate(SpaceClass::Entries)?;
     wal.finish_rotations();
     let target = wal.writer().stream.active().id();
     let can_rewrite = wal.writer().format().can_rewrite();
-    let is_moved = if can_rewrite { rewrite_before(wal, target)? } else { append_again(wal)? };
-    if is_moved {
+    let outcome = if can_rewrite {
+        rewrite_before(wal, target)?
+    } else {
+        SealedEntries::read(wal).map_or(Ok(Outcome::Unreadable), |old| old.append_again(wal))?
+    };
+    if outcome == Outcome::Shrunk {
         wal.rotator().rotate(SpaceClass::Entries)?;
     }
-    Ok(is_moved)
+    Ok(outcome)
 }
 
-/// Rewrites the live entries of the segments before `target`. Returns false if some remain.
-fn rewrite_before(wal: &Wal, target: SegmentId) -> Result<bool> {
+/// Rewrites the live entries of the segments before `target`.
+fn rewrite_before(wal: &Wal, target: SegmentId) -> Result<Outcome> {
     for segment in wal.sealed_segments().iter().filter(|segment| segment.id() < target) {
         // The lock is taken for each batch, so that a throttled write can get it.
         while !wal.worker_wake.is_stopped() && wal.reclaimer().rewrite_readable(segment.id())? > 0 {
         }
     }
-    Ok(wal.writer().groups.oldest_live(target) == target)
+    let is_moved = wal.writer().groups.oldest_live(target) == target;
+    Ok(if is_moved { Outcome::Shrunk } else { Outcome::Unreadable })
 }
 
-/// Moves all entries of a single log to the active segment. Returns false if one is unreadable, or
-/// if the application has written meanwhile.
-fn append_again(wal: &Wal) -> Result<bool> {
-    let log = Arc::clone(&wal.group0);
-    let version = log.version();
-    let live = version.state.first..version.state.next;
-    if live.is_empty() {
-        return Ok(true);
+/// The live entries of a single log that were in sealed segments at one time.
+struct SealedEntries {
+    /// The active segment at that time.
+    active: SegmentId,
+    indexes: Range<Index>,
+    stored: StoredEntries,
+}
+
+impl SealedEntries {
+    /// Reads them without the writer lock. Returns `None` if one is unreadable.
+    fn read(wal: &Wal) -> Option<Self> {
+        let version = wal.group0.version();
+        let indexes = version.state.first..sealed_end(&version);
+        let stored = read_all(wal, &version, indexes.clone())?;
+        let active = version.index.active_header().id;
+        wal.group0.faulty_entries().is_empty().then_some(Self { active, indexes, stored })
     }
-    // The estimate of the live bytes may be too low, and the batch must stay small in any case.
-    let len_max = 2 * wal.options.segment_size / SMALL_DIVISOR;
-    let stored = read_stored(&log, &version, live.clone(), len_max, None);
-    if stored.entries().len() as u64 != live.end - live.start || !log.faulty_entries().is_empty() {
-        return Ok(false);
+
+    /// Moves all of the log's entries to the active segment.
+    fn append_again(&self, wal: &Wal) -> Result<Outcome> {
+        let is_moved = self.indexes.is_empty()
+            || wal.write_relocation(&wal.group0, |version| self.ops_for(wal, version))?;
+        Ok(if is_moved { Outcome::Shrunk } else { Outcome::Postponed })
     }
-    let ops = [Op::TruncateFrom(live.start), Op::Stored(Box::new(stored))];
-    wal.write_relocation(&log, &version, &ops)
+
+    /// The operations that store all entries of a later `version` again.
+    fn ops_for(&self, wal: &Wal, version: &Arc<Version>) -> Option<Vec<Op<'static>>> {
+        // Until the next rotation, writes can only drop sealed entries and add others after them.
+        let kept = version.state.first..sealed_end(version);
+        let is_subset = self.indexes.start <= kept.start && kept.end <= self.indexes.end;
+        if version.index.active_header().id != self.active || kept.is_empty() || !is_subset {
+            return None;
+        }
+        let position = |index| usize::try_from(index - self.indexes.start).expect("it was read");
+        let mut old = self.stored.clone();
+        old.keep(position(kept.start)..position(kept.end));
+        // The newer entries are few, and usually in the batch cache.
+        let new = read_all(wal, version, kept.end..version.state.next)?;
+        let [old, new] = [old, new].map(|entries| Op::Stored(Box::new(entries)));
+        Some(vec![Op::TruncateFrom(kept.start), old, new])
+    }
+}
+
+/// Reads entries of a single log. Returns `None` if one is unreadable, or if the estimate of the
+/// live bytes was far too low.
+fn read_all(wal: &Wal, version: &Arc<Version>, indexes: Range<Index>) -> Option<StoredEntries> {
+    let len_max = 2 * small_len_max(&wal.options);
+    let stored = read_stored(&wal.group0, version, indexes.clone(), len_max, None);
+    (stored.entries().len() as u64 == indexes.end - indexes.start).then_some(stored)
+}
+
+/// The end of the live entries that are in sealed segments. They precede all others.
+fn sealed_end(version: &Version) -> Index {
+    let end = version.index.sealed_bounds().map_or(0, |(_, end)| end);
+    end.clamp(version.state.first, version.state.next)
 }
 
 #[cfg(test)]

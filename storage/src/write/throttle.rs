@@ -133,6 +133,10 @@ impl Throttle {
         }
     }
 
+    pub(super) const fn live(&self) -> u64 {
+        self.live
+    }
+
     pub(super) const fn record_live(&mut self, live: u64) {
         self.live = live;
     }

@@ -12,6 +12,7 @@ use crate::{
     entry::Index,
     group::Version,
     layout::SegmentId,
+    options::Options,
     read::{LogReader, published::PublishedLog},
     write::Wal,
 };
@@ -28,6 +29,11 @@ const CAPACITY_MIN_DIVISOR: u64 = 8;
 const SMALL_STORE_SEGMENTS: u64 = 3;
 /// A pass is worthwhile only if it rewrites at most this many quarters of the bytes that it frees.
 const COST_MAX_QUARTERS: u64 = 3;
+
+/// The most live bytes of a *small* log, whose files follow its data instead of its past writes.
+pub(super) const fn small_len_max(options: &Options) -> u64 {
+    options.segment_size / 16
+}
 
 /// One segment's use of the disk.
 #[derive(Clone, Copy, Debug)]

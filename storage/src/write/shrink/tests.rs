@@ -213,3 +213,73 @@ fn an_idle_log_releases_its_cache_unless_it_is_being_read() {
     assert!(cached() <= 256 * KIB);
     assert_eq!(entries(&log).len(), 600);
 }
+
+#[test]
+fn a_small_log_keeps_working_on_a_disk_that_is_smaller_than_a_segment() {
+    for key in KINDS {
+        let (fs, mut log) = create(defaults(), key);
+        fs.set_capacity(Some(24 * MIB));
+        for _ in 0..hardlog_effort::budget(120, 1000) {
+            let is_written = (0..3).any(|_| {
+                let result = log.append_commands(1, [vec![7; 250 * KIB]]);
+                assert!(matches!(result, Ok(_) | Err(crate::Error::Full { .. })), "{result:?}");
+                log.run_worker(Duration::from_millis(if result.is_ok() { 1 } else { 300 }));
+                result.is_ok()
+            });
+            assert!(is_written, "{key:?}: {} bytes are in use", fs.used());
+            keep_last(&mut log, 1);
+        }
+    }
+}
+
+#[test]
+fn a_store_with_much_metadata_does_not_shrink_after_every_write() {
+    let fs = SimFs::new(1);
+    let groups = Groups::create_on(Arc::new(fs), tiny()).unwrap();
+    let mut logs = groups.add_all(0..400).unwrap();
+    idle(&logs[0], 10);
+    let segment = logs[0].incarnation();
+    for _ in 0..4 {
+        append(&mut logs[0], 1, 10);
+        idle(&logs[0], 70);
+    }
+    assert_eq!(logs[0].incarnation(), segment);
+}
+
+#[test]
+fn a_log_shrinks_once_a_lack_of_space_has_passed() {
+    let (fs, log) = after_burst(None);
+    let burst = log.incarnation();
+    fs.set_capacity(Some(fs.used()));
+    idle(&log, 10);
+    assert_eq!(log.incarnation(), burst);
+    fs.set_capacity(None);
+    idle(&log, 70);
+    assert!(!has_segment(&fs, burst));
+}
+
+/// The application writes between the read of the sealed entries and the batch that moves them.
+#[test]
+fn a_move_includes_the_writes_that_overtake_it() {
+    let changes: [fn(&mut crate::Batch) -> &mut crate::Batch; 3] = [
+        |batch| batch.append([Entry::new(15, 9, "later")]),
+        |batch| batch.trim_prefix(13),
+        |batch| batch.trim_tail(14).append([Entry::new(14, 5, "replaced in the same term")]),
+    ];
+    for change in changes {
+        let (fs, mut log) = after_burst(None);
+        log.append(&[Entry::new(14, 5, "uncommitted")]).unwrap();
+        log.rotate_now().unwrap();
+        let wal = Arc::clone(log.wal());
+        let mut batch = crate::Batch::new();
+        change(&mut batch);
+        let old = super::SealedEntries::read(&wal).unwrap();
+        log.write(&batch).unwrap();
+        let expected = entries(&log);
+        assert_eq!(old.append_again(&wal).unwrap(), super::Outcome::Shrunk);
+        assert!(entries(&log) == expected);
+        assert_eq!(wal.group0.version().index.oldest(), None, "an old segment is still needed");
+        log.close().unwrap();
+        assert!(entries(&open(&fs, tiny(), None)) == expected);
+    }
+}
