@@ -76,7 +76,7 @@ impl Log {
             _ => return Err(Error::Invalid(InvalidBatch::NotFaulty(index))),
         }
         self.wal().prepare_refill(true)?;
-        self.put(&[Op::Refill(entry.clone())])
+        self.put_large(&[Op::Refill(entry.clone())])
     }
 
     /// Rejects refills whose payload differs from the original entry's, and records the damage

@@ -6,6 +6,7 @@ use super::Log;
 use crate::{
     entry::LogId,
     envelope::{KeyId, Mode},
+    segment::header::BATCH_LEN_MAX,
 };
 
 /// # Status
@@ -72,5 +73,19 @@ impl Log {
     #[must_use]
     pub fn batch_max(&self) -> u64 {
         self.wal().options.batch_max
+    }
+
+    /// The size limit of [`Log::write_large`]: [`Log::batch_max`] if the application has set
+    /// [`Options::batch_max`](crate::Options::batch_max), and otherwise 512 MiB.
+    #[must_use]
+    pub fn large_batch_max(&self) -> u64 {
+        if self.wal().options.is_batch_max_set { self.batch_max() } else { BATCH_LEN_MAX }
+    }
+
+    /// Whether the log runs background threads; see
+    /// [`Options::background`](crate::Options::background).
+    #[must_use]
+    pub fn has_threads(&self) -> bool {
+        self.wal().options.has_threads()
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! `Log` and [`Batch`] use the same name for the same change.
 
-use std::{borrow::Cow, sync::Arc};
+use std::{borrow::Cow, slice, sync::Arc};
 
 use bytes::Bytes;
 
@@ -12,6 +12,7 @@ use crate::{
     entry::{Entry, EntryId, Index, Term},
     error::{Error, Result},
     hard_state::HardState,
+    write::append::{BatchWrite, group_ops},
 };
 
 /// # Writing
@@ -180,6 +181,27 @@ impl Log {
         self.put(&batch.ops)
     }
 
+    /// Like [`Log::write`], with the limit [`Log::large_batch_max`]. It is meant for an entry that
+    /// cannot be refused, because a leader has already accepted it. A batch that exceeds
+    /// [`Log::batch_max`] may need a new segment, which can be longer than the others.
+    ///
+    /// # Errors
+    /// As [`Log::write`].
+    pub fn write_large(&mut self, batch: &Batch) -> Result<Ticket> {
+        if batch.is_empty() {
+            return Ok(self.written());
+        }
+        self.prepare_refills(&batch.ops, true)?;
+        self.put_large(&batch.ops)
+    }
+
+    pub(super) fn put_large(&mut self, ops: &[Op<'_>]) -> Result<Ticket> {
+        let log = &self.reader.published;
+        let write = BatchWrite { logs: slice::from_ref(log), parts: &[group_ops(log, ops)] };
+        let seq = self.wal().write_within(write, self.large_batch_max(), true)?;
+        Ok(Ticket::new(self.wal(), seq))
+    }
+
     /// Like [`Log::write`], but does not wait while any thread syncs, renames, deletes or
     /// preallocates a file, unless [`Options::background`](crate::Options::background) is off.
     ///
@@ -298,6 +320,24 @@ mod tests {
             Err(Error::Invalid(InvalidBatch::Committed { from: 3, commit: 3 }))
         ));
         assert_eq!(ids(&log), [(3, 1), (4, 1)]);
+    }
+
+    #[test]
+    fn a_large_write_exceeds_only_the_default_limit() {
+        let small = Options::new().segment_size(64 << 10).background(false);
+        let entry = Entry::new(1, 1, vec![7; 200 << 10]);
+        let mut batch = Batch::new();
+        batch.append([entry.clone()]);
+        for (options, fits) in [(small.clone(), true), (small.batch_max(16 << 10), false)] {
+            let fs = Arc::new(SimFs::new(1));
+            let mut log = Log::create_on(fs.clone(), options.clone()).unwrap();
+            assert!(matches!(log.write(&batch), Err(Error::TooLarge { .. })));
+            assert_eq!(log.write_large(&batch).is_ok(), fits);
+            log.append_commands(1, ["small"]).unwrap();
+            log.close().unwrap();
+            let (log, _) = Log::open_on(fs, options).unwrap();
+            assert_eq!(log.at(1).unwrap() == entry, fits);
+        }
     }
 
     #[test]

@@ -200,6 +200,12 @@ impl Options {
         &self.envelope.keys
     }
 
+    /// Returns the value that was passed to [`Options::create_if_missing`].
+    #[must_use]
+    pub fn creates_if_missing(&self) -> bool {
+        self.create_if_missing
+    }
+
     /// Returns the mode of a log that is created with these options.
     #[must_use]
     pub fn mode(&self) -> Mode {

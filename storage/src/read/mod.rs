@@ -23,6 +23,7 @@ mod header_cache;
 pub(crate) mod location_cache;
 pub(crate) mod lookup;
 pub(crate) mod published;
+mod recent;
 pub(crate) mod scanned;
 
 use std::{ops::Range, sync::Arc};

@@ -68,6 +68,11 @@ impl Wal {
 
     /// Like [`Self::write`], for one atomic batch to any number of groups.
     pub(crate) fn write_groups(&self, write: BatchWrite<'_>, wait: bool) -> Result<u64> {
+        self.write_within(write, self.options.batch_max, wait)
+    }
+
+    /// Like [`Self::write_groups`], with `max` in place of `Options::batch_max`.
+    pub(crate) fn write_within(&self, write: BatchWrite<'_>, max: u64, wait: bool) -> Result<u64> {
         self.check_process()?;
         let has_marks = write.parts.iter().any(|part| marks_in(part.ops).next().is_some());
         let _kept_snapshots = if has_marks { self.check_marks(write.marks(), wait)? } else { None };
@@ -75,7 +80,7 @@ impl Wal {
         let mut write = write;
         if self.mode() != Mode::Plain {
             // Encode only once. Envelopes do not depend on the version that a plan starts from.
-            stored = self.to_stored(write.parts)?;
+            stored = self.to_stored(write.parts, max)?;
             parts = write
                 .parts
                 .iter()
@@ -89,7 +94,7 @@ impl Wal {
         }
         self.write_planned(write, wait, None, || {
             let versions = write.logs.iter().map(|log| log.version());
-            plan_batch(write.parts, versions, self.stored_len_max())
+            plan_batch(write.parts, versions, self.stored_len_max(max))
         })
     }
 
@@ -114,7 +119,8 @@ impl Wal {
             }
             first = state.next;
             let ops = [entries.op(self.codec(), log.log_id, EntryId::new(first, term))?];
-            plan_batch(&[group_ops(log, &ops)], [version], self.stored_len_max())
+            let max = self.stored_len_max(self.options.batch_max);
+            plan_batch(&[group_ops(log, &ops)], [version], max)
         })?;
         Ok((seq, first))
     }

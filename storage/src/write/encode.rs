@@ -33,16 +33,20 @@ impl Wal {
         self.group0.mode
     }
 
-    /// The limit for a batch whose operations are in their stored form.
-    pub(super) fn stored_len_max(&self) -> u64 {
-        if self.mode() == Mode::Plain { self.options.batch_max } else { BATCH_LEN_MAX }
+    /// Converts the limit `max` to one for a batch whose operations are in their stored form.
+    pub(super) fn stored_len_max(&self, max: u64) -> u64 {
+        if self.mode() == Mode::Plain { max } else { BATCH_LEN_MAX }
     }
 
     /// Returns the stored form of each part's operations.
     ///
     /// # Errors
     /// `TooLarge`; `Io` if the operating system provides no random bytes.
-    pub(super) fn to_stored<'a>(&self, parts: &[GroupOps<'a>]) -> Result<Vec<Vec<Op<'a>>>> {
+    pub(super) fn to_stored<'a>(
+        &self,
+        parts: &[GroupOps<'a>],
+        max: u64,
+    ) -> Result<Vec<Vec<Op<'a>>>> {
         let len = encoded_len(parts);
         let overhead: u64 =
             parts.iter().flat_map(|p| p.ops).map(|op| op.overhead(self.mode())).sum();
@@ -50,7 +54,7 @@ impl Wal {
             len > ALWAYS_STORABLE_LEN || len + overhead <= BATCH_LEN_MAX,
             "envelopes of {overhead} bytes make a batch of {len} bytes too large"
         );
-        for (len, max) in [(len, self.options.batch_max), (len + overhead, BATCH_LEN_MAX)] {
+        for (len, max) in [(len, max), (len + overhead, BATCH_LEN_MAX)] {
             if len > max {
                 return Err(Error::TooLarge { len, max });
             }

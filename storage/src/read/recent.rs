@@ -1,0 +1,115 @@
+//! Reads from the batch cache alone, for a thread that must not wait for the disk.
+//!
+//! INVARIANT: nothing here reads a file or a memory map. Whatever is unusual about an entry is left
+//! to an ordinary read, which diagnoses it.
+
+use std::ops::Range;
+
+use super::{
+    LogReader, check_in_range, cursor::RunCursor, lookup::Lookup, published::PublishedLog,
+};
+use crate::{
+    entry::{Entry, Index},
+    envelope::Mode,
+    group::Version,
+};
+
+impl LogReader {
+    /// Returns the same entries as [`Self::entries`] if all of them were written recently and are
+    /// still in memory, and otherwise `None`. Does no I/O, so an async task can call it, and pass
+    /// only the other reads to a thread that may block.
+    #[must_use]
+    pub fn recent_entries(&self, range: Range<Index>, max_bytes: u64) -> Option<Vec<Entry>> {
+        let log = &self.published;
+        let version = log.version();
+        let mut decoder = (log.mode != Mode::Plain).then(|| log.shared.codec.decoder());
+        let mut cursor: Option<RunCursor> = None;
+        let mut entries = Vec::new();
+        let mut budget = max_bytes;
+        for index in range.start..range.end.min(version.state.next) {
+            if log.needs_lookup(&version, index) {
+                return None;
+            }
+            if !cursor.as_mut().is_some_and(|cursor| cursor.seek(index)) {
+                cursor = log.recent_cursor(&version, index);
+            }
+            let run = cursor.as_ref()?;
+            let payload = run.payload(index, true).filter(|payload| payload.bytes.is_some())?;
+            let stored = log.read_payload(&run.segment, payload).ok()?;
+            let entry = match &mut decoder {
+                Some(decoder) => log.decode(&version, stored, decoder).ok()?,
+                None => stored.entry,
+            };
+            let len = entry.payload.len() as u64;
+            if len > budget && !entries.is_empty() {
+                break;
+            }
+            budget = budget.saturating_sub(len);
+            entries.push(entry);
+        }
+        Some(entries)
+    }
+}
+
+impl PublishedLog {
+    /// Returns a cursor at `index` if its batch is cached and in the active segment.
+    fn recent_cursor(&self, version: &Version, index: Index) -> Option<RunCursor> {
+        check_in_range(version, index).ok()?;
+        // The index rows of a sealed segment may have to be loaded, and the segment may be mapped.
+        if version.index.sealed_at(index).is_some() {
+            return None;
+        }
+        let location = self.locate(version, index).ok().filter(|location| !location.sealed)?;
+        self.shared.recent().find_in_row(&location, version.seq, |batch| {
+            let region = self.region(location.segment, batch.bytes.prefix(), batch.offset);
+            let Lookup::Run(run) = region.find(batch.offset, index, location.bounds()) else {
+                return None;
+            };
+            let cursor = self.cursor(&location, (&region, &run), index, false);
+            Some(cursor.with_cached(batch, run.footprint()))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use crate::{
+        Groups, Options,
+        error::Result,
+        fs::sim::{Rng, SimFs},
+    };
+
+    #[test]
+    fn recent_entries_equal_an_ordinary_read_and_need_no_io() {
+        let fs = SimFs::new(1);
+        let options = Options::new().segment_size(256 << 10).recent_max(64 << 10).background(false);
+        let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
+        let mut logs = groups.add_all([1, 2]).unwrap();
+        let mut rng = Rng::new(1);
+        let mut miss_count = 0;
+        for term in 1..200 {
+            let log = &mut logs[rng.below(2)];
+            if rng.below(8) == 0 && log.next_log_index() > 2 {
+                log.trim_tail(log.next_log_index() - 2).unwrap();
+            }
+            let appended = log.next_log_index();
+            let (count, len) = [(1, 0), (1, 70_000), (3, 100), (600, 10)][rng.below(4)];
+            let payloads = (0..count).map(|_| vec![rng.next_u64().to_le_bytes()[0]; len]);
+            log.append_commands(term, payloads).unwrap();
+            assert!(log.reader().recent_entries(appended..u64::MAX, u64::MAX).is_some());
+            log.sync().unwrap();
+
+            let range = appended.saturating_sub(rng.below(20) as u64).max(1)..appended + 400;
+            let max = [0, 250, u64::MAX][rng.below(3)];
+            let calls = fs.calls();
+            let recent = log.reader().recent_entries(range.clone(), max);
+            assert_eq!(fs.calls(), calls);
+            let read = log.entries(range, max).collect::<Result<Vec<_>>>().unwrap();
+            assert!(recent.as_ref().is_none_or(|recent| *recent == read), "term {term}");
+            miss_count += u32::from(recent.is_none());
+        }
+        assert!((20..180).contains(&miss_count), "{miss_count}");
+    }
+}
