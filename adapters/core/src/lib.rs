@@ -5,8 +5,13 @@
 //! - [`loss`] decides what a log may have lost.
 //! - [`recovery`] decides when a node whose log reports `maybe_lost` may vote again.
 //! - [`migration`] builds a new log directory, verifies it and publishes it atomically.
+//! - [`shortage`] decides how long a call waits for disk space or descriptors.
 
+mod append;
 pub mod loss;
 pub mod migration;
 pub mod open;
 pub mod recovery;
+pub mod shortage;
+
+pub use append::append_any_size;

@@ -1,6 +1,6 @@
 //! Decides what a log may have lost. Every start of a store or a `Node` asks here.
 
-use hardlog::{DataLoss, Log};
+use hardlog::{DataLoss, Log, LogReader};
 
 use crate::recovery::RECOVERY_SLOT;
 
@@ -23,6 +23,12 @@ impl Loss {
     /// Reads the log's record of its losses.
     #[must_use]
     pub fn of(log: &Log) -> Self {
+        Self::of_reader(&log.reader())
+    }
+
+    /// As [`Self::of`], without access to the log's handle.
+    #[must_use]
+    pub fn of_reader(log: &LogReader) -> Self {
         let is_recovering = log.meta(RECOVERY_SLOT).is_some_and(|value| !value.is_empty());
         match log.data_loss() {
             // The plain store never acknowledges a tail, which counts only until it is trimmed.

@@ -9,6 +9,7 @@
 
 #[doc(hidden)]
 pub mod access;
+mod once;
 
 use std::{
     fs,
@@ -22,6 +23,9 @@ use hardlog::{
     Class, Entry, Groups, HardState, Index, Log, Options,
     fs::{Fs, disk::DiskFs},
 };
+
+#[doc(hidden)]
+pub use self::once::MigrateOnce;
 
 /// Bytes of entries read at a time during verification.
 const CHUNK_LEN: u64 = 4 << 20;
@@ -71,6 +75,21 @@ pub enum MigrationError {
          opened at the right path, or call Log::create for a new member"
     )]
     EmptySource,
+    /// `open_or_migrate` found no log, although the old store was already migrated.
+    #[error(
+        "cannot open {}: it holds no log, and the old store is stale because it was already \
+         migrated, as {} records; check the path and the mount, or replace this member",
+        dir.display(), marker.display()
+    )]
+    AlreadyMigrated {
+        /// The directory of the missing log.
+        dir: PathBuf,
+        /// The file that records the migration.
+        marker: PathBuf,
+    },
+    /// `open_or_migrate` could not open the log.
+    #[error("cannot open the log: {0}")]
+    Open(#[source] hardlog::Error),
 }
 
 impl MigrationError {
@@ -198,10 +217,9 @@ impl Migration {
             fs::remove_dir(&target).map_err(io_error("replace", &target))?;
         }
         fs::rename(&staging.0, &target).map_err(io_error("rename", &staging.0))?;
-        let parent = target.parent().unwrap_or(&target);
         // DURABILITY: if a power cut undid the rename after the node had voted, a second migration
         // would restore the old vote.
-        DiskFs::new(parent).sync_dir(hardlog::fs::Dir::Root).map_err(io_error("sync", parent))
+        sync_parent(&target)
     }
 }
 
@@ -231,7 +249,7 @@ impl LogCopy<'_> {
             return Err(MigrationError::from_source(format!("entry {index} is missing")));
         }
         entries.iter().for_each(|entry| hash_entry(entry, &mut self.hasher));
-        self.log.append(entries)?;
+        crate::append_any_size(&mut self.log, entries)?;
         Ok(())
     }
 
@@ -263,6 +281,13 @@ fn discard_unfinished(staging: &Path) -> Result<()> {
         removed.map_err(io_error("remove", &path))?;
     }
     Ok(())
+}
+
+/// Makes the name `path` durable.
+fn sync_parent(path: &Path) -> Result<()> {
+    let parent = path.parent().unwrap_or(path);
+    // DURABILITY: each caller says what depends on the name.
+    DiskFs::new(parent).sync_dir(hardlog::fs::Dir::Root).map_err(io_error("sync", parent))
 }
 
 fn read_digest(log: &Log) -> Result<u64> {

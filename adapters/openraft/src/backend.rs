@@ -1,17 +1,19 @@
 //! The version-independent storage backend, shared by a node's log store and state machine.
 //!
-//! `v0_10` and `v0_9` convert openraft's types to entry ids and bytes, and call [`Backend`], which
-//! owns the `hardlog::Log`. This file contains the write path. The submodules handle reads,
-//! deferred purges, snapshots and closing.
+//! `v0_10` and `v0_9` convert openraft's types to entry ids and bytes, and call [`Backend`]. This
+//! file contains the write path. The submodules handle reads, syncs, the committed id, deferred
+//! purges, snapshots and closing.
 //!
 //! INVARIANT: all writes go to one log in call order, so a write is never durable without the
-//! earlier ones. Votes and appends therefore need no sync between them.
+//! earlier ones. Votes and appends therefore need no sync between them. `committed` describes the
+//! one exception.
 //!
-//! Reads and copies into the page cache run on the async runtime's threads. A write that needs a
-//! segment rotation, a sync or several batches runs on the directory's worker pool. A runtime
-//! thread can still block on a lock that such a write holds.
+//! INVARIANT: only the `Log` is locked during I/O. The async functions lock it on a worker, and
+//! take what they need to know from its reader, which never waits for the disk.
 
 mod close;
+mod committed;
+mod durable;
 #[cfg(feature = "v0_10")]
 mod offers;
 mod purge;
@@ -26,24 +28,24 @@ use std::{
     },
 };
 
-use futures_channel::oneshot;
 use hardlog::{
-    Batch, Class, Entry, EntryId, Error as LogError, Log, SnapshotStore, Syncer, Ticket,
+    Batch, Class, Entry, EntryId, Error as LogError, Log, LogReader, SnapshotStore, Syncer, Ticket,
     types::FaultyEntry,
 };
-use hardlog_adapter_core::{loss::Loss, open::prepare_log, recovery};
+use hardlog_adapter_core::{append_any_size, loss::Loss};
 
-use self::purge::DeferredPurge;
 #[cfg(feature = "v0_9-plain")]
 pub(crate) use self::purge::MachineHandle;
+use self::{close::Closing, committed::UnwrittenCommit, durable::Waiters, purge::DeferredPurge};
 pub(crate) use self::{
-    read::{READ_MAX, Reader},
+    close::{Closer, OpenLog},
+    read::{READ_MAX, Reader, half_open},
     snapshots::must_replace,
 };
 use crate::{
-    codec,
     error::Error,
-    pool::{Pool, Pools},
+    pool::Pool,
+    runner::{Mode, Runner, Timer},
 };
 
 /// The metadata slot of the vote. Its class is `Promise`, so it never reverts to an older value.
@@ -55,17 +57,19 @@ pub(crate) const COMMITTED: u64 = 2;
 /// this file first.
 pub(crate) const STAGED_SNAPSHOT: EntryId = EntryId { index: 0, term: u64::MAX, tag: 0 };
 
-/// Either the blocking `Log::write` or the non-blocking `Log::try_write`.
-type Write = fn(&mut Log, &Batch) -> hardlog::Result<Ticket>;
-
+/// The state of a store. It does not keep the log open; an [`OpenLog`] does.
 #[derive(Debug)]
 pub(crate) struct Backend {
-    /// `None` only during `drop`.
-    log: Option<Mutex<Log>>,
-    pools: Arc<Pools>,
-    /// The callers waiting in `close`.
-    closers: Mutex<Vec<oneshot::Sender<Result<(), Error>>>>,
-    /// Lock order: `log` first, then this.
+    /// `None` once the log is released. Lock order: this, the log itself, and then any other field.
+    log: Mutex<Option<Arc<Mutex<Log>>>>,
+    pub(crate) runner: Arc<Runner>,
+    pub(crate) large_batch_max: u64,
+    /// A number that increases each time the log is opened.
+    #[cfg(feature = "v0_9-plain")]
+    pub(crate) incarnation: u64,
+    closing: Mutex<Closing>,
+    waiters: Mutex<Waiters>,
+    unwritten_commit: Mutex<UnwrittenCommit>,
     deferred: Mutex<DeferredPurge>,
     reader: Reader,
     syncer: Syncer,
@@ -74,45 +78,63 @@ pub(crate) struct Backend {
     current: Mutex<Option<EntryId>>,
     #[cfg(feature = "v0_10")]
     verification: Arc<Mutex<offers::Verification>>,
-    /// Whether the log has no background threads, so that calls must sync by themselves.
-    inline: bool,
     has_node: AtomicBool,
     /// Whether entries have been passed to [`Self::append`].
     has_appended: AtomicBool,
 }
 
 impl Backend {
-    pub(crate) fn new(mut log: Log, inline: bool) -> Arc<Self> {
-        prepare_log(&mut log);
-        Arc::new(Self {
-            pools: Pools::of(&log),
-            closers: Mutex::default(),
+    fn new(log: &Log, mode: Mode, timer: Timer) -> Self {
+        let runner = Runner::new(log, mode, timer);
+        Self {
+            log: Mutex::default(),
+            large_batch_max: log.large_batch_max(),
+            #[cfg(feature = "v0_9-plain")]
+            incarnation: log.incarnation(),
+            closing: Mutex::default(),
+            waiters: Mutex::default(),
+            unwritten_commit: Mutex::default(),
             deferred: Mutex::default(),
-            reader: Reader::new(&log),
+            reader: Reader::new(log, &runner),
+            runner,
             syncer: log.syncer(),
             snapshots: log.snapshots(),
             current: Mutex::default(),
             #[cfg(feature = "v0_10")]
             verification: Arc::default(),
-            log: Some(Mutex::new(log)),
-            inline,
             has_node: AtomicBool::new(false),
             has_appended: AtomicBool::new(false),
-        })
+        }
     }
 
     pub(crate) fn reader(&self) -> Reader {
         self.reader.clone()
     }
 
+    /// The log's ids, slots and marks. Read entries through [`Self::reader`] instead.
+    pub(crate) fn state(&self) -> &LogReader {
+        &self.reader.log
+    }
+
+    /// Whether the log holds neither an entry nor a vote.
+    pub(crate) fn is_new(&self) -> bool {
+        self.state().last_id().is_none() && self.reader.vote().is_none()
+    }
+
     /// Fails if no node may run on the log. `get_log_state` checks this, because every start of
     /// openraft and every migration calls it.
     pub(crate) fn check_loss(&self) -> Result<(), Error> {
-        match Loss::of(&self.log()).forbidding_start(self.has_node.load(Ordering::Relaxed)) {
+        let has_node = self.has_node.load(Ordering::Relaxed);
+        match Loss::of_reader(self.state()).forbidding_start(has_node) {
             None => Ok(()),
             Some(Loss::SyncedData) => Err(Error::DataLost),
             Some(_) => Err(Error::VoteLost),
         }
+    }
+
+    /// Whether the log may have lost anything.
+    pub(crate) fn needs_recovery(&self) -> bool {
+        Loss::of_reader(self.state()) != Loss::None
     }
 
     /// Records that a `Node` restricts the voting after a loss.
@@ -121,26 +143,21 @@ impl Backend {
         self.has_node.store(true, Ordering::Relaxed);
     }
 
-    /// A number that increases each time the log is opened.
-    #[cfg(feature = "v0_9-plain")]
-    pub(crate) fn incarnation(&self) -> u64 {
-        self.log().incarnation()
-    }
-
     /// The faulty entries that have not been purged.
     pub(crate) fn faulty_entries(&self) -> Vec<FaultyEntry> {
         let (first, _) = self.reader.index_range();
-        self.log().faulty_entries().into_iter().filter(|fault| fault.id.index >= first).collect()
+        self.state().faulty_entries().into_iter().filter(|fault| fault.id.index >= first).collect()
     }
 
     // ---- writing
 
     /// Repairs faulty entries with copies from peers, and syncs them.
     pub(crate) fn refill(&self, entries: &[Entry]) -> Result<(), Error> {
-        let mut log = self.log();
-        entries.iter().try_for_each(|entry| log.refill(entry).map(drop))?;
-        // DURABILITY: the node relies on these entries from now on, so they must survive a crash.
-        Ok(log.sync()?)
+        self.with_log(|log| {
+            entries.iter().try_for_each(|entry| log.refill(entry).map(drop))?;
+            // DURABILITY: the node relies on these entries from now on, so they must survive a crash.
+            log.sync()
+        })
     }
 
     /// Appends entries, which are readable on return. Calls `done` once they are durable or the
@@ -153,38 +170,35 @@ impl Backend {
         if let (Some(purged), _) = self.ids() {
             entries.retain(|entry| entry.index() > purged.index);
         }
-        if let Some(first) = entries.first() {
-            self.wait_for_purge(first.index()).await?;
-        }
-        self.set_first_index(&entries).await?;
-        if let Some(first) = entries.first()
-            && !self.has_appended.swap(true, Ordering::Relaxed)
-        {
-            self.expose_missed_purge(first.index()).await?;
-        }
-        let mut batch = Batch::new();
-        batch.append(entries.iter().cloned());
-        let ticket = match self.try_write(&batch) {
-            // The entries need several batches, or the write would block.
-            Err(LogError::WouldBlock | LogError::TooLarge { .. }) => {
-                self.offload(Pool::Log, move |backend| backend.log().append(&entries)).await??
+        if let Some(first) = entries.first().map(Entry::index) {
+            self.wait_for_purge(first).await?;
+            self.set_first_index(first).await?;
+            if !self.has_appended.swap(true, Ordering::Relaxed) {
+                self.expose_missed_purge(first).await?;
             }
-            written => written?,
+        }
+        let mut done = Some(done);
+        let append = move |backend: &Arc<Self>, log: &mut Log| {
+            backend.write_committed(log)?;
+            let next = log.next_log_index();
+            let appended = append_any_size(log, &entries);
+            // The next attempt continues after the batches that this one has written.
+            let written = next..log.next_log_index();
+            entries.retain(|entry| !written.contains(&entry.index()));
+            let ticket = appended?;
+            if let Some(done) = done.take() {
+                backend.when_durable(ticket, move |result| done(result.map_err(Into::into)));
+            }
+            Ok(())
         };
-        self.syncer.notify(ticket, move |result| done(result.map_err(|e| Error::from(e).into())));
-        self.sync_inline()
+        self.write_with(append).await?;
+        self.sync_inline().await
     }
 
     /// Makes a log that has never held an entry start at the index of openraft's first entry.
-    async fn set_first_index(self: &Arc<Self>, entries: &[Entry]) -> Result<(), Error> {
-        let Some(first) = entries.first().map(Entry::index) else { return Ok(()) };
-        let begins_elsewhere = {
-            let log = self.log();
-            log.last_id().is_none()
-                && log.last_log_index().is_none()
-                && log.next_log_index() != first
-        };
-        if begins_elsewhere {
+    async fn set_first_index(self: &Arc<Self>, first: u64) -> Result<(), Error> {
+        let log = self.state();
+        if log.last_id().is_none() && log.next_log_index() != first {
             let mut batch = Batch::new();
             batch.reset(first, None);
             self.write(batch).await?;
@@ -217,99 +231,33 @@ impl Backend {
         self.wait_durable(ticket).await
     }
 
-    /// Saves the committed id.
-    ///
-    /// DURABILITY: not synced. An older committed id is harmless unless a leader resumes its term,
-    /// which `read_vote` and `Node` prevent.
-    pub(crate) async fn save_committed(
-        self: &Arc<Self>,
-        id: Option<EntryId>,
-    ) -> Result<Ticket, Error> {
-        if let Some(id) = id {
-            self.wait_for_purge(id.index).await?;
-        }
-        let mut batch = Batch::new();
-        batch.save_meta(COMMITTED, Class::Ordered, codec::encode_id(id));
-        self.write(batch).await
-    }
-
-    /// Returns the saved committed id, unless a repair has dropped or replaced that entry. The node
-    /// then learns the committed id again from a leader.
-    pub(crate) fn committed(&self) -> Result<Option<EntryId>, Error> {
-        let Some(bytes) = self.reader.meta(COMMITTED) else { return Ok(None) };
-        let saved = codec::decode_id(&bytes)?;
-        let (purged, last) = self.ids();
-        let log = self.log();
-        if last.is_none() && !recovery::is_needed(&log) {
-            // The log has never held an entry, so it has lost none.
-            return Ok(saved);
-        }
-        let is_purged = |id: &EntryId| purged.is_some_and(|purged| id.index <= purged.index);
-        Ok(saved.filter(|id| is_purged(id) || log.id_at(id.index).is_ok_and(|found| found == *id)))
-    }
-
     pub(crate) async fn write(self: &Arc<Self>, batch: Batch) -> Result<Ticket, Error> {
-        self.write_with(move |_, log, write| write(log, &batch)).await
+        self.write_with(move |_, log| log.write(&batch)).await
     }
 
-    /// Runs `step`, which performs one write while the log is locked. If that write would block,
-    /// `step` runs again on a worker thread with the blocking write function.
-    async fn write_with<T: Send + 'static>(
+    /// Runs `step` on a worker while the log is locked. It runs again after a shortage.
+    pub(crate) async fn write_with<T: Send + 'static>(
         self: &Arc<Self>,
-        step: impl Fn(&Self, &mut Log, Write) -> hardlog::Result<T> + Send + 'static,
+        mut step: impl FnMut(&Arc<Self>, &mut Log) -> hardlog::Result<T> + Send + 'static,
     ) -> Result<T, Error> {
-        let done =
-            step(self, &mut self.log(), if self.inline { Log::write } else { Log::try_write });
-        if !matches!(done, Err(LogError::WouldBlock)) {
-            return Ok(done?);
-        }
-        Ok(self
-            .offload(Pool::Log, move |backend| step(backend, &mut backend.log(), Log::write))
-            .await??)
-    }
-
-    fn try_write(&self, batch: &Batch) -> hardlog::Result<Ticket> {
-        if self.inline { self.log().write(batch) } else { self.log().try_write(batch) }
-    }
-
-    /// Waits until the write is durable. Concurrent waiters share one sync.
-    pub(crate) async fn wait_durable(&self, ticket: Ticket) -> Result<(), Error> {
-        let (sender, durable) = oneshot::channel();
-        // The send fails only if the caller was cancelled.
-        self.syncer.notify(ticket, move |result| drop(sender.send(result)));
-        self.sync_inline()?;
-        Ok(durable.await.map_err(|_| Error::Closed)??)
-    }
-
-    fn sync_inline(&self) -> Result<(), Error> {
-        // DURABILITY: without background threads, nothing else would sync and run the callbacks.
-        if self.inline { Ok(self.syncer.sync()?) } else { Ok(()) }
-    }
-
-    /// Runs `work` on a worker thread.
-    pub(crate) async fn offload<T: Send + 'static>(
-        self: &Arc<Self>,
-        pool: Pool,
-        work: impl FnOnce(&Self) -> T + Send + 'static,
-    ) -> Result<T, Error> {
-        if self.inline {
-            return Ok(work(self));
-        }
         let backend = Arc::clone(self);
-        let (sender, result) = oneshot::channel();
-        let job = move || {
-            let result = work(&backend);
-            // Release the log before waking the caller, which may close and reopen it.
-            drop(backend);
-            drop(sender.send(result));
-        };
-        self.pools.submit(pool, Box::new(job)).map_err(Error::Thread)?;
-        result.await.map_err(|_| Error::Closed)
+        self.runner.run(Pool::Write, move || backend.with_log(|log| step(&backend, log))).await
     }
 
-    pub(crate) fn log(&self) -> MutexGuard<'_, Log> {
-        let log = self.log.as_ref().expect("taken only during drop");
-        // The log stays consistent even if a lock holder panicked.
-        log.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Locks the log, writes the committed id, and runs `step`. Blocks on the disk.
+    fn with_log<T>(&self, step: impl FnOnce(&mut Log) -> hardlog::Result<T>) -> Result<T, Error> {
+        let shared = lock(&self.log);
+        let mut log = lock(shared.as_ref().ok_or(Error::Closed)?);
+        self.write_committed(&mut log).or_else(ignore_shortage)?;
+        Ok(step(&mut log)?)
     }
+}
+
+fn ignore_shortage(error: LogError) -> hardlog::Result<()> {
+    if error.is_shortage() { Ok(()) } else { Err(error) }
+}
+
+/// The log and the backend stay consistent even if a lock holder panicked.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

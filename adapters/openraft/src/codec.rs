@@ -4,12 +4,16 @@
 //! on the openraft version. Decoding is bounded by the input, so a length prefix that exceeds the
 //! input cannot cause a large allocation.
 
+mod byte_lists;
 mod fingerprint;
 mod message_pack;
 mod nested_options;
 mod omitted;
 
-use std::{any::type_name, collections::BTreeMap};
+use std::{
+    any::{TypeId, type_name},
+    collections::BTreeMap,
+};
 
 use bincode::Options as _;
 use hardlog::{EntryId, Index};
@@ -19,6 +23,11 @@ use serde::{
 };
 
 use crate::error::{Error, ValueKind};
+
+/// `Log::large_batch_max` if the application has not set `batch_max`.
+pub(crate) const DEFAULT_LARGE_BATCH_MAX: u64 = 512 << 20;
+/// Bytes of a batch reserved for its header and for the entry around a command.
+const ENTRY_OVERHEAD: u64 = 1024;
 
 /// The on-disk encoding of values of type `T`.
 ///
@@ -70,11 +79,14 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 ///
 /// It is self-describing, so `skip_serializing_if`, `flatten`, tagged and untagged enums and
 /// `serde_json::Value` work, and structs may gain fields that have defaults. Unlike JSON, it tells
-/// `Some(None)` and `Some(())` from `None`, with extension type 83. Store binary data as
-/// `bytes::Bytes` or with `serde_bytes`, because serde encodes a plain `Vec<u8>` as a list of numbers.
+/// `Some(None)` and `Some(())` from `None`, with extension type 83.
 ///
 /// If a `deserialize_with` function cannot read that extension, the whole value is stored without
 /// it. `check` rejects the value if that would change one of its other fields.
+///
+/// A `Vec<u8>` is stored as bytes, unless the value has one inside a tagged or untagged enum or a
+/// flattened struct. serde can read only a list of numbers there, which takes up to twice the
+/// space, so use `bytes::Bytes` or `serde_bytes` in those places.
 ///
 /// `check` rejects a command with more than 1,000 levels of sequences, maps and structs. Only the
 /// stack limits the nesting of enums.
@@ -126,10 +138,31 @@ pub(crate) fn encode_unchanged<T: Serialize, K: Codec<T>>(
     what: ValueKind,
 ) -> Result<Vec<u8>, Error> {
     let (bytes, decoded) = round_trip::<T, K>(value, what)?;
-    if fingerprint::of(value) != fingerprint::of(&decoded) {
+    if !fingerprint::is_same(value, &decoded, || K::decode(&bytes).ok()) {
         return Err(Error::Changed { what, codec: type_name::<K>() });
     }
     Ok(bytes)
+}
+
+/// Checks that `command` is stored unchanged, and that its entry fits a batch of `batch_max` bytes.
+pub(crate) fn check_command<D: Serialize, K: Codec<D>>(
+    command: &D,
+    batch_max: u64,
+) -> Result<(), Error> {
+    let len = encode_unchanged::<D, K>(command, ValueKind::Command)?.len() as u64;
+    let max = batch_max.saturating_sub(ENTRY_OVERHEAD);
+    if len > max { Err(hardlog::Error::TooLarge { len, max }.into()) } else { Ok(()) }
+}
+
+/// Warns if a new log gets a codec that cannot notice a changed type.
+pub(crate) fn warn_if_positional<K: 'static>() {
+    if TypeId::of::<K>() == TypeId::of::<Bincode>() {
+        tracing::warn!(
+            "this new log uses the Bincode codec, which stores no names, so a later change to a \
+             command type can replay its entries as other commands; import LogStore from the \
+             message_pack module instead"
+        );
+    }
 }
 
 fn round_trip<T, K: Codec<T>>(value: &T, what: ValueKind) -> Result<(Vec<u8>, T), Error> {
@@ -156,8 +189,9 @@ pub(crate) fn check_stored<T, K: Codec<T>>(bytes: &[u8], what: ValueKind) -> Res
 /// A leader id that fits an entry header: a term and a tag of 64 bits each.
 ///
 /// The engine compares terms and treats the tag as opaque. openraft's standard leader id contains
-/// only a term. Its advanced one also contains a node id, which must be numeric. Implement this
-/// trait for a custom leader id; distinct ids must map to distinct pairs.
+/// only a term. Its advanced one also contains a node id, which must be numeric. An integer
+/// counts as a term. Implement this trait for a custom leader id;
+/// distinct ids must map to distinct pairs.
 pub trait LeaderTag: Sized {
     /// Returns the term and the tag, or `None` if the id does not fit. A greater id must not have a
     /// smaller term.
@@ -166,6 +200,23 @@ pub trait LeaderTag: Sized {
     /// Returns the id with this term and tag, or `None` if there is no such id.
     fn from_header(term: u64, tag: u64) -> Option<Self>;
 }
+
+/// Implements the trait for leader ids that are plain terms.
+macro_rules! term_as_leader {
+    ($($term:ty),*) => {$(
+        impl LeaderTag for $term {
+            fn to_header(&self) -> Option<(u64, u64)> {
+                Some((u64::try_from(*self).ok()?, 0))
+            }
+
+            fn from_header(term: u64, tag: u64) -> Option<Self> {
+                Self::try_from(term).ok().filter(|_| tag == 0)
+            }
+        }
+    )*};
+}
+
+term_as_leader!(u8, u16, u32, u64, u128, usize, i8, i16, i32, i64, i128, isize);
 
 /// Builds the engine's id for an entry created by `leader`.
 pub(crate) fn entry_id<L: LeaderTag>(leader: &L, index: Index) -> Result<EntryId, Error> {

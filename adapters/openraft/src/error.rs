@@ -27,7 +27,7 @@ pub enum Error {
     /// The codec cannot encode a value. Nothing was written.
     #[error(
         "{what} cannot be encoded: {source}; change the type or use the MessagePack codec \
-         (LogStore::migrate converts a log); call LogStore::check before client_write to reject such \
+         (LogStore::migrate converts a log); call StoreHandle::check before client_write to reject such \
          commands without stopping the node"
     )]
     Encode {
@@ -67,7 +67,7 @@ pub enum Error {
     #[error(
         "cannot store {what}: {codec} cannot decode its own output ({source}); serde attributes \
          such as skip_serializing_if and tag need the MessagePack codec (LogStore::migrate \
-         converts a log); call LogStore::check before client_write to reject such commands without \
+         converts a log); call StoreHandle::check before client_write to reject such commands without \
          stopping the node"
     )]
     Undecodable {
@@ -181,6 +181,16 @@ impl std::fmt::Display for ValueKind {
 }
 
 impl Error {
+    /// Whether the cause is a lack of disk space, file descriptors, memory or threads.
+    #[must_use]
+    pub fn is_shortage(&self) -> bool {
+        match self {
+            Self::Log(error) => error.is_shortage(),
+            Self::Thread(_) => true,
+            _ => false,
+        }
+    }
+
     #[cfg(any(feature = "v0_9", feature = "v0_10"))]
     pub(crate) fn raft(error: impl ToString) -> Self {
         Self::Raft(error.to_string())

@@ -42,7 +42,12 @@
 //!   Stable 0.10 never resumes a term, and always gets the vote as it was saved.
 //! - A truncation is durable when it returns. Purges and the committed id are ordered with the
 //!   appends, so a later append cannot become durable without them. They are synced only where
-//!   openraft could not recover from their loss.
+//!   openraft could not recover from their loss. `save_committed` returns before its write, and on
+//!   a full disk, writes other than appends can overtake it.
+//! - No async method does file I/O on the runtime's threads, or waits there for a lock that is held
+//!   during I/O. Only the migration, and the stores for logs without threads, are exempt.
+//! - A call that lacks disk space, descriptors, memory or a thread waits for them, by default for
+//!   [60 s](DEFAULT_SHORTAGE_LIMIT).
 //! - A payload that does not decode, or that does not match its entry header, causes an [`Error`],
 //!   never a panic.
 //! - A snapshot is durable and marked in the log before the entries it covers are purged. openraft
@@ -67,12 +72,11 @@
 //!
 //! # Limits
 //!
-//! - An entry must fit one batch: 32 MiB by default, and at most half a segment.
+//! - An entry can be as large as 512 MiB, or as `Options::batch_max` if you set that.
 //! - A leader id must fit two 64-bit numbers. Use numeric node ids, or openraft's standard leader
 //!   id, which contains no node id.
-//! - Reading an entry that is no longer cached blocks the calling task on the disk.
-//! - A write that arrives during a segment rotation blocks the calling task until the rotation's
-//!   syncs have finished.
+//! - Opening a log, a store or a state machine blocks on the disk. So do [`SharedLog::lock`], and
+//!   dropping the last handle of a log that was not [closed](StoreHandle::close).
 //! - With openraft 0.9, a snapshot is held in memory during a transfer. With 0.10 it is a file on
 //!   both sides.
 
@@ -84,10 +88,12 @@ pub mod codec;
 mod digest;
 #[doc(hidden)]
 pub mod error;
+mod handle;
 mod migrate;
 #[cfg(any(feature = "v0_9", feature = "v0_10"))]
 mod node;
 mod pool;
+mod runner;
 mod shared;
 #[cfg(feature = "v0_10")]
 pub mod v0_10;
@@ -103,10 +109,12 @@ pub use digest::SnapshotDigest;
 pub use error::What;
 #[doc(inline)]
 pub use error::{Error, ValueKind};
+pub use handle::StoreHandle;
 pub use hardlog;
 pub use hardlog_adapter_core::{
     migration::{CopiedLog, Migration, MigrationError},
     open::{accept_lost_vote, open_groups, open_log},
     recovery::{RECOVERY_SLOT, RecoveryStatus},
 };
+pub use runner::DEFAULT_SHORTAGE_LIMIT;
 pub use shared::SharedLog;

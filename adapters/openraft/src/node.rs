@@ -8,17 +8,17 @@ use std::{
     collections::BTreeSet,
     fmt::Debug,
     ops::Range,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
-use hardlog::{EntryId, Index, LogReader};
+use hardlog::{EntryId, Index};
 use hardlog_adapter_core::recovery::{self, Recovery, RecoveryStatus};
 
 use crate::{
-    backend::Backend,
+    backend::{Backend, Closer, OpenLog},
     codec::{self, Codec},
-    error::{Error, ValueKind},
+    error::Error,
 };
 
 /// Consecutive probes that a peer may miss before it counts as absent.
@@ -26,22 +26,16 @@ const MISSED_PROBES_MAX: u64 = 3;
 /// The longest election timeouts after which a candidate has campaigned and won. openraft makes a
 /// candidate that has seen a newer log wait for up to four.
 const ELECTION_TIMEOUT_COUNT: u64 = 5;
-/// Bytes of a batch reserved for its header and for the entry around a command.
-const ENTRY_OVERHEAD: u64 = 1024;
 
 /// `N` is openraft's node id and `L` its log id.
 pub(crate) struct NodeState<N, L> {
     pub(crate) id: N,
-    pub(crate) reader: LogReader,
+    pub(crate) backend: Arc<Backend>,
     /// The origin of the times that `record` receives from the async runtime's clock.
     started: Instant,
     timing: Timing,
     recovery: Mutex<Option<Recovery<N, Option<L>>>>,
-    /// Keeps the log open until `close` takes it. The lock makes a concurrent `close` wait for the
-    /// first one.
-    owner: futures_util::lock::Mutex<Option<Arc<Backend>>>,
-    backend: Weak<Backend>,
-    command_len_max: u64,
+    closer: Closer,
 }
 
 /// The intervals of openraft's `Config` that a recovery depends on, in milliseconds.
@@ -104,26 +98,21 @@ pub(crate) struct Answer<N, L> {
 }
 
 impl<N: Ord + Clone + Debug, L: Ord + Clone + Debug> NodeState<N, L> {
-    pub(crate) async fn new(id: N, backend: Arc<Backend>, timing: Timing) -> Result<Self, Error> {
+    pub(crate) async fn new(id: N, backend: &OpenLog, timing: Timing) -> Result<Self, Error> {
         backend.attach_node();
         backend.check_loss()?;
-        let reader = backend.log().reader();
-        let batch_max = backend.log().batch_max();
         let mut rule = None;
-        if recovery::is_needed(&backend.log()) {
-            let batch = recovery::begin_batch(&backend.log());
-            backend.write(batch).await?;
+        if backend.needs_recovery() {
+            backend.write_with(|_, log| log.write(&recovery::begin_batch(log))).await?;
             rule = Some(Recovery::new(id.clone(), MISSED_PROBES_MAX));
         }
         Ok(Self {
             recovery: Mutex::new(rule),
             id,
-            reader,
             started: Instant::now(),
             timing,
-            backend: Arc::downgrade(&backend),
-            owner: Some(backend).into(),
-            command_len_max: batch_max.saturating_sub(ENTRY_OVERHEAD),
+            backend: Arc::clone(backend),
+            closer: backend.closer(),
         })
     }
 
@@ -155,7 +144,7 @@ impl<N: Ord + Clone + Debug, L: Ord + Clone + Debug> NodeState<N, L> {
     /// Warns if the last `Node` is dropped during a recovery, and returns whether it is.
     pub(crate) fn abandon_recovery(&self) -> bool {
         let is_recovering = self.recovery().is_some();
-        if is_recovering && self.owner.try_lock().is_some_and(|owner| owner.is_some()) {
+        if is_recovering && !self.closer.is_closing() {
             tracing::warn!(
                 node = ?self.id,
                 "the Node was dropped during its recovery, so its Raft now votes without \
@@ -191,19 +180,18 @@ impl<N: Ord + Clone + Debug, L: Ord + Clone + Debug> NodeState<N, L> {
     /// purge would otherwise wait for the next write, and an idle cluster makes none.
     #[cfg(feature = "v0_9")]
     pub(crate) async fn record_snapshot(&self, index: Index) {
-        let Some(backend) = self.backend.upgrade() else { return };
-        if let Err(error) = backend.finish_purge_through(index).await {
+        if let Err(error) = self.backend.finish_purge_through(index).await {
             tracing::warn!(node = ?self.id, %error, "cannot purge the log; retrying");
         }
     }
 
     /// Ends the recovery and returns true if the log has caught up.
     pub(crate) async fn try_finish(&self, log_id: fn(EntryId) -> Result<L, Error>) -> bool {
-        let last = self.reader.last_id().and_then(|id| log_id(id).ok());
-        let Some(backend) = self.backend.upgrade().filter(|_| self.accepts(&last)) else {
+        let last = self.backend.state().last_id().and_then(|id| log_id(id).ok());
+        if !self.accepts(&last) {
             return false;
-        };
-        if let Err(error) = backend.write(recovery::finish_batch()).await {
+        }
+        if let Err(error) = self.backend.write(recovery::finish_batch()).await {
             tracing::warn!(node = ?self.id, %error, "cannot clear maybe_lost; retrying");
             return false;
         }
@@ -213,19 +201,17 @@ impl<N: Ord + Clone + Debug, L: Ord + Clone + Debug> NodeState<N, L> {
     }
 
     pub(crate) fn check<D: serde::Serialize, K: Codec<D>>(&self, command: &D) -> Result<(), Error> {
-        let len = codec::encode_unchanged::<D, K>(command, ValueKind::Command)?.len() as u64;
-        let max = self.command_len_max;
-        if len > max { Err(hardlog::Error::TooLarge { len, max }.into()) } else { Ok(()) }
+        codec::check_command::<D, K>(command, self.backend.large_batch_max)
     }
 
-    pub(crate) async fn close(&self) -> Result<(), Error> {
-        let mut owner = self.owner.lock().await;
-        // If an earlier `close` was cancelled, it has already taken `owner`. The weak reference
-        // then lets this call wait for the log to be closed.
-        match owner.take().or_else(|| self.backend.upgrade()) {
-            Some(backend) => backend.close().await,
-            None => Ok(()),
-        }
+    /// Awaits openraft's `shutdown` and then closes the log.
+    pub(crate) async fn close(
+        &self,
+        shutdown: impl Future<Output = Result<(), impl ToString>>,
+    ) -> Result<(), Error> {
+        self.backend.runner.shortages.stop();
+        let stopped = shutdown.await.map_err(Error::raft);
+        self.closer.close().await.and(stopped)
     }
 
     fn recovery(&self) -> MutexGuard<'_, Option<Recovery<N, Option<L>>>> {

@@ -1,41 +1,60 @@
 //! Bounded worker pools for calls that would block an async runtime.
 //!
-//! All groups of a directory share two pools, so the thread count does not depend on the number of
-//! groups, a long snapshot does not delay log writes, and a stalled disk does not affect other
-//! disks. Threads start on demand and exit when their queue is empty.
+//! All groups of a directory share three pools, so the thread count does not depend on the number
+//! of groups, a long snapshot or a cold read does not delay log writes, and a stalled disk does not
+//! affect other disks. Threads start on demand and exit when they have been idle for a while. The
+//! last thread for writes stays, so that a process which has run out of threads can still write.
 
 use std::{
     collections::{BTreeMap, VecDeque},
     fmt, io,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak},
     thread,
+    time::Duration,
 };
 
 use hardlog::{Log, LogId};
 
 /// Threads per pool.
 const THREADS_MAX: usize = 4;
+/// The time for which a thread waits for another job.
+const IDLE_TIME: Duration = Duration::from_secs(5);
 
 static DIRECTORIES: Mutex<BTreeMap<LogId, Weak<Pools>>> = Mutex::new(BTreeMap::new());
 
 /// Selects one of a directory's pools.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pool {
-    Log,
+    Write,
+    Read,
     Snapshot,
 }
 
-/// The pools of one directory.
+/// The pools of one directory. Once it is dropped, their threads finish the queued jobs and exit.
 #[derive(Default)]
-pub(crate) struct Pools([Mutex<Queue>; 2]);
+pub(crate) struct Pools([Arc<Queue>; 3]);
 
 type Job = Box<dyn FnOnce() + Send>;
 
 #[derive(Default)]
 struct Queue {
+    state: Mutex<QueueState>,
+    wake: Condvar,
+}
+
+#[derive(Default)]
+struct QueueState {
     jobs: VecDeque<Job>,
     thread_count: usize,
+    idle_count: usize,
+    is_closed: bool,
+}
+
+/// A place in the queue of a pool that has a thread.
+pub(crate) struct Slot<'a> {
+    state: MutexGuard<'a, QueueState>,
+    wake: &'a Condvar,
 }
 
 impl Pools {
@@ -50,37 +69,75 @@ impl Pools {
         })
     }
 
-    /// Queues a job. Fails only if the pool has no thread and cannot start one.
-    pub(crate) fn submit(self: &Arc<Self>, pool: Pool, job: Job) -> io::Result<()> {
-        let mut queue = self.queue(pool);
-        if queue.thread_count < THREADS_MAX {
-            let pools = Arc::clone(self);
+    /// Makes room for a job. Fails only if the pool has no thread and cannot start one.
+    pub(crate) fn reserve(&self, pool: Pool) -> io::Result<Slot<'_>> {
+        let queue = &self.0[pool as usize];
+        let mut state = queue.lock();
+        if state.idle_count <= state.jobs.len() && state.thread_count < THREADS_MAX {
+            let own = Arc::clone(queue);
             let builder = thread::Builder::new().name("hardlog-openraft".to_owned());
-            match builder.spawn(move || pools.work(pool)) {
-                Ok(_) => queue.thread_count += 1,
-                Err(error) if queue.thread_count == 0 => return Err(error),
+            match builder.spawn(move || own.work(pool)) {
+                Ok(_) => state.thread_count += 1,
+                Err(error) if state.thread_count == 0 => return Err(error),
                 Err(_) => {}
             }
         }
-        queue.jobs.push_back(job);
-        Ok(())
+        Ok(Slot { state, wake: &queue.wake })
     }
+}
 
+impl Slot<'_> {
+    pub(crate) fn submit(mut self, job: impl FnOnce() + Send + 'static) {
+        self.state.jobs.push_back(Box::new(job));
+        let has_idle_thread = self.state.idle_count > 0;
+        drop(self.state);
+        if has_idle_thread {
+            self.wake.notify_one();
+        }
+    }
+}
+
+impl Queue {
     fn work(&self, pool: Pool) {
-        loop {
-            let mut queue = self.queue(pool);
-            let Some(job) = queue.jobs.pop_front() else {
-                queue.thread_count -= 1;
-                return;
-            };
-            drop(queue);
+        while let Some(job) = self.next_job(pool) {
             // Jobs run application code. A panic fails its own caller, but not the other groups.
             let _ = catch_unwind(AssertUnwindSafe(job));
         }
     }
 
-    fn queue(&self, pool: Pool) -> MutexGuard<'_, Queue> {
-        self.0[pool as usize].lock().unwrap_or_else(PoisonError::into_inner)
+    /// Waits for a job. `None` means that the calling thread has left the pool.
+    fn next_job(&self, pool: Pool) -> Option<Job> {
+        let mut state = self.lock();
+        let mut has_timed_out = false;
+        loop {
+            if let Some(job) = state.jobs.pop_front() {
+                return Some(job);
+            }
+            let is_last_writer = pool == Pool::Write && state.thread_count == 1;
+            if state.is_closed || (has_timed_out && !is_last_writer) {
+                state.thread_count -= 1;
+                return None;
+            }
+            state.idle_count += 1;
+            let woken = self.wake.wait_timeout(state, IDLE_TIME);
+            let (guard, timeout) = woken.unwrap_or_else(PoisonError::into_inner);
+            state = guard;
+            state.idle_count -= 1;
+            has_timed_out = timeout.timed_out();
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, QueueState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Pools {
+    fn drop(&mut self) {
+        for queue in &self.0 {
+            queue.lock().is_closed = true;
+            queue.wake.notify_all();
+        }
     }
 }
 

@@ -89,6 +89,20 @@ impl Error {
             _ => false,
         }
     }
+
+    /// Whether the cause is a lack of disk space, file descriptors or memory. The same call can be
+    /// repeated once that has ended.
+    #[must_use]
+    pub fn is_shortage(&self) -> bool {
+        match self {
+            Self::Log(error) => error.is_shortage(),
+            Self::Snapshot(error) => {
+                self.is_full()
+                    || hardlog::Error::find_in(error).is_some_and(hardlog::Error::is_shortage)
+            }
+            _ => false,
+        }
+    }
 }
 
 impl From<Error> for tikv_raft::Error {

@@ -66,7 +66,7 @@ fn write_updates<'a>(
 ) -> Result<Vec<GroupUpdate<'a>>> {
     let prepare = |(storage, update): (&'a mut LogStorage, Update<'a>)| {
         // DURABILITY: each snapshot file is synced before the batch that marks it is written.
-        let installed = storage.install_snapshot_of(&update)?;
+        let installed = storage.view.install_snapshot_of(&update)?;
         Ok(GroupUpdate { storage, update, installed })
     };
     let mut group_updates = updates.into_iter().map(prepare).collect::<Result<Vec<_>>>()?;

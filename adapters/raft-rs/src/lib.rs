@@ -44,7 +44,7 @@
 //! # Modules
 //!
 //! ```text
-//! RawNode ── Storage ──▶ storage ─┐
+//! RawNode ── Storage ──▶ view ────┐
 //! Ready ───────────────▶ write ───┼─▶ convert ──▶ hardlog::Log
 //! Readies of many ─▶ groups ─▶ write            hardlog::Groups
 //! Snapshot ────────────▶ snapshot ┘               hardlog::SnapshotStore
@@ -60,6 +60,7 @@ mod offers;
 mod shared;
 mod snapshot;
 mod storage;
+mod view;
 mod write;
 
 pub use error::{Error, Result};
@@ -71,7 +72,7 @@ pub use hardlog_adapter_core::{
     open::{accept_lost_vote, open_groups, open_log},
     recovery::{RECOVERY_SLOT, RecoveryStatus},
 };
-pub use migrate::{Source, copy_log, migrate};
+pub use migrate::{Source, copy_log, migrate, open_or_migrate};
 pub use node::{Node, can_campaign};
 /// Its trait `Message` encodes and decodes the types of raft-rs 0.7.0, with either codec.
 pub use protobuf;

@@ -25,8 +25,23 @@ impl LogStorage {
     /// `Invalid` if the encoding exceeds 4 KiB (about a thousand members); `HardState` if `index`
     /// is past the last entry; `Full`, `Io`, `Poisoned`.
     pub fn save_conf_state(&mut self, index: Index, members: &ConfState) -> Result<Ticket> {
-        if index < self.conf_state()?.0 {
+        let Some(ticket) = self.write_conf_state(index, members)? else {
             return Ok(self.log.written());
+        };
+        // DURABILITY: a removed voter may be shut down from now on. A node that forgot the change
+        // could need that voter to learn it again.
+        self.log.syncer().wait(ticket)?;
+        Ok(ticket)
+    }
+
+    /// As [`Self::save_conf_state`], without the sync. Returns `None` if it writes nothing.
+    pub(crate) fn write_conf_state(
+        &mut self,
+        index: Index,
+        members: &ConfState,
+    ) -> Result<Option<Ticket>> {
+        if index < self.conf_state()?.0 {
+            return Ok(None);
         }
         if self.is_starting && !self.is_possible_membership(index, members)? {
             tracing::warn!(
@@ -34,7 +49,7 @@ impl LogStorage {
                 ?members,
                 "ignored a membership that no change in the log explains; keeping the stored one"
             );
-            return Ok(self.log.written());
+            return Ok(None);
         }
         let mut batch = Batch::new();
         raise_commit(&mut batch, &self.log, index);
@@ -43,11 +58,8 @@ impl LogStorage {
             Class::Ordered,
             convert::encode_membership(index, members),
         );
-        let ticket = self.log.write(&batch)?;
-        // DURABILITY: a removed voter may be shut down from now on. A node that forgot the change
-        // could need that voter to learn it again.
-        self.log.syncer().wait(ticket)?;
-        Ok(ticket)
+        self.sync_ticket = self.log.write(&batch)?;
+        Ok(Some(self.sync_ticket))
     }
 
     /// Whether the log allows `members` to succeed the stored membership as of `index`.
@@ -65,20 +77,7 @@ impl LogStorage {
         }
         let known = self.log.first_log_index().saturating_sub(1)..self.log.next_log_index();
         let mut since = (stored_at + 1).max(known.start)..=index;
-        Ok(!known.contains(&index) || since.any(|index| self.is_change(index)))
-    }
-
-    /// Whether a peer with an empty log needs a snapshot, although the log may start at entry 1.
-    ///
-    /// That peer may have joined later, and then does not know the founders. A log that another
-    /// store began usually has them in no entry. While the membership is that of index 0, every
-    /// peer is a founder.
-    pub(crate) fn entries_omit_founders(&self) -> Result<bool> {
-        Ok(self.conf_state()?.0 > 0 && !self.is_change(1))
-    }
-
-    fn is_change(&self, index: Index) -> bool {
-        self.log.id_at(index).is_ok_and(convert::is_conf_change)
+        Ok(!known.contains(&index) || since.any(|index| self.view.is_change(index)))
     }
 }
 

@@ -1,10 +1,16 @@
 //! The plain store: a handle that replaces `MemStorage` or another log store in an application.
 //!
-//! INVARIANT: a Ready waits for its sync without the lock, so other threads keep reading and writing.
+//! INVARIANT: the lock is held only to write a batch. Reads take none, and snapshot files, syncs and
+//! the pauses during a shortage happen outside it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    thread,
+    time::Duration,
+};
 
-use hardlog::{Index, Log, Ticket};
+use hardlog::{Index, Log, Syncer, Ticket};
+use hardlog_adapter_core::shortage::Shortages;
 use tikv_raft::{
     GetEntriesContext, RaftState, Ready, Storage,
     eraftpb::{ConfState, Entry, Snapshot, SnapshotMetadata},
@@ -13,6 +19,7 @@ use tikv_raft::{
 use crate::{
     error::{Error, Result},
     storage::LogStorage,
+    view::View,
     write::Update,
 };
 
@@ -22,7 +29,15 @@ use crate::{
 /// The application keeps its snapshots, and implements `Storage::snapshot`. To store them beside
 /// the log instead, convert a [`LogStorage`] with `SharedStorage::from`.
 #[derive(Clone, Debug)]
-pub struct SharedStorage(Arc<Mutex<LogStorage>>);
+pub struct SharedStorage(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    storage: Mutex<LogStorage>,
+    view: View,
+    syncer: Syncer,
+    shortages: Arc<Shortages>,
+}
 
 impl SharedStorage {
     /// Wraps a new or existing log.
@@ -33,8 +48,36 @@ impl SharedStorage {
     pub fn new(log: Log) -> Result<Self> {
         let mut storage = LogStorage::new(log)?;
         storage.check_loss()?;
-        storage.stores_snapshots = false;
+        storage.view.stores_snapshots = false;
         Ok(storage.into())
+    }
+
+    /// Sets how long the writes of all clones wait for disk space, descriptors or memory before they
+    /// fail: not at all by default, and forever for `None`. The calling thread is blocked
+    /// meanwhile. If it also ticks the node, the other members elect a new leader.
+    #[must_use]
+    pub fn with_shortage_limit(self, limit: Option<Duration>) -> Self {
+        self.0.shortages.set_limit(limit);
+        self
+    }
+
+    /// The cause, while a write waits for a shortage to end.
+    #[must_use]
+    pub fn shortage(&self) -> Option<String> {
+        self.0.shortages.cause()
+    }
+
+    /// Makes every shortage an error from now on, so that a waiting thread can shut down.
+    pub fn stop_waiting(&self) {
+        self.0.shortages.stop();
+    }
+
+    /// As [`LogStorage::check_proposal`].
+    ///
+    /// # Errors
+    /// `Log` with `TooLarge`.
+    pub fn check_proposal(&self, context: &[u8], data: &[u8]) -> Result<()> {
+        self.0.view.check_proposal(context, data)
     }
 
     /// Stores the founding members as of index 0, as `MemStorage::new_with_conf_state` does. Does
@@ -43,14 +86,19 @@ impl SharedStorage {
     /// # Errors
     /// `MembershipLost` if the log has compacted entries; those of [`LogStorage::save_conf_state`].
     pub fn initialize(&self, founders: impl Into<ConfState>) -> Result<()> {
-        let mut storage = self.lock();
-        if storage.is_initialized() {
-            return Ok(());
-        }
-        if storage.log.first_log_index() > 1 {
-            return Err(Error::MembershipLost);
-        }
-        storage.save_conf_state(0, &founders.into()).map(drop)
+        let founders = founders.into();
+        let ticket = self.retry(|| {
+            let mut storage = self.lock();
+            if !storage.is_initialized() {
+                if storage.log.first_log_index() > 1 {
+                    return Err(Error::MembershipLost);
+                }
+                storage.write_conf_state(0, &founders)?;
+            }
+            Ok(storage.sync_ticket)
+        })?;
+        // DURABILITY: a member that lost this write could be initialized with other founders.
+        self.wait(ticket)
     }
 
     /// Writes a `&Ready` or an [`Update`] as one batch, and waits until it is durable as far as Raft
@@ -75,13 +123,9 @@ impl SharedStorage {
         update: impl Into<Update<'a>>,
         slots: &[(u64, &[u8])],
     ) -> Result<()> {
-        let mut storage = self.lock();
-        storage.write_with_slots(update.into(), slots)?;
-        let syncer = storage.log.syncer();
-        let ticket = storage.sync_ticket;
-        drop(storage);
+        let ticket = self.write(update.into(), slots)?;
         // DURABILITY: as in `LogStorage::save`.
-        Ok(syncer.wait(ticket)?)
+        self.wait(ticket)
     }
 
     /// As [`LogStorage::save_async`]. `done` must not use this storage; have it notify another
@@ -94,7 +138,11 @@ impl SharedStorage {
         ready: &Ready,
         done: impl FnOnce(hardlog::Result<u64>) + Send + 'static,
     ) -> Result<()> {
-        self.lock().save_async(ready, done)
+        let ticket = self.write(ready.into(), &[])?;
+        let number = ready.number();
+        // DURABILITY: as in `LogStorage::save_async`.
+        self.0.syncer.notify(ticket, move |result| done(result.map(|()| number)));
+        Ok(())
     }
 
     /// Raises the commit index to `commit`, if it is lower. Does not sync.
@@ -102,7 +150,16 @@ impl SharedStorage {
     /// # Errors
     /// As [`LogStorage::save_commit`].
     pub fn save_commit(&self, commit: Index) -> Result<Ticket> {
-        self.lock().save_commit(commit)
+        self.retry(|| self.lock().save_commit(commit))
+    }
+
+    /// Call it at every start with the state machine's applied index; see
+    /// [`LogStorage::save_applied`].
+    ///
+    /// # Errors
+    /// As [`LogStorage::save_applied`].
+    pub fn save_applied(&self, applied: Index) -> Result<Ticket> {
+        self.retry(|| self.lock().save_applied(applied))
     }
 
     /// Returns the index as of which the membership is valid, and the membership.
@@ -110,7 +167,7 @@ impl SharedStorage {
     /// # Errors
     /// As [`LogStorage::conf_state`].
     pub fn conf_state(&self) -> Result<(Index, ConfState)> {
-        self.lock().conf_state()
+        self.0.view.conf_state()
     }
 
     /// Durably stores the membership that results from the change at `index`.
@@ -118,7 +175,15 @@ impl SharedStorage {
     /// # Errors
     /// As [`LogStorage::save_conf_state`].
     pub fn save_conf_state(&self, index: Index, members: &ConfState) -> Result<Ticket> {
-        self.lock().save_conf_state(index, members)
+        let (ticket, sync_ticket) = self.retry(|| {
+            let mut storage = self.lock();
+            storage.write_conf_state(index, members)?;
+            Ok((storage.log.written(), storage.sync_ticket))
+        })?;
+        // DURABILITY: as in `LogStorage::save_conf_state`. If this call has written nothing, another
+        // thread may still be waiting for the sync of a newer membership.
+        self.wait(sync_ticket)?;
+        Ok(ticket)
     }
 
     /// Removes the entries before `index`, which the application's durable state must include.
@@ -126,7 +191,7 @@ impl SharedStorage {
     /// # Errors
     /// As [`LogStorage::compact`].
     pub fn compact(&self, index: Index) -> Result<Ticket> {
-        self.lock().compact(index)
+        self.retry(|| self.lock().compact(index))
     }
 
     /// Makes the log continue a durable snapshot that the application keeps. Later entries remain
@@ -138,19 +203,56 @@ impl SharedStorage {
     /// # Errors
     /// `SnapshotConflict`; `Full`, `Io`, `Poisoned`.
     pub fn compact_to(&self, snapshot: &SnapshotMetadata) -> Result<Ticket> {
-        self.lock().compact_to(snapshot)
+        self.retry(|| self.lock().compact_to(snapshot))
     }
 
     /// Locks the storage for its other functions. Drop the guard before calling the `RawNode`.
     pub fn lock(&self) -> MutexGuard<'_, LogStorage> {
         // The log stays consistent even if a lock holder panicked.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.storage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Writes an update, and returns the ticket that must be durable before it counts as persisted.
+    fn write(&self, update: Update<'_>, slots: &[(u64, &[u8])]) -> Result<Ticket> {
+        let installed = self.retry(|| self.0.view.install_snapshot_of(&update))?;
+        self.retry(|| {
+            let mut storage = self.lock();
+            storage.write_with_slots(update, installed.as_ref(), slots)?;
+            Ok(storage.sync_ticket)
+        })
+    }
+
+    fn wait(&self, ticket: Ticket) -> Result<()> {
+        self.retry(|| Ok(self.0.syncer.wait(ticket)?))
+    }
+
+    /// Repeats `call` during a shortage, as long as the application allows.
+    fn retry<T>(&self, mut call: impl FnMut() -> Result<T>) -> Result<T> {
+        let mut wait = self.0.shortages.wait();
+        loop {
+            match call() {
+                Ok(value) => {
+                    wait.succeed();
+                    return Ok(value);
+                }
+                Err(error) if error.is_shortage() => {
+                    let Some(pause) = wait.pause_after(&error) else { return Err(error) };
+                    thread::sleep(pause);
+                }
+                Err(error) => return Err(error),
+            }
+        }
     }
 }
 
 impl From<LogStorage> for SharedStorage {
     fn from(storage: LogStorage) -> Self {
-        Self(Arc::new(Mutex::new(storage)))
+        Self(Arc::new(Shared {
+            view: storage.view.clone(),
+            syncer: storage.log.syncer(),
+            shortages: Shortages::new(storage.log.log_id(), Some(Duration::ZERO)),
+            storage: Mutex::new(storage),
+        }))
     }
 }
 
@@ -166,22 +268,22 @@ impl Storage for SharedStorage {
         max_size: impl Into<Option<u64>>,
         context: GetEntriesContext,
     ) -> tikv_raft::Result<Vec<Entry>> {
-        self.lock().entries(low, high, max_size, context)
+        self.0.view.entries(low..high, max_size.into(), &context)
     }
 
     fn term(&self, index: u64) -> tikv_raft::Result<u64> {
-        self.lock().term(index)
+        Ok(self.0.view.term_at(index)?)
     }
 
     fn first_index(&self) -> tikv_raft::Result<u64> {
-        self.lock().first_index()
+        Ok(self.0.view.log.first_log_index())
     }
 
     fn last_index(&self) -> tikv_raft::Result<u64> {
-        self.lock().last_index()
+        Ok(self.0.view.last_index())
     }
 
     fn snapshot(&self, request_index: u64, to: u64) -> tikv_raft::Result<Snapshot> {
-        self.lock().snapshot(request_index, to)
+        self.0.view.snapshot_for(request_index, to)
     }
 }

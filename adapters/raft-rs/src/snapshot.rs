@@ -25,7 +25,8 @@ use crate::{
     convert,
     error::{Error, Result},
     storage::{CONF_STATE_SLOT, LogStorage},
-    write::{Installed, raise_commit},
+    view::View,
+    write::{Installed, Update, raise_commit},
 };
 
 /// The most snapshot data that fits a protobuf message, with room for the other fields.
@@ -77,7 +78,7 @@ impl LogStorage {
             return Ok(self.log.written());
         }
         let file = self.log.snapshots().open(mark.id)?;
-        if let Err(too_large) = self.check_message_len(file.len()) {
+        if let Err(too_large) = self.view.check_message_len(file.len()) {
             self.remove_rejected_before(mark.id.index)?;
             return Err(too_large);
         }
@@ -89,7 +90,7 @@ impl LogStorage {
             batch.save_meta(CONF_STATE_SLOT, Class::Ordered, file.meta().clone());
         }
         let ticket = self.log.write(&batch)?;
-        self.clear_snapshot_request(index);
+        self.view.clear_snapshot_request(index);
         Ok(ticket)
     }
 
@@ -100,7 +101,7 @@ impl LogStorage {
         let unmarked = self.log.snapshot_mark().map_or(0, |mark| mark.id.index + 1)..index;
         let store = self.log.snapshots();
         for file in store.list()? {
-            if unmarked.contains(&file.id.index) && self.check_message_len(file.len).is_err() {
+            if unmarked.contains(&file.id.index) && self.view.check_message_len(file.len).is_err() {
                 store.remove_unmarked(file.id)?;
             }
         }
@@ -140,7 +141,7 @@ impl LogStorage {
     /// follower waits until you create and [mark](Self::mark_snapshot) such a snapshot.
     #[must_use]
     pub fn snapshot_wanted(&self) -> Option<Index> {
-        self.wanted.load(Ordering::Relaxed).checked_sub(1)
+        self.view.wanted.load(Ordering::Relaxed).checked_sub(1)
     }
 
     /// Opens the snapshot from which the state machine starts; set `Config::applied` to its index.
@@ -161,7 +162,9 @@ impl LogStorage {
         let id_at = |index| Some(EntryId::new(index, self.log.term_at(index).ok()?));
         Ok(self.log.snapshots().usable_matching(marked, self.log.first_log_index(), id_at)?)
     }
+}
 
+impl View {
     /// Implements [`Storage::snapshot`](tikv_raft::Storage::snapshot).
     pub(crate) fn snapshot_for(
         &self,
@@ -214,7 +217,7 @@ impl LogStorage {
         let Some(mark) = self.log.snapshot_mark().filter(|mark| mark.id.index >= index_min) else {
             return Ok(None);
         };
-        Ok(Some(self.log.snapshots().open(mark.id)?))
+        Ok(Some(self.snapshots.open(mark.id)?))
     }
 
     /// Whether `file` can be sent to `to` now. If not, a new snapshot would not help.
@@ -246,17 +249,17 @@ impl LogStorage {
         Ok(snapshot)
     }
 
+    /// Stores the update's snapshot, if any, as a durable file.
+    pub(crate) fn install_snapshot_of(&self, update: &Update<'_>) -> Result<Option<Installed>> {
+        update.snapshot.map(|snapshot| self.install(snapshot)).transpose()
+    }
+
     /// Stores the leader's snapshot as a durable file, and returns the values for the batch that
     /// marks it.
-    pub(crate) fn install(&self, snapshot: &Snapshot) -> Result<Installed> {
+    fn install(&self, snapshot: &Snapshot) -> Result<Installed> {
         let meta = snapshot.get_metadata();
         let id = EntryId::new(meta.index, meta.term);
-        let first = self.log.first_log_index();
-        let is_repeat =
-            self.log.prev_id().is_some_and(|p| (p.index, p.term) == (id.index, id.term));
-        if id.index < first && !is_repeat {
-            return Err(Error::SnapshotOutOfDate { index: id.index, first });
-        }
+        self.check_up_to_date(id)?;
         let members = convert::encode_membership(id.index, meta.get_conf_state());
         if !self.stores_snapshots {
             return Ok(Installed { id, mark: None, members });
@@ -266,7 +269,7 @@ impl LogStorage {
             convert::decode_membership(stored)
                 .is_ok_and(|(index, stored)| index == id.index && stored == *meta.get_conf_state())
         };
-        let store = self.log.snapshots();
+        let store = &self.snapshots;
         let mark = match self.snapshot_data {
             SnapshotData::Aside => store.open(id)?.mark(),
             // A repeated or empty message must not replace a complete file of the same snapshot.
@@ -285,10 +288,22 @@ impl LogStorage {
         Ok(Installed { id, mark: Some(mark), members })
     }
 
+    /// Fails if the log was compacted past the snapshot `id`.
+    pub(crate) fn check_up_to_date(&self, id: EntryId) -> Result<()> {
+        let first = self.log.first_log_index();
+        let is_repeat =
+            self.log.prev_id().is_some_and(|p| (p.index, p.term) == (id.index, id.term));
+        if id.index < first && !is_repeat {
+            return Err(Error::SnapshotOutOfDate { index: id.index, first });
+        }
+        Ok(())
+    }
+
     pub(crate) fn clear_snapshot_request(&self, index: Index) {
-        // No race: the callers have exclusive access to the storage.
-        if self.snapshot_wanted().is_some_and(|wanted| wanted <= index) {
-            self.wanted.store(0, Ordering::Relaxed);
+        // A concurrent request for a later snapshot stays.
+        let wanted = self.wanted.load(Ordering::Relaxed);
+        if wanted <= index.saturating_add(1) {
+            let _ = self.wanted.compare_exchange(wanted, 0, Ordering::Relaxed, Ordering::Relaxed);
         }
     }
 

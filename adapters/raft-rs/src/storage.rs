@@ -11,34 +11,23 @@
 //! INVARIANT: the commit index is at least the last compacted index and the index of the marked
 //! snapshot. raft-rs cannot start otherwise.
 
-use std::{
-    sync::{Mutex, atomic::AtomicU64},
-    thread,
-    time::{Duration, Instant},
-};
-
 use hardlog::{Index, Log, Ticket, types::FaultyEntry};
 use hardlog_adapter_core::{loss::Loss, open::prepare_log};
 use tikv_raft::{
-    GetEntriesContext, RaftState, Storage, StorageError,
+    GetEntriesContext, RaftState, Storage,
     eraftpb::{ConfState, Entry, Snapshot},
-    util::limit_size,
 };
 
 use crate::{
     convert,
     error::{Error, Result},
-    offers::Offers,
     snapshot::SnapshotData,
+    view::View,
 };
 
 /// The metadata slot of the log that holds the membership. The adapter also uses
 /// [`RECOVERY_SLOT`](crate::RECOVERY_SLOT), which leaves 14 slots to the application.
 pub const CONF_STATE_SLOT: u64 = 1;
-
-/// How long a read that raft-rs cannot postpone waits for file descriptors or memory.
-const SHORTAGE_WAIT_MAX: Duration = Duration::from_secs(10);
-const SHORTAGE_PAUSE: Duration = Duration::from_millis(10);
 
 /// A log that implements raft-rs's `Storage`.
 ///
@@ -46,16 +35,11 @@ const SHORTAGE_PAUSE: Duration = Duration::from_millis(10);
 #[derive(Debug)]
 pub struct LogStorage {
     pub(crate) log: Log,
-    pub(crate) snapshot_data: SnapshotData,
+    pub(crate) view: View,
     /// The latest write that must be durable before a Ready counts as persisted.
     pub(crate) sync_ticket: Ticket,
-    /// One more than the highest requested snapshot index, or 0 if no request is pending.
-    pub(crate) wanted: AtomicU64,
     /// Whether no Ready has been written since the log was opened.
     pub(crate) is_starting: bool,
-    pub(crate) offers: Mutex<Offers>,
-    /// Whether snapshots are stored beside the log. Otherwise the application keeps them.
-    pub(crate) stores_snapshots: bool,
     /// Whether a `Node` restricts the voting after a loss.
     pub(crate) has_node: bool,
 }
@@ -76,17 +60,8 @@ impl LogStorage {
             return Err(Error::IndexZero);
         }
         let sync_ticket = log.written();
-        let snapshot_data = SnapshotData::default();
-        let mut storage = Self {
-            log,
-            snapshot_data,
-            sync_ticket,
-            wanted: AtomicU64::new(0),
-            is_starting: true,
-            offers: Mutex::default(),
-            stores_snapshots: true,
-            has_node: false,
-        };
+        let view = View::new(&log);
+        let mut storage = Self { log, view, sync_ticket, is_starting: true, has_node: false };
         storage.restore_membership()?;
         storage.restore_commit()?;
         prepare_log(&mut storage.log);
@@ -95,8 +70,18 @@ impl LogStorage {
 
     /// Sets how snapshot data is transferred.
     #[must_use]
-    pub fn with_snapshot_data(self, snapshot_data: SnapshotData) -> Self {
-        Self { snapshot_data, ..self }
+    pub fn with_snapshot_data(mut self, snapshot_data: SnapshotData) -> Self {
+        self.view.snapshot_data = snapshot_data;
+        self
+    }
+
+    /// Checks that the log can store a proposal. Call it before `propose`, because no node could
+    /// save the Ready of a larger one.
+    ///
+    /// # Errors
+    /// `Log` with `TooLarge` if the proposal comes within 1 KiB of [`Log::large_batch_max`].
+    pub fn check_proposal(&self, context: &[u8], data: &[u8]) -> Result<()> {
+        self.view.check_proposal(context, data)
     }
 
     /// Whether a membership is stored, from a bootstrap, a snapshot or a membership change.
@@ -114,11 +99,7 @@ impl LogStorage {
     /// # Errors
     /// `ForeignConfState`, only if the slot was overwritten after [`LogStorage::new`] checked it.
     pub fn conf_state(&self) -> Result<(Index, ConfState)> {
-        let slot = self.log.meta(CONF_STATE_SLOT);
-        slot.map_or_else(
-            || Ok((0, ConfState::default())),
-            |bytes| convert::decode_membership(&bytes),
-        )
+        self.view.conf_state()
     }
 
     /// Lists the faulty entries, whose payloads are corrupt; see [`Log::faulty_entries`]. There are
@@ -181,31 +162,6 @@ impl LogStorage {
             Some(_) => Err(Error::VoteLost),
         }
     }
-
-    /// Returns the term of an entry. `Trimmed` and `BeyondEnd` reach raft-rs as `Compacted` and
-    /// `Unavailable`.
-    fn term_at(&self, index: Index) -> Result<u64> {
-        // raft-rs expects term 0 at index 0 if nothing has been compacted.
-        if index == 0 && self.log.first_log_index() == 1 {
-            return Ok(0);
-        }
-        Ok(self.log.term_at(index)?)
-    }
-
-    fn entries_between(&self, low: Index, high: Index, max: Option<u64>) -> Result<Vec<Entry>> {
-        let (first, next) = (self.log.first_log_index(), self.log.next_log_index());
-        if low < first {
-            return Err(hardlog::Error::Trimmed { index: low, first }.into());
-        }
-        assert!(high <= next, "requested entries up to {high}, but the log ends before {next}");
-        // The limit applies to encoded entries, which are larger than their payloads, so
-        // `limit_size` applies it again.
-        let stored = self.log.entries(low..high, max.unwrap_or(u64::MAX));
-        let read = stored.map(|entry| convert::to_raft(entry?));
-        let mut entries = read.collect::<Result<Vec<_>>>()?;
-        limit_size(&mut entries, max);
-        Ok(entries)
-    }
 }
 
 /// raft-rs handles only `Compacted`, `Unavailable` and the two temporary errors. It panics on the
@@ -233,29 +189,11 @@ impl Storage for LogStorage {
         max_size: impl Into<Option<u64>>,
         context: GetEntriesContext,
     ) -> tikv_raft::Result<Vec<Entry>> {
-        // Of raft-rs's own reads, only those for a peer may be asynchronous.
-        if low == 1 && context.can_async() && self.entries_omit_founders()? {
-            return Err(StorageError::Compacted.into());
-        }
-        let max_size = max_size.into();
-        let mut waiting_since = None;
-        loop {
-            let read = self.entries_between(low, high, max_size);
-            if !matches!(&read, Err(Error::Log(error)) if error.is_shortage()) {
-                return Ok(read?);
-            }
-            if context.can_async() {
-                return Err(StorageError::LogTemporarilyUnavailable.into());
-            }
-            if waiting_since.get_or_insert_with(Instant::now).elapsed() > SHORTAGE_WAIT_MAX {
-                return Ok(read?);
-            }
-            thread::sleep(SHORTAGE_PAUSE);
-        }
+        self.view.entries(low..high, max_size.into(), &context)
     }
 
     fn term(&self, index: u64) -> tikv_raft::Result<u64> {
-        Ok(self.term_at(index)?)
+        Ok(self.view.term_at(index)?)
     }
 
     fn first_index(&self) -> tikv_raft::Result<u64> {
@@ -263,11 +201,10 @@ impl Storage for LogStorage {
     }
 
     fn last_index(&self) -> tikv_raft::Result<u64> {
-        // INVARIANT: the first index is at least 1.
-        Ok(self.log.next_log_index() - 1)
+        Ok(self.view.last_index())
     }
 
     fn snapshot(&self, request_index: u64, to: u64) -> tikv_raft::Result<Snapshot> {
-        self.snapshot_for(request_index, to)
+        self.view.snapshot_for(request_index, to)
     }
 }

@@ -14,7 +14,12 @@
 //!
 //! INVARIANT: writing a Ready is idempotent, so a write that failed on a full disk can be retried.
 
-use hardlog::{Batch, Class, EntryId, HardState, Index, Log, SnapshotMark, Ticket};
+use std::collections::BTreeSet;
+
+use hardlog::{
+    Batch, Class, EntryId, HardState, Index, Log, SnapshotMark, Ticket, error::InvalidBatch,
+    types::META_SLOTS_MAX,
+};
 use tikv_raft::{
     LightReady, Ready,
     eraftpb::{self, ConfState, Entry, Snapshot, SnapshotMetadata},
@@ -25,6 +30,8 @@ use crate::{
     error::{Error, Result},
     storage::{CONF_STATE_SLOT, LogStorage},
 };
+
+const RESERVED_SLOTS: [u64; 2] = [CONF_STATE_SLOT, RECOVERY_SLOT];
 
 /// The parts of a Ready that must be saved. Create it with `(&ready).into()`, or field by field in
 /// a tool.
@@ -118,26 +125,31 @@ impl LogStorage {
     /// first.
     ///
     /// A Ready that exceeds `Options::batch_max` is split into several batches. Each leaves a valid
-    /// Raft state, with the commit index as far as its entries reach.
+    /// Raft state, with the commit index as far as its entries reach. An entry may be as large as
+    /// [`Log::large_batch_max`] allows.
     ///
     /// # Errors
     /// See [`Error::Log`]; `Snapshot`, `SnapshotOutOfDate`.
     pub fn write<'a>(&mut self, update: impl Into<Update<'a>>) -> Result<Ticket> {
-        self.write_with_slots(update.into(), &[])
+        let update = update.into();
+        let installed = self.view.install_snapshot_of(&update)?;
+        self.write_with_slots(update, installed.as_ref(), &[])
     }
 
-    /// As [`write`](Self::write). The slots are part of the update's last batch.
+    /// As [`write`](Self::write), once the update's snapshot is `installed`. The slots are part of
+    /// the update's last batch.
     pub(crate) fn write_with_slots(
         &mut self,
         update: Update<'_>,
+        installed: Option<&Installed>,
         slots: &[(u64, &[u8])],
     ) -> Result<Ticket> {
-        let mut keys = slots.iter().map(|(key, _)| *key);
-        if let Some(key) = keys.find(|key| [CONF_STATE_SLOT, RECOVERY_SLOT].contains(key)) {
-            return Err(Error::ReservedSlot(key));
+        self.check_slots(slots)?;
+        if let Some(installed) = installed {
+            // Another thread may have compacted the log while the file was written.
+            self.view.check_up_to_date(installed.id)?;
         }
-        let installed = self.install_snapshot_of(&update)?;
-        let mut changes = self.changes(&update, installed.as_ref())?;
+        let mut changes = self.changes(&update, installed)?;
         changes.slots = slots;
         changes.must_sync |= !slots.is_empty();
         let ticket = self.write_changes(&changes)?;
@@ -145,9 +157,20 @@ impl LogStorage {
         Ok(ticket)
     }
 
-    /// Stores the update's snapshot, if any, as a durable file.
-    pub(crate) fn install_snapshot_of(&self, update: &Update<'_>) -> Result<Option<Installed>> {
-        update.snapshot.map(|snapshot| self.install(snapshot)).transpose()
+    /// Keeps the adapter's two slots free, even before it has written them. A slot cannot be deleted.
+    fn check_slots(&self, slots: &[(u64, &[u8])]) -> Result<()> {
+        let mut keys: BTreeSet<_> = slots.iter().map(|(key, _)| *key).collect();
+        if let Some(key) = RESERVED_SLOTS.into_iter().find(|key| keys.contains(key)) {
+            return Err(Error::ReservedSlot(key));
+        }
+        if keys.iter().all(|key| self.log.meta(*key).is_some()) {
+            return Ok(());
+        }
+        keys.extend(self.log.metas().into_iter().map(|(key, ..)| key).chain(RESERVED_SLOTS));
+        if keys.len() > META_SLOTS_MAX {
+            return Err(hardlog::Error::Invalid(InvalidBatch::Slots).into());
+        }
+        Ok(())
     }
 
     /// Computes the part of an update that the log does not contain yet.
@@ -190,7 +213,7 @@ impl LogStorage {
             self.sync_ticket = ticket;
         }
         if let Some(installed) = changes.installed {
-            self.clear_snapshot_request(installed.id.index);
+            self.view.clear_snapshot_request(installed.id.index);
         }
     }
 
@@ -237,9 +260,7 @@ impl LogStorage {
         self.save_commit(light.commit_index().unwrap_or(0))
     }
 
-    /// Raises the commit index to `commit`, if it is lower. At start-up, call this with the applied
-    /// index of a state machine that is durable by itself, because raft-rs requires applied <=
-    /// committed.
+    /// Raises the commit index to `commit`, if it is lower.
     ///
     /// # Errors
     /// `HardState` if `commit` is past the last entry; `Full`, `Io`, `Poisoned`.
@@ -247,6 +268,23 @@ impl LogStorage {
         let mut batch = Batch::new();
         raise_commit(&mut batch, &self.log, commit);
         Ok(self.log.write(&batch)?)
+    }
+
+    /// At start-up, raises the commit index to the applied index of a state machine that is durable
+    /// by itself, because raft-rs 0.7.0 requires applied <= committed.
+    ///
+    /// With `max_apply_unpersisted_log_limit`, a leader applies entries that a crash can remove from
+    /// its log. If `applied` is past the last entry, this does nothing, and the next leader sends
+    /// those entries again.
+    ///
+    /// # Errors
+    /// `HardState` if the log has no term although entries were applied, so that it cannot be this
+    /// node's; `Full`, `Io`, `Poisoned`.
+    pub fn save_applied(&mut self, applied: Index) -> Result<Ticket> {
+        if applied >= self.log.next_log_index() && self.log.hard_state().term > 0 {
+            return Ok(self.log.written());
+        }
+        self.save_commit(applied)
     }
 
     /// Removes the entries before `index`. They must be applied, and covered by a marked snapshot
@@ -325,6 +363,7 @@ impl LogStorage {
                 self.write_changes(&Changes { slots: &[], ..*changes })?;
                 self.write_changes(&Changes { slots: changes.slots, ..Changes::default() })
             }
+            Err(hardlog::Error::TooLarge { .. }) => Ok(self.log.write_large(&changes.batch())?),
             other => Ok(other?),
         }
     }

@@ -93,3 +93,65 @@ fn the_log_gets_the_owner_and_mode_of_its_directory() {
         }
     }
 }
+
+/// Starts as an adapter does. The old store has one entry if `has_data`.
+fn start(dir: &Path, options: Options, old: &Path, has_data: bool) -> Result<(Log, bool)> {
+    let mut once = MigrateOnce::begin(dir, options, old)?;
+    let is_copied = once.migration().is_some();
+    if let Some(migration) = once.migration() {
+        let mut copy = migration.start_log(None)?;
+        if has_data {
+            copy.append(&[Entry::new(1, 1, "copied")])?;
+        }
+        copy.finish();
+    }
+    Ok((once.finish()?.0, is_copied))
+}
+
+#[test]
+fn a_start_after_a_kill_at_any_step_migrates_and_a_lost_log_is_never_copied_again() {
+    let kills: [fn(&Path); 4] = [
+        |_| {},
+        |dir| drop(Log::create(dir.with_extension("migrating"), options()).unwrap()),
+        |dir| copied(dir).finish().unwrap(),
+        |dir| drop(start(dir, options(), &dir.with_file_name("old"), true).unwrap()),
+    ];
+    for (step, kill) in kills.into_iter().enumerate() {
+        for (is_file, creates) in [(false, false), (false, true), (true, false), (true, true)] {
+            let root = tempfile::tempdir().unwrap();
+            let (dir, old) = (root.path().join("log"), root.path().join("old"));
+            let made = if is_file { fs::write(&old, "") } else { fs::create_dir(&old) };
+            made.unwrap();
+            let start = || start(&dir, options().create_if_missing(creates), &old, true);
+            kill(&dir);
+            let (mut log, is_copied) = start().unwrap();
+            assert_eq!(is_copied, step < 2);
+            log.append_commands(2, ["new"]).unwrap();
+            log.close().unwrap();
+            assert_eq!(start().unwrap().0.last_log_index(), Some(2));
+
+            fs::remove_dir_all(&dir).unwrap();
+            for _ in 0..2 {
+                assert!(matches!(start(), Err(MigrationError::AlreadyMigrated { .. })));
+                // An unmounted disk leaves an empty directory.
+                fs::create_dir_all(&dir).unwrap();
+            }
+        }
+    }
+}
+
+#[test]
+fn a_node_without_old_data_gets_a_log_only_if_its_options_allow_that() {
+    for has_old_dir in [false, true] {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, old) = (root.path().join("log"), root.path().join("old"));
+        fs::create_dir(&dir).unwrap();
+        if has_old_dir {
+            fs::create_dir(&old).unwrap();
+        }
+        let refused = start(&dir, options(), &old, false).unwrap_err();
+        assert_eq!(matches!(refused, MigrationError::EmptySource), has_old_dir, "{refused}");
+        let (log, _) = start(&dir, options().create_if_missing(true), &old, false).unwrap();
+        assert_eq!(log.last_id(), None);
+    }
+}

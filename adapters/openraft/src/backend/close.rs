@@ -1,49 +1,156 @@
-//! The awaitable close.
+//! Keeps the log open, and closes it.
 //!
 //! `Raft::shutdown` does not wait for the state machine task or for snapshot builders, and each of
-//! them holds the log. The log is therefore closed when the last holder drops it.
+//! them holds an [`OpenLog`]. The log is therefore closed when the last of those is dropped.
+//!
+//! INVARIANT: the log is released when that drop returns or, if a close was requested, before any
+//! `close` returns. A write whose caller was cancelled either ends before that, or never starts.
 
 use std::{
     mem,
-    sync::{Arc, PoisonError},
+    ops::Deref,
+    sync::{Arc, Mutex, MutexGuard, Weak},
 };
 
 use futures_channel::oneshot;
+use hardlog::Log;
+use hardlog_adapter_core::open::prepare_log;
 
-use super::Backend;
-use crate::{error::Error, pool::Pool};
+use super::{Backend, lock};
+use crate::{
+    error::Error,
+    pool::Pool,
+    runner::{Mode, Timer},
+};
 
-impl Backend {
-    /// Releases this handle, and waits until all others are gone and the log is closed.
-    pub(crate) async fn close(self: Arc<Self>) -> Result<(), Error> {
-        let (sender, closed) = oneshot::channel();
-        self.closers.lock().unwrap_or_else(PoisonError::into_inner).push(sender);
-        drop(self);
-        closed.await.map_err(|_| Error::Closed)?
+/// A reference to the backend that keeps its log open.
+#[derive(Clone, Debug)]
+pub(crate) struct OpenLog(Arc<Owner>);
+
+#[derive(Debug)]
+struct Owner {
+    backend: Arc<Backend>,
+    /// `None` only during `drop`.
+    log: Option<Arc<Mutex<Log>>>,
+    /// The reference that all closers share.
+    kept: Mutex<Weak<Mutex<Option<OpenLog>>>>,
+}
+
+/// Keeps the log open until any closer of this log is closed.
+#[derive(Clone, Debug)]
+pub(crate) struct Closer {
+    pub(crate) backend: Arc<Backend>,
+    kept: Arc<Mutex<Option<OpenLog>>>,
+}
+
+#[derive(Debug, Default)]
+pub(super) enum Closing {
+    #[default]
+    Open,
+    /// Dropping the senders wakes the callers of `close`.
+    Requested(Vec<oneshot::Sender<()>>),
+    Done(Result<(), Error>),
+}
+
+impl OpenLog {
+    pub(crate) fn new(mut log: Log, mode: Mode, timer: Timer) -> Self {
+        prepare_log(&mut log);
+        let backend = Arc::new(Backend::new(&log, mode, timer));
+        let log = Arc::new(Mutex::new(log));
+        *lock(&backend.log) = Some(Arc::clone(&log));
+        Self(Arc::new(Owner { backend, log: Some(log), kept: Mutex::default() }))
+    }
+
+    /// Locks the log for the application. Blocks while a write runs.
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Log> {
+        let mut log = lock(self.0.log.as_ref().expect("taken only during drop"));
+        // openraft's next write repeats this, and reports an error.
+        let _ = self.write_committed(&mut log);
+        log
+    }
+
+    pub(crate) fn closer(&self) -> Closer {
+        let mut shared = lock(&self.0.kept);
+        let kept = shared.upgrade().unwrap_or_else(|| Arc::new(Mutex::new(Some(self.clone()))));
+        *shared = Arc::downgrade(&kept);
+        Closer { backend: Arc::clone(self), kept }
     }
 }
 
-impl Drop for Backend {
-    fn drop(&mut self) {
-        let mut closers = mem::take(self.closers.get_mut().unwrap_or_else(PoisonError::into_inner));
-        let (Some(log), Some(last)) = (self.log.take(), closers.pop()) else { return };
-        let log = log.into_inner().unwrap_or_else(PoisonError::into_inner);
-        let close = move || {
-            // DURABILITY: syncs all writes, so that the next open finds a clean end.
-            let result = log.close().map_err(Error::Log);
-            // The error cannot be cloned, so concurrent callers get `Closed` instead.
-            for closer in closers.into_iter().filter(|_| result.is_ok()) {
-                let _ = closer.send(Ok(()));
-            }
-            let _ = last.send(result);
-        };
-        if self.inline {
-            close();
-        } else if let Err(error) = self.pools.submit(Pool::Log, Box::new(close)) {
-            tracing::warn!(
-                %error,
-                "cannot start a thread to close the log; released it without a sync"
-            );
+impl Deref for OpenLog {
+    type Target = Arc<Backend>;
+
+    fn deref(&self) -> &Arc<Backend> {
+        &self.0.backend
+    }
+}
+
+impl Closer {
+    /// Waits until all other references are gone and the log is closed.
+    pub(crate) async fn close(&self) -> Result<(), Error> {
+        self.close_with(None).await
+    }
+
+    /// As [`Self::close`], and gives up the caller's own reference too.
+    pub(crate) async fn close_with(&self, own: Option<OpenLog>) -> Result<(), Error> {
+        self.backend.runner.shortages.stop();
+        let (sender, closed) = oneshot::channel();
+        match &mut *lock(&self.backend.closing) {
+            closing @ Closing::Open => *closing = Closing::Requested(vec![sender]),
+            Closing::Requested(waiting) => waiting.push(sender),
+            Closing::Done(_) => drop(sender),
         }
+        let kept = lock(&self.kept).take();
+        drop((kept, own));
+        let _ = closed.await;
+        match &mut *lock(&self.backend.closing) {
+            Closing::Done(Ok(())) => Ok(()),
+            // The error cannot be cloned, so only the first caller gets it.
+            Closing::Done(failed) => mem::replace(failed, Err(Error::Closed)),
+            Closing::Open | Closing::Requested(_) => Err(Error::Closed),
+        }
+    }
+
+    /// Whether a close was requested.
+    #[cfg(any(feature = "v0_9", feature = "v0_10"))]
+    pub(crate) fn is_closing(&self) -> bool {
+        self.backend.is_closing()
+    }
+}
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        drop(self.log.take());
+        let backend = Arc::clone(&self.backend);
+        if !backend.is_closing() {
+            return drop(backend.take_log());
+        }
+        if self.backend.runner.spawn(Pool::Write, move || backend.close_log()).is_err() {
+            // Blocking this thread is better than leaving the log locked.
+            self.backend.close_log();
+        }
+    }
+}
+
+impl Backend {
+    fn is_closing(&self) -> bool {
+        !matches!(*lock(&self.closing), Closing::Open)
+    }
+
+    fn close_log(&self) {
+        // DURABILITY: syncs all writes, so that the next open finds a clean end.
+        let result = self.take_log().map_or(Ok(()), Log::close).map_err(Error::Log);
+        let waiting = mem::replace(&mut *lock(&self.closing), Closing::Done(result));
+        drop(waiting);
+    }
+
+    /// Waits for a write in progress, and makes all later ones fail.
+    fn take_log(&self) -> Option<Log> {
+        let shared = lock(&self.log).take()?;
+        let log = Arc::into_inner(shared).expect("the owner has dropped its reference");
+        let mut log = log.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner);
+        // The node learns the committed id again if this fails.
+        let _ = self.write_committed(&mut log);
+        Some(log)
     }
 }

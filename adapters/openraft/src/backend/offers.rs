@@ -13,7 +13,7 @@ use std::{
 use hardlog::{SnapshotMark, SnapshotReader};
 
 use super::Backend;
-use crate::{error::Error, pool::Pool};
+use crate::{error::Error, pool::Pool, runner::Mode};
 
 /// The pause after a verification, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 10;
@@ -38,7 +38,9 @@ impl Backend {
                 return Err(error.into());
             }
             // Without threads, the clock must not influence a run.
-            Verification::PausedUntil(end) if !self.inline && Instant::now() < end => {
+            Verification::PausedUntil(end)
+                if self.runner.mode == Mode::Threads && Instant::now() < end =>
+            {
                 *state = Verification::PausedUntil(end);
             }
             Verification::Running => {}
@@ -62,9 +64,7 @@ impl Backend {
                 _ => Verification::PausedUntil(Instant::now() + started.elapsed() * PAUSE_FACTOR),
             };
         };
-        if self.inline {
-            job();
-        } else if self.pools.submit(Pool::Snapshot, Box::new(job)).is_err() {
+        if self.runner.spawn(Pool::Snapshot, job).is_err() {
             *self.verification() = Verification::Due;
         }
     }

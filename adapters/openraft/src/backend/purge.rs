@@ -29,15 +29,17 @@
 //! INVARIANT: a write that is valid only after the purge (entries after an index gap, or a
 //! committed id past the end of the log) waits for the purge. Votes never wait.
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use futures_channel::oneshot;
-use hardlog::{Batch, EntryId, Error as LogError, Index, Log};
+use hardlog::{Batch, EntryId, Error as LogError, Index, Log, LogReader, Ticket};
 
-use super::Backend;
+#[cfg(feature = "v0_9-plain")]
+use super::OpenLog;
+use super::{Backend, lock};
 use crate::error::Error;
 
-/// The purge that is waiting for a snapshot mark, if any.
+/// The purge that is waiting for a snapshot mark, if any. It changes only while the log is locked.
 #[derive(Debug, Default)]
 pub(super) struct DeferredPurge {
     purge: Option<EntryId>,
@@ -70,23 +72,23 @@ impl DeferredPurge {
 /// A state machine's handle to the backend. While one exists, a snapshot mark may still arrive.
 #[cfg(feature = "v0_9-plain")]
 #[derive(Debug)]
-pub(crate) struct MachineHandle(Arc<Backend>);
+pub(crate) struct MachineHandle(OpenLog);
 
 #[cfg(feature = "v0_9-plain")]
 impl MachineHandle {
-    pub(crate) fn new(backend: &Arc<Backend>) -> Self {
+    pub(crate) fn new(backend: &OpenLog) -> Self {
         let mut deferred = backend.deferred();
         deferred.machines = Some(deferred.machines.unwrap_or(0) + 1);
         drop(deferred);
-        Self(Arc::clone(backend))
+        Self(backend.clone())
     }
 }
 
 #[cfg(feature = "v0_9-plain")]
 impl std::ops::Deref for MachineHandle {
-    type Target = Arc<Backend>;
+    type Target = OpenLog;
 
-    fn deref(&self) -> &Arc<Backend> {
+    fn deref(&self) -> &OpenLog {
         &self.0
     }
 }
@@ -105,10 +107,12 @@ impl Drop for MachineHandle {
 impl Backend {
     /// Returns the last purged id and the last log id. They are equal if the log is empty.
     pub(crate) fn ids(&self) -> (Option<EntryId>, Option<EntryId>) {
-        // Holding the lock prevents a write between the two reads.
-        let log = self.log();
+        // Only the mark of a snapshot can be written meanwhile, and its trim is the deferred purge.
+        // With the purge read first, the result is the same before and after that write.
+        let purge = self.deferred().purge;
+        let log = self.state();
         let last = log.last_id();
-        match self.deferred().purge {
+        match purge {
             None => (log.prev_id(), last),
             deferred => {
                 let after_purge = last
@@ -125,10 +129,9 @@ impl Backend {
     /// DURABILITY: synced only if openraft would not repeat the purge after a crash. It follows the
     /// mark of the snapshot that covers it, so it cannot become durable without that.
     pub(crate) async fn purge(self: &Arc<Self>, id: EntryId) -> Result<(), Error> {
-        let must_sync = first_of_later_leader(&self.log(), id).is_some();
-        self.purge_or_defer(id, false).await?;
+        let must_sync = first_of_later_leader(self.state(), id).is_some();
+        let ticket = self.purge_or_defer(id, false).await?;
         if must_sync {
-            let ticket = self.log().written();
             self.wait_durable(ticket).await?;
         }
         Ok(())
@@ -136,10 +139,10 @@ impl Backend {
 
     /// At the start of a state machine, repeats the purge for its snapshot `id` if openraft would not.
     pub(super) fn repeat_purge(&self, id: EntryId) -> Result<(), Error> {
-        let mut log = self.log();
-        if log.next_log_index() <= id.index && first_of_later_leader(&log, id).is_some() {
+        let log = self.state();
+        if log.next_log_index() <= id.index && first_of_later_leader(log, id).is_some() {
             // DURABILITY: needs no sync. If a crash loses it, the next start repeats it.
-            log.write(Batch::new().trim_through(id))?;
+            self.with_log(|log| log.write(Batch::new().trim_through(id)))?;
         }
         Ok(())
     }
@@ -148,7 +151,7 @@ impl Backend {
     /// application's own snapshot then covers them, but its id is unknown here. The append fails,
     /// and the next start finds a log that ends before the snapshot.
     pub(super) async fn expose_missed_purge(self: &Arc<Self>, index: Index) -> Result<(), Error> {
-        if index <= self.log().next_log_index() {
+        if index <= self.state().next_log_index() {
             return Ok(());
         }
         tracing::warn!(index, "a crash has interrupted the purge for a snapshot; restart the node");
@@ -160,11 +163,11 @@ impl Backend {
     pub(crate) async fn purge_after_install(self: &Arc<Self>, id: EntryId) -> Result<(), Error> {
         self.finish_purge().await?;
         // The purge itself must wait, but these entries are useless even if the installation fails.
-        let conflict = first_of_later_leader(&self.log(), id);
+        let conflict = first_of_later_leader(self.state(), id);
         if let Some(index) = conflict {
             self.truncate_after(index.checked_sub(1)).await?;
         }
-        self.purge_or_defer(id, true).await
+        self.purge_or_defer(id, true).await.map(drop)
     }
 
     /// Performs a purge that was deferred until the next write.
@@ -186,30 +189,31 @@ impl Backend {
         self: &Arc<Self>,
         id: EntryId,
         is_installing: bool,
-    ) -> Result<(), Error> {
-        let purge = move |backend: &Self, log: &mut Log, write: super::Write| {
+    ) -> Result<Ticket, Error> {
+        let purge = move |backend: &Arc<Self>, log: &mut Log| {
             let mut batch = Batch::new();
             match log.id_at(id.index) {
                 Err(LogError::Trimmed { first, .. }) if first.checked_sub(1) != Some(id.index) => {
-                    return Ok(());
+                    return Ok(log.written());
                 }
                 Ok(found) if found != id => {
                     batch.trim_tail(id.index);
                 }
                 _ => {}
             }
-            let mut deferred = backend.deferred();
+            let has_own_machine = backend.deferred().machines.is_none();
             let marked = log.snapshot_mark().is_some_and(|mark| mark.id.index >= id.index);
-            if marked || (deferred.machines.is_none() && !is_installing) {
-                write(log, batch.trim_through(id))?;
-                deferred.done(id.index);
+            if marked || (has_own_machine && !is_installing) {
+                log.write(batch.trim_through(id))?;
+                backend.deferred().done(id.index);
             } else {
-                write(log, &batch)?;
+                log.write(&batch)?;
+                let mut deferred = backend.deferred();
                 deferred.purge =
                     deferred.purge.filter(|deferred| deferred.index > id.index).or(Some(id));
                 backend.reader.hide(id.index);
             }
-            Ok(())
+            Ok(log.written())
         };
         self.write_with(purge).await
     }
@@ -219,8 +223,9 @@ impl Backend {
     pub(super) async fn wait_for_purge(self: &Arc<Self>, index: Index) -> Result<(), Error> {
         self.finish_purge().await?;
         let purged = {
-            let (last, mut deferred) = (self.log().last_id(), self.deferred());
+            let mut deferred = self.deferred();
             let Some(purge) = deferred.purge else { return Ok(()) };
+            let last = self.state().last_id();
             if last.is_some_and(|last| last.index >= purge.index.min(index)) {
                 return Ok(());
             }
@@ -235,13 +240,13 @@ impl Backend {
     }
 
     pub(super) fn deferred(&self) -> MutexGuard<'_, DeferredPurge> {
-        self.deferred.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.deferred)
     }
 }
 
 /// The first entry before the committed entry `id` that a later leader has written. It conflicts with
 /// the committed history.
-fn first_of_later_leader(log: &Log, id: EntryId) -> Option<Index> {
+fn first_of_later_leader(log: &LogReader, id: EntryId) -> Option<Index> {
     let is_later = |index: &Index| {
         log.id_at(*index).is_ok_and(|found| (found.term, found.tag) > (id.term, id.tag))
     };

@@ -1,36 +1,50 @@
 //! Reads the log from any task, on behalf of the `LogReader` of both openraft versions.
+//!
+//! Entries that the log still has in memory are read on the calling task, and the others on a
+//! worker. A long range arrives in chunks, each of which is decoded and freed before the next.
 
 use std::{
-    ops::{Bound, RangeBounds},
+    ops::{Bound, Range, RangeBounds},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 use bytes::Bytes;
-use hardlog::{Entry, Error as LogError, Index, Log, LogReader};
+use hardlog::{Entry, Error as LogError, Index, Log, LogReader, types::Entries};
 
 use super::VOTE;
 use crate::{
     codec::{self, Codec},
     error::{Error, ValueKind},
+    pool::Pool,
+    runner::Runner,
 };
 
 /// The payload size limit of `limited_get_log_entries`, which still returns at least one entry.
 pub(crate) const READ_MAX: u64 = 4 << 20;
+/// The payload bytes after which a worker passes its entries to the caller.
+const CHUNK_LEN: usize = 4 << 20;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Reader {
-    log: LogReader,
+    pub(super) log: LogReader,
+    runner: Arc<Runner>,
     /// The first index after a deferred purge. The log may still contain earlier entries.
     first: Arc<AtomicU64>,
     is_vote_confirmed: Arc<AtomicBool>,
 }
 
 impl Reader {
-    pub(super) fn new(log: &Log) -> Self {
-        Self { log: log.reader(), first: Arc::default(), is_vote_confirmed: Arc::default() }
+    pub(super) fn new(log: &Log, runner: &Arc<Runner>) -> Self {
+        Self {
+            log: log.reader(),
+            runner: Arc::clone(runner),
+            first: Arc::default(),
+            is_vote_confirmed: Arc::default(),
+        }
     }
 
     /// Hides the entries through `index` from all readers.
@@ -46,7 +60,7 @@ impl Reader {
     }
 
     pub(crate) fn vote(&self) -> Option<Bytes> {
-        self.meta(VOTE)
+        self.log.meta(VOTE)
     }
 
     /// Whether the vote was saved or checked since the log was opened. Otherwise it may be that of
@@ -59,7 +73,8 @@ impl Reader {
         self.is_vote_confirmed.store(true, Ordering::Release);
     }
 
-    /// Checks that codec `K` decodes the vote `V` and the first and last entry `E`.
+    /// Checks that codec `K` decodes the vote `V` and the first and last entry `E`. Blocks on the
+    /// disk.
     pub(crate) fn check_codec<V, E, K: Codec<V> + Codec<E>>(&self) -> Result<(), Error> {
         if let Some(vote) = self.vote() {
             codec::check_stored::<V, K>(&vote, ValueKind::Vote)?;
@@ -72,39 +87,76 @@ impl Reader {
         })
     }
 
-    pub(super) fn meta(&self, key: u64) -> Option<Bytes> {
-        self.log.meta(key)
-    }
-
-    /// Reads the stored entries in `range` from one consistent version of the log. Returns at most
-    /// `max` bytes of payload, but at least one entry if there is any.
-    pub(crate) fn read(
+    /// Reads the entries in `range` from one consistent version of the log, and decodes them.
+    /// Returns at most `max` bytes of payload, but at least one entry if there is any.
+    pub(crate) async fn read<T>(
         &self,
-        range: &impl RangeBounds<u64>,
+        range: Range<Index>,
         max: u64,
-    ) -> Result<Vec<Entry>, Error> {
-        let start = match range.start_bound() {
-            Bound::Included(start) => *start,
-            Bound::Excluded(before) => before.saturating_add(1),
-            Bound::Unbounded => 0,
-        };
-        let end = match range.end_bound() {
-            Bound::Included(last) => last.saturating_add(1),
-            Bound::Excluded(end) => *end,
-            Bound::Unbounded => u64::MAX,
-        };
-        let mut start = start.max(self.first.load(Ordering::Relaxed));
+        decode: fn(&Entry) -> Result<T, Error>,
+    ) -> Result<Vec<T>, Error> {
+        let mut start = range.start.max(self.first.load(Ordering::Relaxed));
+        if let Some(recent) = self.log.recent_entries(start..range.end, max) {
+            return recent.iter().map(decode).collect();
+        }
+        let mut wait = self.runner.shortages.wait();
         loop {
-            let mut entries = Vec::new();
-            match self.log.entries(start..end, max).try_for_each(|entry| {
-                entries.push(entry?);
-                Ok(())
-            }) {
+            match self.read_cold(start..range.end, max, decode).await {
+                Ok(entries) => {
+                    wait.succeed();
+                    return Ok(entries);
+                }
                 // The start of the range was purged, possibly during this read.
-                Err(LogError::Trimmed { first, .. }) if first > start => start = first,
-                Err(e) => return Err(e.into()),
-                Ok(()) => return Ok(entries),
+                Err(Error::Log(LogError::Trimmed { first, .. })) if first > start => start = first,
+                Err(error) => self.runner.pause(&mut wait, error, Duration::ZERO).await?,
             }
         }
     }
+
+    async fn read_cold<T>(
+        &self,
+        range: Range<Index>,
+        max: u64,
+        decode: fn(&Entry) -> Result<T, Error>,
+    ) -> Result<Vec<T>, Error> {
+        let mut entries = Vec::new();
+        let mut rest = Some(self.log.entries(range, max));
+        while let Some(iterator) = rest {
+            let chunk;
+            (chunk, rest) =
+                self.runner.run_once(Pool::Read, move || read_chunk(iterator)).await??;
+            for entry in chunk {
+                entries.push(decode(&entry)?);
+            }
+        }
+        Ok(entries)
+    }
+}
+
+/// Returns the next entries, and the iterator unless it has ended. Dropping an iterator can close a
+/// deleted segment, which also waits for the disk.
+fn read_chunk(mut iterator: Entries) -> hardlog::Result<(Vec<Entry>, Option<Entries>)> {
+    let mut chunk = Vec::new();
+    let mut len = 0;
+    while len < CHUNK_LEN {
+        let Some(entry) = iterator.next().transpose()? else { return Ok((chunk, None)) };
+        len += entry.payload.len();
+        chunk.push(entry);
+    }
+    Ok((chunk, Some(iterator)))
+}
+
+/// Converts the range that openraft asks for.
+pub(crate) fn half_open(range: &impl RangeBounds<Index>) -> Range<Index> {
+    let start = match range.start_bound() {
+        Bound::Included(start) => *start,
+        Bound::Excluded(before) => before.saturating_add(1),
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(last) => last.saturating_add(1),
+        Bound::Excluded(end) => *end,
+        Bound::Unbounded => Index::MAX,
+    };
+    start..end
 }

@@ -5,14 +5,70 @@
 //! was purged.
 
 use std::{
-    io,
-    sync::{Arc, MutexGuard, PoisonError},
+    io::{self, Write},
+    sync::{Arc, MutexGuard},
 };
 
 use hardlog::{Batch, EntryId, SnapshotMark, SnapshotReader, SnapshotWriter};
 
-use super::{Backend, STAGED_SNAPSHOT};
+use super::{Backend, OpenLog, STAGED_SNAPSHOT, lock};
 use crate::{error::Error, pool::Pool};
+
+impl OpenLog {
+    /// Writes a snapshot and marks it in the log; both are durable on return. Does nothing if the
+    /// snapshot is outdated. After a shortage, `fill` is called again for a new file.
+    pub(crate) async fn store_snapshot(
+        &self,
+        id: EntryId,
+        meta: Vec<u8>,
+        mut fill: impl FnMut(&mut dyn Write) -> io::Result<()> + Send + 'static,
+    ) -> Result<(), Error> {
+        // A close waits for this job, even if its caller is cancelled.
+        let backend = self.clone();
+        let stored = self.runner.run(Pool::Snapshot, move || {
+            if backend.is_outdated(id) {
+                return Ok(None);
+            }
+            let mut output = Output { file: backend.snapshots.begin(id, &meta)?, shortage: None };
+            let filled = fill(&mut output);
+            if let Some(shortage) = output.shortage {
+                return Err(shortage.into());
+            }
+            filled.map_err(Error::App)?;
+            Ok(Some(output.file.commit()?))
+        });
+        let Some(mark) = stored.await? else { return Ok(()) };
+        self.mark_snapshot(mark).await
+    }
+}
+
+/// Remembers a shortage, which the application's serializer may turn into any other error.
+struct Output {
+    file: SnapshotWriter,
+    shortage: Option<hardlog::Error>,
+}
+
+impl Output {
+    fn record(&mut self, error: io::Error) -> io::Error {
+        let error = hardlog::Error::from(error);
+        if !error.is_shortage() {
+            return error.into();
+        }
+        let copy = io::Error::other(error.to_string());
+        self.shortage = Some(error);
+        copy
+    }
+}
+
+impl Write for Output {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.file.write(bytes).map_err(|error| self.record(error))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush().map_err(|error| self.record(error))
+    }
+}
 
 impl Backend {
     #[cfg(feature = "v0_10")]
@@ -25,41 +81,31 @@ impl Backend {
         self.current().is_some_and(|current| id.index < current.index)
     }
 
-    /// Writes a snapshot and marks it in the log; both are durable on return. Does nothing if the
-    /// snapshot is outdated.
-    pub(crate) async fn store_snapshot(
+    /// Runs `read`, which does not change the log, on a worker. It runs again after a shortage.
+    pub(crate) async fn read_with<T: Send + 'static>(
         self: &Arc<Self>,
-        id: EntryId,
-        meta: Vec<u8>,
-        fill: impl FnOnce(&mut SnapshotWriter) -> io::Result<()> + Send + 'static,
-    ) -> Result<(), Error> {
-        if self.is_outdated(id) {
-            return Ok(());
-        }
-        let mark = self.offload(Pool::Snapshot, move |backend| {
-            let mut writer = backend.snapshots.begin(id, &meta)?;
-            fill(&mut writer).map_err(Error::App)?;
-            Ok::<_, Error>(writer.commit()?)
-        });
-        self.mark_snapshot(mark.await??).await
+        pool: Pool,
+        read: impl Fn(&Self) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let backend = Arc::clone(self);
+        self.runner.run(pool, move || read(&backend)).await
     }
 
     /// Marks a stored snapshot, performs the deferred purge that it covers, and waits until both
     /// are durable. Does not replace the mark of a newer snapshot.
     pub(crate) async fn mark_snapshot(self: &Arc<Self>, mark: SnapshotMark) -> Result<(), Error> {
         let index = mark.id.index;
-        let ticket = self.write_with(move |backend, log, write| {
+        let ticket = self.write_with(move |backend, log| {
             if log.snapshot_mark().is_some_and(|newest| index < newest.id.index) {
                 return Ok(log.written());
             }
-            let mut deferred = backend.deferred();
             let mut batch = Batch::new();
             batch.mark_snapshot(mark);
-            if let Some(purge) = deferred.covered_by(index) {
+            if let Some(purge) = backend.deferred().covered_by(index) {
                 batch.trim_through(purge);
             }
-            let ticket = write(log, &batch)?;
-            deferred.done(index);
+            let ticket = log.write(&batch)?;
+            backend.deferred().done(index);
             Ok(ticket)
         });
         self.wait_durable(ticket.await?).await?;
@@ -70,9 +116,9 @@ impl Backend {
     /// Verifies the marked snapshot by reading it completely, makes it current and opens it. If it
     /// is corrupt, falls back to an older snapshot that the log's entries continue.
     pub(crate) fn restore_snapshot(&self) -> Result<Option<SnapshotReader>, Error> {
-        let Some(mark) = self.log().snapshot_mark() else { return Ok(None) };
-        let first = self.log().first_log_index();
-        let id_at = |index| self.log().id_at(index).ok();
+        let Some(mark) = self.state().snapshot_mark() else { return Ok(None) };
+        let first = self.state().first_log_index();
+        let id_at = |index| self.state().id_at(index).ok();
         let mut info = self.snapshots.usable_matching(mark.id, first, id_at)?;
         if info.id == STAGED_SNAPSHOT {
             // Unverified data is no fallback; report what is wrong with the marked snapshot.
@@ -83,7 +129,7 @@ impl Backend {
         self.current_snapshot()
     }
 
-    /// Opens the current snapshot.
+    /// Opens the current snapshot. Blocks on the disk.
     pub(crate) fn current_snapshot(&self) -> Result<Option<SnapshotReader>, Error> {
         loop {
             let Some(id) = *self.current() else { return Ok(None) };
@@ -100,7 +146,7 @@ impl Backend {
 
     /// Makes the marked snapshot current if it is newer than `deleted`, and returns whether it is.
     fn follow_mark(&self, deleted: EntryId) -> bool {
-        let newer = self.log().snapshot_mark().filter(|mark| mark.id.index > deleted.index);
+        let newer = self.state().snapshot_mark().filter(|mark| mark.id.index > deleted.index);
         newer.inspect(|mark| self.make_current(mark.id)).is_some()
     }
 
@@ -112,7 +158,7 @@ impl Backend {
     }
 
     fn current(&self) -> MutexGuard<'_, Option<EntryId>> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.current)
     }
 }
 
@@ -130,16 +176,18 @@ mod tests {
     use hardlog::{Log, Options};
 
     use super::*;
+    use crate::runner::Mode;
 
     #[test]
     fn a_marked_snapshot_replaces_the_current_one_once_that_is_deleted() {
         let dir = tempfile::tempdir().unwrap();
         let options = Options::new().segment_size(1 << 20).background(false).snapshots_kept(1);
-        let backend = Backend::new(Log::create(dir.path().join("log"), options).unwrap(), true);
+        let log = Log::create(dir.path().join("log"), options).unwrap();
+        let backend = OpenLog::new(log, Mode::Inline, |_| unreachable!("nothing waits"));
         let mark = |index| {
             let mark = backend.snapshots.begin(EntryId::new(index, 1), b"").unwrap().commit();
-            backend.log().mark_snapshot(mark.unwrap()).unwrap();
-            backend.log().reclaim().unwrap();
+            backend.lock().mark_snapshot(mark.unwrap()).unwrap();
+            backend.lock().reclaim().unwrap();
         };
         mark(1);
         assert_eq!(backend.restore_snapshot().unwrap().unwrap().id().index, 1);

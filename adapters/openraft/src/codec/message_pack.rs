@@ -13,8 +13,10 @@ use rmp_serde::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    BoxError, fingerprint,
-    nested_options::{self, Input, Marked, Restoring},
+    BoxError,
+    byte_lists::Role,
+    fingerprint,
+    nested_options::{self, Changes, Input, Marked, Restoring, Source},
 };
 
 /// The initial size of an encoder's buffer. Growing it from nothing costs more than the encoding.
@@ -38,23 +40,47 @@ thread_local! {
 /// Marks nested options, unless the type only understands the plain encoding. That is so for a field
 /// that omits `None`, and whose `deserialize_with` function reads a nil as `Some(None)`.
 pub(super) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>, BoxError> {
-    let marked = serialize(&Marked::new(value))?;
-    if !nested_options::may_occur_in(&marked) {
+    let (marked, has_marks) = encode_as(value, Options::Marked)?;
+    if !has_marks {
         return Ok(marked);
     }
-    let plain = serialize(value)?;
-    if plain == marked {
-        return Ok(marked);
-    }
-    let original = fingerprint::of(value);
-    let is_unchanged =
-        |bytes: &[u8]| decode::<T>(bytes, DEPTH_MAX).map(|it| fingerprint::of(&it) == original);
+    let (plain, _) = encode_as(value, Options::Plain)?;
+    let is_unchanged = |bytes: &[u8]| {
+        let decode = || decode::<T>(bytes, DEPTH_MAX);
+        decode().map(|decoded| fingerprint::is_same(value, &decoded, || decode().ok()))
+    };
     let needs_plain = match is_unchanged(&marked) {
         Ok(true) => false,
         Ok(false) => is_unchanged(&plain).unwrap_or(false),
         Err(_) => true,
     };
     Ok(if needs_plain { plain } else { marked })
+}
+
+/// How `Some(None)` and `Some(())` are written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Options {
+    Marked,
+    Plain,
+}
+
+/// Stores lists of bytes as binary values if the type reads all of them back as lists. Also returns
+/// whether it has marked an option.
+fn encode_as<T: Serialize + DeserializeOwned>(
+    value: &T,
+    options: Options,
+) -> Result<(Vec<u8>, bool), BoxError> {
+    let may_mark_options = options == Options::Marked;
+    let mut changes = Changes { may_mark_options, may_pack_bytes: true, ..Changes::default() };
+    let mut bytes = serialize(&Marked::new(value, &changes))?;
+    let written = changes.binaries.take();
+    if written.contains(&Role::Sequence)
+        && !decode_restoring::<T>(&bytes, DEPTH_MAX).is_ok_and(|(_, read)| read == written)
+    {
+        changes.may_pack_bytes = false;
+        bytes = serialize(&Marked::new(value, &changes))?;
+    }
+    Ok((bytes, changes.has_marked_options.get()))
 }
 
 /// serde decodes tagged and flattened values through a buffer that always claims to be
@@ -68,10 +94,7 @@ fn serialize(value: &impl Serialize) -> Result<Vec<u8>, BoxError> {
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], depth_max: usize) -> Result<T, BoxError> {
     if nested_options::may_occur_in(bytes) {
-        let rest = Cell::new(bytes);
-        let input = Input(&rest);
-        let mut decoder = Deserializer::new(input).with_human_readable();
-        return decode_all(&mut decoder, depth_max, |it| T::deserialize(Restoring::new(it, input)));
+        return Ok(decode_restoring(bytes, depth_max)?.0);
     }
     if bytes.len() > REUSE_LEN_MAX {
         let mut decoder = Deserializer::new(bytes).with_human_readable();
@@ -87,6 +110,19 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], depth_max: usize) -> Res
     // This fails only while the thread exits.
     let _ = IDLE.try_with(|idle| idle.set(Some(decoder)));
     Ok(value)
+}
+
+/// Decodes nested options too. Also returns the role of each binary value.
+fn decode_restoring<T: DeserializeOwned>(
+    bytes: &[u8],
+    depth_max: usize,
+) -> Result<(T, Vec<Role>), BoxError> {
+    let source = Source::new(bytes);
+    let input = Input(&source);
+    let mut decoder = Deserializer::new(input).with_human_readable();
+    let value =
+        decode_all(&mut decoder, depth_max, |it| T::deserialize(Restoring::new(it, input)))?;
+    Ok((value, source.binaries.take()))
 }
 
 /// Decodes one value, which must end the input.

@@ -7,14 +7,14 @@
 //!  0xD4 (fixext 1) · 0x53 (the type) · count (u8)        Some(None) = D4 53 01
 //! ```
 //!
-//! INVARIANT: every other value has the same bytes as with rmp-serde alone.
+//! INVARIANT: every other value has the same bytes as with rmp-serde alone, except for `byte_lists`.
 
 mod decode;
 mod encode;
 
 pub(super) use self::{
-    decode::{Input, Restoring},
-    encode::Marked,
+    decode::{Input, Restoring, Source},
+    encode::{Changes, Marked},
 };
 
 const EXTENSION_TYPE: u8 = 0x53;

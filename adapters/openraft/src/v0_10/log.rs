@@ -4,31 +4,37 @@
 //! INVARIANT: the entry header records the index and the leader. A payload that decodes to a
 //! different log id is an error.
 
-use std::{fmt::Debug, io, marker::PhantomData, ops::RangeBounds, sync::Arc};
+use std::{fmt::Debug, io, marker::PhantomData, ops::RangeBounds, time::Duration};
 
+use futures_channel::oneshot;
 use hardlog::{EntryId, Log, types::FaultyEntry};
 use openraft::{
     LogId, OptionalSend, RaftLogReader,
     entry::RaftEntry,
     storage::{IOFlushed, LogState, RaftLogStorage},
-    type_config::alias::{CommittedLeaderIdOf, LogIdOf, VoteOf},
+    type_config::{
+        TypeConfigExt,
+        alias::{CommittedLeaderIdOf, LogIdOf, VoteOf},
+    },
     vote::RaftVote,
 };
 
 use super::{Codecs, Config, release::resumes_terms};
 use crate::{
-    backend::{Backend, READ_MAX, Reader},
+    backend::{OpenLog, READ_MAX, Reader, half_open},
     codec::{self, Bincode, Codec, LeaderTag},
     error::{Error, ValueKind},
+    handle::StoreHandle,
+    runner::Mode,
     shared::SharedLog,
 };
 
 /// The log of one node as openraft's [`RaftLogStorage`]: entries, vote and committed id.
 ///
-/// `K` is the codec. An encoded entry must fit [`Log::batch_max`] (32 MiB by default), and an
-/// encoded vote 4096 bytes.
+/// `K` is the codec. An encoded entry must fit [`Log::large_batch_max`] (512 MiB by default), and
+/// an encoded vote 4096 bytes.
 pub struct LogStore<C, K = Bincode> {
-    pub(super) backend: Arc<Backend>,
+    pub(super) backend: OpenLog,
     _of: PhantomData<fn() -> (C, K)>,
 }
 
@@ -40,7 +46,8 @@ pub struct LogReader<C, K = Bincode> {
 
 impl<C: Config, K: Codecs<C>> LogStore<C, K> {
     /// Wraps a log after checking that codec `K` can read it. Pass the store to `Raft::new` or
-    /// `Node::start`. Both fail if the log [may have lost a vote](crate::open_log).
+    /// `Node::start`. Both fail if the log [may have lost a vote](crate::open_log). Like opening
+    /// the log, this blocks on the disk.
     ///
     /// # Errors
     /// `CodecMismatch` if the vote or the first or last entry does not decode.
@@ -50,35 +57,68 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
         Ok(store)
     }
 
-    pub(super) fn check_codec(&self) -> Result<(), Error> {
+    /// Repeats the check of [`Self::open`] without blocking the runtime.
+    pub(super) async fn check_codec_async(&self) -> Result<(), Error> {
+        let reader = self.backend.reader();
+        let check = move || reader.check_codec::<VoteOf<C>, C::Entry, K>();
+        self.backend.runner.run(crate::pool::Pool::Read, check).await
+    }
+
+    fn check_codec(&self) -> Result<(), Error> {
         self.backend.reader().check_codec::<VoteOf<C>, C::Entry, K>()
     }
 
-    /// Checks that codec `K` can encode `command` and decode it unchanged. Call it before
-    /// `client_write`, because openraft stops the node if an append fails.
-    /// `Node::check` also checks the size.
+    /// As [`StoreHandle::check`], for a log whose options do not set `batch_max`.
     ///
     /// # Errors
-    /// `Encode`, `Undecodable`, `Changed`.
+    /// `Encode`, `Undecodable`, `Changed`; `Log` with `TooLarge`.
     pub fn check(command: &C::D) -> Result<(), Error>
     where
         K: Codec<C::D>,
     {
-        codec::encode_unchanged::<_, K>(command, ValueKind::Command).map(drop)
+        codec::check_command::<_, K>(command, codec::DEFAULT_LARGE_BATCH_MAX)
     }
 
     /// As [`open`](Self::open), without the codec check. An empty log starts at the index of
     /// openraft's first entry, regardless of `Options::first_index`.
     #[must_use]
     pub fn new(log: Log) -> Self {
-        Self { backend: Backend::new(log, false), _of: PhantomData }
+        let mode = Mode::of(&log);
+        Self::wrap(log, mode)
     }
 
     /// For a log without background threads (`Options::background(false)`). Each call that
-    /// guarantees durability syncs before it returns, which is deterministic but slower.
+    /// guarantees durability syncs before it returns, which is deterministic but slower. All I/O
+    /// blocks the calling task, and a shortage is an error unless you
+    /// [set a limit](Self::with_shortage_limit).
     #[must_use]
     pub fn inline(log: Log) -> Self {
-        Self { backend: Backend::new(log, true), _of: PhantomData }
+        Self::wrap(log, Mode::Inline)
+    }
+
+    fn wrap(log: Log, mode: Mode) -> Self {
+        let backend = OpenLog::new(log, mode, start_timer::<C>);
+        if backend.is_new() {
+            codec::warn_if_positional::<K>();
+        }
+        Self { backend, _of: PhantomData }
+    }
+
+    /// Sets how long a call waits for disk space, descriptors, memory or a thread before it fails
+    /// and openraft stops the node: [60 s](crate::DEFAULT_SHORTAGE_LIMIT) by default, and forever
+    /// for `None`. `Raft::shutdown` waits as long, unless you first call
+    /// [`StoreHandle::stop_waiting`].
+    #[must_use]
+    pub fn with_shortage_limit(self, limit: Option<Duration>) -> Self {
+        self.backend.runner.shortages.set_limit(limit);
+        self
+    }
+
+    /// Returns a handle that checks commands, reports the store's health and closes it. Call this
+    /// before the store is moved into the node.
+    #[must_use]
+    pub fn handle(&self) -> StoreHandle<C::D, K> {
+        StoreHandle::new(self.backend.closer())
     }
 
     /// Lists the faulty entries, whose payloads are corrupt; see [`Log::faulty_entries`]. There are
@@ -134,11 +174,11 @@ impl<C: Config, K: Codecs<C>> RaftLogReader<C> for LogReader<C, K> {
         &mut self,
         range: RB,
     ) -> io::Result<Vec<C::Entry>> {
-        Ok(decode_all::<C, K>(&self.reader.read(&range, u64::MAX)?)?)
+        Ok(self.reader.read(half_open(&range), u64::MAX, decode::<C, K>).await?)
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<C::Entry>> {
-        Ok(decode_all::<C, K>(&self.reader.read(&(start..end), READ_MAX)?)?)
+        Ok(self.reader.read(start..end, READ_MAX, decode::<C, K>).await?)
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<VoteOf<C>>> {
@@ -176,7 +216,7 @@ impl<C: Config, K: Codecs<C>> RaftLogStorage<C> for LogStore<C, K> {
 
     async fn save_committed(&mut self, committed: Option<LogIdOf<C>>) -> io::Result<()> {
         let id = committed.map(|id| entry_id::<C>(&id)).transpose()?;
-        Ok(self.backend.save_committed(id).await.map(drop)?)
+        Ok(self.backend.save_committed(id).await?)
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogIdOf<C>>> {
@@ -219,18 +259,24 @@ fn encode<C: Config, K: Codecs<C>>(entry: &C::Entry) -> Result<hardlog::Entry, E
     Ok(hardlog::Entry { id, payload: payload.into() })
 }
 
-fn decode_all<C: Config, K: Codecs<C>>(entries: &[hardlog::Entry]) -> Result<Vec<C::Entry>, Error> {
-    let decode = |stored: &hardlog::Entry| {
-        let index = stored.id.index;
-        let entry = <K as Codec<C::Entry>>::decode(&stored.payload);
-        let entry = entry.map_err(|e| Error::decode(ValueKind::Entry(index), e))?;
-        let (leader, decoded) = entry.log_id_parts();
-        if (decoded, leader.to_header()) != (index, Some((stored.id.term, stored.id.tag))) {
-            return Err(Error::OtherEntry { index });
-        }
-        Ok(entry)
-    };
-    entries.iter().map(decode).collect()
+fn decode<C: Config, K: Codecs<C>>(stored: &hardlog::Entry) -> Result<C::Entry, Error> {
+    let index = stored.id.index;
+    let entry = <K as Codec<C::Entry>>::decode(&stored.payload);
+    let entry = entry.map_err(|e| Error::decode(ValueKind::Entry(index), e))?;
+    let (leader, decoded) = entry.log_id_parts();
+    if (decoded, leader.to_header()) != (index, Some((stored.id.term, stored.id.tag))) {
+        return Err(Error::OtherEntry { index });
+    }
+    Ok(entry)
+}
+
+fn start_timer<C: Config>(duration: Duration) -> oneshot::Receiver<()> {
+    let (sender, elapsed) = oneshot::channel();
+    drop(C::spawn(async move {
+        C::sleep(duration).await;
+        sender.send(())
+    }));
+    elapsed
 }
 
 impl<C, K> Clone for LogReader<C, K> {

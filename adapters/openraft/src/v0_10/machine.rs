@@ -15,7 +15,7 @@ use std::{
 };
 
 use futures_util::{Stream, TryStreamExt};
-use hardlog::{EntryId, SnapshotReader, SnapshotStore, SnapshotWriter};
+use hardlog::{EntryId, SnapshotReader, SnapshotStore};
 use openraft::{
     OptionalSend, RaftSnapshotBuilder, StoredMembership,
     entry::RaftEntry,
@@ -26,7 +26,7 @@ use openraft::{
 use super::{Codecs, Config, LogStore, log::entry_id};
 use crate::{
     app::App,
-    backend::{Backend, STAGED_SNAPSHOT, must_replace},
+    backend::{Backend, OpenLog, STAGED_SNAPSHOT, must_replace},
     codec::{self, Bincode, Codec},
     error::{Error, ValueKind},
     pool::Pool,
@@ -38,7 +38,7 @@ use crate::{
 /// and its [`SnapshotDigest`](crate::SnapshotDigest). The receiver passes both to
 /// [`receive_verified`](super::receive_verified), and the result to `Raft::install_full_snapshot`.
 pub struct StateMachine<C: Config, A, K = Bincode> {
-    backend: Arc<Backend>,
+    backend: OpenLog,
     app: Arc<RwLock<A>>,
     applied: Applied<C>,
     _of: PhantomData<fn() -> K>,
@@ -51,7 +51,7 @@ struct Applied<C: Config> {
 
 /// Writes a snapshot of the state as it was when the builder was created.
 pub struct SnapshotBuilder<C: Config, A, K = Bincode> {
-    backend: Arc<Backend>,
+    backend: OpenLog,
     app: Arc<A>,
     meta: SnapshotMetaOf<C>,
     _of: PhantomData<fn() -> K>,
@@ -72,7 +72,7 @@ where
     /// decode. Errors from the disk and from [`App::read_from`].
     pub fn open(log: &LogStore<C, K>, app: A) -> io::Result<Self> {
         let mut machine = Self {
-            backend: Arc::clone(&log.backend),
+            backend: log.backend.clone(),
             app: Arc::new(RwLock::new(app)),
             applied: Applied { last: None, membership: StoredMembership::default() },
             _of: PhantomData,
@@ -136,7 +136,7 @@ where
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder<C, A, K> {
         SnapshotBuilder {
-            backend: Arc::clone(&self.backend),
+            backend: self.backend.clone(),
             app: Arc::new(self.app.read().unwrap_or_else(PoisonError::into_inner).clone()),
             meta: SnapshotMeta {
                 last_log_id: self.applied.last.clone(),
@@ -159,24 +159,27 @@ where
         if snapshot.id() == STAGED_SNAPSHOT {
             // This file is a second, unverified transfer of the snapshot. If the snapshot is
             // already installed, use the installed file, which unverified data must not replace.
-            let installed = self.backend.current_snapshot()?.filter(|file| file.id() == id);
-            snapshot = installed.unwrap_or(snapshot);
+            let current = self.backend.read_with(Pool::Read, Backend::current_snapshot).await?;
+            snapshot = current.filter(|file| file.id() == id).unwrap_or(snapshot);
         }
         let encoded = encode_meta::<C, K>(meta)?;
         // Deserialize first, so that a snapshot which the application cannot read is never marked.
-        let work = move |_: &Backend| {
+        let work = move || {
             let app = A::read_from(&mut snapshot).map_err(Error::App)?;
-            snapshot.rewind().map_err(Error::App)?;
             Ok::<_, Error>((app, snapshot))
         };
-        let (app, mut snapshot) = self.backend.offload(Pool::Snapshot, work).await??;
-        let stored = self.backend.snapshots().open(id).ok();
+        let (app, mut snapshot) = self.backend.runner.run_once(Pool::Snapshot, work).await??;
+        let open = move |backend: &Backend| Ok(backend.snapshots().open(id).ok());
+        let stored = self.backend.read_with(Pool::Read, open).await?;
         match stored.filter(|stored| stored.mark() == snapshot.mark() && *stored.meta() == encoded)
         {
             // The transfer already wrote this file into the store, so it needs no copy.
             Some(stored) => self.backend.mark_snapshot(stored.mark()).await?,
             None => {
-                let copy = move |out: &mut SnapshotWriter| io::copy(&mut snapshot, out).map(drop);
+                let copy = move |out: &mut dyn io::Write| {
+                    snapshot.rewind()?;
+                    io::copy(&mut snapshot, out).map(drop)
+                };
                 self.backend.store_snapshot(id, encoded, copy).await?;
             }
         }
@@ -186,7 +189,7 @@ where
 
     /// Builds a new snapshot once the file has turned out to be corrupt.
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<C, SnapshotReader>>> {
-        let offered = self.backend.offer_snapshot();
+        let offered = self.backend.read_with(Pool::Read, Backend::offer_snapshot).await;
         if must_replace(&offered) {
             return self.get_snapshot_builder().await.build_snapshot().await.map(Some);
         }
@@ -209,7 +212,8 @@ where
         let meta = encode_meta::<C, K>(&self.meta)?;
         let app = Arc::clone(&self.app);
         self.backend.store_snapshot(id, meta, move |out| app.write_to(out)).await?;
-        let snapshot = self.backend.current_snapshot()?.expect("a snapshot was just stored");
+        let current = self.backend.read_with(Pool::Read, Backend::current_snapshot).await?;
+        let snapshot = current.expect("a snapshot was just stored");
         Ok(Snapshot { meta: decode_meta::<C, K>(&snapshot)?, snapshot })
     }
 }

@@ -114,14 +114,14 @@ impl<C: Config, SM: RaftStateMachine<C>, K: Codecs<C>> Node<C, SM, K> {
         N: RaftNetworkFactory<C>,
         N::Network: NetSnapshot<C, SnapshotData = SM::SnapshotData>,
     {
-        log.check_codec()?;
+        log.check_codec_async().await?;
         log.backend.reader().confirm_vote();
         let start_vote = log.get_log_reader().await.read_vote().await.map_err(Error::raft)?;
         let timing = Timing {
             heartbeat_interval: config.heartbeat_interval,
             election_timeout_max: config.election_timeout_max,
         };
-        let state = NodeState::new(id.clone(), Arc::clone(&log.backend), timing).await?;
+        let state = NodeState::new(id.clone(), &log.backend, timing).await?;
         prepare_machine(&log.backend, &mut machine).await?;
         let is_recovering = state.status().is_some();
         let adjusted = openraft::Config {
@@ -165,11 +165,10 @@ impl<C: Config, SM: RaftStateMachine<C>, K: Codecs<C>> Node<C, SM, K> {
         Ok(response)
     }
 
-    /// Checks that the log can store `command`. Call it before `client_write`, because openraft
-    /// stops the node if an append fails.
+    /// As [`StoreHandle::check`](crate::StoreHandle::check). Call it before `client_write`.
     ///
     /// # Errors
-    /// `Encode`, `Undecodable`, `Changed`; `Log` with `TooLarge` if the command does not fit a batch.
+    /// `Encode`, `Undecodable`, `Changed`; `Log` with `TooLarge` if the command is too large.
     pub fn check(&self, command: &C::D) -> Result<(), Error>
     where
         K: Codec<C::D>,
@@ -193,19 +192,25 @@ impl<C: Config, SM: RaftStateMachine<C>, K: Codecs<C>> Node<C, SM, K> {
     /// also answers while the disk is stalled.
     #[must_use]
     pub fn oldest_pending_io(&self) -> Option<Duration> {
-        self.inner.state.reader.oldest_pending_io()
+        self.inner.state.backend.state().oldest_pending_io()
+    }
+
+    /// As [`StoreHandle::shortage`](crate::StoreHandle::shortage).
+    #[must_use]
+    pub fn shortage(&self) -> Option<String> {
+        self.inner.state.backend.runner.shortages.cause()
     }
 
     /// Shuts openraft down, waits for any snapshot in progress, and syncs and releases the log. The
     /// group can then be removed, or the directory reopened. Clones of the node may remain, but a
-    /// [`SharedLog`](crate::SharedLog) delays the close until it is dropped.
+    /// [`SharedLog`](crate::SharedLog) delays the close until it is dropped. The call ends any wait
+    /// for a shortage, and can be cancelled and repeated.
     ///
     /// # Errors
     /// `Raft` if the shutdown failed; `Log` if the final sync failed. The log is released
     /// regardless.
     pub async fn close(&self) -> Result<(), Error> {
-        let stopped = self.inner.raft.shutdown().await.map_err(Error::raft);
-        self.inner.state.close().await.and(stopped)
+        self.inner.state.close(self.inner.raft.shutdown()).await
     }
 }
 

@@ -4,11 +4,12 @@
 //! INVARIANT: the entry header records the index and the leader. A payload that decodes to a
 //! different log id is an error.
 
-use std::{fmt::Debug, marker::PhantomData, ops::RangeBounds, sync::Arc};
+use std::{fmt::Debug, marker::PhantomData, ops::RangeBounds, time::Duration};
 
+use futures_channel::oneshot;
 use hardlog::{EntryId, Index, Log, types::FaultyEntry};
 use openraft09::{
-    AnyError, LogId, LogState, OptionalSend, RaftLogId, RaftLogReader, StorageError,
+    AnyError, AsyncRuntime, LogId, LogState, OptionalSend, RaftLogId, RaftLogReader, StorageError,
     StorageIOError, Vote,
     entry::RaftPayload,
     storage::{LogFlushed, RaftLogStorage},
@@ -16,18 +17,20 @@ use openraft09::{
 
 use super::{Codecs, Config};
 use crate::{
-    backend::{Backend, READ_MAX, Reader},
+    backend::{OpenLog, READ_MAX, Reader, half_open},
     codec::{self, Bincode, Codec, LeaderTag},
     error::{Error, ValueKind},
+    handle::StoreHandle,
+    runner::Mode,
     shared::SharedLog,
 };
 
 /// The log of one node as openraft's [`RaftLogStorage`]: entries, vote and committed id.
 ///
-/// `K` is the codec. An encoded entry must fit [`Log::batch_max`] (32 MiB by default), and an
-/// encoded vote 4096 bytes.
+/// `K` is the codec. An encoded entry must fit [`Log::large_batch_max`] (512 MiB by default), and
+/// an encoded vote 4096 bytes.
 pub struct LogStore<C, K = Bincode> {
-    pub(super) backend: Arc<Backend>,
+    pub(super) backend: OpenLog,
     /// The highest index at which the log may have an uncommitted membership.
     pending_membership: Option<Index>,
     _of: PhantomData<fn() -> (C, K)>,
@@ -41,7 +44,8 @@ pub struct LogReader<C, K = Bincode> {
 
 impl<C: Config, K: Codecs<C>> LogStore<C, K> {
     /// Wraps a log after checking that codec `K` can read it. Pass the store to `Raft::new` or
-    /// `Node::start`. Both fail if the log [may have lost a vote](crate::open_log).
+    /// `Node::start`. Both fail if the log [may have lost a vote](crate::open_log). Like opening
+    /// the log, this blocks on the disk.
     ///
     /// # Errors
     /// `CodecMismatch` if the vote or the first or last entry does not decode.
@@ -51,7 +55,15 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
         Ok(store)
     }
 
-    pub(super) fn check_codec(&self) -> Result<(), Error> {
+    /// Repeats the check of [`Self::open`] without blocking the runtime.
+    #[cfg(feature = "v0_9")]
+    pub(super) async fn check_codec_async(&self) -> Result<(), Error> {
+        let reader = self.backend.reader();
+        let check = move || reader.check_codec::<Vote<C::NodeId>, C::Entry, K>();
+        self.backend.runner.run(crate::pool::Pool::Read, check).await
+    }
+
+    fn check_codec(&self) -> Result<(), Error> {
         self.backend.reader().check_codec::<Vote<C::NodeId>, C::Entry, K>()
     }
 
@@ -61,36 +73,58 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
         vote.transpose().map_err(|e| Error::decode(ValueKind::Vote, e))
     }
 
-    /// Checks that codec `K` can encode `command` and decode it unchanged. Call it before
-    /// `client_write`, because openraft stops the node if an append fails.
-    /// `Node::check` also checks the size.
+    /// As [`StoreHandle::check`], for a log whose options do not set `batch_max`.
     ///
     /// # Errors
-    /// `Encode`, `Undecodable`, `Changed`.
+    /// `Encode`, `Undecodable`, `Changed`; `Log` with `TooLarge`.
     pub fn check(command: &C::D) -> Result<(), Error>
     where
         K: Codec<C::D>,
     {
-        codec::encode_unchanged::<_, K>(command, ValueKind::Command).map(drop)
+        codec::check_command::<_, K>(command, codec::DEFAULT_LARGE_BATCH_MAX)
     }
 
     /// As [`open`](Self::open), without the codec check. An empty log starts at the index of
     /// openraft's first entry, regardless of `Options::first_index`.
     #[must_use]
     pub fn new(log: Log) -> Self {
-        Self::wrap(log, false)
+        let mode = Mode::of(&log);
+        Self::wrap(log, mode)
     }
 
     /// For a log without background threads (`Options::background(false)`). Each call that
-    /// guarantees durability syncs before it returns, which is deterministic but slower.
+    /// guarantees durability syncs before it returns, which is deterministic but slower. All I/O
+    /// blocks the calling task, and a shortage is an error unless you
+    /// [set a limit](Self::with_shortage_limit).
     #[must_use]
     pub fn inline(log: Log) -> Self {
-        Self::wrap(log, true)
+        Self::wrap(log, Mode::Inline)
     }
 
-    fn wrap(log: Log, inline: bool) -> Self {
+    fn wrap(log: Log, mode: Mode) -> Self {
         let pending_membership = log.last_log_index();
-        Self { backend: Backend::new(log, inline), pending_membership, _of: PhantomData }
+        let backend = OpenLog::new(log, mode, start_timer::<C>);
+        if backend.is_new() {
+            codec::warn_if_positional::<K>();
+        }
+        Self { backend, pending_membership, _of: PhantomData }
+    }
+
+    /// Sets how long a call waits for disk space, descriptors, memory or a thread before it fails
+    /// and openraft stops the node: [60 s](crate::DEFAULT_SHORTAGE_LIMIT) by default, and forever
+    /// for `None`. `Raft::shutdown` waits as long, unless you first call
+    /// [`StoreHandle::stop_waiting`].
+    #[must_use]
+    pub fn with_shortage_limit(self, limit: Option<Duration>) -> Self {
+        self.backend.runner.shortages.set_limit(limit);
+        self
+    }
+
+    /// Returns a handle that checks commands, reports the store's health and closes it. Call this
+    /// before the store is moved into the node.
+    #[must_use]
+    pub fn handle(&self) -> StoreHandle<C::D, K> {
+        StoreHandle::new(self.backend.closer())
     }
 
     /// Lists the faulty entries, whose payloads are corrupt; see [`Log::faulty_entries`]. There are
@@ -144,7 +178,7 @@ impl<C: Config, K: Codecs<C>> RaftLogReader<C> for LogReader<C, K> {
         &mut self,
         range: RB,
     ) -> Fallible<Vec<C::Entry>, C> {
-        decode_all::<C, K>(self.reader.read(&range, u64::MAX)).map_err(read_logs)
+        self.reader.read(half_open(&range), u64::MAX, decode::<C, K>).await.map_err(read_logs)
     }
 
     async fn limited_get_log_entries(
@@ -152,7 +186,7 @@ impl<C: Config, K: Codecs<C>> RaftLogReader<C> for LogReader<C, K> {
         start: u64,
         end: u64,
     ) -> Fallible<Vec<C::Entry>, C> {
-        decode_all::<C, K>(self.reader.read(&(start..end), READ_MAX)).map_err(read_logs)
+        self.reader.read(start..end, READ_MAX, decode::<C, K>).await.map_err(read_logs)
     }
 }
 
@@ -192,17 +226,17 @@ impl<C: Config, K: Codecs<C>> RaftLogStorage<C> for LogStore<C, K> {
         let Some(mut vote) = self.saved_vote().map_err(read_vote)? else { return Ok(None) };
         if vote.committed && !self.backend.reader().is_vote_confirmed() {
             // The store does not know the node's id, so this may be the node's own vote.
-            vote.committed = self.can_resume_term(&vote);
+            vote.committed = self.can_resume_term(&vote).await;
         }
         Ok(Some(vote))
     }
 
     async fn save_committed(&mut self, committed: Option<LogId<C::NodeId>>) -> Fallible<(), C> {
         let id = committed.map(|id| entry_id::<C>(&id)).transpose().map_err(write_logs)?;
-        let ticket = self.backend.save_committed(id).await.map_err(write_logs)?;
+        self.backend.save_committed(id).await.map_err(write_logs)?;
         if let Some(pending) = self.pending_membership {
             // DURABILITY: a retiring leader resumes its term with this id; see `resume`.
-            self.backend.wait_durable(ticket).await.map_err(write_logs)?;
+            self.backend.sync_committed().await.map_err(write_logs)?;
             self.pending_membership = id.is_none_or(|id| id.index < pending).then_some(pending);
         }
         Ok(())
@@ -280,21 +314,25 @@ fn encode<C: Config, K: Codecs<C>>(entry: &C::Entry) -> Result<hardlog::Entry, E
     Ok(hardlog::Entry { id, payload: payload.into() })
 }
 
-pub(super) fn decode_all<C: Config, K: Codecs<C>>(
-    entries: Result<Vec<hardlog::Entry>, Error>,
-) -> Result<Vec<C::Entry>, Error> {
-    let decode = |stored: &hardlog::Entry| {
-        let index = stored.id.index;
-        let entry = <K as Codec<C::Entry>>::decode(&stored.payload);
-        let entry = entry.map_err(|e| Error::decode(ValueKind::Entry(index), e))?;
-        let decoded = entry.get_log_id();
-        let header = (stored.id.index, Some((stored.id.term, stored.id.tag)));
-        if (decoded.index, decoded.leader_id.to_header()) != header {
-            return Err(Error::OtherEntry { index });
-        }
-        Ok(entry)
-    };
-    entries?.iter().map(decode).collect()
+pub(super) fn decode<C: Config, K: Codecs<C>>(stored: &hardlog::Entry) -> Result<C::Entry, Error> {
+    let index = stored.id.index;
+    let entry = <K as Codec<C::Entry>>::decode(&stored.payload);
+    let entry = entry.map_err(|e| Error::decode(ValueKind::Entry(index), e))?;
+    let decoded = entry.get_log_id();
+    let header = (stored.id.index, Some((stored.id.term, stored.id.tag)));
+    if (decoded.index, decoded.leader_id.to_header()) != header {
+        return Err(Error::OtherEntry { index });
+    }
+    Ok(entry)
+}
+
+fn start_timer<C: Config>(duration: Duration) -> oneshot::Receiver<()> {
+    let (sender, elapsed) = oneshot::channel();
+    drop(C::AsyncRuntime::spawn(async move {
+        C::AsyncRuntime::sleep(duration).await;
+        sender.send(())
+    }));
+    elapsed
 }
 
 impl<C, K> Clone for LogReader<C, K> {

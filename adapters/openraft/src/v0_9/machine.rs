@@ -29,7 +29,7 @@ use openraft09::{
 use super::{Codecs, Config, LogStore, log::entry_id, transfer};
 use crate::{
     app::App,
-    backend::{Backend, MachineHandle, must_replace},
+    backend::{Backend, MachineHandle, OpenLog, must_replace},
     codec::{self, Bincode, Codec},
     digest::SnapshotDigest,
     error::{Error, ValueKind},
@@ -54,7 +54,7 @@ pub struct StateMachine<C: Config, A, K = Bincode> {
 
 /// Writes a snapshot of the state as it was when the builder was created.
 pub struct SnapshotBuilder<C: Config, A, K = Bincode> {
-    backend: Arc<Backend>,
+    backend: OpenLog,
     /// Released once it is stored, before the snapshot is read into memory.
     app: Option<Arc<A>>,
     meta: Meta<C>,
@@ -136,10 +136,10 @@ where
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder<C, A, K> {
         // The id identifies a transfer, so it must differ even between snapshots of the same state
         // and across restarts.
-        let (run, number) =
-            (self.backend.incarnation(), BUILDER_COUNT.fetch_add(1, Ordering::Relaxed));
+        let run = self.backend.incarnation;
+        let number = BUILDER_COUNT.fetch_add(1, Ordering::Relaxed);
         SnapshotBuilder {
-            backend: Arc::clone(&self.backend),
+            backend: OpenLog::clone(&self.backend),
             app: Some(Arc::new(self.app.read().unwrap_or_else(PoisonError::into_inner).clone())),
             meta: SnapshotMeta {
                 last_log_id: self.last.clone(),
@@ -165,15 +165,13 @@ where
         }
         let (bytes, received) = (snapshot.into_inner(), meta.clone());
         // Deserialize first, so that a snapshot which the application cannot read is never marked.
-        let work = move |_: &Backend| {
+        let work = move || {
             transfer::verify_snapshot(&received, &bytes)?;
             A::read_from(&mut bytes.as_slice()).map(|app| (app, bytes)).map_err(Error::App)
         };
-        let read = self.backend.offload(Pool::Snapshot, work).await.and_then(|read| read);
+        let read = self.backend.runner.run_once(Pool::Snapshot, work).await.and_then(|read| read);
         let (app, bytes) = read.map_err(write::<C>)?;
-        let stored = store_snapshot::<C, K>(&self.backend, meta, move |out| {
-            io::Write::write_all(out, &bytes)
-        });
+        let stored = store_snapshot::<C, K>(&self.backend, meta, move |out| out.write_all(&bytes));
         stored.await.map_err(write::<C>)?;
         self.replace_state(app, meta);
         Ok(())
@@ -210,9 +208,9 @@ where
 
 /// Writes a snapshot with its metadata and marks it. Both are durable on return.
 async fn store_snapshot<C: Config, K: Codecs<C>>(
-    backend: &Arc<Backend>,
+    backend: &OpenLog,
     meta: &Meta<C>,
-    fill: impl FnOnce(&mut hardlog::SnapshotWriter) -> io::Result<()> + Send + 'static,
+    fill: impl FnMut(&mut dyn io::Write) -> io::Result<()> + Send + 'static,
 ) -> Result<(), Error> {
     let bytes = codec::encode_checked::<_, K>(meta, ValueKind::SnapshotMeta)?;
     backend.store_snapshot(id_of::<C>(meta)?, bytes, fill).await
@@ -242,7 +240,7 @@ where
         transfer::add_digest(&mut meta.snapshot_id, SnapshotDigest::of(&file));
         Ok::<_, Error>(Some(Snapshot { meta, snapshot: Box::new(Cursor::new(bytes)) }))
     };
-    backend.offload(Pool::Snapshot, read).await?
+    backend.read_with(Pool::Snapshot, read).await
 }
 
 fn read<C: Config>(error: Error) -> StorageError<C::NodeId> {

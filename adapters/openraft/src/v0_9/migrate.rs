@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use hardlog::Options;
+use hardlog::{Log, Options, RecoveryReport};
+use hardlog_adapter_core::migration::MigrateOnce;
 use openraft09::{LogId, LogState, RaftLogId, RaftLogReader, Vote, storage::RaftLogStorage};
 
 use super::{Codecs, Config, LogStore, log::entry_id};
@@ -29,6 +30,36 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
         migration.finish()
     }
 
+    /// As [`open_log`](crate::open_log), but first [migrates](Self::migrate) the old store if `dir`
+    /// holds no log yet. Call it at every start. `old` is the old store's file or directory, and
+    /// `open_old` opens that store; it is called only for the migration. Blocks on the disk.
+    ///
+    /// The call can be killed at any step. Before it returns, it creates the file
+    /// `migrated-to-hardlog` in `old`, or with that suffix beside it, and then never copies that
+    /// store again. Without old data, it creates a log only with `Options::create_if_missing`.
+    ///
+    /// # Errors
+    /// `AlreadyMigrated` if the log is missing after a migration; the other variants of
+    /// [`MigrationError`](crate::MigrationError).
+    pub async fn open_or_migrate<S, E, F>(
+        dir: impl AsRef<Path>,
+        options: Options,
+        old: impl AsRef<Path>,
+        open_old: impl FnOnce() -> F,
+    ) -> Result<(Log, RecoveryReport)>
+    where
+        S: RaftLogStorage<C>,
+        E: ToString,
+        F: Future<Output = std::result::Result<S, E>>,
+    {
+        let mut once = MigrateOnce::begin(dir.as_ref(), options, old.as_ref())?;
+        if let Some(migration) = once.migration() {
+            let mut source = open_old().await.map_err(source_error)?;
+            Self::copy_log(&mut source, migration, None).await?;
+        }
+        once.finish()
+    }
+
     /// Adds one log to a migration: as the group with this key, or as the single log for `None`.
     ///
     /// # Errors
@@ -39,6 +70,7 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
         migration: &mut Migration,
         group: Option<u64>,
     ) -> Result<()> {
+        codec::warn_if_positional::<K>();
         let mut copier = Copier::new(migration.start_log(group)?, Self::state_of(source).await?)?;
         let mut reader = source.get_log_reader().await;
         while let Some(range) = copier.next_range() {

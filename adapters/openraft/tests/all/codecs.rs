@@ -299,3 +299,144 @@ fn a_command_that_the_codec_would_change_fails_the_check_and_a_migration() {
         }
     }
 }
+
+#[test]
+fn message_pack_stores_a_list_of_bytes_as_bytes_wherever_earlier_releases_can_read_that() {
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(tag = "op")]
+    enum Tagged {
+        Put { data: Vec<u8> },
+    }
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Untagged {
+        Text(String),
+        Data(Vec<u8>),
+    }
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Mixed {
+        Byte(u8),
+        Text(String),
+    }
+    fn stored_len<T: fmt::Debug + PartialEq + Serialize + DeserializeOwned>(value: &T) -> usize {
+        let bytes = MessagePack::encode(value).unwrap();
+        assert_eq!(<MessagePack as Codec<T>>::decode(&bytes).unwrap(), *value);
+        assert_eq!(rmp_serde::from_slice::<T>(&bytes).unwrap(), *value);
+        bytes.len()
+    }
+    // One list is valid UTF-8, and the other starts with the bytes of a nested option.
+    let text = "é".repeat(500).into_bytes();
+    for data in [[&[0xD4, 0x53], &text[2..]].concat(), text] {
+        assert!(stored_len(&data) < 1010);
+        assert!(stored_len(&(Some(data.clone()), vec![1_u8; 3])) < 1020);
+        assert!(stored_len(&HashMap::from([(1, data.clone()), (2, data.clone())])) < 2020);
+        stored_len(&Tagged::Put { data: data.clone() });
+        stored_len(&Untagged::Data(data.clone()));
+        let mixed = data.iter().map(|byte| Mixed::Byte(*byte)).chain([Mixed::Text("end".into())]);
+        stored_len(&mixed.collect::<Vec<_>>());
+
+        let nested = (data, Some(None::<u8>));
+        let bytes = MessagePack::encode(&nested).unwrap();
+        assert!(bytes.len() < 1010);
+        assert_eq!(<MessagePack as Codec<(Vec<u8>, _)>>::decode(&bytes).unwrap(), nested);
+    }
+}
+
+/// Passes a hash table to serde as one string, in the table's order.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(into = "(String, Option<()>)", from = "(String, Option<()>)")]
+struct Labels(HashSet<String>, Option<()>);
+
+impl From<Labels> for (String, Option<()>) {
+    fn from(Labels(labels, flag): Labels) -> Self {
+        // As in a compressed or checksummed encoding, the order also changes other bytes.
+        let text = labels.into_iter().collect::<Vec<_>>().join(",");
+        (format!("{}:{text}", &text[..1]), flag)
+    }
+}
+
+impl From<(String, Option<()>)> for Labels {
+    fn from((text, flag): (String, Option<()>)) -> Self {
+        Self(text[2..].split(',').map(str::to_owned).collect(), flag)
+    }
+}
+
+impl fmt::Display for Labels {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{self:?}")
+    }
+}
+
+#[test]
+fn the_check_accepts_an_encoding_that_varies_but_still_notices_a_change_beside_it() {
+    openraft::declare_raft_types!(Labeled: D = Labels, R = ());
+    for count in [2, 12].repeat(20) {
+        let labels = |flag| Labels(('a'..).take(count).map(String::from).collect(), flag);
+        LogStore::<Labeled, MessagePack>::check(&labels(Some(()))).unwrap();
+        LogStore::<Labeled, Json>::check(&labels(None)).unwrap();
+        LogStore::<Labeled, Json>::check(&labels(Some(()))).unwrap_err();
+    }
+}
+
+#[test]
+fn an_integer_is_a_leader_id() {
+    use hardlog_openraft::LeaderTag;
+
+    assert_eq!(7_u64.to_header(), Some((7, 0)));
+    assert_eq!(u64::from_header(7, 0), Some(7));
+    assert_eq!((u64::from_header(7, 1), u8::from_header(256, 0)), (None, None));
+    assert_eq!((-1_i64).to_header(), None);
+}
+
+/// The rows of the README's table, for `MessagePack` and `Bincode`.
+#[test]
+fn each_change_to_a_command_type_has_the_documented_result() {
+    #[derive(Serialize, Deserialize)]
+    enum Old {
+        Deposit(u64),
+        Withdraw { amount: u64, fee: Option<u64> },
+    }
+    /// Decodes an old command as the enum with these variants, and compares its `Debug` output.
+    macro_rules! results {
+        ($expected:literal; $($variants:tt)*) => {{
+            #[derive(Debug, Serialize, Deserialize)]
+            enum New { $($variants)* }
+            let old = Old::Withdraw { amount: 1, fee: Some(1) };
+            let decoded: [Result<New, _>; 2] = [
+                MessagePack::decode(&MessagePack::encode(&old).unwrap()),
+                Bincode::decode(&Bincode::encode(&old).unwrap()),
+            ];
+            decoded.map(|new| match new {
+                Ok(new) if format!("{new:?}") == $expected => "same",
+                Ok(_) => "wrong",
+                Err(_) => "error",
+            })
+        }};
+    }
+    let found = [
+        results!("Withdraw { amount: 1, fee: Some(1) }";
+            Deposit(u64), Withdraw { amount: u64, fee: Option<u64> }, Refund),
+        results!("Withdraw { amount: 1, fee: Some(1) }"; Deposit(u64),
+            Refund { amount: u64, fee: Option<u64> }, Withdraw { amount: u64, fee: Option<u64> }),
+        results!("Take { amount: 1, fee: Some(1) }";
+            Deposit(u64), Take { amount: u64, fee: Option<u64> }),
+        results!("Withdraw { amount: 1, fee: Some(1), note: None }";
+            Deposit(u64), Withdraw { amount: u64, fee: Option<u64>, note: Option<u8> }),
+        results!("Withdraw { amount: 1 }"; Deposit(u64), Withdraw { amount: u64 }),
+        results!("Withdraw { amount: 1, cost: Some(1) }";
+            Deposit(u64), Withdraw { amount: u64, cost: Option<u64> }),
+        results!("Withdraw { amount: 1, fee: Some(1) }";
+            Deposit(u64), Withdraw { amount: i64, fee: Option<u64> }),
+    ];
+    let documented = [
+        ["same", "same"],
+        ["same", "wrong"],
+        ["error", "same"],
+        ["same", "error"],
+        ["same", "error"],
+        ["wrong", "same"],
+        ["same", "wrong"],
+    ];
+    assert_eq!(found, documented);
+}

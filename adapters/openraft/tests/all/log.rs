@@ -196,9 +196,9 @@ fn a_conflicting_tail_is_truncated_and_replaced() {
 }
 
 #[tokio::test]
-async fn large_appends_are_split_and_an_oversized_entry_is_rejected() {
+async fn large_appends_are_split_and_an_entry_above_batch_max_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
-    let options = Options::new().segment_size(1 << 20);
+    let options = Options::new().segment_size(1 << 20).batch_max(512 << 10);
     let mut store =
         LogStore::<C>::new(Log::create(dir.path().join("log"), options.clone()).unwrap());
     let line = |index, len| EntryOf::<C>::new_normal(id(1, 1, index), "x".repeat(len));

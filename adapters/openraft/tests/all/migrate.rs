@@ -184,3 +184,20 @@ async fn a_purged_bincode_log_and_its_snapshot_convert_to_message_pack() {
     assert_eq!(new.read_vote().await.unwrap(), Some(Vote::new(7, 2)));
     assert_eq!(new.try_get_log_entries(..).await.unwrap(), entries[10..]);
 }
+
+#[tokio::test]
+async fn a_migration_at_start_up_opens_the_old_store_only_once() {
+    let root = tempfile::tempdir().unwrap();
+    let (dir, old) = (root.path().join("log"), root.path().join("old.redb"));
+    let source = RedbLog::create(&old, None, 0..=200);
+    let opened = Store::open_or_migrate(&dir, options(), &old, async || Result::Ok(source.clone()));
+    let mut store = Store::open(opened.await.unwrap().0).unwrap();
+    assert_eq!(contents(&mut store).await, contents(&mut source.clone()).await);
+    drop(store);
+
+    let stale = async || Err::<RedbLog, _>("the old store was opened again");
+    Store::open_or_migrate(&dir, options(), &old, stale).await.unwrap();
+    fs::remove_dir_all(&dir).unwrap();
+    let error = Store::open_or_migrate(&dir, options(), &old, stale).await.unwrap_err();
+    assert!(matches!(error, hardlog_openraft::MigrationError::AlreadyMigrated { .. }), "{error}");
+}

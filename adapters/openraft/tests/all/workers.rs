@@ -60,7 +60,7 @@ async fn snapshot(store: LogStore<C>, app: Blocked) -> Result<()> {
     StateMachine::open(&store, app)?.get_snapshot_builder().await.build_snapshot().await.map(drop)
 }
 
-/// Appends more than one batch, which always needs a worker.
+/// Appends more than one batch.
 async fn append_large(mut store: LogStore<C>) {
     let entries = [1, 2].map(|index| EntryOf::<C>::new_normal(id(1, 1, index), "x".repeat(9000)));
     store.blocking_append(entries).await.unwrap();

@@ -40,7 +40,7 @@ pub(crate) fn start<M: Machine>(
 ) -> Result<Server<M>> {
     let applied = store.machine.applied_index();
     store.log.compact_to(&store.machine.installed())?;
-    store.log.save_commit(applied)?;
+    store.log.save_applied(applied)?;
     Ok(RawNode::new(&Config { applied, ..config }, store, logger)?)
 }
 

@@ -21,6 +21,7 @@ mod plain;
 mod power;
 mod recovery;
 mod released;
+mod shared;
 mod simulation;
 mod snapshots;
 mod unsynced;

@@ -225,9 +225,9 @@ fn a_ready_larger_than_a_batch_is_written_in_parts_and_its_commit_last() {
     assert_eq!(all_entries(&storage), entries);
     assert_eq!(storage.initial_state().unwrap().hard_state, hs);
 
-    let too_large = "x".repeat(usize::try_from(max).unwrap());
-    let refused = append(&mut storage, &[with_data(20, 7, &too_large)]);
-    assert!(matches!(refused, Err(Error::Log(hardlog::Error::TooLarge { .. }))));
+    let large = with_data(20, 7, &"x".repeat(usize::try_from(max).unwrap()));
+    append(&mut storage, std::slice::from_ref(&large)).unwrap();
+    assert_eq!(all_entries(&storage).last(), Some(&large));
 }
 
 #[test]

@@ -157,3 +157,18 @@ fn an_empty_source_is_refused_even_if_it_has_founders() {
         assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
     }
 }
+
+#[test]
+fn a_migration_at_start_up_copies_only_once() {
+    let root = tempfile::tempdir().unwrap();
+    let (dir, old) = (root.path().join("log"), root.path().join("old.redb"));
+    let source = RedbStorage::create(&old, &entries(100));
+    for must_copy in [true, false] {
+        let copy = |migration: &mut Migration| {
+            assert!(must_copy);
+            copy_log(&Source::new(&source, 105), migration, None)
+        };
+        let (log, _) = hardlog_raft_rs::open_or_migrate(&dir, options(), &old, copy).unwrap();
+        assert_eq!(log.last_log_index(), source.last_index().ok());
+    }
+}

@@ -232,6 +232,8 @@ impl Cluster {
                 let addition = ConfChange { node_id, ..ConfChange::default() };
                 self.call(leader, |node| node.propose_conf_change(Vec::new(), addition));
             }
+            // This is longer than a segment.
+            59 => self.call(leader, |node| node.propose(Vec::new(), command.repeat(12))),
             40.. => self.call(leader, |node| node.propose(Vec::new(), command)),
             _ => {}
         }

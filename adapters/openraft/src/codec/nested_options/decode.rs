@@ -4,7 +4,11 @@
 //! only for an option that is not nil and for the name of a variant, so neither is left to it
 //! together with a wrapper.
 
-use std::{cell::Cell, fmt, io, marker::PhantomData};
+use std::{
+    cell::{Cell, RefCell},
+    fmt, io,
+    marker::PhantomData,
+};
 
 use serde::{
     Deserializer,
@@ -13,27 +17,43 @@ use serde::{
 };
 
 use super::PREFIX;
+use crate::codec::byte_lists::Role;
 
 const NIL: u8 = 0xC0;
+/// The markers of binary values with a length of 8, 16 and 32 bits.
+const BINARY: [u8; 3] = [0xC4, 0xC5, 0xC6];
+
+/// The state of one decoding.
+pub(in crate::codec) struct Source<'a> {
+    rest: Cell<&'a [u8]>,
+    /// The role of each binary value so far.
+    pub(in crate::codec) binaries: RefCell<Vec<Role>>,
+}
+
+impl<'a> Source<'a> {
+    pub(in crate::codec) fn new(bytes: &'a [u8]) -> Self {
+        Self { rest: Cell::new(bytes), binaries: RefCell::default() }
+    }
+}
 
 /// The unread bytes, which rmp-serde and the wrappers share.
 #[derive(Clone, Copy)]
-pub(in crate::codec) struct Input<'a>(pub(in crate::codec) &'a Cell<&'a [u8]>);
+pub(in crate::codec) struct Input<'a>(pub(in crate::codec) &'a Source<'a>);
 
 impl Input<'_> {
     /// Consumes the next value if it is the extension value.
     fn take_options<E>(self) -> Option<Options<E>> {
-        let (count, rest) = self.0.get().strip_prefix(&PREFIX)?.split_first()?;
-        self.0.set(rest);
+        let (count, rest) = self.0.rest.get().strip_prefix(&PREFIX)?.split_first()?;
+        self.0.rest.set(rest);
         Some(Options(*count, PhantomData))
     }
 }
 
 impl io::Read for Input<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut rest = self.0.get();
+        let mut rest = self.0.rest.get();
         let len = rest.read(buffer)?;
-        self.0.set(rest);
+        self.0.rest.set(rest);
         Ok(len)
     }
 }
@@ -111,11 +131,20 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Restoring<'_, D> {
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
         match self.input.take_options() {
             Some(options) => options.deserialize_option(visitor),
-            None if self.input.0.get().first().is_some_and(|next| *next != NIL) => {
+            None if self.input.0.rest.get().first().is_some_and(|next| *next != NIL) => {
                 visitor.visit_some(self)
             }
             None => self.inner.deserialize_option(visitor),
         }
+    }
+
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
+        if self.input.0.rest.get().first().is_some_and(|next| BINARY.contains(next)) {
+            self.input.0.binaries.borrow_mut().push(Role::Sequence);
+            // The elements are not in the input any more, so they need no wrapper.
+            return self.inner.deserialize_seq(visitor);
+        }
+        self.inner.deserialize_seq(Restoring::new(visitor, self.input))
     }
 
     fn is_human_readable(&self) -> bool {
@@ -127,7 +156,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Restoring<'_, D> {
         deserialize_u8(), deserialize_u16(), deserialize_u32(), deserialize_u64(),
         deserialize_i128(), deserialize_u128(), deserialize_f32(), deserialize_f64(),
         deserialize_bool(), deserialize_char(), deserialize_str(), deserialize_string(),
-        deserialize_bytes(), deserialize_byte_buf(), deserialize_unit(), deserialize_seq(),
+        deserialize_bytes(), deserialize_byte_buf(), deserialize_unit(),
         deserialize_map(), deserialize_identifier(), deserialize_ignored_any(),
         deserialize_unit_struct(name: Name), deserialize_newtype_struct(name: Name),
         deserialize_tuple(len: usize), deserialize_tuple_struct(name: Name, len: usize),
@@ -162,12 +191,17 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Restoring<'_, V> {
         self.inner.expecting(formatter)
     }
 
+    fn visit_bytes<E: Error>(self, value: &[u8]) -> Result<V::Value, E> {
+        self.input.0.binaries.borrow_mut().push(Role::Bytes);
+        self.inner.visit_bytes(value)
+    }
+
     forward_scalars!(
         visit_i8(value: i8), visit_i16(value: i16), visit_i32(value: i32), visit_i64(value: i64),
         visit_u8(value: u8), visit_u16(value: u16), visit_u32(value: u32), visit_u64(value: u64),
         visit_i128(value: i128), visit_u128(value: u128),
         visit_f32(value: f32), visit_f64(value: f64), visit_bool(value: bool),
-        visit_str(value: &str), visit_bytes(value: &[u8]), visit_unit(),
+        visit_str(value: &str), visit_unit(),
     );
     forward_compounds!(
         visit_newtype_struct(Deserializer),

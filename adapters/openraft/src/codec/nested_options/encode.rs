@@ -1,4 +1,7 @@
-//! Wraps a serializer, and counts the `Some`s around each nil.
+//! Wraps a serializer, counts the `Some`s around each nil, and turns lists of bytes into binary
+//! values.
+
+use std::cell::{Cell, RefCell};
 
 use rmp_serde::MSGPACK_EXT_STRUCT_NAME;
 use serde::{
@@ -10,23 +13,35 @@ use serde::{
 };
 
 use super::EXTENSION_TYPE;
+use crate::codec::byte_lists::{self, Role, as_byte};
+
+/// Which of the two changes an encoding may make, and what it has made.
+#[derive(Default)]
+pub(in crate::codec) struct Changes {
+    pub(in crate::codec) may_mark_options: bool,
+    pub(in crate::codec) may_pack_bytes: bool,
+    pub(in crate::codec) has_marked_options: Cell<bool>,
+    /// The role of each binary value, in order.
+    pub(in crate::codec) binaries: RefCell<Vec<Role>>,
+}
 
 /// A value, a serializer or one of its compounds.
-pub(in crate::codec) struct Marked<T> {
+pub(in crate::codec) struct Marked<'a, T> {
     inner: T,
     /// The number of `Some`s directly around the value.
     some_count: usize,
+    changes: &'a Changes,
 }
 
-impl<T> Marked<T> {
-    pub(in crate::codec) fn new(inner: T) -> Self {
-        Self { inner, some_count: 0 }
+impl<'a, T> Marked<'a, T> {
+    pub(in crate::codec) fn new(inner: T, changes: &'a Changes) -> Self {
+        Self { inner, some_count: 0, changes }
     }
 }
 
-impl<T: Serialize + ?Sized> Serialize for Marked<&T> {
+impl<T: Serialize + ?Sized> Serialize for Marked<'_, &T> {
     fn serialize<S: Serializer>(&self, inner: S) -> Result<S::Ok, S::Error> {
-        self.inner.serialize(Marked { inner, some_count: self.some_count })
+        self.inner.serialize(Marked { inner, some_count: self.some_count, changes: self.changes })
     }
 }
 
@@ -53,15 +68,15 @@ macro_rules! forward_scalars {
 /// Implements methods that begin a value with parts.
 macro_rules! forward_compounds {
     ($($method:ident($($argument:ident: $kind:ty),*) -> $compound:ident),* $(,)?) => {$(
-        type $compound = Marked<S::$compound>;
+        type $compound = Marked<'a, S::$compound>;
 
         fn $method(self, $($argument: $kind),*) -> Result<Self::$compound, S::Error> {
-            self.inner.$method($($argument),*).map(Marked::new)
+            self.inner.$method($($argument),*).map(|inner| Marked::new(inner, self.changes))
         }
     )*};
 }
 
-impl<S: Serializer> Serializer for Marked<S> {
+impl<'a, S: Serializer> Serializer for Marked<'a, S> {
     type Ok = S::Ok;
     type Error = S::Error;
 
@@ -74,9 +89,10 @@ impl<S: Serializer> Serializer for Marked<S> {
     }
 
     fn serialize_unit(self) -> Result<S::Ok, S::Error> {
-        if self.some_count == 0 {
+        if self.some_count == 0 || !self.changes.may_mark_options {
             return self.inner.serialize_unit();
         }
+        self.changes.has_marked_options.set(true);
         let count = u8::try_from(self.some_count)
             .map_err(|_| S::Error::custom("more than 255 options are nested directly"))?;
         let extension = (EXTENSION_TYPE.cast_signed(), Count(count));
@@ -89,7 +105,7 @@ impl<S: Serializer> Serializer for Marked<S> {
         name: Name,
         value: &T,
     ) -> Result<S::Ok, S::Error> {
-        let value = Marked { inner: value, some_count: self.some_count };
+        let value = Marked { inner: value, some_count: self.some_count, changes: self.changes };
         self.inner.serialize_newtype_struct(name, &value)
     }
 
@@ -100,7 +116,35 @@ impl<S: Serializer> Serializer for Marked<S> {
         variant: Name,
         value: &T,
     ) -> Result<S::Ok, S::Error> {
-        self.inner.serialize_newtype_variant(name, index, variant, &Marked::new(value))
+        self.inner.serialize_newtype_variant(
+            name,
+            index,
+            variant,
+            &Marked::new(value, self.changes),
+        )
+    }
+
+    fn serialize_bytes(self, value: &[u8]) -> Result<S::Ok, S::Error> {
+        self.changes.binaries.borrow_mut().push(Role::Bytes);
+        self.inner.serialize_bytes(value)
+    }
+
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, items: I) -> Result<S::Ok, S::Error> {
+        let mut items = items.into_iter();
+        let (len_min, len_max) = items.size_hint();
+        let mut bytes = Vec::new();
+        let mut other = None;
+        if self.changes.may_pack_bytes && len_min >= byte_lists::LEN_MIN {
+            other = items.find(|item| as_byte(item).map(|byte| bytes.push(byte)).is_none());
+            if other.is_none() {
+                self.changes.binaries.borrow_mut().push(Role::Sequence);
+                return self.inner.serialize_bytes(&bytes);
+            }
+        }
+        let mut list = self.serialize_seq(len_max.filter(|len| *len == len_min))?;
+        bytes.iter().try_for_each(|byte| list.serialize_element(byte))?;
+        other.into_iter().chain(items).try_for_each(|item| list.serialize_element(&item))?;
+        list.end()
     }
 
     fn is_human_readable(&self) -> bool {
@@ -114,7 +158,7 @@ impl<S: Serializer> Serializer for Marked<S> {
         serialize_u64(value: u64), serialize_u128(value: u128),
         serialize_f32(value: f32), serialize_f64(value: f64),
         serialize_bool(value: bool), serialize_char(value: char),
-        serialize_str(value: &str), serialize_bytes(value: &[u8]),
+        serialize_str(value: &str),
         serialize_unit_struct(name: Name),
         serialize_unit_variant(name: Name, index: u32, variant: Name),
     );
@@ -134,7 +178,7 @@ impl<S: Serializer> Serializer for Marked<S> {
 /// Implements one of serde's traits for values with parts.
 macro_rules! compound {
     ($name:ident: $($method:ident($($argument:ident: $kind:ty),*)),*) => {
-        impl<S: $name> $name for Marked<S> {
+        impl<S: $name> $name for Marked<'_, S> {
             type Ok = S::Ok;
             type Error = S::Error;
 
@@ -143,7 +187,7 @@ macro_rules! compound {
                 $($argument: $kind,)*
                 value: &T,
             ) -> Result<(), S::Error> {
-                self.inner.$method($($argument,)* &Marked::new(value))
+                self.inner.$method($($argument,)* &Marked::new(value, self.changes))
             })*
 
             fn end(self) -> Result<S::Ok, S::Error> {

@@ -289,15 +289,25 @@ async fn a_recovering_node_closes_and_resumes_its_recovery_after_a_trim() {
 
 #[tokio::test(start_paused = true)]
 async fn check_accepts_only_commands_that_fit_the_log() {
-    let cluster = Cluster::new(1, &[1]).await;
-    let refused = cluster.node(1).check(&"x".repeat(1 << 20));
-    let Err(Error::Log(hardlog::Error::TooLarge { max, .. })) = refused else {
-        panic!("{refused:?}")
-    };
-    // The encoding of a long string adds five bytes.
-    let largest = "x".repeat(usize::try_from(max).unwrap() - 5);
-    cluster.node(1).check(&largest).unwrap();
-    assert!(cluster.try_write(0, &largest).await);
+    let options = Options::new().segment_size(1 << 20).background(false);
+    for (options, is_limited) in [(options.clone(), false), (options.batch_max(64 << 10), true)] {
+        let store = LogStore::inline(Log::create_on(Arc::new(SimFs::new(1)), options).unwrap());
+        let handle = store.handle();
+        let machine = StateMachine::open(&store, Lines::default()).unwrap();
+        let node = Node::start(1, Arc::default(), Link::default(), store, machine).await.unwrap();
+        node.initialize(members(&[1])).await.unwrap();
+        node.wait(None).current_leader(1, "elected").await.unwrap();
+        let mut largest = "x".repeat(2 << 20);
+        assert_eq!(handle.check(&largest).is_err(), is_limited);
+        if let Err(Error::Log(hardlog::Error::TooLarge { max, .. })) = node.check(&largest) {
+            // The encoding of this string adds three bytes.
+            largest.truncate(usize::try_from(max).unwrap() - 3);
+        }
+        assert_eq!(largest.len() < 2 << 20, is_limited);
+        handle.check(&largest).unwrap();
+        node.client_write(largest).await.unwrap();
+        node.close().await.unwrap();
+    }
 }
 
 #[tokio::test]

@@ -33,7 +33,7 @@ impl App<Entry, usize> for Writes {
     fn apply(&mut self, entry: &Entry) -> usize {
         if let EntryPayload::Normal(command) = &entry.payload {
             self.numbers.push(command.split_once(' ').unwrap().0.parse().unwrap());
-            if command.len() >= LARGE_COMMAND_LEN {
+            if (LARGE_COMMAND_LEN..SEGMENT_LEN).contains(&command.len()) {
                 self.padding_len += command.len();
             }
         }

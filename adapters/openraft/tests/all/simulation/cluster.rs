@@ -26,7 +26,8 @@ pub(super) const IDS: RangeInclusive<u64> = 1..=5;
 const STEP: Duration = Duration::from_millis(40);
 /// The time after the grace period in which the members must catch up. A recovering node may let
 /// each of the other logs stand for election in turn.
-const CATCH_UP_TIME: Duration = Duration::from_secs(20);
+pub(super) const CATCH_UP_TIME: Duration = Duration::from_secs(20);
+const SHORTAGE_LIMIT: Duration = Duration::from_millis(100);
 
 pub(super) struct Cluster {
     /// Chooses the faults. No draw depends on a node's state, so every mode gets the same ones.
@@ -61,7 +62,7 @@ impl Cluster {
     /// Starts all nodes, and commits a first write.
     pub(super) async fn new(seed: u64, mode: Mode, counts: Counts) -> Self {
         let mut rng = Rng::new(seed);
-        // With delayed syncs, a snapshot would be written by a worker thread.
+        // The purges and marks of snapshots would end the delay of most syncs.
         let has_delayed_syncs = SENDS_BEFORE_SYNC && rng.below(3) == 0;
         let has_large_state = !has_delayed_syncs && rng.below(2) == 0;
         let config = random_config(&mut rng, !has_delayed_syncs, has_large_state);
@@ -72,6 +73,8 @@ impl Cluster {
             let mut storage =
                 Storage::new(seed.wrapping_mul(8) + id, has_delayed_syncs, has_own_machine);
             storage.memory = (starts_in_memory || mode == Mode::Control).then(MemoryLog::default);
+            // Only these seeds keep a disk full until its node stops.
+            storage.shortage_limit = has_large_state.then_some(SHORTAGE_LIMIT);
             (id, storage)
         };
         let network = Network { rng: Rng::new(rng.next_u64()), ..Network::default() };
@@ -200,6 +203,8 @@ impl Cluster {
         sleep(STEP).await;
         for server in self.servers() {
             self.history().observe(&server);
+            self.history().counts.steps_in_shortages +=
+                u64::from(server.handle.shortage().is_some());
             let storage = &self.storages[&server.id];
             if storage.is_without_power() || (storage.is_full && server.members().await.is_err()) {
                 self.cut_power(server.id).await;

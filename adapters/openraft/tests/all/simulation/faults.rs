@@ -193,7 +193,7 @@ impl Cluster {
     }
 
     /// The leader, if the other voters are a majority without it.
-    async fn replaceable_leader(&self) -> Option<u64> {
+    pub(super) async fn replaceable_leader(&self) -> Option<u64> {
         let leader = self.leaders().await.pop()?.server;
         (leader.members().await.ok()?.voter_count >= 3).then_some(leader.id)
     }
@@ -278,7 +278,7 @@ impl Cluster {
         }
     }
 
-    async fn take_snapshots(&self) {
+    pub(super) async fn take_snapshots(&self) {
         for server in self.servers().iter().filter(|_| self.has_snapshots) {
             // `Cluster::assert_running` reports a node that has stopped.
             drop(server.raft.trigger().snapshot().await);

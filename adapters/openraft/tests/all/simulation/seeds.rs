@@ -6,7 +6,8 @@
 //! the seeds, the state machine has its own disk, and restarts behind or ahead of the log. Some of
 //! those migrate their nodes one by one. No disk loses synced data. All nodes must apply the same
 //! writes, an acknowledged write must keep its position, and a read must see every write that was
-//! acknowledged before it began. Some seeds end with a follower that needs a corrupt snapshot.
+//! acknowledged before it began. A run ends with the events of `outages`, and in some seeds with a
+//! follower that needs a corrupt snapshot.
 //!
 //! Once the faults and the grace period have ended, every member must catch up. The control is the
 //! same seed on the plain library, with a log in memory that loses nothing. openraft itself can
@@ -17,10 +18,8 @@
 //! control, but a `LogStore` makes it start an election.
 //!
 //! The logs have no background threads, and the timeouts derive from the seed. A seed usually
-//! repeats, but a failure may need several attempts, above all in the third of the seeds for 0.10
-//! that delay their syncs. A write that would block then runs on a real thread, and virtual time
-//! passes meanwhile as if the disk were slow. In openraft 0.9, a `select!` chooses at random if an
-//! event arrives just as a backoff ends.
+//! repeats, but a failure may need several attempts: in openraft 0.9, a `select!` chooses at random
+//! if an event arrives just as a backoff ends.
 //!
 //! `HARDLOG_SEED` sets the first seed, and `HARDLOG_ROUNDS` their number.
 
@@ -28,6 +27,7 @@ mod clients;
 mod cluster;
 mod faults;
 mod network;
+mod outages;
 mod server;
 mod storage;
 
@@ -62,6 +62,8 @@ struct Counts {
     membership_changes: u64,
     large_writes: u64,
     stops_on_full_disks: u64,
+    /// The steps in which a node waits for a shortage to end.
+    steps_in_shortages: u64,
     migrations: u64,
     /// The stops after which a state machine has applied more than its snapshot.
     machines_past_snapshot: u64,
@@ -93,8 +95,11 @@ fn run(seed: u64, mode: Mode, counts: &mut Counts) -> Outcome {
         cluster.inject_faults().await;
         let mut outcome = Outcome::CaughtUp;
         let has_caught_up = cluster.catches_up().await;
-        if has_caught_up && mode != Mode::Control && seed.is_multiple_of(CORRUPTION_INTERVAL) {
-            cluster.survive_corrupt_snapshot().await;
+        if has_caught_up && mode != Mode::Control {
+            cluster.survive_outages().await;
+            if seed.is_multiple_of(CORRUPTION_INTERVAL) {
+                cluster.survive_corrupt_snapshot().await;
+            }
         }
         *counts = cluster.counts();
         if !has_caught_up {
@@ -166,6 +171,7 @@ fn check_seeds(mode: Mode) {
         assert!(counts.writes > count * 5 && counts.reads > count * 5, "{totals:?}");
         assert!(mode == Mode::Plain || counts.recoveries > count / 2, "{totals:?}");
         assert!(counts.snapshot_transfers > count / 10, "{totals:?}");
+        assert!(counts.steps_in_shortages > count, "{totals:?}");
         assert!(counts.membership_changes > count / 5, "{totals:?}");
     }
     if count >= RARE_COVERAGE_SEEDS_MIN {

@@ -2,7 +2,10 @@
 
 use std::{
     error::Error,
-    sync::{Arc, RwLock},
+    sync::{
+        Arc, RwLock,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -10,7 +13,7 @@ use hardlog::{
     SnapshotStore,
     fs::{Fs, sim::SimFs},
 };
-use hardlog_openraft::SharedLog;
+use hardlog_openraft::{SharedLog, StoreHandle};
 use tokio::time::sleep;
 
 use super::{
@@ -37,6 +40,7 @@ pub(crate) struct Server {
     pub(crate) node: Option<Node>,
     pub(super) writes: Arc<RwLock<Writes>>,
     pub(crate) snapshots: SnapshotStore,
+    pub(super) handle: StoreHandle<String>,
 }
 
 impl Server {
@@ -51,11 +55,15 @@ impl Server {
         let machine_log =
             storage.machine_disk.clone().map(|disk| storage.open(disk)).transpose()?;
         let snapshots = machine_log.as_ref().unwrap_or(&log).snapshots();
-        let machine_store = machine_log.map(Store::inline);
+        let machine_store =
+            machine_log.map(|log| Store::inline(log).with_shortage_limit(storage.shortage_limit));
         let has_delayed_syncs = storage.has_delayed_syncs && storage.memory.is_none();
         let store = if has_delayed_syncs { Store::new(log) } else { Store::inline(log) };
+        let store = store.with_shortage_limit(storage.shortage_limit);
+        let handle = store.handle();
         if has_delayed_syncs {
-            drop(spawn(sync_periodically(store.log(), storage.disk.clone())));
+            let is_frozen = Arc::clone(&storage.is_frozen);
+            drop(spawn(sync_periodically(store.log(), storage.disk.clone(), is_frozen)));
         }
         let mut machine =
             StateMachine::open(machine_store.as_ref().unwrap_or(&store), Writes::default())?;
@@ -72,7 +80,7 @@ impl Server {
             }
             None => Raft::new(id, config, link, store, machine).await?,
         };
-        Ok(Arc::new(Self { id, raft, node, writes, snapshots }))
+        Ok(Arc::new(Self { id, raft, node, writes, snapshots, handle }))
     }
 
     pub(super) fn applied_len(&self) -> usize {
@@ -120,11 +128,13 @@ pub(super) struct Members {
 }
 
 /// Does the work of the log's background threads until the power fails.
-async fn sync_periodically(log: SharedLog, disk: SimFs) {
+async fn sync_periodically(log: SharedLog, disk: SimFs, is_frozen: Arc<AtomicBool>) {
     while disk.free_space().is_ok() {
-        log.lock().run_worker(Duration::ZERO);
-        // A failure reaches openraft through the callbacks of its writes.
-        drop(log.lock().sync());
+        if !is_frozen.load(Ordering::Relaxed) {
+            log.lock().run_worker(Duration::ZERO);
+            // A failure reaches openraft through the callbacks of its writes.
+            drop(log.lock().sync());
+        }
         sleep(SYNC_DELAY).await;
     }
 }

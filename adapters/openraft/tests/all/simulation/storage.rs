@@ -1,6 +1,9 @@
 //! What outlives a node: its log, and the disk of its own state machine.
 
-use std::sync::Arc;
+use std::{
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use hardlog::{
     Log, Options, SnapshotInfo,
@@ -19,7 +22,7 @@ use super::{
 
 /// Small segments force rotations.
 pub(super) const SEGMENT_LEN: usize = 32 << 10;
-/// Holds a whole run, because a rotation with delayed syncs would use a worker thread.
+/// Holds most of a run, because a rotation would end the delay of a sync.
 const LARGE_SEGMENT_LEN: usize = 512 << 10;
 const VOTE_SLOT: u64 = 1;
 
@@ -37,6 +40,10 @@ pub(super) struct Storage {
     pub(super) has_delayed_syncs: bool,
     /// Whether a full disk may stop the node.
     pub(super) is_full: bool,
+    /// How long the store waits for a shortage to end.
+    pub(super) shortage_limit: Option<Duration>,
+    /// Whether the delayed syncs are suspended.
+    pub(super) is_frozen: Arc<AtomicBool>,
 }
 
 impl Storage {
@@ -48,6 +55,8 @@ impl Storage {
             flushed: Vec::new(),
             has_delayed_syncs,
             is_full: false,
+            shortage_limit: None,
+            is_frozen: Arc::default(),
         };
         for disk in storage.disks() {
             Log::create_on(Arc::new(disk.clone()), storage.options()).unwrap().close().unwrap();
@@ -62,11 +71,12 @@ impl Storage {
             memory: self.memory.as_ref().map(MemoryLog::copy),
             machine_disk: self.machine_disk.as_ref().map(SimFs::kill_image),
             flushed: self.flushed.clone(),
+            is_frozen: Arc::default(),
             ..*self
         }
     }
 
-    fn disks(&self) -> impl Iterator<Item = &SimFs> {
+    pub(super) fn disks(&self) -> impl Iterator<Item = &SimFs> {
         self.machine_disk.iter().chain([&self.disk])
     }
 

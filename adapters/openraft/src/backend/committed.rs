@@ -1,0 +1,84 @@
+//! Saves the committed id without making openraft wait for the write.
+//!
+//! openraft applies no entry until `save_committed` returns, so a round trip to a worker would delay
+//! every command. The id stays in memory until a worker has written it.
+//!
+//! INVARIANT: the id is written before any later entry. Only during a shortage can other writes
+//! overtake it, because a purge must be able to free the disk.
+//!
+//! DURABILITY: not synced. An older committed id is harmless unless a leader resumes its term,
+//! which `read_vote` and `Node` prevent.
+
+use std::{mem, sync::Arc};
+
+use bytes::Bytes;
+use hardlog::{Class, EntryId, Log};
+
+use super::{Backend, COMMITTED, lock};
+use crate::{codec, error::Error, pool::Pool};
+
+#[derive(Debug, Default)]
+pub(super) struct UnwrittenCommit {
+    /// The new value of the slot.
+    value: Option<Bytes>,
+    /// Whether a job that will write it is queued.
+    is_queued: bool,
+}
+
+impl Backend {
+    /// Saves the committed id. If its write fails, the next write repeats it and reports the error.
+    pub(crate) async fn save_committed(self: &Arc<Self>, id: Option<EntryId>) -> Result<(), Error> {
+        if let Some(id) = id {
+            self.wait_for_purge(id.index).await?;
+        }
+        let mut unwritten = lock(&self.unwritten_commit);
+        unwritten.value = Some(codec::encode_id(id).into());
+        if mem::replace(&mut unwritten.is_queued, true) {
+            return Ok(());
+        }
+        drop(unwritten);
+        let backend = Arc::clone(self);
+        let job = move || {
+            lock(&backend.unwritten_commit).is_queued = false;
+            let _ = backend.with_log(|_| Ok(()));
+        };
+        if self.runner.spawn(Pool::Write, job).is_err() {
+            lock(&self.unwritten_commit).is_queued = false;
+        }
+        Ok(())
+    }
+
+    /// Waits until the committed id is durable.
+    #[cfg(feature = "v0_9-plain")]
+    pub(crate) async fn sync_committed(self: &Arc<Self>) -> Result<(), Error> {
+        let written = self.write_with(|backend, log| {
+            backend.write_committed(log)?;
+            Ok(log.written())
+        });
+        self.wait_durable(written.await?).await
+    }
+
+    /// Returns the saved committed id, unless a repair has dropped or replaced that entry. The node
+    /// then learns the committed id again from a leader.
+    pub(crate) fn committed(&self) -> Result<Option<EntryId>, Error> {
+        let log = self.state();
+        let unwritten = lock(&self.unwritten_commit).value.clone();
+        let Some(bytes) = unwritten.or_else(|| log.meta(COMMITTED)) else { return Ok(None) };
+        let saved = codec::decode_id(&bytes)?;
+        let (purged, last) = self.ids();
+        if last.is_none() && !self.needs_recovery() {
+            // The log has never held an entry, so it has lost none.
+            return Ok(saved);
+        }
+        let is_purged = |id: &EntryId| purged.is_some_and(|purged| id.index <= purged.index);
+        Ok(saved.filter(|id| is_purged(id) || log.id_at(id.index).is_ok_and(|found| found == *id)))
+    }
+
+    pub(super) fn write_committed(&self, log: &mut Log) -> hardlog::Result<()> {
+        let Some(value) = lock(&self.unwritten_commit).value.clone() else { return Ok(()) };
+        log.save_meta(COMMITTED, Class::Ordered, &value)?;
+        // openraft may have saved a newer id meanwhile.
+        lock(&self.unwritten_commit).value.take_if(|newest| *newest == value);
+        Ok(())
+    }
+}

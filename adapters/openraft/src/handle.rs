@@ -1,0 +1,81 @@
+//! What an application needs from a log store while `openraft::Raft` owns it.
+
+use std::{fmt, marker::PhantomData, time::Duration};
+
+use serde::Serialize;
+
+use crate::{
+    backend::Closer,
+    codec::{self, Codec, MessagePack},
+    error::Error,
+};
+
+/// Checks commands of type `D`, reports the health of a `LogStore` with codec `K`, and closes it.
+///
+/// Take it from the store's `handle()` before you start the node. No method blocks or needs
+/// ownership, so the application's shared state can hold it. It keeps the log open until any clone
+/// is closed, or all are dropped.
+pub struct StoreHandle<D, K = MessagePack> {
+    closer: Closer,
+    _of: PhantomData<fn() -> (D, K)>,
+}
+
+impl<D, K> StoreHandle<D, K> {
+    pub(crate) fn new(closer: Closer) -> Self {
+        Self { closer, _of: PhantomData }
+    }
+
+    /// Checks that the log can store `command`, and returns it unchanged. Call it before
+    /// `client_write`, because openraft stops the node if an append fails.
+    ///
+    /// # Errors
+    /// `Encode`, `Undecodable`, `Changed`; `Log` with `TooLarge` if the encoding comes within 1 KiB
+    /// of [`Log::large_batch_max`](hardlog::Log::large_batch_max).
+    pub fn check(&self, command: &D) -> Result<(), Error>
+    where
+        D: Serialize,
+        K: Codec<D>,
+    {
+        codec::check_command::<D, K>(command, self.closer.backend.large_batch_max)
+    }
+
+    /// The cause, while a call of the store waits for disk space, descriptors, memory or a thread.
+    #[must_use]
+    pub fn shortage(&self) -> Option<String> {
+        self.closer.backend.runner.shortages.cause()
+    }
+
+    /// The age of the oldest unfinished write or sync in the log's directory.
+    #[must_use]
+    pub fn oldest_pending_io(&self) -> Option<Duration> {
+        self.closer.backend.state().oldest_pending_io()
+    }
+
+    /// Makes every shortage an error from now on. Call it before `Raft::shutdown`, which cannot
+    /// finish while a call of the store waits.
+    pub fn stop_waiting(&self) {
+        self.closer.backend.runner.shortages.stop();
+    }
+
+    /// Calls [`stop_waiting`](Self::stop_waiting), waits until the store, the state machine, all
+    /// snapshot builders and all [`SharedLog`](crate::SharedLog)s are dropped, and then syncs and
+    /// releases the log. Call it after `Raft::shutdown`. It can be cancelled and repeated.
+    ///
+    /// # Errors
+    /// `Log` if the final sync failed, and `Closed` for later calls. The log is released regardless.
+    pub async fn close(&self) -> Result<(), Error> {
+        self.closer.close().await
+    }
+}
+
+impl<D, K> Clone for StoreHandle<D, K> {
+    fn clone(&self) -> Self {
+        Self::new(self.closer.clone())
+    }
+}
+
+impl<D, K> fmt::Debug for StoreHandle<D, K> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StoreHandle").field("log", self.closer.backend.state()).finish()
+    }
+}

@@ -1,0 +1,160 @@
+//! A call waits for disk space or descriptors, until its limit or until the application stops it.
+
+use std::{io, pin::pin, sync::Arc, time::Duration};
+
+use futures_util::future::{Either, select};
+use hardlog::{
+    Groups, Log, Options,
+    fs::sim::{Call, EMFILE, ENOSPC, Effect, Fault, SimFs, When},
+};
+use hardlog_openraft::{
+    StoreHandle,
+    v0_10::message_pack::{LogStore, StateMachine},
+};
+use openraft::{
+    RaftLogReader, RaftSnapshotBuilder,
+    entry::RaftEntry,
+    storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine},
+    type_config::alias::{EntryOf, VoteOf},
+};
+
+use crate::{
+    app::{Advanced as C, Lines},
+    log::id,
+};
+
+pub(crate) fn options() -> Options {
+    Options::new().segment_size(64 << 10).reuse_files(0).create_if_missing(true)
+}
+
+pub(crate) fn open(disk: &SimFs) -> LogStore<C> {
+    let (log, _) = Log::open_on(Arc::new(disk.clone()), options()).unwrap();
+    LogStore::open(log).unwrap().with_shortage_limit(None)
+}
+
+/// Together these need several segments.
+pub(crate) fn lines() -> Vec<EntryOf<C>> {
+    (0..40).map(|index| EntryOf::<C>::new_normal(id(1, 1, index), "x".repeat(9000))).collect()
+}
+
+fn fill(disk: &SimFs) {
+    disk.set_capacity(Some(1));
+}
+
+fn fail(disk: &SimFs, call: Call, errno: i32) {
+    disk.inject(Fault::from_then_on(When::Kind(call, 0), Effect::Fail(errno)));
+}
+
+/// Requires that `call` waits, then runs `end`, and returns the result of the call.
+async fn after_waiting<T>(
+    handle: &StoreHandle<String>,
+    call: impl Future<Output = T>,
+    end: impl AsyncFnOnce(),
+) -> T {
+    let waits = async {
+        while handle.shortage().is_none() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    let mut call = pin!(call);
+    let has_waited = matches!(select(call.as_mut(), pin!(waits)).await, Either::Right(_));
+    assert!(has_waited, "the call has not waited");
+    end().await;
+    call.await
+}
+
+#[tokio::test]
+async fn an_append_and_a_snapshot_continue_after_each_kind_of_shortage() {
+    let shortages: [fn(&SimFs); 3] =
+        [fill, |disk| fail(disk, Call::Create, EMFILE), |disk| fail(disk, Call::Sync, ENOSPC)];
+    for begin in shortages {
+        let disk = SimFs::new(1);
+        let end = async || {
+            disk.set_capacity(None);
+            disk.clear_faults();
+        };
+        let mut store = open(&disk);
+        let handle = store.handle();
+        begin(&disk);
+        after_waiting(&handle, store.blocking_append(lines()), end).await.unwrap();
+
+        let mut machine = StateMachine::open(&store, Lines::default()).unwrap();
+        let applied = lines().into_iter().map(|entry| Ok((entry, None)));
+        machine.apply(futures_util::stream::iter(applied)).await.unwrap();
+        let mut builder = machine.get_snapshot_builder().await;
+        begin(&disk);
+        let built = after_waiting(&handle, builder.build_snapshot(), end).await.unwrap();
+        assert_eq!(io::read_to_string(built.snapshot).unwrap().lines().count(), lines().len());
+
+        drop((store, machine, builder));
+        handle.close().await.unwrap();
+        let read = open(&disk).get_log_reader().await.try_get_log_entries(..).await;
+        assert!(read.unwrap() == lines());
+    }
+}
+
+#[tokio::test]
+async fn a_sync_and_a_cold_read_continue_after_a_shortage() {
+    let disk = SimFs::new(2);
+    let end = async || disk.clear_faults();
+    let mut store = open(&disk);
+    store.blocking_append(lines()).await.unwrap();
+    drop(store);
+
+    let mut store = open(&disk);
+    let handle = store.handle();
+    let mut reader = store.get_log_reader().await;
+    fail(&disk, Call::Read, EMFILE);
+    assert!(after_waiting(&handle, reader.try_get_log_entries(..), end).await.unwrap() == lines());
+    assert_eq!(handle.shortage(), None);
+
+    fail(&disk, Call::Sync, ENOSPC);
+    after_waiting(&handle, store.save_vote(&VoteOf::<C>::new(2, 1)), end).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_wait_ends_at_its_limit_and_when_the_application_stops_it() {
+    let disk = SimFs::new(3);
+    let mut store = open(&disk).with_shortage_limit(Some(Duration::from_millis(30)));
+    fill(&disk);
+    let error = store.blocking_append(lines()).await.unwrap_err();
+    assert!(error.to_string().contains("out of space"), "{error}");
+
+    let disk = SimFs::new(4);
+    let mut store = open(&disk);
+    let handle = store.handle();
+    fill(&disk);
+    let stop = async || handle.stop_waiting();
+    after_waiting(&handle, store.blocking_append(lines()), stop).await.unwrap_err();
+
+    let disk = SimFs::new(5);
+    let mut store = open(&disk);
+    let handle = store.handle();
+    fill(&disk);
+    let append = async move { store.blocking_append(lines()).await };
+    let append = tokio::spawn(append);
+    let close = async || drop(handle.close().await);
+    after_waiting(&handle, append, close).await.unwrap().unwrap_err();
+}
+
+#[tokio::test]
+async fn waiting_groups_leave_the_workers_to_the_purge_of_another() {
+    let disk = SimFs::new(6);
+    let groups = Groups::create_on(Arc::new(disk.clone()), options()).unwrap();
+    let store = |key| LogStore::<C>::new(groups.add(key).unwrap()).with_shortage_limit(None);
+    let mut large = store(0);
+    large.blocking_append(lines()).await.unwrap();
+    let stores: Vec<_> = (1..10).map(store).collect();
+    let handles: Vec<_> = stores.iter().map(LogStore::handle).collect();
+    disk.set_capacity(Some(disk.used()));
+    let append = |mut store: LogStore<C>| async move { store.blocking_append(lines()).await };
+    let appends: Vec<_> = stores.into_iter().map(append).map(tokio::spawn).collect();
+    while handles.iter().any(|handle| handle.shortage().is_none()) {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    large.purge(id(1, 1, 39)).await.unwrap();
+    disk.set_capacity(None);
+    for append in appends {
+        append.await.unwrap().unwrap();
+    }
+}

@@ -1,0 +1,160 @@
+//! No call does I/O on the runtime's thread, or waits there for a lock that is held during I/O.
+
+use std::{
+    pin::pin,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+    time::Duration,
+};
+
+use futures_util::{FutureExt, poll};
+use hardlog::{Log, fs::sim::SimFs};
+use hardlog_openraft::{v0_9, v0_10::message_pack::StateMachine};
+use openraft::{
+    RaftLogReader, RaftSnapshotBuilder,
+    storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine},
+    type_config::alias::VoteOf,
+};
+
+use crate::{
+    app::{Advanced as C, Config09, Lines},
+    log::{entry, id},
+    shortages::{lines, open, options},
+};
+
+/// Blocks every call that changes the disk, as a frozen file system does, until it is dropped.
+struct Freeze {
+    is_reached: Arc<AtomicBool>,
+    thawed: Arc<OnceLock<()>>,
+}
+
+impl Freeze {
+    fn of(disk: &SimFs) -> Self {
+        let freeze = Self { is_reached: Arc::default(), thawed: Arc::default() };
+        let (is_reached, thawed) = (Arc::clone(&freeze.is_reached), Arc::clone(&freeze.thawed));
+        let runtime = thread::current().id();
+        disk.on_step(move |_, step| {
+            assert_ne!(thread::current().id(), runtime, "{step} runs on the runtime");
+            is_reached.store(true, Ordering::Relaxed);
+            thawed.wait();
+        });
+        freeze
+    }
+
+    async fn reached(&self) {
+        while !self.is_reached.load(Ordering::Relaxed) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    }
+}
+
+impl Drop for Freeze {
+    fn drop(&mut self) {
+        self.thawed.get_or_init(|| ());
+    }
+}
+
+#[tokio::test]
+async fn a_frozen_disk_delays_only_the_calls_that_write() {
+    let disk = SimFs::new(1);
+    let mut store = open(&disk);
+    let handle = store.handle();
+    let mut machine = StateMachine::open(&store, Lines::default()).unwrap();
+    store.blocking_append(lines()).await.unwrap();
+    machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
+
+    let freeze = Freeze::of(&disk);
+    store.save_committed(Some(id(1, 1, 3))).await.unwrap();
+    freeze.reached().await;
+    store.save_committed(Some(id(1, 1, 5))).await.unwrap();
+    assert_eq!(store.read_committed().await.unwrap(), Some(id(1, 1, 5)));
+    assert_eq!(store.get_log_state().await.unwrap().last_log_id, Some(id(1, 1, 39)));
+    let mut reader = store.get_log_reader().await;
+    assert!(reader.try_get_log_entries(..).await.unwrap() == lines());
+    assert_eq!(reader.read_vote().await.unwrap(), None);
+    assert!(machine.get_current_snapshot().await.unwrap().is_some());
+    assert_eq!(handle.shortage(), None);
+    let writes = async {
+        store.blocking_append([entry(1, 1, 40)]).await.unwrap();
+        store.save_vote(&VoteOf::<C>::new(2, 1)).await.unwrap();
+        store.truncate_after(Some(id(1, 1, 39))).await.unwrap();
+        machine.apply(futures_util::stream::iter([Ok((entry(1, 1, 0), None))])).await.unwrap();
+        let built = machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
+        machine.install_snapshot(&built.meta, built.snapshot).await.unwrap();
+        store.purge(id(1, 1, 0)).await.unwrap();
+        drop((store, machine));
+        handle.close().await.unwrap();
+    };
+    let mut writes = pin!(writes);
+    assert!(poll!(writes.as_mut()).is_pending());
+    drop(freeze);
+    writes.await;
+    disk.clear_hook();
+    assert_eq!(open(&disk).read_committed().await.unwrap(), Some(id(1, 1, 5)));
+}
+
+#[tokio::test]
+async fn a_frozen_disk_does_not_delay_the_state_machine_of_0_9() {
+    use openraft09::storage::{RaftLogStorage, RaftStateMachine};
+
+    let disk = SimFs::new(2);
+    let log = Log::create_on(Arc::new(disk.clone()), options()).unwrap();
+    let mut store = v0_9::message_pack::LogStore::<Config09>::new(log);
+    let mut machine = v0_9::StateMachine::open(&store, Lines::default()).unwrap();
+    let freeze = Freeze::of(&disk);
+    store.save_committed(None).await.unwrap();
+    freeze.reached().await;
+    machine.get_snapshot_builder().await;
+    assert!(machine.get_current_snapshot().await.unwrap().is_none());
+    assert_eq!(store.read_vote().await.unwrap(), None);
+    drop(freeze);
+    disk.clear_hook();
+}
+
+#[tokio::test]
+async fn only_a_cold_read_needs_a_worker() {
+    let disk = SimFs::new(3);
+    open(&disk).blocking_append(lines()).await.unwrap();
+    let mut store = open(&disk);
+    let mut reader = store.get_log_reader().await;
+    // A worker can finish before the first poll ends, but not every time.
+    assert!((0..1000).any(|_| reader.try_get_log_entries(..).now_or_never().is_none()));
+    store.blocking_append([entry(1, 1, 40)]).await.unwrap();
+    assert_eq!(reader.try_get_log_entries(40..).now_or_never().unwrap().unwrap().len(), 1);
+}
+
+#[tokio::test]
+async fn a_close_that_follows_a_cancelled_one_waits_until_the_log_is_released() {
+    let disk = SimFs::new(4);
+    let mut store = open(&disk);
+    let (handle, other) = (store.handle(), store.handle());
+    store.blocking_append([entry(1, 1, 0)]).await.unwrap();
+    let freeze = Freeze::of(&disk);
+    store.save_committed(Some(id(1, 1, 0))).await.unwrap();
+    drop(store);
+    assert!(handle.close().now_or_never().is_none());
+    freeze.reached().await;
+    let mut second = pin!(other.close());
+    assert!(poll!(second.as_mut()).is_pending());
+    drop(freeze);
+    second.await.unwrap();
+    disk.clear_hook();
+    assert_eq!(open(&disk).read_committed().await.unwrap(), Some(id(1, 1, 0)));
+    handle.close().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_dropped_store_releases_its_log_although_a_write_was_cancelled() {
+    let disk = SimFs::new(5);
+    for index in 0..20 {
+        let mut store = open(&disk);
+        store.blocking_append([entry(1, 1, index)]).await.unwrap();
+        store.save_committed(Some(id(1, 1, index))).await.unwrap();
+        drop(store.save_vote(&VoteOf::<C>::new(index, 1)).now_or_never());
+        drop(store);
+        assert_eq!(open(&disk).read_committed().await.unwrap(), Some(id(1, 1, index)));
+    }
+}
