@@ -6,9 +6,9 @@ use hardlog_openraft::{Error, open_groups};
 
 type Stores<C> = Vec<LogStore<C>>;
 
-/// Run once for a new node.
+/// Run once for a new node, and again if it is interrupted. It fails if the groups exist.
 fn init(dir: &Path, keys: &[u64]) -> hardlog::Result<()> {
-    let groups = Groups::create(dir, Options::new())?;
+    let (groups, _report) = open_groups(dir, Options::new().create_if_missing(true))?;
     groups.add_all(keys.iter().copied())?;
     groups.close()
 }

@@ -45,7 +45,10 @@ mod groups {
     #[test]
     fn only_the_groups_that_were_created_open() -> Result<(), hardlog_openraft::BoxError> {
         let dir = tempfile::tempdir()?;
+        // An earlier attempt was killed before it had added the groups.
+        drop(Groups::create(dir.path(), Options::new())?);
         init(dir.path(), &[7, 8])?;
+        assert!(init(dir.path(), &[7, 8]).is_err());
         assert_eq!(open::<Types>(dir.path(), &[7, 8])?.1.len(), 2);
         assert!(open::<Types>(dir.path(), &[9]).is_err());
         Ok(())
