@@ -10,7 +10,7 @@
 
 #![expect(clippy::print_stdout, reason = "an example shows what it does")]
 
-use hardlog::{Entry, Log, Options, Result};
+use hardlog::{DataLoss, Entry, Log, Options, Result};
 
 /// A Raft node's persistent state.
 struct Persister {
@@ -20,8 +20,17 @@ struct Persister {
 impl Persister {
     fn open(dir: &str) -> Result<Self> {
         // For demos only. A real node calls `create` on its first start and `open` afterwards.
-        let (log, report) = Log::open(dir, Options::new().create_if_missing(true))?;
+        let (mut log, report) = Log::open(dir, Options::new().create_if_missing(true))?;
         println!("{report}");
+        match log.data_loss() {
+            None => {}
+            // A power cut has torn the last write. If the disk can be trusted, it was never synced.
+            Some(DataLoss::UnprovenTail) => drop(log.acknowledge_loss()?),
+            Some(_) => {
+                let advice = "the log has lost synced data, so this node must not vote; replace it";
+                return Err(std::io::Error::other(advice).into());
+            }
+        }
         Ok(Self { log })
     }
 

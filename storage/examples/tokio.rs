@@ -1,4 +1,7 @@
-//! The log under tokio: tasks await durability without blocking a runtime thread on the sync.
+//! The log under tokio: no runtime thread ever waits for the disk.
+//!
+//! Even a write can block, during a rotation or on a frozen file system, so it runs on tokio's
+//! blocking pool. Waiting for the sync needs no thread, and concurrent tasks share one.
 //!
 //! ```sh
 //! cargo run -p hardlog --example tokio -- DIR
@@ -9,6 +12,7 @@
 use std::sync::{Arc, Mutex};
 
 use hardlog::{Entry, Log, Options, Result, types::Index};
+use tokio::task::spawn_blocking;
 
 /// The log, shared by all tasks.
 #[derive(Clone)]
@@ -17,12 +21,14 @@ struct Shared(Arc<Mutex<Log>>);
 impl Shared {
     /// Appends a command; the future resolves once it is durable.
     async fn append(&self, command: String) -> Result<Index> {
-        let (index, durable) = {
-            let mut log = self.0.lock().expect("no task panicked");
+        let log = Arc::clone(&self.0);
+        let write = move || {
+            let mut log = log.lock().expect("no task panicked");
             let index = log.next_log_index();
             let ticket = log.append(&[Entry::new(index, 1, command)])?;
-            (index, log.syncer().wait_async(ticket))
+            Ok::<_, hardlog::Error>((index, log.syncer().wait_async(ticket)))
         };
+        let (index, durable) = spawn_blocking(write).await.expect("writing did not panic")?;
         durable.await?;
         Ok(index)
     }
@@ -31,10 +37,9 @@ impl Shared {
 #[tokio::main]
 async fn main() -> Result<()> {
     let dir = std::env::args().nth(1).expect("usage: tokio DIR");
-    // Opening blocks on I/O, so it runs on the blocking pool. `create_if_missing` is for demos
-    // only. A real node calls `create` on its first start and `open` afterwards.
+    // For demos only. A real node calls `create` on its first start and `open` afterwards.
     let open = move || Log::open(&dir, Options::new().create_if_missing(true));
-    let (log, report) = tokio::task::spawn_blocking(open).await.expect("opening did not panic")?;
+    let (log, report) = spawn_blocking(open).await.expect("opening did not panic")?;
     println!("{report}");
 
     let log = Shared(Arc::new(Mutex::new(log)));
@@ -48,5 +53,6 @@ async fn main() -> Result<()> {
         println!("durable: entry {}", task.await.expect("no task panicked")?);
     }
     let log = Arc::into_inner(log.0).expect("every task has ended");
-    log.into_inner().expect("no task panicked").close()
+    let log = log.into_inner().expect("no task panicked");
+    spawn_blocking(move || log.close()).await.expect("closing did not panic")
 }

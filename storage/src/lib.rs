@@ -13,9 +13,12 @@
 //! it rejects an older term, a second vote in one term, an index gap, and the removal of a
 //! committed entry by a conflict.
 //!
+//! Like Raft itself, this code trusts the disk to keep what it has synced. If you do not, see
+//! [After a restart](#after-a-restart).
+//!
 //! ```
 //! use std::{io::{Read, Write}, path::Path};
-//! use hardlog::{Batch, Entry, EntryId, Error, Log, Options, Result};
+//! use hardlog::{Batch, DataLoss, Entry, EntryId, Error, Log, Options, Result};
 //!
 //! /// The operator says which start is the first. If a missing log were created
 //! /// automatically, a node whose disk is not mounted could vote twice in one term.
@@ -23,12 +26,15 @@
 //!     if is_first_start {
 //!         return Log::create(dir, Options::new());
 //!     }
-//!     let (log, report) = Log::open(dir, Options::new())?;
+//!     let (mut log, report) = Log::open(dir, Options::new())?;
 //!     println!("{report}");
+//!     if log.data_loss() == Some(DataLoss::UnprovenTail) {
+//!         log.acknowledge_loss()?; // a power cut has torn a write that was never synced
+//!     }
 //!     Ok(log)
 //! }
 //!
-//! /// Whether the node may vote and campaign. See "After a restart" below.
+//! /// Whether the node may vote and campaign. It may not once synced data is lost.
 //! fn may_vote(log: &Log) -> bool {
 //!     log.data_loss().is_none()
 //! }
@@ -131,7 +137,7 @@
 //!
 //! | After [`Log::open`] | Meaning | What the node must do |
 //! |---|---|---|
-//! | [`DataLoss::UnprovenTail`] | The open dropped a torn write, as is common after a power cut. A faulty disk can damage an acknowledged write in the same way | If you trust the disk, call [`Log::acknowledge_loss`] at once. Otherwise proceed as in the next row |
+//! | [`DataLoss::UnprovenTail`] | The open dropped a torn write, as is common after a power cut. A faulty disk can damage an acknowledged write in the same way | If you trust the disk, call [`Log::acknowledge_loss`] at once, as `start` does above. Otherwise proceed as in the next row |
 //! | [`DataLoss::SyncedData`] | A repair or a truncation dropped synced data | Follow the leader, but neither vote nor campaign until the log durably holds all of that leader's entries. Then call [`Log::acknowledge_loss`] |
 //! | [`DataLoss::Vote`] | Damage may have destroyed a vote, for example because an interrupted copy cut the newest file short | Never vote again under this identity; join the cluster as a new member |
 //! | [`read_only`](RecoveryReport::read_only) | No new file could be created | Alert the operator to free space or fix the disk; the next write retries |

@@ -21,6 +21,7 @@
 //! | `housekeeping` | A log survives or reports changes by other programs to its directory |
 //! | `interactions` | The faults that randomized tests found stay fixed |
 //! | `model` | The format model loses no data, and needs each of its rules |
+//! | `persister` | The persister of the API reference runs a cluster through power cuts |
 //! | `readme` | The README's example runs, and the manual's links are valid |
 //! | `released` | A program written for the first release still compiles and runs |
 //! | `repair` | A repair drops exactly what its plan names, and can be interrupted |
@@ -64,6 +65,8 @@ mod housekeeping;
 mod interactions;
 #[cfg(test)]
 mod model;
+#[cfg(test)]
+mod persister;
 #[cfg(test)]
 mod readme;
 #[cfg(test)]

@@ -1,0 +1,151 @@
+//! Runs the persister on the first page of the API reference as a cluster, through power cuts.
+//!
+//! `persister/page.rs` is that code, verbatim. Here the name `Log` refers to a wrapper that opens a
+//! simulated disk in place of a directory.
+
+use std::{
+    cell::RefCell,
+    io::{Read, Write},
+    ops::{Deref, DerefMut},
+    path::Path,
+    sync::Arc,
+};
+
+use hardlog::{
+    Batch, DataLoss, Entry, EntryId, Error, Options, Result,
+    fs::sim::{Model, Rng, SimFs},
+};
+
+include!("persister/page.rs");
+
+const NODE_COUNT: usize = 3;
+/// Long enough to span several sectors, so that a power cut can tear it.
+const COMMAND_LEN: usize = 1500;
+
+thread_local! {
+    /// The disk of the node that starts next.
+    static DISK: RefCell<SimFs> = RefCell::new(SimFs::new(0));
+}
+
+struct Log(hardlog::Log);
+
+impl Log {
+    fn create(_: &Path, options: Options) -> Result<Self> {
+        let disk = Arc::new(DISK.with_borrow(SimFs::clone));
+        hardlog::Log::create_on(disk, simulated(options)).map(Self)
+    }
+
+    fn open(_: &Path, options: Options) -> Result<(Self, hardlog::RecoveryReport)> {
+        let disk = Arc::new(DISK.with_borrow(SimFs::clone));
+        hardlog::Log::open_on(disk, simulated(options)).map(|(log, report)| (Self(log), report))
+    }
+}
+
+impl Deref for Log {
+    type Target = hardlog::Log;
+
+    fn deref(&self) -> &hardlog::Log {
+        &self.0
+    }
+}
+
+impl DerefMut for Log {
+    fn deref_mut(&mut self) -> &mut hardlog::Log {
+        &mut self.0
+    }
+}
+
+fn simulated(options: Options) -> Options {
+    options.segment_size(64 << 10).background(false)
+}
+
+fn start_on(disk: &SimFs, is_first_start: bool) -> Log {
+    DISK.set(disk.clone());
+    start(Path::new("log"), is_first_start).unwrap()
+}
+
+/// Elects the node with the newest log in `term`, and moves it to the front.
+fn elect(nodes: &mut [(SimFs, Log)], term: u64) {
+    nodes.sort_by_key(|(_, log)| std::cmp::Reverse(log.last_id().map(|id| (id.term, id.index))));
+    for (_, log) in nodes {
+        assert!(may_vote(log), "a node does not vote in term {term}: {:?}", log.data_loss());
+        vote(log, term, 1).unwrap();
+    }
+}
+
+/// Sends the leader's entries after `committed` to a follower.
+fn replicate(leader: &Log, follower: &mut Log, term: u64, committed: u64) -> Result<bool> {
+    let prev = leader.id_at(committed).unwrap_or_default();
+    let entries = leader.entries(committed + 1..u64::MAX, u64::MAX).collect::<Result<_>>()?;
+    follow(follower, term, prev, entries)
+}
+
+/// The payloads in the snapshot and the committed entries.
+fn applied(log: &Log) -> Vec<u8> {
+    let (mut state, entries) = restore(log).unwrap();
+    entries.iter().for_each(|entry| state.extend(&entry.payload));
+    state
+}
+
+/// Returns a state that a power cut may leave, a torn one if there is any, and whether it is torn.
+fn cut_power(disk: &SimFs, rng: &mut Rng) -> (SimFs, bool) {
+    let images = disk.crash_images(Model::Strict, 8, rng).filter(|image| image.harmed.is_none());
+    let mut disks: Vec<_> = images.map(|image| image.fs).collect();
+    rng.shuffle(&mut disks);
+    let torn = disks.iter().position(|disk| {
+        let opened = hardlog::Log::open_on(Arc::new(disk.kill_image()), simulated(Options::new()));
+        opened.unwrap().0.data_loss().is_some()
+    });
+    (disks.swap_remove(torn.unwrap_or(0)), torn.is_some())
+}
+
+#[test]
+fn a_cluster_elects_a_leader_after_every_power_cut_of_all_nodes() {
+    let mut rng = Rng::new(1);
+    let disks = (0..NODE_COUNT as u64).map(SimFs::new);
+    let mut nodes: Vec<_> = disks.map(|disk| (disk.clone(), start_on(&disk, true))).collect();
+    let mut state = Vec::new();
+    let mut committed = 0;
+    let mut total_tear_count = 0;
+    for term in 1..=12_u8 {
+        let command = vec![term; COMMAND_LEN];
+        let term = u64::from(term);
+        elect(&mut nodes, term);
+        let ((_, leader), followers) = nodes.split_first_mut().unwrap();
+        leader.append_commands(term, [command.clone()]).unwrap();
+        leader.sync().unwrap();
+        for (_, follower) in followers.iter_mut() {
+            assert!(replicate(leader, follower, term, committed).unwrap());
+        }
+        committed = leader.next_log_index() - 1;
+        for (_, log) in &mut nodes {
+            log.save_commit(committed).unwrap();
+            assert!(applied(log).starts_with(&state), "term {term} has lost a command");
+        }
+        state = applied(&nodes[0].1);
+        let id = nodes[0].1.id_at(committed).unwrap();
+        save_snapshot(&mut nodes[rng.below(NODE_COUNT)].1, id, &state).unwrap();
+
+        // The power fails while all nodes write the next entry.
+        let ((_, leader), followers) = nodes.split_first_mut().unwrap();
+        leader.append_commands(term, [command]).unwrap();
+        for (disk, follower) in followers {
+            disk.cut_at(disk.ops() + 1 + rng.below(2) as u64);
+            drop(replicate(leader, follower, term, committed));
+        }
+        let cuts: Vec<_> = nodes.iter().map(|(disk, _)| cut_power(disk, &mut rng)).collect();
+        total_tear_count += u32::from(cuts.iter().all(|(_, is_torn)| *is_torn));
+        nodes = cuts.into_iter().map(|(disk, _)| (disk.clone(), start_on(&disk, false))).collect();
+    }
+    elect(&mut nodes, 13);
+    assert!(total_tear_count > 0, "no power cut has torn a write on every node");
+}
+
+#[test]
+fn the_first_page_shows_the_code_that_is_tested() {
+    let lines = include_str!("../../storage/src/lib.rs").lines();
+    let page = lines.filter_map(|line| line.strip_prefix("//!"));
+    let page: Vec<_> = page.map(|line| line.strip_prefix(' ').unwrap_or(line)).collect();
+    let tested: Vec<_> = include_str!("persister/page.rs").lines().collect();
+    assert!(page.windows(tested.len()).any(|shown| shown == tested));
+}

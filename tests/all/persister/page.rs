@@ -1,0 +1,73 @@
+/// The operator says which start is the first. If a missing log were created
+/// automatically, a node whose disk is not mounted could vote twice in one term.
+fn start(dir: &Path, is_first_start: bool) -> Result<Log> {
+    if is_first_start {
+        return Log::create(dir, Options::new());
+    }
+    let (mut log, report) = Log::open(dir, Options::new())?;
+    println!("{report}");
+    if log.data_loss() == Some(DataLoss::UnprovenTail) {
+        log.acknowledge_loss()?; // a power cut has torn a write that was never synced
+    }
+    Ok(log)
+}
+
+/// Whether the node may vote and campaign. It may not once synced data is lost.
+fn may_vote(log: &Log) -> bool {
+    log.data_loss().is_none()
+}
+
+/// Call this before granting a vote, and before requesting votes.
+fn vote(log: &mut Log, term: u64, candidate: u64) -> Result<()> {
+    log.save_vote(term, candidate)?;
+    log.sync()
+}
+
+/// Handles AppendEntries from the leader of `term`. Returns the reply's `success`.
+fn follow(log: &mut Log, term: u64, prev: EntryId, entries: Vec<Entry>) -> Result<bool> {
+    log.save_term(term)?;
+    let success = match log.term_at(prev.index) {
+        Ok(found) => found == prev.term,
+        Err(Error::Trimmed { .. }) => true, // index 0, or committed and in a snapshot
+        Err(Error::BeyondEnd { .. }) => false,
+        Err(error) => return Err(error),
+    };
+    if success {
+        // Keeps matching entries, truncates from the first conflict and appends the rest.
+        let batch = log.reconcile(entries);
+        log.write(&batch)?;
+    }
+    log.sync()?; // always before the reply
+    Ok(success)
+}
+
+/// Saves this node's snapshot or the leader's. `id` is the last entry that it covers.
+fn save_snapshot(log: &mut Log, id: EntryId, state: &[u8]) -> Result<()> {
+    if log.snapshot_mark().is_some_and(|mark| mark.id.index >= id.index) {
+        return Ok(()); // the current snapshot is at least as new
+    }
+    let mut writer = log.snapshots().begin(id, b"metadata, such as the membership")?;
+    writer.write_all(state)?;
+    let mut batch = Batch::new(); // the mark and the trim are one atomic write
+    batch.mark_snapshot(writer.commit()?);
+    if log.id_at(id.index).is_ok_and(|found| found == id) {
+        batch.trim_prefix(id.index + 1); // keeps the later entries
+    } else {
+        batch.reset(id.index + 1, Some(id)); // drops all entries
+    }
+    log.write(&batch)?;
+    log.sync()
+}
+
+/// Returns the state of the snapshot, and the committed entries to apply to it.
+fn restore(log: &Log) -> Result<(Vec<u8>, Vec<Entry>)> {
+    let mut state = Vec::new();
+    let mut next = log.first_log_index();
+    if let Some(mark) = log.snapshot_mark() {
+        log.snapshots().open(mark.id)?.read_to_end(&mut state)?;
+        next = mark.id.index + 1;
+    }
+    let end = next.max(log.hard_state().commit + 1);
+    let entries = log.entries(next..end, u64::MAX).collect::<Result<_>>()?;
+    Ok((state, entries))
+}
