@@ -216,13 +216,33 @@ def started_cluster(program):
             raise
 
 
-def fill_disks(cluster, kind, numbers):
-    """Writes until a full disk stops a node, and restarts it before and after space is freed."""
+def fill_log_disks(cluster, numbers):
+    """Writes until the full disks delay a write. All nodes must continue without a restart."""
+    volumes = [cluster.nodes[number].volumes["log"] for number in numbers]
+
+    def is_delayed():
+        for volume in volumes:
+            volume.fill()
+        return not cluster.try_write()
+
+    if numbers == FOUNDERS:
+        eventually("full disks to delay a write", is_delayed)
+    else:
+        leader = cluster.leader
+        eventually("a new leader", lambda: not is_delayed() and cluster.leader != leader)
+    for volume in volumes:
+        volume.free_space()
+    cluster.check(f"after the log volumes of {numbers} were full", FOUNDERS)
+
+
+def fill_state_disks(cluster):
+    """Writes until a state machine stops its node, and restarts it before and after space is freed."""
+    numbers = FOUNDERS
     nodes = [cluster.nodes[number] for number in numbers]
 
     def has_stopped():
         for node in nodes:
-            node.volumes[kind].fill()
+            node.volumes["state"].fill()
         cluster.try_write()
         return not all(node.is_running() for node in nodes)
 
@@ -233,11 +253,11 @@ def fill_disks(cluster, kind, numbers):
     for _ in range(3):
         cluster.try_write()
     for node in nodes:
-        node.volumes[kind].free_space()
+        node.volumes["state"].free_space()
     # A node may still be exiting after an earlier error.
     time.sleep(1)
     cluster.start(numbers)
-    cluster.check(f"after the {kind} volumes of {numbers} were full", FOUNDERS)
+    cluster.check(f"after the state volumes of {numbers} were full", FOUNDERS)
 
 
 def test_faults(cluster):
@@ -246,9 +266,9 @@ def test_faults(cluster):
         cluster.cut_power()
         cluster.start(FOUNDERS)
         cluster.check("after a power cut of all nodes", FOUNDERS)
-    fill_disks(cluster, "log", [cluster.leader])
-    fill_disks(cluster, "log", FOUNDERS)
-    fill_disks(cluster, "state", FOUNDERS)
+    fill_log_disks(cluster, [cluster.leader])
+    fill_log_disks(cluster, FOUNDERS)
+    fill_state_disks(cluster)
     cluster.start([JOINER])
     eventually("the new member", lambda: cluster.ask_leader({"Add": JOINER}))
     cluster.check("after a member joined", [*FOUNDERS, JOINER])
