@@ -20,6 +20,7 @@ use tempfile::TempDir;
 
 use crate::{
     C,
+    databend::DatabendLog,
     machine::Counter,
     memory::MemoryLog,
     network::{Member, Network},
@@ -40,6 +41,8 @@ pub enum Store {
     Hardlog,
     /// hardlog without `Node`.
     Plain,
+    /// With this delay before each sync, or with its default.
+    RaftLog(Option<Duration>),
     #[cfg(feature = "rocksdb")]
     RocksDb,
     Memory,
@@ -103,6 +106,10 @@ async fn start(store: Store, id: u64, dir: &Path, network: Network) -> Result<Me
             let log = LogStore::open(Log::create(dir, Options::new())?)?;
             let handle = log.log();
             Member::Plain(Raft::new(id, config, network, log, machine).await?, handle)
+        }
+        Store::RaftLog(delay) => {
+            let log = DatabendLog::open(dir, delay)?;
+            Member::Other(Raft::new(id, config, network, log, machine).await?)
         }
         Store::Memory => {
             Member::Other(Raft::new(id, config, network, MemoryLog::default(), machine).await?)

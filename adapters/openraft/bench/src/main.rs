@@ -1,7 +1,8 @@
-//! Measures a three-node openraft cluster on hardlog, on RocksDB and in memory. Only the log store
-//! differs between the clusters. See `docs/benchmarking.md`.
+//! Measures a three-node openraft cluster on hardlog, raft-log, RocksDB and in memory. Only the log
+//! store differs between the clusters. See `docs/benchmarking.md`.
 
 mod cluster;
+mod databend;
 mod machine;
 mod memory;
 mod network;
@@ -34,7 +35,8 @@ usage: hardlog-openraft-bench DIR [DIR DIR] [OPTION]...
 Measures a three-node openraft cluster on several log stores, and prints Markdown tables. The nodes
 share one directory, or each has its own.
 
-  --stores A,B       run only these stores: hardlog (with Node), plain, rocksdb, memory
+  --stores A,B       run only these stores: hardlog (with Node), plain, raft-log,
+                     raft-log-eager (without its batching delay), rocksdb, memory
   --clients 1,256    the numbers of clients
   --seconds 3        the duration of each trial
   --rounds 5         report medians over this many rounds
@@ -43,6 +45,8 @@ share one directory, or each has its own.
 const STORES: &[(&str, Store)] = &[
     ("hardlog", Store::Hardlog),
     ("plain", Store::Plain),
+    ("raft-log", Store::RaftLog(None)),
+    ("raft-log-eager", Store::RaftLog(Some(Duration::ZERO))),
     #[cfg(feature = "rocksdb")]
     ("rocksdb", Store::RocksDb),
     ("memory", Store::Memory),
@@ -145,7 +149,8 @@ fn print(settings: &Settings<'_>, clients: usize, rounds: &Rounds<Trial>) -> io:
         writeln!(out, "| {name} | {} |", cells.join(" | "))?;
     }
     let find = |wanted| rows.iter().find(|(name, _)| *name == wanted).map(|(_, trials)| trials);
-    for (first, second) in [("hardlog", "rocksdb"), ("plain", "hardlog")] {
+    let others = ["raft-log", "raft-log-eager", "rocksdb"].map(|other| ("hardlog", other));
+    for (first, second) in others.into_iter().chain([("plain", "hardlog")]) {
         if let Some((ours, theirs)) = find(first).zip(find(second)) {
             let cells = QUANTITIES.map(|of| with_range(of.ratios(ours, theirs), decimal));
             writeln!(out, "| {first} ÷ {second} | {} |", cells.join(" | "))?;
