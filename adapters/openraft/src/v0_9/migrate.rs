@@ -90,6 +90,7 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
         migration: &mut Migration,
         group: Option<u64>,
     ) -> Result<()> {
+        codec::warn_if_positional::<K>();
         let mut copier =
             Copier::new(migration.start_log(group)?, Self::state_of_v1(source).await?)?;
         while let Some(range) = copier.next_range() {
