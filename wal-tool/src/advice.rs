@@ -100,6 +100,9 @@ pub(crate) fn print(
 
 fn reasons(advice: Advice, report: &VerifyReport) -> Vec<String> {
     let mut reasons = Vec::new();
+    if report.unreadable_bytes > 0 {
+        reasons.push("The disk has unreadable sectors, and should be replaced.".to_owned());
+    }
     if advice == Advice::Replace {
         reasons
             .push("Add a node with a new id and an empty directory, then remove this one.".into());
@@ -124,7 +127,12 @@ fn reasons(advice: Advice, report: &VerifyReport) -> Vec<String> {
              its peers as a new member."
         ));
     }
-    if let Some(index) = report.summary.maybe_lost {
+    let doubtful = report.added().filter(|group| group.log.maybe_lost.is_some());
+    let doubtful: Vec<_> = doubtful.map(|group| group.key).collect();
+    if let Some(groups) = groups::describe_affected(&doubtful) {
+        reasons.push(format!("maybe lost: the last entries of {groups}"));
+    }
+    if let Some(index) = report.summary.maybe_lost.filter(|_| !groups::is_unused(report)) {
         let index = number::grouped(index);
         reasons.push(format!(
             "maybe lost: entries from {index} on; only the other replicas can confirm"

@@ -289,6 +289,7 @@ fn result(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
     let warnings = report.count(Severity::Warning) as u64;
     let coverage = match report.quick {
         true => "quick check: only what an open reads",
+        false if report.unreadable_bytes > 0 => "some sectors are unreadable",
         false if !report.troubles.is_empty() => "not all bytes could be read",
         false if report.cached => "via page cache",
         false => "all bytes read",

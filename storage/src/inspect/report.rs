@@ -286,6 +286,8 @@ pub struct VerifyReport {
     /// The directory is encrypted and was read without its key. Checksums were verified, but no
     /// entry, metadata slot or snapshot was authenticated.
     pub unauthenticated: bool,
+    /// The number of bytes in sectors that the disk cannot read. The findings name them.
+    pub unreadable_bytes: u64,
 }
 
 impl VerifyReport {

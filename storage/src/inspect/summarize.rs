@@ -87,6 +87,7 @@ pub(super) fn summarize(
         bytes: inventory.bytes(),
         quick: false,
         cached: false,
+        unreadable_bytes: 0,
         took: Duration::ZERO,
         mode: encoding.mode(),
         key_id: encoding.key_id(),

@@ -170,7 +170,9 @@ pub(super) fn verify_as_summary(
     let disk = Reread::new(fs);
     let mut verified = repeat(|| verify_once(&disk, options, keys, true, progress))?;
     let Verified { report, assessment, .. } = &mut verified;
-    let failure = unreadable::report(fs, assessment, disk.lost_ranges(), &mut report.findings);
+    let lost = disk.lost_ranges();
+    report.unreadable_bytes = lost.iter().map(|(.., range)| range.end - range.start).sum();
+    let failure = unreadable::report(fs, assessment, lost, &mut report.findings);
     report.troubles.extend(failure);
     Ok(verified)
 }

@@ -190,6 +190,7 @@ fn an_unreadable_sector_is_reported_as_damage() {
     fs.make_unreadable(Dir::Root, &name, 20_000 / 512);
     let report = verify_fully(&fs);
     assert_eq!(report.outcome(), Outcome::Damaged, "{:?}", report.findings);
+    assert_eq!((report.unreadable_bytes, report.advice()), (512, crate::inspect::Advice::Repair));
     let note = "the disk cannot read 512 bytes at offset 0x4e00";
     assert!(report.findings.iter().any(|finding| finding.detail.contains(note)), "{report}");
     let file = fs.open(Dir::Root, &name, crate::fs::Access::Read).expect("opens");
