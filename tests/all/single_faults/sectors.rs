@@ -44,6 +44,10 @@ impl Written {
                 log.reclaim().unwrap();
             }
         }
+        // A log of several segments ends near the start of a recycled file.
+        if log.incarnation() > 1 {
+            log.rotate_now().unwrap();
+        }
         log.save_vote(2, 3).unwrap();
         for index in count + 1..=count + 2 {
             log.append(&[entry(index, 2)]).unwrap();
