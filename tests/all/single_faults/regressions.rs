@@ -374,3 +374,19 @@ fn a_log_that_takes_a_newer_snapshot_knows_the_id_before_its_first_entry() {
         }
     }
 }
+
+#[test]
+fn a_replica_replaces_the_entries_of_an_earlier_leader_of_the_same_term() {
+    let mut newest = 0;
+    let history = History::write_as(Style::Slots, Mode::Plain, &GROUPS, |logs| {
+        logs[0].append(5);
+        logs[0].commit();
+        logs[0].append(5);
+        logs[0].log.rotate_now().unwrap();
+        logs[0].elect();
+        logs[0].append(5);
+        logs[0].commit();
+        newest = logs[0].log.incarnation();
+    });
+    check_procedures(&history, &Fault::in_segment(newest, Kind::Truncated(0)));
+}

@@ -178,13 +178,17 @@ impl LogPlanner<'_> {
         }
     }
 
-    /// Returns whether the replica has committed its entry at `index` and ends in a later term,
-    /// which the lost tail may have recorded.
+    /// Returns whether the replica has committed its entry at `index` and ends with a later
+    /// leader, which the lost tail may have recorded.
     fn was_replaced_in_lost_term(&self, index: Index) -> bool {
         let ours = self.ours.log;
         let is_later = |theirs: LogSource<'_>| {
+            let state = &theirs.log.ledger.state;
+            // Tags distinguish several leaders of one term.
+            let may_share_term = state.last.is_some_and(|last| last.tag != 0);
             theirs.log.has_committed(index)
-                && theirs.log.ledger.state.last_term() > ours.latest_term()
+                && (state.last_term() > ours.latest_term()
+                    || may_share_term && state.last_term() == ours.latest_term())
         };
         ours.hidden.vote && ours.ledger.is_end_lost && self.theirs.is_some_and(is_later)
     }
