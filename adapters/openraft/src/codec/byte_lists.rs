@@ -10,6 +10,7 @@ use std::fmt;
 
 use serde::{
     Serialize, Serializer,
+    de::{self, DeserializeSeed, IntoDeserializer, SeqAccess, Visitor},
     ser::{self, Impossible},
 };
 
@@ -27,6 +28,32 @@ pub(super) enum Role {
 #[inline]
 pub(super) fn as_byte(value: &impl Serialize) -> Option<u8> {
     value.serialize(OnlyByte).ok()
+}
+
+/// Presents a binary value as a sequence. rmp-serde does the same, but several times slower.
+pub(super) fn visit<'de, V: Visitor<'de>>(
+    bytes: &[u8],
+    visitor: V,
+) -> Result<V::Value, de::value::Error> {
+    visitor.visit_seq(Elements(bytes.iter()))
+}
+
+struct Elements<'a>(std::slice::Iter<'a, u8>);
+
+impl<'de> SeqAccess<'de> for Elements<'_> {
+    type Error = de::value::Error;
+
+    #[inline]
+    fn next_element_seed<S: DeserializeSeed<'de>>(
+        &mut self,
+        seed: S,
+    ) -> Result<Option<S::Value>, Self::Error> {
+        self.0.next().map(|byte| seed.deserialize(byte.into_deserializer())).transpose()
+    }
+
+    fn size_hint(&self) -> Option<usize> {
+        Some(self.0.len())
+    }
 }
 
 struct OnlyByte;

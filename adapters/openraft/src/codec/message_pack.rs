@@ -22,7 +22,8 @@ use super::{
 /// The initial size of an encoder's buffer. Growing it from nothing costs more than the encoding.
 const ENCODED_LEN_GUESS: usize = 512;
 
-/// A longer value gets a decoder of its own, so that no thread keeps large buffers.
+/// A longer value gets a decoder of its own, so that no thread keeps large buffers. That decoder
+/// is also faster for a list of bytes.
 const REUSE_LEN_MAX: usize = 16 << 10;
 
 /// The deepest nesting of a stored value, which is rmp-serde's default.
@@ -93,12 +94,8 @@ fn serialize(value: &impl Serialize) -> Result<Vec<u8>, BoxError> {
 }
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], depth_max: usize) -> Result<T, BoxError> {
-    if nested_options::may_occur_in(bytes) {
+    if bytes.len() > REUSE_LEN_MAX || nested_options::may_occur_in(bytes) {
         return Ok(decode_restoring(bytes, depth_max)?.0);
-    }
-    if bytes.len() > REUSE_LEN_MAX {
-        let mut decoder = Deserializer::new(bytes).with_human_readable();
-        return decode_all(&mut decoder, depth_max, |it| T::deserialize(it));
     }
     let idle = IDLE.try_with(Cell::take).ok().flatten();
     let mut decoder =

@@ -17,11 +17,13 @@ use serde::{
 };
 
 use super::PREFIX;
-use crate::codec::byte_lists::Role;
+use crate::codec::byte_lists::{self, Role};
 
 const NIL: u8 = 0xC0;
 /// The markers of binary values with a length of 8, 16 and 32 bits.
-const BINARY: [u8; 3] = [0xC4, 0xC5, 0xC6];
+const BINARY_8: u8 = 0xC4;
+const BINARY_16: u8 = 0xC5;
+const BINARY_32: u8 = 0xC6;
 
 /// The state of one decoding.
 pub(in crate::codec) struct Source<'a> {
@@ -40,7 +42,23 @@ impl<'a> Source<'a> {
 #[derive(Clone, Copy)]
 pub(in crate::codec) struct Input<'a>(pub(in crate::codec) &'a Source<'a>);
 
-impl Input<'_> {
+impl<'a> Input<'a> {
+    /// Consumes the next value if it is a complete binary value.
+    fn take_binary(self) -> Option<&'a [u8]> {
+        let (marker, rest) = self.0.rest.get().split_first()?;
+        let len_len = match *marker {
+            BINARY_8 => 1,
+            BINARY_16 => 2,
+            BINARY_32 => 4,
+            _ => return None,
+        };
+        let (len, rest) = rest.split_at_checked(len_len)?;
+        let len = len.iter().fold(0, |len, byte| len << 8 | usize::from(*byte));
+        let (bytes, rest) = rest.split_at_checked(len)?;
+        self.0.rest.set(rest);
+        Some(bytes)
+    }
+
     /// Consumes the next value if it is the extension value.
     fn take_options<E>(self) -> Option<Options<E>> {
         let (count, rest) = self.0.rest.get().strip_prefix(&PREFIX)?.split_first()?;
@@ -139,10 +157,9 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Restoring<'_, D> {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-        if self.input.0.rest.get().first().is_some_and(|next| BINARY.contains(next)) {
+        if let Some(bytes) = self.input.take_binary() {
             self.input.0.binaries.borrow_mut().push(Role::Sequence);
-            // The elements are not in the input any more, so they need no wrapper.
-            return self.inner.deserialize_seq(visitor);
+            return byte_lists::visit(bytes, visitor).map_err(D::Error::custom);
         }
         self.inner.deserialize_seq(Restoring::new(visitor, self.input))
     }
