@@ -42,14 +42,26 @@ impl Cluster {
         assert!(self.catches_up().await, "after {cause}:\n{}", self.describe().await);
     }
 
-    /// Sends a command to each leader that does not report a shortage.
     async fn write(&mut self, len: usize) {
         for client in self.leaders().await {
-            if client.server.handle.shortage().is_none() {
-                drop(spawn(client.write_with_len(len)));
-            }
+            drop(spawn(client.write_with_len(len)));
         }
         self.step().await;
+    }
+
+    /// Whether a membership change is unfinished. One of its two majorities may need the leader.
+    async fn is_joint(&self) -> bool {
+        let Some(leader) = self.leaders().await.pop() else { return false };
+        leader.server.members().await.is_ok_and(|members| members.is_joint)
+    }
+
+    /// Leaves out the nodes that wait for a shortage, because they would not answer.
+    async fn describe_running(&self) -> String {
+        let mut description = String::new();
+        for server in self.servers().iter().filter(|server| server.handle.shortage().is_none()) {
+            description += &server.describe().await;
+        }
+        description
     }
 
     async fn keep_writing(&mut self) {
@@ -70,12 +82,18 @@ impl Cluster {
 
     /// The shortage first hits the leader, which the others must replace, and then all nodes.
     async fn outlast_shortage(&mut self, begin: fn(&SimFs)) {
-        if let Some(leader) = self.replaceable_leader().await {
+        if let Some(leader) = self.replaceable_leader().await
+            && !self.is_joint().await
+        {
             begin(&self.storages[&leader].disk);
             let goal = self.history().acknowledged_len + COMMITTED_COUNT_MIN;
             let deadline = Instant::now() + CATCH_UP_TIME;
             while self.history().acknowledged_len < goal {
-                assert!(Instant::now() < deadline, "node {leader} stays in office");
+                assert!(
+                    Instant::now() < deadline,
+                    "node {leader} stays in office:\n{}",
+                    self.describe_running().await
+                );
                 self.write(COMMAND_LEN).await;
             }
         }
