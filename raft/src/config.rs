@@ -142,6 +142,8 @@ pub enum Mutation {
     VoteAfterLoss,
     /// A node clears `maybe_lost` as soon as it follows a leader and holds its own commit index.
     LossClearedAtCommit,
+    /// A leader that cannot commit stays in office.
+    NeverYields,
 }
 
 /// Why a [`Config`] is invalid.

@@ -89,6 +89,8 @@ pub(crate) struct Output {
     pub(crate) counters: Vec<(NodeId, u64)>,
     /// This node's state, and the peers to send it to.
     pub(crate) states: Vec<(NodeId, PeerState)>,
+    /// The leader, if it must be told that this node cannot store its data now.
+    pub(crate) backpressure: Option<NodeId>,
     /// Requests to peers for data that this log is missing.
     pub(crate) repair_requests: Vec<(NodeId, RepairRequest)>,
     /// Responses to peers' repair requests.
@@ -285,6 +287,10 @@ impl Driver {
         self.trace_core_events();
     }
 
+    pub(crate) fn on_backpressure(&mut self, from: NodeId) {
+        self.core.on_backpressure(from);
+    }
+
     pub(crate) fn tick(&mut self, out: &mut Output) {
         self.core.tick();
         self.rollback_guard.tick();
@@ -308,6 +314,7 @@ impl Driver {
         self.tick_backlog();
         self.replace_slow_leader();
         self.ask_leader_last(out);
+        out.backpressure = self.core.take_backpressure().or(out.backpressure);
         // Peers base their votes on this node's `PeerState`, so it is not sent until they have had
         // a chance to report that this node was rolled back.
         if self.rollback_guard.is_verified() {
@@ -375,7 +382,7 @@ impl Driver {
             }
             Report::SnapshotUnreadable { to } => {
                 self.transfers.remove(to);
-                self.core.snapshot_unreadable(to);
+                self.core.snapshot_failed(to);
                 // The file is probably corrupt. The state machine is intact, so take a new one.
                 self.applier.request_snapshot();
             }

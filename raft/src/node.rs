@@ -359,6 +359,9 @@ impl Runner {
         for (peer, state) in out.states.drain(..) {
             self.transport.send_notice(peer, Notice::State(state));
         }
+        if let Some(leader) = out.backpressure.take() {
+            self.transport.send_notice(leader, Notice::Backpressure);
+        }
         for job in out.transfer_tasks.drain(..) {
             self.transfer_worker.send(job);
         }

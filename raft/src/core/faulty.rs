@@ -6,8 +6,8 @@
 //! - It does not campaign, even for a leadership transfer, while a faulty entry is unapplied,
 //!   because it could not serve clients. A committed entry keeps its id on a majority, so no node
 //!   without it can win.
-//! - A leader waits for the repair of an entry that it has to send. After an election timeout it
-//!   steps down or, if the entry is already applied, sends a snapshot instead.
+//! - A leader waits for the repair of an entry that it has to send. If the entry is already applied,
+//!   it sends a snapshot instead after an election timeout. `stall` ends a wait that stops commits.
 //!
 //! Payloads arrive in the leader's AppendEntries or from any other node. They are written with the
 //! next save, and acknowledged only once that save is durable.
@@ -125,7 +125,7 @@ impl<L: LogView> Core<L> {
     /// entry is applied, a snapshot has to replace it.
     pub(crate) fn wants_snapshot(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        leader.stuck_ticks > self.config.election_ticks_max
+        leader.unreadable_ticks > self.config.election_ticks_max
     }
 
     // ---- restrictions
@@ -156,8 +156,12 @@ impl<L: LogView> Core<L> {
 
     /// Whether a faulty entry has yet to be applied.
     pub(crate) fn has_unapplied_faulty(&self) -> bool {
-        let mut ahead = self.faulty.entries.range(self.faulty.applied + 1..);
-        ahead.any(|(index, _)| self.log.is_written(*index))
+        self.first_unapplied_faulty().is_some()
+    }
+
+    fn first_unapplied_faulty(&self) -> Option<Index> {
+        let ahead = self.faulty.entries.range(self.faulty.applied + 1..);
+        ahead.map(|(index, _)| *index).find(|index| self.log.is_written(*index))
     }
 
     /// Returns those of `entries` whose index is faulty in the local log.
@@ -171,34 +175,12 @@ impl<L: LogView> Core<L> {
 
     // ---- leaders
 
-    /// Records the first entry that a follower needs and this leader cannot read, if any.
-    pub(super) fn set_unreadable(&mut self, unreadable: Option<Index>) {
-        let Role::Leader(leader) = &mut self.role else { return };
-        leader.unreadable = unreadable;
-        if unreadable.is_some() && !self.faulty.repair_enabled {
-            // This node cannot replicate past the entry, but another leader may be able to.
-            self.become_follower(self.term, None, "it cannot read an entry that others need");
-            self.pause();
+    /// The first faulty entry that this leader cannot get past by itself: its state machine needs
+    /// it, or a voter does and no snapshot will replace it.
+    pub(super) fn first_blocking_faulty(&self) -> Option<Index> {
+        match &self.role {
+            Role::Leader(leader) if !self.faulty.repair_enabled => leader.unreadable,
+            _ => self.first_unapplied_faulty(),
         }
-    }
-
-    /// Handles a leader's tick. Returns false if it stepped down after waiting too long for repair.
-    pub(super) fn tick_faulty_leader(&mut self) -> bool {
-        let cannot_apply = self.has_unapplied_faulty();
-        let is_sole_voter = self.voters().is_empty();
-        let Role::Leader(leader) = &mut self.role else { return false };
-        let unreadable_is_unapplied =
-            leader.unreadable.is_some_and(|index| index > self.faulty.applied);
-        let stuck = cannot_apply || leader.unreadable.is_some();
-        leader.stuck_ticks = if stuck { leader.stuck_ticks.saturating_add(1) } else { 0 };
-        let needs_repair = cannot_apply || unreadable_is_unapplied;
-        if is_sole_voter || !needs_repair || leader.stuck_ticks <= self.config.election_ticks_max {
-            return true;
-        }
-        self.become_follower(self.term, None, "no peer can repair its faulty entry");
-        if !cannot_apply {
-            self.pause();
-        }
-        false
     }
 }

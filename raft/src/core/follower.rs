@@ -157,7 +157,7 @@ impl<L: LogView> Core<L> {
             return;
         }
         if self.must_apply_before(&entries) {
-            return;
+            return self.note_backpressure();
         }
         let Some(entries) = self.limit_to_one_save(entries) else { return };
         let Some(configurations) = self.read_configurations(from, &entries) else { return };
@@ -292,11 +292,16 @@ impl<L: LogView> Core<L> {
             self.send_when_durable(from, Body::AppendReply(AppendReply::Accepted { matched }));
             return;
         }
+        // The leader repeats its offer while it gets no reply.
+        if std::mem::replace(&mut self.stall_reports.has_unstored_chunk, true) {
+            self.note_backpressure();
+        }
         self.out.snapshots.chunks.push((from, chunk));
     }
 
     /// Asks the leader for the next chunk.
     pub fn want_chunk(&mut self, from: NodeId, id: EntryId, offset: u64) {
+        self.stall_reports.has_unstored_chunk = false;
         if self.leader == Some(from) && !self.disk_hangs() {
             self.send(from, Body::SnapshotReply { id, offset });
         }
@@ -316,6 +321,7 @@ impl<L: LogView> Core<L> {
         configuration: Configuration,
     ) -> Install {
         assert!(configuration.index <= id.index, "{configuration:?} in a snapshot at {id:?}");
+        self.stall_reports.has_unstored_chunk = false;
         let holds_it = self.log.term_at(id.index) == Lookup::Present(id.term);
         let install = if id.index <= self.commit {
             Install::Superfluous

@@ -13,6 +13,7 @@ use super::{
     log_view::{Overlay, entry_bytes},
     progress::{Limits, Peer, Progress},
     slow_disk::Sampler,
+    stall::Stall,
 };
 use crate::{
     config::{Config, Mutation},
@@ -46,12 +47,11 @@ pub(super) struct Leader {
     uncommitted_bytes: u64,
     /// The first entry that a follower needs and that cannot be read here.
     pub(super) unreadable: Option<Index>,
-    /// Consecutive ticks with an unreadable entry or an unapplied faulty entry.
-    pub(super) stuck_ticks: u32,
+    /// Consecutive ticks with such an entry.
+    pub(super) unreadable_ticks: u32,
     /// The last save for which the log had no space: see `full_disk`.
     pub(super) refused_save: Option<SaveNumber>,
-    /// The match index of each follower at the time that its snapshot could not be read.
-    pub(super) unserved: BTreeMap<NodeId, Index>,
+    pub(super) stall: Stall,
     reads: Reads,
     pub(super) lease: Lease,
     pub(super) sampler: Sampler,
@@ -106,9 +106,9 @@ impl<L: LogView> Core<L> {
             uncommitted: VecDeque::new(),
             uncommitted_bytes: 0,
             unreadable: None,
-            stuck_ticks: 0,
+            unreadable_ticks: 0,
             refused_save: None,
-            unserved: BTreeMap::new(),
+            stall: Stall::default(),
             reads: Reads::default(),
             lease: Lease::default(),
             sampler: Sampler::default(),
@@ -133,9 +133,6 @@ impl<L: LogView> Core<L> {
             self.become_follower(self.term, None, "its disk hangs");
             return;
         }
-        if !self.tick_faulty_leader() {
-            return;
-        }
         if self.election_elapsed >= self.config.election_ticks_min {
             self.election_elapsed = 0;
             if self.config.check_quorum && !self.is_quorum_active() {
@@ -143,9 +140,12 @@ impl<L: LogView> Core<L> {
                 return;
             }
         }
+        self.tick_stall();
         let last = self.log.last_index();
         let ticks_max = self.config.election_ticks_min.saturating_add(self.sync_allowance());
         let Role::Leader(leader) = &mut self.role else { return };
+        leader.unreadable_ticks =
+            leader.unreadable.map_or(0, |_| leader.unreadable_ticks.saturating_add(1));
         leader.peers.values_mut().for_each(|peer| peer.tick(last, ticks_max));
         let (commit, left) = (self.commit, REMOVAL_HEARTBEATS * self.config.heartbeat_ticks);
         leader.peers.retain(|_, peer| peer.tick_leaving(commit, left));
@@ -246,7 +246,7 @@ impl<L: LogView> Core<L> {
                 self.out.send.push(Message { from: self.id, to: *id, term: self.term, body });
             }
         }
-        self.set_unreadable(unreadable);
+        leader.unreadable = unreadable;
     }
 
     pub(super) fn on_append_reply(&mut self, from: NodeId, reply: AppendReply) {
@@ -311,8 +311,8 @@ impl<L: LogView> Core<L> {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
         peer.mark_active();
-        leader.unserved.remove(&from);
         if peer.progress == Progress::Snapshot {
+            leader.stall.on_chunk_request(from, id, offset);
             self.out.snapshots.chunks_wanted.push((from, id, offset));
         }
     }

@@ -51,6 +51,7 @@ mod restriction;
 mod rng;
 mod saves;
 mod slow_disk;
+mod stall;
 #[cfg(test)]
 mod tests;
 mod trace_events;
@@ -76,6 +77,7 @@ use self::{
     restriction::Restricted,
     saves::Saves,
     slow_disk::SlowDisk,
+    stall::StallReports,
     trace_events::{EventBuffer, LEADER_ALIVE},
 };
 pub use self::{
@@ -156,6 +158,7 @@ pub struct Core<L> {
     risky_vote: Option<RiskyVote>,
     peers: PeerStates,
     slow_disk: SlowDisk,
+    stall_reports: StallReports,
     apply_lag: ApplyLag,
     violation: Option<Violation>,
     /// The contents of the next [`Ready`].
@@ -248,6 +251,7 @@ impl<L: LogView> Core<L> {
             risky_vote: None,
             peers: PeerStates::default(),
             slow_disk: SlowDisk::default(),
+            stall_reports: StallReports::default(),
             apply_lag: ApplyLag::default(),
             violation: None,
             out: Ready::default(),
@@ -287,6 +291,8 @@ impl<L: LogView> Core<L> {
             self.campaign();
         } else if self.is_removed() && self.leader.take().is_some() {
             self.record_role("it was removed");
+        } else if self.pause_ticks > 0 && self.leader.take().is_some() {
+            self.record_role("no leader was heard");
         }
     }
 
@@ -517,17 +523,6 @@ impl<L: LogView> Core<L> {
 
     // ---- shared by all roles
 
-    /// Whether there are changes that must be made durable. A new commit index alone waits for the
-    /// next batch, unless it commits this node's removal, after which there may be no next batch.
-    fn is_dirty(&self) -> bool {
-        let saved = self.saves.hard_state();
-        let term_or_vote_changed = saved.term != self.term || saved.vote != self.vote;
-        !self.log.is_clean()
-            || self.faulty.has_pending_refills()
-            || term_or_vote_changed
-            || self.is_removed_since(saved.commit)
-    }
-
     fn send(&mut self, to: NodeId, body: Body) {
         self.send_for_term(to, self.term, body);
     }
@@ -541,11 +536,6 @@ impl<L: LogView> Core<L> {
         let message = Message { from: self.id, to, term: self.term, body };
         let needs = self.covering_save();
         self.out.promises.push(DeferredReply::new(needs, message));
-    }
-
-    /// The number of the save that covers the current state.
-    fn covering_save(&self) -> SaveNumber {
-        self.saves.next_number() - u64::from(!self.is_dirty())
     }
 
     /// The other voters.

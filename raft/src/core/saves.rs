@@ -8,10 +8,10 @@ use std::collections::VecDeque;
 
 use hardlog::{HardState, Index, Term};
 
-use super::{Core, LogView};
+use super::{Core, LogView, RoleName};
 use crate::{durable::SaveNumber, trace::EventKind};
 
-/// Election timeouts for which a node does not campaign after a full disk or a read error.
+/// Election timeouts for which a node does not campaign after a full disk.
 const PAUSE_TIMEOUTS: u32 = 10;
 /// A sync that spans this many ticks is slow. A fast one can span a single tick by chance.
 pub(super) const SLOW_TICKS: u32 = 2;
@@ -171,6 +171,22 @@ impl Saves {
 }
 
 impl<L: LogView> Core<L> {
+    /// Whether there are changes that must be made durable. A new commit index alone waits for the
+    /// next batch, unless it commits this node's removal, after which there may be no next batch.
+    pub(super) fn is_dirty(&self) -> bool {
+        let saved = self.saves.hard_state();
+        let term_or_vote_changed = saved.term != self.term || saved.vote != self.vote;
+        !self.log.is_clean()
+            || self.faulty.has_pending_refills()
+            || term_or_vote_changed
+            || self.is_removed_since(saved.commit)
+    }
+
+    /// The number of the save that covers the current state.
+    pub(super) fn covering_save(&self) -> SaveNumber {
+        self.saves.next_number() - u64::from(!self.is_dirty())
+    }
+
     /// Discards all unwritten changes, as if the node had crashed and restarted. This is how a node
     /// continues on a full disk; `why` is the reason for the trace.
     ///
@@ -199,7 +215,11 @@ impl<L: LogView> Core<L> {
         });
         self.record_commit();
         self.record_membership();
-        self.become_follower(self.term, None, why);
+        // A follower keeps its leader, to which it redirects clients.
+        if self.role() != RoleName::Follower {
+            self.become_follower(self.term, None, why);
+        }
+        self.note_backpressure();
         self.pause();
     }
 
@@ -215,7 +235,7 @@ impl<L: LogView> Core<L> {
     }
 
     /// Stops campaigning for a while, unless this node is the only voter.
-    pub(super) fn pause(&mut self) {
+    fn pause(&mut self) {
         let alone = self.voters().is_empty();
         self.pause_ticks = if alone { 0 } else { PAUSE_TIMEOUTS * self.config.election_ticks_max };
     }

@@ -106,6 +106,11 @@ impl<L: LogView> Core<L> {
         self.saves.spans_tick()
     }
 
+    /// Whether a save has been waiting for the disk for a heartbeat interval.
+    pub(super) fn has_late_save(&self) -> bool {
+        self.saves.oldest_age() >= self.config.heartbeat_ticks
+    }
+
     pub(super) fn term_is_durable(&self) -> bool {
         self.saves.durable_term() == self.term
     }
@@ -149,7 +154,10 @@ impl<L: LogView> Core<L> {
     /// a leader that gets the reply first assumes that they were lost. The reply itself needs only
     /// the term to be durable, so during a slow sync it is sent early, at most once per tick.
     pub(super) fn answer_heartbeat(&mut self, leader: NodeId, round: u64) {
-        let is_late = self.saves.oldest_age() >= self.config.heartbeat_ticks;
+        let is_late = self.has_late_save();
+        if is_late {
+            self.note_backpressure();
+        }
         let may_reply_early = is_late && self.slow_disk.last_early_reply_tick < self.ticks;
         if may_reply_early && self.term_is_durable() && !self.disk_hangs() {
             self.slow_disk.last_early_reply_tick = self.ticks;

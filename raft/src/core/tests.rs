@@ -13,4 +13,5 @@ mod random;
 mod reads;
 mod replication;
 mod snapshots;
+mod stall;
 mod transfer;

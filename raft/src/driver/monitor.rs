@@ -88,6 +88,14 @@ impl Driver {
     pub(super) fn tick_monitor(&mut self) {
         self.monitor.round_ticks = self.monitor.round_ticks.saturating_add(1);
         self.log_election_wait();
+        if self.core.take_yielded() {
+            tracing::warn!(
+                "stepped down as leader, so that another node can take over: replication has made \
+                 no progress after index {}. Check this node's disk, and whether it can open \
+                 connections to its peers",
+                self.core.commit()
+            );
+        }
         let stalled = self.core.disk_hangs();
         if stalled && !self.monitor.stalled {
             tracing::warn!(

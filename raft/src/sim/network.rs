@@ -71,6 +71,9 @@ pub(super) struct Network {
     links: BTreeMap<(NodeId, NodeId), Link>,
     /// Nodes that can neither send nor receive.
     pub(super) disconnected: Vec<NodeId>,
+    /// Nodes that cannot open the connections for entries and snapshots. Their other messages use
+    /// a connection that is already open.
+    pub(super) cannot_dial: Vec<NodeId>,
 }
 
 /// Returns whether a message is a reply.
@@ -97,7 +100,12 @@ pub(super) fn between(rng: &mut Rng, min: u64, max: u64) -> u64 {
 
 impl Network {
     pub(super) fn new(conditions: NetworkConditions) -> Self {
-        Self { conditions, links: BTreeMap::new(), disconnected: Vec::new() }
+        Self {
+            conditions,
+            links: BTreeMap::new(),
+            disconnected: Vec::new(),
+            cannot_dial: Vec::new(),
+        }
     }
 
     pub(super) fn cut(&mut self, from: NodeId, to: NodeId) {
@@ -111,6 +119,7 @@ impl Network {
     /// Restores all cut and clogged links.
     pub(super) fn heal(&mut self) {
         self.links.clear();
+        self.cannot_dial.clear();
     }
 
     /// Returns the links that are cut.
@@ -131,6 +140,10 @@ impl Network {
         now: Micros,
         rng: &mut Rng,
     ) -> [Option<Micros>; 2] {
+        let is_data = matches!(message.body, Body::Append { .. } | Body::Snapshot(_));
+        if is_data && self.cannot_dial.contains(&message.from) {
+            return [None, None];
+        }
         let route = Route { from: message.from, to: message.to, reply: is_reply(&message.body) };
         self.arrivals_on(route, now, rng)
     }

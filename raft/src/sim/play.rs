@@ -5,6 +5,7 @@ mod convergence;
 mod elections;
 mod forks;
 mod incidents;
+mod leaders;
 mod mistakes;
 mod stalls;
 #[cfg(test)]

@@ -66,6 +66,8 @@ struct PeerOutbox {
     repair_requests: Vec<(NodeId, RepairRequest)>,
     /// This node's state, with the peers to send it to.
     states: Vec<(NodeId, PeerState)>,
+    /// The leader, if it must be told of backpressure.
+    backpressure: Option<NodeId>,
     /// Repair responses, with their receivers.
     repair_responses: Vec<(ProcessId, RepairResponse)>,
     /// For each peer, the generation of the process that sent its latest request.
@@ -314,6 +316,7 @@ impl NodeProcess {
         self.counters.extend(out.counters);
         self.outbox.repair_requests.extend(out.repair_requests);
         self.outbox.states.extend(out.states);
+        self.outbox.backpressure = out.backpressure.or(self.outbox.backpressure);
         let requester = |node| ProcessId {
             node,
             generation: self.outbox.requesters.get(&node).copied().unwrap_or(0),
@@ -335,6 +338,14 @@ impl NodeProcess {
 
     pub(super) fn peer_state(&mut self, from: NodeId, state: PeerState) {
         self.driver.peer_state(from, state);
+    }
+
+    pub(super) fn take_backpressure(&mut self) -> Option<NodeId> {
+        self.outbox.backpressure.take()
+    }
+
+    pub(super) fn on_backpressure(&mut self, from: NodeId) {
+        self.driver.on_backpressure(from);
     }
 
     /// The part of the status that the driver fills in.

@@ -23,6 +23,7 @@ use std::{
 
 use super::{
     Deliver, HELLO_TIMEOUT, Purpose, Refusals, Routes, Security, Socket, WRITE_TIMEOUT, Wire,
+    arrival::Arrival,
     decision::Access,
     frame,
     handshake::Handshaker,
@@ -59,7 +60,8 @@ pub(super) struct Hooks {
     pub(super) deliver: Deliver,
     pub(super) on_notice: Box<dyn Fn(NodeId, Notice) + Send + Sync>,
     pub(super) on_repair_request: RequestHandler,
-    /// Used to cut short the reconnect backoff for a peer that has just connected to us.
+    /// Used to cut short the reconnect backoff for a peer that has just connected to us, and to
+    /// report a slow message to its sender.
     pub(super) routes: Arc<Routes>,
 }
 
@@ -295,7 +297,15 @@ fn receive(
     let mut stream = BufReader::with_capacity(READ_BUFFER, wire);
     let mut validator = MessageValidator::default();
     let mut body = Vec::new();
-    while let Some(number) = frame::read(&mut stream, &mut body, inbound.message_bytes_max)? {
+    let report_delay = || {
+        if peer.purpose != Purpose::CONTROL {
+            inbound.hooks.routes.send_notice(peer.from, Notice::Backpressure);
+        }
+    };
+    let bytes_max = inbound.message_bytes_max;
+    while let Some(number) =
+        frame::read(&mut Arrival::new(&mut stream, report_delay), &mut body, bytes_max)?
+    {
         incoming.bytes.increment((frame::HEADER_LEN + body.len()) as u64);
         if number == notice::NUMBER {
             match Notice::decode(&body) {

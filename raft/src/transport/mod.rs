@@ -20,6 +20,7 @@
 //! addresses are rejected unless [`Settings::insecure`] is set.
 
 mod admission;
+mod arrival;
 mod decision;
 mod dial;
 mod endpoint;

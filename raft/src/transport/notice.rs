@@ -41,6 +41,8 @@ pub(crate) enum Notice {
     StoredAddress(SocketAddr),
     /// The size of the largest command that the sender's log can store, in bytes.
     Capacity(u64),
+    /// Sent to the leader: its data reaches the sender, which cannot store it yet. See `core::stall`.
+    Backpressure,
 }
 
 impl Notice {
@@ -55,6 +57,7 @@ impl Notice {
             Self::Probe => 5,
             Self::StoredAddress(_) => 6,
             Self::Capacity(_) => 7,
+            Self::Backpressure => 8,
         }
     }
 
@@ -85,6 +88,7 @@ mod tests {
             Notice::Probe,
             Notice::StoredAddress(address),
             Notice::Capacity(9),
+            Notice::Backpressure,
         ];
         for (kind, notice) in (0..).zip(notices) {
             let mut bytes = notice.encode().unwrap();

@@ -9,7 +9,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use super::{endpoint::Endpoint, outbox::Outbox};
+use super::{Channel, endpoint::Endpoint, notice::Notice, outbox::Outbox};
 use crate::message::NodeId;
 
 /// The routes to all peers.
@@ -26,12 +26,20 @@ impl Routes {
         let route = self.lock().get(&peer).cloned();
         route.into_iter().for_each(|route| route.wake());
     }
+
+    /// Queues a notice for `peer`, if there is a route to it.
+    pub(super) fn send_notice(&self, peer: NodeId, notice: Notice) {
+        let Some(route) = self.lock().get(&peer).cloned() else { return };
+        if let Some(outbox) = route.outboxes.get(Channel::Control as usize) {
+            outbox.notice(notice);
+        }
+    }
 }
 
 #[derive(Debug)]
 pub(super) struct Route {
     state: Mutex<RouteState>,
-    /// The outboxes of the peer's channels.
+    /// The outboxes of the peer's channels, in the order of [`Channel::ALL`].
     outboxes: Vec<Arc<Outbox>>,
 }
 

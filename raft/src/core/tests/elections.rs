@@ -471,15 +471,10 @@ fn a_leader_with_a_full_disk_accepts_no_entry_between_its_wait_and_its_resignati
     let refused = net.propose(1, "b");
     let _ = net.core(1).ready();
     assert!(net.core(1).wait_for_space());
-    let stored = Body::AppendReply(AppendReply::Accepted { matched: refused.index });
-    net.core(1).step(message_from(2, 1, refused.term, stored));
-
-    // A reply to a later attempt shows that the snapshot could be read after all.
-    net.core(1).snapshot_unreadable(3);
-    net.core(1).on_snapshot_reply(3, refused, 0);
-    assert!(net.core(1).waits_for_space());
-
-    net.core(1).snapshot_unreadable(3);
+    for from in [2, 3] {
+        let stored = Body::AppendReply(AppendReply::Accepted { matched: refused.index });
+        net.core(1).step(message_from(from, 1, refused.term, stored));
+    }
     assert!(!net.core(1).waits_for_space());
     assert_eq!(net.core(1).propose(&"c".into()), Err(crate::core::Refused::Busy));
 }

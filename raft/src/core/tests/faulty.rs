@@ -172,7 +172,7 @@ fn a_leader_requests_a_snapshot_if_a_follower_needs_an_applied_faulty_entry() {
 #[test]
 fn a_leader_steps_down_for_an_unrepairable_entry_which_is_then_truncated() {
     let mut net = leader_with_faulty_entry(false);
-    net.tick(100);
+    net.tick(200);
     let leaders = net.leaders();
     assert!(matches!(leaders[..], [(2 | 3, _)]), "{leaders:?}");
     let leader = leaders[0].0;

@@ -304,16 +304,23 @@ impl TestCluster {
         let machine = self.machine(id);
         let mut out = Output::default();
         machine.driver.tick(&mut out);
+        let backpressure = out.backpressure;
         let sent = machine.dispatch_output(out);
+        if let Some(leader) = backpressure.filter(|leader| self.is_link_up(id, *leader)) {
+            self.machine(leader).driver.on_backpressure(id);
+        }
         self.wire.extend(sent);
         self.pump(id);
     }
 
+    fn is_link_up(&self, from: NodeId, to: NodeId) -> bool {
+        let is_cut = self.cut_link.is_some_and(|link| link == [from, to] || link == [to, from]);
+        !is_cut && !self.cut.contains(&from) && !self.cut.contains(&to)
+    }
+
     pub(super) fn deliver(&mut self, message: Message) {
-        let (from, to) = (message.from, message.to);
-        let is_link_cut =
-            self.cut_link.is_some_and(|link| link == [from, to] || link == [to, from]);
-        if self.cut.contains(&from) || self.cut.contains(&to) || is_link_cut {
+        let to = message.to;
+        if !self.is_link_up(message.from, to) {
             return;
         }
         let machine = self.machine(to);

@@ -46,14 +46,23 @@ impl SimCluster {
     fn corrupt_payloads(&mut self, id: NodeId) -> bool {
         let Some(host) = self.hosts.get(&id).filter(|host| can_corrupt(host)) else { return false };
         let Some(process) = &host.process else { return false };
-        let (log, disk) = (process.log(), host.disk.clone());
-        let (first, last) = (log.first_log_index(), log.last_id());
+        let log = process.log();
+        let first = log.first_log_index();
         let count = usize::try_from(log.next_log_index() - first).unwrap_or(0);
         // Often target the last entries, which may be uncommitted.
         let from = if chance(&mut self.rng, 500) { count.saturating_sub(ENTRIES_MAX) } else { 0 };
         let mut draw = |_| first + (from + self.rng.below(count - from)) as Index;
         let drawn: BTreeSet<Index> = (0..ENTRIES_MAX.min(count)).map(&mut draw).collect();
-        let entries = drawn.into_iter().filter_map(|index| log.at(index).ok());
+        self.corrupt_entries(id, drawn)
+    }
+
+    /// Corrupts those of the payloads at `indexes` that stay repairable. Returns whether it did.
+    pub(in crate::sim) fn corrupt_entries(&mut self, id: NodeId, indexes: BTreeSet<Index>) -> bool {
+        let Some(host) = self.hosts.get(&id).filter(|host| can_corrupt(host)) else { return false };
+        let Some(process) = &host.process else { return false };
+        let (log, disk) = (process.log(), host.disk.clone());
+        let last = log.last_id();
+        let entries = indexes.into_iter().filter_map(|index| log.at(index).ok());
         let may_rot = |entry: &Entry| {
             let long = entry.payload.len() >= BYTES_MIN;
             let is_command = matches!(Payload::of(entry), Ok(Payload::Command(_)));

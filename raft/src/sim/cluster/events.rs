@@ -33,6 +33,8 @@ pub(super) enum Event {
     RepairResponse(NodeId, ProcessId, Box<RepairResponse>),
     /// The state of a process reaches a node.
     State(ProcessId, NodeId, Box<PeerState>),
+    /// A process's report of backpressure reaches a node.
+    Backpressure(ProcessId, NodeId),
 }
 
 /// The trace number of a message in flight, and the generation of its sender.
@@ -96,6 +98,7 @@ impl SimCluster {
                 self.deliver_repair_response(from, to, *response)
             }
             Event::State(from, to, state) => self.deliver_state(from, to, *state),
+            Event::Backpressure(from, to) => self.deliver_backpressure(from, to),
         }
     }
 

@@ -1,4 +1,5 @@
-//! Delivers peer states, and models the nodes of earlier releases that know nothing of them.
+//! Delivers peer states and reports of backpressure, and models the nodes of earlier releases that
+//! know nothing of them.
 //!
 //! States are lost, duplicated and delayed like Raft messages. A node of an earlier release is the
 //! current code with a grace period of zero, whose states are dropped in both directions.
@@ -44,24 +45,43 @@ impl SimCluster {
         let Some(host) = self.hosts.get_mut(&from) else { return };
         let Some(process) = &mut host.process else { return };
         let (states, generation) = (process.take_states(), host.generation);
+        let backpressure = process.take_backpressure();
         if host.is_earlier_release || host.lost_state && self.setting.identity_checks {
             return;
+        }
+        let sender = ProcessId { node: from, generation };
+        if let Some(to) = backpressure {
+            let route = Route { from, to, reply: true };
+            let arrivals = self.network.arrivals_on(route, self.now, &mut self.rng);
+            for at in arrivals.into_iter().flatten() {
+                self.schedule(at, Event::Backpressure(sender, to));
+            }
         }
         for (to, state) in states {
             let route = Route { from, to, reply: !state.wants_reply };
             let arrivals = self.network.arrivals_on(route, self.now, &mut self.rng);
             for at in arrivals.into_iter().flatten() {
-                let sender = ProcessId { node: from, generation };
                 self.schedule(at, Event::State(sender, to, Box::new(state.clone())));
             }
         }
     }
 
+    fn receives_notice(&mut self, sender: ProcessId, to: NodeId) -> bool {
+        let understands = self.hosts.get(&to).is_some_and(|host| !host.is_earlier_release);
+        understands && self.network.is_link_up(sender.node, to) && self.ensure_connected(sender, to)
+    }
+
+    pub(super) fn deliver_backpressure(&mut self, sender: ProcessId, to: NodeId) {
+        if self.receives_notice(sender, to)
+            && let Some(process) = self.process(to)
+        {
+            process.on_backpressure(sender.node);
+        }
+    }
+
     pub(super) fn deliver_state(&mut self, sender: ProcessId, to: NodeId, state: PeerState) {
         let from = sender.node;
-        let understands = self.hosts.get(&to).is_some_and(|host| !host.is_earlier_release);
-        if !understands || !self.network.is_link_up(from, to) || !self.ensure_connected(sender, to)
-        {
+        if !self.receives_notice(sender, to) {
             return;
         }
         self.trace.note(self.now, &[from, to, 31], || format!("{from} -> {to}: {state:?}"));

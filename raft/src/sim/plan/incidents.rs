@@ -40,10 +40,13 @@ pub(in crate::sim) enum Incident {
     WrongPeers,
     OldCopy,
     WipedDirectory,
+    LeaderCannotSend,
+    FullLeaderWithFaultyEntry,
+    FullMajority,
 }
 
 impl Incident {
-    const ALL: [Self; 22] = [
+    const ALL: [Self; 25] = [
         Self::Blackout,
         Self::AbsentVoter,
         Self::SlowLeader,
@@ -66,6 +69,9 @@ impl Incident {
         Self::WrongPeers,
         Self::OldCopy,
         Self::WipedDirectory,
+        Self::LeaderCannotSend,
+        Self::FullLeaderWithFaultyEntry,
+        Self::FullMajority,
     ];
 }
 
@@ -152,6 +158,13 @@ impl Plan {
             Incident::Figure8 | Incident::TwoChanges => {
                 setting.size = if incident == Incident::Figure8 { 3 } else { 4 };
                 setting.config = Config::classic();
+            }
+            Incident::FullLeaderWithFaultyEntry => {
+                setting.size = 3;
+                setting.heals = true;
+                // The cache would hide the corruption.
+                setting.options = setting.options.clone().recent_max(0);
+                self.habits.padding = 200;
             }
             Incident::GapBesideDeposedLeader => {
                 setting.size = 3;

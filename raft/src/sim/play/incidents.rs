@@ -59,6 +59,9 @@ impl Run {
             Incident::WrongPeers => self.wrong_peers(leader),
             Incident::OldCopy => self.old_copy(),
             Incident::WipedDirectory => self.wiped_directory(),
+            Incident::LeaderCannotSend => self.leader_cannot_send(leader),
+            Incident::FullLeaderWithFaultyEntry => self.full_leader_with_faulty_entry(leader),
+            Incident::FullMajority => self.full_majority(leader),
         }
     }
 

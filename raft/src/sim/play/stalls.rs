@@ -118,7 +118,7 @@ impl Run {
         self.cluster.network.cut(other, one);
     }
 
-    fn fill_disk(&mut self, id: NodeId) {
+    pub(super) fn fill_disk(&mut self, id: NodeId) {
         let Some(host) = self.cluster.hosts.get_mut(&id) else { return };
         let next = When::Kind(DiskCall::Write, host.disk.count(DiskCall::Write));
         host.disk.set_capacity(Some(0));

@@ -4,6 +4,7 @@ use hardlog::fs::{Dir, sim::Rng};
 
 use super::{Plan, Run};
 use crate::{
+    config::Mutation,
     message::NodeId,
     sim::{
         cluster::{Setting, SimCluster},
@@ -85,5 +86,31 @@ fn an_operators_mistake_with_one_node_harms_no_other() {
             assert_eq!(run.cluster.violation, None, "{incident:?} with seed {seed}");
             assert_eq!(outcome, Ok(()), "{incident:?} with seed {seed}");
         }
+    }
+}
+
+#[test]
+fn a_leader_that_cannot_commit_yields_unless_no_other_could() {
+    let run = |incident, seed, mutation| {
+        let mut rng = Rng::new(seed);
+        let mut plan = Plan::draw(&mut rng, None);
+        plan.script(incident, &mut rng);
+        plan.setting.config.mutation = mutation;
+        let mut run = Run::new(plan, seed, rng.next_u64());
+        let outcome = run.run_incident(incident);
+        assert_eq!(run.cluster.violation, None, "{incident:?} with seed {seed}");
+        outcome
+    };
+    let outages = [Incident::LeaderCannotSend, Incident::FullLeaderWithFaultyEntry];
+    for seed in 0..hardlog_effort::budget(1, 20) {
+        for incident in outages.into_iter().chain([Incident::FullMajority]) {
+            assert_eq!(run(incident, seed, None), Ok(()), "{incident:?} with seed {seed}");
+        }
+    }
+    for incident in outages {
+        let outcome = run(incident, 0, Some(Mutation::NeverYields));
+        let is_outage =
+            outcome.is_err_and(|found| found.to_string().contains("no write completed"));
+        assert!(is_outage, "{incident:?} passes although the leader never yields");
     }
 }

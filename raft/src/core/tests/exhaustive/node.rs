@@ -181,6 +181,7 @@ impl Node {
         core.election_elapsed = core.config.election_ticks_min;
         core.slow_disk = Default::default();
         core.peers = Default::default();
+        core.stall_reports = Default::default();
         // A candidate and a leader that waits for space refer to the number of a save.
         if core.role() != RoleName::Candidate && !core.waits_for_space() {
             core.saves = Saves::new(core.saves.hard_state(), core.log.last_index());
@@ -188,6 +189,7 @@ impl Node {
         let Role::Leader(leader) = &mut core.role else { return };
         core.election_elapsed = 0;
         leader.sampler = Default::default();
+        leader.stall = Default::default();
         for peer in leader.peers.values_mut() {
             peer.active = false;
             peer.catch_up = Default::default();

@@ -1,0 +1,179 @@
+//! Decides when a leader that cannot commit steps down.
+//!
+//! A leader's heartbeats keep the other nodes from campaigning, even if it cannot send, read or
+//! store entries. The decision does not depend on the cause. A leader *yields* if all of the
+//! following hold for [`STALL_TIMEOUTS`] election timeouts:
+//!
+//! 1. It has entries that it cannot pass to its state machine yet, and their number does not fall.
+//! 2. No voter that it is waiting for receives more entries or more of a snapshot.
+//! 3. Another node could do better: the voters that are able to store entries form a quorum.
+//!
+//! It then lets the others campaign first.
+//!
+//! A follower counts as able unless it reports *backpressure*: data from this leader has reached
+//! it, and its full disk, slow disk, slow link or state machine keeps it from storing that data.
+//! Such a follower would delay any leader, and a successor that cannot commit an entry of its own
+//! term serves no reads. A report expires unless more data causes another, so it cannot excuse a
+//! leader that has stopped sending. Earlier releases send none.
+
+use std::collections::BTreeMap;
+
+use hardlog::{EntryId, Index};
+
+use super::{Core, LogView, Role, leader::Leader};
+use crate::{config::Mutation, message::NodeId};
+
+/// The longest election timeouts without progress after which a leader yields, and for which it
+/// then does not campaign. A follower's restart should take less.
+const STALL_TIMEOUTS: u32 = 4;
+/// The longest election timeouts for which a report of backpressure is valid.
+const BACKPRESSURE_TIMEOUTS: u32 = 2;
+
+/// How far a follower has come: an index, and the bytes that it has of a snapshot at that index.
+type Position = (Index, u64);
+
+/// A leader's measurement of its progress.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Stall {
+    /// [`Core::served_index`] at the previous tick.
+    served_index: Index,
+    /// Consecutive ticks for which all conditions for yielding have held.
+    futile_ticks: u32,
+    followers: BTreeMap<NodeId, Follower>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Follower {
+    /// The position in its latest request for a chunk.
+    snapshot: Position,
+    /// Its furthest position in this stall. A transfer that keeps restarting is not progress.
+    furthest: Position,
+    /// Ticks until its latest report of backpressure expires.
+    backpressure_ticks: u32,
+}
+
+impl Stall {
+    pub(super) fn on_chunk_request(&mut self, from: NodeId, id: EntryId, offset: u64) {
+        self.followers.entry(from).or_default().snapshot = (id.index, offset);
+    }
+}
+
+/// The state that outlives a role.
+#[derive(Clone, Debug, Default)]
+pub(super) struct StallReports {
+    /// The leader must be told of backpressure.
+    backpressure: bool,
+    /// A snapshot chunk was passed to the driver, which has not stored it yet.
+    pub(super) has_unstored_chunk: bool,
+    /// This node has yielded, and the driver has not logged that yet.
+    has_yielded: bool,
+}
+
+impl<L: LogView> Core<L> {
+    // ---- followers
+
+    /// Records that data from the leader cannot be stored now.
+    pub(super) fn note_backpressure(&mut self) {
+        self.stall_reports.backpressure = true;
+    }
+
+    /// Returns the leader, if it must be told of backpressure. Call it once after each tick.
+    pub(crate) fn take_backpressure(&mut self) -> Option<NodeId> {
+        let is_due = std::mem::take(&mut self.stall_reports.backpressure);
+        self.leader.filter(|leader| is_due && *leader != self.id)
+    }
+
+    // ---- leaders
+
+    /// Handles a follower's report of backpressure. A delayed one only postpones yielding.
+    pub(crate) fn on_backpressure(&mut self, from: NodeId) {
+        let ticks = BACKPRESSURE_TIMEOUTS.saturating_mul(self.config.election_ticks_max);
+        if let Role::Leader(leader) = &mut self.role
+            && leader.peers.contains_key(&from)
+        {
+            leader.stall.followers.entry(from).or_default().backpressure_ticks = ticks;
+        }
+    }
+
+    /// Returns true once after this node has yielded.
+    pub(crate) fn take_yielded(&mut self) -> bool {
+        std::mem::take(&mut self.stall_reports.has_yielded)
+    }
+
+    /// Measures a leader's progress over one tick, and yields if the conditions have held for long
+    /// enough.
+    pub(super) fn tick_stall(&mut self) {
+        let (served, commit) = (self.served_index(), self.commit);
+        // Entries of earlier terms commit only with a new one, which may not have been proposed.
+        let has_own_entries = self.log.last_id().term == self.term;
+        let target = if has_own_entries { self.log.last_index() } else { commit };
+        let Role::Leader(leader) = &mut self.role else { return };
+        let Leader { stall, peers, .. } = &mut **leader;
+        let before = std::mem::replace(&mut stall.served_index, served);
+        let is_waiting = served < target && served <= before;
+        let mut is_catching_up = false;
+        stall.followers.retain(|id, _| peers.contains_key(id));
+        for (id, peer) in peers {
+            let follower = stall.followers.entry(*id).or_default();
+            follower.backpressure_ticks = follower.backpressure_ticks.saturating_sub(1);
+            let position = follower.snapshot.max((peer.matched, u64::MAX));
+            let is_voter = self.configurations.newest().membership.is_voter(*id);
+            let is_awaited = is_voter && served == commit && peer.matched <= commit;
+            is_catching_up |= is_awaited && position > follower.furthest;
+            follower.furthest = if is_waiting { follower.furthest.max(position) } else { position };
+        }
+        let is_futile = is_waiting && !is_catching_up && self.another_could_do_better();
+        let ticks_max = self.stall_ticks();
+        let Role::Leader(leader) = &mut self.role else { return };
+        let stall = &mut leader.stall;
+        stall.futile_ticks = if is_futile { stall.futile_ticks.saturating_add(1) } else { 0 };
+        if stall.futile_ticks > ticks_max && !self.config.has(Mutation::NeverYields) {
+            self.become_follower(self.term, None, "it cannot commit");
+            self.pause_ticks = ticks_max;
+            self.stall_reports.has_yielded = true;
+        }
+    }
+
+    fn stall_ticks(&self) -> u32 {
+        let ticks = STALL_TIMEOUTS.saturating_mul(self.config.election_ticks_max);
+        ticks.saturating_add(self.sync_allowance())
+    }
+
+    /// The end of the entries with which this leader has no more work: they are committed, and no
+    /// faulty entry holds them up.
+    fn served_index(&self) -> Index {
+        self.first_blocking_faulty().map_or(self.commit, |faulty| self.commit.min(faulty - 1))
+    }
+
+    /// Whether some follower could be elected and commit, as far as this leader knows. A silent
+    /// follower counts as able, because it may be cut off only from this node.
+    fn another_could_do_better(&self) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        let is_quorum =
+            |has: &dyn Fn(NodeId) -> bool| self.membership().agreed(|id| u64::from(has(id))) == 1;
+        let is_able = |id| {
+            let follower = leader.stall.followers.get(&id);
+            follower.is_some_and(|follower| follower.backpressure_ticks == 0)
+        };
+        let responds = |id| {
+            let peer = leader.peers.get(&id);
+            peer.is_some_and(|peer| peer.quiet_ticks() <= self.config.election_ticks_max)
+        };
+        // Whether a leader that no majority answers steps down is up to `Config::check_quorum`.
+        if !is_quorum(&|id| id == self.id || responds(id)) {
+            return false;
+        }
+        if is_quorum(&is_able) {
+            return true;
+        }
+        // The successor would need this node to store its entries, and so must reach it. It gets
+        // this node's vote only if it has the entire log.
+        let followers_can_elect = is_quorum(&|id| id != self.id);
+        let has_successor = leader.peers.iter().any(|(id, peer)| {
+            let is_electable = followers_can_elect || peer.matched >= self.log.last_index();
+            self.membership().is_voter(*id) && is_able(*id) && responds(*id) && is_electable
+        });
+        let can_store = !self.has_refused_save() && !self.has_late_save();
+        has_successor && can_store && is_quorum(&|id| id == self.id || is_able(id))
+    }
+}

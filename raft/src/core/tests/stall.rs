@@ -1,0 +1,139 @@
+//! When a leader that cannot commit yields.
+
+use hardlog::EntryId;
+
+use super::net::{Net, message_from};
+use crate::{
+    config::Config,
+    core::{Role, RoleName, progress::Progress},
+    message::{AppendReply, Body, NodeId},
+};
+
+/// Well beyond the four election timeouts after which a leader yields.
+const TICKS: u64 = 300;
+
+/// What the leader hears from a follower.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Follower {
+    /// It answers heartbeats, but acknowledges no entry.
+    Unserved,
+    /// It also reports backpressure.
+    Full,
+    Silent,
+}
+
+/// Node 1 as a leader with an entry that no follower has received.
+fn leader_with_entry(size: u64) -> Net {
+    let mut net = Net::new(size, Config::production(), 1);
+    net.elect(1);
+    net.propose(1, "x");
+    net
+}
+
+fn reply(net: &mut Net, from: NodeId, body: Body) {
+    net.core(1).step(message_from(from, 1, 1, body));
+}
+
+/// Ticks only the leader, and returns whether it stays. `each_tick` can add input.
+fn stays(net: &mut Net, followers: &[Follower], mut each_tick: impl FnMut(&mut Net, u64)) -> bool {
+    (0..TICKS).all(|tick| {
+        for (id, follower) in (2..).zip(followers) {
+            if *follower != Follower::Silent {
+                reply(net, id, Body::HeartbeatReply { round: 0 });
+            }
+            if *follower == Follower::Full {
+                net.core(1).on_backpressure(id);
+            }
+        }
+        each_tick(net, tick);
+        net.core(1).tick();
+        if net.core(1).role() == RoleName::Leader && !net.core(1).waits_for_space() {
+            net.settle_one(1);
+        }
+        net.core(1).role() == RoleName::Leader
+    })
+}
+
+#[test]
+fn a_leader_yields_exactly_if_a_quorum_could_commit_under_another() {
+    const KINDS: [Follower; 3] = [Follower::Unserved, Follower::Full, Follower::Silent];
+    for size in 2..=5_usize {
+        for (case, is_full) in
+            (0..3_usize.pow(size as u32 - 1)).flat_map(|n| [(n, false), (n, true)])
+        {
+            let kind = |at| KINDS[case / 3_usize.pow(at) % 3];
+            let followers: Vec<_> = (0..size as u32 - 1).map(kind).collect();
+            let count = |kind| followers.iter().filter(|follower| **follower == kind).count();
+            let [unserved, full, silent] = KINDS.map(count);
+            let quorum = size / 2 + 1;
+            let mut net = leader_with_entry(size as u64);
+            if is_full {
+                let _refused = net.core(1).ready();
+                assert!(net.core(1).wait_for_space());
+            }
+            // Of two voters, only the one with the entry can be elected.
+            let helps_successor = !is_full && unserved > 0 && size > 2;
+            let has_alternative = unserved + silent + usize::from(helps_successor) >= quorum;
+            let is_heard = 1 + unserved + full >= quorum;
+            let stayed = stays(&mut net, &followers, |_, _| {});
+            assert_eq!(stayed, is_heard && !has_alternative, "{followers:?}, full: {is_full}");
+        }
+    }
+}
+
+#[test]
+fn backpressure_excuses_a_leader_only_while_it_is_repeated() {
+    let mut net = leader_with_entry(3);
+    assert!(stays(&mut net, &[Follower::Full; 2], |_, _| {}));
+    assert!(!stays(&mut net, &[Follower::Unserved; 2], |_, _| {}));
+}
+
+#[test]
+fn a_leader_stays_while_a_needed_follower_receives_more_of_a_snapshot() {
+    for restarts in [false, true] {
+        let mut net = leader_with_entry(3);
+        let stayed = stays(&mut net, &[Follower::Unserved, Follower::Silent], |net, tick| {
+            let Role::Leader(leader) = &mut net.core(1).role else { return };
+            let peer = leader.peers.get_mut(&2).unwrap();
+            (peer.matched, peer.progress) = (0, Progress::Snapshot);
+            let offset = if restarts { tick % 20 } else { tick / 20 };
+            reply(net, 2, Body::SnapshotReply { id: EntryId::new(1, 1), offset });
+        });
+        assert_eq!(stayed, !restarts);
+    }
+}
+
+#[test]
+fn a_minority_that_keeps_storing_new_entries_is_not_progress() {
+    let mut net = leader_with_entry(5);
+    let stayed = stays(&mut net, &[Follower::Unserved; 4], |net, _| {
+        if let Ok(id) = net.core(1).propose(&"y".into()) {
+            reply(net, 2, Body::AppendReply(AppendReply::Accepted { matched: id.index }));
+        }
+    });
+    assert!(!stayed);
+}
+
+#[test]
+fn a_leader_without_a_no_op_waits_for_a_command_to_commit_older_entries() {
+    let mut net = Net::with_logs(Config::classic(), &[&[1], &[1], &[1]]);
+    net.elect(1);
+    net.tick(TICKS as u32);
+    assert_eq!((net.leaders(), net.core(1).commit()), (vec![(1, 2)], 0));
+}
+
+#[test]
+fn a_follower_reports_backpressure_for_a_slow_sync_and_a_refused_save() {
+    let mut net = Net::new(3, Config::production(), 1);
+    net.elect(1);
+    net.hung.push(2);
+    net.propose(1, "x");
+    net.tick(10);
+    assert_eq!([2, 3].map(|id| net.core(id).take_backpressure()), [Some(1), None]);
+    net.core(3).abandon_unsaved("its disk is full");
+    assert_eq!([3, 3].map(|id| net.core(id).take_backpressure()), [Some(1), None]);
+    assert_eq!(net.core(3).leader(), Some(1), "a full follower still redirects");
+    net.isolate(3);
+    net.tick(40);
+    assert_eq!(net.core(3).leader(), None);
+}
