@@ -33,6 +33,8 @@ pub(crate) struct Admission {
     pub(crate) removed: BTreeSet<NodeId>,
     /// The members of the node's current configurations.
     pub(crate) members: BTreeSet<NodeId>,
+    /// The voters of the newest one, if the node participates in Raft.
+    pub(crate) voters: BTreeSet<NodeId>,
     /// The members at the node's first start. Empty if it joined a running cluster.
     pub(crate) founders: BTreeSet<NodeId>,
     /// How many unknown nodes may connect.
@@ -80,6 +82,8 @@ impl Admission {
         let members = memberships.flat_map(|membership| membership.members().keys().copied());
         let mut admission = Self::new(members, core.past_members(), configured, founders);
         admission.history = History::of(core);
+        let is_voter = |id: &NodeId| core.membership().is_voter(*id);
+        admission.voters = admission.members.iter().copied().filter(is_voter).collect();
         for (id, member) in core.membership().members() {
             admission.addresses.extend(member.address.map(|address| (*id, address)));
         }

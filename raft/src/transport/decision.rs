@@ -4,7 +4,8 @@
 //! claim against it counts only as far as the peer can know:
 //!
 //! - A peer without committed entries proves nothing.
-//! - A rollback counter comes from a peer that has accepted this very log before.
+//! - A rollback counter comes from a peer that has accepted this very log before. A sole voter
+//!   believes even a peer that it does not know, because nothing else would stop it from leading.
 //! - Any cluster with the same ids has recorded another log for this node's id. That claim retires
 //!   a node with committed entries only if two members of its own cluster make it.
 //! - A wiped founder commits alone, so its former peers look like another cluster. It stops if a
@@ -46,6 +47,8 @@ pub(super) struct Facts {
     pub(super) has_commit: bool,
     /// This node is its only member, and nothing shows that the peer has other founders.
     pub(super) is_alone: bool,
+    /// As `is_alone`, but the node may have learners.
+    pub(super) is_sole_voter: bool,
     /// The peer is a member or a configured peer.
     pub(super) peer_is_known: bool,
     pub(super) peer_has_commit: bool,
@@ -89,7 +92,8 @@ pub(super) fn decide(facts: Facts) -> Decision {
     let has_asked = facts.has_dialled && facts.peer_is_known;
     let is_confirmed = facts.peer_is_known && facts.has_second_witness;
     let is_meant = has_asked || facts.is_at_stored_address || facts.has_second_witness;
-    let is_believed = facts.peer_has_commit && (facts.peer_is_known || facts.is_alone);
+    let leads_alone = facts.is_alone || facts.is_sole_voter;
+    let is_believed = facts.peer_has_commit && (facts.peer_is_known || leads_alone);
     match (facts.cluster, facts.claim) {
         (OtherIdentity, Claim::None | Claim::Stranger | Claim::RolledBack) => Decision::Refuse,
         (OtherFounders, Claim::None | Claim::Stranger | Claim::RolledBack)
@@ -135,7 +139,7 @@ mod tests {
             [Cluster::Same, Cluster::Unproven, Cluster::OtherIdentity, Cluster::OtherFounders]
         {
             for claim in [Claim::None, Claim::Stranger, Claim::Wiped, Claim::RolledBack] {
-                all.extend((0..512).map(|bits| Facts {
+                all.extend((0..1024).map(|bits| Facts {
                     cluster,
                     claim,
                     has_dialled: bits & 1 != 0,
@@ -147,6 +151,7 @@ mod tests {
                     is_at_stored_address: bits & 64 != 0,
                     has_second_witness: bits & 128 != 0,
                     histories_differ: bits & 256 != 0,
+                    is_sole_voter: bits & 512 != 0,
                 }));
             }
         }
@@ -167,7 +172,8 @@ mod tests {
                     (access == Access::RepairsOnly) == facts.peer_is_retired
                 }
                 Decision::Refuse => {
-                    let is_witness = !is_foreign && facts.peer_is_known && facts.peer_has_commit;
+                    let must_listen = facts.peer_is_known || facts.is_sole_voter;
+                    let is_witness = !is_foreign && must_listen && facts.peer_has_commit;
                     !is_witness || facts.claim != Claim::RolledBack
                 }
                 Decision::RefuseFounder => facts.peer_has_commit && facts.cluster != Cluster::Same,

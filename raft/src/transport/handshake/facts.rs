@@ -27,6 +27,7 @@ impl Handshaker {
             has_dialled: exchange.has_dialled,
             has_commit: peers.admission.history.has_commit,
             is_alone: shares_origin && peers.admission.members.iter().eq([&self.id]),
+            is_sole_voter: shares_origin && peers.admission.voters.iter().eq([&self.id]),
             peer_is_known: peers.admission.known.contains(&peer),
             peer_has_commit: match status {
                 Some(status) => status.history.has_commit,

@@ -193,6 +193,20 @@ fn a_founder_that_was_rolled_back_to_before_it_added_its_peers_believes_them() {
 }
 
 #[test]
+fn a_rolled_back_sole_voter_with_a_learner_believes_a_member_that_it_does_not_know() {
+    for (voters, is_retired) in [(&[1][..], true), (&[1, 2], false)] {
+        let added = node(3, admission(&[], &[1, 3]));
+        let voters = voters.iter().copied().collect();
+        let founder = node(1, Admission { voters, ..admission(&[1], &[1, 2]) });
+        added.meet(&founder).unwrap();
+        added.handshaker.counters.on_peer_counter(1, 9);
+        assert_eq!(founder.meet(&added), Err(GreetingError::RolledBack(3)));
+        let report = founder.reports.try_recv();
+        assert_eq!(matches!(report, Ok(Report::RejectedByPeer { by: 3 })), is_retired);
+    }
+}
+
+#[test]
 fn a_node_without_committed_entries_retires_no_member() {
     let one = member(1, &[1, 2, 3], 8);
     for id in [2, 3] {
