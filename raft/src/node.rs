@@ -275,12 +275,13 @@ impl Runner {
             let has_ticked = iteration.run()?;
             self.driver.pump(&mut out)?;
             self.announce_membership();
-            self.update_peers()?;
+            self.update_peers();
             if has_ticked {
+                self.transport.retry_senders();
                 self.tick_peers_as_leader();
                 self.end_relocation();
             }
-            self.dispatch_output(&mut out)?;
+            self.dispatch_output(&mut out);
             // Publish the addresses before publishing who leads, because clients are then
             // redirected to the leader's address immediately.
             if has_ticked || has_notices {
@@ -311,7 +312,7 @@ impl Runner {
         for message in input.messages {
             if self.driver.has_write_backlog(self.config.unsaved_bytes_max) {
                 self.driver.pump(out)?;
-                self.dispatch_output(out)?;
+                self.dispatch_output(out);
             }
             self.driver.step(message);
             self.announce_membership();
@@ -349,7 +350,7 @@ impl Runner {
         );
     }
 
-    fn dispatch_output(&mut self, out: &mut Output) -> Result<(), Error> {
+    fn dispatch_output(&mut self, out: &mut Output) {
         for message in out.send.drain(..) {
             self.transport.send(message);
         }
@@ -366,12 +367,11 @@ impl Runner {
             self.transfer_worker.send(job);
         }
         for (peer, request) in out.repair_requests.drain(..) {
-            self.transport.send_repair_request(peer, request).map_err(Error::Thread)?;
+            self.transport.send_repair_request(peer, request);
         }
         for (peer, response) in out.repair_responses.drain(..) {
             self.repair_service.complete(peer, response);
         }
-        Ok(())
     }
 
     fn measure(&mut self) {

@@ -21,7 +21,6 @@ use super::{NodeConfig, Runner, relocation};
 use crate::{
     core::{Change, Configuration, Membership, Refused, RoleName},
     driver::admin::AdminRequest,
-    error::Error,
     member::{ABOUT_MAX, Member},
     membership::ChangeError,
     message::NodeId,
@@ -169,7 +168,7 @@ impl Runner {
     /// The node connects to its members and configured peers, and to any other node that has
     /// announced an address, unless that node was removed. Node ids are never reused, so any known
     /// address of a node is safe to try, and the newest is tried first.
-    pub(super) fn update_peers(&mut self) -> Result<(), Error> {
+    pub(super) fn update_peers(&mut self) {
         let trusted = self.trusts_log();
         let (core, known) = (self.driver.core(), &mut self.peers);
         let departing = Admission::departing(core);
@@ -178,7 +177,7 @@ impl Runner {
         let changed = std::mem::take(&mut known.endpoints_stale) || history != known.history;
         known.history = history;
         if configurations == known.configured && departing == known.departing && !changed {
-            return Ok(());
+            return;
         }
         // Discard an announcement once a later configuration has changed that member's record,
         // whether in response to it or at an operator's request.
@@ -224,7 +223,7 @@ impl Runner {
         if core.is_removed() {
             tracing::warn!(id = core.id(), "this node was removed from the cluster");
         }
-        self.transport.set_endpoints(&peers).map_err(Error::Network)
+        self.transport.set_endpoints(&peers);
     }
 
     pub(super) fn on_notice(&mut self, from: NodeId, notice: Notice) {

@@ -291,7 +291,7 @@ impl NodeContext {
         }
         let mut endpoints = self.contacts.endpoints(&self.config);
         info.add_endpoints(&mut endpoints);
-        transport.set_endpoints(&endpoints).map_err(Error::Network)?;
+        transport.set_endpoints(&endpoints);
         let rate = self.repair.rate(&self.config.raft).unwrap_or_default();
         let (handle, client, tick) =
             (self.handle.clone(), RepairClient::new(rate), self.config.raft.tick);

@@ -161,7 +161,7 @@ impl RecoveryMode {
             for (peer, request) in
                 self.client.next_requests(&self.counters.connected_peers(), &[], &goals)
             {
-                self.transport.send_repair_request(peer, request).map_err(Error::Thread)?;
+                self.transport.send_repair_request(peer, request);
             }
             let input = self.handle.inbox.take(next_tick, false);
             if input.closed {
@@ -186,14 +186,14 @@ impl RecoveryMode {
     }
 
     /// Dials a peer at the address that it has announced, as well as at the known ones.
-    fn on_notice(&mut self, from: NodeId, notice: &Notice) -> Result<(), Error> {
+    fn on_notice(&mut self, from: NodeId, notice: &Notice) {
         let (addresses, address) = match notice {
             Notice::Place(Member { address: Some(address), .. }) => (&mut self.announced, *address),
             Notice::StoredAddress(address) => (&mut self.stored_addresses, *address),
-            _ => return Ok(()),
+            _ => return,
         };
         if addresses.insert(from, address) == Some(address) {
-            return Ok(());
+            return;
         }
         let mut endpoints = self.endpoints.clone();
         for (id, address) in &self.announced {
@@ -202,7 +202,7 @@ impl RecoveryMode {
         for (id, address) in &self.stored_addresses {
             add_fallback(endpoints.entry(*id).or_default(), *address);
         }
-        self.transport.set_endpoints(&endpoints).map_err(Error::Network)
+        self.transport.set_endpoints(&endpoints);
     }
 
     fn handle_input(
@@ -212,8 +212,9 @@ impl RecoveryMode {
         input.redirect(None);
         self.handle.inbox.take_requests().redirect(None);
         for ((from, _), notice) in &input.notices {
-            self.on_notice(*from, notice)?;
+            self.on_notice(*from, notice);
         }
+        self.transport.retry_senders();
         let mut answer = None;
         for report in input.reports {
             match report {

@@ -35,6 +35,7 @@ mod outbox;
 mod probe;
 mod repair;
 mod route;
+mod senders;
 #[cfg(test)]
 pub(crate) mod tests;
 #[cfg(feature = "tls")]
@@ -88,7 +89,7 @@ pub use self::{
 pub use crate::codec::{Bincode, Codec, CodecError};
 use crate::{
     message::{Body, Message, NodeId},
-    metrics::{self, Outgoing},
+    metrics::Outgoing,
     repair::{RepairRequest, RepairResponse},
     trace::{self, Tracer},
 };
@@ -230,6 +231,10 @@ pub struct Transport {
     number: AtomicU64,
     inbound: Arc<Inbound>,
     threads: Vec<JoinHandle<()>>,
+    /// The channels whose sending thread has not been started yet.
+    unstarted: Vec<outbound::Link>,
+    /// The last attempt to start those threads failed.
+    lacks_threads: bool,
     acceptor: Option<JoinHandle<()>>,
 }
 
@@ -295,12 +300,15 @@ impl Transport {
             number: AtomicU64::new(0),
             inbound: Arc::new(inbound),
             threads: Vec::new(),
+            unstarted: Vec::new(),
+            lacks_threads: false,
             acceptor: None,
         };
         if let Some(own) = context.own_member {
             transport.announce(&Notice::Place(own));
         }
-        transport.set_endpoints(&peers)?;
+        transport.set_endpoints(&peers);
+        transport.start_senders()?;
         transport.acceptor = Some(inbound::spawn(&transport.inbound, listener)?);
         Ok(transport)
     }
@@ -312,7 +320,8 @@ impl Transport {
     /// Fails if a connection thread cannot be spawned.
     pub fn set_peers(&mut self, peers: &BTreeMap<NodeId, SocketAddr>) -> io::Result<()> {
         self.set_admission(only_peers(peers));
-        self.set_endpoints(&endpoints(peers))
+        self.set_endpoints(&endpoints(peers));
+        self.start_senders()
     }
 
     /// Replaces the set of nodes that may connect.
@@ -328,10 +337,7 @@ impl Transport {
     }
 
     /// Replaces the set of nodes to connect to. Each may have several endpoints.
-    pub(crate) fn set_endpoints(
-        &mut self,
-        peers: &BTreeMap<NodeId, Vec<Endpoint>>,
-    ) -> io::Result<()> {
+    pub(crate) fn set_endpoints(&mut self, peers: &BTreeMap<NodeId, Vec<Endpoint>>) {
         let mut peers = peers.clone();
         peers.remove(&self.settings.id);
         peers.retain(|id, endpoints| {
@@ -355,10 +361,10 @@ impl Transport {
             let known = self.routes.lock().get(&id).cloned();
             match known {
                 Some(route) => route.set(&endpoints),
-                None => self.link(id, endpoints)?,
+                None => self.link(id, endpoints),
             }
         }
-        Ok(())
+        self.retry_senders();
     }
 
     /// Returns the address of the last successful connection to `peer`.
@@ -386,26 +392,31 @@ impl Transport {
 
     /// Queues a repair request without blocking. The response is passed to `on_repair_response`,
     /// and is empty if the exchange fails. Requests to unknown or busy peers may be dropped.
-    pub(crate) fn send_repair_request(
-        &mut self,
-        peer: NodeId,
-        request: RepairRequest,
-    ) -> io::Result<()> {
-        let Some(route) = self.routes.lock().get(&peer).cloned() else { return Ok(()) };
+    pub(crate) fn send_repair_request(&mut self, peer: NodeId, request: RepairRequest) {
+        let Some(route) = self.routes.lock().get(&peer).cloned() else { return };
         if !self.repair_senders.contains_key(&peer) {
-            let (sender, thread) = repair::spawn(RequestWorker {
+            let spawned = repair::spawn(RequestWorker {
                 dialler: self.dialler(peer, route, Purpose::Repair),
                 on_response: Arc::clone(&self.on_repair_response),
                 bytes_max: self.settings.message_bytes_max,
                 inbound: Arc::clone(&self.inbound),
-            })?;
-            self.repair_senders.insert(peer, sender);
-            self.threads.push(thread);
+            });
+            match spawned {
+                Ok((sender, thread)) => {
+                    self.repair_senders.insert(peer, sender);
+                    self.threads.push(thread);
+                }
+                // The request times out, and is sent again.
+                Err(error) => tracing::warn!(
+                    peer,
+                    %error,
+                    "cannot start a thread for repair requests; will retry. Check the limit on threads"
+                ),
+            }
         }
         if let Some(sender) = self.repair_senders.get(&peer) {
             sender.send(request);
         }
-        Ok(())
     }
 
     fn dialler(&self, peer: NodeId, route: Arc<Route>, purpose: Purpose) -> Dialler {
@@ -425,31 +436,8 @@ impl Transport {
             route.close();
         }
         self.outboxes.retain(|(peer, _), _| *peer != id);
+        self.unstarted.retain(|link| link.dialler.peer != id);
         self.repair_senders.remove(&id);
-    }
-
-    fn link(&mut self, peer: NodeId, endpoints: Vec<Endpoint>) -> io::Result<()> {
-        metrics::register(Some(peer));
-        let outbox = |channel: Channel| {
-            let bounds = channel.bounds(self.settings.outbox_bytes_max);
-            (channel, Arc::new(Outbox::new(bounds, self.loss_reporter(peer))))
-        };
-        let outboxes = Channel::ALL.map(outbox);
-        let all = outboxes.iter().map(|(_, outbox)| Arc::clone(outbox)).collect();
-        let route = Arc::new(Route::new(endpoints, all));
-        self.routes.lock().insert(peer, Arc::clone(&route));
-        for (channel, outbox) in outboxes {
-            self.outboxes.insert((peer, channel), Arc::clone(&outbox));
-            let link = outbound::Link {
-                dialler: self.dialler(peer, Arc::clone(&route), channel.into()),
-                channel,
-                outbox,
-                codec: Bincode::new(u64::from(self.settings.message_bytes_max)),
-                announcements: Arc::clone(&self.announcements),
-            };
-            self.threads.push(outbound::spawn(link)?);
-        }
-        Ok(())
     }
 
     /// Returns the reporter for lost messages to `peer`.

@@ -34,6 +34,7 @@ const RETRY_MAX: Duration = Duration::from_millis(500);
 /// Frames are buffered up to this size before they are written to the socket.
 const BUFFER_BYTES: usize = 256 << 10;
 
+#[derive(Clone)]
 pub(super) struct Link {
     pub(super) dialler: Dialler,
     pub(super) channel: Channel,

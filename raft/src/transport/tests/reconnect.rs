@@ -106,7 +106,7 @@ fn an_unrelated_node_at_an_old_address_is_skipped_and_its_rejection_ignored() {
     let alone = settings(1, &BTreeMap::from([(1, own)]));
     let mut one = Transport::start_with_context(&alone, a, Arc::new(|_| true), context).unwrap();
     let endpoints = vec![Endpoint::At(at_old), Endpoint::At(at_b)];
-    one.set_endpoints(&BTreeMap::from([(2, endpoints)])).unwrap();
+    one.set_endpoints(&BTreeMap::from([(2, endpoints)]));
     one.send(heartbeat(1, 2, 1));
     assert_eq!(at_two.recv_timeout(WAIT).unwrap(), heartbeat(1, 2, 1));
     assert_eq!(one.last_address(2), Some(at_b));
@@ -135,7 +135,7 @@ fn a_dns_change_is_followed_and_a_hung_lookup_does_not_block_other_peers() {
     let (third, at_third) = start(&settings(3, &peers), c);
     let named = |host: &Host| vec![Endpoint::Named(host.clone())];
     one.set_admission(Admission::only([2, 3]));
-    one.set_endpoints(&BTreeMap::from([(2, named(&two)), (3, named(&three))])).unwrap();
+    one.set_endpoints(&BTreeMap::from([(2, named(&two)), (3, named(&three))]));
     one.send(heartbeat(1, 2, 1));
     assert_eq!(at_first.recv_timeout(WAIT).unwrap(), heartbeat(1, 2, 1));
     first.shutdown();
@@ -151,4 +151,18 @@ fn a_dns_change_is_followed_and_a_hung_lookup_does_not_block_other_peers() {
     });
     assert!(arrived, "node 3 must be reached once its lookup completes");
     drop((second, third));
+}
+
+#[test]
+fn a_message_waits_until_its_sending_thread_can_be_started() {
+    let (a, b) = (listener(), listener());
+    let (own, at_b) = (a.local_addr().unwrap(), b.local_addr().unwrap());
+    let (_two, at_two) = start(&settings(2, &BTreeMap::from([(1, own), (2, at_b)])), b);
+    let (mut one, _at_one) = start(&settings(1, &BTreeMap::from([(1, own)])), a);
+    one.set_admission(Admission::only([2]));
+    // This is the state that a failed start of the threads leaves.
+    one.link(2, vec![Endpoint::At(at_b)]);
+    one.send(heartbeat(1, 2, 1));
+    one.retry_senders();
+    assert_eq!(at_two.recv_timeout(WAIT).unwrap(), heartbeat(1, 2, 1));
 }

@@ -58,15 +58,15 @@ fn repair_requests_are_served_before_and_after_the_server_restarts() {
             on_repair_request,
         );
         for index in 1..=3 {
-            one.send_repair_request(2, RepairRequest::Entries(vec![wanted(index)])).unwrap();
+            one.send_repair_request(2, RepairRequest::Entries(vec![wanted(index)]));
             assert_eq!(responses.recv_timeout(WAIT).unwrap(), response(index));
         }
         two.shutdown();
-        one.send_repair_request(2, RepairRequest::Entries(vec![wanted(9)])).unwrap();
+        one.send_repair_request(2, RepairRequest::Entries(vec![wanted(9)]));
         let silence = responses.recv_timeout(WAIT).unwrap();
         assert_eq!(silence.data, RepairData::Nothing, "the peer is down");
     }
-    one.send_repair_request(9, RepairRequest::Entries(vec![wanted(9)])).unwrap();
+    one.send_repair_request(9, RepairRequest::Entries(vec![wanted(9)]));
     assert!(responses.recv_timeout(Duration::from_millis(50)).is_err(), "node 9 is not a peer");
 }
 
@@ -109,7 +109,7 @@ fn a_mismatched_repair_response_closes_the_connection() {
         (2, response(6), "repair response does not match the request"),
         (3, end(1), "repair response does not match the request"),
     ] {
-        one.send_repair_request(2, RepairRequest::Entries(vec![wanted(5)])).unwrap();
+        one.send_repair_request(2, RepairRequest::Entries(vec![wanted(5)]));
         let mut stream = accept_repair(&b);
         let mut body = Vec::new();
         frame::read(&mut stream, &mut body, 1 << 20).unwrap();
