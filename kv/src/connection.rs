@@ -7,6 +7,9 @@
 //! log batch and one sync. It disconnects a client that makes no progress while it has unread
 //! replies or an incomplete large request, and one that does not authenticate in time. TCP
 //! keepalive ends the connection of a client that has vanished without closing it.
+//!
+//! The end of a client's input does not show whether it has left or still reads replies. Its
+//! requests are therefore answered, unless the node reports that they cannot complete.
 
 use std::{
     future::poll_fn,
@@ -18,6 +21,7 @@ use std::{
 };
 
 use bytes::BytesMut;
+use hardlog_raft::status::WriteBlock;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
@@ -40,6 +44,8 @@ const LARGE_READ_BYTES: usize = 8 << 10;
 const YIELDS_MAX: usize = 4;
 /// How long a client may continue to send input after its last reply was written.
 const LINGER: Duration = Duration::from_secs(5);
+/// How often to check whether the requests of a client whose input has ended can still complete.
+const ABANDON_INTERVAL: Duration = Duration::from_millis(100);
 /// The first byte of every TLS handshake.
 const TLS_HANDSHAKE: u8 = 0x16;
 /// The number of unanswered keepalive probes that end a connection.
@@ -157,6 +163,7 @@ async fn run(
             exchange.reserve_input();
         }
         let deadline = exchange.session.deadline;
+        let may_have_left = exchange.ended && exchange.awaits_event();
         tokio::select! {
             // This cannot fail, because `Shared` owns the sender.
             _ = phases.changed(), if !exchange.is_stopping() => {}
@@ -174,6 +181,7 @@ async fn run(
             written = to.write(&mut exchange.output),
                 if to.unflushed || !exchange.output.is_empty() => transferred += written? as u64,
             () = expiry(deadline), if deadline.is_some() => return Err(ErrorKind::TimedOut.into()),
+            () = writes_blocked(shared), if may_have_left => return Ok(()),
             () = &mut stall_timer => {
                 let stuck = (to.unflushed || exchange.is_stuck()).then_some(transferred);
                 if stuck.is_some() && stuck == previous_stall {
@@ -228,6 +236,18 @@ async fn read(from: &mut (impl AsyncRead + Unpin), input: &mut BytesMut) -> io::
 async fn expiry(deadline: Option<std::time::Instant>) {
     if let Some(deadline) = deadline {
         sleep_until(deadline.into()).await;
+    }
+}
+
+/// Waits until the node reports that it cannot complete writes.
+async fn writes_blocked(shared: &Shared) {
+    loop {
+        sleep(ABANDON_INTERVAL).await;
+        // The writes that wait for the state machine are committed, and will be answered.
+        let block = shared.replica.progress().write_block;
+        if block.is_some_and(|block| block != WriteBlock::ApplyBacklog) {
+            return;
+        }
     }
 }
 

@@ -422,6 +422,11 @@ impl Exchange {
                 self.shared.command_max
             ));
         }
+        if refusal == Refusal::Busy
+            && let Some(why) = self.shared.replica.progress().why_writes_are_blocked()
+        {
+            return Reply::error(format!("TRYAGAIN {why}; this attempt was not applied"));
+        }
         refusal.reply(kind, slot, self.shared.id, &self.shared.members())
     }
 

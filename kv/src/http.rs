@@ -26,6 +26,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use hardlog_raft::status::WriteBlock;
 use http_body_util::Full;
 use hyper::{Method, Request, Response, StatusCode, body::Incoming, header, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -187,6 +188,12 @@ fn why_not_ready(shared: &Shared) -> Option<String> {
     if let Some(why) = why_unhealthy(shared) {
         return Some(why.to_owned());
     }
+    // A follower only redirects writes, so it stays ready until it has fallen behind.
+    if let Some(why) = progress.why_writes_are_blocked()
+        && shared.replica.status().role == Role::Leader
+    {
+        return Some(format!("the leader refuses writes, because {why}"));
+    }
     (progress.catching_up || shared.view.summary().is_loading).then(|| {
         if let Some(why) = disk_full(shared) {
             return why.to_owned();
@@ -197,10 +204,10 @@ fn why_not_ready(shared: &Shared) -> Option<String> {
     })
 }
 
-/// Blames a full disk, if there is one, for a node's lack of progress. A node that cannot store
-/// entries also forgets its leader, and would otherwise seem to be cut off.
+/// Blames a full disk, if there is one, for a node's lack of progress.
 fn disk_full(shared: &Shared) -> Option<&'static str> {
-    shared.disk_full.load(Ordering::Relaxed).then_some(
+    let has_refused = shared.replica.progress().write_block == Some(WriteBlock::DiskFull);
+    (has_refused || shared.disk_full.load(Ordering::Relaxed)).then_some(
         "the disk is full: the log has no room for a new segment. Free space on its file system",
     )
 }
@@ -310,6 +317,7 @@ fn status(shared: &Shared) -> String {
         "catching_up": progress.catching_up,
         "leader_commit": progress.leader_commit,
         "disk_slow": progress.disk_slow,
+        "write_block": progress.write_block.map(WriteBlock::name),
         "removed": progress.removed,
         "certificate_expires_in_seconds": expiries,
         "keys": keys,

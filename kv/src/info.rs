@@ -171,6 +171,8 @@ fn raft_status(out: &mut String, status: &Status, shared: &Shared) -> Result {
     write!(out, "at_risk_from:{}\r\n", progress.at_risk_from.unwrap_or(0))?;
     write!(out, "catching_up:{}\r\n", u8::from(progress.catching_up))?;
     write!(out, "disk_slow:{}\r\n", u8::from(progress.disk_slow))?;
+    let write_block = progress.write_block.map_or("none", |block| block.name());
+    write!(out, "write_block:{write_block}\r\n")?;
     write!(out, "removed:{}\r\n", u8::from(progress.removed))
 }
 

@@ -13,6 +13,7 @@
 //! | `raft_server_voting_restricted` | gauge | |
 //! | `raft_server_maybe_lost`, `…_awaited_voters`, `…_at_risk_from_index` | gauge | |
 //! | `raft_server_catching_up`, `raft_server_disk_slow` | gauge | |
+//! | `raft_server_write_block{cause="disk_full"}` and so on | gauge: 1 for the current cause | |
 //! | `raft_log_first_index`, `raft_log_last_index`, `raft_snapshot_index` | gauge | |
 //! | `raft_server_standing{standing="whole"}` and so on | gauge: 1 for the current recovery state | |
 //! | `kv_request_duration_seconds{kind="write"}`, `{kind="read"}` | histogram | |
@@ -31,6 +32,7 @@
 
 use std::{fmt::Write as _, sync::atomic::AtomicU64, time::Duration};
 
+use hardlog_raft::status::WriteBlock;
 use metrics::{Counter, Gauge, Histogram, Unit, counter, gauge, histogram};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 
@@ -108,6 +110,10 @@ const RECOVERY_STATES: [RecoveryState; 5] = [
     RecoveryState::Patient,
     RecoveryState::Replace,
 ];
+
+/// Every cause for which a node refuses writes. `raft_server_write_block` has one series for each.
+const WRITE_BLOCKS: [WriteBlock; 4] =
+    [WriteBlock::DiskFull, WriteBlock::Shortage, WriteBlock::NoCommit, WriteBlock::ApplyBacklog];
 
 const CERTIFICATE_EXPIRY: &str = "kv_certificate_expires_in_seconds";
 const CPU: &str = "process_cpu_seconds_total";
@@ -218,6 +224,10 @@ impl Stats {
         gauge!("raft_server_at_risk_from_index").set(progress.at_risk_from.unwrap_or(0) as f64);
         gauge!("raft_server_catching_up").set(f64::from(progress.catching_up));
         gauge!("raft_server_disk_slow").set(f64::from(progress.disk_slow));
+        for block in WRITE_BLOCKS {
+            let is_current = f64::from(progress.write_block == Some(block));
+            gauge!("raft_server_write_block", "cause" => block.name()).set(is_current);
+        }
         // The Raft thread also sets this gauge, but cannot do so while it is blocked in a write.
         gauge!("raft_server_disk_hangs").set(f64::from(self.disk_hangs));
         gauge!("kv_clients").set(self.clients as f64);
@@ -258,6 +268,7 @@ fn describe() {
         ("raft_server_at_risk_from_index", "First index at risk after a grace period ended, or 0"),
         ("raft_server_catching_up", "Whether this node is far behind its leader: 1 or 0"),
         ("raft_server_disk_slow", "Whether syncs take at least an election timeout: 1 or 0"),
+        ("raft_server_write_block", "1 for the cause for which this node accepts no writes"),
         (CERTIFICATE_EXPIRY, "Seconds until a certificate in use expires; negative once it has"),
         ("kv_clients", "Connected clients"),
         ("kv_client_memory_bytes", "Memory used by large client requests and replies"),

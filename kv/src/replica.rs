@@ -22,6 +22,7 @@ use std::{fmt, net::SocketAddr, time::Duration};
 use bytes::Bytes;
 use hardlog::{KeyId, Mode};
 pub use hardlog_raft::status::RecoveryState;
+use hardlog_raft::status::WriteBlock;
 
 use crate::{
     members::{Member, Members},
@@ -177,7 +178,7 @@ pub enum Refusal {
         /// The leader, if known.
         leader: Option<u64>,
     },
-    /// The write was proposed, but leadership ended before its outcome was known.
+    /// The write was proposed, but leadership ended or time ran out before its outcome was known.
     Unknown,
     /// The command does not fit in a log entry. It had no effect.
     TooLarge,
@@ -260,9 +261,24 @@ pub struct Progress {
     pub removed: bool,
     /// Whether the node is new, and has not heard from the cluster that it is to join.
     pub joining: bool,
+    /// Why the node accepts no writes, from clients or from its leader.
+    pub write_block: Option<WriteBlock>,
 }
 
 impl Progress {
+    /// The cause of [`Self::write_block`], and the next step.
+    pub(crate) fn why_writes_are_blocked(&self) -> Option<&'static str> {
+        Some(match self.write_block? {
+            WriteBlock::DiskFull => "this node's disk is full: free space on its file system",
+            WriteBlock::Shortage => "this node lacks file descriptors or memory: raise its limits",
+            WriteBlock::ApplyBacklog => "this node is still applying earlier writes: wait for it",
+            _ => {
+                "no majority is storing writes: check the followers for full or slow disks, or \
+                 wait until they have caught up"
+            }
+        })
+    }
+
     /// The awaited voters, separated by commas.
     pub(crate) fn awaited_list(&self) -> String {
         self.awaited_voters.iter().map(u64::to_string).collect::<Vec<_>>().join(",")
@@ -320,17 +336,18 @@ impl Refusal {
                 }
             }
             (Self::Unknown, Kind::Write) => Reply::error(
-                "UNKNOWN outcome: leadership ended while this write was in flight; \
-                 it may or may not take effect",
+                "UNKNOWN outcome: leadership ended while this write was in flight, or it could \
+                 not be committed in time; it may or may not take effect",
             ),
             (Self::Unknown, Kind::Read) => {
                 Reply::error("TRYAGAIN leadership ended during this read; nothing was done")
             }
             (Self::TooLarge, _) => Reply::error("ERR the command does not fit a log entry"),
             (Self::NotKept, _) => not_kept(),
-            (Self::Busy, _) => {
-                Reply::error("TRYAGAIN too many requests in flight; this attempt was not applied")
-            }
+            (Self::Busy, _) => Reply::error(
+                "TRYAGAIN too many requests in flight, or they take too long; this attempt was \
+                 not applied",
+            ),
             (Self::Stopped, _) => {
                 Reply::error("CLUSTERDOWN this node is stopping; this attempt was not applied")
             }

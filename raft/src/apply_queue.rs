@@ -17,7 +17,7 @@ use bytes::Bytes;
 use hardlog::{Index, Term};
 
 use crate::{
-    call::{Call, ProposeError},
+    call::{Call, Cutoff, ProposeError},
     message::NodeId,
 };
 
@@ -195,10 +195,30 @@ impl ApplySender {
         }
     }
 
+    /// Fails the callers that have timed out or left.
+    pub(crate) fn end_callers(&self, cutoff: Cutoff) {
+        let mut state = self.0.lock();
+        let proposals = extract(&mut state.proposals, |proposal| proposal.call.has_ended(cutoff));
+        let reads = extract(&mut state.reads, |read| read.call.has_ended(cutoff));
+        drop(state);
+        drop(proposals);
+        reads.into_iter().for_each(|read| read.call.answer(Err(ProposeError::Busy)));
+    }
+
     fn take_callers(&self) -> (VecDeque<PendingProposal>, VecDeque<PendingRead>) {
         let mut state = self.0.lock();
         (std::mem::take(&mut state.proposals), std::mem::take(&mut state.reads))
     }
+}
+
+/// Removes and returns the items that match.
+fn extract<T>(queue: &mut VecDeque<T>, matches: impl Fn(&T) -> bool) -> VecDeque<T> {
+    if !queue.iter().any(&matches) {
+        return VecDeque::new();
+    }
+    let (extracted, kept) = std::mem::take(queue).into_iter().partition(matches);
+    *queue = kept;
+    extracted
 }
 
 impl Drop for ApplySender {

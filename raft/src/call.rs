@@ -29,8 +29,9 @@ pub enum ProposeError {
     /// The command exceeds the size limit or is too large for a voter's log, and was not proposed.
     #[error("the command is too large")]
     TooLarge,
-    /// Too many requests are pending. This one had no effect.
-    #[error("too many requests are pending")]
+    /// Too many requests are pending, the node cannot commit, or a read has timed out. The request
+    /// had no effect. [`Status::write_block`](crate::Status::write_block) names a lasting cause.
+    #[error("too many requests are pending, or the node cannot serve them now")]
     Busy,
     /// The node has stopped. The request had no effect.
     #[error("the node has stopped")]
@@ -43,7 +44,8 @@ pub enum AdminError {
     /// The node refused the request, which had no effect.
     #[error("{0}")]
     Refused(Refused),
-    /// The node has stopped, or its leadership ended before the outcome was known.
+    /// The node has stopped, or its leadership ended or the request timed out before the outcome
+    /// was known.
     #[error(transparent)]
     Node(#[from] ProposeError),
 }
@@ -71,7 +73,15 @@ type AppendCallback = Box<dyn FnOnce(EntryId) + Send>;
 pub(crate) struct Call<T> {
     caller: Arc<Mutex<Option<Caller<T>>>>,
     error_on_drop: ProposeError,
+    /// The tick at which the driver received the request.
+    received_tick: u64,
+    /// Dangles once the caller has stopped waiting, if the caller can tell.
+    awaited_by: Option<Weak<()>>,
 }
+
+/// The requests that were received before this tick have timed out.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Cutoff(pub(crate) u64);
 
 /// The callbacks of a request that has not been answered.
 struct Caller<T> {
@@ -94,7 +104,29 @@ impl<T> Call<T> {
     ) -> Self {
         waiting.fetch_add(1, Ordering::Relaxed);
         let caller = Caller { done: Box::new(done), on_append: None, waiting: Arc::clone(waiting) };
-        Self { caller: Arc::new(Mutex::new(Some(caller))), error_on_drop: ProposeError::Stopped }
+        Self {
+            caller: Arc::new(Mutex::new(Some(caller))),
+            error_on_drop: ProposeError::Stopped,
+            received_tick: 0,
+            awaited_by: None,
+        }
+    }
+
+    /// Lets the node release the call once `caller` is dropped.
+    pub(crate) fn awaited_by(mut self, caller: &Arc<()>) -> Self {
+        self.awaited_by = Some(Arc::downgrade(caller));
+        self
+    }
+
+    /// Starts the call's timeout.
+    pub(crate) fn mark_received(&mut self, tick: u64) {
+        self.received_tick = tick;
+    }
+
+    /// Whether the call has timed out, or its caller has left.
+    pub(crate) fn has_ended(&self, cutoff: Cutoff) -> bool {
+        let has_left = self.awaited_by.as_ref().is_some_and(|caller| caller.strong_count() == 0);
+        has_left || self.received_tick < cutoff.0
     }
 
     /// Adds a callback that receives the id of the command's entry.

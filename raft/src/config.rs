@@ -53,7 +53,7 @@ pub struct Config {
     /// AppendEntries ignored. 4 MiB by default. This, one command and one AppendEntries must
     /// together fit in a batch, or the node does not start: see [`Config::within_batch`].
     pub unsaved_bytes_max: u64,
-    /// Maximum pending proposals and reads in a node. 65,536 by default.
+    /// Maximum pending proposals in a node, and separately the maximum pending reads. 65,536 by default.
     pub pending_max: usize,
     /// Bytes of a snapshot in one message. 512 KiB by default.
     pub snapshot_chunk_bytes: u64,
@@ -102,6 +102,10 @@ pub struct Policy {
     /// Whether a leader transfers leadership if its disk is persistently much slower than those of
     /// a quorum of followers, or if its state machine has stalled. True by default.
     pub slow_leader_transfer: bool,
+    /// How long a request may wait for its result. A command or membership change then fails with
+    /// `Unknown`, and a read with `Busy`. 10 s by default, plus four times the recent sync time on a
+    /// slow disk. With `None`, requests wait for as long as the node leads.
+    pub request_timeout: Option<Duration>,
 }
 
 impl Default for Policy {
@@ -111,6 +115,7 @@ impl Default for Policy {
             catch_up_bytes_max: None,
             snapshot_size_factor: 0,
             slow_leader_transfer: true,
+            request_timeout: Some(Duration::from_secs(10)),
         }
     }
 }

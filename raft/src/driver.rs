@@ -27,6 +27,7 @@ mod monitor;
 mod peer_records;
 mod repair;
 mod replies;
+mod requests;
 mod restriction;
 mod retention;
 mod rollback_guard;
@@ -74,7 +75,7 @@ use crate::{
     repair::{RepairRate, RepairRequest, RepairResponse},
     restriction::Restriction,
     rollback::RollbackCounters,
-    status::StatusCell,
+    status::{StatusCell, WriteBlock},
     tasks::{Report, TransferTask},
     trace::{EventKind, NodeTracer},
     view::View,
@@ -154,6 +155,8 @@ pub(crate) struct Driver {
     sizes: LogSizeEstimator,
     /// Ticks since the disk became full. Cleared when entries or a peer's snapshot fit again.
     full_ticks: Option<u32>,
+    /// What the log lacked when `full_ticks` was last set.
+    shortage: WriteBlock,
     /// The tick at which a leader that waits for space tries its save again.
     save_retry_tick: u64,
     snapshot_retry: SnapshotRetry,
@@ -222,6 +225,7 @@ impl Driver {
             retained_entries: parts.retained_entries,
             sizes,
             full_ticks: None,
+            shortage: WriteBlock::DiskFull,
             save_retry_tick: 0,
             snapshot_retry: SnapshotRetry::default(),
             wake: parts.wake,
@@ -307,6 +311,7 @@ impl Driver {
         }
         self.tick_retention(out);
         self.tick_admin();
+        self.tick_requests();
         if self.must_replicate_founders {
             self.core.replicate_founders();
         }
@@ -325,6 +330,7 @@ impl Driver {
     pub(crate) fn propose(&mut self, data: &Bytes, mut call: Call<Bytes>) {
         match self.core.propose(data) {
             Ok(id) => {
+                call.mark_received(self.core.ticks());
                 call.mark_appended(id);
                 self.waiting.push_back(PendingProposal { index: id.index, term: id.term, call });
             }
@@ -347,7 +353,8 @@ impl Driver {
         self.core.ticks_missed();
     }
 
-    pub(crate) fn read(&mut self, call: Call<()>) {
+    pub(crate) fn read(&mut self, mut call: Call<()>) {
+        call.mark_received(self.core.ticks());
         let token = self.next_read;
         self.next_read += 1;
         match self.core.read(token) {
@@ -390,7 +397,7 @@ impl Driver {
                 self.core.want_chunk(from, id, offset);
                 self.on_repair_chunk_stored(id, offset, out);
             }
-            Report::NoSpaceForSnapshot => self.full_ticks = self.full_ticks.or(Some(0)),
+            Report::NoSpaceForSnapshot => self.note_shortage(WriteBlock::DiskFull),
             Report::SnapshotReceived { from, mark, configuration } => {
                 self.full_ticks = None;
                 self.trace_snapshot("received", mark.id);

@@ -98,6 +98,36 @@ pub struct Status {
     /// The master key that an encrypted log needs. After a rotation, the previous key can be
     /// removed once this is the new one.
     pub key_id: Option<KeyId>,
+    /// Why the node accepts no commands: from clients if it leads, and otherwise from its leader.
+    pub write_block: Option<WriteBlock>,
+}
+
+/// Why a node accepts no commands. It resumes by itself once the cause is gone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum WriteBlock {
+    /// Its disk is full.
+    DiskFull,
+    /// Its log lacks file descriptors or memory.
+    Shortage,
+    /// It leads, and has committed nothing for four of the longest election timeouts. The followers
+    /// that it needs have full or slow disks, or are still catching up.
+    NoCommit,
+    /// Too many committed entries wait for its state machine.
+    ApplyBacklog,
+}
+
+impl WriteBlock {
+    /// Its name in lower case, as monitoring shows it.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::DiskFull => "disk_full",
+            Self::Shortage => "shortage",
+            Self::NoCommit => "no_commit",
+            Self::ApplyBacklog => "apply_backlog",
+        }
+    }
 }
 
 /// Why a node does not vote normally. If there are several reasons, the greatest one applies.
@@ -194,6 +224,7 @@ impl Status {
             disk_slow: false,
             mode: None,
             key_id: None,
+            write_block: None,
         }
     }
 
@@ -205,6 +236,7 @@ impl Status {
         self.catching_up = false;
         self.leader_commit = None;
         self.disk_slow = false;
+        self.write_block = None;
     }
 }
 

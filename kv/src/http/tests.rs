@@ -129,3 +129,16 @@ fn a_node_that_is_not_ready_blames_its_full_disk() {
     replica.set_damage(Damage { standing: RecoveryState::Patient, ..Damage::default() });
     assert!(blames_disk());
 }
+
+#[test]
+fn a_leader_that_refuses_writes_is_not_ready_and_says_why() {
+    let (replica, server) = node();
+    let shared = server.shared();
+    let write_block = Some(WriteBlock::DiskFull);
+    replica.set_progress(Progress { write_block, ..Progress::default() });
+    assert!(why_not_ready(&shared).unwrap().contains("disk is full"));
+    assert!(status(&shared).contains(r#""write_block":"disk_full""#));
+    assert!(info::raft(&shared).contains("write_block:disk_full"));
+    replica.refuse(Refusal::NotLeader { leader: Some(2) });
+    assert_eq!(why_not_ready(&shared), None, "a follower can still redirect");
+}

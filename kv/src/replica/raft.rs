@@ -149,6 +149,7 @@ impl Replica for RaftReplica {
             leader_commit: status.leader_commit,
             disk_slow: status.disk_slow,
             removed: status.removed,
+            write_block: status.write_block,
             joining: status.term == 0 && self.has_no_membership(),
         }
     }

@@ -5,6 +5,7 @@ use std::{
     net::{Shutdown, SocketAddr, TcpStream},
 };
 
+use hardlog_raft::status::WriteBlock;
 use tokio::time::{Instant, sleep_until};
 
 use super::*;
@@ -12,7 +13,7 @@ use crate::{
     access::{DEFAULT_USER, Password, throttle::FAILURES_FREE},
     client::{Client, Connector},
     limits::VALUE_MAX,
-    replica::{Refusal, fake::FakeReplica},
+    replica::{Progress, Refusal, fake::FakeReplica},
     tls::{ClientTls, Identity, ServerTls},
 };
 
@@ -33,11 +34,18 @@ fn start_with_password(clients_max: usize, timeout: Duration) -> Running {
 }
 
 fn start_with(clients_max: usize, configure: impl FnOnce(Server) -> Server) -> Running {
+    start_on(Arc::default(), clients_max, configure)
+}
+
+fn start_on(
+    replica: Arc<FakeReplica>,
+    clients_max: usize,
+    configure: impl FnOnce(Server) -> Server,
+) -> Running {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
     let address = listener.local_addr().unwrap();
-    let replica = Arc::new(FakeReplica::default());
     let view = replica.view();
     let members = format!("1={address}@1").parse().unwrap();
     let server = configure(Server::new(1, replica, view, members, clients_max));
@@ -105,6 +113,28 @@ fn clients_beyond_the_limit_are_rejected_until_one_disconnects() {
         (Reply::read(&mut BufReader::new(socket)).ok()? == pong).then_some(())
     });
     assert!(again.is_some());
+}
+
+#[test]
+fn a_blocked_leader_names_the_cause_and_releases_the_clients_that_have_left() {
+    let replica = Arc::new(FakeReplica::default());
+    let running = start_on(Arc::clone(&replica), 10, |server| server);
+    let write_block = Some(WriteBlock::NoCommit);
+    replica.set_progress(Progress { write_block, ..Progress::default() });
+    replica.hold();
+    let mut left = connect(&running);
+    left.write_all(b"SET k v\r\n").unwrap();
+    left.shutdown(Shutdown::Write).unwrap();
+    assert_eq!(left.read(&mut [0]).unwrap(), 0);
+
+    let replica = Arc::new(FakeReplica::default());
+    let running = start_on(Arc::clone(&replica), 10, |server| server);
+    replica.set_progress(Progress { write_block, ..Progress::default() });
+    replica.refuse(Refusal::Busy);
+    let mut refused = connect(&running);
+    refused.write_all(b"SET k v\r\n").unwrap();
+    let reply = format!("{:?}", Reply::read(&mut BufReader::new(refused)).unwrap());
+    assert!(reply.contains("TRYAGAIN no majority is storing writes"), "{reply}");
 }
 
 #[test]

@@ -38,6 +38,10 @@ impl<L: LogView> Core<L> {
         self.apply_lag = lag;
     }
 
+    pub(crate) fn backlog_is_full(&self) -> bool {
+        self.apply_lag.backlog_is_full
+    }
+
     /// Whether `entries` must wait for the state machine. The leader will resend them.
     pub(super) fn must_apply_before(&self, entries: &[Entry]) -> bool {
         self.apply_lag.backlog_is_full && entries.iter().any(Payload::is_command)

@@ -33,7 +33,7 @@ impl<L: LogView> Core<L> {
 
     /// Whether this node leads, and its log has refused the pending save. It accepts no more entries
     /// then, or the followers might never hold all of them.
-    pub(super) fn has_refused_save(&self) -> bool {
+    pub(crate) fn has_refused_save(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         leader.refused_save == Some(self.saves.next_number())
     }

@@ -188,7 +188,7 @@ impl<L: LogView> Core<L> {
     // ---- proposals
 
     pub(super) fn propose_command(&mut self, command: &Bytes) -> Result<EntryId, Refused> {
-        let has_refused_save = self.has_refused_save();
+        let cannot_commit = self.has_refused_save() || self.is_blocked();
         let not_leader = Refused::NotLeader { leader: self.leader };
         let Role::Leader(leader) = &mut self.role else { return Err(not_leader) };
         if leader.transfer.is_some() {
@@ -201,7 +201,7 @@ impl<L: LogView> Core<L> {
         if leader.uncommitted_bytes >= self.config.uncommitted_bytes_max
             || self.log.tail_bytes() >= self.config.unsaved_bytes_max
             || self.apply_lag.backlog_is_full
-            || has_refused_save
+            || cannot_commit
         {
             return Err(Refused::Busy);
         }
@@ -383,6 +383,9 @@ impl<L: LogView> Core<L> {
     // ---- reads
 
     pub(super) fn register_read(&mut self, token: ReadToken) -> Result<(), Refused> {
+        if self.cannot_serve_reads() {
+            return Err(Refused::Busy);
+        }
         let not_leader = Refused::NotLeader { leader: self.leader };
         let Role::Leader(leader) = &mut self.role else { return Err(not_leader) };
         if leader.reads.waiting.len() + leader.reads.asked.len() >= self.config.pending_max {

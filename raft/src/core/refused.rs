@@ -14,7 +14,7 @@ pub enum Refused {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// Too many requests are pending.
+    /// Too many requests are pending, or the leader cannot commit.
     #[error("too many requests are pending")]
     Busy,
     /// The command is larger than [`Config::command_bytes_max`](crate::Config::command_bytes_max).

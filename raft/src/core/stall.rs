@@ -8,7 +8,8 @@
 //! 2. No voter that it is waiting for receives more entries or more of a snapshot.
 //! 3. Another node could do better: the voters that are able to store entries form a quorum.
 //!
-//! It then lets the others campaign first.
+//! It then lets the others campaign first. A leader that stays although the first condition has
+//! held for that long is *blocked*, and refuses commands instead of collecting them.
 //!
 //! A follower counts as able unless it reports *backpressure*: data from this leader has reached
 //! it, and its full disk, slow disk, slow link or state machine keeps it from storing that data.
@@ -37,6 +38,8 @@ type Position = (Index, u64);
 pub(super) struct Stall {
     /// [`Core::served_index`] at the previous tick.
     served_index: Index,
+    /// Consecutive ticks for which entries have been waiting and that index has not advanced.
+    waiting_ticks: u32,
     /// Consecutive ticks for which all conditions for yielding have held.
     futile_ticks: u32,
     followers: BTreeMap<NodeId, Follower>,
@@ -126,12 +129,23 @@ impl<L: LogView> Core<L> {
         let ticks_max = self.stall_ticks();
         let Role::Leader(leader) = &mut self.role else { return };
         let stall = &mut leader.stall;
+        stall.waiting_ticks = if is_waiting { stall.waiting_ticks.saturating_add(1) } else { 0 };
         stall.futile_ticks = if is_futile { stall.futile_ticks.saturating_add(1) } else { 0 };
         if stall.futile_ticks > ticks_max && !self.config.has(Mutation::NeverYields) {
             self.become_follower(self.term, None, "it cannot commit");
             self.pause_ticks = ticks_max;
             self.stall_reports.has_yielded = true;
         }
+    }
+
+    /// Whether this node leads, and has committed nothing for so long that it refuses commands.
+    pub(crate) fn is_blocked(&self) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.stall.waiting_ticks > self.stall_ticks())
+    }
+
+    /// Whether this leader is blocked before its first commit, which every read has to wait for.
+    pub(crate) fn cannot_serve_reads(&self) -> bool {
+        matches!(&self.role, Role::Leader(leader) if !leader.committed_in_term) && self.is_blocked()
     }
 
     fn stall_ticks(&self) -> u32 {

@@ -11,7 +11,7 @@ use hardlog::{EntryId, Index, Term};
 
 use super::Driver;
 use crate::{
-    call::Call,
+    call::{Call, Cutoff},
     core::{Change, Lookup, Refused, RoleName, quorum::Tally},
     message::NodeId,
 };
@@ -43,6 +43,13 @@ pub(super) struct PendingAdmin {
     changes: Vec<(EntryId, AdminCall<Index>)>,
     /// The term in which the transfer started, its target and its reply handle.
     transfer: Option<(Term, NodeId, AdminCall<NodeId>)>,
+}
+
+impl PendingAdmin {
+    /// Drops the changes that have timed out, which reports an unknown outcome.
+    pub(super) fn end_changes(&mut self, cutoff: Cutoff) {
+        self.changes.retain(|(_, call)| !call.has_ended(cutoff));
+    }
 }
 
 /// A change that waits for responses from a majority of the new voters.
@@ -125,6 +132,7 @@ impl Driver {
     pub(super) fn change(&mut self, change: &Change, mut call: AdminCall<Index>) {
         match self.core.propose_membership(change) {
             Ok(id) => {
+                call.mark_received(self.core.ticks());
                 call.mark_outcome_unknown();
                 self.admin.changes.push((id, call));
             }

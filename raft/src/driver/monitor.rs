@@ -77,6 +77,7 @@ impl Driver {
         status.catching_up =
             self.core.leader().is_some() && (is_unheard || !self.monitor.caught_up);
         status.leader_commit = self.core.leader_commit();
+        status.write_block = self.write_block();
         status.disk_slow = self.core.sync_ticks() >= self.core.shortest_timeout();
     }
 

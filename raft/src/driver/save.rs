@@ -5,7 +5,10 @@ use std::sync::{Arc, PoisonError};
 use hardlog::{Batch, Class, Error as LogError, Index, SnapshotMark, Ticket};
 
 use super::{Driver, Output};
-use crate::{boot, durable::SaveNumber, error::Error, ready::Save, rollback, trace::EventKind};
+use crate::{
+    boot, durable::SaveNumber, error::Error, ready::Save, rollback, status::WriteBlock,
+    trace::EventKind,
+};
 
 impl Driver {
     /// Writes the core's save, a pending snapshot mark, or both.
@@ -42,13 +45,19 @@ impl Driver {
             }
             Err(LogError::WouldBlock) => out.retry_soon = true,
             Err(error) if error.is_shortage() => {
-                let (cause, why) = match error {
-                    LogError::Full { .. } => ("the disk is full", "its disk is full"),
-                    _ => ("descriptors or memory have run out", "it lacks descriptors or memory"),
+                let (block, cause, why) = match error {
+                    LogError::Full { .. } => {
+                        (WriteBlock::DiskFull, "the disk is full", "its disk is full")
+                    }
+                    _ => (
+                        WriteBlock::Shortage,
+                        "descriptors or memory have run out",
+                        "it lacks descriptors or memory",
+                    ),
                 };
                 tracing::warn!(%error, "{cause}; refusing entries until the log accepts them");
                 self.keep_or_abandon_save(save_number, why);
-                self.full_ticks.get_or_insert(0);
+                self.note_shortage(block);
             }
             // A leader proposes no command that a voter's log is known to be too small for. This
             // entry is from before it knew this log's limit, or this node was not a voter then.
@@ -63,6 +72,11 @@ impl Driver {
             Err(error) => return Err(Error::Log(error)),
         }
         Ok(())
+    }
+
+    pub(super) fn note_shortage(&mut self, shortage: WriteBlock) {
+        self.full_ticks.get_or_insert(0);
+        self.shortage = shortage;
     }
 
     fn batch(&mut self, save: Option<Save>) -> Batch {

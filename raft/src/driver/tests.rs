@@ -10,4 +10,5 @@ mod offline;
 mod policy;
 mod power_cuts;
 mod repair;
+mod requests;
 mod sizes;

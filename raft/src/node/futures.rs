@@ -3,6 +3,7 @@
 
 use std::{
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll},
     thread,
 };
@@ -17,16 +18,21 @@ use crate::{AdminError, Error, NodeId, ProposeError};
 /// The future result of a request.
 ///
 /// The request is submitted when this value is created, so requests keep their order however they
-/// are polled. Dropping it does not cancel the request.
+/// are polled. Dropping it does not cancel the request, but the node soon stops counting a command or
+/// read against [`Config::pending_max`](crate::Config::pending_max).
 #[derive(Debug)]
 #[must_use = "the request was submitted, but only its result shows whether it succeeded"]
-pub struct Response<T, E = ProposeError>(oneshot::Receiver<Result<T, E>>);
+pub struct Response<T, E = ProposeError> {
+    result: oneshot::Receiver<Result<T, E>>,
+    /// Shows the node that the caller is still waiting.
+    caller: Arc<()>,
+}
 
 impl<T, E: From<ProposeError>> Future for Response<T, E> {
     type Output = Result<T, E>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let received = Pin::new(&mut self.0).poll(context);
+        let received = Pin::new(&mut self.result).poll(context);
         received.map(|result| result.unwrap_or_else(|_| Err(ProposeError::Unknown.into())))
     }
 }
@@ -35,7 +41,7 @@ impl<T, E: From<ProposeError>> Future for Response<T, E> {
 fn channel<T, E>() -> (impl FnOnce(Result<T, E>), Response<T, E>) {
     let (sender, receiver) = oneshot::channel();
     // Sending fails only if the caller has dropped the future.
-    (move |result| drop(sender.send(result)), Response(receiver))
+    (move |result| drop(sender.send(result)), Response { result: receiver, caller: Arc::default() })
 }
 
 impl Handle {
@@ -43,14 +49,16 @@ impl Handle {
     /// a majority and applied on this node.
     pub fn propose_async(&self, data: impl Into<Bytes>) -> Response<Bytes> {
         let (done, response) = channel();
-        self.propose(data.into(), done);
+        let data = data.into();
+        let call = self.command_call(&data, done).awaited_by(&response.caller);
+        self.queue_command(data, call);
         response
     }
 
     /// As [`Handle::read`]: resolves once a read of the local state machine is linearizable.
     pub fn read_async(&self) -> Response<()> {
         let (done, response) = channel();
-        self.read(done);
+        self.queue_read(self.read_call(done).awaited_by(&response.caller));
         response
     }
 

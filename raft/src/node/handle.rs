@@ -39,7 +39,10 @@ pub struct Handle {
     pub(super) log: Arc<OnceLock<LogReader>>,
     pub(super) watchdog: Arc<Watchdog>,
     pub(super) leaders: Arc<Leaders>,
+    /// The pending commands and administrative requests.
     waiting: Arc<AtomicUsize>,
+    /// Reads have their own limit, because they can succeed while no command commits.
+    waiting_reads: Arc<AtomicUsize>,
     waiting_max: usize,
     tracer: Tracer,
     /// Numbers the calls in the trace.
@@ -55,6 +58,7 @@ impl Handle {
             watchdog: Arc::default(),
             leaders: Arc::default(),
             waiting: Arc::default(),
+            waiting_reads: Arc::default(),
             waiting_max: config.raft.pending_max,
             tracer: config.tracer.clone(),
             serials: Arc::default(),
@@ -71,11 +75,8 @@ impl Handle {
         data: Bytes,
         done: impl FnOnce(Result<Bytes, ProposeError>) + Send + 'static,
     ) {
-        let call = self.call(|| describe_command(&data), done);
-        if self.is_full() {
-            return call.answer(Err(ProposeError::Busy));
-        }
-        self.inbox.propose(data, call);
+        let call = self.command_call(&data, done);
+        self.queue_command(data, call);
     }
 
     /// As [`Handle::propose`], but also calls `on_append` when this node, as leader, has appended
@@ -87,11 +88,8 @@ impl Handle {
         on_append: impl FnOnce(EntryId) + Send + 'static,
         done: impl FnOnce(Result<Bytes, ProposeError>) + Send + 'static,
     ) {
-        let call = self.call(|| describe_command(&data), done).with_append_callback(on_append);
-        if self.is_full() {
-            return call.answer(Err(ProposeError::Busy));
-        }
-        self.inbox.propose(data, call);
+        let call = self.command_call(&data, done).with_append_callback(on_append);
+        self.queue_command(data, call);
     }
 
     /// Proposes several commands in order, as [`Handle::propose`] would, but queues them
@@ -107,8 +105,8 @@ impl Handle {
         let mut full = false;
         let mut taken = Vec::new();
         for (data, done) in commands {
-            let call = self.call(|| describe_command(&data), done);
-            full = full || self.is_full();
+            let call = self.command_call(&data, done);
+            full = full || self.is_full(&self.waiting);
             if full {
                 call.answer(Err(ProposeError::Busy));
             } else {
@@ -127,11 +125,7 @@ impl Handle {
     /// [`Config::leader_no_op`](crate::Config::leader_no_op)
     /// a new leader's reads wait until a command is committed.
     pub fn read(&self, done: impl FnOnce(Result<(), ProposeError>) + Send + 'static) {
-        let call = self.call(|| "read".to_owned(), done);
-        if self.is_full() {
-            return call.answer(Err(ProposeError::Busy));
-        }
-        self.inbox.read(call);
+        self.queue_read(self.read_call(done));
     }
 
     /// Changes the membership. `done` is called once, with an error or with the entry's index after
@@ -164,7 +158,7 @@ impl Handle {
             request.log_outcome(result);
             done(result);
         };
-        let call = self.call(|| format!("{change:?}"), done);
+        let call = self.call(&self.waiting, || format!("{change:?}"), done);
         self.watchdog.track_writes([&call]);
         self.inbox.admin_request(kind(change, call));
     }
@@ -179,7 +173,11 @@ impl Handle {
         to: Option<NodeId>,
         done: impl FnOnce(Result<NodeId, AdminError>) + Send + 'static,
     ) {
-        let call = self.call(|| format!("transfer to {to:?}"), |result| done(flatten(result)));
+        let call = self.call(
+            &self.waiting,
+            || format!("transfer to {to:?}"),
+            |result| done(flatten(result)),
+        );
         self.watchdog.track_writes([&call]);
         self.inbox.admin_request(AdminRequest::Transfer(to, call));
     }
@@ -188,7 +186,11 @@ impl Handle {
     /// leader. Committed entries that survive only on the absent voters are lost. One call on any
     /// reachable voter is enough. `done` receives whether an election was being delayed.
     pub fn end_grace_period(&self, done: impl FnOnce(Result<bool, AdminError>) + Send + 'static) {
-        let call = self.call(|| "end the grace period".to_owned(), |result| done(flatten(result)));
+        let call = self.call(
+            &self.waiting,
+            || "end the grace period".to_owned(),
+            |result| done(flatten(result)),
+        );
         self.watchdog.track_writes([&call]);
         self.inbox.admin_request(AdminRequest::EndGrace(call));
     }
@@ -246,19 +248,50 @@ impl Handle {
         health
     }
 
-    /// Creates a call, and traces its request and result if tracing is enabled.
+    pub(super) fn command_call(
+        &self,
+        data: &Bytes,
+        done: impl FnOnce(Result<Bytes, ProposeError>) + Send + 'static,
+    ) -> Call<Bytes> {
+        self.call(&self.waiting, || describe_command(data), done)
+    }
+
+    pub(super) fn queue_command(&self, data: Bytes, call: Call<Bytes>) {
+        if self.is_full(&self.waiting) {
+            return call.answer(Err(ProposeError::Busy));
+        }
+        self.inbox.propose(data, call);
+    }
+
+    pub(super) fn read_call(
+        &self,
+        done: impl FnOnce(Result<(), ProposeError>) + Send + 'static,
+    ) -> Call<()> {
+        self.call(&self.waiting_reads, || "read".to_owned(), done)
+    }
+
+    pub(super) fn queue_read(&self, call: Call<()>) {
+        if self.is_full(&self.waiting_reads) {
+            return call.answer(Err(ProposeError::Busy));
+        }
+        self.inbox.read(call);
+    }
+
+    /// Creates a call that counts in `waiting`, and traces its request and result if tracing is
+    /// enabled.
     fn call<T>(
         &self,
+        waiting: &Arc<AtomicUsize>,
         op: impl FnOnce() -> String,
         done: impl FnOnce(Result<T, ProposeError>) + Send + 'static,
     ) -> Call<T> {
         if !self.tracer.is_on() {
-            return Call::new(&self.waiting, done);
+            return Call::new(waiting, done);
         }
         let (client, tracer) = (self.status().id, self.tracer.clone());
         let serial = self.serials.fetch_add(1, Ordering::Relaxed) + 1;
         tracer.note(0, || EventKind::Call { client, serial, op: op().into() });
-        Call::new(&self.waiting, move |answer| {
+        Call::new(waiting, move |answer| {
             let (ok, why) = (answer.is_ok(), answer.as_ref().err().map(ToString::to_string));
             let result = why.map(Into::into);
             tracer.note(0, || EventKind::Return { client, serial, ok, result });
@@ -266,8 +299,8 @@ impl Handle {
         })
     }
 
-    fn is_full(&self) -> bool {
-        self.waiting.load(Ordering::Relaxed) > self.waiting_max
+    fn is_full(&self, waiting: &AtomicUsize) -> bool {
+        waiting.load(Ordering::Relaxed) > self.waiting_max
     }
 }
 

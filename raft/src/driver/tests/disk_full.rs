@@ -145,7 +145,7 @@ fn a_follower_trims_its_log_to_make_room_for_the_leaders_snapshot() {
 }
 
 /// Makes every write to the node's disk fail.
-fn fill_disk(cluster: &mut TestCluster, id: u64) {
+pub(super) fn fill_disk(cluster: &mut TestCluster, id: u64) {
     let disk = &cluster.machine(id).disk;
     let next_write = When::Kind(Call::Write, disk.count(Call::Write));
     disk.inject(Fault::from_then_on(next_write, Effect::Fail(ENOSPC)));
