@@ -149,6 +149,10 @@ pub enum Mutation {
     LossClearedAtCommit,
     /// A leader that cannot commit stays in office.
     NeverYields,
+    /// A node votes for a second candidate in one term.
+    VotesTwice,
+    /// Logs are compared by their length alone.
+    LongerLogWins,
 }
 
 /// Why a [`Config`] is invalid.

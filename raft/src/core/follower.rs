@@ -76,6 +76,9 @@ impl<L: LogView> Core<L> {
     /// Whether a log that ends at `last` is at least as up-to-date as this node's (section 5.4.1).
     pub(super) fn is_up_to_date(&self, last: EntryId) -> bool {
         let own = self.log.last_id();
+        if self.config.has(Mutation::LongerLogWins) {
+            return last.index >= own.index;
+        }
         (last.term, last.index) >= (own.term, own.index)
     }
 
@@ -110,7 +113,7 @@ impl<L: LogView> Core<L> {
 
     pub(super) fn on_vote(&mut self, from: NodeId, last: EntryId) {
         let vote_is_available = match self.vote {
-            Some(vote) => vote == from,
+            Some(vote) => vote == from || self.config.has(Mutation::VotesTwice),
             None => self.leader.is_none(),
         };
         self.on_vote_request_as_learner(last);
@@ -123,9 +126,11 @@ impl<L: LogView> Core<L> {
                 return self.record_vote(from, self.term, false, Some(DEFERRED));
             }
             self.record_risk(ballot);
-            match self.vote.replace(from) {
-                None => self.await_election_result(),
-                Some(_) => self.election_elapsed = 0,
+            if self.vote.is_none() {
+                self.vote = Some(from);
+                self.await_election_result();
+            } else {
+                self.election_elapsed = 0;
             }
         }
         let refused = match (vote_is_available, self.vote) {

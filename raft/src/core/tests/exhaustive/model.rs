@@ -5,7 +5,10 @@
 
 use std::{
     collections::{BTreeSet, HashMap, VecDeque},
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
 };
 
 use hardlog::Term;
@@ -22,7 +25,7 @@ use crate::{
 };
 
 pub(super) const SAFETY: &str = "a term has one leader, and no committed entry is lost";
-pub(super) const PROGRESS: &str = "a command commits once the faults end";
+pub(super) const PROGRESS: &str = "a command commits once a majority is free of faults";
 
 /// Heartbeats after which a leader has resent lost entries.
 const RESEND_HEARTBEATS: usize = 2;
@@ -36,6 +39,8 @@ pub(super) struct Bounds {
     pub(super) lost_entries: u8,
     pub(super) full_disks: u8,
     pub(super) removals: u8,
+    /// If set, only this many states are expanded, those with the shortest histories first.
+    pub(super) expansions: Option<usize>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -75,11 +80,17 @@ pub(super) struct State {
 /// The nodes after a step, by the step and their fingerprints before it.
 type StepCache = HashMap<(Step, [u64; 2]), [Arc<Image>; 2]>;
 
+/// The result of the progress check, by the nodes' fingerprints and the committed terms.
+type ProgressCache = HashMap<([u64; 3], Vec<Term>), bool>;
+
 pub(super) struct Search {
     bounds: Bounds,
     broken: Option<BrokenRule>,
     properties: Vec<&'static str>,
     cache: Mutex<StepCache>,
+    expanded: AtomicUsize,
+    /// States that differ only in their history share one progress check.
+    progress: Mutex<ProgressCache>,
 }
 
 impl Search {
@@ -88,7 +99,23 @@ impl Search {
         broken: Option<BrokenRule>,
         properties: &[&'static str],
     ) -> Self {
-        Self { bounds, broken, properties: properties.to_vec(), cache: Mutex::default() }
+        Self {
+            bounds,
+            broken,
+            properties: properties.to_vec(),
+            cache: Mutex::default(),
+            expanded: AtomicUsize::new(0),
+            progress: Mutex::default(),
+        }
+    }
+
+    fn makes_progress(&self, state: &State) -> bool {
+        let nodes = state.nodes.each_ref();
+        let terms = state.committed.iter().map(|(term, _)| *term).collect();
+        let mut known = self.progress.lock().unwrap();
+        *known
+            .entry((nodes.map(|image| image.fingerprint), terms))
+            .or_insert_with(|| progress::holds(nodes.map(|image| &image.node), &state.committed))
     }
 
     fn take(&self, state: &mut State, step: Step) {
@@ -101,7 +128,7 @@ impl Search {
         let mut cache = self.cache.lock().unwrap();
         let after = cache.entry(key).or_insert_with(|| run(step, before));
         for (id, node) in ids.into_iter().zip(after) {
-            let newly_committed = node.terms[..node.commit].iter().skip(state.committed.len());
+            let newly_committed = node.terms.iter().take(node.commit).skip(state.committed.len());
             state.committed.extend(newly_committed.map(|term| (*term, node.term)));
             if node.role == RoleName::Leader {
                 state.leaders.insert((node.term, id));
@@ -129,6 +156,10 @@ impl Model for Search {
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
+        let expanded = self.expanded.fetch_add(1, Ordering::Relaxed);
+        if self.bounds.expansions.is_some_and(|max| expanded >= max) {
+            return;
+        }
         for (id, node) in IDS.into_iter().zip(&state.nodes) {
             let mut events = vec![Event::TornTail, Event::FullDisk];
             let mut exchanges = Vec::new();
@@ -175,12 +206,7 @@ impl Model for Search {
                 state.is_safe()
                     && state.is_replicated(search.bounds.lost_entries - state.left.lost_entries)
             }),
-            Property::always(PROGRESS, |_, state: &State| {
-                progress::commits(
-                    state.nodes.each_ref().map(|image| image.node.clone()),
-                    &state.committed,
-                )
-            }),
+            Property::always(PROGRESS, Self::makes_progress),
         ];
         all.retain(|property| self.properties.contains(&property.name));
         all

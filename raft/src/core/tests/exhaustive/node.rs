@@ -31,6 +31,7 @@ pub(super) enum BrokenRule {
     VotesWithoutReports,
     AbstainsAfterTornTail,
     AcknowledgesOnFullDisk,
+    FullLeaderStays,
 }
 
 #[derive(Clone, Debug)]
@@ -82,6 +83,10 @@ impl Node {
         };
         if let Some(BrokenRule::Core(mutation)) = broken {
             config.mutation = Some(mutation);
+        }
+        if broken == Some(BrokenRule::FullLeaderStays) {
+            // Otherwise the unwritten entries would end its term as a stalled disk does.
+            config.disk_ticks_max = 0;
         }
         let identity = Identity { id, voters: IDS.into_iter().collect(), seed: 0 };
         let saved = (disk.hard_state, disk.configurations.clone());
@@ -145,7 +150,9 @@ impl Node {
             let mut is_done = ready.save.is_none();
             match ready.save {
                 Some(save) if self.is_full && !save.entries.is_empty() => {
-                    is_done = self.core.wait_for_space();
+                    let stays = self.broken == Some(BrokenRule::FullLeaderStays)
+                        && self.core.role() == RoleName::Leader;
+                    is_done = self.core.wait_for_space() || stays;
                     if !is_done {
                         self.core.abandon_unsaved("its disk is full");
                     }
@@ -183,7 +190,7 @@ impl Node {
         core.peers = Default::default();
         core.stall_reports = Default::default();
         // A candidate and a leader that waits for space refer to the number of a save.
-        if core.role() != RoleName::Candidate && !core.waits_for_space() {
+        if core.role() != RoleName::Candidate && !core.has_refused_save() {
             core.saves = Saves::new(core.saves.hard_state(), core.log.last_index());
         }
         let Role::Leader(leader) = &mut core.role else { return };
