@@ -32,6 +32,7 @@ use crate::{
     membership::Configuration,
     metrics,
     payload::Payload,
+    resume::Resume,
     state_machine::{Command, FrozenSnapshot, StateMachine},
     status::StatusCell,
     tasks::Report,
@@ -50,6 +51,7 @@ const OVERDUE_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) struct Applier<S> {
     pub(crate) machine: S,
+    pub(crate) resume: Resume,
     pub(crate) queue: Arc<ApplyQueue>,
     pub(crate) reader: LogReader,
     pub(crate) store: SnapshotStore,
@@ -179,9 +181,12 @@ impl<S: StateMachine> Applier<S> {
             let first = self.reader.first_log_index();
             let mark = self.reader.snapshot_mark().filter(|mark| mark.id.index + 1 >= first);
             let id = mark.ok_or(Error::NoSnapshot { first })?.id;
-            let Err(error) =
-                boot::restore(&mut self.machine, &mut self.configuration, &self.store, id)
-            else {
+            let Err(error) = boot::restore(
+                (&mut self.machine, self.resume),
+                &mut self.configuration,
+                &self.store,
+                id,
+            ) else {
                 self.status_cell.set_applied(id.index);
                 return Ok(true);
             };
@@ -234,20 +239,14 @@ impl<S: StateMachine> Applier<S> {
             }
         }
         let started = Instant::now();
-        let replies = self.machine.apply(&commands);
+        let (commands, replies) = self.resume.apply(&mut self.machine, entries, &commands)?;
         metrics::applied(started.elapsed());
-        assert!(
-            replies.len() == commands.len(),
-            "{} replies to {} commands",
-            replies.len(),
-            commands.len()
-        );
         // Publish the applied index before replying, so that callers see it in the status.
         if let (Some(first), Some(last)) = (entries.first(), entries.last()) {
             self.status_cell.set_applied(last.index());
             self.node_tracer.note(|| EventKind::Apply { first: first.index(), last: last.index() });
         }
-        self.answer_callers(&commands, &replies);
+        self.answer_callers(commands, &replies);
         Ok(())
     }
 
@@ -307,12 +306,26 @@ impl<S: StateMachine> Applier<S> {
         if self.configuration.membership.is_empty() {
             return;
         }
+        if self.resume.is_past(last.index) {
+            return;
+        }
         let trigger = &mut self.snapshot_trigger;
         if trigger.busy.swap(true, Ordering::AcqRel) {
             return;
         }
         (trigger.bytes_since_snapshot, trigger.entries_since_snapshot) = (0, 0);
         trigger.quiet_since = Instant::now();
+        // DURABILITY: a state on disk must not depend on the entries that this snapshot lets the log
+        // trim, or the next start would have to restore the snapshot.
+        if let Err(error) = self.machine.flush(last) {
+            tracing::error!(
+                index = last.index,
+                %error,
+                "cannot take a snapshot: the state machine failed to flush. The log grows until \
+                 one succeeds; check the state machine's disk"
+            );
+            return trigger.busy.store(false, Ordering::Release);
+        }
         let (configuration, view) = (self.configuration.clone(), self.machine.snapshot());
         if trigger.jobs.send(SnapshotJob { id: last, configuration, view }).is_err() {
             tracing::warn!("cannot take a snapshot: the snapshot writer thread has exited");

@@ -31,6 +31,7 @@ use crate::{
     message::NodeId,
     origin, rescue,
     restriction::{self, Restriction},
+    resume::Resume,
     state_machine::StateMachine,
     status::VotingRestriction,
     view::View,
@@ -42,8 +43,10 @@ pub(crate) const READ_BYTES: u64 = 1 << 20;
 /// The state that was loaded at start-up.
 #[derive(Debug)]
 pub(crate) struct Boot {
-    /// The last index that the restored state machine includes.
+    /// The index after which the node continues with the log.
     pub(crate) applied: Index,
+    /// A state machine on disk may include later entries too.
+    pub(crate) resume: Resume,
     /// The configuration as of `applied`.
     pub(crate) configuration: Configuration,
     /// The membership at the node's first start.
@@ -72,11 +75,12 @@ impl Boot {
         let first = Configuration { index: 0, membership: first_membership(log, first)? };
         let mut configuration = first.clone();
         let mut applied = 0;
+        let resume = Resume::of(machine);
         let store = log.snapshots();
         let id_at = |index| log.id_at(index).ok();
         let usable = usable_snapshot(&store, log.snapshot_mark(), log.first_log_index(), id_at)?;
         if let Some(snapshot) = usable {
-            restore(machine, &mut configuration, &store, snapshot)?;
+            restore((machine, resume), &mut configuration, &store, snapshot)?;
             applied = snapshot.index;
             // A log that lost its tail may end before its snapshot.
             if applied >= log.next_log_index() {
@@ -87,6 +91,7 @@ impl Boot {
         let found = Found::read(log, applied, &configuration, &first)?;
         let mut boot = Self {
             applied,
+            resume,
             configuration,
             configurations: found.current().to_vec(),
             past_members: all_past_members(log, id, &first, &found)?,
@@ -95,6 +100,7 @@ impl Boot {
             initial_membership: first.membership,
         };
         boot.check_vote(id, &found, configured)?;
+        boot.check_state_machine(log, id)?;
         if found.is_stale() || is_repaired(log) {
             boot.rewrite_slots(log)?;
         }
@@ -117,6 +123,21 @@ impl Boot {
             true => Ok(()),
             false => Err(Error::VoteInDoubt),
         }
+    }
+
+    /// Fails if the state machine includes entries after the log, and no leader will supply them.
+    fn check_state_machine(&self, log: &Log, id: NodeId) -> Result<(), Error> {
+        // A log in term 0 has never passed an entry to a state machine.
+        let is_new = log.hard_state().term == 0;
+        // With a lost tail, the log may not show all voters.
+        let has_lost_tail = self
+            .restriction
+            .is_some_and(|known| matches!(known.reason, VotingRestriction::LostTail { .. }));
+        let is_alone = !has_lost_tail && self.configurations.iter().all(|c| is_sole_voter(id, c));
+        if is_new || is_alone {
+            self.resume.check_ends_by(log.last_id().unwrap_or_default())?;
+        }
+        Ok(())
     }
 
     fn rewrite_slots(&self, log: &mut Log) -> Result<(), Error> {

@@ -543,8 +543,8 @@ impl Driver {
         let mut to = self.apply_to;
         if self.core.role() == RoleName::Leader && self.core.disk_lags() {
             // DURABILITY: a committed entry is durable on a majority, which need not include the
-            // leader, so clients do not wait for its slow disk. After a crash the state machine
-            // restarts from a marked snapshot, and a mark never survives without earlier entries.
+            // leader, so clients do not wait for its slow disk. A snapshot's mark never survives a
+            // crash without earlier entries, and `resume` handles a state on disk that does.
             to = to.max(self.core.commit().min(self.log.next_log_index().saturating_sub(1)));
         }
         let to = to.max(self.dispatched);

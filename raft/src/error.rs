@@ -2,7 +2,7 @@
 
 use std::{io, path::PathBuf};
 
-use hardlog::Index;
+use hardlog::{EntryId, Index};
 
 use crate::{config::ConfigError, core::Violation, message::NodeId, payload::UnknownKind};
 
@@ -136,6 +136,31 @@ pub enum Error {
     /// One of the node's threads panicked, most likely in the state machine.
     #[error("the thread {0:?} panicked")]
     Panicked(&'static str),
+    /// The state machine failed to apply commands. The next start passes them again.
+    #[error(
+        "the state machine cannot apply the entries from {index} on: {source}; remove the cause \
+         and restart the node"
+    )]
+    Apply {
+        /// The first index of the batch.
+        index: Index,
+        /// The underlying error.
+        source: io::Error,
+    },
+    /// A state machine on disk includes entries that the log neither has nor can get from a leader.
+    #[error(
+        "the state machine has applied entry {} of term {}, which does not follow from the log's \
+         entry {} of term {}: the log was replaced or has lost entries, or the state is from \
+         another cluster. Start with the log that belongs to this state, or move the state \
+         machine's files away to rebuild them from the log",
+        applied.index, applied.term, found.index, found.term
+    )]
+    StateMachineAhead {
+        /// The last entry that the state machine includes.
+        applied: EntryId,
+        /// The committed entry that contradicts it, or the end of the log.
+        found: EntryId,
+    },
 }
 
 impl Error {

@@ -84,6 +84,7 @@ pub mod ready;
 mod repair;
 pub mod rescue;
 mod restriction;
+mod resume;
 mod role;
 mod rollback;
 pub mod sessions;

@@ -21,6 +21,10 @@
 //!
 //! Clients use [`Session`], which encodes requests and turns refusals into errors.
 //!
+//! If the inner machine keeps its state on disk, a restart rebuilds the table from the snapshot and
+//! the log. The replies since the snapshot are then known only if [`StateMachine::replay`] returns
+//! them. Otherwise a retry gets [`SessionReply::NotKept`], although other nodes may have the reply.
+//!
 //! The table is included in snapshots. [`Limits`] bounds its memory: sessions × replies × bytes per
 //! reply.
 
@@ -33,6 +37,7 @@ mod wire;
 use std::{collections::BTreeMap, io, sync::Arc};
 
 use bytes::Bytes;
+use hardlog::EntryId;
 
 #[doc(hidden)]
 pub use self::SessionReply as Answer;
@@ -108,8 +113,10 @@ impl<S> Sessions<S> {
     }
 }
 
-impl<S: StateMachine> StateMachine for Sessions<S> {
-    fn apply(&mut self, commands: &[Command]) -> Vec<Bytes> {
+impl<S> Sessions<S> {
+    /// Registers a batch in the table. Returns the commands for the inner machine, and how to
+    /// answer each command of the batch.
+    fn plan(&mut self, commands: &[Command]) -> (Vec<Command>, Vec<Plan>) {
         let table = Arc::make_mut(&mut self.table);
         let mut fresh = Vec::with_capacity(commands.len());
         // Commands of this batch that have no reply yet.
@@ -147,22 +154,55 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
             };
             plans.push(plan);
         }
-        let replies = self.machine.apply(&fresh);
-        assert!(replies.len() == fresh.len(), "{} for {}", replies.len(), fresh.len());
-        let reply = |number: usize| replies.get(number).cloned().unwrap_or_default();
+        (fresh, plans)
+    }
+
+    /// Stores the inner machine's replies, which `reply` returns by position, and answers the batch.
+    fn answer(&mut self, plans: Vec<Plan>, reply: impl Fn(usize) -> Option<Bytes>) -> Vec<Bytes> {
+        let table = Arc::make_mut(&mut self.table);
         let mut answers = Vec::with_capacity(plans.len());
         for plan in plans {
-            answers.push(match plan {
-                Plan::Plain(number) | Plan::Again(number) => SessionReply::Reply(reply(number)),
-                Plan::Applied { reply: number, client, serial } => {
-                    let reply = reply(number);
+            let answer = match plan {
+                Plan::Plain(number) | Plan::Again(number) => reply(number).map(SessionReply::Reply),
+                Plan::Applied { reply: number, client, serial } => reply(number).map(|reply| {
                     table.finish(client, serial, &reply, self.limits.reply_bytes_max);
                     SessionReply::Reply(reply)
-                }
-                Plan::Known(answer) => answer,
-            });
+                }),
+                Plan::Known(answer) => Some(answer),
+            };
+            answers.push(answer.unwrap_or(SessionReply::NotKept).encode());
         }
-        answers.iter().map(SessionReply::encode).collect()
+        answers
+    }
+
+    fn answer_applied(
+        &mut self,
+        fresh: &[Command],
+        plans: Vec<Plan>,
+        replies: &[Bytes],
+    ) -> Vec<Bytes> {
+        assert!(replies.len() == fresh.len(), "{} for {}", replies.len(), fresh.len());
+        self.answer(plans, |number| replies.get(number).cloned())
+    }
+
+    /// Reads the table from a snapshot, and passes the rest to `read_machine`.
+    fn read_snapshot(
+        &mut self,
+        from: &mut dyn io::Read,
+        read_machine: impl FnOnce(&mut S, &mut dyn io::Read) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let table = Table::read(from, self.limits)?;
+        read_machine(&mut self.machine, from)?;
+        self.table = Arc::new(table);
+        Ok(())
+    }
+}
+
+impl<S: StateMachine> StateMachine for Sessions<S> {
+    fn apply(&mut self, commands: &[Command]) -> Vec<Bytes> {
+        let (fresh, plans) = self.plan(commands);
+        let replies = self.machine.apply(&fresh);
+        self.answer_applied(&fresh, plans, &replies)
     }
 
     fn snapshot(&self) -> Box<dyn FrozenSnapshot> {
@@ -171,10 +211,36 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
-        let table = Table::read(from, self.limits)?;
-        self.machine.restore(from)?;
-        self.table = Arc::new(table);
-        Ok(())
+        self.read_snapshot(from, S::restore)
+    }
+
+    fn last_applied(&self) -> Option<EntryId> {
+        self.machine.last_applied()
+    }
+
+    fn try_apply(&mut self, commands: &[Command]) -> io::Result<Vec<Bytes>> {
+        let (fresh, plans) = self.plan(commands);
+        let replies = self.machine.try_apply(&fresh)?;
+        Ok(self.answer_applied(&fresh, plans, &replies))
+    }
+
+    fn restore_at(&mut self, id: EntryId, from: &mut dyn io::Read) -> io::Result<()> {
+        self.read_snapshot(from, |machine, from| machine.restore_at(id, from))
+    }
+
+    fn flush(&mut self, applied: EntryId) -> io::Result<()> {
+        self.machine.flush(applied)
+    }
+
+    fn replay(&mut self, commands: &[Command]) -> Vec<Option<Bytes>> {
+        let (fresh, plans) = self.plan(commands);
+        let replies = self.machine.replay(&fresh);
+        let answers = self.answer(plans, |number| replies.get(number).cloned().flatten());
+        answers.into_iter().map(Some).collect()
+    }
+
+    fn replay_snapshot(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
+        self.read_snapshot(from, S::replay_snapshot)
     }
 }
 

@@ -31,6 +31,7 @@ pub mod artifacts;
 pub mod campaign;
 pub mod client;
 pub mod cluster;
+mod disk_machine;
 mod durability;
 mod faults;
 pub mod lab;

@@ -3,7 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
-use hardlog::{Index, Term};
+use hardlog::{EntryId, Index, Term};
 
 /// A committed command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,8 +19,18 @@ pub struct Command {
 /// A deterministic machine: the same commands in the same order give the same state and replies.
 ///
 /// The node owns the state machine and calls it from a dedicated thread, so that slow commands
-/// delay neither heartbeats nor elections. The state is held in memory: after a restart, the node
-/// restores the latest snapshot and reapplies the committed entries after it.
+/// delay neither heartbeats nor elections. A state in memory needs only the required methods:
+/// after a restart, the node restores the latest snapshot and reapplies the committed entries after
+/// it.
+///
+/// # State on disk
+///
+/// A machine that keeps its own files must implement [`last_applied`](Self::last_applied),
+/// [`restore_at`](Self::restore_at) and [`flush`](Self::flush), and usually
+/// [`try_apply`](Self::try_apply). It stores the id of its last entry atomically with each change,
+/// and may lose its latest changes in a crash. The crate's example `redb_counter` shows one.
+///
+/// A machine that wraps another must forward all methods.
 pub trait StateMachine: Send + 'static {
     /// Applies commands in index order and returns one reply for each. Every application command is
     /// passed exactly once, and Raft's own entries are omitted.
@@ -38,6 +48,66 @@ pub trait StateMachine: Send + 'static {
     /// If the snapshot is unreadable or invalid. The node then stops, unless `from` failed for lack
     /// of descriptors or memory, in which case it calls this again.
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()>;
+
+    /// The last entry that the state includes: the last command that was applied, or the id from a
+    /// later call to [`restore_at`](Self::restore_at) or [`flush`](Self::flush). `None` or index 0
+    /// means that the state is empty, which is the default.
+    ///
+    /// The node asks when it starts, and then applies only later commands.
+    fn last_applied(&self) -> Option<EntryId> {
+        None
+    }
+
+    /// As [`apply`](Self::apply), which it calls by default. The node calls only this method.
+    ///
+    /// # Errors
+    /// If the commands could not be applied. The node then stops with
+    /// [`Error::Apply`](crate::Error::Apply).
+    fn try_apply(&mut self, commands: &[Command]) -> io::Result<Vec<Bytes>> {
+        Ok(self.apply(commands))
+    }
+
+    /// As [`restore`](Self::restore), which it calls by default, with the snapshot's last entry. The
+    /// node calls only this method.
+    ///
+    /// After an error or a crash, a state on disk must be the old one, the new one or empty.
+    ///
+    /// # Errors
+    /// As [`restore`](Self::restore).
+    fn restore_at(&mut self, id: EntryId, from: &mut dyn io::Read) -> io::Result<()> {
+        let _unused_in_memory = id;
+        self.restore(from)
+    }
+
+    /// Makes the state durable, with `applied` as its last entry. That may be one of Raft's own,
+    /// after the last command. The node calls this before it takes a snapshot and trims the log, so
+    /// that the next start need not restore that snapshot.
+    ///
+    /// # Errors
+    /// If the state could not be synced. The node logs that, and takes no snapshot.
+    fn flush(&mut self, applied: EntryId) -> io::Result<()> {
+        let _unused_in_memory = applied;
+        Ok(())
+    }
+
+    /// Receives, in place of [`try_apply`](Self::try_apply), the commands after the snapshot that the
+    /// state on disk already includes. A machine can rebuild state in memory from them, as
+    /// [`Sessions`](crate::sessions::Sessions) does.
+    ///
+    /// Returns the original reply to each command if it is known, so that sessions can repeat it.
+    fn replay(&mut self, commands: &[Command]) -> Vec<Option<Bytes>> {
+        vec![None; commands.len()]
+    }
+
+    /// Receives, in place of [`restore_at`](Self::restore_at), a snapshot that the state on disk
+    /// already includes. It has the same purpose as [`replay`](Self::replay).
+    ///
+    /// # Errors
+    /// As [`restore`](Self::restore).
+    fn replay_snapshot(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
+        let _unused_by_default = from;
+        Ok(())
+    }
 }
 
 impl<S: StateMachine + ?Sized> StateMachine for Box<S> {
@@ -51,6 +121,30 @@ impl<S: StateMachine + ?Sized> StateMachine for Box<S> {
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
         (**self).restore(from)
+    }
+
+    fn last_applied(&self) -> Option<EntryId> {
+        (**self).last_applied()
+    }
+
+    fn try_apply(&mut self, commands: &[Command]) -> io::Result<Vec<Bytes>> {
+        (**self).try_apply(commands)
+    }
+
+    fn restore_at(&mut self, id: EntryId, from: &mut dyn io::Read) -> io::Result<()> {
+        (**self).restore_at(id, from)
+    }
+
+    fn flush(&mut self, applied: EntryId) -> io::Result<()> {
+        (**self).flush(applied)
+    }
+
+    fn replay(&mut self, commands: &[Command]) -> Vec<Option<Bytes>> {
+        (**self).replay(commands)
+    }
+
+    fn replay_snapshot(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
+        (**self).replay_snapshot(from)
     }
 }
 

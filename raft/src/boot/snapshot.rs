@@ -1,7 +1,5 @@
 //! Restores the state machine from a snapshot, and makes a log continue from one.
 
-use std::io::Read as _;
-
 use bytes::Bytes;
 use hardlog::{
     Batch, EntryId, HardState, Index, Log, SnapshotMark, SnapshotStore,
@@ -9,7 +7,8 @@ use hardlog::{
 };
 
 use crate::{
-    error::Error, membership::Configuration, restriction::Restriction, state_machine::StateMachine,
+    error::Error, membership::Configuration, restriction::Restriction, resume::Resume,
+    state_machine::StateMachine,
 };
 
 /// Chooses the state to start from: the marked snapshot or, if that is corrupt, an older state
@@ -31,16 +30,13 @@ pub(crate) fn usable_snapshot(
 /// Earlier releases wrote snapshots that name no members. No membership entry precedes those, so
 /// `configuration` stays.
 pub(crate) fn restore<S: StateMachine>(
-    machine: &mut S,
+    (machine, resume): (&mut S, Resume),
     configuration: &mut Configuration,
     store: &SnapshotStore,
     id: EntryId,
 ) -> Result<(), Error> {
     let mut snapshot = store.open(id).map_err(Error::Log)?;
-    let failed = |source| Error::Restore { index: id.index, source };
-    machine.restore(&mut snapshot).map_err(failed)?;
-    // Read any bytes that the state machine left, so that they are verified too.
-    std::io::copy(&mut snapshot.by_ref(), &mut std::io::sink()).map_err(failed)?;
+    resume.restore(machine, id, &mut snapshot)?;
     let meta = snapshot.offer().meta;
     if !meta.is_empty() {
         let found = configuration_of(&meta, id.index)?;

@@ -217,6 +217,7 @@ impl NodeContext {
         let (applier, queue) = ApplyQueue::new();
         let worker = Applier {
             machine,
+            resume: boot.resume,
             queue,
             reader: log.reader(),
             store: log.snapshots(),

@@ -12,6 +12,7 @@ mod metric_names;
 mod mistakes;
 mod modes;
 mod moved;
+mod on_disk;
 mod recovery_mode;
 mod repair;
 mod rescue;

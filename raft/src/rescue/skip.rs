@@ -40,7 +40,7 @@ pub(crate) fn skip_lost_indexes<S: StateMachine>(
     if log.faulty_entries().iter().any(|faulty| faulty.id.index > boot.applied) {
         return Ok(());
     }
-    apply_all(machine, log, boot.applied + 1)?;
+    apply_all(machine, log, boot)?;
     let snapshot = EntryId::new(last.index.saturating_add(gap(log, last)), last.term);
     let mut writer = log.snapshots().begin(snapshot, &alone.encode()).map_err(Error::Log)?;
     machine.snapshot().write_to(&mut writer).map_err(Error::Snapshot)?;
@@ -66,19 +66,21 @@ fn rescue_entry(log: &Log) -> Option<EntryId> {
     (last.term.saturating_sub(term_before) >= TERMS_AHEAD).then_some(last)
 }
 
-/// Applies the entries from `next` on. They count as committed, because there is no other member.
-fn apply_all<S: StateMachine>(machine: &mut S, log: &Log, mut next: Index) -> Result<(), Error> {
+/// Applies the remaining entries. They count as committed, because there is no other member.
+fn apply_all<S: StateMachine>(machine: &mut S, log: &Log, boot: &Boot) -> Result<(), Error> {
+    let mut next = boot.applied + 1;
     while next < log.next_log_index() {
-        let mut commands = Vec::new();
-        for entry in log.entries(next..log.next_log_index(), READ_BYTES) {
-            let entry = entry.map_err(Error::Log)?;
-            next = entry.index() + 1;
-            if let Payload::Command(data) = Payload::of(&entry)? {
-                commands.push(Command { index: entry.index(), term: entry.term(), data });
+        let entries = log.entries(next..log.next_log_index(), READ_BYTES);
+        let entries: Vec<_> = entries.collect::<Result<_, _>>().map_err(Error::Log)?;
+        for batch in entries.chunks(APPLY_BATCH_COMMANDS) {
+            let mut commands = Vec::new();
+            for entry in batch {
+                next = entry.index() + 1;
+                if let Payload::Command(data) = Payload::of(entry)? {
+                    commands.push(Command { index: entry.index(), term: entry.term(), data });
+                }
             }
-        }
-        for batch in commands.chunks(APPLY_BATCH_COMMANDS) {
-            machine.apply(batch);
+            boot.resume.apply(machine, batch, &commands)?;
         }
     }
     Ok(())

@@ -32,8 +32,12 @@ pub enum SessionError {
     /// been applied.
     #[error("command not applied: it is too old to deduplicate; keep fewer commands in flight")]
     Stale,
-    /// An earlier attempt was applied, but its reply was too large to keep.
-    #[error("command already applied, but its reply exceeded Limits::reply_bytes_max")]
+    /// An earlier attempt was applied, but its reply was too large to keep, or a state machine on
+    /// disk has restarted since.
+    #[error(
+        "command already applied, but its reply exceeded Limits::reply_bytes_max or was lost in \
+         a restart"
+    )]
     ReplyNotKept,
     /// The proposed bytes were not an encoded [`Request`]. Nothing was applied.
     #[error("command not applied: it is not a session request; build it with Session::command")]

@@ -46,7 +46,8 @@ pub enum SessionReply {
     NoSession,
     /// The serial is older than the stored replies. This attempt was not applied.
     Stale,
-    /// An earlier attempt was applied, but its reply was too large to store.
+    /// An earlier attempt was applied, but its reply was too large to store or was lost in a
+    /// restart of a state machine on disk.
     NotKept,
     /// The command is not an encoded [`Request`].
     Malformed,

@@ -202,6 +202,8 @@ pub(super) struct Plan {
     pub(super) core_only: bool,
     /// A scripted incident that replaces the random faults.
     pub(super) incident: Option<Incident>,
+    /// If the state machines are on disk, the number of changes after which they sync.
+    pub(super) machine_sync_every: Option<u64>,
 }
 
 impl Plan {
@@ -225,6 +227,7 @@ impl Plan {
             sessions: chance(rng, 500).then(|| limits(rng)),
             core_only: chance(rng, 300),
             incident: None,
+            machine_sync_every: None,
         };
         let plan = match rng.below(100) {
             0..10 => plan.figure_8(rng),

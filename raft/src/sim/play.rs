@@ -25,8 +25,9 @@ use super::{
     Micros,
     client::{Clients, History},
     cluster::SimCluster,
+    disk_machine::{DiskMachine, MachineFile},
     lock,
-    network::between,
+    network::{between, chance},
     operator::Operator,
     plan::{Bug, Kind, Plan},
     register_machine::{AppliedHistory, RegisterMachine, Registers},
@@ -35,6 +36,7 @@ use super::{
 use crate::{
     message::NodeId,
     sessions::Sessions,
+    state_machine::StateMachine,
     trace::{Header, Recording, Tracer},
 };
 
@@ -209,6 +211,9 @@ pub(super) fn run_into(
         if options.bug.is_none() && plan.incident.is_none() {
             plan.add_whole_node_faults(&mut rng);
         }
+        if options.bug.is_none() && chance(&mut rng, 300) {
+            plan.machine_sync_every = Some([1, 1, 7, u64::MAX][rng.below(4)]);
+        }
     }
     if options.events {
         let nodes = (1..=plan.setting.size).collect();
@@ -243,15 +248,23 @@ impl Run {
         let (node_registers, applied_history) =
             (RegistersByNode::default(), Arc::<Mutex<AppliedHistory>>::default());
         let (by_node, shared) = (Arc::clone(&node_registers), Arc::clone(&applied_history));
-        let sessions = plan.sessions;
-        let state_machine_factory = Box::new(move |id| -> Box<dyn crate::StateMachine> {
+        let (sessions, sync_every) = (plan.sessions, plan.machine_sync_every);
+        let mut files = BTreeMap::<NodeId, MachineFile>::new();
+        let state_machine_factory = Box::new(move |id| -> Box<dyn StateMachine> {
             let registers = Arc::<Mutex<Registers>>::default();
             lock(&by_node).insert(id, Arc::clone(&registers));
             let applied_history = Arc::clone(&shared);
             let register_machine = RegisterMachine { registers, applied_history };
-            match sessions {
-                Some(limits) => Box::new(Sessions::new(register_machine, limits)),
+            let machine: Box<dyn StateMachine> = match sync_every {
+                Some(every) => {
+                    let file = Arc::clone(files.entry(id).or_default());
+                    Box::new(DiskMachine::open(register_machine, file, every))
+                }
                 None => Box::new(register_machine),
+            };
+            match sessions {
+                Some(limits) => Box::new(Sessions::new(machine, limits)),
+                None => machine,
             }
         });
         let mut cluster =

@@ -39,6 +39,11 @@ pub(super) fn filler(len: usize) -> Bytes {
     encode(FILLER_KEY, LAST_VALUE, len.saturating_sub(COMMAND_BYTES)).slice(..len)
 }
 
+/// The reply to a command, which is its index.
+pub(super) fn reply(command: &Command) -> Bytes {
+    Bytes::copy_from_slice(&command.index.to_le_bytes())
+}
+
 fn decode(data: &[u8]) -> Option<(u8, u64)> {
     let (key, rest) = data.split_first()?;
     let (value, _padding) = rest.split_first_chunk()?;
@@ -109,7 +114,7 @@ impl StateMachine for RegisterMachine {
             registers.values.insert(key, value);
             applied_history.compare(command.index, Some(value), registers.digest);
             applied_history.once(command.index, value);
-            replies.push(Bytes::copy_from_slice(&command.index.to_le_bytes()));
+            replies.push(reply(command));
         }
         replies
     }

@@ -202,6 +202,7 @@ impl TestCluster {
         let (apply_sender, queue) = ApplyQueue::new();
         let applier = Applier {
             machine: checker,
+            resume: boot.resume,
             queue,
             reader: log.reader(),
             store: log.snapshots(),

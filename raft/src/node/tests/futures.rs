@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// A minimal executor, to show that no runtime is needed. A lost wake-up fails the test.
-fn block_on<T>(future: impl Future<Output = T> + Send) -> T {
+pub(super) fn block_on<T>(future: impl Future<Output = T> + Send) -> T {
     struct Signal(Sender<()>);
     impl Wake for Signal {
         fn wake(self: Arc<Self>) {
@@ -36,7 +36,7 @@ fn block_on<T>(future: impl Future<Output = T> + Send) -> T {
     }
 }
 
-fn single(dir: &Path) -> NodeConfig {
+pub(super) fn single(dir: &Path) -> NodeConfig {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let config = NodeConfig::new(1, 7, [(1, listener.local_addr().unwrap())], dir);
     NodeConfig { listener: Some(listener), ..config }

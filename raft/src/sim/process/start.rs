@@ -201,6 +201,7 @@ impl NodeProcess {
         let (apply_sender, queue) = ApplyQueue::new();
         let applier = Applier {
             machine,
+            resume: boot.resume,
             queue,
             reader: log.reader(),
             store: log.snapshots(),
@@ -211,10 +212,9 @@ impl NodeProcess {
             node_tracer: params.node_tracer.clone(),
             repair_enabled: params.heals,
         };
-        let configured = params.configured.iter().copied();
         let core = params.core(&log, boot);
         let info = LogInfo::of(&log)?;
-        let admission = Admission::of(&core, configured, &boot.initial_membership);
+        let admission = Admission::of(&core, params.configured.clone(), &boot.initial_membership);
         let departing = Admission::departing(&core);
         let handshaker = params.handshaker(&info, admission, &inbox)?;
         // Like the engine, delete no snapshot while the marked one is corrupt.

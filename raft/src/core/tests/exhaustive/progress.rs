@@ -6,7 +6,11 @@ use bytes::Bytes;
 use hardlog::{EntryId, Term};
 
 use super::node::{IDS, Node};
-use crate::{RoleName, core::Lookup, message::{Body, NodeId}};
+use crate::{
+    RoleName,
+    core::Lookup,
+    message::{Body, NodeId},
+};
 
 /// At least fifty election timeouts.
 const TICKS_MAX: u32 = 300;
@@ -70,7 +74,8 @@ fn commits(mut nodes: [Node; 3], committed: &[(Term, Term)], fault: Lasting) -> 
             }
             let core = &nodes[at].core;
             let is_committed = |id: &EntryId| {
-                id.index <= core.commit().min(core.durable_index()) && core.term_at(id.index) == Lookup::Present(id.term)
+                id.index <= core.commit().min(core.durable_index())
+                    && core.term_at(id.index) == Lookup::Present(id.term)
             };
             if core.role() == RoleName::Leader && proposed.iter().any(is_committed) {
                 let is_complete = (1..)

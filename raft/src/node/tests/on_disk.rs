@@ -1,0 +1,183 @@
+//! A state machine that outlives its node, as one on disk does.
+
+use std::{
+    io::{self, Read},
+    path::Path,
+    sync::{Arc, Mutex},
+};
+
+use bytes::Bytes;
+use hardlog::EntryId;
+
+use super::{
+    cluster::{propose, until},
+    futures::{block_on, single},
+};
+use crate::{
+    Command, Error, FrozenSnapshot, Node, ProposeError, RoleName, StateMachine,
+    sessions::{Limits, Session, SessionError, Sessions},
+};
+
+#[derive(Clone, Debug, Default)]
+struct State {
+    count: u64,
+    last_applied: Option<EntryId>,
+    restores: u32,
+    fails: bool,
+}
+
+#[derive(Clone, Default)]
+struct Counter(Arc<Mutex<State>>);
+
+impl Counter {
+    fn state(&self) -> State {
+        self.0.lock().unwrap().clone()
+    }
+
+    fn set(&self, state: State) {
+        *self.0.lock().unwrap() = state;
+    }
+}
+
+impl StateMachine for Counter {
+    fn apply(&mut self, _commands: &[Command]) -> Vec<Bytes> {
+        unreachable!("the node calls `try_apply`")
+    }
+
+    fn snapshot(&self) -> Box<dyn FrozenSnapshot> {
+        Box::new(self.state().count.to_le_bytes().to_vec())
+    }
+
+    fn restore(&mut self, _from: &mut dyn Read) -> io::Result<()> {
+        unreachable!("the node calls `restore_at`")
+    }
+
+    fn last_applied(&self) -> Option<EntryId> {
+        self.state().last_applied
+    }
+
+    fn try_apply(&mut self, commands: &[Command]) -> io::Result<Vec<Bytes>> {
+        let mut state = self.0.lock().unwrap();
+        if state.fails {
+            return Err(io::Error::other("the disk has failed"));
+        }
+        for command in commands {
+            state.count += 1;
+            state.last_applied = Some(EntryId::new(command.index, command.term));
+        }
+        Ok(vec![Bytes::new(); commands.len()])
+    }
+
+    fn restore_at(&mut self, id: EntryId, from: &mut dyn Read) -> io::Result<()> {
+        let mut count = [0; 8];
+        from.read_exact(&mut count)?;
+        let (count, restores) = (u64::from_le_bytes(count), self.state().restores + 1);
+        self.set(State { count, last_applied: Some(id), restores, fails: false });
+        Ok(())
+    }
+
+    fn flush(&mut self, applied: EntryId) -> io::Result<()> {
+        let mut state = self.0.lock().unwrap();
+        if state.fails {
+            return Err(io::Error::other("the disk has failed"));
+        }
+        state.last_applied = Some(applied);
+        Ok(())
+    }
+}
+
+/// Starts a sole voter, and waits until it has applied its log.
+fn start(dir: &Path, machine: impl StateMachine) -> Node {
+    let node = Node::start(single(dir).first_start(true), machine).unwrap();
+    until("the node leads", || node.handle().status().role == RoleName::Leader);
+    block_on(node.handle().read_async()).unwrap();
+    node
+}
+
+fn take_snapshot(node: &Node) {
+    let applied = node.handle().status().applied;
+    node.handle().take_snapshot();
+    until("the snapshot is marked", || node.handle().status().snapshot >= applied);
+}
+
+#[test]
+fn each_command_is_applied_once_from_whichever_state_has_survived() {
+    let (dir, counter) = (tempfile::tempdir().unwrap(), Counter::default());
+    let node = start(dir.path(), counter.clone());
+    let mut survivors = vec![counter.state()];
+    for count in 1..=4 {
+        propose(&node.handle(), "add").unwrap();
+        if count == 2 {
+            take_snapshot(&node);
+        }
+        survivors.push(counter.state());
+    }
+    drop(node);
+    for survivor in survivors {
+        counter.set(survivor.clone());
+        drop(start(dir.path(), counter.clone()));
+        let State { count, restores, .. } = counter.state();
+        assert_eq!((count, restores), (4, u32::from(survivor.count < 2)), "from {survivor:?}");
+    }
+}
+
+#[test]
+fn a_snapshot_after_an_entry_without_a_command_needs_no_restore() {
+    let (dir, counter) = (tempfile::tempdir().unwrap(), Counter::default());
+    propose(&start(dir.path(), counter.clone()).handle(), "add").unwrap();
+    take_snapshot(&start(dir.path(), counter.clone()));
+    drop(start(dir.path(), counter.clone()));
+    assert_eq!((counter.state().count, counter.state().restores), (1, 0));
+}
+
+#[test]
+fn a_session_still_recognizes_the_commands_that_the_machine_had_applied() {
+    let (dir, counter) = (tempfile::tempdir().unwrap(), Counter::default());
+    let machine = || Sessions::new(counter.clone(), Limits::default());
+    let node = start(dir.path(), machine());
+    let mut session = block_on(Session::open(&node.handle())).unwrap();
+    let (before, after) = (session.command("add"), session.command("add"));
+    block_on(before.propose(&node.handle())).unwrap();
+    take_snapshot(&node);
+    block_on(after.propose(&node.handle())).unwrap();
+    drop(node);
+    let node = start(dir.path(), machine());
+    assert_eq!(block_on(before.propose(&node.handle())), Ok(Bytes::new()));
+    assert_eq!(block_on(after.propose(&node.handle())), Err(SessionError::ReplyNotKept));
+    assert_eq!((counter.state().count, counter.state().restores), (2, 0));
+}
+
+#[test]
+fn a_failed_apply_stops_the_node_and_is_repeated_at_the_next_start() {
+    let (dir, counter) = (tempfile::tempdir().unwrap(), Counter::default());
+    let node = start(dir.path(), counter.clone());
+    counter.set(State { fails: true, ..counter.state() });
+    assert_eq!(propose(&node.handle(), "add"), Err(ProposeError::Unknown));
+    until("the error is reported", || node.handle().status().error.is_some());
+    assert!(node.handle().status().error.unwrap().contains("the disk has failed"));
+    drop(node);
+    counter.set(State { fails: false, ..counter.state() });
+    drop(start(dir.path(), counter.clone()));
+    assert_eq!(counter.state().count, 1);
+}
+
+#[test]
+fn a_machine_with_entries_that_no_log_can_supply_is_refused() {
+    let (dir, counter) = (tempfile::tempdir().unwrap(), Counter::default());
+    propose(&start(dir.path(), counter.clone()).handle(), "add").unwrap();
+    let is_refused = |dir: &Path| {
+        let started = Node::start(single(dir).first_start(true), counter.clone());
+        matches!(started, Err(Error::StateMachineAhead { .. }))
+    };
+    let new = tempfile::tempdir().unwrap();
+    assert!(is_refused(new.path()) && is_refused(new.path()));
+    let last = counter.state().last_applied.unwrap();
+    let with_last = |id| counter.set(State { last_applied: Some(id), ..counter.state() });
+    with_last(EntryId::new(last.index + 9, last.term));
+    assert!(is_refused(dir.path()));
+
+    with_last(EntryId::new(last.index, last.term + 9));
+    let node = Node::start(single(dir.path()), counter.clone()).unwrap();
+    until("the node stops", || node.handle().status().error.is_some());
+    assert_eq!(counter.state().count, 1);
+}
