@@ -45,8 +45,27 @@
 //!     log.sync()
 //! }
 //!
+//! /// Call this when any other message has a later term, such as a refused vote request.
+//! fn advance_term(log: &mut Log, term: u64) -> Result<()> {
+//!     let current = log.hard_state().term;
+//!     log.save_term(term.max(current))?;
+//!     log.sync()
+//! }
+//!
+//! /// Raises the commit index, which needs no sync. The log rejects a lower one, which a new
+//! /// leader may send. On a follower, `index` must not be past the last entry of the request.
+//! fn commit(log: &mut Log, index: u64) -> Result<()> {
+//!     let current = log.hard_state().commit;
+//!     log.save_commit(index.max(current))?;
+//!     Ok(())
+//! }
+//!
 //! /// Handles AppendEntries from the leader of `term`. Returns the reply's `success`.
+//! /// The leader must keep a request below `Log::batch_max`, which is 32 MiB by default.
 //! fn follow(log: &mut Log, term: u64, prev: EntryId, entries: Vec<Entry>) -> Result<bool> {
+//!     if term < log.hard_state().term {
+//!         return Ok(false); // the sender is no longer the leader
+//!     }
 //!     log.save_term(term)?;
 //!     let success = match log.term_at(prev.index) {
 //!         Ok(found) => found == prev.term,
@@ -103,9 +122,9 @@
 //! log.append_commands(1, ["x=1", "y=2", "z=3"])?;
 //! log.sync()?;
 //!
-//! // The leader of term 2 replaces entry 3 and commits it. The commit index needs no sync.
+//! // The leader of term 2 replaces entry 3 and commits it.
 //! assert!(follow(&mut log, 2, EntryId::new(2, 1), vec![Entry::new(3, 2, "z=4")])?);
-//! log.save_commit(3)?;
+//! commit(&mut log, 3)?;
 //!
 //! let applied = log.id_at(2)?;
 //! save_snapshot(&mut log, applied, b"x=1 y=2")?;
@@ -127,6 +146,8 @@
 //! # save_snapshot(&mut other, EntryId::new(2, 1), b"stale")?;
 //! # assert!(follow(&mut other, 2, EntryId::new(3, 2), vec![Entry::new(4, 2, "x=5")])?);
 //! # assert_eq!(restore(&other)?, (b"installed".to_vec(), Vec::new()));
+//! # advance_term(&mut other, 3)?;
+//! # assert!(!follow(&mut other, 2, EntryId::new(4, 2), Vec::new())?);
 //! # Ok::<(), Error>(())
 //! ```
 //!

@@ -119,7 +119,7 @@ fn a_cluster_elects_a_leader_after_every_power_cut_of_all_nodes() {
         }
         committed = leader.next_log_index() - 1;
         for (_, log) in &mut nodes {
-            log.save_commit(committed).unwrap();
+            commit(log, committed).unwrap();
             assert!(applied(log).starts_with(&state), "term {term} has lost a command");
         }
         state = applied(&nodes[0].1);
@@ -139,6 +139,21 @@ fn a_cluster_elects_a_leader_after_every_power_cut_of_all_nodes() {
     }
     elect(&mut nodes, 13);
     assert!(total_tear_count > 0, "no power cut has torn a write on every node");
+}
+
+#[test]
+fn outdated_messages_change_nothing_and_a_later_term_is_durable() {
+    let disk = SimFs::new(1);
+    let mut log = start_on(&disk, true);
+    let entries = || vec![Entry::new(1, 1, "a"), Entry::new(2, 1, "b")];
+    assert!(follow(&mut log, 1, EntryId::default(), entries()).unwrap());
+    commit(&mut log, 2).unwrap();
+    commit(&mut log, 1).unwrap();
+    advance_term(&mut log, 3).unwrap();
+    advance_term(&mut log, 2).unwrap();
+    assert!(!follow(&mut log, 1, EntryId::default(), entries()).unwrap());
+    let state = start_on(&cut_power(&disk, &mut Rng::new(1)).0, false).hard_state();
+    assert_eq!((state.term, state.commit), (3, 2));
 }
 
 #[test]

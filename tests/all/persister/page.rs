@@ -23,8 +23,27 @@ fn vote(log: &mut Log, term: u64, candidate: u64) -> Result<()> {
     log.sync()
 }
 
+/// Call this when any other message has a later term, such as a refused vote request.
+fn advance_term(log: &mut Log, term: u64) -> Result<()> {
+    let current = log.hard_state().term;
+    log.save_term(term.max(current))?;
+    log.sync()
+}
+
+/// Raises the commit index, which needs no sync. The log rejects a lower one, which a new
+/// leader may send. On a follower, `index` must not be past the last entry of the request.
+fn commit(log: &mut Log, index: u64) -> Result<()> {
+    let current = log.hard_state().commit;
+    log.save_commit(index.max(current))?;
+    Ok(())
+}
+
 /// Handles AppendEntries from the leader of `term`. Returns the reply's `success`.
+/// The leader must keep a request below `Log::batch_max`, which is 32 MiB by default.
 fn follow(log: &mut Log, term: u64, prev: EntryId, entries: Vec<Entry>) -> Result<bool> {
+    if term < log.hard_state().term {
+        return Ok(false); // the sender is no longer the leader
+    }
     log.save_term(term)?;
     let success = match log.term_at(prev.index) {
         Ok(found) => found == prev.term,
