@@ -60,6 +60,16 @@ impl Syncer {
         self.wal.health.check_poison()
     }
 
+    /// For adapters: asks the log's file system for its free bytes. 0 may mean that it cannot tell.
+    ///
+    /// # Errors
+    /// `Io`.
+    #[doc(hidden)]
+    pub fn free_space(&self) -> Result<u64> {
+        let fs = &self.wal.fs;
+        fs.free_space().map_err(|e| Error::io("free space of", fs.root(), e))
+    }
+
     /// The durable watermark.
     #[must_use]
     pub fn durable(&self) -> Ticket {
