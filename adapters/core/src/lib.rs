@@ -6,6 +6,7 @@
 //! - [`recovery`] decides when a node whose log reports `maybe_lost` may vote again.
 //! - [`migration`] builds a new log directory, verifies it and publishes it atomically.
 //! - [`shortage`] decides how long a call waits for disk space or descriptors.
+//! - [`space`] decides whether a command fits the log and its disk.
 
 mod append;
 pub mod loss;
@@ -13,5 +14,6 @@ pub mod migration;
 pub mod open;
 pub mod recovery;
 pub mod shortage;
+pub mod space;
 
 pub use append::append_any_size;

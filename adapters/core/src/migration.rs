@@ -9,6 +9,7 @@
 
 #[doc(hidden)]
 pub mod access;
+mod marker;
 mod once;
 
 use std::{
@@ -24,6 +25,7 @@ use hardlog::{
     fs::{Fs, disk::DiskFs},
 };
 
+pub use self::marker::OldLog;
 #[doc(hidden)]
 pub use self::once::MigrateOnce;
 
@@ -90,6 +92,26 @@ pub enum MigrationError {
     /// `open_or_migrate` could not open the log.
     #[error("cannot open the log: {0}")]
     Open(#[source] hardlog::Error),
+    /// `open_or_migrate` found a log, and an old store with data that it has not marked as migrated.
+    #[error(
+        "cannot open {}: the old store also has data, and nothing records that this log replaced \
+         it; if the node last ran on the old store, move this log away and start again, and if the \
+         log is a copy on which the node has run since, create the empty file {}; otherwise replace \
+         this member",
+        dir.display(), marker.display()
+    )]
+    NotMigrated {
+        /// The directory of the log.
+        dir: PathBuf,
+        /// The missing file that would record the migration.
+        marker: PathBuf,
+    },
+    /// The `copy` function of `open_or_migrate` has copied a group.
+    #[error(
+        "cannot migrate a group at start-up: open_or_migrate opens a single log; pass None as the \
+         group, or use Migration for many groups"
+    )]
+    NotSingleLog,
 }
 
 impl MigrationError {
@@ -153,9 +175,12 @@ impl Migration {
             Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(io_error("list", dir)(e)),
             _ => {}
         }
-        let mut name = target.file_name().unwrap_or_default().to_owned();
-        name.push(".migrating");
-        let staging = target.with_file_name(name);
+        Self::beside(target, options)
+    }
+
+    /// Starts a copy in the sibling of `target`, whatever that holds.
+    fn beside(target: PathBuf, options: Options) -> Result<Self> {
+        let staging = staging_of(&target);
         if staging.exists() {
             discard_unfinished(&staging)?;
         }
@@ -193,15 +218,18 @@ impl Migration {
         if is_empty { Err(MigrationError::EmptySource) } else { Ok(()) }
     }
 
+    fn check_complete(&self) -> Result<()> {
+        let is_complete = !self.finished.is_empty() && self.finished.len() == self.started_count;
+        if is_complete { Ok(()) } else { Err(MigrationError::Incomplete) }
+    }
+
     /// Syncs the copy, reopens and verifies it, and renames it to the target directory.
     ///
     /// # Errors
     /// `Incomplete`, `Mismatch`, `Target`, `Io`. The target then holds no log, unless only the
     /// final directory sync failed, in which case it is complete.
     pub fn finish(self) -> Result<()> {
-        if self.finished.is_empty() || self.finished.len() != self.started_count {
-            return Err(MigrationError::Incomplete);
-        }
+        self.check_complete()?;
         let Self { groups, staging, target, options, finished, .. } = self;
         // DURABILITY: syncs every group before the directory gets its name.
         groups.close()?;
@@ -263,6 +291,16 @@ impl LogCopy<'_> {
         tracing::info!(group = ?self.group, ?entries, has_vote, "copied a log");
         self.migration.finished.push(CopiedLog { group: self.group, entries, is_empty, digest });
     }
+}
+
+fn staging_of(target: &Path) -> PathBuf {
+    with_suffix(target, ".migrating")
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.file_name().unwrap_or_default().to_owned();
+    name.push(suffix);
+    path.with_file_name(name)
 }
 
 /// Empties the directory of an interrupted migration. The directory and its lock file stay, because

@@ -8,6 +8,7 @@
 use std::{
     fmt::Display,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    thread,
     time::Duration,
 };
 
@@ -58,6 +59,12 @@ impl Shortages {
         self.state().is_stopped = true;
     }
 
+    /// Whether a call may wait at all.
+    pub fn allows_waiting(&self) -> bool {
+        let state = self.state();
+        !state.is_stopped && state.limit != Some(Duration::ZERO)
+    }
+
     /// The error because of which a call is waiting, if one is.
     pub fn cause(&self) -> Option<String> {
         let state = self.state();
@@ -104,6 +111,30 @@ impl Wait {
         let pause = (self.paused / 2).clamp(PAUSE_MIN, PAUSE_MAX);
         self.paused += pause;
         Some(pause)
+    }
+
+    /// Repeats `call` during a shortage, and sleeps in between.
+    ///
+    /// # Errors
+    /// That of the last attempt.
+    pub fn repeat<T, E: Display>(
+        mut self,
+        mut call: impl FnMut() -> Result<T, E>,
+        is_shortage: impl Fn(&E) -> bool,
+    ) -> Result<T, E> {
+        loop {
+            match call() {
+                Ok(value) => {
+                    self.succeed();
+                    return Ok(value);
+                }
+                Err(error) if is_shortage(&error) => {
+                    let Some(pause) = self.pause_after(&error) else { return Err(error) };
+                    thread::sleep(pause);
+                }
+                Err(error) => return Err(error),
+            }
+        }
     }
 
     /// Records that an attempt has succeeded.

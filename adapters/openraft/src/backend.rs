@@ -32,7 +32,11 @@ use hardlog::{
     Batch, Class, Entry, EntryId, Error as LogError, Log, LogReader, SnapshotStore, Syncer, Ticket,
     types::FaultyEntry,
 };
-use hardlog_adapter_core::{append_any_size, loss::Loss};
+use hardlog_adapter_core::{
+    append_any_size,
+    loss::Loss,
+    space::{self, Space},
+};
 
 #[cfg(feature = "v0_9-plain")]
 pub(crate) use self::purge::MachineHandle;
@@ -63,7 +67,7 @@ pub(crate) struct Backend {
     /// `None` once the log is released. Lock order: this, the log itself, and then any other field.
     log: Mutex<Option<Arc<Mutex<Log>>>>,
     pub(crate) runner: Arc<Runner>,
-    pub(crate) large_batch_max: u64,
+    space: Arc<Space>,
     /// A number that increases each time the log is opened.
     #[cfg(feature = "v0_9-plain")]
     pub(crate) incarnation: u64,
@@ -86,9 +90,11 @@ pub(crate) struct Backend {
 impl Backend {
     fn new(log: &Log, mode: Mode, timer: Timer) -> Self {
         let runner = Runner::new(log, mode, timer);
+        let space = Arc::new(Space::new(log));
+        space.measure();
         Self {
             log: Mutex::default(),
-            large_batch_max: log.large_batch_max(),
+            space,
             #[cfg(feature = "v0_9-plain")]
             incarnation: log.incarnation(),
             closing: Mutex::default(),
@@ -149,6 +155,16 @@ impl Backend {
         self.state().faulty_entries().into_iter().filter(|fault| fault.id.index >= first).collect()
     }
 
+    /// Checks that a command with an encoding of `len` bytes fits the log and its disk.
+    pub(crate) fn check_len(&self, len: u64) -> Result<(), Error> {
+        if space::is_large(len) {
+            // An idle node has no append that would notice freed space before the client retries.
+            let space = Arc::clone(&self.space);
+            let _ = self.runner.spawn(Pool::Read, move || space.measure());
+        }
+        Ok(self.space.check(len)?)
+    }
+
     // ---- writing
 
     /// Repairs faulty entries with copies from peers, and syncs them.
@@ -181,11 +197,13 @@ impl Backend {
         let append = move |backend: &Arc<Self>, log: &mut Log| {
             backend.write_committed(log)?;
             let next = log.next_log_index();
+            let len = entries.iter().map(|entry| entry.payload.len() as u64).sum();
             let appended = append_any_size(log, &entries);
+            backend.space.measure_after_write(len);
             // The next attempt continues after the batches that this one has written.
             let written = next..log.next_log_index();
             entries.retain(|entry| !written.contains(&entry.index()));
-            let ticket = appended?;
+            let ticket = appended.map_err(|error| space::with_needed_space(error, len))?;
             if let Some(done) = done.take() {
                 backend.when_durable(ticket, move |result| done(result.map_err(Into::into)));
             }

@@ -26,8 +26,6 @@ use crate::error::{Error, ValueKind};
 
 /// `Log::large_batch_max` if the application has not set `batch_max`.
 pub(crate) const DEFAULT_LARGE_BATCH_MAX: u64 = 512 << 20;
-/// Bytes of a batch reserved for its header and for the entry around a command.
-const ENTRY_OVERHEAD: u64 = 1024;
 
 /// The on-disk encoding of values of type `T`.
 ///
@@ -144,14 +142,9 @@ pub(crate) fn encode_unchanged<T: Serialize, K: Codec<T>>(
     Ok(bytes)
 }
 
-/// Checks that `command` is stored unchanged, and that its entry fits a batch of `batch_max` bytes.
-pub(crate) fn check_command<D: Serialize, K: Codec<D>>(
-    command: &D,
-    batch_max: u64,
-) -> Result<(), Error> {
-    let len = encode_unchanged::<D, K>(command, ValueKind::Command)?.len() as u64;
-    let max = batch_max.saturating_sub(ENTRY_OVERHEAD);
-    if len > max { Err(hardlog::Error::TooLarge { len, max }.into()) } else { Ok(()) }
+/// Checks that `command` is stored unchanged, and returns the length of its encoding.
+pub(crate) fn command_len<D: Serialize, K: Codec<D>>(command: &D) -> Result<u64, Error> {
+    Ok(encode_unchanged::<D, K>(command, ValueKind::Command)?.len() as u64)
 }
 
 /// Warns if a new log gets a codec that cannot notice a changed type.

@@ -30,13 +30,15 @@ impl<D, K> StoreHandle<D, K> {
     ///
     /// # Errors
     /// `Encode`, `Undecodable`, `Changed`; `Log` with `TooLarge` if the encoding comes within 1 KiB
-    /// of [`Log::large_batch_max`](hardlog::Log::large_batch_max).
+    /// of [`Log::large_batch_max`](hardlog::Log::large_batch_max), and with `Full` if it has at
+    /// least 1 MiB and may not fit the disk. The free space is that of the last append or the last
+    /// such check.
     pub fn check(&self, command: &D) -> Result<(), Error>
     where
         D: Serialize,
         K: Codec<D>,
     {
-        codec::check_command::<D, K>(command, self.closer.backend.large_batch_max)
+        self.closer.backend.check_len(codec::command_len::<D, K>(command)?)
     }
 
     /// The cause, while a call of the store waits for disk space, descriptors, memory or a thread.

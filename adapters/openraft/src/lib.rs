@@ -76,7 +76,8 @@
 //! - A leader id must fit two 64-bit numbers. Use numeric node ids, or openraft's standard leader
 //!   id, which contains no node id.
 //! - Opening a log, a store or a state machine blocks on the disk. So do [`SharedLog::lock`], and
-//!   dropping the last handle of a log that was not [closed](StoreHandle::close).
+//!   dropping the last handle of a log that was not [closed](StoreHandle::close): the log is
+//!   released when that drop returns, so it waits for a write in progress, even on a frozen disk.
 //! - With openraft 0.9, a snapshot is held in memory during a transfer. With 0.10 it is a file on
 //!   both sides.
 
@@ -112,7 +113,7 @@ pub use error::{Error, ValueKind};
 pub use handle::StoreHandle;
 pub use hardlog;
 pub use hardlog_adapter_core::{
-    migration::{CopiedLog, Migration, MigrationError},
+    migration::{CopiedLog, Migration, MigrationError, OldLog},
     open::{accept_lost_vote, open_groups, open_log},
     recovery::{RECOVERY_SLOT, RecoveryStatus},
 };

@@ -201,7 +201,7 @@ impl<N: Ord + Clone + Debug, L: Ord + Clone + Debug> NodeState<N, L> {
     }
 
     pub(crate) fn check<D: serde::Serialize, K: Codec<D>>(&self, command: &D) -> Result<(), Error> {
-        codec::check_command::<D, K>(command, self.backend.large_batch_max)
+        self.backend.check_len(codec::command_len::<D, K>(command)?)
     }
 
     /// Awaits openraft's `shutdown` and then closes the log.

@@ -72,6 +72,18 @@ pub enum Error {
          Log::acknowledge_loss if the group has no other member"
     )]
     DataLost,
+    /// The state machine has applied entries that the log does not have.
+    #[error(
+        "cannot start the node: entry {applied} is applied, but the log ends at {last}; check that \
+         the log and the state machine belong to the same node, or call save_applied_if_persisted \
+         if the node uses max_apply_unpersisted_log_limit"
+    )]
+    AppliedBeyondLog {
+        /// The applied index.
+        applied: Index,
+        /// The last index of the log.
+        last: Index,
+    },
 }
 
 impl Error {

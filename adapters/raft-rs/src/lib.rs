@@ -50,6 +50,7 @@
 //! Snapshot ────────────▶ snapshot ┘               hardlog::SnapshotStore
 //! ```
 
+mod callbacks;
 mod convert;
 mod error;
 mod groups;
@@ -68,7 +69,7 @@ pub use groups::{save_all, write_all};
 /// The storage engine, for `Log`, `Groups` and `Options`.
 pub use hardlog;
 pub use hardlog_adapter_core::{
-    migration::{CopiedLog, Migration, MigrationError},
+    migration::{CopiedLog, Migration, MigrationError, OldLog},
     open::{accept_lost_vote, open_groups, open_log},
     recovery::{RECOVERY_SLOT, RecoveryStatus},
 };

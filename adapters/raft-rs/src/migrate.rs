@@ -8,7 +8,7 @@ use std::{io::Write, path::Path};
 use hardlog::{
     Batch, Class, EntryId, HardState, Index, Log, Options, RecoveryReport, SnapshotMark,
 };
-use hardlog_adapter_core::migration::{MigrateOnce, Migration, MigrationError};
+use hardlog_adapter_core::migration::{MigrateOnce, Migration, MigrationError, OldLog};
 use tikv_raft::{
     GetEntriesContext, Storage, StorageError,
     eraftpb::{ConfState, Snapshot},
@@ -93,23 +93,25 @@ pub fn migrate<S: Storage>(
 }
 
 /// As [`open_log`](crate::open_log), but first migrates the old store if `dir` holds no log yet. Call
-/// it at every start. `old` is the old store's file or directory. `copy` is called only for the
-/// migration; it opens that store and passes it to [`copy_log`], with `None` as the group.
+/// it at every start. `old` is the old store's file or directory. `copy` is called only while
+/// that is unmarked; it opens that store and passes it to [`copy_log`], with `None` as the group.
 ///
 /// The call can be killed at any step. Before it returns, it creates the file `migrated-to-hardlog`
-/// in `old`, or with that suffix beside it, and then never copies that store again. Without old
-/// data, it creates a log only with `Options::create_if_missing`.
+/// in `old`, or with that suffix beside it, and then never copies that store again. Until then
+/// the node may go back to the old store. Without old data, it creates a log only with
+/// `Options::create_if_missing`.
 ///
 /// # Errors
-/// `AlreadyMigrated` if the log is missing after a migration; the other variants of
+/// `AlreadyMigrated` if the log is missing after a migration; `NotMigrated` if there is a log and
+/// an unmarked old store with data; the other variants of
 /// [`MigrationError`].
 pub fn open_or_migrate(
     dir: impl AsRef<Path>,
     options: Options,
-    old: impl AsRef<Path>,
+    old: impl Into<OldLog>,
     copy: impl FnOnce(&mut Migration) -> Result<()>,
 ) -> Result<(Log, RecoveryReport)> {
-    let mut once = MigrateOnce::begin(dir.as_ref(), options, old.as_ref())?;
+    let mut once = MigrateOnce::begin(dir.as_ref(), options, old)?;
     once.migration().map_or(Ok(()), copy)?;
     once.finish()
 }

@@ -4,8 +4,8 @@
 //! the pauses during a shortage happen outside it.
 
 use std::{
+    panic::{RefUnwindSafe, UnwindSafe},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    thread,
     time::Duration,
 };
 
@@ -17,6 +17,7 @@ use tikv_raft::{
 };
 
 use crate::{
+    callbacks::Callbacks,
     error::{Error, Result},
     storage::LogStorage,
     view::View,
@@ -31,12 +32,18 @@ use crate::{
 #[derive(Clone, Debug)]
 pub struct SharedStorage(Arc<Shared>);
 
+// The log stays consistent if a caller panics. Only the trait object of its file system keeps the
+// compiler from deriving these.
+impl UnwindSafe for SharedStorage {}
+impl RefUnwindSafe for SharedStorage {}
+
 #[derive(Debug)]
 struct Shared {
     storage: Mutex<LogStorage>,
     view: View,
     syncer: Syncer,
     shortages: Arc<Shortages>,
+    callbacks: Arc<Callbacks>,
 }
 
 impl SharedStorage {
@@ -75,7 +82,7 @@ impl SharedStorage {
     /// As [`LogStorage::check_proposal`].
     ///
     /// # Errors
-    /// `Log` with `TooLarge`.
+    /// `Log` with `TooLarge` or `Full`.
     pub fn check_proposal(&self, context: &[u8], data: &[u8]) -> Result<()> {
         self.0.view.check_proposal(context, data)
     }
@@ -131,6 +138,9 @@ impl SharedStorage {
     /// As [`LogStorage::save_async`]. `done` must not use this storage; have it notify another
     /// thread. See also [`can_campaign`](crate::can_campaign).
     ///
+    /// If the sync [waits for a shortage to end](Self::with_shortage_limit), it does so on another
+    /// thread, and only the callbacks are delayed.
+    ///
     /// # Errors
     /// As [`LogStorage::save_async`].
     pub fn save_async(
@@ -141,7 +151,7 @@ impl SharedStorage {
         let ticket = self.write(ready.into(), &[])?;
         let number = ready.number();
         // DURABILITY: as in `LogStorage::save_async`.
-        self.0.syncer.notify(ticket, move |result| done(result.map(|()| number)));
+        self.0.callbacks.notify(ticket, move |result| done(result.map(|()| number)));
         Ok(())
     }
 
@@ -160,6 +170,14 @@ impl SharedStorage {
     /// As [`LogStorage::save_applied`].
     pub fn save_applied(&self, applied: Index) -> Result<Ticket> {
         self.retry(|| self.lock().save_applied(applied))
+    }
+
+    /// As [`LogStorage::save_applied_if_persisted`].
+    ///
+    /// # Errors
+    /// As [`LogStorage::save_applied_if_persisted`].
+    pub fn save_applied_if_persisted(&self, applied: Index) -> Result<Ticket> {
+        self.retry(|| self.lock().save_applied_if_persisted(applied))
     }
 
     /// Returns the index as of which the membership is valid, and the membership.
@@ -227,30 +245,19 @@ impl SharedStorage {
     }
 
     /// Repeats `call` during a shortage, as long as the application allows.
-    fn retry<T>(&self, mut call: impl FnMut() -> Result<T>) -> Result<T> {
-        let mut wait = self.0.shortages.wait();
-        loop {
-            match call() {
-                Ok(value) => {
-                    wait.succeed();
-                    return Ok(value);
-                }
-                Err(error) if error.is_shortage() => {
-                    let Some(pause) = wait.pause_after(&error) else { return Err(error) };
-                    thread::sleep(pause);
-                }
-                Err(error) => return Err(error),
-            }
-        }
+    fn retry<T>(&self, call: impl FnMut() -> Result<T>) -> Result<T> {
+        self.0.shortages.wait().repeat(call, Error::is_shortage)
     }
 }
 
 impl From<LogStorage> for SharedStorage {
     fn from(storage: LogStorage) -> Self {
+        let shortages = Shortages::new(storage.log.log_id(), Some(Duration::ZERO));
         Self(Arc::new(Shared {
             view: storage.view.clone(),
             syncer: storage.log.syncer(),
-            shortages: Shortages::new(storage.log.log_id(), Some(Duration::ZERO)),
+            callbacks: Callbacks::new(storage.log.syncer(), Arc::clone(&shortages)),
+            shortages,
             storage: Mutex::new(storage),
         }))
     }

@@ -79,7 +79,9 @@ impl LogStorage {
     /// save the Ready of a larger one.
     ///
     /// # Errors
-    /// `Log` with `TooLarge` if the proposal comes within 1 KiB of [`Log::large_batch_max`].
+    /// `Log` with `TooLarge` if the proposal comes within 1 KiB of [`Log::large_batch_max`], and
+    /// with `Full` if it has at least 1 MiB and may not fit the disk. Only such a proposal causes a
+    /// system call, which asks for the free space.
     pub fn check_proposal(&self, context: &[u8], data: &[u8]) -> Result<()> {
         self.view.check_proposal(context, data)
     }

@@ -11,6 +11,7 @@ use std::{
 };
 
 use hardlog::{Index, Log, LogReader, SnapshotStore};
+use hardlog_adapter_core::space::{self, Space};
 use tikv_raft::{
     GetEntriesContext, StorageError,
     eraftpb::{ConfState, Entry},
@@ -28,8 +29,6 @@ use crate::{
 /// How long a read that raft-rs cannot postpone waits for file descriptors or memory.
 const SHORTAGE_WAIT_MAX: Duration = Duration::from_secs(10);
 const SHORTAGE_PAUSE: Duration = Duration::from_millis(10);
-/// Bytes of a batch reserved for its header, the hard state and the entry around a proposal.
-const ENTRY_OVERHEAD: u64 = 1024;
 
 /// Clones share the state of snapshot transfers.
 #[derive(Clone, Debug)]
@@ -42,7 +41,7 @@ pub(crate) struct View {
     /// One more than the highest requested snapshot index, or 0 if no request is pending.
     pub(crate) wanted: Arc<AtomicU64>,
     pub(crate) offers: Arc<Mutex<Offers>>,
-    large_batch_max: u64,
+    space: Arc<Space>,
 }
 
 impl View {
@@ -54,14 +53,16 @@ impl View {
             stores_snapshots: true,
             wanted: Arc::default(),
             offers: Arc::default(),
-            large_batch_max: log.large_batch_max(),
+            space: Arc::new(Space::new(log)),
         }
     }
 
     pub(crate) fn check_proposal(&self, context: &[u8], data: &[u8]) -> Result<()> {
         let len = context.len() as u64 + data.len() as u64;
-        let max = self.large_batch_max.saturating_sub(ENTRY_OVERHEAD);
-        if len > max { Err(hardlog::Error::TooLarge { len, max }.into()) } else { Ok(()) }
+        if space::is_large(len) {
+            self.space.measure();
+        }
+        Ok(self.space.check(len)?)
     }
 
     pub(crate) fn conf_state(&self) -> Result<(Index, ConfState)> {

@@ -20,6 +20,7 @@ use hardlog::{
     Batch, Class, EntryId, HardState, Index, Log, SnapshotMark, Ticket, error::InvalidBatch,
     types::META_SLOTS_MAX,
 };
+use hardlog_adapter_core::space::with_needed_space;
 use tikv_raft::{
     LightReady, Ready,
     eraftpb::{self, ConfState, Entry, Snapshot, SnapshotMetadata},
@@ -152,7 +153,13 @@ impl LogStorage {
         let mut changes = self.changes(&update, installed)?;
         changes.slots = slots;
         changes.must_sync |= !slots.is_empty();
-        let ticket = self.write_changes(&changes)?;
+        let ticket = self.write_changes(&changes).map_err(|error| match error {
+            Error::Log(error) => {
+                let len = changes.entries.iter().map(|entry| entry.data.len() as u64).sum();
+                with_needed_space(error, len).into()
+            }
+            other => other,
+        })?;
         self.record_write(&changes, ticket);
         Ok(ticket)
     }
@@ -273,18 +280,29 @@ impl LogStorage {
     /// At start-up, raises the commit index to the applied index of a state machine that is durable
     /// by itself, because raft-rs 0.7.0 requires applied <= committed.
     ///
-    /// With `max_apply_unpersisted_log_limit`, a leader applies entries that a crash can remove from
-    /// its log. If `applied` is past the last entry, this does nothing, and the next leader sends
-    /// those entries again.
+    /// # Errors
+    /// `AppliedBeyondLog` if `applied` is past the last entry; `Full`, `Io`, `Poisoned`.
+    pub fn save_applied(&mut self, applied: Index) -> Result<Ticket> {
+        let last = self.view.last_index();
+        if applied > last {
+            return Err(Error::AppliedBeyondLog { applied, last });
+        }
+        self.save_commit(applied)
+    }
+
+    /// As [`save_applied`](Self::save_applied), for a node with `max_apply_unpersisted_log_limit`,
+    /// which revisions after raft-rs 0.7.0 have. Its leader applies entries that a crash can remove
+    /// from its log. If `applied` is past the last entry, this does nothing, and the next leader
+    /// sends those entries again. raft-rs 0.7.0 would then panic in `RawNode::new`.
     ///
     /// # Errors
-    /// `HardState` if the log has no term although entries were applied, so that it cannot be this
-    /// node's; `Full`, `Io`, `Poisoned`.
-    pub fn save_applied(&mut self, applied: Index) -> Result<Ticket> {
+    /// `AppliedBeyondLog` if the log has no term although entries were applied, so that it cannot
+    /// be this node's; `Full`, `Io`, `Poisoned`.
+    pub fn save_applied_if_persisted(&mut self, applied: Index) -> Result<Ticket> {
         if applied >= self.log.next_log_index() && self.log.hard_state().term > 0 {
             return Ok(self.log.written());
         }
-        self.save_commit(applied)
+        self.save_applied(applied)
     }
 
     /// Removes the entries before `index`. They must be applied, and covered by a marked snapshot

@@ -1,123 +1,172 @@
 //! Migrates at start-up, at most once.
 //!
-//! Once a node has run on the new log, the old store is stale. A *marker* file records that. It lies
-//! with the old store, so it is present whenever that could be copied again.
+//! Until the old store has its [`Marker`], an operator may go back to it, and any copy may therefore
+//! be stale. Afterwards the old store is the stale one.
 //!
-//! | Log | Marker | Old store | Action |
-//! |---|---|---|---|
-//! | present | any | present | mark, and open |
-//! | present | any | missing | open |
-//! | missing | present | any | fail |
-//! | missing | missing | has data | copy, mark, and open |
-//! | missing | missing | missing or empty | create with `create_if_missing`, otherwise fail |
+//! | Log | Old store | Action |
+//! |---|---|---|
+//! | present | missing or marked | open |
+//! | the pending copy | unmarked | discard the log, and continue as if it were missing |
+//! | any other | unmarked | if the old store is empty, mark it and open; otherwise fail |
+//! | missing | marked | fail |
+//! | missing | unmarked, has data | copy, write the pending file, publish, open, and mark |
+//! | missing | missing or empty | create with `create_if_missing`, otherwise fail |
 //!
 //! INVARIANT: the log is returned only once its name and the marker are durable.
+//!
+//! INVARIANT: an old store with data is marked only by the call that has copied it.
 
 use std::{
-    fs, io,
+    fs,
     path::{Path, PathBuf},
 };
 
 use hardlog::{Error, Log, Options, RecoveryReport};
 
-use super::{Migration, MigrationError, Result, io_error, sync_parent};
+use super::{
+    Migration, MigrationError, OldLog, Result, io_error, marker::Marker, staging_of, sync_parent,
+};
 use crate::open::open_log;
 
-/// The marker's name inside a directory, and the suffix of its name beside a file.
-const MARKER: &str = "migrated-to-hardlog";
+type Opened = (Log, RecoveryReport);
 
 /// For adapters: the steps of `open_or_migrate`, between which they copy the old store.
 #[derive(Debug)]
 pub struct MigrateOnce {
     dir: PathBuf,
     options: Options,
-    old: PathBuf,
-    opened: Option<(Log, RecoveryReport)>,
-    migration: Option<Migration>,
+    step: Step,
+}
+
+#[derive(Debug)]
+enum Step {
+    /// Nothing is copied.
+    Open(Opened, Option<Marker>),
+    /// The copy becomes the log.
+    Copy(Migration, Marker),
+    /// The copy only shows whether the old store is empty. The application may have created that
+    /// store's directory after the log, for its other files.
+    Inspect(Migration, Marker, Box<Opened>),
 }
 
 impl MigrateOnce {
-    /// Opens the log in `dir`, or begins a migration from the file or directory `old`.
+    /// Opens the log in `dir`, or begins to copy `old`.
     ///
     /// # Errors
-    /// `AlreadyMigrated`, `Open`, and those of [`Migration::begin`].
-    pub fn begin(dir: &Path, options: Options, old: &Path) -> Result<Self> {
-        let dir = std::path::absolute(dir).map_err(io_error("resolve", dir))?;
-        let old = std::path::absolute(old).map_err(io_error("resolve", old))?;
-        let mut once = Self { dir, options, old, opened: None, migration: None };
-        let missing = match once.open() {
-            Ok(opened) => return Ok(Self { opened: Some(opened), ..once }),
-            Err(missing @ Error::NotALog { .. }) => missing,
+    /// `AlreadyMigrated`, `Open`, `Io`, and those of [`Migration::begin`].
+    pub fn begin(dir: &Path, options: Options, old: impl Into<OldLog>) -> Result<Self> {
+        let resolved = fs::canonicalize(dir).or_else(|_| std::path::absolute(dir));
+        let dir = resolved.map_err(io_error("resolve", dir))?;
+        let marker = Marker::of(&old.into())?;
+        let step = match open(&dir, &options) {
+            Ok(opened) => step_with_log(&dir, &options, marker, opened)?,
+            Err(missing @ Error::NotALog { .. }) => {
+                step_without_log(&dir, &options, marker, missing)?
+            }
             Err(error) => return Err(MigrationError::Open(error)),
         };
-        let marker = once.marker()?;
-        if let Some(marker) = &marker
-            && marker.try_exists().map_err(io_error("look for", marker))?
-        {
-            return Err(MigrationError::AlreadyMigrated { dir: once.dir, marker: marker.clone() });
-        }
-        if marker.is_none() && !once.options.creates_if_missing() {
-            return Err(MigrationError::Open(missing));
-        }
-        let mut migration = Migration::begin(&once.dir, once.options.clone())?;
-        if marker.is_some() {
-            return Ok(Self { migration: Some(migration), ..once });
-        }
-        // A new log is published in the same way. The leftovers of an interrupted `Log::create`
-        // would keep a later start from migrating into the directory.
-        migration.start_log(None)?.finish();
-        migration.finish()?;
-        once.opened = Some(once.open().map_err(MigrationError::Open)?);
-        Ok(once)
+        Ok(Self { dir, options, step })
     }
 
     /// The migration into which the old store must be copied, if it must.
     pub fn migration(&mut self) -> Option<&mut Migration> {
-        self.migration.as_mut()
+        match &mut self.step {
+            Step::Open(..) => None,
+            Step::Copy(migration, _) | Step::Inspect(migration, ..) => Some(migration),
+        }
     }
 
     /// Publishes any copy, marks the old store, and returns the log.
     ///
     /// # Errors
-    /// `EmptySource`, `Open`, `Io`, and those of [`Migration::finish`].
-    pub fn finish(mut self) -> Result<(Log, RecoveryReport)> {
-        if let Some(migration) = self.migration.take() {
-            if !self.options.creates_if_missing() {
-                migration.check_not_empty()?;
+    /// `EmptySource`, `NotMigrated`, `NotSingleLog`, `Open`, `Io`, and those of
+    /// [`Migration::finish`].
+    pub fn finish(self) -> Result<Opened> {
+        let Self { dir, options, step } = self;
+        let (opened, marker) = match step {
+            Step::Open(opened, marker) => (opened, marker),
+            Step::Copy(migration, marker) => {
+                publish(migration, &marker)?;
+                (open(&dir, &options).map_err(MigrationError::Open)?, Some(marker))
             }
-            migration.finish()?;
-        }
-        let opened = self.opened.take().map_or_else(|| self.open(), Ok);
-        let opened = opened.map_err(MigrationError::Open)?;
+            Step::Inspect(migration, marker, opened) => {
+                check_single_log(&migration)?;
+                if migration.copied().iter().any(|copied| !copied.is_empty) {
+                    return Err(MigrationError::NotMigrated { dir, marker: marker.path });
+                }
+                marker.create()?;
+                (*opened, Some(marker))
+            }
+        };
         // DURABILITY: an earlier start may have been killed between the rename and its sync. A power
         // cut would then remove a log on which the node has voted.
-        sync_parent(&fs::canonicalize(&self.dir).map_err(io_error("resolve", &self.dir))?)?;
-        if let Some(marker) = self.marker()? {
-            if !marker.try_exists().map_err(io_error("look for", &marker))? {
-                // DURABILITY: the file is empty, and only its name matters.
-                fs::File::create(&marker).map_err(io_error("create", &marker))?;
-            }
-            // DURABILITY: the node may vote from now on. This too is repeated at every start.
-            sync_parent(&marker)?;
-        }
+        sync_parent(&dir)?;
+        marker.as_ref().map_or(Ok(()), Marker::confirm)?;
         Ok(opened)
     }
+}
 
-    fn open(&self) -> hardlog::Result<(Log, RecoveryReport)> {
-        open_log(&self.dir, self.options.clone().create_if_missing(false))
+fn step_with_log(
+    dir: &Path,
+    options: &Options,
+    marker: Option<Marker>,
+    opened: Opened,
+) -> Result<Step> {
+    let marker = match marker {
+        Some(marker) if !marker.exists()? => marker,
+        marked_or_missing => return Ok(Step::Open(opened, marked_or_missing)),
+    };
+    if !marker.is_pending(&opened.0)? {
+        let migration = Migration::beside(dir.to_owned(), options.clone())?;
+        return Ok(Step::Inspect(migration, marker, Box::new(opened)));
     }
+    tracing::info!(dir = %dir.display(), "the last migration did not finish; copying again");
+    drop(opened);
+    // The new migration empties that directory.
+    fs::rename(dir, staging_of(dir)).map_err(io_error("discard the unused copy", dir))?;
+    // DURABILITY: the copy must not return after it was emptied, or its pending file replaced.
+    sync_parent(dir)?;
+    Ok(Step::Copy(Migration::begin(dir, options.clone())?, marker))
+}
 
-    /// The path of the marker, or `None` if there is no old store.
-    fn marker(&self) -> Result<Option<PathBuf>> {
-        let old = match fs::canonicalize(&self.old) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            resolved => resolved.map_err(io_error("resolve", &self.old))?,
-        };
-        if old.is_dir() {
-            return Ok(Some(old.join(MARKER)));
+fn step_without_log(
+    dir: &Path,
+    options: &Options,
+    marker: Option<Marker>,
+    missing: Error,
+) -> Result<Step> {
+    match marker {
+        Some(marker) if marker.exists()? => {
+            Err(MigrationError::AlreadyMigrated { dir: dir.to_owned(), marker: marker.path })
         }
-        let mut name = old.into_os_string();
-        name.push(format!(".{MARKER}"));
-        Ok(Some(name.into()))
+        Some(marker) => Ok(Step::Copy(Migration::begin(dir, options.clone())?, marker)),
+        None if options.creates_if_missing() => {
+            // A new log is published like a copy. The leftovers of an interrupted `Log::create`
+            // would keep a later start from migrating into the directory.
+            let mut migration = Migration::begin(dir, options.clone())?;
+            migration.start_log(None)?.finish();
+            migration.finish()?;
+            Ok(Step::Open(open(dir, options).map_err(MigrationError::Open)?, None))
+        }
+        None => Err(MigrationError::Open(missing)),
     }
+}
+
+fn publish(migration: Migration, marker: &Marker) -> Result<()> {
+    check_single_log(&migration)?;
+    if !migration.options.creates_if_missing() {
+        migration.check_not_empty()?;
+    }
+    marker.set_pending(&migration.groups.default_log()?)?;
+    migration.finish()
+}
+
+fn check_single_log(migration: &Migration) -> Result<()> {
+    migration.check_complete()?;
+    let has_group = migration.copied().iter().any(|copied| copied.group.is_some());
+    if has_group { Err(MigrationError::NotSingleLog) } else { Ok(()) }
+}
+
+fn open(dir: &Path, options: &Options) -> hardlog::Result<Opened> {
+    open_log(dir, options.clone().create_if_missing(false))
 }

@@ -95,7 +95,12 @@ fn the_log_gets_the_owner_and_mode_of_its_directory() {
 }
 
 /// Starts as an adapter does. The old store has one entry if `has_data`.
-fn start(dir: &Path, options: Options, old: &Path, has_data: bool) -> Result<(Log, bool)> {
+fn start(
+    dir: &Path,
+    options: Options,
+    old: impl Into<OldLog>,
+    has_data: bool,
+) -> Result<(Log, bool)> {
     let mut once = MigrateOnce::begin(dir, options, old)?;
     let is_copied = once.migration().is_some();
     if let Some(migration) = once.migration() {
@@ -108,13 +113,30 @@ fn start(dir: &Path, options: Options, old: &Path, has_data: bool) -> Result<(Lo
     Ok((once.finish()?.0, is_copied))
 }
 
+/// Leaves what a start leaves if it is killed just before it marks the old store, which then has
+/// another entry than `start` finds.
+fn publish_without_marker(dir: &Path) {
+    let old = dir.with_file_name("old");
+    let mut once = MigrateOnce::begin(dir, options(), &old).unwrap();
+    let mut copy = once.migration().unwrap().start_log(None).unwrap();
+    copy.append(&[Entry::new(1, 1, "stale")]).unwrap();
+    copy.finish();
+    once.finish().unwrap();
+    let marker = marker::Marker::of(&old.into()).unwrap().unwrap().path;
+    fs::rename(&marker, with_suffix(&marker, ".pending")).unwrap();
+}
+
 #[test]
 fn a_start_after_a_kill_at_any_step_migrates_and_a_lost_log_is_never_copied_again() {
-    let kills: [fn(&Path); 4] = [
+    let kills: [fn(&Path); 5] = [
         |_| {},
         |dir| drop(Log::create(dir.with_extension("migrating"), options()).unwrap()),
-        |dir| copied(dir).finish().unwrap(),
-        |dir| drop(start(dir, options(), &dir.with_file_name("old"), true).unwrap()),
+        publish_without_marker,
+        |dir| {
+            publish_without_marker(dir);
+            fs::rename(dir, staging_of(dir)).unwrap();
+        },
+        |dir| drop(start(dir, options(), dir.with_file_name("old"), true).unwrap()),
     ];
     for (step, kill) in kills.into_iter().enumerate() {
         for (is_file, creates) in [(false, false), (false, true), (true, false), (true, true)] {
@@ -125,7 +147,8 @@ fn a_start_after_a_kill_at_any_step_migrates_and_a_lost_log_is_never_copied_agai
             let start = || start(&dir, options().create_if_missing(creates), &old, true);
             kill(&dir);
             let (mut log, is_copied) = start().unwrap();
-            assert_eq!(is_copied, step < 2);
+            assert_eq!(is_copied, step < 4);
+            assert_eq!(log.at(1).unwrap().payload, "copied");
             log.append_commands(2, ["new"]).unwrap();
             log.close().unwrap();
             assert_eq!(start().unwrap().0.last_log_index(), Some(2));
@@ -154,4 +177,67 @@ fn a_node_without_old_data_gets_a_log_only_if_its_options_allow_that() {
         let (log, _) = start(&dir, options().create_if_missing(true), &old, false).unwrap();
         assert_eq!(log.last_id(), None);
     }
+}
+
+#[test]
+fn a_log_beside_an_unmarked_store_opens_only_if_that_is_empty() {
+    fn used_copy(dir: &Path, write: fn(&mut Log) -> hardlog::Result<hardlog::Ticket>) {
+        publish_without_marker(dir);
+        let (mut log, _) = Log::open(dir, options()).unwrap();
+        write(&mut log).unwrap();
+        log.close().unwrap();
+    }
+    let origins: [fn(&Path); 5] = [
+        |dir| {
+            let options = options().create_if_missing(true);
+            start(dir, options, dir.with_file_name("wrong path"), false).unwrap();
+        },
+        |dir| copied(dir).finish().unwrap(),
+        |dir| used_copy(dir, |log| log.append_commands(1, ["new"])),
+        |dir| used_copy(dir, |log| log.save_vote(2, 1)),
+        |dir| used_copy(dir, |log| log.save_meta(1, Class::Promise, b"vote")),
+    ];
+    for create_log in origins {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, old) = (root.path().join("log"), root.path().join("old"));
+        fs::create_dir(&old).unwrap();
+        create_log(&dir);
+        let id = Log::open(&dir, options()).unwrap().0.log_id();
+        for creates in [false, true] {
+            let refused = start(&dir, options().create_if_missing(creates), &old, true);
+            assert!(matches!(refused, Err(MigrationError::NotMigrated { .. })), "{refused:?}");
+        }
+        for reads_old in [true, false] {
+            let (log, has_read) = start(&dir, options(), &old, false).unwrap();
+            assert_eq!((log.log_id(), has_read), (id, reads_old));
+        }
+    }
+}
+
+#[test]
+fn each_named_log_of_one_store_is_migrated_once() {
+    for is_file in [false, true] {
+        let root = tempfile::tempdir().unwrap();
+        let old = root.path().join("old");
+        let made = if is_file { fs::write(&old, "") } else { fs::create_dir(&old) };
+        made.unwrap();
+        for name in ["data", "cache"] {
+            let start =
+                |dir| start(&root.path().join(dir), options(), OldLog::named(&old, name), true);
+            assert!(start(name).unwrap().1);
+            assert!(!start(name).unwrap().1);
+            assert!(matches!(start("wrong path"), Err(MigrationError::AlreadyMigrated { .. })));
+        }
+    }
+}
+
+#[test]
+fn a_start_that_copies_a_group_changes_nothing() {
+    let root = tempfile::tempdir().unwrap();
+    let mut once = MigrateOnce::begin(&root.path().join("log"), options(), root.path()).unwrap();
+    let mut copy = once.migration().unwrap().start_log(Some(7)).unwrap();
+    copy.append(&[Entry::new(1, 1, "copied")]).unwrap();
+    copy.finish();
+    assert!(matches!(once.finish(), Err(MigrationError::NotSingleLog)));
+    assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
 }

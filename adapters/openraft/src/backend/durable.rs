@@ -31,7 +31,7 @@ impl Backend {
         durable.await.map_err(|_| Error::Closed)?
     }
 
-    /// Calls `done` once the write is durable or its sync has failed for good.
+    /// Calls `done` once the write is durable or its sync will not be repeated.
     pub(super) fn when_durable(
         self: &Arc<Self>,
         ticket: Ticket,

@@ -8,6 +8,7 @@ use std::{fmt::Debug, io, marker::PhantomData, ops::RangeBounds, time::Duration}
 
 use futures_channel::oneshot;
 use hardlog::{EntryId, Log, types::FaultyEntry};
+use hardlog_adapter_core::space::check_limit;
 use openraft::{
     LogId, OptionalSend, RaftLogReader,
     entry::RaftEntry,
@@ -68,7 +69,8 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
         self.backend.reader().check_codec::<VoteOf<C>, C::Entry, K>()
     }
 
-    /// As [`StoreHandle::check`], for a log whose options do not set `batch_max`.
+    /// As [`StoreHandle::check`], for a log whose options do not set `batch_max`. It does not know
+    /// the free disk space.
     ///
     /// # Errors
     /// `Encode`, `Undecodable`, `Changed`; `Log` with `TooLarge`.
@@ -76,7 +78,7 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
     where
         K: Codec<C::D>,
     {
-        codec::check_command::<_, K>(command, codec::DEFAULT_LARGE_BATCH_MAX)
+        Ok(check_limit(codec::command_len::<_, K>(command)?, codec::DEFAULT_LARGE_BATCH_MAX)?)
     }
 
     /// As [`open`](Self::open), without the codec check. An empty log starts at the index of

@@ -8,7 +8,7 @@ use openraft::{RaftLogReader, entry::RaftEntry, storage::RaftLogStorage};
 
 use super::{Codecs, Config, LogStore, log::entry_id};
 use crate::{
-    Migration, ValueKind, codec,
+    Migration, OldLog, ValueKind, codec,
     migrate::{Copier, Result, SourceState, source_error},
 };
 
@@ -32,19 +32,21 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
 
     /// As [`open_log`](crate::open_log), but first [migrates](Self::migrate) the old store if `dir`
     /// holds no log yet. Call it at every start. `old` is the old store's file or directory, and
-    /// `open_old` opens that store; it is called only for the migration. Blocks on the disk.
+    /// `open_old` opens that store; it is called only while that is unmarked. Blocks on the disk.
     ///
     /// The call can be killed at any step. Before it returns, it creates the file
     /// `migrated-to-hardlog` in `old`, or with that suffix beside it, and then never copies that
-    /// store again. Without old data, it creates a log only with `Options::create_if_missing`.
+    /// store again. Until then the node may go back to the old store. Without old data, it creates
+    /// a log only with `Options::create_if_missing`.
     ///
     /// # Errors
-    /// `AlreadyMigrated` if the log is missing after a migration; the other variants of
+    /// `AlreadyMigrated` if the log is missing after a migration; `NotMigrated` if there is a log and
+    /// an unmarked old store with data; the other variants of
     /// [`MigrationError`](crate::MigrationError).
     pub async fn open_or_migrate<S, E, F>(
         dir: impl AsRef<Path>,
         options: Options,
-        old: impl AsRef<Path>,
+        old: impl Into<OldLog>,
         open_old: impl FnOnce() -> F,
     ) -> Result<(Log, RecoveryReport)>
     where
@@ -52,7 +54,7 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
         E: ToString,
         F: Future<Output = std::result::Result<S, E>>,
     {
-        let mut once = MigrateOnce::begin(dir.as_ref(), options, old.as_ref())?;
+        let mut once = MigrateOnce::begin(dir.as_ref(), options, old)?;
         if let Some(migration) = once.migration() {
             let mut source = open_old().await.map_err(source_error)?;
             Self::copy_log(&mut source, migration, None).await?;

@@ -8,6 +8,7 @@ use std::{fmt::Debug, marker::PhantomData, ops::RangeBounds, time::Duration};
 
 use futures_channel::oneshot;
 use hardlog::{EntryId, Index, Log, types::FaultyEntry};
+use hardlog_adapter_core::space::check_limit;
 use openraft09::{
     AnyError, AsyncRuntime, LogId, LogState, OptionalSend, RaftLogId, RaftLogReader, StorageError,
     StorageIOError, Vote,
@@ -73,7 +74,8 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
         vote.transpose().map_err(|e| Error::decode(ValueKind::Vote, e))
     }
 
-    /// As [`StoreHandle::check`], for a log whose options do not set `batch_max`.
+    /// As [`StoreHandle::check`], for a log whose options do not set `batch_max`. It does not know
+    /// the free disk space.
     ///
     /// # Errors
     /// `Encode`, `Undecodable`, `Changed`; `Log` with `TooLarge`.
@@ -81,7 +83,7 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
     where
         K: Codec<C::D>,
     {
-        codec::check_command::<_, K>(command, codec::DEFAULT_LARGE_BATCH_MAX)
+        Ok(check_limit(codec::command_len::<_, K>(command)?, codec::DEFAULT_LARGE_BATCH_MAX)?)
     }
 
     /// As [`open`](Self::open), without the codec check. An empty log starts at the index of

@@ -66,3 +66,29 @@ mod traits {
 
     const _: Unit = Unit;
 }
+
+/// The auto traits of the released types.
+mod auto_traits {
+    use std::panic::{RefUnwindSafe, UnwindSafe};
+
+    use hardlog_openraft::{
+        Bincode, Error, MessagePack, SharedLog, SnapshotDigest, ValueKind, v0_9, v0_10,
+    };
+
+    use crate::app::{Advanced, Config09, Lines};
+
+    type Machine = v0_10::StateMachine<Advanced, Lines>;
+
+    const fn is_sync<T: Send + Sync + Unpin>() {}
+    const fn has_all<T: Send + Sync + Unpin + UnwindSafe + RefUnwindSafe>() {}
+
+    const _: () = {
+        has_all::<(Bincode, MessagePack, SnapshotDigest, ValueKind)>();
+        is_sync::<(Error, SharedLog)>();
+        is_sync::<(v0_9::LogStore<Config09>, v0_9::LogReader<Config09>, v0_9::Node<Config09>)>();
+        is_sync::<(v0_9::StateMachine<Config09, Lines>, v0_9::SnapshotBuilder<Config09, Lines>)>();
+        is_sync::<(v0_10::LogStore<Advanced>, v0_10::LogReader<Advanced>)>();
+        is_sync::<(Machine, v0_10::SnapshotBuilder<Advanced, Lines>)>();
+        is_sync::<v0_10::Node<Advanced, Machine>>();
+    };
+}

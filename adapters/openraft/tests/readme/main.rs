@@ -21,11 +21,14 @@ mod v0_9 {
             let files = LogStore::open(Log::create(root.path().join("state"), Options::new())?)?;
             let machine = StateMachine::open(&files, Names::default())?;
             let network = Network(Cluster::default());
-            let raft = start(1, &root.path().join("log"), Arc::default(), network, machine).await?;
+            let dir = root.path().join("log");
+            let (raft, handle) = start(1, &dir, Arc::default(), network, machine).await?;
             raft.initialize(std::collections::BTreeSet::from([1])).await?;
             raft.wait(None).current_leader(1, "elected").await?;
-            assert_eq!(raft.client_write("name".to_owned()).await?.data, 1);
-            Ok(raft.shutdown().await?)
+            write(&raft, &handle, "name".to_owned()).await?;
+            stop(&raft, &handle).await?;
+            assert_eq!(open_log(&dir, Options::new())?.0.last_log_index(), Some(2));
+            Ok(())
         }
     }
 }

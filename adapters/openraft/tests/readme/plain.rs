@@ -1,8 +1,10 @@
 use std::{path::Path, sync::Arc};
 
 use hardlog_openraft::v0_9::message_pack::LogStore; // or v0_10
-use hardlog_openraft::{BoxError, hardlog::Options, open_log};
+use hardlog_openraft::{BoxError, StoreHandle, hardlog::Options, open_log};
 use openraft::{Config, Raft, RaftNetworkFactory, storage::RaftStateMachine};
+
+type Handle = StoreHandle<String>; // the type of your commands
 
 async fn start(
     id: u64,
@@ -10,7 +12,21 @@ async fn start(
     config: Arc<Config>,
     network: impl RaftNetworkFactory<Types>,
     machine: impl RaftStateMachine<Types>,
-) -> Result<Raft<Types>, BoxError> {
+) -> Result<(Raft<Types>, Handle), BoxError> {
     let (log, _report) = open_log(dir, Options::new().create_if_missing(true))?;
-    Ok(Raft::new(id, config, network, LogStore::open(log)?, machine).await?)
+    let store = LogStore::open(log)?;
+    let handle = store.handle();
+    Ok((Raft::new(id, config, network, store, machine).await?, handle))
+}
+
+async fn write(raft: &Raft<Types>, handle: &Handle, command: String) -> Result<(), BoxError> {
+    handle.check(&command)?; // openraft stops a node whose log rejects a command
+    raft.client_write(command).await?;
+    Ok(())
+}
+
+async fn stop(raft: &Raft<Types>, handle: &Handle) -> Result<(), BoxError> {
+    handle.stop_waiting();
+    raft.shutdown().await?;
+    Ok(handle.close().await?)
 }

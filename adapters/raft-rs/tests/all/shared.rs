@@ -7,15 +7,17 @@ use std::{
 };
 
 use hardlog::{
-    Log,
-    fs::sim::{Call, SimFs},
+    Log, Options,
+    fs::sim::{Call, ENOSPC, Effect, Fault, SimFs, When},
 };
 use hardlog_raft_rs::{
     Error, LogStorage, SharedStorage, Update,
-    raft::{GetEntriesContext, Storage},
+    raft::{Config, GetEntriesContext, RawNode, Storage},
 };
 
-use crate::fixtures::{entry, hard_state, open, open_shared, options, snapshot, voters, with_data};
+use crate::fixtures::{
+    entry, hard_state, logger, open, open_shared, options, snapshot, voters, with_data,
+};
 
 #[test]
 fn a_proposal_that_passes_the_check_can_be_saved() {
@@ -45,15 +47,17 @@ fn a_new_member_keeps_a_slot_for_its_membership() {
 }
 
 #[test]
-fn an_applied_index_may_be_past_a_log_that_has_a_term() {
+fn an_applied_index_may_be_past_the_log_only_on_request() {
     let storage = open_shared(&SimFs::new(1)).unwrap();
-    assert!(matches!(storage.save_applied(3), Err(Error::Log(hardlog::Error::HardState(_)))));
+    assert!(matches!(storage.save_applied_if_persisted(3), Err(Error::AppliedBeyondLog { .. })));
     let entries = &[entry(1, 1), entry(2, 1)];
     storage
         .save(Update { snapshot: None, entries, hard_state: Some(&hard_state(1, 1, 0)) })
         .unwrap();
+    let refused = storage.save_applied(3);
+    assert!(matches!(refused, Err(Error::AppliedBeyondLog { applied: 3, last: 2 })));
     for (applied, commit) in [(3, 0), (2, 2)] {
-        storage.save_applied(applied).unwrap();
+        storage.save_applied_if_persisted(applied).unwrap();
         assert_eq!(storage.initial_state().unwrap().hard_state.commit, commit);
     }
 }
@@ -124,5 +128,68 @@ fn a_write_waits_for_space_until_its_limit_or_until_it_is_stopped() {
         });
         assert_eq!(storage.shortage(), None);
         assert_eq!(storage.last_index() == Ok(40), is_freed);
+    }
+}
+
+#[test]
+fn the_largest_proposal_that_passes_the_check_fits_the_disk() {
+    let data = "x".repeat(48 << 20);
+    for free in [3 << 20, 9 << 20, 48 << 20] {
+        let disk = SimFs::new(1);
+        let log = Log::create_on(Arc::new(disk.clone()), Options::new().background(false)).unwrap();
+        let storage = SharedStorage::new(log).unwrap();
+        let save = |len: usize| {
+            storage.save(Update { entries: &[with_data(1, 1, &data[..len])], ..Update::default() })
+        };
+        let check = |len: usize| storage.check_proposal(&[], &data.as_bytes()[..len]);
+        disk.set_capacity(Some(disk.used() + free as u64));
+        assert!(check(free).unwrap_err().is_full());
+        let largest = (0..free).rev().step_by(4096).find(|len| check(*len).is_ok()).unwrap();
+        assert!(largest > free / 2);
+        save(largest).unwrap();
+    }
+}
+
+#[test]
+fn a_large_write_says_how_much_space_it_needs() {
+    let disk = SimFs::new(1);
+    let storage = open_shared(&disk).unwrap();
+    disk.set_capacity(Some(disk.used() + (1 << 20)));
+    let entries = &[with_data(1, 1, &"x".repeat(4 << 20))];
+    let error = storage.save(Update { entries, ..Update::default() }).unwrap_err();
+    assert!(error.is_full() && error.to_string().contains("6291456 free bytes"), "{error}");
+}
+
+#[test]
+fn asynchronous_saves_wait_for_a_shortage_at_the_sync_and_stay_in_order() {
+    for is_freed in [true, false] {
+        let disk = SimFs::new(1);
+        let log = Log::create_on(Arc::new(disk.clone()), options().background(true)).unwrap();
+        let storage = SharedStorage::new(log).unwrap().with_shortage_limit(None);
+        storage.initialize(voters(&[1])).unwrap();
+        let mut node = RawNode::new(&Config::new(1), storage.clone(), &logger()).unwrap();
+        node.campaign().unwrap();
+        let (sender, results) = mpsc::channel();
+        let mut save = || {
+            let (ready, sender) = (node.ready(), sender.clone());
+            storage.save_async(&ready, move |result| sender.send(result.ok()).unwrap()).unwrap();
+            node.advance_append_async(ready);
+            node.propose(Vec::new(), b"x".to_vec()).unwrap();
+        };
+        disk.inject(Fault::from_then_on(When::Kind(Call::Sync, 0), Effect::Fail(ENOSPC)));
+        save();
+        while storage.shortage().is_none() {
+            assert_eq!(results.try_recv(), Err(mpsc::TryRecvError::Empty));
+            thread::yield_now();
+        }
+        if is_freed {
+            disk.clear_faults();
+            save();
+            save();
+            assert_eq!(results.iter().take(3).collect::<Vec<_>>(), [Some(1), Some(2), Some(3)]);
+        } else {
+            storage.stop_waiting();
+            assert_eq!(results.recv(), Ok(None));
+        }
     }
 }
