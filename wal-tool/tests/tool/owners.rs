@@ -97,3 +97,13 @@ fn root_that_must_obey_permissions_does_not_lock_itself_out() {
     assert!(text(&output.stderr).contains(&format!("run as user {OWNER}")), "{output:?}");
     assert!(tree(home) == before);
 }
+
+#[test]
+fn a_stray_file_does_not_decide_the_owner_of_new_files() {
+    let Some(home) = set_up("touch log/5.wal") else { return };
+    let output = truncate_as("--reuid 0", home.path(), 595);
+    assert_eq!(code(&output), 0, "{output:?}");
+    for path in tree(&home.path().join("log")).into_keys().filter(|it| !it.ends_with("5.wal")) {
+        assert_eq!(fs::metadata(&path).expect("read the metadata").uid(), OWNER, "{path:?}");
+    }
+}

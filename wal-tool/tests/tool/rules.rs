@@ -164,7 +164,13 @@ fn root_leaves_all_files_to_the_owner_of_the_log() {
             fs::create_dir(home.join("new")).expect("create the directory");
             owned.push(home.join("new"));
         }
-        owned.iter().for_each(|path| chown(path, Some(SERVICE), Some(SERVICE)).expect("chown"));
+        for path in &owned {
+            chown(path, Some(SERVICE), Some(SERVICE)).expect("chown");
+            // A log is private by default. Otherwise a new subdirectory gets its parent's group.
+            let mode = fs::metadata(path).expect("read the metadata").mode() & 0o700;
+            let private = std::os::unix::fs::PermissionsExt::from_mode(mode);
+            fs::set_permissions(path, private).expect("set the permissions");
+        }
         let dirs = ["log", "drill", "new"].map(|name| home.join(name));
         let dirs: Vec<_> = dirs.iter().filter(|dir| dir.exists()).collect();
         succeed(home, &line);

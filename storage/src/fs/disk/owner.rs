@@ -29,7 +29,10 @@ use rustix::{
 };
 
 use super::system;
-use crate::fs::{is_shortage, lock_unpoisoned};
+use crate::{
+    fs::{Dir, is_shortage, lock_unpoisoned},
+    layout::{Classified, classify},
+};
 
 const ROOT_UID: u32 = 0;
 /// The permission bits of a file's owner.
@@ -274,8 +277,7 @@ fn newest_segment(root: &File) -> io::Result<Option<String>> {
     for entry in rustix::fs::Dir::read_from(root)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
         // The names of segments are numbers of equal length.
-        let number = name.strip_suffix(".wal");
-        if number.is_some_and(|number| number.parse::<u64>().is_ok()) {
+        if matches!(classify(Dir::Root, &name), Classified::Segment(_)) {
             newest = newest.max(Some(name));
         }
     }

@@ -5,6 +5,8 @@ use std::io::Write;
 use super::*;
 use crate::{Entry, EntryId, Log, Options};
 
+const SEGMENT: &str = "00000000000000000001.wal";
+
 fn options() -> Options {
     Options::new().segment_size(64 << 10).background(false)
 }
@@ -75,8 +77,8 @@ fn new_files_follow_a_grant_and_a_revocation_without_a_restart() {
 #[test]
 fn a_new_file_gets_the_group_of_the_segments_but_no_access_for_others() {
     let (dir, disk) = new_disk();
-    disk.create(Dir::Root, "1.wal").unwrap();
-    let segment = dir.path().join("log/1.wal");
+    disk.create(Dir::Root, SEGMENT).unwrap();
+    let segment = dir.path().join("log").join(SEGMENT);
     fs::set_permissions(&segment, fs::Permissions::from_mode(0o666)).unwrap();
     // Only root can choose any group.
     let _ = std::os::unix::fs::chown(&segment, None, Some(61_234));
@@ -102,8 +104,8 @@ fn a_new_file_gets_the_access_control_list_of_the_segments() {
     }
     let (dir, disk) = new_disk();
     let open = |name| fs::File::open(dir.path().join("log").join(name)).unwrap();
-    disk.create(Dir::Root, "1.wal").unwrap();
-    match system::set_acl(&open("1.wal"), Some(&acl)) {
+    disk.create(Dir::Root, SEGMENT).unwrap();
+    match system::set_acl(&open(SEGMENT), Some(&acl)) {
         Err(error) if error.kind() == ErrorKind::Unsupported => return,
         result => result.unwrap(),
     }
@@ -136,10 +138,10 @@ fn root_gives_new_files_the_owner_and_group_that_the_log_has_now() {
 #[test]
 fn the_access_of_a_log_outlasts_its_only_segment() {
     let (dir, disk) = new_disk();
-    disk.create(Dir::Root, "1.wal").unwrap();
-    set_modes(&dir.path().join("log/1.wal"), 0o640, 0);
+    disk.create(Dir::Root, SEGMENT).unwrap();
+    set_modes(&dir.path().join("log").join(SEGMENT), 0o640, 0);
     disk.create(Dir::Tmp, "first").unwrap();
-    disk.rename((Dir::Root, "1.wal"), (Dir::Quarantine, "1.wal")).unwrap();
+    disk.rename((Dir::Root, SEGMENT), (Dir::Quarantine, SEGMENT)).unwrap();
     disk.create(Dir::Tmp, "second").unwrap();
     assert_modes(&[dir.path().join("log/tmp/second")], 0o640, 0);
 }
