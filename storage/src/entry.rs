@@ -103,7 +103,8 @@ impl FaultyEntry {
         Self { id, checksum }
     }
 
-    /// Whether `entry` has this id and, if the checksum is known, this checksum.
+    /// Whether `entry` has this id and, if the checksum is known, this checksum. In a log without
+    /// terms, the id alone [proves nothing](crate::Log::refill).
     #[must_use]
     pub fn matches(&self, entry: &Entry) -> bool {
         let is_same = |checksum| crc32fast::hash(&entry.payload) == checksum;

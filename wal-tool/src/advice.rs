@@ -95,7 +95,23 @@ pub(crate) fn print(
     for reason in reasons(advice, report) {
         out.paragraph("  ", &reason)?;
     }
+    if advice == Advice::Repair {
+        let text = "Stop the node, and run repair with --from-replica OTHER, where OTHER is a copy \
+                    of a healthy node's log.";
+        out.paragraph("  ", text)?;
+    }
     Ok(())
+}
+
+/// Prints [`Advice::Repair`] after a repair whose replica could not restore some groups.
+pub(crate) fn print_for_remaining_groups(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
+    let action = "repair the remaining groups from another replica, or replace them";
+    let action = out.styled(Style::Bad, action);
+    out.line(&format!("ADVICE  {action}"))?;
+    for reason in reasons(Advice::Repair, report) {
+        out.paragraph("  ", &reason)?;
+    }
+    out.paragraph("  ", "The other groups can run in the meantime.")
 }
 
 fn reasons(advice: Advice, report: &VerifyReport) -> Vec<String> {
@@ -144,11 +160,6 @@ fn reasons(advice: Advice, report: &VerifyReport) -> Vec<String> {
         reasons
             .push("Synced data was lost: do not let this node vote until it has caught up.".into());
     }
-    if advice == Advice::Repair {
-        let text = "Stop the node, and run repair with --from-replica OTHER, where OTHER is a copy \
-                    of a healthy node's log.";
-        reasons.push(text.to_owned());
-    }
     reasons
 }
 
@@ -170,6 +181,8 @@ fn acknowledged(report: &VerifyReport) -> Option<String> {
 
 /// Returns the command that follows from `advice`, if there is one.
 pub(crate) fn command(advice: Advice, dir: &Path) -> Option<String> {
-    let is_repairable = matches!(advice, Advice::Repair | Advice::StartAndFetch) && !dir.is_file();
-    is_repairable.then(|| next::repair_with_note(dir))
+    let is_repairable = matches!(advice, Advice::Repair | Advice::StartAndFetch);
+    // A placeholder for the replica would make the command fail when it is pasted.
+    let note = "(shows a plan; add --from-replica OTHER)";
+    next::repair(dir).filter(|_| is_repairable).map(|command| format!("{command}   {note}"))
 }

@@ -41,6 +41,8 @@ use crate::{
 
 /// Maximum number of findings in text output.
 const FINDINGS_MAX: usize = 20;
+/// The warning for a log or a group with `slots_doubtful`.
+const SLOTS_WARNING: &str = "newer metadata may have been lost";
 
 /// Arguments of `repair`.
 #[derive(Debug, clap::Args)]
@@ -314,14 +316,24 @@ fn losses(plan: &Plan, out: &mut Out) -> io::Result<()> {
         None if plan.groups.is_empty() => "log".to_owned(),
         None => "default log".to_owned(),
     };
-    if plan.hopeless.is_none() {
+    let is_unused_default = plan.group.is_none()
+        && !plan.groups.is_empty()
+        && plan.before == plan.after
+        && plan.after.is_some_and(|(first, next)| first == next);
+    if plan.hopeless.is_none() && !is_unused_default {
         out.line(&format!("  {log} {} becomes {}", window(plan.before), window(plan.after)))?;
     }
     dropped(plan, out)?;
     missing_groups(plan, out)?;
     if plan.to_accept().is_none() && plan.hopeless.is_none() {
         let trims = plan.groups.iter().any(|group| group.trimmed.is_some());
-        let but = if trims { ", except those that a snapshot covers" } else { "" };
+        let replaces = plan.groups.iter().any(|group| group.replaced_from.is_some());
+        let but = match (trims, replaces) {
+            (true, true) => ", except those of a deposed leader or that a snapshot covers",
+            (true, false) => ", except those that a snapshot covers",
+            (false, true) => ", except those of a deposed leader",
+            (false, false) => "",
+        };
         out.line(&format!("  no entry is dropped{but}"))?;
     }
     warnings(plan, out)?;
@@ -377,7 +389,7 @@ pub(crate) fn warnings(plan: &Plan, out: &mut Out) -> io::Result<()> {
         paragraph("  ", text, out)?;
     }
     if plan.slots_doubtful {
-        out.line("  newer metadata may have been lost")?;
+        out.line(&format!("  {SLOTS_WARNING}"))?;
     }
     Ok(())
 }
@@ -432,23 +444,46 @@ fn print_applied(applied: &Applied, dir: &Path, backup: &Path, out: &mut Out) ->
     out.line(&format!("  backup: {}", backup.display()))?;
     let verdict = out.styled(Style::Strong, advice::verdict(report.outcome(), &report.findings));
     out.line(&format!("RESULT  {verdict} after full verification"))?;
+    print_advice(plan, report, dir, out)
+}
+
+fn print_advice(plan: &Plan, report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
     let advice = advice_after(plan, report);
-    advice::print(advice, report, dir, out)?;
-    match advice {
-        Advice::Replace if !report.vote_maybe_lost() => {
-            out.paragraph("  ", "No snapshot covers the dropped entries.")
-        }
-        Advice::Start | Advice::StartWithoutVoting if plan.slots_doubtful => out.paragraph(
-            "  ",
-            "Replace it instead if it cannot recover the metadata that may be lost. Under \
-             openraft it can.",
-        ),
-        Advice::Repair => {
-            print_options(plan, out)?;
-            out.next(&[next::verify(dir)])
-        }
-        _ => Ok(()),
+    if advice == Advice::Repair && plan.needs_another_replica() {
+        advice::print_for_remaining_groups(report, out)?;
+    } else {
+        advice::print(advice, report, dir, out)?;
     }
+    if advice != report.advice() {
+        out.paragraph("  ", "No snapshot covers the dropped entries.")?;
+    }
+    if advice != Advice::Replace {
+        print_doubtful_slots(plan, out)?;
+    }
+    if advice == Advice::Repair {
+        print_options(plan, out)?;
+        out.next(&[next::verify(dir)])?;
+    }
+    Ok(())
+}
+
+/// Prints what to do about the logs whose metadata may be outdated.
+fn print_doubtful_slots(plan: &Plan, out: &mut Out) -> io::Result<()> {
+    let doubtful = plan.groups.iter().filter(|group| group.slots_doubtful);
+    let keys: Vec<_> = doubtful.map(|group| Some(group.key)).collect();
+    if plan.slots_doubtful && plan.group.is_none() {
+        let text = "Replace it instead if it cannot recover the metadata that may be lost. Under \
+                    openraft it can.";
+        out.paragraph("  ", text)?;
+    }
+    if let Some(groups) = crate::groups::describe_affected(&keys) {
+        let text = format!(
+            "Newer metadata may be lost in {groups}. Replace each such group if the application \
+             cannot recover it. Under openraft it can."
+        );
+        out.paragraph("  ", &text)?;
+    }
+    Ok(())
 }
 
 /// Returns the advice for a repaired node. Only the plan shows that its first entries are lost.
@@ -485,6 +520,8 @@ fn object(plan: &Plan, dir: &Path) -> Value {
             "obstacle": group.obstacle.map(|obstacle| obstacle.to_string()),
             "trimmed": group.trimmed.as_ref().map(loss),
             "data_loss": group.data_loss.map(json::loss_name),
+            "slots_doubtful": group.slots_doubtful,
+            "replaced_from": group.replaced_from,
         })
     };
     let mut object = json!({

@@ -244,7 +244,7 @@ pub(crate) fn print(finding: &Finding, dir: &Path, out: &mut Out) -> io::Result<
     if finding.offset > 0 || finding.len > 0 {
         pieces.push(format!("offset {:#08x}", finding.offset));
     }
-    let mut what = format!("{code} {}", finding.code.title());
+    let mut what = format!("{code} {}", finding.title());
     if finding.len > 0 {
         what.push_str(&format!(", {} bytes", number::grouped(finding.len)));
     }
@@ -286,7 +286,8 @@ fn result(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
     };
     let word = out.styled(style, advice::verdict(outcome, &report.findings));
     let errors = report.count(Severity::Error) as u64;
-    let warnings = report.count(Severity::Warning) as u64;
+    let corrupt = report.findings.iter().filter(|finding| is_group_warning(finding)).count() as u64;
+    let warnings = (report.count(Severity::Warning) as u64).saturating_sub(corrupt);
     let coverage = match report.quick {
         true => "quick check: only what an open reads",
         false if report.unreadable_bytes > 0 => "some sectors are unreadable",
@@ -294,7 +295,13 @@ fn result(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
         false if report.cached => "via page cache",
         false => "all bytes read",
     };
-    let (errors, warnings) = (number::count(errors, "error"), number::count(warnings, "warning"));
+    let groups = number::count(corrupt, "corrupt group");
+    let errors = match (errors, corrupt) {
+        (_, 0) => number::count(errors, "error"),
+        (0, _) => groups,
+        _ => format!("{}, {groups}", number::count(errors, "error")),
+    };
+    let warnings = number::count(warnings, "warning");
     let (size, seconds) = (number::size(report.bytes), report.took.as_secs_f64());
     let pieces =
         [format!("{word}  {errors}, {warnings}"), format!("{size} in {seconds:.2} s ({coverage})")];

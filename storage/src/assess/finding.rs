@@ -155,10 +155,27 @@ pub struct Finding {
 /// The detail text for non-zero padding. [`Finding::is_not_zero`] matches on it.
 const NONZERO_PADDING: &str = "non-zero bytes in padding; no live data is affected";
 
+const ONLY_CORRUPT_GROUPS: &str = "; only corrupt groups are affected";
+
 impl Finding {
     /// Returns a finding for non-zero bytes in padding, which nothing depends on.
     pub(crate) fn nonzero_padding(file: impl Into<PathBuf>, from: u64, to: u64) -> Self {
         Self::warning(Code::W105, file, NONZERO_PADDING).at(from, to - from)
+    }
+
+    /// Returns the title of the code, or a more exact one if the damage has made groups corrupt.
+    #[must_use]
+    pub fn title(&self) -> &'static str {
+        if self.code == Code::W105 && self.detail.contains(ONLY_CORRUPT_GROUPS) {
+            "damage to corrupt groups"
+        } else {
+            self.code.title()
+        }
+    }
+
+    /// Notes that only groups that are recorded as corrupt need the damaged data.
+    pub(crate) fn confine_to_corrupt_groups(&mut self) {
+        self.detail.push_str(ONLY_CORRUPT_GROUPS);
     }
 
     /// Returns whether this finding is about non-zero padding, which needs no repair.
@@ -336,7 +353,7 @@ impl Finding {
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}: {}", self.code, self.code.title(), self.file_name())?;
+        write!(f, "{} {}: {}", self.code, self.title(), self.file_name())?;
         if self.len > 0 || self.offset > 0 {
             write!(f, " at offset {:#x}", self.offset)?;
         }

@@ -292,7 +292,8 @@ impl Batch {
         self.push(Op::SnapshotMark(mark))
     }
 
-    /// Replaces the corrupt payload of a faulty entry with a copy fetched from a peer.
+    /// Replaces the corrupt payload of a faulty entry with a copy fetched from a peer. See
+    /// [`Log::refill`](crate::Log::refill) for what is checked, and what the caller must ensure.
     pub fn refill(&mut self, entry: Entry) -> &mut Self {
         self.push(Op::Refill(entry))
     }

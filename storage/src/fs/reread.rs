@@ -15,7 +15,7 @@ use std::{
     path::Path,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicU32, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -59,6 +59,7 @@ pub(crate) struct Reread<P> {
 #[derive(Debug)]
 struct Retries {
     pauses_left: AtomicU32,
+    has_given_up: AtomicBool,
     /// The file name and the error of the first lost sector.
     first_error: Mutex<Option<(String, io::Error)>>,
     lost: Mutex<BTreeMap<(Dir, String), Arc<LostSectors>>>,
@@ -71,8 +72,12 @@ struct LostSectors(Mutex<BTreeSet<u64>>);
 impl<P> Reread<P> {
     pub(crate) fn new(fs: P) -> Self {
         let pauses_left = AtomicU32::new(PAUSES_MAX);
-        let retries =
-            Retries { pauses_left, first_error: Mutex::default(), lost: Mutex::default() };
+        let retries = Retries {
+            pauses_left,
+            has_given_up: AtomicBool::new(false),
+            first_error: Mutex::default(),
+            lost: Mutex::default(),
+        };
         Self { fs, retries: Arc::new(retries) }
     }
 
@@ -91,6 +96,11 @@ impl<P> Reread<P> {
         all
     }
 
+    /// Returns whether a read has failed with a media error, because too many others had before.
+    pub(crate) fn has_given_up(&self) -> bool {
+        self.retries.has_given_up.load(Relaxed)
+    }
+
     /// Stops retrying, so new failures are returned as errors. Sectors that are already lost stay
     /// lost.
     pub(crate) fn stop_retrying(&self) {
@@ -102,6 +112,12 @@ impl Retries {
     /// Counts a pause before a retry. Returns false if the limit has been reached.
     fn take_pause(&self) -> bool {
         self.pauses_left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
+    }
+
+    /// Records that `error` is returned to the caller.
+    fn give_up(&self, error: io::Error) -> io::Error {
+        self.has_given_up.fetch_or(is_unreadable(&error), Relaxed);
+        error
     }
 
     fn lost(&self, dir: Dir, name: &str) -> Arc<LostSectors> {
@@ -180,7 +196,7 @@ impl RereadFile {
             return Ok(failed);
         }
         if !self.retries.take_pause() {
-            return Err(failed.swap_remove(0).source);
+            return Err(self.retries.give_up(failed.swap_remove(0).source));
         }
         self.file.wait(RETRY_PAUSE);
         let mut again = Vec::new();
@@ -216,7 +232,7 @@ impl File for RereadFile {
         if self.lost.ranges_in(&range).is_empty() {
             match read_full(&*self.file, buf, offset) {
                 Err(e) if is_unreadable(&e) && self.retries.pauses_left.load(Relaxed) > 0 => {}
-                read => return read,
+                read => return read.map_err(|e| self.retries.give_up(e)),
             }
         }
         self.read_with_garbage(buf, offset)

@@ -5,6 +5,7 @@
 //! | Evidence | Advice |
 //! |---|---|
 //! | A file has a newer format | `Upgrade` |
+//! | Too many sectors are unreadable to assess the log | `Replace` |
 //! | A file cannot be read, and not because of a bad sector | `RestoreAccess` |
 //! | The default log, or every added group, may have lost a vote | `Replace` |
 //! | A node of `hardlog-raft` lacks only what its peers can supply | `StartAndFetch` |
@@ -37,7 +38,8 @@ pub enum Advice {
     Repair,
     /// Start it, and replace the groups that [`VerifyReport::groups_to_replace`] lists.
     ReplaceGroups,
-    /// Replace it with a node that has a new id, because it may have lost a vote.
+    /// Replace it with a node that has a new id, because it may have lost a vote or its disk is
+    /// failing.
     Replace,
     /// Remove the cause of a read error, and verify again.
     RestoreAccess,
@@ -59,6 +61,8 @@ impl VerifyReport {
         };
         if outcome == Outcome::NewerFormat {
             Advice::Upgrade
+        } else if self.is_disk_failing && !self.troubles.is_empty() {
+            Advice::Replace
         } else if !self.troubles.iter().all(|trouble| self.is_bad_sector(trouble)) {
             Advice::RestoreAccess
         } else if self.errors().any(|finding| finding.code == Code::W303) {

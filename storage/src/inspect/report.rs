@@ -288,6 +288,8 @@ pub struct VerifyReport {
     pub unauthenticated: bool,
     /// The number of bytes in sectors that the disk cannot read. The findings name them.
     pub unreadable_bytes: u64,
+    /// So many reads failed with a media error that the verification stopped retrying them.
+    pub(crate) is_disk_failing: bool,
 }
 
 impl VerifyReport {

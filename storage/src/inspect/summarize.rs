@@ -50,7 +50,7 @@ pub(super) fn summarize(
             && !finding.is_not_zero()
             && causes.contains(&defect.site.segment)
         {
-            finding.detail.push_str("; only corrupt groups are affected");
+            finding.confine_to_corrupt_groups();
         }
         findings.push(finding);
     }
@@ -88,6 +88,7 @@ pub(super) fn summarize(
         quick: false,
         cached: false,
         unreadable_bytes: 0,
+        is_disk_failing: false,
         took: Duration::ZERO,
         mode: encoding.mode(),
         key_id: encoding.key_id(),

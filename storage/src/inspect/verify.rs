@@ -172,6 +172,7 @@ pub(super) fn verify_as_summary(
     let Verified { report, assessment, .. } = &mut verified;
     let lost = disk.lost_ranges();
     report.unreadable_bytes = lost.iter().map(|(.., range)| range.end - range.start).sum();
+    report.is_disk_failing = disk.has_given_up();
     let failure = unreadable::report(fs, assessment, lost, &mut report.findings);
     report.troubles.extend(failure);
     Ok(verified)

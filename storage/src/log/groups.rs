@@ -8,6 +8,7 @@ mod table;
 pub(crate) mod writer;
 
 use std::{
+    any::Any,
     io::ErrorKind,
     path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -85,8 +86,9 @@ pub struct GroupInfo {
     /// The oldest sealed segment with a live entry of the group, if any. The group prevents the
     /// deletion of this segment and of all later ones.
     pub oldest: Option<SegmentId>,
-    /// The corruption that prevents opening the group, if any. Remove such a group, add it again,
-    /// and let it join its peers as a new member.
+    /// The corruption that prevents opening the group, if any. [Repair](crate::repair) the
+    /// directory from a replica. If that does not restore the group, remove it, add it again, and
+    /// let it join its peers as a new member.
     pub damage: Option<Damage>,
 }
 
@@ -126,6 +128,17 @@ impl Groups {
         // A damaged payload must not keep other groups from opening.
         let options = options.on_damage(OnDamage::Faulty);
         Engine::start(fs, options, |fs, options| open_or_create(fs, options, false))
+            .map(Self::of_new)
+    }
+
+    /// Like [`Self::open_on`], for a caller that already holds the directory's `lock`.
+    pub(crate) fn open_locked(
+        fs: Arc<dyn Fs>,
+        options: Options,
+        lock: Box<dyn Any + Send + Sync>,
+    ) -> Result<(Self, RecoveryReport)> {
+        let options = checked(&*fs, options.on_damage(OnDamage::Faulty))?;
+        Engine::start(fs, options, |fs, options| open::open_locked(fs, options, false, lock))
             .map(Self::of_new)
     }
 

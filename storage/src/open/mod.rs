@@ -115,13 +115,23 @@ pub(crate) fn create(fs: Arc<dyn Fs>, options: Options) -> Result<Opened> {
 }
 
 /// Opens the logs in a directory. If `needs_group0` is set, fails if group 0 is corrupt.
-pub(crate) fn open(fs: Arc<dyn Fs>, mut options: Options, needs_group0: bool) -> Result<Opened> {
-    let started = Instant::now();
-    let _span = tracing::info_span!("open", log = %fs.root().display()).entered();
+pub(crate) fn open(fs: Arc<dyn Fs>, options: Options, needs_group0: bool) -> Result<Opened> {
     if !is_log(&*fs)? {
         return Err(Error::NotALog { path: fs.root().to_path_buf() });
     }
     let lock = lock(&*fs)?;
+    open_locked(fs, options, needs_group0, lock)
+}
+
+/// Like [`open`], for a caller that already holds the directory's `lock`.
+pub(crate) fn open_locked(
+    fs: Arc<dyn Fs>,
+    mut options: Options,
+    needs_group0: bool,
+    lock: Box<dyn Any + Send + Sync>,
+) -> Result<Opened> {
+    let started = Instant::now();
+    let _span = tracing::info_span!("open", log = %fs.root().display()).entered();
     let diagnosis = match diagnose(&fs, &options) {
         Err(Error::Io { source, .. }) if is_unreadable(&source) => {
             tracing::warn!(error = %source, "failed to read part of the log; retrying");

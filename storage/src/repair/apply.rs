@@ -6,6 +6,7 @@
 //! open removes them, including the snapshots of truncated entries.
 
 use std::{
+    any::Any,
     io::ErrorKind,
     ops::{ControlFlow, RangeInclusive},
     sync::Arc,
@@ -114,8 +115,9 @@ impl RepairRequest<'_> {
         let device = uncached(Arc::clone(fs));
         let mut plan = self.plan_with(&*device, options, PlanMode::default())?;
         check_preconditions(&plan, how)?;
-        execute(&device, &self.repair_options, &plan, how)?;
-        let opened = plan.work.as_ref().map(|work| open_once(fs, work, options)).transpose()?;
+        let lock = execute(&device, &self.repair_options, &plan, how)?;
+        let opened =
+            plan.work.as_ref().map(|work| open_once(fs, work, options, lock)).transpose()?;
         // No later open repeats this report.
         plan.vows_doubtful |= opened.as_ref().is_some_and(RecoveryReport::vote_maybe_lost);
         let report =
@@ -124,16 +126,16 @@ impl RepairRequest<'_> {
     }
 }
 
-/// Takes the directory lock and executes all steps except the final open.
+/// Takes the directory lock and executes all steps except the final open. Returns the lock.
 pub(crate) fn execute(
     fs: &Arc<dyn Fs>,
     repair_options: &RepairOptions<'_>,
     plan: &Plan,
     how: &ApplyOptions<'_>,
-) -> Result<(), RepairError> {
+) -> Result<Box<dyn Any + Send + Sync>, RepairError> {
     debug_assert_eq!(plan.hopeless, None, "an impossible repair must be refused");
-    let _lock = directory::lock(&**fs)?;
-    let Some(work) = &plan.work else { return Ok(()) };
+    let lock = directory::lock(&**fs)?;
+    let Some(work) = &plan.work else { return Ok(lock) };
     let found = list_files(&**fs)?;
     // Planning ran without the lock. An open in the meantime would have created a new segment.
     if found.segments.keys().next_back() != work.newest.as_ref() {
@@ -158,7 +160,7 @@ pub(crate) fn execute(
         }
     }
     fs.make_dirs().map_err(|e| Error::io("make directories in", fs.root(), e))?;
-    let Some(write) = &work.write else { return Ok(()) };
+    let Some(write) = &work.write else { return Ok(lock) };
     quarantine(&**fs, plan)?;
     let waiting = write.copied.iter().map(|number| &work.local.logs[number]);
     let unmarked = waiting.filter(|log| !log.is_marked_corrupt);
@@ -170,7 +172,8 @@ pub(crate) fn execute(
         let _ = fs.unlink(Dir::Tmp, &segment_name(write.header.id));
         return Err(error);
     }
-    Ok(remove(&**fs, plan)?)
+    remove(&**fs, plan)?;
+    Ok(lock)
 }
 
 /// Refuses the repair unless `needed` bytes are free. If they are not, first deletes the temporary

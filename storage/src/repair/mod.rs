@@ -31,8 +31,9 @@
 //! INVARIANT: an entry that is corrupt, or that a lost batch may have replaced, is never treated as
 //! intact. It is either fetched from a replica or dropped and reported.
 //!
-//! INVARIANT: a readable entry is dropped only if the caller accepts the exact range, or if the
-//! snapshot of a group that is not selected covers it.
+//! INVARIANT: a readable entry is dropped only if the caller accepts the exact range. A group that
+//! is not selected may also drop those that its snapshot covers, and uncommitted ones in whose place
+//! the replica has committed others.
 //!
 //! Repair cannot make a node safe again after it has lost acknowledged entries. In that case the
 //! log records the [loss](crate::Log::data_loss), and [`Plan::next_steps`] lists the options.
@@ -295,6 +296,11 @@ pub struct GroupPlan {
     pub trimmed: Option<Loss>,
     /// The loss that its log records after the repair.
     pub data_loss: Option<crate::DataLoss>,
+    /// The group is rebuilt, and a newer value of one of its metadata slots may have been lost.
+    pub slots_doubtful: bool,
+    /// The index from which the replica's committed entries, or its snapshot, replace uncommitted
+    /// local ones, because the log ends with entries of a deposed leader.
+    pub replaced_from: Option<Index>,
 }
 
 /// The reason why a repair leaves a damaged group as it is.
@@ -367,7 +373,8 @@ pub struct Plan {
     /// A newer term, vote or `Class::Promise` slot may have been lost, so the node could vote twice
     /// in one term. The repaired log records this as [`DataLoss::Vote`](crate::DataLoss::Vote).
     pub vows_doubtful: bool,
-    /// A newer value of a metadata slot may have been lost.
+    /// A newer value of a metadata slot may have been lost. For the groups that are not selected,
+    /// see [`GroupPlan::slots_doubtful`].
     pub slots_doubtful: bool,
     /// The result for each added group, ordered by key. The other fields that describe entries and
     /// hard state refer to the log that [`Plan::group`] names.
@@ -416,11 +423,25 @@ impl Plan {
         self.dropped.as_ref()
     }
 
+    /// Returns whether groups stay damaged, and repeating the repair with the same replica would
+    /// restore none of them.
+    #[must_use]
+    pub fn needs_another_replica(&self) -> bool {
+        let mut obstacles = self.groups.iter().filter_map(|group| group.obstacle).peekable();
+        obstacles.peek().is_some()
+            && obstacles.all(|it| !matches!(it, Obstacle::NotRequested | Obstacle::SegmentFull))
+    }
+
     /// Returns the operator's options, safest first. Empty if nothing is lost.
     #[must_use]
     pub fn next_steps(&self) -> Vec<&'static str> {
         let mut ways = Vec::new();
-        if self.groups.iter().any(|group| group.obstacle.is_some()) {
+        if self.needs_another_replica() {
+            ways.push(
+                "restore the remaining groups from another replica; add --group KEY to see what \
+                 repairing one group would lose",
+            );
+        } else if self.groups.iter().any(|group| group.obstacle.is_some()) {
             ways.push(
                 "restore the damaged groups from a healthy replica: wal-tool repair DIR \
                  --from-replica OTHER; add --group KEY to see what repairing one group would lose",

@@ -11,7 +11,7 @@
 //!
 //! INVARIANT: a log that differs records that as a loss, if the directory can be written.
 
-use std::{collections::BTreeMap, ops::Range, sync::Arc};
+use std::{any::Any, collections::BTreeMap, ops::Range, sync::Arc};
 
 use bytes::Bytes;
 
@@ -31,7 +31,8 @@ use crate::{
     },
 };
 
-/// Opens and closes the directory that `work` has produced, which runs normal recovery.
+/// Opens and closes the directory that `work` has produced, which runs normal recovery. Takes over
+/// the repair's `lock`, so that no other process opens the log before the comparison.
 ///
 /// # Errors
 /// `Diverged` if a log is not as planned; as [`Groups::open_on`].
@@ -39,9 +40,10 @@ pub(super) fn open_once(
     fs: &Arc<dyn Fs>,
     work: &RepairWork,
     options: &Options,
+    lock: Box<dyn Any + Send + Sync>,
 ) -> Result<RecoveryReport, RepairError> {
     let options = offline_options(work, options);
-    let (groups, report) = Groups::open_on(Arc::clone(fs), options.clone())?;
+    let (groups, report) = Groups::open_locked(Arc::clone(fs), options.clone(), lock)?;
     let mut differences = Vec::new();
     for planned in planned_logs(work) {
         let log = planned.key.map_or_else(|| groups.default_log(), |key| groups.get(key));

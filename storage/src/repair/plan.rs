@@ -11,9 +11,9 @@
 //!
 //! INVARIANT: only the selected log can lose an entry or be opened with a possibly lost vote,
 //! because the plan reports both for that log alone. Any other group is either restored from the
-//! replica without such a loss or left as it is. Entries that its snapshot covers are not lost. The
-//! exception is a group whose key is lost: the plan drops it with a step of its own, which the
-//! caller must accept.
+//! replica without such a loss or left as it is. Entries that its snapshot covers, or that can no
+//! longer be committed, are not lost. The exception is a group whose key is lost: the plan drops it
+//! with a step of its own, which the caller must accept.
 
 mod diagnosis;
 mod groups;
@@ -220,7 +220,7 @@ impl Planner<'_> {
             plan.is_trim_uncovered = is_uncovered && self.repair_options.keep_from.is_some();
             plan.is_start_lost = is_uncovered && self.repair_options.keep_from.is_none();
             plan.vows_doubtful = rebuilt.vows_doubtful;
-            plan.slots_doubtful = log.slots_doubtful;
+            plan.slots_doubtful = rebuilt.slots_doubtful;
             plan.unproven = rebuilt.unproven;
             plan.hopeless = rebuilt.hopeless.clone();
             if plan.hopeless.is_some() {

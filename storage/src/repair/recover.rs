@@ -108,8 +108,7 @@ impl RepairRequest<'_> {
         }
         let rebuild = Rebuild { plan: &plan, work, from, replica: self.repair_options.replica, to };
         rebuild.run(write.clone(), options, options.segment_size)?;
-        drop(lock);
-        open_once(to, work, options)?;
+        open_once(to, work, options, lock)?;
         let report =
             verify_with_keys(&**to, VerifyOptions::new(), options.master_keys(), &mut |_| {})?;
         Ok(Recovered { plan, report, quarantined })

@@ -8,7 +8,7 @@ use hardlog::{
     repair::{GroupOutcome, GroupPlan, Plan, Step},
 };
 
-use super::paragraph;
+use super::{SLOTS_WARNING, paragraph};
 use crate::{
     number,
     out::{Out, Style},
@@ -100,7 +100,14 @@ fn describe_group(group: &GroupPlan) -> (Option<&'static str>, String) {
         (true, None) => "rebuilt; ",
         (false, _) => "",
     };
-    (label, format!("{work}{loss}"))
+    let tail = match group.replaced_from {
+        Some(_) => "the replica's committed entries replace those of a deposed leader; ",
+        None => "",
+    };
+    if group.slots_doubtful {
+        return (Some("MAYBE LOST"), format!("{work}{tail}{SLOTS_WARNING}; {loss}"));
+    }
+    (label, format!("{work}{tail}{loss}"))
 }
 
 /// Prints the plan's effect on the groups, with one paragraph for each outcome.
@@ -109,7 +116,8 @@ pub(super) fn groups(plan: &Plan, out: &mut Out) -> io::Result<()> {
     for group in &plan.groups {
         let GroupPlan { obstacle, rebuilt, fate, trimmed, data_loss, .. } = *group;
         let loss = data_loss.filter(|loss| obstacle.is_none() && *loss > DataLoss::UnprovenTail);
-        outcomes.entry((obstacle, loss, rebuilt, trimmed.is_some(), fate)).or_default().push(group);
+        let work = (rebuilt, trimmed.is_some(), group.replaced_from.is_some());
+        outcomes.entry((obstacle, loss, group.slots_doubtful, work, fate)).or_default().push(group);
     }
     for same_outcome in outcomes.values().rev() {
         let (word, message) = describe_group(same_outcome[0]);

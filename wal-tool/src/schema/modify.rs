@@ -51,6 +51,10 @@ pub(super) fn parts() -> Vec<Definition> {
                 // The entries at its start that a snapshot replaces.
                 ("trimmed", or_null(part("loss"))),
                 ("data_loss", or_null(super::data_loss())),
+                // Whether a newer value of one of its metadata slots may be lost.
+                ("slots_doubtful", super::boolean()),
+                // The index from which the replica's committed entries replace uncommitted ones.
+                ("replaced_from", or_null(count())),
             ]),
         ),
         // One bucket of the latency histogram of `bench-disk`.

@@ -291,3 +291,62 @@ fn the_plan_of_a_trim_warns_if_no_snapshot_covers_the_entries() {
         }
     }
 }
+
+/// Writes a store whose groups `keys` change an `Ordered` slot halfway through their entries.
+fn write_with_slot(dir: &Path, keys: &[u64]) {
+    let options = Options::new().segment_size(256 << 10).background(false);
+    let groups = Groups::create(dir, options).expect("create the store");
+    let mut logs = groups.add_all(keys.iter().copied()).expect("add the groups");
+    for index in 1..=12 {
+        for log in &mut logs {
+            let mut batch = hardlog::Batch::new();
+            batch.save_hard_state(hardlog::HardState { term: 1, vote: Some(1), commit: index - 1 });
+            batch.append([Entry::new(index, 1, vec![7; 2000])]);
+            if index == 6 {
+                batch.save_meta(11, hardlog::Class::Ordered, "new members");
+            }
+            log.write(&batch).expect("write the batch");
+        }
+        logs[0].sync().expect("sync the log");
+    }
+    drop(logs);
+    groups.close().expect("close cleanly");
+}
+
+#[test]
+fn a_repair_names_the_groups_whose_metadata_may_be_lost_and_those_that_remain() {
+    for replica_keys in [&[1, 2][..], &[1]] {
+        let home = tempfile::tempdir().expect("create a temporary directory");
+        let home = home.path();
+        write_with_slot(&home.join("n1"), &[1, 2]);
+        write_with_slot(&home.join("n2"), replica_keys);
+        let files = fs::read_dir(home.join("n1")).expect("list the directory");
+        let paths = files.map(|file| file.expect("read the directory").path());
+        let segment = paths.filter(|path| path.extension().is_some_and(|it| it == "wal")).max();
+        let segment = segment.expect("there is a segment");
+        let mut bytes = fs::read(&segment).expect("read the file");
+        let slots = bytes.windows(11).enumerate().filter(|(_, it)| it == b"new members");
+        let offsets: Vec<_> = slots.map(|(offset, _)| offset).collect();
+        for offset in offsets {
+            bytes[offset] ^= 1;
+        }
+        fs::write(&segment, bytes).expect("write the file");
+
+        let line = "repair n1 --from-replica n2";
+        let plan = json(home, line);
+        assert_eq!(plan["groups"][0]["slots_doubtful"], true, "{plan}");
+        let digest = plan["digest"].as_str().expect("the JSON value is a string");
+        let [planned, applied] = [line, &format!("{line} --apply --plan-digest {digest}")]
+            .map(|line| text(&tool(home, line).stdout))
+            .map(|printed| printed.split_whitespace().collect::<Vec<_>>().join(" "));
+        for printed in [&planned, &applied] {
+            assert!(printed.contains("MAYBE LOST"), "{printed}");
+            assert!(printed.contains("rebuilt; newer metadata may have been lost"), "{printed}");
+            assert!(!printed.contains("default log"), "{printed}");
+        }
+        assert!(applied.contains("Newer metadata may be lost in"), "{applied}");
+        assert!(!applied.contains("--from-replica OTHER"), "{applied}");
+        let has_remaining = applied.contains("ADVICE repair the remaining groups");
+        assert_eq!(has_remaining, replica_keys.len() == 1, "{applied}");
+    }
+}

@@ -98,3 +98,24 @@ fn the_advice_depends_on_the_vote_and_on_whether_the_node_can_ask_its_peers() {
         }
     }
 }
+
+#[test]
+fn a_node_with_too_many_bad_sectors_to_assess_is_replaced() {
+    for (count, wanted) in [(20, Advice::Repair), (40, Advice::Replace)] {
+        let fs = SimFs::new(1);
+        let options = options().segment_size(4 << 20);
+        let mut log = crate::Log::create_on(Arc::new(fs.clone()), options).unwrap();
+        for _ in 0..1500 {
+            log.append_commands(1, [vec![7; 4000]]).unwrap();
+        }
+        log.close().unwrap();
+        let segments = fs.names(Dir::Root).into_iter().filter(|name| name.ends_with(".wal"));
+        let oldest = segments.min().unwrap();
+        fs.evict_clean();
+        for at in 0..count {
+            fs.make_unreadable(Dir::Root, &oldest, 1000 + at * 160);
+        }
+        let report = verify(&fs, VerifyOptions::new().threads(1), &mut |_| {}).unwrap();
+        assert_eq!(report.advice(), wanted, "{report}");
+    }
+}

@@ -50,3 +50,19 @@ fn a_repair_that_commits_a_suspect_entry_is_refused() {
     });
     assert!(why.contains("commit entry 3, which is in doubt"), "{why}");
 }
+
+#[test]
+fn no_other_process_can_open_the_log_before_it_is_compared_with_the_plan() {
+    let fs: Arc<dyn Fs> = Arc::new(SimFs::new(1));
+    let options = Options::new().segment_size(64 << 10).background(false);
+    let mut log = Log::create_on(Arc::clone(&fs), options.clone()).unwrap();
+    log.append_commands(1, ["set x"; 5]).unwrap();
+    log.close().unwrap();
+    let request = RepairOptions { keep_to: Some(4), ..RepairOptions::default() };
+    let plan = plan(&*fs, &request).unwrap();
+    let lock = execute(&fs, &request, &plan, &ApplyOptions::default()).unwrap();
+    let open = || Log::open_on(Arc::clone(&fs), options.clone());
+    assert!(matches!(open(), Err(crate::Error::Locked { .. })));
+    crate::repair::opened::open_once(&fs, plan.work.as_ref().unwrap(), &options, lock).unwrap();
+    assert_eq!(open().unwrap().0.next_log_index(), 5);
+}

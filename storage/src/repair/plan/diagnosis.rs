@@ -136,7 +136,17 @@ impl DamagedGroups {
         let lost_vote = log.hidden.any.then_some(DataLoss::Vote);
         let data_loss = log.ledger.state.data_loss().max(lost_vote);
         let key = log.key?;
-        Some(GroupPlan { key, fate, window, rebuilt: false, obstacle, trimmed: None, data_loss })
+        Some(GroupPlan {
+            key,
+            fate,
+            window,
+            rebuilt: false,
+            obstacle,
+            trimmed: None,
+            data_loss,
+            slots_doubtful: false,
+            replaced_from: None,
+        })
     }
 }
 

@@ -1,7 +1,8 @@
 //! Restores the damaged groups that a request does not select.
 //!
 //! The caller accepts no loss for such a group, so it is rebuilt only if it keeps its vote and
-//! every entry that no snapshot covers. The time for one group does not depend on their number.
+//! every entry that no snapshot covers and that can still be committed. The time for one group does
+//! not depend on their number.
 
 use std::collections::BTreeMap;
 
@@ -54,6 +55,8 @@ fn plan_without_loss(planner: &LogPlanner<'_>) -> Result<Result<LogPlan, Obstacl
         other => other?,
     };
     let next = rebuilt.state.next;
+    // A deposed leader's entries may outnumber those that replace them.
+    let is_shortened = next < log.ledger.state.next && rebuilt.replaced_from.is_none();
     Ok(if rebuilt.vows_doubtful {
         Err(Obstacle::VoteMayBeLost)
     } else if !log.has_state {
@@ -62,7 +65,7 @@ fn plan_without_loss(planner: &LogPlanner<'_>) -> Result<Result<LogPlan, Obstacl
         Err(Obstacle::NotInReplica)
     } else if rebuilt.lacks_base() {
         Err(Obstacle::SnapshotLost)
-    } else if rebuilt.loss.is_some() || next < log.ledger.state.next || log.has_committed(next) {
+    } else if rebuilt.loss.is_some() || is_shortened || log.has_committed(next) {
         Err(Obstacle::EntriesLost(next))
     } else {
         Ok(rebuilt)
@@ -76,7 +79,7 @@ impl Plan {
         let Some(group) = at.ok().map(|at| &mut self.groups[at]) else { return };
         group.rebuilt = result.is_ok();
         group.obstacle = result.err();
-        if let Ok(LogPlan { state, trimmed, .. }) = result {
+        if let Ok(LogPlan { state, trimmed, slots_doubtful, replaced_from, .. }) = result {
             group.fate = if state.maybe_lost.is_some() {
                 GroupOutcome::Doubtful
             } else {
@@ -85,6 +88,8 @@ impl Plan {
             group.window = (state.first, state.next);
             group.trimmed = *trimmed;
             group.data_loss = state.data_loss();
+            group.slots_doubtful = *slots_doubtful;
+            group.replaced_from = *replaced_from;
         }
     }
 }

@@ -58,6 +58,9 @@ pub(crate) struct LogPlan {
     pub(crate) trimmed: Option<Loss>,
     pub(crate) unproven: Option<Index>,
     pub(crate) vows_doubtful: bool,
+    pub(crate) slots_doubtful: bool,
+    /// See [`GroupPlan::replaced_from`](crate::repair::GroupPlan::replaced_from).
+    pub(crate) replaced_from: Option<Index>,
     pub(crate) hopeless: Option<String>,
 }
 
@@ -158,7 +161,12 @@ impl LogPlanner<'_> {
     /// # Errors
     /// As [`Self::plan_selected`].
     pub(super) fn plan_unselected(&self) -> Result<LogPlan, RepairError> {
-        self.fall_back(self.plan_with_trim()?)
+        match self.plan_with_trim().and_then(|own| self.fall_back(own)) {
+            Err(conflict @ RepairError::Refused(Refusal::ReplicaConflicts { index, .. })) => {
+                self.plan_with_committed_tail(index)?.ok_or(conflict)
+            }
+            result => result,
+        }
     }
 
     fn plan(&self) -> Result<LogPlan, RepairError> {
@@ -460,6 +468,7 @@ impl LogPlanner<'_> {
         let last = state.next.checked_sub(1).and_then(|index| last_entry_ledger.id(index));
         let last = last.or(state.prev);
         plan.vows_doubtful = ours.hidden.any;
+        plan.slots_doubtful = ours.slots_doubtful;
         if let Some(last) = last.filter(|last| hs.term > 0 && last.term > hs.term) {
             // A node that holds an entry of some term must have seen that term.
             hs.term = last.term;
@@ -469,7 +478,7 @@ impl LogPlanner<'_> {
         }
         // A lost State may have recorded an earlier `maybe_lost`.
         let may_be_unrecorded = ours.is_stateless
-            || (self.peer_slots.is_none() && (plan.vows_doubtful || ours.slots_doubtful));
+            || (self.peer_slots.is_none() && (plan.vows_doubtful || plan.slots_doubtful));
         let unrecorded = may_be_unrecorded.then(|| hs.commit.saturating_add(1));
         let stale_slots = self.has_unreported_stale_slots().then_some(state.next);
         let dropped = plan.loss.map(|loss| loss.first);

@@ -108,12 +108,10 @@ impl LogPlanner<'_> {
     ) -> Result<Option<LogPlan>, RepairError> {
         let Some(theirs) = self.offline_replica() else { return Ok(None) };
         let ours = self.ours.log;
-        let ids = |at| known_id(&ours.ledger, at).zip(known_id(&theirs.log.ledger, at));
         let is_replaced = ours.commit_seen > 0
             && !ours.has_committed(index)
             && theirs.log.has_committed(index)
-            && ids(index).is_some_and(|(own, other)| own != other)
-            && index.checked_sub(1).and_then(ids).is_some_and(|(own, other)| own == other);
+            && diverges_at(self.ours, theirs, index)?;
         if !is_replaced || index < ours.ledger.state.first {
             return Ok(None);
         }
@@ -130,6 +128,37 @@ impl LogPlanner<'_> {
         Ok(Some(plan))
     }
 
+    /// Plans the log with the replica's committed entries in place of its uncommitted ones, if the
+    /// logs conflict at `index`, which only the replica has committed.
+    ///
+    /// This loses nothing: the entries before `index` are replaced by committed ones, and those from
+    /// `index` on can never be committed. It need not be known where the logs begin to differ.
+    pub(super) fn plan_with_committed_tail(
+        &self,
+        index: Index,
+    ) -> Result<Option<LogPlan>, RepairError> {
+        let Some(theirs) = self.offline_replica() else { return Ok(None) };
+        let ours = self.ours.log;
+        let Ledger { state, is_end_lost, .. } = &ours.ledger;
+        let committed = ours.commit_seen.max(state.mark.map_or(0, |mark| mark.id.index));
+        let from = committed.saturating_add(1).max(state.first);
+        let last = theirs.log.commit().min(state.next.saturating_sub(1));
+        let is_replaced = ours.commit_seen > 0
+            && (from..=last).contains(&index)
+            && !is_same_write(&ours.ledger, &theirs.log.ledger, index);
+        // The entries of a lost end may be newer than the replica's.
+        if !is_replaced || *is_end_lost {
+            return Ok(None);
+        }
+        let mut log = ours.clone();
+        truncate(&mut log.ledger, from);
+        // The planning copies the committed entries that a log lacks.
+        log.ledger.state.hard_state.commit = last;
+        let planner = self.with_log(&log);
+        let plan = planner.fall_back(planner.plan_with_trim()?)?;
+        Ok(Some(LogPlan { replaced_from: Some(from), ..plan }))
+    }
+
     /// Plans the log as if the replica ended before `index`, if the logs diverge there, after all
     /// damage. The local entries from `index` on stay until a leader replaces them.
     pub(super) fn plan_before_divergence(
@@ -139,22 +168,22 @@ impl LogPlanner<'_> {
         let Some(theirs) = self.offline_replica() else { return Ok(None) };
         let ours = self.ours.log;
         let Ledger { state, is_end_lost, .. } = &ours.ledger;
-        let ids = |at| ours.ledger.certain_id(at).zip(theirs.log.ledger.certain_id(at));
         let Some(shared) = index.checked_sub(1) else { return Ok(None) };
         let is_after_damage = ours.ledger.first_unusable() < index
             && ours.ledger.are_usable(shared, state.next.saturating_sub(1))
             && !is_end_lost;
         let is_uncommitted =
             !ours.has_committed(index) && state.mark.is_none_or(|mark| mark.id.index < index);
-        let diverges = ids(shared).is_some_and(|(own, other)| have_same_leader(own, other))
-            && ids(index).is_some_and(|(own, other)| own != other);
-        if !(is_after_damage && is_uncommitted && diverges) {
+        if !(is_after_damage && is_uncommitted && diverges_at(self.ours, theirs, index)?) {
             return Ok(None);
         }
         let mut log = theirs.log.clone();
         truncate(&mut log.ledger, index);
         let planner = LogPlanner { theirs: Some(LogSource { log: &log, ..theirs }), ..*self };
-        let plan = planner.plan_from(Cow::Borrowed(ours))?;
+        let own = planner.plan_from(Cow::Borrowed(ours))?;
+        // Only a snapshot of shared entries leaves the local ones from `index` on in place.
+        let is_snapshot_shared = log.ledger.state.mark.is_some_and(|mark| mark.id.index < index);
+        let plan = if is_snapshot_shared { planner.fall_back(own)? } else { own };
         Ok(Some(plan).filter(|plan| plan.loss.is_none() && !plan.lacks_base()))
     }
 
@@ -163,6 +192,25 @@ impl LogPlanner<'_> {
     fn offline_replica(&self) -> Option<LogSource<'_>> {
         self.theirs.filter(|_| self.peer_slots.is_none() && !self.repair_options.is_manual_edit())
     }
+}
+
+/// Returns whether the logs, which conflict at `index`, hold entries of different leaders there and
+/// are shown to share the entry before.
+fn diverges_at(ours: LogSource<'_>, theirs: LogSource<'_>, index: Index) -> Result<bool> {
+    let ledgers = [&ours.log.ledger, &theirs.log.ledger];
+    let differs = ledgers.iter().all(|ledger| known_id(ledger, index).is_some())
+        && !is_same_write(ledgers[0], ledgers[1], index);
+    match index.checked_sub(1).and_then(|at| known_id(ledgers[0], at)) {
+        Some(shared) if differs => is_in_replica(ours, theirs, shared),
+        _ => Ok(false),
+    }
+}
+
+/// Returns whether one leader wrote the entry at `index` of both logs. If they conflict there, the
+/// replica belongs to another cluster. Without terms, the checksums of two leaders' entries differ.
+fn is_same_write(ours: &Ledger, theirs: &Ledger, index: Index) -> bool {
+    let ids = ours.id(index).zip(known_id(theirs, index));
+    ids.is_some_and(|(own, other)| have_same_leader(own, other))
 }
 
 /// Returns the newest state from which the replica's log can be replayed.
