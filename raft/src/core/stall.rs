@@ -6,7 +6,8 @@
 //!
 //! 1. It has entries that it cannot pass to its state machine yet, and their number does not fall.
 //! 2. No voter that it is waiting for receives more entries or more of a snapshot.
-//! 3. Another node could do better: the voters that are able to store entries form a quorum.
+//! 3. Another node could do better: the voters that are able to store entries form a quorum, and
+//!    this leader fails to read or store entries, or to supply an able voter that answers it.
 //!
 //! It then lets the others campaign first. A leader that stays although the first condition has
 //! held for that long is *blocked*, and refuses commands instead of collecting them.
@@ -19,9 +20,9 @@
 
 use std::collections::BTreeMap;
 
-use hardlog::{EntryId, Index};
+use hardlog::{EntryId, Index, Term};
 
-use super::{Core, LogView, Role, leader::Leader};
+use super::{Core, LogView, Lookup, Role, leader::Leader};
 use crate::{config::Mutation, message::NodeId};
 
 /// The longest election timeouts without progress after which a leader yields, and for which it
@@ -106,7 +107,7 @@ impl<L: LogView> Core<L> {
     /// Measures a leader's progress over one tick, and yields if the conditions have held for long
     /// enough.
     pub(super) fn tick_stall(&mut self) {
-        let (served, commit) = (self.served_index(), self.commit);
+        let (served, commit, term) = (self.served_index(), self.commit, self.term);
         // Entries of earlier terms commit only with a new one, which may not have been proposed.
         let has_own_entries = self.log.last_id().term == self.term;
         let target = if has_own_entries { self.log.last_index() } else { commit };
@@ -121,7 +122,9 @@ impl<L: LogView> Core<L> {
             follower.backpressure_ticks = follower.backpressure_ticks.saturating_sub(1);
             let position = follower.snapshot.max((peer.matched, u64::MAX));
             let is_voter = self.configurations.newest().membership.is_voter(*id);
-            let is_awaited = is_voter && served == commit && peer.matched <= commit;
+            let is_supplied =
+                could_commit(peer.matched, commit, self.log.term_at(peer.matched), term);
+            let is_awaited = is_voter && served == commit && !is_supplied;
             is_catching_up |= is_awaited && position > follower.furthest;
             follower.furthest = if is_waiting { follower.furthest.max(position) } else { position };
         }
@@ -160,7 +163,8 @@ impl<L: LogView> Core<L> {
     }
 
     /// Whether some follower could be elected and commit, as far as this leader knows. A silent
-    /// follower counts as able, because it may be cut off only from this node.
+    /// follower counts as able, because it may be cut off only from this node. It is more often down,
+    /// so silence alone is no reason to yield: every successor would yield in turn.
     fn another_could_do_better(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let is_quorum =
@@ -177,6 +181,15 @@ impl<L: LogView> Core<L> {
         if !is_quorum(&|id| id == self.id || responds(id)) {
             return false;
         }
+        let can_store = !self.has_refused_save() && !self.has_late_save();
+        let neglects_voter = leader.peers.iter().any(|(id, peer)| {
+            let matched_term = self.log.term_at(peer.matched);
+            let is_supplied = could_commit(peer.matched, self.commit, matched_term, self.term);
+            self.membership().is_voter(*id) && is_able(*id) && responds(*id) && !is_supplied
+        });
+        if can_store && self.served_index() == self.commit && !neglects_voter {
+            return false;
+        }
         if is_quorum(&is_able) {
             return true;
         }
@@ -187,7 +200,12 @@ impl<L: LogView> Core<L> {
             let is_electable = followers_can_elect || peer.matched >= self.log.last_index();
             self.membership().is_voter(*id) && is_able(*id) && responds(*id) && is_electable
         });
-        let can_store = !self.has_refused_save() && !self.has_late_save();
         has_successor && can_store && is_quorum(&|id| id == self.id || is_able(id))
     }
+}
+
+/// Whether a follower has done its part for the next commit: it has stored an uncommitted entry of
+/// the leader's `term`. Entries of earlier terms are not enough, and further ones are not needed.
+fn could_commit(matched: Index, commit: Index, matched_term: Lookup<Term>, term: Term) -> bool {
+    matched > commit && matched_term == Lookup::Present(term)
 }

@@ -20,6 +20,8 @@ enum Follower {
     /// It also reports backpressure.
     Full,
     Silent,
+    /// It has stored the leader's entry.
+    Served,
 }
 
 /// Node 1 as a leader with an entry that no follower has received.
@@ -31,7 +33,8 @@ fn leader_with_entry(size: u64) -> Net {
 }
 
 fn reply(net: &mut Net, from: NodeId, body: Body) {
-    net.core(1).step(message_from(from, 1, 1, body));
+    let term = net.core(1).term();
+    net.core(1).step(message_from(from, 1, term, body));
 }
 
 /// Ticks only the leader, and returns whether it stays. `each_tick` can add input.
@@ -43,6 +46,9 @@ fn stays(net: &mut Net, followers: &[Follower], mut each_tick: impl FnMut(&mut N
             }
             if *follower == Follower::Full {
                 net.core(1).on_backpressure(id);
+            }
+            if *follower == Follower::Served && tick == 0 {
+                reply(net, id, Body::AppendReply(AppendReply::Accepted { matched: 2 }));
             }
         }
         each_tick(net, tick);
@@ -56,15 +62,16 @@ fn stays(net: &mut Net, followers: &[Follower], mut each_tick: impl FnMut(&mut N
 
 #[test]
 fn a_leader_yields_exactly_if_a_quorum_could_commit_under_another() {
-    const KINDS: [Follower; 3] = [Follower::Unserved, Follower::Full, Follower::Silent];
+    const KINDS: [Follower; 4] =
+        [Follower::Unserved, Follower::Full, Follower::Silent, Follower::Served];
     for size in 2..=5_usize {
         for (case, is_full) in
-            (0..3_usize.pow(size as u32 - 1)).flat_map(|n| [(n, false), (n, true)])
+            (0..4_usize.pow(size as u32 - 1)).flat_map(|n| [(n, false), (n, true)])
         {
-            let kind = |at| KINDS[case / 3_usize.pow(at) % 3];
+            let kind = |at| KINDS[case / 4_usize.pow(at) % 4];
             let followers: Vec<_> = (0..size as u32 - 1).map(kind).collect();
             let count = |kind| followers.iter().filter(|follower| **follower == kind).count();
-            let [unserved, full, silent] = KINDS.map(count);
+            let [unserved, full, silent, served] = KINDS.map(count);
             let quorum = size / 2 + 1;
             let mut net = leader_with_entry(size as u64);
             if is_full {
@@ -72,9 +79,13 @@ fn a_leader_yields_exactly_if_a_quorum_could_commit_under_another() {
                 assert!(net.core(1).wait_for_space());
             }
             // Of two voters, only the one with the entry can be elected.
-            let helps_successor = !is_full && unserved > 0 && size > 2;
-            let has_alternative = unserved + silent + usize::from(helps_successor) >= quorum;
-            let is_heard = 1 + unserved + full >= quorum;
+            let helps_successor = !is_full && size > 2;
+            // The driver makes a full leader step down once its followers commit without it.
+            let commits = usize::from(!is_full) + served >= quorum;
+            let is_at_fault = !commits && (is_full || unserved > 0);
+            let able = unserved + served + silent + usize::from(helps_successor);
+            let has_alternative = is_at_fault && able >= quorum;
+            let is_heard = 1 + unserved + served + full >= quorum;
             let stayed = stays(&mut net, &followers, |_, _| {});
             assert_eq!(stayed, is_heard && !has_alternative, "{followers:?}, full: {is_full}");
         }
@@ -100,6 +111,25 @@ fn a_leader_stays_while_a_needed_follower_receives_more_of_a_snapshot() {
             reply(net, 2, Body::SnapshotReply { id: EntryId::new(1, 1), offset });
         });
         assert_eq!(stayed, !restarts);
+    }
+}
+
+#[test]
+fn a_new_leader_stays_while_a_needed_follower_receives_an_uncommitted_tail() {
+    for last_received in [20, 40] {
+        let mut net = Net::with_logs(Config::production(), &[&[1; 40], &[1], &[1]]);
+        net.core(1).campaign();
+        while net.core(1).role() != RoleName::Leader {
+            (1..=3).for_each(|id| net.settle_one(id));
+            for message in std::mem::take(&mut net.wire) {
+                net.core(message.to).step(message);
+            }
+        }
+        let stayed = stays(&mut net, &[Follower::Unserved, Follower::Silent], |net, tick| {
+            let matched = last_received.min(1 + tick / 8);
+            reply(net, 2, Body::AppendReply(AppendReply::Accepted { matched }));
+        });
+        assert_eq!((stayed, net.core(1).commit()), (last_received == 40, 0));
     }
 }
 
