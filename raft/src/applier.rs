@@ -127,6 +127,14 @@ impl<S: StateMachine> Applier<S> {
         if pass.wants_snapshot
             && let Ok(id) = self.reader.id_at(self.status_cell.applied())
         {
+            if self.resume.is_past(id.index) {
+                tracing::warn!(
+                    "cannot take a snapshot at entry {}: the state machine includes later entries, \
+                     which this node must first receive from a leader. If its disk is full, free \
+                     some space",
+                    id.index
+                );
+            }
             self.start_snapshot(id);
         }
         self.queue.finish_pass();

@@ -185,7 +185,10 @@ impl Boot {
     pub(crate) fn core(&self, log: &Log, identity: Identity, config: Config) -> Core<View> {
         let saved = log.hard_state();
         // Everything in a snapshot is committed, even if the stored commit index is older.
-        let saved = HardState { commit: saved.commit.max(self.applied), ..saved };
+        // So is everything in a state machine on disk. No snapshot can be taken before the commit
+        // index reaches that state, and on a full disk it could not advance without a snapshot.
+        let commit = saved.commit.max(self.applied).max(self.resume.committed_in(log));
+        let saved = HardState { commit, ..saved };
         let saved = (saved, self.configurations.clone());
         let view = View::new(log.reader());
         let cluster_identity = IdentityState {

@@ -98,6 +98,10 @@ impl Driver {
             }
             if let Some(hard_state) = save.hard_state {
                 batch.save_hard_state(hard_state);
+            } else if self.core.hard_state().commit > self.log.hard_state().commit {
+                // The core started with a later commit index than the log's: see `Boot::core`. A
+                // snapshot mark or the configurations in this batch may depend on it.
+                batch.save_hard_state(self.core.hard_state());
             }
             if let Some(configurations) = save.configurations {
                 boot::put_configurations(&mut batch, &configurations);

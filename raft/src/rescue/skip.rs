@@ -41,6 +41,9 @@ pub(crate) fn skip_lost_indexes<S: StateMachine>(
         return Ok(());
     }
     apply_all(machine, log, boot)?;
+    // DURABILITY: a state on disk is flushed before every snapshot. It records the rescue's entry and
+    // not the snapshot's, which would put it ahead of the log if this start were interrupted.
+    machine.flush(last).map_err(Error::Snapshot)?;
     let snapshot = EntryId::new(last.index.saturating_add(gap(log, last)), last.term);
     let mut writer = log.snapshots().begin(snapshot, &alone.encode()).map_err(Error::Log)?;
     machine.snapshot().write_to(&mut writer).map_err(Error::Snapshot)?;

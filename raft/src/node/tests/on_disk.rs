@@ -7,14 +7,19 @@ use std::{
 };
 
 use bytes::Bytes;
-use hardlog::EntryId;
+use hardlog::{Entry, EntryId, HardState, Log, Options};
 
 use super::{
     cluster::{propose, until},
     futures::{block_on, single},
 };
 use crate::{
-    Command, Error, FrozenSnapshot, Node, ProposeError, RoleName, StateMachine,
+    Command, Config, Error, FrozenSnapshot, Membership, Node, ProposeError, RoleName, StateMachine,
+    boot::Boot,
+    core::Identity,
+    identity,
+    payload::Payload,
+    rescue::Rescue,
     sessions::{Limits, Session, SessionError, Sessions},
 };
 
@@ -180,4 +185,44 @@ fn a_machine_with_entries_that_no_log_can_supply_is_refused() {
     let node = Node::start(single(dir.path()), counter.clone()).unwrap();
     until("the node stops", || node.handle().status().error.is_some());
     assert_eq!(counter.state().count, 1);
+}
+
+/// The log of node 1, with three commands of term 1 and a stored commit index of 1.
+fn log_with_old_commit_index(dir: &Path) -> Log {
+    let mut log = Log::create(dir.join("log"), Options::new().segment_size(1 << 20)).unwrap();
+    identity::establish(&mut log, 1, 7).unwrap();
+    log.save_hard_state(HardState { term: 2, vote: None, commit: 0 }).unwrap();
+    log.append(&[1, 2, 3].map(|index| Entry::new(index, 1, Payload::command(b"add")))).unwrap();
+    log.save_hard_state(HardState { term: 2, vote: None, commit: 1 }).unwrap();
+    log
+}
+
+fn load(counter: &Counter, log: &mut Log) -> Result<Boot, Error> {
+    Boot::load(&mut counter.clone(), log, 1, &Membership::of_voters((1..=3).collect()))
+}
+
+#[test]
+fn a_node_starts_with_the_machines_last_entry_as_committed_if_its_log_has_it() {
+    let (dir, counter) = (tempfile::tempdir().unwrap(), Counter::default());
+    let mut log = log_with_old_commit_index(dir.path());
+    for (index, term, commit) in [(1, 1, 1), (2, 1, 2), (3, 1, 3), (3, 2, 1), (4, 1, 1)] {
+        counter.set(State { last_applied: Some(EntryId::new(index, term)), ..State::default() });
+        let identity = Identity { id: 1, voters: (1..=3).collect(), seed: 1 };
+        let core = load(&counter, &mut log).unwrap().core(&log, identity, Config::production());
+        assert_eq!(core.commit(), commit, "with the machine at {index}.{term}");
+    }
+}
+
+#[test]
+fn a_rescue_flushes_the_machine_before_its_snapshot() {
+    let (dir, counter) = (tempfile::tempdir().unwrap(), Counter::default());
+    let mut log = log_with_old_commit_index(dir.path());
+    Rescue::plan(&log).unwrap().apply(&mut log).unwrap();
+    let rescue = log.last_id();
+    counter.set(State { last_applied: rescue, fails: true, ..State::default() });
+    assert!(matches!(load(&counter, &mut log), Err(Error::Snapshot(_))));
+    assert!(log.snapshot_mark().is_none());
+    counter.set(State::default());
+    load(&counter, &mut log).unwrap();
+    assert_eq!((counter.state().count, counter.state().last_applied), (3, rescue));
 }
