@@ -9,7 +9,8 @@
 //! keepalive ends the connection of a client that has vanished without closing it.
 //!
 //! The end of a client's input does not show whether it has left or still reads replies. Its
-//! requests are therefore answered, unless the node reports that they cannot complete.
+//! requests are therefore answered, unless the next reply is to a write and the node reports that
+//! writes cannot complete.
 
 use std::{
     future::poll_fn,
@@ -163,7 +164,7 @@ async fn run(
             exchange.reserve_input();
         }
         let deadline = exchange.session.deadline;
-        let may_have_left = exchange.ended && exchange.awaits_event();
+        let may_have_left = exchange.only_awaits_write() && !to.unflushed;
         tokio::select! {
             // This cannot fail, because `Shared` owns the sender.
             _ = phases.changed(), if !exchange.is_stopping() => {}

@@ -230,6 +230,12 @@ impl Exchange {
         self.pipeline.waiting() > 0
     }
 
+    /// Returns whether the client's input has ended, and nothing can be sent to it before a write
+    /// completes.
+    pub(crate) fn only_awaits_write(&self) -> bool {
+        self.ended && self.pipeline.awaits_write() && self.output.is_empty()
+    }
+
     #[cfg(test)]
     pub(crate) fn write_permits(&self) -> Arc<tokio::sync::Semaphore> {
         Arc::clone(&self.shared.write_permits)

@@ -177,6 +177,11 @@ impl Pipeline {
         self.waiting
     }
 
+    /// Returns whether a write is unanswered.
+    pub(crate) fn awaits_write(&self) -> bool {
+        self.waiting > 0 && self.kind == Kind::Write
+    }
+
     /// Returns the approximate memory in bytes of the replies that are ready to send.
     pub(crate) fn ready(&self) -> usize {
         self.ready

@@ -62,6 +62,21 @@ impl TestClient {
 }
 
 #[test]
+fn a_client_whose_input_has_ended_is_abandoned_only_for_a_write_with_no_unsent_reply() {
+    for (input, expected) in
+        [("SET k v\r\n", true), ("GET k\r\n", false), ("PING\r\nSET k v\r\n", false)]
+    {
+        let mut client = TestClient::new();
+        client.replica.hold();
+        client.exchange.input.extend_from_slice(input.as_bytes());
+        client.exchange.advance();
+        assert!(client.exchange.awaits_event() && !client.exchange.only_awaits_write());
+        client.exchange.ended = true;
+        assert_eq!(client.exchange.only_awaits_write(), expected, "{input:?}");
+    }
+}
+
+#[test]
 fn commands_are_answered_in_order_and_a_client_reads_its_own_writes() {
     let mut client = TestClient::new();
     let output =
