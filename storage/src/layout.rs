@@ -6,15 +6,13 @@ use std::ops::RangeInclusive;
 
 use crate::{
     entry::{EntryId, Index, Term},
-    fs::{Dir, RENAME_PROBE},
+    fs::{Dir, RENAME_PROBE, SEGMENT_DIGITS, segment_id},
 };
 
 /// A segment's number. Numbers only increase over the life of a log.
 pub type SegmentId = u64;
 
-/// Width of a segment's number in its file name, so that names sort as numbers do.
-const SEGMENT_DIGITS: usize = 20;
-/// The longest padding of such a number.
+/// The longest padding of a segment's number.
 const ZEROS: &str = "00000000000000000000";
 const _: () = assert!(ZEROS.len() == SEGMENT_DIGITS);
 /// Width of a snapshot's term in its file name; a larger term is simply longer.
@@ -193,13 +191,11 @@ fn is_temporary(name: &str) -> bool {
 
 /// Recognizes the name of a segment or an index file.
 fn classify_numbered(name: &str) -> Option<Classified> {
-    let (number, extension) = name.split_once('.')?;
-    let id = number.parse().ok()?;
-    match extension {
-        "wal" if name == segment_name(id) => Some(Classified::Segment(id)),
-        "idx" if name == index_name(id) => Some(Classified::Index(id)),
-        _ => None,
+    if let Some(id) = segment_id(name) {
+        return Some(Classified::Segment(id));
     }
+    let id = name.strip_suffix(".idx")?.parse().ok()?;
+    (name == index_name(id)).then_some(Classified::Index(id))
 }
 
 /// Recognizes the result of [`unfinished_name`].

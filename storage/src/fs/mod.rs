@@ -83,6 +83,17 @@ const PAGE: u64 = 4096;
 /// The largest result of [`Fs::block`].
 pub(crate) const BLOCK_MAX: u64 = 64 << 10;
 
+/// Width of a segment's number in its file name, so that names sort as numbers do.
+pub(crate) const SEGMENT_DIGITS: usize = 20;
+
+/// Returns the number in a segment's file name. It is here, and not with the other names in
+/// `layout`, because new files take their owner from a segment.
+pub(crate) fn segment_id(name: &str) -> Option<u64> {
+    let digits = name.strip_suffix(".wal")?;
+    let is_padded = digits.len() == SEGMENT_DIGITS && digits.bytes().all(|b| b.is_ascii_digit());
+    digits.parse().ok().filter(|_| is_padded)
+}
+
 /// The directories of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Dir {

@@ -29,10 +29,7 @@ use rustix::{
 };
 
 use super::system;
-use crate::{
-    fs::{Dir, is_shortage, lock_unpoisoned},
-    layout::{Classified, classify},
-};
+use crate::fs::{is_shortage, lock_unpoisoned, segment_id};
 
 const ROOT_UID: u32 = 0;
 /// The permission bits of a file's owner.
@@ -277,7 +274,7 @@ fn newest_segment(root: &File) -> io::Result<Option<String>> {
     for entry in rustix::fs::Dir::read_from(root)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
         // The names of segments are numbers of equal length.
-        if matches!(classify(Dir::Root, &name), Classified::Segment(_)) {
+        if segment_id(&name).is_some() {
             newest = newest.max(Some(name));
         }
     }
