@@ -175,7 +175,7 @@ fn many_groups_can_vote_trim_and_be_removed_after_restarts_on_a_full_disk() {
 #[test]
 fn no_state_outgrows_its_limit() {
     let (_, groups, [mut log, _]) = create_two_groups();
-    // Stands for the State of more than a million groups.
+    // Simulates the State of more than a million groups.
     let grow =
         |len| groups.engine.wal().with_space(|it, stream| it.record_state_growth(stream, len));
     let others = (448 << 20) - 4000;
