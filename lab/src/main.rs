@@ -85,7 +85,7 @@ impl From<raft_lab_timeline::Error> for Failure {
 fn unknown(file: &Path) -> Failure {
     Failure::Unsuccessful(format!(
         "{}: unknown log format, so the lines are shown unparsed; \
-         docs/lab.md lists the supported formats",
+         lab/README.md lists the supported formats",
         file.display()
     ))
 }

@@ -6,7 +6,7 @@
 //!   simulator, service ────┘                             │
 //!                                                        └─▶ Reader ─▶ tools
 //! ```
-//! `docs/trace.md` specifies the format, and the first line of a trace contains its version. The
+//! `lab/README.md` specifies the format, and the first line of a trace contains its version. The
 //! simulator, real nodes and the test suites emit the same events, so the same tools read them all.
 //!
 //! A disabled tracer costs one branch per event, because events are built in a closure that it does

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Real Redis clients on three nodes while a leader dies, and while all nodes are restarted.
 
-Prints for each client how many operations failed and how long none succeeded. See docs/kv-reference.md.
+Prints for each client how many operations failed and how long none succeeded. See kv/docs/reference.md.
 """
 
 import argparse

@@ -221,9 +221,9 @@ fn quotes_in_variables_are_stripped_except_from_the_log_directory() {
 
 #[test]
 fn the_manual_names_every_setting() {
-    let page = include_str!("../../../docs/kv-reference.md");
+    let page = include_str!("../../docs/reference.md");
     for setting in SettingsParser::command().get_arguments().filter_map(clap::Arg::get_long) {
-        assert!(page.contains(&format!("`{setting}`")), "kv-reference.md omits {setting}");
+        assert!(page.contains(&format!("`{setting}`")), "docs/reference.md omits {setting}");
     }
 }
 

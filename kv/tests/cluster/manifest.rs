@@ -18,7 +18,7 @@ use crate::{
     monitor::get,
 };
 
-const MANUAL: &str = include_str!("../../../docs/kv-operations.md");
+const MANUAL: &str = include_str!("../../docs/operations.md");
 
 /// Returns the manual's text between two markers.
 fn between(start: &str, end: &str) -> &'static str {

@@ -11,7 +11,7 @@ use crate::{
 fn every_listed_counter_is_exported_before_its_first_event() {
     let cluster = TestCluster::start();
     let lists = [
-        include_str!("../../../docs/kv-reference.md"),
+        include_str!("../../docs/reference.md"),
         include_str!("../../../storage/src/metrics.rs"),
         include_str!("../../src/meters.rs"),
     ];

@@ -46,7 +46,7 @@ impl Result<'_> {
         text
     }
 
-    /// Formats the JSON report. `docs/lab.md` lists its fields.
+    /// Formats the JSON report. `lab/README.md` lists its fields.
     pub(super) fn json(&self) -> String {
         let test = |(test, stats): (usize, &TestStats)| {
             let failure = |(seed, why): (&u64, &String)| {

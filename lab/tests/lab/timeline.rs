@@ -363,7 +363,7 @@ fn foreign_logs_become_tables_with_their_tests() {
     browser.no_errors();
 }
 
-/// Takes screenshots of any trace, for `docs/lab.md` or for visual inspection:
+/// Takes screenshots of any trace, for `lab/README.md` or for visual inspection:
 /// `LAB_TRACE=FILE LAB_PICTURES=DIR cargo test -p raft-lab pictures -- --ignored`
 #[test]
 #[ignore = "takes screenshots; run it explicitly"]

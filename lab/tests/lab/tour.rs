@@ -1,4 +1,4 @@
-//! Runs the tour in `docs/lab.md` as a reader would: step by step, with `raft-lab` on `PATH`, in a
+//! Runs the tour in `lab/README.md` as a reader would: step by step, with `raft-lab` on `PATH`, in a
 //! directory that contains only a link to the repository's `lab`.
 
 use std::{env, fs, os::unix::fs::symlink, path::Path, process::Command};
@@ -23,7 +23,7 @@ fn blocks(text: &str) -> Vec<Block<'_>> {
 #[test]
 fn every_step_of_the_tour_prints_the_documented_output() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let page = fs::read_to_string(root.join("../docs/lab.md")).unwrap();
+    let page = fs::read_to_string(root.join("README.md")).unwrap();
     let dir = TempDir::new().unwrap();
     symlink(root, dir.path().join("lab")).unwrap();
     let bin_dir = Path::new(env!("CARGO_BIN_EXE_raft-lab")).parent().unwrap();

@@ -32,7 +32,7 @@ const USAGE: &str =
 --threads  number of worker threads (default 2)
 --seed     run one seed
 --text     print the text trace of that seed
---trace    write the structured trace of that seed to a file (see docs/trace.md)
+--trace    write the structured trace of that seed to a file (see lab/README.md)
 --out      directory for a failed run's trace, timeline and logs (default sim-failure)
 --bug      plant a bug in the Raft core or the log; --bug list prints the names
 --wrong    misuse the Raft core on purpose; --wrong list prints the names";

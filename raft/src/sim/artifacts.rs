@@ -1,7 +1,7 @@
 //! Saves the artifacts of a failed run: the trace, its timeline and each node's directory.
 //!
 //! ```text
-//!   DIR/trace.ndjson    the events (see `docs/trace.md`)
+//!   DIR/trace.ndjson    the events (see `lab/README.md`)
 //!   DIR/timeline.html   the same events as an HTML page
 //!   DIR/node-1/…        the files on a node's disk
 //! ```

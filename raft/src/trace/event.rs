@@ -173,11 +173,11 @@ pub struct Sent {
     pub bytes: Option<u64>,
 }
 
-/// The kind of an event, with its fields. `docs/trace.md` describes each one.
+/// The kind of an event, with its fields. `lab/README.md` describes each one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "e", rename_all = "kebab-case")]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the fields are documented in docs/trace.md")]
+#[expect(missing_docs, reason = "the fields are documented in lab/README.md")]
 pub enum EventKind {
     /// A node's role, term or leader changed.
     Role {

@@ -1,4 +1,4 @@
-//! Tests of the trace format, based on the examples in `docs/trace.md`.
+//! Tests of the trace format, based on the examples in `lab/README.md`.
 
 use std::{
     collections::BTreeSet,
@@ -8,10 +8,10 @@ use std::{
 
 use super::*;
 
-/// Returns the example lines in `docs/trace.md`. The page is read at run time, so that editing it
+/// Returns the example lines in `lab/README.md`. The page is read at run time, so that editing it
 /// recompiles nothing.
 pub(super) fn example_lines() -> impl Iterator<Item = &'static str> {
-    const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/trace.md");
+    const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../lab/README.md");
     static PAGE: LazyLock<String> = LazyLock::new(|| std::fs::read_to_string(PATH).expect(PATH));
     PAGE.lines().filter(|line| line.starts_with('{'))
 }

@@ -1,5 +1,5 @@
 //! Test suites ported from Raft courses and teaching projects. They keep their original names and
-//! run with `Config::classic()`. `docs/raft-suites.md` describes them.
+//! run with `Config::classic()`. `docs/testing.md` describes them.
 //!
 //! Test bodies depend only on [`harness::Servers`], including for time. The same body can therefore
 //! run in the simulator, or with real processes, sockets and files.
