@@ -12,13 +12,21 @@ concurrency:
 permissions:
   contents: read
 
+# A new compiler adds lints and changes instruction counts, so it is adopted in a commit of its own.
+env:
+  RUSTUP_TOOLCHAIN: 1.95.0
+
+defaults:
+  run:
+    shell: bash
+
 jobs:
   run:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
-      - run: rustup toolchain install stable --profile minimal --component rustfmt,clippy
+      - uses: actions/checkout@v7
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component rustfmt,clippy
       - run: bash .ci/run
 
   native:
@@ -35,8 +43,8 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
-      - run: rustup toolchain install stable --profile minimal
+      - uses: actions/checkout@v7
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       # Before protoc is installed, because this must need only Rust and a C compiler.
       - if: runner.os != 'Windows'
         run: cargo test --locked
@@ -47,7 +55,6 @@ jobs:
           unzip -q "$RUNNER_TEMP/protoc.zip" -d "$RUNNER_TEMP/protoc"
           echo "PROTOC=$RUNNER_TEMP/protoc/bin/protoc" >> "$GITHUB_ENV"
       - run: .ci/full ${{ matrix.packages }}
-        shell: bash
 
   # 32 bits, and big-endian: the engine's tests, and logs that were written elsewhere.
   foreign:
@@ -72,9 +79,9 @@ jobs:
       # Runs without that system's libraries.
       RUSTFLAGS: -Ctarget-feature=+crt-static
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: sudo apt-get update && sudo apt-get install -y --no-install-recommends gcc-${{ matrix.gcc }} libc6-dev-${{ matrix.libc }}-cross qemu-user
-      - run: rustup toolchain install stable --profile minimal --target ${{ matrix.target }}
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --target ${{ matrix.target }}
       - run: cargo test --locked --profile ci -p hardlog --lib -- --include-ignored
       - run: cargo test --locked --profile ci -p hardlog-tests --test all compat
       - run: cargo check --locked -p hardlog-raft
@@ -83,6 +90,6 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
-      - run: rustup toolchain install stable --profile minimal
+      - uses: actions/checkout@v7
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: .ci/systems x86_64-unknown-freebsd -p hardlog -p hardlog-raft -p hardlog-kv -p wal-tool -p hardlog-raft-rs -p hardlog-openraft -p raft-lab
