@@ -95,6 +95,11 @@ pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
+/// Returns whether an error means that memory is lacking.
+pub(crate) fn is_out_of_memory(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::OutOfMemory
+}
+
 /// Renames a file or directory outside a log. On Windows, this retries while another program, such
 /// as a virus scanner, holds it open.
 ///

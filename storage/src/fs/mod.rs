@@ -36,7 +36,7 @@ mod windows;
 #[doc(hidden)]
 pub mod disk {
     pub use crate::fs::windows::{DiskFs, rename};
-    pub(crate) use crate::fs::windows::{is_out_of_descriptors, is_unreadable};
+    pub(crate) use crate::fs::windows::{is_out_of_descriptors, is_out_of_memory, is_unreadable};
 }
 
 use std::{

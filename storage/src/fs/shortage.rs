@@ -5,7 +5,7 @@
 
 use std::io::{self, ErrorKind};
 
-use super::disk::is_out_of_descriptors;
+use super::disk::{is_out_of_descriptors, is_out_of_memory};
 
 /// Returns whether an error means that there is no space: `ENOSPC`, `EDQUOT` or `EFBIG`.
 pub(crate) fn is_full(error: &io::Error) -> bool {
@@ -20,7 +20,7 @@ pub(crate) fn is_shortage(error: &io::Error) -> bool {
 
 /// Returns whether an error is a shortage that deleting a file would not end.
 pub(crate) fn lacks_descriptors_or_memory(error: &io::Error) -> bool {
-    is_out_of_descriptors(error) || error.kind() == ErrorKind::OutOfMemory
+    is_out_of_descriptors(error) || is_out_of_memory(error)
 }
 
 /// Returns whether a report of `free` bytes rules out allocating `len`. A report of 0 does not,

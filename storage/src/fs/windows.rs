@@ -8,6 +8,8 @@
 //!   links to a directory (a junction or a mounted volume). `tmp/` may not, because it is emptied.
 //! - Virus scanners and backup tools briefly hold files open, which blocks renames and deletions.
 //!   Both are retried for a while. A sync is never retried.
+//! - Deleting an open file frees its name at once only since Windows 10 1903. On earlier versions,
+//!   the name stays until the last handle is closed, and can be neither opened nor created.
 //! - Files and directories inherit the permissions of their parent.
 //!
 //! This module does not cache or buffer. It also never closes idle files, because a process may
@@ -34,7 +36,8 @@ use std::{
 use windows_sys::Win32::{
     Foundation::{
         ERROR_ACCESS_DENIED, ERROR_CRC, ERROR_DEVICE_HARDWARE_ERROR, ERROR_IO_DEVICE,
-        ERROR_SECTOR_NOT_FOUND, ERROR_SHARING_VIOLATION, ERROR_TOO_MANY_OPEN_FILES, GENERIC_WRITE,
+        ERROR_NO_SYSTEM_RESOURCES, ERROR_SECTOR_NOT_FOUND, ERROR_SHARING_VIOLATION,
+        ERROR_TOO_MANY_OPEN_FILES, ERROR_WORKING_SET_QUOTA, GENERIC_WRITE,
     },
     Storage::FileSystem::{FILE_APPEND_DATA, FILE_FLAG_BACKUP_SEMANTICS},
 };
@@ -65,6 +68,13 @@ pub(crate) fn is_unreadable(error: &io::Error) -> bool {
 /// Returns whether an error means that no more files can be opened.
 pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
     system::has_code(error, &[ERROR_TOO_MANY_OPEN_FILES])
+}
+
+/// Returns whether an error means that memory is lacking.
+pub(crate) fn is_out_of_memory(error: &io::Error) -> bool {
+    // The kernel could not allocate or lock the memory for a request. std has no kind for these.
+    let codes = [ERROR_NO_SYSTEM_RESOURCES, ERROR_WORKING_SET_QUOTA];
+    error.kind() == ErrorKind::OutOfMemory || system::has_code(error, &codes)
 }
 
 /// A log's directory on a real disk.

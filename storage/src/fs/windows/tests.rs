@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::{lock::describe_self, *};
-use crate::fs::holder::HOLDER_LEN_MAX;
+use crate::fs::{holder::HOLDER_LEN_MAX, shortage};
 
 fn new_log_dir() -> (tempfile::TempDir, DiskFs) {
     let dir = tempfile::tempdir().unwrap();
@@ -251,6 +251,19 @@ fn retries_are_limited_and_other_errors_are_returned_at_once() {
         Err(ErrorKind::NotFound.into())
     });
     assert_eq!((result.unwrap_err().kind(), calls), (ErrorKind::NotFound, 1));
+}
+
+#[test]
+fn a_lack_of_memory_or_handles_is_a_shortage_and_not_damage() {
+    // Too many open files, not enough memory, out of memory, no system resources, working set quota.
+    for code in [4, 8, 14, 1450, 1453] {
+        let error = io::Error::from_raw_os_error(code);
+        assert!(shortage::lacks_descriptors_or_memory(&error), "{error}");
+        assert!(!shortage::is_full(&error), "{error}");
+        assert!(!is_unreadable(&error), "{error}");
+    }
+    let device_error = io::Error::from_raw_os_error(ERROR_IO_DEVICE.cast_signed());
+    assert!(!shortage::is_shortage(&device_error));
 }
 
 #[test]
