@@ -232,6 +232,9 @@ impl Batch {
 
     /// Appends entries. The first must directly follow the log's last entry, after the earlier
     /// changes in this batch have been applied.
+    ///
+    /// Writing the batch fails with `TooLarge` if it exceeds the log's `batch_max`, whereas
+    /// [`Log::append`](crate::Log::append) splits the entries and is then not atomic.
     pub fn append(&mut self, entries: impl IntoIterator<Item = Entry>) -> &mut Self {
         let entries: Vec<Entry> = entries.into_iter().collect();
         if !entries.is_empty() {
@@ -248,6 +251,9 @@ impl Batch {
 
     /// Removes the entries before index `first`. If `first` is past the last entry, the log becomes
     /// empty and continues at `first`.
+    ///
+    /// Writing the batch fails with `Invalid` if `first` is before the log's first index, whereas
+    /// [`Log::trim_prefix`](crate::Log::trim_prefix) does nothing and succeeds.
     #[doc(alias = "trim_before")]
     pub fn trim_prefix(&mut self, first: Index) -> &mut Self {
         self.push(Op::TrimBefore { first, prev: None })
@@ -287,7 +293,8 @@ impl Batch {
     }
 
     /// Records a snapshot as the current one. Its file must already be committed. Writing the batch
-    /// fails if the log has deleted that file, which a later mark allows.
+    /// fails, as [`Log::mark_snapshot`](crate::Log::mark_snapshot) does, if the log has deleted that
+    /// file after a later mark.
     pub fn mark_snapshot(&mut self, mark: SnapshotMark) -> &mut Self {
         self.push(Op::SnapshotMark(mark))
     }

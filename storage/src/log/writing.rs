@@ -1,6 +1,7 @@
 //! The methods of [`Log`] that change it and make the changes durable.
 //!
-//! `Log` and [`Batch`] use the same name for the same change.
+//! `Log` and [`Batch`] use the same name for the same change. Only `append` and `trim_prefix` accept
+//! more here than in a batch, and both say so.
 
 use std::{borrow::Cow, slice, sync::Arc};
 
@@ -51,7 +52,9 @@ impl Log {
         self.put(&[Op::HardState(hard_state)])
     }
 
-    /// Appends entries. If they exceed the batch limit, they are split into several batches.
+    /// Appends entries. If they exceed [`Log::batch_max`], they are split into several batches, and
+    /// a crash or an error can keep only the earlier ones. [`Batch::append`] is always atomic, and
+    /// fails in that case.
     ///
     /// # Errors
     /// `TooLarge` if one entry exceeds the limit (nothing was written); `Invalid`, `Full`, `Io`,
@@ -130,8 +133,11 @@ impl Log {
     }
 
     /// Drops the entries before `first`. If `first` is past the end, the log becomes empty and
-    /// continues at `first`. If it is not after the first index, nothing happens. Files are deleted
-    /// once a marker proves the trim durable; [`Log::reclaim`] does that immediately.
+    /// continues at `first`. Files are deleted once a marker proves the trim durable;
+    /// [`Log::reclaim`] does that immediately.
+    ///
+    /// If `first` is not after the first index, nothing happens. [`Batch::trim_prefix`] is stricter,
+    /// and fails for an index before the first one.
     ///
     /// # Errors
     /// `Full`, `Io`, `Poisoned`.

@@ -134,8 +134,9 @@ impl Options {
         snapshots_kept: usize,
         /// The size of a snapshot file's chunks: 4 KiB to 16 MiB; 1 MiB by default.
         snapshot_chunk: u32,
-        /// Whether `open` creates a log if there is none; false by default. Use it only in demos
-        /// and tests: if its disk is not mounted, a node would start empty and could vote twice.
+        /// Whether `open` creates a log if there is none; false by default. It suits an
+        /// application without a separate step that creates the log. The risk is that a node whose
+        /// disk is wiped or not mounted starts empty, and can then vote twice in one term.
         create_if_missing: bool,
         /// The number of files that may wait in `tmp/` to become segments, including the next one;
         /// at most 64, and 2 by default.
