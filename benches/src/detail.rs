@@ -81,6 +81,16 @@ fn usage() -> ExitCode {
 {}
 
 groups: {}
+  latency      synced 128-byte writes; the log and the baseline alternate on every write
+  unaligned    a steady log's writes without the log: they start in the middle of a page, and
+               cycle through three files
+  syncs        raw synced writes to a file that is only allocated, to one that another thread
+               zero-fills, and to three files at once
+  restart      an open of 96 MiB of 4 KiB entries, killed one second after the last sync
+  single       sealed, with one entry per batch
+  replay       a cold open and read of 1,024 groups that wrote 256 MiB in turns, in batches of
+               64 entries of 1 KiB, beside the read of a plain file
+docs/benchmarking.md describes the others. A missed target is marked MISS, and is not an error.
 The default of --prefill is 32, and the default sizes are {}.
 
 {}",

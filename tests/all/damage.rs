@@ -1,4 +1,4 @@
-//! Opens a small log after every kind of damage. `docs/testing.md` explains the outcomes.
+//! Opens a small log after every kind of damage. `hardlog_tests::damage` explains the outcomes.
 //!
 //! `HARDLOG_EVERY_BIT=1` flips every bit. At full effort the test flips every second bit, and at
 //! most one bit per byte in blocks that are all zeros. Compressed and encrypted logs get a smaller

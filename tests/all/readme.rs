@@ -36,13 +36,17 @@ fn the_example_of_the_readme_can_be_run_again() {
 }
 
 #[test]
-fn the_guide_shows_the_raft_rs_example_that_is_a_doc_test() {
+fn the_library_page_lists_every_metric_of_the_engine() {
     let root = hardlog_tests::repository();
-    let adapter = text(&root, Path::new("adapters/raft-rs/README.md"));
-    let tested = adapter.split("```rust\n").nth(1).and_then(|rest| rest.split("```").next());
-    let tested = tested.expect("the adapter's README should have an example");
-    let guide = text(&root, Path::new("docs/embedding.md"));
-    assert!(guide.contains(tested), "docs/embedding.md must show:\n{tested}");
+    let source = text(&root, Path::new("storage/src/metrics.rs"));
+    let page = text(&root, Path::new("docs/library.md"));
+    let names = |text: &str, quote: char| -> BTreeSet<String> {
+        let names = text.split(quote).filter(|part| part.starts_with("raft_wal_"));
+        names.map(str::to_owned).collect()
+    };
+    let exported = names(&source, '"');
+    assert!(!exported.is_empty(), "no metric was recognized");
+    assert_eq!(names(&page, '`'), exported);
 }
 
 #[test]
@@ -68,14 +72,15 @@ fn the_index_lists_every_page() {
 #[test]
 fn the_code_map_names_files_that_exist() {
     let root = hardlog_tests::repository();
-    let map = text(&root, Path::new("docs/architecture.md"));
+    let pages = ["docs/architecture.md", "raft/docs/architecture.md"];
+    let map = pages.map(|page| text(&root, Path::new(page))).concat();
     let named = prose(&map).flat_map(|line| line.split('`').skip(1).step_by(2));
     let named: Vec<&str> =
         named.filter(|name| name.ends_with(".rs") || name.ends_with('/')).collect();
     let there = paths(&root);
     let gone: Vec<_> =
         named.iter().filter(|name| !there.iter().any(|path| path.ends_with(name))).collect();
-    assert!(gone.is_empty(), "docs/architecture.md names missing files: {gone:?}");
+    assert!(gone.is_empty(), "{pages:?} name missing files: {gone:?}");
     assert!(!named.is_empty(), "no file name was recognized");
 }
 

@@ -18,11 +18,11 @@ use crate::{
     monitor::get,
 };
 
-const MANUAL: &str = include_str!("../../docs/operations.md");
+const MANIFEST: &str = include_str!("../../docs/kubernetes.yaml");
 
-/// Returns the manual's text between two markers.
+/// Returns the manifest's text between two markers.
 fn between(start: &str, end: &str) -> &'static str {
-    MANUAL.split_once(start).unwrap().1.split_once(end).unwrap().0
+    MANIFEST.split_once(start).unwrap().1.split_once(end).unwrap().0
 }
 
 struct Pod {

@@ -44,6 +44,18 @@ exist and have 8 GiB free.
   --rounds 5             report medians over this many rounds
   --repeats N            repeat at most N disturbed rounds (default: half of the rounds)
   --quick                run a short smoke test
+
+workloads, which together take over half an hour:
+  readys       batched Readys; see docs/benchmarking.md
+  commits      each thread appends 256 bytes to a random group and waits until they are durable;
+               the store first receives 256 MiB, and the groups retain 64 MiB in total
+  opens        the time and the resident memory of an open after a kill
+  replay       groups write in random order, one entry per batch; after a reopen, one thread reads
+               each group in turn, with a warm and with a cold page cache
+  space        disk usage when 1% of the groups are never trimmed
+  rotations    how long a rotation of hardlog blocks all groups
+  idle         the heap and CPU time of an idle hardlog with one entry per group
+  snapshots    with one hardlog snapshot per group, the time of a listing and of backups
 ";
 
 const READYS: &str = "readys";
