@@ -23,17 +23,13 @@ created in temporary directories inside it. The default of --prefill is 0.
 
   --only WORKLOAD   growing, steady, threads, disturbed, buffered or sealed; may be repeated
   --stores A,B      run only these stores: hardlog, raft-engine and, if their features are on,
-                    rocksdb, redb, fjall, sled, okaywal, raft-log, sqlite
+                    rocksdb, redb, okaywal, raft-log, sqlite
   --quick           run a short smoke test; the results are not meaningful
   --threads 8,64    the numbers of threads in threads
   --mib N           the MiB of data in disturbed, buffered and sealed (default: 1024)
   --plots DIR       write the latency plots of disturbed to DIR";
 
 const QUICK_SPAN: Duration = Duration::from_millis(100);
-
-const SLED: &str = "\
-On Linux, sled's flush uses sync_file_range, which does not flush the disk's write cache. Its
-synced results therefore reflect a weaker guarantee than those of the other stores.";
 
 /// A workload: its `--only` name and the function that runs it.
 type Work = (&'static str, fn(&Comparison) -> Result<Vec<ResultTable>>);
@@ -113,9 +109,6 @@ fn run(comparison: &Comparison, works: &[Work]) -> Result<()> {
             writeln!(io::stdout(), "{}", table.markdown())?;
             tables.push(table);
         }
-    }
-    if comparison.kinds.iter().any(|kind| kind.name == "sled") {
-        writeln!(io::stdout(), "{SLED}\n")?;
     }
     writeln!(io::stdout(), "### All ratios\n\n{}", summary(&tables))?;
     Ok(())

@@ -5,13 +5,11 @@
 //! library's defaults unless the adapter gives a reason to change them.
 //!
 //! INVARIANT: `append` with [`Sync::Yes`] and `commit` return only after the library has reported
-//! the write as durable. sled's guarantee is weaker than the others'; see its adapter.
+//! the write as durable.
 
 use hardlog_benches::store::HARDLOG;
 pub use hardlog_benches::store::{Error, Kind, Result, Store, Sync};
 
-#[cfg(feature = "other-stores")]
-mod fjall;
 #[cfg(feature = "other-stores")]
 mod okaywal;
 pub(crate) mod raft_engine;
@@ -21,8 +19,6 @@ mod raft_log;
 mod redb;
 #[cfg(feature = "rocksdb")]
 mod rocks;
-#[cfg(feature = "other-stores")]
-mod sled;
 #[cfg(feature = "other-stores")]
 mod sqlite;
 
@@ -34,10 +30,6 @@ pub const ALL: &[Kind] = &[
     Kind { name: "rocksdb", buffers: true, open: |dir, _| rocks::open(dir) },
     #[cfg(feature = "other-stores")]
     Kind { name: "redb", buffers: true, open: |dir, _| redb::open(dir) },
-    #[cfg(feature = "other-stores")]
-    Kind { name: "fjall", buffers: true, open: |dir, _| fjall::open(dir) },
-    #[cfg(feature = "other-stores")]
-    Kind { name: "sled", buffers: true, open: |dir, _| sled::open(dir) },
     #[cfg(feature = "other-stores")]
     Kind { name: "okaywal", buffers: false, open: |dir, _| okaywal::open(dir) },
     #[cfg(feature = "other-stores")]

@@ -8,6 +8,7 @@ use std::{
         Arc, Mutex, MutexGuard, PoisonError,
         mpsc::{SyncSender, sync_channel},
     },
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -37,11 +38,11 @@ impl raft_log::Types for Types {
 struct DatabendLog(Mutex<RaftLog<Types>>);
 
 pub(super) fn open(dir: &Path) -> Result<Box<dyn Store>> {
-    let config = Config {
-        // The default file size is 1 GiB, and space is reclaimed only in whole files.
-        chunk_max_size: Some(64 << 20),
-        ..Config::new(dir.to_str().ok_or("the directory path is not valid UTF-8")?)
-    };
+    let mut config = Config::new(dir.to_str().ok_or("the directory path is not valid UTF-8")?);
+    // The default file size is 1 GiB, and space is reclaimed only in whole files.
+    config.wal.chunk_max_size = Some(64 << 20);
+    // By default each sync waits 1 ms for more writes, which would dominate a single writer's time.
+    config.wal.flush_batch_wait = Some(Duration::ZERO);
     Ok(Box::new(DatabendLog(Mutex::new(RaftLog::open(Arc::new(config))?))))
 }
 
@@ -53,7 +54,7 @@ impl DatabendLog {
     /// Requests a flush, releases the lock so that other writers can proceed, and waits for it.
     fn flush(mut log: MutexGuard<'_, RaftLog<Types>>) -> Result<()> {
         let (done, wait) = sync_channel(1);
-        log.flush(Some(done))?;
+        log.flush(true, Some(done))?;
         drop(log);
         Ok(wait.recv()??)
     }

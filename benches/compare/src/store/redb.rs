@@ -1,7 +1,6 @@
 //! Adapter for redb: a table keyed by index, with one transaction per append.
 
 use std::{
-    ops::RangeBounds,
     path::Path,
     sync::{Mutex, PoisonError},
 };
@@ -45,7 +44,7 @@ impl Redb {
 /// transaction ends, which takes 34 GiB of disk and 90 seconds for half of a 1 GiB log.
 fn remove(
     log: &mut redb::Table<'_, u64, &'static [u8]>,
-    range: impl RangeBounds<u64>,
+    range: impl redb::KeyRange<u64>,
 ) -> Result<()> {
     let indices: Vec<_> =
         log.range(range)?.map(|found| Ok(found?.0.value())).collect::<Result<_>>()?;
