@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use hardlog::{Entry, Log, Options, Result};
+use hardlog::{Entry, Groups, Log, Options, Result};
 
 /// The payload size, in bytes, of the entries that [`fill`] writes.
 pub const PAYLOAD: usize = 256;
@@ -31,6 +31,32 @@ impl Rng {
     pub fn bytes(&mut self, len: usize) -> Bytes {
         let words = (0..len.div_ceil(8)).flat_map(|_| self.next_u64().to_le_bytes());
         words.take(len).collect::<Vec<u8>>().into()
+    }
+
+    /// Returns `len` bytes of JSON order records with random ids, amounts and words.
+    pub fn json(&mut self, len: usize) -> Bytes {
+        const STATES: [&str; 4] = ["created", "paid", "shipped", "delivered"];
+        const WORDS: [&str; 12] = [
+            "blue", "cable", "desk", "garden", "kettle", "lamp", "large", "notebook", "pencil",
+            "spare", "steel", "winter",
+        ];
+        let mut text = String::new();
+        while text.len() < len {
+            let [id, customer, time, cents, state, first, second] =
+                [(); 7].map(|()| self.next_u64());
+            text += &format!(
+                "{{\"id\":\"{id:016x}\",\"customer\":{},\"created_at\":{},\"status\":\"{}\",\
+                 \"item\":\"{} {}\",\"amount_cents\":{},\"currency\":\"EUR\",\"gift\":false}}\n",
+                customer % 100_000,
+                1_700_000_000 + time % 1_000_000,
+                STATES[(state % 4) as usize],
+                WORDS[(first % 12) as usize],
+                WORDS[(second % 12) as usize],
+                cents % 50_000,
+            );
+        }
+        text.truncate(len);
+        text.into()
     }
 
     /// Returns `count` distinct payloads of `len` bytes. Repeating one payload within a batch would
@@ -80,6 +106,18 @@ pub fn fill(dir: &Path, content: Content) -> Result<Log> {
     }
     log.sync()?;
     Ok(log)
+}
+
+/// Adds the groups with keys `0..count`, a thousand per call.
+///
+/// # Errors
+/// Returns any error from the log.
+pub fn add_groups(groups: &Groups, count: u64) -> Result<()> {
+    const STEP: u16 = 1000;
+    for first in (0..count).step_by(STEP.into()) {
+        groups.add_all(first..count.min(first + u64::from(STEP)))?;
+    }
+    Ok(())
 }
 
 /// Runs the current executable with `args` followed by `dir`. Returns the child process and the

@@ -23,10 +23,10 @@ use crate::{
         trim::trim_half,
         unaligned, writes,
     },
-    readys::{self, settings},
     shape::{SHAPES, Shape},
     store::{HARDLOG, Result},
     summary::disk::check_writable,
+    sustained::{self, Run, settings},
     table::{Figure, HEADING},
 };
 
@@ -44,7 +44,7 @@ const GROUPS: [Group; 12] = [
     ("restart", restarted),
     ("sealed", |plan| large_log(plan, 64)),
     ("single", |plan| large_log(plan, 1)),
-    ("readys", batched_readys),
+    ("sustained", sustained_readys),
     ("replay", replay::figures),
 ];
 
@@ -111,15 +111,20 @@ fn parse(words: &[&str], default_dir: &Path) -> Option<(Plan, Vec<Group>)> {
             "--quick" => {
                 plan.quick = true;
                 plan.rounds = 3;
+                plan.sustained.shorten();
             }
             "--only" => {
-                let name = words.next()?;
-                only.push(*GROUPS.iter().find(|group| group.0 == *name)?);
+                let name = match *words.next()? {
+                    "readys" => "sustained",
+                    name => name,
+                };
+                only.push(*GROUPS.iter().find(|group| group.0 == name)?);
             }
             dir if !dir.starts_with('-') => plan.dir = PathBuf::from(dir),
             option => {
                 let value = words.next()?;
-                plan.set(option, value).or_else(|| plan.readys.set(option, value))?;
+                // Some options apply to both, so neither call may be skipped.
+                plan.set(option, value).or(plan.sustained.set(option, value))?;
             }
         }
     }
@@ -160,13 +165,17 @@ fn large_log(plan: &Plan, batch: usize) -> Result<Vec<Figure>> {
     Ok(figures)
 }
 
-fn batched_readys(plan: &Plan) -> Result<Vec<Figure>> {
+fn sustained_readys(plan: &Plan) -> Result<Vec<Figure>> {
     let mut figures = Vec::new();
-    for settings in plan.readys.combinations(plan.quick) {
-        let name = settings.to_string();
-        let rounds = readys::run(&plan.dir, &plan.schedule(), &settings, &[readys::HARDLOG])?;
-        figures.extend(readys::QUANTITIES.iter().map(|of| of.figure(&name, &rounds, 1)));
-        figures.push(Figure::disturbance(&name, rounds.disturbance));
+    for settings in plan.sustained.runs() {
+        let run = Run::start(&plan.dir, &settings, &[sustained::HARDLOG])?;
+        for &shape in &settings.shapes {
+            let name = settings.title(shape);
+            let rounds = run.measure(shape)?;
+            figures.extend(sustained::QUANTITIES.iter().map(|of| of.figure(&name, &rounds, 1)));
+            figures.push(Figure::disturbance(&name, rounds.disturbance));
+        }
+        run.finish()?;
     }
     Ok(figures)
 }

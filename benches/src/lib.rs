@@ -5,7 +5,7 @@
 //! log and raw disk I/O alternately, because absolute times mean little on a busy machine. The
 //! `engine` benchmark uses criterion and reports absolute times, for comparing two commits.
 //!
-//! Each workload is written once, against the traits in [`store`] and [`readys`]. `benches/compare`
+//! Each workload is written once, against the traits in [`store`] and [`sustained`]. `benches/compare`
 //! runs the same code on other stores, and [`rounds`] repeats a round that was disturbed.
 //!
 //! The *raw baseline* (`raw limit` in the output) is the cost of writing the same *payload* bytes
@@ -27,11 +27,11 @@ pub mod measure;
 pub mod process;
 pub mod queue;
 pub mod raw;
-pub mod readys;
 pub mod rounds;
 pub mod shape;
 pub mod stats;
 pub mod store;
 pub mod summary;
+pub mod sustained;
 pub mod table;
 pub mod trial;

@@ -23,7 +23,7 @@ use hardlog::Options;
 use tempfile::TempDir;
 
 use crate::{
-    limit::Limit, raw::RawFile, readys::settings::Selection, rounds::Schedule, shape::Shape,
+    limit::Limit, raw::RawFile, rounds::Schedule, shape::Shape, sustained::settings::Selection,
     trial::parse_span,
 };
 
@@ -61,8 +61,8 @@ pub struct Plan {
     pub limit: Limit,
     /// The most disturbed rounds that are repeated, if not the default.
     pub repeats_max: Option<usize>,
-    /// The parameters of the batched Readys.
-    pub readys: Selection,
+    /// The parameters of the sustained Readys.
+    pub sustained: Selection,
 }
 
 /// The state of a store during a write workload. See [`Contender`](crate::contender::Contender).
@@ -97,7 +97,7 @@ impl Plan {
             prefill_bytes: DEFAULT_PREFILL,
             limit: Limit::default(),
             repeats_max: None,
-            readys: Selection::default(),
+            sustained: Selection::default(),
         }
     }
 

@@ -45,12 +45,6 @@ impl Samples {
         self.nanos.extend(other.nanos);
     }
 
-    /// Returns the later half of the samples.
-    #[must_use]
-    pub fn second_half(&self) -> Self {
-        Self { nanos: self.nanos[self.len() / 2..].to_vec() }
-    }
-
     /// Returns the sample at quantile `part` (0 to 1), in nanoseconds.
     ///
     /// # Panics

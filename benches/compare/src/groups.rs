@@ -2,8 +2,9 @@
 
 pub mod costs;
 mod hardlog;
+pub mod plan;
 mod raft_engine;
-pub mod readys;
 pub mod replay;
+pub mod scale;
 pub mod store;
-pub mod work;
+pub mod sustained;

@@ -48,8 +48,8 @@ fn figure(value: f64) -> String {
 }
 
 impl ResultTable {
-    /// Compares hardlog with raft-engine, with one row per quantity. `names` are the contenders of
-    /// `rounds`. A store that is not among them has empty cells.
+    /// Compares hardlog with raft-engine and the raw baseline, with one row per quantity. `names`
+    /// are the contenders of `rounds`. A store that is not among them has empty cells.
     #[must_use]
     pub fn versus<T>(
         workload: &str,
@@ -57,15 +57,20 @@ impl ResultTable {
         rounds: &Rounds<T>,
         quantities: &[Quantity<T>],
     ) -> Self {
-        const COLUMNS: [&str; 3] = ["raw", "hardlog", "raft-engine"];
-        let results = COLUMNS.map(|column| {
+        const COLUMNS: [&str; 4] = ["raw", "hardlog", "raft-engine", "hardlog ÷ raw"];
+        let [contenders @ .., _] = COLUMNS;
+        let results = contenders.map(|column| {
             names.iter().position(|name| *name == column).map(|at| &rounds.by_contender[at])
         });
-        let [_, ours, theirs] = results;
-        let rows = quantities.iter().map(|quantity| Row {
-            name: quantity.name,
-            cells: results.map(|of| of.map_or("–".into(), |of| quantity.cell(of))).into(),
-            ratios: ours.zip(theirs).map_or(Vec::new(), |(a, b)| quantity.ratios(a, b)),
+        let [raw, ours, theirs] = results;
+        let rows = quantities.iter().map(|quantity| {
+            let ratios = |other: Option<&Vec<T>>| {
+                ours.zip(other).map_or(Vec::new(), |(a, b)| quantity.ratios(a, b))
+            };
+            let values = results.map(|of| of.map(|of| quantity.cell(of)));
+            let to_raw = spread(&ratios(raw)).map(|(median, ..)| figure(median));
+            let cells = values.into_iter().chain([to_raw]).map(|cell| cell.unwrap_or("–".into()));
+            Row { name: quantity.name, cells: cells.collect(), ratios: ratios(theirs) }
         });
         Self {
             name: format!("{workload} (rounds: {})", rounds.disturbance),

@@ -41,7 +41,7 @@ enum Workload {
     },
     /// 64 MiB in batches of 256 × 256 B, and one sync.
     Bulk,
-    /// The batched Readys of `docs/benchmarking.md`.
+    /// One entry for each of several groups per sync, through `Groups::write`.
     Readys,
 }
 

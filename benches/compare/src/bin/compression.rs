@@ -38,34 +38,9 @@ fn create(contender: usize, dir: &Path) -> Result<Contender> {
     Contender::create(&kind, dir, &Options::new().compression(contender == 1), Some(TRIM_INTERVAL))
 }
 
-/// Returns `len` bytes of order records with random ids, amounts and words.
-fn json(rng: &mut Rng, len: usize) -> Bytes {
-    const STATES: [&str; 4] = ["created", "paid", "shipped", "delivered"];
-    const WORDS: [&str; 12] = [
-        "blue", "cable", "desk", "garden", "kettle", "lamp", "large", "notebook", "pencil",
-        "spare", "steel", "winter",
-    ];
-    let mut text = String::new();
-    while text.len() < len {
-        let [id, customer, time, cents, state, first, second] = [(); 7].map(|()| rng.next_u64());
-        text += &format!(
-            "{{\"id\":\"{id:016x}\",\"customer\":{},\"created_at\":{},\"status\":\"{}\",\
-             \"item\":\"{} {}\",\"amount_cents\":{},\"currency\":\"EUR\",\"gift\":false}}\n",
-            customer % 100_000,
-            1_700_000_000 + time % 1_000_000,
-            STATES[(state % 4) as usize],
-            WORDS[(first % 12) as usize],
-            WORDS[(second % 12) as usize],
-            cents % 50_000,
-        );
-    }
-    text.truncate(len);
-    text.into()
-}
-
 fn batches(shape: Shape) -> Vec<Vec<Bytes>> {
     let mut rng = Rng(5);
-    (0..BATCHES).map(|_| (0..shape.count).map(|_| json(&mut rng, shape.len)).collect()).collect()
+    (0..BATCHES).map(|_| (0..shape.count).map(|_| rng.json(shape.len)).collect()).collect()
 }
 
 /// Gives each log one trial per round, rotating which one runs first.

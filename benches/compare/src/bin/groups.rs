@@ -1,5 +1,5 @@
-//! `groups DIR`: compares stores that hold the Raft logs of 1,000 and 10,000 groups with each other
-//! and with raw disk I/O. The workloads are in `groups::work`.
+//! `groups DIR`: benchmarks stores that hold the Raft logs of many groups. The workloads are in
+//! `compare::groups`.
 
 use std::{
     io::{self, Write},
@@ -11,19 +11,19 @@ use std::{
 use compare::{
     groups::{
         costs::{idle, snapshots},
-        readys,
+        plan::Plan,
         replay::replay,
-        work::{FILL, OPEN, Plan, commits, fill_child, open_child, opens, rotations, space},
+        scale::{run_child, scale},
+        sustained,
     },
     store::Result,
     table::{ResultTable, summary},
 };
 use hardlog_benches::{
-    readys::{
+    sustained::{
         Kind,
-        settings::{self, Selection},
+        settings::{self, Selection, parse_group_counts},
     },
-    rounds::Schedule,
     trial::parse_span,
 };
 
@@ -31,161 +31,138 @@ const USAGE: &str = "\
 usage: groups DIR [OPTION]...
 
 Benchmarks stores that hold the Raft logs of many groups, and prints Markdown tables. DIR must
-exist and have 8 GiB free.
+exist and have 8 GiB free, or 16 GiB for --set many.
 
-  --only WORK            readys, commits, opens, replay, space, rotations, idle or snapshots;
-                         may be repeated
-  --groups 1000,10000    the group counts to measure
-  --stores A,B           run only these stores in readys: hardlog, raft-engine
-  --threads 64           measure commits with this thread count only
-  --seconds S            the duration of each commit or idle measurement (default: 10), and of the
-                         raw baseline of readys (default: 1)
-  --mib N                the payload size for opens (default: 1024) and replay (default: 128)
+  --only WORK            run one workload; may be repeated
+  --groups N,M           the group counts (default: 1000,10000, and for scale
+                         10000,100000,1000000)
+  --stores A,B           run only these stores in sustained: hardlog, raft-engine
+  --seconds S            the duration of a turn in sustained, and of an idle measurement
+                         (default: 10)
+  --mib N                the payload of replay (default: 128), and of the further entries of scale
+                         (default: 256)
   --rounds 5             report medians over this many rounds
   --repeats N            repeat at most N disturbed rounds (default: half of the rounds)
   --quick                run a short smoke test
 
-workloads, which together take over half an hour:
-  readys       batched Readys; see docs/benchmarking.md
-  commits      each thread appends 256 bytes to a random group and waits until they are durable;
-               the store first receives 256 MiB, and the groups retain 64 MiB in total
-  opens        the time and the resident memory of an open after a kill
+workloads:
+  sustained    Readys on stores that recycle their files; readys is another name for it
   replay       groups write in random order, one entry per batch; after a reopen, one thread reads
                each group in turn, with a warm and with a cold page cache
-  space        disk usage when 1% of the groups are never trimmed
-  rotations    how long a rotation of hardlog blocks all groups
+  scale        hardlog's groups are created, written and trimmed; an open follows a kill
   idle         the heap and CPU time of an idle hardlog with one entry per group
   snapshots    with one hardlog snapshot per group, the time of a listing and of backups
 ";
 
-const READYS: &str = "readys";
+const SUSTAINED: &str = "sustained";
 const DEFAULT_SPAN: Duration = Duration::from_secs(10);
+const USUAL_GROUP_COUNTS: &[u32] = &[1000, 10_000];
+const QUICK_GROUP_COUNTS: &[u32] = &[10, 100];
 
-type Work = fn(&Plan<'_>) -> Result<Vec<ResultTable>>;
+/// A workload that has no raw baseline.
+struct Work {
+    name: &'static str,
+    run: fn(&Plan<'_>) -> Result<Vec<ResultTable>>,
+    group_counts: &'static [u32],
+}
 
-/// The workloads, in the order in which they run after [`READYS`].
-const WORKS: [(&str, Work); 7] = [
-    ("commits", commits),
-    ("opens", opens),
-    ("replay", replay),
-    ("space", space),
-    ("rotations", rotations),
-    ("idle", idle),
-    ("snapshots", snapshots),
+/// The workloads, in the order in which they run after [`SUSTAINED`].
+const WORKS: [Work; 4] = [
+    Work { name: "replay", run: replay, group_counts: USUAL_GROUP_COUNTS },
+    Work { name: "scale", run: scale, group_counts: &[10_000, 100_000, 1_000_000] },
+    Work { name: "idle", run: idle, group_counts: USUAL_GROUP_COUNTS },
+    Work { name: "snapshots", run: snapshots, group_counts: USUAL_GROUP_COUNTS },
 ];
 
 /// What the command line asks for.
 struct Command<'a> {
     plan: Plan<'a>,
-    group_counts: Vec<u64>,
+    /// `None` means the default of each workload.
+    group_counts: Option<Vec<u32>>,
     /// The names of the workloads. If empty, all of them run.
     only: Vec<&'a str>,
-    readys: Selection,
-    readys_kinds: Vec<Kind>,
-    readys_span: Duration,
+    sustained: Selection,
+    sustained_kinds: Vec<Kind>,
 }
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
-    let done = match words.as_slice() {
-        [FILL, name, groups, mib, dir] => {
-            numbers(groups, mib).and_then(|(n, mib)| fill_child(name, n, mib, Path::new(dir)))
-        }
-        [OPEN, name, groups, mib, dir] => {
-            numbers(groups, mib).and_then(|(n, _)| open_child(name, n, Path::new(dir)))
-        }
-        [dir, rest @ ..] if !dir.starts_with('-') => match parse(Path::new(dir), rest) {
-            Some(command) => run(&command),
-            None => return usage(),
-        },
-        _ => return usage(),
-    };
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
+    match run_child(&words).or_else(|| parse(&words).map(|command| run(&command))) {
+        Some(Ok(())) => ExitCode::SUCCESS,
+        Some(Err(error)) => {
             let _ = writeln!(io::stderr(), "{error}");
             ExitCode::FAILURE
         }
+        None => {
+            let _ = writeln!(io::stderr(), "{USAGE}\n{}", settings::USAGE);
+            ExitCode::from(2)
+        }
     }
-}
-
-fn usage() -> ExitCode {
-    let _ = writeln!(io::stderr(), "{USAGE}\n{}", settings::USAGE);
-    ExitCode::from(2)
 }
 
 /// Returns `None` if the arguments are invalid.
-fn parse<'a>(dir: &'a Path, words: &[&'a str]) -> Option<Command<'a>> {
+fn parse<'a>(words: &[&'a str]) -> Option<Command<'a>> {
+    let (&dir, words) = words.split_first().filter(|(dir, _)| !dir.starts_with('-'))?;
     let quick = words.contains(&"--quick");
     let span = if quick { DEFAULT_SPAN / 100 } else { DEFAULT_SPAN };
-    let mut plan = Plan {
-        dir,
-        groups: 0,
-        threads: None,
-        rounds: 5,
-        repeats_max: None,
-        span,
-        mib: None,
-        quick,
+    let mut command = Command {
+        plan: Plan { dir: Path::new(dir), groups: 0, rounds: 5, span, mib: None, quick },
+        group_counts: quick.then(|| QUICK_GROUP_COUNTS.to_vec()),
+        only: Vec::new(),
+        sustained: Selection::default(),
+        sustained_kinds: sustained::ALL.to_vec(),
     };
-    let mut group_counts = if quick { vec![10, 100] } else { vec![1000, 10_000] };
-    let mut only = Vec::new();
-    let mut readys = Selection::default();
-    let mut readys_kinds = readys::ALL.to_vec();
-    let mut readys_span = span / 10;
+    if quick {
+        command.sustained.shorten();
+    }
     let mut words = words.iter().copied().filter(|word| *word != "--quick");
     while let Some(option) = words.next() {
         let value = words.next()?;
-        match option {
-            "--groups" => {
-                readys.set(option, value)?;
-                group_counts = value.split(',').map(|n| n.parse().ok()).collect::<Option<_>>()?;
-            }
-            "--mib" => {
-                readys.set(option, value)?;
-                plan.mib = Some(value.parse().ok()?);
-            }
-            "--seconds" => {
-                plan.span = parse_span(value)?;
-                readys_span = plan.span;
-            }
-            "--stores" => {
-                let named = |name| readys::ALL.into_iter().find(|kind| kind.name == name);
-                readys_kinds = value.split(',').map(named).collect::<Option<_>>()?;
-            }
-            "--threads" => plan.threads = Some(value.parse().ok().filter(|&n| n > 0)?),
-            "--rounds" => plan.rounds = value.parse().ok().filter(|&n| n > 0)?,
-            "--repeats" => plan.repeats_max = Some(value.parse().ok()?),
-            "--only" if value == READYS || WORKS.iter().any(|(name, _)| *name == value) => {
-                only.push(value);
-            }
-            _ => readys.set(option, value)?,
-        }
+        // Some options apply to both, so neither call may be skipped.
+        command.set(option, value).or(command.sustained.set(option, value))?;
     }
-    Some(Command { plan, group_counts, only, readys, readys_kinds, readys_span })
+    Some(command)
 }
 
-fn numbers(groups: &str, mib: &str) -> Result<(u64, u64)> {
-    Ok((groups.parse()?, mib.parse()?))
+impl<'a> Command<'a> {
+    /// Applies one option. Returns `None` if it is unknown or its value is invalid.
+    fn set(&mut self, option: &str, value: &'a str) -> Option<()> {
+        match option {
+            "--groups" => self.group_counts = Some(parse_group_counts(value)?),
+            "--mib" => self.plan.mib = Some(value.parse::<u32>().ok()?.into()),
+            "--seconds" => self.plan.span = parse_span(value)?,
+            "--rounds" => self.plan.rounds = value.parse().ok().filter(|&n| n > 0)?,
+            "--stores" => {
+                let named = |name| sustained::ALL.into_iter().find(|kind| kind.name == name);
+                self.sustained_kinds = value.split(',').map(named).collect::<Option<_>>()?;
+            }
+            "--only" if value == SUSTAINED || value == "readys" => self.only.push(SUSTAINED),
+            "--only" if WORKS.iter().any(|work| work.name == value) => self.only.push(value),
+            _ => return None,
+        }
+        Some(())
+    }
 }
 
 fn run(command: &Command<'_>) -> Result<()> {
     let Command { plan, only, .. } = command;
     let is_selected = |name: &str| only.is_empty() || only.contains(&name);
     let mut tables = Vec::new();
-    let mut print = |table: ResultTable| {
-        writeln!(io::stdout(), "{}", table.markdown()).map(|()| tables.push(table))
+    let mut print = |table: ResultTable| -> Result<()> {
+        writeln!(io::stdout(), "{}", table.markdown())?;
+        tables.push(table);
+        Ok(())
     };
-    if is_selected(READYS) {
-        let schedule = Schedule { span: command.readys_span, ..plan.schedule() };
-        for settings in command.readys.combinations(plan.quick) {
-            print(readys::run(plan.dir, &schedule, &settings, &command.readys_kinds)?)?;
+    if is_selected(SUSTAINED) {
+        for settings in command.sustained.runs() {
+            sustained::run(plan.dir, &settings, &command.sustained_kinds, &mut print)?;
         }
     }
-    for &groups in &command.group_counts {
-        for (_, work) in WORKS.iter().filter(|(name, _)| is_selected(name)) {
-            work(&Plan { groups, ..*plan })?.into_iter().try_for_each(&mut print)?;
+    for work in WORKS.iter().filter(|work| is_selected(work.name)) {
+        for &groups in command.group_counts.as_deref().unwrap_or(work.group_counts) {
+            let plan = Plan { groups: groups.into(), ..*plan };
+            (work.run)(&plan)?.into_iter().try_for_each(&mut print)?;
         }
     }
     writeln!(io::stdout(), "### All ratios\n\n{}", summary(&tables))?;

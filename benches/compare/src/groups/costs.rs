@@ -19,12 +19,8 @@ use hardlog::{
 };
 use hardlog_benches::{data::Rng, disk, stats::Samples};
 
-use super::work::{LEN, Plan};
-use crate::{
-    os,
-    store::Result,
-    table::{ResultTable, Row},
-};
+use super::plan::{LEN, Plan};
+use crate::{os, store::Result, table::ResultTable};
 
 /// The number of groups whose snapshots are listed in each round.
 const LISTED_GROUPS: usize = 20;
@@ -44,7 +40,7 @@ pub fn idle(plan: &Plan<'_>) -> Result<Vec<ResultTable>> {
     let heap = os::heap().saturating_sub(before) as f64 / f64::from(1 << 20);
     drop(logs);
     groups.close()?;
-    Ok(table(plan, "idle", [("heap, MiB", vec![heap]), ("CPU, % of a core", cpu)]))
+    Ok(plan.table("idle", [("heap, MiB", vec![heap]), ("CPU, % of a core", cpu)]))
 }
 
 /// Measures snapshot listing and backups in a store with one snapshot per group.
@@ -67,17 +63,7 @@ pub fn snapshots(plan: &Plan<'_>) -> Result<Vec<ResultTable>> {
         ("full backup, ms", full),
         ("incremental backup, ms", incremental),
     ];
-    Ok(table(plan, "snapshots", rows))
-}
-
-fn table<const N: usize>(
-    plan: &Plan<'_>,
-    work: &str,
-    rows: [(&'static str, Vec<f64>); N],
-) -> Vec<ResultTable> {
-    let rows = rows.map(|(name, ratios)| Row { name, cells: Vec::new(), ratios }).into();
-    let name = format!("{} groups, {work}", plan.groups);
-    vec![ResultTable { name, columns: &[], ratio: "hardlog", rows }]
+    Ok(plan.table("snapshots", rows))
 }
 
 /// Creates a store in which each group has one vote and one entry.

@@ -7,8 +7,8 @@ use raft_engine::{Engine, LogBatch};
 
 use super::store::Store;
 use crate::store::{
-    Result, Sync,
-    raft_engine::{Entries, entry, open_engine},
+    Result,
+    raft_engine::{Entries, entry, open_engine, sync_all},
 };
 
 struct RaftEngine(Engine);
@@ -23,28 +23,11 @@ pub(super) const fn region(group: u64) -> u64 {
 }
 
 impl Store for RaftEngine {
-    fn append(&self, group: u64, first: u64, payloads: &[Bytes], sync: Sync) -> Result<()> {
-        let entries: Vec<_> = (first..).zip(payloads).map(|(i, p)| entry(i, p)).collect();
+    fn append(&mut self, group: u64, index: u64, payload: Bytes) -> Result<()> {
         let mut batch = LogBatch::with_capacity(1);
-        batch.add_entries::<Entries>(region(group), &entries)?;
-        self.0.write(&mut batch, sync == Sync::Yes)?;
+        batch.add_entries::<Entries>(region(group), &[entry(index, &payload)])?;
+        self.0.write(&mut batch, false)?;
         Ok(())
-    }
-
-    fn trim(&self, group: u64, to: u64) -> Result<()> {
-        self.0.compact_to(region(group), to);
-        Ok(())
-    }
-
-    /// Ignores the returned list of regions to compact, because a lagging group cannot compact.
-    fn purge(&self) -> Result<()> {
-        self.0.purge_expired_files()?;
-        Ok(())
-    }
-
-    fn read(&self, group: u64, index: u64) -> Result<usize> {
-        let found = self.0.get_entry::<Entries>(region(group), index)?;
-        Ok(found.ok_or("no such entry")?.data.len())
     }
 
     fn entries(&self, group: u64, range: Range<u64>, max_bytes: u64) -> Result<Vec<Bytes>> {
@@ -60,6 +43,6 @@ impl Store for RaftEngine {
     }
 
     fn close(self: Box<Self>) -> Result<()> {
-        Ok(self.0.sync()?)
+        sync_all(&self.0)
     }
 }

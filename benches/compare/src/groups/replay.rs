@@ -8,12 +8,12 @@ use bytes::Bytes;
 use hardlog_benches::{data::Rng, disk, stats::median};
 
 use super::{
+    plan::{LEN, Plan},
     store::{ALL, Kind, Store},
-    work::{LEN, Plan},
 };
 use crate::{
     os,
-    store::{Result, Sync},
+    store::Result,
     table::{ResultTable, Row},
 };
 
@@ -65,13 +65,13 @@ pub fn replay(plan: &Plan<'_>) -> Result<Vec<ResultTable>> {
 /// Fills and closes a store. Returns the number of entries in each group.
 fn fill(kind: &Kind, dir: &Path, groups: u64, mib: u64) -> Result<Vec<u64>> {
     fs::create_dir(dir)?;
-    let store = (kind.open)(dir, groups)?;
+    let mut store = (kind.open)(dir, groups)?;
     let (mut counts, mut rng) = (vec![0; usize::try_from(groups)?], Rng(1));
     for _ in 0..(mib << 20) / LEN as u64 {
         let group = rng.next_u64() % groups;
         let count = &mut counts[usize::try_from(group)?];
         *count += 1;
-        store.append(group, *count, &[rng.bytes(LEN)], Sync::No)?;
+        store.append(group, *count, rng.bytes(LEN))?;
     }
     store.close()?;
     Ok(counts)

@@ -47,7 +47,7 @@ struct RaftEngine {
 
 /// A thread that periodically purges obsolete files, as in TiKV. It ignores the regions that the
 /// engine asks to compact, because the workloads do not trim for hardlog on request either.
-pub(crate) struct Purger {
+struct Purger {
     stop: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -56,10 +56,10 @@ impl Purger {
     /// TiKV's purge interval.
     const INTERVAL: Duration = Duration::from_secs(10);
 
-    pub(crate) fn start(engine: Arc<Engine>, interval: Duration) -> Self {
+    fn start(engine: Arc<Engine>) -> Self {
         let (stop, stopped) = channel();
         let thread = thread::spawn(move || {
-            while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+            while stopped.recv_timeout(Self::INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 engine.purge_expired_files().expect("purging should succeed");
             }
         });
@@ -96,6 +96,15 @@ pub(crate) fn config(dir: &Path) -> Result<Config> {
 pub(crate) fn open_engine(dir: &Path) -> Result<Engine> {
     // The default threshold of 10 GiB would never be reached in a benchmark.
     Ok(Engine::open(Config { purge_threshold: ReadableSize::mb(256), ..config(dir)? })?)
+}
+
+/// Makes all earlier writes durable. `Engine::sync` of 0.4.2 does nothing, because it writes an
+/// empty batch and the engine skips those. This writes the deletion of an unused key instead.
+pub(crate) fn sync_all(engine: &Engine) -> Result<()> {
+    let mut batch = LogBatch::default();
+    batch.delete(REGION, b"unused".to_vec());
+    engine.write(&mut batch, true)?;
+    Ok(())
 }
 
 pub(crate) fn entry(index: u64, payload: &Bytes) -> Entry {
@@ -148,10 +157,10 @@ impl Store for RaftEngine {
     fn trim_prefix(&self, to: u64, sync: Sync) -> Result<()> {
         self.engine.compact_to(REGION, to);
         if sync == Sync::No {
-            self.purger.get_or_init(|| Purger::start(Arc::clone(&self.engine), Purger::INTERVAL));
+            self.purger.get_or_init(|| Purger::start(Arc::clone(&self.engine)));
             return Ok(());
         }
-        self.engine.sync()?;
+        sync_all(&self.engine)?;
         self.engine.purge_expired_files()?;
         Ok(())
     }
@@ -162,6 +171,6 @@ impl Store for RaftEngine {
     }
 
     fn close(self: Box<Self>) -> Result<()> {
-        Ok(self.engine.sync()?)
+        sync_all(&self.engine)
     }
 }

@@ -1,0 +1,290 @@
+//! Sustained Readys of many groups, as a TiKV-style store writes them after it has run for a while.
+//!
+//! Each store is opened once and warmed up, so that it recycles files. The stores and the raw
+//! baseline then take turns on each [`Shape`]. At the end, each store is closed, evicted from the
+//! page cache and opened again, and every group's log is read and verified.
+
+mod hardlog;
+mod logs;
+mod raw;
+pub mod settings;
+pub mod shape;
+mod turn;
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    thread,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+
+pub use self::hardlog::HARDLOG;
+use self::{
+    logs::{ENTRY_LEN, Logs, Payloads},
+    settings::Settings,
+    shape::Shape,
+    turn::Turn,
+};
+use crate::{
+    disk,
+    rounds::{RAW, Rounds},
+    store::{Result, Sync},
+    table::{Quantity, decimal, time, whole},
+    trial::Trial,
+};
+
+/// How long a store's background work may continue after its turn, before the next turn starts.
+const SETTLE_MAX: Duration = Duration::from_millis(1300);
+
+/// The changes of one group in a batch.
+#[derive(Clone, Copy, Debug)]
+pub struct Ready<'a> {
+    /// The group, numbered from 0.
+    pub group: u64,
+    /// The index of the new entry. Its term is 1.
+    pub index: u64,
+    /// The payload of the new entry.
+    pub payload: &'a [u8],
+    /// The new commit index.
+    pub commit: u64,
+    /// The group's new first index.
+    pub trim_before: Option<u64>,
+}
+
+/// A store that holds the logs of many groups. Every method returns any error from the store.
+pub trait Store: std::marker::Sync {
+    /// Writes the Readys of distinct groups in one batch. Threads call this concurrently for
+    /// different groups.
+    fn write(&self, readys: &[Ready<'_>], sync: Sync) -> Result<()>;
+
+    /// Makes all earlier writes durable.
+    fn sync(&self) -> Result<()>;
+
+    /// Reclaims disk space, if the library leaves that to the application.
+    fn purge(&self) -> Result<()> {
+        Ok(())
+    }
+
+    /// Adds the index and payload of all of a group's entries to `entries`. Returns the group's
+    /// commit index, or 0 if it has none.
+    fn replay(&self, group: u64, entries: &mut Vec<(u64, Bytes)>) -> Result<u64>;
+
+    /// Closes the store cleanly.
+    fn close(self: Box<Self>) -> Result<()>;
+}
+
+/// A store implementation.
+#[derive(Clone, Copy, Debug)]
+pub struct Kind {
+    /// The name shown in result tables.
+    pub name: &'static str,
+    /// Opens the store in a directory, or creates it if the directory is empty.
+    pub open: fn(&Path, &Settings) -> Result<Box<dyn Store>>,
+}
+
+/// The measurements of one contender in one round.
+#[derive(Clone, Debug)]
+pub struct Outcome {
+    batches: Trial,
+    entries_per_batch: f64,
+}
+
+impl AsRef<Trial> for Outcome {
+    fn as_ref(&self) -> &Trial {
+        &self.batches
+    }
+}
+
+/// What the workload reports for each shape.
+#[expect(clippy::cast_precision_loss, reason = "the length is far below 2^53")]
+pub const QUANTITIES: [Quantity<Outcome>; 7] = [
+    Quantity::new("entries/s", |of| of.batches.rate() * of.entries_per_batch, whole),
+    Quantity::new("p50", |of| of.batches.samples.percentile(0.5), time),
+    Quantity::new("p99", |of| of.batches.samples.percentile(0.99), time),
+    Quantity::new("p99.9", |of| of.batches.samples.percentile(0.999), time),
+    Quantity::new("max", |of| of.batches.samples.percentile(1.0), time),
+    Quantity::new(
+        "CPU time per entry",
+        |of| of.batches.cpu_per_write() / of.entries_per_batch,
+        time,
+    ),
+    Quantity::new(
+        "device bytes ÷ payload",
+        |of| {
+            let payload_len = of.entries_per_batch * ENTRY_LEN as f64;
+            of.batches.device_per_write(|device| device.bytes) / payload_len
+        },
+        decimal,
+    ),
+];
+
+/// One store's restart at the end of a run, with a cold page cache.
+#[derive(Clone, Copy, Debug)]
+pub struct Restart {
+    /// The name of the store.
+    pub name: &'static str,
+    /// The disk usage before the close.
+    pub disk_bytes: u64,
+    /// The entries that were read and verified. Turns have a fixed duration, so stores differ here.
+    pub entry_count: usize,
+    /// The duration of the open.
+    pub open: Duration,
+    /// The duration of the reads, without their verification.
+    pub replay: Duration,
+}
+
+/// The raw baseline and the stores of one run, after their warm-up.
+pub struct Run<'a> {
+    settings: &'a Settings,
+    payloads: Payloads,
+    /// The raw baseline is at [`RAW`].
+    contenders: Vec<Contender>,
+    /// The last field, so that the stores are dropped before their files are removed.
+    scratch: tempfile::TempDir,
+}
+
+struct Contender {
+    kind: Kind,
+    dir: PathBuf,
+    store: Box<dyn Store>,
+    logs: Logs,
+}
+
+impl<'a> Run<'a> {
+    /// Creates the raw baseline and the stores of `kinds` under `dir`, and warms the stores up.
+    ///
+    /// # Errors
+    /// Returns any store or I/O error. Fails if there are too few groups for a shape.
+    pub fn start(dir: &Path, settings: &'a Settings, kinds: &[Kind]) -> Result<Self> {
+        settings.check()?;
+        let scratch = tempfile::tempdir_in(dir)?;
+        let mut contenders = Vec::new();
+        for (number, &kind) in [raw::BASELINE].iter().chain(kinds).enumerate() {
+            let dir = scratch.path().join(number.to_string());
+            fs::create_dir(&dir)?;
+            let store = (kind.open)(&dir, settings)?;
+            contenders.push(Contender { kind, dir, store, logs: Logs::new(settings.groups) });
+        }
+        let run = Self { settings, payloads: Payloads::new(), contenders, scratch };
+
+        let shape = Shape::warm_up(settings.groups);
+        let warm_len = usize::try_from(u64::from(settings.warm_mib) << 20)?;
+        let batch_count = warm_len.div_ceil(shape.readys as usize * ENTRY_LEN);
+        for contender in &run.contenders[RAW + 1..] {
+            run.turn(contender, shape).run(Duration::MAX, batch_count)?;
+            run.settle();
+        }
+        Ok(run)
+    }
+
+    /// Returns the names of the contenders, in the order of the results.
+    #[must_use]
+    pub fn names(&self) -> Vec<&'static str> {
+        self.contenders.iter().map(|contender| contender.kind.name).collect()
+    }
+
+    /// Runs the rounds of one shape.
+    ///
+    /// # Errors
+    /// Returns any store or I/O error.
+    pub fn measure(&self, shape: Shape) -> Result<Rounds<Outcome>> {
+        let schedule = &self.settings.schedule;
+        schedule.run(self.contenders.len(), |number| {
+            let turn = self.turn(&self.contenders[number], shape);
+            let batches = if number == RAW {
+                // The baseline has no periodic or background work, so a shorter turn is enough.
+                turn.run(schedule.span / 2, usize::MAX)?
+            } else {
+                let batches = turn.run(schedule.span, usize::MAX)?;
+                self.settle();
+                batches
+            };
+            Ok(Outcome { batches, entries_per_batch: shape.readys.into() })
+        })
+    }
+
+    /// Closes all stores, and then restarts and verifies each of them.
+    ///
+    /// # Errors
+    /// Returns any store or I/O error. Fails if a store does not return what was written.
+    pub fn finish(mut self) -> Result<Vec<Restart>> {
+        let mut closed = Vec::new();
+        for Contender { kind, dir, store, logs } in self.contenders.split_off(RAW + 1) {
+            let disk_bytes = disk::used(&dir)?;
+            store.close()?;
+            closed.push((kind, dir, logs, disk_bytes));
+        }
+        let mut restarts = Vec::new();
+        for (Kind { name, open }, dir, logs, disk_bytes) in closed {
+            disk::evict(&dir)?;
+            let started = Instant::now();
+            let store = open(&dir, self.settings)?;
+            let open = started.elapsed();
+            let (entry_count, replay) = logs
+                .replay(&*store, &self.payloads)
+                .map_err(|why| format!("cannot verify {name} after a restart: {why}"))?;
+            store.close()?;
+            restarts.push(Restart { name, disk_bytes, entry_count, open, replay });
+        }
+        Ok(restarts)
+    }
+
+    fn turn<'b>(&'b self, contender: &'b Contender, shape: Shape) -> Turn<'b> {
+        Turn {
+            dir: self.scratch.path(),
+            store: &*contender.store,
+            logs: &contender.logs,
+            payloads: &self.payloads,
+            shape,
+        }
+    }
+
+    /// Keeps the dirty pages and most background work of one store out of the next turn.
+    fn settle(&self) {
+        rustix::fs::sync();
+        thread::sleep(SETTLE_MAX.min(self.settings.schedule.span));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rounds::Schedule;
+
+    fn settings() -> Settings {
+        Settings {
+            groups: 13,
+            warm_mib: 1,
+            shapes: ["1,4,noise,0,nosync", "3,2,json,50,sync"]
+                .map(|text| Shape::parse(text).unwrap())
+                .into(),
+            has_compression: false,
+            schedule: Schedule::new(1, Duration::from_millis(20)),
+        }
+    }
+
+    #[test]
+    fn a_restart_returns_what_all_shapes_have_written() {
+        let dir = tempfile::tempdir().unwrap();
+        let settings = settings();
+        let run = Run::start(dir.path(), &settings, &[HARDLOG]).unwrap();
+        for &shape in &settings.shapes {
+            assert_eq!(run.measure(shape).unwrap().by_contender.len(), 2);
+        }
+        // The warm-up alone writes 4,096 entries, so this also shows that groups were trimmed.
+        let entry_count = run.finish().unwrap()[0].entry_count;
+        assert!((13 * 50..13 * 200).contains(&entry_count), "{entry_count}");
+    }
+
+    #[test]
+    fn a_restart_fails_if_the_store_lacks_a_ready() {
+        let dir = tempfile::tempdir().unwrap();
+        let settings = settings();
+        let run = Run::start(dir.path(), &settings, &[HARDLOG]).unwrap();
+        run.contenders[1].logs.next_ready(12, &run.payloads, shape::Payload::Noise);
+        let error = run.finish().unwrap_err().to_string();
+        assert!(error.contains("group 12"), "{error}");
+    }
+}
