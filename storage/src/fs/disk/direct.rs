@@ -31,6 +31,9 @@ pub(super) fn read_unaligned(
     read_until_eof(buf, offset, |rest, at| {
         let skipped = usize::try_from(at % block as u64).expect("less than the block size");
         let wanted = rest.len().min(CHUNK_LEN);
+        if skipped == 0 && wanted.is_multiple_of(block) {
+            return read_blocks(&mut rest[..wanted], at);
+        }
         let mut blocks = vec![0; (skipped + wanted).next_multiple_of(block)];
         let read = read_blocks(&mut blocks, at - skipped as u64)?;
         let len = read.saturating_sub(skipped).min(wanted);

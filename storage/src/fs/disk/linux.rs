@@ -190,15 +190,21 @@ pub(super) fn written(file: &fs::File) -> io::Result<Option<u64>> {
 pub(super) fn read_direct(file: &fs::File, buf: &mut [u8], offset: u64) -> io::Result<usize> {
     /// `O_DIRECT` needs memory that is aligned to the block size, which is at most this.
     const ALIGN: usize = 64 << 10;
-    let mut memory = vec![0_u8; buf.len() + ALIGN];
+    let mut memory = Vec::<u8>::with_capacity(buf.len() + ALIGN);
     let start = memory.as_ptr().addr().wrapping_neg() % ALIGN;
-    let aligned = &mut memory[start..start + buf.len()];
+    let aligned = &mut memory.spare_capacity_mut()[start..start + buf.len()];
     let flags = fcntl_getfl(file)?;
     let read = fcntl_setfl(file, flags | OFlags::DIRECT)
-        .and_then(|()| rustix::io::pread(file, &mut *aligned, offset));
+        .and_then(|()| rustix::io::pread(file, aligned, offset));
     fcntl_setfl(file, flags)?;
-    buf.copy_from_slice(aligned);
-    read.map_err(|e| if e == Errno::INVAL { io::ErrorKind::Unsupported.into() } else { e.into() })
+    let (read, _) = read.map_err(|e| match e {
+        Errno::INVAL => io::ErrorKind::Unsupported.into(),
+        e => io::Error::from(e),
+    })?;
+    let (filled, rest) = buf.split_at_mut(read.len());
+    filled.copy_from_slice(read);
+    rest.fill(0);
+    Ok(read.len())
 }
 
 /// Returns whether [`read_direct`] can reach the storage of `file`.
