@@ -23,7 +23,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use self::{schedule::Schedule, snapshots::SnapshotScrubber};
+use self::{
+    schedule::{Schedule, WriteRate},
+    snapshots::SnapshotScrubber,
+};
 use crate::{
     batch::BadPayload,
     error::{Error, Evidence, Reason, Result},
@@ -54,6 +57,7 @@ pub(crate) fn run(wal: &Weak<Wal>) {
     let mut has_warned = false;
     let started = Instant::now();
     let mut paused_until = started;
+    let mut write_rate = WriteRate::default();
     while let Some(wal) = wal.upgrade().filter(|wal| !wal.scrub_wake.is_stopped()) {
         wal.fs.close_idle();
         for log in logs_with_failed_reads(&wal) {
@@ -63,6 +67,8 @@ pub(crate) fn run(wal: &Weak<Wal>) {
                 schedule.make_due(id);
             }
         }
+        let position = wal.writer().stream.position();
+        schedule.is_outpaced = write_rate.update(position, Instant::now()) > wal.options.scrub_rate;
         let due = next_due(&wal, &mut schedule);
         let oldest = if schedule.is_behind() { Some(started) } else { schedule.oldest_scrub() };
         metrics::oldest_unverified(oldest.map(|at| at.elapsed()).unwrap_or_default());

@@ -16,11 +16,19 @@ pub(super) const RESCRUB_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// A segment that could not be opened is tried again after this interval.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
+/// While the log outpaces the scrubber, a new segment is due only at this age. Many are deleted
+/// before that, and scrubbing them would slow the writers down without protecting anything.
+const BUSY_AGE_MIN: Duration = Duration::from_secs(30);
+
 /// When each segment is due.
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
     /// The newest sealed segment that has been seen.
     newest: Option<SegmentId>,
+    /// The segments that were never due, oldest first, each with the time that it was first seen.
+    young: VecDeque<(Instant, SegmentId)>,
+    /// Whether the log is written faster than the scrubber reads.
+    pub(super) is_outpaced: bool,
     due: BTreeSet<SegmentId>,
     /// The segments that could not be opened, in the order of those attempts.
     postponed: VecDeque<(Instant, SegmentId)>,
@@ -28,6 +36,30 @@ pub(super) struct Schedule {
     scrubbed_at: BTreeMap<SegmentId, Instant>,
     /// INVARIANT: holds the same pairs as `scrubbed_at`.
     oldest_first: BTreeSet<(Instant, SegmentId)>,
+}
+
+/// Measures how fast the log is written.
+#[derive(Debug, Default)]
+pub(super) struct WriteRate {
+    /// The start of the current period, and the writer's position then.
+    start: Option<(Instant, u64)>,
+    bytes_per_second: u64,
+}
+
+impl WriteRate {
+    const PERIOD: Duration = Duration::from_millis(100);
+
+    /// Returns the bytes per second. After a pause in the writes, the rate halves in each period.
+    pub(super) fn update(&mut self, position: u64, now: Instant) -> u64 {
+        let (since, before) = *self.start.get_or_insert((now, position));
+        if now - since >= Self::PERIOD {
+            let millis = u64::try_from((now - since).as_millis()).unwrap_or(u64::MAX);
+            let rate = position.saturating_sub(before).saturating_mul(1000) / millis;
+            self.bytes_per_second = rate.max(self.bytes_per_second / 2);
+            self.start = Some((now, position));
+        }
+        self.bytes_per_second
+    }
 }
 
 impl Schedule {
@@ -40,7 +72,16 @@ impl Schedule {
     ) -> Option<&'a S> {
         let find = |id| sealed.binary_search_by_key(&id, &id_of).ok().map(|at| &sealed[at]);
         let seen = sealed.partition_point(|segment| Some(id_of(segment)) <= self.newest);
-        self.due.extend(sealed[seen..].iter().map(&id_of));
+        self.young.extend(sealed[seen..].iter().map(|segment| (now, id_of(segment))));
+        while let Some(&(at, id)) = self.young.front()
+            && (!self.is_outpaced || now.duration_since(at) >= BUSY_AGE_MIN)
+        {
+            self.young.pop_front();
+            // Damage may have made it due earlier.
+            if !self.scrubbed_at.contains_key(&id) {
+                self.due.insert(id);
+            }
+        }
         self.newest = self.newest.max(sealed.last().map(&id_of));
         while let Some(&(at, id)) = self.postponed.front()
             && now.duration_since(at) >= RETRY_INTERVAL
@@ -79,9 +120,9 @@ impl Schedule {
         self.postponed.push_back((now, id));
     }
 
-    /// Returns whether any segment is due or postponed.
+    /// Returns whether any segment is due, postponed or too young.
     pub(super) fn is_behind(&self) -> bool {
-        !self.due.is_empty() || !self.postponed.is_empty()
+        !self.due.is_empty() || !self.young.is_empty() || !self.postponed.is_empty()
     }
 
     /// Returns when the least recently scrubbed segment was scrubbed.

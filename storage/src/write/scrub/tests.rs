@@ -144,6 +144,25 @@ fn scrub_due(schedule: &mut Schedule, sealed: &[SegmentId], now: Instant) -> Vec
 }
 
 #[test]
+fn while_the_log_outpaces_the_scrubber_only_old_and_suspect_segments_are_due() {
+    let start = Instant::now();
+    let second = |count| start + Duration::from_secs(count);
+    let mut schedule = Schedule::default();
+    schedule.is_outpaced = true;
+    assert!(scrub_due(&mut schedule, &[1, 2], start).is_empty() && schedule.is_behind());
+    schedule.make_due(3);
+    assert_eq!(scrub_due(&mut schedule, &[1, 2, 3, 4], second(20)), [3]);
+    assert_eq!(scrub_due(&mut schedule, &[2, 3, 4], second(30)), [2]);
+    schedule.is_outpaced = false;
+    assert_eq!(scrub_due(&mut schedule, &[2, 3, 4, 5], second(31)), [4, 5]);
+
+    let mut rate = schedule::WriteRate::default();
+    let rates =
+        [(0, 0), (1, 800), (2, 800), (3, 1400)].map(|(at, len)| rate.update(len, second(at)));
+    assert_eq!(rates, [0, 800, 400, 600]);
+}
+
+#[test]
 fn a_segment_is_due_when_it_is_sealed_when_it_is_suspect_and_after_each_interval() {
     let start = Instant::now();
     let later = start + RETRY_INTERVAL;
