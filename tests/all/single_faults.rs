@@ -26,29 +26,46 @@ const GROUPS: [Key; 3] = [Some(1), Some(2), Some(3)];
 
 #[test]
 fn no_single_fault_of_a_single_log_is_mishandled() {
-    search(&[None]);
+    search(|seed| History::generate(seed, &[None]));
 }
 
 #[test]
 fn no_single_fault_of_groups_is_mishandled() {
-    search(&GROUPS);
+    search(|seed| History::generate(seed, &GROUPS));
+}
+
+#[test]
+fn no_single_fault_after_staged_rotations_is_mishandled() {
+    search(|seed| History::generate_staged(seed, &GROUPS));
 }
 
 #[test]
 fn no_unreadable_sector_of_a_single_log_is_mishandled() {
-    search_sectors(&[None]);
+    search_sectors(|seed| with_folios(seed, &[None]));
 }
 
 #[test]
 fn no_unreadable_sector_of_groups_is_mishandled() {
-    search_sectors(&GROUPS);
+    search_sectors(|seed| with_folios(seed, &GROUPS));
 }
 
-fn search(keys: &[Key]) {
+#[test]
+fn no_unreadable_sector_after_staged_rotations_is_mishandled() {
+    search_sectors(|seed| History::generate_staged(seed, &GROUPS));
+}
+
+fn with_folios(seed: u64, keys: &[Key]) -> History {
+    // Only a larger segment has several folios of 64 KiB.
+    let segment_size = if seed.is_multiple_of(3) { 256 << 10 } else { 64 << 10 };
+    let options = history::options(Mode::of_seed(seed), segment_size);
+    History::generate_with(options, Style::of_seed(seed), seed, keys)
+}
+
+fn search(generate: impl Fn(u64) -> History) {
     let stride: usize = setting("HARDLOG_FAULT_STRIDE", budget(13, 3));
     let mut results = Results::default();
     for seed in seeds(2) {
-        let history = History::generate(seed, keys);
+        let history = generate(seed);
         for fault in Fault::all(&history.fs).iter().step_by(stride) {
             results.add(seed, &Trial::new(&history, fault));
         }
@@ -56,14 +73,11 @@ fn search(keys: &[Key]) {
     results.check();
 }
 
-fn search_sectors(keys: &[Key]) {
+fn search_sectors(generate: impl Fn(u64) -> History) {
     let stride: usize = setting("HARDLOG_SECTOR_STRIDE", budget(211, 31));
     let mut results = Results::default();
     for seed in seeds(3) {
-        // Only a larger segment has several folios of 64 KiB.
-        let segment_size = if seed % 3 == 0 { 256 << 10 } else { 64 << 10 };
-        let options = history::options(Mode::of_seed(seed), segment_size);
-        let history = History::generate_with(options, Style::of_seed(seed), seed, keys);
+        let history = generate(seed);
         let faults = Fault::all_sectors(&history.fs);
         let policies = [OnDamage::Refuse, OnDamage::Faulty];
         let all = faults.iter().flat_map(|fault| policies.map(|policy| (fault, policy)));

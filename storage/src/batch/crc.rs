@@ -24,6 +24,14 @@ pub(crate) fn hash(bytes: &[u8]) -> u32 {
     sum.finalize()
 }
 
+/// Returns the CRC-32 of a zero byte followed by `bytes`.
+pub(super) fn hash_after_zero(bytes: &[u8]) -> u32 {
+    static AFTER_ZERO: LazyLock<Hasher> = LazyLock::new(|| Hasher::new_with_initial(hash(&[0])));
+    let mut sum = AFTER_ZERO.clone();
+    sum.update(bytes);
+    sum.finalize()
+}
+
 /// Computes the CRC of `salt`, `offset` and `rest`. For a batch, `rest` runs from byte 8 to the end
 /// of the sections.
 pub(super) fn header_crc(salt: u64, offset: u64, rest: &[u8]) -> u32 {

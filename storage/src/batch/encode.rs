@@ -31,6 +31,54 @@ pub(crate) const RUN_OVERHEAD_MAX: u64 = BATCH_OVERHEAD_MAX + RUN_LEN;
 /// The reason that a length within a batch fits in 32 bits.
 const WITHIN_LIMIT: &str = "the length of a batch is limited to less than 4 GiB";
 
+/// The envelope of an uncompressed payload in a compressed directory starts with this.
+static UNCOMPRESSED_PREFIX: Bytes = Bytes::from_static(&[0]);
+
+/// The bodies of a batch, in order.
+pub(super) trait Bodies {
+    fn for_each_body(&self, visit: &mut impl FnMut(&Bytes));
+}
+
+impl<T: Bodies> Bodies for [T] {
+    #[inline(always)]
+    fn for_each_body(&self, visit: &mut impl FnMut(&Bytes)) {
+        self.iter().for_each(|item| item.for_each_body(visit));
+    }
+}
+
+impl Bodies for Entry {
+    #[inline(always)]
+    fn for_each_body(&self, visit: &mut impl FnMut(&Bytes)) {
+        visit(&self.payload);
+    }
+}
+
+impl Bodies for Op<'_> {
+    #[inline(always)]
+    fn for_each_body(&self, visit: &mut impl FnMut(&Bytes)) {
+        match self {
+            Self::Entries(entries) => entries.for_each_body(visit),
+            Self::Refill(entry) => entry.for_each_body(visit),
+            Self::Stored(stored) | Self::StoredRefill(stored) => {
+                stored.entries.for_each_body(visit)
+            }
+            Self::Uncompressed(entries) => {
+                for entry in *entries {
+                    visit(&UNCOMPRESSED_PREFIX);
+                    visit(&entry.payload);
+                }
+            }
+            Self::Meta { value, .. } => visit(value),
+            Self::HardState(_)
+            | Self::TruncateFrom(_)
+            | Self::TrimBefore { .. }
+            | Self::Reset { .. }
+            | Self::SnapshotMark(_)
+            | Self::AcknowledgeLoss => {}
+        }
+    }
+}
+
 /// Builds a batch from the sections that `write` emits and from `bodies`, `len` bytes in total.
 ///
 /// Large payloads are referenced instead of copied. The buffer has spare capacity for the bytes
@@ -39,10 +87,10 @@ const WITHIN_LIMIT: &str = "the length of a batch is limited to less than 4 GiB"
 ///
 /// # Errors
 /// `TooLarge` if the batch would be longer than `max` bytes.
-pub(super) fn encode_with<'a>(
+pub(super) fn encode_with(
     len: u64,
     max: u64,
-    bodies: impl Iterator<Item = &'a Bytes> + Clone,
+    bodies: &[impl Bodies],
     write: impl FnOnce(&mut Encoder),
 ) -> Result<EncodedBatch> {
     let len = batch_len(len);
@@ -50,16 +98,17 @@ pub(super) fn encode_with<'a>(
         return Err(Error::TooLarge { len, max });
     }
     let len = usize::try_from(len).expect("a batch within the limit fits in memory");
-    let page = if len >= LARGE_BATCH_LEN {
-        usize::try_from(PAGE).expect("a page fits in memory")
-    } else {
-        0
-    };
-    let referenced_len: usize =
-        bodies.clone().filter(|body| is_large_payload(body)).map(Bytes::len).sum();
+    let mut page = 0;
+    let mut referenced_len = 0;
+    if len >= LARGE_BATCH_LEN {
+        page = usize::try_from(PAGE).expect("a page fits in memory");
+        bodies.for_each_body(&mut |body| {
+            referenced_len += if is_large_payload(body) { body.len() } else { 0 };
+        });
+    }
     let mut out = Encoder::with_capacity(len - referenced_len + END_TRAILER_LEN + page);
     write(&mut out);
-    let batch = out.finish(bodies);
+    let batch = out.finish_with(|out| bodies.for_each_body(&mut |body| out.payload(body)));
     debug_assert_eq!(batch.len(), len, "the length that was checked against the limit is wrong");
     Ok(batch)
 }
@@ -67,23 +116,6 @@ pub(super) fn encode_with<'a>(
 /// Returns the length of a batch whose sections and bodies take `len` bytes.
 pub(super) const fn batch_len(len: u64) -> u64 {
     (BATCH_HEADER_LEN as u64 + len).next_multiple_of(8)
-}
-
-/// Returns the bodies of an op: its entry payloads or its slot value.
-pub(super) fn bodies<'a>(op: &'a Op<'_>) -> impl Iterator<Item = &'a Bytes> + Clone {
-    let (entries, one) = match op {
-        Op::Entries(entries) => (&**entries, None),
-        Op::Refill(entry) => (std::slice::from_ref(entry), None),
-        Op::Stored(stored) | Op::StoredRefill(stored) => (stored.entries(), None),
-        Op::Meta { value, .. } => (&[][..], Some(value)),
-        Op::HardState(_)
-        | Op::TruncateFrom(_)
-        | Op::TrimBefore { .. }
-        | Op::Reset { .. }
-        | Op::SnapshotMark(_)
-        | Op::AcknowledgeLoss => (&[][..], None),
-    };
-    entries.iter().map(|entry| &entry.payload).chain(one)
 }
 
 /// Encodes a State batch for a single log. Call [`complete_header`] before writing it.
@@ -149,6 +181,10 @@ pub(super) fn op_len(op: &Op<'_>) -> u64 {
         Op::Refill(entry) => 32 + entry.payload.len() as u64,
         Op::AcknowledgeLoss => 0,
         Op::Stored(stored) => return stored_len(stored),
+        Op::Uncompressed(entries) => {
+            let overhead = entries.len() as u64 * Mode::Compressed.entry_overhead();
+            return entry_lens(entries).sum::<u64>() + overhead;
+        }
         Op::StoredRefill(one) => (32 + one.checksums.len() + one.entries[0].payload.len()) as u64,
     };
     SECTION_HEADER_LEN as u64 + content
@@ -229,12 +265,15 @@ impl Encoder {
 
     /// Appends `bodies` and the padding, and stores the lengths in the header.
     pub(super) fn finish<'a>(self, bodies: impl Iterator<Item = &'a Bytes>) -> EncodedBatch {
+        self.finish_with(|out| bodies.for_each(|body| out.payload(body)))
+    }
+
+    #[inline(always)]
+    fn finish_with(self, add_bodies: impl FnOnce(&mut EncodedBatch)) -> EncodedBatch {
         debug_assert_eq!(self.sections_end(), self.buf.len(), "a section has the wrong length");
         let mut out = EncodedBatch::from(self.buf);
         let end = out.len();
-        for body in bodies {
-            out.payload(body);
-        }
+        add_bodies(&mut out);
         let sections = end - BATCH_HEADER_LEN;
         let body = out.len() - end;
         LE::write_u32(
@@ -256,6 +295,20 @@ impl Encoder {
             end += SECTION_HEADER_LEN + LE::read_u32(&header[section_field::LEN]) as usize;
         }
         end
+    }
+
+    /// Leaves `len` bytes for [`Self::fill_in`].
+    pub(super) fn skip(&mut self, len: usize) {
+        self.buf.resize(self.buf.len() + len, 0);
+    }
+
+    /// Stores what `write` emits at offset `at`, which was skipped.
+    #[inline(always)]
+    pub(super) fn fill_in(&mut self, at: usize, write: impl FnOnce(&mut Self)) {
+        let end = self.buf.len();
+        write(self);
+        self.buf.copy_within(end.., at);
+        self.buf.truncate(end);
     }
 
     pub(super) fn u32(&mut self, value: u32) {
@@ -283,6 +336,7 @@ impl Encoder {
                 }
             }
             Op::Stored(stored) => self.stored(kind::ENTRIES, stored),
+            Op::Uncompressed(entries) => self.uncompressed(entries),
             Op::HardState(hs) => self.hard_state(hs),
             Op::Meta { key, class, value } => self.meta(*key, *class, value),
             Op::TruncateFrom(from) => {
@@ -327,9 +381,34 @@ impl Encoder {
         debug_assert_eq!(checksums.len(), 0, "there are more checksums than entries");
     }
 
+    /// Like [`Self::stored`], for payloads that get only the [`UNCOMPRESSED_PREFIX`].
+    #[inline(never)]
+    fn uncompressed(&mut self, entries: &[Entry]) {
+        for run in runs(entries) {
+            self.run_with(kind::ENTRIES, Mode::Compressed, run, |payload| {
+                (UNCOMPRESSED_PREFIX.len() + payload.len(), crc::hash_after_zero(payload))
+            });
+            for entry in run {
+                self.u32(crc::hash(&entry.payload));
+            }
+        }
+    }
+
     /// Writes the section for one run, up to its plaintext checksums.
     #[inline(always)]
     fn run(&mut self, kind: u16, mode: Mode, run: &[Entry]) {
+        self.run_with(kind, mode, run, |payload| (payload.len(), crc::hash(payload)));
+    }
+
+    /// Like [`Self::run`]. `stored` returns the length and the CRC of a payload's stored form.
+    #[inline(always)]
+    fn run_with(
+        &mut self,
+        kind: u16,
+        mode: Mode,
+        run: &[Entry],
+        stored: impl Fn(&[u8]) -> (usize, u32),
+    ) {
         let first = run[0].id;
         self.section(kind, 32 + (8 + mode.checksum_len()) * run.len());
         self.id(&first);
@@ -339,14 +418,12 @@ impl Encoder {
             Mode::Compressed => 1,
             Mode::Encrypted => 2,
         });
-        let table = self.buf.len();
         let mut end = 0;
-        self.buf.resize(table + 8 * run.len(), 0);
-        let (rows, _) = self.buf[table..].as_chunks_mut::<8>();
-        for (entry, row) in run.iter().zip(rows) {
-            end += entry.payload.len();
-            LE::write_u32(&mut row[..4], u32::try_from(end).expect(WITHIN_LIMIT));
-            LE::write_u32(&mut row[4..], crc::hash(&entry.payload));
+        for entry in run {
+            let (len, crc) = stored(&entry.payload);
+            end += len;
+            let end = u32::try_from(end).expect(WITHIN_LIMIT);
+            self.u64s([u64::from(end) | u64::from(crc) << 32]);
         }
     }
 
@@ -422,7 +499,7 @@ impl Encoder {
         self.u64s([key, last_write_seq, segment, cause | loss]);
         self.len(state.slots.len());
         self.u32(0);
-        for (&key, slot) in &*state.slots {
+        for (&key, slot) in state.slots.iter() {
             self.slot(key, slot.class, &slot.value);
         }
     }

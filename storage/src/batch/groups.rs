@@ -14,6 +14,7 @@
 pub(crate) mod attribution;
 pub(crate) mod changes;
 pub(crate) mod corruption;
+pub(crate) mod first_marker;
 pub(crate) mod hard_states;
 pub(crate) mod rows;
 pub(crate) mod summary;

@@ -32,13 +32,13 @@ pub(crate) mod end_mark;
 mod format;
 pub(crate) mod groups;
 pub(crate) mod hard_state;
+pub(crate) mod lists;
 pub(crate) mod one_or_many;
 mod sections;
+pub(crate) mod slots;
 pub(crate) mod state;
 pub(crate) mod stored;
 pub(crate) mod vectored;
-
-use std::borrow::Cow;
 
 use bytes::Bytes;
 
@@ -55,7 +55,10 @@ pub(crate) use sections::{BadBodies, BadPayload, GroupSection, GroupSections, Pl
 pub(crate) use tests::encode;
 pub(crate) use vectored::LARGE_BATCH_LEN;
 
-use self::stored::StoredEntries;
+use self::{
+    lists::{EntryList, OpList},
+    stored::StoredEntries,
+};
 use crate::{
     entry::{Entry, EntryId, Index},
     hard_state::HardState,
@@ -175,7 +178,7 @@ pub struct SnapshotMark {
 /// caller's operations must go through [`Op::to_stored`] first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Op<'a> {
-    Entries(Cow<'a, [Entry]>),
+    Entries(EntryList<'a>),
     HardState(HardState),
     Meta {
         key: u64,
@@ -196,6 +199,9 @@ pub(crate) enum Op<'a> {
     AcknowledgeLoss,
     /// Like `Entries`, in the stored form of any mode.
     Stored(Box<StoredEntries>),
+    /// Like `Stored`, for short payloads in a compressed directory. The encoder builds their
+    /// envelopes.
+    Uncompressed(&'a [Entry]),
     /// Like `Refill`, in the stored form of any mode. It holds exactly one entry.
     StoredRefill(Box<StoredEntries>),
 }
@@ -214,7 +220,7 @@ pub(crate) enum Op<'a> {
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {
-    pub(crate) ops: one_or_many::OneOrMany<Op<'static>>,
+    pub(crate) ops: OpList,
 }
 
 impl Batch {
@@ -236,15 +242,16 @@ impl Batch {
     /// Writing the batch fails with `TooLarge` if it exceeds the log's `batch_max`, whereas
     /// [`Log::append`](crate::Log::append) splits the entries and is then not atomic.
     pub fn append(&mut self, entries: impl IntoIterator<Item = Entry>) -> &mut Self {
-        let entries: Vec<Entry> = entries.into_iter().collect();
+        let entries = EntryList::Owned(entries.into_iter().collect());
         if !entries.is_empty() {
-            self.ops.push(Op::Entries(Cow::Owned(entries)));
+            self.ops.push(Op::Entries(entries));
         }
         self
     }
 
     /// Removes the entries at index `from` and later. They must not be committed.
     #[doc(alias = "truncate_from")]
+    #[inline]
     pub fn trim_tail(&mut self, from: Index) -> &mut Self {
         self.push(Op::TruncateFrom(from))
     }
@@ -278,6 +285,7 @@ impl Batch {
 
     /// Replaces the term, vote and commit index. To change only part of the current hard state, see
     /// [`HardState::with_vote`].
+    #[inline]
     pub fn save_hard_state(&mut self, hard_state: HardState) -> &mut Self {
         self.push(Op::HardState(hard_state))
     }
@@ -311,7 +319,8 @@ impl Batch {
         self.push(Op::AcknowledgeLoss)
     }
 
-    fn push(&mut self, op: Op<'static>) -> &mut Self {
+    #[inline]
+    pub(crate) fn push(&mut self, op: Op<'static>) -> &mut Self {
         self.ops.push(op);
         self
     }

@@ -36,14 +36,6 @@ impl<T> OneOrMany<T> {
         }
     }
 
-    /// Moves the items of `other` to the end.
-    pub(crate) fn append(&mut self, other: Self) {
-        match other {
-            Self::One(item) => self.push(item),
-            Self::Many(items) => items.into_iter().for_each(|item| self.push(item)),
-        }
-    }
-
     /// Removes the items for which `keep` returns false.
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(&mut T) -> bool) {
         match self {

@@ -6,12 +6,10 @@
 //! This code is not part of `group`, because markers, inspection and repair also apply changes, and
 //! they have no open group.
 
-use std::{collections::BTreeMap, sync::Arc};
-
 use bytes::Bytes;
 
 use crate::{
-    batch::{Class, Slot, SnapshotMark, change::Change},
+    batch::{Class, Slot, SnapshotMark, change::Change, slots::Slots},
     entry::{EntryId, Index, LogId, Term},
     envelope::Codec,
     error::Result,
@@ -37,7 +35,7 @@ pub(crate) struct LogState {
     /// The id of the last entry, if known. Always `None` if the log is empty.
     pub(crate) last: Option<EntryId>,
     pub(crate) hard_state: HardState,
-    pub(crate) slots: Arc<BTreeMap<u64, Slot>>,
+    pub(crate) slots: Slots,
     pub(crate) mark: Option<SnapshotMark>,
     pub(crate) maybe_lost: Option<Index>,
     /// The part of [`Self::data_loss`] that `maybe_lost` does not imply.
@@ -48,6 +46,22 @@ impl LogState {
     /// Returns the state of a new log that starts at index `first`.
     pub(crate) fn new(first: Index) -> Self {
         Self { first, next: first, ..Self::default() }
+    }
+
+    /// Replaces this state with `newer`, which gets the old slots. It copies less than a swap.
+    #[inline(always)]
+    pub(crate) fn take_from(&mut self, newer: &mut Self) {
+        let Self { first, next, prev, last, hard_state, ref mut slots, mark, maybe_lost, loss } =
+            *newer;
+        std::mem::swap(&mut self.slots, slots);
+        self.first = first;
+        self.next = next;
+        self.prev = prev;
+        self.last = last;
+        self.hard_state = hard_state;
+        self.mark = mark;
+        self.maybe_lost = maybe_lost;
+        self.loss = loss;
     }
 
     /// Returns whether the log has no entries.
@@ -208,7 +222,7 @@ impl LogState {
     }
 
     pub(crate) fn set_slot(&mut self, key: u64, slot: Slot) {
-        Arc::make_mut(&mut self.slots).insert(key, slot);
+        self.slots.insert(key, slot);
     }
 
     /// Returns the keys of the slots whose values fail authentication. `log_id` is that of the
@@ -229,7 +243,7 @@ impl LogState {
     #[inline(always)]
     pub(crate) fn has_same_hard_state(&self, other: &Self) -> bool {
         self.hard_state.same_promise(&other.hard_state)
-            && (Arc::ptr_eq(&self.slots, &other.slots)
+            && (self.slots.is_clone_of(&other.slots)
                 || self.promise_slots().eq(other.promise_slots()))
     }
 }

@@ -145,14 +145,18 @@ impl Op<'_> {
     ///
     /// # Errors
     /// As [`StoredEntries::encode`].
-    pub(crate) fn to_stored(&self, codec: &Codec, log_id: LogId) -> Result<Self> {
+    #[inline]
+    pub(crate) fn to_stored(&self, codec: &Codec, log_id: LogId) -> Result<Op<'_>> {
         let encode = |entries| StoredEntries::encode(codec, log_id, entries).map(Box::new);
         Ok(match *self {
-            Self::Entries(ref entries) => Self::Stored(encode(entries)?),
-            Self::Refill(ref entry) => Self::StoredRefill(encode(std::slice::from_ref(entry))?),
+            Self::Entries(ref entries) if codec.stores_uncompressed(entries) => {
+                Op::Uncompressed(entries)
+            }
+            Self::Entries(ref entries) => Op::Stored(encode(entries)?),
+            Self::Refill(ref entry) => Op::StoredRefill(encode(std::slice::from_ref(entry))?),
             Self::Meta { key, class, ref value } => {
                 let Slot { value, .. } = Slot::encode(codec, log_id, key, class, value)?;
-                Self::Meta { key, class, value }
+                Op::Meta { key, class, value }
             }
             _ => self.clone(),
         })

@@ -1,6 +1,6 @@
 //! Tests the batch codec with valid, corrupted and arbitrary input.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::Bytes;
@@ -69,8 +69,8 @@ fn one_of_each() -> Vec<Op<'static>> {
         Op::Refill(entry(INDEX_MAX, end, end, 3)),
         Op::Refill(entry(0, 0, 0, 0)),
         Op::AcknowledgeLoss,
-        Op::Entries(Cow::Owned(vec![entry(INDEX_MAX, end, end, 5)])),
-        Op::Entries(Cow::Owned(vec![
+        Op::Entries(EntryList::from(vec![entry(INDEX_MAX, end, end, 5)])),
+        Op::Entries(EntryList::from(vec![
             entry(0, 0, 0, 0),
             entry(1, 0, 0, 1),
             entry(2, 1, 0, 13),
@@ -136,7 +136,7 @@ fn state_round_trips_with_boundary_values() {
         prev: Some(id(0, 3, 4)),
         last: Some(id(INDEX_MAX, end, end)),
         hard_state: HardState { term: end, vote: Some(0), commit: end },
-        slots: Arc::new(slots),
+        slots: slots.into_iter().collect(),
         mark: Some(SnapshotMark { id: id(1, 2, 3), size: end, crc: 1 }),
         maybe_lost: Some(end),
     };
@@ -154,7 +154,7 @@ fn state_round_trips_with_boundary_values() {
 fn every_bit_flip_in_a_batch_is_detected() {
     let bytes = completed(&[
         Op::Meta { key: 1, class: Class::Ordered, value: Bytes::from_static(b"value") },
-        Op::Entries(Cow::Owned(vec![Entry::new(1, 1, "payload"), Entry::new(2, 1, "")])),
+        Op::Entries(EntryList::from(vec![Entry::new(1, 1, "payload"), Entry::new(2, 1, "")])),
     ]);
     let header = read(&bytes).unwrap();
     let len = header.metadata_len() + header.body_len as usize;
@@ -253,7 +253,8 @@ fn error_after(ops: &[Op<'_>], at: usize, modify: impl FnOnce(&mut [u8])) -> Opt
 
 #[test]
 fn invalid_fields_with_a_valid_checksum_are_malformed() {
-    let entries = [Op::Entries(Cow::Owned(vec![Entry::new(1, 1, "abc"), Entry::new(2, 1, "d")]))];
+    let entries =
+        [Op::Entries(EntryList::from(vec![Entry::new(1, 1, "abc"), Entry::new(2, 1, "d")]))];
     let meta = [Op::Meta { key: 1, class: Class::Ordered, value: Bytes::from_static(b"value") }];
     let refill = [Op::Refill(Entry::new(1, 1, "abc"))];
     let (section, content) = (BATCH_HEADER_LEN, BATCH_HEADER_LEN + SECTION_HEADER_LEN);
@@ -324,7 +325,7 @@ fn padding_a_marker_to_a_block_preserves_its_contents() {
     for (slots, block) in [(0, PAGE), (0, 16 << 10), (1, BLOCK_MAX), (16, BLOCK_MAX)] {
         for key in 0..slots {
             let value = Bytes::from(vec![9; META_LEN_MAX]);
-            Arc::make_mut(&mut state.slots).insert(key, Slot { class: Class::Promise, value });
+            state.slots.insert(key, Slot { class: Class::Promise, value });
         }
         let meta = |(&key, slot): (&u64, &Slot)| Op::Meta {
             key,
@@ -383,7 +384,7 @@ proptest! {
             id: id(first + i as u64, term, tag),
             payload: Bytes::from(vec![u8::try_from(i).unwrap(); len]),
         });
-        round_trip(&[Op::Entries(Cow::Owned(entries.collect()))]);
+        round_trip(&[Op::Entries(EntryList::Owned(entries.collect()))]);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{
     Encoding, InvalidEnvelope, Mode, SUPPORTED_FEATURES, Settings,
-    compress::{compress, decompress},
+    compress::{COMPRESS_LEN_MIN, compress, decompress},
     crypto::{BlockCipher, Secret, Xaes},
     encrypt::{
         Context, Decryptor, ENCRYPTED_OVERHEAD, ENCRYPTED_PREFIX_LEN, Encryptor, FORMAT_LZ4,
@@ -132,6 +132,13 @@ impl Codec {
             Scheme::Compressed => Encoding::Compressed,
             Scheme::Encrypted(keys) => Encoding::Encrypted(keys.block),
         }
+    }
+
+    /// Whether this is a compressed directory, and all of the payloads are too short to compress.
+    #[inline]
+    pub(crate) fn stores_uncompressed(&self, entries: &[Entry]) -> bool {
+        let is_short = |entry: &Entry| entry.payload.len() < COMPRESS_LEN_MIN;
+        self.mode() == Mode::Compressed && entries.iter().all(is_short)
     }
 
     /// Computes a payload's CRC, and compresses the payload if that is enabled and worthwhile.

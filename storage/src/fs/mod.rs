@@ -20,6 +20,7 @@ mod holder;
 mod map;
 pub(crate) mod overlay;
 pub(crate) mod paced;
+pub(crate) mod prefetch;
 mod process;
 pub(crate) mod reread;
 pub(crate) mod sectors;

@@ -13,6 +13,7 @@ use crate::batch::{
     groups::{
         GroupNumber, SharedState,
         changes::GroupChanges,
+        first_marker::FirstMarker,
         rows::{self, StateRow},
         summary::{self, MarkerSummary},
     },
@@ -45,6 +46,19 @@ impl Format {
         }
     }
 
+    /// The room that a segment keeps for the writes while a State of `state_len` bytes is written to
+    /// its successor. It is 0 if that takes so little time that the writes can wait.
+    pub(crate) fn rotation_lead(self, state_len: u64, segment_size: u64) -> u64 {
+        const STAGED_LEN_MIN: u64 = 1 << 20;
+        const LEAD_MIN: u64 = 4 << 20;
+        /// With this lead, the segments for the largest State stay below 4 GiB.
+        const LEAD_MAX: u64 = 256 << 20;
+        if self == Self::SingleLog || state_len < STAGED_LEN_MIN.min(segment_size / 64) {
+            return 0;
+        }
+        state_len.clamp(LEAD_MIN.min(segment_size / 16), LEAD_MAX)
+    }
+
     /// The lowest batch limit in a segment header. It leaves room for State and for markers.
     pub(crate) const fn batch_max_min(self) -> u64 {
         match self {
@@ -61,8 +75,25 @@ impl Format {
     ) -> Vec<Vec<u8>> {
         match self {
             Self::SingleLog => vec![encode_state(groups[0].state)],
-            Self::Groups => rows::encode(groups.iter().cloned(), shared),
+            Self::Groups => rows::encode(groups.iter().cloned(), Some(shared)),
         }
+    }
+
+    /// Encodes the marker that lists all `groups`, after the batch `seq`.
+    pub(crate) fn encode_first_marker(
+        self,
+        groups: &[StateRow<&LogState>],
+        shared: SharedState,
+        seq: u64,
+    ) -> Vec<u8> {
+        if self == Self::SingleLog {
+            return encode_marker(groups[0].state);
+        }
+        let mut marker = FirstMarker::new(seq, groups.len(), shared.next_group);
+        for row in groups {
+            marker.add(row);
+        }
+        marker.finish(shared.oldest_segment)
     }
 
     /// Encodes a marker. The marker of a single log always repeats the hard state of `group0`.

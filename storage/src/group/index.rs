@@ -367,11 +367,6 @@ impl EntryIndex {
             + self.rewritten.copied_bytes()
     }
 
-    /// Adds other parts of the version that were copied to [`Self::copied_bytes`].
-    pub(super) const fn record_copy(&mut self, bytes: usize) {
-        self.runs.record_copy(bytes);
-    }
-
     /// Whether `segment` is the active one.
     #[inline(always)]
     pub(crate) fn is_active(&self, segment: &Arc<Segment>) -> bool {
@@ -388,7 +383,7 @@ impl EntryIndex {
             segment.id()
         );
         let rows = self.active_rows.to_vec();
-        self.active_rows = ActiveRows::expecting(rows.len());
+        self.active_rows.clear();
         if let Some(rows) = LazyRows::in_memory(rows, next) {
             self.sealed.insert(SealedSpan::new(segment, next, rows));
         }
@@ -444,17 +439,13 @@ impl EntryIndex {
         self.last_run == Some((id.term, id.tag))
     }
 
-    /// Starts to load the list of the active segment's rows.
-    pub(crate) fn prefetch_rows(&self) {
-        self.active_rows.prefetch_list();
+    /// Starts to load what the next append needs beside this index.
+    #[inline(always)]
+    pub(super) fn prefetch_for_append(&self) {
+        self.active_rows.prefetch_for_append();
     }
 
-    /// Starts to load the last row. It waits for [`Self::prefetch_rows`].
-    pub(crate) fn prefetch_last_row(&self) {
-        self.active_rows.prefetch_last();
-    }
-
-    pub(super) const fn end(&self) -> IndexEnd {
+    pub(super) fn end(&self) -> IndexEnd {
         let Self { active_rows, row_due, last_append, .. } = self;
         IndexEnd { rows: active_rows.end(), row_due: *row_due, last_append: *last_append }
     }

@@ -5,12 +5,11 @@
 
 pub(crate) mod format;
 pub(crate) mod index;
-pub(crate) mod prefetch;
 pub(crate) mod retention;
 pub(crate) mod rules;
 pub(crate) mod undo;
 
-use std::{borrow::Cow, sync::Arc};
+use std::{borrow::Cow, ops::Deref, sync::Arc};
 
 use self::{
     format::ReplayedChange,
@@ -19,7 +18,7 @@ use self::{
 };
 use crate::{
     batch::{
-        Format, Op, Slot,
+        Format, Op,
         change::{AppendedRun, Change, Changes, changes_of_ops},
         groups::{
             GroupNumber,
@@ -27,10 +26,11 @@ use crate::{
             state_bytes_of,
             write::{GroupOps, encode_groups},
         },
+        slots::Slots,
         state::LogState,
         vectored::EncodedBatch,
     },
-    entry::Index,
+    entry::{INDEX_MAX, Index},
     envelope::Mode,
     error::{Error, InvalidBatch, Result},
     segment::{Segment, header::BATCH_LEN_MAX},
@@ -111,7 +111,7 @@ pub(crate) struct Effect {
     /// Sequence number of the version that the batch was planned against. The effect must not be
     /// applied to any other version.
     pub(crate) before: u64,
-    /// The batch's changes, apart from those of the hard state.
+    /// The batch's changes, apart from those of the hard state and the slots.
     changes: Changes,
     pub(crate) after: LogState,
     /// Whether the batch changes the term, the vote or a `Class::Promise` slot.
@@ -119,10 +119,59 @@ pub(crate) struct Effect {
 }
 
 impl Effect {
+    /// The effect of no operations.
+    #[inline(always)]
+    fn none(before: &Version) -> Self {
+        let after = before.state.clone();
+        Self { before: before.seq, changes: Changes::default(), after, changes_hard_state: false }
+    }
+
+    /// Adds operations that have been through `resolve_trims`, and returns their space class.
+    // Inlined because every append calls this. An effect is too large to be returned by value.
+    #[inline(always)]
+    fn plan(&mut self, before: &Version, ops: &[Op<'_>]) -> Result<SpaceClass> {
+        plan_ops(before, ops, self)?;
+        self.changes_hard_state = !self.after.has_same_hard_state(&before.state);
+        let has_payload = |op: &Op<'_>| {
+            matches!(
+                op,
+                Op::Entries(_)
+                    | Op::Refill(_)
+                    | Op::Stored(_)
+                    | Op::StoredRefill(_)
+                    | Op::Uncompressed(_)
+            )
+        };
+        if ops.iter().any(has_payload) {
+            return Ok(SpaceClass::Entries);
+        }
+        Ok(before.class_without_entries(&self.after))
+    }
+
+    /// Whether planning has checked the range of every index in the changes.
+    fn has_checked_indexes(&self) -> bool {
+        let is_checked = |change: &Change| match change {
+            Change::Entries(_) => true,
+            Change::Trim(first, _) => *first < self.after.next && self.after.next <= INDEX_MAX,
+            _ => false,
+        };
+        self.changes.iter().all(is_checked)
+    }
+
     /// Whether the batch appends one run of entries to the group, and changes at most its hard state
-    /// beside that.
+    /// and its slots beside that.
     pub(crate) const fn is_plain_append(&self) -> bool {
         matches!(self.changes, Changes::One(Change::Entries(_)))
+    }
+
+    /// Whether [`undo::Undo::End`] can revert this effect on a version with this `index`.
+    #[inline(always)]
+    fn moves_only_the_end(&self, index: &EntryIndex) -> bool {
+        let continues_last_run = |change: &Change| match change {
+            Change::Entries(run) => index.continues_last_run(run.first),
+            _ => false,
+        };
+        self.changes.iter().all(continues_last_run)
     }
 
     pub(crate) fn drops_entries(&self) -> bool {
@@ -142,6 +191,10 @@ impl PlannedBatch {
 
     /// Rejects a batch that the reader could not decode.
     pub(crate) fn validate(&mut self, format: Format, mode: Mode) -> Result<()> {
+        if self.growth == 0 && self.effects().all(Effect::has_checked_indexes) {
+            debug_assert!(format.is_decodable(mode, self.bytes.prefix_mut()), "a wrong shortcut");
+            return Ok(());
+        }
         if format.is_decodable(mode, self.bytes.prefix_mut()) {
             return Ok(());
         }
@@ -164,7 +217,7 @@ impl PlannedBatch {
 #[inline(always)]
 pub(crate) fn plan_batch(
     parts: &[GroupOps<'_>],
-    versions: impl IntoIterator<Item = Arc<Version>>,
+    versions: impl IntoIterator<Item: Deref<Target = Arc<Version>>>,
     max: u64,
 ) -> Result<PlannedBatch> {
     let mut first = None;
@@ -175,16 +228,21 @@ pub(crate) fn plan_batch(
     let mut growth = 0;
     for (at, (part, before)) in parts.iter().zip(versions).enumerate() {
         let ops = resolve_trims(part.ops, &before)?;
-        let (effect, class) = before.compute_effect(&ops)?;
+        let effect = if at == 0 {
+            first.insert(Effect::none(&before))
+        } else {
+            others.push(Effect::none(&before));
+            &mut others[at - 1]
+        };
+        let class = effect.plan(&before, &ops)?;
+        if parts.len() > 1 {
+            before.index.prefetch_for_append();
+        }
         needs_marker |= effect.changes_hard_state || part.created.is_some() || part.is_destroyed;
         space_class = space_class.max(if part.is_destroyed { SpaceClass::Reclaim } else { class });
         growth += state_growth(part, &before.state, &effect.after);
         if let Cow::Owned(ops) = ops {
             with_trims.push((at, ops));
-        }
-        match first {
-            None => first = Some(effect),
-            Some(_) => others.push(effect),
         }
     }
     let mut parts = Cow::Borrowed(parts);
@@ -214,7 +272,7 @@ pub(crate) fn plan_relocation(part: &GroupOps<'_>, before: &Version) -> Result<P
 /// The bytes by which `part` makes State and its marker grow.
 #[inline(always)]
 fn state_growth(part: &GroupOps<'_>, before: &LogState, after: &LogState) -> i64 {
-    if part.created.is_none() && !part.is_destroyed && Arc::ptr_eq(&before.slots, &after.slots) {
+    if part.created.is_none() && !part.is_destroyed && before.slots.is_clone_of(&after.slots) {
         return 0;
     }
     let before = if part.created.is_some() { 0 } else { state_bytes_of(before) };
@@ -236,24 +294,6 @@ impl Version {
         self.index = EntryIndex::new(Arc::clone(active));
     }
 
-    /// Computes the effect of operations that have been through `resolve_trims`.
-    // Inlined because every append calls this.
-    #[inline(always)]
-    fn compute_effect(&self, ops: &[Op<'_>]) -> Result<(Effect, SpaceClass)> {
-        let state = &self.state;
-        let (after, changes) = plan_ops(self, ops)?;
-        let changes_hard_state = !after.has_same_hard_state(state);
-        let has_payload = |op: &Op<'_>| {
-            matches!(op, Op::Entries(_) | Op::Refill(_) | Op::Stored(_) | Op::StoredRefill(_))
-        };
-        let space_class = if ops.iter().any(has_payload) {
-            SpaceClass::Entries
-        } else {
-            self.class_without_entries(&after)
-        };
-        Ok((Effect { before: self.seq, changes, after, changes_hard_state }, space_class))
-    }
-
     /// Returns the space class of a batch that appends no entries and results in the state `after`.
     ///
     /// A trim is large if it drops half of the entries, or all of them in the oldest segment. Only
@@ -273,23 +313,22 @@ impl Version {
     }
 
     /// Applies a batch that was planned against this version and written at `offset` of the active
-    /// segment.
+    /// segment. This takes the new state out of `effect`.
     #[inline(always)]
-    pub(crate) fn apply(&mut self, effect: Effect, seq: u64, offset: u64) {
+    pub(crate) fn apply(&mut self, effect: &mut Effect, seq: u64, offset: u64) {
         debug_assert_eq!(effect.before, self.seq, "the batch was planned against another version");
         index_changes(&mut self.index, &self.state, &effect.changes, offset);
-        if !Arc::ptr_eq(&effect.after.slots, &self.state.slots) {
-            self.index.record_copy(replaced_slot_bytes(&self.state, &effect.after));
-        }
-        self.state = effect.after;
+        self.state.take_from(&mut effect.after);
         self.seq = seq;
     }
 
-    /// Estimates the memory that this version adds to that of the previous one.
-    pub(crate) const fn memory_use(&self) -> usize {
+    /// Estimates the memory that this version adds to that of the previous one. All of its slots
+    /// count, because the next batch may replace them.
+    pub(crate) fn memory_use(&self) -> usize {
         /// The reference counts and the allocator's overhead.
         const OVERHEAD: usize = 32;
-        OVERHEAD + size_of::<Self>() + self.index.copied_bytes()
+        let slots = self.state.slots.bytes_replaced_by(&Slots::default());
+        OVERHEAD + size_of::<Self>() + self.index.copied_bytes() + slots
     }
 
     /// Returns the index of the active segment, as if it were sealed now.
@@ -357,18 +396,4 @@ impl Version {
         self.seq = seq;
         Ok(())
     }
-}
-
-/// Estimates the memory of the slots in `before` that `after` does not share.
-#[cold]
-fn replaced_slot_bytes(before: &LogState, after: &LogState) -> usize {
-    /// A node of a `BTreeMap` has room for eleven items, and at least five of them are in use.
-    const NODE_BYTES: usize = 12 * size_of::<(u64, Slot)>();
-    const NODE_LEN_MIN: usize = 5;
-    let is_shared = |key, slot: &Slot| {
-        after.slots.get(key).is_some_and(|new| new.value.as_ptr() == slot.value.as_ptr())
-    };
-    let replaced = before.slots.iter().filter(|(key, slot)| !is_shared(*key, slot));
-    let values: usize = replaced.map(|(_, slot)| slot.value.len()).sum();
-    before.slots.len().div_ceil(NODE_LEN_MIN) * NODE_BYTES + values
 }

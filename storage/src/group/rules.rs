@@ -10,13 +10,13 @@ use std::borrow::Cow;
 use crate::{
     batch::{
         META_LEN_MAX, META_SLOTS_MAX, Op, Slot,
-        change::{AppendedRun, Change, Changes, try_for_each_change},
+        change::{AppendedRun, Change, try_for_each_change},
         one_or_many::OneOrMany,
         state::LogState,
     },
     entry::{EntryId, INDEX_MAX, Index, Term},
     error::{Error, InvalidBatch, Result},
-    group::{Version, index::EntryIndex},
+    group::{Effect, Version, index::EntryIndex},
 };
 
 /// Returns the state that results from applying `changes` to `before`.
@@ -26,31 +26,31 @@ use crate::{
 /// # Errors
 /// The error for the first invalid change.
 pub(super) fn plan(before: &Version, changes: &[Change], strict: bool) -> Result<LogState> {
-    let mut planner = Planner::new(before, strict);
+    let mut state = before.state.clone();
+    let mut planner = Planner::new(&mut state, before, strict);
     for change in changes {
         planner.change(change)?;
     }
-    Ok(planner.state)
+    Ok(state)
 }
 
-/// Like [`plan`], for a caller's ops. Also returns their changes other than those of the hard state,
-/// which only the new state needs. The usual Ready then has one change, which needs no allocation.
+/// Like [`plan`], for a caller's ops and an `effect` that starts as [`Effect::none`]. It records the
+/// changes other than those of the hard state and the slots, which only the new state needs. The
+/// usual Ready then has one change, which needs no allocation.
 #[inline(always)]
-pub(super) fn plan_ops(before: &Version, ops: &[Op<'_>]) -> Result<(LogState, Changes)> {
-    let mut planner = Planner::new(before, true);
-    let mut changes = Changes::default();
+pub(super) fn plan_ops(before: &Version, ops: &[Op<'_>], effect: &mut Effect) -> Result<()> {
+    let mut planner = Planner::new(&mut effect.after, before, true);
     try_for_each_change(ops, |change| {
         planner.change(&change)?;
-        if !matches!(change, Change::HardState(_)) {
-            changes.push(change);
+        if !matches!(change, Change::HardState(_) | Change::Meta(..)) {
+            effect.changes.push(change);
         }
-        Ok::<_, Error>(())
-    })?;
-    Ok((planner.state, changes))
+        Ok(())
+    })
 }
 
 struct Planner<'a> {
-    state: LogState,
+    state: &'a mut LogState,
     strict: bool,
     /// Runs appended by this batch, which `entry_index` does not contain yet.
     appended: OneOrMany<AppendedRun>,
@@ -58,9 +58,9 @@ struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
+    /// `state` is a copy of that of `before`.
     #[inline(always)]
-    fn new(before: &'a Version, strict: bool) -> Self {
-        let state = before.state.clone();
+    fn new(state: &'a mut LogState, before: &'a Version, strict: bool) -> Self {
         Self { state, strict, appended: OneOrMany::default(), entry_index: &before.index }
     }
 
@@ -72,7 +72,7 @@ impl<'a> Planner<'a> {
             Change::Trim(first, prev) => before = self.trim(*first, *prev)?,
             Change::Reset(first, prev) => self.reset(*first, *prev)?,
             Change::HardState(next) if self.strict => {
-                let LogState { hard_state, next: end, .. } = &self.state;
+                let LogState { hard_state, next: end, .. } = &*self.state;
                 hard_state.check_change(next, *end).map_err(Error::HardState)?;
             }
             Change::Meta(key, slot) => self.meta(*key, slot)?,
@@ -95,7 +95,7 @@ impl<'a> Planner<'a> {
     }
 
     fn entries(&mut self, run: &AppendedRun) -> Result<()> {
-        can_follow(&self.state, run)?;
+        can_follow(self.state, run)?;
         let before = self.state.last_term();
         if self.strict && run.first.term < before {
             return invalid(InvalidBatch::TermWentBack { before, found: run.first.term });
@@ -109,7 +109,7 @@ impl<'a> Planner<'a> {
 
     /// Validates a truncation and returns the ID of the last remaining entry.
     fn truncate(&mut self, from: Index) -> Result<Option<EntryId>> {
-        let LogState { first, next, .. } = self.state;
+        let LogState { first, next, .. } = *self.state;
         if !(first..=next).contains(&from) {
             return invalid(InvalidBatch::OutsideWindow { index: from, first, next });
         }
@@ -123,7 +123,7 @@ impl<'a> Planner<'a> {
 
     /// Validates a trim and returns the ID of the entry before the new first index.
     fn trim(&self, to: Index, prev: Option<EntryId>) -> Result<Option<EntryId>> {
-        let LogState { first, next, .. } = self.state;
+        let LogState { first, next, .. } = *self.state;
         if to < first {
             return invalid(InvalidBatch::OutsideWindow { index: to, first, next });
         }
@@ -199,7 +199,7 @@ fn invalid<T>(invalid: InvalidBatch) -> Result<T> {
 }
 
 /// Fills in the ID of the preceding entry for each trim, because it is stored with the trim.
-// Inlined for the same reason as `Version::compute_effect`.
+// Inlined for the same reason as `Effect::plan`.
 #[inline(always)]
 pub(super) fn resolve_trims<'a, 'b>(
     ops: &'b [Op<'a>],
@@ -208,7 +208,9 @@ pub(super) fn resolve_trims<'a, 'b>(
     let mut resolved = Cow::Borrowed(ops);
     for (at, op) in ops.iter().enumerate() {
         if let Op::TrimBefore { first, .. } = *op {
-            let prev = plan_ops(before, &ops[..=at])?.0.prev;
+            let mut effect = Effect::none(before);
+            plan_ops(before, &ops[..=at], &mut effect)?;
+            let prev = effect.after.prev;
             resolved.to_mut()[at] = Op::TrimBefore { first, prev };
         }
     }

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use crate::{
-    batch::change::Change,
+    batch::slots::Slots,
     entry::{EntryId, Index},
     group::{Effect, Version, index::IndexEnd},
     hard_state::HardState,
@@ -23,12 +23,15 @@ pub(crate) enum Undo {
     End(VersionEnd),
 }
 
-/// The parts of a version that an append in the last term, or a new hard state, can change.
-#[derive(Clone, Copy, Debug)]
+/// The parts of a version that an append in the last term, a hard state or a slot can change.
+#[derive(Clone, Debug)]
 pub(crate) struct VersionEnd {
     next: Index,
     last: Option<EntryId>,
     hard_state: HardState,
+    slots: Slots,
+    /// The memory of the slots that the batch replaced.
+    slot_bytes: usize,
     seq: u64,
     index: IndexEnd,
 }
@@ -38,18 +41,16 @@ impl Undo {
     #[inline(always)]
     pub(crate) fn of(before: &Arc<Version>, effect: &Effect) -> Self {
         let Version { state, index, seq } = &**before;
-        let moves_only_the_end = |change: &Change| match change {
-            Change::Entries(run) => index.continues_last_run(run.first),
-            _ => false,
-        };
         // The cache accounts for copied tables through the version that copied them.
-        if index.copied_bytes() > 0 || !effect.changes.iter().all(moves_only_the_end) {
+        if index.copied_bytes() > 0 || !effect.moves_only_the_end(index) {
             return Self::Version(Arc::clone(before));
         }
         Self::End(VersionEnd {
             next: state.next,
             last: state.last,
             hard_state: state.hard_state,
+            slots: state.slots.clone(),
+            slot_bytes: state.slots.bytes_replaced_by(&effect.after.slots),
             seq: *seq,
             index: index.end(),
         })
@@ -73,6 +74,7 @@ impl Undo {
             version.state.next = end.next;
             version.state.last = end.last;
             version.state.hard_state = end.hard_state;
+            version.state.slots = end.slots.clone();
             version.seq = end.seq;
             version.index.restore_end(end.index);
         }
@@ -83,7 +85,11 @@ impl Undo {
     pub(crate) fn memory_use(&self) -> usize {
         /// The group's number, with padding.
         const NUMBER_LEN: usize = 8;
-        NUMBER_LEN + size_of::<Self>() + self.version().map_or(0, |version| version.memory_use())
+        let referenced = match self {
+            Self::Version(version) => version.memory_use(),
+            Self::End(end) => end.slot_bytes,
+        };
+        NUMBER_LEN + size_of::<Self>() + referenced
     }
 }
 

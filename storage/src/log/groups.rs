@@ -4,6 +4,7 @@
 //! key, and `writer` writes to groups whose handles the application does not hold.
 
 pub(crate) mod batch;
+mod key_hash;
 mod table;
 pub(crate) mod writer;
 
@@ -25,15 +26,12 @@ use crate::{
     envelope::Mode,
     error::{Damage, Error, GroupError, InvalidBatch, Result},
     fs::{Dir, Fs, disk::DiskFs},
-    group::{Version, prefetch::prefetch_shared},
+    group::{GroupEntry, Version},
     layout::SegmentId,
     open::{self, report::RecoveryReport},
     options::{OnDamage, Options},
     read::published::PublishedLog,
-    write::{
-        append::{BatchWrite, group_ops},
-        registry::RegisteredGroup,
-    },
+    write::append::{BatchWrite, group_ops},
 };
 
 /// The logs of many Raft groups in one directory.
@@ -187,16 +185,18 @@ impl Groups {
             let exhausted = Error::Options { what: "the group numbers are exhausted" };
             (number.ok_or(exhausted)?, writer.stream.active().clone())
         };
-        let log = |number| {
+        let log = |(&key, number)| {
             let version = Arc::new(Version::empty(first, Arc::clone(&active)));
-            Arc::new(PublishedLog::new(number, Arc::clone(&wal.read_shared), version))
+            let group = GroupEntry { number, key, corruption: None, version };
+            Arc::new(PublishedLog::new(group, Arc::clone(&wal.read_shared)))
         };
-        let logs: Vec<_> = (number..).take(keys.len()).map(log).collect();
-        let created = |(log, &key): (&Arc<PublishedLog>, _)| GroupOps {
-            created: Some(NewGroup { key, first }),
+        let logs: Vec<_> = keys.iter().zip(number..).map(log).collect();
+        let logs: Vec<_> = logs.iter().collect();
+        let created = |log: &&Arc<PublishedLog>| GroupOps {
+            created: Some(NewGroup { key: log.key, first }),
             ..group_ops(log, &[])
         };
-        let parts: Vec<_> = logs.iter().zip(&keys).map(created).collect();
+        let parts: Vec<_> = logs.iter().map(created).collect();
         let written = wal.write_groups(BatchWrite { logs: &logs, parts: &parts }, true);
         self.table.refresh(&keys);
         self.wait(written?)?;
@@ -256,9 +256,9 @@ impl Groups {
         let groups: Vec<_> = keys.iter().map(|&key| self.table.find(key)).collect::<Result<_>>()?;
         // No other thread can write to the groups or get their handles during the removal.
         let locked = self.table.lock_all(&groups)?;
-        let logs: Vec<_> = groups.iter().map(|group| Arc::clone(&group.reader.published)).collect();
-        let removal = |log| GroupOps { is_destroyed: true, ..group_ops(log, &[]) };
-        let parts: Vec<_> = logs.iter().map(Arc::as_ref).map(removal).collect();
+        let logs: Vec<_> = groups.iter().map(|group| &group.reader.published).collect();
+        let removal = |log: &PublishedLog| GroupOps { is_destroyed: true, ..group_ops(log, &[]) };
+        let parts: Vec<_> = logs.iter().map(|log| removal(log)).collect();
         let write = BatchWrite { logs: &logs, parts: &parts };
         let written = self.engine.wal().write_groups(write, true);
         self.table.refresh(&keys);
@@ -279,7 +279,14 @@ impl Groups {
         parts: impl IntoIterator<Item = (&'a mut Log, &'a Batch)>,
     ) -> Result<Ticket> {
         let changes = parts.into_iter().map(|(log, batch)| (&*log, &*batch.ops));
-        write_parts(&self.engine, changes.collect())
+        let changes: Vec<_> = changes.collect();
+        for (log, _) in &changes {
+            log.reader.published.prefetch();
+        }
+        for (log, _) in &changes {
+            log.reader.published.prefetch_version();
+        }
+        write_parts(&self.engine, changes.into_iter())
     }
 
     /// Durably clears [`Log::data_loss`] and [`Log::maybe_lost`] in all groups, normally with one
@@ -290,11 +297,11 @@ impl Groups {
     pub fn acknowledge_loss(&self) -> Result<()> {
         let _changing = self.begin_change()?;
         let wal = self.engine.wal();
-        let has_loss = |group: &&RegisteredGroup| {
-            group.corruption.is_none() && group.log.version().state.data_loss().is_some()
+        let has_loss = |log: &&Arc<PublishedLog>| {
+            log.corruption.is_none() && log.version().state.data_loss().is_some()
         };
-        let affected: Vec<_> =
-            wal.writer().groups.all().filter(has_loss).map(|l| Arc::clone(&l.log)).collect();
+        let logs = wal.logs();
+        let affected: Vec<_> = logs.iter().filter(has_loss).collect();
         // Each group needs a section header, so very many groups need several batches.
         let most = usize::try_from(wal.options.batch_max / 32).unwrap_or(usize::MAX);
         for logs in affected.chunks(most.max(1)) {
@@ -336,12 +343,12 @@ impl Groups {
     pub fn list(&self) -> Vec<GroupInfo> {
         let root = self.engine.wal().fs.root();
         let writer = self.engine.wal().writer();
-        let added = writer.groups.all().filter(|group| group.log.number != 0);
-        let info = |RegisteredGroup { key, log, .. }: &RegisteredGroup| {
+        let added = writer.groups.logs().iter().filter(|log| log.number != 0);
+        let info = |log: &Arc<PublishedLog>| {
             let Version { state, index, .. } = &*log.version();
             let damage = writer.groups.damage(log.number, root, writer.stream.chain());
             GroupInfo {
-                key: *key,
+                key: log.key,
                 window: (state.first, state.next),
                 oldest: index.oldest(),
                 damage,
@@ -403,20 +410,19 @@ impl Groups {
 
 /// Writes the operations on several logs of `engine` as one batch. The caller has the exclusive use
 /// of each log.
-fn write_parts(engine: &Arc<Engine>, mut changes: Vec<(&Log, &[Op<'_>])>) -> Result<Ticket> {
-    changes.retain(|(_, ops)| !ops.is_empty());
-    for (log, _) in changes.iter() {
-        prefetch_shared(&log.reader.published);
-    }
+fn write_parts<'a>(
+    engine: &Arc<Engine>,
+    changes: impl ExactSizeIterator<Item = (&'a Log, &'a [Op<'a>])>,
+) -> Result<Ticket> {
     let mut logs = Vec::with_capacity(changes.len());
     let mut parts = Vec::with_capacity(changes.len());
-    for (log, ops) in changes {
+    for (log, ops) in changes.filter(|(_, ops)| !ops.is_empty()) {
         if !Arc::ptr_eq(&log.engine, engine) {
             return Err(Error::Invalid(InvalidBatch::OtherDirectory));
         }
         log.prepare_refills(ops, true)?;
         parts.push(group_ops(&log.reader.published, ops));
-        logs.push(Arc::clone(&log.reader.published));
+        logs.push(&log.reader.published);
     }
     let wal = engine.wal();
     if logs.is_empty() {

@@ -41,6 +41,13 @@ impl Log {
         self.wal().rotator().rotate(SpaceClass::Entries)
     }
 
+    /// Starts a staged rotation or runs its next step. Returns false once it has ended, or if the log
+    /// has no worker or too few groups for one. For tests.
+    #[doc(hidden)]
+    pub fn stage_rotation(&self) -> bool {
+        self.wal().request_staging() && self.wal().step_rotation()
+    }
+
     /// Runs one round of the background worker as if `elapsed` had passed since the previous one.
     /// It is meant for logs opened with `Options::manual_worker`.
     #[doc(hidden)]

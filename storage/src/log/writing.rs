@@ -3,7 +3,7 @@
 //! `Log` and [`Batch`] use the same name for the same change. Only `append` and `trim_prefix` accept
 //! more here than in a batch, and both say so.
 
-use std::{borrow::Cow, slice, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -62,7 +62,7 @@ impl Log {
     pub fn append(&mut self, entries: &[Entry]) -> Result<Ticket> {
         let mut ticket = None;
         for part in split_to_fit(entries, self.batch_max())? {
-            ticket = Some(self.put(&[Op::Entries(Cow::Borrowed(part))])?);
+            ticket = Some(self.put(&[Op::Entries(part.into())])?);
         }
         Ok(ticket.unwrap_or_else(|| self.written()))
     }
@@ -203,7 +203,7 @@ impl Log {
 
     pub(super) fn put_large(&mut self, ops: &[Op<'_>]) -> Result<Ticket> {
         let log = &self.reader.published;
-        let write = BatchWrite { logs: slice::from_ref(log), parts: &[group_ops(log, ops)] };
+        let write = BatchWrite { logs: &[log], parts: &[group_ops(log, ops)] };
         let seq = self.wal().write_within(write, self.large_batch_max(), true)?;
         Ok(Ticket::new(self.wal(), seq))
     }

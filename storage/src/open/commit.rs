@@ -23,8 +23,9 @@ use crate::{
         truncated_snapshots, unmarked_snapshots,
     },
     options::{OnDamage, Options},
+    read::published::PublishedLog,
     stream::Stream,
-    write::{Wal, WalContents, quarantine, registry::RegisteredGroup},
+    write::{Wal, WalContents, quarantine},
 };
 
 /// Unlinks the log's own files in `tmp/`, except those for whose name and length `keep` returns
@@ -127,15 +128,15 @@ pub(super) fn commit(
 /// Reports the groups that are corrupt, have faulty entries or may have lost their tail.
 fn unhealthy_groups(wal: &Wal) -> Vec<GroupReport> {
     let writer = wal.writer();
-    let report = |RegisteredGroup { key, log, .. }: &RegisteredGroup| {
+    let report = |log: &Arc<PublishedLog>| {
         let damage = writer.groups.damage(log.number, wal.fs.root(), writer.stream.chain());
         let maybe_lost = log.version().state.maybe_lost;
         let faulty: Vec<EntryId> = log.faulty_entries().into_iter().map(|entry| entry.id).collect();
         let is_healthy = damage.is_none() && maybe_lost.is_none() && faulty.is_empty();
-        let key = (log.number != 0).then_some(*key);
+        let key = (log.number != 0).then_some(log.key);
         (!is_healthy).then_some(GroupReport { key, damage, maybe_lost, faulty })
     };
-    writer.groups.all().filter_map(report).collect()
+    writer.groups.logs().iter().filter_map(report).collect()
 }
 
 /// The changes that an open makes to the files that it has found.

@@ -46,8 +46,8 @@ fn past_the_end(wal: &Wal, found: &Inventory) -> Vec<SnapshotName> {
         keys.map(|(group, index, term)| SnapshotName { group, index, term }).collect();
     let writer = wal.writer();
     // The end of a corrupt group's log is unknown.
-    let corrupt = writer.groups.all().filter(|group| group.corruption.is_some());
-    let corrupt: Vec<_> = corrupt.map(|group| group.log.number).collect();
+    let corrupt = writer.groups.logs().iter().filter(|log| log.corruption.is_some());
+    let corrupt: Vec<_> = corrupt.map(|log| log.number).collect();
     names.retain(|name| {
         let Some(log) = writer.groups.log(name.group) else { return false };
         let state = &log.version().state;

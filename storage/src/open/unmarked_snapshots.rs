@@ -42,10 +42,10 @@ fn surplus(
 ) -> Vec<SnapshotName> {
     let writer = wal.writer();
     let mut surplus = Vec::new();
-    for group in writer.groups.all().filter(|group| group.corruption.is_none()) {
-        let Some(mut names) = by_group.remove(&group.log.number) else { continue };
-        let state = &group.log.version().state;
-        let marked = state.mark.map(|mark| SnapshotName::new(group.log.number, mark.id));
+    for log in writer.groups.logs().iter().filter(|log| log.corruption.is_none()) {
+        let Some(mut names) = by_group.remove(&log.number) else { continue };
+        let state = &log.version().state;
+        let marked = state.mark.map(|mark| SnapshotName::new(log.number, mark.id));
         let has_marked = marked.is_none_or(|marked| names.contains(&marked));
         if has_marked && state.data_loss() < Some(DataLoss::SyncedData) {
             names.retain(|name| Some(*name) > marked);

@@ -35,6 +35,7 @@ pub struct Options {
     pub(crate) create_if_missing: bool,
     pub(crate) reuse_files: usize,
     pub(crate) weak_sync: bool,
+    pub(crate) write_through: bool,
     pub(crate) omitted_sync: OmittedSync,
     pub(crate) gather_always: bool,
     pub(crate) sum_files: bool,
@@ -70,6 +71,7 @@ impl Default for Options {
             create_if_missing: false,
             reuse_files: 2,
             weak_sync: false,
+            write_through: false,
             omitted_sync: OmittedSync(None),
             gather_always: false,
             sum_files: true,
@@ -104,8 +106,8 @@ impl Options {
         /// [`Options::recent_max`] limits them too.
         write_window: u64,
         /// The memory for the cache of recent batches, including its bookkeeping; 16 MiB by
-        /// default. An idle log releases it. Batches stay in it until they are durable, so a write waits for a sync once
-        /// unsynced batches use this much memory, or 1 MiB if that is more.
+        /// default. An idle log releases it. Batches stay in it until they are durable, so a write
+        /// waits for a sync once unsynced batches use this much memory, or 1 MiB if that is more.
         ///
         /// The caches of entry locations and of large batch headers may use up to a half and a
         /// quarter as much again. The last large header that was read is kept in any case. While
@@ -125,7 +127,8 @@ impl Options {
         /// idle group retain all later segments until the disk is full.
         background: bool,
         /// Bytes per second at which the scrubber verifies sealed segments and marked snapshots;
-        /// 16 MiB by default. 0 disables scrubbing.
+        /// 16 MiB by default. 0 disables scrubbing. While the log is written faster than this, a new
+        /// segment is verified only after 30 seconds.
         scrub_rate: u64,
         /// The idle time after which the log writes a marker, a small record that proves the last
         /// synced batch durable; 200 ms by default. A time below 1 ms is raised to 1 ms.
@@ -156,6 +159,12 @@ impl Options {
         /// On such a file system, a power cut can lose acknowledged entries, votes and snapshots,
         /// and can corrupt the log. A process crash loses nothing.
         weak_sync: bool,
+        /// Whether every write reaches the operating system before it returns, and so survives a
+        /// crash of the process without a sync; false by default.
+        ///
+        /// Otherwise, small batches that arrive during a sync stay in memory until that sync ends,
+        /// and are then written with one call. That is faster with many writing threads.
+        write_through: bool,
     }
 
     /// The largest batch, and therefore the largest entry, in bytes: at least 4 KiB, and lowered to

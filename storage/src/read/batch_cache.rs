@@ -6,12 +6,13 @@
 //! `Options::recent_max` limits the memory of the batches and of their versions: the writer waits
 //! for a sync if none can be evicted.
 //!
-//! INVARIANT: a batch that was copied out of a failed segment also stays readable at its old
+//! INVARIANT: a batch that was copied to a successor also stays readable at its old
 //! location, for as long as a version from before the copy exists. Its readers look for the batch
 //! there, and the file may not contain it.
 
 use std::{cell::Cell, collections::VecDeque, ops::Range, sync::Arc};
 
+pub(crate) use crate::stream::offsets::DurablePoint;
 use crate::{
     batch::{groups::GroupNumber, one_or_many::OneOrMany, vectored::CachedBytes},
     group::{
@@ -25,17 +26,12 @@ use crate::{
 /// Unused places in the queue of batches that are not worth a reallocation.
 const SPARE_CAPACITY: usize = 256;
 
+/// The most versions of a copied tail that one eviction forgets. It holds the writer lock.
+const LIFETIMES_PER_CALL: usize = 1024;
+
 /// The most payloads that the cache references, unless the last two batches with such payloads have
 /// more. Each can keep a buffer of the application alive, whose size is unknown.
 const REFERENCED_MAX: usize = 32;
-
-/// An offset up to which a segment is proven durable, and at which it could be sealed.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct DurablePoint {
-    pub(crate) end: u64,
-    /// Sequence number of the last batch before `end`.
-    pub(crate) seq: u64,
-}
 
 /// An encoded batch and its position in a segment.
 #[derive(Clone, Debug)]
@@ -52,11 +48,12 @@ pub(crate) struct CachedBatch {
 /// What a batch replaced in each of its groups, with their numbers. Most batches have one group.
 pub(crate) type UndoRecords = OneOrMany<(GroupNumber, Undo)>;
 
-/// Batches that were copied to a successor, usually because a write or sync failed.
+/// Batches that were copied to a successor, by a staged rotation or after a failed write or sync.
 #[derive(Debug)]
 struct CopiedTail {
     /// The versions that may refer to the batches at their old location.
-    versions: Vec<IndexLifetime>,
+    /// `None` until they are known.
+    versions: Option<Vec<IndexLifetime>>,
     batches: VecDeque<CachedBatch>,
 }
 
@@ -79,6 +76,8 @@ pub(crate) struct BatchCache {
     /// segment is a standby file, because a successor will replace that segment and copy its
     /// batches.
     pub(crate) keeps_active: bool,
+    /// The batches up to this sequence number have lost their undo records.
+    undo_taken: u64,
     /// Whether a batch was added or found since [`Self::take_was_used`].
     was_used: Cell<bool>,
 }
@@ -104,6 +103,7 @@ impl BatchCache {
             base,
             is_complete,
             keeps_active: false,
+            undo_taken: 0,
             was_used: Cell::new(false),
         }
     }
@@ -206,6 +206,32 @@ impl BatchCache {
         evicted
     }
 
+    /// Removes the undo records of the batches that end at or before `stable_end`, unless a successor
+    /// could still copy the whole segment. Their memory is then reused while the processor has it
+    /// cached. The caller should drop them outside of any lock.
+    pub(crate) fn take_stable_undo(&mut self, stable_end: u64) -> Vec<UndoRecords> {
+        let mut taken = Vec::new();
+        if self.is_complete {
+            return taken;
+        }
+        let is_new =
+            |batch: &&mut CachedBatch| batch.segment == self.active && batch.seq > self.undo_taken;
+        let mut last = self.undo_taken;
+        for batch in self.batches.iter_mut().rev().take_while(is_new) {
+            if batch.end <= stable_end {
+                last = last.max(batch.seq);
+                // A single record has no allocation of its own.
+                if batch.undo.len() > 1 {
+                    self.bytes -= memory_use(batch);
+                    taken.push(std::mem::take(&mut batch.undo));
+                    self.bytes += memory_use(batch);
+                }
+            }
+        }
+        self.undo_taken = last;
+        taken
+    }
+
     /// Removes the references to segments before `oldest` from the replaced versions that the
     /// cached batches keep. Those segments are about to be deleted, because their entries were
     /// trimmed, truncated or rewritten by a cached or older batch.
@@ -292,7 +318,7 @@ impl BatchCache {
             let replaced = undo.iter().filter_map(|(_, undo)| undo.version());
             versions.extend(replaced.map(|version| version.index.lifetime()));
         }
-        self.copied_tails.push(CopiedTail { versions, batches });
+        self.copied_tails.push(CopiedTail { versions: Some(versions), batches });
         self.drop_unused_tails();
         self.active = next;
         self.base = base;
@@ -302,9 +328,38 @@ impl BatchCache {
         }
     }
 
+    /// Switches to the segment `next`, which has copies of the old segment's last `batches` up to
+    /// `base`. The copies are not cached, because no failed writeback can corrupt them. The
+    /// originals stay readable at least until [`Self::set_tail_readers`].
+    pub(crate) fn rotate_past(
+        &mut self,
+        next: SegmentId,
+        base: DurablePoint,
+        batches: VecDeque<CachedBatch>,
+    ) {
+        debug_assert!(next > self.active, "segment {next} cannot succeed segment {}", self.active);
+        self.active = next;
+        self.base = base;
+        self.is_complete = batches.is_empty();
+        self.copied_tails.push(CopiedTail { versions: None, batches });
+    }
+
+    /// Names the versions that may refer to the batches of [`Self::rotate_past`].
+    pub(crate) fn set_tail_readers(&mut self, versions: Vec<IndexLifetime>) {
+        let tail = self.copied_tails.iter_mut().find(|tail| tail.versions.is_none());
+        tail.expect("the tail is kept until now").versions = Some(versions);
+    }
+
     /// Frees the copied tails that no reader can ask for any more.
     fn drop_unused_tails(&mut self) {
-        self.copied_tails.retain(|tail| tail.versions.iter().any(IndexLifetime::is_alive));
+        self.copied_tails.retain_mut(|tail| {
+            let Some(versions) = &mut tail.versions else { return true };
+            // Each sync gets here, so a version that is gone is visited only once.
+            let dead =
+                versions.iter().rev().take(LIFETIMES_PER_CALL).take_while(|it| !it.is_alive());
+            versions.truncate(versions.len() - dead.count());
+            !versions.is_empty()
+        });
     }
 
     /// Like [`Self::find`], for the batches of an index row.

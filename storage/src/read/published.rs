@@ -13,18 +13,19 @@ use std::{
     path::PathBuf,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
-        atomic::AtomicUsize,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
 };
 
 use crate::{
-    batch::groups::GroupNumber,
+    batch::groups::{GroupNumber, corruption::GroupCorruption},
     entry::LogId,
     envelope::{Codec, Mode},
-    group::Version,
+    fs::prefetch::prefetch_shared_at,
+    group::{GroupEntry, Version},
     options::{OnDamage, Options},
     read::{
-        batch_cache::{BatchCache, CachedBatch},
+        batch_cache::{BatchCache, CachedBatch, UndoRecords},
         faulty::{FaultyEntries, segments::DamagedSegments},
         header_cache::HeaderCache,
         location_cache::LocationCache,
@@ -145,6 +146,13 @@ impl ReadShared {
         self.recent().evict(self.recent_max, stable_end)
     }
 
+    /// Like [`Self::evict`], and also takes the undo records that are no longer needed.
+    pub(crate) fn evict_after_sync(&self, stable_end: u64) -> (Vec<CachedBatch>, Vec<UndoRecords>) {
+        let mut recent = self.recent();
+        let undo = recent.take_stable_undo(stable_end);
+        (recent.evict(self.recent_max, stable_end), undo)
+    }
+
     /// Like [`Self::evict`], but keeps only the few newest batches of an idle log.
     pub(crate) fn release_cache(&self, stable_end: u64) -> Vec<CachedBatch> {
         self.recent().evict(self.recent_max.min(IDLE_CACHE_MAX), stable_end)
@@ -152,16 +160,26 @@ impl ReadShared {
 }
 
 /// The state shared by the writer and the readers of one log.
+// The fields that every write needs come first; see `prefetch`.
+#[repr(C)]
 pub(crate) struct PublishedLog {
-    pub(crate) number: GroupNumber,
-    /// The id of this group, to which its envelopes are bound.
-    pub(crate) log_id: LogId,
-    /// The mode of the codec. Reads treat a section of any other mode as corrupt.
-    pub(crate) mode: Mode,
-    pub(super) shared: Arc<ReadShared>,
     newest: RwLock<Arc<Version>>,
+    /// The sequence number of that version, which the writer lock protects.
+    seq: AtomicU64,
+    /// The address of that version, so that it can be prefetched without the lock.
+    address: AtomicUsize,
     /// Where the group was last put in the list of writers of `write::registry`.
     pub(crate) writer_position: AtomicUsize,
+    pub(crate) number: GroupNumber,
+    /// The mode of the codec. Reads treat a section of any other mode as corrupt.
+    pub(crate) mode: Mode,
+    /// The application's ID for the group. 0 for group 0.
+    pub(crate) key: u64,
+    /// The corruption that prevents opening the group, if any. Only an open finds it.
+    pub(crate) corruption: Option<GroupCorruption>,
+    /// The id of this group, to which its envelopes are bound.
+    pub(crate) log_id: LogId,
+    pub(super) shared: Arc<ReadShared>,
     /// Locations of previously read entries in sealed segments.
     pub(super) locations: LocationCache,
     /// Entries known to be corrupt or unreadable.
@@ -169,7 +187,8 @@ pub(crate) struct PublishedLog {
 }
 
 impl PublishedLog {
-    pub(crate) fn new(number: GroupNumber, shared: Arc<ReadShared>, newest: Arc<Version>) -> Self {
+    pub(crate) fn new(group: GroupEntry, shared: Arc<ReadShared>) -> Self {
+        let GroupEntry { number, key, corruption, version: newest } = group;
         let log_id = newest.index.active_header().log_id.of_group(number);
         let mode = shared.codec.mode();
         // Only group 0 gets a location cache, so that there is one per directory. Other groups
@@ -179,9 +198,13 @@ impl PublishedLog {
         let locations = LocationCache::new(usize::try_from(max).unwrap_or(usize::MAX));
         Self {
             number,
+            key,
+            corruption,
             log_id,
             mode,
             shared,
+            seq: AtomicU64::new(newest.seq),
+            address: AtomicUsize::new(Arc::as_ptr(&newest).addr()),
             newest: RwLock::new(newest),
             writer_position: AtomicUsize::new(0),
             locations,
@@ -194,9 +217,9 @@ impl PublishedLog {
         Arc::clone(&self.newest())
     }
 
-    /// Returns the sequence number of the group's last batch.
+    /// Returns the sequence number of the group's last batch. The caller holds the writer lock.
     pub(crate) fn seq(&self) -> u64 {
-        self.newest().seq
+        self.seq.load(Ordering::Relaxed)
     }
 
     /// Borrows the current version. This blocks the writer, so do not wait while holding the guard.
@@ -212,7 +235,27 @@ impl PublishedLog {
     /// writer lock.
     #[inline(always)]
     pub(crate) fn update(&self, change: impl FnOnce(&mut Version)) {
-        change(Arc::make_mut(&mut self.newest_mut()));
+        let mut newest = self.newest_mut();
+        change(Arc::make_mut(&mut newest));
+        self.seq.store(newest.seq, Ordering::Relaxed);
+        self.record_address(&newest);
+    }
+
+    #[inline(always)]
+    fn record_address(&self, newest: &Arc<Version>) {
+        self.address.store(Arc::as_ptr(newest).addr(), Ordering::Relaxed);
+    }
+
+    /// Starts to load the fields that a write needs into the processor's cache.
+    #[inline(always)]
+    pub(crate) fn prefetch(self: &Arc<Self>) {
+        prefetch_shared_at(Arc::as_ptr(self).addr(), std::mem::offset_of!(Self, key));
+    }
+
+    /// Starts to load the current version into the processor's cache.
+    #[inline(always)]
+    pub(crate) fn prefetch_version(&self) {
+        prefetch_shared_at(self.address.load(Ordering::Relaxed), size_of::<Version>());
     }
 
     /// Borrows the current version, after making `active` its active segment if that is older.
@@ -232,11 +275,20 @@ impl PublishedLog {
         let mut newest = self.newest_mut();
         if newest.index.active_header().id < active.id() {
             Arc::make_mut(&mut newest).rotate(active);
+            self.record_address(&newest);
         }
     }
 
     /// Replaces the current version. The caller holds the writer lock.
-    pub(crate) fn publish(&self, version: Arc<Version>) {
+    pub(crate) fn publish(&self, mut version: Arc<Version>) {
+        self.seq.store(version.seq, Ordering::Relaxed);
+        self.swap_version(&mut version);
+    }
+
+    /// Like [`Self::publish`], for a version with the same last batch. Leaves the previous one in
+    /// its place.
+    pub(crate) fn swap_version(&self, version: &mut Arc<Version>) {
+        debug_assert_eq!(version.seq, self.seq(), "group {} changes its last batch", self.number);
         let mut newest = self.newest_mut();
         debug_assert!(
             version.index.active_header().id >= newest.index.active_header().id,
@@ -245,7 +297,8 @@ impl PublishedLog {
             newest.index.active_header().id,
             version.index.active_header().id
         );
-        *newest = version;
+        self.record_address(version);
+        std::mem::swap(&mut *newest, version);
     }
 }
 

@@ -346,7 +346,7 @@ impl Rebuild<'_> {
     /// that the next segment can continue.
     fn write_entries(
         &self,
-        writer: &mut SegmentWriter<'_>,
+        writer: &mut SegmentWriter,
         log: &mut LogPlan,
         size: u64,
     ) -> Result<()> {

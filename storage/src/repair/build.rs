@@ -44,8 +44,8 @@ const OVERHEAD: u64 = 128;
 const WRITE_BUFFER_LEN: usize = 256 << 10;
 
 /// Writes a segment in `tmp/`. The caller renames it after [`SegmentWriter::finish`] has synced it.
-pub(crate) struct SegmentWriter<'a> {
-    new: NewSegment<'a>,
+pub(crate) struct SegmentWriter {
+    new: NewSegment,
     header: SegmentHeader,
     /// The rows of State, sorted by group number. Their hard state is repeated in the marker.
     rows: Vec<StateRow<LogState>>,
@@ -59,10 +59,10 @@ pub(crate) struct SegmentWriter<'a> {
     entries_len: u64,
 }
 
-impl<'a> SegmentWriter<'a> {
+impl SegmentWriter {
     /// Creates the file and writes its State. The salt in `header` is replaced by a random one.
     pub(crate) fn begin(
-        fs: &'a dyn Fs,
+        fs: &dyn Fs,
         mut header: SegmentHeader,
         rows: Vec<StateRow<LogState>>,
         shared: SharedState,

@@ -36,7 +36,7 @@ pub(super) fn copy_groups(
     fs: &dyn Fs,
     store: &Assessment,
     groups: &[GroupNumber],
-    writer: &mut SegmentWriter<'_>,
+    writer: &mut SegmentWriter,
 ) -> Result<()> {
     // The groups to copy, each with the old sequence number of its last copied batch.
     let mut last_writes: BTreeMap<GroupNumber, u64> =

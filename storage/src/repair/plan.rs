@@ -23,7 +23,6 @@ mod segment;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    sync::Arc,
 };
 
 use bytes::Bytes;
@@ -32,6 +31,7 @@ use self::{diagnosis::Diagnosis, log::LogPlanner};
 pub(crate) use self::{log::LogPlan, segment::SegmentSpec};
 use crate::{
     assess::{AssessedLog, Assessment},
+    batch::Slot,
     envelope::Mode,
     error::{Error, GroupError, Result},
     fs::{Fs, Uncached},
@@ -451,9 +451,9 @@ impl Plan {
                         let mut state = log.state.clone();
                         if work.local.codec.mode() == Mode::Encrypted {
                             // A slot that the plan sets is encrypted with a new nonce each time.
-                            let slots = Arc::make_mut(&mut state.slots);
-                            for slot in slots.values_mut() {
-                                slot.value.clear();
+                            for (&key, slot) in log.state.slots.iter() {
+                                state
+                                    .set_slot(key, Slot { class: slot.class, value: Bytes::new() });
                             }
                         }
                         add(&Some((header.id, log.truncation(), &log.sources, &state)));

@@ -16,6 +16,7 @@ use crate::{
     },
     error::Result,
     fs::Fs,
+    group::GroupEntry,
     group::{
         Version,
         index::{EntryIndex, IndexRow, TermRun},
@@ -83,5 +84,6 @@ pub(crate) fn reader(fs: &dyn Fs, store: &Assessment, options: &Options) -> Resu
     let root = fs.root().to_path_buf();
     let codec = store.codec.clone();
     let shared = Arc::new(ReadShared::new(root, &options, empty_cache, codec));
-    Ok(LogReader { published: Arc::new(PublishedLog::new(0, shared, version)) })
+    let group = GroupEntry { number: 0, key: 0, corruption: None, version };
+    Ok(LogReader { published: Arc::new(PublishedLog::new(group, shared)) })
 }

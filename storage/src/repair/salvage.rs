@@ -6,8 +6,6 @@
 
 mod waiting;
 
-use std::sync::Arc;
-
 use crate::{
     assess::{
         AssessedLog, Assessment, Depth, Request, headers::SegmentHeaders,
@@ -172,9 +170,9 @@ impl AssessedLog {
         newest: SegmentId,
     ) -> Result<()> {
         let log_id = store_id.of_group(self.number);
-        let slots = Arc::clone(&self.ledger.state.slots);
+        let slots = self.ledger.state.slots.clone();
         for (key, slot) in slots.iter().filter(|(key, s)| s.decode(codec, log_id, **key).is_err()) {
-            Arc::make_mut(&mut self.ledger.state.slots).remove(key);
+            self.ledger.state.slots.remove(key);
             self.hidden.any = true;
             // A `Promise` slot may hold the application's vote, or a record that it was lost.
             self.hidden.vote |= slot.class == Class::Promise;

@@ -8,7 +8,10 @@
 //! copied. The file is built in `tmp/`. It becomes part of the log only after the caller syncs and
 //! renames it.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use crate::{
     batch::{
@@ -17,7 +20,7 @@ use crate::{
         marker_offset, pad_to_block,
     },
     error::{Error, Result},
-    fs::{Dir, File, Fs, write_full},
+    fs::{Dir, File, Fs, paced::write_in_steps, write_full},
     segment::{
         fill,
         header::{BATCHES_OFFSET, SegmentHeader},
@@ -79,8 +82,9 @@ impl BlankFile {
 }
 
 /// A segment file that is being built.
-pub(crate) struct NewSegment<'a> {
-    fs: &'a dyn Fs,
+pub(crate) struct NewSegment {
+    /// See `Fs::block`.
+    block: u64,
     file: Arc<dyn File>,
     /// The path to use in error messages.
     path: PathBuf,
@@ -88,7 +92,7 @@ pub(crate) struct NewSegment<'a> {
     len: u64,
     page_checksums: Option<Arc<PageChecksums>>,
     header: SegmentHeader,
-    /// The last sequence number known to be durable: that of the predecessor's last sealed batch.
+    /// The sequence number that the next header records as durable.
     durable: u64,
     /// The sequence number of the last batch. `end` is that batch's end offset.
     seq: u64,
@@ -102,6 +106,8 @@ pub(crate) struct BuiltSegment {
     pub(crate) header: SegmentHeader,
     pub(crate) file: Arc<dyn File>,
     pub(crate) path: PathBuf,
+    /// The end of the last marker.
+    pub(crate) end: u64,
     /// The length of the file's preallocated space.
     pub(crate) preallocated_len: u64,
 }
@@ -114,26 +120,42 @@ pub(crate) struct FirstBatch {
     pub(crate) state: Vec<u8>,
 }
 
-impl<'a> NewSegment<'a> {
-    /// Starts the segment by writing its State. [`Self::finish`] sets the remaining fields of
-    /// `header`.
+impl NewSegment {
+    /// Like [`Self::empty`], and writes the first batch.
     ///
     /// # Errors
     /// `Io` or `Full`, as for every method that writes.
     pub(crate) fn begin(
-        fs: &'a dyn Fs,
+        fs: &dyn Fs,
         blank: &BlankFile,
         path: PathBuf,
         header: SegmentHeader,
         first: FirstBatch,
     ) -> Result<Self> {
         let FirstBatch { seq, mut state } = first;
+        let mut new = Self::empty(fs, blank, path, header, seq);
+        new.assign_offset(&mut state, seq);
+        new.write(&state, BATCHES_OFFSET)?;
+        Ok(new)
+    }
+
+    /// Starts a segment that follows the batch `seq`. The creation time, the recycled flag and the
+    /// initial synced length in `header` are replaced.
+    pub(crate) fn empty(
+        fs: &dyn Fs,
+        blank: &BlankFile,
+        path: PathBuf,
+        header: SegmentHeader,
+        seq: u64,
+    ) -> Self {
         let file = Arc::clone(&blank.file);
         let len = blank.len;
         let page_checksums = blank.page_checksums.clone();
-        let header = SegmentHeader { recycled: blank.recycled, ..header };
-        let mut new = Self {
-            fs,
+        let created = u64::try_from(fs.now().as_nanos()).unwrap_or(u64::MAX);
+        let recycled = blank.recycled;
+        let header = SegmentHeader { created, recycled, initial_synced_len: 0, ..header };
+        Self {
+            block: fs.block(),
             file,
             path,
             len,
@@ -143,10 +165,7 @@ impl<'a> NewSegment<'a> {
             seq,
             end: BATCHES_OFFSET,
             undecodable: None,
-        };
-        new.assign_offset(&mut state, seq);
-        new.write(&state, BATCHES_OFFSET)?;
-        Ok(new)
+        }
     }
 
     /// Returns the end offset of the last batch.
@@ -163,6 +182,49 @@ impl<'a> NewSegment<'a> {
     /// writes the batch later, possibly with others.
     pub(crate) fn assign_offset(&mut self, batch: &mut [u8], seq: u64) {
         self.place(batch, seq, false);
+    }
+
+    /// Like [`Self::assign_offset`], after the initial synced length. The file is synced before
+    /// anyone reads it, so the header records all earlier batches as durable.
+    pub(crate) fn assign_offset_as_durable(&mut self, batch: &mut [u8], seq: u64) {
+        self.durable = seq - 1;
+        self.place(batch, seq, false);
+        self.durable = seq;
+    }
+
+    /// Appends a marker, and the zeros before it, to a `buffer` that ends with the last batch.
+    pub(crate) fn buffer_marker(&mut self, mut marker: Vec<u8>, buffer: &mut Vec<u8>) {
+        let before = self.end;
+        let gap = usize::try_from(self.place_marker(&mut marker) - before).expect("about a page");
+        buffer.resize(buffer.len() + gap, 0);
+        if marker.len() > buffer.len() {
+            // A marker that lists all groups is too long for a second allocation.
+            marker.splice(..0, buffer.drain(..));
+            *buffer = marker;
+        } else {
+            buffer.extend_from_slice(&marker);
+        }
+    }
+
+    /// Makes the initial synced length end here, and not where [`Self::finish`] ends. Returns the
+    /// header, which later batches must leave unchanged.
+    pub(crate) const fn end_initial_contents(&mut self) -> SegmentHeader {
+        self.header.initial_synced_len = self.end;
+        self.header
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Pads a marker, completes its header, and returns its offset.
+    fn place_marker(&mut self, marker: &mut Vec<u8>) -> u64 {
+        let at = marker_offset(self.end);
+        // Padding keeps later batches out of the blocks that hold State and the segment header.
+        pad_to_block(marker, at, self.block);
+        self.end = at;
+        self.place(marker, self.seq, true);
+        at
     }
 
     /// Like [`Self::assign_offset`], for a batch or a marker.
@@ -185,6 +247,11 @@ impl<'a> NewSegment<'a> {
         write_full(&*self.file, batches, offset).map_err(|e| self.io(e))
     }
 
+    /// Like [`Self::write`], without filling the device's queue.
+    pub(crate) fn write_paced(&self, batches: &[u8], offset: u64) -> Result<()> {
+        write_in_steps(&*self.file, batches, offset).map_err(|e| self.io(e))
+    }
+
     /// Writes the marker, the zero fill and both header copies. The callback maps the marker's end
     /// offset to the length to preallocate.
     pub(crate) fn finish(
@@ -193,11 +260,7 @@ impl<'a> NewSegment<'a> {
         preallocate_to: impl FnOnce(u64) -> u64,
     ) -> Result<BuiltSegment> {
         let before = self.end;
-        let at = marker_offset(self.end);
-        // Padding keeps later batches out of the blocks that hold State and the segment header.
-        pad_to_block(&mut marker, at, self.fs.block());
-        self.end = at;
-        self.place(&mut marker, self.seq, true);
+        let at = self.place_marker(&mut marker);
         if let Some(offset) = self.undecodable {
             let cause =
                 format!("the batch at offset {offset} would be unreadable; report this bug");
@@ -221,8 +284,10 @@ impl<'a> NewSegment<'a> {
         }
         let preallocate_to = preallocate_to(end).next_multiple_of(PAGE);
         zeros(written.max(self.len), preallocate_to)?;
-        let created = u64::try_from(self.fs.now().as_nanos()).unwrap_or(u64::MAX);
-        let header = SegmentHeader { created, initial_synced_len: end, ..self.header };
+        if self.header.initial_synced_len == 0 {
+            self.end_initial_contents();
+        }
+        let header = self.header;
         let copy = header.encode();
         self.write(&copy, 0)?;
         self.write(&copy, PAGE)?;
@@ -230,6 +295,7 @@ impl<'a> NewSegment<'a> {
             header,
             file: self.file,
             path: self.path,
+            end,
             preallocated_len: preallocate_to.max(self.len),
         })
     }

@@ -46,8 +46,8 @@ use crate::{
     fs::{Access, Dir, File, Fs, write_full},
     layout::{SegmentId, segment_name},
     segment::{
-        header::SegmentHeader, page_checksums::PageChecksums, read_ahead::ScatteredReads,
-        scan::ReadContext,
+        build::BlankFile, header::SegmentHeader, page_checksums::PageChecksums,
+        read_ahead::ScatteredReads, scan::ReadContext,
     },
 };
 
@@ -126,6 +126,24 @@ impl Segment {
             unlinked: AtomicBool::new(false),
             suspect: AtomicBool::new(false),
         }
+    }
+
+    /// Creates the segment that this process builds in `blank`.
+    pub(crate) fn created_in(
+        blank: &BlankFile,
+        header: SegmentHeader,
+        path: PathBuf,
+        older_end: u64,
+    ) -> Self {
+        let segment = Self::new(header, Arc::clone(&blank.file), path, older_end, blank.len);
+        let page_checksums =
+            blank.page_checksums.clone().map_or_else(OnceLock::new, OnceLock::from);
+        Self { created_by_process: true, page_checksums, ..segment }
+    }
+
+    /// Records the space that was prepared while the file was built.
+    pub(crate) fn raise_preallocated_len(&self, len: u64) {
+        self.preallocated_len.fetch_max(len, Ordering::AcqRel);
     }
 
     /// Records that a write, sync or read failed, so the file may have bad sectors.

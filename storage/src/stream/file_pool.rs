@@ -43,9 +43,28 @@ pub(crate) struct FilePool {
     ready: Vec<BlankFile>,
     /// Files of trimmed segments, oldest first.
     waiting: Vec<TrimmedFile>,
-    /// The name of the file that the background worker is preparing, and a handle of it. The worker
-    /// does its I/O without a lock, so it must ask whether the file has been released meanwhile.
-    partial: Option<(String, Arc<dyn File>)>,
+    /// The file that the background worker is preparing. The worker does its I/O without a lock, so
+    /// it must ask whether the file has been released meanwhile.
+    partial: Option<FileInUse>,
+    /// Likewise, the file that a staged rotation is writing.
+    staged: Option<FileInUse>,
+}
+
+/// The name of a file that another thread writes without the writer lock, and a handle of it.
+#[derive(Debug)]
+struct FileInUse(String, Arc<dyn File>);
+
+impl FileInUse {
+    fn of(blank: &BlankFile) -> Self {
+        Self(blank.name.clone(), Arc::clone(&blank.file))
+    }
+
+    fn delete(self, fs: &dyn Fs) {
+        remove(fs, &self.0);
+        // If this fails, the space is freed once the other thread has closed the file.
+        // DURABILITY: no sync, because nothing depends on the file.
+        let _ = self.1.truncate(0);
+    }
 }
 
 /// The file of a trimmed segment.
@@ -82,6 +101,7 @@ impl FilePool {
             ready: Vec::new(),
             waiting: Vec::new(),
             partial: None,
+            staged: None,
         }
     }
 
@@ -124,7 +144,7 @@ impl FilePool {
     /// Records the file that the worker is preparing, so that a full disk can take its space.
     pub(crate) fn begin_partial(&mut self, blank: &BlankFile) {
         debug_assert!(!self.has_partial(), "tmp/{} is a second partial file", blank.name);
-        self.partial = Some((blank.name.clone(), Arc::clone(&blank.file)));
+        self.partial = Some(FileInUse::of(blank));
     }
 
     pub(crate) const fn has_partial(&self) -> bool {
@@ -138,12 +158,27 @@ impl FilePool {
 
     /// Deletes the partial file. Returns false if there was none.
     pub(crate) fn release_partial(&mut self) -> bool {
-        let Some((name, file)) = self.partial.take() else { return false };
-        remove(&*self.fs, &name);
-        // If this fails, the space is freed once the worker has closed the file.
-        // DURABILITY: no sync, because nothing depends on the file.
-        let _ = file.truncate(0);
-        true
+        self.partial.take().map(|file| file.delete(&*self.fs)).is_some()
+    }
+
+    /// Records the file of a staged rotation, so that a full disk can take its space.
+    pub(crate) fn begin_staged(&mut self, blank: &BlankFile) {
+        debug_assert!(!self.has_staged(), "tmp/{} is a second staged file", blank.name);
+        self.staged = Some(FileInUse::of(blank));
+    }
+
+    pub(crate) const fn has_staged(&self) -> bool {
+        self.staged.is_some()
+    }
+
+    /// Leaves the staged file to the rotation, which is about to rename it.
+    pub(crate) fn end_staged(&mut self) {
+        self.staged = None;
+    }
+
+    /// Deletes the staged file. Returns false if there was none.
+    pub(crate) fn release_staged(&mut self) -> bool {
+        self.staged.take().map(|file| file.delete(&*self.fs)).is_some()
     }
 
     /// Whether a file in `tmp/` is a pool file from an earlier open that may be overwritten.
@@ -253,7 +288,9 @@ impl FilePool {
         for name in deleted.iter() {
             remove(&*self.fs, name);
         }
-        self.release_partial() || !deleted.is_empty()
+        let had_partial = self.release_partial();
+        let had_staged = self.release_staged();
+        had_partial || had_staged || !deleted.is_empty()
     }
 
     /// Runs `allocate`, and once more after deleting the pool's files if the disk is full.

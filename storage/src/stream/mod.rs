@@ -25,7 +25,7 @@ pub(crate) use self::room::{Growth, Room, WriteLen};
 use self::{
     buffer::WriteBuffer,
     health::Health,
-    offsets::{SyncCoverage, WriteOffsets},
+    offsets::{DurablePoint, SyncCoverage, WriteOffsets},
     sizing::Sizing,
     stall::{IoSlot, PendingIo},
 };
@@ -310,7 +310,7 @@ impl Stream {
             let mark = mark.encode(segment.header.salt, end + BATCH_HEADER_LEN as u64);
             bytes.extend(&mark);
         }
-        let keep = syncing && self.buffer.accepts(bytes.len());
+        let keep = syncing && !self.options.write_through && self.buffer.accepts(bytes.len());
         // Pad small writes in the write buffer, because the batch's own allocation is cached.
         if keep || bytes.len() < LARGE_BATCH_LEN && (recycled || !self.buffer.is_empty()) {
             self.buffer.add(bytes.as_contiguous(), offset);
@@ -388,20 +388,16 @@ impl Stream {
         self.ensure(proven <= by.seq, || format!("batch {proven} counts as proven after {by:?}"))
     }
 
-    /// Seals the active segment and switches to `next`, which is durable under its final name.
-    /// `last_seq` is the last batch within `sealed_len`, and `next` contains all later ones.
-    pub(crate) fn switch_segment(&mut self, sealed_len: u64, last_seq: u64, next: Arc<Segment>) {
+    /// Seals the active segment and switches to `next`, which is durable under its final name up to
+    /// `end`. It contains all batches after `sealed_at`.
+    pub(crate) fn switch_segment(&mut self, sealed_at: DurablePoint, next: Arc<Segment>, end: u64) {
         let old = self.active().id();
         debug_assert!(next.id() > old, "segment {} cannot follow segment {old}", next.id());
         // The successor already has the buffered batches, from the batch cache.
         self.buffer.clear();
         self.sizing.record_rotation(self.written_len());
-        self.active().seal(sealed_len, last_seq);
-        self.offsets = WriteOffsets::new(
-            self.offsets.block(),
-            self.offsets.seq(),
-            next.header.initial_synced_len,
-        );
+        self.active().seal(sealed_at.end, sealed_at.seq);
+        self.offsets = WriteOffsets::new(self.offsets.block(), self.offsets.seq(), end);
         self.writeback_end = self.offsets.end();
         self.write_window = self.options.write_window;
         self.chain.push(next);

@@ -33,6 +33,14 @@ pub(crate) struct WriteOffsets {
     synced_marker_seq: u64,
 }
 
+/// An offset up to which a segment is proven durable, and at which it could be sealed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DurablePoint {
+    pub(crate) end: u64,
+    /// Sequence number of the last batch before `end`.
+    pub(crate) seq: u64,
+}
+
 /// The data that a sync covers, captured before the sync starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SyncCoverage {

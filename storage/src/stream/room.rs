@@ -87,9 +87,21 @@ impl Stream {
         reserve_of(self.segment_len().max(end + end / 7 + 8))
     }
 
-    /// Lengthens the segments, from the active one on, so that they hold `len_min` bytes.
-    pub(crate) fn set_segment_len_min(&mut self, len_min: u64) {
-        self.sizing.set_len_min(len_min);
+    /// Lengthens the segments, from the active one on, so that they hold `len_min` bytes before
+    /// the `lead` of a staged rotation.
+    pub(crate) fn set_segment_len_min(&mut self, len_min: u64, lead: u64) {
+        self.sizing.set_len_min(len_min, lead);
+    }
+
+    /// The room that is left for entries when a staged rotation starts; 0 if none is staged.
+    pub(crate) const fn rotation_lead(&self) -> u64 {
+        self.sizing.lead()
+    }
+
+    /// Whether no more than that room is left.
+    #[inline(always)]
+    pub(crate) const fn is_in_rotation_lead(&self) -> bool {
+        self.offsets.end() >= self.sizing.lead_start()
     }
 
     /// The bytes of batches and markers that the log had when it was opened, or has written since.

@@ -21,6 +21,10 @@ const STEPS_PER_SEGMENT: u64 = 16;
 pub(super) struct Sizing {
     segment_size: u64,
     segment_len: u64,
+    /// The room that is left for entries when a staged rotation starts; 0 if none is staged.
+    lead: u64,
+    /// The offset at which it starts.
+    lead_start: u64,
     /// The length of the batches in all earlier segments that this process has seen.
     sealed_len: u64,
     /// The position from which data counts toward the growth of files.
@@ -29,19 +33,39 @@ pub(super) struct Sizing {
 
 impl Sizing {
     pub(super) const fn new(segment_size: u64, sealed_len: u64) -> Self {
-        Self { segment_size, segment_len: segment_size, sealed_len, growth_start: 0 }
+        let segment_len = segment_size;
+        Self {
+            segment_size,
+            segment_len,
+            lead: 0,
+            lead_start: u64::MAX,
+            sealed_len,
+            growth_start: 0,
+        }
     }
 
     pub(super) const fn segment_len(&self) -> u64 {
         self.segment_len
     }
 
-    /// Makes segments long enough to hold `len_min` bytes before their reserve.
-    pub(super) fn set_len_min(&mut self, len_min: u64) {
+    pub(super) const fn lead(&self) -> u64 {
+        self.lead
+    }
+
+    pub(super) const fn lead_start(&self) -> u64 {
+        self.lead_start
+    }
+
+    /// Makes segments long enough to hold `len_min` bytes, and then the `lead` and their reserve.
+    pub(super) fn set_len_min(&mut self, len_min: u64, lead: u64) {
         let step = (self.segment_size / STEPS_PER_SEGMENT).next_multiple_of(PAGE);
+        let len_min = len_min + lead;
         let len = len_min + reserve_of(len_min + len_min / 7);
         self.segment_len =
             if len <= self.segment_size { self.segment_size } else { len.next_multiple_of(step) };
+        self.lead = lead;
+        let room = self.segment_len - reserve_of(self.segment_len);
+        self.lead_start = if lead == 0 { u64::MAX } else { room.saturating_sub(lead) };
     }
 
     pub(super) const fn position(&self, written: u64) -> u64 {
@@ -94,7 +118,8 @@ mod tests {
         for segment_size in [32 << 10, 64 * MIB, 1024 * MIB] {
             let mut sizing = Sizing::new(segment_size, 0);
             for len_min in [0, 30 << 10, 5 * MIB, 224 * MIB, 8 * 448 * MIB, 0] {
-                sizing.set_len_min(len_min);
+                sizing.set_len_min(len_min, (len_min / 8).min(256 * MIB));
+                assert!(sizing.lead_start().saturating_add(PAGE) >= len_min);
                 let len = sizing.segment_len();
                 assert!(len - reserve_of(len) + PAGE >= len_min, "{len} for {len_min}");
                 assert!((segment_size..4000 * MIB).contains(&len) && len.is_multiple_of(PAGE));

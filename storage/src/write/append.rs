@@ -8,7 +8,6 @@
 //! lock.
 
 use std::{
-    slice,
     sync::{Arc, MutexGuard, Weak},
     time::Instant,
 };
@@ -25,8 +24,8 @@ use crate::{
     envelope::Mode,
     error::{Error, InvalidBatch, Result},
     group::{
-        Effect, PlannedBatch, SpaceClass, Version, plan_batch, plan_relocation,
-        prefetch::prefetch_shared, retention::Release, undo::Undo,
+        Effect, PlannedBatch, SpaceClass, Version, plan_batch, plan_relocation, retention::Release,
+        undo::Undo,
     },
     metrics,
     read::{batch_cache::CachedBatch, published::PublishedLog},
@@ -48,7 +47,7 @@ const SHARED_STEPS_MAX: u32 = 3;
 #[derive(Clone, Copy)]
 pub(crate) struct BatchWrite<'a> {
     /// At least one log.
-    pub(crate) logs: &'a [Arc<PublishedLog>],
+    pub(crate) logs: &'a [&'a Arc<PublishedLog>],
     /// The operations on each of the logs, in the same order.
     pub(crate) parts: &'a [GroupOps<'a>],
 }
@@ -62,7 +61,7 @@ impl Wal {
     /// Writes a batch to one group and returns its sequence number. Unless `wait` is set, this
     /// returns `WouldBlock` instead of waiting for a sync, a rotation or preallocation.
     pub(crate) fn write(&self, log: &Arc<PublishedLog>, ops: &[Op<'_>], wait: bool) -> Result<u64> {
-        let write = BatchWrite { logs: slice::from_ref(log), parts: &[group_ops(log, ops)] };
+        let write = BatchWrite { logs: &[log], parts: &[group_ops(log, ops)] };
         self.write_groups(write, wait)
     }
 
@@ -76,24 +75,21 @@ impl Wal {
         self.check_process()?;
         let has_marks = write.parts.iter().any(|part| marks_in(part.ops).next().is_some());
         let _kept_snapshots = if has_marks { self.check_marks(write.marks(), wait)? } else { None };
-        let (stored, parts): (_, Vec<_>);
+        let (stored, parts): (Vec<_>, Vec<_>);
         let mut write = write;
         if self.mode() != Mode::Plain {
             // Encode only once. Envelopes do not depend on the version that a plan starts from.
             stored = self.to_stored(write.parts, max)?;
-            parts = write
-                .parts
-                .iter()
-                .zip(&stored)
-                .map(|(part, ops)| GroupOps { ops, ..*part })
-                .collect();
+            let mut rest = &stored[..];
+            let with_stored_ops = |part: &GroupOps<'_>| {
+                let ops = rest.split_off(..part.ops.len()).expect("each operation is converted");
+                GroupOps { ops, ..*part }
+            };
+            parts = write.parts.iter().map(with_stored_ops).collect();
             write.parts = &parts;
         }
-        if write.logs.len() > 1 {
-            write.prefetch_versions();
-        }
         self.write_planned(write, wait, None, || {
-            let versions = write.logs.iter().map(|log| log.version());
+            let versions = write.logs.iter().map(|log| log.newest());
             plan_batch(write.parts, versions, self.stored_len_max(max))
         })
     }
@@ -108,7 +104,7 @@ impl Wal {
         term: Term,
         mut entries: Unindexed,
     ) -> Result<(u64, Index)> {
-        let write = BatchWrite { logs: slice::from_ref(log), parts: &[group_ops(log, &[])] };
+        let write = BatchWrite { logs: &[log], parts: &[group_ops(log, &[])] };
         let mut first = 0;
         let seq = self.write_planned(write, true, Some(owner), || {
             let version = log.version();
@@ -120,7 +116,7 @@ impl Wal {
             first = state.next;
             let ops = [entries.op(self.codec(), log.log_id, EntryId::new(first, term))?];
             let max = self.stored_len_max(self.options.batch_max);
-            plan_batch(&[group_ops(log, &ops)], [version], max)
+            plan_batch(&[group_ops(log, &ops)], [&version], max)
         })?;
         Ok((seq, first))
     }
@@ -133,7 +129,7 @@ impl Wal {
         log: &Arc<PublishedLog>,
         ops_for: impl Fn(&Arc<Version>) -> Option<Vec<Op<'static>>>,
     ) -> Result<bool> {
-        let write = BatchWrite { logs: slice::from_ref(log), parts: &[group_ops(log, &[])] };
+        let write = BatchWrite { logs: &[log], parts: &[group_ops(log, &[])] };
         let mut planned = None;
         let writer = self.with_room(true, |writer| {
             // On a full disk, the batch could take the segment reserve, as rewrites may.
@@ -227,6 +223,10 @@ impl Wal {
             if !wait && request.class == SpaceClass::Entries && self.deleter.is_freeing(&writer) {
                 return Err(Error::WouldBlock);
             }
+            if writer.is_near_rotation() {
+                let Some(admitted) = self.pace_write(writer, request, wait)? else { continue };
+                writer = admitted;
+            }
             let Writer { space, stream, .. } = &mut *writer;
             let room = match space.admit(stream, request, wait) {
                 Ok(Room::Here) => {
@@ -246,6 +246,10 @@ impl Wal {
                 room => room,
             };
             let made = match room {
+                Ok(Room::InSuccessor) if writer.live_tail().is_some() => {
+                    self.await_step(writer, wait)?;
+                    continue;
+                }
                 Ok(Room::AfterSync | Room::AfterExtension(_) | Room::InSuccessor)
                     if steps >= SHARED_STEPS_MAX =>
                 {
@@ -357,7 +361,7 @@ impl Wal {
         write: BatchWrite<'_>,
         batch: PlannedBatch,
     ) -> Result<(u64, Option<CachedBatch>)> {
-        let PlannedBatch { mut bytes, marker, effect, others, growth, .. } = batch;
+        let PlannedBatch { mut bytes, marker, mut effect, mut others, growth, .. } = batch;
         let len = bytes.len();
         let is_marked = marker.is_some();
         let effect_at = |at: usize| at.checked_sub(1).map_or(&effect, |other| &others[other]);
@@ -368,22 +372,23 @@ impl Wal {
         // An early writeback includes a partly filled page. If another batch dirties that again, the
         // sync has to wait for the writeback before it can start its own, which takes twice as long.
         let overlaps = write.logs.len() >= OVERLAP_GROUPS_MIN && writer.stream.expects_sole_batch();
+        let marker_copy = marker.as_ref().filter(|_| writer.staging.tail.is_some()).cloned();
         let WrittenBatch { segment, offset, end, seq, bytes } =
             writer.stream.append(bytes, marker)?;
         if overlaps {
             writer.stream.write_back_all();
         }
-        if write.logs.len() > 1 {
-            write.prefetch_rows();
-        }
         writer.space.record_state_growth(&mut writer.stream, growth);
         let active = writer.stream.active();
-        let undo = (0..write.logs.len()).map(|at| write.group(at).undo(active, effect_at(at)));
-        let undo = write.logs.iter().map(|log| log.number).zip(undo).collect();
+        let undo = |at: usize| (write.parts[at].number, write.undo(at, active, effect_at(at)));
+        let undo = (0..write.logs.len()).map(undo).collect();
         let cached = CachedBatch { segment, offset, end, seq, bytes, undo };
+        if let Some(tail) = &mut writer.staging.tail {
+            tail.record(Some(&cached), marker_copy);
+        }
         let evicted = self.read_shared.cache_batch(cached, &mut writer.stream);
-        writer.publish(write.group(0), effect, offset);
-        for (at, effect) in (1..).zip(others) {
+        writer.publish(write.group(0), &mut effect, offset);
+        for (at, effect) in (1..).zip(&mut others) {
             writer.publish(write.group(at), effect, offset);
         }
         let Writer { stream, groups, retention, space, tasks, last_written, .. } = writer;
@@ -416,53 +421,32 @@ struct GroupWrite<'a> {
     part: &'a GroupOps<'a>,
 }
 
-impl GroupWrite<'_> {
-    /// Advances the group to the `active` segment, and returns the record that reverts `effect`.
+impl<'a> BatchWrite<'a> {
+    const fn group(self, at: usize) -> GroupWrite<'a> {
+        GroupWrite { log: self.logs[at], part: &self.parts[at] }
+    }
+
+    /// Advances a group to the `active` segment, and returns the record that reverts `effect`.
     #[inline(always)]
-    fn undo(self, active: &Arc<Segment>, effect: &Effect) -> Undo {
-        if let Some(NewGroup { first, .. }) = self.part.created {
+    fn undo(self, at: usize, active: &Arc<Segment>, effect: &Effect) -> Undo {
+        let GroupWrite { log, part } = self.group(at);
+        if let Some(NewGroup { first, .. }) = part.created {
             // A rotation may have happened since the new group's log was constructed.
-            self.log.publish(Arc::new(Version::empty(first, Arc::clone(active))));
+            log.publish(Arc::new(Version::empty(first, Arc::clone(active))));
         }
-        let before = self.log.newest_in(active);
-        if self.part.is_destroyed {
+        let before = log.newest_in(active);
+        if part.is_destroyed {
             // A rotation finds a removed group's version only here, and needs it to keep the copied
             // batches for the reads that are in progress.
             return Undo::Version(Arc::clone(&before));
         }
         Undo::of(&before, effect)
     }
-}
-
-impl<'a> BatchWrite<'a> {
-    const fn group(self, at: usize) -> GroupWrite<'a> {
-        GroupWrite { log: &self.logs[at], part: &self.parts[at] }
-    }
 
     /// The snapshot marks in the batch, each with its log.
     fn marks(self) -> impl Iterator<Item = (&'a PublishedLog, SnapshotMark)> {
         let groups = self.logs.iter().zip(self.parts);
-        groups.flat_map(|(log, part)| marks_in(part.ops).map(move |mark| (&**log, mark)))
-    }
-
-    /// Loads what planning needs of each group into the processor's cache.
-    fn prefetch_versions(self) {
-        for log in self.logs {
-            prefetch_shared(&log.newest());
-        }
-        for log in self.logs {
-            prefetch_shared(&log.newest().state.slots);
-        }
-    }
-
-    /// Loads what publishing needs of each group into the processor's cache.
-    fn prefetch_rows(self) {
-        for log in self.logs {
-            log.newest().index.prefetch_rows();
-        }
-        for log in self.logs {
-            log.newest().index.prefetch_last_row();
-        }
+        groups.flat_map(|(log, part)| marks_in(part.ops).map(move |mark| (&***log, mark)))
     }
 
     /// Whether no other thread has written to one of the groups since `batch` was planned.
@@ -539,7 +523,7 @@ impl Writer {
     /// Publishes a group's version after the last batch, which was written at `offset`.
     // Inlined because it is on the hot path of every append.
     #[inline(always)]
-    fn publish(&mut self, group: GroupWrite<'_>, effect: Effect, offset: u64) {
+    fn publish(&mut self, group: GroupWrite<'_>, effect: &mut Effect, offset: u64) {
         let GroupWrite { log, part } = group;
         let seq = self.stream.offsets().seq();
         let mut drops_entries = part.is_destroyed;
@@ -553,8 +537,8 @@ impl Writer {
         }
         self.groups.record_write(log, seq);
         log.update(|version| version.apply(effect, seq, offset));
-        if let Some(created) = part.created {
-            self.groups.add(log, created);
+        if part.created.is_some() {
+            self.groups.add(log);
         }
         if part.is_destroyed {
             // A reader of the group must not keep its segments open.

@@ -26,7 +26,7 @@ use crate::{
     read::published::ReadShared,
     segment::Segment,
     stream::stall::IoSlot,
-    write::{Writer, index_files::IndexWriter, lock},
+    write::{Wal, Writer, index_files::IndexWriter, lock, registry::oldest_live},
 };
 
 /// A sealed segment is shortened if its unused space exceeds its length divided by this number. A
@@ -154,6 +154,19 @@ impl Deleter {
         }
         self.is_unlinking.store(false, Ordering::Release);
         Some(len)
+    }
+
+    /// Visits the groups for [`Self::check_oldest`] without the writer lock. The result stays valid,
+    /// because no entry moves to a sealed segment.
+    pub(super) fn check_ahead(&self, wal: &Wal) {
+        let writer = wal.writer();
+        let active = writer.stream.active().id();
+        if writer.stream.chain()[0].id() < self.checked_before.load(Ordering::Relaxed) {
+            return;
+        }
+        let logs = Arc::clone(writer.groups.logs());
+        drop(writer);
+        self.checked_before.fetch_max(oldest_live(&logs, active), Ordering::Relaxed);
     }
 
     /// Checks that the oldest segment is sealed and has no live entries. That visits every group, but

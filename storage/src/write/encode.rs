@@ -5,8 +5,6 @@
 //! follower can store every batch that a leader with the same options can. The stored batch may be
 //! longer, up to the limit of the format.
 
-use std::borrow::Cow;
-
 use crate::{
     batch::{
         Op,
@@ -38,15 +36,11 @@ impl Wal {
         if self.mode() == Mode::Plain { max } else { BATCH_LEN_MAX }
     }
 
-    /// Returns the stored form of each part's operations.
+    /// Returns the stored form of the operations of all parts, in order.
     ///
     /// # Errors
     /// `TooLarge`; `Io` if the operating system provides no random bytes.
-    pub(super) fn to_stored<'a>(
-        &self,
-        parts: &[GroupOps<'a>],
-        max: u64,
-    ) -> Result<Vec<Vec<Op<'a>>>> {
+    pub(super) fn to_stored<'a>(&self, parts: &[GroupOps<'a>], max: u64) -> Result<Vec<Op<'a>>> {
         let len = encoded_len(parts);
         let overhead: u64 =
             parts.iter().flat_map(|p| p.ops).map(|op| op.overhead(self.mode())).sum();
@@ -59,11 +53,14 @@ impl Wal {
                 return Err(Error::TooLarge { len, max });
             }
         }
-        let stored = |part: &GroupOps<'a>| {
+        let mut stored = Vec::with_capacity(parts.iter().map(|part| part.ops.len()).sum());
+        for part in parts {
             let log_id = self.log_id.of_group(part.number);
-            part.ops.iter().map(|op| op.to_stored(self.codec(), log_id)).collect()
-        };
-        parts.iter().map(stored).collect()
+            for op in part.ops {
+                stored.push(op.to_stored(self.codec(), log_id)?);
+            }
+        }
+        Ok(stored)
     }
 }
 
@@ -94,7 +91,7 @@ impl Unindexed {
                 for (entry, id) in entries.iter_mut().zip(ids) {
                     entry.id = id;
                 }
-                Ok(Op::Entries(Cow::Borrowed(entries)))
+                Ok(Op::Entries(entries.as_slice().into()))
             }
             Self::Enveloped(contents) => {
                 let contents = contents.iter().cloned();

@@ -329,9 +329,19 @@ impl SpaceReserve {
     pub(super) fn record_state_growth(&mut self, stream: &mut Stream, growth: i64) {
         if growth != 0 {
             self.state_len = self.state_len.saturating_add_signed(growth);
-            let len_min = stream.active().header.format.segment_len_min(self.state_len);
-            stream.set_segment_len_min(len_min);
+            self.resize_segments(stream);
         }
+    }
+
+    #[cold]
+    fn resize_segments(&self, stream: &mut Stream) {
+        let format = stream.active().header.format;
+        let lead = match self.options.background {
+            true => format.rotation_lead(self.state_len, self.options.segment_size),
+            // Only the worker could write State while the application continues.
+            false => 0,
+        };
+        stream.set_segment_len_min(format.segment_len_min(self.state_len), lead);
     }
 
     // ---- rotation

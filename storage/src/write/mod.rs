@@ -16,6 +16,7 @@
 //! | [`PendingTasks`] | Requests to the background threads | Under the writer lock |
 //! | [`Throttle`] | Holding back writes that outrun reclamation | Under the writer lock |
 //! | [`Rotator`] | Switching to a new segment | While it holds the sync and writer locks |
+//! | [`Stager`] | Writing a large State while writes continue | With its own lock |
 //! | [`Reclaimer`] | Making segments obsolete | While it holds the `rewriter` lock |
 //! | [`Rewriter`] | Copying live entries out of old segments | Under the `rewriter` lock |
 //! | [`Deleter`] | Deleting obsolete files and freeing unused space | with its own lock |
@@ -28,8 +29,8 @@
 //!
 //! A single log is a store with one group. [`Format`] describes what differs on disk.
 //!
-//! INVARIANT (lock order): `late_marks`, `preallocator` or `rewriter`, `sync_lock` or `finishing`,
-//! `slow_io`, `writer`, the deleter, then one of the batch cache, a published log or the index
+//! INVARIANT (lock order): `late_marks`, `preallocator` or `rewriter`, `stager`, `sync_lock` or
+//! `finishing`, `slow_io`, `writer`, the deleter, then one of the batch cache, a published log or the index
 //! writer. A deletion only tries `late_marks`. Batches are synced outside the writer lock, except by
 //! a [`Rotator`]. A sync's coverage is captured before it starts.
 //! INVARIANT: a thread that syncs, renames, deletes or preallocates under the writer lock holds it
@@ -68,7 +69,7 @@ pub(crate) mod worker;
 use std::{
     ops::{Deref, DerefMut},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard, TryLockError,
+        Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard, TryLockError,
         atomic::{AtomicU64, AtomicUsize, Ordering},
     },
 };
@@ -87,6 +88,7 @@ use self::{
     successor::{
         Rotator,
         create::{CreatedSegment, SegmentFactory},
+        staged::{Stager, Staging},
     },
     tasks::PendingTasks,
     throttle::Throttle,
@@ -134,6 +136,9 @@ pub(crate) struct Wal {
     rewriter_waiters: AtomicUsize,
     /// Shared by the writes that mark an older snapshot, and exclusive while snapshots are deleted.
     late_marks: RwLock<()>,
+    stager: Mutex<Stager>,
+    /// Wakes the writes that wait for a step of a staged rotation. They wait with `writer`.
+    step_ended: Condvar,
     sync_lock: Mutex<()>,
     /// Held by `finish_rotations`, so that no call returns before the index files are queued.
     finishing: Mutex<()>,
@@ -164,6 +169,7 @@ pub(crate) struct Writer {
     pub(crate) space: SpaceReserve,
     tasks: PendingTasks,
     throttle: Throttle,
+    staging: Staging,
     /// The segment with the application's last batch, or the newest one that the open found.
     last_written: SegmentId,
 }
@@ -241,6 +247,8 @@ impl Wal {
             rewriter: Mutex::default(),
             rewriter_waiters: AtomicUsize::new(0),
             late_marks: RwLock::new(()),
+            stager: Mutex::default(),
+            step_ended: Condvar::new(),
             sync_lock: Mutex::new(()),
             finishing: Mutex::new(()),
             slow_io: RwLock::new(()),
@@ -251,6 +259,7 @@ impl Wal {
                 space,
                 tasks,
                 throttle,
+                staging: Staging::default(),
                 last_written,
             }),
             read_shared,
@@ -396,6 +405,9 @@ impl Wal {
             let is_committed = self.writer().stream.active().created_by_process;
             self.leftovers.delete(is_committed && !self.deleter.is_deferred(self.is_full()));
         }
+        if self.has_deletable_segment() {
+            self.deleter.check_ahead(self);
+        }
         let mut len = 0;
         while continues(len)
             && self.has_deletable_segment()
@@ -449,10 +461,12 @@ impl Wal {
         self.scrub_wake.stop();
         {
             let _reclaimer = self.reclaimer();
+            let mut stager = lock(&self.stager);
             // Wait for a running sync: if it fails, it creates a segment, and that must not happen
             // after the directory lock is released.
             let _sync_guard = self.sync_lock();
             let mut writer = self.writer();
+            stager.cancel(&mut writer);
             if let Err(e) = writer.stream.flush() {
                 tracing::warn!(error = %e, "failed to write buffered batches at shutdown");
             }

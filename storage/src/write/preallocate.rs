@@ -201,7 +201,7 @@ impl Preallocator {
             return None;
         }
         let size = stream.segment_len();
-        let room = size - stream.reserve();
+        let room = size - stream.reserve() - stream.rotation_lead();
         self.due_len = self.due_len.min(size);
         let start = room / 8 * FILL_START_EIGHTHS;
         let deadline = room / 16 * FILL_DEADLINE_SIXTEENTHS;
@@ -351,7 +351,7 @@ fn checksum_active(wal: &Wal) -> Result<()> {
 }
 
 /// Keeps the active segment's zeros ahead of the writer during a long task.
-fn refill_active(wal: &Wal) {
+pub(super) fn refill_active(wal: &Wal) {
     wal.report("zero-fill the active segment", fill_active(wal));
 }
 

@@ -40,7 +40,9 @@ const SCAN_PER_GROUP: Duration = Duration::from_micros(50);
 const EXHAUSTED_SCANS: u32 = 25;
 /// It also measures them whenever the application has written an eighth of a segment plus this many
 /// bytes for each group, or else half a segment. Measuring thus takes a small share of the time.
-const SCAN_BYTES_PER_GROUP: u64 = 2 << 10;
+const SCAN_BYTES_PER_GROUP: u64 = 16 << 10;
+/// In a busy log, the written bytes normally decide, so its scan interval is this many times as long.
+const BUSY_SCAN_FACTOR: u32 = 3;
 /// Bytes per second that the worker rewrites while the application is idle.
 const IDLE_RATE: u64 = 1 << 20;
 /// Bytes per second that the worker deletes, in addition to twice what the application writes. The
@@ -106,6 +108,7 @@ impl Pacer {
     /// Adds to the budget, and returns whether the segments should be measured again.
     fn advance(&mut self, now: WriterPosition, segment_size: u64, groups: u32) -> bool {
         let written = |since: WriterPosition| now.position.saturating_sub(since.position);
+        let is_writing = self.last_round.is_some_and(|last| written(last) > 0);
         if let Some(last) = self.last_round.replace(now) {
             let elapsed_ms = u64::try_from((now.at - last.at).as_millis()).unwrap_or(u64::MAX);
             let repaid = elapsed_ms.saturating_mul(DELETION_RATE) / MILLIS_PER_SECOND;
@@ -121,8 +124,9 @@ impl Pacer {
         let stride =
             segment_size / SCANS_PER_SEGMENT + SCAN_BYTES_PER_GROUP * u64::from(groups - 1);
         let is_due = |last: WriterPosition| {
+            let factor = if self.is_busy && is_writing { BUSY_SCAN_FACTOR } else { 1 };
             written(last) >= stride.min(segment_size / 2)
-                || now.at - last.at >= scan_interval(groups)
+                || now.at - last.at >= factor * scan_interval(groups)
         };
         let is_due = self.last_scan.is_none_or(is_due);
         if is_due && let Some(last) = self.last_scan.replace(now) {
@@ -227,7 +231,9 @@ impl<'a> Reclaimer<'a> {
             let count = self.dead_count_min(pacer.is_busy, end);
             if pacer.source.is_none() && self.rotation_frees(count, usage) {
                 pacer.settled_at = None;
-                result = result.and(self.prove_releases(true));
+                if !self.wal.request_staging() {
+                    result = result.and(self.prove_releases(true));
+                }
             }
         }
         result
@@ -377,7 +383,7 @@ impl<'a> Reclaimer<'a> {
         let rotates = rotates || needs_marker && !self.wal.write_marker()?;
         match (rotates, unproven) {
             (true, _) => {
-                self.wal.rotator().rotate(SpaceClass::Reclaim)?;
+                self.wal.rotate_in_steps(SpaceClass::Reclaim)?;
                 self.wal.shorten_segments();
                 Ok(())
             }

@@ -17,13 +17,13 @@ use crate::{
     batch::{
         Format,
         groups::{
-            GroupNumber, IDLE_SEQS, NewGroup, SharedState, corruption::GroupCorruption,
-            seq_distance, summary::MarkerSummary, write::GroupOps,
+            GroupNumber, IDLE_SEQS, SharedState, corruption::GroupCorruption, seq_distance,
+            summary::MarkerSummary, write::GroupOps,
         },
     },
     error::{Damage, Evidence, Reason},
     fs::Dir,
-    group::{Effect, GroupEntry, GroupList},
+    group::{Effect, GroupList},
     layout::{SegmentId, SnapshotName, segment_name},
     read::published::{PublishedLog, ReadShared},
     segment::Segment,
@@ -36,13 +36,15 @@ pub(crate) type HandleToken = Arc<()>;
 /// The logs of all groups at one time, in the order of their numbers.
 pub(crate) type Logs = Arc<Vec<Arc<PublishedLog>>>;
 
+/// The oldest sealed segment with a live entry of `logs`, or `limit` if that is older.
+pub(super) fn oldest_live(logs: &Logs, limit: SegmentId) -> SegmentId {
+    logs.iter().filter_map(|log| log.newest().index.oldest()).fold(limit, SegmentId::min)
+}
+
 /// An existing group.
 #[derive(Debug)]
-pub(crate) struct RegisteredGroup {
-    pub(crate) key: u64,
-    pub(crate) log: Arc<PublishedLog>,
-    /// The corruption that prevents opening the group, if any.
-    pub(crate) corruption: Option<GroupCorruption>,
+struct RegisteredGroup {
+    log: Arc<PublishedLog>,
     owner: Weak<()>,
 }
 
@@ -73,14 +75,13 @@ pub(crate) struct GroupRegistry {
 impl GroupRegistry {
     pub(super) fn new(list: GroupList, read_shared: &Arc<ReadShared>) -> Self {
         let GroupList { groups, next } = list;
-        let registered =
-            groups.into_iter().map(|GroupEntry { number, key, corruption, version }| {
-                let log = Arc::new(PublishedLog::new(number, Arc::clone(read_shared), version));
-                (number, RegisteredGroup { key, log, corruption, owner: Weak::new() })
-            });
+        let registered = groups.into_iter().map(|group| {
+            let log = Arc::new(PublishedLog::new(group, Arc::clone(read_shared)));
+            (log.number, RegisteredGroup { log, owner: Weak::new() })
+        });
         let registered: BTreeMap<_, _> = registered.collect();
         let added = registered.iter().filter(|(number, _)| **number != 0);
-        let keys = added.map(|(&number, registered)| (registered.key, number)).collect();
+        let keys = added.map(|(&number, registered)| (registered.log.key, number)).collect();
         // A repair by an earlier release may have recorded a number that is in use.
         let unused = registered.keys().next_back().map_or(1, |last| last.saturating_add(1));
         let next = next.unwrap_or(0).max(unused);
@@ -111,11 +112,6 @@ impl GroupRegistry {
         &self.logs
     }
 
-    /// All groups, in the order of their numbers.
-    pub(crate) fn all(&self) -> impl Iterator<Item = &RegisteredGroup> {
-        self.registered.values()
-    }
-
     /// Describes a group's corruption, if any. `chain` holds the segments in use under `root`.
     pub(crate) fn damage(
         &self,
@@ -123,8 +119,8 @@ impl GroupRegistry {
         root: &Path,
         chain: &[Arc<Segment>],
     ) -> Option<Damage> {
-        let RegisteredGroup { key, log, corruption, .. } = self.registered.get(&number)?;
-        let GroupCorruption { segment, offset, reason } = (*corruption)?;
+        let log = self.log(number)?;
+        let GroupCorruption { segment, offset, reason } = log.corruption?;
         let (file, evidence) = match (reason, log.version().state.mark) {
             (Reason::MissingSnapshot, Some(mark)) => {
                 let name = SnapshotName::new(number, mark.id).file_name();
@@ -137,7 +133,7 @@ impl GroupRegistry {
                 (root.join(dir.name()).join(segment_name(segment)), Evidence::Noted)
             }
         };
-        let group = (number != 0).then_some(*key);
+        let group = (number != 0).then_some(log.key);
         Some(Damage {
             file,
             offset,
@@ -192,7 +188,7 @@ impl GroupRegistry {
 
     /// The oldest sealed segment with a live entry, or `limit` if that is older or there is none.
     pub(crate) fn oldest_live(&self, limit: SegmentId) -> SegmentId {
-        self.logs.iter().filter_map(|log| log.newest().index.oldest()).fold(limit, SegmentId::min)
+        oldest_live(&self.logs, limit)
     }
 
     /// What State and markers record about the directory, given the oldest segment that it needs.
@@ -267,16 +263,14 @@ impl GroupRegistry {
     }
 
     /// Registers a new group.
-    pub(super) fn add(&mut self, log: &Arc<PublishedLog>, created: NewGroup) {
-        let key = created.key;
+    pub(super) fn add(&mut self, log: &Arc<PublishedLog>) {
         let number = log.number;
         let at = self.position_of(number);
         Arc::make_mut(&mut self.logs).insert(at, Arc::clone(log));
-        let registered =
-            RegisteredGroup { key, log: Arc::clone(log), corruption: None, owner: Weak::new() };
+        let registered = RegisteredGroup { log: Arc::clone(log), owner: Weak::new() };
         let replaced = self.registered.insert(number, registered);
         debug_assert!(replaced.is_none(), "group number {number} is assigned twice");
-        self.keys.insert(key, number);
+        self.keys.insert(log.key, number);
     }
 
     /// Unregisters removed groups. A marker follows their removal, and clears the list of writers.
@@ -284,7 +278,7 @@ impl GroupRegistry {
         let mut positions = Vec::new();
         for number in numbers {
             if let Some(gone) = self.registered.remove(&number) {
-                self.keys.remove(&gone.key);
+                self.keys.remove(&gone.log.key);
                 self.removed.push(Arc::downgrade(&gone.log));
                 positions.push(self.position_of(number));
             }

@@ -45,6 +45,9 @@ impl Wal {
         let requests = self.writer().tasks.take_requests();
         // If the sync fails, the segment is halted, and the next `try_write` asks for a rotation.
         let synced = if requests.sync { self.sync() } else { Ok(()) };
+        if requests.rotation_step {
+            self.step_rotation();
+        }
         for (segment, class) in requests.rotations {
             self.record_attempt(class, None, self.rotator().rotate_if_active(segment, class));
         }

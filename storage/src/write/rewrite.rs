@@ -356,7 +356,7 @@ fn blocking_entry(wal: &Wal, segment: SegmentId) -> Option<(Arc<PublishedLog>, I
 /// Describes the first live entry of a sealed segment if it is unreadable, and what to do about it.
 pub(super) fn describe_blocking_entry(wal: &Wal, segment: SegmentId) -> Option<String> {
     let (log, index, error) = blocking_entry(wal, segment)?;
-    let key = wal.writer().groups.all().find(|group| group.log.number == log.number)?.key;
+    let key = log.key;
     let owner = if log.number == 0 { "the default log".to_owned() } else { format!("group {key}") };
     Some(format!(
         "entry {index} of {owner} blocks reclamation, because it cannot be read ({error:#}); \
@@ -402,6 +402,9 @@ fn write_items(wal: &Wal, from: SegmentId, mut items: Vec<RewriteItem>) -> Resul
     let undo = undo.collect();
     let WrittenBatch { segment, offset, end, seq, bytes } = writer.stream.append(bytes, None)?;
     let cached = CachedBatch { segment, offset, end, seq, bytes, undo };
+    if let Some(tail) = &mut writer.staging.tail {
+        tail.record(Some(&cached), None);
+    }
     drop(wal.read_shared.cache_batch(cached, &mut writer.stream));
     for item in &items {
         let mut after = Version::clone(&item.log.version());

@@ -166,7 +166,7 @@ fn shrink(wal: &Wal, live: u64) -> Result<Outcome> {
     if lacks_space(&*wal.fs, 2 * needed) {
         return Ok(Outcome::Postponed);
     }
-    wal.rotator().rotate(SpaceClass::Entries)?;
+    wal.rotate_in_steps(SpaceClass::Entries)?;
     wal.finish_rotations();
     let target = wal.writer().stream.active().id();
     let can_rewrite = wal.writer().format().can_rewrite();
@@ -176,7 +176,7 @@ fn shrink(wal: &Wal, live: u64) -> Result<Outcome> {
         SealedEntries::read(wal).map_or(Ok(Outcome::Unreadable), |old| old.append_again(wal))?
     };
     if outcome == Outcome::Shrunk {
-        wal.rotator().rotate(SpaceClass::Entries)?;
+        wal.rotate_in_steps(SpaceClass::Entries)?;
     }
     Ok(outcome)
 }

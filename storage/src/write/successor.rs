@@ -16,7 +16,8 @@
 //! Writes wait for a rotation, which takes at most three syncs. If they were buffered instead, a
 //! failed rotation would require encoding all of them again. To keep that pause short, a rotation
 //! updates only the groups that wrote in the tail. Any other group moves to the new segment on its
-//! next write, or when the background worker reaches it.
+//! next write, or when the background worker reaches it. If State is large, `staged` writes it while
+//! the writes continue.
 //!
 //! INVARIANT: a failure before the rename, or a rename that had no effect, leaves the old segment
 //! unchanged. Once a rename may have taken effect, the old segment is never written again.
@@ -24,6 +25,7 @@
 pub(super) mod create;
 mod exclusive;
 mod handover;
+pub(super) mod staged;
 pub(crate) mod standby;
 mod verify;
 
@@ -31,7 +33,7 @@ use std::sync::{Arc, MutexGuard};
 
 use self::{
     create::{CreateError, CreatedSegment, SegmentFactory, SuccessorPlan},
-    handover::{GroupVersions, Handover, replay_tail},
+    handover::{GroupVersions, Handover, replay_tail, state_row},
 };
 use crate::{
     batch::Format,
@@ -234,6 +236,7 @@ impl<'a> Rotator<'a> {
             self.active().id()
         );
         let _io = wal.read_shared.pending_io.begin(IoSlot::Writer);
+        self.writer.cancel_staging();
         self.delete_if_full();
         let Writer { space, stream, .. } = &mut *self.writer;
         let admitted = space.admit_new_file(stream, class).map_err(CreateError::BeforeRename);
@@ -244,18 +247,32 @@ impl<'a> Rotator<'a> {
                 }
                 successor => (successor, false),
             };
-        let successor = successor.map_err(|failure| match failure {
+        let successor = successor.map_err(|failure| self.creation_error(failure))?;
+        let may_shrink = handover.seals(self.active()) && !wal.deleter.is_held();
+        self.adopt(&handover, successor);
+        let standby_used = is_standby.then(|| handover.tail_len());
+        drop(handover);
+        self.settle(class, standby_used, may_shrink);
+        Ok(())
+    }
+
+    /// Returns the error for the caller, and poisons the log if the rename may have taken effect.
+    fn creation_error(&self, failure: CreateError) -> Error {
+        match failure {
             CreateError::BeforeRename(e) => e,
             CreateError::AfterRename(e) => {
                 let poisoned = self.writer.stream.poison(e.to_string());
                 // A shortage would tell the caller to retry.
                 if e.is_shortage() { poisoned } else { e }
             }
-        })?;
-        let may_shrink = handover.seals(self.active()) && !wal.deleter.is_held();
-        self.adopt(&handover, successor);
+        }
+    }
+
+    /// Restocks the ballast and frees what a switch has left unused. For `standby_used` and
+    /// `may_shrink`, see `SpaceReserve::record_rotation`.
+    fn settle(&mut self, class: SpaceClass, standby_used: Option<u64>, may_shrink: bool) {
+        let wal = self.wal;
         let Writer { space, stream, .. } = &mut *self.writer;
-        let standby_used = is_standby.then(|| handover.tail_len());
         space.record_rotation(stream, standby_used, may_shrink);
         // Do not wait for the worker, because a series of I/O errors could fill the disk first.
         // Reclamation frees the space itself without the locks, since that can take long.
@@ -269,10 +286,8 @@ impl<'a> Rotator<'a> {
             wal.report("write index files", wal.indexes.write_pending());
         }
         // No sync may follow, and the tail can be much larger than the cache's limit.
-        drop(handover);
         drop(wal.read_shared.evict(self.writer.stream.offsets().stable_end()));
         wal.worker_wake.now();
-        Ok(())
     }
 
     /// Creates the successor in a preallocated, recycled or new file.
@@ -299,7 +314,6 @@ impl<'a> Rotator<'a> {
         blank: Option<BlankFile>,
         room: Option<u64>,
     ) -> Result<Successor, CreateError> {
-        let Wal { fs, options, log_id, .. } = self.wal;
         let writer = &*self.writer;
         let id = self.active().id() + 1;
         // Keep the predecessor even if it has no live entries, because a repair falls back on it.
@@ -316,16 +330,15 @@ impl<'a> Rotator<'a> {
             id,
             format: self.format,
             predecessor: handover.predecessor,
-            at_seal: groups.iter().map(|group| group.row(&group.at_seal)).collect(),
-            newest: groups.iter().map(|group| group.row(&group.newest)).collect(),
+            at_seal: groups.iter().map(|group| state_row(&group.log, &group.at_seal)).collect(),
+            newest: groups.iter().map(|group| state_row(&group.log, &group.newest)).collect(),
             shared: writer.groups.shared_state(oldest),
             seq: handover.sealed_at.seq,
             tail: &handover.tail,
             batch_max_min: writer.stream.batch_max_min(),
             segment_len: writer.stream.segment_len(),
         };
-        let factory =
-            SegmentFactory { fs: &**fs, options, log_id: *log_id, codec: self.wal.codec() };
+        let factory = SegmentFactory::of(self.wal);
         let ballast = self.writer.space.ballast();
         Ok(Successor {
             created: factory.create(&plan, blank, room, Some(ballast))?,
@@ -353,12 +366,12 @@ impl<'a> Rotator<'a> {
     fn adopt(&mut self, handover: &Handover, successor: Successor) {
         let Successor { created, groups, oldest } = successor;
         let CreatedSegment { segment, state_end, copied } = created;
-        let DurablePoint { end, seq } = handover.sealed_at;
         let wal = self.wal;
         let old = Arc::clone(self.active());
-        self.writer.stream.switch_segment(end, seq, Arc::clone(&segment));
+        let end = segment.header.initial_synced_len;
+        self.writer.stream.switch_segment(handover.sealed_at, Arc::clone(&segment), end);
         let (tail, versions) = replay_tail(&groups, &segment, copied, oldest);
-        let base = DurablePoint { end: state_end, seq };
+        let base = DurablePoint { end: state_end, seq: handover.sealed_at.seq };
         let newest =
             groups.iter().filter(|group| group.wrote_in_tail()).map(|group| &*group.newest);
         wal.read_shared.recent().rotate(segment.id(), base, tail, newest);
@@ -367,15 +380,23 @@ impl<'a> Rotator<'a> {
         for (log, version) in versions {
             log.publish(Arc::new(version));
         }
-        let last_seq = self.writer.stream.offsets().seq();
-        wal.watermark.advance(last_seq);
         let sealed = handover.seals(&old).then(|| Arc::clone(&old));
         if sealed.is_none() {
             self.retire(&old);
         }
-        let writer = &mut *self.writer;
         let versions = groups.into_iter().map(|group| (group.log, group.at_seal)).collect();
-        writer.tasks.record_rotation(Rotation { sealed, versions });
+        self.record_switch(Rotation { sealed, versions }, oldest);
+    }
+
+    /// Records that the new active segment proves all batches durable, and needs the segments from
+    /// `oldest` on.
+    fn record_switch(&mut self, rotation: Rotation, oldest: SegmentId) {
+        let wal = self.wal;
+        let writer = &mut *self.writer;
+        let segment = Arc::clone(writer.stream.active());
+        let last_seq = writer.stream.offsets().seq();
+        wal.watermark.advance(last_seq);
+        writer.tasks.record_rotation(rotation);
         if writer.groups.count() == 1 || !wal.options.background || writer.space.is_full() {
             // Move all groups to the new segment now instead of leaving that to the worker. With
             // one group this is cheap, and on a full disk the old files must be closed right away.

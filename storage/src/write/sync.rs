@@ -6,7 +6,7 @@ use crate::{
     error::{Error, Result},
     fs::SyncPoint,
     metrics,
-    read::batch_cache::CachedBatch,
+    read::batch_cache::{CachedBatch, UndoRecords},
     segment::Segment,
     stream::{Unwritable, offsets::SyncCoverage, stall::IoSlot},
     write::{Wal, Writer, successor::Rotator},
@@ -85,15 +85,15 @@ impl Wal {
         self.slow_writer().write_marker()
     }
 
-    /// Records a successful sync. Returns the batches evicted from the cache, which the caller
+    /// Records a successful sync. Returns what the cache has evicted, which the caller
     /// drops after releasing the lock.
     pub(super) fn synced(
         &self,
         writer: &mut Writer,
         covered: SyncCoverage,
-    ) -> Result<Vec<CachedBatch>> {
+    ) -> Result<(Vec<CachedBatch>, Vec<UndoRecords>)> {
         writer.stream.synced(covered)?;
-        let evicted = self.read_shared.evict(writer.stream.offsets().stable_end());
+        let evicted = self.read_shared.evict_after_sync(writer.stream.offsets().stable_end());
         self.watermark.advance(covered.seq);
         let proven = writer.stream.offsets().synced_marker_seq();
         if writer.retention.prove(proven) {
@@ -118,8 +118,12 @@ impl Writer {
     pub(super) fn write_marker(&mut self) -> Result<bool> {
         let seq = self.stream.offsets().seq();
         let marker = self.groups.encode_marker(self.format(), seq, self.retention.oldest(), &[]);
+        let copy = self.staging.tail.is_some().then(|| marker.clone());
         let is_written = self.stream.marker(marker)?;
         if is_written {
+            if let Some(tail) = &mut self.staging.tail {
+                tail.record(None, copy);
+            }
             self.groups.record_marker(seq);
         }
         Ok(is_written)

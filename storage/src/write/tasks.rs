@@ -30,6 +30,8 @@ pub(super) struct RoomRequests {
     pub(super) rotations: BTreeSet<(SegmentId, SpaceClass)>,
     /// The last write of each class for which the active segment must be extended.
     pub(super) extensions: BTreeMap<SpaceClass, SpaceRequest>,
+    /// A write waits for a step of the staged rotation.
+    pub(super) rotation_step: bool,
     /// A refill waits for urgent damage to be recorded.
     pub(super) damage_record: bool,
 }
@@ -136,6 +138,10 @@ impl PendingTasks {
     pub(super) fn request_damage_record(&mut self) -> Error {
         self.requests.damage_record = true;
         self.damage_failure.as_ref().map_or(Error::WouldBlock, Error::duplicate)
+    }
+
+    pub(super) const fn request_rotation_step(&mut self) {
+        self.requests.rotation_step = true;
     }
 
     pub(super) fn request_reclamation(&mut self, backlog: Backlog) {

@@ -1,7 +1,7 @@
 //! The background worker: runs the tasks that no caller should have to wait for.
 //!
 //! The worker runs in rounds, and tries each task once per round. The tasks start writeback, sync,
-//! write idle markers, maintain the ballast, preallocate files, write index files, look for removed
+//! write idle markers, stage rotations, maintain the ballast, preallocate files, write index files, look for removed
 //! segments, release memory and reclaim space. One that fails does not stop the others.
 //!
 //! No write waits for a round: a blocking write runs the steps that it needs itself, and `requests`
@@ -21,7 +21,10 @@ use std::{
 use crate::{
     error::{Error, Result},
     read::published::unsynced_memory_max,
-    write::{Wal, full::SpaceReserve, lock, reclaim::Pacer, shrink::Shrinker, tasks::Conditions},
+    write::{
+        Wal, full::SpaceReserve, lock, preallocate::refill_active, reclaim::Pacer,
+        shrink::Shrinker, tasks::Conditions,
+    },
 };
 
 /// How often the worker audits the files. It looks for segments that another program has removed,
@@ -30,6 +33,9 @@ const AUDIT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The longest time that the worker sleeps between two rounds of its tasks.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
+
+/// The steps of a staged rotation in one round.
+const ROUND_ROTATION_STEPS: u32 = 4;
 
 /// The batch cache is released once it has been neither written nor read for this long.
 const CACHE_IDLE_TIME: Duration = Duration::from_secs(2);
@@ -93,6 +99,10 @@ impl Worker {
         let is_idle = now - self.written_at >= wal.options.idle_marker;
         wal.report("sync or write an idle marker", sync_or_mark(wal, is_idle));
         wal.finish_rotations();
+        if stage_rotation(wal) {
+            // Each write meanwhile has to be copied, so the other tasks wait.
+            return wal.worker_wake.now();
+        }
         if now - self.audited_at >= AUDIT_INTERVAL {
             self.audited_at = now;
             match wal.check_presence() {
@@ -131,6 +141,15 @@ impl Worker {
         drop(writer);
         drop(evicted);
     }
+}
+
+/// Runs a few steps of a staged rotation, if one is due. Returns whether more remain.
+fn stage_rotation(wal: &Wal) -> bool {
+    let is_unfinished = (0..ROUND_ROTATION_STEPS).all(|_| wal.step_rotation());
+    if is_unfinished {
+        refill_active(wal);
+    }
+    is_unfinished
 }
 
 fn retry_failed_requests(wal: &Wal) {

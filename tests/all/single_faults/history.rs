@@ -1,6 +1,6 @@
 //! Writes Raft histories, and models what each log has acknowledged.
 
-use std::{cell::OnceCell, collections::BTreeMap, io::Write, sync::Arc};
+use std::{cell::OnceCell, collections::BTreeMap, io::Write, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use hardlog::{
@@ -295,18 +295,53 @@ impl History {
         let mut rng = Rng::new(seed);
         Self::write_with(options, style, keys, |members| {
             for _ in 0..60 + rng.below(60) {
-                let member = &mut members[rng.below(members.len())];
-                match rng.below(50) {
-                    0..4 => member.elect(),
-                    4..6 => member.compact(0),
-                    6 => member.compact(12),
-                    7 => member.install(),
-                    8..11 => member.set_slot(noise(rng.next_u64(), 30)),
-                    11 => member.log.rotate_now().unwrap(),
-                    12..22 => member.commit(),
-                    _ => member.append(1 + rng.next_u64() % 4),
-                }
+                act(members, &mut rng);
             }
         })
+    }
+
+    /// A history of groups whose last two rotations are staged, with writes in their tails.
+    pub(super) fn generate_staged(seed: u64, keys: &[Key]) -> Self {
+        let options = options(Mode::of_seed(seed), 64 << 10);
+        let with_worker = options.clone().background(true).manual_worker(true);
+        let mut rng = Rng::new(seed);
+        let history = Self::write_with(with_worker, Style::of_seed(seed), keys, |members| {
+            for _ in 0..30 {
+                act(members, &mut rng);
+            }
+            for _ in 0..2 {
+                // A write can start a rotation too, or end it, or leave no room for it.
+                while !members[0].log.stage_rotation() {
+                    act(members, &mut rng);
+                }
+                let segment = members[0].log.incarnation();
+                while members[0].log.incarnation() == segment {
+                    act(members, &mut rng);
+                    if members[0].log.incarnation() == segment {
+                        members[0].log.stage_rotation();
+                    }
+                }
+                members[0].log.run_worker(Duration::ZERO);
+            }
+            for _ in 0..rng.below(3) {
+                act(members, &mut rng);
+            }
+        });
+        Self { options, ..history }
+    }
+}
+
+/// Makes one of the members take a random step.
+fn act(members: &mut [Member], rng: &mut Rng) {
+    let member = &mut members[rng.below(members.len())];
+    match rng.below(50) {
+        0..4 => member.elect(),
+        4..6 => member.compact(0),
+        6 => member.compact(12),
+        7 => member.install(),
+        8..11 => member.set_slot(noise(rng.next_u64(), 30)),
+        11 => member.log.rotate_now().unwrap(),
+        12..22 => member.commit(),
+        _ => member.append(1 + rng.next_u64() % 4),
     }
 }

@@ -1,7 +1,5 @@
 //! Applies the records of one segment to the logs of their groups. Does no I/O.
 
-use std::sync::Arc;
-
 use super::SegmentReplay;
 use crate::{
     assess::{
@@ -127,7 +125,9 @@ impl SegmentReplay<'_> {
             let mut state = state.clone();
             let log = self.log(*number);
             for (&key, slot) in log.ledger.state.slots.iter() {
-                Arc::make_mut(&mut state.slots).entry(key).or_insert_with(|| slot.clone());
+                if !state.slots.contains_key(&key) {
+                    state.set_slot(key, slot.clone());
+                }
             }
             log.commit_seen = log.commit_seen.max(state.hard_state.commit);
             if !log.is_marked_corrupt {

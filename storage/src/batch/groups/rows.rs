@@ -4,8 +4,9 @@
 //! number of its last write, and its corruption record. A Summary section with the shared state
 //! follows the last row.
 //!
-//! A later row for a group replaces an earlier one. This allows a writer to encode rows before the
-//! previous segment is sealed, and then repeat only the rows of groups that wrote in the meantime.
+//! A later row for a group replaces an earlier one.
+
+use std::iter::Peekable;
 
 use super::{GroupNumber, SharedState, corruption::GroupCorruption, summary};
 use crate::batch::{
@@ -50,33 +51,37 @@ impl DecodedState {
     }
 }
 
-/// Encodes `rows`, followed by `shared`, as batches whose headers the caller must still complete.
+/// Encodes `rows` as batches whose headers the caller must still complete. `shared` ends State, so
+/// it is given only with the last rows.
 pub(crate) fn encode<'a>(
     rows: impl IntoIterator<Item = StateRow<&'a LogState>>,
-    shared: SharedState,
+    shared: Option<SharedState>,
 ) -> Vec<Vec<u8>> {
-    let mut batches = Vec::new();
     let mut rows = rows.into_iter().peekable();
-    while rows.peek().is_some() {
-        let mut out = Encoder::with_capacity(BATCH_LEN + 512);
-        let mut states = Vec::with_capacity(BATCH_LEN / 184 + 1);
-        let mut len = 0;
-        while len < BATCH_LEN
-            && let Some(StateRow { number, key, last_write_seq, corruption, state }) = rows.next()
-        {
-            let [segment, cause] = GroupCorruption::encode(corruption);
-            out.group = number;
-            out.state(state, [key, last_write_seq, segment, cause]);
-            len += 184 + state.slots.values().map(|slot| 24 + slot.value.len()).sum::<usize>();
-            states.push(state);
-        }
-        if rows.peek().is_none() {
-            summary::encode_shared(&mut out, shared);
-        }
-        let slots = states.iter().flat_map(|state| state.slots.values());
-        batches.push(out.finish(slots.map(|slot| &slot.value)).into_vec());
+    std::iter::from_fn(|| rows.peek().is_some().then(|| encode_batch(&mut rows, shared))).collect()
+}
+
+fn encode_batch<'a>(
+    rows: &mut Peekable<impl Iterator<Item = StateRow<&'a LogState>>>,
+    shared: Option<SharedState>,
+) -> Vec<u8> {
+    let mut out = Encoder::with_capacity(BATCH_LEN + 512);
+    let mut states = Vec::with_capacity(BATCH_LEN / 184 + 1);
+    let mut len = 0;
+    while len < BATCH_LEN
+        && let Some(StateRow { number, key, last_write_seq, corruption, state }) = rows.next()
+    {
+        let [segment, cause] = GroupCorruption::encode(corruption);
+        out.group = number;
+        out.state(state, [key, last_write_seq, segment, cause]);
+        len += 184 + state.slots.values().map(|slot| 24 + slot.value.len()).sum::<usize>();
+        states.push(state);
     }
-    batches
+    if let Some(shared) = shared.filter(|_| rows.peek().is_none()) {
+        summary::encode_shared(&mut out, shared);
+    }
+    let slots = states.iter().flat_map(|state| state.slots.values());
+    out.finish(slots.map(|slot| &slot.value)).into_vec()
 }
 
 /// Decodes the rows of a complete, verified State batch. The last batch also has the shared state.

@@ -10,9 +10,13 @@
 use byteorder::{ByteOrder, LittleEndian as LE};
 
 use super::{GroupNumber, NewGroup, SharedState};
-use crate::batch::{
-    BatchHeader, DecodeError, GroupSection, GroupSections, Section, encode::Encoder,
-    hard_state::GroupHardState, kind, state::LogState,
+use crate::{
+    batch::{
+        BATCH_HEADER_LEN, BatchHeader, DecodeError, GroupSection, GroupSections,
+        SECTION_HEADER_LEN, Section, encode::Encoder, hard_state::GroupHardState, kind,
+        state::LogState,
+    },
+    layout::SegmentId,
 };
 
 /// The positions of the fields in the fixed part of a Summary section.
@@ -42,7 +46,7 @@ pub(crate) struct MarkerSummary<P> {
 }
 
 /// The length of a Summary section's content before its list of writers.
-const FIXED_LEN: usize = 24;
+pub(super) const FIXED_LEN: usize = 24;
 
 /// Encodes a marker whose header the caller must still complete.
 pub(crate) fn encode(summary: &MarkerSummary<&LogState>) -> Vec<u8> {
@@ -67,6 +71,12 @@ pub(crate) fn encode(summary: &MarkerSummary<&LogState>) -> Vec<u8> {
     }
     let slots = hard_states.iter().flat_map(|(_, state)| state.promise_slots());
     out.finish(slots.map(|(_, slot)| &slot.value)).into_vec()
+}
+
+/// Replaces the oldest segment in a marker from [`encode`], before its header is completed.
+pub(crate) fn set_oldest_segment(marker: &mut [u8], oldest: SegmentId) {
+    let fixed = &mut marker[BATCH_HEADER_LEN + SECTION_HEADER_LEN..];
+    LE::write_u64(&mut fixed[field::OLDEST_SEGMENT], oldest);
 }
 
 /// Decodes a complete, verified marker.
@@ -120,7 +130,12 @@ pub(super) fn decode_shared(content: &[u8]) -> Option<SharedState> {
     (summary.since.is_none() && summary.writers.is_empty()).then_some(summary.shared)
 }
 
-fn encode_fixed(out: &mut Encoder, since: Option<u64>, shared: SharedState, count: usize) {
+pub(super) fn encode_fixed(
+    out: &mut Encoder,
+    since: Option<u64>,
+    shared: SharedState,
+    count: usize,
+) {
     out.section(kind::SUMMARY, FIXED_LEN + 8 * count);
     out.u64s([since.unwrap_or(0), shared.oldest_segment]);
     out.u32(shared.next_group);

@@ -1,7 +1,5 @@
 //! Tests the multi-group codec with valid, corrupted and arbitrary input.
 
-use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
-
 use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -16,6 +14,7 @@ use super::{
     write::{GroupOps, RewriteOp, encode_groups, encode_rewrite, relink},
 };
 use crate::{
+    batch::lists::EntryList,
     batch::{
         BATCH_HEADER_LEN, BadBodies, BatchHeader, Class, DecodeError,
         Format::{Groups, SingleLog},
@@ -51,7 +50,7 @@ fn checked(bytes: &mut [u8]) -> BatchHeader {
 
 fn append(first: u64, payloads: &[&'static str]) -> Op<'static> {
     let entries = (first..).zip(payloads).map(|(index, payload)| Entry::new(index, 1, *payload));
-    Op::Entries(Cow::Owned(entries.collect()))
+    Op::Entries(EntryList::Owned(entries.collect()))
 }
 
 fn part<'a>(number: GroupNumber, ops: &'a [Op<'a>]) -> GroupOps<'a> {
@@ -214,6 +213,60 @@ fn rewritten_and_lost_entries_round_trip() {
     assert_eq!(payloads.collect::<Vec<_>>(), [&b"five"[..], b"six", b"four"]);
 }
 
+#[cfg(feature = "compression")]
+#[test]
+fn short_payloads_are_encoded_like_their_envelopes() {
+    use crate::{
+        batch::change::changes_of_ops,
+        entry::LogId,
+        envelope::{Codec, Settings},
+    };
+    let log_id = LogId([1; 16]);
+    let codec =
+        Codec::create(&Settings { compression: true, ..Settings::default() }, log_id).unwrap();
+    let entry =
+        |(len, index): (usize, u64)| Entry::new(index, index / 3, vec![len.to_le_bytes()[0]; len]);
+    let entries: Vec<_> = [0, 1, 15, 256, 511, 0].into_iter().zip(1..).map(entry).collect();
+    let op = Op::Entries(entries.as_slice().into());
+    let direct = [op.to_stored(&codec, log_id).unwrap()];
+    assert!(matches!(direct, [Op::Uncompressed(_)]));
+    let stored = [Op::Stored(Box::new(StoredEntries::encode(&codec, log_id, &entries).unwrap()))];
+    let encode = |ops| encode_groups(&[part(3, ops)], MAX).unwrap().into_vec();
+    assert_eq!(encode(&direct), encode(&stored));
+    assert_eq!(changes_of_ops(&direct), changes_of_ops(&stored));
+}
+
+#[test]
+fn the_first_marker_has_the_bytes_of_a_marker_that_lists_all_groups() {
+    for count in 1..6 {
+        let states: Vec<_> = (0..count).map(|at| (3 * at, state(at, at as usize))).collect();
+        let shared = SharedState { next_group: 40, oldest_segment: 7 };
+        let mut marker = super::first_marker::FirstMarker::new(90, states.len(), shared.next_group);
+        for (number, state) in &states {
+            let (number, key) = (*number, u64::from(number * 5));
+            marker.add(&rows::StateRow {
+                number,
+                key,
+                last_write_seq: key,
+                corruption: None,
+                state,
+            });
+        }
+        let created = |(number, state): &(GroupNumber, LogState)| {
+            (*number, NewGroup { key: u64::from(number * 5), first: state.first })
+        };
+        let expected = summary::encode(&summary::MarkerSummary {
+            since: None,
+            shared,
+            writers: states.iter().map(|(number, _)| (*number, 90 - number * 5)).collect(),
+            created: states[1..].iter().map(created).collect(),
+            destroyed: Vec::new(),
+            hard_states: states.iter().map(|(number, state)| (*number, state)).collect(),
+        });
+        assert!(marker.finish(shared.oldest_segment) == expected, "{count} groups");
+    }
+}
+
 fn state(number: GroupNumber, slots: usize) -> LogState {
     let slot = |class| Slot { class, value: Bytes::from(vec![1; 4096]) };
     let slots = (0..slots as u64).map(|key| match key % 2 {
@@ -222,7 +275,7 @@ fn state(number: GroupNumber, slots: usize) -> LogState {
     });
     let term = u64::from(number);
     LogState {
-        slots: Arc::new(slots.collect::<BTreeMap<_, _>>()),
+        slots: slots.collect(),
         hard_state: HardState { term, vote: Some(term), commit: 0 },
         ..LogState::new(term)
     }
@@ -242,7 +295,7 @@ fn state_rows_round_trip_in_batches_of_bounded_length() {
         })
         .collect();
     let shared = SharedState { next_group: u32::MAX, oldest_segment: u64::MAX };
-    let mut batches = rows::encode(all.iter().cloned(), shared);
+    let mut batches = rows::encode(all.iter().cloned(), Some(shared));
     assert!(batches.iter().all(|batch| batch.len() < 192 << 10), "a State batch is too long");
     assert!(batches.len() <= 100, "{} batches", batches.len());
     let (mut found, mut shared_states) = (Vec::new(), Vec::new());
@@ -267,7 +320,7 @@ fn state_rows_round_trip_in_batches_of_bounded_length() {
         state: row.state.clone(),
     };
     assert_eq!(found, all.into_iter().map(owned).collect::<Vec<_>>());
-    assert!(rows::encode([], shared).is_empty());
+    assert!(rows::encode([], Some(shared)).is_empty());
 }
 
 fn summary_of(since: Option<u64>, states: &[(GroupNumber, LogState)]) -> MarkerSummary<&LogState> {
@@ -372,7 +425,7 @@ proptest! {
         let ops: Vec<Vec<Op<'static>>> = parts.values().map(|(_, _, runs)| {
             let run = |&(len, term): &(usize, u64)| {
                 let payload = Bytes::from(vec![7; len]);
-                Op::Entries(Cow::Owned(vec![Entry::new(len as u64, term, payload)]))
+                Op::Entries(EntryList::from(vec![Entry::new(len as u64, term, payload)]))
             };
             runs.iter().map(run).collect()
         }).collect();

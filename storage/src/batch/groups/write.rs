@@ -1,17 +1,18 @@
 //! Encodes multi-group batches.
 
 use byteorder::{ByteOrder, LittleEndian as LE};
+use bytes::Bytes;
 
 use super::{GroupNumber, NewGroup};
 use crate::{
     batch::{
         BATCH_HEADER_LEN, Op, SECTION_HEADER_LEN,
-        encode::{batch_len, bodies, encode_with, op_len, stored_len},
+        encode::{Bodies, batch_len, encode_with, op_len, stored_len},
         header_field, kind, section_field,
         stored::{Lost, StoredEntries},
         vectored::EncodedBatch,
     },
-    entry::{Entry, EntryId},
+    entry::EntryId,
     error::Result,
 };
 
@@ -33,11 +34,17 @@ pub(crate) enum RewriteOp<'a> {
     Lost(GroupNumber, EntryId, Lost),
 }
 
-impl<'a> RewriteOp<'a> {
-    fn entries(&self) -> &'a [Entry] {
-        match *self {
-            Self::Entries(_, stored) => stored.entries(),
-            Self::Lost(..) => &[],
+impl Bodies for GroupOps<'_> {
+    #[inline(always)]
+    fn for_each_body(&self, visit: &mut impl FnMut(&Bytes)) {
+        self.ops.for_each_body(visit);
+    }
+}
+
+impl Bodies for RewriteOp<'_> {
+    fn for_each_body(&self, visit: &mut impl FnMut(&Bytes)) {
+        if let Self::Entries(_, stored) = self {
+            stored.entries().for_each_body(visit);
         }
     }
 }
@@ -47,8 +54,7 @@ impl<'a> RewriteOp<'a> {
 /// # Errors
 /// `TooLarge` if the batch would be longer than `max` bytes.
 pub(crate) fn encode_groups(parts: &[GroupOps<'_>], max: u64) -> Result<EncodedBatch> {
-    let bodies = parts.iter().flat_map(|part| part.ops).flat_map(bodies);
-    encode_with(parts.iter().map(part_len).sum(), max, bodies, |out| {
+    encode_with(parts.iter().map(part_len).sum(), max, parts, |out| {
         for part in parts {
             out.group = part.number;
             if let Some(created) = part.created {
@@ -86,8 +92,7 @@ pub(crate) fn encode_rewrite(items: &[RewriteOp<'_>], max: u64) -> Result<Encode
         RewriteOp::Entries(_, stored) => stored_len(stored),
         RewriteOp::Lost(_, _, lost) => (SECTION_HEADER_LEN + 32 + lost.mode.checksum_len()) as u64,
     };
-    let bodies = items.iter().flat_map(RewriteOp::entries).map(|entry| &entry.payload);
-    encode_with(items.iter().map(len).sum(), max, bodies, |out| {
+    encode_with(items.iter().map(len).sum(), max, items, |out| {
         for item in items {
             match *item {
                 RewriteOp::Entries(number, stored) => {

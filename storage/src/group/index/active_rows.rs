@@ -1,38 +1,42 @@
 //! The index rows of the active segment, which versions share.
 //!
-//! An append changes or adds only the last row, so versions share one vector and each sees a prefix
-//! of it. A truncation cannot change that vector, because older versions still read it. It moves
-//! the remaining rows to a [`Table`] and starts a new vector, so each row moves at most once.
+//! An append changes or adds only the last row, so each version holds its newest few rows itself. With
+//! many groups, most appends then touch no other memory. The rows before those never change, so
+//! versions share one vector of them and each sees a prefix of it. A truncation cannot shorten that
+//! vector, because older versions still read it. It moves the remaining rows to a [`Table`] and
+//! starts a new vector, so each row moves at most twice.
 //!
 //! INVARIANT: the first indexes and the offsets of the rows both increase strictly.
 
-use std::sync::{Arc, PoisonError, RwLock, Weak};
-
-use super::{BYTES_UNKNOWN, IndexRow, find, row_of, table::Table};
-use crate::{
-    entry::Index,
-    group::prefetch::{prefetch, prefetch_shared},
+use std::{
+    fmt,
+    sync::{Arc, PoisonError, RwLock, Weak},
 };
 
-/// The most rows for which space is reserved in advance.
-const RESERVED_MAX: usize = 64;
+use super::{BYTES_UNKNOWN, IndexRow, find, row_of, table::Table};
+use crate::{entry::Index, fs::prefetch::prefetch_shared};
 
-/// The rows of the active segment. A clone is an immutable snapshot, except that the payload size
-/// of its last row may grow. [`Self::to_vec`] returns the size without that growth.
-#[derive(Clone, Debug, Default)]
+/// The most rows that a version holds itself.
+const RECENT_MAX: usize = 6;
+/// The most rows for which the shared vector keeps its space in the next segment.
+const RESERVED_MAX: usize = 256;
+
+/// The rows of the active segment. A clone is an immutable snapshot.
+#[derive(Clone)]
 pub(super) struct ActiveRows {
     /// First index of the first row.
     pub(super) first: Option<Index>,
     /// The rows that started before the last truncation.
     settled: Table<IndexRow>,
-    /// The later rows, of which this version sees the first `len`.
-    appended: Arc<RwLock<Vec<IndexRow>>>,
-    len: u32,
-    /// The payload size of the last of those rows in this version.
-    last_bytes: u32,
+    /// The later rows, of which this version sees the first `shared_len`.
+    shared: Arc<RwLock<Vec<IndexRow>>>,
+    shared_len: u32,
+    /// The rows after those. There is at least one if `shared_len` is not 0.
+    recent: [IndexRow; RECENT_MAX],
+    recent_len: u32,
 }
 
-/// The rows that a version sees of those that it shares with later versions.
+/// The number of rows since the last truncation, and the payload size of the last one.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RowsEnd {
     first: Option<Index>,
@@ -50,21 +54,45 @@ impl IndexLifetime {
     }
 }
 
+impl Default for ActiveRows {
+    fn default() -> Self {
+        Self {
+            first: None,
+            settled: Table::default(),
+            shared: Arc::default(),
+            shared_len: 0,
+            recent: [IndexRow::truncated(0, 0); RECENT_MAX],
+            recent_len: 0,
+        }
+    }
+}
+
+impl fmt::Debug for ActiveRows {
+    /// Shows only the rows that this version sees.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ActiveRows")
+            .field("first", &self.first)
+            .field("rows", &self.to_vec())
+            .finish()
+    }
+}
+
 impl ActiveRows {
-    /// Creates an empty list for about `count` rows. With many groups, the background worker then
-    /// does most allocations instead of the writer.
-    pub(super) fn expecting(count: usize) -> Self {
-        let rows = Vec::with_capacity(count.min(RESERVED_MAX));
-        let appended = Arc::new(rows.into());
-        Self { first: None, settled: Table::default(), appended, len: 0, last_bytes: 0 }
-    }
-
-    pub(super) fn prefetch_list(&self) {
-        prefetch_shared(&self.appended);
-    }
-
-    pub(super) fn prefetch_last(&self) {
-        self.with_appended(|rows| rows.last().map(prefetch));
+    /// Removes all rows. The memory is reused unless another version needs it.
+    pub(super) fn clear(&mut self) {
+        match Arc::get_mut(&mut self.shared) {
+            Some(rows) => {
+                let rows = rows.get_mut().unwrap_or_else(PoisonError::into_inner);
+                let reserved = rows.len().min(RESERVED_MAX);
+                rows.clear();
+                rows.shrink_to(2 * reserved);
+            }
+            None => self.shared = Arc::default(),
+        }
+        self.first = None;
+        self.settled = Table::default();
+        self.shared_len = 0;
+        self.recent_len = 0;
     }
 
     /// Appends `row` if `starts_row` returns true for the last row, and otherwise adds its payload
@@ -74,48 +102,80 @@ impl ActiveRows {
         row: IndexRow,
         starts_row: impl FnOnce(Option<&IndexRow>) -> bool,
     ) -> bool {
-        let mut rows = self.appended.write().unwrap_or_else(PoisonError::into_inner);
-        debug_assert_eq!(rows.len(), self.len as usize, "only the newest version may add rows");
-        let last = rows.last().or_else(|| self.settled.last());
+        let last = self.recent().last().or_else(|| self.settled.last());
         let starts_row = starts_row(last);
         debug_assert!(
             last.is_none_or(|last| last.precedes(&row, starts_row)),
             "{row:?} does not follow {last:?}"
         );
         self.first.get_or_insert(row.first);
-        // The size of the last settled row is unknown, so there is nothing to add to it.
         if starts_row {
-            rows.push(row);
-            self.len += 1;
-            self.last_bytes = row.bytes;
-        } else if let Some(last) = rows.last_mut().filter(|last| last.bytes != BYTES_UNKNOWN) {
-            last.bytes = last.bytes.saturating_add(row.bytes);
-            self.last_bytes = last.bytes;
+            if self.recent().len() == RECENT_MAX {
+                self.share_recent();
+            }
+            self.recent[self.recent_len as usize] = row;
+            self.recent_len += 1;
+            return true;
         }
-        starts_row
+        // The size of the last settled row is unknown, so there is nothing to add to it.
+        let last = self.recent[..self.recent_len as usize].last_mut();
+        if let Some(last) = last.filter(|last| last.bytes != BYTES_UNKNOWN) {
+            last.bytes = last.bytes.saturating_add(row.bytes);
+        }
+        false
     }
 
-    pub(super) const fn end(&self) -> RowsEnd {
-        RowsEnd { first: self.first, len: self.len, last_bytes: self.last_bytes }
+    #[inline(always)]
+    pub(super) fn prefetch_for_append(&self) {
+        if self.recent().len() == RECENT_MAX {
+            prefetch_shared(&self.shared);
+        }
+    }
+
+    fn share_recent(&mut self) {
+        let mut rows = self.shared.write().unwrap_or_else(PoisonError::into_inner);
+        debug_assert_eq!(rows.len(), self.shared_len as usize, "only the newest version adds rows");
+        rows.extend_from_slice(self.recent());
+        self.shared_len += std::mem::take(&mut self.recent_len);
+    }
+
+    fn recent(&self) -> &[IndexRow] {
+        &self.recent[..self.recent_len as usize]
+    }
+
+    pub(super) fn end(&self) -> RowsEnd {
+        let last_bytes = self.recent().last().map_or(0, |last| last.bytes);
+        RowsEnd { first: self.first, len: self.shared_len + self.recent_len, last_bytes }
     }
 
     /// Hides the rows that were added since `end` was taken.
     pub(super) fn restore_end(&mut self, end: RowsEnd) {
-        debug_assert!(end.len <= self.len, "the rows were truncated after {end:?}");
+        debug_assert!(end.len <= self.end().len, "the rows were truncated after {end:?}");
         self.first = end.first;
-        self.len = end.len;
-        self.last_bytes = end.last_bytes;
+        let Some(last) = end.len.checked_sub(1) else {
+            self.shared_len = 0;
+            self.recent_len = 0;
+            return;
+        };
+        if last < self.shared_len {
+            self.recent[0] = self.with_shared(|rows| rows[last as usize]);
+            self.shared_len = last;
+        }
+        self.recent_len = end.len - self.shared_len;
+        self.recent[(last - self.shared_len) as usize].bytes = end.last_bytes;
     }
 
     /// Removes the entries from `from` on. Older versions keep them.
     pub(super) fn truncate(&mut self, from: Index) {
-        let appended = std::mem::take(&mut self.appended);
-        let appended = appended.read().unwrap_or_else(PoisonError::into_inner);
-        let kept = appended.iter().take(self.len as usize).take_while(|row| row.first < from);
-        for &row in kept {
+        let shared = std::mem::take(&mut self.shared);
+        let shared = shared.read().unwrap_or_else(PoisonError::into_inner);
+        let appended = shared.iter().take(self.shared_len as usize);
+        let appended = appended.chain(&self.recent[..self.recent_len as usize]);
+        for &row in appended.take_while(|row| row.first < from) {
             self.settled.insert(row);
         }
-        self.len = 0;
+        self.shared_len = 0;
+        self.recent_len = 0;
         self.settled.remove(from..=Index::MAX);
         if let Some(&last) = self.settled.last() {
             self.settled.insert(IndexRow::truncated(last.first, last.offset));
@@ -125,13 +185,18 @@ impl ActiveRows {
 
     /// Returns the row that contains `index`, and the following row.
     pub(super) fn find(&self, index: Index) -> Option<(IndexRow, Option<IndexRow>)> {
-        self.with_appended(|appended| {
-            find(appended, index).or_else(|| {
+        let recent = self.recent();
+        if recent.first().is_some_and(|row| row.first <= index) {
+            return find(recent, index);
+        }
+        let (row, after) = self.with_shared(|shared| {
+            find(shared, index).or_else(|| {
                 let row = self.settled.at_or_before(index)?;
-                let after = self.settled.at_or_after(row.first + 1).or(appended.first());
+                let after = self.settled.at_or_after(row.first + 1).or(shared.first());
                 Some((*row, after.copied()))
             })
-        })
+        })?;
+        Some((row, after.or(recent.first().copied())))
     }
 
     /// Calls `visit` with the rows from the one that contains `index`, or else from the first.
@@ -140,29 +205,29 @@ impl ActiveRows {
         index: Index,
         visit: impl FnOnce(&mut dyn Iterator<Item = &IndexRow>) -> T,
     ) -> T {
-        self.with_appended(|appended| match row_of(appended, index) {
-            Some(at) => visit(&mut appended[at..].iter()),
+        let recent = self.recent();
+        if let Some(at) = row_of(recent, index) {
+            return visit(&mut recent[at..].iter());
+        }
+        self.with_shared(|shared| match row_of(shared, index) {
+            Some(at) => visit(&mut shared[at..].iter().chain(recent)),
             None => {
                 let from = self.settled.at_or_before(index).map_or(0, |row| row.first);
-                visit(&mut self.settled.iter_from(from).chain(appended))
+                visit(&mut self.settled.iter_from(from).chain(shared).chain(recent))
             }
         })
     }
 
     pub(super) fn to_vec(&self) -> Vec<IndexRow> {
         let mut rows: Vec<IndexRow> = self.settled.iter().copied().collect();
-        self.with_appended(|appended| {
-            rows.reserve_exact(appended.len());
-            if let Some((last, earlier)) = appended.split_last() {
-                rows.extend_from_slice(earlier);
-                rows.push(IndexRow { bytes: self.last_bytes, ..*last });
-            }
-        });
+        rows.reserve_exact(self.end().len as usize);
+        self.with_shared(|shared| rows.extend_from_slice(shared));
+        rows.extend_from_slice(self.recent());
         rows
     }
 
     pub(super) fn lifetime(&self) -> IndexLifetime {
-        IndexLifetime(Arc::downgrade(&self.appended))
+        IndexLifetime(Arc::downgrade(&self.shared))
     }
 
     /// Like [`Table::copied_bytes`]. A truncation also allocates a vector.
@@ -175,8 +240,11 @@ impl ActiveRows {
         }
     }
 
-    fn with_appended<T>(&self, visit: impl FnOnce(&[IndexRow]) -> T) -> T {
-        let rows = self.appended.read().unwrap_or_else(PoisonError::into_inner);
-        visit(rows.get(..self.len as usize).unwrap_or(&rows))
+    fn with_shared<T>(&self, visit: impl FnOnce(&[IndexRow]) -> T) -> T {
+        if self.shared_len == 0 {
+            return visit(&[]);
+        }
+        let rows = self.shared.read().unwrap_or_else(PoisonError::into_inner);
+        visit(&rows[..self.shared_len as usize])
     }
 }

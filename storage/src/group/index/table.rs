@@ -84,11 +84,6 @@ impl<T: Item> Table<T> {
         self.copied_bytes
     }
 
-    /// Adds to [`Self::copied_bytes`].
-    pub(super) const fn record_copy(&mut self, bytes: usize) {
-        self.copied_bytes += bytes;
-    }
-
     /// Returns the oldest segment of any item.
     pub(super) fn oldest(&self) -> Option<SegmentId> {
         self.root.as_ref().map(|root| root.oldest).filter(|&id| id != SegmentId::MAX)

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use crate::{
     batch::{
-        Batch,
+        Batch, Op,
         groups::write::{GroupOps, encoded_len},
+        lists::EntryList,
     },
     entry::Entry,
 };
@@ -30,7 +31,10 @@ use crate::{
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct GroupBatch {
-    by_key: BTreeMap<u64, Batch>,
+    /// In the order in which the groups were added.
+    batches: Vec<(u64, Batch)>,
+    /// The position of each key. It stays empty for as long as the keys ascend.
+    positions: BTreeMap<u64, usize>,
 }
 
 impl GroupBatch {
@@ -47,8 +51,31 @@ impl GroupBatch {
     }
 
     /// Returns the changes to the group `key`, so that more can be added.
+    #[inline]
     pub fn group(&mut self, key: u64) -> &mut Batch {
-        self.by_key.entry(key).or_default()
+        let last_key = self.batches.last().map(|(key, _)| *key);
+        let at = if last_key == Some(key) {
+            self.batches.len() - 1
+        } else if last_key < Some(key) && self.positions.is_empty() {
+            self.batches.len()
+        } else {
+            self.position_of(key)
+        };
+        if at == self.batches.len() {
+            self.batches.push((key, Batch::new()));
+        }
+        &mut self.batches[at].1
+    }
+
+    /// Finds a key that may not be the highest one, or else assigns the next position to it.
+    fn position_of(&mut self, key: u64) -> usize {
+        if self.positions.is_empty() {
+            if let Ok(at) = self.batches.binary_search_by_key(&key, |(key, _)| *key) {
+                return at;
+            }
+            self.positions = self.batches.iter().map(|(key, _)| *key).zip(0..).collect();
+        }
+        *self.positions.entry(key).or_insert(self.batches.len())
     }
 
     /// Appends entries to the group `key`, in place of any that it has from the first one's index
@@ -65,16 +92,16 @@ impl GroupBatch {
         key: u64,
         entries: impl IntoIterator<Item = Entry>,
     ) -> &mut Self {
-        let entries: Vec<Entry> = entries.into_iter().collect();
+        let entries = EntryList::Owned(entries.into_iter().collect());
         if let Some(first) = entries.first() {
-            self.group(key).trim_tail(first.id.index).append(entries);
+            self.group(key).trim_tail(first.id.index).push(Op::Entries(entries));
         }
         self
     }
 
     /// Adds the changes of `other`. In each group, they follow those of this batch.
     pub fn merge(&mut self, other: Self) -> &mut Self {
-        for (key, batch) in other.by_key {
+        for (key, batch) in other.batches {
             self.group(key).ops.append(batch.ops);
         }
         self
@@ -99,11 +126,13 @@ impl GroupBatch {
 
     /// An upper bound for the number of [`Self::parts`].
     pub(super) fn group_count(&self) -> usize {
-        self.by_key.len()
+        self.batches.len()
     }
 
     /// The groups that have changes, in ascending order of their keys.
     pub(super) fn parts(&self) -> impl Iterator<Item = (u64, &Batch)> {
-        self.by_key.iter().map(|(key, batch)| (*key, batch)).filter(|(_, batch)| !batch.is_empty())
+        let ascending = if self.positions.is_empty() { &self.batches[..] } else { &[] };
+        let all = ascending.iter().chain(self.positions.values().map(|&at| &self.batches[at]));
+        all.map(|(key, batch)| (*key, batch)).filter(|(_, batch)| !batch.is_empty())
     }
 }

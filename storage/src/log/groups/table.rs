@@ -14,10 +14,11 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock},
 };
 
+use super::key_hash::KeyHash;
 use crate::{
     batch::groups::GroupNumber,
     error::{Error, GroupError, Result},
-    group::prefetch::prefetch_shared,
+    fs::prefetch::prefetch_shared,
     log::{Log, engine::Engine},
     open,
     read::{LogReader, published::PublishedLog},
@@ -26,12 +27,11 @@ use crate::{
 /// The added groups of one directory.
 pub(super) struct GroupTable {
     pub(super) engine: Arc<Engine>,
-    by_key: RwLock<HashMap<u64, Arc<KeyedGroup>>>,
+    by_key: RwLock<HashMap<u64, Arc<KeyedGroup>, KeyHash>>,
 }
 
 /// One added group. If its key is removed and added again, the new group gets another value.
 pub(super) struct KeyedGroup {
-    key: u64,
     pub(super) reader: LogReader,
     /// Set once [`GroupTable::check`] has passed.
     checked: OnceLock<()>,
@@ -44,8 +44,8 @@ pub(super) struct LockedGroup<'a>(MutexGuard<'a, Option<Log>>);
 impl GroupTable {
     pub(super) fn new(engine: &Arc<Engine>) -> Self {
         let writer = engine.wal().writer();
-        let added = writer.groups.all().filter(|group| group.log.number != 0);
-        let by_key = added.map(|group| (group.key, KeyedGroup::new(group.key, &group.log)));
+        let added = writer.groups.logs().iter().filter(|log| log.number != 0);
+        let by_key = added.map(|log| (log.key, KeyedGroup::new(log)));
         Self { engine: Arc::clone(engine), by_key: RwLock::new(by_key.collect()) }
     }
 
@@ -56,7 +56,7 @@ impl GroupTable {
         for &key in keys {
             match writer.groups.find(key).and_then(|number| writer.groups.log(number)) {
                 Some(log) => {
-                    by_key.entry(key).or_insert_with(|| KeyedGroup::new(key, log));
+                    by_key.entry(key).or_insert_with(|| KeyedGroup::new(log));
                 }
                 None => {
                     by_key.remove(&key);
@@ -77,16 +77,23 @@ impl GroupTable {
         count_max: usize,
     ) -> Result<Vec<Arc<KeyedGroup>>> {
         let by_key = self.by_key.read().unwrap_or_else(PoisonError::into_inner);
-        // Each pass starts the loads that the next one needs; see `group::prefetch`.
+        // Each pass starts the loads that the next one needs; see `fs::prefetch`.
         let mut found = Vec::with_capacity(count_max);
         for key in keys {
-            let group = by_key.get(&key).ok_or(Error::Group { key, why: GroupError::Unknown });
-            found.push(group.inspect(|group| prefetch_shared(group))?);
+            found.push(by_key.get(&key).ok_or(Error::Group { key, why: GroupError::Unknown })?);
+        }
+        for group in &found {
+            prefetch_shared(group);
+        }
+        for group in &found {
+            group.reader.published.prefetch();
+        }
+        for group in &found {
+            group.reader.published.prefetch_version();
         }
         let groups: Vec<_> = found.into_iter().map(Arc::clone).collect();
         drop(by_key);
         for group in &groups {
-            prefetch_shared(&group.reader.published);
             self.check(group)?;
         }
         Ok(groups)
@@ -125,7 +132,7 @@ impl GroupTable {
         }
         let exists = self.engine.wal().writer().groups.log(number).is_some();
         let why = if exists { GroupError::InUse } else { GroupError::Unknown };
-        Err(Error::Group { key: group.key, why })
+        Err(Error::Group { key: group.key(), why })
     }
 
     /// Like [`Self::lock`], for groups in ascending order of their keys.
@@ -133,7 +140,10 @@ impl GroupTable {
         &self,
         groups: &'a [Arc<KeyedGroup>],
     ) -> Result<Vec<LockedGroup<'a>>> {
-        debug_assert!(groups.is_sorted_by(|a, b| a.key < b.key), "another order could deadlock");
+        debug_assert!(
+            groups.is_sorted_by(|a, b| a.key() < b.key()),
+            "another order could deadlock"
+        );
         let mut locked = Vec::with_capacity(groups.len());
         for group in groups {
             locked.push(self.lock(group)?);
@@ -149,9 +159,13 @@ impl fmt::Debug for GroupTable {
 }
 
 impl KeyedGroup {
-    fn new(key: u64, log: &Arc<PublishedLog>) -> Arc<Self> {
+    fn key(&self) -> u64 {
+        self.reader.published.key
+    }
+
+    fn new(log: &Arc<PublishedLog>) -> Arc<Self> {
         let reader = LogReader { published: Arc::clone(log) };
-        Arc::new(Self { key, reader, checked: OnceLock::new(), parked: Mutex::new(None) })
+        Arc::new(Self { reader, checked: OnceLock::new(), parked: Mutex::new(None) })
     }
 }
 

@@ -9,7 +9,6 @@ use crate::{
     batch::Op,
     entry::Index,
     error::Result,
-    group::prefetch::prefetch_shared,
     log::{Syncer, Ticket},
     read::LogReader,
 };
@@ -74,15 +73,13 @@ impl GroupWriter {
         table.engine.wal().check_process()?;
         let groups = table.find_all(batch.parts().map(|(key, _)| key), batch.group_count())?;
         let locked = table.lock_all(&groups)?;
-        for group in &groups {
-            prefetch_shared(&group.reader.published.newest());
-        }
         let mut changes = Vec::with_capacity(locked.len());
         for (group, (_, batch)) in locked.iter().zip(batch.parts()) {
             let log = group.log();
-            changes.push((log, without_empty_truncations(&batch.ops, log.next_log_index())));
+            let next = log.reader.published.newest().state.next;
+            changes.push((log, without_empty_truncations(&batch.ops, next)));
         }
-        write_parts(&table.engine, changes.iter().map(|(log, ops)| (*log, &**ops)).collect())
+        write_parts(&table.engine, changes.iter().map(|(log, ops)| (*log, &**ops)))
     }
 
     /// Returns a reader of the group `key`, even if its [`Log`](crate::Log) is held elsewhere. Only
@@ -138,10 +135,11 @@ fn without_empty_truncations<'a>(ops: &'a [Op<'a>], mut next: Index) -> Cow<'a, 
             Op::TrimBefore { first, .. } => next = next.max(*first),
             Op::Entries(entries) => {
                 next = next.wrapping_add(entries.len() as u64);
-                kept.push(Op::Entries(Cow::Borrowed(entries)));
+                kept.push(Op::Entries(entries[..].into()));
                 continue;
             }
             Op::Stored(stored) => next = next.wrapping_add(stored.entries().len() as u64),
+            Op::Uncompressed(entries) => next = next.wrapping_add(entries.len() as u64),
             Op::HardState(_)
             | Op::Meta { .. }
             | Op::SnapshotMark(_)

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use crate::{
     batch::{
         Format, PAGE,
-        groups::{NewGroup, SharedState, rows::StateRow, seq_distance, summary::MarkerSummary},
+        groups::{SharedState, rows::StateRow},
         state::LogState,
         vectored::CachedBytes,
     },
@@ -32,6 +32,7 @@ use crate::{
         segment_path,
     },
     stream::{WrittenBatch, ballast::Ballast},
+    write::Wal,
 };
 
 /// The initial contents of a successor.
@@ -54,25 +55,11 @@ pub(crate) struct SuccessorPlan<'a> {
     pub(crate) segment_len: u64,
 }
 
-impl SuccessorPlan<'_> {
-    /// Encodes the marker that follows State and the copied tail. `seq` is the last batch.
-    fn marker(&self, seq: u64) -> Vec<u8> {
-        let rows = || self.newest.iter();
-        let added = rows().filter(|row| row.number != 0);
-        let summary = MarkerSummary {
-            since: None,
-            shared: self.shared,
-            writers: rows()
-                .map(|row| (row.number, seq_distance(seq, row.last_write_seq)))
-                .collect(),
-            created: added
-                .map(|row| (row.number, NewGroup { key: row.key, first: row.state.first }))
-                .collect(),
-            destroyed: Vec::new(),
-            hard_states: rows().map(|row| (row.number, row.state)).collect(),
-        };
-        self.format.encode_marker(&summary, self.newest[0].state)
-    }
+/// The length to zero-fill in a new segment whose contents end at `end`: the segment reserve, and one
+/// step for the first batches. The background worker continues from there.
+pub(super) fn usual_preallocation(end: u64, segment_len: u64) -> u64 {
+    let reserved = end + reserve_of(segment_len);
+    reserved.max(segment_len.min(reserved + FILL_STEP))
 }
 
 /// A segment that is durable under its final name.
@@ -100,7 +87,11 @@ pub(crate) struct SegmentFactory<'a> {
     pub(crate) codec: &'a Codec,
 }
 
-impl SegmentFactory<'_> {
+impl<'a> SegmentFactory<'a> {
+    pub(super) fn of(wal: &'a Wal) -> Self {
+        Self { fs: &*wal.fs, options: &wal.options, log_id: wal.log_id, codec: wal.codec() }
+    }
+
     /// Creates the first segment of a new directory, whose default log has the given state.
     pub(crate) fn create_first(&self, state: &LogState) -> Result<CreatedSegment> {
         let rows = vec![StateRow { number: 0, key: 0, last_write_seq: 0, corruption: None, state }];
@@ -128,26 +119,38 @@ impl SegmentFactory<'_> {
         plan: &SuccessorPlan<'_>,
         blank: Option<BlankFile>,
         room: Option<u64>,
-        mut ballast: Option<&mut Ballast>,
+        ballast: Option<&mut Ballast>,
     ) -> Result<CreatedSegment, CreateError> {
         let blank = blank.map_or_else(|| BlankFile::create(self.fs, segment_name(plan.id)), Ok);
         let blank = blank.map_err(CreateError::BeforeRename)?;
-        let created = self.write_contents(plan, &blank, room).and_then(|created| {
-            if !self.options.omitted_sync.is(SyncPoint::Successor) {
-                let path = || self.fs.root().join(Dir::Tmp.name()).join(&blank.name);
-                // DURABILITY: everything within `initial_synced_len`, before the rename.
-                blank.file.sync().map_err(|e| Error::io("sync", path(), e))?;
-            }
-            Ok(created)
-        });
-        let discard = |e| {
-            // DURABILITY: no directory sync: a leftover in tmp/ is removed by the next open.
-            let _ = self.fs.unlink(Dir::Tmp, &blank.name);
-            CreateError::BeforeRename(e)
-        };
-        let created = created.map_err(discard)?;
-        let final_name = segment_name(plan.id);
-        let failed = |op, e| Error::io(op, segment_path(self.fs, plan.id), e);
+        let created =
+            self.write_contents(plan, &blank, room).map_err(|e| self.discard(&blank, e))?;
+        self.install(&blank, plan.id, ballast)?;
+        tracing::debug!(segment = plan.id, copied = plan.tail.len(), "created a segment");
+        Ok(created)
+    }
+
+    fn discard(&self, blank: &BlankFile, error: Error) -> CreateError {
+        // DURABILITY: no directory sync: a leftover in tmp/ is removed by the next open.
+        let _ = self.fs.unlink(Dir::Tmp, &blank.name);
+        CreateError::BeforeRename(error)
+    }
+
+    /// Syncs a complete file, and durably gives it the name of the segment `id`.
+    pub(super) fn install(
+        &self,
+        blank: &BlankFile,
+        id: SegmentId,
+        mut ballast: Option<&mut Ballast>,
+    ) -> Result<(), CreateError> {
+        let discard = |e| self.discard(blank, e);
+        if !self.options.omitted_sync.is(SyncPoint::Successor) {
+            let path = || self.fs.file_path(Dir::Tmp, &blank.name);
+            // DURABILITY: all of the contents, before the rename.
+            blank.file.sync().map_err(|e| discard(Error::io("sync", path(), e)))?;
+        }
+        let final_name = segment_name(id);
+        let failed = |op, e| Error::io(op, segment_path(self.fs, id), e);
         let rename = || {
             let renamed = self.fs.rename((Dir::Tmp, &blank.name), (Dir::Root, &final_name));
             renamed.map_err(|e| match self.had_no_effect(&e, &final_name) {
@@ -173,8 +176,7 @@ impl SegmentFactory<'_> {
                 .sync_dir(Dir::Root)
                 .map_err(|e| CreateError::AfterRename(failed("sync the directory of", e)))?;
         }
-        tracing::debug!(segment = plan.id, copied = plan.tail.len(), "created a segment");
-        Ok(created)
+        Ok(())
     }
 
     /// Whether a rename to `target` that failed with `error` is known to have changed nothing.
@@ -198,18 +200,7 @@ impl SegmentFactory<'_> {
         room: Option<u64>,
     ) -> Result<CreatedSegment> {
         let path = segment_path(self.fs, plan.id);
-        let header = SegmentHeader {
-            log_id: self.log_id,
-            id: plan.id,
-            salt: self.fs.random().map_err(|e| Error::io("write to", &path, e))?,
-            created: 0,
-            batch_max: self.batch_max(plan),
-            predecessor: plan.predecessor,
-            initial_synced_len: 0,
-            recycled: false,
-            format: plan.format,
-            encoding: self.codec.encoding(),
-        };
+        let header = self.header(plan.id, plan.format, plan.predecessor, plan.batch_max_min)?;
         let mut batches = plan.format.encode_state(&plan.at_seal, plan.shared).into_iter();
         let state = batches.next().expect("State has at least one batch");
         let first = FirstBatch { seq: plan.seq, state };
@@ -255,34 +246,50 @@ impl SegmentFactory<'_> {
                 }
             }));
         }
-        // Zero-fill one `FILL_STEP` beyond the segment reserve for the first batches. The
-        // background worker continues from there.
-        let usual = |end: u64| {
-            let reserved = end + reserve_of(plan.segment_len);
-            reserved.max(plan.segment_len.min(reserved + FILL_STEP))
+        let room = |end| match room {
+            Some(room) => end + room,
+            None => usual_preallocation(end, plan.segment_len),
         };
-        let room = |end| room.map_or_else(|| usual(end), |room| end + room);
-        let marker = plan.marker(new.seq());
-        let BuiltSegment { header, file, path, preallocated_len } = new.finish(marker, room)?;
-        let mut segment =
-            Segment::new(header, file, path, plan.at_seal[0].state.end(), preallocated_len);
-        segment.created_by_process = true;
-        if let Some(sums) = &blank.page_checksums {
-            let _ = segment.page_checksums.set(Arc::clone(sums));
-        }
+        let marker = plan.format.encode_first_marker(&plan.newest, plan.shared, new.seq());
+        let BuiltSegment { header, path, preallocated_len, .. } = new.finish(marker, room)?;
+        let segment = Segment::created_in(blank, header, path, plan.at_seal[0].state.end());
+        segment.raise_preallocated_len(preallocated_len);
         Ok(CreatedSegment { segment: Arc::new(segment), state_end, copied })
+    }
+
+    /// The header of a new segment, without the fields that [`NewSegment`] sets.
+    pub(super) fn header(
+        &self,
+        id: SegmentId,
+        format: Format,
+        predecessor: Option<Predecessor>,
+        batch_max_min: u64,
+    ) -> Result<SegmentHeader> {
+        let failed = |e| Error::io("write to", segment_path(self.fs, id), e);
+        Ok(SegmentHeader {
+            log_id: self.log_id,
+            id,
+            salt: self.fs.random().map_err(failed)?,
+            created: 0,
+            batch_max: self.batch_max(format).max(batch_max_min),
+            predecessor,
+            initial_synced_len: 0,
+            recycled: false,
+            format,
+            encoding: self.codec.encoding(),
+        })
     }
 
     /// The batch size limit for the segment's header. Copied batches may exceed it, because they
     /// can come from a process with a higher limit.
-    fn batch_max(&self, plan: &SuccessorPlan<'_>) -> u64 {
+    fn batch_max(&self, format: Format) -> u64 {
         // Padding can make a marker up to one block longer.
         let padding = if self.fs.block() > PAGE { BLOCK_MAX } else { 0 };
         // Envelopes do not count towards the configured limit. They more than double only a batch
         // of very short entries, and such a batch gets a new segment with a higher limit.
         let factor = if self.codec.mode() == Mode::Plain { 1 } else { 2 };
         let configured = (factor * self.options.batch_max).min(BATCH_LEN_MAX);
-        configured.max(plan.format.batch_max_min() + padding).max(plan.batch_max_min)
+        configured.max(format.batch_max_min() + padding)
     }
 }
 

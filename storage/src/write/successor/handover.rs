@@ -9,11 +9,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
-    batch::{
-        groups::{corruption::GroupCorruption, rows::StateRow},
-        hard_state::GroupHardState,
-        state::LogState,
-    },
+    batch::{groups::rows::StateRow, hard_state::GroupHardState, state::LogState},
     group::{Version, format::ReplayedChange, index::rewritten::SegmentRelease, undo::Undo},
     layout::SegmentId,
     read::{
@@ -22,7 +18,7 @@ use crate::{
     },
     segment::{Segment, header::Predecessor},
     stream::WrittenBatch,
-    write::registry::{GroupRegistry, RegisteredGroup},
+    write::registry::GroupRegistry,
 };
 
 /// The point at which a successor takes over, and the predecessor that its header refers to.
@@ -36,8 +32,6 @@ pub(super) struct Handover {
 /// One group's log before and after the tail.
 pub(super) struct GroupVersions {
     pub(super) log: Arc<PublishedLog>,
-    key: u64,
-    corruption: Option<GroupCorruption>,
     /// The version at the sealed length, combined with the newest hard state. It is the same object
     /// as `newest` if the group did not write in the tail.
     pub(super) at_seal: Arc<Version>,
@@ -67,7 +61,7 @@ impl Handover {
         for (number, undo) in self.tail.iter().flat_map(|cached| cached.undo.iter()) {
             in_tail.entry(*number).or_default().push(undo);
         }
-        let versions = |&RegisteredGroup { key, ref log, corruption, .. }: &RegisteredGroup| {
+        let versions = |log: &Arc<PublishedLog>| {
             let newest = log.version();
             let at_seal = in_tail.get(&log.number).map(|records| {
                 let mut at_seal = Undo::revert(records, &newest);
@@ -76,9 +70,9 @@ impl Handover {
                 Arc::new(at_seal)
             });
             let at_seal = at_seal.unwrap_or_else(|| Arc::clone(&newest));
-            GroupVersions { log: Arc::clone(log), key, corruption, at_seal, newest }
+            GroupVersions { log: Arc::clone(log), at_seal, newest }
         };
-        groups.all().map(versions).collect()
+        groups.logs().iter().map(versions).collect()
     }
 }
 
@@ -86,14 +80,12 @@ impl GroupVersions {
     pub(super) fn wrote_in_tail(&self) -> bool {
         !Arc::ptr_eq(&self.at_seal, &self.newest)
     }
+}
 
-    /// The group's State as of `version`.
-    pub(super) fn row<'a>(&self, version: &'a Version) -> StateRow<&'a LogState> {
-        let number = self.log.number;
-        let key = self.key;
-        let corruption = self.corruption;
-        StateRow { number, key, last_write_seq: version.seq, corruption, state: &version.state }
-    }
+/// A group's State as of `version`.
+pub(super) fn state_row<'a>(log: &PublishedLog, version: &'a Version) -> StateRow<&'a LogState> {
+    let PublishedLog { number, key, corruption, .. } = *log;
+    StateRow { number, key, last_write_seq: version.seq, corruption, state: &version.state }
 }
 
 /// Indexes the tail that was `copied` to `successor`. Returns the batches for the cache, and the
@@ -118,7 +110,8 @@ pub(super) fn replay_tail<'a>(
             // Groups that have since been removed are skipped.
             let Some((group, version)) = replayed.get_mut(&number) else { return };
             // For a corrupt group, only rewritten entries are replayed.
-            let is_corrupt = group.corruption.is_some_and(|corruption| corruption.is_permanent());
+            let is_corrupt =
+                group.log.corruption.is_some_and(|corruption| corruption.is_permanent());
             if !is_corrupt || matches!(change, ReplayedChange::Rewrite(_)) {
                 let after = version.after_copy(&change, seq, offset);
                 let before = std::mem::replace(version, after);
@@ -129,7 +122,7 @@ pub(super) fn replay_tail<'a>(
     }
     // Only the entries' locations change, so keep the newest state.
     let versions = replayed.into_values().map(|(group, mut version)| {
-        if group.corruption.is_some() {
+        if group.log.corruption.is_some() {
             // An open may find a group corrupt after it has applied the tail. The replay above then
             // skips the trims and truncations that have already released segments.
             version.index.trim(group.newest.state.first);

@@ -35,6 +35,47 @@ fn terms(writer: &GroupWriter, key: u64) -> Vec<u64> {
     all.map(|entry| entry.unwrap().id.term).collect()
 }
 
+#[test]
+fn a_batch_keeps_each_groups_changes_together_in_any_order_of_keys() {
+    for sequence in 0..4_u64.pow(6) {
+        let mut batch = GroupBatch::new();
+        let mut expected = std::collections::BTreeMap::<u64, Batch>::new();
+        for step in 0..6 {
+            let key = sequence >> (2 * step) & 3;
+            batch.group(key).trim_prefix(step);
+            expected.entry(key).or_default().trim_prefix(step);
+        }
+        let mut merged = GroupBatch::new();
+        merged.merge(batch.clone());
+        for batch in [batch, merged] {
+            assert!(batch.parts().eq(expected.iter().map(|(key, ops)| (*key, ops))), "{sequence}");
+        }
+    }
+}
+
+#[test]
+fn a_write_during_a_sync_survives_a_kill_only_with_write_through() {
+    for write_through in [true, false] {
+        let fs = SimFs::new(1);
+        let options = Options::new().background(false).write_through(write_through);
+        let groups = Groups::create_on(Arc::new(fs.clone()), options.clone()).unwrap();
+        groups.add_all(0..2).unwrap();
+        let writer = groups.writer();
+        let ticket = writer.write(&first_entries(&[0])).unwrap();
+        let (killed, images) = channel();
+        fs.on_step(move |fs, step| {
+            if step.call == Call::Sync {
+                writer.write(&first_entries(&[1])).unwrap();
+                killed.send(fs.kill_image()).unwrap();
+            }
+        });
+        groups.writer().syncer().wait(ticket).unwrap();
+        fs.clear_hook();
+        let (reopened, _) = Groups::open_on(Arc::new(images.recv().unwrap()), options).unwrap();
+        assert_eq!(terms(&reopened.writer(), 1).len(), usize::from(write_through));
+    }
+}
+
 /// Writes a batch, and returns the bytes that it takes in the segment.
 fn written_len(groups: &Groups, batch: &GroupBatch) -> u64 {
     let end = || groups.engine.wal().writer().stream.offsets().end();

@@ -1,8 +1,9 @@
 //! Loads memory into the processor's cache before it is needed.
 //!
 //! A batch for many groups follows a chain of pointers in each of them, and with thousands of
-//! groups each step is a cache miss. The locks and reference counts on the way keep the processor
-//! from overlapping those misses, so the writer requests each step for all groups first.
+//! groups each step misses the cache and the TLB. A lock or a reference count on the way would keep
+//! the processor from overlapping those misses, so the writer first requests each step for all
+//! groups, in loops that have neither.
 
 use std::{ptr, sync::Arc};
 
@@ -14,16 +15,17 @@ const COUNTS_LEN: usize = 2 * size_of::<usize>();
 /// Starts to load a shared value and its reference counts.
 #[inline(always)]
 pub(crate) fn prefetch_shared<T>(shared: &Arc<T>) {
-    let start = Arc::as_ptr(shared).cast::<u8>().wrapping_sub(COUNTS_LEN);
-    for line in 0..=(COUNTS_LEN + size_of::<T>()).div_ceil(LINE_LEN) {
-        prefetch_line(start.wrapping_add(line * LINE_LEN));
-    }
+    prefetch_shared_at(Arc::as_ptr(shared).addr(), size_of::<T>());
 }
 
-/// Starts to load the beginning of a value.
+/// Like [`prefetch_shared`], for the first `len` bytes of a value that may no longer exist.
 #[inline(always)]
-pub(super) fn prefetch<T>(value: &T) {
-    prefetch_line(ptr::from_ref(value).cast());
+pub(crate) fn prefetch_shared_at(address: usize, len: usize) {
+    let start = address.wrapping_sub(COUNTS_LEN);
+    for line in 0..(COUNTS_LEN + len).div_ceil(LINE_LEN) {
+        prefetch_line(ptr::without_provenance(start.wrapping_add(line * LINE_LEN)));
+    }
+    prefetch_line(ptr::without_provenance(address.wrapping_add(len - 1)));
 }
 
 #[cfg(target_arch = "x86_64")]

@@ -1,0 +1,132 @@
+//! The metadata slots of one log.
+
+use std::{fmt, sync::Arc};
+
+use super::Slot;
+
+/// At most a few slots, sorted by key. A clone shares them, and a change copies the list.
+///
+/// Each group has such a list and every write clones it, so an empty one needs neither memory nor a
+/// reference count.
+#[derive(Clone, Default, Eq)]
+pub(crate) struct Slots(Option<Arc<[(u64, Slot)]>>);
+
+impl Slots {
+    fn as_slice(&self) -> &[(u64, Slot)] {
+        self.0.as_deref().unwrap_or_default()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.as_slice().len()
+    }
+
+    pub(crate) fn get(&self, key: &u64) -> Option<&Slot> {
+        self.iter().find(|(found, _)| *found == key).map(|(_, slot)| slot)
+    }
+
+    pub(crate) fn contains_key(&self, key: &u64) -> bool {
+        self.get(key).is_some()
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&u64, &Slot)> + Clone {
+        self.as_slice().iter().map(|(key, slot)| (key, slot))
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &u64> {
+        self.iter().map(|(key, _)| key)
+    }
+
+    pub(crate) fn values(&self) -> impl Iterator<Item = &Slot> {
+        self.iter().map(|(_, slot)| slot)
+    }
+
+    /// Adds a slot, or replaces the one with the same key.
+    pub(crate) fn insert(&mut self, key: u64, slot: Slot) {
+        let all = self.as_slice();
+        let before = &all[..all.partition_point(|(other, _)| *other < key)];
+        let after = &all[all.partition_point(|(other, _)| *other <= key)..];
+        let slots = before.iter().cloned().chain([(key, slot)]).chain(after.iter().cloned());
+        self.0 = Some(slots.collect());
+    }
+
+    pub(crate) fn remove(&mut self, key: &u64) {
+        *self = self.as_slice().iter().filter(|(other, _)| other != key).cloned().collect();
+    }
+
+    /// Whether one list is an unchanged clone of the other.
+    #[inline(always)]
+    pub(crate) fn is_clone_of(&self, other: &Self) -> bool {
+        match (&self.0, &other.0) {
+            (Some(own), Some(other)) => Arc::ptr_eq(own, other),
+            (own, other) => own.is_none() && other.is_none(),
+        }
+    }
+
+    /// Estimates the memory that this list does not share with `newer`.
+    pub(crate) fn bytes_replaced_by(&self, newer: &Self) -> usize {
+        /// The reference counts and the allocator's overhead, of the list or of a value.
+        const OVERHEAD: usize = 48;
+        if self.is_clone_of(newer) {
+            return 0;
+        }
+        let is_shared = |key, slot: &Slot| {
+            newer.get(key).is_some_and(|new| new.value.as_ptr() == slot.value.as_ptr())
+        };
+        let replaced = self.iter().filter(|(key, slot)| !is_shared(key, slot));
+        let values: usize = replaced.map(|(_, slot)| OVERHEAD + slot.value.len()).sum();
+        OVERHEAD + size_of_val(self.as_slice()) + values
+    }
+}
+
+impl PartialEq for Slots {
+    fn eq(&self, other: &Self) -> bool {
+        self.is_clone_of(other) || self.as_slice() == other.as_slice()
+    }
+}
+
+impl FromIterator<(u64, Slot)> for Slots {
+    fn from_iter<I: IntoIterator<Item = (u64, Slot)>>(items: I) -> Self {
+        let mut slots = Self::default();
+        for (key, slot) in items {
+            slots.insert(key, slot);
+        }
+        slots
+    }
+}
+
+impl fmt::Debug for Slots {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_map().entries(self.iter()).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::batch::Class;
+
+    #[test]
+    fn every_short_sequence_of_changes_agrees_with_a_map_and_leaves_clones_alone() {
+        for sequence in 0..6_u32.pow(5) {
+            let (mut slots, mut model) = (Slots::default(), BTreeMap::new());
+            for step in 0..5 {
+                let choice = sequence / 6_u32.pow(step) % 6;
+                let key = u64::from(choice % 3);
+                let (clone, model_before) = (slots.clone(), model.clone());
+                if choice < 3 {
+                    let slot = Slot { class: Class::Ordered, value: step.to_string().into() };
+                    slots.insert(key, slot.clone());
+                    model.insert(key, slot);
+                    assert!(!slots.is_clone_of(&clone));
+                } else {
+                    slots.remove(&key);
+                    model.remove(&key);
+                }
+                assert!(slots.iter().eq(&model) && clone.iter().eq(&model_before));
+                assert_eq!(slots == clone, model == model_before);
+            }
+        }
+    }
+}

@@ -1,0 +1,253 @@
+//! Rotates a store with a large State while writes continue: a *staged* rotation.
+//!
+//! ```text
+//!   7.wal       … batch │ marker ┃ batch │ batch │ marker │ batch │      still active
+//!                  sealed length ┛ ╰───────────── tail ───────────╯
+//!   tmp/8.wal   State at the sealed length │ marker │ the tail again │ marker
+//! ```
+//!
+//! The rotation chooses the sealed length first. Steps of bounded length then write the State at
+//! that point, and copy the tail that has grown meanwhile. Only the *commit* holds up writers: it
+//! copies the rest of the tail, syncs and renames the file, and publishes a version for each group
+//! that wrote in the tail.
+//!
+//! The successor is the file that a rotation at the sealed length, followed by the same writes,
+//! would have produced. The tail therefore lies after its initial synced length, and keeps its
+//! markers. Readers need no rule for it.
+//!
+//! The background worker runs the steps. A write that gets too far ahead of them helps or waits;
+//! see `tail`.
+//!
+//! INVARIANT: until the commit, the active segment and the published versions do not depend on the
+//! staged file. An error, a full disk or another rotation only cancels the attempt.
+//! INVARIANT: the file's name is created, renamed and deleted only under the writer lock.
+
+mod commit;
+mod file;
+mod replay;
+mod state;
+mod steps;
+pub(in crate::write) mod tail;
+
+use std::{
+    sync::{Arc, MutexGuard, PoisonError, TryLockError},
+    time::Duration,
+};
+
+use self::{steps::StagedRotation, tail::Tail};
+use crate::{
+    error::{Error, Result},
+    group::SpaceClass,
+    layout::{SegmentId, segment_name},
+    segment::build::BlankFile,
+    stream::stall::IoSlot,
+    write::{Wal, Writer, full::SpaceRequest, lock},
+};
+
+/// A write that waits for another thread's step checks again after this time at the latest.
+const WAIT_MAX: Duration = Duration::from_millis(10);
+
+/// The part of a staged rotation that the writer lock protects.
+#[derive(Debug, Default)]
+pub(in crate::write) struct Staging {
+    /// Exists from the start of a rotation until its commit or cancellation.
+    pub(in crate::write) tail: Option<Tail>,
+    /// The last segment from which one was started. A second attempt would probably fail too.
+    attempted: SegmentId,
+    /// The segment that reclamation wants to seal before it is full.
+    requested: SegmentId,
+}
+
+/// Runs the steps of staged rotations. One thread at a time has it.
+#[derive(Default)]
+pub(in crate::write) struct Stager {
+    rotation: Option<StagedRotation>,
+}
+
+impl Writer {
+    /// Whether a write has to ask [`Wal::pace_write`] before it proceeds.
+    #[inline(always)]
+    pub(in crate::write) const fn is_near_rotation(&self) -> bool {
+        self.stream.is_in_rotation_lead() || self.staging.tail.is_some()
+    }
+
+    /// Whether the active segment can be left with a staged rotation.
+    fn can_stage(&self) -> bool {
+        self.stream.rotation_lead() > 0
+            && self.staging.attempted != self.stream.active().id()
+            && self.is_writable()
+    }
+
+    fn is_staging_due(&self) -> bool {
+        let is_requested = self.staging.requested == self.stream.active().id();
+        (is_requested || self.stream.is_in_rotation_lead()) && self.can_stage()
+    }
+
+    fn is_writable(&self) -> bool {
+        !self.stream.health.is_halted() && !self.space.is_full()
+    }
+
+    /// The tail of the staged rotation, unless nothing is left but to cancel it.
+    pub(in crate::write) fn live_tail(&mut self) -> Option<&mut Tail> {
+        let is_live = self.is_writable() && self.space.file_pool().has_staged();
+        self.staging.tail.as_mut().filter(|_| is_live)
+    }
+
+    /// Stops recording the tail, and deletes the staged file.
+    pub(in crate::write) fn cancel_staging(&mut self) {
+        self.staging.tail = None;
+        self.space.file_pool().release_staged();
+    }
+}
+
+impl Wal {
+    /// Keeps a write from outrunning the staged rotation. Returns the writer if the write may
+    /// proceed, and `None` if it has to ask again.
+    ///
+    /// # Errors
+    /// `WouldBlock` unless `wait` is set.
+    #[cold]
+    pub(in crate::write) fn pace_write<'a>(
+        &'a self,
+        mut writer: MutexGuard<'a, Writer>,
+        request: SpaceRequest,
+        wait: bool,
+    ) -> Result<Option<MutexGuard<'a, Writer>>> {
+        let end = writer.stream.offsets().end();
+        let is_ahead = match writer.live_tail() {
+            Some(tail) => request.class >= SpaceClass::Rewrite && !tail.admits(end),
+            // The worker may be busy for longer than the rest of the segment lasts.
+            None => writer.is_staging_due(),
+        };
+        if !is_ahead {
+            return Ok(Some(writer));
+        }
+        self.await_step(writer, wait).map(|()| None)
+    }
+
+    /// Runs one step of the staged rotation, or waits for the thread that is running one.
+    ///
+    /// # Errors
+    /// `WouldBlock` unless `wait` is set.
+    #[cold]
+    pub(in crate::write) fn await_step(
+        &self,
+        mut writer: MutexGuard<'_, Writer>,
+        wait: bool,
+    ) -> Result<()> {
+        if !wait {
+            writer.tasks.request_rotation_step();
+            self.announce_request();
+            return Err(Error::WouldBlock);
+        }
+        match self.try_stager() {
+            Some(mut stager) => {
+                drop(writer);
+                stager.step(self);
+                self.worker_wake.now();
+            }
+            None => drop(self.step_ended.wait_timeout(writer, WAIT_MAX)),
+        }
+        Ok(())
+    }
+
+    /// Runs one step of the staged rotation, if one is due. Returns whether more steps remain.
+    pub(crate) fn step_rotation(&self) -> bool {
+        lock(&self.stager).step(self)
+    }
+
+    /// Asks the worker for a staged rotation. Returns false if the rotation cannot be staged.
+    pub(crate) fn request_staging(&self) -> bool {
+        let mut writer = self.writer();
+        writer.staging.requested = writer.stream.active().id();
+        self.worker_wake.now();
+        writer.can_stage() || writer.live_tail().is_some()
+    }
+
+    /// Rotates to a segment whose State includes all batches so far, in steps if that is possible.
+    ///
+    /// # Errors
+    /// `Io`, `Full`, `Poisoned`.
+    pub(in crate::write) fn rotate_in_steps(&self, class: SpaceClass) -> Result<()> {
+        // A rotation that has already started has an older State.
+        while self.writer().staging.tail.is_some() && self.step_rotation() {}
+        let mut writer = self.writer();
+        let active = writer.stream.active().id();
+        writer.staging.requested = active;
+        drop(writer);
+        while self.step_rotation() {}
+        self.rotator().rotate_if_active(active, class)
+    }
+
+    fn try_stager(&self) -> Option<MutexGuard<'_, Stager>> {
+        match self.stager.try_lock() {
+            Ok(stager) => Some(stager),
+            Err(TryLockError::Poisoned(lock)) => Some(PoisonError::into_inner(lock)),
+            Err(TryLockError::WouldBlock) => None,
+        }
+    }
+}
+
+impl Stager {
+    /// Starts a rotation if one is due, or runs its next step. Returns whether more steps remain.
+    fn step(&mut self, wal: &Wal) -> bool {
+        let result = match self.rotation.take() {
+            Some(rotation) => rotation.step(wal),
+            None => begin(wal),
+        };
+        match result {
+            Ok(rotation) => self.rotation = rotation,
+            Err(e) => wal.report("prepare the next segment's State", Err(e)),
+        }
+        // After a panic in a step, the tail exists without a rotation too.
+        if self.rotation.is_none() && wal.writer().staging.tail.is_some() {
+            wal.slow_writer().cancel_staging();
+        }
+        wal.step_ended.notify_all();
+        self.rotation.is_some()
+    }
+
+    /// Ends the rotation, so that no step writes to its file after the directory is unlocked.
+    pub(in crate::write) fn cancel(&mut self, writer: &mut Writer) {
+        writer.cancel_staging();
+        self.rotation = None;
+    }
+}
+
+/// Chooses the sealed length and takes a file for the successor, if a rotation is due.
+fn begin(wal: &Wal) -> Result<Option<StagedRotation>> {
+    if !wal.writer().is_staging_due() {
+        return Ok(None);
+    }
+    let mut writer = wal.slow_writer();
+    if !writer.is_staging_due() {
+        return Ok(None);
+    }
+    let old = Arc::clone(writer.stream.active());
+    writer.staging.attempted = old.id();
+    // The markers in the tail list the writers since this one, which is right in both files.
+    if !writer.write_marker()? {
+        return Ok(None);
+    }
+    let _io = wal.read_shared.pending_io.begin(IoSlot::Writer);
+    let Writer { space, stream, staging, .. } = &mut *writer;
+    space.admit_new_file(stream, SpaceClass::Entries)?;
+    let blank = match space.file_pool().take(old.id()) {
+        Some(blank) => blank,
+        None => BlankFile::create(&*wal.fs, segment_name(old.id() + 1))?,
+    };
+    space.file_pool().begin_staged(&blank);
+    let end = stream.offsets().end();
+    staging.tail = Some(Tail::new(end, stream.rotation_lead(), space.segment_overhead()));
+    StagedRotation::new(wal, &writer, blank).map(Some)
+}
+
+impl std::fmt::Debug for Stager {
+    /// Omits the buffers, which hold the application's data.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Stager").field("is_running", &self.rotation.is_some()).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,166 @@
+//! Writes the file of a staged rotation in steps of bounded length, without the writer lock.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use super::{replay::Replay, state::StateEncoder, tail::TailWrite};
+use crate::{
+    batch::groups::summary,
+    error::{Error, Result},
+    fs::paced::IO_STEP,
+    read::batch_cache::DurablePoint,
+    segment::{
+        Segment,
+        build::{BlankFile, NewSegment},
+        header::Predecessor,
+        segment_path,
+    },
+    write::{Wal, Writer, successor::create::SegmentFactory},
+};
+
+/// A step writes about this many bytes, or the length of a segment divided by
+/// [`STEPS_PER_SEGMENT_MIN`] if that is less.
+const STEP_LEN: u64 = 2 * IO_STEP;
+const STEPS_PER_SEGMENT_MIN: u64 = 64;
+
+/// The successor so far.
+pub(super) struct StagedFile {
+    pub(super) blank: BlankFile,
+    pub(super) new: NewSegment,
+    /// Where the predecessor is sealed.
+    pub(super) sealed_at: DurablePoint,
+    /// The writes of the tail that are not encoded yet.
+    pub(super) tail: VecDeque<TailWrite>,
+    /// The end of State or of the last copied batch.
+    pub(super) last_batch: DurablePoint,
+    /// Bytes that end at the end of `new`, of which the first `buffer_written` are in the file.
+    buffer: Vec<u8>,
+    buffer_written: usize,
+    pub(super) step_len: usize,
+    /// The groups whose rows have about that length.
+    pub(super) rows_per_step: usize,
+    /// Whether [`Self::sync_ahead`] has run.
+    pub(super) is_synced: bool,
+}
+
+impl StagedFile {
+    /// Plans a successor that seals the active segment at its current end.
+    pub(super) fn new(wal: &Wal, writer: &Writer, blank: BlankFile) -> Result<Self> {
+        let Writer { stream, groups, space, .. } = writer;
+        let old = &stream.active().header;
+        let sealed_at = DurablePoint { end: stream.offsets().end(), seq: stream.offsets().seq() };
+        let DurablePoint { end: sealed_len, seq: last_seq } = sealed_at;
+        let predecessor = Predecessor { id: old.id, salt: old.salt, sealed_len, last_seq };
+        // The tail can have any batch that the old segment accepts.
+        let batch_max_min = old.batch_max.max(stream.batch_max_min());
+        let factory = SegmentFactory::of(wal);
+        let header = factory.header(old.id + 1, old.format, Some(predecessor), batch_max_min)?;
+        let path = segment_path(&*wal.fs, header.id);
+        let step_len = STEP_LEN.min(stream.segment_len() / STEPS_PER_SEGMENT_MIN);
+        let rows_per_step = step_len * u64::from(groups.count()) / space.segment_overhead() + 1;
+        Ok(Self {
+            new: NewSegment::empty(&*wal.fs, &blank, path, header, last_seq),
+            blank,
+            sealed_at,
+            tail: VecDeque::new(),
+            last_batch: sealed_at,
+            buffer: Vec::new(),
+            buffer_written: 0,
+            step_len: usize::try_from(step_len).expect("a step fits in memory"),
+            rows_per_step: usize::try_from(rows_per_step).expect("a step fits in memory"),
+            is_synced: false,
+        })
+    }
+
+    pub(super) fn sync_ahead(&mut self) -> Result<()> {
+        self.is_synced = true;
+        // DURABILITY: for performance only. The sync of the commit then has little to do.
+        self.blank.file.sync().map_err(|e| Error::io("sync", self.new.path(), e))
+    }
+
+    /// Takes the new writes of the tail, and lets the writers advance as far as this file has.
+    /// Returns false if the rotation has to be cancelled.
+    pub(super) fn take_tail(&mut self, wal: &Wal) -> bool {
+        let written = self.unwritten().1;
+        let mut writer = wal.writer();
+        let Some(tail) = writer.live_tail() else { return false };
+        self.tail.extend(tail.take(written));
+        drop(writer);
+        wal.step_ended.notify_all();
+        true
+    }
+
+    pub(super) fn add_rows(&mut self, batches: Vec<Vec<u8>>) {
+        for mut batch in batches {
+            self.new.assign_offset(&mut batch, self.sealed_at.seq);
+            self.buffer.extend_from_slice(&batch);
+        }
+        self.last_batch.end = self.new.end();
+    }
+
+    /// Adds the first marker, after which the tail follows.
+    pub(super) fn end_state(&mut self, state: StateEncoder) -> Replay {
+        let (groups, oldest, marker) = state.finish();
+        self.new.buffer_marker(marker, &mut self.buffer);
+        let header = self.new.end_initial_contents();
+        let older_end = groups[0].1.state.end();
+        let path = self.new.path().to_owned();
+        let successor = Segment::created_in(&self.blank, header, path, older_end);
+        Replay::new(Arc::new(successor), groups, oldest)
+    }
+
+    /// The rest of the buffer, and its offset in the file.
+    fn unwritten(&self) -> (&[u8], u64) {
+        let unwritten = &self.buffer[self.buffer_written..];
+        (unwritten, self.new.end() - unwritten.len() as u64)
+    }
+
+    /// Writes one step of the buffer.
+    pub(super) fn write_step(&mut self) -> Result<()> {
+        let (unwritten, offset) = self.unwritten();
+        // A step's last batch usually crosses its length.
+        let len = unwritten.len().min(2 * self.step_len);
+        self.new.write_paced(&unwritten[..len], offset)?;
+        self.buffer_written += len;
+        if self.buffer_written == self.buffer.len() {
+            self.buffer.clear();
+            self.buffer_written = 0;
+        }
+        Ok(())
+    }
+
+    /// Whether at most one step of the tail is left to write.
+    pub(super) fn is_nearly_complete(&self) -> bool {
+        let mut len = 0;
+        let is_short = |write: &TailWrite| {
+            len += write.len();
+            len <= self.step_len
+        };
+        self.buffer.is_empty() && self.tail.iter().all(is_short)
+    }
+
+    /// Moves writes from the tail to the buffer, until that has at least `len` bytes.
+    pub(super) fn copy_tail(&mut self, replay: &mut Replay, len: usize) {
+        while self.buffer.len() < len
+            && let Some(TailWrite { batch, marker }) = self.tail.pop_front()
+        {
+            if let Some(batch) = batch {
+                let offset = self.new.end();
+                let start = self.buffer.len();
+                self.buffer.extend_from_slice(&batch.bytes.contiguous());
+                self.new.assign_offset_as_durable(&mut self.buffer[start..], batch.seq);
+                self.last_batch = DurablePoint { end: self.new.end(), seq: batch.seq };
+                replay.apply(batch, offset);
+            }
+            if let Some(mut marker) = marker {
+                summary::set_oldest_segment(&mut marker, replay.oldest);
+                self.new.buffer_marker(marker, &mut self.buffer);
+            }
+        }
+    }
+
+    /// Writes all of the buffer at once.
+    pub(super) fn flush(&self) -> Result<()> {
+        let (unwritten, offset) = self.unwritten();
+        self.new.write(unwritten, offset)
+    }
+}

@@ -1,0 +1,114 @@
+//! Applies the tail of a staged rotation to the groups' versions in the successor. This module does no
+//! I/O, and takes none of the writer's locks.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
+
+use super::state::GroupVersions;
+use crate::{
+    batch::{
+        BatchHeader,
+        groups::{
+            GroupNumber,
+            changes::{GroupChanges, decode_changes},
+        },
+    },
+    group::{Version, index::IndexLifetime},
+    layout::SegmentId,
+    read::{batch_cache::CachedBatch, published::PublishedLog},
+    segment::Segment,
+};
+
+fn position(groups: &GroupVersions, number: GroupNumber) -> Option<usize> {
+    // The two are equal until a group is removed.
+    let guess = number as usize;
+    if groups.get(guess).is_some_and(|(log, _)| log.number == number) {
+        return Some(guess);
+    }
+    groups.binary_search_by_key(&number, |(log, _)| log.number).ok()
+}
+
+/// A group that has written in the tail.
+pub(super) struct ReplayedGroup {
+    /// `None` if the tail has created the group.
+    pub(super) log: Option<Arc<PublishedLog>>,
+    pub(super) version: Arc<Version>,
+    /// That of `version`. The commit would wait for a cache miss to read it there.
+    pub(super) seq: u64,
+}
+
+/// The effect of the batches that have been copied to the successor.
+pub(super) struct Replay {
+    pub(super) successor: Arc<Segment>,
+    /// All groups at the sealed length.
+    pub(super) sealed: GroupVersions,
+    /// The oldest segment that those groups need.
+    pub(super) oldest: SegmentId,
+    /// In this order, the commit visits the logs about as they lie in memory.
+    pub(super) groups: BTreeMap<GroupNumber, ReplayedGroup>,
+    /// The batches at their old locations, and the replaced versions that may refer to them there.
+    pub(super) batches: VecDeque<CachedBatch>,
+    pub(super) lifetimes: Vec<IndexLifetime>,
+}
+
+impl Replay {
+    pub(super) fn new(successor: Arc<Segment>, sealed: GroupVersions, oldest: SegmentId) -> Self {
+        let groups = BTreeMap::new();
+        Self { successor, sealed, oldest, groups, batches: VecDeque::new(), lifetimes: Vec::new() }
+    }
+
+    /// Applies a batch that was copied to `offset` of the successor.
+    pub(super) fn apply(&mut self, mut batch: CachedBatch, offset: u64) {
+        let bytes = batch.bytes.contiguous();
+        let header = BatchHeader::peek_any(&bytes).expect("a written batch has a valid header");
+        match decode_changes(&header, &bytes).expect("a written batch can be decoded") {
+            GroupChanges::Writes(writes) => {
+                for write in writes.iter() {
+                    if let Some(created) = &write.created {
+                        let empty = Version::empty(created.first, Arc::clone(&self.successor));
+                        let group = ReplayedGroup { log: None, version: Arc::new(empty), seq: 0 };
+                        self.groups.insert(write.number, group);
+                    }
+                    if write.is_destroyed {
+                        self.groups.remove(&write.number);
+                        continue;
+                    }
+                    let group = self.group(write.number);
+                    group.seq = batch.seq;
+                    let added = group.version_mut().add(&write.changes, batch.seq, offset);
+                    added.expect("the batch was valid for this version");
+                }
+            }
+            GroupChanges::Rewritten(rewrites) => {
+                for rewrite in rewrites {
+                    let version = self.group(rewrite.number()).version_mut();
+                    version.record_rewrite(&rewrite.run(), offset);
+                }
+            }
+            GroupChanges::Marker(_) => {}
+        }
+        let undo = std::mem::take(&mut batch.undo);
+        let replaced = undo.iter().filter_map(|(_, undo)| undo.version());
+        self.lifetimes.extend(replaced.map(|version| version.index.lifetime()));
+        self.batches.push_back(batch);
+    }
+
+    fn group(&mut self, number: GroupNumber) -> &mut ReplayedGroup {
+        self.groups.entry(number).or_insert_with(|| {
+            let at = position(&self.sealed, number).expect("only an existing group is written");
+            let (log, at_seal) = &self.sealed[at];
+            let mut version = Version::clone(at_seal);
+            version.rotate(&self.successor);
+            let log = Some(Arc::clone(log));
+            ReplayedGroup { log, seq: version.seq, version: Arc::new(version) }
+        })
+    }
+}
+
+impl ReplayedGroup {
+    fn version_mut(&mut self) -> &mut Version {
+        Arc::get_mut(&mut self.version).expect("the version is not published yet")
+    }
+}

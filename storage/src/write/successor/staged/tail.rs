@@ -1,0 +1,84 @@
+//! Records the writes during a staged rotation, and limits them. This module does no I/O.
+//!
+//! The tail has to end within the *lead*, the part of the segment that is left when the rotation
+//! starts. A quarter of the lead is free. Each step earns the writers a share of the rest, such that
+//! State and a tail of the greatest length together earn all of it.
+//!
+//! INVARIANT: a write waits for steps in proportion to the length of the writes before it, and not
+//! to the number of groups.
+
+use std::collections::VecDeque;
+
+use crate::read::batch_cache::CachedBatch;
+
+/// The lead divided by this number may be written before any step has run.
+const FREE_DIVISOR: u64 = 4;
+
+/// One write to the active segment: a batch, a marker, or a batch with its marker.
+#[derive(Debug)]
+pub(in crate::write) struct TailWrite {
+    pub(in crate::write) batch: Option<CachedBatch>,
+    /// Without its padding.
+    pub(in crate::write) marker: Option<Vec<u8>>,
+}
+
+/// The writes after the sealed length that no step has taken yet.
+#[derive(Debug)]
+pub(in crate::write) struct Tail {
+    writes: VecDeque<TailWrite>,
+    sealed_len: u64,
+    lead: u64,
+    state_len: u64,
+    /// The bytes that the steps have written to the successor.
+    written: u64,
+}
+
+impl Tail {
+    pub(super) const fn new(sealed_len: u64, lead: u64, state_len: u64) -> Self {
+        Self { writes: VecDeque::new(), sealed_len, lead, state_len, written: 0 }
+    }
+
+    #[cold]
+    pub(in crate::write) fn record(
+        &mut self,
+        batch: Option<&CachedBatch>,
+        marker: Option<Vec<u8>>,
+    ) {
+        self.writes.push_back(TailWrite { batch: batch.cloned(), marker });
+    }
+
+    /// Whether entries may be written at offset `end` of the active segment.
+    pub(super) const fn admits(&self, end: u64) -> bool {
+        let free = self.lead / FREE_DIVISOR;
+        let earned = (self.lead - free).saturating_mul(self.written) / (self.state_len + self.lead);
+        end - self.sealed_len <= free + earned
+    }
+
+    /// Takes the new writes, and records the length of the successor so far.
+    pub(super) fn take(&mut self, written: u64) -> VecDeque<TailWrite> {
+        self.written = written;
+        std::mem::take(&mut self.writes)
+    }
+}
+
+impl TailWrite {
+    pub(super) fn len(&self) -> usize {
+        let batch = self.batch.as_ref().map_or(0, |batch| batch.bytes.len());
+        batch + self.marker.as_ref().map_or(0, Vec::len)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_steps_earn_the_lead_and_always_outpace_the_writers() {
+        for (lead, state_len) in [(4096, 40_000), (1 << 20, 1 << 20), (256 << 20, 456 << 20)] {
+            let mut tail = Tail::new(9000, lead, state_len);
+            assert!(tail.admits(9000 + lead / 4) && !tail.admits(9001 + lead / 4));
+            tail.take(state_len + lead);
+            assert!(tail.admits(9000 + lead) && !tail.admits(9001 + lead));
+        }
+    }
+}
