@@ -16,7 +16,9 @@ use crate::{
     entry::{EntryId, Index, Term},
     error::{Error, Result},
     fs::{Dir, DirEntry, Fs, Kind, LockState, Process, is_known_to_lack, is_shortage},
-    layout::{BALLAST_SCRATCH, Classified, SegmentId, SnapshotName, classify, segment_name},
+    layout::{
+        BALLAST_SCRATCH, Classified, SegmentId, SnapshotName, classify, other_store, segment_name,
+    },
 };
 
 /// The contents of a log directory. Lengths are in bytes.
@@ -205,6 +207,24 @@ impl WritePermit {
 /// The name of a file that prevents creating a log in the directory, if there is one.
 pub(crate) fn occupied(fs: &dyn Fs) -> Result<Option<String>> {
     find_log_file(fs, &[Dir::Root, Dir::Snapshots, Dir::Quarantine])
+}
+
+/// Fails if the directory holds files of another store. A node that started an empty log beside its
+/// old one would forget its vote and its entries.
+///
+/// # Errors
+/// `OtherStore`, `Io`.
+pub(crate) fn check_no_other_store(fs: &dyn Fs) -> Result<()> {
+    let entries = match list(fs, Dir::Root) {
+        Err(e) if e.is_not_found() => return Ok(()),
+        listed => listed?,
+    };
+    let files = entries.into_iter().filter(|entry| entry.kind != Kind::Directory);
+    let mut files: Vec<String> = files.map(|entry| entry.name).collect();
+    files.sort_unstable();
+    let Some(store) = files.iter().find_map(|name| other_store(name)) else { return Ok(()) };
+    files.retain(|name| other_store(name) == Some(store));
+    Err(Error::OtherStore { path: fs.root().to_path_buf(), store, files })
 }
 
 /// Returns the name of the first file in `dirs` that holds data of a log.

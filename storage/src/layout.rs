@@ -21,6 +21,10 @@ const TERM_DIGITS: usize = 10;
 /// The directory that stages entries from peers, as a small log, until a damaged log is repaired.
 pub(crate) const PEER_REPAIR_DIR: &str = "healing";
 
+/// An empty directory in the place of raft-engine's first file. `hardlog-raft-engine` creates it,
+/// so that raft-engine fails on the log's directory instead of starting empty.
+pub const RAFT_ENGINE_GUARD: &str = "0000000000000001.raftlog";
+
 /// The names of the ballast files in `tmp/`: the two standby files, then the rewrite pool (see
 /// `stream::ballast`). Their names start with `spare-`, like those of preallocated segments.
 pub(crate) const BALLAST: [&str; 3] = ["spare-ballast-1", "spare-ballast-2", "spare-ballast-3"];
@@ -148,7 +152,8 @@ pub enum Classified {
     Temporary,
     /// Anything under `quarantine/`.
     Quarantined,
-    /// One of the directories `snapshots`, `tmp`, `quarantine`, `healing`.
+    /// One of the directories `snapshots`, `tmp`, `quarantine`, `healing` and
+    /// [`RAFT_ENGINE_GUARD`].
     Directory,
     /// Not a file of the log. It is reported but never modified.
     Foreign,
@@ -167,9 +172,38 @@ pub fn classify(dir: Dir, name: &str) -> Classified {
         },
         Dir::Root => match name {
             "LOCK" => Classified::Lock,
-            "tmp" | "snapshots" | "quarantine" | PEER_REPAIR_DIR => Classified::Directory,
+            "tmp" | "snapshots" | "quarantine" | PEER_REPAIR_DIR | RAFT_ENGINE_GUARD => {
+                Classified::Directory
+            }
             _ => classify_numbered(name).unwrap_or(Classified::Foreign),
         },
+    }
+}
+
+/// The name of [`other_store`] for raft-engine.
+pub const RAFT_ENGINE: &str = "raft-engine";
+
+/// Returns the store that keeps data in a file with this name, among those that Raft logs are
+/// usually migrated from.
+#[must_use]
+pub fn other_store(name: &str) -> Option<&'static str> {
+    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_hexdigit());
+    let is_numbered = |prefix| name.strip_prefix(prefix).is_some_and(is_number);
+    let (stem, extension) = name.rsplit_once('.').unwrap_or((name, ""));
+    let is_pair = stem.split_once('-').is_some_and(|(a, b)| is_number(a) && is_number(b));
+    match extension {
+        "raftlog" | "rewrite" if is_number(stem) => Some(RAFT_ENGINE),
+        "sst" | "ldb" if is_number(stem) => Some("RocksDB or LevelDB"),
+        "" if is_numbered("MANIFEST-") => Some("RocksDB or LevelDB"),
+        "" if is_numbered("wal-") => Some("okaywal"),
+        "wal" if is_pair => Some("etcd or raft-wal"),
+        "wal" if stem.starts_with("r-") => Some("raft-log"),
+        "redb" => Some("redb"),
+        "mdb" => Some("LMDB"),
+        "sqlite" | "sqlite3" => Some("SQLite"),
+        _ if name == "raft.db" => Some("raft-boltdb"),
+        _ if name == "db" => Some("sled or bbolt"),
+        _ => None,
     }
 }
 

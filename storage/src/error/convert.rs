@@ -75,7 +75,7 @@ impl Error {
             Self::Locked { .. } => ErrorKind::ResourceBusy,
             Self::Poisoned { .. } => ErrorKind::Other,
             Self::WouldBlock => ErrorKind::WouldBlock,
-            Self::Exists { .. } => ErrorKind::AlreadyExists,
+            Self::Exists { .. } | Self::OtherStore { .. } => ErrorKind::AlreadyExists,
             Self::NotALog { .. } => ErrorKind::NotFound,
             Self::Group { why, .. } => match why {
                 GroupError::Exists => ErrorKind::AlreadyExists,

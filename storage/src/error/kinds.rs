@@ -113,6 +113,20 @@ pub enum Error {
         /// The name of a file that was found.
         found: String,
     },
+    /// `Options::create_if_missing` found no log, but the files of another store.
+    #[error(
+        "cannot create a log in {}: it holds files of {store} ({}); migrate that data first, or \
+         use another directory",
+        path.display(), first_names(files)
+    )]
+    OtherStore {
+        /// The directory.
+        path: PathBuf,
+        /// The name of the store.
+        store: &'static str,
+        /// The names of its files, sorted.
+        files: Vec<String>,
+    },
     /// There is no log in the directory.
     #[error("{} holds no log", path.display())]
     NotALog {
@@ -163,6 +177,15 @@ pub enum Error {
 /// The prefix of an I/O error message: the operation and the path.
 fn io_prefix(op: &str, path: &Path) -> String {
     if op.is_empty() { String::new() } else { format!("{op} {}: ", path.display()) }
+}
+
+/// Lists the first few of `names`, and counts the others.
+fn first_names(names: &[String]) -> String {
+    const LISTED_MAX: usize = 4;
+    match names.split_at_checked(LISTED_MAX) {
+        Some((listed, more @ [_, ..])) => format!("{} and {} more", listed.join(", "), more.len()),
+        _ => names.join(", "),
+    }
 }
 
 impl Error {

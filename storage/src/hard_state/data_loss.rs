@@ -14,7 +14,8 @@ use crate::entry::Index;
 #[non_exhaustive]
 pub enum DataLoss {
     /// The last writes were dropped, and nothing shows that they had been synced. Any power cut can
-    /// cause this. A repair also records it if it cannot show that the metadata slots are current.
+    /// cause this. A repair also records it if it cannot show that the metadata slots are current,
+    /// except in an added group without terms and `Promise` slots, where that is `SyncedData`.
     UnprovenTail,
     /// Synced data was destroyed or dropped, and no replica has made up for it. The vote is intact.
     SyncedData,

@@ -163,7 +163,30 @@ impl Groups {
     pub fn add_all(&self, keys: impl IntoIterator<Item = u64>) -> Result<Vec<Log>> {
         let _changing = self.begin_change()?;
         let keys: Vec<u64> = keys.into_iter().collect();
-        let mut sorted = keys.clone();
+        if let Some(seq) = self.write_creation(&keys)? {
+            self.wait(seq)?;
+        }
+        keys.into_iter().map(|key| self.get(key)).collect()
+    }
+
+    /// Creates groups atomically, as [`Groups::add_all`] does, but does not wait for a sync. They
+    /// can be written at once, and are durable after the next sync.
+    ///
+    /// A crash before that sync may keep the groups, empty, even if it loses earlier writes.
+    ///
+    /// # Errors
+    /// As [`Groups::add_all`].
+    pub fn add_unsynced(&self, keys: impl IntoIterator<Item = u64>) -> Result<()> {
+        let _changing = self.begin_change()?;
+        // DURABILITY: no sync. The one that makes a write to these groups durable also covers this
+        // earlier batch.
+        self.write_creation(&keys.into_iter().collect::<Vec<_>>()).map(drop)
+    }
+
+    /// Writes the batch that creates groups, if there are any, and returns its sequence number. The
+    /// caller holds `changing`.
+    fn write_creation(&self, keys: &[u64]) -> Result<Option<u64>> {
+        let mut sorted = keys.to_vec();
         sorted.sort_unstable();
         let duplicate = sorted.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0]);
         let existing = keys.iter().copied().find(|&key| self.table.find(key).is_ok());
@@ -174,7 +197,7 @@ impl Groups {
             return Err(Error::Group { key, why: GroupError::Exists });
         }
         if keys.is_empty() {
-            return Ok(Vec::new());
+            return Ok(None);
         }
         let wal = self.engine.wal();
         wal.rotator().upgrade(Format::Groups)?;
@@ -198,9 +221,8 @@ impl Groups {
         };
         let parts: Vec<_> = logs.iter().map(created).collect();
         let written = wal.write_groups(BatchWrite { logs: &logs, parts: &parts }, true);
-        self.table.refresh(&keys);
-        self.wait(written?)?;
-        keys.into_iter().map(|key| self.get(key)).collect()
+        self.table.refresh(keys);
+        written.map(Some)
     }
 
     /// Returns the handle of an existing group. If a [`GroupWriter`] is writing to the group, this

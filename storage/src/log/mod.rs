@@ -30,6 +30,7 @@ use self::engine::Engine;
 pub use self::{appender::Appender, future::Durable, syncer::Syncer};
 use crate::{
     batch::{Op, groups::GroupNumber},
+    directory::check_no_other_store,
     error::{Error, Result},
     fs::Fs,
     open::{self, Opened, report::RecoveryReport},
@@ -142,7 +143,10 @@ impl fmt::Debug for Log {
 fn open_or_create(fs: Arc<dyn Fs>, options: Options, needs_group0: bool) -> Result<Opened> {
     let options = checked(&*fs, options)?;
     match open::open(Arc::clone(&fs), options.clone(), needs_group0) {
-        Err(Error::NotALog { .. }) if options.create_if_missing => open::create(fs, options),
+        Err(Error::NotALog { .. }) if options.create_if_missing => {
+            check_no_other_store(&*fs)?;
+            open::create(fs, options)
+        }
         opened => opened,
     }
 }

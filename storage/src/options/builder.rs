@@ -140,6 +140,8 @@ impl Options {
         /// Whether `open` creates a log if there is none; false by default. It suits an
         /// application without a separate step that creates the log. The risk is that a node whose
         /// disk is wiped or not mounted starts empty, and can then vote twice in one term.
+        /// It fails with [`Error::OtherStore`] if the directory holds files of a known store, such
+        /// as raft-engine or RocksDB.
         create_if_missing: bool,
         /// The number of files that may wait in `tmp/` to become segments, including the next one;
         /// at most 64, and 2 by default.

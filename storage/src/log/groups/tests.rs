@@ -33,6 +33,56 @@ fn group_error<T>(result: Result<T>) -> GroupError {
 }
 
 #[test]
+fn unsynced_groups_share_the_sync_of_their_first_write() {
+    let fs = Arc::new(SimFs::new(1));
+    let options = options().segment_size(4 << 20);
+    let groups = Groups::create_on(Arc::clone(&fs) as Arc<dyn Fs>, options.clone()).unwrap();
+    drop(groups.add(0).unwrap());
+    let syncs = || fs.count(crate::fs::sim::Call::Sync);
+    let before = syncs();
+    for key in 1..=20 {
+        groups.add_unsynced([key]).unwrap();
+    }
+    assert_eq!(group_error(groups.add_unsynced([21, 20])), GroupError::Exists);
+    let mut last = groups.get(20).unwrap();
+    last.append_commands(1, ["x"]).unwrap();
+    assert_eq!(syncs(), before);
+    last.sync().unwrap();
+    let mut rng = crate::fs::sim::Rng::new(1);
+    for image in fs.crash_images(crate::fs::sim::Model::Strict, 8, &mut rng) {
+        let (groups, _) = Groups::open_on(Arc::new(image.fs), options.clone()).unwrap();
+        assert_eq!(groups.list().len(), 21);
+    }
+}
+
+#[test]
+fn no_log_is_created_implicitly_beside_another_store() {
+    let cases = [
+        ("0000000000000001.raftlog", "raft-engine"),
+        ("0000000000000007.rewrite", "raft-engine"),
+        ("MANIFEST-000005", "RocksDB"),
+        ("0000000000000000-0000000000000000.wal", "etcd"),
+        ("raft.redb", "redb"),
+    ];
+    let open =
+        |fs: &SimFs| Groups::open_on(Arc::new(fs.clone()), options().create_if_missing(true));
+    let with_file = |name| {
+        let fs = SimFs::new(1);
+        fs.make_dirs().unwrap();
+        fs.write_file(Dir::Root, name, b"data");
+        fs
+    };
+    for (name, store) in cases {
+        let fs = with_file(name);
+        let error = open(&fs).unwrap_err();
+        assert!(matches!(error, Error::OtherStore { .. }), "{error}");
+        assert!(error.to_string().contains(name) && error.to_string().contains(store), "{error}");
+        assert_eq!(fs.names(Dir::Root), [name]);
+    }
+    open(&with_file("node.toml")).unwrap();
+}
+
+#[test]
 fn a_key_has_one_group_and_a_group_has_one_handle() {
     let (_, groups) = create();
     assert_eq!(group_error(groups.get(7)), GroupError::Unknown);

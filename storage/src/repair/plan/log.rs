@@ -484,6 +484,10 @@ impl LogPlanner<'_> {
         let dropped = plan.loss.map(|loss| loss.first);
         let all = [state.maybe_lost, dropped, plan.unproven, unrecorded, stale_slots];
         state.maybe_lost = all.into_iter().flatten().min().map(|low| low.max(state.first));
+        if plan.slots_doubtful && ours.key.is_some() && has_only_ordered_state(state) {
+            // Its application could not tell `maybe_lost` alone from the torn tail of a power cut.
+            state.record_loss(DataLoss::SyncedData);
+        }
         for (key, value) in self.peer_slots.unwrap_or_default() {
             state.set_slot(*key, Slot::encode(codec, log_id, *key, Class::Promise, value)?);
         }
@@ -500,6 +504,14 @@ impl LogPlanner<'_> {
         plan.vows_doubtful |= ours.is_marked_corrupt && state.loss == Some(DataLoss::Vote);
         Ok(())
     }
+}
+
+/// Returns whether a log has neither terms nor `Promise` slots. Any vote is then in an `Ordered`
+/// slot, as under `hardlog-raft-engine`.
+fn has_only_ordered_state(state: &LogState) -> bool {
+    state.hard_state.term == 0
+        && state.last_term() == 0
+        && state.slots.values().all(|slot| slot.class == Class::Ordered)
 }
 
 fn not_in_log(index: Index, first: Index, next: Index) -> Refusal {
