@@ -9,6 +9,8 @@
 //! - [`space`] decides whether a command fits the log and its disk.
 
 mod append;
+#[doc(hidden)]
+pub mod key_values;
 pub mod loss;
 pub mod migration;
 pub mod open;

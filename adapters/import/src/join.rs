@@ -22,10 +22,10 @@ use hardlog::{
     Batch, Entry, Groups, Log, Options, RecoveryReport, backup::backup, fs::disk::DiskFs,
 };
 use hardlog_adapter_core::loss::Loss;
+use hardlog_raft_engine::convert::view;
 
 use crate::{
-    Error, Group, ImportOptions, Refusal, Result, entries, io_error, publish, view,
-    with_partial_dir,
+    Error, Group, ImportOptions, Refusal, Result, entries, io_error, publish, with_partial_dir,
 };
 
 /// Bytes of entries read at a time.

@@ -7,9 +7,10 @@
 //!
 //! The import reads through `raft-engine` and writes through `hardlog-raft-rs`, as a node would. It
 //! copies no snapshots and no state machine, because raft-engine stores neither. [`join_logs`]
-//! imports single hardlog logs in the same way.
+//! imports single hardlog logs in the same way. [`copy_regions`] and [`convert_in_place`] instead
+//! keep all entries and key-values as they are, for `hardlog-raft-engine`.
 //!
-//! INVARIANT: FROM is never written; see the `view` module.
+//! INVARIANT: FROM is never written; see `convert::view` in `hardlog-raft-engine`.
 //!
 //! INVARIANT: TO appears only after every new log has been closed, reopened and compared with the
 //! source. A failed run removes `TO.partial`; only a killed run leaves it.
@@ -19,10 +20,9 @@
 //! lacks required data is skipped and reported, and the others are copied.
 
 mod join;
+mod regions;
 mod source;
-mod tail;
 mod target;
-mod view;
 
 use std::{
     fs, io,
@@ -31,11 +31,12 @@ use std::{
 
 use hardlog::{MasterKey, Options};
 use hardlog_adapter_core::migration::access;
+use hardlog_raft_engine::convert::{SourceError, view::View};
 pub use join::{join_logs, join_logs_with};
+pub use regions::{convert_in_place, copy_regions};
 pub use source::{Group, StateKey};
 use source::{Source, members_of};
 use target::GroupCopy;
-use view::View;
 
 /// The suffix of the directory that holds an unfinished copy.
 const PARTIAL: &str = ".partial";
@@ -111,6 +112,9 @@ pub enum Error {
     /// raft-engine failed to read the source.
     #[error("raft-engine: {0}")]
     Source(#[from] raft_engine::Error),
+    /// The conversion for `hardlog-raft-engine` failed.
+    #[error(transparent)]
+    Conversion(hardlog_raft_engine::Error),
     /// A group's log could not be written or read.
     #[error("group {group}: {source}")]
     Log {
@@ -220,6 +224,23 @@ pub enum Error {
         /// The offset of the damaged batch.
         offset: u64,
     },
+}
+
+impl From<SourceError> for Error {
+    fn from(error: SourceError) -> Self {
+        match error {
+            SourceError::Engine(error) => Self::Source(error),
+            SourceError::Io { path, source } => Self::Io { path, source },
+            SourceError::NoSource(dir) => Self::NoSource(dir),
+            SourceError::InUse(dir) => Self::InUse(dir),
+            SourceError::NotInOrder { file, next } => Self::NotInOrder { file, next },
+            SourceError::Unreadable(file) => Self::Unreadable(file),
+            SourceError::Corrupt { file, offset } => Self::Corrupt { file, offset },
+            SourceError::LastBatchDamaged { file, offset } => {
+                Self::LastBatchDamaged { file, offset }
+            }
+        }
+    }
 }
 
 fn not_empty(dir: &Path) -> String {

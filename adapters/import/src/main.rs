@@ -1,4 +1,4 @@
-//! The `hardlog-import` program. See `docs/migration.md`.
+//! The `hardlog-import` program. See `README.md`.
 
 use std::{
     io::{self, Write},
@@ -8,19 +8,27 @@ use std::{
 
 use hardlog::MasterKey;
 use hardlog_import::{
-    Committed, Error, Group, ImportOptions, Plan, Refusal, StateKey, import_reporting,
-    join_logs_with,
+    Committed, Error, Group, ImportOptions, Plan, Refusal, StateKey, convert_in_place,
+    copy_regions, import_reporting, join_logs_with,
 };
+use hardlog_raft_engine::convert::Summary;
 
 const USAGE: &str = "\
 usage: hardlog-import FROM TO [options]
        hardlog-import --logs FROM TO [options]
+       hardlog-import --regions FROM TO [options]
+       hardlog-import --in-place DIR [options]
 
 Copies each group of the raft-engine directory FROM into a separate log, TO/GROUP, and verifies
 it. TO must be missing or empty. Stop the node that owns FROM first; FROM is only read.
 
 With --logs, FROM contains one hardlog directory per group, named by the group's number, and TO
 becomes one directory for all groups, as with --together.
+
+With --regions, TO becomes a directory for hardlog-raft-engine, with every key-value and with
+entries of any type. --in-place does the same within DIR, and moves raft-engine's files to
+DIR/raft-engine-original; repeat it if it is interrupted. Both accept only --spill-dir, --key-file
+and --compression.
 
   --together          write one directory TO for all groups, with the group numbers as keys
   --spill-dir DIR     raft-engine's second directory, if the node has one
@@ -32,7 +40,7 @@ becomes one directory for all groups, as with --together.
                       the last committed entry of one or all groups that have compacted it;
                       use 5:5 for TiKV regions that have committed nothing since a split
 
-The options above do not apply to --logs. These apply to both forms:
+The options above do not apply to --logs. These apply to all forms:
 
   --key-file FILE     encrypt TO with the master key in FILE
   --compression       compress the entries in TO
@@ -55,10 +63,12 @@ fn main() -> ExitCode {
     if let Err(error) = command.read_keys() {
         return fail(&error);
     }
-    let Command { logs, plan, options, .. } = command;
-    let result = match logs {
-        true => join_logs_with(&plan.from, &plan.to, &options),
-        false => import_reporting(&plan, &options, &mut warn_skipped),
+    let Command { form, plan, options, .. } = command;
+    let result = match form {
+        Form::Groups => import_reporting(&plan, &options, &mut warn_skipped),
+        Form::Logs => join_logs_with(&plan.from, &plan.to, &options),
+        Form::Regions => return report(copy_regions(&plan.from, &plan.to, &options).map(Some)),
+        Form::InPlace => return report(convert_in_place(&plan.from, &options)),
     };
     // A failure to print does not change the outcome of the import.
     match result {
@@ -75,15 +85,39 @@ fn main() -> ExitCode {
     }
 }
 
+/// Prints the result of a conversion for `hardlog-raft-engine`.
+fn report(result: Result<Option<Summary>, Error>) -> ExitCode {
+    let _ = match result {
+        Ok(Some(Summary { region_count, entry_count, key_count, .. })) => writeln!(
+            io::stdout(),
+            "{region_count} regions, {entry_count} entries and {key_count} keys copied and verified"
+        ),
+        Ok(None) => writeln!(io::stdout(), "the directory is already converted"),
+        Err(error) => {
+            let _ = writeln!(io::stderr(), "{error}\nremove the cause, and repeat the command");
+            return ExitCode::FAILURE;
+        }
+    };
+    ExitCode::SUCCESS
+}
+
 fn fail(error: &dyn std::error::Error) -> ExitCode {
     let _ = writeln!(io::stderr(), "{error}\nnothing was imported");
     ExitCode::FAILURE
 }
 
+/// The forms of the command, in the order of the usage text.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Form {
+    Groups,
+    Logs,
+    Regions,
+    InPlace,
+}
+
 /// The parsed command line.
 struct Command {
-    /// Whether the source is a directory of hardlog logs.
-    logs: bool,
+    form: Form,
     plan: Plan,
     options: ImportOptions,
     key_file: Option<String>,
@@ -102,7 +136,14 @@ impl Command {
 
 fn parse(args: impl Iterator<Item = String>) -> Option<Command> {
     let mut args = args.peekable();
-    let logs = args.next_if_eq("--logs").is_some();
+    let form = match args.peek()?.as_str() {
+        "--logs" => Form::Logs,
+        "--regions" => Form::Regions,
+        "--in-place" => Form::InPlace,
+        _ => Form::Groups,
+    };
+    args.next_if(|_| form != Form::Groups);
+    let logs = form == Form::Logs;
     let (mut key_file, mut source_key_files) = (None, Vec::new());
     let mut plan = Plan {
         from: PathBuf::new(),
@@ -119,7 +160,8 @@ fn parse(args: impl Iterator<Item = String>) -> Option<Command> {
             "--compression" => options.compression = true,
             "--source-key-file" if logs => source_key_files.push(args.next()?),
             "--plaintext" if logs => options.plaintext = true,
-            _ if logs && arg.starts_with("--") => return None,
+            "--spill-dir" if !logs => options.spill_dir = Some(args.next()?.into()),
+            _ if form != Form::Groups && arg.starts_with("--") => return None,
             "--local-state" => plan.state = StateKey::Local(args.next()?.into_bytes()),
             "--hard-state" => plan.state = StateKey::Bare(args.next()?.into_bytes()),
             "--members" => plan.members_key = Some(args.next()?.into_bytes()),
@@ -128,7 +170,6 @@ fn parse(args: impl Iterator<Item = String>) -> Option<Command> {
                 plan.voters = voters.split(',').map(|id| id.parse().ok()).collect::<Option<_>>()?;
             }
             "--together" => options.together = true,
-            "--spill-dir" => options.spill_dir = Some(args.next()?.into()),
             "--committed" => {
                 let value = args.next()?;
                 options
@@ -139,9 +180,12 @@ fn parse(args: impl Iterator<Item = String>) -> Option<Command> {
             _ => dirs.push(arg),
         }
     }
+    if form == Form::InPlace {
+        dirs.push(dirs.first()?.clone());
+    }
     let [from, to] = <[String; 2]>::try_from(dirs).ok()?;
     (plan.from, plan.to) = (from.into(), to.into());
-    Some(Command { logs, plan, options, key_file, source_key_files })
+    Some(Command { form, plan, options, key_file, source_key_files })
 }
 
 /// Parses `INDEX:TERM` or `GROUP:INDEX:TERM`.
@@ -158,7 +202,8 @@ fn warn_skipped(group: u64, key: &[u8]) {
     let key = key.escape_ascii();
     let _ = writeln!(
         io::stderr(),
-        "warning: group {group}: key \"{key}\" is not copied; move it before deleting the source"
+        "warning: group {group}: key \"{key}\" is not copied; move it before deleting the source, \
+         or use --regions"
     );
 }
 

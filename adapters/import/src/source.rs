@@ -2,11 +2,12 @@
 //! directory. Checks that the indexes and the commit index are consistent.
 
 use hardlog::EntryId;
+use hardlog_raft_engine::convert::view::View;
 use hardlog_raft_rs::raft::eraftpb::{ConfState, Entry, HardState};
 use protobuf::{CodedInputStream, Message, rt::unexpected_wire_type, wire_format::WireType};
-use raft_engine::{Config, Engine, MessageExt};
+use raft_engine::{Engine, MessageExt};
 
-use crate::{Committed, Error, Plan, Result, view::View};
+use crate::{Committed, Error, Plan, Result};
 
 /// Bytes of entries read at a time.
 const CHUNK: usize = 4 << 20;
@@ -67,10 +68,7 @@ pub(crate) struct Source {
 
 impl Source {
     pub(crate) fn open(view: View) -> Result<Self> {
-        let dir = view.dir().to_string_lossy().into_owned();
-        let source = Self { engine: Engine::open(Config { dir, ..Config::default() })?, view };
-        source.view.check_tails()?;
-        Ok(source)
+        Ok(Self { engine: view.open()?, view })
     }
 
     /// Closes the engine and removes the view.
@@ -79,7 +77,7 @@ impl Source {
     /// `Io` if the view cannot be removed.
     pub(crate) fn close(self) -> Result<()> {
         drop(self.engine);
-        self.view.remove()
+        Ok(self.view.remove()?)
     }
 
     /// All groups, in order.

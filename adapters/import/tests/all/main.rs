@@ -2,9 +2,12 @@
 
 #![expect(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
+mod conversion;
+mod differential;
 mod encryption;
 mod fixtures;
 mod import;
 mod join;
 mod keys;
 mod source;
+mod subject;

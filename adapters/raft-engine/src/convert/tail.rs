@@ -17,11 +17,11 @@ use std::{
     path::Path,
 };
 
-use crate::{
-    Error, Result, io_error,
-    view::{HEADER_LEN, MAGIC},
-};
+use super::error::{Result, SourceError, io_error};
 
+/// The start of every file. The format version, 1 or 2, follows as a big-endian `u64`.
+pub(super) const MAGIC: &[u8] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5";
+pub(super) const HEADER_LEN: usize = MAGIC.len() + 8;
 const BATCH_HEADER_LEN: usize = 16;
 const CHECKSUM_LEN: usize = 4;
 
@@ -29,14 +29,14 @@ const CHECKSUM_LEN: usize = 4;
 ///
 /// # Errors
 /// `Corrupt`, `LastBatchDamaged`; `Io`.
-pub(crate) fn check(path: &Path, number: u64, offset: u64) -> Result<()> {
+pub(super) fn check(path: &Path, number: u64, offset: u64) -> Result<()> {
     let tail = Tail::read(path, number, offset).map_err(|e| io_error(path, e))?;
     let file = path.to_owned();
     if (1..tail.bytes.len()).any(|start| tail.has_intact_footer(start)) {
-        return Err(Error::Corrupt { file, offset });
+        return Err(SourceError::Corrupt { file, offset });
     }
     if tail.has_intact_footer(0) || tail.is_one_whole_batch() {
-        return Err(Error::LastBatchDamaged { file, offset });
+        return Err(SourceError::LastBatchDamaged { file, offset });
     }
     Ok(())
 }

@@ -1,12 +1,12 @@
 //! Builds a writable view of a raft-engine directory, so that the original is never modified.
 //!
 //! raft-engine has no read-only mode. It creates a lock file, and truncates any unreadable tail of
-//! the last file of each queue. The import therefore opens it on a separate directory:
+//! the last file of each queue. A conversion therefore opens it on a separate directory:
 //!
 //! ```text
-//!  FROM/…01.raftlog   ◀── symbolic link ── TO.partial/source/…01.raftlog
-//!  SPILL/…02.raftlog  ◀── symbolic link ── TO.partial/source/…02.raftlog
-//!  FROM/…03.raftlog   ─── copy ──────────▶ TO.partial/source/…03.raftlog    the last of its queue
+//!  FROM/…01.raftlog   ◀── symbolic link ── VIEW/…01.raftlog
+//!  SPILL/…02.raftlog  ◀── symbolic link ── VIEW/…02.raftlog
+//!  FROM/…03.raftlog   ─── copy ──────────▶ VIEW/…03.raftlog    the last of its queue
 //! ```
 //!
 //! At most two files are copied, each of 128 MB by default. The copies take no space if the file
@@ -26,16 +26,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{Error, Result, entries, io_error, tail};
+use super::{
+    error::{Result, SourceError, io_error},
+    tail::{self, HEADER_LEN, MAGIC},
+};
 
-/// The start of every file. The format version, 1 or 2, follows as a big-endian `u64`.
-pub(crate) const MAGIC: &[u8] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5";
-pub(crate) const HEADER_LEN: usize = MAGIC.len() + 8;
 /// The file extensions of the two queues.
 const QUEUES: [&str; 2] = ["raftlog", "rewrite"];
 
 /// The view's directory, which is removed on drop.
-pub(crate) struct View {
+#[derive(Debug)]
+pub struct View {
     dir: PathBuf,
     /// The source files that were copied.
     copied: Vec<QueueFile>,
@@ -51,7 +52,7 @@ impl View {
     ///
     /// # Errors
     /// `NoSource`, `InUse`, `NotInOrder` or `Unreadable`, before anything is created; `Io`.
-    pub(crate) fn new(from: &[&Path], dir: &Path) -> Result<Self> {
+    pub fn new(from: &[&Path], dir: &Path) -> Result<Self> {
         let locks = from.iter().filter_map(|dir| lock(dir).transpose());
         let locks = locks.collect::<Result<_>>()?;
         let mut view = Self { _locks: locks, dir: dir.to_owned(), copied: Vec::new() };
@@ -74,28 +75,27 @@ impl View {
         Ok(view)
     }
 
-    pub(crate) fn dir(&self) -> &Path {
-        &self.dir
-    }
-
-    /// Checks that raft-engine, which has opened the view, has cut no synced batch from the copies.
+    /// Opens raft-engine on the view, and checks that it has cut no synced batch from the copies.
+    /// Drop the engine before the view.
     ///
     /// # Errors
-    /// Those of [`tail::check`].
-    pub(crate) fn check_tails(&self) -> Result<()> {
+    /// `Engine`, `Corrupt`, `LastBatchDamaged`, `Io`.
+    pub fn open(&self) -> Result<raft_engine::Engine> {
+        let dir = self.dir.to_string_lossy().into_owned();
+        let engine = raft_engine::Engine::open(raft_engine::Config { dir, ..Default::default() })?;
         for (number, path) in &self.copied {
             let here = self.dir.join(path.file_name().unwrap_or_default());
             let kept = fs::metadata(&here).map_err(|e| io_error(&here, e))?.len();
             tail::check(path, *number, kept)?;
         }
-        Ok(())
+        Ok(engine)
     }
 
     /// Removes the view's directory. Unlike a drop, this reports errors.
     ///
     /// # Errors
     /// `Io`.
-    pub(crate) fn remove(self) -> Result<()> {
+    pub fn remove(self) -> Result<()> {
         fs::remove_dir_all(&self.dir).map_err(|e| io_error(&self.dir, e))
     }
 }
@@ -111,16 +111,22 @@ impl Drop for View {
 fn queues(from: &[&Path]) -> Result<Vec<Vec<QueueFile>>> {
     let mut queues = vec![Vec::new(); QUEUES.len()];
     for dir in from {
-        for name in entries(dir)? {
+        for entry in fs::read_dir(dir).map_err(|e| io_error(dir, e))? {
+            let entry = entry.map_err(|e| io_error(dir, e))?;
+            let name = entry.file_name().to_string_lossy().into_owned();
             let Some((number, ending)) = name.split_once('.') else { continue };
             let queue = QUEUES.iter().position(|queue| *queue == ending);
-            if let (Some(queue), Ok(number)) = (queue, number.parse()) {
+            if let (Some(queue), Ok(number)) = (queue, number.parse())
+                && !entry.path().is_dir()
+            {
                 queues[queue].push((number, dir.join(name)));
             }
         }
     }
     if queues[0].is_empty() {
-        return Err(Error::NoSource(from.first().map(|dir| dir.to_path_buf()).unwrap_or_default()));
+        return Err(SourceError::NoSource(
+            from.first().map(|dir| dir.to_path_buf()).unwrap_or_default(),
+        ));
     }
     queues.iter_mut().for_each(|files| files.sort());
     Ok(queues)
@@ -128,7 +134,10 @@ fn queues(from: &[&Path]) -> Result<Vec<Vec<QueueFile>>> {
 
 /// Takes a shared lock on the `LOCK` file of raft-engine or hardlog, without writing to it. Returns
 /// `None` if there is no such file, as in a copy.
-pub(crate) fn lock(dir: &Path) -> Result<Option<File>> {
+///
+/// # Errors
+/// `InUse`, `Io`.
+pub fn lock(dir: &Path) -> Result<Option<File>> {
     let path = dir.join("LOCK");
     let file = match File::open(&path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -136,7 +145,7 @@ pub(crate) fn lock(dir: &Path) -> Result<Option<File>> {
     };
     match file.try_lock_shared() {
         Ok(()) => Ok(Some(file)),
-        Err(TryLockError::WouldBlock) => Err(Error::InUse(dir.to_owned())),
+        Err(TryLockError::WouldBlock) => Err(SourceError::InUse(dir.to_owned())),
         Err(TryLockError::Error(e)) => Err(io_error(&path, e)),
     }
 }
@@ -146,13 +155,13 @@ fn check(files: &[QueueFile]) -> Result<()> {
     for pair in files.windows(2) {
         let [(before, file), (after, next)] = pair else { continue };
         if before.checked_add(1) != Some(*after) {
-            return Err(Error::NotInOrder { file: file.clone(), next: next.clone() });
+            return Err(SourceError::NotInOrder { file: file.clone(), next: next.clone() });
         }
     }
     for (at, (_, path)) in files.iter().enumerate() {
         let readable = has_header(path, at + 1 == files.len()).map_err(|e| io_error(path, e))?;
         if !readable {
-            return Err(Error::Unreadable(path.clone()));
+            return Err(SourceError::Unreadable(path.clone()));
         }
     }
     Ok(())

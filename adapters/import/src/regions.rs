@@ -1,0 +1,52 @@
+//! Converts a raft-engine directory for `hardlog-raft-engine`, which does the work.
+
+use std::{fs, path::Path};
+
+use hardlog::{Options, fs::DiskFs, inspect, layout::RAFT_ENGINE_GUARD};
+use hardlog_raft_engine::{
+    Config,
+    convert::{self, Summary},
+};
+
+use crate::{Error, ImportOptions, Result, create_log_dir, io_error, publish, with_partial_dir};
+
+/// Copies every region of `from`, with all key-values and entries of any type, into the missing or
+/// empty directory `to`, and verifies the copy. `from` is only read.
+///
+/// # Errors
+/// `NotEmpty`, `InSource`, `Conversion`, `Io`. `to` is then unchanged.
+pub fn copy_regions(from: &Path, to: &Path, options: &ImportOptions) -> Result<Summary> {
+    let sources: Vec<&Path> = [from].into_iter().chain(options.spill_dir.as_deref()).collect();
+    with_partial_dir(to, &sources, |partial| {
+        create_log_dir(partial, to)?;
+        let copied = convert::copy(&sources, &partial.join("source"), partial, &target(options));
+        let summary = copied.map_err(Error::Conversion)?;
+        let guard = partial.join(RAFT_ENGINE_GUARD);
+        fs::create_dir(&guard).map_err(|e| io_error(&guard, e))?;
+        publish(partial, to).map(|()| summary)
+    })
+}
+
+/// Like [`copy_regions`], but replaces raft-engine's files in `dir`, which move to its subdirectory
+/// `raft-engine-original`. Returns `None` if an earlier call has done the copying.
+///
+/// # Errors
+/// `NoSource`; `Conversion`, after which the call can be repeated.
+pub fn convert_in_place(dir: &Path, options: &ImportOptions) -> Result<Option<Summary>> {
+    let text = |path: &Path| path.to_string_lossy().into_owned();
+    let spill_dir = options.spill_dir.as_deref();
+    if let Some(spill_dir) = spill_dir {
+        // A mistyped path would otherwise omit the files in the real one.
+        fs::metadata(spill_dir).map_err(|e| io_error(spill_dir, e))?;
+    }
+    let config = Config { dir: text(dir), spill_dir: spill_dir.map(text), ..Config::default() };
+    let summary = convert::in_place(&config, &target(options)).map_err(Error::Conversion)?;
+    match inspect::list_files(&DiskFs::new(dir)) {
+        Err(hardlog::Error::NotALog { .. }) => Err(Error::NoSource(dir.to_owned())),
+        _ => Ok(summary),
+    }
+}
+
+fn target(options: &ImportOptions) -> Options {
+    Config::default().to_options().compression(options.compression).keys(options.key.clone())
+}

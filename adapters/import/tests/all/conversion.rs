@@ -1,0 +1,218 @@
+//! Conversions for hardlog-raft-engine: in place, interrupted at every step, and by the program.
+
+use std::{collections::BTreeMap, fs, io, path::Path, process::Command};
+
+use hardlog::MasterKey;
+use hardlog_raft_engine::{Config, Engine, Error, convert};
+use protobuf::well_known_types::StringValue;
+use serde_json::{Value, json};
+
+use crate::{
+    fixtures::entry,
+    subject::{Contents, Op, copy_tree, ours, temp_dir, theirs},
+};
+
+/// The directories `raft` and `spill` in `home`.
+fn settings(home: &Path) -> Value {
+    json!({
+        "dir": home.join("raft"),
+        "spill-dir": home.join("spill"),
+        "target-file-size": "32KB",
+        "purge-threshold": "64KB",
+        "batch-compression-threshold": "3KB",
+    })
+}
+
+fn config(home: &Path) -> Config {
+    serde_json::from_value(settings(home)).unwrap()
+}
+
+/// Writes with raft-engine to both of its queues and both of its directories.
+fn write_source(home: &Path) -> Contents {
+    fs::create_dir_all(home.join("raft/snapshots")).unwrap();
+    fs::write(home.join("raft/snapshots/own"), "the application's").unwrap();
+    let engine = theirs::Subject::open(&settings(home)).unwrap();
+    let old = [(0, Op::Put(b"large".to_vec(), vec![7; 9000])), (3, Op::Delete(Vec::new()))];
+    engine.write(&old, 0, false);
+    engine.write(&[(1, Op::Append(vec![entry(0, 1, 5000), entry(1, 1, 0)]))], 0, false);
+    for index in 1..100 {
+        let ready =
+            [(2, Op::Append(vec![entry(index, 1, 2000)])), (2, Op::Put(vec![1], vec![7; 9]))];
+        engine.write(&ready, 0, false);
+        if index == 60 {
+            engine.write(&[(2, Op::Compact(55))], 0, false);
+            engine.0.purge_expired_files().unwrap();
+        }
+    }
+    engine.write(&[(3, Op::Delete(Vec::new()))], 0, true);
+    let contents = engine.contents();
+    drop(engine);
+    let newest =
+        files(&home.join("raft")).into_keys().rfind(|name| name.ends_with(".raftlog")).unwrap();
+    fs::rename(home.join("raft").join(&newest), home.join("spill").join(&newest)).unwrap();
+    contents
+}
+
+/// The contents of raft-engine's files in `dir`.
+fn files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
+    let entries = fs::read_dir(dir).unwrap().map(Result::unwrap);
+    let named = entries.map(|entry| (entry.file_name().into_string().unwrap(), entry.path()));
+    let data = named.filter(|(name, path)| name.contains(".r") && path.is_file());
+    data.map(|(name, path)| (name, fs::read(path).unwrap())).collect()
+}
+
+fn assert_raft_engine_fails(home: &Path) {
+    for mode in ["absolute-consistency", "tolerate-tail-corruption", "tolerate-any-corruption"] {
+        let mut settings = settings(home);
+        settings["recovery-mode"] = json!(mode);
+        assert!(theirs::Subject::open(&settings).is_err(), "{mode}");
+        // No disk has this much room, so raft-engine prefers neither directory.
+        settings["target-file-size"] = json!("1PB");
+        settings["purge-threshold"] = json!("1PB");
+        assert!(theirs::Subject::open(&settings).is_err(), "{mode}");
+    }
+}
+
+#[test]
+fn an_open_converts_in_place_and_keeps_the_original() {
+    let home = temp_dir();
+    let home = home.path();
+    let expected = write_source(home);
+    let before = ["raft", "spill"].map(|dir| files(&home.join(dir)));
+    assert!(ours::Subject::open(&settings(home)).unwrap().contents() == expected);
+    assert_raft_engine_fails(home);
+    assert!(
+        ["raft", "spill"].map(|dir| files(&home.join(dir).join("raft-engine-original"))) == before
+    );
+    assert!(home.join("raft/snapshots/own").exists() && !home.join("raft/converting").exists());
+    fs::remove_dir_all(home.join("raft/raft-engine-original")).unwrap();
+    assert_raft_engine_fails(home);
+    assert!(ours::Subject::open(&settings(home)).unwrap().contents() == expected);
+}
+
+#[test]
+fn raft_engine_also_fails_on_a_directory_that_it_never_used() {
+    let home = temp_dir();
+    drop(Engine::open(config(home.path())).unwrap());
+    assert_raft_engine_fails(home.path());
+}
+
+/// After an interruption, raft-engine must fail or have all data. What it then writes must survive
+/// the next conversion. Returns whether it has failed.
+fn check_interrupted(home: &Path, expected: &Contents) -> bool {
+    let mut expected = expected.clone();
+    let old = theirs::Subject::open(&settings(home));
+    let has_failed = old.is_err();
+    if let Ok(old) = old {
+        assert!(old.contents() == expected);
+        old.write(&[(9, Op::Put(b"later".to_vec(), Vec::new()))], 0, true);
+        expected = old.contents();
+    }
+    assert!(ours::Subject::open(&settings(home)).unwrap().contents() == expected);
+    assert_raft_engine_fails(home);
+    has_failed
+}
+
+#[test]
+fn a_conversion_can_be_repeated_after_a_kill_or_a_full_disk_at_any_step() {
+    let root = temp_dir();
+    let [source, home, killed] = ["source", "home", "killed"].map(|name| root.path().join(name));
+    let expected = write_source(&source);
+    let mut outcomes = Vec::new();
+    for failing in 0.. {
+        copy_tree(&source, &home);
+        let mut numbers = 0..;
+        let mut step = || {
+            if numbers.next() < Some(failing) {
+                return Ok(());
+            }
+            copy_tree(&home, &killed);
+            Err(io::ErrorKind::StorageFull.into())
+        };
+        let config = config(&home);
+        if convert::in_place_stepwise(&config, &config.to_options(), &mut step).is_ok() {
+            break;
+        }
+        outcomes.push(check_interrupted(&killed, &expected));
+        check_interrupted(&home, &expected);
+        [&home, &killed].into_iter().for_each(|dir| fs::remove_dir_all(dir).unwrap());
+    }
+    assert!(outcomes.len() > 15 && outcomes.is_sorted(), "{outcomes:?}");
+    assert_eq!((outcomes.first(), outcomes.last()), (Some(&false), Some(&true)));
+}
+
+#[test]
+fn a_running_or_damaged_source_and_a_mixed_directory_are_refused_unchanged() {
+    let home = temp_dir();
+    let home = home.path();
+    let dir = home.join("raft");
+    let refusal = || {
+        let before = files(&dir);
+        let error = Engine::open(config(home)).unwrap_err();
+        assert!(files(&dir) == before && !dir.join("converting").exists(), "{error}");
+        error
+    };
+    write_source(home);
+    let running = theirs::Subject::open(&settings(home)).unwrap();
+    assert!(refusal().to_string().contains("is in use"));
+    drop(running);
+    let (name, intact) =
+        files(&dir).into_iter().rfind(|(name, _)| name.ends_with(".raftlog")).unwrap();
+    let mut damaged = intact.clone();
+    damaged[1000] ^= 1;
+    fs::write(dir.join(&name), damaged).unwrap();
+    assert!(matches!(refusal(), Error::Corruption(_)));
+    fs::write(dir.join(&name), &intact).unwrap();
+    drop(Engine::open(config(home)).unwrap());
+    fs::write(dir.join(&name), &intact).unwrap();
+    assert!(refusal().to_string().contains("both hardlog and raft-engine"));
+}
+
+#[test]
+fn the_program_copies_entries_of_any_type_and_every_key() {
+    struct Words;
+    impl raft_engine::MessageExt for Words {
+        type Entry = StringValue;
+
+        fn index(entry: &StringValue) -> u64 {
+            entry.value.len() as u64
+        }
+    }
+    impl hardlog_raft_engine::MessageExt for Words {
+        type Entry = StringValue;
+
+        fn index(entry: &StringValue) -> u64 {
+            entry.value.len() as u64
+        }
+    }
+    let home = temp_dir();
+    let home = home.path();
+    let words =
+        ["", "a", "to", "log"].map(|word| StringValue { value: word.into(), ..Default::default() });
+    let mut batch = raft_engine::LogBatch::default();
+    batch.add_entries::<Words>(7, &words).unwrap();
+    batch.put(0, b"\x04apply".to_vec(), vec![1]).unwrap();
+    crate::fixtures::open(&home.join("from")).write(&mut batch, true).unwrap();
+    let key = MasterKey::generate().unwrap();
+    fs::write(home.join("key"), key.to_hex()).unwrap();
+    let run = |args: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_hardlog-import"));
+        let output = command.args(args.split(' ')).current_dir(home).output().unwrap();
+        (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
+    };
+    let copied = (0, "2 regions, 4 entries and 1 keys copied and verified\n".to_owned());
+    assert_eq!(run("--regions from to --key-file key"), copied);
+    assert_eq!(run("--in-place from --spill-dir mistyped").0, 1);
+    assert_eq!(run("--in-place from --key-file key"), copied);
+    assert_eq!(run("--in-place from"), (0, "the directory is already converted\n".to_owned()));
+    let wrong = ["--in-place missing", "--in-place from to", "--regions from new --together"];
+    assert_eq!(wrong.map(|args| run(args).0), [1, 2, 2]);
+    for dir in ["from", "to"].map(|name| home.join(name)) {
+        assert!(raft_engine::Engine::open(crate::fixtures::config(&dir)).is_err());
+        let config = Config { dir: dir.to_string_lossy().into_owned(), ..Config::default() };
+        let engine = Engine::open_with_options(config, |it| it.keys([key.clone()])).unwrap();
+        let mut found = Vec::new();
+        engine.fetch_entries_to::<Words>(7, 0, 4, None, &mut found).unwrap();
+        assert_eq!((found, engine.get(0, b"\x04apply")), (words.to_vec(), Some(vec![1])));
+    }
+}

@@ -1,0 +1,69 @@
+#!/usr/bin/env bash
+# Builds examples/readys.rs as an application in WORK, which should be outside the checkout: first
+# with raft-engine, and then with one changed line in its Cargo.toml.
+#
+#   compare.sh build WORK
+#   compare.sh switch WORK                 writes with raft-engine, and continues on that data
+#   compare.sh bench WORK [MIB [ROUNDS]]   runs both builds in turn on WORK's disk
+set -euo pipefail
+crate=$(cd "$(dirname "$0")" && pwd)
+usage="usage: compare.sh build|switch|bench WORK [MIB [ROUNDS]]"
+command=${1:?$usage}
+mkdir -p "${2:?$usage}/src"
+cd "$2"
+
+# Builds the program $1 with the dependency $2.
+build() {
+    cat >Cargo.toml <<END
+[package]
+name = "readys"
+edition = "2024"
+
+[dependencies]
+protobuf = "2"
+raft-engine = $2
+
+[workspace]
+END
+    cargo build --release --target-dir target
+    cp target/release/readys "$1"
+}
+
+case $command in
+build)
+    cp "$crate/examples/readys.rs" src/main.rs
+    cp "$crate/../../Cargo.lock" .
+    build with-raft-engine '{ version = "=0.4.2", default-features = false }'
+    build with-hardlog "{ package = \"hardlog-raft-engine\", path = \"$crate\", features = [\"convert\"] }"
+    ;;
+switch)
+    rm -rf data
+    ./with-raft-engine data 1000 16 sync
+    ./with-hardlog data 1000 16 sync | tee /dev/stderr | grep -q "^found 65536 "
+    ./with-hardlog data 1000 16 sync | tee /dev/stderr | grep -q "^found 131072 "
+    if ./with-raft-engine data 1000 16 sync; then
+        echo "raft-engine has opened the converted directory" >&2
+        exit 1
+    fi
+    echo "the application continued on its data, and raft-engine now refuses the directory"
+    ;;
+bench)
+    for regions in ${REGIONS:-1000 100000}; do
+        for sync in ${SYNC:-sync nosync}; do
+            for _ in $(seq "${4:-3}"); do
+                for program in with-raft-engine with-hardlog; do
+                    rm -rf data
+                    sync
+                    printf '%-16s %6s regions %-6s ' "$program" "$regions" "$sync"
+                    "./$program" data "$regions" "${3:-1200}" "$sync"
+                done
+            done
+        done
+    done
+    rm -rf data
+    ;;
+*)
+    echo "$usage" >&2
+    exit 2
+    ;;
+esac

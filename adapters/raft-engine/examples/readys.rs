@@ -1,0 +1,146 @@
+//! An application of raft-engine that writes batched Readys, as a multi-Raft store does.
+//!
+//! `readys DIR REGIONS MIB sync|nosync` checks what earlier runs have left in `DIR`, appends `MIB`
+//! MiB of entries, and prints the rate. Each batch has 64 Readys, each with an entry of 256 bytes
+//! and a put of 30. An eighth of the regions get half of the Readys. A region with 200 entries is
+//! compacted to 50, and so are those that a purge names, once a second.
+
+#![expect(clippy::print_stdout, reason = "it prints its result")]
+
+use std::{
+    error::Error,
+    sync::mpsc::{self, Receiver, RecvTimeoutError},
+    thread,
+    time::{Duration, Instant},
+};
+
+use protobuf::well_known_types::BytesValue;
+use raft_engine::{Command, Config, Engine, LogBatch, MessageExt, ReadableSize};
+
+const READYS_PER_BATCH: u64 = 64;
+const ENTRY_LEN: usize = 256;
+const STATE_KEY: &[u8] = &[1];
+const ENTRIES_MAX: u64 = 200;
+const ENTRIES_KEPT: u64 = 50;
+
+type Result<T> = std::result::Result<T, Box<dyn Error>>;
+
+/// An entry starts with its index.
+struct Entries;
+
+impl MessageExt for Entries {
+    type Entry = BytesValue;
+
+    fn index(entry: &BytesValue) -> u64 {
+        entry.value.first_chunk().map_or(0, |index| u64::from_le_bytes(*index))
+    }
+}
+
+/// The indexes of a region's entries, unless a purge has compacted some.
+#[derive(Clone, Copy)]
+struct Region {
+    first: u64,
+    next: u64,
+}
+
+fn main() -> Result<()> {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let [dir, region_count, mib, sync] = &args[..] else {
+        return Err("usage: readys DIR REGIONS MIB sync|nosync".into());
+    };
+    let config =
+        Config { dir: dir.clone(), purge_threshold: ReadableSize::mb(512), ..Config::default() };
+    let engine = Engine::open(config)?;
+    let mut regions: Vec<_> =
+        (0..region_count.parse()?).map(|id| check(&engine, id)).collect::<Result<_>>()?;
+    let found: u64 = regions.iter().map(|region| region.next - 1).sum();
+    let count = (mib.parse::<u64>()? << 20) / ENTRY_LEN as u64;
+    let started = Instant::now();
+    let half = thread::scope(|scope| {
+        let (_running, stopped) = mpsc::channel();
+        scope.spawn(|| purge(&engine, stopped));
+        write(&engine, &mut regions, count / 2, sync == "sync")?;
+        let half = Instant::now();
+        write(&engine, &mut regions, count / 2, sync == "sync")?;
+        Ok::<_, Box<dyn Error>>((half.elapsed(), started.elapsed()))
+    });
+    let (half, whole) = half?;
+    let rate = |count: u64, time: Duration| count as f64 / time.as_secs_f64();
+    println!(
+        "found {found} Readys, wrote {count}: {:.0}/s, {:.0}/s in the second half, {} MiB used",
+        rate(count, whole),
+        rate(count / 2, half),
+        engine.get_used_size() >> 20
+    );
+    Ok(())
+}
+
+fn random(seed: u64) -> u64 {
+    let mixed = (seed ^ seed >> 31).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+    (mixed ^ mixed >> 29).wrapping_mul(0xBF58_476D_1CE4_E5B9)
+}
+
+/// Half of an entry is random, and the other half compressible.
+fn fill(entry: &mut BytesValue, id: u64, index: u64) {
+    entry.value.resize(ENTRY_LEN, 0);
+    entry.value[..8].copy_from_slice(&index.to_le_bytes());
+    for (word, number) in entry.value[8..ENTRY_LEN / 2].chunks_mut(8).zip(0..) {
+        word.copy_from_slice(&random(id << 40 | index << 4 | number).to_le_bytes());
+    }
+}
+
+fn state(last_index: u64) -> Vec<u8> {
+    [&last_index.to_le_bytes()[..], &[7; 22]].concat()
+}
+
+/// Checks a region's entries against its state.
+fn check(engine: &Engine, id: u64) -> Result<Region> {
+    let first = engine.first_index(id).unwrap_or(1);
+    let last = engine.last_index(id);
+    let next = last.map_or(1, |last| last + 1);
+    let mut entries = Vec::new();
+    engine.fetch_entries_to::<Entries>(id, first, next, None, &mut entries)?;
+    let mut expected = BytesValue::default();
+    let is_intact = entries.iter().zip(first..).all(|(entry, index)| {
+        fill(&mut expected, id, index);
+        *entry == expected
+    });
+    if !is_intact || engine.get(id, STATE_KEY) != last.map(state) {
+        return Err(format!("region {id} differs from what was written").into());
+    }
+    Ok(Region { first, next })
+}
+
+fn write(engine: &Engine, regions: &mut [Region], count: u64, sync: bool) -> Result<()> {
+    let mut batch = LogBatch::default();
+    let mut entry = [BytesValue::default()];
+    let seed: u64 = regions.iter().map(|region| region.next).sum();
+    for number in 1..=count {
+        let draw = u128::from(random(seed + number) >> 32);
+        let at = usize::try_from((draw.pow(3) * regions.len() as u128) >> 96)?;
+        let (id, region) = (at as u64, &mut regions[at]);
+        fill(&mut entry[0], id, region.next);
+        batch.add_entries::<Entries>(id, &entry)?;
+        batch.put(id, STATE_KEY.to_vec(), state(region.next))?;
+        region.next += 1;
+        if region.next - region.first >= ENTRIES_MAX {
+            region.first = region.next - ENTRIES_KEPT;
+            batch.add_command(id, Command::Compact { index: region.first });
+        }
+        if number % READYS_PER_BATCH == 0 {
+            engine.write(&mut batch, sync)?;
+        }
+    }
+    Ok(())
+}
+
+fn purge(engine: &Engine, stopped: Receiver<()>) {
+    while stopped.recv_timeout(Duration::from_secs(1)) == Err(RecvTimeoutError::Timeout) {
+        let mut batch = LogBatch::default();
+        for id in engine.purge_expired_files().expect("the purge succeeds") {
+            let index = engine.last_index(id).unwrap_or(0).saturating_sub(ENTRIES_KEPT);
+            batch.add_command(id, Command::Compact { index });
+        }
+        engine.write(&mut batch, false).expect("the compaction succeeds");
+    }
+}

@@ -1,0 +1,64 @@
+//! The `hardlog-resolve` program, which applies an operator's decision about damaged regions.
+
+use std::{
+    io::{self, Write},
+    process::ExitCode,
+};
+
+use hardlog::MasterKey;
+use hardlog_raft_engine::{Config, Engine, Resolution};
+
+const USAGE: &str = "\
+usage: hardlog-resolve DIR [options]
+
+Lets a damaged directory of hardlog-raft-engine open again, at the cost of data. Stop the node, and
+try `wal-tool repair` first. No region is changed unless the options cover all damage.
+
+  --discard 7,8      remove these regions if they are damaged; each must then join its peers as a
+                     new member
+  --accept-loss      keep the regions that have lost synced writes; they may lack entries and have
+                     older values, including an older vote
+  --key-file FILE    the master key of an encrypted log; needs the Cargo feature `encryption`
+
+Exit status: 0 the directory opens, 1 it does not, 2 invalid arguments.
+";
+
+fn main() -> ExitCode {
+    let Some(command) = parse(std::env::args().skip(1)) else {
+        let _ = io::stderr().write_all(USAGE.as_bytes());
+        return ExitCode::from(2);
+    };
+    let Err(error) = run(command) else { return ExitCode::SUCCESS };
+    let _ = writeln!(io::stderr(), "{error}");
+    ExitCode::FAILURE
+}
+
+struct Command {
+    dir: String,
+    resolution: Resolution,
+    key_file: Option<String>,
+}
+
+fn parse(mut args: impl Iterator<Item = String>) -> Option<Command> {
+    let dir = args.next().filter(|dir| !dir.starts_with('-'))?;
+    let mut command = Command { dir, resolution: Resolution::default(), key_file: None };
+    while let Some(arg) = args.next() {
+        match arg.as_str() {
+            "--discard" => {
+                for id in args.next()?.split(',') {
+                    command.resolution.discard.push(id.parse().ok()?);
+                }
+            }
+            "--accept-loss" => command.resolution.accepts_loss = true,
+            "--key-file" => command.key_file = Some(args.next()?),
+            _ => return None,
+        }
+    }
+    Some(command)
+}
+
+fn run(command: Command) -> Result<(), Box<dyn std::error::Error>> {
+    let config = Config { dir: command.dir, ..Config::default() };
+    let options = config.to_options().keys(command.key_file.map(MasterKey::from_file).transpose()?);
+    Ok(Engine::resolve(config, options, &command.resolution)?)
+}

@@ -1,0 +1,171 @@
+//! raft-engine's configuration, and its translation into the options of the log.
+
+use std::fmt;
+
+use hardlog::{
+    Options,
+    options::{SEGMENT_SIZE_MAX, SEGMENT_SIZE_MIN},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{Error, ReadableSize, Result, batch::BATCH_LEN_MAX};
+
+/// The configuration of an [`Engine`](crate::Engine). It has raft-engine's fields, defaults and
+/// serialized form.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct Config {
+    /// The log's directory, which is created if it is missing.
+    pub dir: String,
+    /// raft-engine's second directory. A conversion reads it, but no new data is stored there.
+    pub spill_dir: Option<String>,
+    /// Whether an open accepts a torn write at the end of the log.
+    pub recovery_mode: RecoveryMode,
+    /// No effect.
+    pub recovery_read_block_size: ReadableSize,
+    /// No effect.
+    pub recovery_threads: usize,
+    /// No effect. To compress, set [`Options::compression`].
+    pub batch_compression_threshold: ReadableSize,
+    /// No effect.
+    pub compression_level: Option<usize>,
+    /// No effect, as in raft-engine.
+    pub bytes_per_sync: Option<ReadableSize>,
+    /// No effect.
+    pub format_version: Version,
+    /// The size of a segment; 128 MiB by default. It is raised to 32 KiB or lowered to 1 GiB.
+    pub target_file_size: ReadableSize,
+    /// The size above which [`Engine::purge_expired_files`](crate::Engine::purge_expired_files)
+    /// names regions; 10 GiB by default.
+    pub purge_threshold: ReadableSize,
+    /// No effect.
+    pub purge_rewrite_threshold: Option<ReadableSize>,
+    /// No effect.
+    pub purge_rewrite_garbage_ratio: f64,
+    /// No effect.
+    pub memory_limit: Option<ReadableSize>,
+    /// Whether obsolete files are reused instead of deleted; true by default.
+    pub enable_log_recycle: bool,
+    /// No effect.
+    pub prefill_for_recycle: bool,
+    /// No effect.
+    pub prefill_limit: Option<ReadableSize>,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            dir: String::new(),
+            spill_dir: None,
+            recovery_mode: RecoveryMode::TolerateTailCorruption,
+            recovery_read_block_size: ReadableSize::kb(16),
+            recovery_threads: 4,
+            batch_compression_threshold: ReadableSize::kb(8),
+            compression_level: None,
+            bytes_per_sync: None,
+            format_version: Version::V2,
+            target_file_size: ReadableSize::mb(128),
+            purge_threshold: ReadableSize::gb(10),
+            purge_rewrite_threshold: None,
+            purge_rewrite_garbage_ratio: 0.6,
+            memory_limit: None,
+            enable_log_recycle: true,
+            prefill_for_recycle: false,
+            prefill_limit: None,
+        }
+    }
+}
+
+impl Config {
+    /// Checks the fields and fills in derived ones, with the same results as raft-engine.
+    ///
+    /// # Errors
+    /// `Other` if two fields contradict each other.
+    pub fn sanitize(&mut self) -> Result<()> {
+        let invalid = |why| Err(Error::other(format!("invalid configuration: {why}")));
+        if self.purge_threshold < self.target_file_size {
+            return invalid("purge-threshold < target-file-size; raise purge-threshold");
+        }
+        if self.enable_log_recycle && self.format_version == Version::V1 {
+            return invalid("enable-log-recycle needs format-version 2; change one of them");
+        }
+        if self.prefill_for_recycle && !self.enable_log_recycle {
+            return invalid("prefill-for-recycle needs enable-log-recycle; change one of them");
+        }
+        let rewrite_threshold = self.target_file_size.0.max(self.purge_threshold.0 / 10);
+        self.purge_rewrite_threshold.get_or_insert(ReadableSize(rewrite_threshold));
+        self.recovery_read_block_size.0 = self.recovery_read_block_size.0.max(512);
+        self.recovery_threads = self.recovery_threads.max(1);
+        let prefill_limit = self.prefill_limit.unwrap_or(self.purge_threshold);
+        self.prefill_limit = self.prefill_for_recycle.then_some(prefill_limit);
+        Ok(())
+    }
+
+    /// The options of the log that this configuration stands for.
+    #[must_use]
+    pub fn to_options(&self) -> Options {
+        let options = Options::new()
+            .segment_size(self.target_file_size.0.clamp(SEGMENT_SIZE_MIN, SEGMENT_SIZE_MAX))
+            .batch_max(BATCH_LEN_MAX as u64);
+        if self.enable_log_recycle { options } else { options.reuse_files(0) }
+    }
+}
+
+/// What an open does if the log is incomplete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RecoveryMode {
+    /// The open fails even after a torn write, which any power cut can leave.
+    #[serde(rename = "absolute-consistency")]
+    AbsoluteConsistency,
+    /// The open drops a torn write at the end of the log, and fails if synced data is lost.
+    #[serde(rename = "tolerate-corrupted-tail-records", alias = "tolerate-tail-corruption")]
+    TolerateTailCorruption,
+    /// The same as `TolerateTailCorruption`. To accept a loss of synced data, use a
+    /// [`Resolution`](crate::Resolution).
+    #[serde(rename = "tolerate-any-corruption")]
+    TolerateAnyCorruption,
+}
+
+/// A version of raft-engine's file format.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "u64", into = "u64")]
+#[repr(u64)]
+pub enum Version {
+    /// Format 1.
+    #[default]
+    V1 = 1,
+    /// Format 2, whose files can be recycled.
+    V2 = 2,
+}
+
+impl Version {
+    /// Whether the checksums of this format depend on the file's number.
+    #[must_use]
+    pub fn has_log_signing(&self) -> bool {
+        *self == Self::V2
+    }
+}
+
+impl From<Version> for u64 {
+    fn from(version: Version) -> Self {
+        version as Self
+    }
+}
+
+impl TryFrom<u64> for Version {
+    type Error = String;
+
+    fn try_from(number: u64) -> std::result::Result<Self, String> {
+        match number {
+            1 => Ok(Self::V1),
+            2 => Ok(Self::V2),
+            _ => Err(format!("unknown format version {number}: use 1 or 2")),
+        }
+    }
+}
+
+impl fmt::Display for Version {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        u64::from(*self).fmt(f)
+    }
+}

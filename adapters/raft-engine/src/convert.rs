@@ -1,0 +1,117 @@
+//! Converts the files of raft-engine 0.4, with all entries and key-values, whatever their types.
+//!
+//! raft-engine itself reads them, through a view that keeps it from changing them. The copy is
+//! closed, reopened and compared with what was read before it replaces anything.
+
+mod copy;
+mod error;
+mod raw;
+#[expect(clippy::big_endian_bytes, reason = "the byte order of raft-engine")]
+mod tail;
+#[doc(hidden)]
+#[expect(clippy::big_endian_bytes, reason = "the byte order of raft-engine")]
+pub mod view;
+
+use std::{
+    fs::{self, OpenOptions},
+    io,
+    path::Path,
+};
+
+use hardlog::Options;
+use hardlog_adapter_core::migration::access::create_log_dir;
+
+pub use self::{
+    copy::{Summary, copy},
+    error::SourceError,
+};
+use crate::{
+    Config, Error, Result,
+    directory::{Directories, LOCK, ORIGINAL, STAGED_LOG, STAGING, Step, names, remove_tree, sync},
+};
+
+/// Converts raft-engine's files in the directories of `config` into a log in `config.dir`, which is
+/// created with `options`. The files move to the subdirectory `raft-engine-original`.
+///
+/// Returns `None` if there was nothing to copy. After a crash or an error, call it again.
+///
+/// # Errors
+/// As [`copy()`]; `Other` if the directory also holds a log, or the files of an earlier conversion.
+pub fn in_place(config: &Config, options: &Options) -> Result<Option<Summary>> {
+    in_place_stepwise(config, options, &mut || Ok(()))
+}
+
+/// Like [`in_place`], but calls `step` before each change of the directory. For tests.
+///
+/// # Errors
+/// As [`in_place`], and those of `step`.
+#[doc(hidden)]
+pub fn in_place_stepwise(
+    config: &Config,
+    options: &Options,
+    step: &mut dyn FnMut() -> io::Result<()>,
+) -> Result<Option<Summary>> {
+    let directories = Directories::of(config)?;
+    directories.resume(step)?;
+    if directories.find_unconverted()?.is_none() {
+        return Ok(None);
+    }
+    let _lock = directories.lock()?;
+    // Another process may have converted the directory meanwhile.
+    if directories.is_committed() {
+        return directories.install(step).map(|()| None);
+    }
+    if directories.find_unconverted()?.is_none() {
+        return Ok(None);
+    }
+    let sources: Vec<&Path> = directories.all().filter(|dir| dir.exists()).collect();
+    let _source_locks = sources.iter().map(|dir| take_over(dir)).collect::<Result<Vec<_>>>()?;
+    let dir = &directories.main;
+    tracing::info!(dir = %dir.display(), "converting the files of raft-engine");
+    let staged = stage(dir, &sources, options, step);
+    // A partial copy is useless, and may be the reason why the disk is full.
+    let summary = staged.inspect_err(|_| drop(remove_tree(&dir.join(STAGING))))?;
+    let lock = dir.join(LOCK);
+    step()?;
+    fs::remove_file(&lock).map_err(Error::io("remove", &lock))?;
+    step()?;
+    // This is the commit. It fails if raft-engine has started since the line above.
+    fs::create_dir(&lock).map_err(Error::io("create", &lock))?;
+    directories.install(step)?;
+    let original = dir.join(ORIGINAL);
+    tracing::warn!(?summary, original = %original.display(), "converted; the original is kept");
+    Ok(Some(summary))
+}
+
+/// Keeps raft-engine from starting in `dir`, and checks that its files can be kept there.
+fn take_over(dir: &Path) -> Result<Option<fs::File>> {
+    let original = dir.join(ORIGINAL);
+    if !names(&original)?.is_empty() {
+        return Err(Error::other(format!(
+            "cannot convert {}: {} holds the files of an earlier conversion; move them away",
+            dir.display(),
+            original.display()
+        )));
+    }
+    let lock = dir.join(LOCK);
+    OpenOptions::new().create(true).append(true).open(&lock).map_err(Error::io("create", &lock))?;
+    view::lock(dir).map_err(SourceError::into_error)
+}
+
+/// Builds and verifies the new log in the staging directory.
+fn stage(dir: &Path, sources: &[&Path], options: &Options, step: Step<'_>) -> Result<Summary> {
+    let staging = dir.join(STAGING);
+    let log = staging.join(STAGED_LOG);
+    step()?;
+    remove_tree(&staging)?;
+    for new in [&staging, &log] {
+        step()?;
+        create_log_dir(new, dir).map_err(Error::io("create", new))?;
+    }
+    step()?;
+    let summary = copy(sources, &staging.join("source"), &log, options)?;
+    // DURABILITY: the commit must not outlast the copy. The log has synced its own directory and
+    // the staging directory.
+    sync(dir)?;
+    Ok(summary)
+}

@@ -1,0 +1,89 @@
+//! The errors of reading raft-engine's files.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+use crate::Error;
+
+/// Why raft-engine's files cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum SourceError {
+    /// raft-engine has failed.
+    #[error("raft-engine: {0}")]
+    Engine(#[from] raft_engine::Error),
+    /// A file system operation has failed.
+    #[error("{}: {source}", path.display())]
+    Io {
+        /// The file or directory.
+        path: PathBuf,
+        /// The system's error.
+        source: io::Error,
+    },
+    /// The directory has no `.raftlog` file.
+    #[error("{} contains no .raftlog file; check the path", .0.display())]
+    NoSource(PathBuf),
+    /// A running node has the directory open.
+    #[error("{} is in use: stop its node first", .0.display())]
+    InUse(PathBuf),
+    /// There is a gap in the file numbers. raft-engine would silently ignore the files before it.
+    #[error(
+        "{} does not follow {}: the files between them are missing; if raft-engine has a second \
+         directory, set it as the spill-dir", next.display(), file.display()
+    )]
+    NotInOrder {
+        /// The file before the gap.
+        file: PathBuf,
+        /// The file after the gap.
+        next: PathBuf,
+    },
+    /// A file has no valid header.
+    #[error("{} cannot be read: it is encrypted, corrupt, or in a newer format", .0.display())]
+    Unreadable(PathBuf),
+    /// A batch is damaged, and raft-engine would silently drop the intact batches after it.
+    #[error(
+        "{} is corrupt at offset {offset}, and intact batches follow; raft-engine would drop them \
+         with their entries and votes, so do not start this node: replace it with a new member",
+        file.display()
+    )]
+    Corrupt {
+        /// The last file of a queue.
+        file: PathBuf,
+        /// The offset of the damaged batch.
+        offset: u64,
+    },
+    /// The last batch of a queue has its full length but is damaged, so it may have been synced.
+    #[error(
+        "{} has a damaged last batch at offset {offset}; if the node crashed or lost power, start \
+         it once with raft-engine, stop it cleanly and retry; otherwise it has lost synced data, \
+         so replace it with a new member", file.display()
+    )]
+    LastBatchDamaged {
+        /// The last file of a queue.
+        file: PathBuf,
+        /// The offset of the damaged batch.
+        offset: u64,
+    },
+}
+
+impl SourceError {
+    pub(super) fn into_error(self) -> Error {
+        let text = format!("cannot convert the files of raft-engine: {self}");
+        match self {
+            Self::Io { source, .. } | Self::Engine(raft_engine::Error::Io(source)) => {
+                Error::Io(io::Error::new(source.kind(), text))
+            }
+            Self::NoSource(_) | Self::InUse(_) | Self::Engine(raft_engine::Error::Other(_)) => {
+                Error::other(text)
+            }
+            _ => Error::Corruption(text),
+        }
+    }
+}
+
+pub(super) type Result<T> = std::result::Result<T, SourceError>;
+
+pub(super) fn io_error(path: &Path, source: io::Error) -> SourceError {
+    SourceError::Io { path: path.to_owned(), source }
+}

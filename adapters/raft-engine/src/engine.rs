@@ -1,0 +1,393 @@
+//! The public calls. `write` and `region` do the work of writing and of reading key-values.
+
+mod open;
+
+use std::{
+    fmt,
+    marker::PhantomData,
+    ops::Range,
+    sync::{Arc, Mutex},
+    time::Instant,
+};
+
+use hardlog::{Entry, Log, fs::Fs, inspect};
+use protobuf::Message;
+
+use crate::{
+    Command, Config, Error, LogBatch, MessageExt, ProtobufCodec, Result, ValueCodec,
+    codec::CodecOf,
+    env::{DefaultFileSystem, FileSystem},
+    perf, purge,
+    region::{Region, Scan},
+    store::Store,
+    write,
+};
+
+/// A write removes the groups of cleaned regions once there are this many. That takes two syncs.
+const UNUSED_GROUPS_MAX: usize = 1024;
+
+/// The logs and key-values of many Raft groups, called regions, in one directory.
+///
+/// All calls work on any thread. Dropping the engine syncs and closes the log.
+pub struct Engine<F: FileSystem = DefaultFileSystem> {
+    config: Config,
+    fs: Arc<dyn Fs>,
+    /// `None` only while the engine is closing.
+    store: Option<Store>,
+    /// The log's handle for reclaiming space. It is locked during a purge.
+    purger: Mutex<Log>,
+    file_system: PhantomData<F>,
+}
+
+impl<F: FileSystem> Engine<F> {
+    /// Writes a batch atomically, empties it, and returns about how many bytes it took. The batch
+    /// survives a crash of the process at once. With `sync`, the call waits until this batch and
+    /// all earlier ones also survive a power cut.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if entries would leave a gap or replace compacted ones; `Full` if the
+    /// batch exceeds 512 MiB; `Io`. The batch is then unchanged and not visible, unless only the
+    /// sync has failed. After `Io`, it may or may not survive a restart.
+    pub fn write(&self, log_batch: &mut LogBatch, sync: bool) -> Result<usize> {
+        let len = log_batch.approximate_size();
+        if log_batch.is_empty() {
+            return if sync { self.sync().map(|()| 0) } else { Ok(0) };
+        }
+        let store = self.store();
+        let ticket = write::write(store, log_batch)?;
+        if sync {
+            let started = Instant::now();
+            // DURABILITY: the caller asks for it. Threads that wait here share one sync.
+            store.syncer.wait(ticket).map_err(Error::from_log)?;
+            perf::record(|totals| totals.log_sync_duration += started.elapsed());
+        }
+        store.remove_unused(UNUSED_GROUPS_MAX);
+        Ok(len)
+    }
+
+    /// Makes all earlier writes survive a power cut.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn sync(&self) -> Result<()> {
+        // DURABILITY: the caller asks for it.
+        self.store().syncer.sync().map_err(Error::from_log)
+    }
+
+    /// Returns the value of a key.
+    pub fn get(&self, region_id: u64, key: &[u8]) -> Option<Vec<u8>> {
+        self.store().find(region_id)?.get(key)
+    }
+
+    /// Returns the value of a key as a protobuf message.
+    ///
+    /// # Errors
+    /// `Protobuf` if the value is not an `S`.
+    pub fn get_message<S: Message>(&self, region_id: u64, key: &[u8]) -> Result<Option<S>> {
+        self.get_value::<ProtobufCodec, S>(region_id, key)
+    }
+
+    /// Like [`Self::get_message`], with the codec `C`.
+    ///
+    /// # Errors
+    /// Those of the codec.
+    pub fn get_value<C: ValueCodec<S>, S>(&self, region_id: u64, key: &[u8]) -> Result<Option<S>> {
+        self.get(region_id, key).map(|value| C::decode(&value)).transpose()
+    }
+
+    /// Calls `callback` with each key from `start_key` up to but excluding `end_key`, and its
+    /// value, until it returns false. It sees the region as of one moment, and may itself use the
+    /// engine.
+    ///
+    /// # Errors
+    /// None.
+    #[expect(clippy::too_many_arguments, reason = "raft-engine's signature")]
+    pub fn scan_raw_messages<C: FnMut(&[u8], &[u8]) -> bool>(
+        &self,
+        region_id: u64,
+        start_key: Option<&[u8]>,
+        end_key: Option<&[u8]>,
+        reverse: bool,
+        mut callback: C,
+    ) -> Result<()> {
+        if let Some(region) = self.store().find(region_id) {
+            region
+                .scan(Scan { start: start_key, end: end_key, is_reverse: reverse }, &mut callback);
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::scan_raw_messages`], but decodes the values, and skips those that are not an
+    /// `S`.
+    ///
+    /// # Errors
+    /// None.
+    #[expect(clippy::too_many_arguments, reason = "raft-engine's signature")]
+    pub fn scan_messages<S: Message, C: FnMut(&[u8], S) -> bool>(
+        &self,
+        region_id: u64,
+        start_key: Option<&[u8]>,
+        end_key: Option<&[u8]>,
+        reverse: bool,
+        callback: C,
+    ) -> Result<()> {
+        self.scan_values::<ProtobufCodec, S, C>(region_id, start_key, end_key, reverse, callback)
+    }
+
+    /// Like [`Self::scan_messages`], with the codec `VC`.
+    ///
+    /// # Errors
+    /// None.
+    #[expect(clippy::too_many_arguments, reason = "raft-engine's signature")]
+    pub fn scan_values<VC: ValueCodec<S>, S, C: FnMut(&[u8], S) -> bool>(
+        &self,
+        region_id: u64,
+        start_key: Option<&[u8]>,
+        end_key: Option<&[u8]>,
+        reverse: bool,
+        mut callback: C,
+    ) -> Result<()> {
+        self.scan_raw_messages(region_id, start_key, end_key, reverse, |key, value| {
+            VC::decode(value).ok().is_none_or(|value| callback(key, value))
+        })
+    }
+
+    /// Returns an entry, or `None` if the region does not have that index.
+    ///
+    /// # Errors
+    /// `Corruption` if the entry is damaged; `Protobuf`; `Io`.
+    pub fn get_entry<M: MessageExt>(
+        &self,
+        region_id: u64,
+        log_idx: u64,
+    ) -> Result<Option<M::Entry>> {
+        self.get_entry_with::<M, ProtobufCodec>(region_id, log_idx)
+    }
+
+    /// Like [`Self::get_entry`], with the codec `C`.
+    ///
+    /// # Errors
+    /// As [`Self::get_entry`].
+    pub fn get_entry_with<M: MessageExt<C>, C>(
+        &self,
+        region_id: u64,
+        log_idx: u64,
+    ) -> Result<Option<M::Entry>> {
+        let found = self.find(region_id).filter(|(_, indexes)| indexes.contains(&log_idx));
+        let Some((region, _)) = found else { return Ok(None) };
+        match region.reader.at(log_idx) {
+            Err(hardlog::Error::Trimmed { .. } | hardlog::Error::BeyondEnd { .. }) => Ok(None),
+            entry => decode::<M, C>(region_id, entry).map(Some),
+        }
+    }
+
+    /// Appends the entries from `begin` up to but excluding `end` to `vec`, and returns their
+    /// number. It stops before their encoded size would exceed `max_size`, but returns at least
+    /// one. An unknown region or an empty range has none.
+    ///
+    /// # Errors
+    /// `EntryCompacted` if the range starts before the first entry; `EntryNotFound` if it ends
+    /// after the last one, or the region has none; as [`Self::get_entry`]. `vec` is then unchanged.
+    #[expect(clippy::too_many_arguments, reason = "raft-engine's signature")]
+    pub fn fetch_entries_to<M: MessageExt>(
+        &self,
+        region_id: u64,
+        begin: u64,
+        end: u64,
+        max_size: Option<usize>,
+        vec: &mut Vec<M::Entry>,
+    ) -> Result<usize> {
+        self.fetch_entries_to_with::<M, ProtobufCodec>(region_id, begin, end, max_size, vec)
+    }
+
+    /// Like [`Self::fetch_entries_to`], with the codec `C`.
+    ///
+    /// # Errors
+    /// As [`Self::fetch_entries_to`].
+    #[expect(clippy::too_many_arguments, reason = "raft-engine's signature")]
+    pub fn fetch_entries_to_with<M: MessageExt<C>, C>(
+        &self,
+        region_id: u64,
+        begin: u64,
+        end: u64,
+        max_size: Option<usize>,
+        vec: &mut Vec<M::Entry>,
+    ) -> Result<usize> {
+        let Some((region, indexes)) = self.find(region_id).filter(|_| begin < end) else {
+            return Ok(0);
+        };
+        if !indexes.is_empty() && begin < indexes.start {
+            return Err(Error::EntryCompacted);
+        }
+        if indexes.is_empty() || end > indexes.end {
+            return Err(Error::EntryNotFound);
+        }
+        let mut entries =
+            region.reader.entries(begin..end, max_size.map_or(u64::MAX, |n| n as u64));
+        // A concurrent write may have shortened the log.
+        entries.id_at(end - 1).map_err(Error::from_log)?;
+        let len_before = vec.len();
+        let fetched =
+            entries.try_for_each(|entry| decode::<M, C>(region_id, entry).map(|it| vec.push(it)));
+        fetched.inspect_err(|_| vec.truncate(len_before)).map(|()| vec.len() - len_before)
+    }
+
+    /// Returns the index of a region's first entry, if it has entries.
+    pub fn first_index(&self, region_id: u64) -> Option<u64> {
+        self.find(region_id)?.1.next()
+    }
+
+    /// Returns the index of a region's last entry, if it has entries.
+    pub fn last_index(&self, region_id: u64) -> Option<u64> {
+        self.find(region_id)?.1.next_back()
+    }
+
+    /// Removes a region's entries before `index`, without a sync. Returns by how much the first
+    /// index has advanced, which counts as `index` if no entry is left. A failure is logged, and
+    /// returns 0.
+    pub fn compact_to(&self, region_id: u64, index: u64) -> u64 {
+        let Some(first) = self.first_index(region_id) else { return 0 };
+        let mut batch = LogBatch::default();
+        batch.add_command(region_id, Command::Compact { index });
+        // DURABILITY: no sync. If a power cut undoes this, the entries only return.
+        if let Err(error) = self.write(&mut batch, false) {
+            tracing::error!(%error, region_id, index, "failed to compact; the entries remain");
+        }
+        self.first_index(region_id).unwrap_or(index).saturating_sub(first)
+    }
+
+    /// If the log exceeds `purge_threshold`, deletes its obsolete files and returns the regions
+    /// whose entries hold back the most space, largest first. The application should compact them.
+    ///
+    /// The log also frees space without this call. Call it regularly all the same, because it
+    /// rewrites any key-values that the log has found damaged.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn purge_expired_files(&self) -> Result<Vec<u64>> {
+        let Ok(mut purger) = self.purger.try_lock() else { return Ok(Vec::new()) };
+        self.heal();
+        self.store().remove_unused(1);
+        let exceeds_threshold = || {
+            let files = inspect::list_files(&*self.fs).map_err(Error::from_log)?;
+            Ok::<_, Error>(
+                files.segments.len() > 1 && files.bytes() > self.config.purge_threshold.0,
+            )
+        };
+        if purger.has_threads() && !exceeds_threshold()? {
+            return Ok(Vec::new());
+        }
+        match purger.reclaim() {
+            // A full disk is when the application most needs to learn what to compact.
+            Err(hardlog::Error::Full { .. }) => {}
+            reclaimed => reclaimed.map_err(Error::from_log)?,
+        }
+        if !exceeds_threshold()? {
+            return Ok(Vec::new());
+        }
+        Ok(purge::regions_to_compact(self.store(), &self.config))
+    }
+
+    /// Returns the ids of all regions, in ascending order. A region exists from its first write
+    /// until it is cleaned, even without entries and keys.
+    pub fn raft_groups(&self) -> Vec<u64> {
+        let regions = self.store().regions().into_iter();
+        let mut ids: Vec<u64> = regions.filter(|it| it.view().exists()).map(|it| it.id).collect();
+        ids.sort_unstable();
+        ids
+    }
+
+    /// Returns whether there are no regions.
+    pub fn is_empty(&self) -> bool {
+        !self.store().table().values().any(|region| region.view().exists())
+    }
+
+    /// Returns the bytes of the log's segments and index files. This excludes the files that wait
+    /// to be reused, and the reserve for a full disk. A failure is logged, and returns 0.
+    pub fn get_used_size(&self) -> usize {
+        let files = inspect::list_files(&*self.fs);
+        let files = files.inspect_err(|error| tracing::warn!(%error, "failed to measure the log"));
+        files.map_or(0, |files| usize::try_from(files.bytes()).unwrap_or(usize::MAX))
+    }
+
+    /// Returns the directory, as it was configured.
+    pub fn path(&self) -> &str {
+        &self.config.dir
+    }
+
+    /// Syncs and closes the log. Unlike a drop, this reports errors.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn close(mut self) -> Result<()> {
+        self.shut_down()
+    }
+
+    /// Verifies the sealed segments on the calling thread. For tests.
+    #[doc(hidden)]
+    pub fn scrub_now(&self) {
+        if let Ok(log) = self.purger.lock() {
+            log.scrub_now();
+        }
+    }
+
+    fn shut_down(&mut self) -> Result<()> {
+        // A forked child must not take the locks of its parent's threads.
+        if self.store.as_ref().is_some_and(|store| store.syncer.check_usable().is_ok()) {
+            self.heal();
+        }
+        // DURABILITY: closing syncs all writes, as dropping raft-engine does.
+        self.store.take().map_or(Ok(()), |store| store.groups.close().map_err(Error::from_log))
+    }
+
+    fn store(&self) -> &Store {
+        self.store.as_ref().expect("only closing takes the store")
+    }
+
+    /// Returns a region that exists, and the indexes of its entries.
+    fn find(&self, id: u64) -> Option<(Arc<Region>, Range<u64>)> {
+        let region = self.store().find(id)?;
+        let indexes = Some(region.view()).filter(|view| view.exists())?.indexes.clone();
+        Some((region, indexes))
+    }
+
+    fn heal(&self) {
+        for region in self.store().companion_owners() {
+            if let Err(error) = write::heal(self.store(), &region) {
+                let region = region.id;
+                tracing::error!(%error, region, "failed to rewrite damaged key-values; will retry");
+            }
+        }
+    }
+}
+
+fn decode<M: MessageExt<C>, C>(region: u64, read: hardlog::Result<Entry>) -> Result<M::Entry> {
+    let stored = read.map_err(|error| match Error::from_log(error) {
+        Error::Corruption(why) => Error::Corruption(format!("cannot read region {region}: {why}")),
+        other => other,
+    })?;
+    let entry = CodecOf::<M, C>::decode(&stored.payload)?;
+    if M::index(&entry) == stored.index() {
+        return Ok(entry);
+    }
+    Err(Error::Corruption(format!(
+        "cannot read entry {} of region {region}: it decodes with the index {}; read it with the \
+         type that it was written with",
+        stored.index(),
+        M::index(&entry)
+    )))
+}
+
+impl<F: FileSystem> Drop for Engine<F> {
+    fn drop(&mut self) {
+        if let Err(error) = self.shut_down() {
+            tracing::error!(%error, "failed to close the log; unsynced writes may be lost");
+        }
+    }
+}
+
+impl<F: FileSystem> fmt::Debug for Engine<F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Engine").field("dir", &self.config.dir).finish_non_exhaustive()
+    }
+}

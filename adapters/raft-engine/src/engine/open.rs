@@ -1,0 +1,117 @@
+//! The calls that open an engine. `directory` and `convert` deal with raft-engine's files first.
+
+use std::{
+    marker::PhantomData,
+    sync::{Arc, Mutex},
+};
+
+use hardlog::{
+    Groups, Options,
+    fs::{DiskFs, Fs},
+};
+
+use super::Engine;
+use crate::{
+    Config, Error, Resolution, Result, directory::Directories, env::FileSystem, load::load,
+};
+
+impl Engine {
+    /// Opens the log in `cfg.dir`, or creates one. With the Cargo feature `convert`, it first
+    /// converts any files of raft-engine there.
+    ///
+    /// # Errors
+    /// `Corruption` if a region is damaged. `Other` if the configuration is invalid, the directory
+    /// is in use, or it holds files of raft-engine that cannot be converted. `Io`.
+    pub fn open(cfg: Config) -> Result<Self> {
+        Self::open_with_options(cfg, |options| options)
+    }
+
+    /// Like [`Engine::open`], but lets `adjust` change the options that `cfg` stands for, for
+    /// example to [encrypt](Options::keys) the log.
+    ///
+    /// # Errors
+    /// As [`Engine::open`].
+    pub fn open_with_options(cfg: Config, adjust: impl FnOnce(Options) -> Options) -> Result<Self> {
+        Self::open_directory(cfg, adjust)
+    }
+
+    /// Applies an operator's decision to a log that does not open because it is damaged. The
+    /// program `hardlog-resolve` calls this.
+    ///
+    /// # Errors
+    /// `Corruption` if the resolution does not cover all damage; no region is changed then. `Other`
+    /// if there is no log, or it is in use. `Io`.
+    pub fn resolve(cfg: Config, options: Options, resolution: &Resolution) -> Result<()> {
+        let fs = Arc::new(DiskFs::new(&cfg.dir));
+        Self::open_on(fs, cfg, options.create_if_missing(false), resolution)?.close()
+    }
+
+    /// Opens a log on any file system, without regard to raft-engine's files. For tests.
+    ///
+    /// # Errors
+    /// As [`Engine::open`].
+    #[doc(hidden)]
+    pub fn open_on(
+        fs: Arc<dyn Fs>,
+        cfg: Config,
+        options: Options,
+        resolution: &Resolution,
+    ) -> Result<Self> {
+        let (groups, _) = Groups::open_on(Arc::clone(&fs), options).map_err(Error::from_log)?;
+        Self::start(fs, groups, cfg, resolution)
+    }
+}
+
+impl<F: FileSystem> Engine<F> {
+    /// The same as [`Engine::open`], because there is only one [`FileSystem`].
+    ///
+    /// # Errors
+    /// As [`Engine::open`].
+    pub fn open_with_file_system(cfg: Config, _file_system: Arc<F>) -> Result<Self> {
+        Self::open_directory(cfg, |options| options)
+    }
+
+    fn open_directory(mut cfg: Config, adjust: impl FnOnce(Options) -> Options) -> Result<Self> {
+        cfg.sanitize()?;
+        let options = adjust(cfg.to_options()).create_if_missing(false);
+        let directories = Directories::of(&cfg)?;
+        directories.resume(&mut || Ok(()))?;
+        #[cfg(feature = "convert")]
+        crate::convert::in_place(&cfg, &options)?;
+        #[cfg(not(feature = "convert"))]
+        if let Some(file) = directories.find_unconverted()? {
+            return Err(directories.needs_conversion(&file));
+        }
+        if let Some(spill_dir) = &cfg.spill_dir {
+            tracing::warn!(spill_dir, "spill-dir is not used; writes fail while `dir` is full");
+        }
+        let fs: Arc<dyn Fs> = Arc::new(DiskFs::new(&directories.main));
+        let groups = match Groups::open_on(Arc::clone(&fs), options.clone()) {
+            Err(hardlog::Error::NotALog { .. }) => {
+                directories.check_new()?;
+                Groups::create_on(Arc::clone(&fs), options)
+            }
+            opened => opened.map(|(groups, _)| groups),
+        };
+        let groups = groups.map_err(Error::from_log)?;
+        let engine = Self::start(fs, groups, cfg, &Resolution::default())?;
+        if let Err(error) = directories.guard() {
+            tracing::warn!(%error, "raft-engine could start empty here until the next open");
+        }
+        Ok(engine)
+    }
+
+    fn start(
+        fs: Arc<dyn Fs>,
+        groups: Groups,
+        config: Config,
+        resolution: &Resolution,
+    ) -> Result<Self> {
+        let store = load(groups, &config, resolution)?;
+        let purger = Mutex::new(store.groups.default_log().map_err(Error::from_log)?);
+        let engine = Self { config, fs, store: Some(store), purger, file_system: PhantomData };
+        engine.heal();
+        engine.store().remove_unused(1);
+        Ok(engine)
+    }
+}

@@ -1,0 +1,242 @@
+//! Builds the regions from the groups of a log that was just opened, and decides about damage.
+//!
+//! INVARIANT: the open fails unless the key-values and the index range of every region are known to
+//! be current. `Engine::get` and `Engine::last_index` cannot return an error, and a node that took
+//! a damaged region for a new one could vote twice. A damaged payload fails only its own read.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    fmt::Write,
+    sync::Arc,
+};
+
+use hardlog::{DataLoss, Groups, HardState, LogReader, error::Damage};
+use hardlog_adapter_core::key_values::{CompanionLink, Header, OWNER_SLOT, join_head};
+
+use crate::{
+    Config, Error, RecoveryMode, Result,
+    companion::Companion,
+    region::Region,
+    store::{Keys, Store, Table},
+};
+
+/// An error describes at most this many regions, and only names the others.
+const DESCRIBED_MAX: usize = 5;
+/// The only cause of damage that a [`Resolution`] can accept.
+const LOST_WRITES: &str = "it has lost synced writes";
+
+/// An operator's decision about the damage that keeps a directory from opening. See
+/// [`Engine::resolve`](crate::Engine::resolve).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Resolution {
+    /// Damaged regions to remove with all their entries and key-values. A Raft replica among them
+    /// must join its peers as a new member. Regions that are not damaged are kept.
+    pub discard: Vec<u64>,
+    /// Keeps the regions that are readable but have lost synced writes. They may lack entries and
+    /// have older values, including an older vote.
+    pub accepts_loss: bool,
+}
+
+/// The regions of a directory, while they are sorted into usable and damaged ones.
+struct Loader<'a> {
+    groups: &'a Groups,
+    resolution: &'a Resolution,
+    table: Table,
+    keys: Keys,
+    /// The companions that no region has claimed yet, with their owners.
+    companions: HashMap<u64, (u64, LogReader)>,
+    /// The corrupt groups that no region has claimed yet.
+    corrupt: HashMap<u64, Damage>,
+    /// The causes by region.
+    damaged: BTreeMap<u64, String>,
+    /// The groups of the damaged regions.
+    damaged_groups: Vec<u64>,
+    /// The most severe loss of any group.
+    loss: Option<DataLoss>,
+}
+
+/// Returns the store of an open log.
+///
+/// # Errors
+/// `Corruption` if there is damage that `resolution` does not cover; no region is changed then.
+/// `Io`.
+pub(crate) fn load(groups: Groups, config: &Config, resolution: &Resolution) -> Result<Store> {
+    let mut loader = Loader {
+        groups: &groups,
+        resolution,
+        table: Table::default(),
+        keys: Keys::default(),
+        companions: HashMap::new(),
+        corrupt: HashMap::new(),
+        damaged: BTreeMap::new(),
+        damaged_groups: Vec::new(),
+        loss: None,
+    };
+    loader.read_groups()?;
+    loader.check(config)?;
+    let Loader { table, keys, damaged, damaged_groups, loss, .. } = loader;
+    if !damaged.is_empty() {
+        groups.remove_all(damaged_groups).map_err(Error::from_log)?;
+        tracing::error!(dir = config.dir, regions = ?damaged.keys(), "discarded damaged regions");
+    }
+    if let Some(loss) = loss {
+        tracing::warn!(dir = config.dir, ?loss, "continuing without writes that the log has lost");
+        match groups.acknowledge_loss() {
+            // The next open accepts the torn tail again.
+            Err(error) if error.is_shortage() && loss == DataLoss::UnprovenTail => {}
+            acknowledged => acknowledged.map_err(Error::from_log)?,
+        }
+    }
+    Ok(Store::new(groups, table, keys))
+}
+
+impl Loader<'_> {
+    fn read_groups(&mut self) -> Result<()> {
+        let writer = self.groups.writer();
+        let mut links = Vec::new();
+        for group in self.groups.list() {
+            match group.damage {
+                Some(damage) => drop(self.corrupt.insert(group.key, damage)),
+                None => {
+                    let reader = writer.reader(group.key).map_err(Error::from_log)?;
+                    links.extend(self.read_group(group.key, reader));
+                }
+            }
+        }
+        for (id, link) in links {
+            self.attach_companion(id, link)?;
+        }
+        for (key, damage) in std::mem::take(&mut self.corrupt) {
+            self.add_damage(key, key, format!("its log is corrupt: {damage}"));
+        }
+        for (key, (owner, _)) in std::mem::take(&mut self.companions) {
+            self.add_damage(owner, key, "it has lost the reference to its key-values".to_owned());
+        }
+        for id in self.damaged.keys() {
+            let Some(region) = self.table.remove(id) else { continue };
+            let companion = region.lock().companion.as_ref().map(|companion| companion.key);
+            for key in companion.into_iter().chain([region.key]) {
+                self.keys.hidden.remove(&key);
+                self.damaged_groups.push(key);
+            }
+        }
+        Ok(())
+    }
+
+    /// Classifies a group. Returns the id and the link if it is a region with a companion.
+    fn read_group(&mut self, key: u64, reader: LogReader) -> Option<(u64, CompanionLink)> {
+        let loss = reader.data_loss();
+        self.loss = self.loss.max(loss);
+        // A companion's losses do not matter if it still matches the digest in its region's head.
+        if let Some(owner) = reader.meta(OWNER_SLOT).and_then(|id| id[..].try_into().ok()) {
+            self.companions.insert(key, (u64::from_le_bytes(owner), reader));
+            return None;
+        }
+        let head = join_head(|slot| reader.meta(slot));
+        let header = Header::decode(&head).map(|(header, _)| header);
+        let id = header.and_then(|header| header.id).unwrap_or(key);
+        if self.is_unaccepted(loss) {
+            self.add_damage(id, key, LOST_WRITES.to_owned());
+        }
+        let Some(header) = header.filter(|_| !self.table.contains_key(&id)) else {
+            if !is_blank(&reader) {
+                let why = "its group was not written by this release of hardlog-raft-engine, or \
+                           has lost its first write";
+                self.add_damage(id, key, why.to_owned());
+            } else if !self.is_unaccepted(loss) {
+                self.keys.spare.insert(key);
+            }
+            return None;
+        };
+        if id != key {
+            self.keys.hidden.insert(key, id);
+        }
+        self.table.insert(id, Arc::new(Region::new(id, key, reader, head)));
+        header.companion.map(|link| (id, link))
+    }
+
+    fn attach_companion(&mut self, id: u64, link: CompanionLink) -> Result<()> {
+        if let Some(damage) = self.corrupt.remove(&link.key) {
+            self.add_damage(id, link.key, format!("its key-values are corrupt: {damage}"));
+            return Ok(());
+        }
+        let why = format!("some of its key-values, in group {}, are damaged or lost", link.key);
+        let Some((_, reader)) = self.companions.remove(&link.key) else {
+            self.damaged.entry(id).or_insert(why);
+            return Ok(());
+        };
+        let Some((companion, map)) = Companion::load(link, reader)? else {
+            self.add_damage(id, link.key, why);
+            return Ok(());
+        };
+        let region = &self.table[&id];
+        region.lock().companion = Some(Box::new(companion));
+        region.view_mut().map = Some(map);
+        self.keys.hidden.insert(link.key, id);
+        Ok(())
+    }
+
+    fn add_damage(&mut self, region: u64, key: u64, why: String) {
+        self.damaged.entry(region).or_insert(why);
+        self.damaged_groups.push(key);
+    }
+
+    fn is_unaccepted(&self, loss: Option<DataLoss>) -> bool {
+        loss > Some(DataLoss::UnprovenTail) && !self.resolution.accepts_loss
+    }
+
+    /// Fails unless the configuration and the resolution cover everything that was found.
+    fn check(&mut self, config: &Config) -> Result<()> {
+        let dir = &config.dir;
+        let refuse = |why: &str| Err(Error::Corruption(format!("cannot open {dir}: {why}")));
+        let mut unresolved = self.damaged.clone();
+        unresolved.retain(|id, _| !self.resolution.discard.contains(id));
+        if !unresolved.is_empty() {
+            return refuse(&describe(&unresolved, dir));
+        }
+        // The default log records the losses that no group can be named for.
+        let default_log = self.groups.default_log().map_err(Error::from_log)?;
+        if !is_blank(&default_log.reader()) {
+            return refuse("it holds a single log of another application; check the path");
+        }
+        if self.is_unaccepted(default_log.data_loss()) {
+            return refuse(&format!(
+                "it has lost synced writes, and may lack whole regions; replace the node, or run \
+                 `hardlog-resolve {dir} --accept-loss`"
+            ));
+        }
+        self.loss = self.loss.max(default_log.data_loss());
+        if self.loss.is_some() && config.recovery_mode == RecoveryMode::AbsoluteConsistency {
+            return refuse(
+                "it ends in an incomplete write, as is normal after a power cut; to drop that \
+                 write, set recovery-mode to tolerate-tail-corruption",
+            );
+        }
+        Ok(())
+    }
+}
+
+/// Whether a group stores nothing.
+fn is_blank(reader: &LogReader) -> bool {
+    reader.last_log_index().is_none()
+        && reader.hard_state() == HardState::default()
+        && reader.snapshot_mark().is_none()
+        && reader.metas().iter().all(|(_, _, value)| value.is_empty())
+}
+
+fn describe(damaged: &BTreeMap<u64, String>, dir: &str) -> String {
+    let mut text = String::new();
+    for (id, why) in damaged.iter().take(DESCRIBED_MAX) {
+        let _ = write!(text, "region {id} is damaged: {why}; ");
+    }
+    if damaged.values().any(|why| why == LOST_WRITES) {
+        let _ =
+            write!(text, "`hardlog-resolve {dir} --accept-loss` keeps what is left of them; or ");
+    }
+    let ids: Vec<String> = damaged.keys().map(u64::to_string).collect();
+    format!(
+        "{text}run `wal-tool verify {dir}` and repair the log, or replace the node, or give up the \
+         damaged regions with `hardlog-resolve {dir} --discard {}`",
+        ids.join(",")
+    )
+}

@@ -1,0 +1,283 @@
+//! Translates the changes of one region into operations on its group and its companion.
+//!
+//! Changes of keys collect in the region's head, which every such write replaces. When they outgrow
+//! it, they all move to the companion. A few small keys that change with every write therefore
+//! never become entries, even beside a large map.
+//!
+//! A full disk refuses entries but accepts slots. The changes then stay in a longer head, until a
+//! later change finds room.
+
+use std::ops::Range;
+
+use bytes::{Bytes, BytesMut};
+use hardlog::{Batch, Class, Entry, GroupBatch, types::META_LEN_MAX};
+use hardlog_adapter_core::key_values::{HEAD_LEN_MAX, HEAD_SLOT, Header, Record};
+
+use crate::{
+    Command, Error, Result,
+    batch::{Change, Item},
+    companion::{Cleaning, CompanionPlan},
+    region::{Region, View, WriterState, records_of},
+    store::Store,
+};
+
+/// The usual limit for the records of a head. Every segment starts with a copy of all heads, and a
+/// companion would add about as much to that.
+const RECORDS_LEN_MAX: usize = 256;
+/// A change that replaces a longer record goes to the companion at once, which frees that record.
+const HIDDEN_LEN_MAX: usize = 4096;
+
+/// Where a write stores changed keys that exceed the usual limit of a head.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Overflow {
+    Companion(Cleaning),
+    Head,
+}
+
+/// Builds one batch of the log.
+pub(crate) struct Planner<'a> {
+    store: &'a Store,
+    payloads: Payloads<'a>,
+    overflow: Overflow,
+    pub(crate) batch: GroupBatch,
+    /// Whether the batch appends to a companion, or would have if that could be created.
+    pub(crate) has_overflowed: bool,
+    /// The buffer in which a head is encoded, and the one that all finished heads share.
+    head: Vec<u8>,
+    heads: BytesMut,
+}
+
+/// The encoded entries of a `LogBatch`.
+#[derive(Clone, Copy)]
+pub(crate) struct Payloads<'a> {
+    pub(crate) bytes: &'a Bytes,
+    pub(crate) ends: &'a [usize],
+}
+
+/// A region's state after a planned write.
+pub(crate) struct RegionPlan {
+    indexes: Range<u64>,
+    entries_len: Option<u64>,
+    /// Set if the head changes.
+    head: Option<Bytes>,
+    companion: Option<Box<CompanionPlan>>,
+}
+
+/// What a batch does to the keys of a region.
+#[derive(Default)]
+struct KeyChanges<'a> {
+    /// Whether it drops all keys before it applies `records`.
+    is_cleaned: bool,
+    records: Vec<Record<'a>>,
+}
+
+impl<'a> Planner<'a> {
+    pub(crate) fn new(store: &'a Store, payloads: Payloads<'a>, overflow: Overflow) -> Self {
+        let batch = GroupBatch::new();
+        let heads = BytesMut::new();
+        Self { store, payloads, overflow, batch, has_overflowed: false, head: Vec::new(), heads }
+    }
+
+    /// Adds a region's changes to the batch.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if entries do not fit the region's log. `Full` if the keys do not fit the
+    /// head, and may not leave it. Those of creating a companion.
+    pub(crate) fn add(
+        &mut self,
+        region: &Region,
+        state: &mut WriterState,
+        items: &[&Item],
+    ) -> Result<RegionPlan> {
+        let view = region.view();
+        let View { indexes, entries_len, .. } = &*view;
+        let mut plan = RegionPlan {
+            indexes: indexes.clone(),
+            entries_len: *entries_len,
+            head: None,
+            companion: None,
+        };
+        let mut ops = Batch::new();
+        let mut keys = KeyChanges::default();
+        for item in items {
+            match &item.change {
+                Change::Entries { first, ends } => {
+                    plan.prepare_append(region.id, *first, &mut ops)?;
+                    plan.append(self.payloads, ends.clone(), &mut ops);
+                }
+                Change::Put { key, value } => keys.records.push(Record { key, value: Some(value) }),
+                Change::Delete { key } => keys.records.push(Record { key, value: None }),
+                Change::Command(Command::Compact { index }) => plan.compact(*index, &mut ops),
+                Change::Command(Command::Clean) => {
+                    plan.compact(u64::MAX, &mut ops);
+                    keys = KeyChanges { is_cleaned: true, records: Vec::new() };
+                }
+            }
+        }
+        let exists = !ends_with_clean(items);
+        if keys.is_cleaned || !keys.records.is_empty() || !view.exists() || self.is_healing() {
+            self.head.clear();
+            plan.companion = self.add_keys(region, &view, state, keys)?;
+            if !exists {
+                self.head.clear();
+            }
+            plan.head = self.save_head(&view.head, &mut ops);
+        }
+        *self.batch.group(region.key) = ops;
+        Ok(plan)
+    }
+
+    fn is_healing(&self) -> bool {
+        matches!(self.overflow, Overflow::Companion(Cleaning::Through(_)))
+    }
+
+    /// Encodes the region's new head in `self.head`, and adds any changes of its companion.
+    fn add_keys(
+        &mut self,
+        region: &Region,
+        view: &View,
+        state: &mut WriterState,
+        keys: KeyChanges<'_>,
+    ) -> Result<Option<Box<CompanionPlan>>> {
+        let KeyChanges { is_cleaned, records } = keys;
+        let map = view.map.as_ref().filter(|_| !is_cleaned);
+        let stored = |record: &Record<'_>| map.and_then(|map| map.get(record.key));
+        let mut records = latest(records, if is_cleaned { &[] } else { &view.head });
+        records.retain(|record| record.value.is_some() || stored(record).is_some());
+        let is_due = records.iter().map(Record::encoded_len).sum::<usize>() > RECORDS_LEN_MAX
+            || records.iter().filter_map(stored).any(|old| old.encoded.len() > HIDDEN_LEN_MAX)
+            || self.is_healing();
+        let cleaning = match self.overflow {
+            Overflow::Companion(cleaning) if is_due => Some(cleaning),
+            _ => None,
+        };
+        self.has_overflowed |= cleaning.is_some();
+        if cleaning.is_some() && state.companion.is_none() {
+            state.companion = Some(Box::new(self.store.create_companion(region.id)?));
+        }
+        let mut plan = None;
+        if let Some(companion) = state.companion.as_ref()
+            && (cleaning.is_some() || is_cleaned)
+        {
+            let mut planned = companion.plan(map);
+            let mut entries = Vec::new();
+            if let Some(cleaning) = cleaning {
+                entries = companion.plan_records(&mut planned, &records, cleaning);
+                records.clear();
+            }
+            companion.encode(&planned, entries, region.id, self.batch.group(companion.key));
+            plan = Some(Box::new(planned));
+        }
+        let id = (region.id != region.key).then_some(region.id);
+        let companion = state.companion.as_ref().and_then(|it| it.link(plan.as_deref()));
+        Header { id, companion }.encode(&mut self.head);
+        if self.head.len() + records.iter().map(Record::encoded_len).sum::<usize>() > HEAD_LEN_MAX {
+            return Err(Error::Full);
+        }
+        records.iter().for_each(|record| record.encode(&mut self.head));
+        Ok(plan)
+    }
+
+    /// Saves the slots in which `self.head` differs from `old`. Returns the head if there are any.
+    fn save_head(&mut self, old: &[u8], ops: &mut Batch) -> Option<Bytes> {
+        if self.head == old {
+            return None;
+        }
+        if self.heads.capacity() < self.head.len() {
+            self.heads.reserve(self.head.len().max(1000));
+        }
+        self.heads.extend_from_slice(&self.head);
+        let new = self.heads.split().freeze();
+        let starts = (0..old.len().max(new.len())).step_by(META_LEN_MAX);
+        for (slot, start) in (HEAD_SLOT..).zip(starts) {
+            let part = |len: usize| start.min(len)..(start + META_LEN_MAX).min(len);
+            if new[part(new.len())] != old[part(old.len())] {
+                ops.save_meta(slot, Class::Ordered, new.slice(part(new.len())));
+            }
+        }
+        Some(new)
+    }
+}
+
+impl RegionPlan {
+    /// Makes the log end before `first`.
+    fn prepare_append(&mut self, region: u64, first: u64, ops: &mut Batch) -> Result<()> {
+        let Range { start, end } = self.indexes;
+        if first == end {
+            return Ok(());
+        }
+        if start == end {
+            ops.reset(first, None);
+            self.indexes = first..first;
+        } else if (start..end).contains(&first) {
+            ops.trim_tail(first);
+            self.keep(start..first);
+        } else {
+            return Err(Error::InvalidArgument(format!(
+                "cannot append entry {first} to region {region}: it has the entries {start} to {}; \
+                 append at an index from {start} to {end}, or compact all entries first",
+                end - 1
+            )));
+        }
+        Ok(())
+    }
+
+    fn append(&mut self, payloads: Payloads<'_>, range: Range<usize>, ops: &mut Batch) {
+        let first_offset = range.start.checked_sub(1).map_or(0, |before| payloads.ends[before]);
+        let mut offset = first_offset;
+        ops.append(payloads.ends[range].iter().map(|&end| {
+            let entry = Entry::new(self.indexes.end, 0, payloads.bytes.slice(offset..end));
+            self.indexes.end += 1;
+            offset = end;
+            entry
+        }));
+        self.entries_len = self.entries_len.map(|len| len + (offset - first_offset) as u64);
+    }
+
+    fn compact(&mut self, index: u64, ops: &mut Batch) {
+        let first = index.min(self.indexes.end);
+        if first > self.indexes.start {
+            ops.trim_prefix(first);
+            self.keep(first..self.indexes.end);
+        }
+    }
+
+    /// Drops entries, which are assumed to have the mean size.
+    fn keep(&mut self, kept: Range<u64>) {
+        let count = self.indexes.end - self.indexes.start;
+        self.entries_len = self.entries_len.map(|len| len / count * (kept.end - kept.start));
+        self.indexes = kept;
+    }
+
+    /// Makes a written plan visible.
+    pub(crate) fn apply(self, region: &Region, state: &mut WriterState) {
+        let companion = state.companion.as_mut().zip(self.companion);
+        let mut map = companion.map(|(companion, plan)| companion.apply(*plan));
+        let mut view = region.view_mut();
+        view.indexes = self.indexes;
+        view.entries_len = self.entries_len;
+        if let Some(head) = self.head {
+            view.head.clear();
+            view.head.extend_from_slice(&head);
+            view.head.shrink_to(2 * RECORDS_LEN_MAX);
+        }
+        if let Some(map) = &mut map {
+            // The old map is freed after the lock is released.
+            std::mem::swap(&mut view.map, map);
+        }
+    }
+}
+
+/// Whether a region is absent after these changes.
+pub(crate) fn ends_with_clean(items: &[&Item]) -> bool {
+    items.last().is_some_and(|item| matches!(item.change, Change::Command(Command::Clean)))
+}
+
+/// Returns the last record of each key, sorted by key. `changes` follow the records of `head`.
+fn latest<'a>(mut changes: Vec<Record<'a>>, head: &'a [u8]) -> Vec<Record<'a>> {
+    changes.reverse();
+    changes.extend(records_of(head));
+    changes.sort_by_key(|record| record.key);
+    changes.dedup_by_key(|record| record.key);
+    changes
+}

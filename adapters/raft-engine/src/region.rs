@@ -1,0 +1,153 @@
+//! A region in memory: what readers see of it, and the lock that orders its writers.
+//!
+//! INVARIANT: a reader never waits for a write to the disk or for the application. Only the holder
+//! of the writer lock changes the view, briefly, and no lock is held while a scan calls back.
+
+use std::{
+    cmp::Ordering,
+    ops::{Bound, Range},
+    sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
+};
+
+use hardlog::LogReader;
+use hardlog_adapter_core::key_values::{Header, Record, Records};
+
+use crate::companion::{Companion, Map};
+
+/// A region and its group. It may be absent, which is the state before its first write and after
+/// `Command::Clean`.
+pub(crate) struct Region {
+    pub(crate) id: u64,
+    /// The key of the group. It is `id` unless another group already had that key.
+    pub(crate) key: u64,
+    pub(crate) reader: LogReader,
+    view: RwLock<View>,
+    /// Held from the planning of a write until the view shows it.
+    pub(crate) writer: Mutex<WriterState>,
+}
+
+/// The contents of a region as of its last write.
+#[derive(Default)]
+pub(crate) struct View {
+    /// The indexes of the entries.
+    pub(crate) indexes: Range<u64>,
+    /// An estimate of the entries' bytes, or `None` if they were not measured since the open.
+    pub(crate) entries_len: Option<u64>,
+    /// The encoded head, whose records override `map`. It is empty if the region is absent.
+    pub(crate) head: Vec<u8>,
+    /// The key-values in the companion, if it has any.
+    pub(crate) map: Option<Map>,
+}
+
+/// The part of a region that only writers use.
+#[derive(Default)]
+pub(crate) struct WriterState {
+    pub(crate) companion: Option<Box<Companion>>,
+    /// The group was removed, so the writer must look the region up again.
+    pub(crate) is_removed: bool,
+}
+
+/// The keys that a scan visits.
+#[derive(Clone, Copy)]
+pub(crate) struct Scan<'a> {
+    pub(crate) start: Option<&'a [u8]>,
+    pub(crate) end: Option<&'a [u8]>,
+    pub(crate) is_reverse: bool,
+}
+
+impl Region {
+    /// A region with the entries that its group has, and with this head.
+    pub(crate) fn new(id: u64, key: u64, reader: LogReader, head: Vec<u8>) -> Self {
+        let indexes = reader.first_log_index()..reader.next_log_index();
+        let entries_len = indexes.is_empty().then_some(0);
+        let view = RwLock::new(View { indexes, entries_len, head, map: None });
+        Self { id, key, reader, view, writer: Mutex::default() }
+    }
+
+    pub(crate) fn view(&self) -> RwLockReadGuard<'_, View> {
+        self.view.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn view_mut(&self) -> RwLockWriteGuard<'_, View> {
+        self.view.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, WriterState> {
+        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the region's own group or its companion stores nothing.
+    pub(crate) fn has_unused_group(&self, state: &WriterState) -> bool {
+        !self.view().exists() || state.companion.as_ref().is_some_and(|it| it.is_empty())
+    }
+
+    pub(crate) fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
+        let view = self.view();
+        if let Some(record) = records_of(&view.head).find(|record| record.key == key) {
+            return record.value.map(<[u8]>::to_vec);
+        }
+        let stored = view.map.as_ref()?.get(key)?.clone();
+        drop(view);
+        stored.record().value.map(<[u8]>::to_vec)
+    }
+
+    /// Calls `each` for the key-values as of one moment, until it returns false.
+    pub(crate) fn scan(&self, scan: Scan<'_>, each: &mut dyn FnMut(&[u8], &[u8]) -> bool) {
+        if scan.start.zip(scan.end).is_some_and(|(start, end)| start >= end) {
+            return;
+        }
+        let view = self.view();
+        let head = view.head.clone();
+        let map = view.map.clone();
+        drop(view);
+        let start = scan.start.map_or(Bound::Unbounded, Bound::Included);
+        let end = scan.end.map_or(Bound::Unbounded, Bound::Excluded);
+        let is_inside = |record: &Record<'_>| {
+            scan.start.is_none_or(|start| record.key >= start)
+                && scan.end.is_none_or(|end| record.key < end)
+        };
+        let newer: Vec<_> = records_of(&head).filter(is_inside).collect();
+        let older = map.iter().flat_map(|map| map.range::<[u8], _>((start, end)));
+        let older = older.map(|(_, stored)| stored.record());
+        if scan.is_reverse {
+            merge(newer.into_iter().rev(), older.rev(), Ordering::Greater, each);
+        } else {
+            merge(newer.into_iter(), older, Ordering::Less, each);
+        }
+    }
+}
+
+impl View {
+    pub(crate) fn exists(&self) -> bool {
+        !self.head.is_empty()
+    }
+}
+
+/// The records of a head that was validated at the open, or built since.
+pub(crate) fn records_of(head: &[u8]) -> Records<'_> {
+    Header::split(head).map(|(_, records)| records).unwrap_or_default()
+}
+
+/// Visits the puts of two sequences, in each of which a key compares as `order` to the next. A
+/// record of `newer` overrides one of `older`.
+fn merge<'a>(
+    newer: impl Iterator<Item = Record<'a>>,
+    older: impl Iterator<Item = Record<'a>>,
+    order: Ordering,
+    each: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+) {
+    let mut visit = |record: Record<'_>| record.value.is_none_or(|value| each(record.key, value));
+    let mut older = older.peekable();
+    for record in newer {
+        while let Some(earlier) = older.next_if(|other| other.key.cmp(record.key) == order) {
+            if !visit(earlier) {
+                return;
+            }
+        }
+        older.next_if(|other| other.key == record.key);
+        if !visit(record) {
+            return;
+        }
+    }
+    older.all(visit);
+}

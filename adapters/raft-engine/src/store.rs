@@ -1,0 +1,208 @@
+//! The open log and its regions: finds them, creates their groups and removes unused ones.
+//!
+//! Applications own all 64 bits of a region id, so a companion gets a random key. If a region later
+//! has that number as its id, its group gets a random key too, and its head records the id.
+//!
+//! `Command::Clean` only empties a group. A crash can keep a removal although it loses earlier
+//! writes, so groups are removed later, once their emptiness is durable.
+
+use std::{
+    collections::{HashMap, HashSet},
+    hash::{BuildHasher, RandomState},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+
+use hardlog::{GroupWriter, Groups, LogReader, Syncer};
+
+use crate::{
+    Error, Result,
+    companion::Companion,
+    region::{Region, WriterState},
+};
+
+/// The groups that one batch creates or removes.
+const GROUPS_PER_BATCH_MAX: usize = 10_000;
+
+pub(crate) type Table = HashMap<u64, Arc<Region>>;
+
+pub(crate) struct Store {
+    pub(crate) groups: Groups,
+    pub(crate) writer: GroupWriter,
+    pub(crate) syncer: Syncer,
+    /// The regions that have a group, by id.
+    table: RwLock<Table>,
+    /// Held while groups are created or removed.
+    keys: Mutex<Keys>,
+    /// About how many groups have become unused since the last removal.
+    unused_count: AtomicUsize,
+}
+
+/// The groups whose keys are not the ids of regions in the table.
+#[derive(Default)]
+pub(crate) struct Keys {
+    /// The groups with random keys, each with the id of its region.
+    pub(crate) hidden: HashMap<u64, u64>,
+    /// The empty groups that no region uses.
+    pub(crate) spare: HashSet<u64>,
+}
+
+impl Store {
+    pub(crate) fn new(groups: Groups, table: Table, keys: Keys) -> Self {
+        let writer = groups.writer();
+        Self {
+            groups,
+            syncer: writer.syncer(),
+            writer,
+            table: RwLock::new(table),
+            unused_count: AtomicUsize::new(keys.spare.len()),
+            keys: Mutex::new(keys),
+        }
+    }
+
+    pub(crate) fn table(&self) -> RwLockReadGuard<'_, Table> {
+        self.table.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn find(&self, id: u64) -> Option<Arc<Region>> {
+        self.table().get(&id).cloned()
+    }
+
+    /// Copies the table, so that a long task does not block the creation of regions.
+    pub(crate) fn regions(&self) -> Vec<Arc<Region>> {
+        self.table().values().cloned().collect()
+    }
+
+    /// The regions that may have a companion.
+    pub(crate) fn companion_owners(&self) -> Vec<Arc<Region>> {
+        self.keys().hidden.values().filter_map(|&id| self.find(id)).collect()
+    }
+
+    /// Returns the regions with these distinct ids, and creates the groups that are missing.
+    pub(crate) fn find_or_create(
+        &self,
+        ids: impl ExactSizeIterator<Item = u64> + Clone,
+    ) -> Result<Vec<Arc<Region>>> {
+        loop {
+            let table = self.table();
+            let mut found = Vec::with_capacity(ids.len());
+            found.extend(ids.clone().map_while(|id| table.get(&id).cloned()));
+            drop(table);
+            if found.len() == ids.len() {
+                return Ok(found);
+            }
+            let mut keys = self.keys();
+            let missing: Vec<u64> = ids.clone().filter(|&id| self.find(id).is_none()).collect();
+            for ids in missing.chunks(GROUPS_PER_BATCH_MAX) {
+                self.create_regions(&mut keys, ids)?;
+            }
+        }
+    }
+
+    fn create_regions(&self, keys: &mut Keys, ids: &[u64]) -> Result<()> {
+        let is_new = |id: &u64| !self.has_group(*id);
+        // DURABILITY: no sync. That of the first write to a region covers its creation.
+        self.groups.add_unsynced(ids.iter().copied().filter(is_new)).map_err(Error::from_log)?;
+        for &id in ids {
+            keys.spare.remove(&id);
+            let key = if keys.hidden.contains_key(&id) { self.add_hidden(keys, id)? } else { id };
+            let region = Region::new(id, key, self.reader(key)?, Vec::new());
+            self.table_mut().insert(id, Arc::new(region));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn create_companion(&self, owner: u64) -> Result<Companion> {
+        let key = self.add_hidden(&mut self.keys(), owner)?;
+        Ok(Companion::empty(key, self.reader(key)?))
+    }
+
+    /// Creates a group with a random key. No replica has that key, so no repair can give this node
+    /// the key-values of another one.
+    fn add_hidden(&self, keys: &mut Keys, owner: u64) -> Result<u64> {
+        let random = RandomState::new();
+        let mut candidates = (0u64..).map(|attempt| random.hash_one((owner, attempt)));
+        let key = candidates.find(|key| !self.has_group(*key)).expect("most keys are free");
+        // DURABILITY: no sync, as for a region.
+        self.groups.add_unsynced([key]).map_err(Error::from_log)?;
+        keys.hidden.insert(key, owner);
+        Ok(key)
+    }
+
+    pub(crate) fn count_unused(&self, count: usize) {
+        if count > 0 {
+            self.unused_count.fetch_add(count, Ordering::Relaxed);
+        }
+    }
+
+    /// Removes the unused groups if there are at least `count_min`. A failure is only logged,
+    /// because such groups cost nothing but space.
+    pub(crate) fn remove_unused(&self, count_min: usize) {
+        if self.unused_count.load(Ordering::Relaxed) < count_min {
+            return;
+        }
+        let mut keys = self.keys();
+        self.unused_count.store(0, Ordering::Relaxed);
+        for region in self.regions() {
+            // A writer locks its region before `keys`, and counts the region again if it is unused.
+            if let Ok(mut state) = region.writer.try_lock() {
+                self.release_unused(&mut keys, &region, &mut state);
+            }
+        }
+        if let Err(error) = self.remove_spare(&mut keys) {
+            self.count_unused(1);
+            tracing::warn!(%error, "failed to remove the groups of cleaned regions; will retry");
+        }
+    }
+
+    /// Makes the unused groups of a region spare.
+    fn release_unused(&self, keys: &mut Keys, region: &Region, state: &mut WriterState) {
+        let mut release = |key| {
+            keys.hidden.remove(&key);
+            keys.spare.insert(key);
+        };
+        if let Some(companion) = state.companion.take_if(|companion| companion.is_empty()) {
+            release(companion.key);
+        }
+        if !region.view().exists() {
+            release(region.key);
+            state.is_removed = true;
+            self.table_mut().remove(&region.id);
+        }
+    }
+
+    fn remove_spare(&self, keys: &mut Keys) -> hardlog::Result<()> {
+        keys.spare.retain(|&key| self.has_group(key));
+        if keys.spare.is_empty() {
+            return Ok(());
+        }
+        // DURABILITY: otherwise a crash could keep the removal and lose the batch that emptied the
+        // groups, with its changes to other regions.
+        self.syncer.sync()?;
+        let spare: Vec<u64> = keys.spare.iter().copied().collect();
+        for chunk in spare.chunks(GROUPS_PER_BATCH_MAX) {
+            self.groups.remove_all(chunk.iter().copied())?;
+        }
+        keys.spare.clear();
+        Ok(())
+    }
+
+    /// Asks the log, because a creation or removal that has failed may still have taken effect.
+    fn has_group(&self, key: u64) -> bool {
+        !matches!(self.writer.reader(key), Err(hardlog::Error::Group { .. }))
+    }
+
+    fn reader(&self, key: u64) -> Result<LogReader> {
+        self.writer.reader(key).map_err(Error::from_log)
+    }
+
+    fn table_mut(&self) -> RwLockWriteGuard<'_, Table> {
+        self.table.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn keys(&self) -> MutexGuard<'_, Keys> {
+        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

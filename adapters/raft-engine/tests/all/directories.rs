@@ -1,0 +1,85 @@
+//! Real directories: what an open creates, refuses and encrypts.
+
+use std::{fs, path::Path, process::Command};
+
+use hardlog::{Groups, Log, MasterKey, Options, layout::RAFT_ENGINE_GUARD};
+use hardlog_raft_engine::{Config, Engine, Error};
+
+use crate::model::{self, Model, append, put};
+
+fn config(dir: &Path) -> Config {
+    Config { dir: dir.to_string_lossy().into_owned(), ..model::config() }
+}
+
+fn files(dir: &Path) -> Vec<std::path::PathBuf> {
+    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    paths.filter(|path| path.is_file()).collect()
+}
+
+#[test]
+fn a_directory_has_one_engine_and_is_not_restarted_empty() {
+    let home = tempfile::tempdir().unwrap();
+    let dir = home.path().join("a/raft");
+    let engine = Engine::open(config(&dir)).unwrap();
+    assert!(matches!(Engine::open(config(&dir)), Err(Error::Other(_))));
+    drop(engine);
+    files(&dir).iter().for_each(|file| fs::remove_file(file).unwrap());
+    let error = Engine::open(config(&dir)).unwrap_err().to_string();
+    assert!(error.contains("its log is missing"), "{error}");
+    fs::remove_dir(dir.join(RAFT_ENGINE_GUARD)).unwrap();
+    assert!(Engine::open(config(&dir)).unwrap().is_empty());
+}
+
+#[test]
+#[cfg(not(feature = "convert"))]
+fn the_files_of_raft_engine_are_refused_with_the_command_that_converts_them() {
+    let home = tempfile::tempdir().unwrap();
+    let spill = home.path().join("spill");
+    fs::create_dir(&spill).unwrap();
+    fs::write(spill.join("0000000000000004.raftlog"), "data").unwrap();
+    let with_spill = Config { spill_dir: Some(config(&spill).dir), ..config(home.path()) };
+    for config in [config(&spill), with_spill] {
+        let error = Engine::open(config.clone()).unwrap_err().to_string();
+        assert!(error.contains(&format!("hardlog-import --in-place {}", config.dir)), "{error}");
+        assert_eq!(error.contains("--spill-dir"), config.spill_dir.is_some(), "{error}");
+    }
+    assert_eq!((files(home.path()).len(), files(&spill).len()), (0, 1));
+}
+
+#[test]
+fn the_logs_of_other_applications_are_refused_and_kept() {
+    let home = tempfile::tempdir().unwrap();
+    let [single, many] = ["single", "many"].map(|name| home.path().join(name));
+    Log::create(&single, Options::new()).unwrap().append_commands(1, ["x"]).unwrap();
+    Groups::create(&many, Options::new()).unwrap().add(7).unwrap().save_vote(1, 1).unwrap();
+    for dir in [&single, &many] {
+        assert!(matches!(Engine::open(config(dir)), Err(Error::Corruption(_))));
+    }
+    let resolve = |args: &[&str]| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_hardlog-resolve"));
+        command.arg(&many).args(args).output().unwrap().status.code().unwrap()
+    };
+    assert_eq!(
+        [&["--discard"][..], &["--discard", "8"], &["--accept-loss"]].map(resolve),
+        [2, 1, 1]
+    );
+    assert_eq!(Groups::open(&many, Options::new()).unwrap().0.list().len(), 1);
+    assert_eq!(resolve(&["--discard", "7,8"]), 0);
+    assert!(Engine::open(config(&many)).unwrap().is_empty());
+}
+
+#[test]
+fn an_encrypted_log_stores_no_key_or_value_in_clear() {
+    let home = tempfile::tempdir().unwrap();
+    let dir = home.path();
+    let open = || Engine::open_with_options(config(dir), |it| it.keys([MasterKey::new([7; 32])]));
+    let mut expected = Model::default();
+    let ops =
+        [(1, put("canary", b'v', 20)), (2, put("canary", b'v', 900)), (2, append(118..119, 20))];
+    expected.write(&open().unwrap(), &ops);
+    for bytes in files(dir).iter().map(|file| fs::read(file).unwrap()) {
+        assert!(!bytes.windows(6).any(|part| part == b"canary" || part == b"vvvvvv"));
+    }
+    assert!(matches!(Engine::open(config(dir)), Err(Error::Other(_))));
+    assert!(Model::read(&open().unwrap()) == expected);
+}

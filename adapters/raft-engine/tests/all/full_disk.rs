@@ -1,0 +1,106 @@
+//! Key-values on a full disk.
+
+use hardlog::fs::sim::{Model as Disk, Rng, SimFs};
+use hardlog_effort::budget;
+use hardlog_raft_engine::{Engine, Error};
+
+use crate::model::{self, Model, Op, append, companions, create, open, put};
+
+fn is_full<T>(result: &Result<T, Error>) -> bool {
+    matches!(result, Err(Error::Io(e)) if e.kind() == std::io::ErrorKind::StorageFull)
+}
+
+/// Limits the disk, and appends to region 1 until that fails. Returns the next index.
+fn fill(fs: &SimFs, engine: &Engine, expected: &mut Model) -> u64 {
+    fs.set_capacity(Some(fs.used() + (600 << 10)));
+    for index in 1.. {
+        let ops = [(1, append(index..index + 1, 2000))];
+        let written = model::write(engine, &ops, true);
+        if is_full(&written) {
+            return index;
+        }
+        written.unwrap();
+        expected.apply(&ops);
+    }
+    unreachable!("the disk is finite");
+}
+
+#[test]
+fn a_put_in_the_batch_that_compacts_works_wherever_the_map_is_stored() {
+    // The map stays in its slot, outgrows it, or already has a companion.
+    for (old_len, new_len) in [(10, 20), (10, 400), (10, 9000), (500, 20), (5000, 400)] {
+        let (fs, engine) = create(1);
+        let mut expected = Model::default();
+        expected.write(&engine, &[(1, put("applied", 1, old_len)), (1, put("old", 1, old_len))]);
+        let next = fill(&fs, &engine, &mut expected);
+        let before = expected.clone();
+        let ops = [
+            (1, put("applied", 2, new_len)),
+            (1, Op::Delete("old".into())),
+            (1, Op::Compact(next)),
+        ];
+        model::write(&engine, &ops, false).unwrap();
+        expected.apply(&ops);
+        for image in fs.crash_images(Disk::Strict, 8, &mut Rng::new(1)) {
+            let found = Model::read(&open(&image.fs).unwrap());
+            assert!(found == before || found == expected, "{old_len} {new_len}");
+        }
+        assert!(Model::read(&open(&fs.kill_image()).unwrap()) == expected);
+        engine.purge_expired_files().unwrap();
+        // The space is free again, and the long head moves to the companion.
+        expected.write(&engine, &[(1, append(next..next + 20, 2000)), (1, put("new", 1, 300))]);
+        assert_eq!(companions(&fs).len(), 1);
+        drop(engine);
+        assert!(Model::read(&open(&fs).unwrap()) == expected, "{old_len} {new_len}");
+    }
+}
+
+#[test]
+fn a_refused_batch_changes_nothing_and_can_be_written_again() {
+    let (fs, engine) = create(1);
+    let mut expected = Model::default();
+    expected.write(&engine, &[(1, put("a", 1, 500)), (2, put("a", 1, 5))]);
+    let next = fill(&fs, &engine, &mut expected);
+    let with_entries = [(1, put("a", 2, 500)), (1, append(next..next + 1, 2000))];
+    let too_long = [(2, put("a", 2, 70_000)), (3, put("a", 2, 5))];
+    let mut batches = [model::batch(&with_entries), model::batch(&too_long)];
+    for batch in &mut batches {
+        assert!(is_full(&engine.write(batch, true)));
+        assert!(Model::read(&engine) == expected);
+    }
+    assert_eq!(engine.purge_expired_files().unwrap(), [1]);
+    fs.set_capacity(None);
+    for batch in &mut batches {
+        engine.write(batch, true).unwrap();
+    }
+    expected.apply(&[with_entries, too_long].concat());
+    assert!(Model::read(&open(&fs.kill_image()).unwrap()) == expected);
+}
+
+#[test]
+fn random_batches_on_a_full_disk_are_applied_whole_or_not_at_all() {
+    for seed in 0..budget(3, 30) {
+        let mut rng = Rng::new(seed);
+        let (mut fs, mut engine) = create(seed);
+        let mut expected = Model::default();
+        fill(&fs, &engine, &mut expected);
+        let mut refused_count = 0;
+        for step in 0..60 {
+            // Another process takes the space that the log frees.
+            fs.set_capacity(Some(fs.used()));
+            let ops = expected.random_batch(&mut rng);
+            match model::write(&engine, &ops, true) {
+                written if is_full(&written) => refused_count += 1,
+                written => written.map(|_| expected.apply(&ops)).unwrap(),
+            }
+            if step % 10 == 9 {
+                fs = fs.kill_image();
+                engine = open(&fs).unwrap();
+            }
+            assert!(Model::read(&engine) == expected, "seed {seed}, step {step}");
+        }
+        assert!((1..60).contains(&refused_count), "seed {seed}: {refused_count} refused");
+        fs.set_capacity(None);
+        expected.write(&engine, &[(9, append(1..9, 2000))]);
+    }
+}

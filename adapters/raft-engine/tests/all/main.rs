@@ -1,0 +1,16 @@
+//! Tests through the public API. The comparison with raft-engine itself, and the tests of the
+//! conversion, are in `adapters/import`.
+
+#![expect(clippy::unwrap_used, reason = "tests report failures by panicking")]
+
+mod calls;
+mod config;
+mod crashes;
+mod damage;
+mod directories;
+#[path = "../../../../tests/all/single_faults/faults.rs"]
+#[expect(dead_code, reason = "the engine's own matrix uses the rest")]
+mod faults;
+mod full_disk;
+mod model;
+mod values;

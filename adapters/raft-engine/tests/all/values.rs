@@ -1,0 +1,175 @@
+//! Maps of all sizes: their contents, their cost, and the groups that store them.
+
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    thread,
+};
+
+use hardlog::fs::sim::Rng;
+use hardlog_effort::budget;
+use hardlog_raft_engine::Engine;
+
+use crate::model::{self, Model, Op, append, companions, create, group_keys, open, put};
+
+fn scan(engine: &Engine, id: u64, range: [Option<&[u8]>; 2], reverse: bool) -> Vec<Vec<u8>> {
+    let mut keys = Vec::new();
+    let add = |key: &[u8], _: &[u8]| {
+        keys.push(key.to_vec());
+        keys.len() < 5
+    };
+    engine.scan_raw_messages(id, range[0], range[1], reverse, add).unwrap();
+    keys
+}
+
+#[test]
+fn random_batches_and_scans_match_the_model() {
+    for seed in 0..budget(3, 30) {
+        let mut rng = Rng::new(seed);
+        let (fs, mut engine) = create(seed);
+        let mut expected = Model::default();
+        for step in 0..300 {
+            let ops = expected.random_batch(&mut rng);
+            expected.write(&engine, &ops);
+            match rng.below(30) {
+                0 => engine = engine.close().and_then(|()| open(&fs)).unwrap(),
+                1 => drop(engine.purge_expired_files().unwrap()),
+                _ => {}
+            }
+            assert!(Model::read(&engine) == expected, "seed {seed}, step {step}");
+            let bounds = [(); 2].map(|()| format!("key {}", rng.below(8)).into_bytes());
+            let range = bounds.each_ref().map(|key| (rng.below(2) == 0).then_some(&key[..]));
+            let keys = expected.0.get(&1).into_iter().flat_map(|region| region.values.keys());
+            let keys = keys.filter(|key| {
+                range[0].is_none_or(|start| key[..] >= *start)
+                    && range[1].is_none_or(|end| key[..] < *end)
+            });
+            assert!(scan(&engine, 1, range, false).iter().eq(keys.clone().take(5)));
+            assert!(scan(&engine, 1, range, true).iter().eq(keys.rev().take(5)));
+        }
+    }
+}
+
+#[test]
+fn a_large_map_stays_within_a_multiple_of_its_size() {
+    let (fs, engine) = create(1);
+    let mut expected = Model::default();
+    let key_count = budget(3000, 100_000);
+    let large_len = budget(200 << 10, 4 << 20);
+    let mut ops: Vec<_> = (0..key_count).map(|n| (0, put(&format!("{n:08}"), 0, 30))).collect();
+    ops.push((0, put("large", 0, large_len)));
+    expected.write(&engine, &ops);
+    let live_len = companions(&fs)[0].1;
+    for version in 1..=10 {
+        for _ in 0..20 {
+            expected.write(&engine, &[(0, put("hot", version, large_len / 20))]);
+        }
+        assert!(companions(&fs)[0].1 < 4 * live_len, "round {version}");
+    }
+    assert!(Model::read(&open(&fs.kill_image()).unwrap()) == expected);
+    let deletions = expected.0[&0].values.keys().map(|key| (0, Op::Delete(key.clone())));
+    let deletions: Vec<_> = deletions.collect();
+    expected.write(&engine, &deletions[1..]);
+    // A write cleans only the entries before its own.
+    expected.write(&engine, &[(0, put("next", 0, 300))]);
+    assert!(companions(&fs)[0].1 < 1000);
+    assert!(Model::read(&open(&fs.kill_image()).unwrap()) == expected);
+}
+
+#[test]
+fn deleting_a_large_value_frees_it_and_small_hot_keys_write_no_entries() {
+    let (fs, engine) = create(1);
+    let mut expected = Model::default();
+    expected.write(&engine, &[(1, put("cold", 1, 500)), (1, put("large", 1, 100_000))]);
+    expected.write(&engine, &[(1, Op::Delete("large".into()))]);
+    let before = companions(&fs);
+    assert!(before[0].1 < 1000, "{before:?}");
+    for version in 0..100 {
+        expected.write(&engine, &[(1, put("vote", version, 30)), (1, put("commit", version, 30))]);
+    }
+    assert_eq!(companions(&fs), before);
+}
+
+#[test]
+fn a_region_may_have_the_key_of_a_companion_as_its_id() {
+    let (fs, engine) = create(1);
+    let mut expected = Model::default();
+    expected.write(&engine, &[(u64::MAX, put("a", 1, 500))]);
+    let id = companions(&fs)[0].0;
+    assert_eq!(engine.first_index(id), None);
+    expected.write(&engine, &[(id, append(5..9, 10)), (id, put("a", 2, 500))]);
+    assert!(Model::read(&open(&fs.kill_image()).unwrap()) == expected);
+    for cleaned in [u64::MAX, id] {
+        expected.write(&engine, &[(cleaned, Op::Clean)]);
+        assert!(Model::read(&open(&fs.kill_image()).unwrap()) == expected);
+        engine.purge_expired_files().unwrap();
+        assert!(Model::read(&engine) == expected);
+    }
+    assert!(group_keys(&fs).is_empty());
+}
+
+#[test]
+fn cleaned_regions_do_not_accumulate_without_purges() {
+    let (fs, engine) = create(1);
+    for first in (0..3000).step_by(100) {
+        for op in [put("a", 1, 1), Op::Clean] {
+            let ops: Vec<_> = (first..first + 100).map(|id| (id, op.clone())).collect();
+            model::write(&engine, &ops, false).unwrap();
+        }
+    }
+    assert!(engine.is_empty());
+    assert!(group_keys(&fs).len() < 1100);
+}
+
+#[test]
+fn a_scan_sees_one_moment_and_may_write_to_its_region() {
+    let (_, engine) = create(1);
+    model::write(&engine, &["a", "b", "c"].map(|key| (1, put(key, 1, 200))), false).unwrap();
+    let mut seen = Vec::new();
+    let rewrite = |_: &[u8], value: &[u8]| {
+        seen.push(value[0]);
+        model::write(&engine, &[(1, Op::Clean), (1, put("c", 2, 400))], false).is_ok()
+    };
+    engine.scan_raw_messages(1, None, None, false, rewrite).unwrap();
+    assert_eq!(seen, [1; 3]);
+}
+
+#[test]
+fn threads_that_share_regions_with_a_purger_keep_batches_atomic() {
+    let (fs, engine) = create(1);
+    let is_done = AtomicBool::new(false);
+    let writer = |number: u8| {
+        for round in 0..budget(60, 250) {
+            let len = [10, 300][usize::from(round % 2)];
+            let mut ids = [1, 2, 3];
+            ids.rotate_left(number.into());
+            let change = |id| match round % 5 {
+                0 => vec![(id, Op::Clean)],
+                _ => vec![(id, put("a", round ^ number, len)), (id, put("b", round ^ number, len))],
+            };
+            model::write(&engine, &ids.map(change).concat(), round % 7 == 0).unwrap();
+        }
+    };
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                engine.purge_expired_files().unwrap();
+                let mut values = Vec::new();
+                let add = |_: &[u8], value: &[u8]| {
+                    values.push(value.to_vec());
+                    true
+                };
+                engine.scan_raw_messages(2, None, None, false, add).unwrap();
+                assert!(values.is_empty() || values[0] == values[1]);
+                thread::yield_now();
+            }
+        });
+        let results =
+            [0, 1, 2].map(|number| scope.spawn(move || writer(number))).map(|it| it.join());
+        is_done.store(true, Ordering::Relaxed);
+        assert!(results.iter().all(Result::is_ok));
+    });
+    let last = Model::read(&engine);
+    assert!(last.0[&1] == last.0[&2] && last.0[&2] == last.0[&3]);
+    drop(engine);
+    assert!(Model::read(&open(&fs).unwrap()) == last);
+}
