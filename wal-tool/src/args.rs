@@ -8,7 +8,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use crate::{
     backup, bench_disk, bundle, corrupt, diff, dump, exit, explain, export, get, groups, hex,
     import, keys::KeyFiles, ls, meta, recover, repair, schema, snapshot, stats, status, trim,
-    truncate, verify,
+    truncate, values, verify,
 };
 
 /// Inspect, verify, back up and repair a hardlog directory.
@@ -86,6 +86,8 @@ pub(crate) enum Command {
     Ls(ls::Args),
     /// Show one entry with its location and checksums.
     Get(get::Args),
+    /// List the keys and values of regions that hardlog-raft-engine has written.
+    Values(values::Args),
     /// Show an annotated hex dump of a segment header or batch.
     Hex(hex::Args),
     /// Count entries and bytes by term and kind, and estimate the space that a trim would free.

@@ -46,6 +46,7 @@ mod status;
 mod table;
 mod trim;
 mod truncate;
+mod values;
 mod verify;
 
 use std::{io::Write, process::ExitCode};
@@ -134,6 +135,7 @@ fn run(arguments: Arguments, out: &mut Out) -> CommandResult {
         (Some(Command::Verify(args)), _) => verify::run(&args, &keys()?, out),
         (Some(Command::Ls(args)), _) => ls::run(&args, &keys()?, out),
         (Some(Command::Get(args)), _) => get::run(&args, &keys()?, out),
+        (Some(Command::Values(args)), _) => values::run(&args, &keys()?, out),
         (Some(Command::Hex(args)), _) => hex::run(&args, out),
         (Some(Command::Stats(args)), _) => stats::run(&args, out),
         (Some(Command::Diff(args)), _) => diff::run(&args, &keys()?, out),

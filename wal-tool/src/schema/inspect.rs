@@ -1,4 +1,4 @@
-//! Schemas for the read-only commands (`status`, `verify`, `groups`, `ls`, `get`, `hex`, `stats`,
+//! Schemas for the read-only commands (`status`, `verify`, `groups`, `ls`, `get`, `values`, `hex`, `stats`,
 //! `diff`, `snapshot` and `explain`) and for errors.
 
 use serde_json::{Value, json};
@@ -18,6 +18,7 @@ pub(super) fn parts() -> Vec<Definition> {
         ("a.snapshot", object(snapshot())),
         ("a.group", object(group())),
         ("a.finding", object(finding())),
+        ("a.value", object(key_value())),
         ("a.field", object(field())),
         ("a.replica", object(replica())),
         ("a.difference", object(difference())),
@@ -82,6 +83,15 @@ pub(super) fn top_level() -> Vec<Definition> {
         ),
         named("ls", with_mode(ls())),
         named("get", get()),
+        named("value", key_value()),
+        named(
+            "values",
+            with_exit_and_dir(vec![
+                ("regions", count()),
+                ("values", list_or_count("a.value")),
+                ("damaged", list(count())),
+            ]),
+        ),
         named(
             "hex",
             with_exit_and_dir(vec![("segment", count()), ("fields", list_or_count("a.field"))]),
@@ -269,6 +279,18 @@ fn get() -> Fields {
         ("missing?", count()),
         ("finding?", or_null(part("a.finding"))),
     ])
+}
+
+/// One key of a region, as `values` prints it.
+fn key_value() -> Fields {
+    vec![
+        ("region", count()),
+        ("key", base64()),
+        ("len", count()),
+        ("base64?", base64()),
+        ("hex?", hex()),
+        ("utf8?", text()),
+    ]
 }
 
 /// One field of a segment header or batch, as `hex` prints it.

@@ -35,6 +35,7 @@ pub(crate) const COMMANDS: &[(&str, &str, KeyUse)] = &[
     ("groups", "log", KeyUse::Optional),
     ("ls", "log", KeyUse::Optional),
     ("get", "log 30", KeyUse::Required),
+    ("values", "log", KeyUse::Required),
     ("hex", "log 1@0x2000", KeyUse::Ignored),
     ("stats", "log", KeyUse::Unchecked),
     ("diff", "log log", KeyUse::Required),

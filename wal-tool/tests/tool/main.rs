@@ -22,6 +22,7 @@ mod schema;
 mod single_file;
 mod snapshot;
 mod transfer;
+mod values;
 
 // These need a shell and symlinks.
 #[cfg(unix)]

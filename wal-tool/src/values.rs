@@ -1,0 +1,186 @@
+//! `values`: lists the key-values of the regions that `hardlog-raft-engine` has written.
+//!
+//! `hardlog_adapter_core::key_values` describes how they are stored. Like the adapter, this shows a
+//! region's values only if they are known to be current.
+
+use std::{collections::BTreeMap, io, ops::ControlFlow, path::PathBuf};
+
+use hardlog::{
+    DataLoss, Error, MasterKey,
+    fs::Fs,
+    inspect::{Condition, GroupSummary, LiveEntries, LiveItem, Outcome},
+};
+use hardlog_adapter_core::key_values::{Header, OWNER_SLOT, Record, digest, join_head};
+use serde_json::{Value as Json, json};
+
+use crate::{
+    args::Format,
+    dump::{self, Value},
+    exit::{self, CLEAN, CommandResult, DAMAGED, Failure},
+    next, number,
+    out::Out,
+    source::{Source, pin_briefly},
+};
+
+/// Arguments of `values`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = exit::CODES)]
+pub(crate) struct Args {
+    /// The log's directory.
+    pub(crate) dir: PathBuf,
+    /// List only the region with this id.
+    #[arg(long, visible_alias = "group", value_name = "ID", value_parser = crate::args::number)]
+    pub(crate) region: Option<u64>,
+    /// Value encoding. Defaults to text, or to base64 in JSON.
+    #[arg(long, value_enum)]
+    pub(crate) value: Option<Value>,
+}
+
+type Map = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// What has been listed so far.
+#[derive(Default)]
+struct Listing {
+    region_count: u64,
+    value_count: u64,
+    /// The rows of a single JSON object.
+    rows: Vec<Json>,
+    damaged: Vec<u64>,
+}
+
+pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
+    let source = Source::open(&args.dir)?;
+    pin_briefly(source.fs());
+    let view = LiveEntries::with_keys(source.fs(), None, keys)?;
+    let mut regions: Vec<_> =
+        view.report().added().filter_map(|group| Some((region_id(group)?, group))).collect();
+    regions.retain(|(id, _)| args.region.is_none_or(|selected| selected == *id));
+    regions.sort_by_key(|(id, _)| *id);
+    let is_sound = matches!(view.report().outcome(), Outcome::Clean | Outcome::Heals);
+    if let Some(id) = args.region.filter(|_| regions.is_empty() && is_sound) {
+        let dir = args.dir.display();
+        return Err(Failure::Usage(format!("{dir} has no region {id}; omit --region to list all")));
+    }
+    let mut listing = Listing::default();
+    for (id, group) in regions {
+        match read(source.fs(), group, keys)? {
+            Some(map) => listing.add(id, &map, args, out)?,
+            None => listing.damaged.push(id),
+        }
+    }
+    let code = if is_sound && listing.damaged.is_empty() { CLEAN } else { DAMAGED };
+    listing.finish(code, args, out)?;
+    Ok(code)
+}
+
+/// Returns the id of a group that is a region, or may be one whose head is lost.
+fn region_id(group: &GroupSummary) -> Option<u64> {
+    match Header::decode(&head_of(group)) {
+        Some((header, _)) => header.id.or(group.key),
+        None => group.key.filter(|_| is_damaged(group) && group.log.slot(OWNER_SLOT).is_none()),
+    }
+}
+
+fn head_of(group: &GroupSummary) -> Vec<u8> {
+    join_head(|slot| group.log.slot(slot))
+}
+
+fn is_damaged(group: &GroupSummary) -> bool {
+    group.condition == Condition::Corrupt || group.log.data_loss() > Some(DataLoss::UnprovenTail)
+}
+
+/// Returns a region's key-values, or `None` if damage hides any of them.
+fn read(fs: &dyn Fs, group: &GroupSummary, keys: &[MasterKey]) -> Result<Option<Map>, Error> {
+    let mut head = head_of(group);
+    let mut map = Map::new();
+    let mut stored_digest = None;
+    if let Some(link) = Header::decode(&head).and_then(|(header, _)| header.companion) {
+        let view = match LiveEntries::with_keys(fs, Some(link.key), keys) {
+            Err(Error::Group { .. }) => return Ok(None),
+            view => view?,
+        };
+        // On a running node, only the head of the same moment matches the companion.
+        let same = view.report().added().find(|other| other.key == group.key);
+        head = same.map(head_of).unwrap_or_default();
+        stored_digest = Some(replay(fs, &view, &mut map)?);
+    }
+    let Some((header, records)) = Header::decode(&head) else { return Ok(None) };
+    records.for_each(|record| apply(&mut map, record));
+    let is_current = header.companion.map(|link| link.digest) == stored_digest;
+    Ok((is_current && !is_damaged(group)).then_some(map))
+}
+
+/// Applies the readable entries of a companion, and returns the digest of the result.
+fn replay(fs: &dyn Fs, view: &LiveEntries, map: &mut Map) -> Result<u64, Error> {
+    view.entries(fs, 0..=u64::MAX, &mut |item| {
+        if let LiveItem::Entry(entry) = item
+            && let Some(record) = Record::decode(entry.payload).filter(|_| entry.sound)
+        {
+            apply(map, record);
+        }
+        ControlFlow::Continue(())
+    })?;
+    let mut encoded = Vec::new();
+    Ok(map.iter().fold(0, |sum: u64, (key, value)| {
+        encoded.clear();
+        Record { key, value: Some(value) }.encode(&mut encoded);
+        sum.wrapping_add(digest(&encoded))
+    }))
+}
+
+fn apply(map: &mut Map, record: Record<'_>) {
+    match record.value {
+        Some(value) => map.insert(record.key.to_vec(), value.to_vec()),
+        None => map.remove(record.key),
+    };
+}
+
+impl Listing {
+    fn add(&mut self, region: u64, map: &Map, args: &Args, out: &mut Out) -> io::Result<()> {
+        self.region_count += 1;
+        self.value_count += map.len() as u64;
+        if out.human() {
+            out.line(&format!("region {region}: {}", number::count(map.len() as u64, "key")))?;
+        }
+        for (key, value) in map {
+            if out.human() {
+                let len = number::count(value.len() as u64, "byte");
+                let shown = dump::value(args.value.unwrap_or(Value::Utf8), value);
+                out.line(format!("  \"{}\"  {len}  {shown}", number::text(key)).trim_end())?;
+                continue;
+            }
+            let mut row =
+                json!({ "region": region, "key": number::base64(key), "len": value.len() });
+            if let Some((name, text)) = dump::value_json(args.value, value) {
+                row[name] = Json::String(text);
+            }
+            if out.format == Format::Ndjson {
+                row["schema"] = json!("wal-tool.value/1");
+                out.object(&row)?;
+            } else {
+                self.rows.push(row);
+            }
+        }
+        Ok(())
+    }
+
+    fn finish(self, code: u8, args: &Args, out: &mut Out) -> io::Result<()> {
+        if !out.human() {
+            let is_stream = out.format == Format::Ndjson;
+            return out.object(&json!({
+                "schema": "wal-tool.values/1",
+                "exit": code,
+                "dir": args.dir.display().to_string(),
+                "regions": self.region_count,
+                "values": if is_stream { json!(self.value_count) } else { Json::Array(self.rows) },
+                "damaged": self.damaged,
+            }));
+        }
+        for id in &self.damaged {
+            out.line(&format!("region {id}: damaged, so its values are unknown"))?;
+        }
+        let regions = number::count(self.region_count, "region");
+        out.line(&format!("{regions}, {}", number::count(self.value_count, "key")))?;
+        if code == CLEAN { Ok(()) } else { out.next(&[next::verify(&args.dir)]) }
+    }
+}

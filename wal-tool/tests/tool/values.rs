@@ -1,0 +1,65 @@
+//! The key-values of hardlog-raft-engine.
+
+use std::{fs, path::Path};
+
+use hardlog_raft_engine::{Config, Engine, LogBatch};
+use serde_json::json;
+
+use crate::{code, keys, text, tool};
+
+/// Region 1 fits its slot. Region 2 has a companion, and later changes in its slot.
+fn write(dir: &Path) -> Engine {
+    let config = Config { dir: dir.to_string_lossy().into_owned(), ..Config::default() };
+    let engine = Engine::open(config).expect("open the engine");
+    let large = "0123456789".repeat(30);
+    let batches = [
+        vec![(1, "\x01vote", Some("n2")), (2, "a", Some("old")), (2, "b", Some("old"))],
+        vec![(2, "large", Some(&*large))],
+        vec![(2, "a", Some("new")), (2, "b", None)],
+    ];
+    for changes in batches {
+        let mut batch = LogBatch::default();
+        for (region, key, value) in changes {
+            match value {
+                Some(value) => batch.put(region, key.into(), value.into()).expect("add the put"),
+                None => batch.delete(region, key.into()),
+            }
+        }
+        engine.write(&mut batch, true).expect("write the batch");
+    }
+    engine
+}
+
+#[test]
+fn the_current_values_of_a_running_node_are_listed() {
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    let home = home.path();
+    let _engine = write(&home.join("n1"));
+    let listed = keys::succeed(home, "values n1 --value none");
+    let expected = "region 1: 1 key\n  \"\\u{1}vote\"  2 bytes\nregion 2: 2 keys\n  \"a\"  3 bytes\n  \
+                    \"large\"  300 bytes\n2 regions, 3 keys\n";
+    assert_eq!(listed, expected);
+    let found = keys::json(home, "values n1 --region 2 --value utf8");
+    assert_eq!(found["values"][0], json!({ "region": 2, "key": "YQ==", "len": 3, "utf8": "new" }));
+    assert_eq!(keys::succeed(home, "values n1 --format ndjson").lines().count(), 4);
+    assert_eq!(code(&tool(home, "values n1 --region 3")), 2);
+    assert!(!keys::succeed(home, "status n1").contains("foreign"));
+}
+
+#[test]
+fn a_region_with_a_damaged_value_is_named_and_not_listed() {
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    let dir = home.path().join("n1");
+    drop(write(&dir));
+    for (path, mut bytes) in keys::tree(&dir) {
+        if let Some(at) = bytes.windows(20).position(|part| part == b"01234567890123456789") {
+            bytes[at] ^= 1;
+            fs::write(path, bytes).expect("write the file");
+        }
+    }
+    let output = tool(home.path(), "values n1");
+    let listed = text(&output.stdout);
+    assert_eq!(code(&output), 3, "{listed}");
+    assert!(listed.contains("region 2: damaged") && listed.contains("n2"), "{listed}");
+    assert!(!listed.contains("new"), "{listed}");
+}
