@@ -106,7 +106,9 @@ impl Config {
     pub fn to_options(&self) -> Options {
         let options = Options::new()
             .segment_size(self.target_file_size.0.clamp(SEGMENT_SIZE_MIN, SEGMENT_SIZE_MAX))
-            .batch_max(BATCH_LEN_MAX as u64);
+            .batch_max(BATCH_LEN_MAX as u64)
+            // DURABILITY: applications rely on unsynced writes to survive a crash of the process.
+            .write_through(true);
         if self.enable_log_recycle { options } else { options.reuse_files(0) }
     }
 }
