@@ -67,6 +67,10 @@ const BUSY_DEAD_COUNT: usize = 4;
 /// That number applies only while the disk has room for this many segments.
 const BUSY_FREE_SEGMENTS: u64 = 8;
 
+/// A busy log also puts off a rewrite while each scan finds at most this many quarters of the live
+/// data that the one before it found.
+const SHRINKING_QUARTERS: u64 = 3;
+
 /// How often the segments are measured while one segment is written, if there is only one group.
 const SCANS_PER_SEGMENT: u64 = 8;
 const MILLIS_PER_SECOND: u64 = 1000;
@@ -93,6 +97,8 @@ pub(super) struct Pacer {
     budget: i64,
     /// The segment that is being rewritten.
     source: Option<SegmentId>,
+    /// The segment whose rewrite the last scan has put off.
+    postponed: Option<SegmentUsage>,
     /// The active segment with which the segments will occupy twice their last measured limit.
     behind_from: Option<SegmentId>,
     /// The writer's position and the needed segments when a scan last found nothing to reclaim. A
@@ -348,8 +354,7 @@ impl<'a> Reclaimer<'a> {
     /// need new blocks when it is recycled. A busy log soon rotates anyway, but needs room to do so.
     fn dead_count_min(&self, is_busy: bool, end: u64) -> usize {
         let size = self.wal.segment_len();
-        let has_room = |free| free >= BUSY_FREE_SEGMENTS * size;
-        if is_busy && self.wal.fs.free_space().is_ok_and(has_room) {
+        if is_busy && self.has_room_to_wait() {
             BUSY_DEAD_COUNT
         } else if end > size / 2 {
             1
@@ -404,6 +409,9 @@ impl<'a> Reclaimer<'a> {
             let Some(source) = started.or_else(|| usage.as_ref()?.due()) else {
                 return Ok(usage);
             };
+            if usage.as_ref().is_some_and(|usage| self.postpones(usage, pacer)) {
+                return Ok(usage);
+            }
             debug_assert!(
                 source <= self.wal.writer().last_written,
                 "segment {source} is rewritten although it is newer than the last write"
@@ -425,6 +433,29 @@ impl<'a> Reclaimer<'a> {
             }
         }
         Ok(None)
+    }
+
+    /// Whether to leave the due segment until the next scan. In a busy log, trims often drop its live
+    /// entries about as soon as a rewrite would have moved them.
+    fn postpones(&self, usage: &Usage, pacer: &mut Pacer) -> bool {
+        let before = pacer.postponed.take();
+        let Some(due) = usage.due_usage() else { return false };
+        let is_shrinking = |before: SegmentUsage| due.live <= before.live / 4 * SHRINKING_QUARTERS;
+        if !pacer.is_busy
+            || self.rewriter.is_behind
+            || !before.filter(|before| before.id == due.id).is_none_or(is_shrinking)
+            || !self.has_room_to_wait()
+        {
+            return false;
+        }
+        pacer.postponed = Some(due);
+        true
+    }
+
+    /// Whether the disk has so much room that a busy log can leave its garbage for later.
+    fn has_room_to_wait(&self) -> bool {
+        let needed = BUSY_FREE_SEGMENTS * self.wal.segment_len();
+        self.wal.fs.free_space().is_ok_and(|free| free >= needed)
     }
 
     /// Measures the segments, and records when rewriting counts as behind the application.
