@@ -62,7 +62,7 @@ pub(super) struct Rotation {
 impl Rotation {
     /// Advances the groups to the `active` segment, and queues the sealed segment's index file.
     pub(super) fn finish(self, active: &Arc<Segment>, indexes: &IndexWriter) {
-        let mut groups = Vec::new();
+        let mut groups = Vec::with_capacity(self.versions.len());
         for (log, version) in self.versions {
             let index = self.sealed.as_ref().map(|segment| version.sealed_index(segment));
             let index = index.filter(|index| log.number == 0 || !index.is_empty());

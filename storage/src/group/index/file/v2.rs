@@ -10,9 +10,9 @@ use std::ops::Range;
 use byteorder::{ByteOrder, LittleEndian as LE};
 
 use super::{
-    CRC_LEN, GroupListing, IDENTITY, IndexFile, RowsInfo, SegmentIdentity, SegmentIndex,
-    append_crc, decode_runs_and_refills, encode_rows, encode_runs_and_refills, encode_start,
-    read_u64s, take_table, u32s, u64s,
+    CRC_LEN, GroupListing, IDENTITY, IndexFile, ROW_LEN, RUN_LEN, RowsInfo, SegmentIdentity,
+    SegmentIndex, append_crc, decode_runs_and_refills, encode_rows, encode_runs_and_refills,
+    encode_start, read_u64s, take_table, u32s, u64s,
 };
 use crate::{batch::groups::GroupNumber, entry::EntryId, group::index::rewritten::RewrittenRun};
 
@@ -55,9 +55,14 @@ pub(super) fn encode(
     groups: &[(GroupNumber, SegmentIndex)],
 ) -> Vec<u8> {
     let count = |len: usize| u32::try_from(len).expect("bounded by the size of a segment");
-    let mut list = Vec::new();
-    let mut tables = Vec::new();
-    let mut all_rows = Vec::new();
+    // An allocator may hold a lock while it moves a long vector, and stall the writers with it.
+    let total = |len: fn(&SegmentIndex) -> usize| groups.iter().map(|(_, index)| len(index)).sum();
+    let mut list = Vec::with_capacity(LISTING_LEN * groups.len());
+    let mut tables = Vec::with_capacity(total(|index| {
+        let SegmentIndex { runs, refills, rewritten, .. } = index;
+        RUN_LEN * runs.len() + ROW_LEN * refills.len() + REWRITTEN_RUN_LEN * rewritten.len()
+    }));
+    let mut all_rows = Vec::with_capacity(total(|index| ROW_LEN * index.rows.len()));
     for (number, index) in groups {
         let SegmentIndex { rows, runs, next, lowest_truncation, refills, rewritten } = index;
         let RowsInfo { first, bytes, .. } = RowsInfo::of(rows.iter().copied(), *next);
@@ -76,6 +81,7 @@ pub(super) fn encode(
     let last = groups.iter().filter_map(|(_, index)| index.rows.last()).map(|row| row.offset).max();
     let prefix_len = FIXED_LEN + list.len() + tables.len() + CRC_LEN;
     let mut out = encode_start(VERSION, count(groups.len()), identity);
+    out.reserve_exact(prefix_len + all_rows.len());
     u64s(&mut out, &[last.unwrap_or(0).into(), prefix_len as u64]);
     out.extend(list);
     out.extend(tables);
