@@ -26,9 +26,6 @@ use crate::{
 /// Unused places in the queue of batches that are not worth a reallocation.
 const SPARE_CAPACITY: usize = 256;
 
-/// The most versions of a copied tail that one eviction forgets. It holds the writer lock.
-const LIFETIMES_PER_CALL: usize = 1024;
-
 /// The most payloads that the cache references, unless the last two batches with such payloads have
 /// more. Each can keep a buffer of the application alive, whose size is unknown.
 const REFERENCED_MAX: usize = 32;
@@ -48,12 +45,11 @@ pub(crate) struct CachedBatch {
 /// What a batch replaced in each of its groups, with their numbers. Most batches have one group.
 pub(crate) type UndoRecords = OneOrMany<(GroupNumber, Undo)>;
 
-/// Batches that were copied to a successor, by a staged rotation or after a failed write or sync.
+/// Batches that were copied to a successor, usually because a write or sync failed.
 #[derive(Debug)]
 struct CopiedTail {
     /// The versions that may refer to the batches at their old location.
-    /// `None` until they are known.
-    versions: Option<Vec<IndexLifetime>>,
+    versions: Vec<IndexLifetime>,
     batches: VecDeque<CachedBatch>,
 }
 
@@ -63,6 +59,9 @@ pub(crate) struct BatchCache {
     batches: VecDeque<CachedBatch>,
     bytes: u64,
     copied_tails: Vec<CopiedTail>,
+    /// The batches that staged rotations have copied, by their old segment. They are too many to
+    /// free under a lock, so the rotation decides when to take them.
+    staged_tails: Vec<(SegmentId, VecDeque<CachedBatch>)>,
     /// The sequence number of each batch that references payloads, and their count. It may still
     /// list evicted batches.
     referencing: VecDeque<(u64, usize)>,
@@ -76,8 +75,8 @@ pub(crate) struct BatchCache {
     /// segment is a standby file, because a successor will replace that segment and copy its
     /// batches.
     pub(crate) keeps_active: bool,
-    /// The batches up to this sequence number have lost their undo records.
-    undo_taken: u64,
+    /// The last batch that [`Self::take_stable_undo`] has visited.
+    stable_seq: u64,
     /// Whether a batch was added or found since [`Self::take_was_used`].
     was_used: Cell<bool>,
 }
@@ -98,12 +97,13 @@ impl BatchCache {
             batches,
             bytes,
             copied_tails,
+            staged_tails: Vec::new(),
             referencing: VecDeque::new(),
             active,
             base,
             is_complete,
             keeps_active: false,
-            undo_taken: 0,
+            stable_seq: 0,
             was_used: Cell::new(false),
         }
     }
@@ -211,24 +211,22 @@ impl BatchCache {
     /// cached. The caller should drop them outside of any lock.
     pub(crate) fn take_stable_undo(&mut self, stable_end: u64) -> Vec<UndoRecords> {
         let mut taken = Vec::new();
-        if self.is_complete {
-            return taken;
-        }
         let is_new =
-            |batch: &&mut CachedBatch| batch.segment == self.active && batch.seq > self.undo_taken;
-        let mut last = self.undo_taken;
-        for batch in self.batches.iter_mut().rev().take_while(is_new) {
-            if batch.end <= stable_end {
-                last = last.max(batch.seq);
-                // A single record has no allocation of its own.
-                if batch.undo.len() > 1 {
-                    self.bytes -= memory_use(batch);
-                    taken.push(std::mem::take(&mut batch.undo));
-                    self.bytes += memory_use(batch);
-                }
+            |batch: &&mut CachedBatch| batch.segment == self.active && batch.seq > self.stable_seq;
+        let new = self.batches.iter_mut().rev().take_while(is_new);
+        let mut last = self.stable_seq;
+        for batch in new.filter(|batch| batch.end <= stable_end) {
+            last = last.max(batch.seq);
+            // Records that are kept now stay until their batch is evicted, because to take them all
+            // later would stall one sync. A single record has no allocation of its own.
+            if self.is_complete || batch.undo.len() == 1 {
+                continue;
             }
+            self.bytes -= memory_use(batch);
+            taken.push(std::mem::take(&mut batch.undo));
+            self.bytes += memory_use(batch);
         }
-        self.undo_taken = last;
+        self.stable_seq = last;
         taken
     }
 
@@ -260,6 +258,7 @@ impl BatchCache {
     #[cfg(test)]
     pub(crate) fn held_len(&self) -> usize {
         let tails = self.copied_tails.iter().flat_map(|tail| &tail.batches);
+        let tails = tails.chain(self.staged_tails.iter().flat_map(|(_, batches)| batches));
         self.batches.iter().chain(tails).map(|batch| batch.bytes.len()).sum()
     }
 
@@ -318,7 +317,7 @@ impl BatchCache {
             let replaced = undo.iter().filter_map(|(_, undo)| undo.version());
             versions.extend(replaced.map(|version| version.index.lifetime()));
         }
-        self.copied_tails.push(CopiedTail { versions: Some(versions), batches });
+        self.copied_tails.push(CopiedTail { versions, batches });
         self.drop_unused_tails();
         self.active = next;
         self.base = base;
@@ -330,7 +329,7 @@ impl BatchCache {
 
     /// Switches to the segment `next`, which has copies of the old segment's last `batches` up to
     /// `base`. The copies are not cached, because no failed writeback can corrupt them. The
-    /// originals stay readable at least until [`Self::set_tail_readers`].
+    /// originals stay readable until [`Self::take_staged_tail`].
     pub(crate) fn rotate_past(
         &mut self,
         next: SegmentId,
@@ -338,28 +337,21 @@ impl BatchCache {
         batches: VecDeque<CachedBatch>,
     ) {
         debug_assert!(next > self.active, "segment {next} cannot succeed segment {}", self.active);
-        self.active = next;
         self.base = base;
         self.is_complete = batches.is_empty();
-        self.copied_tails.push(CopiedTail { versions: None, batches });
+        self.staged_tails.push((self.active, batches));
+        self.active = next;
     }
 
-    /// Names the versions that may refer to the batches of [`Self::rotate_past`].
-    pub(crate) fn set_tail_readers(&mut self, versions: Vec<IndexLifetime>) {
-        let tail = self.copied_tails.iter_mut().find(|tail| tail.versions.is_none());
-        tail.expect("the tail is kept until now").versions = Some(versions);
+    /// Takes the batches that were copied out of `segment`. No reader may need them any more.
+    pub(crate) fn take_staged_tail(&mut self, segment: SegmentId) -> Option<VecDeque<CachedBatch>> {
+        let at = self.staged_tails.iter().position(|(old, _)| *old == segment)?;
+        Some(self.staged_tails.remove(at).1)
     }
 
     /// Frees the copied tails that no reader can ask for any more.
     fn drop_unused_tails(&mut self) {
-        self.copied_tails.retain_mut(|tail| {
-            let Some(versions) = &mut tail.versions else { return true };
-            // Each sync gets here, so a version that is gone is visited only once.
-            let dead =
-                versions.iter().rev().take(LIFETIMES_PER_CALL).take_while(|it| !it.is_alive());
-            versions.truncate(versions.len() - dead.count());
-            !versions.is_empty()
-        });
+        self.copied_tails.retain(|tail| tail.versions.iter().any(IndexLifetime::is_alive));
     }
 
     /// Like [`Self::find`], for the batches of an index row.
@@ -400,6 +392,7 @@ impl BatchCache {
         };
         search(&self.batches)
             .or_else(|| self.copied_tails.iter().find_map(|tail| search(&tail.batches)))
+            .or_else(|| self.staged_tails.iter().find_map(|(_, batches)| search(batches)))
             .inspect(|_| self.was_used.set(true))
     }
 }

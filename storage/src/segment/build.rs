@@ -9,6 +9,7 @@
 //! renames it.
 
 use std::{
+    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -20,7 +21,7 @@ use crate::{
         marker_offset, pad_to_block,
     },
     error::{Error, Result},
-    fs::{Dir, File, Fs, paced::write_in_steps, write_full},
+    fs::{Access, Dir, File, Fs, paced::write_in_steps, write_full},
     segment::{
         fill,
         header::{BATCHES_OFFSET, SegmentHeader},
@@ -50,7 +51,7 @@ impl BlankFile {
     pub(crate) fn create(fs: &dyn Fs, name: String) -> Result<Self> {
         let path = || fs.file_path(Dir::Tmp, &name);
         let created = match fs.create(Dir::Tmp, &name) {
-            Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists => {
+            Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {
                 // DURABILITY: no sync, because recovery does not depend on any name in tmp/.
                 fs.unlink(Dir::Tmp, &name).map_err(|e| Error::io("remove", path(), e))?;
                 fs.create(Dir::Tmp, &name)
@@ -59,6 +60,35 @@ impl BlankFile {
         };
         let file = created.map_err(|e| Error::io("create", path(), e))?;
         Ok(Self { name, file, len: 0, recycled: false, page_checksums: None })
+    }
+
+    /// Gives the file another name in `tmp/`, or else deletes it.
+    ///
+    /// # Errors
+    /// `Io`, `Full`.
+    pub(crate) fn renamed(self, fs: &dyn Fs, name: String) -> Result<Self> {
+        // DURABILITY: no sync, because recovery does not depend on any name in tmp/.
+        let Err(e) = fs.rename((Dir::Tmp, &self.name), (Dir::Tmp, &name)) else {
+            return Ok(Self { name, ..self });
+        };
+        // A rename that reports an error may have taken effect.
+        let _ = fs.unlink(Dir::Tmp, &self.name);
+        let _ = fs.unlink(Dir::Tmp, &name);
+        Err(Error::io("rename", fs.file_path(Dir::Tmp, &self.name), e))
+    }
+
+    /// Checks that no other program has replaced the file or cut it below `len_min` bytes.
+    ///
+    /// # Errors
+    /// If one has, or any file system error.
+    pub(crate) fn check_unchanged(&self, fs: &dyn Fs, len_min: u64) -> io::Result<()> {
+        let named = fs.open(Dir::Tmp, &self.name, Access::Read)?;
+        let is_replaced = named.inode()? != self.file.inode()?;
+        let len = self.file.len()?;
+        if is_replaced || named.len()? != len || len < len_min || !len.is_multiple_of(PAGE) {
+            return Err(io::Error::other("another program has replaced it or changed its length"));
+        }
+        Ok(())
     }
 
     /// Computes the checksums of a recycled file's stale data, for the new segment's end marks.
@@ -264,7 +294,7 @@ impl NewSegment {
         if let Some(offset) = self.undecodable {
             let cause =
                 format!("the batch at offset {offset} would be unreadable; report this bug");
-            return Err(self.io(std::io::Error::new(std::io::ErrorKind::InvalidData, cause)));
+            return Err(self.io(io::Error::new(io::ErrorKind::InvalidData, cause)));
         }
         self.write(&marker, at)?;
         let end = self.end;
@@ -300,7 +330,7 @@ impl NewSegment {
         })
     }
 
-    fn io(&self, e: std::io::Error) -> Error {
+    fn io(&self, e: io::Error) -> Error {
         Error::io("write to", &self.path, e)
     }
 }

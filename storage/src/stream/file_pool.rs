@@ -22,7 +22,6 @@
 use std::{io, sync::Arc};
 
 use crate::{
-    batch::PAGE,
     error::{Error, Result},
     failures::report,
     fs::{Access, Dir, File, Fs, SyncPoint, write_full},
@@ -343,13 +342,8 @@ impl FilePool {
 /// Checks that no other program has replaced or truncated a prepared file, and reserves any holes
 /// in it. An open would take a segment without its preallocated length for an incomplete copy.
 fn check_unchanged(fs: &dyn Fs, blank: &BlankFile) -> io::Result<()> {
+    blank.check_unchanged(fs, blank.len)?;
     let file = &*blank.file;
-    let named = fs.open(Dir::Tmp, &blank.name, Access::Read)?;
-    let is_replaced = named.inode()? != file.inode()?;
-    let len = file.len()?;
-    if is_replaced || named.len()? != len || len < blank.len || !len.is_multiple_of(PAGE) {
-        return Err(io::Error::other("another program has replaced it or changed its length"));
-    }
     if file.allocated()? < blank.len { file.allocate(blank.len) } else { Ok(()) }
 }
 

@@ -52,6 +52,8 @@ pub(crate) struct Stream {
     /// All segment files, oldest first, the active one last.
     chain: Vec<Arc<Segment>>,
     offsets: WriteOffsets,
+    /// The end of what the active segment held when it was renamed.
+    initial_end: u64,
     sizing: Sizing,
     pub(crate) health: Arc<Health>,
     /// The unsynced bytes at which writes wait: `Options::write_window`, or 0 after
@@ -97,6 +99,7 @@ impl Stream {
         Self {
             options: options.clone(),
             sizing: Sizing::new(options.segment_size, sealed_len),
+            initial_end: chain.last().map_or(0, |active| active.header.initial_synced_len),
             chain,
             writeback_end: offsets.end(),
             offsets,
@@ -114,6 +117,11 @@ impl Stream {
 
     pub(crate) const fn offsets(&self) -> &WriteOffsets {
         &self.offsets
+    }
+
+    /// The end of what the active segment held when it was renamed, including any copied tail.
+    pub(crate) const fn initial_end(&self) -> u64 {
+        self.initial_end
     }
 
     pub(crate) const fn batch_max_min(&self) -> u64 {
@@ -400,6 +408,7 @@ impl Stream {
         self.offsets = WriteOffsets::new(self.offsets.block(), self.offsets.seq(), end);
         self.writeback_end = self.offsets.end();
         self.write_window = self.options.write_window;
+        self.initial_end = end;
         self.chain.push(next);
         self.health.mark_writable();
         self.syncing = false;

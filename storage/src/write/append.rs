@@ -224,7 +224,7 @@ impl Wal {
                 return Err(Error::WouldBlock);
             }
             if writer.is_near_rotation() {
-                let Some(admitted) = self.pace_write(writer, request, wait)? else { continue };
+                let Some(admitted) = self.pace_write(writer, wait)? else { continue };
                 writer = admitted;
             }
             let Writer { space, stream, .. } = &mut *writer;

@@ -221,7 +221,7 @@ impl Deleter {
         }
         // A repair falls back on the predecessor if the active segment is destroyed, so it keeps
         // the batches that the active segment has copied, and the segment reserve after them.
-        let fallback_len = active.header.initial_synced_len + options.reserve();
+        let fallback_len = writer.stream.initial_end() + options.reserve();
         let keeps = std::iter::once(fallback_len).chain(std::iter::repeat(0));
         let sealed = writer.stream.chain().iter().rev().skip(1).take(count);
         let oversized = sealed.zip(keeps).filter(|(segment, keep)| {

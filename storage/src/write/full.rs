@@ -25,7 +25,7 @@ use std::{
 };
 
 use crate::{
-    batch::groups::GroupNumber,
+    batch::{PAGE, groups::GroupNumber},
     directory::lacks_space,
     error::{Error, Result},
     fs::{Fs, OUT_OF_INODES},
@@ -341,7 +341,14 @@ impl SpaceReserve {
             // Only the worker could write State while the application continues.
             false => 0,
         };
-        stream.set_segment_len_min(format.segment_len_min(self.state_len), lead);
+        let len_min = format.segment_len_min(self.state_len);
+        stream.set_segment_len_min(len_min, lead);
+        // A staged segment starts with one more marker. With large blocks and a very short segment,
+        // that could make the next rotation due at once.
+        let empty_len = self.segment_overhead() + PAGE + self.fs.block();
+        if stream.segment_len() - stream.reserve() < empty_len + lead + PAGE {
+            stream.set_segment_len_min(len_min, 0);
+        }
     }
 
     // ---- rotation

@@ -88,7 +88,7 @@ use self::{
     successor::{
         Rotator,
         create::{CreatedSegment, SegmentFactory},
-        staged::{Stager, Staging},
+        staged::{Stager, Staging, readers::TailReaders},
     },
     tasks::PendingTasks,
     throttle::Throttle,
@@ -139,6 +139,8 @@ pub(crate) struct Wal {
     stager: Mutex<Stager>,
     /// Wakes the writes that wait for a step of a staged rotation. They wait with `writer`.
     step_ended: Condvar,
+    /// Locked before the batch cache, and with no other lock but `stager`.
+    tail_readers: Mutex<Vec<TailReaders>>,
     sync_lock: Mutex<()>,
     /// Held by `finish_rotations`, so that no call returns before the index files are queued.
     finishing: Mutex<()>,
@@ -249,6 +251,7 @@ impl Wal {
             late_marks: RwLock::new(()),
             stager: Mutex::default(),
             step_ended: Condvar::new(),
+            tail_readers: Mutex::default(),
             sync_lock: Mutex::new(()),
             finishing: Mutex::new(()),
             slow_io: RwLock::new(()),

@@ -119,6 +119,7 @@ impl Worker {
         lock(&wal.preallocator).run(wal, is_idle.then_some(self.writes));
         wal.report("write index files", wal.indexes.write_pending());
         self.evict_batches(wal, now);
+        wal.release_staged_tails();
         wal.mark_damaged();
         wal.report("reclaim space", wal.reclaimer().reclaim_paced(&mut self.pacer, now));
         wal.report("shrink the log", self.shrinker.run(wal, now));

@@ -24,6 +24,7 @@
 
 mod commit;
 mod file;
+pub(in crate::write) mod readers;
 mod replay;
 mod state;
 mod steps;
@@ -41,7 +42,7 @@ use crate::{
     layout::{SegmentId, segment_name},
     segment::build::BlankFile,
     stream::stall::IoSlot,
-    write::{Wal, Writer, full::SpaceRequest, lock},
+    write::{Wal, Writer, lock},
 };
 
 /// A write that waits for another thread's step checks again after this time at the latest.
@@ -110,12 +111,11 @@ impl Wal {
     pub(in crate::write) fn pace_write<'a>(
         &'a self,
         mut writer: MutexGuard<'a, Writer>,
-        request: SpaceRequest,
         wait: bool,
     ) -> Result<Option<MutexGuard<'a, Writer>>> {
         let end = writer.stream.offsets().end();
         let is_ahead = match writer.live_tail() {
-            Some(tail) => request.class >= SpaceClass::Rewrite && !tail.admits(end),
+            Some(tail) => !tail.admits(end),
             // The worker may be busy for longer than the rest of the segment lasts.
             None => writer.is_staging_due(),
         };
@@ -232,9 +232,12 @@ fn begin(wal: &Wal) -> Result<Option<StagedRotation>> {
     let _io = wal.read_shared.pending_io.begin(IoSlot::Writer);
     let Writer { space, stream, staging, .. } = &mut *writer;
     space.admit_new_file(stream, SpaceClass::Entries)?;
+    // Only rotations use this name. The worker may at any time replace a file with the name of a
+    // preallocated one.
+    let name = segment_name(old.id() + 1);
     let blank = match space.file_pool().take(old.id()) {
-        Some(blank) => blank,
-        None => BlankFile::create(&*wal.fs, segment_name(old.id() + 1))?,
+        Some(blank) => blank.renamed(&*wal.fs, name)?,
+        None => BlankFile::create(&*wal.fs, name)?,
     };
     space.file_pool().begin_staged(&blank);
     let end = stream.offsets().end();

@@ -1,21 +1,25 @@
 //! Completes the successor of a staged rotation and switches to it, while writers wait.
 
-use std::{sync::Arc, time::Instant};
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use super::{
     file::StagedFile,
+    readers::TailReaders,
     replay::{Replay, ReplayedGroup},
     state::GroupVersions,
 };
 use crate::{
-    error::Result,
-    fs::SyncPoint,
+    batch::groups::GroupNumber,
+    error::{Error, Result},
+    fs::{Dir, SyncPoint},
     group::SpaceClass,
     metrics,
+    read::published::PublishedLog,
     stream::stall::IoSlot,
     write::{
         Wal, Writer,
         index_files::Rotation,
+        lock,
         successor::{
             Rotator,
             create::{SegmentFactory, usual_preallocation},
@@ -27,13 +31,19 @@ use crate::{
 pub(super) fn commit(wal: &Wal, file: StagedFile, mut replay: Replay) -> Result<()> {
     let mut rotator = wal.rotator();
     let started = Instant::now();
+    let segment = rotator.active().id();
     let Some(replaced) = rotator.commit_staged(file, &mut replay)? else { return Ok(()) };
     drop(rotator);
     metrics::rotated(started.elapsed());
     wal.step_ended.notify_all();
-    let mut readers = replay.lifetimes;
-    readers.extend(replaced.iter().map(|(_, version)| version.index.lifetime()));
-    wal.read_shared.recent().set_tail_readers(readers);
+    let mut versions = replay.lifetimes;
+    versions.reserve_exact(replaced.len());
+    for (_, version) in replaced {
+        versions.push(version.index.lifetime());
+    }
+    // Without this, a busy worker would let the tails accumulate.
+    wal.release_staged_tails();
+    lock(&wal.tail_readers).push(TailReaders { segment, versions });
     Ok(())
 }
 
@@ -60,19 +70,25 @@ impl Rotator<'_> {
         file.tail.extend(tail.take(0));
         file.copy_tail(replay, usize::MAX);
         file.flush()?;
-        let versions = self.checked_versions(&file, replay)?;
 
-        let Writer { stream, groups, .. } = &*self.writer;
+        let Writer { stream, groups, retention, .. } = &*self.writer;
         let successor = Arc::clone(&replay.successor);
-        let last_seq = stream.offsets().seq();
+        let last_seq = file.new.seq();
+        let oldest = replay.oldest;
+        stream
+            .ensure(last_seq == stream.offsets().seq() && oldest >= retention.oldest(), || {
+                format!("the staged segment ends at batch {last_seq}, and needs segment {oldest}")
+            })?;
         // DURABILITY: this marker proves the whole tail durable, once the file is synced below.
-        let marker = groups.encode_marker(self.format, last_seq, replay.oldest, &[]);
+        let marker = groups.encode_marker(self.format, last_seq, oldest, &[]);
         let segment_len = stream.segment_len();
         let built = file.new.finish(marker, |end| usual_preallocation(end, segment_len))?;
         stream.ensure(built.header == successor.header, || {
             format!("the header of the staged segment {} has changed", successor.id())
         })?;
         successor.raise_preallocated_len(built.preallocated_len);
+        let unchanged = file.blank.check_unchanged(&*wal.fs, built.preallocated_len);
+        unchanged.map_err(|e| Error::io("use", wal.fs.file_path(Dir::Tmp, &file.blank.name), e))?;
 
         self.writer.staging.tail = None;
         self.writer.space.file_pool().end_staged();
@@ -83,10 +99,10 @@ impl Rotator<'_> {
         let batches = std::mem::take(&mut replay.batches);
         wal.read_shared.recent().rotate_past(successor.id(), file.last_batch, batches);
         self.writer.stream.switch_segment(sealed_at, successor, built.end);
-        let replaced = publish(versions);
+        let replaced = self.publish_replayed(std::mem::take(&mut replay.groups))?;
         let has_garbage = last_seq > sealed_at.seq && self.writer.retention.awaits_rotation();
         let versions = std::mem::take(&mut replay.sealed);
-        self.record_switch(Rotation { sealed: Some(old), versions }, replay.oldest);
+        self.record_switch(Rotation { sealed: Some(old), versions }, oldest);
         if has_garbage {
             // State does not release what the tail has dropped.
             self.writer.record_garbage();
@@ -96,40 +112,30 @@ impl Rotator<'_> {
         Ok(Some(replaced))
     }
 
-    /// Returns the versions to publish, after checking that each is up to date, and that the successor
-    /// has every batch and needs no obsolete segment.
-    fn checked_versions(&self, file: &StagedFile, replay: &mut Replay) -> Result<GroupVersions> {
-        let Writer { stream, groups, retention, .. } = &*self.writer;
-        let last_seq = file.new.seq();
-        let oldest = replay.oldest;
-        stream
-            .ensure(last_seq == stream.offsets().seq() && oldest >= retention.oldest(), || {
-                format!("the staged segment ends at batch {last_seq}, and needs segment {oldest}")
-            })?;
-        let mut versions = Vec::with_capacity(replay.groups.len());
-        for (number, ReplayedGroup { log, version, seq }) in std::mem::take(&mut replay.groups) {
-            let log = log.or_else(|| groups.log(number).cloned()).filter(|log| log.seq() == seq);
-            stream
-                .ensure(log.is_some(), || format!("group {number} lags in the staged segment"))?;
-            debug_assert!(
-                log.as_ref().is_some_and(|log| log.newest().state == version.state),
-                "group {number} has another state in the staged segment"
-            );
-            versions.extend(log.map(|log| (log, version)));
+    /// Publishes each group's version, and returns the logs with the versions that they had.
+    fn publish_replayed(
+        &self,
+        replayed: BTreeMap<GroupNumber, ReplayedGroup>,
+    ) -> Result<GroupVersions> {
+        /// The groups that are prefetched together.
+        const RUN_LEN: usize = 64;
+        let Writer { stream, groups, .. } = &*self.writer;
+        let mut replaced = Vec::with_capacity(replayed.len());
+        let mut replayed = replayed.into_iter();
+        let mut run = Vec::with_capacity(RUN_LEN);
+        while replayed.len() > 0 {
+            run.extend(replayed.by_ref().take(RUN_LEN));
+            run.iter().filter_map(|(_, group)| group.log.as_ref()).for_each(PublishedLog::prefetch);
+            for (number, ReplayedGroup { log, mut version, seq }) in run.drain(..) {
+                let log =
+                    log.or_else(|| groups.log(number).cloned()).filter(|log| log.seq() == seq);
+                stream.ensure(log.is_some(), || format!("group {number} lags behind its tail"))?;
+                let log = log.expect("checked above");
+                debug_assert!(log.newest().state == version.state, "group {number} has changed");
+                log.swap_version(&mut version);
+                replaced.push((log, version));
+            }
         }
-        Ok(versions)
+        Ok(replaced)
     }
-}
-
-/// Publishes each group's version, and returns the logs with the versions that they had.
-fn publish(mut groups: GroupVersions) -> GroupVersions {
-    /// The groups that are prefetched together.
-    const RUN_LEN: usize = 64;
-    for run in groups.chunks_mut(RUN_LEN) {
-        run.iter().for_each(|(log, _)| log.prefetch());
-        for (log, version) in run {
-            log.swap_version(version);
-        }
-    }
-    groups
 }

@@ -31,11 +31,13 @@ pub(in crate::write) struct Tail {
     state_len: u64,
     /// The bytes that the steps have written to the successor.
     written: u64,
+    /// The memory that the writes take beside their bytes. It counts as part of the tail.
+    overhead: u64,
 }
 
 impl Tail {
     pub(super) const fn new(sealed_len: u64, lead: u64, state_len: u64) -> Self {
-        Self { writes: VecDeque::new(), sealed_len, lead, state_len, written: 0 }
+        Self { writes: VecDeque::new(), sealed_len, lead, state_len, written: 0, overhead: 0 }
     }
 
     #[cold]
@@ -44,14 +46,18 @@ impl Tail {
         batch: Option<&CachedBatch>,
         marker: Option<Vec<u8>>,
     ) {
+        let undo = batch.iter().flat_map(|batch| batch.undo.iter());
+        let versions = undo.filter_map(|(_, undo)| undo.version());
+        let version_bytes: usize = versions.map(|version| version.memory_use()).sum();
+        self.overhead += (size_of::<TailWrite>() + version_bytes) as u64;
         self.writes.push_back(TailWrite { batch: batch.cloned(), marker });
     }
 
-    /// Whether entries may be written at offset `end` of the active segment.
+    /// Whether a batch may be written at offset `end` of the active segment.
     pub(super) const fn admits(&self, end: u64) -> bool {
         let free = self.lead / FREE_DIVISOR;
         let earned = (self.lead - free).saturating_mul(self.written) / (self.state_len + self.lead);
-        end - self.sealed_len <= free + earned
+        end - self.sealed_len + self.overhead <= free + earned
     }
 
     /// Takes the new writes, and records the length of the successor so far.

@@ -364,6 +364,94 @@ fn an_iterator_still_reads_the_tail_after_the_old_segment_is_shortened() {
     assert!(old.release_tail(&trial.fs, 0).unwrap() > 0);
     let lens: Vec<_> = entries.map(|entry| entry.unwrap().payload.len()).collect();
     assert_eq!(lens, [300, 300, 300, 300, 300, 300, 20_000]);
+    let held = || trial.log.wal().read_shared.recent().held_len();
+    assert!(held() > 20_000);
+    trial.log.run_worker(Duration::ZERO);
+    assert!(held() < 20_000, "the tail is not freed");
+}
+
+#[test]
+fn the_worker_can_prepare_a_file_after_a_rotation_has_taken_the_previous_one() {
+    let fs = SimFs::new(1);
+    let groups = create(&fs, options());
+    let mut log = groups.get(KEY).unwrap();
+    while !log.wal().writer().file_pool().is_ready() {
+        append(&mut log, 1000).unwrap();
+        log.sync().unwrap();
+        (0..2).for_each(|_| log.run_worker(Duration::from_secs(1)));
+    }
+    let old = log.incarnation();
+    assert!(log.stage_rotation());
+    // A worker that is in the middle of a round does not know of the rotation.
+    let writes = log.wal().writer().tasks.writes();
+    append(&mut log, 1).unwrap();
+    crate::write::lock(&log.wal().preallocator).run(log.wal(), Some(writes + 1));
+    assert!(log.wal().writer().file_pool().is_ready());
+    while log.wal().step_rotation() {}
+    assert_eq!(log.incarnation(), old + 1);
+    append(&mut log, 1000).unwrap();
+    log.sync().unwrap();
+    drop(log);
+    assert!(reopened(&fs.kill_image()) == contents(&groups));
+}
+
+#[test]
+fn a_staged_file_that_another_program_has_changed_is_not_renamed() {
+    for (steps, change) in (0..4).flat_map(|steps| (0..2).map(move |change| (steps, change))) {
+        let trial = Trial::at_step(steps, 4096).unwrap();
+        let name = segment_name(trial.old + 1);
+        trial.fs.remove_file(Dir::Tmp, &name);
+        if change == 1 {
+            trial.fs.write_file(Dir::Tmp, &name, &[0; 4096]);
+        }
+        trial.complete();
+        assert_eq!(trial.log.incarnation(), trial.old);
+        trial.write(Write::Append, KEY);
+        trial.check_after_restarts(&format!("change {change} after {steps} steps"));
+    }
+}
+
+#[test]
+fn no_size_of_segments_blocks_or_state_makes_an_idle_store_rotate() {
+    for segment_size in [32, 48, 64, 128, 160, 256].map(|kib| kib << 10) {
+        for (block, count) in
+            [4, 16, 64].into_iter().flat_map(|kib| [2, 20, 60].map(|n| (kib << 10, n)))
+        {
+            let fs = SimFs::new(1);
+            fs.set_block(block, block);
+            let options = options().segment_size(segment_size);
+            let groups = Groups::create_on(Arc::new(fs), options).unwrap();
+            let log = groups.add_all(0..count).unwrap().remove(0);
+            let mut steps = 0..200;
+            while log.stage_rotation() {
+                steps.next().expect("one rotation ends");
+            }
+            assert!(!log.wal().step_rotation(), "{segment_size}, {block}, {count} groups");
+        }
+    }
+}
+
+#[test]
+fn the_predecessor_keeps_its_tail_for_a_repair_to_fall_back_on() {
+    let trial = Trial::at_step(1, 4096).unwrap();
+    append(&mut trial.groups.get(KEY).unwrap(), 100_000).unwrap();
+    let end = trial.log.wal().writer().stream.offsets().end();
+    trial.complete();
+    assert!(has_staged_tail(&trial));
+    trial.log.wal().shorten_segments();
+    assert!(trial.fs.read_file(Dir::Root, &segment_name(trial.old)).unwrap().len() as u64 > end);
+}
+
+#[test]
+fn writes_without_entries_cannot_lengthen_the_tail_without_limit() {
+    let trial = Trial::at_step(0, 4096).unwrap();
+    let mut log = trial.groups.get(KEY).unwrap();
+    let lead = log.wal().writer().stream.rotation_lead();
+    for _ in 0..lead / 256 {
+        log.save_commit(1).unwrap();
+        log.write(Batch::new().save_meta(1, Class::Ordered, "")).unwrap();
+    }
+    assert_eq!(log.incarnation(), trial.old + 1);
 }
 
 /// The worker never runs, so the writes or the request thread do all of the work.
