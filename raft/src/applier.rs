@@ -249,6 +249,7 @@ impl<S: StateMachine> Applier<S> {
         let started = Instant::now();
         let (commands, replies) = self.resume.apply(&mut self.machine, entries, &commands)?;
         metrics::applied(started.elapsed());
+        self.queue.check_on_disk(|| Resume::of(&self.machine).is_past(0));
         // Publish the applied index before replying, so that callers see it in the status.
         if let (Some(first), Some(last)) = (entries.first(), entries.last()) {
             self.status_cell.set_applied(last.index());

@@ -57,6 +57,8 @@ struct State {
     is_in_pass: bool,
     /// The number of callers taken and passes finished.
     steps: u64,
+    /// Whether the state machine keeps a state on disk. Unknown until it has been given entries.
+    is_on_disk: Option<bool>,
     is_closed: bool,
 }
 
@@ -130,6 +132,15 @@ impl ApplyQueue {
         state.steps += 1;
     }
 
+    /// Records whether the state machine is on disk. An empty one looks like a machine in memory, so
+    /// `is_on_disk` is called each time, until it has returned true.
+    pub(crate) fn check_on_disk(&self, is_on_disk: impl FnOnce() -> bool) {
+        if self.lock().is_on_disk != Some(true) {
+            let is_on_disk = is_on_disk();
+            self.lock().is_on_disk = Some(is_on_disk);
+        }
+    }
+
     /// Takes the first proposal, if it is at or before `applied`.
     pub(crate) fn take_proposal(&self, applied: Index) -> Option<PendingProposal> {
         let mut state = self.lock();
@@ -177,6 +188,11 @@ impl ApplySender {
         state.has_new_work = true;
         drop(state);
         self.0.changed.notify_one();
+    }
+
+    /// Whether the state machine is known to have no state that would survive a crash.
+    pub(crate) fn is_in_memory(&self) -> bool {
+        self.0.lock().is_on_disk == Some(false)
     }
 
     /// A number that rises whenever the apply thread takes a caller or finishes a pass, or `None`

@@ -541,10 +541,12 @@ impl Driver {
     /// Passes committed entries to the applier, together with the reads that waited for them.
     fn dispatch(&mut self) {
         let mut to = self.apply_to;
-        if self.core.role() == RoleName::Leader && self.core.disk_lags() {
+        let is_slow_leader = self.core.role() == RoleName::Leader && self.core.disk_lags();
+        if is_slow_leader && self.applier.is_in_memory() {
             // DURABILITY: a committed entry is durable on a majority, which need not include the
             // leader, so clients do not wait for its slow disk. A snapshot's mark never survives a
-            // crash without earlier entries, and `resume` handles a state on disk that does.
+            // crash without earlier entries. A state on disk could, and would then allow no
+            // snapshot before the log had them again, for which a full log needs that snapshot.
             to = to.max(self.core.commit().min(self.log.next_log_index().saturating_sub(1)));
         }
         let to = to.max(self.dispatched);

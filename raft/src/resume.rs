@@ -5,8 +5,9 @@
 //! membership and the client sessions need no second source. It only *replays* what the machine
 //! includes, instead of applying it.
 //!
-//! The machine may include entries that the log lacks, because a leader can apply a committed entry
-//! before its own sync. They arrive again from the next leader.
+//! The machine may include entries that the log lacks, because a torn write or corruption has
+//! destroyed them. They arrive again from the next leader. A crash alone does not cause this: once
+//! a machine has reported an entry, it is given only entries that are durable in this node's log.
 //!
 //! INVARIANT: no caller is answered from a state whose history differs from the log's. Logs that
 //! agree on an entry agree on all earlier ones, so it is enough to compare the machine's last entry.

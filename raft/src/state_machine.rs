@@ -53,7 +53,8 @@ pub trait StateMachine: Send + 'static {
     /// later call to [`restore_at`](Self::restore_at) or [`flush`](Self::flush). `None` or index 0
     /// means that the state is empty, which is the default.
     ///
-    /// The node asks when it starts, and then applies only later commands.
+    /// The node asks when it starts, and then applies only later commands. It also asks after
+    /// applying entries, until the answer shows that the machine keeps a state on disk.
     fn last_applied(&self) -> Option<EntryId> {
         None
     }

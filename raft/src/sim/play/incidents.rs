@@ -108,7 +108,13 @@ impl Run {
         self.run_for(7 * SECOND);
         expect(is_mild || self.cluster.leader() != Some(leader), "the slow leader still leads")?;
         let later = self.run_for(2 * SECOND);
-        let recovered = at_once.min(later) * 10 >= healthy * 8;
+        let slowest = match self.plan.machine_sync_every {
+            None => at_once.min(later),
+            // A machine on disk waits for its own node's sync, so only a transfer helps it.
+            Some(_) if is_mild => return expect(at_once.min(later) > 0, "no write completed"),
+            Some(_) => later,
+        };
+        let recovered = slowest * 10 >= healthy * 8;
         expect(recovered, format!("{at_once}, then {later} writes, against {healthy} before"))
     }
 

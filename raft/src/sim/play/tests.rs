@@ -2,7 +2,7 @@
 
 use hardlog::fs::{Dir, sim::Rng};
 
-use super::{Plan, Run};
+use super::{Plan, Run, incidents::SECOND};
 use crate::{
     config::Mutation,
     message::NodeId,
@@ -11,7 +11,7 @@ use crate::{
         plan::Incident,
         scenario::{
             SETTLE_MILLIS, cluster_with_leader, commit, leader_and_followers, process,
-            request_removal, run_for, setting,
+            request_removal, run_for, setting, stall_syncs, take_snapshot,
         },
         watch::End,
     },
@@ -112,5 +112,35 @@ fn a_leader_that_cannot_commit_yields_unless_no_other_could() {
         let is_outage =
             outcome.is_err_and(|found| found.to_string().contains("no write completed"));
         assert!(is_outage, "{incident:?} passes although the leader never yields");
+    }
+}
+
+/// A leader applied entries before its own sync, and lost them in a power cut. Its machine was then
+/// ahead of the log and could take no snapshot, which a full log needs before it accepts entries.
+#[test]
+fn a_machine_on_disk_can_take_a_snapshot_after_a_power_cut_on_a_slow_leader() {
+    for seed in 0..8 {
+        let mut rng = Rng::new(seed);
+        let mut plan = Plan::draw(&mut rng, None);
+        plan.script(Incident::SlowLeader, &mut rng);
+        plan.setting = setting();
+        plan.machine_sync_every = Some(1);
+        let mut run = Run::new(plan, seed, rng.next_u64());
+        assert!(run.run_for(3 * SECOND) > 0);
+        let [leader, ..] = leader_and_followers(&run.cluster);
+        let until = run.cluster.now() + SECOND;
+        stall_syncs(&mut run.cluster, leader, until);
+        run.run_for(SECOND / 2);
+        let core = process(&mut run.cluster, leader).core();
+        assert!(core.commit() > core.durable_index(), "the followers should have committed more");
+
+        let cluster = &mut run.cluster;
+        cluster.network.disconnected.push(leader);
+        cluster.stop_process(leader, End::PowerCut);
+        run_for(cluster, 1000);
+        cluster.start(leader);
+        run_for(cluster, SETTLE_MILLIS);
+        take_snapshot(cluster, leader);
+        assert!(process(cluster, leader).log().snapshot_mark().is_some(), "seed {seed}");
     }
 }
