@@ -295,6 +295,10 @@ impl Driver {
         self.core.on_backpressure(from);
     }
 
+    pub(crate) fn on_arriving(&mut self, from: NodeId) {
+        self.core.on_arriving(from);
+    }
+
     pub(crate) fn tick(&mut self, out: &mut Output) {
         self.core.tick();
         self.rollback_guard.tick();

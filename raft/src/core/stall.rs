@@ -5,7 +5,8 @@
 //! following hold for [`STALL_TIMEOUTS`] election timeouts:
 //!
 //! 1. It has entries that it cannot pass to its state machine yet, and their number does not fall.
-//! 2. No voter that it is waiting for receives more entries or more of a snapshot.
+//! 2. No voter that it is waiting for receives more entries or more of a snapshot, or the transfer
+//!    is overdue (see below).
 //! 3. Another node could do better: the voters that are able to store entries form a quorum, and
 //!    this leader fails to read or store entries, or to supply an able voter that answers it.
 //!
@@ -13,16 +14,26 @@
 //! held for that long is *blocked*, and refuses commands instead of collecting them.
 //!
 //! A follower counts as able unless it reports *backpressure*: data from this leader has reached
-//! it, and its full disk, slow disk, slow link or state machine keeps it from storing that data.
+//! it, and its full disk, slow disk or state machine keeps it from storing that data.
 //! Such a follower would delay any leader, and a successor that cannot commit an entry of its own
 //! term serves no reads. A report expires unless more data causes another, so it cannot excuse a
 //! leader that has stopped sending. Earlier releases send none.
+//!
+//! No node can tell which end of a link is slow, except by trying another leader. A transfer
+//! therefore has a time limit, which runs while a successor could be elected and would find all
+//! committed entries on a quorum. It does not run while a needed follower catches up, because a
+//! successor would have to start that transfer again. If all links are slow, yielding only discards
+//! a large command. The limit doubles each time, so that a retry eventually commits.
 
 use std::collections::BTreeMap;
 
 use hardlog::{EntryId, Index, Term};
 
-use super::{Core, LogView, Lookup, Role, leader::Leader};
+use super::{
+    Core, LogView, Lookup, Role,
+    leader::Leader,
+    progress::{Peer, Progress},
+};
 use crate::{config::Mutation, message::NodeId};
 
 /// The longest election timeouts without progress after which a leader yields, and for which it
@@ -30,6 +41,10 @@ use crate::{config::Mutation, message::NodeId};
 const STALL_TIMEOUTS: u32 = 4;
 /// The longest election timeouts for which a report of backpressure is valid.
 const BACKPRESSURE_TIMEOUTS: u32 = 2;
+/// The longest election timeouts after which a transfer that commits nothing is first overdue.
+const TRANSFER_TIMEOUTS: u64 = 12;
+/// A doubled limit lasts for this multiple of itself, in which each other voter may have its turn.
+const DOUBLING_LIFETIME_FACTOR: u64 = 32;
 
 /// How far a follower has come: an index, and the bytes that it has of a snapshot at that index.
 type Position = (Index, u64);
@@ -43,6 +58,8 @@ pub(super) struct Stall {
     waiting_ticks: u32,
     /// Consecutive ticks for which all conditions for yielding have held.
     futile_ticks: u32,
+    /// Those of the `waiting_ticks` in which a successor would not have needed a follower to catch up.
+    transfer_ticks: u64,
     followers: BTreeMap<NodeId, Follower>,
 }
 
@@ -54,11 +71,29 @@ struct Follower {
     furthest: Position,
     /// Ticks until its latest report of backpressure expires.
     backpressure_ticks: u32,
+    /// Since the previous tick, it has reported that a message is arriving.
+    is_receiving: bool,
+}
+
+impl Follower {
+    /// Advances by one tick, and returns whether the follower has received new data.
+    fn tick(&mut self, matched: Index, is_stalled: bool) -> bool {
+        self.backpressure_ticks = self.backpressure_ticks.saturating_sub(1);
+        let is_receiving = std::mem::take(&mut self.is_receiving);
+        let position = self.snapshot.max((matched, u64::MAX));
+        let has_new_data = position > self.furthest || is_receiving && position == self.furthest;
+        self.furthest = if is_stalled { self.furthest.max(position) } else { position };
+        has_new_data
+    }
 }
 
 impl Stall {
     pub(super) fn on_chunk_request(&mut self, from: NodeId, id: EntryId, offset: u64) {
         self.followers.entry(from).or_default().snapshot = (id.index, offset);
+    }
+
+    fn is_able(&self, id: NodeId) -> bool {
+        self.followers.get(&id).is_some_and(|follower| follower.backpressure_ticks == 0)
     }
 }
 
@@ -71,6 +106,10 @@ pub(super) struct StallReports {
     pub(super) has_unstored_chunk: bool,
     /// This node has yielded, and the driver has not logged that yet.
     has_yielded: bool,
+    /// The time limit for a transfer, in ticks, after this node has yielded during one.
+    doubled_limit: u64,
+    /// The tick at which `doubled_limit` expires.
+    doubled_until: u64,
 }
 
 impl<L: LogView> Core<L> {
@@ -99,6 +138,15 @@ impl<L: LogView> Core<L> {
         }
     }
 
+    /// Handles a follower's report that part of a message with entries or a chunk has arrived.
+    pub(crate) fn on_arriving(&mut self, from: NodeId) {
+        if let Role::Leader(leader) = &mut self.role
+            && leader.peers.contains_key(&from)
+        {
+            leader.stall.followers.entry(from).or_default().is_receiving = true;
+        }
+    }
+
     /// Returns true once after this node has yielded.
     pub(crate) fn take_yielded(&mut self) -> bool {
         std::mem::take(&mut self.stall_reports.has_yielded)
@@ -115,30 +163,56 @@ impl<L: LogView> Core<L> {
         let Leader { stall, peers, .. } = &mut **leader;
         let before = std::mem::replace(&mut stall.served_index, served);
         let is_waiting = served < target && served <= before;
-        let mut is_catching_up = false;
+        let mut is_transferring = false;
         stall.followers.retain(|id, _| peers.contains_key(id));
         for (id, peer) in peers {
             let follower = stall.followers.entry(*id).or_default();
-            follower.backpressure_ticks = follower.backpressure_ticks.saturating_sub(1);
-            let position = follower.snapshot.max((peer.matched, u64::MAX));
+            let has_new_data = follower.tick(peer.matched, is_waiting);
             let is_voter = self.configurations.newest().membership.is_voter(*id);
             let is_supplied =
                 could_commit(peer.matched, commit, self.log.term_at(peer.matched), term);
             let is_awaited = is_voter && served == commit && !is_supplied;
-            is_catching_up |= is_awaited && position > follower.furthest;
-            follower.furthest = if is_waiting { follower.furthest.max(position) } else { position };
+            is_transferring |= is_awaited && has_new_data;
         }
-        let is_futile = is_waiting && !is_catching_up && self.another_could_do_better();
+        if !is_waiting {
+            stall.waiting_ticks = 0;
+            stall.futile_ticks = 0;
+            stall.transfer_ticks = 0;
+            return;
+        }
+        let is_avoidable = self.successor_needs_no_catch_up();
+        let has_alternative = self.another_could_do_better();
+        let transfer_limit = self.transfer_limit();
         let ticks_max = self.stall_ticks();
         let Role::Leader(leader) = &mut self.role else { return };
         let stall = &mut leader.stall;
-        stall.waiting_ticks = if is_waiting { stall.waiting_ticks.saturating_add(1) } else { 0 };
+        stall.waiting_ticks = stall.waiting_ticks.saturating_add(1);
+        stall.transfer_ticks += u64::from(is_avoidable);
+        let is_overdue = is_avoidable && stall.transfer_ticks > transfer_limit;
+        let is_futile = has_alternative && (!is_transferring || is_overdue);
         stall.futile_ticks = if is_futile { stall.futile_ticks.saturating_add(1) } else { 0 };
         if stall.futile_ticks > ticks_max && !self.config.has(Mutation::NeverYields) {
             self.become_follower(self.term, None, "it cannot commit");
             self.pause_ticks = ticks_max;
             self.stall_reports.has_yielded = true;
+            if is_overdue {
+                self.double_transfer_limit();
+            }
         }
+    }
+
+    /// The ticks after which a transfer is overdue.
+    fn transfer_limit(&self) -> u64 {
+        let StallReports { doubled_limit, doubled_until, .. } = self.stall_reports;
+        let first = TRANSFER_TIMEOUTS * u64::from(self.config.election_ticks_max);
+        if self.ticks < doubled_until { doubled_limit } else { first }
+    }
+
+    fn double_transfer_limit(&mut self) {
+        let limit = self.transfer_limit().saturating_mul(2);
+        let lifetime = limit.saturating_mul(DOUBLING_LIFETIME_FACTOR);
+        self.stall_reports.doubled_limit = limit;
+        self.stall_reports.doubled_until = self.ticks.saturating_add(lifetime);
     }
 
     /// Whether this node leads, and has committed nothing for so long that it refuses commands.
@@ -167,21 +241,13 @@ impl<L: LogView> Core<L> {
     /// so silence alone is no reason to yield: every successor would yield in turn.
     fn another_could_do_better(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        let is_quorum =
-            |has: &dyn Fn(NodeId) -> bool| self.membership().agreed(|id| u64::from(has(id))) == 1;
-        let is_able = |id| {
-            let follower = leader.stall.followers.get(&id);
-            follower.is_some_and(|follower| follower.backpressure_ticks == 0)
-        };
-        let responds = |id| {
-            let peer = leader.peers.get(&id);
-            peer.is_some_and(|peer| peer.quiet_ticks() <= self.config.election_ticks_max)
-        };
+        let is_able = |id| leader.stall.is_able(id);
+        let responds = |id| leader.peers.get(&id).is_some_and(|peer| self.responds(peer));
         // Whether a leader that no majority answers steps down is up to `Config::check_quorum`.
-        if !is_quorum(&|id| id == self.id || responds(id)) {
+        if !self.is_quorum(|id| id == self.id || responds(id)) {
             return false;
         }
-        let can_store = !self.has_refused_save() && !self.has_late_save();
+        let can_store = self.can_store();
         let neglects_voter = leader.peers.iter().any(|(id, peer)| {
             let matched_term = self.log.term_at(peer.matched);
             let is_supplied = could_commit(peer.matched, self.commit, matched_term, self.term);
@@ -190,17 +256,60 @@ impl<L: LogView> Core<L> {
         if can_store && self.served_index() == self.commit && !neglects_voter {
             return false;
         }
-        if is_quorum(&is_able) {
+        if self.is_quorum(is_able) {
             return true;
         }
         // The successor would need this node to store its entries, and so must reach it. It gets
         // this node's vote only if it has the entire log.
-        let followers_can_elect = is_quorum(&|id| id != self.id);
+        let followers_can_elect = self.is_quorum(|id| id != self.id);
         let has_successor = leader.peers.iter().any(|(id, peer)| {
             let is_electable = followers_can_elect || peer.matched >= self.log.last_index();
             self.membership().is_voter(*id) && is_able(*id) && responds(*id) && is_electable
         });
-        has_successor && can_store && is_quorum(&|id| id == self.id || is_able(id))
+        has_successor && can_store && self.is_quorum(|id| id == self.id || is_able(id))
+    }
+
+    /// Whether a quorum is able to store entries and has all committed ones, and a follower in it
+    /// could be elected. Only followers that answer count, because a running transfer is at stake.
+    fn successor_needs_no_catch_up(&self) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        let last_of = |id| match id == self.id {
+            true => Some(self.log.last_index()),
+            false => {
+                leader.peers.get(&id).filter(|peer| self.responds(peer)).map(likely_last_index)
+            }
+        };
+        let is_current = |id| {
+            let is_able = if id == self.id { self.can_store() } else { leader.stall.is_able(id) };
+            is_able && last_of(id).is_some_and(|last| last >= self.commit)
+        };
+        let is_electable = |id| {
+            let votes_for_it = |voter| last_of(voter).is_some() && last_of(voter) <= last_of(id);
+            self.membership().is_voter(id) && self.is_quorum(votes_for_it)
+        };
+        self.is_quorum(is_current)
+            && leader.peers.keys().any(|id| is_current(*id) && is_electable(*id))
+    }
+
+    fn is_quorum(&self, includes: impl Fn(NodeId) -> bool) -> bool {
+        self.membership().agreed(|id| u64::from(includes(id))) == 1
+    }
+
+    fn responds(&self, peer: &Peer) -> bool {
+        peer.quiet_ticks() <= self.config.election_ticks_max
+    }
+
+    fn can_store(&self) -> bool {
+        !self.has_refused_save() && !self.has_late_save()
+    }
+}
+
+/// The last entry that a follower probably shares with the leader. A probe carries entries, so on a
+/// slow link the match index can stay unknown for the whole transfer.
+fn likely_last_index(peer: &Peer) -> Index {
+    match peer.progress {
+        Progress::Probe { .. } => peer.next - 1,
+        Progress::Replicate { .. } | Progress::Snapshot => peer.matched,
     }
 }
 

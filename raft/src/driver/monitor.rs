@@ -91,9 +91,9 @@ impl Driver {
         self.log_election_wait();
         if self.core.take_yielded() {
             tracing::warn!(
-                "stepped down as leader, so that another node can take over: replication has made \
-                 no progress after index {}. Check this node's disk, and whether it can open \
-                 connections to its peers",
+                "stepped down as leader, so that another node can take over: replication has \
+                 stalled after index {}. Check this node's disk, its network bandwidth, and \
+                 whether it can open connections to its peers",
                 self.core.commit()
             );
         }

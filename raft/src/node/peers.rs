@@ -254,6 +254,7 @@ impl Runner {
             Notice::Silent(_) => {}
             Notice::State(state) => self.driver.peer_state(from, state),
             Notice::Backpressure => self.driver.on_backpressure(from),
+            Notice::Arriving => self.driver.on_arriving(from),
             // The transport handles these.
             Notice::Number(_) | Notice::Probe => {}
         }

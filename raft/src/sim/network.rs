@@ -54,6 +54,8 @@ pub struct Traffic {
 struct Link {
     cut: bool,
     clogged_until: Micros,
+    /// When a slow uplink has carried the entries and snapshot chunks that were sent so far.
+    busy_until: Micros,
 }
 
 /// The sender and receiver of a packet, and whether it is a reply.
@@ -74,6 +76,8 @@ pub(super) struct Network {
     /// Nodes that cannot open the connections for entries and snapshots. Their other messages use
     /// a connection that is already open.
     pub(super) cannot_dial: Vec<NodeId>,
+    /// The bytes per second at which these nodes send entries and snapshots to each peer.
+    pub(super) slow_uplinks: BTreeMap<NodeId, u64>,
 }
 
 /// Returns whether a message is a reply.
@@ -105,6 +109,7 @@ impl Network {
             links: BTreeMap::new(),
             disconnected: Vec::new(),
             cannot_dial: Vec::new(),
+            slow_uplinks: BTreeMap::new(),
         }
     }
 
@@ -120,6 +125,13 @@ impl Network {
     pub(super) fn heal(&mut self) {
         self.links.clear();
         self.cannot_dial.clear();
+        self.slow_uplinks.clear();
+    }
+
+    /// Returns the nodes from which a message is slowly arriving at `to`.
+    pub(super) fn slow_senders(&self, to: NodeId, now: Micros) -> Vec<NodeId> {
+        let is_busy = |from| self.links.get(&(from, to)).is_some_and(|link| link.busy_until > now);
+        self.slow_uplinks.keys().copied().filter(|from| is_busy(*from)).collect()
     }
 
     /// Returns the links that are cut.
@@ -135,7 +147,7 @@ impl Network {
 
     /// Returns the arrival times of a message: none if it is lost, and two if it is duplicated.
     pub(super) fn arrivals(
-        &self,
+        &mut self,
         message: &Message,
         now: Micros,
         rng: &mut Rng,
@@ -145,7 +157,13 @@ impl Network {
             return [None, None];
         }
         let route = Route { from: message.from, to: message.to, reply: is_reply(&message.body) };
-        self.arrivals_on(route, now, rng)
+        let Some(rate) = self.slow_uplinks.get(&message.from).filter(|_| is_data) else {
+            return self.arrivals_on(route, now, rng);
+        };
+        let link = self.links.entry((message.from, message.to)).or_default();
+        let sent_at = link.busy_until.max(now) + message.weight() * 1_000_000 / rate;
+        link.busy_until = sent_at;
+        self.arrivals_on(route, sent_at, rng)
     }
 
     /// Like [`Self::arrivals`], for packets other than Raft messages.

@@ -348,6 +348,10 @@ impl NodeProcess {
         self.driver.on_backpressure(from);
     }
 
+    pub(super) fn on_arriving(&mut self, from: NodeId) {
+        self.driver.on_arriving(from);
+    }
+
     /// The part of the status that the driver fills in.
     pub(super) fn status(&self) -> Status {
         let mut status = Status::new(self.core().id());

@@ -299,7 +299,7 @@ fn receive(
     let mut body = Vec::new();
     let report_delay = || {
         if peer.purpose != Purpose::CONTROL {
-            inbound.hooks.routes.send_notice(peer.from, Notice::Backpressure);
+            inbound.hooks.routes.send_notice(peer.from, Notice::Arriving);
         }
     };
     let bytes_max = inbound.message_bytes_max;

@@ -43,6 +43,8 @@ pub(crate) enum Notice {
     Capacity(u64),
     /// Sent to the leader: its data reaches the sender, which cannot store it yet. See `core::stall`.
     Backpressure,
+    /// A message from the receiver is arriving, but takes long. See `arrival`.
+    Arriving,
 }
 
 impl Notice {
@@ -58,6 +60,7 @@ impl Notice {
             Self::StoredAddress(_) => 6,
             Self::Capacity(_) => 7,
             Self::Backpressure => 8,
+            Self::Arriving => 9,
         }
     }
 
@@ -89,12 +92,13 @@ mod tests {
             Notice::StoredAddress(address),
             Notice::Capacity(9),
             Notice::Backpressure,
+            Notice::Arriving,
         ];
         for (kind, notice) in (0..).zip(notices) {
             let mut bytes = notice.encode().unwrap();
             assert_eq!((bytes[0], notice.kind()), (kind, kind), "the kinds keep their numbers");
             assert_eq!(Notice::decode(&bytes), Some(notice));
-            bytes[0] = 9;
+            bytes[0] = 10;
             assert_eq!(Notice::decode(&bytes), None);
         }
     }

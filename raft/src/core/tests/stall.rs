@@ -11,6 +11,9 @@ use crate::{
 
 /// Well beyond the four election timeouts after which a leader yields.
 const TICKS: u64 = 300;
+/// The ticks for which a leader first tolerates a transfer, and then the lack of progress.
+const TRANSFER_TICKS: u64 = 12 * 30;
+const STALL_TICKS: u64 = 4 * 30;
 
 /// What the leader hears from a follower.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -22,6 +25,10 @@ enum Follower {
     Silent,
     /// It has stored the leader's entry.
     Served,
+    /// It has the committed entries, and reports that the next one is arriving.
+    Receiving,
+    /// It lacks a committed entry, and reports that a snapshot is arriving.
+    CatchingUp,
 }
 
 /// Node 1 as a leader with an entry that no follower has received.
@@ -38,14 +45,30 @@ fn reply(net: &mut Net, from: NodeId, body: Body) {
 }
 
 /// Ticks only the leader, and returns whether it stays. `each_tick` can add input.
-fn stays(net: &mut Net, followers: &[Follower], mut each_tick: impl FnMut(&mut Net, u64)) -> bool {
-    (0..TICKS).all(|tick| {
+fn stays(net: &mut Net, followers: &[Follower], each_tick: impl FnMut(&mut Net, u64)) -> bool {
+    yields_at(net, followers, TICKS, each_tick).is_none()
+}
+
+/// As [`stays`], but returns the tick at which the leader steps down, if that is within `ticks`.
+fn yields_at(
+    net: &mut Net,
+    followers: &[Follower],
+    ticks: u64,
+    mut each_tick: impl FnMut(&mut Net, u64),
+) -> Option<u64> {
+    (0..ticks).find(|&tick| {
         for (id, follower) in (2..).zip(followers) {
             if *follower != Follower::Silent {
                 reply(net, id, Body::HeartbeatReply { round: 0 });
             }
             if *follower == Follower::Full {
                 net.core(1).on_backpressure(id);
+            }
+            if matches!(follower, Follower::Receiving | Follower::CatchingUp) {
+                net.core(1).on_arriving(id);
+            }
+            if *follower == Follower::CatchingUp && tick == 0 {
+                needs_snapshot(net, id);
             }
             if *follower == Follower::Served && tick == 0 {
                 reply(net, id, Body::AppendReply(AppendReply::Accepted { matched: 2 }));
@@ -56,8 +79,26 @@ fn stays(net: &mut Net, followers: &[Follower], mut each_tick: impl FnMut(&mut N
         if net.core(1).role() == RoleName::Leader && !net.core(1).waits_for_space() {
             net.settle_one(1);
         }
-        net.core(1).role() == RoleName::Leader
+        net.core(1).role() != RoleName::Leader
     })
+}
+
+fn needs_snapshot(net: &mut Net, id: NodeId) {
+    let Role::Leader(leader) = &mut net.core(1).role else { return };
+    let peer = leader.peers.get_mut(&id).unwrap();
+    peer.matched = 0;
+    peer.progress = Progress::Snapshot;
+}
+
+/// Makes node 1 the leader, and delivers nothing that it sends as such.
+fn elect_without_replication(net: &mut Net) {
+    net.core(1).campaign();
+    while net.core(1).role() != RoleName::Leader {
+        (1..=3).for_each(|id| net.settle_one(id));
+        for message in std::mem::take(&mut net.wire) {
+            net.core(message.to).step(message);
+        }
+    }
 }
 
 #[test]
@@ -104,9 +145,7 @@ fn a_leader_stays_while_a_needed_follower_receives_more_of_a_snapshot() {
     for restarts in [false, true] {
         let mut net = leader_with_entry(3);
         let stayed = stays(&mut net, &[Follower::Unserved, Follower::Silent], |net, tick| {
-            let Role::Leader(leader) = &mut net.core(1).role else { return };
-            let peer = leader.peers.get_mut(&2).unwrap();
-            (peer.matched, peer.progress) = (0, Progress::Snapshot);
+            needs_snapshot(net, 2);
             let offset = if restarts { tick % 20 } else { tick / 20 };
             reply(net, 2, Body::SnapshotReply { id: EntryId::new(1, 1), offset });
         });
@@ -118,19 +157,78 @@ fn a_leader_stays_while_a_needed_follower_receives_more_of_a_snapshot() {
 fn a_new_leader_stays_while_a_needed_follower_receives_an_uncommitted_tail() {
     for last_received in [20, 40] {
         let mut net = Net::with_logs(Config::production(), &[&[1; 40], &[1], &[1]]);
-        net.core(1).campaign();
-        while net.core(1).role() != RoleName::Leader {
-            (1..=3).for_each(|id| net.settle_one(id));
-            for message in std::mem::take(&mut net.wire) {
-                net.core(message.to).step(message);
-            }
-        }
+        elect_without_replication(&mut net);
         let stayed = stays(&mut net, &[Follower::Unserved, Follower::Silent], |net, tick| {
             let matched = last_received.min(1 + tick / 8);
             reply(net, 2, Body::AppendReply(AppendReply::Accepted { matched }));
         });
         assert_eq!((stayed, net.core(1).commit()), (last_received == 40, 0));
     }
+}
+
+/// A leader whose uplink only trickled stayed for as long as its data kept arriving.
+#[test]
+fn a_slow_transfer_ends_the_leadership_only_if_a_successor_needs_no_catch_up() {
+    use Follower::{CatchingUp, Full, Receiving, Served, Silent};
+
+    let cases: [(&[Follower], bool); 12] = [
+        (&[Receiving, Receiving], true),
+        (&[Receiving, Full], true),
+        (&[Receiving, CatchingUp], true),
+        (&[Receiving, Receiving, Receiving, Silent], true),
+        (&[Receiving, Receiving, CatchingUp, CatchingUp], true),
+        (&[Served, Receiving, Silent, Silent], true),
+        // No follower could be elected.
+        (&[Receiving], false),
+        (&[Receiving, Silent], false),
+        (&[CatchingUp, Silent], false),
+        // Every leader needs a follower that is catching up.
+        (&[CatchingUp, Full], false),
+        (&[Served, CatchingUp, Silent, Silent], false),
+        (&[Served, CatchingUp, CatchingUp, CatchingUp], false),
+    ];
+    for (followers, yields) in cases {
+        let mut net = leader_with_entry(followers.len() as u64 + 1);
+        let tick = yields_at(&mut net, followers, 4 * TRANSFER_TICKS, |_, _| {});
+        let timeouts = tick.map(|tick| tick / 30);
+        let expected = yields.then_some((TRANSFER_TICKS + STALL_TICKS) / 30);
+        assert_eq!(timeouts, expected, "{followers:?}");
+    }
+}
+
+#[test]
+fn a_new_leader_yields_if_its_uncommitted_tail_only_trickles() {
+    for is_acknowledged in [false, true] {
+        let mut net = Net::with_logs(Config::production(), &[&[1; 200], &[1], &[1]]);
+        elect_without_replication(&mut net);
+        let tick =
+            yields_at(&mut net, &[Follower::Receiving; 2], 2 * TRANSFER_TICKS, |net, tick| {
+                for id in [2, 3].into_iter().filter(|_| is_acknowledged) {
+                    reply(
+                        net,
+                        id,
+                        Body::AppendReply(AppendReply::Accepted { matched: 1 + tick / 8 }),
+                    );
+                }
+            });
+        assert!(tick.is_some_and(|tick| tick > TRANSFER_TICKS), "{tick:?}");
+    }
+}
+
+#[test]
+fn the_limit_for_a_transfer_doubles_while_a_node_keeps_yielding() {
+    let mut net = Net::new(3, Config::production(), 1);
+    let mut limit_after = |idle_ticks: u64| {
+        net.core(1).ticks += idle_ticks;
+        net.core(1).pause_ticks = 0;
+        net.elect(1);
+        net.propose(1, "x");
+        let tick = yields_at(&mut net, &[Follower::Receiving; 2], 8 * TRANSFER_TICKS, |_, _| {});
+        net.wire.clear();
+        tick.map(|tick| (tick - STALL_TICKS + 1) / TRANSFER_TICKS)
+    };
+    let idle_ticks = [0, TICKS, TICKS, 32 * 8 * TRANSFER_TICKS];
+    assert_eq!(idle_ticks.map(&mut limit_after), [1, 2, 4, 1].map(Some));
 }
 
 #[test]

@@ -35,6 +35,8 @@ pub(super) enum Event {
     State(ProcessId, NodeId, Box<PeerState>),
     /// A process's report of backpressure reaches a node.
     Backpressure(ProcessId, NodeId),
+    /// A process's report that a message is slowly arriving reaches the sender of that message.
+    Arriving(ProcessId, NodeId),
 }
 
 /// The trace number of a message in flight, and the generation of its sender.
@@ -99,6 +101,7 @@ impl SimCluster {
             }
             Event::State(from, to, state) => self.deliver_state(from, to, *state),
             Event::Backpressure(from, to) => self.deliver_backpressure(from, to),
+            Event::Arriving(from, to) => self.deliver_arriving(from, to),
         }
     }
 
@@ -168,6 +171,7 @@ impl SimCluster {
             self.report_tick(id);
             self.round(id);
             self.check_stalled_leader(id);
+            self.report_arriving(ProcessId { node: id, generation });
         }
         self.schedule(next, Event::Tick(id, generation));
     }

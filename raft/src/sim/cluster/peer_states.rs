@@ -1,5 +1,5 @@
-//! Delivers peer states and reports of backpressure, and models the nodes of earlier releases that
-//! know nothing of them.
+//! Delivers peer states and the followers' reports for `core::stall`, and models the nodes of
+//! earlier releases that know nothing of them.
 //!
 //! States are lost, duplicated and delayed like Raft messages. A node of an earlier release is the
 //! current code with a grace period of zero, whose states are dropped in both directions.
@@ -66,6 +66,21 @@ impl SimCluster {
         }
     }
 
+    /// Reports the messages that are slowly arriving at a process, as its transport would.
+    pub(super) fn report_arriving(&mut self, receiver: ProcessId) {
+        let from = receiver.node;
+        if self.hosts.get(&from).is_none_or(|host| host.is_earlier_release) {
+            return;
+        }
+        for to in self.network.slow_senders(from, self.now) {
+            let route = Route { from, to, reply: true };
+            let arrivals = self.network.arrivals_on(route, self.now, &mut self.rng);
+            for at in arrivals.into_iter().flatten() {
+                self.schedule(at, Event::Arriving(receiver, to));
+            }
+        }
+    }
+
     fn receives_notice(&mut self, sender: ProcessId, to: NodeId) -> bool {
         let understands = self.hosts.get(&to).is_some_and(|host| !host.is_earlier_release);
         understands && self.network.is_link_up(sender.node, to) && self.ensure_connected(sender, to)
@@ -76,6 +91,14 @@ impl SimCluster {
             && let Some(process) = self.process(to)
         {
             process.on_backpressure(sender.node);
+        }
+    }
+
+    pub(super) fn deliver_arriving(&mut self, sender: ProcessId, to: NodeId) {
+        if self.receives_notice(sender, to)
+            && let Some(process) = self.process(to)
+        {
+            process.on_arriving(sender.node);
         }
     }
 

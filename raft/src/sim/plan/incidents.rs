@@ -41,12 +41,13 @@ pub(in crate::sim) enum Incident {
     OldCopy,
     WipedDirectory,
     LeaderCannotSend,
+    SlowUplink,
     FullLeaderWithFaultyEntry,
     FullMajority,
 }
 
 impl Incident {
-    const ALL: [Self; 25] = [
+    const ALL: [Self; 26] = [
         Self::Blackout,
         Self::AbsentVoter,
         Self::SlowLeader,
@@ -70,6 +71,7 @@ impl Incident {
         Self::OldCopy,
         Self::WipedDirectory,
         Self::LeaderCannotSend,
+        Self::SlowUplink,
         Self::FullLeaderWithFaultyEntry,
         Self::FullMajority,
     ];

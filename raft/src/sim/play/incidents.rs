@@ -60,6 +60,7 @@ impl Run {
             Incident::OldCopy => self.old_copy(),
             Incident::WipedDirectory => self.wiped_directory(),
             Incident::LeaderCannotSend => self.leader_cannot_send(leader),
+            Incident::SlowUplink => self.slow_uplink(leader),
             Incident::FullLeaderWithFaultyEntry => self.full_leader_with_faulty_entry(leader),
             Incident::FullMajority => self.full_majority(leader),
         }

@@ -27,6 +27,17 @@ impl Run {
         self.serves_within(6 * SECOND, "after a node that cannot send entries became the leader")
     }
 
+    /// The leader's heartbeats arrive at once, but each of its entries needs a minute or more.
+    pub(super) fn slow_uplink(&mut self, leader: NodeId) -> Check {
+        self.cluster.network.slow_uplinks.insert(leader, 1);
+        if chance(&mut self.cluster.rng, 300) {
+            self.fill_disk(self.others(leader)[0]);
+        }
+        self.run_for(5 * SECOND);
+        expect(self.cluster.leader() == Some(leader), "the leader left during a short transfer")?;
+        self.serves_within(10 * SECOND, "although only the leader's uplink is slow")
+    }
+
     /// A follower needs an entry that is corrupt on the leader, whose full disk can store neither
     /// a copy of it nor a snapshot.
     pub(super) fn full_leader_with_faulty_entry(&mut self, leader: NodeId) -> Check {

@@ -101,7 +101,8 @@ fn a_leader_that_cannot_commit_yields_unless_no_other_could() {
         assert_eq!(run.cluster.violation, None, "{incident:?} with seed {seed}");
         outcome
     };
-    let outages = [Incident::LeaderCannotSend, Incident::FullLeaderWithFaultyEntry];
+    let outages =
+        [Incident::LeaderCannotSend, Incident::SlowUplink, Incident::FullLeaderWithFaultyEntry];
     for seed in 0..hardlog_effort::budget(1, 20) {
         for incident in outages.into_iter().chain([Incident::FullMajority]) {
             assert_eq!(run(incident, seed, None), Ok(()), "{incident:?} with seed {seed}");
