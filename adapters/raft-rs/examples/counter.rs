@@ -21,9 +21,11 @@ pub(crate) trait Service {
     fn save(&self, snapshot: &mut dyn Write) -> Result;
     /// Replaces the whole state.
     fn load(&mut self, snapshot: &mut dyn Read) -> Result;
-    /// Called while the disk is full. The write is repeated when this returns.
+    /// Called while disk space, descriptors or memory are short. The write is repeated when this returns.
     fn wait_for_space(&mut self) {
-        eprintln!("the disk is full; this node pauses until there is space");
+        eprintln!(
+            "out of disk space, descriptors or memory; this node pauses until some are freed"
+        );
         std::thread::sleep(std::time::Duration::from_secs(1));
     }
 }
@@ -62,14 +64,14 @@ fn decode<M: protobuf::Message>(bytes: &[u8]) -> Result<M> {
     Ok(message)
 }
 
-/// Repeats a write until the disk has space for it.
+/// Repeats a write until the shortage has ended.
 fn insist<T>(
     service: &mut impl Service,
     mut write: impl FnMut() -> hardlog_raft_rs::Result<T>,
 ) -> Result<T> {
     loop {
         match write() {
-            Err(error) if error.is_full() => service.wait_for_space(),
+            Err(error) if error.is_shortage() => service.wait_for_space(),
             result => return Ok(result?),
         }
     }

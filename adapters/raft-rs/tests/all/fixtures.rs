@@ -58,6 +58,16 @@ pub(crate) fn is_full(error: &(dyn std::error::Error + 'static)) -> bool {
         || error.downcast_ref().map(io::Error::kind) == Some(io::ErrorKind::StorageFull)
 }
 
+/// As [`is_full`], and also for a lack of descriptors.
+pub(crate) fn is_shortage(error: &(dyn std::error::Error + 'static)) -> bool {
+    if let Some(raft::Error::Store(StorageError::Other(source))) = error.downcast_ref() {
+        return is_shortage(&**source);
+    }
+    is_full(error)
+        || error.downcast_ref().is_some_and(Error::is_shortage)
+        || hardlog::Error::find_in(error).is_some_and(hardlog::Error::is_shortage)
+}
+
 pub(crate) fn new_storage() -> LogStorage {
     open(&SimFs::new(1))
 }

@@ -8,10 +8,11 @@
 //!
 //! Once the faults and the grace period have ended, every member must catch up. raft-rs itself can
 //! stall after a membership change, so a stall is a failure only if the same logs catch up without
-//! `Node`, or in the [control](crate::control).
+//! `Node`, or in the [control](crate::control). The same holds after each of the [outages] that follow.
 //!
 //! `HARDLOG_SEED` sets the first seed, and `HARDLOG_ROUNDS` their number.
 
+mod outages;
 mod random;
 mod server;
 
@@ -32,11 +33,14 @@ use hardlog_raft_rs::raft::{
     eraftpb::{Message, MessageType},
 };
 
-use self::server::{Driver, Output, Raft, Server};
+use self::{
+    outages::OUTAGES,
+    server::{Driver, Output, Raft, Server},
+};
 use crate::{
     control,
     counter::program::Result,
-    fixtures::{is_full, migrate_founders, open, voters},
+    fixtures::{is_shortage, migrate_founders, open, voters},
 };
 
 const IDS: RangeInclusive<u64> = 1..=5;
@@ -72,8 +76,10 @@ struct Cluster {
 struct Counts {
     recoveries: u64,
     reads: u64,
-    /// The calls that a full disk has failed.
-    full_disks: u64,
+    /// The calls that a shortage has failed.
+    shortages: u64,
+    /// The seeds whose last shortage has failed a call.
+    failing_outages: u64,
     joint_memberships: u64,
     learner_memberships: u64,
     /// The seeds in which the plain library stalls too.
@@ -139,7 +145,7 @@ impl Cluster {
                 self.servers.insert(id, server);
             }
             _ if self.is_without_power(id) => self.cut_power(id),
-            Ok(Err(error)) if is_full(&*error) => self.counts.full_disks += 1,
+            Ok(Err(error)) if is_shortage(&*error) => self.counts.shortages += 1,
             Ok(Err(error)) => panic!("node {id} does not start: {error}"),
             Err(panic) => resume_unwind(panic),
         }
@@ -170,14 +176,14 @@ impl Cluster {
             Ok(Ok(())) => {}
             _ if self.is_without_power(id) => self.cut_power(id),
             // The application stops, and is started again later.
-            Ok(Err(error)) if is_full(&*error) => {
+            Ok(Err(error)) if is_shortage(&*error) => {
                 self.servers.remove(&id);
-                self.counts.full_disks += 1;
+                self.counts.shortages += 1;
             }
             Ok(Err(error)) => panic!("node {id} failed: {error}"),
             Err(panic) => resume_unwind(panic),
         }
-        self.counts.full_disks += output.retry_count;
+        self.counts.shortages += output.retry_count;
         self.wire.extend(output.messages);
         for (index, hash) in output.applied {
             let first = *self.applied.entry(index).or_insert(hash);
@@ -413,19 +419,31 @@ impl Cluster {
         let tick_count = self.rng.below(FAULTY_TICKS_MAX);
         self.serve(tick_count, Self::inject_fault);
         self.inject_last_faults();
-        if !self.catches_up() {
-            let stalled = self.describe();
-            self.servers.clear();
-            self.wire.clear();
-            let is_live = control::catches_up(&self.disks, &self.config, &mut self.rng);
-            assert!(!is_live, "only the control catches up from\n{stalled}");
-            if !self.driver.is_plain {
-                self.driver.is_plain = true;
-                assert!(!self.catches_up(), "only the plain store catches up from\n{stalled}");
+        let mut has_caught_up = self.catches_up();
+        for outage in OUTAGES {
+            if has_caught_up {
+                outage(&mut self);
+                has_caught_up = self.catches_up();
             }
-            self.counts.library_stalls += 1;
+        }
+        if !has_caught_up {
+            self.require_library_stall();
         }
         self.counts
+    }
+
+    /// Fails unless raft-rs stalls on the same logs without the adapter.
+    fn require_library_stall(&mut self) {
+        let stalled = self.describe();
+        self.servers.clear();
+        self.wire.clear();
+        let is_live = control::catches_up(&self.disks, &self.config, &mut self.rng);
+        assert!(!is_live, "only the control catches up from\n{stalled}");
+        if !self.driver.is_plain {
+            self.driver.is_plain = true;
+            assert!(!self.catches_up(), "only the plain store catches up from\n{stalled}");
+        }
+        self.counts.library_stalls += 1;
     }
 }
 
@@ -450,7 +468,8 @@ fn check_seeds(is_plain: bool) {
     }
     println!("{counts:?}");
     assert!(is_plain || counts.recoveries > count / 2, "{counts:?}");
-    assert!(counts.reads > count && counts.full_disks >= count / 10, "{counts:?}");
+    assert!(counts.reads > count && counts.shortages >= count / 10, "{counts:?}");
     assert!(counts.joint_memberships.min(counts.learner_memberships) >= count / 4, "{counts:?}");
+    assert!(counts.failing_outages >= count / 4, "{counts:?}");
     assert!(counts.library_stalls <= count / 4, "{counts:?}");
 }

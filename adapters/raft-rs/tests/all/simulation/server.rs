@@ -20,9 +20,10 @@ use hardlog_raft_rs::{
     },
 };
 
+use super::outages::end_shortage;
 use crate::{
     counter::program::{self, Result, Service},
-    fixtures::{decode, is_full, logger, try_open},
+    fixtures::{decode, is_shortage, logger, try_open},
 };
 
 const RETRY_COUNT_MAX: u64 = 10;
@@ -36,7 +37,7 @@ pub(super) struct Output {
     pub(super) reads: Vec<ReadState>,
     /// The result of each applied membership change.
     pub(super) memberships: Vec<ConfState>,
-    /// The writes that were repeated after a full disk.
+    /// The writes that were repeated after a shortage.
     pub(super) retry_count: u64,
 }
 
@@ -138,7 +139,7 @@ impl Service for Example<'_> {
         assert!(self.output.retry_count < RETRY_COUNT_MAX, "the write fails despite free space");
         self.output.retry_count += 1;
         if self.output.retry_count > 1 {
-            self.disk.set_capacity(None);
+            end_shortage(self.disk);
         }
     }
 }
@@ -235,7 +236,7 @@ impl Server {
             self.applied = node.raft.raft_log.applied;
             let result = program::take_snapshot_if_due(node, &service);
             output.applied.push((self.applied, self.state.hash));
-            return result.or_else(|error| if is_full(&*error) { Ok(()) } else { Err(error) });
+            return result.or_else(|error| if is_shortage(&*error) { Ok(()) } else { Err(error) });
         }
         self.take_persisted(output);
         while self.node.has_ready() {
