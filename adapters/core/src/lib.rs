@@ -5,6 +5,7 @@
 //! - [`loss`] decides what a log may have lost.
 //! - [`recovery`] decides when a node whose log reports `maybe_lost` may vote again.
 //! - [`migration`] builds a new log directory, verifies it and publishes it atomically.
+//! - [`release`] lets an open wait for a log that a dropped store still holds.
 //! - [`shortage`] decides how long a call waits for disk space or descriptors.
 //! - [`space`] decides whether a command fits the log and its disk.
 
@@ -15,6 +16,7 @@ pub mod loss;
 pub mod migration;
 pub mod open;
 pub mod recovery;
+pub mod release;
 pub mod shortage;
 pub mod space;
 

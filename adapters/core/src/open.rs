@@ -11,17 +11,19 @@ use hardlog::{Batch, Class, Error, Groups, Log, Options, RecoveryReport, Result}
 use crate::{
     loss::Loss,
     recovery::{RECOVERY_SLOT, TAIL_LOST, VOTE_LOST, is_vote_lost, reserve_batch, warn_unreserved},
+    release::open_after_release,
 };
 
 /// Opens the log of a node.
 ///
 /// This is `Log::open`, except that it records `RecoveryReport::vote_maybe_lost` in the log. No node
-/// then starts on that log; see [`accept_lost_vote`].
+/// then starts on that log; see [`accept_lost_vote`]. If a store of this process was dropped but has
+/// not released the log yet, the call waits for that.
 ///
 /// # Errors
 /// Those of `Log::open`, and write errors if the record cannot be stored.
 pub fn open_log(dir: impl AsRef<Path>, options: Options) -> Result<(Log, RecoveryReport)> {
-    let (mut log, report) = Log::open(dir, options)?;
+    let (mut log, report) = open_after_release(|| Log::open(&dir, options.clone()))?;
     if report.vote_maybe_lost() {
         log.save_meta(RECOVERY_SLOT, Class::Ordered, VOTE_LOST)?;
         // DURABILITY: the next open does not set the slot.
@@ -35,7 +37,7 @@ pub fn open_log(dir: impl AsRef<Path>, options: Options) -> Result<(Log, Recover
 /// # Errors
 /// Those of `Groups::open`, and write errors if the record cannot be stored.
 pub fn open_groups(dir: impl AsRef<Path>, options: Options) -> Result<(Groups, RecoveryReport)> {
-    let (groups, report) = Groups::open(dir, options)?;
+    let (groups, report) = open_after_release(|| Groups::open(&dir, options.clone()))?;
     if !report.vote_maybe_lost() {
         return Ok((groups, report));
     }

@@ -263,7 +263,10 @@ impl Backend {
     }
 
     /// Locks the log, writes the committed id, and runs `step`. Blocks on the disk.
-    fn with_log<T>(&self, step: impl FnOnce(&mut Log) -> hardlog::Result<T>) -> Result<T, Error> {
+    pub(crate) fn with_log<T>(
+        &self,
+        step: impl FnOnce(&mut Log) -> hardlog::Result<T>,
+    ) -> Result<T, Error> {
         let shared = lock(&self.log);
         let mut log = lock(shared.as_ref().ok_or(Error::Closed)?);
         self.write_committed(&mut log).or_else(ignore_shortage)?;

@@ -2,6 +2,7 @@
 
 use std::{fmt, marker::PhantomData, time::Duration};
 
+use hardlog::Log;
 use serde::Serialize;
 
 use crate::{
@@ -12,9 +13,9 @@ use crate::{
 
 /// Checks commands of type `D`, reports the health of a `LogStore` with codec `K`, and closes it.
 ///
-/// Take it from the store's `handle()` before you start the node. No method blocks or needs
-/// ownership, so the application's shared state can hold it. It keeps the log open until any clone
-/// is closed, or all are dropped.
+/// Take it from the store's `handle()` before you start the node. No method needs ownership,
+/// so the application's shared state can hold it, and only [`with_log`](Self::with_log) blocks. It
+/// keeps the log open until any clone is closed, or all are dropped.
 pub struct StoreHandle<D, K = MessagePack> {
     closer: Closer,
     _of: PhantomData<fn() -> (D, K)>,
@@ -30,7 +31,7 @@ impl<D, K> StoreHandle<D, K> {
     ///
     /// # Errors
     /// `Encode`, `Undecodable`, `Changed`; `Log` with `TooLarge` if the encoding comes within 1 KiB
-    /// of [`Log::large_batch_max`](hardlog::Log::large_batch_max), and with `Full` if it has at
+    /// of [`Log::large_batch_max`], and with `Full` if it has at
     /// least 1 MiB and may not fit the disk. The free space is that of the last append or the last
     /// such check.
     pub fn check(&self, command: &D) -> Result<(), Error>
@@ -51,6 +52,20 @@ impl<D, K> StoreHandle<D, K> {
     #[must_use]
     pub fn oldest_pending_io(&self) -> Option<Duration> {
         self.closer.backend.state().oldest_pending_io()
+    }
+
+    /// Locks the log for `write`, under the rules of [`SharedLog`](crate::SharedLog). Unlike a
+    /// `SharedLog`, the handle need not be dropped before the log can close. This call blocks on the
+    /// disk, so use it in `spawn_blocking`.
+    ///
+    /// # Errors
+    /// `Closed` after [`close`](Self::close); `Log` with the error of `write`, or of an earlier
+    /// write of the store.
+    pub fn with_log<T>(
+        &self,
+        write: impl FnOnce(&mut Log) -> hardlog::Result<T>,
+    ) -> Result<T, Error> {
+        self.closer.backend.with_log(write)
     }
 
     /// Makes every shortage an error from now on. Call it before `Raft::shutdown`, which cannot

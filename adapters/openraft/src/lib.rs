@@ -75,9 +75,10 @@
 //! - An entry can be as large as 512 MiB, or as `Options::batch_max` if you set that.
 //! - A leader id must fit two 64-bit numbers. Use numeric node ids, or openraft's standard leader
 //!   id, which contains no node id.
-//! - Opening a log, a store or a state machine blocks on the disk. So do [`SharedLog::lock`], and
-//!   dropping the last handle of a log that was not [closed](StoreHandle::close): the log is
-//!   released when that drop returns, so it waits for a write in progress, even on a frozen disk.
+//! - Opening a log, a store or a state machine blocks on the disk. So do [`SharedLog::lock`] and
+//!   [`StoreHandle::with_log`].
+//! - Dropping the last handle of a log that was not [closed](StoreHandle::close) waits up to 200 ms
+//!   for a worker to release it. On a slower disk the release ends later, and [`open_log`] waits.
 //! - With openraft 0.9, a snapshot is held in memory during a transfer. With 0.10 it is a file on
 //!   both sides.
 

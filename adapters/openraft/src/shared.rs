@@ -12,6 +12,9 @@ use crate::{backend::OpenLog, error::Error};
 /// The application may write up to 13 metadata slots, either directly or atomically with other
 /// groups through [`hardlog::Groups::write`]. Entries, snapshot marks and the slots 1, 2 and
 /// `u64::MAX` belong to the adapter.
+///
+/// The log cannot close while a `SharedLog` exists. In state that outlives the node, keep a
+/// [`StoreHandle`](crate::StoreHandle) instead, and write through its `with_log`.
 #[derive(Clone, Debug)]
 pub struct SharedLog {
     backend: OpenLog,

@@ -3,18 +3,22 @@
 //! `Raft::shutdown` does not wait for the state machine task or for snapshot builders, and each of
 //! them holds an [`OpenLog`]. The log is therefore closed when the last of those is dropped.
 //!
-//! INVARIANT: the log is released when that drop returns or, if a close was requested, before any
-//! `close` returns. A write whose caller was cancelled either ends before that, or never starts.
+//! A worker releases the log, because that waits for the disk. Unless the disk is slow or frozen,
+//! the log is released when that drop returns.
+//!
+//! INVARIANT: the log is released before any `close` returns. A write whose caller was cancelled
+//! either ends before the release, or never starts.
 
 use std::{
     mem,
     ops::Deref,
-    sync::{Arc, Mutex, MutexGuard, Weak},
+    sync::{Arc, Mutex, MutexGuard, Weak, mpsc},
+    time::Duration,
 };
 
 use futures_channel::oneshot;
 use hardlog::Log;
-use hardlog_adapter_core::open::prepare_log;
+use hardlog_adapter_core::{open::prepare_log, release::PendingRelease};
 
 use super::{Backend, lock};
 use crate::{
@@ -22,6 +26,10 @@ use crate::{
     pool::Pool,
     runner::{Mode, Timer},
 };
+
+/// How long the last drop waits for the release, so that the application can use the log or its
+/// group again without a `close`. It blocks a thread of the runtime meanwhile.
+const DROP_WAIT_MAX: Duration = Duration::from_millis(200);
 
 /// A reference to the backend that keeps its log open.
 #[derive(Clone, Debug)]
@@ -121,13 +129,22 @@ impl Closer {
 impl Drop for Owner {
     fn drop(&mut self) {
         drop(self.log.take());
+        let is_awaited = self.backend.is_closing();
+        let release = if is_awaited { Backend::close_log } else { Backend::drop_log };
         let backend = Arc::clone(&self.backend);
-        if !backend.is_closing() {
-            return drop(backend.take_log());
-        }
-        if self.backend.runner.spawn(Pool::Write, move || backend.close_log()).is_err() {
+        let pending = PendingRelease::announce();
+        let (running, ended) = mpsc::channel::<()>();
+        let job = move || {
+            release(&backend);
+            drop((pending, running));
+        };
+        if self.backend.runner.spawn(Pool::Write, job).is_err() {
             // Blocking this thread is better than leaving the log locked.
-            self.backend.close_log();
+            release(&self.backend);
+        } else if !is_awaited {
+            // The groups of a stalled directory share one wait, however many are dropped.
+            let stalled_for = self.backend.state().oldest_pending_io().unwrap_or_default();
+            let _ = ended.recv_timeout(DROP_WAIT_MAX.saturating_sub(stalled_for));
         }
     }
 }
@@ -135,6 +152,11 @@ impl Drop for Owner {
 impl Backend {
     fn is_closing(&self) -> bool {
         !matches!(*lock(&self.closing), Closing::Open)
+    }
+
+    fn drop_log(&self) {
+        // DURABILITY: no sync. No unsynced write has been reported as durable.
+        drop(self.take_log());
     }
 
     fn close_log(&self) {

@@ -210,7 +210,7 @@ async fn large_appends_are_split_and_an_entry_above_batch_max_is_rejected() {
     assert!(matches!(typed(huge), Error::Log(hardlog::Error::TooLarge { .. })));
     drop(store);
 
-    let (log, _) = Log::open(dir.path().join("log"), options).unwrap();
+    let (log, _) = hardlog_openraft::open_log(dir.path().join("log"), options).unwrap();
     let mut reader = LogStore::<C>::new(log).get_log_reader().await;
     assert_eq!(reader.try_get_log_entries(..).await.unwrap(), big);
 }

@@ -7,6 +7,7 @@ use hardlog::{
     Groups, Log, Options,
     fs::sim::{Call, EMFILE, ENOSPC, Effect, Fault, SimFs, When},
 };
+use hardlog_adapter_core::release::open_after_release;
 use hardlog_openraft::{
     StoreHandle,
     v0_10::message_pack::{LogStore, StateMachine},
@@ -28,7 +29,7 @@ pub(crate) fn options() -> Options {
 }
 
 pub(crate) fn open(disk: &SimFs) -> LogStore<C> {
-    let (log, _) = Log::open_on(Arc::new(disk.clone()), options()).unwrap();
+    let (log, _) = open_after_release(|| Log::open_on(Arc::new(disk.clone()), options())).unwrap();
     LogStore::open(log).unwrap().with_shortage_limit(None)
 }
 

@@ -11,8 +11,8 @@ use std::{
 };
 
 use futures_util::{FutureExt, poll};
-use hardlog::{Log, fs::sim::SimFs};
-use hardlog_openraft::{v0_9, v0_10::message_pack::StateMachine};
+use hardlog::{Class, Log, fs::sim::SimFs};
+use hardlog_openraft::{Error, v0_9, v0_10::message_pack::StateMachine};
 use openraft::{
     RaftLogReader, RaftSnapshotBuilder,
     storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine},
@@ -157,4 +157,33 @@ async fn a_dropped_store_releases_its_log_although_a_write_was_cancelled() {
         drop(store);
         assert_eq!(open(&disk).read_committed().await.unwrap(), Some(id(1, 1, index)));
     }
+}
+
+#[tokio::test]
+async fn a_store_can_be_dropped_while_its_disk_is_frozen() {
+    let disk = SimFs::new(6);
+    let mut store = open(&disk);
+    store.blocking_append([entry(1, 1, 0)]).await.unwrap();
+    let freeze = Freeze::of(&disk);
+    store.save_committed(Some(id(1, 1, 0))).await.unwrap();
+    freeze.reached().await;
+    drop(store);
+    drop(freeze);
+    disk.clear_hook();
+    assert_eq!(open(&disk).read_committed().await.unwrap(), Some(id(1, 1, 0)));
+}
+
+#[tokio::test]
+async fn a_handle_in_shared_state_writes_slots_and_closes_the_log() {
+    let disk = SimFs::new(7);
+    let store = open(&disk);
+    let shared = Arc::new(store.handle());
+    let other_task = Arc::clone(&shared);
+    let save = |log: &mut Log| log.save_meta(3, Class::Ordered, b"own");
+    other_task.with_log(save).unwrap();
+    drop(store);
+    shared.close().await.unwrap();
+    assert!(matches!(other_task.with_log(save), Err(Error::Closed)));
+    let saved = open(&disk).handle().with_log(|log| Ok(log.meta(3))).unwrap();
+    assert_eq!(saved.unwrap(), b"own".as_slice());
 }
