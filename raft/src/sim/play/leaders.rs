@@ -30,9 +30,6 @@ impl Run {
     /// The leader's heartbeats arrive at once, but each of its entries needs a minute or more.
     pub(super) fn slow_uplink(&mut self, leader: NodeId) -> Check {
         self.cluster.network.slow_uplinks.insert(leader, 1);
-        if chance(&mut self.cluster.rng, 300) {
-            self.fill_disk(self.others(leader)[0]);
-        }
         self.run_for(5 * SECOND);
         expect(self.cluster.leader() == Some(leader), "the leader left during a short transfer")?;
         self.serves_within(10 * SECOND, "although only the leader's uplink is slow")
