@@ -34,6 +34,7 @@ use std::{collections::BTreeMap, sync::Arc};
 pub(crate) use self::{
     active_rows::IndexLifetime,
     row::{IndexRow, ROW_BYTES},
+    table::Level,
 };
 use crate::{
     batch::change::AppendedRun,
@@ -437,6 +438,11 @@ impl EntryIndex {
     #[inline(always)]
     pub(super) fn continues_last_run(&self, id: EntryId) -> bool {
         self.last_run == Some((id.term, id.tag))
+    }
+
+    /// Starts to load one level of the table of sealed segments.
+    pub(crate) fn prefetch_spans(&self, level: Level) {
+        self.sealed.prefetch(level);
     }
 
     /// Starts to load what the next append needs beside this index.

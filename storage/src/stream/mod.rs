@@ -45,6 +45,9 @@ use crate::{
 /// Writeback is started early whenever this many bytes have accumulated.
 const WRITEBACK_LEN: u64 = 2 << 20;
 
+/// Until it has timed its syncs, the log assumes those of a network volume.
+const VOLUME_SYNC_MICROS: u64 = 1000;
+
 /// The chain of segments and the writer's position in it.
 #[derive(Debug)]
 pub(crate) struct Stream {
@@ -65,6 +68,8 @@ pub(crate) struct Stream {
     buffer: WriteBuffer,
     /// A moving average of the bytes that a sync covers.
     mean_sync_len: u64,
+    /// The duration of a fast sync; see [`Self::record_sync_time`].
+    fast_sync_micros: u64,
     /// The last sync covered several batches.
     was_sync_shared: bool,
     /// Writeback has been started up to this offset.
@@ -109,6 +114,7 @@ impl Stream {
             syncing: false,
             buffer: WriteBuffer::default(),
             mean_sync_len: 0,
+            fast_sync_micros: VOLUME_SYNC_MICROS,
             was_sync_shared: false,
             batch_max_min: 0,
             pending_io: Arc::new(PendingIo::new()),

@@ -5,7 +5,7 @@
 //!             ╰ write offset            ╰ `Sizing::file_len` ╰ `Sizing::segment_len`
 //! ```
 
-use std::io::ErrorKind;
+use std::{io::ErrorKind, time::Duration};
 
 use super::{Stream, stall::IoSlot};
 use crate::{
@@ -21,6 +21,12 @@ const FILL_LEN_MIN: u64 = 256 << 10;
 /// From this many bytes per sync, nothing is zero-filled. A network volume transfers about as much
 /// during one round trip, so writing every byte twice would cost more than it saves.
 const LARGE_SYNC_LEN: u64 = 96 << 10;
+/// With many groups, that limit follows the disk: it is what a network volume transfers in the time
+/// of a fast sync, but at least this.
+const LARGE_SYNC_LEN_MIN: u64 = 16 << 10;
+const VOLUME_BYTES_PER_MICROSECOND: u64 = 100;
+/// A sync is fast if about this many others are slower.
+const FAST_SYNC_ODDS: u64 = 32;
 /// For a write, a segment is new while its batches total at most that write's length divided by this
 /// number. A write that does not fit extends a new segment, because a successor would be no better.
 const NEW_SEGMENT_DIVISOR: u64 = 4;
@@ -160,7 +166,25 @@ impl Stream {
     }
 
     pub(super) fn large_sync_len(&self) -> u64 {
-        LARGE_SYNC_LEN.min(self.segment_len() / 16)
+        let mut len = LARGE_SYNC_LEN;
+        // A store of many groups grows for long before it recycles a file, and its worker has more
+        // urgent work than zeros that save a fast disk little.
+        if self.segment_len() > self.options.segment_size {
+            let transferred = self.fast_sync_micros.saturating_mul(VOLUME_BYTES_PER_MICROSECOND);
+            len = transferred.clamp(LARGE_SYNC_LEN_MIN, LARGE_SYNC_LEN);
+        }
+        len.min(self.segment_len() / 16)
+    }
+
+    /// Records how long a sync took. A log without threads ignores it, to stay deterministic.
+    pub(crate) fn record_sync_time(&mut self, time: Duration) {
+        if self.options.has_threads() {
+            let micros = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+            // A low quantile, because a sync can have nothing left to write, or wait for other work.
+            let usual = self.fast_sync_micros;
+            self.fast_sync_micros =
+                if micros < usual { usual.saturating_sub(FAST_SYNC_ODDS) } else { usual + 1 };
+        }
     }
 
     /// How much a write zero-fills if it finds no prepared space. It starts small, because the next

@@ -39,7 +39,7 @@ const SCAN_PER_GROUP: Duration = Duration::from_micros(50);
 /// because a hold or a failed read may have hidden something from it.
 const EXHAUSTED_SCANS: u32 = 25;
 /// It also measures them whenever the application has written an eighth of a segment plus this many
-/// bytes for each group, or else half a segment. Measuring thus takes a small share of the time.
+/// bytes for each group, or else [`Pacer::stride_max`]. Measuring thus takes a small share of the time.
 const SCAN_BYTES_PER_GROUP: u64 = 16 << 10;
 /// In a busy log, the written bytes normally decide, so its scan interval is this many times as long.
 const BUSY_SCAN_FACTOR: u32 = 3;
@@ -97,6 +97,10 @@ pub(super) struct Pacer {
     budget: i64,
     /// The segment that is being rewritten.
     source: Option<SegmentId>,
+    /// The most bytes that may be written before the next scan, if that exceeds half a segment.
+    stride_max: u64,
+    /// The writer's position when the rewrite pool was last checked.
+    pool_checked_at: u64,
     /// The segment whose rewrite the last scan has put off.
     postponed: Option<SegmentUsage>,
     /// The active segment with which the segments will occupy twice their last measured limit.
@@ -131,7 +135,7 @@ impl Pacer {
             segment_size / SCANS_PER_SEGMENT + SCAN_BYTES_PER_GROUP * u64::from(groups - 1);
         let is_due = |last: WriterPosition| {
             let factor = if self.is_busy && is_writing { BUSY_SCAN_FACTOR } else { 1 };
-            written(last) >= stride.min(segment_size / 2)
+            written(last) >= stride.min(self.stride_max.max(segment_size / 2))
                 || now.at - last.at >= factor * scan_interval(groups)
         };
         let is_due = self.last_scan.is_none_or(is_due);
@@ -207,7 +211,13 @@ impl<'a> Reclaimer<'a> {
         let state = Some((position, retention.oldest()..=active));
         let may_rewrite = !space.is_full() && stream.chain().len() > 1 && pacer.settled_at != state;
         // A small log can outgrow its rewrite pool several times between two scans.
-        let needs_top_up = (is_scan_due || !stream.is_large()) && space.is_pool_short(stream);
+        let checks_pool = is_scan_due
+            || !stream.is_large()
+            || position.saturating_sub(pacer.pool_checked_at) >= size / SCANS_PER_SEGMENT;
+        if checks_pool {
+            pacer.pool_checked_at = position;
+        }
+        let needs_top_up = checks_pool && space.is_pool_short(stream);
         drop(writer);
 
         if needs_top_up {
@@ -461,6 +471,9 @@ impl<'a> Reclaimer<'a> {
     /// Measures the segments, and records when rewriting counts as behind the application.
     fn measure(&mut self, pacer: &mut Pacer) -> Usage {
         let usage = Usage::measure(self.wal);
+        // A scan then still precedes each rotation of segments that many groups have lengthened.
+        let lengthened = self.wal.segment_len() - self.wal.options.segment_size / 2;
+        pacer.stride_max = lengthened.max(usage.room(1).unwrap_or(0) / 2);
         pacer.behind_from = usage.first_segment_over_limit(2);
         self.rewriter.is_behind = usage.exceeds_limit(2);
         usage

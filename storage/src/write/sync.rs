@@ -33,11 +33,13 @@ impl Wal {
         // DURABILITY: every acknowledged batch relies on this fdatasync. Its coverage was captured
         // above and includes only completed writes.
         let result = self.sync_file(&segment, SyncPoint::Batches);
-        metrics::fsync(started.elapsed());
+        let took = started.elapsed();
+        metrics::fsync(took);
         if let Err(e) = result {
             return Rotator::new(self, sync_guard).recover_from_failed_sync(&e);
         }
         let mut writer = self.writer();
+        writer.stream.record_sync_time(took);
         let evicted = self.synced(&mut writer, covered)?;
         // If there are waiters, the next sync starts immediately and flushes the buffer.
         if !self.watermark.is_awaited()

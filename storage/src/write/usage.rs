@@ -10,7 +10,7 @@ use std::{ops::Range, sync::Arc};
 
 use crate::{
     entry::Index,
-    group::Version,
+    group::{Version, index::Level},
     layout::SegmentId,
     options::Options,
     read::{LogReader, published::PublishedLog},
@@ -29,6 +29,9 @@ const CAPACITY_MIN_DIVISOR: u64 = 8;
 const SMALL_STORE_SEGMENTS: u64 = 3;
 /// A pass is worthwhile only if it rewrites at most this many quarters of the bytes that it frees.
 const COST_MAX_QUARTERS: u64 = 3;
+
+/// The groups whose memory a measurement requests together.
+const PREFETCHED_GROUPS: usize = 32;
 
 /// The most live bytes of a *small* log, whose files follow its data instead of its past writes.
 pub(super) const fn small_len_max(options: &Options) -> u64 {
@@ -107,8 +110,8 @@ impl Usage {
         }
         drop(writer);
         debug_assert!(usage.segments.is_sorted_by(|a, b| a.id < b.id), "unsorted chain: {usage:?}");
-        for log in logs.iter() {
-            let Version { state, index, .. } = &*log.version();
+        for (log, version) in logs.chunks(PREFETCHED_GROUPS).flat_map(prefetched) {
+            let Version { state, index, .. } = &*version;
             index.live_bytes(
                 state.first..state.next,
                 &|indexes| partial_row(log, indexes),
@@ -169,7 +172,7 @@ impl Usage {
     }
 
     /// The bytes by which the segments can grow within `times` their usual limit.
-    fn room(&self, times: u64) -> Option<u64> {
+    pub(super) fn room(&self, times: u64) -> Option<u64> {
         let (_, live) = self.totals();
         let size = self.segment_size;
         let needed = &self.segments[self.dead_count()..];
@@ -215,6 +218,17 @@ impl Usage {
         });
         needed.first().copied().filter(|_| is_worthwhile)
     }
+}
+
+/// Returns the logs with their versions, after it has started to load what a measurement reads.
+fn prefetched(logs: &[Arc<PublishedLog>]) -> Vec<(&Arc<PublishedLog>, Arc<Version>)> {
+    logs.iter().for_each(PublishedLog::prefetch);
+    logs.iter().for_each(|log| log.prefetch_version());
+    let all: Vec<_> = logs.iter().map(|log| (log, log.version())).collect();
+    for level in [Level::Root, Level::Items] {
+        all.iter().for_each(|(_, version)| version.index.prefetch_spans(level));
+    }
+    all
 }
 
 #[cfg(test)]

@@ -20,7 +20,11 @@ use std::{
     sync::Arc,
 };
 
-use crate::{entry::Index, layout::SegmentId};
+use crate::{
+    entry::Index,
+    fs::prefetch::{prefetch_shared, prefetch_slice},
+    layout::SegmentId,
+};
 
 /// The most items or children of a node. A larger node makes each change copy more.
 const NODE_LEN: usize = 16;
@@ -36,6 +40,13 @@ pub(super) trait Item: Clone {
     fn segment(&self) -> Option<SegmentId> {
         None
     }
+}
+
+/// The parts of a small table, in the order in which they can be prefetched.
+#[derive(Clone, Copy)]
+pub(crate) enum Level {
+    Root,
+    Items,
 }
 
 /// Items in the order of their keys. A clone is an immutable snapshot.
@@ -82,6 +93,17 @@ impl<T: Item> Table<T> {
     /// Returns the memory of the nodes that this table has copied since it was cloned.
     pub(super) const fn copied_bytes(&self) -> usize {
         self.copied_bytes
+    }
+
+    pub(super) fn prefetch(&self, level: Level) {
+        let Some(root) = &self.root else { return };
+        match level {
+            Level::Root => prefetch_shared(root),
+            Level::Items => match &root.content {
+                Content::Leaf(items) => prefetch_slice(items),
+                Content::Branch(children) => prefetch_slice(children),
+            },
+        }
     }
 
     /// Returns the oldest segment of any item.

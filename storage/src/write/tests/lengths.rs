@@ -65,3 +65,27 @@ fn removing_groups_in_any_order_leaves_the_others_in_theirs() {
     let numbers: Vec<_> = groups.engine.wal().logs().iter().map(|log| log.number).collect();
     assert_eq!(numbers, [0, 2, 4, 5]);
 }
+
+#[test]
+fn only_many_groups_on_a_fast_disk_skip_the_zeros_for_syncs_of_24_kib() {
+    for (count, micros, skips) in [(2000, 150, true), (2000, 800, false), (10, 150, false)] {
+        let options = Options::new().segment_size(1 << 20);
+        let groups = Groups::create_on(Arc::new(SimFs::new(1)), options).unwrap();
+        let mut log = groups.add_all(0..count).unwrap().remove(0);
+        for _ in 0..60 {
+            log.append_commands(1, [vec![7; 24 << 10]]).unwrap();
+            log.sync().unwrap();
+        }
+        let stream = &mut log.wal().writer().stream;
+        for at in 0..2000 {
+            // Single syncs that are much faster or slower do not decide.
+            let micros = match at % 100 {
+                0 => 5,
+                1..20 => 9000,
+                _ => micros,
+            };
+            stream.record_sync_time(Duration::from_micros(micros));
+        }
+        assert_eq!(stream.has_large_syncs(), skips, "{count} groups, syncs of {micros} µs");
+    }
+}
