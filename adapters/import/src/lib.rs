@@ -31,7 +31,10 @@ use std::{
 
 use hardlog::{MasterKey, Options};
 use hardlog_adapter_core::migration::access;
-use hardlog_raft_engine::convert::{SourceError, view::View};
+use hardlog_raft_engine::{
+    Config,
+    convert::{SourceError, view::View},
+};
 pub use join::{join_logs, join_logs_with};
 pub use regions::{convert_in_place, copy_regions};
 pub use source::{Group, StateKey};
@@ -175,7 +178,9 @@ pub enum Error {
     /// There is a gap in the file numbers. raft-engine would silently ignore the files before it.
     #[error(
         "{} does not follow {}: the files between them are missing; if raft-engine has a \
-         second directory, pass it with --spill-dir", next.display(), file.display()
+         second directory, pass it with --spill-dir; if no file was lost, a purge has left the \
+         gap, so move away the files before it, which raft-engine ignores",
+        next.display(), file.display()
     )]
     NotInOrder {
         /// The file before the gap.
@@ -324,7 +329,7 @@ fn import_into(
     options: &ImportOptions,
     skipped: &mut dyn FnMut(u64, &[u8]),
 ) -> Result<Vec<Group>> {
-    let source = Source::open(View::new(from, &partial.join("source"))?)?;
+    let source = Source::open(View::new(from, &partial.join("source"), &Config::default())?)?;
     let (mut copies, mut refused) = (Vec::new(), Vec::new());
     for id in source.groups() {
         let found = source.group(id, &plan.state, &options.committed)?;

@@ -19,7 +19,12 @@ pub fn copy_regions(from: &Path, to: &Path, options: &ImportOptions) -> Result<S
     let sources: Vec<&Path> = [from].into_iter().chain(options.spill_dir.as_deref()).collect();
     with_partial_dir(to, &sources, |partial| {
         create_log_dir(partial, to)?;
-        let copied = convert::copy(&sources, &partial.join("source"), partial, &target(options));
+        let copied = convert::copy(
+            &config(from, options),
+            &partial.join("source"),
+            partial,
+            &target(options),
+        );
         let summary = copied.map_err(Error::Conversion)?;
         let guard = partial.join(RAFT_ENGINE_GUARD);
         fs::create_dir(&guard).map_err(|e| io_error(&guard, e))?;
@@ -33,17 +38,20 @@ pub fn copy_regions(from: &Path, to: &Path, options: &ImportOptions) -> Result<S
 /// # Errors
 /// `NoSource`; `Conversion`, after which the call can be repeated.
 pub fn convert_in_place(dir: &Path, options: &ImportOptions) -> Result<Option<Summary>> {
-    let text = |path: &Path| path.to_string_lossy().into_owned();
-    let spill_dir = options.spill_dir.as_deref();
-    if let Some(spill_dir) = spill_dir {
-        // A mistyped path would otherwise omit the files in the real one.
-        fs::metadata(spill_dir).map_err(|e| io_error(spill_dir, e))?;
-    }
-    let config = Config { dir: text(dir), spill_dir: spill_dir.map(text), ..Config::default() };
-    let summary = convert::in_place(&config, &target(options)).map_err(Error::Conversion)?;
+    let summary =
+        convert::in_place(&config(dir, options), &target(options)).map_err(Error::Conversion)?;
     match inspect::list_files(&DiskFs::new(dir)) {
         Err(hardlog::Error::NotALog { .. }) => Err(Error::NoSource(dir.to_owned())),
         _ => Ok(summary),
+    }
+}
+
+fn config(dir: &Path, options: &ImportOptions) -> Config {
+    let text = |path: &Path| path.to_string_lossy().into_owned();
+    Config {
+        dir: text(dir),
+        spill_dir: options.spill_dir.as_deref().map(text),
+        ..Config::default()
     }
 }
 

@@ -187,6 +187,53 @@ impl Companion {
         entries
     }
 
+    /// Trims the front of the log without appending, for a full disk. That drops obsolete entries,
+    /// and the puts that `head`, which is sorted, overrides.
+    ///
+    /// Also trims current puts of up to `room` bytes in total, if they precede more obsolete bytes.
+    /// Returns those, which the head must take.
+    pub(crate) fn plan_trim<'a>(
+        &self,
+        plan: &mut CompanionPlan,
+        map: &'a Map,
+        head: &[Record<'_>],
+        room: u64,
+    ) -> Vec<Record<'a>> {
+        let current = |at: usize| {
+            let stored = map.get(self.entries[at].key.as_ref()?)?;
+            (stored.index == self.first + at as u64).then_some(stored)
+        };
+        let is_overridden = |key: &[u8]| head.binary_search_by(|it| it.key.cmp(key)).is_ok();
+        let mut kept_len = 0;
+        let mut freed_len = 0;
+        for (at, entry) in self.entries.iter().enumerate() {
+            if current(at).is_some_and(|stored| !is_overridden(stored.record().key)) {
+                kept_len += entry.len;
+                if kept_len > room {
+                    break;
+                }
+                continue;
+            }
+            freed_len += entry.len;
+            if freed_len > kept_len {
+                plan.trimmed_count = at + 1;
+            }
+        }
+        let trimmed = self.entries.range(..plan.trimmed_count);
+        plan.totals.len -= trimmed.map(|entry| entry.len).sum::<u64>();
+        let mut kept = Vec::new();
+        for stored in (0..plan.trimmed_count).filter_map(current) {
+            let record = stored.record();
+            plan.map.remove_mut(record.key);
+            plan.totals.forget(stored);
+            kept.extend(Some(record).filter(|record| !is_overridden(record.key)));
+        }
+        if plan.map.is_empty() {
+            *plan = self.plan(None);
+        }
+        kept
+    }
+
     /// Adds the operations of a plan for the region `owner` to the companion's batch.
     pub(crate) fn encode(
         &self,
@@ -217,7 +264,19 @@ impl Companion {
     }
 }
 
+impl Totals {
+    /// Records that a put is no longer current.
+    fn forget(&mut self, put: &Stored) {
+        self.live_len -= len_of(&put.encoded);
+        self.digest = self.digest.wrapping_sub(put.digest);
+    }
+}
+
 impl CompanionPlan {
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        self.map.contains_key(key)
+    }
+
     fn end(&self) -> u64 {
         self.next + self.appended.len() as u64
     }
@@ -230,8 +289,7 @@ impl CompanionPlan {
         let mut key = None;
         if let Some((shared_key, old)) = self.map.get_key_value(record.key) {
             key = Some(Arc::clone(shared_key));
-            self.totals.live_len -= len_of(&old.encoded);
-            self.totals.digest = self.totals.digest.wrapping_sub(old.digest);
+            self.totals.forget(old);
             // Deleting a large value must pay for the cleaning that frees it.
             self.totals.credit += len_of(&old.encoded).cast_signed();
         }

@@ -64,11 +64,11 @@ pub fn in_place_stepwise(
     if directories.find_unconverted()?.is_none() {
         return Ok(None);
     }
-    let sources: Vec<&Path> = directories.all().filter(|dir| dir.exists()).collect();
+    let sources = directories.sources()?;
     let _source_locks = sources.iter().map(|dir| take_over(dir)).collect::<Result<Vec<_>>>()?;
     let dir = &directories.main;
     tracing::info!(dir = %dir.display(), "converting the files of raft-engine");
-    let staged = stage(dir, &sources, options, step);
+    let staged = stage(dir, config, options, step);
     // A partial copy is useless, and may be the reason why the disk is full.
     let summary = staged.inspect_err(|_| drop(remove_tree(&dir.join(STAGING))))?;
     let lock = dir.join(LOCK);
@@ -99,7 +99,7 @@ fn take_over(dir: &Path) -> Result<Option<fs::File>> {
 }
 
 /// Builds and verifies the new log in the staging directory.
-fn stage(dir: &Path, sources: &[&Path], options: &Options, step: Step<'_>) -> Result<Summary> {
+fn stage(dir: &Path, config: &Config, options: &Options, step: Step<'_>) -> Result<Summary> {
     let staging = dir.join(STAGING);
     let log = staging.join(STAGED_LOG);
     step()?;
@@ -109,7 +109,7 @@ fn stage(dir: &Path, sources: &[&Path], options: &Options, step: Step<'_>) -> Re
         create_log_dir(new, dir).map_err(Error::io("create", new))?;
     }
     step()?;
-    let summary = copy(sources, &staging.join("source"), &log, options)?;
+    let summary = copy(config, &staging.join("source"), &log, options)?;
     // DURABILITY: the commit must not outlast the copy. The log has synced its own directory and
     // the staging directory.
     sync(dir)?;

@@ -85,6 +85,26 @@ impl Directories {
         }
     }
 
+    /// The directories to convert.
+    ///
+    /// # Errors
+    /// `Other` if raft-engine has left no trace in the spill directory, where each of its opens
+    /// creates `LOCK`. The newest files may be on a volume that is not mounted.
+    #[cfg(feature = "convert")]
+    pub(crate) fn sources(&self) -> Result<Vec<&Path>> {
+        if let Some(spill) = &self.spill
+            && !names(spill)?.iter().any(|name| name == LOCK || is_data(name))
+        {
+            return Err(Error::other(format!(
+                "cannot convert {}: the spill-dir {} has no files of raft-engine; mount it, or \
+                 remove the setting if raft-engine has never run with it",
+                self.main.display(),
+                spill.display()
+            )));
+        }
+        Ok(self.all().collect())
+    }
+
     /// The error for raft-engine's `file` in a build that cannot convert it.
     #[cfg(not(feature = "convert"))]
     pub(crate) fn needs_conversion(&self, file: &Path) -> Error {
@@ -138,7 +158,7 @@ impl Directories {
             Ok(()) => Ok(dir),
             Err(TryLockError::Error(e)) => Err(Error::io("lock", &self.main)(e)),
             Err(TryLockError::WouldBlock) => Err(Error::other(format!(
-                "cannot convert {}: another process is using it; wait for that process or stop it",
+                "cannot convert {}: another process has locked it; wait for it, or stop it",
                 self.main.display()
             ))),
         }

@@ -61,7 +61,11 @@ impl Error {
             )),
             Log::Trimmed { .. } => Self::EntryCompacted,
             Log::BeyondEnd { .. } => Self::EntryNotFound,
-            Log::TooLarge { .. } => Self::Full,
+            Log::TooLarge { .. } => {
+                // `Full` has no room for the cause.
+                tracing::warn!(%error, "cannot write a batch; split it");
+                Self::Full
+            }
             Log::Invalid(_) | Log::Options { .. } => Self::InvalidArgument(error.to_string()),
             _ => Self::other(error),
         }

@@ -5,7 +5,7 @@
 //! never become entries, even beside a large map.
 //!
 //! A full disk refuses entries but accepts slots. The changes then stay in a longer head, until a
-//! later change finds room.
+//! later change finds room. The companion is still trimmed, so that deletions free space.
 
 use std::ops::Range;
 
@@ -31,7 +31,18 @@ const HIDDEN_LEN_MAX: usize = 4096;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Overflow {
     Companion(Cleaning),
-    Head,
+    Head(HeadUse),
+}
+
+/// How much a head may take on a full disk. All heads grow into the same small reserve.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HeadUse {
+    /// One slot, for a batch that frees no space.
+    Small,
+    /// All of the batch's changes.
+    Changes,
+    /// Also the current puts that keep the companion from being trimmed.
+    ChangesAndFront,
 }
 
 /// Builds one batch of the log.
@@ -144,7 +155,8 @@ impl<'a> Planner<'a> {
         let stored = |record: &Record<'_>| map.and_then(|map| map.get(record.key));
         let mut records = latest(records, if is_cleaned { &[] } else { &view.head });
         records.retain(|record| record.value.is_some() || stored(record).is_some());
-        let is_due = records.iter().map(Record::encoded_len).sum::<usize>() > RECORDS_LEN_MAX
+        let records_len: usize = records.iter().map(Record::encoded_len).sum();
+        let is_due = records_len > RECORDS_LEN_MAX
             || records.iter().filter_map(stored).any(|old| old.encoded.len() > HIDDEN_LEN_MAX)
             || self.is_healing();
         let cleaning = match self.overflow {
@@ -157,13 +169,19 @@ impl<'a> Planner<'a> {
         }
         let mut plan = None;
         if let Some(companion) = state.companion.as_ref()
-            && (cleaning.is_some() || is_cleaned)
+            && (is_due || is_cleaned)
         {
             let mut planned = companion.plan(map);
             let mut entries = Vec::new();
             if let Some(cleaning) = cleaning {
                 entries = companion.plan_records(&mut planned, &records, cleaning);
                 records.clear();
+            } else if let (Overflow::Head(usage), Some(map)) = (self.overflow, map) {
+                let takes_puts = usage == HeadUse::ChangesAndFront;
+                let room = if takes_puts { HEAD_LEN_MAX.saturating_sub(records_len) } else { 0 };
+                records.extend(companion.plan_trim(&mut planned, map, &records, room as u64));
+                records.retain(|record| record.value.is_some() || planned.contains(record.key));
+                records.sort_by_key(|record| record.key);
             }
             companion.encode(&planned, entries, region.id, self.batch.group(companion.key));
             plan = Some(Box::new(planned));
@@ -171,7 +189,11 @@ impl<'a> Planner<'a> {
         let id = (region.id != region.key).then_some(region.id);
         let companion = state.companion.as_ref().and_then(|it| it.link(plan.as_deref()));
         Header { id, companion }.encode(&mut self.head);
-        if self.head.len() + records.iter().map(Record::encoded_len).sum::<usize>() > HEAD_LEN_MAX {
+        let len_max = match self.overflow {
+            Overflow::Head(HeadUse::Small) => view.head.len().max(META_LEN_MAX),
+            _ => HEAD_LEN_MAX,
+        };
+        if self.head.len() + records.iter().map(Record::encoded_len).sum::<usize>() > len_max {
             return Err(Error::Full);
         }
         records.iter().for_each(|record| record.encode(&mut self.head));

@@ -14,10 +14,10 @@ use hardlog::Ticket;
 
 use crate::{
     Error, LogBatch, Result,
-    batch::Item,
+    batch::{Change, Item},
     companion::Cleaning,
     perf,
-    plan::{Overflow, Payloads, Planner, ends_with_clean},
+    plan::{HeadUse, Overflow, Payloads, Planner, ends_with_clean},
     region::{Region, WriterState},
     store::Store,
 };
@@ -78,15 +78,22 @@ fn write_parts(store: &Store, parts: &mut [Part<'_>], payloads: Payloads<'_>) ->
         Err(error) if planner.has_overflowed => error,
         written => return written,
     };
-    let overflow = match &error {
-        Error::Full => Overflow::Companion(Cleaning::Skipped),
-        _ if error.is_disk_full() && payloads.ends.is_empty() => Overflow::Head,
-        _ => return Err(error),
+    let is_put = |item: &&Item| matches!(item.change, Change::Put { .. });
+    let alternatives: &[Overflow] = match &error {
+        Error::Full => &[Overflow::Companion(Cleaning::Skipped)],
+        _ if !error.is_disk_full() || !payloads.ends.is_empty() => &[],
+        _ if parts.iter().flat_map(|part| part.items).all(is_put) => {
+            &[Overflow::Head(HeadUse::Small)]
+        }
+        _ => &[Overflow::Head(HeadUse::ChangesAndFront), Overflow::Head(HeadUse::Changes)],
     };
-    match attempt(store, parts, &mut Planner::new(store, payloads, overflow)) {
-        Err(Error::Full) => Err(error),
-        written => written,
+    for &overflow in alternatives {
+        match attempt(store, parts, &mut Planner::new(store, payloads, overflow)) {
+            Err(again) if matches!(again, Error::Full) || again.is_disk_full() => {}
+            written => return written,
+        }
     }
+    Err(error)
 }
 
 fn attempt(store: &Store, parts: &mut [Part<'_>], planner: &mut Planner<'_>) -> Result<Ticket> {

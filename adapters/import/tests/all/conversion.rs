@@ -216,3 +216,43 @@ fn the_program_copies_entries_of_any_type_and_every_key() {
         assert_eq!((found, engine.get(0, b"\x04apply")), (words.to_vec(), Some(vec![1])));
     }
 }
+
+#[test]
+fn a_spill_directory_that_is_not_mounted_stops_the_conversion() {
+    let home = temp_dir();
+    let home = home.path();
+    let expected = write_source(home);
+    let [spill, volume] = ["spill", "volume"].map(|name| home.join(name));
+    fs::rename(&spill, &volume).unwrap();
+    for _ in ["missing", "empty"] {
+        let error = Engine::open(config(home)).unwrap_err().to_string();
+        assert!(error.contains("mount it"), "{error}");
+        fs::create_dir_all(&spill).unwrap();
+    }
+    fs::rename(&volume, &spill).unwrap();
+    assert!(ours::Subject::open(&settings(home)).unwrap().contents() == expected);
+}
+
+#[test]
+fn a_gap_that_a_purge_and_a_kill_leave_converts_but_a_lost_file_does_not() {
+    let root = temp_dir();
+    let [home, short, killed] = ["home", "short", "killed"].map(|name| root.path().join(name));
+    let settings =
+        |dir: &Path| json!({ "dir": dir, "target-file-size": "64KB", "purge-threshold": "256KB" });
+    let engine = theirs::Subject::open(&settings(&home)).unwrap();
+    for index in 1..=200 {
+        engine.write(&[(1, Op::Append(vec![entry(index, 1, 4000)]))], 0, false);
+        if index == 80 {
+            copy_tree(&home, &short);
+        }
+    }
+    engine.0.compact_to(1, 195);
+    engine.0.purge_expired_files().unwrap();
+    copy_tree(&home, &killed);
+    let names = files(&killed);
+    assert!(names.contains_key("0000000000000001.raftlog"));
+    assert!(!names.contains_key("0000000000000008.raftlog"));
+    assert!(ours::Subject::open(&settings(&killed)).unwrap().contents() == engine.contents());
+    fs::remove_file(short.join("0000000000000003.raftlog")).unwrap();
+    assert!(matches!(ours::Subject::open(&settings(&short)), Err(Error::Corruption(_))));
+}

@@ -213,11 +213,18 @@ impl<'a> Pair<'a> {
     /// After a purge, raft-engine may reopen with other contents than it had. Ours must not, and is
     /// then converted too, so that the comparison can continue.
     fn reopen(self, converts: bool) -> Self {
-        let Self { rng, home, settings, theirs, ours, counts } = self;
+        let Self { mut rng, home, settings, theirs, ours, counts } = self;
         let [their_dir, our_dir] = ["theirs", "ours"].map(|name| home.join(name));
         let before = theirs.contents();
         assert!(ours.contents() == before, "before the reopen");
+        // A copy of an open directory is what a kill leaves.
+        let killed = (rng.below(2) == 0).then(|| home.join("killed"));
+        killed.iter().for_each(|killed| copy_tree(&their_dir, killed));
         drop((theirs, ours));
+        if let Some(killed) = killed {
+            fs::remove_dir_all(&their_dir).unwrap();
+            fs::rename(killed, &their_dir).unwrap();
+        }
         let theirs = theirs::Subject::open(&config(&settings, &their_dir)).unwrap();
         let mut ours = ours::Subject::open(&config(&settings, &our_dir)).unwrap();
         assert!(ours.contents() == before, "after the reopen");

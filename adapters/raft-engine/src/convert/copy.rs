@@ -15,7 +15,7 @@ use super::{
     raw::{self, RawEntry},
     view::View,
 };
-use crate::{Command, Config, Engine, Error, LogBatch, Resolution, Result};
+use crate::{Command, Config, Engine, Error, LogBatch, Resolution, Result, directory::Directories};
 
 /// The bytes that are read or written at a time.
 const CHUNK_LEN: usize = 4 << 20;
@@ -34,21 +34,24 @@ pub struct Summary {
     pub key_count: u64,
 }
 
-/// Copies raft-engine's files in the directories `from` into a new log in the empty directory `to`,
-/// and verifies it. `from` is only read. `scratch` is a new directory for temporary files.
+/// Copies raft-engine's files in the directories of `config` into a new log in the empty directory
+/// `to`, and verifies it. Those directories are only read. `scratch` is a new directory for
+/// temporary files.
 ///
 /// # Errors
 /// `Corruption` if the files are damaged or incomplete, or the copy differs; `Other` if raft-engine
 /// is running; `Io`. `to` must then be deleted.
-pub fn copy(from: &[&Path], scratch: &Path, to: &Path, options: &Options) -> Result<Summary> {
+pub fn copy(config: &Config, scratch: &Path, to: &Path, options: &Options) -> Result<Summary> {
+    let from = &config.dir;
     // raft-engine caches a block per thread, by a position that does not include the directory. The
     // thread also confines its panics.
     thread::scope(|scope| {
         let builder = thread::Builder::new().name("hardlog-convert".to_owned());
-        let worker = builder.spawn_scoped(scope, || copy_and_verify(from, scratch, to, options))?;
+        let worker =
+            builder.spawn_scoped(scope, || copy_and_verify(config, scratch, to, options))?;
         worker.join().unwrap_or_else(|_| {
             Err(Error::Corruption(format!(
-                "cannot convert {from:?}: reading the files caused a panic, as raft-engine does \
+                "cannot convert {from}: reading the files caused a panic, as raft-engine does \
                  for a gap in a log; repair them with raft-engine-ctl, or replace the node"
             )))
         })
@@ -56,12 +59,14 @@ pub fn copy(from: &[&Path], scratch: &Path, to: &Path, options: &Options) -> Res
 }
 
 fn copy_and_verify(
-    from: &[&Path],
+    config: &Config,
     scratch: &Path,
     to: &Path,
     options: &Options,
 ) -> Result<Summary> {
-    let view = View::new(from, scratch).map_err(SourceError::into_error)?;
+    let directories = Directories::of(config)?;
+    let view =
+        View::new(&directories.sources()?, scratch, config).map_err(SourceError::into_error)?;
     let source = view.open().map_err(SourceError::into_error)?;
     let open = |creates| {
         let config = Config { dir: to.to_string_lossy().into_owned(), ..Config::default() };

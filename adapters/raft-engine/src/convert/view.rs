@@ -17,7 +17,7 @@
 //!
 //! INVARIANT: files that raft-engine would silently skip or truncate are rejected first: those
 //! before a gap in the numbering, and those with an unreadable header. What it truncates from the
-//! copies is checked after the open.
+//! copies is checked after the open. The exception is a gap that a purge explains.
 
 use std::{
     fs::{self, File, TryLockError},
@@ -30,6 +30,7 @@ use super::{
     error::{Result, SourceError, io_error},
     tail::{self, HEADER_LEN, MAGIC},
 };
+use crate::Config;
 
 /// The file extensions of the two queues.
 const QUEUES: [&str; 2] = ["raftlog", "rewrite"];
@@ -48,15 +49,17 @@ pub struct View {
 type QueueFile = (u64, PathBuf);
 
 impl View {
-    /// Creates a view of `from` in the new directory `dir`.
+    /// Creates a view of `from` in the new directory `dir`. `config` has the sizes with which
+    /// raft-engine has written it.
     ///
     /// # Errors
     /// `NoSource`, `InUse`, `NotInOrder` or `Unreadable`, before anything is created; `Io`.
-    pub fn new(from: &[&Path], dir: &Path) -> Result<Self> {
+    pub fn new(from: &[&Path], dir: &Path, config: &Config) -> Result<Self> {
         let locks = from.iter().filter_map(|dir| lock(dir).transpose());
         let locks = locks.collect::<Result<_>>()?;
         let mut view = Self { _locks: locks, dir: dir.to_owned(), copied: Vec::new() };
-        let queues = queues(from)?;
+        let mut queues = queues(from)?;
+        drop_recycled(&mut queues[0], config);
         queues.iter().try_for_each(|files| check(files))?;
         fs::create_dir_all(dir).map_err(|e| io_error(dir, e))?;
         for files in queues {
@@ -147,6 +150,25 @@ pub fn lock(dir: &Path) -> Result<Option<File>> {
         Ok(()) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => Err(SourceError::InUse(dir.to_owned())),
         Err(TryLockError::Error(e)) => Err(io_error(&path, e)),
+    }
+}
+
+/// Omits the files before the last gap, as raft-engine does, if a purge explains that gap.
+///
+/// A purge keeps the oldest obsolete files for reuse, and deletes the next ones only if the queue
+/// would otherwise exceed one and a half times the purge threshold. The kept files get other names
+/// at a clean stop, and stay for good after a kill. A shorter queue has lost a file instead.
+fn drop_recycled(files: &mut Vec<QueueFile>, config: &Config) {
+    let mut runs = files.chunk_by(|a, b| a.0.checked_add(1) == Some(b.0)).rev();
+    let (Some(live @ [.., (last, _)]), Some([(first, _), ..])) = (runs.next(), runs.next()) else {
+        return;
+    };
+    let threshold = config.purge_threshold.0 / config.target_file_size.0.max(1);
+    let is_duplicate = files[files.len() - live.len() - 1].0 == live[0].0;
+    if config.enable_log_recycle && !is_duplicate && last - first >= threshold.saturating_mul(3) / 2
+    {
+        tracing::warn!(first = ?live[0].1, "ignoring the purged files that precede this one");
+        files.drain(..files.len() - live.len());
     }
 }
 

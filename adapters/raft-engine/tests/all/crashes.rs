@@ -5,7 +5,7 @@ use std::sync::{
     mpsc::{Receiver, channel},
 };
 
-use hardlog::fs::sim::{Model as Disk, Rng, SimFs};
+use hardlog::fs::sim::{Call, Model as Disk, Rng, SimFs};
 use hardlog_effort::{budget, setting};
 use hardlog_raft_engine::{Config, Engine, RecoveryMode, Resolution};
 
@@ -149,4 +149,22 @@ fn absolute_consistency_accepts_a_kill_but_no_torn_write() {
     assert!(open_strictly(&torn).unwrap_err().to_string().contains("recovery-mode"));
     drop(open(&torn).unwrap());
     assert_eq!(open_strictly(&torn).unwrap().get(1, b"vote"), Some(vec![1; 20]));
+}
+
+#[test]
+fn an_unsynced_write_during_a_sync_survives_a_kill() {
+    let (fs, engine) = create(1);
+    model::write(&engine, &[(1, put("a", 1, 20))], false).unwrap();
+    let engine = Arc::new(engine);
+    let writer = Arc::clone(&engine);
+    let (sender, images) = channel();
+    fs.on_step(move |fs, step| {
+        if step.call == Call::Sync {
+            model::write(&writer, &[(1, put("a", 2, 20))], false).unwrap();
+            sender.send(fs.kill_image()).unwrap();
+        }
+    });
+    engine.sync().unwrap();
+    fs.clear_hook();
+    assert_eq!(open(&images.recv().unwrap()).unwrap().get(1, b"a"), Some(vec![2; 20]));
 }

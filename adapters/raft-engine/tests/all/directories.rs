@@ -21,7 +21,8 @@ fn a_directory_has_one_engine_and_is_not_restarted_empty() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("a/raft");
     let engine = Engine::open(config(&dir)).unwrap();
-    assert!(matches!(Engine::open(config(&dir)), Err(Error::Other(_))));
+    let second = Engine::open(config(&dir));
+    assert!(matches!(second, Err(Error::Other(why)) if why.to_string().contains("lock")));
     drop(engine);
     files(&dir).iter().for_each(|file| fs::remove_file(file).unwrap());
     let error = Engine::open(config(&dir)).unwrap_err().to_string();

@@ -104,3 +104,44 @@ fn random_batches_on_a_full_disk_are_applied_whole_or_not_at_all() {
         expected.write(&engine, &[(9, append(1..9, 2000))]);
     }
 }
+
+#[test]
+fn deletions_free_a_disk_that_values_have_filled() {
+    // The one value that remains is the newest, or the oldest and so in the way of a trim.
+    for keeps_oldest in [false, true] {
+        let (fs, engine) = create(1);
+        fs.set_capacity(Some(fs.used() + (1 << 20)));
+        let mut expected = Model::default();
+        for number in 0.. {
+            let ops = [(0, put(&format!("{number:04}"), 1, 6000))];
+            match model::write(&engine, &ops, true) {
+                written if is_full(&written) => break,
+                written => written.map(|_| expected.apply(&ops)).unwrap(),
+            }
+        }
+        fs.set_capacity(Some(fs.used()));
+        let mut keys: Vec<_> = expected.0[&0].values.keys().cloned().collect();
+        keys.remove(if keeps_oldest { 0 } else { keys.len() - 1 });
+        let deletions: Vec<_> = keys.into_iter().map(|key| (0, Op::Delete(key))).collect();
+        for ops in deletions.chunks(20) {
+            expected.write(&engine, ops);
+            assert!(Model::read(&open(&fs.kill_image()).unwrap()) == expected);
+        }
+        engine.purge_expired_files().unwrap();
+        expected.write(&engine, &[(0, put("large", 1, 70_000)), (1, append(1..2, 10))]);
+        assert!(Model::read(&open(&fs.kill_image()).unwrap()) == expected);
+    }
+}
+
+#[test]
+fn a_compaction_alone_makes_room_for_a_put_that_the_reserve_cannot_take() {
+    let (fs, engine) = create(1);
+    let mut expected = Model::default();
+    let next = fill(&fs, &engine, &mut expected);
+    let ops = [(1, Op::Compact(next)), (0, put("large", 1, 100_000))];
+    assert!(is_full(&model::write(&engine, &ops, true)));
+    expected.write(&engine, &ops[..1]);
+    engine.purge_expired_files().unwrap();
+    expected.write(&engine, &ops[1..]);
+    assert!(Model::read(&open(&fs.kill_image()).unwrap()) == expected);
+}
