@@ -256,3 +256,19 @@ fn a_gap_that_a_purge_and_a_kill_leave_converts_but_a_lost_file_does_not() {
     fs::remove_file(short.join("0000000000000003.raftlog")).unwrap();
     assert!(matches!(ours::Subject::open(&settings(&short)), Err(Error::Corruption(_))));
 }
+
+#[test]
+fn entries_that_were_replaced_in_a_later_file_stay_replaced() {
+    let root = temp_dir();
+    let [home, copy] = ["home", "copy"].map(|name| root.path().join(name));
+    let settings = |dir: &Path| json!({ "dir": dir, "target-file-size": "4KB", "batch-compression-threshold": 0 });
+    let engine = theirs::Subject::open(&settings(&home)).unwrap();
+    engine.write(&[(1, Op::Append((1..=20).map(|index| entry(index, 1, 500)).collect()))], 0, true);
+    engine.write(&[(1, Op::Append(vec![entry(15, 2, 10)])), (1, Op::Compact(16))], 0, true);
+    let expected = engine.contents();
+    drop(engine);
+    copy_tree(&home, &copy);
+    // raft-engine's parallel recovery gets this wrong.
+    assert_eq!(theirs::Subject::open(&settings(&copy)).unwrap().0.last_index(1), Some(20));
+    assert!(ours::Subject::open(&settings(&home)).unwrap().contents() == expected);
+}

@@ -65,6 +65,8 @@ impl<'a> Pair<'a> {
             "format-version": version,
             "enable-log-recycle": version == 2 && rng.below(2) == 0,
             "batch-compression-threshold": threshold,
+            // With more, raft-engine can panic at a reopen; see the tests of the conversion.
+            "recovery-threads": 1,
             "target-file-size": "64KB",
             "purge-threshold": "256KB",
         });

@@ -85,7 +85,10 @@ impl View {
     /// `Engine`, `Corrupt`, `LastBatchDamaged`, `Io`.
     pub fn open(&self) -> Result<raft_engine::Engine> {
         let dir = self.dir.to_string_lossy().into_owned();
-        let engine = raft_engine::Engine::open(raft_engine::Config { dir, ..Default::default() })?;
+        // With more threads, raft-engine applies a compaction before an earlier truncation. It then
+        // brings back replaced entries, or panics.
+        let config = raft_engine::Config { dir, recovery_threads: 1, ..Default::default() };
+        let engine = raft_engine::Engine::open(config)?;
         for (number, path) in &self.copied {
             let here = self.dir.join(path.file_name().unwrap_or_default());
             let kept = fs::metadata(&here).map_err(|e| io_error(&here, e))?.len();
