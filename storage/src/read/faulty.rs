@@ -20,7 +20,7 @@ pub(crate) mod segments;
 use std::{
     collections::BTreeMap,
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
@@ -101,7 +101,10 @@ impl ReadFailures {
 pub(crate) struct FaultyEntries {
     /// Whether anything was ever recorded. Lets the common case skip the lock.
     any: AtomicBool,
-    state: Mutex<FaultyState>,
+    /// Set during a search for corruption, which logs the faulty entries that it found at the end.
+    is_deferred: AtomicBool,
+    /// Allocated on first use, because most groups never need it.
+    state: OnceLock<Box<Mutex<FaultyState>>>,
 }
 
 #[derive(Debug, Default)]
@@ -114,8 +117,6 @@ struct FaultyState {
     pending: Option<PendingWarning>,
     /// When corruption was last logged without being deferred.
     last_warned: Option<Instant>,
-    /// Set during a search for corruption, which logs the faulty entries that it found at the end.
-    is_deferred: bool,
 }
 
 /// Faulty entries to be reported in one log message.
@@ -130,7 +131,11 @@ struct PendingWarning {
 
 impl FaultyEntries {
     fn state(&self) -> MutexGuard<'_, FaultyState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.get_or_init(Box::default).lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn state_if_used(&self) -> Option<MutexGuard<'_, FaultyState>> {
+        self.state.get().map(|_| self.state())
     }
 
     #[inline]
@@ -195,10 +200,10 @@ impl FaultyEntries {
 
     /// Logs the queued faulty entries, unless warnings are deferred or one was logged recently.
     pub(crate) fn warn_if_due(&self) {
-        let mut state = self.state();
+        let Some(mut state) = self.state_if_used() else { return };
         let is_due =
             state.last_warned.is_none_or(|last_warned| last_warned.elapsed() >= WARNING_INTERVAL);
-        if state.pending.is_some() && !state.is_deferred && is_due {
+        if state.pending.is_some() && !self.is_deferred.load(Ordering::SeqCst) && is_due {
             state.last_warned = Some(Instant::now());
             drop(state);
             self.warn_pending();
@@ -207,16 +212,13 @@ impl FaultyEntries {
 
     /// Suppresses log messages until the next call of [`Self::warn_pending`].
     pub(crate) fn defer_warnings(&self) {
-        self.state().is_deferred = true;
+        self.is_deferred.store(true, Ordering::SeqCst);
     }
 
     /// Logs all queued faulty entries in one message.
     pub(crate) fn warn_pending(&self) {
-        let pending = {
-            let mut state = self.state();
-            state.is_deferred = false;
-            state.pending.take()
-        };
+        self.is_deferred.store(false, Ordering::SeqCst);
+        let pending = self.state_if_used().and_then(|mut state| state.pending.take());
         if let Some(PendingWarning { count, first, last, error }) = pending {
             tracing::error!(count, first, last, %error, "found damaged entries on disk");
         }
