@@ -192,7 +192,10 @@ impl World {
         let metadata = if self.as_groups { self.metadata_peak() } else { 0 };
         let for_batch = SEGMENT_OVERHEAD + metadata + self.features.batch_len_max() * 5 / 4;
         let for_batch = if self.features.batch_len_max() > size { for_batch } else { 0 };
-        let needed = (8 * metadata).max(for_batch) * 8 / 7;
+        // A staged rotation starts while there is still this much room.
+        let is_staged = self.as_groups && self.config.has_worker;
+        let lead = if is_staged { metadata.max(size / 16) } else { 0 };
+        let needed = (8 * metadata + lead).max(for_batch) * 8 / 7;
         if needed <= size { size } else { needed + size / 16 + PAGE }
     }
 
