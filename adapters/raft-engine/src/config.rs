@@ -101,7 +101,7 @@ impl Config {
         Ok(())
     }
 
-    /// The options of the log that this configuration stands for.
+    /// The log options that correspond to this configuration.
     #[must_use]
     pub fn to_options(&self) -> Options {
         let options = Options::new()

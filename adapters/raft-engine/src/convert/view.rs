@@ -160,7 +160,7 @@ pub fn lock(dir: &Path) -> Result<Option<File>> {
 ///
 /// A purge keeps the oldest obsolete files for reuse, and deletes the next ones only if the queue
 /// would otherwise exceed one and a half times the purge threshold. The kept files get other names
-/// at a clean stop, and stay for good after a kill. A shorter queue has lost a file instead.
+/// at a clean stop, and are permanent after a kill. A shorter queue has lost a file instead.
 fn drop_recycled(files: &mut Vec<QueueFile>, config: &Config) {
     let mut runs = files.chunk_by(|a, b| a.0.checked_add(1) == Some(b.0)).rev();
     let (Some(live @ [.., (last, _)]), Some([(first, _), ..])) = (runs.next(), runs.next()) else {

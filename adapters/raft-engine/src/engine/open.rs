@@ -26,7 +26,7 @@ impl Engine {
         Self::open_with_options(cfg, |options| options)
     }
 
-    /// Like [`Engine::open`], but lets `adjust` change the options that `cfg` stands for, for
+    /// Like [`Engine::open`], but lets `adjust` change the options derived from `cfg`, for
     /// example to [encrypt](Options::keys) the log.
     ///
     /// # Errors
