@@ -8,7 +8,8 @@
 //! 2. No voter that it is waiting for receives more entries or more of a snapshot, or the transfer
 //!    is overdue (see below).
 //! 3. Another node could do better: the voters that are able to store entries form a quorum, and
-//!    this leader fails to read or store entries, or to supply an able voter that answers it.
+//!    this leader fails to read or store entries, or to supply an able voter that answers it. Or
+//!    that quorum needs silent voters, and the wait for them is overdue.
 //!
 //! It then lets the others campaign first. A leader that stays although the first condition has
 //! held for that long is *blocked*, and refuses commands instead of collecting them.
@@ -24,6 +25,9 @@
 //! committed entries on a quorum. It does not run while a needed follower catches up, because a
 //! successor would have to start that transfer again. If all links are slow, yielding only discards
 //! a large command. The limit doubles each time, so that a retry eventually commits.
+//!
+//! Nor can a leader tell whether a silent voter is down or is cut off only from this node, so the
+//! same limit applies to the wait for one. Its doubling keeps the elections rare if the voter is down.
 
 use std::collections::BTreeMap;
 
@@ -49,6 +53,15 @@ const DOUBLING_LIFETIME_FACTOR: u64 = 32;
 /// How far a follower has come: an index, and the bytes that it has of a snapshot at that index.
 type Position = (Index, u64);
 
+/// Whether a follower could be elected and commit, as far as a leader knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Successor {
+    None,
+    /// This leader has done its part, so only one that reaches the silent voters could do better.
+    Possible,
+    Likely,
+}
+
 /// A leader's measurement of its progress.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Stall {
@@ -58,7 +71,7 @@ pub(super) struct Stall {
     waiting_ticks: u32,
     /// Consecutive ticks for which all conditions for yielding have held.
     futile_ticks: u32,
-    /// Those of the `waiting_ticks` in which a successor would not have needed a follower to catch up.
+    /// Those of the `waiting_ticks` in which the time limit has run.
     transfer_ticks: u64,
     followers: BTreeMap<NodeId, Follower>,
 }
@@ -180,8 +193,9 @@ impl<L: LogView> Core<L> {
             stall.transfer_ticks = 0;
             return;
         }
-        let is_avoidable = self.successor_needs_no_catch_up();
-        let has_alternative = self.another_could_do_better();
+        let successor = self.successor();
+        let awaits_silent_voters = successor == Successor::Possible && !is_transferring;
+        let is_avoidable = awaits_silent_voters || self.successor_needs_no_catch_up();
         let transfer_limit = self.transfer_limit();
         let ticks_max = self.stall_ticks();
         let Role::Leader(leader) = &mut self.role else { return };
@@ -189,7 +203,11 @@ impl<L: LogView> Core<L> {
         stall.waiting_ticks = stall.waiting_ticks.saturating_add(1);
         stall.transfer_ticks += u64::from(is_avoidable);
         let is_overdue = is_avoidable && stall.transfer_ticks > transfer_limit;
-        let is_futile = has_alternative && (!is_transferring || is_overdue);
+        let is_futile = match successor {
+            Successor::None => false,
+            Successor::Possible => awaits_silent_voters && is_overdue,
+            Successor::Likely => !is_transferring || is_overdue,
+        };
         stall.futile_ticks = if is_futile { stall.futile_ticks.saturating_add(1) } else { 0 };
         if stall.futile_ticks > ticks_max && !self.config.has(Mutation::NeverYields) {
             self.become_follower(self.term, None, "it cannot commit");
@@ -236,24 +254,30 @@ impl<L: LogView> Core<L> {
         self.first_blocking_faulty().map_or(self.commit, |faulty| self.commit.min(faulty - 1))
     }
 
-    /// Whether some follower could be elected and commit, as far as this leader knows. A silent
-    /// follower counts as able, because it may be cut off only from this node. It is more often down,
-    /// so silence alone is no reason to yield: every successor would yield in turn.
-    fn another_could_do_better(&self) -> bool {
-        let Role::Leader(leader) = &self.role else { return false };
+    fn successor(&self) -> Successor {
+        let Role::Leader(leader) = &self.role else { return Successor::None };
+        if !self.could_be_replaced(leader) {
+            return Successor::None;
+        }
+        let neglects_voter = leader.peers.iter().any(|(id, peer)| {
+            let matched_term = self.log.term_at(peer.matched);
+            let is_supplied = could_commit(peer.matched, self.commit, matched_term, self.term);
+            let is_waiting = leader.stall.is_able(*id) && self.responds(peer) && !is_supplied;
+            self.membership().is_voter(*id) && is_waiting
+        });
+        if self.can_store() && self.served_index() == self.commit && !neglects_voter {
+            return Successor::Possible;
+        }
+        Successor::Likely
+    }
+
+    /// Whether some follower could be elected and commit. A silent follower counts as able, because
+    /// it may be cut off only from this node.
+    fn could_be_replaced(&self, leader: &Leader) -> bool {
         let is_able = |id| leader.stall.is_able(id);
         let responds = |id| leader.peers.get(&id).is_some_and(|peer| self.responds(peer));
         // Whether a leader that no majority answers steps down is up to `Config::check_quorum`.
         if !self.is_quorum(|id| id == self.id || responds(id)) {
-            return false;
-        }
-        let can_store = self.can_store();
-        let neglects_voter = leader.peers.iter().any(|(id, peer)| {
-            let matched_term = self.log.term_at(peer.matched);
-            let is_supplied = could_commit(peer.matched, self.commit, matched_term, self.term);
-            self.membership().is_voter(*id) && is_able(*id) && responds(*id) && !is_supplied
-        });
-        if can_store && self.served_index() == self.commit && !neglects_voter {
             return false;
         }
         if self.is_quorum(is_able) {
@@ -266,7 +290,7 @@ impl<L: LogView> Core<L> {
             let is_electable = followers_can_elect || peer.matched >= self.log.last_index();
             self.membership().is_voter(*id) && is_able(*id) && responds(*id) && is_electable
         });
-        has_successor && can_store && self.is_quorum(|id| id == self.id || is_able(id))
+        has_successor && self.can_store() && self.is_quorum(|id| id == self.id || is_able(id))
     }
 
     /// Whether a quorum is able to store entries and has all committed ones, and a follower in it

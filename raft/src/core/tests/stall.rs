@@ -125,10 +125,16 @@ fn a_leader_yields_exactly_if_a_quorum_could_commit_under_another() {
             let commits = usize::from(!is_full) + served >= quorum;
             let is_at_fault = !commits && (is_full || unserved > 0);
             let able = unserved + served + silent + usize::from(helps_successor);
-            let has_alternative = is_at_fault && able >= quorum;
+            // Otherwise only the silent voters can be missing, and a successor must reach them.
+            let reaches_silent = served + silent >= quorum || served > 0 && able >= quorum;
             let is_heard = 1 + unserved + served + full >= quorum;
+            let what = format!("{followers:?}, full: {is_full}");
             let stayed = stays(&mut net, &followers, |_, _| {});
-            assert_eq!(stayed, is_heard && !has_alternative, "{followers:?}, full: {is_full}");
+            assert_eq!(stayed, is_heard && !(is_at_fault && able >= quorum), "{what}");
+            if stayed && !commits {
+                let later = yields_at(&mut net, &followers, 2 * TRANSFER_TICKS, |_, _| {});
+                assert_eq!(later.is_some(), !is_at_fault && reaches_silent, "{what}");
+            }
         }
     }
 }

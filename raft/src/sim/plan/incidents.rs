@@ -44,10 +44,11 @@ pub(in crate::sim) enum Incident {
     SlowUplink,
     FullLeaderWithFaultyEntry,
     FullMajority,
+    CutOffBesideFullFollower,
 }
 
 impl Incident {
-    const ALL: [Self; 26] = [
+    const ALL: [Self; 27] = [
         Self::Blackout,
         Self::AbsentVoter,
         Self::SlowLeader,
@@ -74,6 +75,7 @@ impl Incident {
         Self::SlowUplink,
         Self::FullLeaderWithFaultyEntry,
         Self::FullMajority,
+        Self::CutOffBesideFullFollower,
     ];
 }
 
@@ -174,6 +176,7 @@ impl Plan {
             }
             Incident::LossBeforeLeaderFails => setting.size = 3,
             Incident::EditedPeers => setting.size = 1,
+            Incident::CutOffBesideFullFollower => setting.size = 5,
             _ => {}
         }
     }

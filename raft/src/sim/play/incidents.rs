@@ -62,6 +62,7 @@ impl Run {
             Incident::LeaderCannotSend => self.leader_cannot_send(leader),
             Incident::SlowUplink => self.slow_uplink(leader),
             Incident::FullLeaderWithFaultyEntry => self.full_leader_with_faulty_entry(leader),
+            Incident::CutOffBesideFullFollower => self.leader_cut_off_beside_full_follower(leader),
             Incident::FullMajority => self.full_majority(leader),
         }
     }

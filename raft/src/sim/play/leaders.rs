@@ -53,6 +53,22 @@ impl Run {
         self.serves_within(8 * SECOND, "although both followers are healthy and have space")
     }
 
+    /// Of five nodes, two cannot reach the leader and one is full. The leader still hears a majority,
+    /// but only the others can commit.
+    pub(super) fn leader_cut_off_beside_full_follower(&mut self, leader: NodeId) -> Check {
+        let others = self.others(leader);
+        self.fill_disk(others[0]);
+        let is_one_way = chance(&mut self.cluster.rng, 500);
+        for &id in &others[2..] {
+            self.cluster.network.cut(id, leader);
+            if !is_one_way {
+                self.cluster.network.cut(leader, id);
+            }
+        }
+        self.run_for(SECOND);
+        self.serves_within(20 * SECOND, "although three healthy nodes can reach each other")
+    }
+
     /// The disks of a majority are full, with or without the leader's. It keeps serving reads.
     pub(super) fn full_majority(&mut self, leader: NodeId) -> Check {
         let mut ids = self.cluster.ids();

@@ -101,8 +101,12 @@ fn a_leader_that_cannot_commit_yields_unless_no_other_could() {
         assert_eq!(run.cluster.violation, None, "{incident:?} with seed {seed}");
         outcome
     };
-    let outages =
-        [Incident::LeaderCannotSend, Incident::SlowUplink, Incident::FullLeaderWithFaultyEntry];
+    let outages = [
+        Incident::LeaderCannotSend,
+        Incident::SlowUplink,
+        Incident::FullLeaderWithFaultyEntry,
+        Incident::CutOffBesideFullFollower,
+    ];
     for seed in 0..hardlog_effort::budget(1, 20) {
         for incident in outages.into_iter().chain([Incident::FullMajority]) {
             assert_eq!(run(incident, seed, None), Ok(()), "{incident:?} with seed {seed}");
