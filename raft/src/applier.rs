@@ -161,7 +161,7 @@ impl<S: StateMachine> Applier<S> {
                     if self.snapshot_trigger.busy.load(Ordering::Acquire) {
                         return Ok(false);
                     }
-                    if !self.restore_marked_snapshot()? {
+                    if !self.restore_marked_snapshot(target)? {
                         return Ok(false);
                     }
                     self.answer_callers(&[], &[]);
@@ -182,13 +182,18 @@ impl<S: StateMachine> Applier<S> {
             || self.reader.faulty_entries().iter().any(|faulty| faulty.id.index == index)
     }
 
-    /// Returns false if a shortage keeps the snapshot from being opened.
-    fn restore_marked_snapshot(&mut self) -> Result<bool, Error> {
+    /// Returns false if the snapshot is beyond `target`, or a shortage keeps it from being opened.
+    fn restore_marked_snapshot(&mut self, target: Index) -> Result<bool, Error> {
         let mut is_partly_restored = false;
         loop {
             let first = self.reader.first_log_index();
             let mark = self.reader.snapshot_mark().filter(|mark| mark.id.index + 1 >= first);
             let id = mark.ok_or(Error::NoSnapshot { first })?.id;
+            // DURABILITY: the mark is visible before its sync, and the target reaches it only
+            // afterwards. A power cut could otherwise leave a state on disk ahead of the log.
+            if id.index > target && !is_partly_restored {
+                return Ok(false);
+            }
             let Err(error) = boot::restore(
                 (&mut self.machine, self.resume),
                 &mut self.configuration,

@@ -152,7 +152,8 @@ pub enum Error {
         "the state machine has applied entry {} of term {}, which does not follow from the log's \
          entry {} of term {}: the log was replaced or has lost entries, or the state is from \
          another cluster. Start with the log that belongs to this state, or move the state \
-         machine's files away to rebuild them from the log",
+         machine's files away to rebuild them from the log. Keep those files: without other \
+         voters, they may be the only copy of the later commands",
         applied.index, applied.term, found.index, found.term
     )]
     StateMachineAhead {
