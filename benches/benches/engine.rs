@@ -1,6 +1,6 @@
 //! Criterion benchmarks that report absolute times, for comparing two commits.
 //!
-//! Run `cargo bench -p hardlog-benches --bench engine`. Use the `ratios` benchmark for tail
+//! Run `cargo bench -p hardlog-benches --bench engine`. Use `cargo bench -- --detail` for tail
 //! latencies and for a comparison with raw disk I/O on the same machine.
 
 use std::{hint::black_box, path::Path, time::Duration};

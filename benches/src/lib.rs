@@ -1,7 +1,7 @@
 //! Shared benchmark code: raw disk I/O, test data, percentiles and the result table.
 //!
 //! [`summary`] is what plain `cargo bench` prints: one row for each write workload. [`detail`] is
-//! the `ratios` benchmark, which has every measurement and compares some with a target. Both run the
+//! what `--detail` prints: every measurement, and for some of them a target. Both run the
 //! log and raw disk I/O alternately, because absolute times mean little on a busy machine. The
 //! `engine` benchmark uses criterion and reports absolute times, for comparing two commits.
 //!
