@@ -22,11 +22,11 @@ const fn page(cause: &'static str, danger: &'static str, action: &'static str) -
 }
 
 /// The remedy shared by most kinds of damage.
-const REMEDIES: &str = "Start the node first: it may repair itself from its peers. If it does \
-    not, run wal-tool repair DIR, which shows a plan and any data loss without changing anything. \
-    The options, in order of preference: copy the missing data from a healthy replica \
-    (--from-replica); replace the node with an empty one under a new id; or, only if no other \
-    replica exists, accept the loss (--accept-loss).";
+const REMEDIES: &str = "A node of hardlog-raft or hardlog-kv may repair itself from its peers, so \
+    start it first. Otherwise run wal-tool repair DIR, which shows a plan and any data loss without \
+    changing anything. The options, in order of preference: copy the missing data from a healthy \
+    replica (--from-replica); replace the node with an empty one under a new id; or, only if no \
+    other replica exists, accept the loss (--accept-loss).";
 
 /// Arguments of `explain`.
 #[derive(Debug, clap::Args)]
@@ -219,10 +219,10 @@ fn chain(code: Code) -> Explanation {
              shows that it existed. It was deleted, omitted from a restore, or lost by the file \
              system.",
             "All entries in that file are missing.",
-            "Start the node first: it may repair itself from its peers. If it does not, look for \
-             the file in backups, the trash and lost+found, and restore exactly that file. \
-             Otherwise run wal-tool repair DIR --from-replica PEER, or replace the node under a \
-             new id.",
+            "A node of hardlog-raft or hardlog-kv may repair itself from its peers, so start it \
+             first. Otherwise look for the file in backups, the trash and lost+found, and restore \
+             exactly that file. If it is gone, run wal-tool repair DIR --from-replica PEER, or \
+             replace the node under a new id.",
         ),
         Code::W302 => page(
             "A segment's salt or length does not match what the next segment records about it. \
