@@ -227,6 +227,7 @@ mod assess;
 pub mod backup;
 #[doc(hidden)]
 pub mod batch;
+mod clients;
 mod directory;
 #[doc(hidden)]
 pub mod entry;
@@ -274,6 +275,10 @@ pub use {
     read::LogReader,
     snapshot::store::SnapshotStore,
 };
+
+// For the adapters.
+#[doc(hidden)]
+pub use stream::sizing::GrowthForecast;
 
 // Released paths.
 #[doc(hidden)]

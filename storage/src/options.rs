@@ -72,3 +72,12 @@ pub(crate) const BATCH_MAX_LIMIT: u64 = 512 << 20;
 pub(crate) fn reserve_of(len: u64) -> u64 {
     (len / 8).min(1 << 20)
 }
+
+/// The bytes that must follow entries that end at offset `end` of a segment of `segment_len` bytes.
+///
+/// Recovery computes the reserve from the length of the file (`segment::length`), so entries that
+/// make their segment longer need a larger one.
+#[inline(always)]
+pub(crate) fn reserve_after(end: u64, segment_len: u64) -> u64 {
+    reserve_of(segment_len.max(end + end / 7 + 8))
+}

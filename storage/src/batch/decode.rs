@@ -4,7 +4,6 @@
 //! and the available bytes, and no unchecked length determines an allocation.
 
 use byteorder::{ByteOrder, LittleEndian as LE};
-use bytes::Bytes;
 
 use super::{
     BATCH_HEADER_LEN, Class, MARKER, META_LEN_MAX, META_SLOTS_MAX, STATE_LOSS_SHIFT, Slot,
@@ -14,6 +13,7 @@ use crate::{
     batch::{
         change::{AppendedRun, Change},
         groups::NewGroup,
+        slot_value::SlotValue,
         state::LogState,
         stored::{Lost, plain_checksum},
     },
@@ -212,7 +212,7 @@ impl SlotLocation {
     /// Copies the slot out of the complete batch `bytes`, without checking its CRC.
     pub(crate) fn value(&self, bytes: &[u8]) -> Result<Slot, DecodeError> {
         let value = bytes.get(self.body.clone()).ok_or(DecodeError::Malformed)?;
-        Ok(Slot { class: self.class, value: Bytes::copy_from_slice(value) })
+        Ok(Slot { class: self.class, value: SlotValue::copy_of(value) })
     }
 
     /// Returns whether the value in the complete batch `bytes` matches its CRC.

@@ -32,30 +32,38 @@ pub(crate) const RUN_OVERHEAD_MAX: u64 = BATCH_OVERHEAD_MAX + RUN_LEN;
 const WITHIN_LIMIT: &str = "the length of a batch is limited to less than 4 GiB";
 
 /// The envelope of an uncompressed payload in a compressed directory starts with this.
-static UNCOMPRESSED_PREFIX: Bytes = Bytes::from_static(&[0]);
+const UNCOMPRESSED_PREFIX: &[u8] = &[0];
+
+#[derive(Clone, Copy)]
+pub(super) enum Body<'a> {
+    /// It is referenced if it is large.
+    Payload(&'a Bytes),
+    /// It is always copied.
+    Short(&'a [u8]),
+}
 
 /// The bodies of a batch, in order.
 pub(super) trait Bodies {
-    fn for_each_body(&self, visit: &mut impl FnMut(&Bytes));
+    fn for_each_body(&self, visit: &mut impl FnMut(Body<'_>));
 }
 
 impl<T: Bodies> Bodies for [T] {
     #[inline(always)]
-    fn for_each_body(&self, visit: &mut impl FnMut(&Bytes)) {
+    fn for_each_body(&self, visit: &mut impl FnMut(Body<'_>)) {
         self.iter().for_each(|item| item.for_each_body(visit));
     }
 }
 
 impl Bodies for Entry {
     #[inline(always)]
-    fn for_each_body(&self, visit: &mut impl FnMut(&Bytes)) {
-        visit(&self.payload);
+    fn for_each_body(&self, visit: &mut impl FnMut(Body<'_>)) {
+        visit(Body::Payload(&self.payload));
     }
 }
 
 impl Bodies for Op<'_> {
     #[inline(always)]
-    fn for_each_body(&self, visit: &mut impl FnMut(&Bytes)) {
+    fn for_each_body(&self, visit: &mut impl FnMut(Body<'_>)) {
         match self {
             Self::Entries(entries) => entries.for_each_body(visit),
             Self::Refill(entry) => entry.for_each_body(visit),
@@ -64,11 +72,11 @@ impl Bodies for Op<'_> {
             }
             Self::Uncompressed(entries) => {
                 for entry in *entries {
-                    visit(&UNCOMPRESSED_PREFIX);
-                    visit(&entry.payload);
+                    visit(Body::Short(UNCOMPRESSED_PREFIX));
+                    visit(Body::Payload(&entry.payload));
                 }
             }
-            Self::Meta { value, .. } => visit(value),
+            Self::Meta { value, .. } => visit(Body::Short(value)),
             Self::HardState(_)
             | Self::TruncateFrom(_)
             | Self::TrimBefore { .. }
@@ -103,12 +111,21 @@ pub(super) fn encode_with(
     if len >= LARGE_BATCH_LEN {
         page = usize::try_from(PAGE).expect("a page fits in memory");
         bodies.for_each_body(&mut |body| {
-            referenced_len += if is_large_payload(body) { body.len() } else { 0 };
+            if let Body::Payload(payload) = body
+                && is_large_payload(payload)
+            {
+                referenced_len += payload.len();
+            }
         });
     }
     let mut out = Encoder::with_capacity(len - referenced_len + END_TRAILER_LEN + page);
     write(&mut out);
-    let batch = out.finish_with(|out| bodies.for_each_body(&mut |body| out.payload(body)));
+    let batch = out.finish_with(|out| {
+        bodies.for_each_body(&mut |body| match body {
+            Body::Payload(payload) => out.payload(payload),
+            Body::Short(bytes) => out.extend(bytes),
+        });
+    });
     debug_assert_eq!(batch.len(), len, "the length that was checked against the limit is wrong");
     Ok(batch)
 }
@@ -122,14 +139,14 @@ pub(super) const fn batch_len(len: u64) -> u64 {
 pub(crate) fn encode_state(state: &LogState) -> Vec<u8> {
     let mut out = Encoder::with_capacity(512);
     out.state(state, [0; 4]);
-    out.finish(state.slots.values().map(|slot| &slot.value)).into_vec()
+    out.finish(state.slots.values().map(|slot| &*slot.value)).into_vec()
 }
 
 /// Encodes a marker for a single log. Call [`complete_header`] before writing it.
 pub(crate) fn encode_marker(state: &LogState) -> Vec<u8> {
     let mut out = Encoder::with_capacity(256);
     out.hard_state_sections(state);
-    out.finish(state.promise_slots().map(|(_, slot)| &slot.value)).into_vec()
+    out.finish(state.promise_slots().map(|(_, slot)| &*slot.value)).into_vec()
 }
 
 /// Adds a Filler section so that a marker written at offset `at` ends at [`padded_end`].
@@ -264,8 +281,8 @@ impl Encoder {
     }
 
     /// Appends `bodies` and the padding, and stores the lengths in the header.
-    pub(super) fn finish<'a>(self, bodies: impl Iterator<Item = &'a Bytes>) -> EncodedBatch {
-        self.finish_with(|out| bodies.for_each(|body| out.payload(body)))
+    pub(super) fn finish<'a>(self, bodies: impl Iterator<Item = &'a [u8]>) -> EncodedBatch {
+        self.finish_with(|out| bodies.for_each(|body| out.extend(body)))
     }
 
     #[inline(always)]

@@ -35,6 +35,7 @@ pub(crate) mod hard_state;
 pub(crate) mod lists;
 pub(crate) mod one_or_many;
 mod sections;
+pub(crate) mod slot_value;
 pub(crate) mod slots;
 pub(crate) mod state;
 pub(crate) mod stored;
@@ -57,6 +58,7 @@ pub(crate) use vectored::LARGE_BATCH_LEN;
 
 use self::{
     lists::{EntryList, OpList},
+    slot_value::SlotValue,
     stored::StoredEntries,
 };
 use crate::{
@@ -157,7 +159,7 @@ pub enum Class {
 pub(crate) struct Slot {
     pub(crate) class: Class,
     /// The stored value, which is an envelope in an encrypted directory.
-    pub(crate) value: Bytes,
+    pub(crate) value: SlotValue,
 }
 
 /// The log's record of a durable snapshot, which identifies the snapshot and its file.
@@ -183,7 +185,7 @@ pub(crate) enum Op<'a> {
     Meta {
         key: u64,
         class: Class,
-        value: Bytes,
+        value: SlotValue,
     },
     TruncateFrom(Index),
     TrimBefore {
@@ -292,12 +294,19 @@ impl Batch {
 
     /// Sets a metadata slot. A log has at most 16 slots of at most 4096 bytes each.
     pub fn save_meta(&mut self, key: u64, class: Class, value: impl Into<Bytes>) -> &mut Self {
-        let mut value = value.into();
-        // The log keeps the value, which must not keep a larger buffer of the caller alive.
-        if value.len() <= META_LEN_MAX {
-            value = Bytes::copy_from_slice(&value);
+        let value = value.into();
+        if value.len() > META_LEN_MAX {
+            // Writing the batch fails, so a copy would be wasted.
+            return self.push(Op::Meta { key, class, value: value.into() });
         }
-        self.push(Op::Meta { key, class, value })
+        // The log keeps the value, which must not keep a larger buffer of the caller alive.
+        self.save_meta_from_slice(key, class, &value)
+    }
+
+    /// Like [`Self::save_meta`], for a borrowed value. A short one needs no allocation.
+    #[inline]
+    pub fn save_meta_from_slice(&mut self, key: u64, class: Class, value: &[u8]) -> &mut Self {
+        self.push(Op::Meta { key, class, value: SlotValue::copy_of(value) })
     }
 
     /// Records a snapshot as the current one. Its file must already be committed. Writing the batch

@@ -2,7 +2,8 @@
 
 use std::{fmt, sync::Arc};
 
-use super::Slot;
+use super::{Slot, slot_value::SlotValue};
+use crate::fs::prefetch::prefetch_shared_at;
 
 /// At most a few slots, sorted by key. A clone shares them, and a change copies the list.
 ///
@@ -53,6 +54,14 @@ impl Slots {
         *self = self.as_slice().iter().filter(|(other, _)| other != key).cloned().collect();
     }
 
+    /// Starts to load the first slot and the reference count into the processor's cache.
+    #[inline(always)]
+    pub(crate) fn prefetch(&self) {
+        if let Some(slots) = &self.0 {
+            prefetch_shared_at(slots.as_ptr().addr(), size_of::<(u64, Slot)>());
+        }
+    }
+
     /// Whether one list is an unchanged clone of the other.
     #[inline(always)]
     pub(crate) fn is_clone_of(&self, other: &Self) -> bool {
@@ -72,7 +81,8 @@ impl Slots {
         let is_shared = |key, slot: &Slot| {
             newer.get(key).is_some_and(|new| new.value.as_ptr() == slot.value.as_ptr())
         };
-        let replaced = self.iter().filter(|(key, slot)| !is_shared(key, slot));
+        let allocated = self.iter().filter(|(_, slot)| matches!(slot.value, SlotValue::Shared(_)));
+        let replaced = allocated.filter(|(key, slot)| !is_shared(key, slot));
         let values: usize = replaced.map(|(_, slot)| OVERHEAD + slot.value.len()).sum();
         OVERHEAD + size_of_val(self.as_slice()) + values
     }
@@ -116,7 +126,10 @@ mod tests {
                 let key = u64::from(choice % 3);
                 let (clone, model_before) = (slots.clone(), model.clone());
                 if choice < 3 {
-                    let slot = Slot { class: Class::Ordered, value: step.to_string().into() };
+                    let slot = Slot {
+                        class: Class::Ordered,
+                        value: SlotValue::copy_of(&step.to_le_bytes()),
+                    };
                     slots.insert(key, slot.clone());
                     model.insert(key, slot);
                     assert!(!slots.is_clone_of(&clone));

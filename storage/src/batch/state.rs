@@ -6,21 +6,11 @@
 //! This code is not part of `group`, because markers, inspection and repair also apply changes, and
 //! they have no open group.
 
-use bytes::Bytes;
-
 use crate::{
     batch::{Class, Slot, SnapshotMark, change::Change, slots::Slots},
     entry::{EntryId, Index, LogId, Term},
     envelope::Codec,
-    error::Result,
-    hard_state::{
-        HardState,
-        data_loss::DataLoss,
-        slots::{
-            self, ABSTAIN_SLOT, FIRST_MEMBERS_SLOT, NODE_SLOT, RECOVERY_SLOT, REPAIRED_SLOT,
-            TAIL_IN_DOUBT, VOTE_IN_DOUBT,
-        },
-    },
+    hard_state::{HardState, data_loss::DataLoss},
 };
 
 /// The contents of a State section. See "State" in `docs/format.md`.
@@ -112,66 +102,6 @@ impl LogState {
     pub(crate) fn copy_losses_from(&mut self, newer: &Self) {
         self.maybe_lost = newer.maybe_lost;
         self.loss = newer.loss;
-    }
-
-    /// Records that a vote may have been lost. If the log is that of a `hardlog-raft` node or of an
-    /// adapter, also sets the slot that earlier releases read. `log_id` is that of the group.
-    ///
-    /// # Errors
-    /// As [`Slot::encode`].
-    pub(crate) fn mark_vote_in_doubt(&mut self, codec: &Codec, log_id: LogId) -> Result<()> {
-        self.record_loss(DataLoss::Vote);
-        if self.belongs_to_raft_node(codec, log_id)
-            && self.slot_class(ABSTAIN_SLOT) != Some(Class::Ordered)
-        {
-            let value = VOTE_IN_DOUBT.into();
-            let slot = Slot::encode(codec, log_id, ABSTAIN_SLOT, Class::Promise, &value)?;
-            self.set_slot(ABSTAIN_SLOT, slot);
-        }
-        let recovery = self.recovery_value(codec, log_id);
-        if recovery.is_some_and(|value| value.is_empty() || value == TAIL_IN_DOUBT) {
-            self.mark_recovery_slot(codec, log_id)?;
-        }
-        Ok(())
-    }
-
-    /// Stores [`VOTE_IN_DOUBT`] in [`RECOVERY_SLOT`].
-    ///
-    /// # Errors
-    /// As [`Slot::encode`].
-    pub(crate) fn mark_recovery_slot(&mut self, codec: &Codec, log_id: LogId) -> Result<()> {
-        let value = VOTE_IN_DOUBT.into();
-        let slot = Slot::encode(codec, log_id, RECOVERY_SLOT, Class::Ordered, &value)?;
-        self.set_slot(RECOVERY_SLOT, slot);
-        Ok(())
-    }
-
-    /// Returns whether [`RECOVERY_SLOT`] records that a vote may have been lost.
-    pub(crate) fn is_recovery_slot_marked(&self, codec: &Codec, log_id: LogId) -> bool {
-        self.recovery_value(codec, log_id).is_some_and(|value| value == VOTE_IN_DOUBT)
-    }
-
-    fn recovery_value(&self, codec: &Codec, log_id: LogId) -> Option<Bytes> {
-        let slot = self.slots.get(&RECOVERY_SLOT).filter(|slot| slot.class == Class::Ordered)?;
-        slot.decode(codec, log_id, RECOVERY_SLOT).ok()
-    }
-
-    /// Returns whether the slots are those of a `hardlog-raft` node.
-    fn belongs_to_raft_node(&self, codec: &Codec, log_id: LogId) -> bool {
-        if self.slot_class(FIRST_MEMBERS_SLOT) != Some(Class::Ordered) {
-            return false;
-        }
-        let Some(slot) = self.slots.get(&NODE_SLOT) else {
-            // A node that lost its identity starts only after a repair from peers.
-            return self.slot_class(REPAIRED_SLOT) == Some(Class::Promise);
-        };
-        // A value that cannot be decrypted may be an identity.
-        let value = slot.decode(codec, log_id, NODE_SLOT).ok();
-        slot.class == Class::Ordered && value.is_none_or(|value| slots::is_identity(&value))
-    }
-
-    fn slot_class(&self, key: u64) -> Option<Class> {
-        self.slots.get(&key).map(|slot| slot.class)
     }
 
     /// Applies a change that the caller has validated.

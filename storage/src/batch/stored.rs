@@ -126,7 +126,7 @@ impl Slot {
         value: &Bytes,
     ) -> Result<Self> {
         let context = Context::slot(log_id, key, class == Class::Promise);
-        Ok(Self { class, value: codec.encrypt(context, value.clone())? })
+        Ok(Self { class, value: codec.encrypt(context, value.clone())?.into() })
     }
 
     /// Returns the value that the application stored in the slot `key` of the group `log_id`.
@@ -136,7 +136,8 @@ impl Slot {
         log_id: LogId,
         key: u64,
     ) -> Result<Bytes, InvalidEnvelope> {
-        codec.decrypt(Context::slot(log_id, key, self.class == Class::Promise), &self.value)
+        let context = Context::slot(log_id, key, self.class == Class::Promise);
+        codec.decrypt(context, &self.value.to_bytes())
     }
 }
 
@@ -154,8 +155,9 @@ impl Op<'_> {
             }
             Self::Entries(ref entries) => Op::Stored(encode(entries)?),
             Self::Refill(ref entry) => Op::StoredRefill(encode(std::slice::from_ref(entry))?),
-            Self::Meta { key, class, ref value } => {
-                let Slot { value, .. } = Slot::encode(codec, log_id, key, class, value)?;
+            Self::Meta { key, class, ref value } if codec.mode() == Mode::Encrypted => {
+                let Slot { value, .. } =
+                    Slot::encode(codec, log_id, key, class, &value.to_bytes())?;
                 Op::Meta { key, class, value }
             }
             _ => self.clone(),

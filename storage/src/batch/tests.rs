@@ -58,8 +58,12 @@ fn one_of_each() -> Vec<Op<'static>> {
         Op::HardState(HardState { term: end, vote: Some(end), commit: end }),
         Op::HardState(HardState::default()),
         Op::HardState(HardState { term: 0, vote: Some(0), commit: 0 }),
-        Op::Meta { key: end, class: Class::Promise, value: Bytes::from(vec![7; META_LEN_MAX]) },
-        Op::Meta { key: 0, class: Class::Ordered, value: Bytes::new() },
+        Op::Meta {
+            key: end,
+            class: Class::Promise,
+            value: Bytes::from(vec![7; META_LEN_MAX]).into(),
+        },
+        Op::Meta { key: 0, class: Class::Ordered, value: Bytes::new().into() },
         Op::TruncateFrom(INDEX_MAX),
         Op::TrimBefore { first: end, prev: Some(id(INDEX_MAX, end, end)) },
         Op::TrimBefore { first: 0, prev: None },
@@ -125,7 +129,7 @@ fn every_op_round_trips_with_boundary_values() {
 
 #[test]
 fn state_round_trips_with_boundary_values() {
-    let slot = |class, len| Slot { class, value: Bytes::from(vec![1; len]) };
+    let slot = |class, len| Slot { class, value: Bytes::from(vec![1; len]).into() };
     let slots: BTreeMap<u64, Slot> =
         (0..16).map(|i| (u64::MAX - i, slot(Class::Promise, 4096))).collect();
     let end = u64::MAX;
@@ -153,7 +157,7 @@ fn state_round_trips_with_boundary_values() {
 #[test]
 fn every_bit_flip_in_a_batch_is_detected() {
     let bytes = completed(&[
-        Op::Meta { key: 1, class: Class::Ordered, value: Bytes::from_static(b"value") },
+        Op::Meta { key: 1, class: Class::Ordered, value: Bytes::from_static(b"value").into() },
         Op::Entries(EntryList::from(vec![Entry::new(1, 1, "payload"), Entry::new(2, 1, "")])),
     ]);
     let header = read(&bytes).unwrap();
@@ -255,7 +259,8 @@ fn error_after(ops: &[Op<'_>], at: usize, modify: impl FnOnce(&mut [u8])) -> Opt
 fn invalid_fields_with_a_valid_checksum_are_malformed() {
     let entries =
         [Op::Entries(EntryList::from(vec![Entry::new(1, 1, "abc"), Entry::new(2, 1, "d")]))];
-    let meta = [Op::Meta { key: 1, class: Class::Ordered, value: Bytes::from_static(b"value") }];
+    let meta =
+        [Op::Meta { key: 1, class: Class::Ordered, value: Bytes::from_static(b"value").into() }];
     let refill = [Op::Refill(Entry::new(1, 1, "abc"))];
     let (section, content) = (BATCH_HEADER_LEN, BATCH_HEADER_LEN + SECTION_HEADER_LEN);
     let u32_at = |value: u32| move |bytes: &mut [u8]| LE::write_u32(bytes, value);
@@ -292,7 +297,7 @@ fn invalid_fields_with_a_valid_checksum_are_malformed() {
 fn oversized_slot_is_malformed_even_if_its_value_is_present() {
     let of_len = |len| {
         let value = Bytes::from(vec![1; len]);
-        error_after(&[Op::Meta { key: 1, class: Class::Ordered, value }], 0, |_| {})
+        error_after(&[Op::Meta { key: 1, class: Class::Ordered, value: value.into() }], 0, |_| {})
     };
     assert_eq!(of_len(META_LEN_MAX), None);
     assert_eq!(of_len(META_LEN_MAX + 1), Some(DecodeError::Malformed));
@@ -325,7 +330,7 @@ fn padding_a_marker_to_a_block_preserves_its_contents() {
     for (slots, block) in [(0, PAGE), (0, 16 << 10), (1, BLOCK_MAX), (16, BLOCK_MAX)] {
         for key in 0..slots {
             let value = Bytes::from(vec![9; META_LEN_MAX]);
-            state.slots.insert(key, Slot { class: Class::Promise, value });
+            state.slots.insert(key, Slot { class: Class::Promise, value: value.into() });
         }
         let meta = |(&key, slot): (&u64, &Slot)| Op::Meta {
             key,

@@ -16,11 +16,13 @@
 #[doc(hidden)]
 pub mod disk;
 mod file;
+pub(crate) mod forward;
 mod holder;
 mod map;
 pub(crate) mod overlay;
 pub(crate) mod paced;
-pub(crate) mod prefetch;
+#[doc(hidden)]
+pub mod prefetch;
 mod process;
 pub(crate) mod reread;
 pub(crate) mod sectors;

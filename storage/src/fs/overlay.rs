@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use crate::fs::{Access, Dir, DirEntry, File, Fs, Kind};
+use crate::fs::{Access, Dir, DirEntry, File, Fs, Kind, forward::forward};
 
 /// The directory and the name under which each file of an overlay's root is stored.
 pub(crate) type RootFiles = BTreeMap<String, (Dir, String)>;
@@ -27,10 +27,6 @@ pub(crate) fn read_only<T>() -> io::Result<T> {
 }
 
 impl Fs for Overlay<'_> {
-    fn root(&self) -> &Path {
-        self.fs.root()
-    }
-
     fn list(&self, dir: Dir) -> io::Result<Vec<DirEntry>> {
         let entry = |name: &String| {
             let len = self.open(dir, name, Access::Read)?.len()?;
@@ -78,15 +74,11 @@ impl Fs for Overlay<'_> {
         None
     }
 
-    fn free_space(&self) -> io::Result<u64> {
-        self.fs.free_space()
-    }
-
-    fn random(&self) -> io::Result<u64> {
-        self.fs.random()
-    }
-
-    fn now(&self) -> Duration {
-        self.fs.now()
+    forward! {
+        fs:
+        fn root(&self) -> &Path;
+        fn free_space(&self) -> io::Result<u64>;
+        fn random(&self) -> io::Result<u64>;
+        fn now(&self) -> Duration;
     }
 }

@@ -14,7 +14,7 @@ const COUNTS_LEN: usize = 2 * size_of::<usize>();
 
 /// Starts to load a shared value and its reference counts.
 #[inline(always)]
-pub(crate) fn prefetch_shared<T>(shared: &Arc<T>) {
+pub fn prefetch_shared<T>(shared: &Arc<T>) {
     prefetch_shared_at(Arc::as_ptr(shared).addr(), size_of::<T>());
 }
 

@@ -25,6 +25,7 @@ use bytes::Bytes;
 use super::{
     Access, Dir, DirEntry, File, Fs, LockState, SECTOR,
     disk::is_unreadable,
+    forward::forward,
     lock_unpoisoned, read_full,
     sectors::{FailedRead, failure_of, part_of, ranges_between, read_around},
 };
@@ -223,10 +224,6 @@ impl RereadFile {
 }
 
 impl File for RereadFile {
-    fn bypass_cache(&self) -> bool {
-        self.file.bypass_cache()
-    }
-
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         let range = offset..offset.saturating_add(buf.len() as u64);
         if self.lost.ranges_in(&range).is_empty() {
@@ -246,38 +243,6 @@ impl File for RereadFile {
         ranges
     }
 
-    fn wait(&self, pause: Duration) {
-        self.file.wait(pause);
-    }
-
-    fn read_ahead(&self, offset: u64, len: u64) {
-        self.file.read_ahead(offset, len);
-    }
-
-    fn allocated(&self) -> io::Result<u64> {
-        self.file.allocated()
-    }
-
-    fn inode(&self) -> io::Result<Option<(u64, u64)>> {
-        self.file.inode()
-    }
-
-    fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<usize> {
-        self.file.write_at(buf, offset)
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        self.file.sync()
-    }
-
-    fn len(&self) -> io::Result<u64> {
-        self.file.len()
-    }
-
-    fn allocate(&self, len: u64) -> io::Result<()> {
-        self.file.allocate(len)
-    }
-
     /// Returns `None` if a sector is lost, because reading it through a mapping would raise
     /// `SIGBUS`.
     fn map(&self) -> io::Result<Option<Bytes>> {
@@ -289,36 +254,24 @@ impl File for RereadFile {
         if self.lost.is_empty() { self.file.is_sole() } else { Ok(false) }
     }
 
-    fn written(&self) -> io::Result<Option<u64>> {
-        self.file.written()
-    }
-
-    fn rest(&self, dir: Dir, name: &str) {
-        self.file.rest(dir, name);
-    }
-
-    fn hold(&self) -> io::Result<()> {
-        self.file.hold()
+    forward! {
+        file:
+        fn bypass_cache(&self) -> bool;
+        fn wait(&self, pause: Duration);
+        fn read_ahead(&self, offset: u64, len: u64);
+        fn allocated(&self) -> io::Result<u64>;
+        fn inode(&self) -> io::Result<Option<(u64, u64)>>;
+        fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<usize>;
+        fn sync(&self) -> io::Result<()>;
+        fn len(&self) -> io::Result<u64>;
+        fn allocate(&self, len: u64) -> io::Result<()>;
+        fn written(&self) -> io::Result<Option<u64>>;
+        fn rest(&self, dir: Dir, name: &str);
+        fn hold(&self) -> io::Result<()>;
     }
 }
 
 impl<P: Deref<Target: Fs> + Send + Sync + fmt::Debug> Fs for Reread<P> {
-    fn root(&self) -> &Path {
-        self.fs.root()
-    }
-
-    fn is_part(&self) -> bool {
-        self.fs.is_part()
-    }
-
-    fn make_dirs(&self) -> io::Result<()> {
-        self.fs.make_dirs()
-    }
-
-    fn list(&self, dir: Dir) -> io::Result<Vec<DirEntry>> {
-        self.fs.list(dir)
-    }
-
     fn open(&self, dir: Dir, name: &str, access: Access) -> io::Result<Arc<dyn File>> {
         let file = self.fs.open(dir, name, access)?;
         if access == Access::ReadWrite {
@@ -341,77 +294,34 @@ impl<P: Deref<Target: Fs> + Send + Sync + fmt::Debug> Fs for Reread<P> {
         self.fs.rename(from, to)
     }
 
-    fn link(&self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()> {
-        self.fs.link(from, to)
-    }
-
     fn unlink(&self, dir: Dir, name: &str) -> io::Result<()> {
         self.retries.forget(dir, name);
         self.fs.unlink(dir, name)
     }
 
-    fn sync_dir(&self, dir: Dir) -> io::Result<()> {
-        self.fs.sync_dir(dir)
-    }
-
-    fn check_sync(&self, weak: bool) -> io::Result<()> {
-        self.fs.check_sync(weak)
-    }
-
-    fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
-        self.fs.lock()
-    }
-
-    fn pin(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
-        self.fs.pin()
-    }
-
-    fn is_pinned(&self) -> bool {
-        self.fs.is_pinned()
-    }
-
-    fn lock_holder(&self) -> Option<String> {
-        self.fs.lock_holder()
-    }
-
-    fn lock_state(&self) -> LockState {
-        self.fs.lock_state()
-    }
-
-    fn close_idle(&self) {
-        self.fs.close_idle();
-    }
-
-    fn free_space(&self) -> io::Result<u64> {
-        self.fs.free_space()
-    }
-
-    fn is_out_of_inodes(&self) -> bool {
-        self.fs.is_out_of_inodes()
-    }
-
-    fn free_space_in(&self, dir: Dir) -> io::Result<u64> {
-        self.fs.free_space_in(dir)
-    }
-
-    fn rename_space(&self) -> u64 {
-        self.fs.rename_space()
-    }
-
-    fn block(&self) -> u64 {
-        self.fs.block()
-    }
-
-    fn random(&self) -> io::Result<u64> {
-        self.fs.random()
-    }
-
-    fn now(&self) -> Duration {
-        self.fs.now()
-    }
-
-    fn wait(&self, pause: Duration) {
-        self.fs.wait(pause);
+    forward! {
+        fs:
+        fn root(&self) -> &Path;
+        fn is_part(&self) -> bool;
+        fn make_dirs(&self) -> io::Result<()>;
+        fn list(&self, dir: Dir) -> io::Result<Vec<DirEntry>>;
+        fn link(&self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()>;
+        fn sync_dir(&self, dir: Dir) -> io::Result<()>;
+        fn check_sync(&self, weak: bool) -> io::Result<()>;
+        fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>>;
+        fn pin(&self) -> io::Result<Box<dyn Any + Send + Sync>>;
+        fn is_pinned(&self) -> bool;
+        fn lock_holder(&self) -> Option<String>;
+        fn lock_state(&self) -> LockState;
+        fn close_idle(&self);
+        fn free_space(&self) -> io::Result<u64>;
+        fn is_out_of_inodes(&self) -> bool;
+        fn free_space_in(&self, dir: Dir) -> io::Result<u64>;
+        fn rename_space(&self) -> u64;
+        fn block(&self) -> u64;
+        fn random(&self) -> io::Result<u64>;
+        fn now(&self) -> Duration;
+        fn wait(&self, pause: Duration);
     }
 }
 

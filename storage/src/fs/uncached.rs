@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Access, Dir, DirEntry, File, Fs, LockState};
+use super::{Access, Dir, DirEntry, File, Fs, LockState, forward::forward};
 
 /// Wraps `fs` so that every file opened with [`Access::Read`] [bypasses the page
 /// cache](File::bypass_cache), if it can. A full verification and a repair do this themselves.
@@ -52,100 +52,31 @@ impl<P: Deref<Target: Fs> + Send + Sync + fmt::Debug> Fs for Uncached<P> {
         Ok(file)
     }
 
-    fn root(&self) -> &Path {
-        self.fs.root()
-    }
-
-    fn is_part(&self) -> bool {
-        self.fs.is_part()
-    }
-
-    fn make_dirs(&self) -> io::Result<()> {
-        self.fs.make_dirs()
-    }
-
-    fn list(&self, dir: Dir) -> io::Result<Vec<DirEntry>> {
-        self.fs.list(dir)
-    }
-
-    fn create(&self, dir: Dir, name: &str) -> io::Result<Arc<dyn File>> {
-        self.fs.create(dir, name)
-    }
-
-    fn rename(&self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()> {
-        self.fs.rename(from, to)
-    }
-
-    fn link(&self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()> {
-        self.fs.link(from, to)
-    }
-
-    fn unlink(&self, dir: Dir, name: &str) -> io::Result<()> {
-        self.fs.unlink(dir, name)
-    }
-
-    fn sync_dir(&self, dir: Dir) -> io::Result<()> {
-        // DURABILITY: forwards the caller's sync.
-        self.fs.sync_dir(dir)
-    }
-
-    fn check_sync(&self, weak: bool) -> io::Result<()> {
-        self.fs.check_sync(weak)
-    }
-
-    fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
-        self.fs.lock()
-    }
-
-    fn lock_holder(&self) -> Option<String> {
-        self.fs.lock_holder()
-    }
-
-    fn lock_state(&self) -> LockState {
-        self.fs.lock_state()
-    }
-
-    fn pin(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
-        self.fs.pin()
-    }
-
-    fn is_pinned(&self) -> bool {
-        self.fs.is_pinned()
-    }
-
-    fn close_idle(&self) {
-        self.fs.close_idle();
-    }
-
-    fn free_space(&self) -> io::Result<u64> {
-        self.fs.free_space()
-    }
-
-    fn is_out_of_inodes(&self) -> bool {
-        self.fs.is_out_of_inodes()
-    }
-
-    fn free_space_in(&self, dir: Dir) -> io::Result<u64> {
-        self.fs.free_space_in(dir)
-    }
-
-    fn rename_space(&self) -> u64 {
-        self.fs.rename_space()
-    }
-
-    fn block(&self) -> u64 {
-        self.fs.block()
-    }
-
-    fn random(&self) -> io::Result<u64> {
-        self.fs.random()
-    }
-
-    fn now(&self) -> Duration {
-        self.fs.now()
-    }
-
-    fn wait(&self, pause: Duration) {
-        self.fs.wait(pause);
+    forward! {
+        fs:
+        fn root(&self) -> &Path;
+        fn is_part(&self) -> bool;
+        fn make_dirs(&self) -> io::Result<()>;
+        fn list(&self, dir: Dir) -> io::Result<Vec<DirEntry>>;
+        fn create(&self, dir: Dir, name: &str) -> io::Result<Arc<dyn File>>;
+        fn rename(&self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()>;
+        fn link(&self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()>;
+        fn unlink(&self, dir: Dir, name: &str) -> io::Result<()>;
+        fn sync_dir(&self, dir: Dir) -> io::Result<()>;
+        fn check_sync(&self, weak: bool) -> io::Result<()>;
+        fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>>;
+        fn lock_holder(&self) -> Option<String>;
+        fn lock_state(&self) -> LockState;
+        fn pin(&self) -> io::Result<Box<dyn Any + Send + Sync>>;
+        fn is_pinned(&self) -> bool;
+        fn close_idle(&self);
+        fn free_space(&self) -> io::Result<u64>;
+        fn is_out_of_inodes(&self) -> bool;
+        fn free_space_in(&self, dir: Dir) -> io::Result<u64>;
+        fn rename_space(&self) -> u64;
+        fn block(&self) -> u64;
+        fn random(&self) -> io::Result<u64>;
+        fn now(&self) -> Duration;
+        fn wait(&self, pause: Duration);
     }
 }

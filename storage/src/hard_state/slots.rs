@@ -41,19 +41,8 @@ pub const PAST_MEMBERS_SLOT: u64 = 13;
 /// little-endian `u64`.
 pub const ORIGIN_SLOT: u64 = 14;
 
-/// The `Ordered` slot in which the openraft and raft-rs adapters record what a node may have lost.
-/// It is empty for nothing, and otherwise holds [`TAIL_IN_DOUBT`] or [`VOTE_IN_DOUBT`].
-pub(crate) const RECOVERY_SLOT: u64 = u64::MAX;
-
-/// The value of [`RECOVERY_SLOT`] if entries may be lost, but no vote.
-pub(crate) const TAIL_IN_DOUBT: &[u8] = &[1];
 /// The value of [`ABSTAIN_SLOT`] if corruption may have destroyed a newer vote.
 pub const VOTE_IN_DOUBT: &[u8] = &[2];
-
-/// Returns whether `value` has the form of the identity in [`NODE_SLOT`].
-pub(crate) fn is_identity(value: &[u8]) -> bool {
-    matches!(value, [1, ids @ ..] if ids.len() == 2 * size_of::<u64>())
-}
 
 #[doc(hidden)]
 pub use self::REPAIRED_SLOT as MENDED_SLOT;

@@ -18,10 +18,8 @@ use super::report::{Condition, GroupSummary, Outcome, Summary, VerifyReport};
 use crate::{
     assess::finding::{Code, Finding, ReadFailure, Severity},
     batch::Class,
-    hard_state::{
-        data_loss::DataLoss,
-        slots::{FIRST_MEMBERS_SLOT, NODE_SLOT, is_identity},
-    },
+    clients::is_raft_node,
+    hard_state::data_loss::DataLoss,
 };
 
 /// What to do with the node that owns a directory.
@@ -117,9 +115,7 @@ impl VerifyReport {
             let mut slots = self.summary.meta.iter();
             slots.find(|slot| (slot.0, slot.1) == (key, Class::Ordered)).map(|slot| &slot.2)
         };
-        self.groups.is_empty()
-            && slot(NODE_SLOT).is_some_and(|value| is_identity(value))
-            && slot(FIRST_MEMBERS_SLOT).is_some()
+        self.groups.is_empty() && is_raft_node(slot)
     }
 
     /// With any other error, an operator should investigate before the node starts.

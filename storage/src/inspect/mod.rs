@@ -36,7 +36,6 @@ pub(crate) mod envelopes;
 mod files;
 mod hex;
 mod live_entries;
-mod openraft;
 mod report;
 mod single_file;
 mod snapshots;
@@ -73,10 +72,11 @@ pub use self::{
     dump::{BatchKind, BatchRow, ChangeRow, DumpOptions, DumpRow, EntryRow, dump, follow},
     envelopes::check_keys,
     hex::{Field, FieldValidity, hex},
-    openraft::OpenraftSlots,
     single_file::SingleSegmentFs,
     stats::{Count, Stats, stats, stats_of_group},
 };
+#[doc(hidden)]
+pub use crate::clients::openraft::OpenraftSlots;
 
 // Released names.
 #[doc(hidden)]

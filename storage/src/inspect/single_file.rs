@@ -15,7 +15,10 @@ use std::{
 use crate::{
     batch::PAGE,
     error::{Error, Result},
-    fs::{Access, Dir, DirEntry, File, Fs, Kind, LockState, overlay::read_only, read_full},
+    fs::{
+        Access, Dir, DirEntry, File, Fs, Kind, LockState, forward::forward, overlay::read_only,
+        read_full,
+    },
     layout::{Classified, classify, segment_name},
     segment::header::{BATCHES_OFFSET, SEGMENT_MAGIC, SegmentHeader},
 };
@@ -61,10 +64,6 @@ fn has_magic(front: &[u8]) -> bool {
 }
 
 impl<F: Fs> Fs for SingleSegmentFs<F> {
-    fn root(&self) -> &Path {
-        self.inner.root()
-    }
-
     fn is_part(&self) -> bool {
         true
     }
@@ -120,15 +119,11 @@ impl<F: Fs> Fs for SingleSegmentFs<F> {
         self.inner.lock_state()
     }
 
-    fn free_space(&self) -> io::Result<u64> {
-        self.inner.free_space()
-    }
-
-    fn random(&self) -> io::Result<u64> {
-        self.inner.random()
-    }
-
-    fn now(&self) -> Duration {
-        self.inner.now()
+    forward! {
+        inner:
+        fn root(&self) -> &Path;
+        fn free_space(&self) -> io::Result<u64>;
+        fn random(&self) -> io::Result<u64>;
+        fn now(&self) -> Duration;
     }
 }

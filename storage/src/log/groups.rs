@@ -363,12 +363,16 @@ impl Groups {
     /// Lists the added groups in order of creation.
     #[must_use]
     pub fn list(&self) -> Vec<GroupInfo> {
-        let root = self.engine.wal().fs.root();
-        let writer = self.engine.wal().writer();
-        let added = writer.groups.logs().iter().filter(|log| log.number != 0);
+        let wal = self.engine.wal();
+        // The writers must not wait while every group is visited.
+        let logs = wal.logs();
+        let added = logs.iter().filter(|log| log.number != 0);
         let info = |log: &Arc<PublishedLog>| {
             let Version { state, index, .. } = &*log.version();
-            let damage = writer.groups.damage(log.number, root, writer.stream.chain());
+            let damage = log.corruption.and_then(|_| {
+                let writer = wal.writer();
+                writer.groups.damage(log.number, wal.fs.root(), writer.stream.chain())
+            });
             GroupInfo {
                 key: log.key,
                 window: (state.first, state.next),

@@ -7,6 +7,7 @@ use std::{fmt, sync::Arc};
 use super::{Ticket, engine::spawn};
 use crate::{
     error::{Error, Result},
+    stream::sizing::GrowthForecast,
     write::Wal,
 };
 
@@ -68,6 +69,13 @@ impl Syncer {
     pub fn free_space(&self) -> Result<u64> {
         let fs = &self.wal.fs;
         fs.free_space().map_err(|e| Error::io("free space of", fs.root(), e))
+    }
+
+    /// For adapters: tells how much space a large write would need. Does not wait for the disk.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn growth_forecast(&self) -> GrowthForecast {
+        self.wal.growth_forecast()
     }
 
     /// The durable watermark.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::{Appender, Log, Syncer, Ticket};
 use crate::{
-    batch::{Batch, Class, Op, split_to_fit},
+    batch::{Batch, Class, Op, slot_value::SlotValue, split_to_fit},
     entry::{Entry, EntryId, Index, Term},
     error::{Error, Result},
     hard_state::HardState,
@@ -172,7 +172,7 @@ impl Log {
     /// # Errors
     /// `Invalid` beyond 16 slots or 4096 bytes, or if the slot's class would change; `Full`, `Io`.
     pub fn save_meta(&mut self, key: u64, class: Class, value: &[u8]) -> Result<Ticket> {
-        self.put(&[Op::Meta { key, class, value: Bytes::copy_from_slice(value) }])
+        self.put(&[Op::Meta { key, class, value: SlotValue::copy_of(value) }])
     }
 
     /// Writes a batch atomically. It is visible immediately and durable after a sync. The call may

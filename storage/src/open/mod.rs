@@ -41,13 +41,14 @@ use crate::{
         groups::{GroupNumber, changes::GroupChanges, corruption::CorruptGroups},
         vectored::CachedBytes,
     },
+    clients::losses::is_ordered_loss_slot,
     directory::{Inventory, is_log, lock, occupied},
     entry::LogId,
     envelope::Codec,
     error::{Error, Evidence, Reason, Result},
     fs::{Dir, Fs, LockState, disk::is_unreadable, reread::Reread},
     group::{Version, index::load::read_sealed_end},
-    hard_state::{data_loss::DataLoss, slots::RECOVERY_SLOT},
+    hard_state::data_loss::DataLoss,
     layout::SegmentId,
     metrics,
     open::{
@@ -349,10 +350,10 @@ fn apply_ending(newest: &mut ReplayState, outline: &SegmentOutline, codec: &Code
 fn must_seal_all(outline: &SegmentOutline) -> bool {
     let sets_slot = |changes: &GroupChanges| {
         let mut changes = changes.per_group().iter().flat_map(|group| group.changes.iter());
-        changes.any(|change| matches!(change, Change::Meta(RECOVERY_SLOT, _)))
+        changes.any(|change| matches!(change, Change::Meta(key, _) if is_ordered_loss_slot(*key)))
     };
     outline.ending.length == LengthVerdict::Truncated
-        && (outline.rows.values().any(|row| row.state.slots.contains_key(&RECOVERY_SLOT))
+        && (outline.rows.values().any(|row| row.state.ordered_loss_slot().is_some())
             || outline.batches.iter().any(|item| item.changes.as_ref().is_some_and(sets_slot)))
 }
 

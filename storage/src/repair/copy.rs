@@ -21,9 +21,9 @@ use crate::{
         groups::{GroupNumber, changes::GroupChange, seq_distance},
         header_field, pad8,
     },
+    clients::losses::is_ordered_loss_slot,
     error::Result,
     fs::Fs,
-    hard_state::slots::RECOVERY_SLOT,
     repair::build::SegmentWriter,
     segment::{file::SegmentFile, walk::WalkEvent},
 };
@@ -80,7 +80,7 @@ pub(super) fn copy_groups(
 fn is_superseded(section: &Section<'_>, log: &AssessedLog) -> bool {
     match section {
         Section::AcknowledgeLoss => true,
-        Section::Meta(slot) => slot.key == RECOVERY_SLOT && log.hidden.any,
+        Section::Meta(slot) => is_ordered_loss_slot(slot.key) && log.hidden.any,
         _ => false,
     }
 }

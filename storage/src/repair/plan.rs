@@ -452,8 +452,10 @@ impl Plan {
                         if work.local.codec.mode() == Mode::Encrypted {
                             // A slot that the plan sets is encrypted with a new nonce each time.
                             for (&key, slot) in log.state.slots.iter() {
-                                state
-                                    .set_slot(key, Slot { class: slot.class, value: Bytes::new() });
+                                state.set_slot(
+                                    key,
+                                    Slot { class: slot.class, value: Bytes::new().into() },
+                                );
                             }
                         }
                         add(&Some((header.id, log.truncation(), &log.sources, &state)));

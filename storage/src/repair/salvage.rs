@@ -12,13 +12,13 @@ use crate::{
         ledger::accept::accept_snapshot,
     },
     batch::{Class, change::Change, state::LogState},
+    clients::{losses::is_ordered_loss_slot, openraft::OpenraftSlots},
     directory::{Inventory, list_files},
     entry::{EntryId, LogId},
     envelope::{Codec, Mode},
     error::{Error, Evidence, Reason, Result, unless_lost},
     fs::{Fs, overlay::Overlay},
-    hard_state::slots::RECOVERY_SLOT,
-    inspect::{OpenraftSlots, envelopes::unlock},
+    inspect::envelopes::unlock,
     layout::{SegmentId, SnapshotName},
     options::Options,
     segment::{file::SegmentFile, header::BATCHES_OFFSET, segment_path},
@@ -176,9 +176,9 @@ impl AssessedLog {
             self.hidden.any = true;
             // A `Promise` slot may hold the application's vote, or a record that it was lost.
             self.hidden.vote |= slot.class == Class::Promise;
-            if *key == RECOVERY_SLOT && slot.class == Class::Ordered {
+            if is_ordered_loss_slot(*key) && slot.class == Class::Ordered {
                 // The slot may have recorded a lost vote, and a missing slot records nothing.
-                self.ledger.state.mark_recovery_slot(codec, log_id)?;
+                self.ledger.state.mark_ordered_loss_slot(codec, log_id)?;
                 self.hidden.vote = true;
             }
             self.lose_slot(newest, BATCHES_OFFSET, slot.class);

@@ -15,7 +15,7 @@ pub(crate) mod health;
 pub(crate) mod offsets;
 mod primitives;
 mod room;
-mod sizing;
+pub(crate) mod sizing;
 pub(crate) mod stall;
 pub(crate) mod watermark;
 

@@ -11,7 +11,7 @@ use super::{Stream, stall::IoSlot};
 use crate::{
     batch::{PAGE, marker_offset, padded_end},
     error::{Error, Result},
-    options::reserve_of,
+    options::{reserve_after, reserve_of},
     segment::FILL_STEP,
 };
 
@@ -84,19 +84,15 @@ impl Stream {
     }
 
     /// The bytes that must stay free after a batch of entries with this length.
-    ///
-    /// Recovery computes the reserve from the length of the file (`segment::length`), so a batch
-    /// that makes its segment longer needs a larger one.
     #[inline(always)]
     pub(crate) fn reserve_after(&self, len: WriteLen) -> u64 {
-        let end = self.end_of(len);
-        reserve_of(self.segment_len().max(end + end / 7 + 8))
+        reserve_after(self.end_of(len), self.segment_len())
     }
 
     /// Lengthens the segments, from the active one on, so that they hold `len_min` bytes before
     /// the `lead` of a staged rotation.
     pub(crate) fn set_segment_len_min(&mut self, len_min: u64, lead: u64) {
-        self.sizing.set_len_min(len_min, lead);
+        self.sizing.set_len_min(len_min, lead, self.offsets.end());
     }
 
     /// The room that is left for entries when a staged rotation starts; 0 if none is staged.

@@ -57,15 +57,24 @@ impl Sizing {
     }
 
     /// Makes segments long enough to hold `len_min` bytes, and then the `lead` and their reserve.
-    pub(super) fn set_len_min(&mut self, len_min: u64, lead: u64) {
-        let step = (self.segment_size / STEPS_PER_SEGMENT).next_multiple_of(PAGE);
-        let len_min = len_min + lead;
-        let len = len_min + reserve_of(len_min + len_min / 7);
-        self.segment_len =
-            if len <= self.segment_size { self.segment_size } else { len.next_multiple_of(step) };
+    /// `end` is the write offset.
+    pub(super) fn set_len_min(&mut self, len_min: u64, lead: u64, end: u64) {
+        let mut len = self.len_for(len_min + lead);
+        if lead > 0 {
+            // If State shrinks late in a segment, the rotation must still find its lead.
+            len = len.max(self.len_for(end + lead).min(self.segment_len));
+        }
+        self.segment_len = len;
         self.lead = lead;
         let room = self.segment_len - reserve_of(self.segment_len);
         self.lead_start = if lead == 0 { u64::MAX } else { room.saturating_sub(lead) };
+    }
+
+    /// The length of a segment that holds `data_len` bytes before its reserve.
+    fn len_for(&self, data_len: u64) -> u64 {
+        let step = (self.segment_size / STEPS_PER_SEGMENT).next_multiple_of(PAGE);
+        let len = data_len + reserve_of(data_len + data_len / 7);
+        if len <= self.segment_size { self.segment_size } else { len.next_multiple_of(step) }
     }
 
     pub(super) const fn position(&self, written: u64) -> u64 {
@@ -92,6 +101,30 @@ impl Sizing {
     }
 }
 
+/// For adapters: how a log's files would grow, as of one moment.
+#[derive(Clone, Copy, Debug)]
+pub struct GrowthForecast {
+    pub(crate) segment_len: u64,
+    /// The length that the active segment's file would get if it had to grow.
+    pub(crate) file_len: u64,
+    pub(crate) has_rewrite_pool: bool,
+}
+
+impl GrowthForecast {
+    /// The most free space that a batch of `len` bytes needs, so that later writes succeed too.
+    #[must_use]
+    pub fn space_for(self, len: u64) -> u64 {
+        let Self { segment_len, file_len, has_rewrite_pool } = self;
+        // A segment for the batch alone has room for earlier batches, and its reserve.
+        let own = len.saturating_add(len / 4 + (1 << 20));
+        // The next growth step, or the segment after the batch.
+        let step = file_len.saturating_add(len.saturating_mul(GROWTH_FACTOR + 1));
+        let step = if step > segment_len / 2 { segment_len } else { step };
+        // The pool grows by about as much as the segments.
+        own.saturating_add(step).saturating_mul(if has_rewrite_pool { 2 } else { 1 })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -114,11 +147,24 @@ mod tests {
     }
 
     #[test]
+    fn a_smaller_state_leaves_the_active_segment_its_lead_but_never_lengthens_it() {
+        for end in (0..250).step_by(7).map(|mib| mib * MIB) {
+            let mut sizing = Sizing::new(64 * MIB, 0);
+            sizing.set_len_min(224 * MIB, 28 * MIB, 0);
+            let (len, lead_start) = (sizing.segment_len(), sizing.lead_start());
+            sizing.set_len_min(80 * MIB, 10 * MIB, end);
+            assert!(sizing.segment_len() <= len && sizing.lead_start() >= end.min(lead_start));
+            sizing.set_len_min(80 * MIB, 10 * MIB, 10 * MIB);
+            assert_eq!(sizing.segment_len(), 92 * MIB);
+        }
+    }
+
+    #[test]
     fn a_segment_holds_its_minimum_before_the_reserve_and_stays_below_4_gib() {
         for segment_size in [32 << 10, 64 * MIB, 1024 * MIB] {
             let mut sizing = Sizing::new(segment_size, 0);
             for len_min in [0, 30 << 10, 5 * MIB, 224 * MIB, 8 * 448 * MIB, 0] {
-                sizing.set_len_min(len_min, (len_min / 8).min(256 * MIB));
+                sizing.set_len_min(len_min, (len_min / 8).min(256 * MIB), 0);
                 assert!(sizing.lead_start().saturating_add(PAGE) >= len_min);
                 let len = sizing.segment_len();
                 assert!(len - reserve_of(len) + PAGE >= len_min, "{len} for {len_min}");

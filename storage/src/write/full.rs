@@ -388,6 +388,7 @@ impl SpaceReserve {
             full.has_rotated = standby_used.is_some();
         }
         self.set_standby_used(stream, standby_used);
+        self.resize_segments(stream);
         if self.restock(stream).is_ok() {
             return;
         }

@@ -18,7 +18,7 @@ use std::{
 use crate::{
     error::Error,
     failures::report,
-    fs::{Access, Dir, DirEntry, File, Fs, LockState, is_shortage},
+    fs::{Access, Dir, DirEntry, File, Fs, LockState, forward::forward, is_shortage},
     layout::{Classified, classify},
     write::lock,
 };
@@ -96,88 +96,28 @@ impl Fs for Leftovers {
         self.assign(to, || self.fs.link(from, to))
     }
 
-    fn root(&self) -> &Path {
-        self.fs.root()
-    }
-
-    fn is_part(&self) -> bool {
-        self.fs.is_part()
-    }
-
-    fn make_dirs(&self) -> io::Result<()> {
-        self.fs.make_dirs()
-    }
-
-    fn list(&self, dir: Dir) -> io::Result<Vec<DirEntry>> {
-        self.fs.list(dir)
-    }
-
-    fn open(&self, dir: Dir, name: &str, access: Access) -> io::Result<Arc<dyn File>> {
-        self.fs.open(dir, name, access)
-    }
-
-    fn rename_space(&self) -> u64 {
-        self.fs.rename_space()
-    }
-
-    fn sync_dir(&self, dir: Dir) -> io::Result<()> {
-        // DURABILITY: forwards the caller's sync.
-        self.fs.sync_dir(dir)
-    }
-
-    fn check_sync(&self, weak: bool) -> io::Result<()> {
-        self.fs.check_sync(weak)
-    }
-
-    fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
-        self.fs.lock()
-    }
-
-    fn lock_holder(&self) -> Option<String> {
-        self.fs.lock_holder()
-    }
-
-    fn lock_state(&self) -> LockState {
-        self.fs.lock_state()
-    }
-
-    fn pin(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
-        self.fs.pin()
-    }
-
-    fn is_pinned(&self) -> bool {
-        self.fs.is_pinned()
-    }
-
-    fn close_idle(&self) {
-        self.fs.close_idle();
-    }
-
-    fn free_space(&self) -> io::Result<u64> {
-        self.fs.free_space()
-    }
-
-    fn free_space_in(&self, dir: Dir) -> io::Result<u64> {
-        self.fs.free_space_in(dir)
-    }
-
-    fn is_out_of_inodes(&self) -> bool {
-        self.fs.is_out_of_inodes()
-    }
-
-    fn block(&self) -> u64 {
-        self.fs.block()
-    }
-
-    fn random(&self) -> io::Result<u64> {
-        self.fs.random()
-    }
-
-    fn now(&self) -> Duration {
-        self.fs.now()
-    }
-
-    fn wait(&self, pause: Duration) {
-        self.fs.wait(pause);
+    forward! {
+        fs:
+        fn root(&self) -> &Path;
+        fn is_part(&self) -> bool;
+        fn make_dirs(&self) -> io::Result<()>;
+        fn list(&self, dir: Dir) -> io::Result<Vec<DirEntry>>;
+        fn open(&self, dir: Dir, name: &str, access: Access) -> io::Result<Arc<dyn File>>;
+        fn rename_space(&self) -> u64;
+        fn sync_dir(&self, dir: Dir) -> io::Result<()>;
+        fn check_sync(&self, weak: bool) -> io::Result<()>;
+        fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>>;
+        fn lock_holder(&self) -> Option<String>;
+        fn lock_state(&self) -> LockState;
+        fn pin(&self) -> io::Result<Box<dyn Any + Send + Sync>>;
+        fn is_pinned(&self) -> bool;
+        fn close_idle(&self);
+        fn free_space(&self) -> io::Result<u64>;
+        fn free_space_in(&self, dir: Dir) -> io::Result<u64>;
+        fn is_out_of_inodes(&self) -> bool;
+        fn block(&self) -> u64;
+        fn random(&self) -> io::Result<u64>;
+        fn now(&self) -> Duration;
+        fn wait(&self, pause: Duration);
     }
 }

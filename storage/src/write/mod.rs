@@ -115,6 +115,7 @@ use crate::{
         file_pool::FilePool,
         health::{CLOSED, Health},
         offsets::WriteOffsets,
+        sizing::GrowthForecast,
         watermark::Watermark,
     },
 };
@@ -314,6 +315,19 @@ impl Wal {
         match self.slow_io.try_read() {
             Err(TryLockError::WouldBlock) => Err(Error::WouldBlock),
             _no_slow_io => Ok(self.writer()),
+        }
+    }
+
+    /// Does not wait for the disk. During slow I/O, it assumes a large log with groups.
+    pub(crate) fn growth_forecast(&self) -> GrowthForecast {
+        let Ok(writer) = self.try_writer() else {
+            let segment_len = self.options.segment_size;
+            return GrowthForecast { segment_len, file_len: segment_len, has_rewrite_pool: true };
+        };
+        GrowthForecast {
+            segment_len: writer.stream.segment_len(),
+            file_len: writer.stream.next_file_len(),
+            has_rewrite_pool: writer.format().can_rewrite(),
         }
     }
 

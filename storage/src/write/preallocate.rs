@@ -81,6 +81,8 @@ impl Preallocator {
         self.delete_excess(wal);
         // The tasks above can take long enough for the writer to resume.
         let is_idle = idle_after == Some(wal.writer().tasks.writes());
+        // A segment that many groups have lengthened is too costly to keep for writes that may not come.
+        let is_idle = is_idle && wal.segment_len() == wal.options.segment_size;
         // An idle log makes one attempt. If that fails, or the ballast takes the file's space, more
         // attempts would only write zeros without end.
         let is_idle =

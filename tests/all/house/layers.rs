@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Source, assert_none, sources};
 
 /// All layers, lowest first.
-const LAYERS: [&str; 25] = [
+const LAYERS: [&str; 26] = [
     "fs",
     "entry",
     "hard_state",
@@ -18,6 +18,7 @@ const LAYERS: [&str; 25] = [
     "failures",
     "directory",
     "batch",
+    "clients",
     "segment",
     "stream",
     "group",

@@ -1,8 +1,6 @@
 //! Encodes the first marker of a multi-group segment. It has the layout of any other marker, but its
 //! groups are too many to collect first.
 
-use bytes::Bytes;
-
 use super::{
     GroupNumber, NewGroup, SharedState,
     rows::StateRow,
@@ -22,7 +20,7 @@ pub(crate) struct FirstMarker {
     out: Encoder,
     count: usize,
     added: usize,
-    slot_values: Vec<Bytes>,
+    slot_values: Vec<u8>,
 }
 
 impl FirstMarker {
@@ -44,7 +42,9 @@ impl FirstMarker {
         assert!(self.added < self.count && (number == 0) == (self.added == 0), "row {number}");
         self.out.group = number;
         self.out.hard_state_sections(state);
-        self.slot_values.extend(state.promise_slots().map(|(_, slot)| slot.value.clone()));
+        for (_, slot) in state.promise_slots() {
+            self.slot_values.extend_from_slice(&slot.value);
+        }
         self.out.fill_in(Self::WRITERS_OFFSET + 8 * self.added, |out| {
             out.u32(number);
             out.u32(seq_distance(self.seq, last_write_seq));
@@ -59,7 +59,7 @@ impl FirstMarker {
     /// Returns the marker, whose header the caller must still complete.
     pub(crate) fn finish(self, oldest: SegmentId) -> Vec<u8> {
         assert_eq!(self.added, self.count, "the first marker lacks groups");
-        let mut marker = self.out.finish(self.slot_values.iter()).into_vec();
+        let mut marker = self.out.finish(std::iter::once(&*self.slot_values)).into_vec();
         set_oldest_segment(&mut marker, oldest);
         marker
     }

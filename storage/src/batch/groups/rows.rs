@@ -81,7 +81,7 @@ fn encode_batch<'a>(
         summary::encode_shared(&mut out, shared);
     }
     let slots = states.iter().flat_map(|state| state.slots.values());
-    out.finish(slots.map(|slot| &slot.value)).into_vec()
+    out.finish(slots.map(|slot| &*slot.value)).into_vec()
 }
 
 /// Decodes the rows of a complete, verified State batch. The last batch also has the shared state.

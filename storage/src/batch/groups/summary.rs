@@ -70,7 +70,7 @@ pub(crate) fn encode(summary: &MarkerSummary<&LogState>) -> Vec<u8> {
         out.hard_state_sections(state);
     }
     let slots = hard_states.iter().flat_map(|(_, state)| state.promise_slots());
-    out.finish(slots.map(|(_, slot)| &slot.value)).into_vec()
+    out.finish(slots.map(|(_, slot)| &*slot.value)).into_vec()
 }
 
 /// Replaces the oldest segment in a marker from [`encode`], before its header is completed.

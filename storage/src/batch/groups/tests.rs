@@ -63,7 +63,8 @@ fn multi_group_batch_round_trips() {
     let hard = HardState { term: 3, vote: Some(1), commit: 2 };
     let value = Bytes::from_static(b"value");
     let left = [Op::TruncateFrom(5), append(5, &["a", ""]), Op::HardState(hard)];
-    let right = [append(7, &["b"]), Op::Meta { key: 1, class: Class::Promise, value }];
+    let right =
+        [append(7, &["b"]), Op::Meta { key: 1, class: Class::Promise, value: value.into() }];
     let parts = [
         part(4, &left),
         GroupOps { created, ..part(u32::MAX, &right) },
@@ -268,7 +269,7 @@ fn the_first_marker_has_the_bytes_of_a_marker_that_lists_all_groups() {
 }
 
 fn state(number: GroupNumber, slots: usize) -> LogState {
-    let slot = |class| Slot { class, value: Bytes::from(vec![1; 4096]) };
+    let slot = |class| Slot { class, value: Bytes::from(vec![1; 4096]).into() };
     let slots = (0..slots as u64).map(|key| match key % 2 {
         0 => (key, slot(Class::Promise)),
         _ => (key, slot(Class::Ordered)),

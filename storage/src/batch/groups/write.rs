@@ -1,13 +1,12 @@
 //! Encodes multi-group batches.
 
 use byteorder::{ByteOrder, LittleEndian as LE};
-use bytes::Bytes;
 
 use super::{GroupNumber, NewGroup};
 use crate::{
     batch::{
         BATCH_HEADER_LEN, Op, SECTION_HEADER_LEN,
-        encode::{Bodies, batch_len, encode_with, op_len, stored_len},
+        encode::{Bodies, Body, batch_len, encode_with, op_len, stored_len},
         header_field, kind, section_field,
         stored::{Lost, StoredEntries},
         vectored::EncodedBatch,
@@ -36,13 +35,13 @@ pub(crate) enum RewriteOp<'a> {
 
 impl Bodies for GroupOps<'_> {
     #[inline(always)]
-    fn for_each_body(&self, visit: &mut impl FnMut(&Bytes)) {
+    fn for_each_body(&self, visit: &mut impl FnMut(Body<'_>)) {
         self.ops.for_each_body(visit);
     }
 }
 
 impl Bodies for RewriteOp<'_> {
-    fn for_each_body(&self, visit: &mut impl FnMut(&Bytes)) {
+    fn for_each_body(&self, visit: &mut impl FnMut(Body<'_>)) {
         if let Self::Entries(_, stored) = self {
             stored.entries().for_each_body(visit);
         }

@@ -6,11 +6,11 @@ use hardlog_effort::budget;
 
 use crate::{
     Class, Groups, Log, Options,
+    clients::losses::RECOVERY_SLOT,
     fs::{
         Dir,
         sim::{Model, Rng, SimFs},
     },
-    hard_state::slots::RECOVERY_SLOT,
     hard_state::slots::{ABSTAIN_SLOT, FIRST_MEMBERS_SLOT, NODE_SLOT, VOTE_IN_DOUBT},
     inspect::{Code, VerifyOptions, verify},
     layout::segment_name,

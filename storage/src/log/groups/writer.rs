@@ -76,8 +76,9 @@ impl GroupWriter {
         let mut changes = Vec::with_capacity(locked.len());
         for (group, (_, batch)) in locked.iter().zip(batch.parts()) {
             let log = group.log();
-            let next = log.reader.published.newest().state.next;
-            changes.push((log, without_empty_truncations(&batch.ops, next)));
+            let version = log.reader.published.newest();
+            version.state.slots.prefetch();
+            changes.push((log, without_empty_truncations(&batch.ops, version.state.next)));
         }
         write_parts(&table.engine, changes.iter().map(|(log, ops)| (*log, &**ops)))
     }

@@ -296,7 +296,7 @@ fn a_corrupt_unproven_payload_ends_the_log_but_its_hard_state_is_kept() {
 fn a_corrupt_slot_is_not_treated_as_a_corrupt_payload() {
     let mut segment = TestSegment::fresh();
     let value = bytes::Bytes::from_static(b"vote");
-    let at = segment.batch(&[Op::Meta { key: 1, class: Class::Ordered, value }]);
+    let at = segment.batch(&[Op::Meta { key: 1, class: Class::Ordered, value: value.into() }]);
     segment.durable = 1;
     segment.entry(1, 10);
     segment.flip(at + 40 + 16 + 24);

@@ -14,9 +14,10 @@ use crate::{
         ledger::{Ledger, accept::accept_snapshot},
     },
     batch::{Class, Slot, SnapshotMark, groups::GroupNumber, state::LogState},
+    clients::records_stale_slots,
     entry::{EntryId, Index},
     error::Result,
-    hard_state::{data_loss::DataLoss, slots::REPAIRED_SLOT},
+    hard_state::data_loss::DataLoss,
     inspect::{SnapshotReport, VerifyReport},
     layout::SnapshotName,
     repair::{
@@ -441,7 +442,9 @@ impl LogPlanner<'_> {
         let LogSource { store, log, .. } = self.ours;
         let damaged = log.lost_in.max(log.corruption.map(|cause| cause.segment));
         damaged == Some(store.newest().header.id)
-            && self.peer_slots.is_some_and(|all| all.iter().all(|(key, _)| *key != REPAIRED_SLOT))
+            && self
+                .peer_slots
+                .is_some_and(|all| all.iter().all(|(key, _)| !records_stale_slots(*key)))
     }
 
     /// Adapts `prev`, the hard state, the slots and `maybe_lost` to the new index range. The hard
@@ -497,8 +500,8 @@ impl LogPlanner<'_> {
             state.mark_vote_in_doubt(codec, log_id)?;
         }
         // The ledger ignores the slots in the rows that follow a group's corruption.
-        if ours.is_marked_corrupt && ours.initial.is_recovery_slot_marked(codec, log_id) {
-            state.mark_recovery_slot(codec, log_id)?;
+        if ours.is_marked_corrupt && ours.initial.is_ordered_loss_slot_marked(codec, log_id) {
+            state.mark_ordered_loss_slot(codec, log_id)?;
             state.record_loss(DataLoss::Vote);
         }
         plan.vows_doubtful |= ours.is_marked_corrupt && state.loss == Some(DataLoss::Vote);

@@ -17,7 +17,6 @@ use crate::{
     },
     entry::{EntryId, Index},
     error::Result,
-    hard_state::slots::RECOVERY_SLOT,
     inspect::{Finding, Severity},
     layout::{SegmentId, segment_name},
     repair::format::as_single_log,
@@ -166,9 +165,9 @@ fn unchanged_row(store: &Assessment, log: &AssessedLog) -> Result<StateRow<LogSt
     let mut latest = log.ledger.state.clone();
     if log.hidden.any {
         latest.mark_vote_in_doubt(&store.codec, store.log_id.of_group(log.number))?;
-        if let Some(slot) = latest.slots.get(&RECOVERY_SLOT) {
+        if let Some((key, slot)) = latest.ordered_loss_slot() {
             // `copy_groups` omits the writes that would replace this value.
-            state.set_slot(RECOVERY_SLOT, slot.clone());
+            state.set_slot(key, slot.clone());
         }
     }
     GroupHardState::of(&latest).copy_to(&mut state);

@@ -1,7 +1,7 @@
 //! What a repair drops, and how it reports and records that.
 
 use super::*;
-use crate::{Class, Groups, hard_state::slots::RECOVERY_SLOT, layout::segment_name};
+use crate::{Class, Groups, clients::losses::RECOVERY_SLOT, layout::segment_name};
 
 pub(super) fn create(fs: &SimFs, key: Option<u64>) -> (Groups, Log) {
     let groups = Groups::create_on(Arc::new(fs.clone()), options()).unwrap();

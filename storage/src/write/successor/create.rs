@@ -22,7 +22,7 @@ use crate::{
     error::{Error, Result},
     fs::{Access, BLOCK_MAX, Dir, Fs, SyncPoint, is_shortage},
     layout::{SegmentId, segment_name},
-    options::{Options, reserve_of},
+    options::{Options, reserve_after},
     read::batch_cache::CachedBatch,
     read::published::CACHE_EXCESS_DIVISOR,
     segment::{
@@ -58,7 +58,7 @@ pub(crate) struct SuccessorPlan<'a> {
 /// The length to zero-fill in a new segment whose contents end at `end`: the segment reserve, and one
 /// step for the first batches. The background worker continues from there.
 pub(super) fn usual_preallocation(end: u64, segment_len: u64) -> u64 {
-    let reserved = end + reserve_of(segment_len);
+    let reserved = end + reserve_after(end, segment_len);
     reserved.max(segment_len.min(reserved + FILL_STEP))
 }
 

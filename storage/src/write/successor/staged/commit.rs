@@ -10,8 +10,8 @@ use super::{
 };
 use crate::{
     batch::groups::GroupNumber,
-    error::{Error, Result},
-    fs::{Dir, SyncPoint},
+    error::Result,
+    fs::SyncPoint,
     group::SpaceClass,
     metrics,
     read::published::PublishedLog,
@@ -20,10 +20,7 @@ use crate::{
         Wal, Writer,
         index_files::Rotation,
         lock,
-        successor::{
-            Rotator,
-            create::{SegmentFactory, usual_preallocation},
-        },
+        successor::{Rotator, create::SegmentFactory},
     },
 };
 
@@ -81,23 +78,21 @@ impl Rotator<'_> {
             })?;
         // DURABILITY: this marker proves the whole tail durable, once the file is synced below.
         let marker = groups.encode_marker(self.format, last_seq, oldest, &[]);
-        let segment_len = stream.segment_len();
-        let built = file.new.finish(marker, |end| usual_preallocation(end, segment_len))?;
+        let last_batch = file.last_batch;
+        let (blank, built) = file.finish(&*wal.fs, marker, stream.segment_len())?;
         stream.ensure(built.header == successor.header, || {
             format!("the header of the staged segment {} has changed", successor.id())
         })?;
         successor.raise_preallocated_len(built.preallocated_len);
-        let unchanged = file.blank.check_unchanged(&*wal.fs, built.preallocated_len);
-        unchanged.map_err(|e| Error::io("use", wal.fs.file_path(Dir::Tmp, &file.blank.name), e))?;
 
         self.writer.staging.tail = None;
         self.writer.space.file_pool().end_staged();
         let ballast = Some(self.writer.space.ballast());
-        let installed = SegmentFactory::of(wal).install(&file.blank, successor.id(), ballast);
+        let installed = SegmentFactory::of(wal).install(&blank, successor.id(), ballast);
         installed.map_err(|failure| self.creation_error(failure))?;
 
         let batches = std::mem::take(&mut replay.batches);
-        wal.read_shared.recent().rotate_past(successor.id(), file.last_batch, batches);
+        wal.read_shared.recent().rotate_past(successor.id(), last_batch, batches);
         self.writer.stream.switch_segment(sealed_at, successor, built.end);
         let replaced = self.publish_replayed(std::mem::take(&mut replay.groups))?;
         let has_garbage = last_seq > sealed_at.seq && self.writer.retention.awaits_rotation();

@@ -1,20 +1,23 @@
 //! Writes the file of a staged rotation in steps of bounded length, without the writer lock.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, io, sync::Arc};
 
 use super::{replay::Replay, state::StateEncoder, tail::TailWrite};
 use crate::{
-    batch::groups::summary,
+    batch::{BATCH_HEADER_LEN, groups::summary},
     error::{Error, Result},
-    fs::paced::IO_STEP,
+    fs::{Dir, Fs, paced::IO_STEP, read_full},
     read::batch_cache::DurablePoint,
     segment::{
         Segment,
-        build::{BlankFile, NewSegment},
-        header::Predecessor,
+        build::{BlankFile, BuiltSegment, NewSegment},
+        header::{BATCHES_OFFSET, Predecessor},
         segment_path,
     },
-    write::{Wal, Writer, successor::create::SegmentFactory},
+    write::{
+        Wal, Writer,
+        successor::create::{SegmentFactory, usual_preallocation},
+    },
 };
 
 /// A step writes about this many bytes, or the length of a segment divided by
@@ -40,6 +43,8 @@ pub(super) struct StagedFile {
     pub(super) rows_per_step: usize,
     /// Whether [`Self::sync_ahead`] has run.
     pub(super) is_synced: bool,
+    /// The header of the first batch, once it is encoded.
+    first_header: Option<[u8; BATCH_HEADER_LEN]>,
 }
 
 impl StagedFile {
@@ -68,6 +73,7 @@ impl StagedFile {
             step_len: usize::try_from(step_len).expect("a step fits in memory"),
             rows_per_step: usize::try_from(rows_per_step).expect("a step fits in memory"),
             is_synced: false,
+            first_header: None,
         })
     }
 
@@ -92,6 +98,7 @@ impl StagedFile {
     pub(super) fn add_rows(&mut self, batches: Vec<Vec<u8>>) {
         for mut batch in batches {
             self.new.assign_offset(&mut batch, self.sealed_at.seq);
+            self.first_header = self.first_header.or(batch.first_chunk().copied());
             self.buffer.extend_from_slice(&batch);
         }
         self.last_batch.end = self.new.end();
@@ -162,5 +169,27 @@ impl StagedFile {
     pub(super) fn flush(&self) -> Result<()> {
         let (unwritten, offset) = self.unwritten();
         self.new.write(unwritten, offset)
+    }
+
+    /// Writes the last marker and the headers, and checks that no other program has changed the file.
+    pub(super) fn finish(
+        self,
+        fs: &dyn Fs,
+        marker: Vec<u8>,
+        segment_len: u64,
+    ) -> Result<(BlankFile, BuiltSegment)> {
+        let Self { blank, new, first_header, .. } = self;
+        let built = new.finish(marker, |end| usual_preallocation(end, segment_len))?;
+        let check = || {
+            // If the file was emptied, the later steps have restored its length but not its start.
+            let mut found = [0; BATCH_HEADER_LEN];
+            read_full(&*blank.file, &mut found, BATCHES_OFFSET)?;
+            if first_header != Some(found) {
+                return Err(io::Error::other("another program has changed its contents"));
+            }
+            blank.check_unchanged(fs, built.preallocated_len)
+        };
+        check().map_err(|e| Error::io("use", fs.file_path(Dir::Tmp, &blank.name), e))?;
+        Ok((blank, built))
     }
 }

@@ -9,7 +9,7 @@
 
 use std::collections::VecDeque;
 
-use crate::read::batch_cache::CachedBatch;
+use crate::{batch::vectored::CachedBytes, read::batch_cache::CachedBatch};
 
 /// The lead divided by this number may be written before any step has run.
 const FREE_DIVISOR: u64 = 4;
@@ -50,7 +50,13 @@ impl Tail {
         let versions = undo.filter_map(|(_, undo)| undo.version());
         let version_bytes: usize = versions.map(|version| version.memory_use()).sum();
         self.overhead += (size_of::<TailWrite>() + version_bytes) as u64;
-        self.writes.push_back(TailWrite { batch: batch.cloned(), marker });
+        // The tail outlives the batch cache's limit on references to the application's buffers.
+        let own_copy = |batch: &CachedBatch| CachedBatch {
+            bytes: CachedBytes::Contiguous(batch.bytes.contiguous()),
+            undo: batch.undo.clone(),
+            ..*batch
+        };
+        self.writes.push_back(TailWrite { batch: batch.map(own_copy), marker });
     }
 
     /// Whether a batch may be written at offset `end` of the active segment.

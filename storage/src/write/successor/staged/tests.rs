@@ -16,7 +16,7 @@ use hardlog_effort::budget;
 use crate::{
     Batch, Class, Entry, Error, Groups, HardState, Log, Options, Result,
     fs::{
-        Dir,
+        Access, Dir, Fs,
         sim::{Call, EIO, ENOSPC, Effect, Fault, Model, Rng, SimFs, When},
     },
     inspect::{Outcome, VerifyOptions, verify},
@@ -275,6 +275,41 @@ fn every_crash_state_has_the_synced_writes_and_no_partial_one() {
     }
 }
 
+/// Recovery takes entries in the last eighth of a file for a sign that the file was cut short.
+#[test]
+fn a_tail_that_lengthens_its_segment_keeps_the_reserve_of_that_length() {
+    for tenths in [2, 6, 9, 12, 20, 45] {
+        let options = options().batch_max(64 << 20);
+        let fs = SimFs::new(1);
+        let groups = create(&fs, options.clone());
+        let mut log = groups.get(KEY).unwrap();
+        let old = log.incarnation();
+        assert!(log.stage_rotation());
+        append(&mut log, tenths * (256 << 10) / 10).unwrap();
+        while log.wal().step_rotation() {}
+        assert_eq!(log.incarnation(), old + 1);
+        log.sync().unwrap();
+        let synced = log.next_log_index();
+        append(&mut log, 6 << 20).unwrap();
+        for image in fs.crash_images(Model::Journal, budget(24, 96), &mut Rng::new(1)) {
+            let (groups, report) = Groups::open_on(Arc::new(image.fs), options.clone()).unwrap();
+            assert!(!report.vote_maybe_lost(), "a tail of {tenths} tenths: {report}");
+            assert!(groups.get(KEY).unwrap().next_log_index() >= synced);
+        }
+    }
+}
+
+#[test]
+fn the_tail_references_no_buffer_of_the_application() {
+    let trial = Trial::at_step(1, 4096).unwrap();
+    let mut log = trial.groups.get(KEY).unwrap();
+    let payload = Bytes::from(vec![1; 20_000]);
+    log.append(&[Entry::new(log.next_log_index(), 0, payload.clone())]).unwrap();
+    assert!(log.wal().writer().staging.tail.is_some());
+    log.wal().read_shared.recent().clear();
+    assert!(payload.is_unique());
+}
+
 #[test]
 fn a_failure_of_any_call_loses_no_synced_write() {
     for errno in [EIO, ENOSPC] {
@@ -397,10 +432,19 @@ fn the_worker_can_prepare_a_file_after_a_rotation_has_taken_the_previous_one() {
 
 #[test]
 fn a_staged_file_that_another_program_has_changed_is_not_renamed() {
-    for (steps, change) in (0..4).flat_map(|steps| (0..2).map(move |change| (steps, change))) {
+    for (steps, change) in (0..4).flat_map(|steps| (0..3).map(move |change| (steps, change))) {
         let trial = Trial::at_step(steps, 4096).unwrap();
         let name = segment_name(trial.old + 1);
-        trial.fs.remove_file(Dir::Tmp, &name);
+        if change == 2 {
+            let file = trial.fs.open(Dir::Tmp, &name, Access::ReadWrite).unwrap();
+            if file.len().unwrap() == 0 {
+                assert!(steps < 2, "nothing is written after {steps} steps");
+                continue;
+            }
+            file.truncate(0).unwrap();
+        } else {
+            trial.fs.remove_file(Dir::Tmp, &name);
+        }
         if change == 1 {
             trial.fs.write_file(Dir::Tmp, &name, &[0; 4096]);
         }
@@ -458,7 +502,7 @@ fn writes_without_entries_cannot_lengthen_the_tail_without_limit() {
 #[test]
 fn a_write_waits_for_a_few_steps_and_not_for_all_of_state() {
     const STEP: u64 = 256 << 10;
-    for waits in [true, false] {
+    for (waits, removes) in [(true, false), (false, false), (true, true)] {
         let fs = SimFs::new(1);
         let options = options().batch_max(4 << 20).recent_max(16 << 20);
         let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
@@ -475,7 +519,12 @@ fn a_write_waits_for_a_few_steps_and_not_for_all_of_state() {
         });
         let start = log.incarnation();
         let mut writes_during_rotation = 0;
+        let mut removed = (9000..12_000).filter(|_| removes).collect::<Vec<_>>();
         while log.incarnation() == start {
+            if log.wal().writer().stream.offsets().end() > 24 << 20 {
+                // The segment is now longer than the remaining groups need.
+                groups.remove_all(removed.drain(..)).unwrap();
+            }
             let mut batch = Batch::new();
             batch.append([Entry::new(log.next_log_index(), 0, vec![1; 30_000])]);
             if waits {

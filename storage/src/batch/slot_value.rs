@@ -1,0 +1,83 @@
+//! The value of a metadata slot.
+//!
+//! Some applications replace a short value in every batch of every group. Such a value is stored
+//! inline, because allocating and freeing it would cost more than the rest of the write.
+
+use std::{fmt, ops::Deref};
+
+use bytes::Bytes;
+
+/// With its length and the variant, an inline value takes 48 bytes.
+const INLINE_LEN_MAX: u8 = 46;
+
+#[derive(Clone, Eq)]
+pub(crate) enum SlotValue {
+    Inline(u8, [u8; INLINE_LEN_MAX as usize]),
+    Shared(Bytes),
+}
+
+impl SlotValue {
+    pub(crate) fn copy_of(value: &[u8]) -> Self {
+        Self::inline(value).unwrap_or_else(|| Self::Shared(Bytes::copy_from_slice(value)))
+    }
+
+    fn inline(value: &[u8]) -> Option<Self> {
+        let len = u8::try_from(value.len()).ok()?;
+        let mut bytes = [0; INLINE_LEN_MAX as usize];
+        bytes.get_mut(..value.len())?.copy_from_slice(value);
+        Some(Self::Inline(len, bytes))
+    }
+
+    pub(crate) fn to_bytes(&self) -> Bytes {
+        match self {
+            Self::Inline(..) => Bytes::copy_from_slice(self),
+            Self::Shared(bytes) => bytes.clone(),
+        }
+    }
+}
+
+impl From<Bytes> for SlotValue {
+    fn from(value: Bytes) -> Self {
+        Self::inline(&value).unwrap_or(Self::Shared(value))
+    }
+}
+
+impl Deref for SlotValue {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        match self {
+            Self::Inline(len, bytes) => &bytes[..usize::from(*len)],
+            Self::Shared(bytes) => bytes,
+        }
+    }
+}
+
+impl PartialEq for SlotValue {
+    fn eq(&self, other: &Self) -> bool {
+        **self == **other
+    }
+}
+
+impl fmt::Debug for SlotValue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.to_bytes().fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_length_keeps_its_bytes_and_only_short_values_are_inline() {
+        for len in 0..300 {
+            let bytes: Bytes = (0..=u8::MAX).cycle().skip(1).take(len).collect();
+            for value in [SlotValue::copy_of(&bytes), bytes.clone().into()] {
+                assert_eq!((&*value, value.to_bytes()), (&*bytes, bytes.clone()));
+                assert_eq!(matches!(value, SlotValue::Inline(..)), len <= 46);
+            }
+        }
+    }
+}
