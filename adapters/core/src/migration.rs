@@ -168,8 +168,7 @@ impl Migration {
     /// `TargetExists`; `Io` if another migration into `dir` is running; `Target`.
     pub fn begin(dir: impl AsRef<Path>, options: Options) -> Result<Self> {
         let dir = dir.as_ref();
-        let target = fs::canonicalize(dir).or_else(|_| std::path::absolute(dir));
-        let target = target.map_err(io_error("resolve", dir))?;
+        let target = resolve(dir)?;
         match fs::read_dir(&target).map(|mut names| names.next().is_some()) {
             Ok(true) => return Err(MigrationError::TargetExists(target)),
             Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(io_error("list", dir)(e)),
@@ -291,6 +290,24 @@ impl LogCopy<'_> {
         tracing::info!(group = ?self.group, ?entries, has_vote, "copied a log");
         self.migration.finished.push(CopiedLog { group: self.group, entries, is_empty, digest });
     }
+}
+
+/// Follows symbolic links, also if an interrupted migration has removed the directory at their end.
+fn resolve(dir: &Path) -> Result<PathBuf> {
+    /// Linux's limit for a chain of links.
+    const LINKS_MAX: usize = 40;
+    if let Ok(existing) = fs::canonicalize(dir) {
+        return Ok(existing);
+    }
+    let mut path = std::path::absolute(dir).map_err(io_error("resolve", dir))?;
+    for _ in 0..LINKS_MAX {
+        // With a trailing separator, the system would follow the link itself.
+        path = path.components().collect();
+        let Ok(target) = fs::read_link(&path) else { break };
+        path.pop();
+        path.push(target);
+    }
+    Ok(path)
 }
 
 fn staging_of(target: &Path) -> PathBuf {

@@ -37,7 +37,8 @@ struct State {
 #[derive(Debug)]
 pub struct Wait {
     shortages: Arc<Shortages>,
-    /// The sum of the pauses, to which the limit applies. The caller's clock may be simulated.
+    /// The sum of the pauses and of the counted attempts, to which the limit applies. The caller's
+    /// clock may be simulated.
     paused: Duration,
 }
 
@@ -111,6 +112,13 @@ impl Wait {
         let pause = (self.paused / 2).clamp(PAUSE_MIN, PAUSE_MAX);
         self.paused += pause;
         Some(pause)
+    }
+
+    /// Counts a long attempt towards the limit, unless it has only found the shortage.
+    pub fn count_attempt(&mut self, duration: Duration) {
+        if self.is_waiting() {
+            self.paused += duration;
+        }
     }
 
     /// Repeats `call` during a shortage, and sleeps in between.

@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use hardlog::{Error, Log, Result, Syncer};
+use hardlog::{Error, GrowthForecast, Log, Result, Syncer};
 
 /// Bytes of a batch reserved for its header, the hard state and the entry around a command.
 const ENTRY_OVERHEAD: u64 = 1024;
@@ -32,6 +32,7 @@ pub struct Space {
 struct Measurement {
     /// 0 if the file system cannot tell.
     free: u64,
+    growth: GrowthForecast,
     at: Instant,
 }
 
@@ -46,7 +47,8 @@ impl Space {
     /// Asks the file system for its free space.
     pub fn measure(&self) {
         let free = self.syncer.free_space().unwrap_or(0);
-        *self.measured() = Some(Measurement { free, at: Instant::now() });
+        let growth = self.syncer.growth_forecast();
+        *self.measured() = Some(Measurement { free, growth, at: Instant::now() });
     }
 
     /// Keeps the measurement current after an attempt to write `len` bytes.
@@ -63,8 +65,8 @@ impl Space {
     /// `TooLarge`, `Full`.
     pub fn check(&self, len: u64) -> Result<()> {
         check_limit(len, self.large_batch_max)?;
-        let free = self.measured().map_or(0, |last| last.free);
-        let needed = needed_for(len);
+        let Some(Measurement { free, growth, .. }) = *self.measured() else { return Ok(()) };
+        let needed = growth.space_for(len);
         if !is_large(len) || free == 0 || needed <= free {
             return Ok(());
         }
@@ -74,6 +76,20 @@ impl Space {
         );
         let source = io::Error::new(io::ErrorKind::StorageFull, why);
         Err(Error::Full { op: "", path: PathBuf::new(), source })
+    }
+
+    /// Adds the needed space to the `Full` of a large write, because that disk may look far from
+    /// full.
+    #[must_use]
+    pub fn with_needed_space(&self, error: Error, len: u64) -> Error {
+        match error {
+            Error::Full { op, path, source } if is_large(len) => {
+                let needed = self.syncer.growth_forecast().space_for(len);
+                let why = format!("{source}; the write needs up to {needed} free bytes");
+                Error::Full { op, path, source: io::Error::new(source.kind(), why) }
+            }
+            other => other,
+        }
     }
 
     fn measured(&self) -> MutexGuard<'_, Option<Measurement>> {
@@ -96,19 +112,51 @@ pub fn check_limit(len: u64, batch_max: u64) -> Result<()> {
     if len > max { Err(Error::TooLarge { len, max }) } else { Ok(()) }
 }
 
-/// Adds the needed space to the `Full` of a large write, because that disk may look far from full.
-#[must_use]
-pub fn with_needed_space(error: Error, len: u64) -> Error {
-    match error {
-        Error::Full { op, path, source } if is_large(len) => {
-            let why = format!("{source}; the write needs up to {} free bytes", needed_for(len));
-            Error::Full { op, path, source: io::Error::new(source.kind(), why) }
-        }
-        other => other,
-    }
-}
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
 
-/// A segment is an eighth longer than its batches, and grows in steps.
-fn needed_for(len: u64) -> u64 {
-    len + len / 4 + LARGE_LEN_MIN
+    use hardlog::{Entry, Groups, Options, fs::sim::SimFs};
+    use hardlog_effort::budget;
+
+    use super::*;
+    use crate::append_any_size;
+
+    const KIB: u64 = 1 << 10;
+
+    fn append(log: &mut Log, len: u64) -> Result<()> {
+        let payload = vec![7; usize::try_from(len).unwrap()];
+        append_any_size(log, &[Entry::new(log.next_log_index(), 1, payload)])?;
+        log.sync()
+    }
+
+    /// The check left out the segment that follows a large entry, so the leaders stopped in turn.
+    #[test]
+    fn with_the_least_space_that_passes_the_check_a_command_and_later_ones_are_written() {
+        let lens = [1024, 1500, 3000, 5000, 7000, 9000, 20_000].map(|kib| kib * KIB);
+        let cases =
+            [0, 2, 12, 22, 27, 40].into_iter().flat_map(|count| lens.map(|len| (count, len)));
+        for (earlier_count, len) in cases.step_by(budget(5, 1)) {
+            for has_groups in [false, true] {
+                let disk = SimFs::new(1);
+                let options = Options::new().segment_size(8192 * KIB).background(false);
+                let groups = Groups::create_on(Arc::new(disk.clone()), options).unwrap();
+                let mut log =
+                    if has_groups { groups.add(1) } else { groups.default_log() }.unwrap();
+                (0..earlier_count).for_each(|_| append(&mut log, 256 * KIB).unwrap());
+                let space = Space::new(&log);
+                let passes = |free: &u64| {
+                    disk.set_capacity(Some(disk.used() + free));
+                    space.measure();
+                    space.check(len).is_ok()
+                };
+                let free = (1..).map(|step| step * 64 * KIB).find(passes).unwrap();
+                let what =
+                    format!("{len} after {earlier_count}, {free} free, groups: {has_groups}");
+                assert!(free <= 2 * (len + len / 4 + 9400 * KIB), "{what}");
+                append(&mut log, len).expect(&what);
+                (0..32).for_each(|_| append(&mut log, 64 * KIB).expect(&what));
+            }
+        }
+    }
 }

@@ -41,7 +41,7 @@ pub(crate) struct View {
     /// One more than the highest requested snapshot index, or 0 if no request is pending.
     pub(crate) wanted: Arc<AtomicU64>,
     pub(crate) offers: Arc<Mutex<Offers>>,
-    space: Arc<Space>,
+    pub(crate) space: Arc<Space>,
 }
 
 impl View {

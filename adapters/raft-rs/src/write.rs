@@ -20,7 +20,6 @@ use hardlog::{
     Batch, Class, EntryId, HardState, Index, Log, SnapshotMark, Ticket, error::InvalidBatch,
     types::META_SLOTS_MAX,
 };
-use hardlog_adapter_core::space::with_needed_space;
 use tikv_raft::{
     LightReady, Ready,
     eraftpb::{self, ConfState, Entry, Snapshot, SnapshotMetadata},
@@ -156,7 +155,7 @@ impl LogStorage {
         let ticket = self.write_changes(&changes).map_err(|error| match error {
             Error::Log(error) => {
                 let len = changes.entries.iter().map(|entry| entry.data.len() as u64).sum();
-                with_needed_space(error, len).into()
+                self.view.space.with_needed_space(error, len).into()
             }
             other => other,
         })?;

@@ -24,7 +24,8 @@ use std::{
 use hardlog::{Error, Log, Options, RecoveryReport};
 
 use super::{
-    Migration, MigrationError, OldLog, Result, io_error, marker::Marker, staging_of, sync_parent,
+    Migration, MigrationError, OldLog, Result, io_error, marker::Marker, resolve, staging_of,
+    sync_parent,
 };
 use crate::open::open_log;
 
@@ -55,8 +56,7 @@ impl MigrateOnce {
     /// # Errors
     /// `AlreadyMigrated`, `Open`, `Io`, and those of [`Migration::begin`].
     pub fn begin(dir: &Path, options: Options, old: impl Into<OldLog>) -> Result<Self> {
-        let resolved = fs::canonicalize(dir).or_else(|_| std::path::absolute(dir));
-        let dir = resolved.map_err(io_error("resolve", dir))?;
+        let dir = resolve(dir)?;
         let marker = Marker::of(&old.into())?;
         let step = match open(&dir, &options) {
             Ok(opened) => step_with_log(&dir, &options, marker, opened)?,

@@ -163,6 +163,24 @@ fn a_start_after_a_kill_at_any_step_migrates_and_a_lost_log_is_never_copied_agai
     }
 }
 
+#[cfg(unix)]
+#[test]
+fn a_link_is_followed_after_a_kill_has_removed_its_directory() {
+    for (link_name, is_published) in [("link", false), ("link", true), ("link/", true)] {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, old) = (root.path().join("disk/log"), root.path().join("disk/old"));
+        fs::create_dir_all(&old).unwrap();
+        std::os::unix::fs::symlink("disk/log", root.path().join("link")).unwrap();
+        if is_published {
+            publish_without_marker(&dir);
+            fs::rename(&dir, staging_of(&dir)).unwrap();
+        }
+        let (log, is_copied) = start(&root.path().join(link_name), options(), &old, true).unwrap();
+        assert!(is_copied && log.at(1).unwrap().payload == "copied");
+        assert!(dir.is_dir() && root.path().join("link").is_symlink());
+    }
+}
+
 #[test]
 fn a_node_without_old_data_gets_a_log_only_if_its_options_allow_that() {
     for has_old_dir in [false, true] {
