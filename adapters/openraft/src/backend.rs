@@ -73,6 +73,8 @@ pub(crate) struct Backend {
     pub(crate) incarnation: u64,
     closing: Mutex<Closing>,
     waiters: Mutex<Waiters>,
+    /// Held while waiters are told of a sync, which a worker and the log's thread may do at once.
+    reporting: Mutex<()>,
     unwritten_commit: Mutex<UnwrittenCommit>,
     deferred: Mutex<DeferredPurge>,
     reader: Reader,
@@ -99,6 +101,7 @@ impl Backend {
             incarnation: log.incarnation(),
             closing: Mutex::default(),
             waiters: Mutex::default(),
+            reporting: Mutex::default(),
             unwritten_commit: Mutex::default(),
             deferred: Mutex::default(),
             reader: Reader::new(log, &runner),
@@ -203,7 +206,7 @@ impl Backend {
             // The next attempt continues after the batches that this one has written.
             let written = next..log.next_log_index();
             entries.retain(|entry| !written.contains(&entry.index()));
-            let ticket = appended.map_err(|error| space::with_needed_space(error, len))?;
+            let ticket = appended.map_err(|error| backend.space.with_needed_space(error, len))?;
             if let Some(done) = done.take() {
                 backend.when_durable(ticket, move |result| done(result.map_err(Into::into)));
             }

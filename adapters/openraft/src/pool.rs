@@ -4,6 +4,9 @@
 //! of groups, a long snapshot or a cold read does not delay log writes, and a stalled disk does not
 //! affect other disks. Threads start on demand and exit when they have been idle for a while. The
 //! last thread for writes stays, so that a process which has run out of threads can still write.
+//!
+//! On a fast disk, waking a thread takes a noticeable part of a commit. A writer with nothing else
+//! to do therefore syncs by itself, and a job that is not urgent waits for a timeout.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -11,7 +14,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak},
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use hardlog::{Log, LogId};
@@ -20,6 +23,8 @@ use hardlog::{Log, LogId};
 const THREADS_MAX: usize = 4;
 /// The time for which a thread waits for another job.
 const IDLE_TIME: Duration = Duration::from_secs(5);
+/// The time after which a job from [`Slot::submit_later`] is due.
+const DELAY: Duration = Duration::from_millis(10);
 
 static DIRECTORIES: Mutex<BTreeMap<LogId, Weak<Pools>>> = Mutex::new(BTreeMap::new());
 
@@ -46,8 +51,12 @@ struct Queue {
 #[derive(Default)]
 struct QueueState {
     jobs: VecDeque<Job>,
+    /// Jobs with the times at which they are due, in that order.
+    delayed: VecDeque<(Instant, Job)>,
     thread_count: usize,
     idle_count: usize,
+    /// Whether a job from [`Pools::sync_next`] is queued or running.
+    is_syncing: bool,
     is_closed: bool,
 }
 
@@ -84,6 +93,32 @@ impl Pools {
         }
         Ok(Slot { state, wake: &queue.wake })
     }
+
+    /// Lets the calling worker of [`Pool::Write`] run `sync` directly after its current job. Returns
+    /// false if other jobs are waiting, or if another worker is syncing.
+    pub(crate) fn sync_next(&self, sync: impl FnOnce() + Send + 'static) -> bool {
+        let queue = &self.0[Pool::Write as usize];
+        let mut state = queue.lock();
+        if state.is_syncing || !state.jobs.is_empty() {
+            return false;
+        }
+        state.is_syncing = true;
+        let turn = SyncTurn(Arc::clone(queue));
+        state.jobs.push_back(Box::new(move || {
+            sync();
+            drop(turn);
+        }));
+        true
+    }
+}
+
+/// Lets another worker sync when it is dropped, even after a panic.
+struct SyncTurn(Arc<Queue>);
+
+impl Drop for SyncTurn {
+    fn drop(&mut self) {
+        self.0.lock().is_syncing = false;
+    }
 }
 
 impl Slot<'_> {
@@ -92,6 +127,16 @@ impl Slot<'_> {
         let has_idle_thread = self.state.idle_count > 0;
         drop(self.state);
         if has_idle_thread {
+            self.wake.notify_one();
+        }
+    }
+
+    /// Like [`Self::submit`], but the job starts after [`DELAY`]. It is dropped if the pools are.
+    pub(crate) fn submit_later(mut self, job: impl FnOnce() + Send + 'static) {
+        self.state.delayed.push_back((Instant::now() + DELAY, Box::new(job)));
+        let changes_timeout = self.state.delayed.len() == 1;
+        drop(self.state);
+        if changes_timeout {
             self.wake.notify_one();
         }
     }
@@ -113,17 +158,22 @@ impl Queue {
             if let Some(job) = state.jobs.pop_front() {
                 return Some(job);
             }
+            let first_due = state.delayed.front().map(|(due, _)| *due);
+            let delay = first_due.map(|due| due.saturating_duration_since(Instant::now()));
+            if delay == Some(Duration::ZERO) {
+                return state.delayed.pop_front().map(|(_, job)| job);
+            }
             let is_last_writer = pool == Pool::Write && state.thread_count == 1;
-            if state.is_closed || (has_timed_out && !is_last_writer) {
+            if state.is_closed || (has_timed_out && delay.is_none() && !is_last_writer) {
                 state.thread_count -= 1;
                 return None;
             }
             state.idle_count += 1;
-            let woken = self.wake.wait_timeout(state, IDLE_TIME);
+            let woken = self.wake.wait_timeout(state, delay.unwrap_or(IDLE_TIME));
             let (guard, timeout) = woken.unwrap_or_else(PoisonError::into_inner);
             state = guard;
             state.idle_count -= 1;
-            has_timed_out = timeout.timed_out();
+            has_timed_out = timeout.timed_out() && delay.is_none();
         }
     }
 

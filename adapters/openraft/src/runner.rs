@@ -30,7 +30,7 @@ pub(crate) type Timer = fn(Duration) -> oneshot::Receiver<()>;
 /// Which threads do the work of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mode {
-    /// Workers write and read, and the log's own thread syncs.
+    /// Workers write and read. One of them or the log's own thread syncs.
     Threads,
     /// The caller writes and reads. The log has no threads, so the application syncs.
     Manual,
@@ -89,6 +89,7 @@ impl Runner {
             // A large snapshot must not keep filling the space that the log could use.
             let is_throttled = pool == Pool::Snapshot && self.mode == Mode::Threads;
             let pause_min = if is_throttled { failure.duration } else { Duration::ZERO };
+            wait.count_attempt(pause_min);
             self.pause(&mut wait, failure.error, pause_min).await?;
         }
     }
@@ -114,6 +115,22 @@ impl Runner {
             Mode::Manual | Mode::Inline => job(),
         }
         Ok(())
+    }
+
+    /// Like [`Self::spawn`], for a write that may wait a few milliseconds.
+    pub(crate) fn spawn_later(&self, job: impl FnOnce() + Send + 'static) -> Result<(), Error> {
+        match self.mode {
+            Mode::Threads => {
+                self.pools.reserve(Pool::Write).map_err(Error::Thread)?.submit_later(job);
+            }
+            Mode::Manual | Mode::Inline => job(),
+        }
+        Ok(())
+    }
+
+    /// See [`Pools::sync_next`]. Returns false without workers.
+    pub(crate) fn sync_next(&self, sync: impl FnOnce() + Send + 'static) -> bool {
+        self.mode == Mode::Threads && self.pools.sync_next(sync)
     }
 
     /// Pauses for at least `pause_min` after `error`, or returns it if the call must fail.

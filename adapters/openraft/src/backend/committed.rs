@@ -1,7 +1,7 @@
 //! Saves the committed id without making openraft wait for the write.
 //!
 //! openraft applies no entry until `save_committed` returns, so a round trip to a worker would delay
-//! every command. The id stays in memory until a worker has written it.
+//! every command. The id stays in memory until the next write, or for a few milliseconds.
 //!
 //! INVARIANT: the id is written before any later entry. Only during a shortage can other writes
 //! overtake it, because a purge must be able to free the disk.
@@ -15,7 +15,7 @@ use bytes::Bytes;
 use hardlog::{Class, EntryId, Log};
 
 use super::{Backend, COMMITTED, lock};
-use crate::{codec, error::Error, pool::Pool};
+use crate::{codec, error::Error};
 
 #[derive(Debug, Default)]
 pub(super) struct UnwrittenCommit {
@@ -37,12 +37,13 @@ impl Backend {
             return Ok(());
         }
         drop(unwritten);
-        let backend = Arc::clone(self);
+        let backend = Arc::downgrade(self);
         let job = move || {
+            let Some(backend) = backend.upgrade() else { return };
             lock(&backend.unwritten_commit).is_queued = false;
             let _ = backend.with_log(|_| Ok(()));
         };
-        if self.runner.spawn(Pool::Write, job).is_err() {
+        if self.runner.spawn_later(job).is_err() {
             lock(&self.unwritten_commit).is_queued = false;
         }
         Ok(())

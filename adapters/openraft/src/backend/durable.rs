@@ -31,7 +31,8 @@ impl Backend {
         durable.await.map_err(|_| Error::Closed)?
     }
 
-    /// Calls `done` once the write is durable or its sync will not be repeated.
+    /// Calls `done` once the write is durable or its sync will not be repeated. The caller is a job
+    /// of [`Pool::Write`].
     pub(super) fn when_durable(
         self: &Arc<Self>,
         ticket: Ticket,
@@ -41,7 +42,15 @@ impl Backend {
         let position = waiters.0.partition_point(|(other, _)| *other <= ticket);
         waiters.0.insert(position, (ticket, Box::new(done)));
         drop(waiters);
-        self.request_sync(ticket, self.runner.shortages.wait());
+        let backend = Arc::clone(self);
+        let sync = move || {
+            // DURABILITY: the write that `done` reports.
+            let result = backend.syncer.wait(ticket);
+            backend.finish_sync(ticket, backend.runner.shortages.wait(), result);
+        };
+        if !self.runner.sync_next(sync) {
+            self.request_sync(ticket, self.runner.shortages.wait());
+        }
     }
 
     pub(super) async fn sync_inline(&self) -> Result<(), Error> {
@@ -55,19 +64,22 @@ impl Backend {
 
     fn request_sync(self: &Arc<Self>, ticket: Ticket, wait: Wait) {
         let backend = Arc::clone(self);
-        self.syncer.notify(ticket, move |result| match result {
-            Ok(()) => {
-                wait.succeed();
-                while let Some(done) = backend.take_waiter(|other| other <= ticket) {
-                    done(Ok(()));
-                }
-            }
-            Err(error) => backend.retry_sync(ticket, wait, error.into()),
-        });
+        self.syncer.notify(ticket, move |result| backend.finish_sync(ticket, wait, result));
     }
 
-    /// This runs on the log's sync thread, which has no access to the runtime's timer. The pause
-    /// takes a worker instead. A failed sync stops the writes of all groups in any case.
+    fn finish_sync(self: &Arc<Self>, ticket: Ticket, wait: Wait, result: hardlog::Result<()>) {
+        if let Err(error) = result {
+            return self.retry_sync(ticket, wait, error.into());
+        }
+        wait.succeed();
+        let _in_order = lock(&self.reporting);
+        while let Some(done) = self.take_waiter(|other| other <= ticket) {
+            done(Ok(()));
+        }
+    }
+
+    /// The thread that has synced has no access to the runtime's timer, so the pause takes a worker
+    /// instead. A failed sync stops the writes of all groups in any case.
     fn retry_sync(self: &Arc<Self>, ticket: Ticket, mut wait: Wait, error: Error) {
         if error.is_shortage()
             && let Some(pause) = wait.pause_after(&error)

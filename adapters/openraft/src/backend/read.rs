@@ -108,6 +108,8 @@ impl Reader {
                 }
                 // The start of the range was purged, possibly during this read.
                 Err(Error::Log(LogError::Trimmed { first, .. })) if first > start => start = first,
+                // The runner has already waited for a thread, up to the limit.
+                Err(error @ Error::Thread(_)) => return Err(error),
                 Err(error) => self.runner.pause(&mut wait, error, Duration::ZERO).await?,
             }
         }

@@ -22,9 +22,11 @@ use super::{
 /// The initial size of an encoder's buffer. Growing it from nothing costs more than the encoding.
 const ENCODED_LEN_GUESS: usize = 512;
 
-/// A longer value gets a decoder of its own, so that no thread keeps large buffers. That decoder
-/// is also faster for a list of bytes.
+/// A longer value gets a decoder of its own, so that no thread keeps large buffers.
 const REUSE_LEN_MAX: usize = 16 << 10;
+/// The first bytes of the binary values within that length. The reused decoder is slow at turning
+/// them into lists.
+const BINARY_MARKERS: [u8; 2] = [0xc4, 0xc5];
 
 /// The deepest nesting of a stored value, which is rmp-serde's default.
 pub(super) const DEPTH_MAX: usize = 1023;
@@ -94,7 +96,8 @@ fn serialize(value: &impl Serialize) -> Result<Vec<u8>, BoxError> {
 }
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], depth_max: usize) -> Result<T, BoxError> {
-    if bytes.len() > REUSE_LEN_MAX || nested_options::may_occur_in(bytes) {
+    let may_have_binary = || BINARY_MARKERS.iter().any(|marker| bytes.contains(marker));
+    if bytes.len() > REUSE_LEN_MAX || may_have_binary() || nested_options::may_occur_in(bytes) {
         return Ok(decode_restoring(bytes, depth_max)?.0);
     }
     let idle = IDLE.try_with(Cell::take).ok().flatten();

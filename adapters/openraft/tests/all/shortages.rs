@@ -181,7 +181,7 @@ async fn the_check_rejects_a_command_that_does_not_fit_the_disk_until_there_is_s
     disk.set_capacity(Some(disk.used() + (1 << 20)));
     let end = async || {
         let cause = handle.shortage().unwrap();
-        assert!(cause.contains("the write needs up to 629"), "{cause}");
+        assert!(cause.contains("the write needs up to 635"), "{cause}");
         handle.check(&command).unwrap_err();
         disk.set_capacity(None);
     };
