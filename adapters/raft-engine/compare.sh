@@ -38,10 +38,10 @@ build)
     ;;
 switch)
     rm -rf data
-    ./with-raft-engine data 1000 16 sync
-    ./with-hardlog data 1000 16 sync | tee /dev/stderr | grep -q "^found 65536 "
-    ./with-hardlog data 1000 16 sync | tee /dev/stderr | grep -q "^found 131072 "
-    if ./with-raft-engine data 1000 16 sync; then
+    ./with-raft-engine data 1000 1 8 sync
+    ./with-hardlog data 1000 1 8 sync | tee /dev/stderr | grep -q "^found 65536 "
+    ./with-hardlog data 1000 1 8 sync | tee /dev/stderr | grep -q "^found 131072 "
+    if ./with-raft-engine data 1000 1 8 sync; then
         echo "raft-engine has opened the converted directory" >&2
         exit 1
     fi
@@ -49,13 +49,14 @@ switch)
     ;;
 bench)
     for regions in ${REGIONS:-1000 100000}; do
+        threads=$((regions > 1000 ? 2 : 1))
         for sync in ${SYNC:-sync nosync}; do
             for _ in $(seq "${4:-3}"); do
                 for program in with-raft-engine with-hardlog; do
                     rm -rf data
                     sync
                     printf '%-16s %6s regions %-6s ' "$program" "$regions" "$sync"
-                    "./$program" data "$regions" "${3:-1200}" "$sync"
+                    "./$program" data "$regions" "$threads" "${3:-700}" "$sync"
                 done
             done
         done

@@ -1,14 +1,17 @@
 //! An application of raft-engine that writes batched Readys, as a multi-Raft store does.
 //!
-//! `readys DIR REGIONS MIB sync|nosync` checks what earlier runs have left in `DIR`, appends `MIB`
-//! MiB of entries, and prints the rate. Each batch has 64 Readys, each with an entry of 256 bytes
-//! and a put of 30. An eighth of the regions get half of the Readys. A region with 200 entries is
-//! compacted to 50, and so are those that a purge names, once a second.
+//! `readys DIR REGIONS THREADS MIB sync|nosync` checks what earlier runs have left in `DIR`. It then
+//! appends `MIB` MiB of entries as a warm-up, appends as many again, and prints the rate of those.
+//!
+//! The workload is `sustained` of `docs/benchmarking.md`. Each batch has 64 Readys, each with an
+//! incompressible entry of 256 bytes and a put of 30. A region with 200 entries is compacted to 50,
+//! and another thread purges once a second.
 
 #![expect(clippy::print_stdout, reason = "it prints its result")]
 
 use std::{
     error::Error,
+    num::NonZeroUsize,
     sync::mpsc::{self, Receiver, RecvTimeoutError},
     thread,
     time::{Duration, Instant},
@@ -23,7 +26,7 @@ const STATE_KEY: &[u8] = &[1];
 const ENTRIES_MAX: u64 = 200;
 const ENTRIES_KEPT: u64 = 50;
 
-type Result<T> = std::result::Result<T, Box<dyn Error>>;
+type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
 /// An entry starts with its index.
 struct Entries;
@@ -36,42 +39,49 @@ impl MessageExt for Entries {
     }
 }
 
-/// The indexes of a region's entries, unless a purge has compacted some.
+/// The indexes of a region's entries.
 #[derive(Clone, Copy)]
 struct Region {
+    id: u64,
     first: u64,
     next: u64,
 }
 
 fn main() -> Result<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    let [dir, region_count, mib, sync] = &args[..] else {
-        return Err("usage: readys DIR REGIONS MIB sync|nosync".into());
+    let [dir, region_count, thread_count, mib, sync] = &args[..] else {
+        return Err("usage: readys DIR REGIONS THREADS MIB sync|nosync".into());
     };
-    let config =
-        Config { dir: dir.clone(), purge_threshold: ReadableSize::mb(512), ..Config::default() };
-    let engine = Engine::open(config)?;
+    let region_count: u64 = region_count.parse()?;
+    let thread_count: NonZeroUsize = thread_count.parse()?;
+    let engine = Engine::open(Config {
+        dir: dir.clone(),
+        target_file_size: ReadableSize::mb(64),
+        purge_threshold: ReadableSize::mb(256.max(region_count / 20)),
+        ..Config::default()
+    })?;
     let mut regions: Vec<_> =
-        (0..region_count.parse()?).map(|id| check(&engine, id)).collect::<Result<_>>()?;
+        (0..region_count).map(|id| check(&engine, id)).collect::<Result<_>>()?;
     let found: u64 = regions.iter().map(|region| region.next - 1).sum();
     let count = (mib.parse::<u64>()? << 20) / ENTRY_LEN as u64;
-    let started = Instant::now();
-    let half = thread::scope(|scope| {
-        let (_running, stopped) = mpsc::channel();
-        scope.spawn(|| purge(&engine, stopped));
-        write(&engine, &mut regions, count / 2, sync == "sync")?;
-        let half = Instant::now();
-        write(&engine, &mut regions, count / 2, sync == "sync")?;
-        Ok::<_, Box<dyn Error>>((half.elapsed(), started.elapsed()))
-    });
-    let (half, whole) = half?;
-    let rate = |count: u64, time: Duration| count as f64 / time.as_secs_f64();
-    println!(
-        "found {found} Readys, wrote {count}: {:.0}/s, {:.0}/s in the second half, {} MiB used",
-        rate(count, whole),
-        rate(count / 2, half),
-        engine.get_used_size() >> 20
-    );
+    let mut run = || {
+        let started = Instant::now();
+        let regions_per_thread = regions.len().div_ceil(thread_count.get()).max(1);
+        let share = count / thread_count.get() as u64;
+        thread::scope(|scope| {
+            let engine = &engine;
+            let (_running, stopped) = mpsc::channel();
+            scope.spawn(move || purge(engine, stopped));
+            let spawn = |own| scope.spawn(move || write(engine, own, share, sync == "sync"));
+            let writers: Vec<_> = regions.chunks_mut(regions_per_thread).map(spawn).collect();
+            writers.into_iter().try_for_each(|writer| writer.join().expect("no writer panics"))
+        })?;
+        Result::Ok(started.elapsed())
+    };
+    run()?;
+    let rate = count as f64 / run()?.as_secs_f64();
+    let used = engine.get_used_size() >> 20;
+    println!("found {found} Readys, wrote {}: {rate:.0}/s, {used} MiB used", 2 * count);
     Ok(())
 }
 
@@ -80,12 +90,11 @@ fn random(seed: u64) -> u64 {
     (mixed ^ mixed >> 29).wrapping_mul(0xBF58_476D_1CE4_E5B9)
 }
 
-/// Half of an entry is random, and the other half compressible.
 fn fill(entry: &mut BytesValue, id: u64, index: u64) {
     entry.value.resize(ENTRY_LEN, 0);
     entry.value[..8].copy_from_slice(&index.to_le_bytes());
-    for (word, number) in entry.value[8..ENTRY_LEN / 2].chunks_mut(8).zip(0..) {
-        word.copy_from_slice(&random(id << 40 | index << 4 | number).to_le_bytes());
+    for (word, number) in entry.value[8..].chunks_mut(8).zip(0..) {
+        word.copy_from_slice(&random(id << 40 | index << 5 | number).to_le_bytes());
     }
 }
 
@@ -108,7 +117,7 @@ fn check(engine: &Engine, id: u64) -> Result<Region> {
     if !is_intact || engine.get(id, STATE_KEY) != last.map(state) {
         return Err(format!("region {id} differs from what was written").into());
     }
-    Ok(Region { first, next })
+    Ok(Region { id, first, next })
 }
 
 fn write(engine: &Engine, regions: &mut [Region], count: u64, sync: bool) -> Result<()> {
@@ -117,8 +126,9 @@ fn write(engine: &Engine, regions: &mut [Region], count: u64, sync: bool) -> Res
     let seed: u64 = regions.iter().map(|region| region.next).sum();
     for number in 1..=count {
         let draw = u128::from(random(seed + number) >> 32);
-        let at = usize::try_from((draw.pow(3) * regions.len() as u128) >> 96)?;
-        let (id, region) = (at as u64, &mut regions[at]);
+        let at = usize::try_from((draw.pow(2) * regions.len() as u128) >> 64)?;
+        let region = &mut regions[at];
+        let id = region.id;
         fill(&mut entry[0], id, region.next);
         batch.add_entries::<Entries>(id, &entry)?;
         batch.put(id, STATE_KEY.to_vec(), state(region.next))?;
@@ -127,20 +137,16 @@ fn write(engine: &Engine, regions: &mut [Region], count: u64, sync: bool) -> Res
             region.first = region.next - ENTRIES_KEPT;
             batch.add_command(id, Command::Compact { index: region.first });
         }
-        if number % READYS_PER_BATCH == 0 {
+        if number % READYS_PER_BATCH == 0 || number == count {
             engine.write(&mut batch, sync)?;
         }
     }
     Ok(())
 }
 
+/// The regions that a purge names are not compacted, so that both crates get the same writes.
 fn purge(engine: &Engine, stopped: Receiver<()>) {
     while stopped.recv_timeout(Duration::from_secs(1)) == Err(RecvTimeoutError::Timeout) {
-        let mut batch = LogBatch::default();
-        for id in engine.purge_expired_files().expect("the purge succeeds") {
-            let index = engine.last_index(id).unwrap_or(0).saturating_sub(ENTRIES_KEPT);
-            batch.add_command(id, Command::Compact { index });
-        }
-        engine.write(&mut batch, false).expect("the compaction succeeds");
+        engine.purge_expired_files().expect("the purge succeeds");
     }
 }

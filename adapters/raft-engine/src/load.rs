@@ -151,7 +151,7 @@ impl Loader<'_> {
         if id != key {
             self.keys.hidden.insert(key, id);
         }
-        self.table.insert(id, Arc::new(Region::new(id, key, reader, head)));
+        self.table.insert(id, Arc::new(Region::new(id, key, reader, &head)));
         header.companion.map(|link| (id, link))
     }
 

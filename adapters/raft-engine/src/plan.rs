@@ -9,15 +9,16 @@
 
 use std::ops::Range;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use hardlog::{Batch, Class, Entry, GroupBatch, types::META_LEN_MAX};
 use hardlog_adapter_core::key_values::{HEAD_LEN_MAX, HEAD_SLOT, Header, Record};
+use smallvec::SmallVec;
 
 use crate::{
     Command, Error, Result,
     batch::{Change, Item},
     companion::{Cleaning, CompanionPlan},
-    region::{Region, View, WriterState, records_of},
+    region::{Head, Region, View, WriterState, records_of},
     store::Store,
 };
 
@@ -26,6 +27,9 @@ use crate::{
 const RECORDS_LEN_MAX: usize = 256;
 /// A change that replaces a longer record goes to the companion at once, which frees that record.
 const HIDDEN_LEN_MAX: usize = 4096;
+
+/// The changed keys of a region. The usual number of them needs no allocation.
+type RecordList<'a> = SmallVec<[Record<'a>; 8]>;
 
 /// Where a write stores changed keys that exceed the usual limit of a head.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,7 +59,7 @@ pub(crate) struct Planner<'a> {
     pub(crate) has_overflowed: bool,
     /// The buffer in which a head is encoded, and the one that all finished heads share.
     head: Vec<u8>,
-    heads: BytesMut,
+    pub(crate) heads: Vec<u8>,
 }
 
 /// The encoded entries of a `LogBatch`.
@@ -69,8 +73,8 @@ pub(crate) struct Payloads<'a> {
 pub(crate) struct RegionPlan {
     indexes: Range<u64>,
     entries_len: Option<u64>,
-    /// Set if the head changes.
-    head: Option<Bytes>,
+    /// The place of the new head in `Planner::heads`, if it changes.
+    head: Option<Range<usize>>,
     companion: Option<Box<CompanionPlan>>,
 }
 
@@ -79,14 +83,20 @@ pub(crate) struct RegionPlan {
 struct KeyChanges<'a> {
     /// Whether it drops all keys before it applies `records`.
     is_cleaned: bool,
-    records: Vec<Record<'a>>,
+    records: RecordList<'a>,
 }
 
 impl<'a> Planner<'a> {
     pub(crate) fn new(store: &'a Store, payloads: Payloads<'a>, overflow: Overflow) -> Self {
         let batch = GroupBatch::new();
-        let heads = BytesMut::new();
+        let heads = Vec::new();
         Self { store, payloads, overflow, batch, has_overflowed: false, head: Vec::new(), heads }
+    }
+
+    /// Makes room for the usual changes of `count` regions. Call it first.
+    pub(crate) fn reserve(&mut self, count: usize) {
+        self.batch = GroupBatch::with_capacity(count);
+        self.heads.reserve(count * Head::new().inline_size());
     }
 
     /// Adds a region's changes to the batch.
@@ -121,14 +131,14 @@ impl<'a> Planner<'a> {
                 Change::Command(Command::Compact { index }) => plan.compact(*index, &mut ops),
                 Change::Command(Command::Clean) => {
                     plan.compact(u64::MAX, &mut ops);
-                    keys = KeyChanges { is_cleaned: true, records: Vec::new() };
+                    keys = KeyChanges { is_cleaned: true, records: RecordList::new() };
                 }
             }
         }
         let exists = !ends_with_clean(items);
         if keys.is_cleaned || !keys.records.is_empty() || !view.exists() || self.is_healing() {
             self.head.clear();
-            plan.companion = self.add_keys(region, &view, state, keys)?;
+            plan.companion = self.add_keys(region, &view, state, &keys)?;
             if !exists {
                 self.head.clear();
             }
@@ -148,12 +158,13 @@ impl<'a> Planner<'a> {
         region: &Region,
         view: &View,
         state: &mut WriterState,
-        keys: KeyChanges<'_>,
+        keys: &KeyChanges<'_>,
     ) -> Result<Option<Box<CompanionPlan>>> {
-        let KeyChanges { is_cleaned, records } = keys;
+        let is_cleaned = keys.is_cleaned;
         let map = view.map.as_ref().filter(|_| !is_cleaned);
         let stored = |record: &Record<'_>| map.and_then(|map| map.get(record.key));
-        let mut records = latest(records, if is_cleaned { &[] } else { &view.head });
+        let mut records = RecordList::new();
+        collect_latest(&keys.records, if is_cleaned { &[] } else { &view.head }, &mut records);
         records.retain(|record| record.value.is_some() || stored(record).is_some());
         let records_len: usize = records.iter().map(Record::encoded_len).sum();
         let is_due = records_len > RECORDS_LEN_MAX
@@ -200,24 +211,25 @@ impl<'a> Planner<'a> {
         Ok(plan)
     }
 
-    /// Saves the slots in which `self.head` differs from `old`. Returns the head if there are any.
-    fn save_head(&mut self, old: &[u8], ops: &mut Batch) -> Option<Bytes> {
-        if self.head == old {
-            return None;
-        }
-        if self.heads.capacity() < self.head.len() {
-            self.heads.reserve(self.head.len().max(1000));
-        }
-        self.heads.extend_from_slice(&self.head);
-        let new = self.heads.split().freeze();
+    /// Saves the slots in which `self.head` differs from `old`. If there are any, returns the head's
+    /// place in `self.heads`.
+    fn save_head(&mut self, old: &[u8], ops: &mut Batch) -> Option<Range<usize>> {
+        let new = &self.head;
+        let mut has_changed = false;
         let starts = (0..old.len().max(new.len())).step_by(META_LEN_MAX);
         for (slot, start) in (HEAD_SLOT..).zip(starts) {
             let part = |len: usize| start.min(len)..(start + META_LEN_MAX).min(len);
             if new[part(new.len())] != old[part(old.len())] {
-                ops.save_meta(slot, Class::Ordered, new.slice(part(new.len())));
+                ops.save_meta_from_slice(slot, Class::Ordered, &new[part(new.len())]);
+                has_changed = true;
             }
         }
-        Some(new)
+        if !has_changed {
+            return None;
+        }
+        let start = self.heads.len();
+        self.heads.extend_from_slice(new);
+        Some(start..self.heads.len())
     }
 }
 
@@ -271,8 +283,8 @@ impl RegionPlan {
         self.indexes = kept;
     }
 
-    /// Makes a written plan visible.
-    pub(crate) fn apply(self, region: &Region, state: &mut WriterState) {
+    /// Makes a written plan visible. `heads` is that of its planner.
+    pub(crate) fn apply(self, region: &Region, state: &mut WriterState, heads: &[u8]) {
         let companion = state.companion.as_mut().zip(self.companion);
         let mut map = companion.map(|(companion, plan)| companion.apply(*plan));
         let mut view = region.view_mut();
@@ -280,8 +292,10 @@ impl RegionPlan {
         view.entries_len = self.entries_len;
         if let Some(head) = self.head {
             view.head.clear();
-            view.head.extend_from_slice(&head);
-            view.head.shrink_to(2 * RECORDS_LEN_MAX);
+            view.head.extend_from_slice(&heads[head]);
+            if view.head.capacity() > 2 * RECORDS_LEN_MAX {
+                view.head.shrink_to_fit();
+            }
         }
         if let Some(map) = &mut map {
             // The old map is freed after the lock is released.
@@ -295,11 +309,10 @@ pub(crate) fn ends_with_clean(items: &[&Item]) -> bool {
     items.last().is_some_and(|item| matches!(item.change, Change::Command(Command::Clean)))
 }
 
-/// Returns the last record of each key, sorted by key. `changes` follow the records of `head`.
-fn latest<'a>(mut changes: Vec<Record<'a>>, head: &'a [u8]) -> Vec<Record<'a>> {
-    changes.reverse();
-    changes.extend(records_of(head));
-    changes.sort_by_key(|record| record.key);
-    changes.dedup_by_key(|record| record.key);
-    changes
+/// Collects the last record of each key, sorted by key. `changes` follow the records of `head`.
+fn collect_latest<'a>(changes: &[Record<'a>], head: &'a [u8], latest: &mut RecordList<'a>) {
+    latest.extend(changes.iter().rev().copied());
+    latest.extend(records_of(head));
+    latest.sort_by_key(|record| record.key);
+    latest.dedup_by_key(|record| record.key);
 }

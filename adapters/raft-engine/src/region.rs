@@ -11,8 +11,12 @@ use std::{
 
 use hardlog::LogReader;
 use hardlog_adapter_core::key_values::{Header, Record, Records};
+use smallvec::SmallVec;
 
 use crate::companion::{Companion, Map};
+
+/// An encoded head. The usual one is part of its region, which saves each write a cache miss.
+pub(crate) type Head = SmallVec<[u8; 64]>;
 
 /// A region and its group. It may be absent, which is the state before its first write and after
 /// `Command::Clean`.
@@ -34,7 +38,7 @@ pub(crate) struct View {
     /// An estimate of the entries' bytes, or `None` if they were not measured since the open.
     pub(crate) entries_len: Option<u64>,
     /// The encoded head, whose records override `map`. It is empty if the region is absent.
-    pub(crate) head: Vec<u8>,
+    pub(crate) head: Head,
     /// The key-values in the companion, if it has any.
     pub(crate) map: Option<Map>,
 }
@@ -57,10 +61,10 @@ pub(crate) struct Scan<'a> {
 
 impl Region {
     /// A region with the entries that its group has, and with this head.
-    pub(crate) fn new(id: u64, key: u64, reader: LogReader, head: Vec<u8>) -> Self {
+    pub(crate) fn new(id: u64, key: u64, reader: LogReader, head: &[u8]) -> Self {
         let indexes = reader.first_log_index()..reader.next_log_index();
         let entries_len = indexes.is_empty().then_some(0);
-        let view = RwLock::new(View { indexes, entries_len, head, map: None });
+        let view = RwLock::new(View { indexes, entries_len, head: head.into(), map: None });
         Self { id, key, reader, view, writer: Mutex::default() }
     }
 

@@ -15,7 +15,7 @@ use std::{
     },
 };
 
-use hardlog::{GroupWriter, Groups, LogReader, Syncer};
+use hardlog::{GroupWriter, Groups, LogReader, Syncer, fs::prefetch::prefetch_shared};
 
 use crate::{
     Error, Result,
@@ -26,7 +26,7 @@ use crate::{
 /// The groups that one batch creates or removes.
 const GROUPS_PER_BATCH_MAX: usize = 10_000;
 
-pub(crate) type Table = HashMap<u64, Arc<Region>>;
+pub(crate) type Table = HashMap<u64, Arc<Region>, foldhash::fast::RandomState>;
 
 pub(crate) struct Store {
     pub(crate) groups: Groups,
@@ -88,11 +88,12 @@ impl Store {
         loop {
             let table = self.table();
             let mut found = Vec::with_capacity(ids.len());
-            found.extend(ids.clone().map_while(|id| table.get(&id).cloned()));
-            drop(table);
+            found.extend(ids.clone().map_while(|id| table.get(&id)));
             if found.len() == ids.len() {
-                return Ok(found);
+                found.iter().copied().for_each(prefetch_shared);
+                return Ok(found.into_iter().map(Arc::clone).collect());
             }
+            drop(table);
             let mut keys = self.keys();
             let missing: Vec<u64> = ids.clone().filter(|&id| self.find(id).is_none()).collect();
             for ids in missing.chunks(GROUPS_PER_BATCH_MAX) {
@@ -108,7 +109,7 @@ impl Store {
         for &id in ids {
             keys.spare.remove(&id);
             let key = if keys.hidden.contains_key(&id) { self.add_hidden(keys, id)? } else { id };
-            let region = Region::new(id, key, self.reader(key)?, Vec::new());
+            let region = Region::new(id, key, self.reader(key)?, &[]);
             self.table_mut().insert(id, Arc::new(region));
         }
         Ok(())

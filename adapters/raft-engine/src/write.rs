@@ -47,7 +47,8 @@ fn write_items(store: &Store, items: &[Item], payloads: Payloads<'_>) -> Result<
     let started = Instant::now();
     let mut items: Vec<&Item> = items.iter().collect();
     items.sort_by_key(|item| item.region);
-    let mut changes: Vec<_> = items.chunk_by(|a, b| a.region == b.region).collect();
+    let mut changes = Vec::with_capacity(items.len());
+    changes.extend(items.chunk_by(|a, b| a.region == b.region));
     changes.retain(|items| !ends_with_clean(items) || store.find(items[0].region).is_some());
     loop {
         let regions = store.find_or_create(changes.iter().map(|items| items[0].region))?;
@@ -99,6 +100,7 @@ fn write_parts(store: &Store, parts: &mut [Part<'_>], payloads: Payloads<'_>) ->
 fn attempt(store: &Store, parts: &mut [Part<'_>], planner: &mut Planner<'_>) -> Result<Ticket> {
     let started = Instant::now();
     let mut plans = Vec::with_capacity(parts.len());
+    planner.reserve(parts.len());
     for Part { region, state, items } in parts.iter_mut() {
         plans.push(planner.add(region, state, items)?);
     }
@@ -106,7 +108,7 @@ fn attempt(store: &Store, parts: &mut [Part<'_>], planner: &mut Planner<'_>) -> 
     let ticket = store.writer.write(&planner.batch).map_err(Error::from_log)?;
     let written = Instant::now();
     for (part, plan) in parts.iter_mut().zip(plans) {
-        plan.apply(part.region, &mut part.state);
+        plan.apply(part.region, &mut part.state, &planner.heads);
     }
     perf::record(|totals| {
         totals.log_populating_duration += planned - started;
