@@ -27,7 +27,8 @@
 //! a large command. The limit doubles each time, so that a retry eventually commits.
 //!
 //! Nor can a leader tell whether a silent voter is down or is cut off only from this node, so the
-//! same limit applies to the wait for one. Its doubling keeps the elections rare if the voter is down.
+//! wait for one has a limit too. That doubles until the next commit, which keeps the elections rare
+//! if the voter is down.
 
 use std::collections::BTreeMap;
 
@@ -49,6 +50,8 @@ const BACKPRESSURE_TIMEOUTS: u32 = 2;
 const TRANSFER_TIMEOUTS: u64 = 12;
 /// A doubled limit lasts for this multiple of itself, in which each other voter may have its turn.
 const DOUBLING_LIFETIME_FACTOR: u64 = 32;
+/// The most times that the limit for silent voters is doubled.
+const SILENCE_DOUBLINGS_MAX: u32 = 4;
 
 /// How far a follower has come: an index, and the bytes that it has of a snapshot at that index.
 type Position = (Index, u64);
@@ -92,7 +95,8 @@ impl Follower {
     /// Advances by one tick, and returns whether the follower has received new data.
     fn tick(&mut self, matched: Index, is_stalled: bool) -> bool {
         self.backpressure_ticks = self.backpressure_ticks.saturating_sub(1);
-        let is_receiving = std::mem::take(&mut self.is_receiving);
+        // Data that the follower cannot store only arrives again and again.
+        let is_receiving = std::mem::take(&mut self.is_receiving) && self.backpressure_ticks == 0;
         let position = self.snapshot.max((matched, u64::MAX));
         let has_new_data = position > self.furthest || is_receiving && position == self.furthest;
         self.furthest = if is_stalled { self.furthest.max(position) } else { position };
@@ -123,6 +127,8 @@ pub(super) struct StallReports {
     doubled_limit: u64,
     /// The tick at which `doubled_limit` expires.
     doubled_until: u64,
+    /// A commit index, and how often this node has yielded at it because of silent voters.
+    silence_yields: (Index, u32),
 }
 
 impl<L: LogView> Core<L> {
@@ -196,13 +202,13 @@ impl<L: LogView> Core<L> {
         let successor = self.successor();
         let awaits_silent_voters = successor == Successor::Possible && !is_transferring;
         let is_avoidable = awaits_silent_voters || self.successor_needs_no_catch_up();
-        let transfer_limit = self.transfer_limit();
+        let limit = if awaits_silent_voters { self.silence_limit() } else { self.transfer_limit() };
         let ticks_max = self.stall_ticks();
         let Role::Leader(leader) = &mut self.role else { return };
         let stall = &mut leader.stall;
         stall.waiting_ticks = stall.waiting_ticks.saturating_add(1);
         stall.transfer_ticks += u64::from(is_avoidable);
-        let is_overdue = is_avoidable && stall.transfer_ticks > transfer_limit;
+        let is_overdue = is_avoidable && stall.transfer_ticks > limit;
         let is_futile = match successor {
             Successor::None => false,
             Successor::Possible => awaits_silent_voters && is_overdue,
@@ -213,14 +219,26 @@ impl<L: LogView> Core<L> {
             self.become_follower(self.term, None, "it cannot commit");
             self.pause_ticks = ticks_max;
             self.stall_reports.has_yielded = true;
-            if is_overdue {
+            if awaits_silent_voters {
+                self.stall_reports.silence_yields = (commit, self.silence_doublings() + 1);
+            } else if is_overdue {
                 self.double_transfer_limit();
             }
         }
     }
 
+    /// The ticks after which the wait for silent voters is overdue.
+    pub(super) fn silence_limit(&self) -> u64 {
+        (TRANSFER_TIMEOUTS * u64::from(self.config.election_ticks_max)) << self.silence_doublings()
+    }
+
+    fn silence_doublings(&self) -> u32 {
+        let (commit, count) = self.stall_reports.silence_yields;
+        if commit == self.commit { count.min(SILENCE_DOUBLINGS_MAX) } else { 0 }
+    }
+
     /// The ticks after which a transfer is overdue.
-    fn transfer_limit(&self) -> u64 {
+    pub(super) fn transfer_limit(&self) -> u64 {
         let StallReports { doubled_limit, doubled_until, .. } = self.stall_reports;
         let first = TRANSFER_TIMEOUTS * u64::from(self.config.election_ticks_max);
         if self.ticks < doubled_until { doubled_limit } else { first }

@@ -238,6 +238,36 @@ fn the_limit_for_a_transfer_doubles_while_a_node_keeps_yielding() {
 }
 
 #[test]
+fn the_limit_for_silent_voters_is_capped_and_ends_with_the_outage() {
+    use Follower::{Full, Served, Silent};
+
+    let mut net = leader_with_entry(5);
+    let limit_of = |net: &mut Net| {
+        let matched = net.core(1).log.last_index();
+        let tick =
+            yields_at(net, &[Full, Served, Silent, Silent], 20 * TRANSFER_TICKS, |net, _| {
+                // The leader keeps resending to the full follower.
+                net.core(1).on_arriving(2);
+                reply(net, 3, Body::AppendReply(AppendReply::Accepted { matched }));
+            });
+        net.wire.clear();
+        net.core(1).pause_ticks = 0;
+        tick.map(|tick| (tick - STALL_TICKS + 1) / TRANSFER_TICKS)
+    };
+    assert_eq!(limit_of(&mut net), Some(1));
+    for expected in [2, 4, 8, 16, 16] {
+        let term = net.core(1).term() + 1;
+        net.core(1).term = term;
+        net.core(1).become_leader();
+        net.settle_one(1);
+        assert_eq!(limit_of(&mut net), Some(expected));
+    }
+    assert_eq!(net.core(1).transfer_limit(), TRANSFER_TICKS);
+    net.core(1).commit += 1;
+    assert_eq!(net.core(1).silence_limit(), TRANSFER_TICKS);
+}
+
+#[test]
 fn a_minority_that_keeps_storing_new_entries_is_not_progress() {
     let mut net = leader_with_entry(5);
     let stayed = stays(&mut net, &[Follower::Unserved; 4], |net, _| {
