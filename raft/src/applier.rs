@@ -44,7 +44,7 @@ const APPLY_BATCH_BYTES: u64 = 1 << 20;
 /// The maximum entries per call to the state machine. This bounds memory, because all their replies
 /// are held at once and a small command may have a large reply.
 pub(crate) const APPLY_BATCH_COMMANDS: usize = 16;
-/// The polling interval while waiting for a faulty entry or for the snapshot writer.
+/// The interval at which a pass that has to wait is retried.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The interval between warnings about a snapshot that is still being written when the next is due.
 const OVERDUE_WARNING_INTERVAL: Duration = Duration::from_secs(10);
@@ -63,6 +63,8 @@ pub(crate) struct Applier<S> {
     pub(crate) node_tracer: NodeTracer,
     /// Whether the node repairs faulty entries from its peers.
     pub(crate) repair_enabled: bool,
+    /// A failed restore may have destroyed the state. No caller is answered until one succeeds.
+    pub(crate) is_partly_restored: bool,
 }
 
 /// A frozen view of the state machine, to be written as a snapshot.
@@ -115,10 +117,12 @@ impl<S: StateMachine> Applier<S> {
     }
 
     /// Does the work that is queued now. Returns false if some of it has to wait for a faulty entry,
-    /// the snapshot writer or the end of a shortage, or if the queue was closed.
+    /// a sync, the snapshot writer or the end of a shortage, or if the queue was closed.
     pub(crate) fn work(&mut self) -> Result<bool, Error> {
         let pass = self.queue.begin_pass();
-        self.answer_callers(&[], &[]);
+        if !self.is_partly_restored {
+            self.answer_callers(&[], &[]);
+        }
         if !self.apply(pass.target)? {
             self.queue.suspend_pass(pass);
             return Ok(false);
@@ -182,41 +186,28 @@ impl<S: StateMachine> Applier<S> {
             || self.reader.faulty_entries().iter().any(|faulty| faulty.id.index == index)
     }
 
-    /// Returns false if the snapshot is beyond `target`, or a shortage keeps it from being opened.
+    /// Returns false if the snapshot is beyond `target`, or if the restore must be retried.
     fn restore_marked_snapshot(&mut self, target: Index) -> Result<bool, Error> {
-        let mut is_partly_restored = false;
-        loop {
-            let first = self.reader.first_log_index();
-            let mark = self.reader.snapshot_mark().filter(|mark| mark.id.index + 1 >= first);
-            let id = mark.ok_or(Error::NoSnapshot { first })?.id;
-            // DURABILITY: the mark is visible before its sync, and the target reaches it only
-            // afterwards. A power cut could otherwise leave a state on disk ahead of the log.
-            if id.index > target && !is_partly_restored {
-                return Ok(false);
-            }
-            let Err(error) = boot::restore(
-                (&mut self.machine, self.resume),
-                &mut self.configuration,
-                &self.store,
-                id,
-            ) else {
-                self.status_cell.set_applied(id.index);
-                return Ok(true);
-            };
-            is_partly_restored |= !matches!(error, Error::Log(_));
-            // The log deletes a snapshot once newer ones are marked.
-            if self.reader.snapshot_mark() != mark {
-                continue;
-            }
-            if error.is_shortage() && !is_partly_restored {
-                return Ok(false);
-            }
-            if !error.is_shortage() || self.queue.is_closed() {
-                return Err(error);
-            }
-            // No caller may be answered from a partly restored state.
-            std::thread::sleep(POLL_INTERVAL);
+        let first = self.reader.first_log_index();
+        let mark = self.reader.snapshot_mark().filter(|mark| mark.id.index + 1 >= first);
+        let id = mark.ok_or(Error::NoSnapshot { first })?.id;
+        // DURABILITY: the mark is visible before its sync, and the target reaches it only
+        // afterwards. A power cut could otherwise leave a state on disk ahead of the log.
+        if id.index > target {
+            return Ok(false);
         }
+        let machine = (&mut self.machine, self.resume);
+        let Err(error) = boot::restore(machine, &mut self.configuration, &self.store, id) else {
+            self.is_partly_restored = false;
+            self.status_cell.set_applied(id.index);
+            return Ok(true);
+        };
+        self.is_partly_restored |= !matches!(error, Error::Log(_));
+        // The log deletes a snapshot once newer ones are marked.
+        if error.is_shortage() || self.reader.snapshot_mark() != mark {
+            return Ok(false);
+        }
+        Err(error)
     }
 
     /// Reads entries in `next..=to`. Returns at least one, or an error.
@@ -267,6 +258,7 @@ impl<S: StateMachine> Applier<S> {
     /// Answers the callers that wait for the applied index or an earlier one. `replies` belong to
     /// `commands`, which were just applied.
     fn answer_callers(&self, commands: &[Command], replies: &[Bytes]) {
+        assert!(!self.is_partly_restored, "a partly restored state answers no caller");
         let applied = self.status_cell.applied();
         while let Some(proposal) = self.queue.take_proposal(applied) {
             // A snapshot may have covered the proposal, or another leader's entry may have replaced

@@ -227,6 +227,7 @@ impl NodeContext {
             configuration: boot.configuration.clone(),
             node_tracer: self.config.tracer.of(self.config.id),
             repair_enabled: self.repair.is_on(),
+            is_partly_restored: false,
         };
         self.on_apply_thread(move || worker.run())?;
         let last = log.next_log_index().saturating_sub(1);

@@ -212,6 +212,7 @@ impl TestCluster {
             configuration: boot.configuration.clone(),
             node_tracer: Tracer::off().of(id),
             repair_enabled: self.repair_enabled,
+            is_partly_restored: false,
         };
         let chunk = self.config.snapshot_chunk_bytes;
         let transfer_worker =

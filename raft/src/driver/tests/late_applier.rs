@@ -1,9 +1,14 @@
 //! Commands, elections and snapshots while the state machine is still busy with earlier entries.
 
-use hardlog::fs::sim::{Call, EMFILE, Effect, Fault, When};
+use std::sync::{Arc, mpsc::channel};
+
+use hardlog::{
+    EntryId,
+    fs::sim::{Call, EMFILE, Effect, Fault, When},
+};
 
 use super::cluster::{REPLACED, TestCluster};
-use crate::{ProposeError, RoleName, message::NodeId};
+use crate::{ProposeError, RoleName, apply_queue::PendingRead, message::NodeId};
 
 /// A cluster that retains no entries, and a follower whose state machine has stopped working.
 fn with_late_follower() -> (TestCluster, NodeId) {
@@ -16,20 +21,90 @@ fn with_late_follower() -> (TestCluster, NodeId) {
     (cluster, late)
 }
 
-/// Cuts the node off until the leader has trimmed an entry that it needs, and lets it catch up.
-fn install_snapshot(cluster: &mut TestCluster, id: NodeId) {
+/// Cuts the node off until the leader has trimmed an entry that it needs. Returns the leader's
+/// snapshot.
+fn miss_snapshot(cluster: &mut TestCluster, id: NodeId) -> EntryId {
     cluster.cut = vec![id];
     cluster.rounds(90);
     let leader = cluster.leader().filter(|leader| *leader != id).unwrap();
     cluster.propose(leader, "missed".to_owned());
     cluster.rounds(5);
     cluster.snapshot(leader);
-    let mark = cluster.machine(leader).driver.log().snapshot_mark().unwrap();
     cluster.cut.clear();
+    marked(cluster, leader).unwrap()
+}
+
+fn marked(cluster: &TestCluster, id: NodeId) -> Option<EntryId> {
+    cluster.machines[&id].driver.log().snapshot_mark().map(|mark| mark.id)
+}
+
+/// Lets the node catch up from a snapshot.
+fn install_snapshot(cluster: &mut TestCluster, id: NodeId) {
+    let snapshot = miss_snapshot(cluster, id);
     cluster.rounds(40);
-    let log = cluster.machine(id).driver.log();
-    assert_eq!(log.snapshot_mark().map(|mark| mark.id), Some(mark.id));
-    log.snapshots().remove_older(mark.id, 1).unwrap();
+    assert_eq!(marked(cluster, id), Some(snapshot));
+    cluster.machine(id).driver.log().snapshots().remove_older(snapshot, 1).unwrap();
+}
+
+/// Lets the state machine try to restore the snapshot, with a shortage that begins at each read in
+/// turn, until one interrupts the state machine itself.
+fn fail_restore_partly(cluster: &mut TestCluster, id: NodeId) {
+    let machine = cluster.machine(id);
+    for skipped in 0.. {
+        let when = When::Kind(Call::Read, machine.disk.count(Call::Read) + skipped);
+        machine.disk.inject(Fault::from_then_on(when, Effect::Fail(EMFILE)));
+        assert!(!machine.applier.work().unwrap());
+        machine.disk.clear_faults();
+        if machine.applier.is_partly_restored {
+            return;
+        }
+    }
+}
+
+#[test]
+fn a_snapshot_is_restored_only_once_its_mark_is_durable() {
+    for follows_failed_restore in [false, true] {
+        let (mut cluster, late) = with_late_follower();
+        install_snapshot(&mut cluster, late);
+        if follows_failed_restore {
+            fail_restore_partly(&mut cluster, late);
+        }
+        let snapshot = miss_snapshot(&mut cluster, late);
+        // A round syncs before it delivers messages, so the last one leaves the mark unsynced.
+        let is_marked = (0..40).any(|_| {
+            cluster.round();
+            marked(&cluster, late) == Some(snapshot)
+        });
+        let machine = cluster.machine(late);
+        assert!(is_marked && machine.driver.log().durable() < machine.driver.log().written());
+        let applied = machine.applier.status_cell.applied();
+        assert!(!machine.applier.work().unwrap());
+        assert_eq!(machine.applier.status_cell.applied(), applied);
+
+        machine.applier_is_late = false;
+        cluster.sync(late);
+        assert_eq!(cluster.machine(late).applier.status_cell.applied(), snapshot.index);
+        cluster.settle("last");
+        cluster.check();
+    }
+}
+
+#[test]
+fn no_read_is_answered_from_a_partly_restored_state() {
+    let (mut cluster, late) = with_late_follower();
+    install_snapshot(&mut cluster, late);
+    fail_restore_partly(&mut cluster, late);
+    let machine = cluster.machine(late);
+    let (sender, read) = channel();
+    let call = crate::call::Call::new(&Arc::default(), move |result| sender.send(result).unwrap());
+    let index = machine.applier.status_cell.applied();
+    machine.driver.applier.advance(machine.driver.dispatched, [], [PendingRead { index, call }]);
+    let when = When::Kind(Call::Open, machine.disk.count(Call::Open));
+    machine.disk.inject(Fault::once(when, Effect::Fail(EMFILE)));
+    assert!(!machine.applier.work().unwrap());
+    assert!(read.try_recv().is_err());
+    assert!(machine.applier.work().unwrap());
+    assert_eq!(read.try_recv(), Ok(Ok(())));
 }
 
 #[test]
@@ -78,7 +153,7 @@ fn a_state_machine_restores_a_snapshot_after_a_shortage_at_any_call() {
 
 const BACKLOG_MAX: u64 = 100_000;
 /// More rounds than it takes for a state machine to count as stalled.
-const STALL_ROUNDS: u32 = 250;
+pub(super) const STALL_ROUNDS: u32 = 250;
 
 /// Proposes four times the backlog limit of node `late`, and returns the size of its log.
 fn overload(cluster: &mut TestCluster, late: NodeId) -> u64 {

@@ -211,6 +211,7 @@ impl NodeProcess {
             configuration: boot.configuration.clone(),
             node_tracer: params.node_tracer.clone(),
             repair_enabled: params.heals,
+            is_partly_restored: false,
         };
         let core = params.core(&log, boot);
         let info = LogInfo::of(&log)?;
