@@ -77,6 +77,21 @@ fn a_leader_that_is_blocked_in_a_callback_is_replaced() {
 }
 
 #[test]
+fn waiting_commands_do_not_use_up_the_limit_for_reads() {
+    let config = crate::Config { pending_max: 5, ..crate::Config::production() };
+    let cluster = Cluster::with(1, config, 1 << 30);
+    cluster.write("before");
+    let handle = cluster.handle(1);
+    let blocked = block_apply_thread(&handle);
+    let writes: Vec<_> = (0..6).map(|_| propose_later(&handle, "waits")).collect();
+    let reads: Vec<_> = (0..6).map(|_| read_later(&handle)).collect();
+    drop(blocked);
+    assert_eq!(writes[5].recv_timeout(WAIT), Ok(Err(ProposeError::Busy)));
+    assert_eq!(reads[0].recv_timeout(WAIT), Ok(Ok(())));
+    assert_eq!(reads[5].recv_timeout(WAIT), Ok(Err(ProposeError::Busy)));
+}
+
+#[test]
 fn a_shutdown_leaves_unapplied_commands_to_the_next_start() {
     let mut cluster = Cluster::start(1);
     cluster.write("before");
