@@ -113,7 +113,8 @@ pub enum WriteBlock {
     /// It leads, and has committed nothing for four of the longest election timeouts. The followers
     /// that it needs have full or slow disks, or are still catching up.
     NoCommit,
-    /// Too many committed entries wait for its state machine.
+    /// Too many committed entries wait for its state machine, or it leads and its state machine has
+    /// made no progress for eight of the longest election timeouts.
     ApplyBacklog,
 }
 

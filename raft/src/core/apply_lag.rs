@@ -2,16 +2,17 @@
 //!
 //! - With a full backlog, the node takes no more commands from clients or from the leader. Its log
 //!   cannot be trimmed before they are applied, so it would grow without bound.
+//! - With a stalled state machine, a leader takes no more commands either. It could not answer them.
 //! - With a full backlog or a stalled state machine, the node could not answer clients. It declines
 //!   leadership transfers and lets the other voters campaign first. It still votes and campaigns,
 //!   because it may be the only electable node.
 //!
 //! The driver measures the lag. It counts only work that the apply thread can finish without
-//! further input, so neither rule waits for another node.
+//! further input, so no rule waits for another node.
 
 use hardlog::Entry;
 
-use super::{Core, LogView};
+use super::{Core, LogView, RoleName};
 use crate::payload::Payload;
 
 /// Maximum election timeouts by which a lagging node delays its campaign.
@@ -38,13 +39,17 @@ impl<L: LogView> Core<L> {
         self.apply_lag = lag;
     }
 
-    pub(crate) fn backlog_is_full(&self) -> bool {
-        self.apply_lag.backlog_is_full
+    /// Whether this node refuses commands because of its state machine.
+    pub(crate) fn waits_for_state_machine(&self) -> bool {
+        match self.role() {
+            RoleName::Leader => self.apply_lag.is_lagging(),
+            _ => self.apply_lag.backlog_is_full,
+        }
     }
 
     /// Whether `entries` must wait for the state machine. The leader will resend them.
     pub(super) fn must_apply_before(&self, entries: &[Entry]) -> bool {
-        self.apply_lag.backlog_is_full && entries.iter().any(Payload::is_command)
+        self.waits_for_state_machine() && entries.iter().any(Payload::is_command)
     }
 
     /// The ticks that are added to the election timeout.

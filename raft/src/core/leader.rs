@@ -188,7 +188,8 @@ impl<L: LogView> Core<L> {
     // ---- proposals
 
     pub(super) fn propose_command(&mut self, command: &Bytes) -> Result<EntryId, Refused> {
-        let cannot_commit = self.has_refused_save() || self.is_blocked();
+        let cannot_answer =
+            self.has_refused_save() || self.is_blocked() || self.waits_for_state_machine();
         let not_leader = Refused::NotLeader { leader: self.leader };
         let Role::Leader(leader) = &mut self.role else { return Err(not_leader) };
         if leader.transfer.is_some() {
@@ -200,8 +201,7 @@ impl<L: LogView> Core<L> {
         }
         if leader.uncommitted_bytes >= self.config.uncommitted_bytes_max
             || self.log.tail_bytes() >= self.config.unsaved_bytes_max
-            || self.apply_lag.backlog_is_full
-            || cannot_commit
+            || cannot_answer
         {
             return Err(Refused::Busy);
         }

@@ -72,9 +72,9 @@ impl Driver {
         if lag.is_lagging() && !std::mem::replace(&mut backlog.is_logged, true) {
             tracing::warn!(
                 "the apply thread is slow or blocked, at entry {applied} of {}; this node avoids \
-                 leading, and accepts no commands while {bytes_max} bytes wait to be applied. If \
-                 this lasts, check the state machine and the request callbacks, or reduce the \
-                 write rate",
+                 leading, refuses commands from clients, and accepts none from a leader while \
+                 {bytes_max} bytes wait to be applied. If this lasts, check the state machine and \
+                 the request callbacks, or reduce the write rate",
                 self.dispatched
             );
         }

@@ -57,7 +57,7 @@ impl Driver {
         } else if self.core.is_blocked() {
             Some(WriteBlock::NoCommit)
         } else {
-            self.core.backlog_is_full().then_some(WriteBlock::ApplyBacklog)
+            self.core.waits_for_state_machine().then_some(WriteBlock::ApplyBacklog)
         }
     }
 }

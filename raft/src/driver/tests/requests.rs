@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, atomic::AtomicUsize, atomic::Ordering};
 
-use super::{cluster::TestCluster, disk_full::fill_disk};
+use super::{cluster::TestCluster, disk_full::fill_disk, late_applier::STALL_ROUNDS};
 use crate::{ProposeError, call::Call, status::WriteBlock};
 
 /// Rounds after which the default request timeout has passed.
@@ -95,4 +95,29 @@ fn requests_end_while_the_state_machine_of_a_sole_voter_is_blocked() {
     cluster.rounds(50);
     assert_eq!(read.try_recv(), Ok(Err(ProposeError::Busy)));
     assert_eq!(*cluster.refused.lock().unwrap(), [ProposeError::Unknown]);
+}
+
+#[test]
+fn a_leader_names_its_stalled_state_machine_and_its_followers_keep_storing() {
+    for size in [1, 3] {
+        let mut cluster = TestCluster::new(size, 1, 1 << 30);
+        cluster.settle("first");
+        let leader = cluster.leader().unwrap();
+        (1..=size).for_each(|id| cluster.machine(id).applier_is_late = true);
+        cluster.propose(leader, "slow".to_owned());
+        cluster.rounds(STALL_ROUNDS);
+        for id in 1..=size {
+            let expected = (id == leader).then_some(WriteBlock::ApplyBacklog);
+            assert_eq!(cluster.status(id).write_block, expected, "node {id} of {size}");
+        }
+        cluster.propose(leader, "refused".to_owned());
+        assert_eq!(*cluster.refused.lock().unwrap(), [ProposeError::Busy]);
+
+        cluster.machine(leader).applier_is_late = false;
+        cluster.rounds(2);
+        assert_eq!(cluster.status(leader).write_block, None);
+        cluster.propose(leader, "accepted".to_owned());
+        cluster.rounds(5);
+        assert_eq!(*cluster.done.lock().unwrap(), ["first", "slow", "accepted"]);
+    }
 }
