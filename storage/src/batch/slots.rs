@@ -5,16 +5,31 @@ use std::{fmt, sync::Arc};
 use super::{Slot, slot_value::SlotValue};
 use crate::fs::prefetch::prefetch_shared_at;
 
-/// At most a few slots, sorted by key. A clone shares them, and a change copies the list.
+/// At most a few slots, sorted by key.
 ///
-/// Each group has such a list and every write clones it, so an empty one needs neither memory nor a
-/// reference count.
+/// Each group has such a list and every write clones it. Some applications also replace one short
+/// slot in every write. Neither case needs an allocation or a reference count.
 #[derive(Clone, Default, Eq)]
-pub(crate) struct Slots(Option<Arc<[(u64, Slot)]>>);
+pub(crate) struct Slots(List);
+
+#[derive(Clone, Default, PartialEq, Eq)]
+enum List {
+    #[default]
+    Empty,
+    /// One slot with an inline value.
+    Short((u64, Slot)),
+    /// A clone shares these slots, and a change copies them.
+    Shared(Arc<[(u64, Slot)]>),
+}
 
 impl Slots {
+    #[inline]
     fn as_slice(&self) -> &[(u64, Slot)] {
-        self.0.as_deref().unwrap_or_default()
+        match &self.0 {
+            List::Empty => &[],
+            List::Short(only) => std::slice::from_ref(only),
+            List::Shared(slots) => slots,
+        }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -44,10 +59,14 @@ impl Slots {
     /// Adds a slot, or replaces the one with the same key.
     pub(crate) fn insert(&mut self, key: u64, slot: Slot) {
         let all = self.as_slice();
+        if matches!(slot.value, SlotValue::Inline(..)) && all.iter().all(|(old, _)| *old == key) {
+            self.0 = List::Short((key, slot));
+            return;
+        }
         let before = &all[..all.partition_point(|(other, _)| *other < key)];
         let after = &all[all.partition_point(|(other, _)| *other <= key)..];
         let slots = before.iter().cloned().chain([(key, slot)]).chain(after.iter().cloned());
-        self.0 = Some(slots.collect());
+        self.0 = List::Shared(slots.collect());
     }
 
     pub(crate) fn remove(&mut self, key: &u64) {
@@ -57,25 +76,28 @@ impl Slots {
     /// Starts to load the first slot and the reference count into the processor's cache.
     #[inline(always)]
     pub(crate) fn prefetch(&self) {
-        if let Some(slots) = &self.0 {
+        if let List::Shared(slots) = &self.0 {
             prefetch_shared_at(slots.as_ptr().addr(), size_of::<(u64, Slot)>());
         }
     }
 
-    /// Whether one list is an unchanged clone of the other.
+    /// A quick test of equality. It holds if one list is an unchanged clone of the other.
     #[inline(always)]
     pub(crate) fn is_clone_of(&self, other: &Self) -> bool {
         match (&self.0, &other.0) {
-            (Some(own), Some(other)) => Arc::ptr_eq(own, other),
-            (own, other) => own.is_none() && other.is_none(),
+            (List::Empty, List::Empty) => true,
+            (List::Short(own), List::Short(other)) => own == other,
+            (List::Shared(own), List::Shared(other)) => Arc::ptr_eq(own, other),
+            _ => false,
         }
     }
 
-    /// Estimates the memory that this list does not share with `newer`.
+    /// Estimates the allocated memory that this list does not share with `newer`.
+    #[inline]
     pub(crate) fn bytes_replaced_by(&self, newer: &Self) -> usize {
         /// The reference counts and the allocator's overhead, of the list or of a value.
         const OVERHEAD: usize = 48;
-        if self.is_clone_of(newer) {
+        if !matches!(self.0, List::Shared(_)) || self.is_clone_of(newer) {
             return 0;
         }
         let is_shared = |key, slot: &Slot| {
