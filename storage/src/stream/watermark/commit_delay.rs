@@ -60,9 +60,14 @@ impl CommitDelay {
     /// Records that the next commit group starts with `size` members, which ends the delay.
     pub(super) fn record_start(&mut self, size: usize) {
         let expected = std::mem::take(&mut self.expected);
-        if expected > 0 {
-            let enough = (size - self.already_waiting) * 2 >= expected - self.already_waiting;
-            self.misses = if enough { 0 } else { (self.misses + 1).min(MISSES_MAX) };
+        if expected == 0 {
+            return;
+        }
+        if (size - self.already_waiting) * 2 < expected - self.already_waiting {
+            self.misses = (self.misses + 1).min(MISSES_MAX);
+        } else if size > 1 {
+            // A thread on its own does not show that a delay would have gained anything.
+            self.misses = 0;
         }
     }
 }
@@ -86,6 +91,19 @@ mod tests {
         assert_eq!(delayed_groups(4), 640, "all threads return each time");
         assert!(delayed_groups(1) < 20);
         assert!(delayed_groups(2) > 570, "half of them are enough");
+    }
+
+    #[test]
+    fn threads_that_only_sometimes_overlap_are_rarely_delayed() {
+        let mut delay = CommitDelay::default();
+        let is_delayed = |round: &usize| {
+            let waiting = usize::from(round.is_multiple_of(3));
+            delay.record_end(1, waiting, Duration::from_secs(3600));
+            let is_delayed = !delay.is_over(1);
+            delay.record_start(1);
+            is_delayed
+        };
+        assert!((0..3000).filter(is_delayed).count() < 30);
     }
 
     #[test]
