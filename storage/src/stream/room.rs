@@ -7,7 +7,7 @@
 
 use std::{io::ErrorKind, time::Duration};
 
-use super::{Stream, stall::IoSlot};
+use super::{Stream, sizing::GrowthForecast, stall::IoSlot};
 use crate::{
     batch::{PAGE, marker_offset, padded_end},
     error::{Error, Result},
@@ -115,6 +115,14 @@ impl Stream {
     pub(crate) fn next_file_len(&self) -> u64 {
         let end = self.offsets.end() + self.reserve();
         self.sizing.file_len(end, self.written_len()).min(self.segment_len())
+    }
+
+    pub(crate) fn growth_forecast(&self) -> GrowthForecast {
+        GrowthForecast {
+            segment_len: self.segment_len(),
+            file_len: self.next_file_len(),
+            has_rewrite_pool: self.active().header.format.can_rewrite(),
+        }
     }
 
     /// Whether the log has written enough to allocate whole segments, and to recycle their files.

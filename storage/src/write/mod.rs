@@ -147,6 +147,8 @@ pub(crate) struct Wal {
     finishing: Mutex<()>,
     /// Held exclusively by a [`SlowWriter`], and shared by `try_write` until it has `writer`.
     slow_io: RwLock<()>,
+    /// As of the start of the last slow I/O. No other lock is taken while this one is held.
+    slow_io_forecast: Mutex<GrowthForecast>,
     writer: Mutex<Writer>,
     /// The caches and other read state that all groups share.
     pub(crate) read_shared: Arc<ReadShared>,
@@ -256,6 +258,7 @@ impl Wal {
             sync_lock: Mutex::new(()),
             finishing: Mutex::new(()),
             slow_io: RwLock::new(()),
+            slow_io_forecast: Mutex::new(stream.growth_forecast()),
             writer: Mutex::new(Writer {
                 stream,
                 groups,
@@ -307,7 +310,9 @@ impl Wal {
 
     fn slow_writer(&self) -> SlowWriter<'_> {
         let slow_io = self.slow_io.write().unwrap_or_else(PoisonError::into_inner);
-        SlowWriter { writer: self.writer(), _slow_io: slow_io }
+        let writer = self.writer();
+        *lock(&self.slow_io_forecast) = writer.stream.growth_forecast();
+        SlowWriter { writer, _slow_io: slow_io }
     }
 
     /// Takes the writer lock, or fails with `WouldBlock` if a [`SlowWriter`] has or awaits it.
@@ -318,16 +323,11 @@ impl Wal {
         }
     }
 
-    /// Does not wait for the disk. During slow I/O, it assumes a large log with groups.
+    /// Does not wait for the disk.
     pub(crate) fn growth_forecast(&self) -> GrowthForecast {
-        let Ok(writer) = self.try_writer() else {
-            let segment_len = self.options.segment_size;
-            return GrowthForecast { segment_len, file_len: segment_len, has_rewrite_pool: true };
-        };
-        GrowthForecast {
-            segment_len: writer.stream.segment_len(),
-            file_len: writer.stream.next_file_len(),
-            has_rewrite_pool: writer.format().can_rewrite(),
+        match self.try_writer() {
+            Ok(writer) => writer.stream.growth_forecast(),
+            Err(_) => *lock(&self.slow_io_forecast),
         }
     }
 
