@@ -78,15 +78,22 @@ impl RowCheck {
         let start = found.start.max(*first);
         let end = found.end.min(rows.get(after).map_or(self.index.next, |row| row.first));
         if start < end {
-            self.lost.extend((self.checked < start).then_some(self.checked..start));
+            self.record_lost_before(start);
             self.checked = self.checked.max(end);
+        }
+    }
+
+    fn record_lost_before(&mut self, end: Index) {
+        if self.checked < end {
+            // The index file lists these entries, and none of the readable batches has them.
+            self.lost.push(self.checked..end);
         }
     }
 
     /// `readable` has the offsets of the readable batches with refills or rewrites.
     fn into_loss(mut self, readable: &BTreeSet<u64>) -> IndexedLoss {
-        let SegmentIndex { next, refills, rewritten, .. } = self.index;
-        self.lost.extend((self.checked < next).then_some(self.checked..next));
+        self.record_lost_before(self.index.next);
+        let SegmentIndex { refills, rewritten, .. } = self.index;
         let mut loss = IndexedLoss { appended: self.lost, ..IndexedLoss::default() };
         for (index, offset) in refills {
             if readable.contains(&offset.into()) {

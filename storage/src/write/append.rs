@@ -372,7 +372,8 @@ impl Wal {
         // An early writeback includes a partly filled page. If another batch dirties that again, the
         // sync has to wait for the writeback before it can start its own, which takes twice as long.
         let overlaps = write.logs.len() >= OVERLAP_GROUPS_MIN && writer.stream.expects_sole_batch();
-        let marker_copy = marker.as_ref().filter(|_| writer.staging.tail.is_some()).cloned();
+        // A staged rotation copies the markers too.
+        let marker_copy = if writer.staging.tail.is_some() { marker.clone() } else { None };
         let WrittenBatch { segment, offset, end, seq, bytes } =
             writer.stream.append(bytes, marker)?;
         if overlaps {

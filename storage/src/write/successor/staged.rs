@@ -90,8 +90,11 @@ impl Writer {
 
     /// The tail of the staged rotation, unless nothing is left but to cancel it.
     pub(in crate::write) fn live_tail(&mut self) -> Option<&mut Tail> {
-        let is_live = self.is_writable() && self.space.file_pool().has_staged();
-        self.staging.tail.as_mut().filter(|_| is_live)
+        if !self.is_writable() || !self.space.file_pool().has_staged() {
+            // The pool releases the staged file when the disk needs its space.
+            return None;
+        }
+        self.staging.tail.as_mut()
     }
 
     /// Stops recording the tail, and deletes the staged file.
