@@ -445,6 +445,13 @@ impl EntryIndex {
         self.sealed.prefetch(level);
     }
 
+    /// Starts to load one level of what [`Self::rotate`], [`Self::active_index`] and a drop need.
+    pub(super) fn prefetch_for_rotation(&self, level: Level) {
+        self.sealed.prefetch(level);
+        self.runs.prefetch(level);
+        self.active_rows.prefetch(level);
+    }
+
     /// Starts to load what the next append needs beside this index.
     #[inline(always)]
     pub(super) fn prefetch_for_append(&self) {

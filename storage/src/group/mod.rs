@@ -13,7 +13,7 @@ use std::{borrow::Cow, ops::Deref, sync::Arc};
 
 use self::{
     format::ReplayedChange,
-    index::{EntryIndex, SegmentIndex},
+    index::{EntryIndex, Level, SegmentIndex},
     rules::{can_follow, index_changes, plan, plan_ops, resolve_trims},
 };
 use crate::{
@@ -33,6 +33,7 @@ use crate::{
     entry::{INDEX_MAX, Index},
     envelope::Mode,
     error::{Error, InvalidBatch, Result},
+    fs::prefetch::prefetch_shared,
     segment::{Segment, header::BATCH_LEN_MAX},
 };
 
@@ -349,6 +350,14 @@ impl Version {
     #[inline(always)]
     pub(crate) fn is_active(&self, segment: &Arc<Segment>) -> bool {
         self.index.is_active(segment)
+    }
+
+    /// Starts to load what it takes to rotate, copy or drop a few dozen versions.
+    pub(crate) fn prefetch_for_rotation<'a>(versions: impl Iterator<Item = &'a Arc<Self>> + Clone) {
+        versions.clone().for_each(prefetch_shared);
+        for level in [Level::Root, Level::Items, Level::Targets] {
+            versions.clone().for_each(|version| version.index.prefetch_for_rotation(level));
+        }
     }
 
     /// Makes `next` the active segment.

@@ -10,18 +10,18 @@ use crate::{
     error::{Error, Result},
     failures::report,
     fs::{Dir, Fs, paced::write_in_steps},
-    group::{
-        Version,
-        index::{
-            SegmentIndex,
-            file::{SegmentIdentity, encode_file},
-            load::read_with_identity,
-        },
+    group::index::{
+        SegmentIndex,
+        file::{SegmentIdentity, encode_file},
+        load::read_with_identity,
     },
     layout::{SegmentId, index_name},
-    read::published::{PublishedLog, ReadShared},
+    read::published::ReadShared,
     segment::Segment,
-    write::lock,
+    write::{
+        lock,
+        registry::{GroupVersions, prefetched},
+    },
 };
 
 /// Queues and writes index files. It needs none of the engine's locks.
@@ -56,14 +56,14 @@ pub(super) struct Rotation {
     /// The sealed segment, or `None` if the successor replaced it.
     pub(super) sealed: Option<Arc<Segment>>,
     /// All groups' versions at the sealed length.
-    pub(super) versions: Vec<(Arc<PublishedLog>, Arc<Version>)>,
+    pub(super) versions: GroupVersions,
 }
 
 impl Rotation {
     /// Advances the groups to the `active` segment, and queues the sealed segment's index file.
     pub(super) fn finish(self, active: &Arc<Segment>, indexes: &IndexWriter) {
         let mut groups = Vec::with_capacity(self.versions.len());
-        for (log, version) in self.versions {
+        for (log, version) in prefetched(self.versions) {
             let index = self.sealed.as_ref().map(|segment| version.sealed_index(segment));
             let index = index.filter(|index| log.number == 0 || !index.is_empty());
             groups.extend(index.map(|index| (log.number, index)));

@@ -23,7 +23,7 @@ use crate::{
     },
     error::{Damage, Evidence, Reason},
     fs::Dir,
-    group::{Effect, GroupList},
+    group::{Effect, GroupList, Version},
     layout::{SegmentId, SnapshotName, segment_name},
     read::published::{PublishedLog, ReadShared},
     segment::Segment,
@@ -35,6 +35,25 @@ pub(crate) type HandleToken = Arc<()>;
 
 /// The logs of all groups at one time, in the order of their numbers.
 pub(crate) type Logs = Arc<Vec<Arc<PublishedLog>>>;
+
+/// Groups in the order of their numbers, each with one of its versions.
+pub(super) type GroupVersions = Vec<(Arc<PublishedLog>, Arc<Version>)>;
+
+/// Yields the groups, and starts to load each few of them before they are rotated or dropped.
+pub(super) fn prefetched(
+    groups: GroupVersions,
+) -> impl Iterator<Item = (Arc<PublishedLog>, Arc<Version>)> {
+    const RUN_LEN: usize = 16;
+    let mut rest = groups.into_iter();
+    (0..rest.len()).map_while(move |at| {
+        if at.is_multiple_of(RUN_LEN) {
+            let run = rest.as_slice().iter().take(RUN_LEN);
+            run.clone().for_each(|(log, _)| log.prefetch());
+            Version::prefetch_for_rotation(run.map(|(_, version)| version));
+        }
+        rest.next()
+    })
+}
 
 /// The oldest sealed segment with a live entry of `logs`, or `limit` if that is older.
 pub(super) fn oldest_live(logs: &Logs, limit: SegmentId) -> SegmentId {

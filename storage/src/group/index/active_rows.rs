@@ -13,8 +13,14 @@ use std::{
     sync::{Arc, PoisonError, RwLock, Weak},
 };
 
-use super::{BYTES_UNKNOWN, IndexRow, find, row_of, table::Table};
-use crate::{entry::Index, fs::prefetch::prefetch_shared};
+use super::{
+    BYTES_UNKNOWN, IndexRow, find, row_of,
+    table::{Level, Table},
+};
+use crate::{
+    entry::Index,
+    fs::prefetch::{prefetch_shared, prefetch_slice},
+};
 
 /// The most rows that a version holds itself.
 const RECENT_MAX: usize = 6;
@@ -129,6 +135,14 @@ impl ActiveRows {
     pub(super) fn prefetch_for_append(&self) {
         if self.recent().len() == RECENT_MAX {
             prefetch_shared(&self.shared);
+        }
+    }
+
+    pub(super) fn prefetch(&self, level: Level) {
+        match level {
+            Level::Root => prefetch_shared(&self.shared),
+            Level::Items => self.with_shared(prefetch_slice),
+            Level::Targets => {}
         }
     }
 

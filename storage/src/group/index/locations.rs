@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{file::RowsInfo, lazy_rows::LazyRows, table::Item};
-use crate::{entry::Index, layout::SegmentId, segment::Segment};
+use crate::{entry::Index, fs::prefetch::prefetch_shared_at, layout::SegmentId, segment::Segment};
 
 /// The range of live entries in one sealed segment.
 ///
@@ -41,6 +41,10 @@ impl Item for SealedSpan {
 
     fn segment(&self) -> Option<SegmentId> {
         Some(self.segment.id())
+    }
+
+    fn prefetch(&self) {
+        prefetch_shared_at(Arc::as_ptr(&self.rows).addr(), 1);
     }
 }
 

@@ -191,8 +191,7 @@ impl EntryIndex {
     pub(crate) fn oldest(&self) -> Option<SegmentId> {
         let newest = self.active.sealed().is_none().then(|| self.active.id());
         let active = self.active_rows.first.map(|_| self.active.id());
-        let sealed = self.sealed.first().map(|span| span.segment.id());
-        let all = [sealed, self.rewritten.0.oldest(), active].into_iter().flatten();
+        let all = [self.sealed.oldest(), self.rewritten.0.oldest(), active].into_iter().flatten();
         all.filter(|&id| Some(id) != newest).min()
     }
 

@@ -40,6 +40,9 @@ pub(super) trait Item: Clone {
     fn segment(&self) -> Option<SegmentId> {
         None
     }
+
+    /// Starts to load the reference counts that a clone or a drop changes.
+    fn prefetch(&self) {}
 }
 
 /// The parts of a small table, in the order in which they can be prefetched.
@@ -47,6 +50,8 @@ pub(super) trait Item: Clone {
 pub(crate) enum Level {
     Root,
     Items,
+    /// What the items point to.
+    Targets,
 }
 
 /// Items in the order of their keys. A clone is an immutable snapshot.
@@ -102,6 +107,10 @@ impl<T: Item> Table<T> {
             Level::Items => match &root.content {
                 Content::Leaf(items) => prefetch_slice(items),
                 Content::Branch(children) => prefetch_slice(children),
+            },
+            Level::Targets => match &root.content {
+                Content::Leaf(items) => items.iter().for_each(Item::prefetch),
+                Content::Branch(children) => children.iter().for_each(Item::prefetch),
             },
         }
     }
@@ -371,6 +380,10 @@ impl<T: Item> Child<T> {
 impl<T: Item> Item for Child<T> {
     fn key(&self) -> Index {
         self.key
+    }
+
+    fn prefetch(&self) {
+        prefetch_shared(&self.node);
     }
 }
 

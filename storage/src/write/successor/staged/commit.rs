@@ -6,7 +6,6 @@ use super::{
     file::StagedFile,
     readers::TailReaders,
     replay::{Replay, ReplayedGroup},
-    state::GroupVersions,
 };
 use crate::{
     batch::groups::GroupNumber,
@@ -20,6 +19,7 @@ use crate::{
         Wal, Writer,
         index_files::Rotation,
         lock,
+        registry::{GroupVersions, prefetched},
         successor::{Rotator, create::SegmentFactory},
     },
 };
@@ -35,7 +35,7 @@ pub(super) fn commit(wal: &Wal, file: StagedFile, mut replay: Replay) -> Result<
     wal.step_ended.notify_all();
     let mut versions = replay.lifetimes;
     versions.reserve_exact(replaced.len());
-    for (_, version) in replaced {
+    for (_, version) in prefetched(replaced) {
         versions.push(version.index.lifetime());
     }
     // Without this, a busy worker would let the tails accumulate.
@@ -62,8 +62,10 @@ impl Rotator<'_> {
             self.sync(SyncPoint::Seal)?;
         }
         let _io = wal.read_shared.pending_io.begin(IoSlot::Writer);
-        let is_detached = self.is_detached();
-        let Some(tail) = self.writer.live_tail().filter(|_| !is_detached) else { return Ok(None) };
+        if self.is_detached() {
+            return Ok(None);
+        }
+        let Some(tail) = self.writer.live_tail() else { return Ok(None) };
         file.tail.extend(tail.take(0));
         file.copy_tail(replay, usize::MAX);
         file.flush()?;

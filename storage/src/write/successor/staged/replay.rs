@@ -6,7 +6,6 @@ use std::{
     sync::Arc,
 };
 
-use super::state::GroupVersions;
 use crate::{
     batch::{
         BatchHeader,
@@ -15,10 +14,12 @@ use crate::{
             changes::{GroupChanges, decode_changes},
         },
     },
+    fs::prefetch::prefetch_shared,
     group::{Version, index::IndexLifetime},
     layout::SegmentId,
     read::{batch_cache::CachedBatch, published::PublishedLog},
     segment::Segment,
+    write::registry::GroupVersions,
 };
 
 fn position(groups: &GroupVersions, number: GroupNumber) -> Option<usize> {
@@ -65,6 +66,7 @@ impl Replay {
         let header = BatchHeader::peek_any(&bytes).expect("a written batch has a valid header");
         match decode_changes(&header, &bytes).expect("a written batch can be decoded") {
             GroupChanges::Writes(writes) => {
+                self.prefetch(writes.iter().map(|write| write.number));
                 for write in writes.iter() {
                     if let Some(created) = &write.created {
                         let empty = Version::empty(created.first, Arc::clone(&self.successor));
@@ -93,6 +95,20 @@ impl Replay {
         let replaced = undo.iter().filter_map(|(_, undo)| undo.version());
         self.lifetimes.extend(replaced.map(|version| version.index.lifetime()));
         self.batches.push_back(batch);
+    }
+
+    /// Starts to load the versions that these groups are about to change or copy.
+    fn prefetch(&self, numbers: impl Iterator<Item = GroupNumber>) {
+        let mut copied = Vec::new();
+        for number in numbers {
+            match self.groups.get(&number) {
+                Some(group) => prefetch_shared(&group.version),
+                None => copied.push(number),
+            }
+        }
+        let positions = copied.into_iter().filter_map(|number| position(&self.sealed, number));
+        let versions: Vec<_> = positions.map(|at| &self.sealed[at].1).collect();
+        Version::prefetch_for_rotation(versions.into_iter());
     }
 
     fn group(&mut self, number: GroupNumber) -> &mut ReplayedGroup {

@@ -9,14 +9,14 @@ use std::{collections::HashMap, sync::Arc};
 use super::tail::TailWrite;
 use crate::{
     batch::groups::{GroupNumber, SharedState, first_marker::FirstMarker, rows},
-    group::{Version, undo::Undo},
+    group::{index::Level, undo::Undo},
     layout::SegmentId,
     read::published::PublishedLog,
-    write::{registry::Logs, successor::handover::state_row},
+    write::{
+        registry::{GroupVersions, Logs},
+        successor::handover::state_row,
+    },
 };
-
-/// Groups in the order of their numbers, each with one of its versions.
-pub(super) type GroupVersions = Vec<(Arc<PublishedLog>, Arc<Version>)>;
 
 pub(super) struct StateEncoder {
     /// The groups that existed at the sealed length.
@@ -77,6 +77,10 @@ impl StateEncoder {
 
     /// Returns the State batches for the groups of the last [`Self::take_versions`].
     pub(super) fn encode(&mut self) -> Vec<Vec<u8>> {
+        for (_, version) in &self.groups[self.encoded..] {
+            version.index.prefetch_spans(Level::Root);
+            version.state.slots.prefetch();
+        }
         for (log, version) in &mut self.groups[self.encoded..] {
             // A version from before the first record may still be in an older segment, where that
             // record's rows mean nothing.
