@@ -68,13 +68,13 @@ pub fn main(words: &[&str], base: &Path, default_dir: &Path) -> ExitCode {
 
 fn exit_code(result: Result<()>) -> ExitCode {
     let Err(error) = result else { return ExitCode::SUCCESS };
-    eprintln!("ratios: {error}");
+    eprintln!("benchmark failed: {error}");
     ExitCode::FAILURE
 }
 
 fn usage() -> ExitCode {
     eprintln!(
-        "usage: ratios [DIR] [OPTION]...
+        "usage: cargo bench -- --detail [DIR] [OPTION]...
 
   --only GROUP      run one group of measurements; may be repeated
   --quick           use smaller sizes, shorter runs and three rounds
