@@ -134,7 +134,7 @@ impl Companion {
     pub(crate) fn plan(&self, map: Option<&Map>) -> CompanionPlan {
         CompanionPlan {
             map: map.cloned().unwrap_or_default(),
-            totals: map.map(|_| self.totals).unwrap_or_default(),
+            totals: if map.is_some() { self.totals } else { Totals::default() },
             next: self.first + self.entries.len() as u64,
             trimmed_count: if map.is_some() { 0 } else { self.entries.len() },
             appended: Vec::new(),

@@ -107,11 +107,16 @@ impl Config {
         let options = Options::new()
             .segment_size(self.target_file_size.0.clamp(SEGMENT_SIZE_MIN, SEGMENT_SIZE_MAX))
             .batch_max(BATCH_LEN_MAX as u64)
+            .recent_max(CACHE_LEN)
             // DURABILITY: applications rely on unsynced writes to survive a crash of the process.
             .write_through(true);
         if self.enable_log_recycle { options } else { options.reuse_files(0) }
     }
 }
+
+/// The batch cache also holds what undoes each put. With this size, a full write window fits, so
+/// the background worker has time to sync before a write must wait.
+const CACHE_LEN: u64 = 64 << 20;
 
 /// What an open does if the log is incomplete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

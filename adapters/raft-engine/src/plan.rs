@@ -118,19 +118,19 @@ impl<'a> Planner<'a> {
             head: None,
             companion: None,
         };
-        let mut ops = Batch::new();
+        let ops = self.batch.group(region.key);
         let mut keys = KeyChanges::default();
         for item in items {
             match &item.change {
                 Change::Entries { first, ends } => {
-                    plan.prepare_append(region.id, *first, &mut ops)?;
-                    plan.append(self.payloads, ends.clone(), &mut ops);
+                    plan.prepare_append(region.id, *first, ops)?;
+                    plan.append(self.payloads, ends.clone(), ops);
                 }
                 Change::Put { key, value } => keys.records.push(Record { key, value: Some(value) }),
                 Change::Delete { key } => keys.records.push(Record { key, value: None }),
-                Change::Command(Command::Compact { index }) => plan.compact(*index, &mut ops),
+                Change::Command(Command::Compact { index }) => plan.compact(*index, ops),
                 Change::Command(Command::Clean) => {
-                    plan.compact(u64::MAX, &mut ops);
+                    plan.compact(u64::MAX, ops);
                     keys = KeyChanges { is_cleaned: true, records: RecordList::new() };
                 }
             }
@@ -142,9 +142,8 @@ impl<'a> Planner<'a> {
             if !exists {
                 self.head.clear();
             }
-            plan.head = self.save_head(&view.head, &mut ops);
+            plan.head = self.save_head(region.key, &view.head);
         }
-        *self.batch.group(region.key) = ops;
         Ok(plan)
     }
 
@@ -161,7 +160,7 @@ impl<'a> Planner<'a> {
         keys: &KeyChanges<'_>,
     ) -> Result<Option<Box<CompanionPlan>>> {
         let is_cleaned = keys.is_cleaned;
-        let map = view.map.as_ref().filter(|_| !is_cleaned);
+        let map = if is_cleaned { None } else { view.map.as_ref() };
         let stored = |record: &Record<'_>| map.and_then(|map| map.get(record.key));
         let mut records = RecordList::new();
         collect_latest(&keys.records, if is_cleaned { &[] } else { &view.head }, &mut records);
@@ -213,7 +212,8 @@ impl<'a> Planner<'a> {
 
     /// Saves the slots in which `self.head` differs from `old`. If there are any, returns the head's
     /// place in `self.heads`.
-    fn save_head(&mut self, old: &[u8], ops: &mut Batch) -> Option<Range<usize>> {
+    fn save_head(&mut self, key: u64, old: &[u8]) -> Option<Range<usize>> {
+        let ops = self.batch.group(key);
         let new = &self.head;
         let mut has_changed = false;
         let starts = (0..old.len().max(new.len())).step_by(META_LEN_MAX);
