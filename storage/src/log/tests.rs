@@ -410,7 +410,9 @@ fn segments_are_mapped_only_in_mapped_read_mode() {
         let sealed = log.wal().sealed_segments();
         assert!(!sealed.is_empty());
         for segment in sealed {
+            let maps = fs.count(Call::Map);
             log.wal().scrub(&segment, u64::MAX).unwrap();
+            assert_eq!(fs.count(Call::Map), maps, "only a read maps a segment");
             assert_eq!(segment.mapped().is_some(), mapped);
         }
         assert_eq!(fs.count(Call::Map) > 0, mapped);
