@@ -132,8 +132,27 @@ impl Run {
             .all(|id| self.cluster.is_reliable(*id) && !self.cluster.hosts[id].is_earlier_release);
         let unlimited = self.plan.setting.policy.maybe_lost_grace.is_none();
         if unlimited && !tears && !all_report {
-            ids.into_iter().for_each(|id| self.end_grace(id));
+            ids.iter().for_each(|id| self.end_grace(*id));
         }
+        for id in ids {
+            if self.waits_beside_unknown_earlier_voter(id) {
+                self.end_grace(id);
+            }
+        }
+    }
+
+    /// Returns whether a node's grace period is not running, and its configuration lacks a voter
+    /// that runs an earlier release. Such a voter cannot report that it reaches a majority.
+    fn waits_beside_unknown_earlier_voter(&self, id: NodeId) -> bool {
+        let hosts = &self.cluster.hosts;
+        let Some(core) = hosts[&id].process.as_ref().map(NodeProcess::core) else { return false };
+        let is_suspended = core.election_wait().is_some_and(|wait| wait.ticks_left.is_none());
+        let is_unknown_voter = |(other, host): (&NodeId, &Host)| {
+            let is_voter = |node: &NodeProcess| node.core().membership().is_voter(*other);
+            let is_unknown = host.is_earlier_release && !core.membership().is_voter(*other);
+            is_unknown && host.process.as_ref().is_some_and(is_voter)
+        };
+        is_suspended && core.maybe_lost().is_some() && hosts.iter().any(is_unknown_voter)
     }
 
     /// Permanently stops random nodes, keeping a majority of each configuration in force.
