@@ -182,6 +182,9 @@ pub(crate) struct Driver {
     restriction_is_stored: bool,
     /// Ticks until the leader may be asked for its last index again.
     last_index_retry_ticks: u32,
+    /// The log's state if it had accepted the latest save that it refused.
+    #[cfg(feature = "sim")]
+    pub(crate) refused_save: Option<(hardlog::HardState, EntryId)>,
 }
 
 impl Driver {
@@ -205,6 +208,8 @@ impl Driver {
             backlog: Backlog::new(Arc::clone(&parts.status_cell), log.next_log_index()),
             restriction_is_stored,
             last_index_retry_ticks: 0,
+            #[cfg(feature = "sim")]
+            refused_save: None,
             repair: parts.repair_rate.map(|rate| RepairState::new(rate, parts.status_cell)),
             core: parts.core,
             syncer: parts.log.syncer(),

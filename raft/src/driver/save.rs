@@ -56,6 +56,10 @@ impl Driver {
                     ),
                 };
                 tracing::warn!(%error, "{cause}; refusing entries until the log accepts them");
+                #[cfg(feature = "sim")]
+                if save_number.is_some() {
+                    self.refused_save = Some((self.core.hard_state(), self.core.last_id()));
+                }
                 self.keep_or_abandon_save(save_number, why);
                 self.note_shortage(block);
             }
@@ -320,6 +324,9 @@ impl Driver {
     }
 
     /// Discards a save that the log rejected, as if the node had restarted just before it.
+    ///
+    /// If its `write` call failed, a crash before the log's next write may still recover it. That is
+    /// as safe as a crash during the call, because no new vote or entry is acknowledged in between.
     fn abandon_save(&mut self, save_number: Option<SaveNumber>, why: &'static str) {
         let Some(number) = save_number else { return };
         self.core.abandon_unsaved(why);

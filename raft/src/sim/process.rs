@@ -127,6 +127,9 @@ pub(super) struct NodeProcess {
     /// Whether a disk fault, such as a full disk or a short write, was injected. If so, the node
     /// may have discarded unwritten entries, and its commit index may have moved back with them.
     pub(super) had_io_fault: bool,
+    /// The states that saves would have produced which the log has refused since its last write,
+    /// each with that write's ticket.
+    pub(super) refused_saves: Vec<(hardlog::Ticket, (hardlog::HardState, EntryId))>,
     failed: Option<Error>,
 }
 
@@ -285,7 +288,12 @@ impl NodeProcess {
     pub(super) fn round(&mut self) -> Vec<Message> {
         self.drive(|process, out| {
             process.report_all(out)?;
-            process.driver.pump(out)
+            let pumped = process.driver.pump(out);
+            let written = process.log().written();
+            process.refused_saves.retain(|(before, _)| *before == written);
+            let refused = process.driver.refused_save.take();
+            process.refused_saves.extend(refused.map(|state| (written, state)));
+            pumped
         })
     }
 

@@ -100,8 +100,8 @@ struct NodeChecks {
     applied: Index,
     /// The latest term in which this process was seen to lead, or 0.
     led: Term,
-    /// The state that the core would have written next when the process stopped.
-    in_flight: Option<(HardState, EntryId)>,
+    /// After a stop: the states whose writes had just failed, and the one that the core had next.
+    in_flight: Vec<(HardState, EntryId)>,
     /// Whether corruption was injected, so that the log may have lost data or be unreadable.
     maybe_corrupt: bool,
     /// Whether reading the log failed, so that the mirror is out of date and cannot be used.
@@ -246,7 +246,7 @@ impl Checks {
             commit: hard_state.commit.max(applied),
             applied,
             led: 0,
-            in_flight: None,
+            in_flight: Vec::new(),
             maybe_corrupt,
             unreadable: false,
         };
@@ -262,7 +262,8 @@ impl Checks {
             let ops = lock(&watch.durability).durable_before();
             watch.mirror.durable(ops);
             let core = process.core();
-            watch.in_flight = Some((core.hard_state(), core.last_id()));
+            watch.in_flight = process.refused_saves.iter().map(|(_, state)| *state).collect();
+            watch.in_flight.push((core.hard_state(), core.last_id()));
         }
     }
 
@@ -433,7 +434,7 @@ impl Checks {
         let mut holders = BTreeSet::new();
         for (id, watch) in &mut self.nodes {
             let ops = lock(&watch.durability).durable_before();
-            if watch.in_flight.is_none() {
+            if watch.in_flight.is_empty() {
                 watch.mirror.durable(ops);
             }
             if watch.mirror.holds(EntryId::new(index, term)) {
@@ -585,7 +586,7 @@ fn recovered(before: &NodeChecks, found: &LogMirror, end: End) -> Result<(), Str
         End::Kill => before.mirror.records.back().map(Record::state).into_iter().collect(),
         End::PowerCut => before.mirror.records.iter().map(Record::state).collect(),
     };
-    left.extend(before.in_flight);
+    left.extend(&before.in_flight);
     let promised =
         |state: &HardState| (state.term, state.vote) == (now.hard_state.term, now.hard_state.vote);
     let fits = |at: usize, (state, last): (HardState, EntryId)| {

@@ -220,7 +220,6 @@ impl TestCluster {
         let seed = self.boots * 1000 + id;
         let identity = Identity { id, voters: (1..=self.size).collect(), seed };
         let core = boot.core(&log, identity, self.config.clone());
-        let node_tracer = Tracer::off().of(id);
         let counters = RollbackCounters::of(&log, CounterConfig::default());
         let counters = Arc::new(counters.expect("the rollback counters should load"));
         if self.peers_answer {
@@ -242,7 +241,7 @@ impl TestCluster {
             retained_entries: self.retained_entries,
             retained_bytes: self.config.keep_behind_bytes.unwrap_or(u64::MAX),
             wake: Arc::new(|| {}),
-            node_tracer,
+            node_tracer: Tracer::off().of(id),
         });
         let machine = Machine {
             disk,

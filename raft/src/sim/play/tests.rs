@@ -1,6 +1,9 @@
 //! Tests of the checks at the end of a run, and of the scripted incidents.
 
-use hardlog::fs::{Dir, sim::Rng};
+use hardlog::fs::{
+    Dir,
+    sim::{ENOSPC, Effect, Fault, Rng, When},
+};
 
 use super::{Plan, Run, incidents::SECOND};
 use crate::{
@@ -32,6 +35,28 @@ fn restart_with_faulty_entry(cluster: &mut SimCluster, id: NodeId) {
     }
     cluster.start(id);
     assert_eq!(process(cluster, id).log().faulty_entries().len(), 1);
+}
+
+/// A write stored a whole batch and still failed for lack of space. The node discarded the save, and
+/// stopped before its log could seal that segment.
+#[test]
+fn a_save_whose_write_failed_may_be_recovered() {
+    let mut cluster = cluster_with_leader(setting());
+    let [_, follower, _] = leader_and_followers(&cluster);
+    run_for(&mut cluster, SETTLE_MILLIS);
+    let last = process(&mut cluster, follower).core().last_id().index;
+    let host = cluster.hosts.get_mut(&follower).unwrap();
+    let next = host.disk.ops();
+    host.disk.inject(Fault::once(When::Mutating(next), Effect::DoneButFail(ENOSPC)));
+    host.disk.inject(Fault::from_then_on(When::Mutating(next + 1), Effect::Fail(ENOSPC)));
+    host.mark_faulted();
+    commit(&mut cluster, "refused by one follower");
+    assert_eq!(process(&mut cluster, follower).core().last_id().index, last);
+
+    cluster.stop_process(follower, End::Kill);
+    cluster.start(follower);
+    assert_eq!(cluster.violation, None);
+    assert_eq!(process(&mut cluster, follower).core().last_id().index, last + 1);
 }
 
 #[test]

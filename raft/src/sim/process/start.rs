@@ -221,12 +221,10 @@ impl NodeProcess {
         // Like the engine, delete no snapshot while the marked one is corrupt.
         let corrupt_mark = log.snapshot_mark().map(|mark| mark.id).filter(|id| id.index > applied);
         let chunk_bytes = params.config.snapshot_chunk_bytes;
+        let transfer_worker =
+            SnapshotTransferWorker::new(log.snapshots(), Arc::clone(&inbox), chunk_bytes);
         Ok(Self {
-            transfer_worker: SnapshotTransferWorker::new(
-                log.snapshots(),
-                Arc::clone(&inbox),
-                chunk_bytes,
-            ),
+            transfer_worker,
             faulty_at_open: log.faulty_entries().iter().map(|fault| fault.id).collect(),
             admitted: (core.configurations().to_vec(), departing, History::of(&core)),
             driver: Driver::new(DriverParts {
@@ -263,6 +261,7 @@ impl NodeProcess {
             outbox: PeerOutbox::default(),
             applier_waits: false,
             had_io_fault: false,
+            refused_saves: Vec::new(),
             failed: None,
         })
     }
