@@ -180,8 +180,9 @@ impl Log {
     /// syncing, a small batch is buffered in memory until that sync ends or the next one starts.
     ///
     /// # Errors
-    /// After `Invalid`, `HardState`, `TooLarge` or `Full`, the batch is not in the log. After `Io`
-    /// it is not visible, but may appear after a crash. `Poisoned`.
+    /// After `Invalid`, `HardState` or `TooLarge`, the batch is not in the log. After `Io` it is not
+    /// visible, but may appear after a crash. The same holds for `Full`, if the file system failed
+    /// in the middle of the write and no later write has succeeded. `Poisoned`.
     pub fn write(&mut self, batch: &Batch) -> Result<Ticket> {
         self.prepare_refills(&batch.ops, true)?;
         self.put(&batch.ops)
