@@ -115,7 +115,7 @@ pub enum Error {
     /// raft-engine failed to read the source.
     #[error("raft-engine: {0}")]
     Source(#[from] raft_engine::Error),
-    /// The conversion for `hardlog-raft-engine` failed.
+    /// The conversion for `hardlog-raft-engine` failed, or the source lacks its rewrite queue.
     #[error(transparent)]
     Conversion(hardlog_raft_engine::Error),
     /// A group's log could not be written or read.
@@ -239,6 +239,9 @@ impl From<SourceError> for Error {
             SourceError::NoSource(dir) => Self::NoSource(dir),
             SourceError::InUse(dir) => Self::InUse(dir),
             SourceError::NotInOrder { file, next } => Self::NotInOrder { file, next },
+            missing @ SourceError::NoRewriteQueue(_) => {
+                Self::Conversion(hardlog_raft_engine::Error::Corruption(missing.to_string()))
+            }
             SourceError::Unreadable(file) => Self::Unreadable(file),
             SourceError::Corrupt { file, offset } => Self::Corrupt { file, offset },
             SourceError::LastBatchDamaged { file, offset } => {

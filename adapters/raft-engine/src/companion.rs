@@ -6,7 +6,7 @@
 //!
 //! INVARIANT: planning changes nothing, so a failed write needs no undo.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, sync::Arc, thread, time::Duration};
 
 use bytes::Bytes;
 use hardlog::{Batch, Class, Entry, LogReader};
@@ -18,6 +18,10 @@ use crate::{Error, Result};
 const ENTRY_OVERHEAD: u64 = 32;
 /// The bytes that one batch appends again in order to trim a faulty entry.
 const HEAL_STEP_LEN: i64 = 4 << 20;
+
+/// The log counts an unreadable entry as damaged after this many reads, this far apart.
+const READ_ATTEMPTS: u32 = 3;
+const READ_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The current puts of a companion.
 pub(crate) type Map = rpds::RedBlackTreeMapSync<Arc<[u8]>, Stored>;
@@ -97,11 +101,31 @@ impl Companion {
     /// # Errors
     /// `Io`.
     pub(crate) fn load(link: CompanionLink, reader: LogReader) -> Result<Option<(Self, Map)>> {
-        let end = reader.next_log_index();
         let mut companion = Self::empty(link.key, reader);
-        let mut plan = companion.plan(None);
+        let mut attempts_left = READ_ATTEMPTS;
+        loop {
+            let mut read_error = None;
+            let Some(plan) = companion.replay(&mut read_error)? else { return Ok(None) };
+            if plan.totals.digest == link.digest {
+                let map = companion.apply(plan);
+                return Ok(map.map(|map| (companion, map)));
+            }
+            let Some(error) = read_error else { return Ok(None) };
+            attempts_left -= 1;
+            if attempts_left == 0 {
+                return Err(Error::from_log(error));
+            }
+            thread::sleep(READ_RETRY_INTERVAL);
+        }
+    }
+
+    /// Reads all entries, and skips the damaged or unreadable ones. `read_error` gets an error that
+    /// the log does not count as damage yet. Returns `None` if an entry is not a record.
+    fn replay(&self, read_error: &mut Option<hardlog::Error>) -> Result<Option<CompanionPlan>> {
+        let end = self.reader.next_log_index();
+        let mut plan = self.plan(None);
         while plan.end() < end {
-            for entry in companion.reader.entries(plan.end()..end, u64::MAX) {
+            for entry in self.reader.entries(plan.end()..end, u64::MAX) {
                 match entry {
                     Ok(entry) if Record::decode(&entry.payload).is_some() => {
                         plan.append(entry.detach().payload);
@@ -110,14 +134,16 @@ impl Companion {
                     Err(hardlog::Error::Corrupt(_) | hardlog::Error::Faulty { .. }) => {
                         plan.push(None, ENTRY_OVERHEAD);
                     }
+                    Err(error @ hardlog::Error::Io { .. }) if !error.is_shortage() => {
+                        plan.push(None, ENTRY_OVERHEAD);
+                        *read_error = Some(error);
+                    }
                     Err(error) => return Err(Error::from_log(error)),
                 }
             }
         }
         plan.totals.credit = 0;
-        let is_complete = plan.totals.digest == link.digest;
-        let map = companion.apply(plan).filter(|_| is_complete);
-        Ok(map.map(|map| (companion, map)))
+        Ok(Some(plan))
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -114,8 +114,8 @@ impl Config {
     }
 }
 
-/// The batch cache also holds what undoes each put. With this size, a full write window fits, so
-/// the background worker has time to sync before a write must wait.
+/// The batch cache also holds what undoes each put. With the default size, unsynced writes would
+/// fill it before the background worker has synced them.
 const CACHE_LEN: u64 = 64 << 20;
 
 /// What an open does if the log is incomplete.

@@ -38,6 +38,10 @@ pub(crate) const STAGED_LOG: &str = "log";
 /// The subdirectory that keeps raft-engine's files after a conversion.
 pub(crate) const ORIGINAL: &str = "raft-engine-original";
 
+/// An empty file for applications that tell an existing store from a new one by raft-engine's file
+/// extensions. Both libraries ignore it.
+pub(crate) const STORE_MARKER: &str = "hardlog.raftlog";
+
 /// Called before each change that a conversion makes to a directory. Tests fail or copy it there.
 pub(crate) type Step<'a> = &'a mut dyn FnMut() -> io::Result<()>;
 
@@ -55,6 +59,11 @@ impl Directories {
         }
         let spill = config.spill_dir.as_ref().filter(|dir| !dir.is_empty()).map(PathBuf::from);
         Ok(Self { main: PathBuf::from(&config.dir), spill })
+    }
+
+    #[cfg(feature = "convert")]
+    pub(crate) fn only(main: &Path) -> Self {
+        Self { main: main.to_owned(), spill: None }
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = &Path> {
@@ -88,19 +97,19 @@ impl Directories {
     /// The directories to convert.
     ///
     /// # Errors
-    /// `Other` if raft-engine has left no trace in the spill directory, where each of its opens
-    /// creates `LOCK`. The newest files may be on a volume that is not mounted.
+    /// `Other` if raft-engine has left no trace in one of them, although each of its opens creates
+    /// `LOCK` in both. Some of its files may be on a volume that is not mounted.
     #[cfg(feature = "convert")]
     pub(crate) fn sources(&self) -> Result<Vec<&Path>> {
-        if let Some(spill) = &self.spill
-            && !names(spill)?.iter().any(|name| name == LOCK || is_data(name))
-        {
-            return Err(Error::other(format!(
-                "cannot convert {}: the spill-dir {} has no files of raft-engine; mount it, or \
-                 remove the setting if raft-engine has never run with it",
-                self.main.display(),
-                spill.display()
-            )));
+        for dir in self.all() {
+            if !names(dir)?.iter().any(|name| name == LOCK || is_data(name)) {
+                return Err(Error::other(format!(
+                    "cannot convert {}: {} has no files of raft-engine; mount it, or correct `dir` \
+                     and `spill-dir` if raft-engine has never run with it",
+                    self.main.display(),
+                    dir.display()
+                )));
+            }
         }
         Ok(self.all().collect())
     }
@@ -132,7 +141,7 @@ impl Directories {
         )))
     }
 
-    /// Creates the guards that are missing.
+    /// Creates the guards and the [`STORE_MARKER`], if they are missing.
     pub(crate) fn guard(&self) -> Result<()> {
         for dir in self.all() {
             let guard = dir.join(RAFT_ENGINE_GUARD);
@@ -142,6 +151,12 @@ impl Directories {
                 // DURABILITY: the node may write from now on, and raft-engine must not miss that.
                 sync(dir)?;
             }
+        }
+        let marker = self.main.join(STORE_MARKER);
+        if !marker.exists() {
+            File::create(&marker).map_err(Error::io("create", &marker))?;
+            // DURABILITY: without it, such an application would not open the store after a crash.
+            sync(&self.main)?;
         }
         Ok(())
     }

@@ -41,7 +41,7 @@ pub(crate) enum Overflow {
 /// How much a head may take on a full disk. All heads grow into the same small reserve.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HeadUse {
-    /// One slot, for a batch that frees no space.
+    /// One slot, or a little more than it has, for a batch that frees no space.
     Small,
     /// All of the batch's changes.
     Changes,
@@ -188,7 +188,9 @@ impl<'a> Planner<'a> {
                 records.clear();
             } else if let (Overflow::Head(usage), Some(map)) = (self.overflow, map) {
                 let takes_puts = usage == HeadUse::ChangesAndFront;
-                let room = if takes_puts { HEAD_LEN_MAX.saturating_sub(records_len) } else { 0 };
+                // The other half of the head stays free for the puts of later compactions.
+                let len_max = if takes_puts { HEAD_LEN_MAX / 2 } else { 0 };
+                let room = len_max.saturating_sub(records_len);
                 records.extend(companion.plan_trim(&mut planned, map, &records, room as u64));
                 records.retain(|record| record.value.is_some() || planned.contains(record.key));
                 records.sort_by_key(|record| record.key);
@@ -200,7 +202,9 @@ impl<'a> Planner<'a> {
         let companion = state.companion.as_ref().and_then(|it| it.link(plan.as_deref()));
         Header { id, companion }.encode(&mut self.head);
         let len_max = match self.overflow {
-            Overflow::Head(HeadUse::Small) => view.head.len().max(META_LEN_MAX),
+            Overflow::Head(HeadUse::Small) => {
+                (view.head.len() + RECORDS_LEN_MAX).clamp(META_LEN_MAX, HEAD_LEN_MAX)
+            }
             _ => HEAD_LEN_MAX,
         };
         if self.head.len() + records.iter().map(Record::encoded_len).sum::<usize>() > len_max {

@@ -218,19 +218,34 @@ fn the_program_copies_entries_of_any_type_and_every_key() {
 }
 
 #[test]
-fn a_spill_directory_that_is_not_mounted_stops_the_conversion() {
-    let home = temp_dir();
-    let home = home.path();
-    let expected = write_source(home);
-    let [spill, volume] = ["spill", "volume"].map(|name| home.join(name));
-    fs::rename(&spill, &volume).unwrap();
-    for _ in ["missing", "empty"] {
+fn a_directory_that_is_not_mounted_stops_the_conversion() {
+    for name in ["spill", "raft"] {
+        let home = temp_dir();
+        let home = home.path();
+        let expected = write_source(home);
+        let [dir, volume] = [name, "volume"].map(|name| home.join(name));
+        fs::rename(&dir, &volume).unwrap();
+        assert!(Engine::open(config(home)).is_err(), "{name} is missing");
+        fs::create_dir_all(&dir).unwrap();
         let error = Engine::open(config(home)).unwrap_err().to_string();
         assert!(error.contains("mount it"), "{error}");
-        fs::create_dir_all(&spill).unwrap();
+        fs::rename(&volume, &dir).unwrap();
+        assert!(ours::Subject::open(&settings(home)).unwrap().contents() == expected);
     }
-    fs::rename(&volume, &spill).unwrap();
-    assert!(ours::Subject::open(&settings(home)).unwrap().contents() == expected);
+}
+
+#[test]
+fn a_purged_source_without_its_rewrite_queue_is_refused() {
+    let home = temp_dir();
+    let home = home.path();
+    write_source(home);
+    for dir in ["raft", "spill"].map(|name| home.join(name)) {
+        for name in files(&dir).keys().filter(|name| name.ends_with(".rewrite")) {
+            fs::remove_file(dir.join(name)).unwrap();
+        }
+    }
+    let error = Engine::open(config(home)).unwrap_err().to_string();
+    assert!(error.contains("no .rewrite file"), "{error}");
 }
 
 #[test]

@@ -40,6 +40,13 @@ pub enum SourceError {
         /// The file after the gap.
         next: PathBuf,
     },
+    /// Older files were purged, and the queue to which a purge moves their live data is missing.
+    #[error(
+        "there is no .rewrite file, although the files before {} were purged, so the votes and \
+         entries of idle regions may be missing; restore it, or replace the node with a new member",
+        .0.display()
+    )]
+    NoRewriteQueue(PathBuf),
     /// A file has no valid header.
     #[error("{} cannot be read: it is encrypted, corrupt, or in a newer format", .0.display())]
     Unreadable(PathBuf),

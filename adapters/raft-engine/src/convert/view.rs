@@ -53,7 +53,8 @@ impl View {
     /// raft-engine has written it.
     ///
     /// # Errors
-    /// `NoSource`, `InUse`, `NotInOrder` or `Unreadable`, before anything is created; `Io`.
+    /// `NoSource`, `InUse`, `NotInOrder`, `NoRewriteQueue` or `Unreadable`, before anything is
+    /// created; `Io`.
     pub fn new(from: &[&Path], dir: &Path, config: &Config) -> Result<Self> {
         let locks = from.iter().filter_map(|dir| lock(dir).transpose());
         let locks = locks.collect::<Result<_>>()?;
@@ -61,6 +62,10 @@ impl View {
         let mut queues = queues(from)?;
         drop_recycled(&mut queues[0], config);
         queues.iter().try_for_each(|files| check(files))?;
+        // Every open of raft-engine creates a `.rewrite` file, and no purge deletes the last one.
+        if let ([(2.., first), ..], []) = (&queues[0][..], &queues[1][..]) {
+            return Err(SourceError::NoRewriteQueue(first.clone()));
+        }
         fs::create_dir_all(dir).map_err(|e| io_error(dir, e))?;
         for files in queues {
             let last = files.last().map(|(number, _)| *number);

@@ -127,15 +127,42 @@ fn no_single_fault_or_repair_gives_an_older_value_or_that_of_a_peer() {
     assert!(opened > 0 && refused > 0 && discarded > 0);
 }
 
-/// Flips a bit in the first stored copy of a value of `len` bytes `version`.
-fn corrupt_value(fs: &SimFs, version: u8, len: usize) {
+/// Returns the file and offset of the first stored copy of a value of `len` bytes `version`.
+fn find_value(fs: &SimFs, version: u8, len: usize) -> (String, u64) {
     let value = vec![version; len];
     let found = fs.names(Dir::Root).into_iter().find_map(|name| {
         let offset = fs.read_file(Dir::Root, &name)?.windows(len).position(|it| it == value)?;
-        Some((name, offset))
+        Some((name, offset as u64))
     });
-    let (name, offset) = found.unwrap();
-    fs.flip_bit(Dir::Root, &name, offset as u64 + 7, 0);
+    found.unwrap()
+}
+
+fn corrupt_value(fs: &SimFs, version: u8, len: usize) {
+    let (name, offset) = find_value(fs, version, len);
+    fs.flip_bit(Dir::Root, &name, offset + 7, 0);
+}
+
+#[test]
+fn an_unreadable_sector_costs_a_region_only_if_it_holds_a_current_value() {
+    for (version, is_current) in [(201, false), (202, true)] {
+        let (fs, engine) = create(1);
+        let mut expected = Model::default();
+        expected.write(&engine, &[(1, put("b", 1, 13_000)), (1, put("a", 201, 12_000))]);
+        expected.write(&engine, &[(1, put("a", 202, 12_000))]);
+        for index in 1..30 {
+            expected.write(&engine, &[(2, append(index..index + 1, 4000))]);
+        }
+        drop(engine);
+        let (name, offset) = find_value(&fs, version, 12_000);
+        fs.make_unreadable(Dir::Root, &name, (offset + 6000) / 512);
+        fs.evict_clean();
+        let error = check(&fs, &expected, "unreadable");
+        assert_eq!(error.is_some(), is_current, "{error:?}");
+        if let Some(error) = error {
+            assert!(error.ends_with("--discard 1`"), "{error}");
+            assert!(discard(&fs, &error, &expected, "unreadable"));
+        }
+    }
 }
 
 /// Returns a closed log in whose first segment the key `a` has the versions 201 and 202.

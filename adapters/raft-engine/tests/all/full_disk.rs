@@ -134,6 +134,25 @@ fn deletions_free_a_disk_that_values_have_filled() {
 }
 
 #[test]
+fn a_deletion_leaves_room_in_the_head_for_votes_and_compactions() {
+    for count in [2, 6, 14] {
+        let (fs, engine) = create(1);
+        let mut expected = Model::default();
+        for number in 0..count {
+            expected.write(&engine, &[(1, put(&format!("{number:02}"), 1, 4300))]);
+        }
+        expected.write(&engine, &[(1, put("large", 1, 70_000))]);
+        expected.write(&engine, &[(1, put("vote", 1, 10))]);
+        let next = fill(&fs, &engine, &mut expected);
+        fs.set_capacity(Some(fs.used()));
+        expected.write(&engine, &[(1, Op::Delete("large".into()))]);
+        expected.write(&engine, &[(1, put("vote", 2, 11))]);
+        expected.write(&engine, &[(1, Op::Compact(next)), (1, put("applied", 1, 2048))]);
+        assert!(Model::read(&open(&fs.kill_image()).unwrap()) == expected, "{count}");
+    }
+}
+
+#[test]
 fn a_compaction_alone_makes_room_for_a_put_that_the_reserve_cannot_take() {
     let (fs, engine) = create(1);
     let mut expected = Model::default();
