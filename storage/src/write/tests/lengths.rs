@@ -39,7 +39,7 @@ fn long_batches_survive_power_cuts_in_small_segments() {
 }
 
 #[test]
-fn slow_io_does_not_change_the_space_that_a_write_is_said_to_need() {
+fn slow_io_does_not_change_the_growth_forecast() {
     for (segment_size, group_count) in [(64 << 20, 0), (64 << 10, 500)] {
         let groups = Groups::create_on(Arc::new(SimFs::new(1)), options(segment_size)).unwrap();
         let log = groups.default_log().unwrap();
