@@ -83,14 +83,6 @@ pub fn in_place_stepwise(
     Ok(Some(summary))
 }
 
-/// Marks `dir`, to which [`copy()`] has written, so that raft-engine fails there.
-///
-/// # Errors
-/// `Io`.
-pub fn guard(dir: &Path) -> Result<()> {
-    Directories::only(dir).guard()
-}
-
 /// Keeps raft-engine from starting in `dir`, and checks that its files can be kept there.
 fn take_over(dir: &Path) -> Result<Option<fs::File>> {
     let original = dir.join(ORIGINAL);

@@ -38,10 +38,6 @@ pub(crate) const STAGED_LOG: &str = "log";
 /// The subdirectory that keeps raft-engine's files after a conversion.
 pub(crate) const ORIGINAL: &str = "raft-engine-original";
 
-/// An empty file for applications that tell an existing store from a new one by raft-engine's file
-/// extensions. Both libraries ignore it.
-pub(crate) const STORE_MARKER: &str = "hardlog.raftlog";
-
 /// Called before each change that a conversion makes to a directory. Tests fail or copy it there.
 pub(crate) type Step<'a> = &'a mut dyn FnMut() -> io::Result<()>;
 
@@ -59,11 +55,6 @@ impl Directories {
         }
         let spill = config.spill_dir.as_ref().filter(|dir| !dir.is_empty()).map(PathBuf::from);
         Ok(Self { main: PathBuf::from(&config.dir), spill })
-    }
-
-    #[cfg(feature = "convert")]
-    pub(crate) fn only(main: &Path) -> Self {
-        Self { main: main.to_owned(), spill: None }
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = &Path> {
@@ -141,7 +132,7 @@ impl Directories {
         )))
     }
 
-    /// Creates the guards and the [`STORE_MARKER`], if they are missing.
+    /// Creates the guards that are missing.
     pub(crate) fn guard(&self) -> Result<()> {
         for dir in self.all() {
             let guard = dir.join(RAFT_ENGINE_GUARD);
@@ -151,12 +142,6 @@ impl Directories {
                 // DURABILITY: the node may write from now on, and raft-engine must not miss that.
                 sync(dir)?;
             }
-        }
-        let marker = self.main.join(STORE_MARKER);
-        if !marker.exists() {
-            File::create(&marker).map_err(Error::io("create", &marker))?;
-            // DURABILITY: without it, such an application would not open the store after a crash.
-            sync(&self.main)?;
         }
         Ok(())
     }
