@@ -15,7 +15,11 @@ use hardlog_tests::{
 /// Checks that the `events` occurred. The few seeds of a quick run need not reach all of them.
 fn assert_reached(coverage: &Coverage, events: &[&str]) {
     assert!(!coverage.is_empty(), "nothing happened");
-    for event in events.iter().filter(|_| is_full()) {
+    if !is_full() {
+        // A short run need not reach every event.
+        return;
+    }
+    for event in events {
         assert!(coverage.get(event).is_some_and(|count| *count > 0), "no {event}: {coverage:?}");
     }
 }

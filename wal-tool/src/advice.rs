@@ -137,7 +137,10 @@ fn reasons(advice: Advice, report: &VerifyReport) -> Vec<String> {
     }
     reasons.extend(acknowledged(report));
     let lost: Vec<_> = report.groups_to_replace().map(|group| group.key).collect();
-    if let Some(groups) = groups::describe_affected(&lost).filter(|_| report.troubles.is_empty()) {
+    // After a failed read, a vote may only appear to be lost.
+    if report.troubles.is_empty()
+        && let Some(groups) = groups::describe_affected(&lost)
+    {
         reasons.push(format!(
             "A vote may be lost in {groups}. Remove each such group, add it again, and let it join \
              its peers as a new member."
@@ -148,7 +151,9 @@ fn reasons(advice: Advice, report: &VerifyReport) -> Vec<String> {
     if let Some(groups) = groups::describe_affected(&doubtful) {
         reasons.push(format!("maybe lost: the last entries of {groups}"));
     }
-    if let Some(index) = report.summary.maybe_lost.filter(|_| !groups::is_unused(report)) {
+    if !groups::is_unused(report)
+        && let Some(index) = report.summary.maybe_lost
+    {
         let index = number::grouped(index);
         reasons.push(format!(
             "maybe lost: entries from {index} on; only the other replicas can confirm"
@@ -181,8 +186,10 @@ fn acknowledged(report: &VerifyReport) -> Option<String> {
 
 /// Returns the command that follows from `advice`, if there is one.
 pub(crate) fn command(advice: Advice, dir: &Path) -> Option<String> {
-    let is_repairable = matches!(advice, Advice::Repair | Advice::StartAndFetch);
+    if !matches!(advice, Advice::Repair | Advice::StartAndFetch) {
+        return None;
+    }
     // A placeholder for the replica would make the command fail when it is pasted.
     let note = "(shows a plan; add --from-replica OTHER)";
-    next::repair(dir).filter(|_| is_repairable).map(|command| format!("{command}   {note}"))
+    next::repair(dir).map(|command| format!("{command}   {note}"))
 }

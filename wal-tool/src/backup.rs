@@ -130,8 +130,12 @@ fn print_damage(report: &VerifyReport, dir: &Path, out: &mut Out) -> std::io::Re
         out.line(crate::advice::VOTE_WARNING)?;
     }
     let codes: BTreeSet<_> = report.losses().map(|loss| loss.code).collect();
-    let repair = (report.outcome() == Outcome::Damaged).then(|| next::repair_with_note(dir));
-    out.next(&repair.into_iter().chain(codes.into_iter().map(next::explain)).collect::<Vec<_>>())
+    let mut commands = Vec::new();
+    if report.outcome() == Outcome::Damaged {
+        commands.push(next::repair_with_note(dir));
+    }
+    commands.extend(codes.into_iter().map(next::explain));
+    out.next(&commands)
 }
 
 fn with_progress(
@@ -242,7 +246,7 @@ pub(crate) fn run_restore(args: &RestoreArgs, keys: &KeyFiles, out: &mut Out) ->
     let code = outcome.code();
     if out.human() {
         print_summary(&backup, "restored to", &args.dir, out)?;
-        if let Some(id) = report.key_id.filter(|_| is_authenticated) {
+        if is_authenticated && let Some(id) = report.key_id {
             out.line(&format!("  authenticated with master key {id}"))?;
         } else if report.mode != Mode::Encrypted && !keys.is_empty() {
             out.line("  not authenticated: the backup is not encrypted, so the key was not used")?;

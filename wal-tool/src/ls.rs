@@ -112,14 +112,17 @@ fn segments(report: &VerifyReport, args: &Args, out: &mut Out) -> io::Result<()>
     }
     print(&table, out)?;
     let live: u64 = report.segments.iter().map(|segment| live_count(segment, all_groups)).sum();
-    // Live entries can be counted only if the log's index range is known.
-    let live = Some(live).filter(|_| all_groups || report.summary.window.is_some());
-    let unknown = || "an unknown number of live entries".to_owned();
+    let live = if all_groups || report.summary.window.is_some() {
+        number::count_of(live, "live entry", "live entries")
+    } else {
+        // Live entries can be counted only if the log's index range is known.
+        "an unknown number of live entries".to_owned()
+    };
     out.line(&format!(
         "{}, {}, {}; {}{}",
         number::count(report.segments.len() as u64, "segment"),
         number::size(report.segments.iter().map(|segment| segment.len).sum()),
-        live.map_or_else(unknown, |live| number::count_of(live, "live entry", "live entries")),
+        live,
         crate::advice::verdict(report.outcome(), &report.findings).to_lowercase(),
         if args.quick { " (quick check)" } else { "" },
     ))

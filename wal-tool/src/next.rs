@@ -90,8 +90,10 @@ pub(crate) fn groups(dir: &Path) -> String {
 
 /// `wal-tool repair DIR`, or `None` if the path is a single file, which cannot be repaired.
 pub(crate) fn repair(dir: &Path) -> Option<String> {
-    (!dir.is_file())
-        .then(|| format!("{} repair {}{}", program(), log_arguments(dir), missing_key_option(dir)))
+    if dir.is_file() {
+        return None;
+    }
+    Some(format!("{} repair {}{}", program(), log_arguments(dir), missing_key_option(dir)))
 }
 
 /// Like [`repair`], with a note for human readers. Empty for a single file.
@@ -127,8 +129,12 @@ pub(crate) fn about(finding: &Finding, dir: &Path) -> Vec<String> {
     let error = finding.severity == Severity::Error;
     // A difference between replicas cannot be fixed by repairing one directory.
     let replicas = matches!(finding.code, Code::W601 | Code::W602);
-    let repair = repair(dir).filter(|_| error && !replicas);
-    repair.into_iter().chain(to_understand(finding, dir)).collect()
+    let mut commands = Vec::new();
+    if error && !replicas {
+        commands.extend(repair(dir));
+    }
+    commands.extend(to_understand(finding, dir));
+    commands
 }
 
 /// Suggests the commands that explain a finding and show its bytes.
@@ -137,7 +143,10 @@ pub(crate) fn to_understand(finding: &Finding, dir: &Path) -> Vec<String> {
     let mut commands = vec![explain(finding.code)];
     let name = finding.file_name();
     let number = name.strip_suffix(".wal").and_then(|number| number.parse::<u64>().ok());
-    if let Some(id) = number.filter(|_| error && finding.len > 0) {
+    if error
+        && finding.len > 0
+        && let Some(id) = number
+    {
         commands.push(format!("{} hex {} {id}@{:#x}", program(), shell_quote(dir), finding.offset));
     }
     commands

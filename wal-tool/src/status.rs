@@ -60,7 +60,9 @@ pub(crate) fn run(
             fields.insert("lacks".to_owned(), json!(faulty_findings(&report).count()));
             fields.insert("free_bytes".to_owned(), json!(free.log));
             fields.insert("free_bytes_snapshots".to_owned(), json!(free.snapshots));
-            fields.extend(free.is_out_of_inodes.then(|| ("out_of_inodes".to_owned(), json!(true))));
+            if free.is_out_of_inodes {
+                fields.insert("out_of_inodes".to_owned(), json!(true));
+            }
             fields.insert("quarantined".to_owned(), json!(found.quarantined.len()));
             fields.insert("temporary".to_owned(), json!(found.temporary.len()));
         }

@@ -266,8 +266,10 @@ pub(crate) fn print(finding: &Finding, dir: &Path, out: &mut Out) -> io::Result<
 
 /// Describes the evidence that a finding is corruption rather than a torn write.
 fn proof(finding: &Finding) -> Option<String> {
-    let evidence = finding.evidence.filter(|_| finding.verdict == Some(Verdict::Corrupt))?;
-    let text = match evidence {
+    if finding.verdict != Some(Verdict::Corrupt) {
+        return None;
+    }
+    let text = match finding.evidence? {
         Evidence::LaterBatch { offset, durable } => format!(
             "the batch at {offset:#08x} records that sequence {} was synced",
             number::grouped(durable)

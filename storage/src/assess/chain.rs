@@ -34,7 +34,7 @@ use crate::{
     segment::{
         file::SegmentFile,
         header::{Predecessor, SegmentHeader},
-        walk::WalkEvent,
+        walk::{WalkChecks, WalkEvent},
     },
 };
 
@@ -181,7 +181,7 @@ impl<'a> ChainWalk<'a> {
             return Ok(Some(sealed));
         }
         let scan = |file: SegmentFile| {
-            file.walk(Some(sealed.sealed_len), false, |_| ControlFlow::Continue(()))
+            file.walk(Some(sealed.sealed_len), WalkChecks::Basic, |_| ControlFlow::Continue(()))
         };
         let scanned = unless_lost(SegmentFile::open(self.fs, sealed.id).and_then(scan))?;
         let end = scanned.map(|(end, _)| end).filter(|end| end.valid_end == sealed.sealed_len);
@@ -281,7 +281,7 @@ fn last_write_seqs(fs: &dyn Fs, id: SegmentId) -> Result<Option<BTreeMap<GroupNu
     let Some(file) = unless_lost(SegmentFile::open(fs, id))? else { return Ok(None) };
     let mut rows = BTreeMap::new();
     let mut is_complete = false;
-    let read = file.walk(None, false, |event| {
+    let read = file.walk(None, WalkChecks::Basic, |event| {
         let WalkEvent::State(_, state) = event else { return ControlFlow::Break(()) };
         rows.extend(state.rows.iter().map(|row| (row.number, row.last_write_seq)));
         is_complete = state.is_last_batch();

@@ -137,18 +137,21 @@ impl AssessedLog {
         Self { number, ledger: Ledger::unknown(), initial: LogState::new(1), ..Self::default() }
     }
 
-    /// Applies a Create section. `is_listing` means that the section is part of a list of all
-    /// existing groups, as in a full marker. It then shows only that the group exists. Otherwise
-    /// the section added the group, which starts with an empty log.
-    pub(super) fn create(&mut self, created: NewGroup, is_listing: bool) {
+    /// Applies a Create section that shows only that the group exists, as in a full marker.
+    pub(super) fn identify(&mut self, created: NewGroup) {
         self.key = Some(created.key);
         if self.ledger.start_unknown {
             self.initial = LogState::new(created.first);
-            if !is_listing {
-                let _ = self.ledger.reconcile(&self.initial);
-                self.last_write_seq = Some(0);
-                self.has_state = true;
-            }
+        }
+    }
+
+    /// Applies the Create section that added the group, which starts with an empty log.
+    pub(super) fn create(&mut self, created: NewGroup) {
+        self.identify(created);
+        if self.ledger.start_unknown {
+            let _ = self.ledger.reconcile(&self.initial);
+            self.last_write_seq = Some(0);
+            self.has_state = true;
         }
     }
 
@@ -283,23 +286,33 @@ impl AssessedLog {
         if self.is_marked_corrupt { &self.initial } else { &self.ledger.state }
     }
 
-    /// Returns the state that an open recovers. If the log `is_live`, an incomplete batch at its
-    /// end is a write in progress.
-    pub(crate) fn recovered_state(&self, is_live: bool) -> LogState {
+    /// Returns the state that an open recovers.
+    pub(crate) fn recovered_state(&self) -> LogState {
+        let mut state = self.state_with_latest_promises();
+        if let Some((loss, _)) = self.tail {
+            state.mark_tail_lost();
+            if loss == DataLoss::Vote {
+                state.record_loss(loss);
+            }
+        }
+        state
+    }
+
+    /// Returns the state of a log that a process has open. An incomplete batch at its end is a
+    /// write in progress.
+    pub(crate) fn live_state(&self) -> LogState {
+        let mut state = self.state_with_latest_promises();
+        if !self.is_marked_corrupt
+            && let Some((_, maybe_lost)) = self.tail
+        {
+            state.maybe_lost = maybe_lost;
+        }
+        state
+    }
+
+    fn state_with_latest_promises(&self) -> LogState {
         let mut state = self.recorded_state().clone();
         GroupHardState::of(&self.ledger.state).copy_to(&mut state);
-        match self.tail {
-            Some((_, maybe_lost)) if is_live && !self.is_marked_corrupt => {
-                state.maybe_lost = maybe_lost;
-            }
-            Some((loss, _)) if !is_live => {
-                state.mark_tail_lost();
-                if loss == DataLoss::Vote {
-                    state.record_loss(loss);
-                }
-            }
-            _ => {}
-        }
         state
     }
 

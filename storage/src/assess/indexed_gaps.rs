@@ -23,7 +23,7 @@ use crate::{
     group::index::{IndexRow, SegmentIndex, file::IndexFile, load::read_rows},
     segment::{
         file::SegmentFile,
-        walk::{BadBody, WalkEvent},
+        walk::{BadBody, WalkChecks, WalkEvent},
     },
 };
 
@@ -135,9 +135,10 @@ struct CheckedRows {
 
 /// Walks the segment. Returns `None` if its end or a part of its index file is lost.
 fn check_rows(fs: &dyn Fs, segment: &AssessedSegment) -> Result<Option<CheckedRows>> {
-    let Some(sealed) = segment.sealed().filter(|_| segment.index != IndexUse::None) else {
+    if segment.index == IndexUse::None {
         return Ok(None);
-    };
+    }
+    let Some(sealed) = segment.sealed() else { return Ok(None) };
     let Some(index) = IndexFile::read(fs, sealed.id)? else { return Ok(None) };
     let mut checks = BTreeMap::new();
     for group in index.groups {
@@ -169,7 +170,7 @@ fn check_rows(fs: &dyn Fs, segment: &AssessedSegment) -> Result<Option<CheckedRo
     };
     let mut has_state = true;
     let mut has_gap = false;
-    let walked = file.walk(Some(sealed.sealed_len), true, |event| {
+    let walked = file.walk(Some(sealed.sealed_len), WalkChecks::Thorough, |event| {
         has_gap |= matches!(
             event,
             WalkEvent::Gap(_) | WalkEvent::BadBody(BadBody { only_payloads_bad: false, .. })
@@ -186,7 +187,10 @@ fn check_rows(fs: &dyn Fs, segment: &AssessedSegment) -> Result<Option<CheckedRo
         }
         ControlFlow::Continue(())
     });
-    let is_complete = unless_lost(walked)?.is_some() && file.len >= sealed.sealed_len;
+    if unless_lost(walked)?.is_none() || file.len < sealed.sealed_len {
+        // The walk has not seen the whole segment.
+        return Ok(None);
+    }
     let losses = checks.into_iter().map(|(number, check)| (number, check.into_loss(&readable)));
-    Ok(is_complete.then(|| CheckedRows { losses: losses.collect(), has_gap, has_state }))
+    Ok(Some(CheckedRows { losses: losses.collect(), has_gap, has_state }))
 }

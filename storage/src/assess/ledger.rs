@@ -129,8 +129,10 @@ impl Ledger {
 
     /// Returns the status of the entry at `index`. A suspect entry counts as missing.
     fn certain_status(&self, index: Index) -> EntryStatus {
-        let range = self.range_at(index).filter(|_| !self.may_be_replaced(index));
-        range.map_or(EntryStatus::Missing, |range| range.status)
+        if self.may_be_replaced(index) {
+            return EntryStatus::Missing;
+        }
+        self.range_at(index).map_or(EntryStatus::Missing, |range| range.status)
     }
 
     /// Returns the id of the entry at `index`, unless a lost batch may have replaced that entry.

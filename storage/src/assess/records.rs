@@ -43,7 +43,7 @@ use crate::{
         file::SegmentFile,
         header::Predecessor,
         scan::FoundBatch,
-        walk::{BadBody, Gap, GapCause, WalkEnd, WalkEvent},
+        walk::{BadBody, Gap, GapCause, WalkChecks, WalkEnd, WalkEvent},
     },
 };
 
@@ -160,7 +160,7 @@ pub(super) fn read(
     let flow = ControlFlow::Continue(());
     let mut reader = Reader { file, codec, each, flow, pending: None, kept: [0; 2], scan };
     reader.scan.attribution.begin_segment();
-    let (ending, latest) = file.walk(sealed_len, true, |event| {
+    let (ending, latest) = file.walk(sealed_len, WalkChecks::Thorough, |event| {
         reader.on_event(event);
         reader.flow
     })?;

@@ -287,8 +287,10 @@ impl<'a> SegmentReplay<'a> {
     }
 
     fn apply_indexed_losses(&mut self) {
-        let losses = self.segment.indexed_losses.iter().filter(|_| self.segment.follows_index);
-        for (number, loss) in losses.flatten() {
+        if !self.segment.follows_index {
+            return;
+        }
+        for (number, loss) in self.segment.indexed_losses.iter().flatten() {
             if let Some(log) = self.store.logs.get_mut(number) {
                 log.expect_loss_in(self.last_gap);
                 log.apply_indexed_loss(self.header.id, loss);

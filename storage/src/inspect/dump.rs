@@ -37,7 +37,7 @@ use crate::{
         file::SegmentFile,
         scan::FoundBatch,
         verdict::Verdict,
-        walk::{BadBody, WalkEvent},
+        walk::{BadBody, WalkChecks, WalkEvent},
     },
 };
 
@@ -316,14 +316,14 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
         let file = SegmentFile { last_seq: row.last_seq, ..SegmentFile::open(fs, row.id)? };
         let mut flow = ControlFlow::Continue(());
         let is_reclaimed = || check_exists(fs, Dir::Root, &segment_name(row.id)).is_err();
-        let (ending, _) =
-            file.walk((row.role == Role::Sealed).then_some(row.end), true, |event| {
-                if !matches!(event, WalkEvent::State(..) | WalkEvent::Batch(..)) && is_reclaimed() {
-                    return ControlFlow::Break(());
-                }
-                flow = self.on_event(&file, event);
-                flow
-            })?;
+        let sealed_len = (row.role == Role::Sealed).then_some(row.end);
+        let (ending, _) = file.walk(sealed_len, WalkChecks::Thorough, |event| {
+            if !matches!(event, WalkEvent::State(..) | WalkEvent::Batch(..)) && is_reclaimed() {
+                return ControlFlow::Break(());
+            }
+            flow = self.on_event(&file, event);
+            flow
+        })?;
         if flow.is_continue() && ending.verdict == Verdict::Unproven {
             flow = self.damage(Finding::unproven_tail(&file.path, &file.header, &ending, is_live));
         }

@@ -24,7 +24,7 @@ use crate::{
         file::SegmentFile,
         header::{BATCHES_OFFSET, HEADER_LEN, SEGMENT_MAGIC},
         segment_path,
-        walk::WalkEvent,
+        walk::{WalkChecks, WalkEvent},
     },
 };
 
@@ -105,7 +105,7 @@ pub fn hex(fs: &dyn Fs, segment: SegmentId, offset: Option<u64>) -> Result<Vec<F
         return batch::fields(&*file, None, offset).map_err(io("read"));
     };
     let mut at = offset & !7;
-    found.walk(None, true, |event| {
+    found.walk(None, WalkChecks::Thorough, |event| {
         if let WalkEvent::State(batch, _) | WalkEvent::Batch(batch, ..) = event {
             if batch.offset > offset {
                 return ControlFlow::Break(());

@@ -320,8 +320,12 @@ impl VerifyReport {
     #[must_use]
     pub fn data_loss(&self) -> Option<DataLoss> {
         let logs = self.groups.iter().map(|group| &group.log).chain([&self.summary]);
-        let is_truncated = self.findings.iter().any(|finding| finding.code == Code::W107);
-        logs.filter_map(Summary::data_loss).chain(is_truncated.then_some(DataLoss::Vote)).max()
+        let recorded = logs.filter_map(Summary::data_loss).max();
+        if self.findings.iter().any(|finding| finding.code == Code::W107) {
+            // The missing end of the newest segment may have held a vote.
+            return recorded.max(Some(DataLoss::Vote));
+        }
+        recorded
     }
 
     /// Returns whether any log may have lost a vote: the newest segment is truncated (W107), or an

@@ -58,7 +58,7 @@ pub(super) fn summarize(
     check_tail(store, &newest, is_live, &mut findings);
     let mut groups = Vec::new();
     for (&number, log) in &store.logs {
-        let state = log.recovered_state(is_live);
+        let state = if is_live { log.live_state() } else { log.recovered_state() };
         if let Some(cause) = store.recorded_corrupt.get(&number) {
             findings.push(corrupt_group(number, cause, &newest));
         } else if log.is_current && log.corruption.is_none() && !log.ledger.is_end_lost {
@@ -102,8 +102,9 @@ fn check_tail(store: &Assessment, path: &Path, is_live: bool, findings: &mut Vec
         return;
     };
     let mut tail = Finding::unproven_tail(path, &store.newest().header, &ending, is_live);
-    // A live writer may have extended the file since its length was read.
-    match ending.length.warning().filter(|_| !is_live) {
+    match ending.length.warning() {
+        // A live writer may have extended the file since its length was read.
+        _ if is_live => {}
         Some(warning) if ending.length == LengthVerdict::Truncated => {
             findings.push(Finding::warning(Code::W107, path, warning).at(tail.offset, 0));
         }
@@ -179,10 +180,11 @@ fn group_summary(store: &Assessment, log: &AssessedLog, state: &LogState) -> Gro
             hidden,
         };
         // The default codec would pass encrypted values through.
-        let has_key = store.codec.mode() == store.newest().header.mode();
-        for (&key, slot) in state.slots.iter().filter(|_| has_key) {
-            let value = slot.decode(&store.codec, store.log_id.of_group(number), key);
-            summary.meta.extend(value.ok().map(|value| (key, slot.class, value)));
+        if store.codec.mode() == store.newest().header.mode() {
+            for (&key, slot) in state.slots.iter() {
+                let value = slot.decode(&store.codec, store.log_id.of_group(number), key);
+                summary.meta.extend(value.ok().map(|value| (key, slot.class, value)));
+            }
         }
     }
     let stored = || log.ledger.ranges.iter().filter(|it| store.segment(it.home.segment).is_some());

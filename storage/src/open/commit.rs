@@ -184,7 +184,9 @@ impl<'a> Committer<'a> {
             let writer = &mut *self.wal.writer();
             let is_ballast = writer.space.ballast().claim(name, len);
             let is_preallocated = !is_ballast && writer.file_pool().may_adopt(name, len);
-            preallocated.extend(is_preallocated.then(|| name.to_owned()));
+            if is_preallocated {
+                preallocated.push(name.to_owned());
+            }
             is_ballast || is_preallocated
         };
         self.removed.extend(clean_tmp(&*self.wal.fs, keep)?);

@@ -180,10 +180,14 @@ fn diagnose_again(fs: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
         Ok(found) => (found.report.unreadable.is_some(), found.on_damage),
         Err(e) => (matches!(e, Error::Corrupt(_)), options.on_damage),
     };
-    match disk.take_first_error().filter(|_| is_damaged && on_damage == OnDamage::Refuse) {
-        Some((name, e)) => Err(Error::io("read", fs.root().join(name), e)),
-        None => found,
+    if is_damaged
+        && on_damage == OnDamage::Refuse
+        && let Some((name, e)) = disk.take_first_error()
+    {
+        // Report the failed read, and not the damage that it looks like.
+        return Err(Error::io("read", fs.root().join(name), e));
     }
+    found
 }
 
 /// The result of the read-only phase of recovery.
@@ -303,8 +307,9 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     if is_loaded {
         unproven =
             outline.batches.positions().skip(proven + 1).filter(|item| item.is_batch).count();
-        let last = tail.iter().rev().nth(unproven).filter(|_| !is_small);
-        durable = last.map_or(base, |last| DurablePoint { end: last.end, seq: last.seq });
+        if !is_small && let Some(last) = tail.iter().rev().nth(unproven) {
+            durable = DurablePoint { end: last.end, seq: last.seq };
+        }
     }
     report.batches_again = unproven;
     Ok(Diagnosis {

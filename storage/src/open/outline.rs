@@ -27,7 +27,7 @@ use crate::{
         file::SegmentFile,
         header::BATCHES_OFFSET,
         scan::FoundBatch,
-        walk::{BadBody, Gap, WalkEnd, WalkEvent},
+        walk::{BadBody, Gap, WalkChecks, WalkEnd, WalkEvent},
     },
 };
 
@@ -178,7 +178,7 @@ fn substitute_row(
 pub(crate) fn read_segment(segment: &SegmentFile, sealed: Option<u64>) -> Result<SegmentOutline> {
     let mut reader =
         OutlineReader { segment, outline: SegmentOutline::default(), has_state: false };
-    let (ending, hard_states) = segment.walk(sealed, false, |event| {
+    let (ending, hard_states) = segment.walk(sealed, WalkChecks::Basic, |event| {
         reader.on_event(event);
         ControlFlow::Continue(())
     })?;

@@ -190,10 +190,14 @@ impl RecoveryReport {
                 Some(damage) => write!(f, "\n  {name}: {damage:#}")?,
                 None => {}
             }
-            if let Some(index) = maybe_lost.filter(|_| key.is_some()) {
+            if key.is_none() {
+                // The report lists the default log's lost and faulty entries separately.
+                continue;
+            }
+            if let Some(index) = maybe_lost {
                 write!(f, "\n  {name}: maybe lost from index {index} on (until acknowledge_loss)")?;
             }
-            if let Some(first) = faulty.first().filter(|_| key.is_some()) {
+            if let Some(first) = faulty.first() {
                 let count = faulty.len();
                 let index = first.index;
                 write!(f, "\n  {name}: {count} entries are faulty, the first is {index}")?;
@@ -209,7 +213,7 @@ impl RecoveryReport {
 impl fmt::Display for RecoveryReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (first, next) = self.window;
-        let last = next.checked_sub(1).filter(|_| next > first);
+        let last = if next > first { Some(next - 1) } else { None };
         write!(f, "log {}: ", self.log_id)?;
         match (self.group_count, last) {
             (None, Some(last)) => write!(f, "entries {first}..={last}")?,

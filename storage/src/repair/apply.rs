@@ -365,7 +365,8 @@ impl Rebuild<'_> {
                 Ok(if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
             };
             let indexes = source.first..=source.last;
-            match theirs.filter(|_| source.theirs) {
+            let replica = if source.theirs { theirs } else { None };
+            match replica {
                 None => cursor::read_stored(ours, indexes, &mut append)?,
                 Some(theirs) => cursor::read(theirs, indexes, &mut |entry| {
                     let Stored { envelope, checksum } =

@@ -25,7 +25,10 @@ use crate::{
     error::Result,
     fs::Fs,
     repair::build::SegmentWriter,
-    segment::{file::SegmentFile, walk::WalkEvent},
+    segment::{
+        file::SegmentFile,
+        walk::{WalkChecks, WalkEvent},
+    },
 };
 
 /// Copies the readable batches of the newest segment of `store` that `groups` wrote.
@@ -43,35 +46,41 @@ pub(super) fn copy_groups(
         groups.iter().map(|number| (*number, store.logs[number].initial_write_seq)).collect();
     let newest = store.newest();
     let mut result = Ok(());
-    SegmentFile::open(fs, newest.header.id)?.walk(newest.sealed_len, true, |event| {
-        let (at, bytes, changes, bad_slots) = match event {
-            WalkEvent::Batch(at, bytes, changes) => (at, bytes, changes, Vec::new()),
-            WalkEvent::BadBody(bad) if !bad.at.state => (bad.at, bad.bytes, bad.changes, bad.slots),
-            _ => return ControlFlow::Continue(()),
-        };
-        for GroupChange { number, link, .. } in changes.per_group() {
-            let Some(last) = last_writes.get_mut(number) else { continue };
-            let seq = at.header.seq;
-            let is_link_intact = *link == 0 || *link == seq_distance(seq, seq.min(*last));
-            if (!is_link_intact || bad_slots.contains(number))
-                && store.logs[number].corruption.is_some()
-            {
-                writer.break_link(*number);
+    SegmentFile::open(fs, newest.header.id)?.walk(
+        newest.sealed_len,
+        WalkChecks::Thorough,
+        |event| {
+            let (at, bytes, changes, bad_slots) = match event {
+                WalkEvent::Batch(at, bytes, changes) => (at, bytes, changes, Vec::new()),
+                WalkEvent::BadBody(bad) if !bad.at.state => {
+                    (bad.at, bad.bytes, bad.changes, bad.slots)
+                }
+                _ => return ControlFlow::Continue(()),
+            };
+            for GroupChange { number, link, .. } in changes.per_group() {
+                let Some(last) = last_writes.get_mut(number) else { continue };
+                let seq = at.header.seq;
+                let is_link_intact = *link == 0 || *link == seq_distance(seq, seq.min(*last));
+                if (!is_link_intact || bad_slots.contains(number))
+                    && store.logs[number].corruption.is_some()
+                {
+                    writer.break_link(*number);
+                }
+                *last = seq;
             }
-            *last = seq;
-        }
-        let wanted = |number, section: &Section<'_>| {
-            last_writes.contains_key(&number)
-                && !bad_slots.contains(&number)
-                && !is_superseded(section, &store.logs[&number])
-        };
-        if let Some((batch, writers)) =
-            filter_sections(bytes, wanted).filter(|_| !at.header.is_marker())
-        {
-            result = writer.copy(batch, &writers);
-        }
-        if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-    })?;
+            let wanted = |number, section: &Section<'_>| {
+                last_writes.contains_key(&number)
+                    && !bad_slots.contains(&number)
+                    && !is_superseded(section, &store.logs[&number])
+            };
+            if !at.header.is_marker()
+                && let Some((batch, writers)) = filter_sections(bytes, wanted)
+            {
+                result = writer.copy(batch, &writers);
+            }
+            if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        },
+    )?;
     result
 }
 

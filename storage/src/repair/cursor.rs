@@ -123,7 +123,9 @@ impl RangeReader<'_, '_> {
         // known. Take it from the first batch's own header. Later batches must be consecutive.
         let first = BatchHeader::peek(&header, context.salt, location.offset);
         let mut context = context;
-        if let Some(first) = first.filter(|_| location.origin != Origin::Append) {
+        if location.origin != Origin::Append
+            && let Some(first) = first
+        {
             // A refilled or rewritten range is stored in one batch, so do not read ahead.
             context.end = context.end.min(location.offset + first.len() as u64);
         }
@@ -227,7 +229,9 @@ fn own_sections<'a>(header: &BatchHeader, batch: &'a [u8], group: GroupNumber) -
     // The multi-group decoder also reads single-log batches, as sections of group 0.
     for section in GroupSections::of(header, batch) {
         let Ok(GroupSection { number, body, .. }) = section else { return Vec::new() };
-        own.extend((number == group).then_some(body));
+        if number == group {
+            own.push(body);
+        }
     }
     own
 }

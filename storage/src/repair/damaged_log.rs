@@ -262,14 +262,16 @@ impl DamagedLog {
     pub fn entry_after_gap(&self, index: Index) -> Option<EntryId> {
         let known_id = self.ledger.certain_id(index);
         let is_gap = index >= self.ledger.state.first && known_id.is_none();
-        is_gap.then(|| anchor(&self.ledger, index)).flatten()
+        if is_gap { anchor(&self.ledger, index) } else { None }
     }
 
     /// Returns whether the log needs a snapshot and has no usable one.
     fn is_snapshot_lost(&self, names: &Inventory) -> Result<bool> {
         let state = &self.salvaged.group0().ledger.state;
         let is_needed = state.first > 1 || state.prev.is_some();
-        let is_lost = match state.mark.filter(|_| is_needed) {
+        // A log that still starts with its first entry can do without its snapshot.
+        let mark = if is_needed { state.mark } else { None };
+        let is_lost = match mark {
             // A trim has survived, but not the newer mark that preceded it.
             Some(mark) if mark.id.index.saturating_add(1) < state.first => {
                 !self.has_covering_snapshot(names)?

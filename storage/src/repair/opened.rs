@@ -124,7 +124,7 @@ fn planned_logs(work: &RepairWork) -> impl Iterator<Item = PlannedLog<'_>> {
     let has_others = work.write.as_ref().is_none_or(|spec| !spec.copied.is_empty());
     store.logs.values().filter_map(move |assessed| {
         if let Some(plan) = rebuilt.get(&assessed.number) {
-            let key = plan.key.filter(|_| plan.new_number != 0);
+            let key = if plan.new_number == 0 { None } else { plan.key };
             let state = LogState { next: plan.end(), ..plan.state.clone() };
             return Some(PlannedLog { store, assessed, key, state, is_rebuilt: true });
         }
@@ -132,9 +132,12 @@ fn planned_logs(work: &RepairWork) -> impl Iterator<Item = PlannedLog<'_>> {
             || store.newly_corrupt.contains_key(&assessed.number)
             || assessed.ledger.has_missing()
             || assessed.ledger.is_uncertain();
-        let state = assessed.recovered_state(false);
-        let planned = PlannedLog { store, assessed, key: assessed.key, state, is_rebuilt: false };
-        (has_others && !is_damaged).then_some(planned)
+        if !has_others || is_damaged {
+            // The plan promises nothing about a log that it leaves behind or leaves damaged.
+            return None;
+        }
+        let state = assessed.recovered_state();
+        Some(PlannedLog { store, assessed, key: assessed.key, state, is_rebuilt: false })
     })
 }
 

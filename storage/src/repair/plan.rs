@@ -148,7 +148,11 @@ impl RepairRequest<'_> {
             return Err(Refusal::Plaintext.into());
         }
         plan.vows_doubtful |= is_truncated || plan.data_loss == Some(DataLoss::Vote);
-        let groups = (plan.dropped_group_count() > 0).then_some(Loss::WHOLE_GROUPS);
+        let mut groups = None;
+        if plan.dropped_group_count() > 0 {
+            // The entries of these groups are unknown, so the loss extends to both ends.
+            groups = Some(Loss::WHOLE_GROUPS);
+        }
         let losses = [groups, plan.trimmed, plan.loss, groups];
         plan.dropped = losses.into_iter().flatten().reduce(Loss::through);
         plan.compute_digest(inventory);
@@ -197,16 +201,15 @@ impl Planner<'_> {
         let rebuilds_selected = self.must_rebuild_selected()?;
         let is_whole_store = log.number == 0 && !self.repair_options.is_manual_edit();
         let restores_others = is_whole_store && plan.groups.iter().any(|g| g.obstacle.is_some());
-        let replica =
-            match self.repair_options.replica.filter(|_| rebuilds_selected || restores_others) {
-                Some(fs) => Some(read_replica(fs, self.options)?),
-                None => None,
-            };
-        let may_lack_groups = store.may_hide_groups() && !self.mode.rewrite_all;
-        if let Some(replica) = replica.as_ref().filter(|_| may_lack_groups) {
-            let ours: BTreeSet<_> = store.logs.values().filter_map(|log| log.key).collect();
-            let theirs: BTreeSet<_> = replica.logs.values().filter_map(|log| log.key).collect();
-            plan.replica_only_groups = theirs.difference(&ours).copied().collect();
+        let replica = match self.repair_options.replica {
+            Some(fs) if rebuilds_selected || restores_others => {
+                Some(read_replica(fs, self.options)?)
+            }
+            // A replica is read only if some log needs it.
+            _ => None,
+        };
+        if let Some(replica) = &replica {
+            plan.replica_only_groups = self.replica_only_groups(replica);
         }
         let source = self.repair_options.replica.zip(replica.as_ref());
         let mut logs = Vec::new();
@@ -233,16 +236,30 @@ impl Planner<'_> {
             plan.record_group(log.key, Ok(&rebuilt));
             logs.push(rebuilt);
         }
-        if let Some((fs, replica)) = source.filter(|_| is_whole_store) {
+        if is_whole_store && let Some((fs, replica)) = source {
             logs.extend(self.restore_groups(plan, fs, replica)?);
         }
         if logs.is_empty() && !diagnosis.needs_segment {
-            plan.steps.extend(diagnosis.needs_open.then_some(Step::Open));
-            return Ok((!plan.is_empty()).then(RepairWork::default));
+            if diagnosis.needs_open {
+                // An open repairs this damage by itself.
+                plan.steps.push(Step::Open);
+            }
+            return Ok(if plan.is_empty() { None } else { Some(RepairWork::default()) });
         }
         let write = self.plan_segment(plan, logs);
         self.plan_steps(plan, &write);
         Ok(Some(RepairWork { replica, write: Some(write), ..RepairWork::default() }))
+    }
+
+    /// Returns the keys of the groups that `replica` has, and that the damage may hide locally.
+    fn replica_only_groups(&self, replica: &Assessment) -> Vec<u64> {
+        let store = self.selected.store;
+        if !store.may_hide_groups() || self.mode.rewrite_all {
+            return Vec::new();
+        }
+        let ours: BTreeSet<_> = store.logs.values().filter_map(|log| log.key).collect();
+        let theirs: BTreeSet<_> = replica.logs.values().filter_map(|log| log.key).collect();
+        theirs.difference(&ours).copied().collect()
     }
 
     /// Returns whether the selected log must be written again, because an open cannot repair it or
@@ -295,9 +312,13 @@ impl Planner<'_> {
             SegmentSpec::after_intact(id, store, logs.remove(0), &self.report.findings)
         };
         let replaced = store.segments.iter().filter(|segment| Some(segment.header.id) > write.kept);
-        // A truncation of a single log copies nothing from a segment that has only dropped entries.
-        let last_kept = self.repair_options.keep_to.filter(|_| !write.header.confines_damage());
-        let sources = last_kept.map(|last| self.selected.log.segments_up_to(last));
+        let mut sources = None;
+        if !write.header.confines_damage()
+            && let Some(last) = self.repair_options.keep_to
+        {
+            // A truncation of a single log copies nothing from a segment of only dropped entries.
+            sources = Some(self.selected.log.segments_up_to(last));
+        }
         let is_source = |id| sources.as_ref().is_none_or(|sources| sources.contains(&id));
         let copied = replaced.filter(|segment| is_source(segment.header.id));
         plan.bytes += copied.map(|segment| segment.end).sum::<u64>();
@@ -319,9 +340,12 @@ impl Planner<'_> {
         let is_replaced = |id: &SegmentId| {
             (*id >= oldest && Some(*id) > write.kept) || self.diagnosis.foreign.contains(id)
         };
-        // `recover` leaves the directory as it is, and so drops no group.
-        let keyless = self.selected.store.keyless_groups.iter().filter(|_| !self.mode.rewrite_all);
-        let keyless: BTreeSet<_> = keyless.copied().collect();
+        let keyless = if self.mode.rewrite_all {
+            // `recover` leaves the directory as it is, and so drops no group.
+            BTreeSet::new()
+        } else {
+            self.selected.store.keyless_groups.iter().copied().collect()
+        };
         let files = self.inventory.snapshot_files().map(|(name, _)| name);
         let orphans = files.filter(|name| keyless.contains(&name.group));
         let orphans: Vec<_> = orphans.map(|name| name.file_name()).collect();

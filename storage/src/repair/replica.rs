@@ -125,7 +125,10 @@ pub(crate) fn merge(
     }
     merged.end = at;
     check_term_order(ours, theirs, &merged.sources)?;
-    merged.replica_end = first_later.or((!theirs.is_end_lost).then_some(theirs.state.next));
+    merged.replica_end = first_later;
+    if first_later.is_none() && !theirs.is_end_lost {
+        merged.replica_end = Some(theirs.state.next);
+    }
     merged.confirmed = last_confirmed(ours, replica.log, agreement);
     let shared =
         agreement.first_equal_suspect.filter(|at| (merged.end..=merged.confirmed).contains(at));

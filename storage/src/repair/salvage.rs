@@ -207,7 +207,11 @@ impl AssessedLog {
     /// lost. If the snapshot covers the first entry, that entry is trimmed and becomes `prev`.
     pub(super) fn restore_prev(&mut self) {
         let LogState { first, prev, mark, .. } = self.ledger.state;
-        let Some(mark) = mark.filter(|_| first > 1 && prev.is_none()) else { return };
+        if first <= 1 || prev.is_some() {
+            // No entry precedes the first, or its id has survived.
+            return;
+        }
+        let Some(mark) = mark else { return };
         if mark.id.index == first - 1 {
             self.ledger.state.prev = Some(mark.id);
         } else if mark.id.index >= first

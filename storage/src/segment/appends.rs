@@ -9,7 +9,11 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use super::{file::SegmentFile, scan::FoundBatch, walk::WalkEvent};
+use super::{
+    file::SegmentFile,
+    scan::FoundBatch,
+    walk::{WalkChecks, WalkEvent},
+};
 use crate::{
     batch::{GroupSection, GroupSections, Section, groups::GroupNumber},
     error::Result,
@@ -54,7 +58,7 @@ impl AppendCache {
 
 fn scan(file: &SegmentFile, sealed_len: Option<u64>) -> Result<Appends> {
     let mut appends = Appends::new();
-    file.walk(sealed_len, false, |event| {
+    file.walk(sealed_len, WalkChecks::Basic, |event| {
         let (at, bytes) = match event {
             WalkEvent::Batch(at, bytes, _) => (at, bytes),
             WalkEvent::BadBody(bad) => (bad.at, bad.bytes),

@@ -211,14 +211,14 @@ impl NewSegment {
     /// Assigns the next free offset to a batch and completes its header for that offset. The caller
     /// writes the batch later, possibly with others.
     pub(crate) fn assign_offset(&mut self, batch: &mut [u8], seq: u64) {
-        self.place(batch, seq, false);
+        self.place(batch, seq, Placed::Batch);
     }
 
     /// Like [`Self::assign_offset`], after the initial synced length. The file is synced before
     /// anyone reads it, so the header records all earlier batches as durable.
     pub(crate) fn assign_offset_as_durable(&mut self, batch: &mut [u8], seq: u64) {
         self.durable = seq - 1;
-        self.place(batch, seq, false);
+        self.place(batch, seq, Placed::Batch);
         self.durable = seq;
     }
 
@@ -253,12 +253,13 @@ impl NewSegment {
         // Padding keeps later batches out of the blocks that hold State and the segment header.
         pad_to_block(marker, at, self.block);
         self.end = at;
-        self.place(marker, self.seq, true);
+        self.place(marker, self.seq, Placed::Marker);
         at
     }
 
     /// Like [`Self::assign_offset`], for a batch or a marker.
-    fn place(&mut self, batch: &mut [u8], seq: u64, marker: bool) {
+    fn place(&mut self, batch: &mut [u8], seq: u64, placed: Placed) {
+        let marker = placed == Placed::Marker;
         let salt = self.header.salt;
         let offset = self.end;
         let durable = self.durable;
@@ -333,4 +334,11 @@ impl NewSegment {
     fn io(&self, e: io::Error) -> Error {
         Error::io("write to", &self.path, e)
     }
+}
+
+/// What a header introduces.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Placed {
+    Batch,
+    Marker,
 }

@@ -172,27 +172,33 @@ pub(crate) struct WalkEnd {
     pub(crate) seq: u64,
 }
 
+/// Selects the checks that a walk makes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WalkChecks {
+    /// Those that recovery needs. It holds the directory lock, so no other process writes.
+    Basic,
+    /// Also checks that padding is zero, and reads a corrupt position a second time in case another
+    /// process was writing it.
+    Thorough,
+}
+
 impl SegmentFile {
     /// Reports the segment's contents to `each`, up to the sealed length if `sealed` gives one, or
     /// until `each` breaks. Also returns the live groups and the newest hard states found.
-    ///
-    /// With `inspecting`, the walk also checks that padding is zero, and reads a corrupt position a
-    /// second time in case another process was writing it. Recovery holds the directory lock and
-    /// needs neither.
     ///
     /// # Errors
     /// Only `Io`. Corruption is reported through events.
     pub(crate) fn walk(
         &self,
         sealed: Option<u64>,
-        inspecting: bool,
+        checks: WalkChecks,
         each: impl FnMut(WalkEvent<'_>) -> ControlFlow<()>,
     ) -> Result<(WalkEnd, LatestHardStates)> {
         let mut walk = Walk {
             segment: self,
             sealed,
             context: self.read_context(sealed),
-            inspecting,
+            checks,
             state_read: false,
             marker_due: false,
             length: LengthCheck::default(),
@@ -207,7 +213,7 @@ struct Walk<'a, F> {
     segment: &'a SegmentFile,
     sealed: Option<u64>,
     context: ReadContext,
-    inspecting: bool,
+    checks: WalkChecks,
     /// Whether all of State has been read.
     state_read: bool,
     /// Whether a marker must follow, because the last batch was State or changed the hard state.
@@ -226,6 +232,10 @@ struct ResumeAt {
 }
 
 impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
+    fn is_thorough(&self) -> bool {
+        self.checks == WalkChecks::Thorough
+    }
+
     fn run(&mut self) -> Result<WalkEnd> {
         let segment = self.segment;
         let mut scan = Scan::new(&*segment.file, self.context, BATCHES_OFFSET, segment.first_seq());
@@ -273,7 +283,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
                 (Verdict::CleanEnd | Verdict::Unproven, _) => {
                     return self.finish(point, &outcome);
                 }
-                (Verdict::Corrupt, _) if self.inspecting && reread_offset != Some(here) => {
+                (Verdict::Corrupt, _) if self.is_thorough() && reread_offset != Some(here) => {
                     // The evidence of durability was written after these bytes, so a concurrent
                     // write to them has finished. If they are still invalid, they are corrupt.
                     reread_offset = Some(here);
@@ -296,9 +306,9 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
                 }
                 (Verdict::Corrupt, None) => self.gap(point, &outcome)?,
             };
-            match resume_at.filter(|_| flow.is_continue()) {
-                Some(ResumeAt { offset, seq }) => scan.skip_to(offset, seq),
-                None => return Ok(outcome.ending(here, before)),
+            match resume_at {
+                Some(ResumeAt { offset, seq }) if flow.is_continue() => scan.skip_to(offset, seq),
+                _ => return Ok(outcome.ending(here, before)),
             }
         }
     }
@@ -351,7 +361,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
     fn check_padding(&mut self, from: u64, to: u64) -> Result<ControlFlow<()>> {
         /// The maximum distance between a batch and its marker.
         const LEN: usize = 4096 + BATCH_HEADER_LEN;
-        if !self.inspecting || from >= to || self.segment.header.recycled {
+        if !self.is_thorough() || from >= to || self.segment.header.recycled {
             return Ok(Continue(()));
         }
         let got = self.segment.read(from, usize::try_from(to - from).unwrap_or(LEN).min(LEN))?;

@@ -151,6 +151,15 @@ fn scan_interval(groups: u32) -> Duration {
     SCAN_INTERVAL + SCAN_PER_GROUP * groups
 }
 
+/// How releases are proven durable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Proof {
+    /// By a marker, or by a new segment if no marker fits.
+    Marker,
+    /// By a new segment, whose State also makes the dead segments obsolete.
+    Rotation,
+}
+
 /// The right to reclaim space, which one thread has at a time. It takes the other locks as needed.
 pub(crate) struct Reclaimer<'a> {
     wal: &'a Wal,
@@ -175,7 +184,11 @@ impl<'a> Reclaimer<'a> {
         let budget = if self.wal.options.background { 0 } else { len.cast_signed() };
         let rewritten = self.rewrite(&mut Pacer { budget, ..Pacer::default() }, now);
         let marks = self.wal.writer().throttle.marks(ALL_GROUPS);
-        let proven = self.prove_releases(!self.wal.is_full() && self.rotation_frees(1, None));
+        let proven = if !self.wal.is_full() && self.rotation_frees(1, None) {
+            self.prove_releases(Proof::Rotation)
+        } else {
+            self.prove_releases(Proof::Marker)
+        };
         self.wal.delete_obsolete();
         self.wal.writer().throttle.release_marks(&marks);
         if self.wal.is_full() {
@@ -223,7 +236,7 @@ impl<'a> Reclaimer<'a> {
         if needs_top_up {
             self.wal.with_space(|space, stream| space.top_up_pool(stream));
         }
-        let mut result = if needs_proof { self.prove_releases(false) } else { Ok(()) };
+        let mut result = if needs_proof { self.prove_releases(Proof::Marker) } else { Ok(()) };
         if checks_snapshots {
             pacer.last_snapshot_check = Some(now);
             result = result.and(self.delete_snapshots_paced(pacer));
@@ -243,12 +256,16 @@ impl<'a> Reclaimer<'a> {
             self.rewriter.is_behind = pacer.behind_from.is_some_and(|first| active >= first);
             let mut usage = None;
             result = result.and(self.rewrite(pacer, now).map(|settled| usage = settled));
-            pacer.settled_at = state.filter(|_| usage.is_some() && !pacer.is_busy);
-            let count = self.dead_count_min(pacer.is_busy, end);
+            pacer.settled_at = None;
+            if usage.is_some() && !pacer.is_busy {
+                // Nothing is due, and only a busy log leaves work for a later scan.
+                pacer.settled_at = state;
+            }
+            let count = self.dead_count_min(pacer, end);
             if pacer.source.is_none() && self.rotation_frees(count, usage) {
                 pacer.settled_at = None;
                 if !self.wal.request_staging() {
-                    result = result.and(self.prove_releases(true));
+                    result = result.and(self.prove_releases(Proof::Rotation));
                 }
             }
         }
@@ -280,7 +297,7 @@ impl<'a> Reclaimer<'a> {
         let mut marks = writer.throttle.marks(groups.clone());
         let needs_proof = writer.retention.has_unproven_snapshots(&groups);
         drop(writer);
-        let result = if needs_proof { self.prove_releases(false) } else { Ok(()) };
+        let result = if needs_proof { self.prove_releases(Proof::Marker) } else { Ok(()) };
         let next = self.wal.delete_snapshots(groups, continues);
         if let Some(next) = next {
             marks.retain(|group, _| *group < next);
@@ -322,9 +339,11 @@ impl<'a> Reclaimer<'a> {
             None => {
                 let deleted = self.delete_some_segments();
                 let Some(source) = self.overdue_segment() else {
-                    // Only the deletions lag, and they have to outpace the writer too.
-                    let has_more = deleted > 0 && self.wal.has_deletable_segment();
-                    return Ok(has_more.then(|| deleted.div_ceil(COST_FACTOR)));
+                    if deleted > 0 && self.wal.has_deletable_segment() {
+                        // Only the deletions lag, and they have to outpace the writer too.
+                        return Ok(Some(deleted.div_ceil(COST_FACTOR)));
+                    }
+                    return Ok(None);
                 };
                 source
             }
@@ -355,16 +374,20 @@ impl<'a> Reclaimer<'a> {
     fn overdue_segment(&mut self) -> Option<SegmentUsage> {
         let usage = Usage::measure(self.wal);
         self.rewriter.is_behind = usage.exceeds_limit(2);
-        usage.due_usage().filter(|_| self.rewriter.is_behind)
+        if !self.rewriter.is_behind {
+            // Below twice the limit, the worker can catch up without the writers.
+            return None;
+        }
+        usage.due_usage()
     }
 
     /// The number of dead segments that justifies a rotation at offset `end` of the active segment.
     ///
     /// An early rotation wastes the rest of that segment. Its file is then shortened, so that writes
     /// need new blocks when it is recycled. A busy log soon rotates anyway, but needs room to do so.
-    fn dead_count_min(&self, is_busy: bool, end: u64) -> usize {
+    fn dead_count_min(&self, pacer: &Pacer, end: u64) -> usize {
         let size = self.wal.segment_len();
-        if is_busy && self.has_room_to_wait() {
+        if pacer.is_busy && self.has_room_to_wait() {
             BUSY_DEAD_COUNT
         } else if end > size / 2 {
             1
@@ -380,8 +403,8 @@ impl<'a> Reclaimer<'a> {
         is_possible && usage.unwrap_or_else(|| Usage::measure(self.wal)).dead_count() >= count
     }
 
-    /// Proves all releases durable, with a new segment if `rotates` and else with a marker.
-    fn prove_releases(&self, rotates: bool) -> Result<()> {
+    /// Proves all releases durable.
+    fn prove_releases(&self, proof: Proof) -> Result<()> {
         let omitted = self.wal.options.omitted_sync;
         if !omitted.is(SyncPoint::Trim) {
             // DURABILITY: the trims, marks and removals themselves.
@@ -395,7 +418,7 @@ impl<'a> Reclaimer<'a> {
         let needs_marker = unproven.is_some_and(|seq| seq > writer.stream.offsets().marker_seq());
         drop(writer);
         // If no marker fits, the State of a new segment serves as the proof.
-        let rotates = rotates || needs_marker && !self.wal.write_marker()?;
+        let rotates = proof == Proof::Rotation || needs_marker && !self.wal.write_marker()?;
         match (rotates, unproven) {
             (true, _) => {
                 self.wal.rotate_in_steps(SpaceClass::Reclaim)?;
@@ -415,13 +438,16 @@ impl<'a> Reclaimer<'a> {
         let mut rewritten = 0;
         while pacer.budget > 0 && !self.wal.worker_wake.is_stopped() && !self.wal.is_full() {
             let started = pacer.source.take();
-            let usage = started.is_none().then(|| self.measure(pacer));
-            let Some(source) = started.or_else(|| usage.as_ref()?.due()) else {
-                return Ok(usage);
+            let source = if let Some(source) = started {
+                // Finish a segment before measuring again, which visits every group.
+                source
+            } else {
+                let usage = self.measure(pacer);
+                match usage.due() {
+                    Some(due) if !self.postpones(&usage, pacer) => due,
+                    _ => return Ok(Some(usage)),
+                }
             };
-            if usage.as_ref().is_some_and(|usage| self.postpones(usage, pacer)) {
-                return Ok(usage);
-            }
             debug_assert!(
                 source <= self.wal.writer().last_written,
                 "segment {source} is rewritten although it is newer than the last write"
@@ -530,11 +556,12 @@ impl<'a> Reclaimer<'a> {
         let mut last = None;
         let mut blocking_entry = None;
         let is_done = loop {
-            let due = Usage::measure(self.wal).due_on_full_disk();
-            // An estimate that is too high must not keep the disk full.
+            let mut due = Usage::measure(self.wal).due_on_full_disk();
             let can_rewrite = self.wal.writer().format().can_rewrite();
-            let exact = || can_rewrite.then(|| Usage::measure_exactly(self.wal));
-            let due = due.or_else(|| exact()?.due_on_full_disk());
+            if due.is_none() && can_rewrite {
+                // An estimate that is too high must not keep the disk full.
+                due = Usage::measure_exactly(self.wal).due_on_full_disk();
+            }
             let Some(source) = due.filter(|due| due.id <= newest && Some(due.id) > last) else {
                 break true;
             };

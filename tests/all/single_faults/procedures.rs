@@ -145,8 +145,11 @@ impl<'a> Trial<'a> {
 
     /// Lets a new group write and trim several segments, if the directory has groups and opens.
     pub(super) fn keep_running(&self, fs: &SimFs) -> Checked {
-        let has_groups = !self.history.models.contains_key(&None);
-        let Some(groups) = self.open(fs).ok().filter(|_| has_groups) else { return Ok(()) };
+        let Ok(groups) = self.open(fs) else { return Ok(()) };
+        if self.history.models.contains_key(&None) {
+            // A single log has no other group that could go on writing.
+            return Ok(());
+        }
         let mut log = groups.add(u64::MAX)?;
         for index in 1..16 {
             let entry = Entry::new(index, 1, hardlog_tests::mode::noise(index, 20_000));
@@ -269,7 +272,10 @@ fn start_beside_bad_sector(trial: &Trial<'_>) -> Checked {
 /// Once its faulty entries are refilled, a log that was complete stays so across restarts.
 fn refill(trial: &Trial<'_>) -> Checked {
     let fs = trial.damaged();
-    let Some(groups) = trial.open(&fs).ok().filter(|_| trial.needs_repair) else { return Ok(()) };
+    let Ok(groups) = trial.open(&fs) else { return Ok(()) };
+    if !trial.needs_repair {
+        return Ok(());
+    }
     let mut ends = Ends::new();
     for (&key, model) in &trial.history.models {
         let Ok(mut log) = key.map_or_else(|| groups.default_log(), |key| groups.get(key)) else {
@@ -333,13 +339,19 @@ fn repair_alone(trial: &Trial<'_>) -> Checked {
 }
 
 fn repair_from_replica(trial: &Trial<'_>) -> Checked {
-    for waits in [false, true].into_iter().filter(|_| trial.needs_repair) {
+    if !trial.needs_repair {
+        return Ok(());
+    }
+    for waits in [false, true] {
         let fs = trial.damaged();
         if waits {
             trial.keep_running(&fs)?;
         }
         let ends = trial.repair(&fs, Some(&trial.history.fs))?;
-        for (key, model) in trial.history.models.iter().filter(|_| !trial.may_lose_votes()) {
+        if trial.may_lose_votes() {
+            continue;
+        }
+        for (key, model) in &trial.history.models {
             // A vote in a slot does not show which leader's uncommitted entries are the newer ones.
             let least = match model.style {
                 Style::HardState => model.next(),
@@ -354,7 +366,10 @@ fn repair_from_replica(trial: &Trial<'_>) -> Checked {
 }
 
 fn repair_from_other_snapshot(trial: &Trial<'_>) -> Checked {
-    for peer in trial.history.peers().iter().filter(|_| trial.needs_repair) {
+    if !trial.needs_repair {
+        return Ok(());
+    }
+    for peer in trial.history.peers() {
         let ends = trial.repair(&trial.damaged(), Some(peer))?;
         if !trial.may_lose_votes() && !trial.is_termless() {
             trial.ensure_complete(&ends)?;
@@ -394,7 +409,10 @@ fn repair_from_peers(trial: &Trial<'_>) -> Checked {
 fn recover(trial: &Trial<'_>) -> Checked {
     let options = &trial.options;
     let from = retry_reads(Arc::new(trial.damaged()));
-    for &key in trial.history.models.keys().filter(|_| trial.needs_repair) {
+    if !trial.needs_repair {
+        return Ok(());
+    }
+    for &key in trial.history.models.keys() {
         let to: Arc<dyn Fs> = Arc::new(SimFs::new(4));
         match RepairOptions::default().for_group(key).recover(&*from, &to, options) {
             Ok(_) => drop(trial.judge(key, &Log::open_on(to, options.clone())?.0)?),

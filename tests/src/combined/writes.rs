@@ -164,9 +164,10 @@ impl World {
         let mut keys: Vec<u64> = (0..limit).filter(|key| !existing.contains(key)).collect();
         self.random.rng.shuffle(&mut keys);
         keys.truncate(self.random.pick(&[1, 1, 2, 100]));
-        let Some(groups) = self.store().groups.as_ref().filter(|_| !keys.is_empty()) else {
+        if keys.is_empty() {
             return Ok(());
-        };
+        }
+        let Some(groups) = self.store().groups.as_ref() else { return Ok(()) };
         let result = groups.add_all(keys.iter().copied()).map(drop);
         if matches!(result, Err(Error::Options { .. })) {
             // The metadata of all groups has reached its limit.

@@ -93,16 +93,19 @@ impl SegmentReplay<'_> {
         }
         self.has_state = Some(true);
         let log = self.log(row.number);
-        // A single-log segment has no links, and `lose_batches` has already recorded each of its
-        // gaps. Clear the sequence number so that `apply_row` does not record one again.
-        log.last_write_seq = log.last_write_seq.filter(|_| header.format.records_writers());
+        if !header.format.records_writers() {
+            // A single-log segment has no links, and `lose_batches` has already recorded each of
+            // its gaps. Clear the sequence number so that `apply_row` does not record one again.
+            log.last_write_seq = None;
+        }
         let contradicted_end = log.end_contradicted_by(row);
         // A row repeats all slots, unless an open stopped replaying its group at the damage.
         let has_all_slots = row.corruption.is_none();
         let is_consistent = log.apply_row(row.clone(), gap);
         log.slots_doubtful &= !has_all_slots;
         self.is_intact &= is_consistent;
-        if let Some(ended) = contradicted_end.filter(|_| self.is_predecessor_complete)
+        if self.is_predecessor_complete
+            && let Some(ended) = contradicted_end
             && let Some(older) = header.predecessor
         {
             let next = row.state.next;
@@ -177,7 +180,12 @@ impl SegmentReplay<'_> {
     ) {
         let gap = self.last_gap;
         for &(number, created) in &summary.created {
-            self.log(number).create(created, summary.since.is_none());
+            if summary.since.is_none() {
+                // A full marker lists all groups, and not only the new ones.
+                self.log(number).identify(created);
+            } else {
+                self.log(number).create(created);
+            }
         }
         for &(number, distance) in &summary.writers {
             self.log(number).check_link(seq, distance, gap);
@@ -207,7 +215,7 @@ impl SegmentReplay<'_> {
         self.created.extend(created.as_ref().map(|_| *number));
         let log = self.log(*number);
         if let Some(created) = created {
-            log.create(**created, false);
+            log.create(**created);
         }
         if *link != 0 {
             log.check_link(batch.seq, *link, gap);
@@ -280,7 +288,7 @@ impl SegmentReplay<'_> {
         // The background worker rewrites the entries that a corrupt group had before the damage,
         // even those that the group replaced in batches after the damage. Ignore the rewritten
         // copies of the replaced entries.
-        if let Some(replaced) = ledger.replaced_from.filter(|_| *is_marked_corrupt) {
+        if *is_marked_corrupt && let Some(replaced) = ledger.replaced_from {
             run.count = run.count.min(replaced.saturating_sub(run.first.index));
         }
         if *is_marked_corrupt && run.count > 0 {

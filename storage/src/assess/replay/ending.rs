@@ -50,7 +50,12 @@ impl SegmentReplay<'_> {
         for (&number, live) in &latest.others {
             // A group that appears only after the end of valid data has an empty log.
             let log = self.log(number);
-            log.create(live.created, log.key.is_some() || log.last_write_seq.is_some());
+            if log.key.is_some() || log.last_write_seq.is_some() {
+                // The replay has met this group before, so its log need not be empty.
+                log.identify(live.created);
+            } else {
+                log.create(live.created);
+            }
         }
         let mut logs = std::mem::take(&mut self.store.logs);
         // A key is added again only after its group was destroyed, even if that record is lost.

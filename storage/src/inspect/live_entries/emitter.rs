@@ -15,7 +15,11 @@ use crate::{
     fs::Fs,
     inspect::envelopes::GroupDecoder,
     layout::SegmentId,
-    segment::{file::SegmentFile, scan::FoundBatch, walk::WalkEvent},
+    segment::{
+        file::SegmentFile,
+        scan::FoundBatch,
+        walk::{WalkChecks, WalkEvent},
+    },
 };
 
 /// Breaks with the error that ends the iteration, or with `None` if the caller has ended it.
@@ -79,7 +83,7 @@ impl<'a, 'e> EntryEmitter<'a, 'e> {
     fn walk(&mut self, id: SegmentId) -> Flow {
         let Some((view, file)) = self.open(id)? else { return Flow::Continue(()) };
         let mut flow = Flow::Continue(());
-        let walked = file.walk(view.sealed, true, |event| {
+        let walked = file.walk(view.sealed, WalkChecks::Thorough, |event| {
             flow = match event {
                 WalkEvent::Batch(at, ..) if at.offset >= view.end => return ControlFlow::Break(()),
                 WalkEvent::Batch(at, bytes, _) => self.emit_appended(&file, at, bytes),

@@ -11,7 +11,10 @@ use crate::{
     inspect::{Code, Outcome, VerifyOptions, list_files, verify},
     layout::{index_name, segment_name},
     repair::{ApplyOptions, RepairOptions, apply},
-    segment::{file::SegmentFile, walk::WalkEvent},
+    segment::{
+        file::SegmentFile,
+        walk::{WalkChecks, WalkEvent},
+    },
 };
 
 fn options() -> Options {
@@ -38,7 +41,7 @@ fn store(many: bool) -> SimFs {
 /// Offsets in the header, the sections and the slot value of each marker of a segment.
 fn marker_offsets(fs: &SimFs, id: u64) -> Vec<u64> {
     let mut offsets = Vec::new();
-    let walked = SegmentFile::open(fs, id).unwrap().walk(None, false, |item| {
+    let walked = SegmentFile::open(fs, id).unwrap().walk(None, WalkChecks::Basic, |item| {
         if let WalkEvent::Batch(at, ..) = item
             && at.header.is_marker()
         {

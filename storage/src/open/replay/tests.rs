@@ -26,6 +26,7 @@ use crate::{
         header::{BATCHES_OFFSET, Predecessor},
         scan::{Scan, ScanStep, test_segment::TestSegment},
         verdict::Verdict,
+        walk::WalkChecks,
     },
 };
 
@@ -361,7 +362,7 @@ fn affected_groups(store: &ModelStore) -> Vec<GroupNumber> {
     let segment = SegmentFile::open(fs, store.segment.header.id).expect("opens");
     let mut attribution = GapAttribution::default();
     attribution.begin_segment();
-    let walked = segment.walk(None, false, |event| {
+    let walked = segment.walk(None, WalkChecks::Basic, |event| {
         event.report_to(segment.header.id, &mut attribution);
         ControlFlow::Continue(())
     });

@@ -210,7 +210,10 @@ impl LogPlanner<'_> {
     /// Plans with `log` in place of the salvaged local log.
     fn plan_from(&self, mut log: Cow<'_, AssessedLog>) -> Result<LogPlan, RepairError> {
         let mut staged_end = None;
-        if let Some(staged) = self.theirs.filter(|_| self.peer_slots.is_some()) {
+        if self.peer_slots.is_some()
+            && let Some(staged) = self.theirs
+        {
+            // In a repair from peers, the replica holds the entries that the node has staged.
             accept(&mut log.to_mut().ledger, &staged.log.ledger);
             staged_end = Some(staged.log.ledger.state.next);
         }
@@ -234,9 +237,12 @@ impl LogPlanner<'_> {
         let ledger = &self.ours.log.ledger;
         let Some(theirs) = self.theirs else {
             let end = ledger.first_unusable();
-            let is_peer_repair = self.peer_slots.is_some();
-            let unproven = (is_peer_repair && ledger.is_end_lost).then_some(end);
-            return Ok(MergedEntries { end, unproven, ..MergedEntries::default() });
+            let mut merged = MergedEntries { end, ..MergedEntries::default() };
+            if self.peer_slots.is_some() && ledger.is_end_lost {
+                // The peers have supplied nothing that shows where the log ended.
+                merged.unproven = Some(end);
+            }
+            return Ok(merged);
         };
         let mut merged = merge(self.ours, theirs, end)?;
         if self.peer_slots.is_some() {
@@ -259,8 +265,11 @@ impl LogPlanner<'_> {
         if untrimmed.loss.is_none() && !old.is_end_lost {
             return Ok(untrimmed);
         }
-        // A node that repairs from its peers gets a later snapshot from its leader.
-        let installed = self.find_lost_install(&untrimmed)?.filter(|_| self.peer_slots.is_none());
+        let mut installed = self.find_lost_install(&untrimmed)?;
+        if self.peer_slots.is_some() {
+            // A node that repairs from its peers gets a later snapshot from its leader.
+            installed = None;
+        }
         let marked = untrimmed
             .state
             .mark
@@ -293,8 +302,8 @@ impl LogPlanner<'_> {
     /// the local vote.
     fn assert_invariants(&self, plan: &LogPlan) {
         let is_usable = |source: &Source| {
-            let log = if source.theirs { self.theirs } else { Some(self.ours) };
-            log.is_some_and(|from| from.log.ledger.are_usable(source.first, source.last))
+            self.log_of(source)
+                .is_some_and(|from| from.log.ledger.are_usable(source.first, source.last))
         };
         debug_assert_eq!(
             plan.sources.iter().find(|source| !is_usable(source)),
@@ -330,6 +339,11 @@ impl LogPlanner<'_> {
         );
     }
 
+    /// Returns the log from which the entries of `source` are copied.
+    const fn log_of(&self, source: &Source) -> Option<LogSource<'_>> {
+        if source.theirs { self.theirs } else { Some(self.ours) }
+    }
+
     /// Estimates the bytes that `plan` adds to the new segment, beyond those of the replaced ones.
     pub(super) fn estimate_len(&self, plan: &LogPlan) -> Result<u64> {
         let store = self.ours.store;
@@ -338,7 +352,7 @@ impl LogPlanner<'_> {
         for source in &plan.sources {
             if store.newest().header.confines_damage() {
                 // Only the newest segment is replaced, so its length does not bound the entries'.
-                let log = self.theirs.filter(|_| source.theirs).unwrap_or(self.ours);
+                let log = self.log_of(source).unwrap_or(self.ours);
                 cursor::read(log, source.first..=source.last, &mut |entry| {
                     len += entry.payload.len() as u64 + overhead;
                     Ok(ControlFlow::Continue(()))
@@ -372,10 +386,12 @@ impl LogPlanner<'_> {
         });
         let lacks_committed = log.has_committed(next);
         if next < end || (ledger.is_end_lost && (!continues || lacks_committed)) {
-            plan.loss = Some(self.loss(next, (!ledger.is_end_lost).then(|| end - 1)));
+            let last = if ledger.is_end_lost { None } else { Some(end - 1) };
+            plan.loss = Some(self.loss(next, last));
         }
-        plan.trimmed =
-            (first > ledger.state.first).then(|| self.loss(ledger.state.first, Some(first - 1)));
+        if first > ledger.state.first {
+            plan.trimmed = Some(self.loss(ledger.state.first, Some(first - 1)));
+        }
         plan.unproven = log.unproven.into_iter().chain(merged.unproven).min();
         let intact =
             first_unusable.checked_sub(1).map(|last| Source { first, last, theirs: false });
@@ -459,7 +475,7 @@ impl LogPlanner<'_> {
         }
         let hs = &mut state.hard_state;
         hs.commit = hs.commit.min(state.next.saturating_sub(1));
-        let fetched = self.theirs.filter(|_| plan.sources.last().is_some_and(|last| last.theirs));
+        let last_source = plan.sources.last().and_then(|source| self.log_of(source));
         // The copies at the end of the log have one source for each term and segment.
         if let Some(copied) = plan.sources.iter().rev().take_while(|source| source.theirs).last()
             && self.peer_slots.is_none()
@@ -467,7 +483,7 @@ impl LogPlanner<'_> {
             // The local commit index covered the lost entries, and the copies may differ from them.
             hs.commit = hs.commit.min(confirmed.max(copied.first.saturating_sub(1)));
         }
-        let last_entry_ledger = &fetched.unwrap_or(self.ours).log.ledger;
+        let last_entry_ledger = &last_source.unwrap_or(self.ours).log.ledger;
         let last = state.next.checked_sub(1).and_then(|index| last_entry_ledger.id(index));
         let last = last.or(state.prev);
         plan.vows_doubtful = ours.hidden.any;
@@ -479,13 +495,18 @@ impl LogPlanner<'_> {
             // An intact hard state shows that the node never voted in a term of the replica's.
             plan.vows_doubtful |= ours.ledger.id(last.index) == Some(last);
         }
-        // A lost State may have recorded an earlier `maybe_lost`.
+        let dropped = plan.loss.map(|loss| loss.first);
+        let mut all = vec![state.maybe_lost, dropped, plan.unproven];
         let may_be_unrecorded = ours.is_stateless
             || (self.peer_slots.is_none() && (plan.vows_doubtful || plan.slots_doubtful));
-        let unrecorded = may_be_unrecorded.then(|| hs.commit.saturating_add(1));
-        let stale_slots = self.has_unreported_stale_slots().then_some(state.next);
-        let dropped = plan.loss.map(|loss| loss.first);
-        let all = [state.maybe_lost, dropped, plan.unproven, unrecorded, stale_slots];
+        if may_be_unrecorded {
+            // A lost State may have recorded an earlier `maybe_lost`.
+            all.push(Some(hs.commit.saturating_add(1)));
+        }
+        if self.has_unreported_stale_slots() {
+            // No entry need be missing, but the application must learn that a slot may be stale.
+            all.push(Some(state.next));
+        }
         state.maybe_lost = all.into_iter().flatten().min().map(|low| low.max(state.first));
         if plan.slots_doubtful && ours.key.is_some() && has_only_ordered_state(state) {
             // Its application could not tell `maybe_lost` alone from the torn tail of a power cut.

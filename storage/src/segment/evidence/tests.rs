@@ -5,7 +5,10 @@ use std::ops::ControlFlow;
 use super::*;
 use crate::{
     batch::end_mark::END_TRAILER_LEN,
-    segment::scan::test_segment::{CountingFile, TestSegment, with_groups},
+    segment::{
+        scan::test_segment::{CountingFile, TestSegment, with_groups},
+        walk::WalkChecks,
+    },
 };
 
 /// Returns a recycled segment with two batches.
@@ -22,7 +25,8 @@ fn recycled(checksum: bool) -> TestSegment {
 /// Returns the end of valid data and the matching row of the verdict table.
 fn walk_end(segment: &TestSegment) -> (u64, Row) {
     let file = CountingFile::of(segment).file(segment.header);
-    let (end, _) = file.walk(None, false, |_| ControlFlow::Continue(())).expect("readable");
+    let (end, _) =
+        file.walk(None, WalkChecks::Basic, |_| ControlFlow::Continue(())).expect("readable");
     assert_eq!(end.verdict == Verdict::CleanEnd, end.row == Some(Row::Zeros));
     (end.valid_end, end.row.expect("has a verdict"))
 }

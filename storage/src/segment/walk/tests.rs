@@ -36,12 +36,13 @@ fn ending_in_oversized_batch(is_rewrite: bool) -> (TestSegment, u64) {
 
 fn walk(segment: &TestSegment, sealed: Option<u64>) -> (Vec<GapCause>, WalkEnd) {
     let mut causes = Vec::new();
-    let walked = CountingFile::of(segment).file(segment.header).walk(sealed, false, |event| {
-        if let WalkEvent::Gap(gap) = event {
-            causes.push(gap.cause);
-        }
-        Continue(())
-    });
+    let walked =
+        CountingFile::of(segment).file(segment.header).walk(sealed, WalkChecks::Basic, |event| {
+            if let WalkEvent::Gap(gap) = event {
+                causes.push(gap.cause);
+            }
+            Continue(())
+        });
     (causes, walked.expect("reads").0)
 }
 
@@ -89,7 +90,7 @@ fn a_copied_batch_does_not_replace_the_vote_in_state() {
         segment.zero(lost, segment.at);
         segment.entry(1, 10);
         let file = CountingFile::of(&segment).file(segment.header);
-        let (_, latest) = file.walk(None, false, |_| Continue(())).expect("reads");
+        let (_, latest) = file.walk(None, WalkChecks::Basic, |_| Continue(())).expect("reads");
         assert_eq!(latest.group0.term_and_vote, Some((5, Some(5))));
     };
     check();

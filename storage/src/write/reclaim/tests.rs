@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::Pacer;
+use super::{Pacer, Proof};
 use crate::{
     Class, EntryId, Groups, Log, Options,
     fs::{
@@ -284,5 +284,5 @@ fn reclamation_shortens_the_segment_that_it_seals_after_it_has_released_the_lock
         fs.open(Dir::Root, &name, Access::Read).unwrap().len().unwrap()
     };
     assert_eq!(len_after(&|| wal.rotator().rotate(SpaceClass::Reclaim)), 4 << 20);
-    assert!(len_after(&|| wal.reclaimer().prove_releases(true)) < 2 << 20);
+    assert!(len_after(&|| wal.reclaimer().prove_releases(Proof::Rotation)) < 2 << 20);
 }

@@ -34,12 +34,15 @@ use crate::{
 impl LogPlanner<'_> {
     /// Returns `own`, or a better plan that continues the replica's snapshot.
     pub(super) fn fall_back(&self, own: LogPlan) -> Result<LogPlan, RepairError> {
-        let is_needed = own.lacks_base() || own.loss.is_some();
-        let Some(theirs) = self.offline_replica().filter(|_| is_needed) else { return Ok(own) };
+        if !own.lacks_base() && own.loss.is_none() {
+            // The local plan is complete.
+            return Ok(own);
+        }
+        let Some(theirs) = self.offline_replica() else { return Ok(own) };
         let Some(base) = base_of(theirs)? else { return Ok(own) };
         let first = self.ours.log.ledger.state.first;
         let start = base.id().map_or(theirs.log.ledger.state.first, |id| id.index + 1);
-        let mark = theirs.log.ledger.state.mark.filter(|_| base != Base::Empty);
+        let mark = if base == Base::Empty { None } else { theirs.log.ledger.state.mark };
         let plan = match mark {
             Some(mark) if start > own.state.next => self.plan_replacing(mark, theirs),
             _ if start > own.state.next || !own.lacks_base() => return Ok(own),
@@ -122,7 +125,8 @@ impl LogPlanner<'_> {
         let Ledger { state: old, is_end_lost, .. } = &ours.ledger;
         let next = plan.state.next;
         if next < old.next {
-            plan.loss = Some(self.loss(next, (!is_end_lost).then_some(old.next - 1)));
+            let last = if *is_end_lost { None } else { Some(old.next - 1) };
+            plan.loss = Some(self.loss(next, last));
             plan.state.maybe_lost = plan.state.maybe_lost.into_iter().chain([next]).min();
         }
         Ok(Some(plan))
@@ -190,7 +194,10 @@ impl LogPlanner<'_> {
     /// Returns the replica of an offline repair. A node that repairs from its peers asks them for a
     /// snapshot itself, and a trim or truncation must drop nothing else.
     fn offline_replica(&self) -> Option<LogSource<'_>> {
-        self.theirs.filter(|_| self.peer_slots.is_none() && !self.repair_options.is_manual_edit())
+        if self.peer_slots.is_some() || self.repair_options.is_manual_edit() {
+            return None;
+        }
+        self.theirs
     }
 }
 
@@ -250,7 +257,11 @@ fn is_shown_to_continue(ours: LogSource<'_>, theirs: LogSource<'_>, id: EntryId)
     if ours.log.has_committed(next.index) || have_same_leader(id, next) {
         return Ok(true);
     }
-    // The replica may have trimmed the snapshot's last entry, and then has no checksum for it.
-    let later = anchor(ledger, id.index.saturating_add(1)).filter(|_| next.term == 0);
-    is_in_replica(ours, theirs, later.unwrap_or(next))
+    if next.term == 0
+        && let Some(later) = anchor(ledger, id.index.saturating_add(1))
+    {
+        // The replica may have trimmed the snapshot's last entry, and then has no checksum for it.
+        return is_in_replica(ours, theirs, later);
+    }
+    is_in_replica(ours, theirs, next)
 }

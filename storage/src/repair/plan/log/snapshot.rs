@@ -82,7 +82,11 @@ impl LogPlanner<'_> {
             return oldest_first.find(|id| id.index < first.index && id.term <= first.term);
         }
         let is_uncovered = mark.is_none() || plan.has_snapshot_gap();
-        oldest_first.find(|id| id.index < *next).filter(|_| is_uncovered && log.slots_doubtful)
+        if !is_uncovered || !log.slots_doubtful {
+            // The log needs no other snapshot, or has lost no batch that could have marked one.
+            return None;
+        }
+        oldest_first.find(|id| id.index < *next)
     }
 
     /// Returns the mark of a snapshot past the end of `plan` that a lost batch may have marked.
