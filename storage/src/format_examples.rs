@@ -79,9 +79,9 @@ fn a_batch_in_a_compressed_directory_is_as_documented() {
     let codec = crate::envelope::Codec::create(&options.envelope, LOG_ID).expect("needs no key");
     let entries = [Entry::new(5, 3, "set x 1"), Entry::new(6, 3, Bytes::new())];
     let op = Op::Entries(entries.as_slice().into());
-    let op = op.to_stored(&codec, LOG_ID);
-    let mut bytes = encode(&[op.expect("needs no random bytes")], 1 << 20)
-        .expect("the batch is below the limit");
+    let mut stored = Vec::new();
+    op.push_stored(&codec, LOG_ID, &mut stored).expect("needs no random bytes");
+    let mut bytes = encode(&stored, 1 << 20).expect("the batch is below the limit");
     let params = HeaderParams { salt: SALT, offset: 12_376, seq: 8, durable: 7, marker: false };
     complete_header(&mut bytes, params);
     check("compressed batch", &bytes);

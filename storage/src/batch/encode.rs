@@ -403,10 +403,14 @@ impl Encoder {
     fn uncompressed(&mut self, entries: &[Entry]) {
         for run in runs(entries) {
             self.run_with(kind::ENTRIES, Mode::Compressed, run, |payload| {
-                (UNCOMPRESSED_PREFIX.len() + payload.len(), crc::hash_after_zero(payload))
+                let len = payload.len();
+                (UNCOMPRESSED_PREFIX.len() + len, crc::after_zero(crc::hash(payload), len))
             });
-            for entry in run {
-                self.u32(crc::hash(&entry.payload));
+            // The conversion is its own inverse, so no payload is read twice.
+            let table = self.buf.len() - 8 * run.len();
+            for (entry, row) in run.iter().zip((table..).step_by(8)) {
+                let stored_crc = LE::read_u32(&self.buf[row + 4..]);
+                self.u32(crc::after_zero(stored_crc, entry.payload.len()));
             }
         }
     }

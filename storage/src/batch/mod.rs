@@ -177,7 +177,7 @@ pub struct SnapshotMark {
 /// One operation in a batch. Operations apply in order.
 ///
 /// The encoder writes payloads and slot values as they are. Unless the directory is plain, a
-/// caller's operations must go through [`Op::to_stored`] first.
+/// caller's operations must go through [`Op::push_stored`] first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Op<'a> {
     Entries(EntryList<'a>),

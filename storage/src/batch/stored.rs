@@ -142,29 +142,40 @@ impl Slot {
 }
 
 impl Op<'_> {
-    /// Converts a caller's operation on the group `log_id` to its stored form.
+    /// Converts a caller's operation on the group `log_id` to its stored form, and appends that to
+    /// `out`. The usual operations are built in place, because copying them costs more than the
+    /// rest of the conversion.
     ///
     /// # Errors
     /// As [`StoredEntries::encode`].
-    #[inline]
-    pub(crate) fn to_stored(&self, codec: &Codec, log_id: LogId) -> Result<Op<'_>> {
+    #[inline(always)]
+    pub(crate) fn push_stored<'a>(
+        &'a self,
+        codec: &Codec,
+        log_id: LogId,
+        out: &mut Vec<Op<'a>>,
+    ) -> Result<()> {
         let encode = |entries| StoredEntries::encode(codec, log_id, entries).map(Box::new);
-        Ok(match *self {
+        match *self {
             Self::Entries(ref entries) if codec.stores_uncompressed(entries) => {
-                Op::Uncompressed(entries)
+                out.push(Op::Uncompressed(entries));
             }
-            Self::Entries(ref entries) => Op::Stored(encode(entries)?),
-            Self::Refill(ref entry) => Op::StoredRefill(encode(std::slice::from_ref(entry))?),
+            Self::Entries(ref entries) => out.push(Op::Stored(encode(entries)?)),
+            Self::Refill(ref entry) => {
+                out.push(Op::StoredRefill(encode(std::slice::from_ref(entry))?));
+            }
             Self::Meta { key, class, ref value } if codec.mode() == Mode::Encrypted => {
                 let Slot { value, .. } =
                     Slot::encode(codec, log_id, key, class, &value.to_bytes())?;
-                Op::Meta { key, class, value }
+                out.push(Op::Meta { key, class, value });
             }
-            _ => self.clone(),
-        })
+            Self::HardState(hard_state) => out.push(Op::HardState(hard_state)),
+            _ => out.push(self.clone()),
+        }
+        Ok(())
     }
 
-    /// Returns the most bytes that [`Self::to_stored`] adds to a batch in the given mode.
+    /// Returns the most bytes that [`Self::push_stored`] adds to a batch in the given mode.
     pub(crate) fn overhead(&self, mode: Mode) -> u64 {
         match self {
             Self::Entries(entries) => entries.len() as u64 * mode.entry_overhead(),

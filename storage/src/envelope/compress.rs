@@ -8,7 +8,7 @@
 use super::InvalidEnvelope;
 
 /// Shorter payloads rarely shrink, and are stored as they are.
-pub(super) const COMPRESS_LEN_MIN: usize = 512;
+pub(crate) const COMPRESS_LEN_MIN: usize = 512;
 /// The length of the largest payload, which is that of the largest batch.
 const PLAIN_LEN_MAX: usize = 512 << 20;
 /// One byte of an LZ4 block produces at most this many bytes.

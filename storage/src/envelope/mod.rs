@@ -38,6 +38,7 @@ pub(crate) use self::codec::Stored;
 pub use self::key::MasterKey;
 pub(crate) use self::{
     codec::{Codec, Content, Decoder, PlainChecksum},
+    compress::COMPRESS_LEN_MIN,
     encrypt::{Context, ENCRYPTED_OVERHEAD, ENCRYPTED_PREFIX_LEN, SnapshotPart, random},
     key::{KEY_BLOCK_LEN, KeyBlock},
 };

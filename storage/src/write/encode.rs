@@ -42,22 +42,23 @@ impl Wal {
     /// `TooLarge`; `Io` if the operating system provides no random bytes.
     pub(super) fn to_stored<'a>(&self, parts: &[GroupOps<'a>], max: u64) -> Result<Vec<Op<'a>>> {
         let len = encoded_len(parts);
-        let overhead: u64 =
-            parts.iter().flat_map(|p| p.ops).map(|op| op.overhead(self.mode())).sum();
-        debug_assert!(
-            len > ALWAYS_STORABLE_LEN || len + overhead <= BATCH_LEN_MAX,
-            "envelopes of {overhead} bytes make a batch of {len} bytes too large"
-        );
-        for (len, max) in [(len, max), (len + overhead, BATCH_LEN_MAX)] {
-            if len > max {
-                return Err(Error::TooLarge { len, max });
-            }
+        if len > max {
+            return Err(Error::TooLarge { len, max });
+        }
+        let stored_len = || {
+            let ops = parts.iter().flat_map(|part| part.ops);
+            len + ops.map(|op| op.overhead(self.mode())).sum::<u64>()
+        };
+        if len <= ALWAYS_STORABLE_LEN {
+            debug_assert!(stored_len() <= BATCH_LEN_MAX, "envelopes make {len} bytes too many");
+        } else if stored_len() > BATCH_LEN_MAX {
+            return Err(Error::TooLarge { len: stored_len(), max: BATCH_LEN_MAX });
         }
         let mut stored = Vec::with_capacity(parts.iter().map(|part| part.ops.len()).sum());
         for part in parts {
             let log_id = self.log_id.of_group(part.number);
             for op in part.ops {
-                stored.push(op.to_stored(self.codec(), log_id)?);
+                op.push_stored(self.codec(), log_id, &mut stored)?;
             }
         }
         Ok(stored)

@@ -229,8 +229,9 @@ fn short_payloads_are_encoded_like_their_envelopes() {
         |(len, index): (usize, u64)| Entry::new(index, index / 3, vec![len.to_le_bytes()[0]; len]);
     let entries: Vec<_> = [0, 1, 15, 256, 511, 0].into_iter().zip(1..).map(entry).collect();
     let op = Op::Entries(entries.as_slice().into());
-    let direct = [op.to_stored(&codec, log_id).unwrap()];
-    assert!(matches!(direct, [Op::Uncompressed(_)]));
+    let mut direct = Vec::new();
+    op.push_stored(&codec, log_id, &mut direct).unwrap();
+    assert!(matches!(direct[..], [Op::Uncompressed(_)]));
     let stored = [Op::Stored(Box::new(StoredEntries::encode(&codec, log_id, &entries).unwrap()))];
     let encode = |ops| encode_groups(&[part(3, ops)], MAX).unwrap().into_vec();
     assert_eq!(encode(&direct), encode(&stored));
