@@ -106,6 +106,7 @@ impl Config {
     pub fn to_options(&self) -> Options {
         let options = Options::new()
             .segment_size(self.target_file_size.0.clamp(SEGMENT_SIZE_MIN, SEGMENT_SIZE_MAX))
+            .large_segment_size(self.purge_threshold.0 / SPARE_SEGMENTS)
             .batch_max(BATCH_LEN_MAX as u64)
             .recent_max(CACHE_LEN)
             // DURABILITY: applications rely on unsynced writes to survive a crash of the process.
@@ -117,6 +118,9 @@ impl Config {
 /// The batch cache also holds what undoes each put. With the default size, unsynced writes would
 /// fill it before the background worker has synced them.
 const CACHE_LEN: u64 = 64 << 20;
+/// The log takes the space of about this many segments beside that for its live data. Together they
+/// may be as large as the purge threshold, which is what the operator allows for garbage.
+const SPARE_SEGMENTS: u64 = 5;
 
 /// What an open does if the log is incomplete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -38,11 +38,12 @@ impl Format {
     }
 
     /// The bytes that a segment should hold, so that a State of `state_len` bytes is at most an
-    /// eighth of them. A single log always keeps the configured size.
-    pub(crate) const fn segment_len_min(self, state_len: u64) -> u64 {
+    /// eighth of them; see also `Options::large_segment_size`. A single log always keeps the
+    /// configured size.
+    pub(crate) fn segment_len_min(self, state_len: u64, large_segment_size: u64) -> u64 {
         match self {
             Self::SingleLog => 0,
-            Self::Groups => 8 * state_len,
+            Self::Groups => large_segment_size.clamp(8 * state_len, 32 * state_len),
         }
     }
 

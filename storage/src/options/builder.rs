@@ -18,6 +18,7 @@ use crate::{
 #[derive(Clone, Debug)]
 pub struct Options {
     pub(crate) segment_size: u64,
+    pub(crate) large_segment_size: u64,
     pub(crate) batch_max: u64,
     /// Whether the application chose `batch_max`. Only the default depends on `segment_size`.
     pub(crate) is_batch_max_set: bool,
@@ -55,6 +56,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             segment_size: 64 << 20,
+            large_segment_size: 0,
             batch_max: 32 << 20,
             is_batch_max_set: false,
             write_window: 32 << 20,
@@ -102,6 +104,13 @@ impl Options {
         /// default. A segment is longer if a single batch needs that, or if the metadata of all
         /// groups would take more than an eighth of it.
         segment_size: u64,
+        /// The size up to which segments are lengthened further, until the metadata of all groups
+        /// takes a 32nd of them; 0 by default, and lowered to 1 GiB.
+        ///
+        /// A rotation visits every group, so with tens of thousands of groups this raises the rate
+        /// of writes. The directory then needs up to five times this much more space, and an open
+        /// reads up to this many bytes.
+        large_segment_size: u64,
         /// Bytes that may be written and not yet synced before `write` waits; 32 MiB by default.
         /// [`Options::recent_max`] limits them too.
         write_window: u64,
@@ -298,6 +307,7 @@ impl Options {
             return bad("segment_size must be between 32 KiB and 1 GiB");
         }
         self.segment_size = self.segment_size.next_multiple_of(4096);
+        self.large_segment_size = self.large_segment_size.min(SEGMENT_SIZE_MAX);
         let limit = if self.is_batch_max_set { BATCH_MAX_LIMIT } else { self.segment_size / 2 };
         self.batch_max = self.batch_max.min(limit);
         if self.batch_max < 4096 {

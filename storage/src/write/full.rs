@@ -341,7 +341,7 @@ impl SpaceReserve {
             // Only the worker could write State while the application continues.
             false => 0,
         };
-        let len_min = format.segment_len_min(self.state_len);
+        let len_min = format.segment_len_min(self.state_len, self.options.large_segment_size);
         stream.set_segment_len_min(len_min, lead);
         // A staged segment starts with one more marker. With large blocks and a very short segment,
         // that could make the next rotation due at once.

@@ -71,6 +71,21 @@ fn state_takes_at_most_an_eighth_of_a_full_segment() {
 }
 
 #[test]
+fn a_large_segment_size_applies_between_8_and_32_times_the_state() {
+    let len = |group_count, large_size| {
+        let options = options(64 << 10).background(false).large_segment_size(large_size);
+        let groups = Groups::create_on(Arc::new(SimFs::new(1)), options).unwrap();
+        drop(groups.add_all(0..group_count).unwrap());
+        groups.engine.wal().segment_len()
+    };
+    assert_eq!(len(2, u64::MAX), 64 << 10);
+    let usual = len(500, 0);
+    assert_eq!(len(500, usual / 2), usual);
+    assert!((2 * usual..3 * usual).contains(&len(500, 2 * usual)));
+    assert!((3 * usual..=4 * usual).contains(&len(500, u64::MAX)));
+}
+
+#[test]
 fn removing_groups_in_any_order_leaves_the_others_in_theirs() {
     let groups = Groups::create_on(Arc::new(SimFs::new(1)), options(1 << 20)).unwrap();
     drop(groups.add_all([5, 1, 9, 3, 7, 2]).unwrap());
@@ -81,7 +96,7 @@ fn removing_groups_in_any_order_leaves_the_others_in_theirs() {
 
 #[test]
 fn only_many_groups_on_a_fast_disk_skip_the_zeros_for_syncs_of_24_kib() {
-    for (count, micros, skips) in [(2000, 150, true), (2000, 800, false), (10, 150, false)] {
+    for (count, micros, skips) in [(2000, 350, true), (2000, 800, false), (10, 150, false)] {
         let options = Options::new().segment_size(1 << 20);
         let groups = Groups::create_on(Arc::new(SimFs::new(1)), options).unwrap();
         let mut log = groups.add_all(0..count).unwrap().remove(0);
