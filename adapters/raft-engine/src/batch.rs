@@ -1,6 +1,6 @@
 //! The batch that an application builds. It is checked against the regions only when it is written.
 
-use std::{mem, ops::Range};
+use std::ops::Range;
 
 use hardlog::types::INDEX_MAX;
 use protobuf::Message;
@@ -9,7 +9,7 @@ use crate::{Error, MessageExt, ProtobufCodec, Result, ValueCodec, codec::CodecOf
 
 /// The log's limit for one batch.
 pub(crate) const BATCH_LEN_MAX: usize = 512 << 20;
-/// An emptied batch keeps at most this much memory for payloads.
+/// An emptied batch keeps at most this much memory for payloads, and for values.
 const KEPT_CAPACITY_MAX: usize = 8 << 20;
 /// The approximate bytes that the log adds to a batch, an item and an entry.
 const BATCH_OVERHEAD: usize = 40;
@@ -39,8 +39,9 @@ pub struct LogBatch {
     pub(crate) payloads: Vec<u8>,
     /// The offset in `payloads` at which each entry ends.
     pub(crate) ends: Vec<usize>,
-    /// The bytes of all keys and values.
-    values_len: usize,
+    /// Copies of all keys and values. To free the caller's vectors at once is cheaper than to free
+    /// them together later, because the allocator then reuses them for the next put.
+    pub(crate) values: Vec<u8>,
 }
 
 /// One change to a region.
@@ -57,12 +58,13 @@ pub(crate) enum Change {
         first: u64,
         ends: Range<usize>,
     },
+    /// This and the next variant have ranges of `LogBatch::values`.
     Put {
-        key: Vec<u8>,
-        value: Vec<u8>,
+        key: Range<usize>,
+        value: Range<usize>,
     },
     Delete {
-        key: Vec<u8>,
+        key: Range<usize>,
     },
     Command(Command),
 }
@@ -131,7 +133,8 @@ impl LogBatch {
                 "cannot put the key \"{key}\" in region {region_id}: it is reserved; use another"
             )));
         }
-        self.values_len += key.len() + value.len();
+        let key = self.copy(&key);
+        let value = self.copy(&value);
         self.push(region_id, Change::Put { key, value });
         Ok(())
     }
@@ -159,7 +162,7 @@ impl LogBatch {
 
     /// Removes a key of a region.
     pub fn delete(&mut self, region_id: u64, key: Vec<u8>) {
-        self.values_len += key.len();
+        let key = self.copy(&key);
         self.push(region_id, Change::Delete { key });
     }
 
@@ -172,15 +175,22 @@ impl LogBatch {
         if offset + rhs.payloads.len() > BATCH_LEN_MAX {
             return Err(Error::Full);
         }
+        let shift = |range: &mut Range<usize>, by: usize| *range = range.start + by..range.end + by;
         for item in &mut rhs.items {
-            if let Change::Entries { ends, .. } = &mut item.change {
-                *ends = ends.start + self.ends.len()..ends.end + self.ends.len();
+            match &mut item.change {
+                Change::Entries { ends, .. } => shift(ends, self.ends.len()),
+                Change::Put { key, value } => {
+                    shift(key, self.values.len());
+                    shift(value, self.values.len());
+                }
+                Change::Delete { key } => shift(key, self.values.len()),
+                Change::Command(_) => {}
             }
         }
         self.items.append(&mut rhs.items);
         self.ends.extend(rhs.ends.iter().map(|end| offset + end));
         self.payloads.extend_from_slice(&rhs.payloads);
-        self.values_len += mem::take(&mut rhs.values_len);
+        self.values.extend_from_slice(&rhs.values);
         rhs.clear();
         Ok(())
     }
@@ -198,7 +208,7 @@ impl LogBatch {
             return 0;
         }
         let overhead = self.items.len() * ITEM_OVERHEAD + self.ends.len() * ENTRY_OVERHEAD;
-        BATCH_OVERHEAD + overhead + self.payloads.len() + self.values_len
+        BATCH_OVERHEAD + overhead + self.payloads.len() + self.values.len()
     }
 
     pub(crate) fn clear(&mut self) {
@@ -206,7 +216,15 @@ impl LogBatch {
         self.ends.clear();
         self.payloads.clear();
         self.payloads.shrink_to(KEPT_CAPACITY_MAX);
-        self.values_len = 0;
+        self.values.clear();
+        self.values.shrink_to(KEPT_CAPACITY_MAX);
+    }
+
+    /// Appends a key or a value to `values`, and returns its place there.
+    fn copy(&mut self, bytes: &[u8]) -> Range<usize> {
+        let start = self.values.len();
+        self.values.extend_from_slice(bytes);
+        start..self.values.len()
     }
 
     fn push(&mut self, region: u64, change: Change) {

@@ -62,11 +62,12 @@ pub(crate) struct Planner<'a> {
     pub(crate) heads: Vec<u8>,
 }
 
-/// The encoded entries of a `LogBatch`.
+/// The encoded entries of a `LogBatch`, and its keys and values.
 #[derive(Clone, Copy)]
 pub(crate) struct Payloads<'a> {
     pub(crate) bytes: &'a Bytes,
     pub(crate) ends: &'a [usize],
+    pub(crate) values: &'a [u8],
 }
 
 /// A region's state after a planned write.
@@ -120,14 +121,20 @@ impl<'a> Planner<'a> {
         };
         let ops = self.batch.group(region.key);
         let mut keys = KeyChanges::default();
+        let values = self.payloads.values;
+        let bytes = |range: &Range<usize>| &values[range.clone()];
         for item in items {
             match &item.change {
                 Change::Entries { first, ends } => {
                     plan.prepare_append(region.id, *first, ops)?;
                     plan.append(self.payloads, ends.clone(), ops);
                 }
-                Change::Put { key, value } => keys.records.push(Record { key, value: Some(value) }),
-                Change::Delete { key } => keys.records.push(Record { key, value: None }),
+                Change::Put { key, value } => {
+                    keys.records.push(Record { key: bytes(key), value: Some(bytes(value)) });
+                }
+                Change::Delete { key } => {
+                    keys.records.push(Record { key: bytes(key), value: None })
+                }
                 Change::Command(Command::Compact { index }) => plan.compact(*index, ops),
                 Change::Command(Command::Clean) => {
                     plan.compact(u64::MAX, ops);

@@ -10,7 +10,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use hardlog::Ticket;
+use hardlog::{
+    Ticket,
+    fs::prefetch::{PREFETCH_DISTANCE, prefetch_shared},
+};
 
 use crate::{
     Error, LogBatch, Result,
@@ -24,7 +27,7 @@ use crate::{
 
 /// A locked region and its changes.
 struct Part<'a> {
-    region: &'a Region,
+    region: &'a Arc<Region>,
     state: MutexGuard<'a, WriterState>,
     items: &'a [&'a Item],
 }
@@ -33,7 +36,8 @@ struct Part<'a> {
 pub(crate) fn write(store: &Store, batch: &mut LogBatch) -> Result<Ticket> {
     // The entries share the batch's buffer, which returns to the batch unless the log keeps it.
     let bytes = Bytes::from(mem::take(&mut batch.payloads));
-    let written = write_items(store, &batch.items, Payloads { bytes: &bytes, ends: &batch.ends });
+    let payloads = Payloads { bytes: &bytes, ends: &batch.ends, values: &batch.values };
+    let written = write_items(store, &batch.items, payloads);
     if written.is_err() || bytes.is_unique() {
         batch.payloads = bytes.into();
     }
@@ -101,7 +105,11 @@ fn attempt(store: &Store, parts: &mut [Part<'_>], planner: &mut Planner<'_>) -> 
     let started = Instant::now();
     let mut plans = Vec::with_capacity(parts.len());
     planner.reserve(parts.len());
-    for Part { region, state, items } in parts.iter_mut() {
+    for at in 0..parts.len() {
+        if let Some(later) = parts.get(at + PREFETCH_DISTANCE) {
+            prefetch_shared(later.region);
+        }
+        let Part { region, state, items } = &mut parts[at];
         plans.push(planner.add(region, state, items)?);
     }
     let planned = Instant::now();
@@ -123,7 +131,7 @@ fn attempt(store: &Store, parts: &mut [Part<'_>], planner: &mut Planner<'_>) -> 
 /// # Errors
 /// Those of a write.
 pub(crate) fn heal(store: &Store, region: &Arc<Region>) -> Result<()> {
-    let payloads = Payloads { bytes: &Bytes::new(), ends: &[] };
+    let payloads = Payloads { bytes: &Bytes::new(), ends: &[], values: &[] };
     let mut has_written = false;
     loop {
         let state = region.lock();

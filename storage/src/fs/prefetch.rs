@@ -3,10 +3,13 @@
 //! A batch for many groups follows a chain of pointers in each of them, and with thousands of
 //! groups each step misses the cache and the TLB. A lock or a reference count on the way would keep
 //! the processor from overlapping those misses, so the writer first requests each step for all
-//! groups, in loops that have neither.
+//! groups, in loops that have neither. The processor drops some requests of such a burst, so a loop
+//! that does more work for each group repeats them a few groups ahead.
 
 use std::{ptr, sync::Arc};
 
+/// The number of groups by which such a loop is ahead. Their work takes about as long as a miss.
+pub const PREFETCH_DISTANCE: usize = 4;
 /// The size of a cache line.
 const LINE_LEN: usize = 64;
 /// The reference counts that precede the value of an `Arc`.

@@ -140,3 +140,19 @@ fn reads_do_not_wait_for_a_stalled_write() {
         assert_eq!(found, (Some(1), 1, vec![1]));
     });
 }
+
+#[test]
+fn merged_batches_equal_one_batch_with_all_changes() {
+    let add = |batch: &mut LogBatch, number: u8| {
+        batch.put(1, vec![number; 2], vec![number; 3]).unwrap();
+        batch.add_entries_with::<Raw, Raw>(1, &[(number.into(), vec![number; 4])]).unwrap();
+        batch.delete(2, vec![number; 5]);
+    };
+    let [mut whole, mut first, mut second] = [(); 3].map(|()| LogBatch::default());
+    add(&mut whole, 1);
+    add(&mut whole, 2);
+    add(&mut first, 1);
+    add(&mut second, 2);
+    first.merge(&mut second).unwrap();
+    assert_eq!((first, second), (whole, LogBatch::default()));
+}
