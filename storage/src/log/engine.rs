@@ -26,7 +26,7 @@ use crate::{
 pub(crate) struct Engine {
     wal: Arc<Wal>,
     threads: Threads,
-    /// Started by the first `try_write` that needs it.
+    /// Started by the first `try_write` that needs it, or by the first `GroupWriter`.
     request_thread: Mutex<Option<JoinHandle<()>>>,
     /// Stops the stall monitor.
     monitor_wake: Arc<Wake>,
@@ -62,11 +62,15 @@ impl Engine {
         Ok((Arc::new(engine), report))
     }
 
-    /// Starts the thread that serves `try_write`, unless it is running. If that fails, the
-    /// background worker does its work between rounds.
+    /// Starts the thread that serves `try_write` and flushes, unless it is running. If that fails,
+    /// the background worker does its work between rounds.
     pub(super) fn start_request_thread(&self) {
+        // A forked child must not flush its parent's batches.
+        if !self.wal.options.has_threads() || self.wal.check_process().is_err() {
+            return;
+        }
         let mut thread = self.request_thread.lock().unwrap_or_else(PoisonError::into_inner);
-        if thread.is_some() || !self.wal.options.has_threads() {
+        if thread.is_some() {
             return;
         }
         let wal = Arc::downgrade(&self.wal);

@@ -30,6 +30,10 @@ const SPARE_CAPACITY: usize = 256;
 /// more. Each can keep a buffer of the application alive, whose size is unknown.
 const REFERENCED_MAX: usize = 32;
 
+/// The batches whose undo records a sync may free. Those of older ones would only leave holes
+/// between the batches, which make every later allocation slower.
+const NEWEST_COUNT: usize = 32;
+
 /// An encoded batch and its position in a segment.
 #[derive(Clone, Debug)]
 pub(crate) struct CachedBatch {
@@ -206,14 +210,14 @@ impl BatchCache {
         evicted
     }
 
-    /// Removes the undo records of the batches that end at or before `stable_end`, unless a successor
-    /// could still copy the whole segment. Their memory is then reused while the processor has it
-    /// cached. The caller should drop them outside of any lock.
+    /// Removes the undo records of the newest batches that end at or before `stable_end`, unless a
+    /// successor could still copy the whole segment. Their memory is then reused while the processor
+    /// has it cached. The caller should drop them outside of any lock.
     pub(crate) fn take_stable_undo(&mut self, stable_end: u64) -> Vec<UndoRecords> {
         let mut taken = Vec::new();
         let is_new =
             |batch: &&mut CachedBatch| batch.segment == self.active && batch.seq > self.stable_seq;
-        let new = self.batches.iter_mut().rev().take_while(is_new);
+        let new = self.batches.iter_mut().rev().take(NEWEST_COUNT).take_while(is_new);
         let mut last = self.stable_seq;
         for batch in new.filter(|batch| batch.end <= stable_end) {
             last = last.max(batch.seq);

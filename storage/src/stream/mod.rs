@@ -259,11 +259,15 @@ impl Stream {
     }
 
     /// The range of the active segment whose writeback the caller should start, if a lot of data
-    /// has accumulated for the next sync. The background worker does that if there is one.
+    /// has accumulated for the next sync. `write::flush` does that if there is a worker.
     pub(crate) fn take_writeback(&mut self) -> Option<Range<u64>> {
         let end = self.offsets.end();
-        let is_due = end - self.writeback_end >= WRITEBACK_LEN;
-        is_due.then(|| std::mem::replace(&mut self.writeback_end, end)..end)
+        self.is_writeback_due().then(|| std::mem::replace(&mut self.writeback_end, end)..end)
+    }
+
+    /// Whether [`Self::take_writeback`] would return a range.
+    pub(crate) const fn is_writeback_due(&self) -> bool {
+        self.offsets.end() - self.writeback_end >= WRITEBACK_LEN
     }
 
     /// Writes an encoded marker, stamped with the current durable sequence number, without syncing.

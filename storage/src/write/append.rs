@@ -23,6 +23,7 @@ use crate::{
     entry::{EntryId, Index, Term},
     envelope::Mode,
     error::{Error, InvalidBatch, Result},
+    fs::prefetch::PREFETCH_DISTANCE,
     group::{
         Effect, PlannedBatch, SpaceClass, Version, plan_batch, plan_relocation, retention::Release,
         undo::Undo,
@@ -89,7 +90,12 @@ impl Wal {
             write.parts = &parts;
         }
         self.write_planned(write, wait, None, || {
-            let versions = write.logs.iter().map(|log| log.newest());
+            let versions = write.logs.iter().enumerate().map(|(at, log)| {
+                if let Some(later) = write.logs.get(at + PREFETCH_DISTANCE) {
+                    later.prefetch_version();
+                }
+                log.newest()
+            });
             plan_batch(write.parts, versions, self.stored_len_max(max))
         })
     }
@@ -409,6 +415,7 @@ impl Wal {
             if !self.options.background {
                 space.top_up_pool(stream);
             }
+            self.announce_flush(writer);
         }
         metrics::batch_written(len);
         Ok((seq, evicted))

@@ -43,6 +43,7 @@ pub(crate) mod append;
 mod damage;
 mod delete;
 pub(crate) mod encode;
+mod flush;
 mod full;
 pub(crate) mod index_files;
 mod leftovers;
@@ -70,7 +71,7 @@ use std::{
     ops::{Deref, DerefMut},
     sync::{
         Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard, TryLockError,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
 };
 
@@ -162,6 +163,7 @@ pub(crate) struct Wal {
     presence: Presence,
     worker_wake: Arc<Wake>,
     request_wake: Wake,
+    has_request_thread: AtomicBool,
     scrub_wake: Wake,
 }
 
@@ -274,6 +276,7 @@ impl Wal {
             indexes,
             worker_wake,
             request_wake: Wake::default(),
+            has_request_thread: AtomicBool::new(false),
             scrub_wake: Wake::default(),
         }
     }

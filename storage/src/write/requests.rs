@@ -2,11 +2,12 @@
 //! damage, and the reclamation that a throttled write owes.
 //!
 //! They have a thread of their own, so that no task of the background worker can delay them, however
-//! long it takes. That thread starts with the first request. The worker also serves the requests
-//! before each round, which covers a thread that could not be started.
+//! long it takes. That thread starts with the first request or the first `GroupWriter`, and also
+//! takes over `flush`. The worker serves the requests before each round too, which covers a thread
+//! that could not be started.
 
 use std::{
-    sync::Weak,
+    sync::{Weak, atomic::Ordering},
     time::{Duration, Instant},
 };
 
@@ -21,10 +22,13 @@ const SLEEP_MAX: Duration = Duration::from_secs(3600);
 
 /// The request thread.
 pub(crate) fn run(wal: &Weak<Wal>) {
-    while let Some(wal) = wal.upgrade()
-        && wal.request_wake.wait(SLEEP_MAX)
-    {
+    let Some(wal) = wal.upgrade() else { return };
+    wal.has_request_thread.store(true, Ordering::Relaxed);
+    // A write may have woken only the worker just before.
+    wal.request_wake.now();
+    while wal.request_wake.wait(SLEEP_MAX) {
         wal.serve_requests(Instant::now());
+        wal.flush();
     }
 }
 

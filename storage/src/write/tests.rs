@@ -1,6 +1,7 @@
 //! Slow file system calls must not delay `try_write` or readers.
 
 mod fairness;
+mod flushes;
 mod lengths;
 mod requests;
 mod safeguards;

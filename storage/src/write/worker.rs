@@ -1,26 +1,22 @@
 //! The background worker: runs the tasks that no caller should have to wait for.
 //!
-//! The worker runs in rounds, and tries each task once per round. The tasks start writeback, sync,
-//! write idle markers, stage rotations, maintain the ballast, preallocate files, write index files, look for removed
-//! segments, release memory and reclaim space. One that fails does not stop the others.
+//! The worker runs in rounds, and tries each task once per round. The tasks flush, write idle
+//! markers, stage rotations, maintain the ballast, preallocate files, write index files, look for
+//! removed segments, release memory and reclaim space. One that fails does not stop the others.
 //!
 //! No write waits for a round: a blocking write runs the steps that it needs itself, and `requests`
 //! runs them for `try_write`.
 //!
 //! If `Options::background` is off, there is no worker, and a call that depends on a task runs that
 //! task itself. Durability does not depend on any of these tasks.
-//!
-//! On Linux, starting writeback early lets the disk work while the application fills the write
-//! window, so that the next sync has little left to do.
 
 use std::{
-    sync::{Arc, Weak},
+    sync::Weak,
     time::{Duration, Instant},
 };
 
 use crate::{
     error::{Error, Result},
-    read::published::unsynced_memory_max,
     write::{
         Wal, full::SpaceReserve, lock, preallocate::refill_active, reclaim::Pacer,
         shrink::Shrinker, tasks::Conditions,
@@ -95,9 +91,13 @@ impl Worker {
                 self.written_at = now;
             }
         }
-        start_writeback(wal);
+        if !wal.request_thread_flushes() {
+            wal.flush();
+        }
         let is_idle = now - self.written_at >= wal.options.idle_marker;
-        wal.report("sync or write an idle marker", sync_or_mark(wal, is_idle));
+        if is_idle {
+            wal.report("write an idle marker", write_idle_marker(wal));
+        }
         wal.finish_rotations();
         if stage_rotation(wal) {
             // Each write meanwhile has to be copied, so the other tasks wait.
@@ -161,33 +161,14 @@ fn retry_failed_requests(wal: &Wal) {
     wal.report("unblock try_write", wal.make_requested_room());
 }
 
-/// Starts writeback of the accumulated batches. This takes CPU time and may wait for the device's
-/// queue, so it runs without the writer lock.
-fn start_writeback(wal: &Wal) {
-    let mut writer = wal.writer();
-    let Some(range) = writer.stream.take_writeback() else { return };
-    let segment = Arc::clone(writer.stream.active());
-    drop(writer);
-    // DURABILITY: only a hint that shortens the next sync. Nothing relies on it.
-    segment.file.write_back(range.start, range.end - range.start);
-}
-
-/// Syncs if unsynced batches fill half of the write window or of the batch cache. Otherwise, if the
-/// log is idle and has durable batches that no marker records, writes a marker.
-fn sync_or_mark(wal: &Wal, is_idle: bool) -> Result<()> {
+/// Writes a marker if the log has durable batches that no marker records.
+fn write_idle_marker(wal: &Wal) -> Result<()> {
     let writer = wal.writer();
     let offsets = writer.stream.offsets();
-    let window = wal.options.write_window.min(unsynced_memory_max(wal.options.recent_max));
-    // The active segment is unwritable or the log is poisoned, so neither step is possible.
-    if writer.stream.health.is_halted() {
-        Ok(())
-    } else if offsets.unsynced() > window / 2 {
-        drop(writer);
-        wal.sync()
-    } else if is_idle && offsets.durable() > offsets.marker_seq() {
-        drop(writer);
-        wal.write_marker().map(drop)
-    } else {
-        Ok(())
+    // A halted segment cannot be written.
+    if writer.stream.health.is_halted() || offsets.durable() <= offsets.marker_seq() {
+        return Ok(());
     }
+    drop(writer);
+    wal.write_marker().map(drop)
 }

@@ -1,0 +1,48 @@
+//! The syncs that run ahead of an application that does not sync.
+
+use std::time::Instant;
+
+use super::*;
+use crate::GroupBatch;
+
+const MIB: usize = 1 << 20;
+
+/// The worker is stopped at the start of a round's tasks, as in one that never ends.
+#[test]
+fn a_group_writer_is_flushed_while_the_worker_is_busy() {
+    let options = Options::new().write_window(8 << 20);
+    let groups = Groups::create_on(Arc::new(SimFs::new(1)), options).unwrap();
+    drop(groups.add(1).unwrap());
+    let wal = Arc::clone(groups.engine.wal());
+    let _stopped = crate::write::lock(&wal.finishing);
+    let writer = groups.writer();
+    let deadline = Instant::now() + Duration::from_secs(300);
+    let mut indexes = 1..;
+    // The worker could flush once before it stops.
+    for _ in 0..2 {
+        let durable = wal.watermark.durable();
+        for index in indexes.by_ref().take(5) {
+            let entry = Entry::new(index, 1, vec![7; MIB]);
+            writer.write(GroupBatch::new().replace_tail(1, [entry])).unwrap();
+        }
+        while wal.watermark.durable() == durable {
+            assert!(Instant::now() < deadline, "no thread flushes");
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+}
+
+#[test]
+fn syncs_become_shorter_toward_the_end_of_a_segment() {
+    let options = options(32 << 20).write_window(u64::MAX).recent_max(u64::MAX / 2);
+    let mut log = Log::create_on(Arc::new(SimFs::new(1)), options).unwrap();
+    let first = log.incarnation();
+    let mut unsynced = Vec::new();
+    while log.incarnation() == first {
+        unsynced.push(log.wal().writer().stream.offsets().unsynced() >> 20);
+        log.append_commands(1, [vec![7; MIB]]).unwrap();
+        log.wal().flush();
+    }
+    assert!(unsynced.iter().max() >= Some(&14), "{unsynced:?}");
+    assert!(unsynced.iter().rev().take(3).all(|mib| *mib <= 3), "{unsynced:?}");
+}
