@@ -171,8 +171,10 @@ impl Boot {
         dir: &Path,
     ) -> Result<(), Error> {
         let alone = |c: &Configuration| c.membership.has_only(id);
-        let faulty = log.faulty_entries().into_iter().find(|entry| entry.id.index > self.applied);
-        match faulty.filter(|_| self.configurations.iter().all(alone)) {
+        if !self.configurations.iter().all(alone) {
+            return Ok(());
+        }
+        match log.faulty_entries().into_iter().find(|entry| entry.id.index > self.applied) {
             Some(entry) => {
                 let lost = format!("has faulty entry {}", entry.id.index);
                 Err(Error::OnlyVoter { lost, dir: dir.to_owned() })
@@ -213,9 +215,12 @@ fn all_past_members(
     first: &Configuration,
     found: &Found,
 ) -> Result<Vec<NodeId>, Error> {
-    // Earlier releases took a node for removed as soon as its configuration left it out.
-    let assumed = || Vec::from_iter((!found.current()[0].membership.is_empty()).then_some(id));
-    let mut ids = past_members(|slot| log.meta(slot))?.unwrap_or_else(assumed);
+    let mut ids = match past_members(|slot| log.meta(slot))? {
+        Some(ids) => ids,
+        None if found.current()[0].membership.is_empty() => Vec::new(),
+        // Earlier releases took a node for removed as soon as its configuration left it out.
+        None => vec![id],
+    };
     // A member whose addition the log has lost is unknown again, and not removed.
     ids.retain(|id| !found.lost().any(|lost| lost.membership.contains(*id)));
     for member in first.membership.members().keys().copied().chain(found.earlier_members()) {

@@ -273,7 +273,7 @@ impl Driver {
     /// Returns the log, so that it can be closed.
     pub(crate) fn into_log(mut self) -> Log {
         let mut batch = Batch::new();
-        self.put_counters(&mut batch, false);
+        self.put_counters(&mut batch);
         // DURABILITY: closing the log syncs the peers' latest counters. If the write fails, the
         // result is no worse than if the process had been killed.
         if !batch.is_empty()

@@ -341,7 +341,9 @@ impl Runner {
     fn publish_cluster(&self) {
         let core = self.driver.core();
         let mut under_repair = self.repair_service.peers_under_repair();
-        under_repair.extend((self.driver.repair_status().faulty_count > 0).then_some(core.id()));
+        if self.driver.repair_status().faulty_count > 0 {
+            under_repair.insert(core.id());
+        }
         self.status_cell.set_cluster(
             core,
             self.peers.silent(),
@@ -376,8 +378,11 @@ impl Runner {
 
     fn measure(&mut self) {
         let faulty = self.driver.repair_status().faulty_count;
-        let since = self.faulty_since.take().filter(|_| faulty > 0);
-        self.faulty_since = since.or_else(|| (faulty > 0).then(Instant::now));
+        if faulty == 0 {
+            self.faulty_since = None;
+        } else {
+            self.faulty_since.get_or_insert_with(Instant::now);
+        }
         metrics::set_faulty_entries(
             faulty,
             self.faulty_since.map_or(Duration::ZERO, |since| since.elapsed()),

@@ -46,9 +46,11 @@ impl Resume {
 
     /// Fails if the state includes entries after `last`, with which the history ends.
     pub(crate) fn check_ends_by(self, last: EntryId) -> Result<(), Error> {
-        match self.0.filter(|_| self.is_past(last.index)) {
-            Some(applied) => Err(Error::StateMachineAhead { applied, found: last }),
-            None => Ok(()),
+        match self.0 {
+            Some(applied) if applied.index > last.index => {
+                Err(Error::StateMachineAhead { applied, found: last })
+            }
+            _ => Ok(()),
         }
     }
 

@@ -20,8 +20,11 @@ pub(crate) fn usable_snapshot(
     id_at: impl Fn(Index) -> Option<EntryId>,
 ) -> Result<Option<EntryId>, Error> {
     let log = LogStart { first, marked: mark.map(|mark| mark.id), id_at };
-    // A log starts at index 0 only if its restore was interrupted.
-    let base = store.choose_base(&log).map_err(Error::Log)?.filter(|_| first > 0);
+    let base = store.choose_base(&log).map_err(Error::Log)?;
+    if first == 0 {
+        // A log starts at index 0 only if its restore was interrupted.
+        return Err(Error::NoSnapshot { first });
+    }
     base.map(Base::id).ok_or(Error::NoSnapshot { first })
 }
 

@@ -255,6 +255,7 @@ impl<L: LogView> Core<L> {
 
     fn tally(&self, candidate: &Candidate, with_own_vote: bool) -> Tally {
         let counts = |id| with_own_vote || id != self.id;
-        self.membership().tally(|id| candidate.answers.get(&id).copied().filter(|_| counts(id)))
+        let answer = |id| if counts(id) { candidate.answers.get(&id).copied() } else { None };
+        self.membership().tally(answer)
     }
 }

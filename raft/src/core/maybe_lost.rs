@@ -91,9 +91,10 @@ impl<L: LogView> Core<L> {
     /// The other nodes that may have formed a quorum with this one for an entry that it lost.
     pub(super) fn possible_holders(&self) -> BTreeSet<NodeId> {
         let mut holders = BTreeSet::new();
-        let Some(loss) = self.restricted.as_ref().filter(|_| !self.voters().is_empty()) else {
+        let Some(loss) = &self.restricted else { return holders };
+        if self.voters().is_empty() {
             return holders;
-        };
+        }
         for configuration in self.configurations().iter().rev() {
             let membership = &configuration.membership;
             holders.extend(membership.voters().iter().chain(membership.outgoing().iter()));
@@ -172,7 +173,8 @@ impl<L: LogView> Core<L> {
 
     /// Ticks until the grace period expires, if it is limited and running.
     pub(super) fn grace_left(&self) -> Option<u64> {
-        self.restricted.as_ref()?.election.grace_left.filter(|_| self.majority_is_leaderless())
+        let ticks = self.restricted.as_ref()?.election.grace_left?;
+        if self.majority_is_leaderless() { Some(ticks) } else { None }
     }
 
     /// Advances the grace period while a majority has no leader. Only a commit restarts it: a node

@@ -167,12 +167,15 @@ impl<L: LogView> Core<L> {
     fn last_id_to_report(&self) -> EntryId {
         let newest_first = self.configurations().iter().rev();
         let removal = newest_first.take_while(|c| !c.membership.contains(self.id)).last();
-        let Some(removal) = removal.filter(|_| self.has_been_member(self.id)) else {
-            return self.log.last_id();
+        let removal = match removal {
+            Some(removal) if self.has_been_member(self.id) => removal,
+            _ => return self.log.last_id(),
         };
-        // A majority of the remaining voters holds a committed removal and the entries before it.
+        if removal.index <= self.commit {
+            // A majority of the remaining voters holds a committed removal and the entries before it.
+            return EntryId::default();
+        }
         let term = self.log.term_at(removal.index).present();
-        let term = term.filter(|_| removal.index > self.commit);
         term.map_or_else(EntryId::default, |term| EntryId::new(removal.index, term))
     }
 

@@ -203,7 +203,10 @@ impl<L: LogView> Core<L> {
     ) -> Option<Index> {
         let (end, commit) = (self.log.last_id(), self.commit);
         let Role::Leader(leader) = &mut self.role else { return None };
-        let peer = leader.peers.get_mut(&from).filter(|_| term == self.term)?;
+        if term != self.term {
+            return None;
+        }
+        let peer = leader.peers.get_mut(&from)?;
         peer.cap_matched(last);
         // Send an empty append after the last entry. The follower's reply shows whether it has the
         // whole log, even if there are no new entries to send.

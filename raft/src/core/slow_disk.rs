@@ -181,8 +181,10 @@ impl<L: LogView> Core<L> {
         // Followers would have a head start on an entry from before the previous tick.
         let is_new = std::mem::replace(&mut sampler.last_index, last) < last;
         let Some(sample) = &mut sampler.sample else {
-            let sample = Sample { index: last, ticks: 0, quorum_ticks: 0, fastest: None };
-            sampler.sample = is_new.then_some(sample);
+            if is_new {
+                sampler.sample =
+                    Some(Sample { index: last, ticks: 0, quorum_ticks: 0, fastest: None });
+            }
             return;
         };
         sample.ticks = sample.ticks.saturating_add(1);
@@ -190,13 +192,16 @@ impl<L: LogView> Core<L> {
             let matched = |id| leader.peers.get(&id).map_or(0, |peer| peer.matched);
             let agreed = self.configurations.newest().membership.agreed(matched);
             sample.quorum_ticks = sample.ticks;
-            sample.fastest = fastest.filter(|_| agreed >= sample.index);
+            if agreed >= sample.index {
+                // The followers have formed a quorum without this node.
+                sample.fastest = fastest;
+            }
         }
         let durable = self.saves.durable_index();
         let Some(sample) = sampler.sample.take_if(|sample| sample.index <= durable) else { return };
         let is_slow = sample.ticks / SLOW_LEADER_FACTOR >= sample.quorum_ticks;
         sampler.last_was_slow = is_slow;
-        if let Some(successor) = sample.fastest.filter(|_| is_slow) {
+        if is_slow && let Some(successor) = sample.fastest {
             sampler.slow_samples += 1;
             sampler.slow_ticks = sampler.slow_ticks.saturating_add(sample.ticks);
             let timeouts = sampler.slow_ticks / self.config.election_ticks_max;

@@ -93,14 +93,18 @@ struct Follower {
 
 impl Follower {
     /// Advances by one tick, and returns whether the follower has received new data.
-    fn tick(&mut self, matched: Index, is_stalled: bool) -> bool {
+    fn tick(&mut self, matched: Index) -> bool {
         self.backpressure_ticks = self.backpressure_ticks.saturating_sub(1);
         // Data that the follower cannot store only arrives again and again.
         let is_receiving = std::mem::take(&mut self.is_receiving) && self.backpressure_ticks == 0;
-        let position = self.snapshot.max((matched, u64::MAX));
+        let position = self.position(matched);
         let has_new_data = position > self.furthest || is_receiving && position == self.furthest;
-        self.furthest = if is_stalled { self.furthest.max(position) } else { position };
+        self.furthest = self.furthest.max(position);
         has_new_data
+    }
+
+    fn position(&self, matched: Index) -> Position {
+        self.snapshot.max((matched, u64::MAX))
     }
 }
 
@@ -186,7 +190,11 @@ impl<L: LogView> Core<L> {
         stall.followers.retain(|id, _| peers.contains_key(id));
         for (id, peer) in peers {
             let follower = stall.followers.entry(*id).or_default();
-            let has_new_data = follower.tick(peer.matched, is_waiting);
+            let has_new_data = follower.tick(peer.matched);
+            if !is_waiting {
+                // The next stall is measured from here, even if the follower has lost entries.
+                follower.furthest = follower.position(peer.matched);
+            }
             let is_voter = self.configurations.newest().membership.is_voter(*id);
             let is_supplied =
                 could_commit(peer.matched, commit, self.log.term_at(peer.matched), term);

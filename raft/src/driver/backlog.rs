@@ -52,7 +52,8 @@ impl Driver {
         let backlog = &mut self.backlog;
         let applied = backlog.status_cell.applied();
         // The repair of a faulty entry may need later entries, up to the end of a peer's snapshot.
-        let Some(steps) = self.applier.steps().filter(|_| !self.core.has_unapplied_faulty()) else {
+        let steps = if self.core.has_unapplied_faulty() { None } else { self.applier.steps() };
+        let Some(steps) = steps else {
             backlog.idle_ticks = 0;
             backlog.is_logged = false;
             return self.core.set_apply_lag(ApplyLag::default());
@@ -93,7 +94,10 @@ impl Driver {
 
     /// Offers leadership to each responsive voter in turn, because a lagging one declines it.
     fn replace_stalled_leader(&mut self, attempt: u64) {
-        let followers = self.core.followers().filter(|_| self.policy.slow_leader_transfer);
+        if !self.policy.slow_leader_transfer {
+            return;
+        }
+        let followers = self.core.followers();
         let voters = followers
             .into_iter()
             .flatten()

@@ -81,9 +81,10 @@ impl Driver {
         status.disk_slow = self.core.sync_ticks() >= self.core.shortest_timeout();
     }
 
-    /// Records whether the current leader counts this node among its silent members.
-    pub(crate) fn set_unheard(&mut self, is_unheard: bool) {
-        self.monitor.unheard_in = is_unheard.then(|| self.core.term());
+    /// Records whether this node is among the members that the current leader reports as `silent`.
+    pub(crate) fn on_silent_members(&mut self, silent: &[NodeId]) {
+        let is_unheard = silent.contains(&self.core.id());
+        self.monitor.unheard_in = if is_unheard { Some(self.core.term()) } else { None };
     }
 
     pub(super) fn tick_monitor(&mut self) {

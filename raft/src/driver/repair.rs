@@ -161,7 +161,10 @@ impl Driver {
 
     /// Records that refills for `indexes` were written.
     pub(super) fn on_refilled(&mut self, indexes: &BTreeSet<Index>) {
-        let Some(state) = self.repair.as_mut().filter(|_| !indexes.is_empty()) else { return };
+        if indexes.is_empty() {
+            return;
+        }
+        let Some(state) = &mut self.repair else { return };
         state.faulty.retain(|wanted| !indexes.contains(&wanted.id.index));
         if state.faulty.is_empty() {
             self.refresh_faulty_entries();

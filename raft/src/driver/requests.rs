@@ -56,8 +56,10 @@ impl Driver {
             Some(self.shortage)
         } else if self.core.is_blocked() {
             Some(WriteBlock::NoCommit)
+        } else if self.core.waits_for_state_machine() {
+            Some(WriteBlock::ApplyBacklog)
         } else {
-            self.core.waits_for_state_machine().then_some(WriteBlock::ApplyBacklog)
+            None
         }
     }
 }

@@ -83,12 +83,13 @@ impl Driver {
             let needed = peer.matched + 1;
             let responds = peer.quiet_ticks() <= 2 * config.heartbeat_ticks;
             let lags = replicates && responds && !peer.has_caught_up() && needed >= first;
-            if let Some(mut range) =
-                previous.remove(id).or(lags.then(|| RetainedRange::new(needed)))
-            {
-                range.first_index = range.first_index.max(needed);
-                self.retention.followers.insert(*id, range);
-            }
+            let mut range = match previous.remove(id) {
+                Some(range) => range,
+                None if lags => RetainedRange::new(needed),
+                None => continue,
+            };
+            range.first_index = range.first_index.max(needed);
+            self.retention.followers.insert(*id, range);
         }
         self.retention.trim_is_due |= !previous.is_empty();
     }

@@ -81,17 +81,9 @@ impl RollbackGuard {
         self.pending = false;
     }
 
-    /// The counter slot's new value, if it needs writing. `saves` is whether the batch has a save.
-    pub(super) fn slot_update(
-        &mut self,
-        saves: bool,
-        role: RoleName,
-        membership: &Membership,
-    ) -> Option<Bytes> {
+    /// The counter slot's new value, if it needs writing.
+    pub(super) fn slot_update(&mut self, role: RoleName, membership: &Membership) -> Option<Bytes> {
         self.participates |= role == RoleName::Leader;
-        if saves {
-            self.counters.mark_raise_due();
-        }
         let interval = self.counters.config.ticks;
         let interval_elapsed = self.raised_at.is_none_or(|at| self.ticks - at >= interval);
         // Only one raise may be in flight, because every counter that is sent must be in a durable

@@ -12,10 +12,11 @@ use crate::{
 
 impl Driver {
     /// Writes the core's save, a pending snapshot mark, or both.
-    pub(super) fn write(&mut self, save: Option<Save>, out: &mut Output) -> Result<(), Error> {
+    pub(super) fn write(&mut self, mut save: Option<Save>, out: &mut Output) -> Result<(), Error> {
         // Between the attempts of a leader that waits for space, a snapshot mark can free some.
-        let is_due = !self.core.waits_for_space() || self.core.ticks() >= self.save_retry_tick;
-        let save = save.filter(|_| is_due);
+        if self.core.waits_for_space() && self.core.ticks() < self.save_retry_tick {
+            save = None;
+        }
         let save_number = save.as_ref().map(|save| save.number);
         let events = self.write_events(save.as_ref());
         let first = self.log.first_log_index();
@@ -88,6 +89,7 @@ impl Driver {
         self.rollback_guard.begin();
         let saves = save.is_some();
         if let Some(save) = save {
+            self.rollback_guard.counters.mark_raise_due();
             for entry in self.core.refills() {
                 batch.refill(entry);
             }
@@ -126,7 +128,7 @@ impl Driver {
         self.peer_records.put(&mut batch, self.core.membership());
         // On a full disk, counters are only added to a batch that is being written anyway.
         if saves || self.peer_records.is_dirty() || self.full_ticks.is_none() {
-            self.put_counters(&mut batch, saves);
+            self.put_counters(&mut batch);
         }
         if let Some(mark) = self.due_mark() {
             batch.mark_snapshot(mark);
@@ -139,9 +141,9 @@ impl Driver {
         batch
     }
 
-    pub(super) fn put_counters(&mut self, batch: &mut Batch, saves: bool) {
+    pub(super) fn put_counters(&mut self, batch: &mut Batch) {
         let (role, membership) = (self.core.role(), self.core.membership());
-        if let Some(value) = self.rollback_guard.slot_update(saves, role, membership) {
+        if let Some(value) = self.rollback_guard.slot_update(role, membership) {
             batch.save_meta(rollback::SLOT, Class::Promise, value);
         }
     }

@@ -192,7 +192,11 @@ impl Runner {
         for configuration in configurations {
             for (id, member) in configuration.membership.members() {
                 let endpoints = peers.entry(*id).or_default();
-                match member.address.filter(|_| trusted) {
+                if !trusted {
+                    // The addresses in a relocated log may be those of the original cluster.
+                    continue;
+                }
+                match member.address {
                     // The start-up configuration is newer than entries that were already in the
                     // log.
                     Some(old) if configuration.index <= known.last_index_at_start => {
@@ -248,7 +252,7 @@ impl Runner {
             Notice::Capacity(bytes) => drop(peers.capacities.insert(from, bytes)),
             Notice::Reached(address) => drop(peers.reached_at.insert(from, address)),
             Notice::Silent(who) if self.driver.core().leader() == Some(from) => {
-                self.driver.set_unheard(who.contains(&self.driver.core().id()));
+                self.driver.on_silent_members(&who);
                 peers.silent = Some((who.into_iter().collect(), Instant::now()));
             }
             Notice::Silent(_) => {}
@@ -388,7 +392,9 @@ impl Runner {
             }
             // Earlier releases ignore `StoredAddress`, and cannot reply without an address.
             let announces = self.peers.announced.get(&core.id()).and_then(|own| own.address);
-            if let Some(own) = self.own_stored_record().filter(|_| announces.is_none()) {
+            if announces.is_none()
+                && let Some(own) = self.own_stored_record()
+            {
                 let send =
                     |id: &NodeId| self.transport.send_notice(*id, Notice::Place(own.clone()));
                 silent.iter().for_each(send);

@@ -285,8 +285,11 @@ impl NodeContext {
             deliver: None,
         };
         let mut transport = self.transport(info, parts)?;
-        let own = info.members.members().get(&self.config.id).filter(|_| !info.relocated);
-        if let Some(address) = own.and_then(|own| own.address).filter(|_| may_participate) {
+        let own = info.members.members().get(&self.config.id);
+        if may_participate
+            && !info.relocated
+            && let Some(address) = own.and_then(|own| own.address)
+        {
             transport.announce(&Notice::StoredAddress(address));
         }
         let mut endpoints = self.contacts.endpoints(&self.config);

@@ -166,8 +166,11 @@ impl RepairClient {
             self.peers.values().all(|peer| peer.refused.contains_key(&subject))
         };
         // Skip the scan of possibly thousands of entries if some peer has refused nothing.
-        let skip_scan = self.peers.values().any(|peer| peer.refused.is_empty());
-        self.waits_for = faulty.iter().filter(|_| !skip_scan).find(refused_by_all).map(|l| l.id);
+        self.waits_for = if self.peers.values().any(|peer| peer.refused.is_empty()) {
+            None
+        } else {
+            faulty.iter().find(refused_by_all).map(|wanted| wanted.id)
+        };
         requests
     }
 

@@ -113,7 +113,8 @@ impl LogRepair {
                 let end = chunk.offer.id.index;
                 let resumes =
                     self.snapshot.as_ref().map(SnapshotReceiver::offer) == Some(&chunk.offer);
-                let anchor = damaged.entry_after_gap(end).filter(|_| !resumes);
+                // The anchor was confirmed before the download began.
+                let anchor = if resumes { None } else { damaged.entry_after_gap(end) };
                 self.unconfirmed = anchor
                     .map(|id| (end, id))
                     .filter(|(end, id)| !self.follows_snapshot(*end, *id));

@@ -35,8 +35,8 @@ pub(super) fn snapshots(
     mode: Mode,
     keys: &[MasterKey],
 ) -> SnapshotStore {
-    let keys = keys.iter().filter(|_| mode == Mode::Encrypted).cloned();
-    SnapshotStore::new(Arc::clone(fs), log_id, &Options::new().keys(keys))
+    let keys = if mode == Mode::Encrypted { keys } else { &[] };
+    SnapshotStore::new(Arc::clone(fs), log_id, &Options::new().keys(keys.iter().cloned()))
 }
 
 /// The id of the entry at `index`, which may be the one before the first, if it can be read.

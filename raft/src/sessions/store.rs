@@ -103,7 +103,9 @@ impl Table {
     pub(super) fn finish(&mut self, client: u64, serial: u64, reply: &Bytes, bytes_max: usize) {
         let session = self.sessions.get_mut(&client);
         let kept = session.and_then(|session| session.replies.get_mut(&serial));
-        if let Some(kept) = kept.filter(|_| reply.len() <= bytes_max) {
+        if let Some(kept) = kept
+            && reply.len() <= bytes_max
+        {
             // Copy the reply, because it may be a slice of a much larger buffer.
             *kept = Some(Bytes::copy_from_slice(reply));
         }

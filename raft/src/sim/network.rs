@@ -157,8 +157,9 @@ impl Network {
             return [None, None];
         }
         let route = Route { from: message.from, to: message.to, reply: is_reply(&message.body) };
-        let Some(rate) = self.slow_uplinks.get(&message.from).filter(|_| is_data) else {
-            return self.arrivals_on(route, now, rng);
+        let rate = match self.slow_uplinks.get(&message.from) {
+            Some(rate) if is_data => rate,
+            _ => return self.arrivals_on(route, now, rng),
         };
         let link = self.links.entry((message.from, message.to)).or_default();
         let sent_at = link.busy_until.max(now) + message.weight() * 1_000_000 / rate;

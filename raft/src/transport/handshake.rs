@@ -355,7 +355,7 @@ impl Handshaker {
         let sends_snapshot =
             !exchange.has_dialled && exchange.hello.purpose == Channel::Snapshot.into();
         let identity = exchange.status().and_then(|status| status.history.identity);
-        if let Some(identity) = identity.filter(|_| sends_snapshot) {
+        if sends_snapshot && let Some(identity) = identity {
             (self.on_report)(Report::IdentityLearned(identity));
         }
     }

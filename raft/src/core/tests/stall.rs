@@ -204,12 +204,12 @@ fn a_slow_transfer_ends_the_leadership_only_if_a_successor_needs_no_catch_up() {
 
 #[test]
 fn a_new_leader_yields_if_its_uncommitted_tail_only_trickles() {
-    for is_acknowledged in [false, true] {
+    for acknowledging in [&[][..], &[2, 3]] {
         let mut net = Net::with_logs(Config::production(), &[&[1; 200], &[1], &[1]]);
         elect_without_replication(&mut net);
         let tick =
             yields_at(&mut net, &[Follower::Receiving; 2], 2 * TRANSFER_TICKS, |net, tick| {
-                for id in [2, 3].into_iter().filter(|_| is_acknowledged) {
+                for &id in acknowledging {
                     reply(
                         net,
                         id,

@@ -141,7 +141,9 @@ impl SimCluster {
         for host in self.hosts.values_mut().filter(|host| !host.corrupt_entries.is_empty()) {
             let (corrupted_in, generation) = (host.corrupted_in, host.generation);
             let synced = host.process.as_ref().filter(|process| !process.wants_sync());
-            if let Some(process) = synced.filter(|_| corrupted_in != generation) {
+            if corrupted_in != generation
+                && let Some(process) = synced
+            {
                 let faulty = process.log().faulty_entries();
                 host.corrupt_entries.retain(|id| faulty.iter().any(|faulty| faulty.id == *id));
             }

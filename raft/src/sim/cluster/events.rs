@@ -198,8 +198,10 @@ impl SimCluster {
             return self.schedule(until, Event::Work(id, generation, worker));
         }
         host.working.retain(|at_work| *at_work != worker);
-        let is_frozen = host.is_frozen();
-        let Some(process) = host.process.as_mut().filter(|_| !is_frozen) else { return };
+        if host.is_frozen() {
+            return;
+        }
+        let Some(process) = &mut host.process else { return };
         if process.work(worker) && !host.paused {
             self.round_soon(id);
         } else {

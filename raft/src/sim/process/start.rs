@@ -168,8 +168,8 @@ impl NodeProcess {
         };
         // The rules take a recovered log to be durable. On a full disk it may not be.
         startup::sync_recovered(&log)?;
-        let founders = params.configured.iter().copied().filter(|_| !params.config.joining);
-        let first = Membership::of_voters(founders.collect());
+        let founders = if params.config.joining { &[] } else { &params.configured[..] };
+        let first = Membership::of_voters(founders.iter().copied().collect());
         let believed = match params.believes_slots && boot::is_repaired(&log) {
             true => boot::stored_configurations(|slot| log.meta(slot))?,
             false => Vec::new(),

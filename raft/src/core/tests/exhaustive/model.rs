@@ -163,14 +163,18 @@ impl Model for Search {
         for (id, node) in IDS.into_iter().zip(&state.nodes) {
             let mut events = vec![Event::TornTail, Event::FullDisk];
             let mut exchanges = Vec::new();
-            events.extend(node.may_lose_entry.then_some(Event::LostEntry));
+            if node.may_lose_entry {
+                events.push(Event::LostEntry);
+            }
             if node.role == RoleName::Leader {
                 events.push(Event::Propose);
                 events.extend(IDS.map(Event::Remove));
                 exchanges.extend([Exchange::Heartbeat, Exchange::Entries]);
             } else {
                 events.push(Event::Campaign);
-                exchanges.extend((node.role == RoleName::Candidate).then_some(Exchange::Vote));
+                if node.role == RoleName::Candidate {
+                    exchanges.push(Exchange::Vote);
+                }
             }
             if node.is_restricted {
                 exchanges.extend([Exchange::LogReport, Exchange::LastIndex]);
@@ -296,7 +300,9 @@ fn deliver(pair: &mut [Node; 2], arrives: fn(&Body) -> bool) {
     let mut wire = VecDeque::from(pair[0].handle(Input::Resend).messages);
     while let Some(message) = wire.pop_front() {
         let receiver = pair.iter_mut().find(|node| node.core.id() == message.to);
-        if let Some(receiver) = receiver.filter(|_| arrives(&message.body)) {
+        if let Some(receiver) = receiver
+            && arrives(&message.body)
+        {
             wire.extend(receiver.handle(Input::Message(message)).messages);
         }
     }
