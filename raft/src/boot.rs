@@ -185,12 +185,7 @@ impl Boot {
 
     /// Creates the Raft core from the log's persistent state.
     pub(crate) fn core(&self, log: &Log, identity: Identity, config: Config) -> Core<View> {
-        let saved = log.hard_state();
-        // Everything in a snapshot is committed, even if the stored commit index is older.
-        // So is everything in a state machine on disk. No snapshot can be taken before the commit
-        // index reaches that state, and on a full disk it could not advance without a snapshot.
-        let commit = saved.commit.max(self.applied).max(self.resume.committed_in(log));
-        let saved = HardState { commit, ..saved };
+        let saved = HardState { commit: self.commit(log), ..log.hard_state() };
         let saved = (saved, self.configurations.clone());
         let view = View::new(log.reader());
         let cluster_identity = IdentityState {
@@ -205,6 +200,24 @@ impl Boot {
             core.restrict(restriction);
         }
         core
+    }
+
+    /// The commit index with which the node starts. The stored one is written lazily, and a repair
+    /// can lose it.
+    ///
+    /// Snapshots and state machines hold only committed entries, and a mark still names one if its
+    /// file is corrupt. The node takes no snapshot before its commit index has reached those
+    /// entries, and on a full disk that index may not advance without a snapshot.
+    fn commit(&self, log: &Log) -> Index {
+        let mut commit = log.hard_state().commit.max(self.applied);
+        let marked = log.snapshot_mark().map(|mark| mark.id);
+        for id in marked.into_iter().chain(self.resume.last_applied()) {
+            // A log without that entry may hold others before it, which a leader has replaced.
+            if log.term_at(id.index).is_ok_and(|term| term == id.term) {
+                commit = commit.max(id.index);
+            }
+        }
+        commit
     }
 }
 

@@ -16,7 +16,7 @@
 use std::io::{self, Read};
 
 use bytes::Bytes;
-use hardlog::{Entry, EntryId, Index, Log};
+use hardlog::{Entry, EntryId, Index};
 
 use crate::{
     error::Error,
@@ -32,16 +32,13 @@ impl Resume {
         Self(machine.last_applied().filter(|id| id.index > 0))
     }
 
+    pub(crate) fn last_applied(self) -> Option<EntryId> {
+        self.0
+    }
+
     /// Whether the state includes entries after `index`. It is then no snapshot of that index.
     pub(crate) fn is_past(self, index: Index) -> bool {
         self.0.is_some_and(|included| included.index > index)
-    }
-
-    /// The index of the state's last entry if `log` has that entry, or else 0. Only committed entries
-    /// are applied, so the log is committed up to there.
-    pub(crate) fn committed_in(self, log: &Log) -> Index {
-        let is_in_log = |id: &EntryId| log.id_at(id.index).is_ok_and(|found| found.term == id.term);
-        self.0.filter(is_in_log).map_or(0, |id| id.index)
     }
 
     /// Fails if the state includes entries after `last`, with which the history ends.

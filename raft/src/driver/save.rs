@@ -105,7 +105,7 @@ impl Driver {
             if let Some(hard_state) = save.hard_state {
                 batch.save_hard_state(hard_state);
             } else if self.core.hard_state().commit > self.log.hard_state().commit {
-                // The core started with a later commit index than the log's: see `Boot::core`. A
+                // The core started with a later commit index than the log's: see `Boot::commit`. A
                 // snapshot mark or the configurations in this batch may depend on it.
                 batch.save_hard_state(self.core.hard_state());
             }

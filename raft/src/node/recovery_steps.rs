@@ -74,12 +74,14 @@ impl LogInfo {
         reader: LogReader,
         snapshots: SnapshotStore,
     ) -> Result<Self, Error> {
+        // A repair can lose the stored commit index and keep the mark.
+        let has_commit = commit > 0 || reader.snapshot_mark().is_some();
         Ok(Self {
             log_id,
             incarnation,
             seen_peers: slot(boot::SEEN_SLOT).unwrap_or_default(),
             origin: Origin::stored(&slot),
-            history: History { has_commit: commit > 0, identity: origin::stored_identity(&slot) },
+            history: History { has_commit, identity: origin::stored_identity(&slot) },
             counters: slot(rollback::SLOT).unwrap_or_default(),
             in_doubt: false,
             members: boot::members(&slot)?,

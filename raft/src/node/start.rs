@@ -394,11 +394,10 @@ fn first_membership(config: &NodeConfig, contacts: &Contacts) -> Membership {
 }
 
 fn first_status(status_cell: &StatusCell, log: &Log, core: &Core<View>, applied: Index) {
-    let hard_state = log.hard_state();
     status_cell.set_applied(applied);
     status_cell.update(|status| {
-        status.term = hard_state.term;
-        status.commit = hard_state.commit.max(applied);
+        status.term = core.term();
+        status.commit = core.commit();
         status.first = log.first_log_index();
         status.last = log.next_log_index().saturating_sub(1);
         status.incarnation = log.incarnation();

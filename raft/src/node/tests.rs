@@ -20,6 +20,7 @@ mod restore;
 mod single;
 mod snapshots;
 mod stalls;
+mod start_commit;
 mod traced;
 
 use std::time::Duration;

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use hardlog::{Entry, EntryId, HardState, Log, Options};
+use hardlog::{Entry, EntryId, HardState, Index, Log, Options};
 
 use super::{
     cluster::{propose, until},
@@ -32,9 +32,13 @@ struct State {
 }
 
 #[derive(Clone, Default)]
-struct Counter(Arc<Mutex<State>>);
+pub(super) struct Counter(Arc<Mutex<State>>);
 
 impl Counter {
+    pub(super) fn count(&self) -> u64 {
+        self.state().count
+    }
+
     fn state(&self) -> State {
         self.0.lock().unwrap().clone()
     }
@@ -201,15 +205,19 @@ fn load(counter: &Counter, log: &mut Log) -> Result<Boot, Error> {
     Boot::load(&mut counter.clone(), log, 1, &Membership::of_voters((1..=3).collect()))
 }
 
+/// The commit index with which node 1 of three starts.
+pub(super) fn start_commit(counter: &Counter, log: &mut Log) -> Index {
+    let identity = Identity { id: 1, voters: (1..=3).collect(), seed: 1 };
+    load(counter, log).unwrap().core(log, identity, Config::production()).commit()
+}
+
 #[test]
 fn a_node_starts_with_the_machines_last_entry_as_committed_if_its_log_has_it() {
     let (dir, counter) = (tempfile::tempdir().unwrap(), Counter::default());
     let mut log = log_with_old_commit_index(dir.path());
     for (index, term, commit) in [(1, 1, 1), (2, 1, 2), (3, 1, 3), (3, 2, 1), (4, 1, 1)] {
         counter.set(State { last_applied: Some(EntryId::new(index, term)), ..State::default() });
-        let identity = Identity { id: 1, voters: (1..=3).collect(), seed: 1 };
-        let core = load(&counter, &mut log).unwrap().core(&log, identity, Config::production());
-        assert_eq!(core.commit(), commit, "with the machine at {index}.{term}");
+        assert_eq!(start_commit(&counter, &mut log), commit, "with the machine at {index}.{term}");
     }
 }
 
