@@ -17,7 +17,8 @@ use crate::{
     error::{Error, Result},
     fs::{Dir, DirEntry, Fs, Kind, LockState, Process, is_known_to_lack, is_shortage},
     layout::{
-        BALLAST_SCRATCH, Classified, SegmentId, SnapshotName, classify, other_store, segment_name,
+        BALLAST_SCRATCH, Classified, RAFT_ENGINE_MARKER, SegmentId, SnapshotName, classify,
+        other_store, segment_name,
     },
 };
 
@@ -46,6 +47,8 @@ pub struct Inventory {
     pub foreign: Vec<String>,
     /// Segment names that are not regular files. They make an open fail.
     pub irregular: Vec<String>,
+    /// The length of [`RAFT_ENGINE_MARKER`], if that file exists.
+    pub(crate) marker_len: Option<u64>,
 }
 
 /// Lists the directory of `fs`.
@@ -78,6 +81,7 @@ impl Inventory {
             quarantined: Vec::new(),
             foreign: Vec::new(),
             irregular: Vec::new(),
+            marker_len: None,
         };
         for &dir in dirs {
             for file in list(fs, dir)? {
@@ -132,6 +136,9 @@ impl Inventory {
             }
             (Classified::Quarantined, Kind::File | Kind::Other) => {
                 self.quarantined.push((name, len));
+            }
+            (Classified::Lock, Kind::File) if name == RAFT_ENGINE_MARKER => {
+                self.marker_len = Some(len);
             }
             (Classified::Lock, _) | (Classified::Directory, Kind::Directory) => {}
             _ if dir == Dir::Root => self.foreign.push(name),

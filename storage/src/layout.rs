@@ -24,6 +24,9 @@ pub(crate) const PEER_REPAIR_DIR: &str = "healing";
 /// An empty directory in the place of raft-engine's first file. `hardlog-raft-engine` creates it,
 /// so that raft-engine fails on the log's directory instead of starting empty.
 pub const RAFT_ENGINE_GUARD: &str = "0000000000000001.raftlog";
+/// An empty file that `hardlog-raft-engine` creates for applications that recognize an existing
+/// store by raft-engine's file extension. raft-engine ignores it, and a backup includes it.
+pub const RAFT_ENGINE_MARKER: &str = "hardlog.raftlog";
 
 /// The names of the ballast files in `tmp/`: the two standby files, then the rewrite pool (see
 /// `stream::ballast`). Their names start with `spare-`, like those of preallocated segments.
@@ -135,7 +138,7 @@ pub fn unfinished_name(snapshot: &str, number: u64) -> String {
 /// The kind of file that a name in a log directory denotes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Classified {
-    /// `LOCK`
+    /// `LOCK` or [`RAFT_ENGINE_MARKER`], whose contents do not matter.
     Lock,
     /// A segment.
     Segment(SegmentId),
@@ -171,7 +174,7 @@ pub fn classify(dir: Dir, name: &str) -> Classified {
             None => classify_unfinished(name).unwrap_or(Classified::Foreign),
         },
         Dir::Root => match name {
-            "LOCK" => Classified::Lock,
+            "LOCK" | RAFT_ENGINE_MARKER => Classified::Lock,
             "tmp" | "snapshots" | "quarantine" | PEER_REPAIR_DIR | RAFT_ENGINE_GUARD => {
                 Classified::Directory
             }

@@ -39,7 +39,7 @@ use crate::{
     error::{Error, Result},
     fs::{Dir, Fs, reread::Reread},
     inspect::{Code, Outcome, VerifyOptions, VerifyReport, verify},
-    layout::{index_name, segment_name},
+    layout::{RAFT_ENGINE_MARKER, index_name, segment_name},
 };
 
 /// How often a backup tries to produce a copy that verifies.
@@ -327,7 +327,7 @@ impl LogFile {
 }
 
 /// Returns the files of a log in the order required for a safe copy, in two phases: first the
-/// snapshots and the newest segment, then the older segments (newest first) and the index files.
+/// snapshots and the newest segment, then the older segments (newest first) and the other files.
 pub(crate) fn files_in_copy_order(found: &Inventory) -> [Vec<LogFile>; 2] {
     let file = |dir, name, len| LogFile { dir, name, len };
     let snapshots = found.snapshot_files();
@@ -335,7 +335,8 @@ pub(crate) fn files_in_copy_order(found: &Inventory) -> [Vec<LogFile>; 2] {
     let segments = found.segments.iter().rev();
     let mut segments = segments.map(|(&id, &len)| file(Dir::Root, segment_name(id), len));
     let indexes = found.indexes.iter().map(|(&id, &len)| file(Dir::Root, index_name(id), len));
-    [snapshots.chain(segments.next()).collect(), segments.chain(indexes).collect()]
+    let marker = found.marker_len.map(|len| file(Dir::Root, RAFT_ENGINE_MARKER.to_owned(), len));
+    [snapshots.chain(segments.next()).collect(), segments.chain(indexes).chain(marker).collect()]
 }
 
 /// Calls `put` for each phase of [`files_in_copy_order`] and syncs the directories after it. `put`

@@ -23,7 +23,9 @@ use crate::{
     error::{Error, Evidence, Result},
     fs::{Dir, File, Fs},
     inspect::{Code, Condition, Role, SegmentReport, VerifyOptions, VerifyReport, verify},
-    layout::{Classified, SegmentId, SnapshotName, classify, index_name, segment_name},
+    layout::{
+        Classified, RAFT_ENGINE_MARKER, SegmentId, SnapshotName, classify, index_name, segment_name,
+    },
     segment::header::{BATCHES_OFFSET, SegmentHeader},
     snapshot::is_past_log,
 };
@@ -72,9 +74,12 @@ impl BackupAttempt<'_> {
         };
         let sealed = source.segments.iter().filter(is_sealed);
         let sealed: BTreeSet<_> = sealed.map(|segment| segment.id).collect();
-        let indexes = Inventory::of(self.from, source.lock.clone(), &[Dir::Root])?.indexes;
-        for id in indexes.into_keys().filter(|id| !is_live || sealed.contains(id)) {
+        let found = Inventory::of(self.from, source.lock.clone(), &[Dir::Root])?;
+        for id in found.indexes.into_keys().filter(|id| !is_live || sealed.contains(id)) {
             self.file_if_present(Dir::Root, &index_name(id))?;
+        }
+        if found.marker_len.is_some() {
+            self.file_if_present(Dir::Root, RAFT_ENGINE_MARKER)?;
         }
         debug_assert_eq!(first_duplicate(&self.files), None, "a file was overwritten");
         sync_all_names(self.to)
