@@ -89,6 +89,8 @@ pub(crate) enum SpaceClass {
     Reclaim,
     /// Live entries of an old segment.
     Rewrite,
+    /// A batch that the application needs in order to free space; see `write::reclaim::borrow`.
+    Borrowing,
     /// New entries, which use no ballast.
     Entries,
 }

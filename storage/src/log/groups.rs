@@ -31,7 +31,10 @@ use crate::{
     open::{self, report::RecoveryReport},
     options::{OnDamage, Options},
     read::published::PublishedLog,
-    write::append::{BatchWrite, group_ops},
+    write::{
+        Wal,
+        append::{BatchWrite, group_ops},
+    },
 };
 
 /// The logs of many Raft groups in one directory.
@@ -163,7 +166,7 @@ impl Groups {
     pub fn add_all(&self, keys: impl IntoIterator<Item = u64>) -> Result<Vec<Log>> {
         let _changing = self.begin_change()?;
         let keys: Vec<u64> = keys.into_iter().collect();
-        if let Some(seq) = self.write_creation(&keys)? {
+        if let Some(seq) = self.write_creation(&keys, Space::Free)? {
             self.wait(seq)?;
         }
         keys.into_iter().map(|key| self.get(key)).collect()
@@ -177,15 +180,28 @@ impl Groups {
     /// # Errors
     /// As [`Groups::add_all`].
     pub fn add_unsynced(&self, keys: impl IntoIterator<Item = u64>) -> Result<()> {
+        self.add_without_sync(keys, Space::Free)
+    }
+
+    /// Like [`Groups::add_unsynced`], for the groups that [`GroupWriter::write_to_reclaim`] needs.
+    /// On a full disk, it borrows space as that call does.
+    ///
+    /// # Errors
+    /// As [`Groups::add_all`].
+    pub fn add_to_reclaim(&self, keys: impl IntoIterator<Item = u64>) -> Result<()> {
+        self.add_without_sync(keys, Space::FreeOrBorrowed)
+    }
+
+    fn add_without_sync(&self, keys: impl IntoIterator<Item = u64>, space: Space) -> Result<()> {
         let _changing = self.begin_change()?;
         // DURABILITY: no sync. The one that makes a write to these groups durable also covers this
         // earlier batch.
-        self.write_creation(&keys.into_iter().collect::<Vec<_>>()).map(drop)
+        self.write_creation(&keys.into_iter().collect::<Vec<_>>(), space).map(drop)
     }
 
     /// Writes the batch that creates groups, if there are any, and returns its sequence number. The
     /// caller holds `changing`.
-    fn write_creation(&self, keys: &[u64]) -> Result<Option<u64>> {
+    fn write_creation(&self, keys: &[u64], space: Space) -> Result<Option<u64>> {
         let mut sorted = keys.to_vec();
         sorted.sort_unstable();
         let duplicate = sorted.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0]);
@@ -220,7 +236,7 @@ impl Groups {
             ..group_ops(log, &[])
         };
         let parts: Vec<_> = logs.iter().map(created).collect();
-        let written = wal.write_groups(BatchWrite { logs: &logs, parts: &parts }, true);
+        let written = space.write(wal, BatchWrite { logs: &logs, parts: &parts });
         self.table.refresh(keys);
         written.map(Some)
     }
@@ -234,6 +250,18 @@ impl Groups {
         let group = self.table.find(key)?;
         self.table.check(&group)?;
         Ok(self.table.lock(&group)?.into_log())
+    }
+
+    /// Repeats the reads of a group that have failed with an I/O error, until each has succeeded or
+    /// its entry counts as [faulty](crate::LogReader::faulty_entries). This can take seconds. An
+    /// error that says nothing about the data, such as a shortage, leaves the entry undecided.
+    ///
+    /// # Errors
+    /// `Group` if the key is unknown.
+    pub fn retry_failed_reads(&self, key: u64) -> Result<()> {
+        let wal = self.engine.wal();
+        self.table.find(key)?.reader.published.resolve_failed_reads(|pause| wal.fs.wait(pause));
+        Ok(())
     }
 
     /// Returns the handle of the default log, which every directory has and [`Log::open`] opens.
@@ -309,7 +337,7 @@ impl Groups {
         for (log, _) in &changes {
             log.reader.published.prefetch_version();
         }
-        write_parts(&self.engine, changes.into_iter())
+        write_parts(&self.engine, changes.into_iter(), Space::Free)
     }
 
     /// Durably clears [`Log::data_loss`] and [`Log::maybe_lost`] in all groups, normally with one
@@ -440,6 +468,7 @@ impl Groups {
 fn write_parts<'a>(
     engine: &Arc<Engine>,
     changes: impl ExactSizeIterator<Item = (&'a Log, &'a [Op<'a>])>,
+    space: Space,
 ) -> Result<Ticket> {
     let mut logs = Vec::with_capacity(changes.len());
     let mut parts = Vec::with_capacity(changes.len());
@@ -455,8 +484,29 @@ fn write_parts<'a>(
     if logs.is_empty() {
         return Ok(Ticket::new(wal, wal.writer().stream.offsets().seq()));
     }
-    let seq = wal.write_groups(BatchWrite { logs: &logs, parts: &parts }, true)?;
+    let seq = space.write(wal, BatchWrite { logs: &logs, parts: &parts })?;
     Ok(Ticket::new(wal, seq))
+}
+
+/// The disk space that a write may use.
+#[derive(Clone, Copy)]
+enum Space {
+    /// Free space, and the part of the ballast that its contents entitle it to.
+    Free,
+    /// Also a part of the rewrite pool.
+    FreeOrBorrowed,
+}
+
+impl Space {
+    #[inline(always)]
+    fn write(self, wal: &Wal, write: BatchWrite<'_>) -> Result<u64> {
+        match (wal.write_groups(write, true), self) {
+            (Err(full @ Error::Full { .. }), Self::FreeOrBorrowed) => {
+                wal.write_borrowing(write, full)
+            }
+            (written, _) => written,
+        }
+    }
 }
 
 #[cfg(test)]

@@ -172,6 +172,13 @@ impl Ballast {
         self.pool.len()
     }
 
+    /// Grows the pool towards `len` bytes, as far as the free space allows.
+    pub(crate) fn grow_pool_toward(&mut self, len: u64) {
+        // A crash can leave the pool empty, and only a file that has some length grows in steps.
+        let _ = self.pool.grow(PAGE);
+        self.pool.grow_toward(len.next_multiple_of(PAGE));
+    }
+
     /// Frees the part of the pool that exceeds `target`.
     pub(crate) fn shrink_pool(&mut self, target: u64) {
         self.pool.shrink(target);

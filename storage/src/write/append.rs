@@ -76,6 +76,31 @@ impl Wal {
         self.check_process()?;
         let has_marks = write.parts.iter().any(|part| marks_in(part.ops).next().is_some());
         let _kept_snapshots = if has_marks { self.check_marks(write.marks(), wait)? } else { None };
+        self.with_stored_ops(write, max, |write| {
+            self.write_planned(write, wait, None, || self.plan(write, max))
+        })
+    }
+
+    /// Plans a batch whose operations are in their stored form, from the groups' current versions.
+    #[inline(always)]
+    pub(super) fn plan(&self, write: BatchWrite<'_>, max: u64) -> Result<PlannedBatch> {
+        let versions = write.logs.iter().enumerate().map(|(at, log)| {
+            if let Some(later) = write.logs.get(at + PREFETCH_DISTANCE) {
+                later.prefetch_version();
+            }
+            log.newest()
+        });
+        plan_batch(write.parts, versions, self.stored_len_max(max))
+    }
+
+    /// Calls `then` with the stored form of `write`.
+    #[inline(always)]
+    pub(super) fn with_stored_ops(
+        &self,
+        write: BatchWrite<'_>,
+        max: u64,
+        then: impl FnOnce(BatchWrite<'_>) -> Result<u64>,
+    ) -> Result<u64> {
         let (stored, parts): (Vec<_>, Vec<_>);
         let mut write = write;
         if self.mode() != Mode::Plain {
@@ -89,15 +114,7 @@ impl Wal {
             parts = write.parts.iter().map(with_stored_ops).collect();
             write.parts = &parts;
         }
-        self.write_planned(write, wait, None, || {
-            let versions = write.logs.iter().enumerate().map(|(at, log)| {
-                if let Some(later) = write.logs.get(at + PREFETCH_DISTANCE) {
-                    later.prefetch_version();
-                }
-                log.newest()
-            });
-            plan_batch(write.parts, versions, self.stored_len_max(max))
-        })
+        then(write)
     }
 
     /// Writes `entries` at the next indexes, in `term`. Returns the sequence number and the first
@@ -157,7 +174,7 @@ impl Wal {
 
     /// Writes the batch that `plan` builds from the groups' current versions. Fails if the handle
     /// `owner` has been dropped.
-    fn write_planned(
+    pub(super) fn write_planned(
         &self,
         write: BatchWrite<'_>,
         wait: bool,
@@ -452,7 +469,7 @@ impl<'a> BatchWrite<'a> {
     }
 
     /// The snapshot marks in the batch, each with its log.
-    fn marks(self) -> impl Iterator<Item = (&'a PublishedLog, SnapshotMark)> {
+    pub(super) fn marks(self) -> impl Iterator<Item = (&'a PublishedLog, SnapshotMark)> {
         let groups = self.logs.iter().zip(self.parts);
         groups.flat_map(|(log, part)| marks_in(part.ops).map(move |mark| (&***log, mark)))
     }
@@ -492,7 +509,9 @@ impl Writer {
             };
             held_mark = write.parts.iter().find(is_held).map(|part| part.number);
             batch.validate(format, write.logs[0].mode)?;
-            let adds_groups = write.parts.iter().any(|part| part.created.is_some());
+            // The groups that `reclaim::borrow` creates in another class may grow State as slots do.
+            let adds_groups = batch.space_class == SpaceClass::Vote
+                && write.parts.iter().any(|part| part.created.is_some());
             self.space.reserve_state(&mut self.stream, batch.growth, adds_groups)?;
         }
         let offsets = self.stream.offsets();

@@ -3,7 +3,7 @@
 //! | Write | May use |
 //! |---|---|
 //! | new entries | no ballast; they wait until all of it is allocated again |
-//! | rewrites | the rewrite pool, while both standby files are available |
+//! | rewrites and borrowing writes | the rewrite pool, while both standby files are available |
 //! | votes and opens | half of a standby file's capacity |
 //! | marks and small trims | three quarters of it |
 //! | removals and large trims | all of it |
@@ -17,7 +17,7 @@
 //! INVARIANT: while a standby file is missing, the active segment holds only as many batches as fit
 //! in the other one, and all of them stay in memory. A successor can therefore always replace it.
 
-mod pool_size;
+pub(super) mod pool_size;
 
 use std::{
     io::{self, ErrorKind},
@@ -200,7 +200,11 @@ impl SpaceReserve {
             SpaceClass::Vote | SpaceClass::Trim | SpaceClass::Reclaim => {
                 self.admit_metadata(stream, request)
             }
-            SpaceClass::Rewrite if is_in_pass => self.admit_rewrite(stream, request.len),
+            SpaceClass::Rewrite if is_in_pass => self.admit_rewrite(stream, request.len, 0),
+            // `segment::length` relies on the segment reserve after new entries.
+            SpaceClass::Borrowing => {
+                self.admit_rewrite(stream, request.len, keep_free(stream, request))
+            }
             SpaceClass::Entries if is_in_pass => {
                 Err(self.no_room("space is being reclaimed; retry"))
             }
@@ -236,14 +240,14 @@ impl SpaceReserve {
     }
 
     /// Admits a rewrite during a pass, shrinking the rewrite pool until the write fits.
-    fn admit_rewrite(&mut self, stream: &mut Stream, len: WriteLen) -> Result<Room> {
+    fn admit_rewrite(&mut self, stream: &mut Stream, len: WriteLen, keep: u64) -> Result<Room> {
         if !self.complete_standby(stream) {
             return Err(
                 self.no_room("the reserve for rewrites is used up; trim the oldest entries")
             );
         }
         loop {
-            match self.file_pool.release_if_full(|| stream.room(len, 0)) {
+            match self.file_pool.release_if_full(|| stream.room(len, keep)) {
                 Err(Error::Full { .. }) if self.ballast.draw_from_pool() => {}
                 room => return room,
             }
@@ -257,7 +261,10 @@ impl SpaceReserve {
         let share = match class {
             SpaceClass::Vote => capacity / VOTE_DIVISOR,
             SpaceClass::Trim => capacity / 4 * TRIM_QUARTERS,
-            SpaceClass::Reclaim | SpaceClass::Rewrite | SpaceClass::Entries => capacity,
+            SpaceClass::Reclaim
+            | SpaceClass::Rewrite
+            | SpaceClass::Borrowing
+            | SpaceClass::Entries => capacity,
         };
         if self.standby_used().is_some_and(|used| used + len.batch as u64 > share) {
             // This class has used up its share. Try to recreate the missing standby file, because

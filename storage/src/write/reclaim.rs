@@ -10,6 +10,8 @@
 //! A *dead* segment is a sealed segment before the first live entry. On a full disk, reclamation
 //! runs in *passes*, which may use the ballast and during which new entries are rejected.
 
+mod borrow;
+
 use std::{
     ops::RangeInclusive,
     sync::MutexGuard,

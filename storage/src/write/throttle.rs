@@ -113,7 +113,7 @@ impl Throttle {
     fn passes(&self, class: SpaceClass, cost: u64) -> bool {
         match class {
             SpaceClass::Entries => false,
-            SpaceClass::Rewrite => true,
+            SpaceClass::Rewrite | SpaceClass::Borrowing => true,
             SpaceClass::Vote | SpaceClass::Trim | SpaceClass::Reclaim => cost <= self.allowance,
         }
     }

@@ -14,7 +14,7 @@ use crate::{
     layout::SegmentId,
     options::Options,
     read::{LogReader, published::PublishedLog},
-    write::Wal,
+    write::{Wal, full::pool_size::RewriteCost},
 };
 
 /// Segments may occupy this multiple of the live data, plus two segments, before a rewrite.
@@ -69,22 +69,38 @@ pub(super) struct Usage {
 impl Usage {
     /// Measures all groups. This takes milliseconds with many groups, so it runs without the lock.
     pub(super) fn measure(wal: &Wal) -> Self {
-        Self::measure_with(wal, |_, _| None)
+        Self::measure_with(wal, |_, _| None, |_| 0).recorded(wal)
     }
 
     /// Like [`Self::measure`], but reads the live entries of each partly trimmed batch instead of
     /// estimating their size.
     pub(super) fn measure_exactly(wal: &Wal) -> Self {
-        Self::measure_with(wal, |log, indexes| {
+        Self::measure_after_trims(wal, |_| 0).recorded(wal)
+    }
+
+    /// Like [`Self::measure_exactly`], as if each log were trimmed to the index `first_of` it.
+    pub(super) fn measure_after_trims(
+        wal: &Wal,
+        first_of: impl Fn(&PublishedLog) -> Index,
+    ) -> Self {
+        let read_row = |log: &Arc<PublishedLog>, indexes| {
             let reader = LogReader { published: Arc::clone(log) };
             let entries = reader.stored_entries(indexes, u64::MAX);
             entries.map(|stored| Some(stored.ok()?.entry.payload.len() as u64)).sum()
-        })
+        };
+        Self::measure_with(wal, read_row, first_of)
+    }
+
+    /// Tells the throttle how much data is live.
+    fn recorded(self, wal: &Wal) -> Self {
+        wal.writer().throttle.record_live(self.live());
+        self
     }
 
     fn measure_with(
         wal: &Wal,
         partial_row: impl Fn(&Arc<PublishedLog>, Range<Index>) -> Option<u64>,
+        first_of: impl Fn(&PublishedLog) -> Index,
     ) -> Self {
         let mut writer = wal.writer();
         let logs = Arc::clone(writer.groups.logs());
@@ -113,7 +129,7 @@ impl Usage {
         for (log, version) in logs.chunks(PREFETCHED_GROUPS).flat_map(prefetched) {
             let Version { state, index, .. } = &*version;
             index.live_bytes(
-                state.first..state.next,
+                first_of(log).min(state.next).max(state.first)..state.next,
                 &|indexes| partial_row(log, indexes),
                 |id, bytes| {
                     if let Ok(at) = usage.segments.binary_search_by_key(&id, |segment| segment.id) {
@@ -123,7 +139,6 @@ impl Usage {
                 },
             );
         }
-        wal.writer().throttle.record_live(usage.live());
         usage
     }
 
@@ -205,6 +220,17 @@ impl Usage {
     /// The segment to empty next on a full disk. It is the oldest one after the dead segments, if
     /// it starts a run of segments of which at least a quarter is garbage.
     pub(super) fn due_on_full_disk(&self) -> Option<SegmentUsage> {
+        self.start_of_run(|cost, freed| cost <= freed / 4 * COST_MAX_QUARTERS)
+    }
+
+    /// Like [`Self::due_on_full_disk`], for a run with `len` bytes of garbage, however long it is.
+    pub(super) fn due_to_free(&self, len: u64) -> Option<SegmentUsage> {
+        self.start_of_run(|cost, freed| cost + len <= freed)
+    }
+
+    /// The oldest segment after the dead ones, if `accepts` a run that starts there. That is given
+    /// the bytes that emptying the run would write, and those that it would free.
+    fn start_of_run(&self, accepts: impl Fn(u64, u64) -> bool) -> Option<SegmentUsage> {
         let needed = &self.segments[self.dead_count()..];
         let mut freed = 0;
         let mut cost = 0;
@@ -213,10 +239,23 @@ impl Usage {
             freed += segment.len.saturating_sub(self.overhead);
             cost += segment.live;
             // The last rotation of a pass may leave a standby file partly unused.
-            cost <= freed / 4 * COST_MAX_QUARTERS
-                && freed - cost > self.standby_len.min(self.segment_size / 2)
+            accepts(cost, freed)
+                && freed.saturating_sub(cost) > self.standby_len.min(self.segment_size / 2)
         });
-        needed.first().copied().filter(|_| is_worthwhile)
+        if is_worthwhile { needed.first().copied() } else { None }
+    }
+
+    /// The cost of rewriting each segment, after `added` live bytes are written to the active one.
+    pub(super) fn rewrite_costs(&self, added: u64) -> Vec<RewriteCost> {
+        let sealed = self.sealed().iter().map(|segment| RewriteCost {
+            written: segment.live.min(segment.sealed_len.saturating_sub(self.overhead)),
+            freed: segment.len,
+        });
+        let active = self
+            .segments
+            .last()
+            .map(|active| RewriteCost { written: active.live + added, freed: active.len + added });
+        sealed.chain(active).collect()
     }
 }
 

@@ -4,7 +4,7 @@
 
 use std::{borrow::Cow, fmt, sync::Arc};
 
-use super::{batch::GroupBatch, table::GroupTable, write_parts};
+use super::{Space, batch::GroupBatch, table::GroupTable, write_parts};
 use crate::{
     batch::Op,
     entry::Index,
@@ -69,6 +69,21 @@ impl GroupWriter {
     /// `Corrupt` if a group is corrupt; nothing was written. Otherwise as
     /// [`Log::write`](crate::Log::write), for the changes of any group.
     pub fn write(&self, batch: &GroupBatch) -> Result<Ticket> {
+        self.write_in(batch, Space::Free)
+    }
+
+    /// Like [`Self::write`], for a batch that trims but also has to append, such as the record of
+    /// what it trims. On a full disk, the batch may borrow from the space that is reserved for
+    /// rewrites, as long as the log can still reclaim space afterwards. The call may first rewrite
+    /// many segments to get that space back from earlier trims. `docs/disk-space.md` has the limits.
+    ///
+    /// # Errors
+    /// As [`Self::write`]. A batch with a snapshot mark borrows nothing.
+    pub fn write_to_reclaim(&self, batch: &GroupBatch) -> Result<Ticket> {
+        self.write_in(batch, Space::FreeOrBorrowed)
+    }
+
+    fn write_in(&self, batch: &GroupBatch, space: Space) -> Result<Ticket> {
         let table = &*self.table;
         table.engine.wal().check_process()?;
         let groups = table.find_all(batch.parts().map(|(key, _)| key), batch.group_count())?;
@@ -80,7 +95,7 @@ impl GroupWriter {
             version.state.slots.prefetch();
             changes.push((log, without_empty_truncations(&batch.ops, version.state.next)));
         }
-        write_parts(&table.engine, changes.iter().map(|(log, ops)| (*log, &**ops)))
+        write_parts(&table.engine, changes.iter().map(|(log, ops)| (*log, &**ops)), space)
     }
 
     /// Returns a reader of the group `key`, even if its [`Log`](crate::Log) is held elsewhere. Only

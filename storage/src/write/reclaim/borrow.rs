@@ -1,0 +1,137 @@
+//! Lets a batch that frees space borrow from the rewrite pool on a full disk.
+//!
+//! Such a batch has entries that must be atomic with its trims. Refusing it would keep the disk full
+//! for good, and trimming first would lose both the old and the new data in a crash. The batch is
+//! therefore written in a pass of its own, like a rewrite, and later passes return the space.
+//!
+//! INVARIANT: the pool keeps enough to rewrite every segment as the batch leaves it. If earlier
+//! batches have taken the rest, the pass first rewrites the segments in which those freed space,
+//! however little of each segment that is.
+
+use std::{collections::BTreeMap, time::Instant};
+
+use super::Reclaimer;
+use crate::{
+    batch::{PAGE, groups::GroupNumber},
+    entry::Index,
+    error::{Error, Result},
+    group::{PlannedBatch, SpaceClass},
+    write::{
+        Wal,
+        append::BatchWrite,
+        full::{
+            SpaceReserve,
+            pool_size::{self, AfterWrite},
+        },
+        usage::Usage,
+    },
+};
+
+/// What a batch does to the use of the disk.
+struct Request {
+    len: u64,
+    /// The first index that each of its groups keeps.
+    firsts: BTreeMap<GroupNumber, Index>,
+}
+
+impl Wal {
+    /// Writes a batch that was refused with the error `full`, and returns its sequence number.
+    ///
+    /// # Errors
+    /// `full` if the pool cannot spare the space; otherwise as [`Self::write_groups`].
+    #[cold]
+    pub(crate) fn write_borrowing(&self, write: BatchWrite<'_>, full: Error) -> Result<u64> {
+        // A mark takes locks that precede the reclaimer's, and a hold prevents every pass.
+        if write.marks().next().is_some() || self.deleter.is_held() {
+            return Err(full);
+        }
+        let max = self.options.batch_max;
+        self.with_stored_ops(write, max, |write| {
+            let plan_as = |space_class| Ok(PlannedBatch { space_class, ..self.plan(write, max)? });
+            if write.parts.iter().all(|part| part.created.is_some()) {
+                // The trims that the new groups prepare for would count in the batch's favour, but
+                // are not known yet. A standby file usually has room, and costs the pool nothing.
+                match self.write_planned(write, true, None, || plan_as(SpaceClass::Trim)) {
+                    Err(Error::Full { .. }) => {}
+                    written => return written,
+                }
+            }
+            let plan = || plan_as(SpaceClass::Borrowing);
+            let request = Request::of(write, &plan()?);
+            let mut reclaimer = self.reclaimer();
+            self.health.check_poison()?;
+            self.finish_rotations();
+            self.with_space(SpaceReserve::begin_pass);
+            let written = match reclaimer.refill_pool_for(&request) {
+                Ok(true) => self.write_planned(write, true, None, plan),
+                Ok(false) => Err(full),
+                Err(error) => Err(error),
+            };
+            self.with_space(|space, stream| space.end_pass(stream, false));
+            written
+        })
+    }
+}
+
+impl Reclaimer<'_> {
+    /// Frees segments until the pool can spare the space for a batch. Returns whether it can.
+    fn refill_pool_for(&mut self, request: &Request) -> Result<bool> {
+        let newest = self.wal.writer().stream.active().id();
+        let mut last = None;
+        loop {
+            let usage = Usage::measure_exactly(self.wal);
+            let shortfall = self.shortfall(request, &usage);
+            if shortfall == 0 {
+                return Ok(true);
+            }
+            // The segments that this loop creates are not worth another rotation.
+            let has_old_segments = self.wal.writer().retention.oldest() <= newest;
+            if has_old_segments && usage.dead_count() > 0 && self.free_dead_segments()? {
+                continue;
+            }
+            let due = usage.due_to_free(shortfall).map(|segment| segment.id);
+            let Some(source) = due.filter(|&id| id <= newest && Some(id) > last) else {
+                return Ok(false);
+            };
+            self.wal.rotator().rotate_if_active(source, SpaceClass::Reclaim)?;
+            if !self.rewrite_segment(source, Instant::now())? {
+                return Ok(false);
+            }
+            last = Some(source);
+        }
+    }
+
+    /// Moves free space into the pool as far as a batch needs it, and returns the missing bytes.
+    fn shortfall(&self, request: &Request, before: &Usage) -> u64 {
+        let usage = Usage::measure_after_trims(self.wal, |log| {
+            request.firsts.get(&log.number).copied().unwrap_or(0)
+        });
+        let after = AfterWrite {
+            segments: usage.rewrite_costs(request.len),
+            // The headers of a batch do not count as data.
+            adds_data: usage.live() + request.len > before.live() + PAGE,
+        };
+        self.wal.with_space(|space, stream| {
+            space.complete_standby(stream);
+            let overhead = space.segment_overhead();
+            let ballast = space.ballast();
+            let floor = pool_size::floor(stream, ballast, overhead, &after);
+            // Rewrites use the rest of the active segment before they draw from the pool.
+            let unused = stream.active().disk_len().saturating_sub(stream.offsets().end());
+            let needed = (floor + request.len).saturating_sub(unused);
+            ballast.grow_pool_toward(needed);
+            needed.saturating_sub(ballast.pool_len())
+        })
+    }
+}
+
+impl Request {
+    fn of(write: BatchWrite<'_>, batch: &PlannedBatch) -> Self {
+        let groups = write.parts.iter().zip(batch.effects());
+        let firsts = groups.map(|(part, effect)| (part.number, effect.after.first)).collect();
+        Self { len: batch.bytes.len() as u64, firsts }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,139 @@
+//! Batches that append and trim on a full disk, from which another program takes all free space.
+
+use std::sync::Arc;
+
+use crate::{
+    Entry, Error, GroupBatch, Groups, Options, Result,
+    fs::sim::{Model, Rng, SimFs},
+};
+
+const SEGMENT_LEN: u64 = 2 << 20;
+const GROUP_COUNT: u64 = 200;
+/// A borrowing batch appends its record to the group with this key plus that of the trimmed one.
+const RECORDS: u64 = 1000;
+
+fn options() -> Options {
+    Options::new().segment_size(SEGMENT_LEN).background(false)
+}
+
+fn take_free_space(fs: &SimFs) {
+    fs.set_capacity(Some(fs.used()));
+}
+
+fn next_index(groups: &Groups, key: u64) -> u64 {
+    groups.writer().reader(key).unwrap().next_log_index()
+}
+
+fn append(groups: &Groups, key: u64, len: usize) -> GroupBatch {
+    let mut batch = GroupBatch::new();
+    batch.group(key).append([Entry::new(next_index(groups, key), 0, vec![7; len])]);
+    batch
+}
+
+/// Gives every group an equal share of each segment, until the disk is full.
+fn fill() -> (SimFs, Groups) {
+    let fs = SimFs::new(1);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options()).unwrap();
+    groups.add_unsynced(0..GROUP_COUNT).unwrap();
+    for key in (0..GROUP_COUNT).cycle() {
+        // The last segment is allocated by then, and is filled to its end.
+        if fs.used() > 7 * SEGMENT_LEN {
+            take_free_space(&fs);
+        }
+        match groups.writer().write(&append(&groups, key, 8000)) {
+            Err(Error::Full { .. }) => break,
+            written => drop(written.unwrap()),
+        }
+    }
+    groups.writer().syncer().sync().unwrap();
+    take_free_space(&fs);
+    (fs, groups)
+}
+
+fn trim_with_record(groups: &Groups, key: u64, len: usize) -> Result<()> {
+    groups.add_to_reclaim([RECORDS + key])?;
+    let mut batch = append(groups, RECORDS + key, len);
+    batch.group(key).trim_prefix(next_index(groups, key));
+    groups.writer().write_to_reclaim(&batch).map(drop)
+}
+
+/// Opens a log on a disk without free space, and reads all of it.
+fn open(fs: &SimFs) -> Groups {
+    take_free_space(fs);
+    let (groups, report) = Groups::open_on(Arc::new(fs.clone()), options()).unwrap();
+    assert_eq!(report.read_only, None);
+    for group in groups.list() {
+        let reader = groups.writer().reader(group.key).unwrap();
+        assert!(reader.data_loss() <= Some(crate::DataLoss::UnprovenTail));
+        let all = reader.entries(reader.first_log_index()..reader.next_log_index(), u64::MAX);
+        all.for_each(|entry| drop(entry.unwrap()));
+    }
+    groups
+}
+
+/// Trims three groups in four, so that every segment keeps live entries.
+fn assert_recovers(groups: &Groups) {
+    for key in (0..GROUP_COUNT).filter(|key| key % 4 > 0) {
+        groups.get(key).unwrap().trim_prefix(next_index(groups, key)).unwrap();
+    }
+    groups.default_log().unwrap().reclaim().unwrap();
+    groups.writer().write(&append(groups, 0, 8000)).unwrap();
+}
+
+#[test]
+fn trims_that_each_free_little_of_a_segment_all_get_space_for_their_records() {
+    let (fs, groups) = fill();
+    // Each group has about 50 KB, of which 8 KB are in the oldest segment.
+    let len = 40_000;
+    assert!(matches!(groups.writer().write(&append(&groups, 0, len)), Err(Error::Full { .. })));
+    // Less than a quarter of the log becomes garbage, which starts no ordinary pass.
+    for key in 0..GROUP_COUNT / 5 {
+        trim_with_record(&groups, key, len).unwrap_or_else(|error| panic!("{key}: {error}"));
+    }
+    assert_recovers(&open(&fs.kill_image()));
+}
+
+#[test]
+fn batches_that_free_nothing_leave_enough_for_trims_and_for_reclamation() {
+    let (fs, groups) = fill();
+    let mut count = 0;
+    while groups.writer().write_to_reclaim(&append(&groups, 0, 8000)).is_ok() {
+        take_free_space(&fs);
+        count += 1;
+    }
+    assert!(count > 0);
+    assert_recovers(&open(&fs.kill_image()));
+    trim_with_record(&groups, 1, 40_000).unwrap();
+}
+
+#[test]
+fn a_batch_may_borrow_what_it_drops_from_the_oldest_segment_and_is_atomic() {
+    let (fs, groups) = fill();
+    groups.add_to_reclaim([RECORDS]).unwrap();
+    let mut batch = append(&groups, RECORDS, 900_000);
+    assert!(matches!(groups.writer().write_to_reclaim(&batch), Err(Error::Full { .. })));
+    for key in (0..GROUP_COUNT).filter(|key| key % 4 > 0) {
+        batch.group(key).trim_prefix(next_index(&groups, key));
+    }
+    let (sender, images) = std::sync::mpsc::channel();
+    fs.on_step(move |fs, _| drop(sender.send(fs.kill_image())));
+    groups.writer().write_to_reclaim(&batch).unwrap();
+    groups.writer().syncer().sync().unwrap();
+    fs.clear_hook();
+    let mut rng = Rng::new(1);
+    let mut outcomes = [0; 2];
+    for killed in images.try_iter().step_by(hardlog_effort::budget(4, 1)) {
+        let cut: Vec<_> = killed.crash_images(Model::Strict, 2, &mut rng).collect();
+        for fs in cut.into_iter().map(|image| image.fs).chain([killed]) {
+            let groups = open(&fs);
+            let last = |key| groups.writer().reader(key).ok()?.last_log_index();
+            assert_eq!(last(RECORDS).is_some(), last(1).is_none());
+            outcomes[usize::from(last(RECORDS).is_some())] += 1;
+            assert_recovers(&groups);
+        }
+    }
+    assert!(outcomes[0] > 0, "{outcomes:?}");
+    let groups = open(&fs.kill_image());
+    assert_eq!(next_index(&groups, RECORDS), 2);
+    assert_recovers(&groups);
+}
