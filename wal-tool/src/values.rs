@@ -77,7 +77,8 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
 fn region_id(group: &GroupSummary) -> Option<u64> {
     match Header::decode(&head_of(group)) {
         Some((header, _)) => header.id.or(group.key),
-        None => group.key.filter(|_| is_damaged(group) && group.log.slot(OWNER_SLOT).is_none()),
+        None if is_damaged(group) && group.log.slot(OWNER_SLOT).is_none() => group.key,
+        None => None,
     }
 }
 
@@ -93,7 +94,7 @@ fn is_damaged(group: &GroupSummary) -> bool {
 fn read(fs: &dyn Fs, group: &GroupSummary, keys: &[MasterKey]) -> Result<Option<Map>, Error> {
     let mut head = head_of(group);
     let mut map = Map::new();
-    let mut stored_digest = None;
+    let mut has_companion = false;
     if let Some(link) = Header::decode(&head).and_then(|(header, _)| header.companion) {
         let view = match LiveEntries::with_keys(fs, Some(link.key), keys) {
             Err(Error::Group { .. }) => return Ok(None),
@@ -102,30 +103,45 @@ fn read(fs: &dyn Fs, group: &GroupSummary, keys: &[MasterKey]) -> Result<Option<
         // On a running node, only the head of the same moment matches the companion.
         let same = view.report().added().find(|other| other.key == group.key);
         head = same.map(head_of).unwrap_or_default();
-        stored_digest = Some(replay(fs, &view, &mut map)?);
+        replay(fs, &view, &mut map)?;
+        has_companion = true;
     }
     let Some((header, records)) = Header::decode(&head) else { return Ok(None) };
+    for record in records.clone() {
+        map.remove(record.key);
+    }
+    let is_current = match header.companion {
+        Some(link) => has_companion && link.digest == digest_of(&map),
+        None => !has_companion,
+    };
+    if !is_current || is_damaged(group) {
+        return Ok(None);
+    }
     records.for_each(|record| apply(&mut map, record));
-    let is_current = header.companion.map(|link| link.digest) == stored_digest;
-    Ok((is_current && !is_damaged(group)).then_some(map))
+    Ok(Some(map))
 }
 
-/// Applies the readable entries of a companion, and returns the digest of the result.
-fn replay(fs: &dyn Fs, view: &LiveEntries, map: &mut Map) -> Result<u64, Error> {
+/// Applies the readable entries of a companion.
+fn replay(fs: &dyn Fs, view: &LiveEntries, map: &mut Map) -> Result<(), Error> {
     view.entries(fs, 0..=u64::MAX, &mut |item| {
         if let LiveItem::Entry(entry) = item
-            && let Some(record) = Record::decode(entry.payload).filter(|_| entry.sound)
+            && entry.sound
+            && let Some(record) = Record::decode(entry.payload)
         {
             apply(map, record);
         }
         ControlFlow::Continue(())
     })?;
+    Ok(())
+}
+
+fn digest_of(map: &Map) -> u64 {
     let mut encoded = Vec::new();
-    Ok(map.iter().fold(0, |sum: u64, (key, value)| {
+    map.iter().fold(0, |sum: u64, (key, value)| {
         encoded.clear();
         Record { key, value: Some(value) }.encode(&mut encoded);
         sum.wrapping_add(digest(&encoded))
-    }))
+    })
 }
 
 fn apply(map: &mut Map, record: Record<'_>) {

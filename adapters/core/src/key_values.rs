@@ -14,8 +14,9 @@
 //! set. Bit 1 announces the id, which is stored only if it differs from the group's key, and bit 2
 //! the companion. A group whose head is empty is not a region.
 //!
-//! INVARIANT: the digest is the sum of [`digest`] over the companion's current puts. A replay that
-//! misses a current record, or finds that of another node, therefore does not match it.
+//! INVARIANT: the digest is the sum of [`digest`] over the companion's current puts, except those
+//! whose keys have a record in the head. A replay that misses a current record, or finds that of
+//! another node, therefore does not match it, and damage to any other put does not matter.
 
 use hardlog::types::{META_LEN_MAX, META_SLOTS_MAX};
 
@@ -62,7 +63,7 @@ pub struct Header {
 pub struct CompanionLink {
     /// The key of the companion's group.
     pub key: u64,
-    /// The sum of [`digest`] over its current puts.
+    /// The sum of [`digest`] over its current puts that the head does not override.
     pub digest: u64,
 }
 

@@ -178,8 +178,9 @@ pub enum Error {
     /// There is a gap in the file numbers. raft-engine would silently ignore the files before it.
     #[error(
         "{} does not follow {}: the files between them are missing; if raft-engine has a \
-         second directory, pass it with --spill-dir; if no file was lost, a purge has left the \
-         gap, so move away the files before it, which raft-engine ignores",
+         second directory, pass it with --spill-dir; if a file was lost, restore it or replace \
+         the node; otherwise a purge has left the gap, so move away the files before it, which \
+         raft-engine ignores",
         next.display(), file.display()
     )]
     NotInOrder {

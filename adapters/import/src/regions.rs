@@ -1,14 +1,14 @@
 //! Converts a raft-engine directory for `hardlog-raft-engine`, which does the work.
 
-use std::{fs, path::Path};
+use std::path::Path;
 
-use hardlog::{Options, fs::DiskFs, inspect, layout::RAFT_ENGINE_GUARD};
+use hardlog::{Options, fs::DiskFs, inspect};
 use hardlog_raft_engine::{
     Config,
     convert::{self, Summary},
 };
 
-use crate::{Error, ImportOptions, Result, create_log_dir, io_error, publish, with_partial_dir};
+use crate::{Error, ImportOptions, Result, create_log_dir, publish, with_partial_dir};
 
 /// Copies every region of `from`, with all key-values and entries of any type, into the missing or
 /// empty directory `to`, and verifies the copy. `from` is only read.
@@ -26,8 +26,7 @@ pub fn copy_regions(from: &Path, to: &Path, options: &ImportOptions) -> Result<S
             &target(options),
         );
         let summary = copied.map_err(Error::Conversion)?;
-        let guard = partial.join(RAFT_ENGINE_GUARD);
-        fs::create_dir(&guard).map_err(|e| io_error(&guard, e))?;
+        convert::guard(partial).map_err(Error::Conversion)?;
         publish(partial, to).map(|()| summary)
     })
 }

@@ -6,22 +6,24 @@
 //!
 //! INVARIANT: planning changes nothing, so a failed write needs no undo.
 
-use std::{collections::VecDeque, sync::Arc, thread, time::Duration};
+use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
-use hardlog::{Batch, Class, Entry, LogReader};
+use hardlog::{Batch, Class, Entry, Groups, LogReader};
 use hardlog_adapter_core::key_values::{CompanionLink, OWNER_SLOT, Record, digest};
 
 use crate::{Error, Result};
 
 /// The bytes that an entry is assumed to take in addition to its record.
 const ENTRY_OVERHEAD: u64 = 32;
-/// The bytes that one batch appends again in order to trim a faulty entry.
-const HEAL_STEP_LEN: i64 = 4 << 20;
-
-/// The log counts an unreadable entry as damaged after this many reads, this far apart.
-const READ_ATTEMPTS: u32 = 3;
-const READ_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The limits for the bytes that one step of cleaning appends again.
+const STEP_LEN_MIN: i64 = 4 << 10;
+const STEP_LEN_MAX: i64 = 64 << 20;
+/// The factor by which that length changes after a step is refused or written.
+const STEP_FACTOR: i64 = 4;
+/// On a full disk, a companion is cleaned if its garbage exceeds its length divided by this number.
+/// The log does not reclaim less.
+const GARBAGE_DIVISOR: u64 = 4;
 
 /// The current puts of a companion.
 pub(crate) type Map = rpds::RedBlackTreeMapSync<Arc<[u8]>, Stored>;
@@ -38,6 +40,12 @@ impl Stored {
     pub(crate) fn record(&self) -> Record<'_> {
         Record::decode(&self.encoded).expect("a record is validated before it is stored")
     }
+
+    /// Whether the sorted records of a head include this key.
+    fn is_in(&self, head: &[Record<'_>]) -> bool {
+        let key = self.record().key;
+        head.binary_search_by(|record| record.key.cmp(key)).is_ok()
+    }
 }
 
 /// What a writer knows about a companion's log.
@@ -48,6 +56,10 @@ pub(crate) struct Companion {
     first: u64,
     entries: VecDeque<EntrySummary>,
     totals: Totals,
+    /// The last entry that the open could not read.
+    last_skipped: Option<u64>,
+    /// The bytes that the next step of cleaning appends again.
+    step_len: i64,
 }
 
 struct EntrySummary {
@@ -86,37 +98,48 @@ pub(crate) struct CompanionPlan {
     next: u64,
     trimmed_count: usize,
     appended: Vec<EntrySummary>,
+    last_skipped: Option<u64>,
 }
 
 impl Companion {
     /// Describes a group without entries.
     pub(crate) fn empty(key: u64, reader: LogReader) -> Self {
         let first = reader.first_log_index();
-        Self { key, reader, first, entries: VecDeque::new(), totals: Totals::default() }
+        Self {
+            key,
+            reader,
+            first,
+            entries: VecDeque::new(),
+            totals: Totals::default(),
+            last_skipped: None,
+            step_len: STEP_LEN_MAX,
+        }
     }
 
     /// Replays a companion. Returns `None` if its readable entries are not what `link` describes.
-    /// Damage to an obsolete entry is therefore harmless.
+    /// Damage to a put that a later entry or `head` overrides is therefore harmless.
     ///
     /// # Errors
     /// `Io`.
-    pub(crate) fn load(link: CompanionLink, reader: LogReader) -> Result<Option<(Self, Map)>> {
+    pub(crate) fn load(
+        groups: &Groups,
+        link: CompanionLink,
+        head: &[Record<'_>],
+    ) -> Result<Option<(Self, Map)>> {
+        let reader = groups.writer().reader(link.key).map_err(Error::from_log)?;
         let mut companion = Self::empty(link.key, reader);
-        let mut attempts_left = READ_ATTEMPTS;
-        loop {
-            let mut read_error = None;
-            let Some(plan) = companion.replay(&mut read_error)? else { return Ok(None) };
-            if plan.totals.digest == link.digest {
-                let map = companion.apply(plan);
-                return Ok(map.map(|map| (companion, map)));
-            }
-            let Some(error) = read_error else { return Ok(None) };
-            attempts_left -= 1;
-            if attempts_left == 0 {
-                return Err(Error::from_log(error));
-            }
-            thread::sleep(READ_RETRY_INTERVAL);
+        let mut read_error = None;
+        let mut replayed = companion.replay(&mut read_error)?;
+        if read_error.take().is_some() {
+            groups.retry_failed_reads(link.key).map_err(Error::from_log)?;
+            replayed = companion.replay(&mut read_error)?;
         }
+        let Some(plan) = replayed else { return Ok(None) };
+        if visible_digest(plan.totals, &plan.map, head) != link.digest {
+            return read_error.map_or(Ok(None), |error| Err(Error::from_log(error)));
+        }
+        companion.last_skipped = plan.last_skipped;
+        Ok(companion.apply(plan).map(|map| (companion, map)))
     }
 
     /// Reads all entries, and skips the damaged or unreadable ones. `read_error` gets an error that
@@ -131,11 +154,9 @@ impl Companion {
                         plan.append(entry.detach().payload);
                     }
                     Ok(_) => return Ok(None),
-                    Err(hardlog::Error::Corrupt(_) | hardlog::Error::Faulty { .. }) => {
-                        plan.push(None, ENTRY_OVERHEAD);
-                    }
+                    Err(hardlog::Error::Corrupt(_) | hardlog::Error::Faulty { .. }) => plan.skip(),
                     Err(error @ hardlog::Error::Io { .. }) if !error.is_shortage() => {
-                        plan.push(None, ENTRY_OVERHEAD);
+                        plan.skip();
                         *read_error = Some(error);
                     }
                     Err(error) => return Err(Error::from_log(error)),
@@ -150,10 +171,67 @@ impl Companion {
         self.entries.is_empty()
     }
 
-    /// The reference to store in the region's head.
-    pub(crate) fn link(&self, plan: Option<&CompanionPlan>) -> Option<CompanionLink> {
-        let totals = plan.map_or(self.totals, |plan| plan.totals);
-        (totals.live_len > 0).then_some(CompanionLink { key: self.key, digest: totals.digest })
+    /// Whether the open has skipped an entry that is still in the log. It may become readable again,
+    /// and be a put of any key.
+    pub(crate) fn has_skipped_entries(&self) -> bool {
+        self.last_skipped >= Some(self.first)
+    }
+
+    /// Whether cleaning has yet to trim the entry `index`.
+    pub(crate) const fn keeps(&self, index: u64) -> bool {
+        self.first <= index
+    }
+
+    /// The last entry that is damaged, or was so at the open.
+    pub(crate) fn last_damaged(&self) -> Option<u64> {
+        let faulty = self.reader.faulty_entries().pop().map(|faulty| faulty.id.index);
+        faulty.max(self.last_skipped).filter(|&index| self.keeps(index))
+    }
+
+    /// The last entry that holds no visible value, if such entries take enough space to be worth
+    /// cleaning on a full disk. `head` is sorted.
+    pub(crate) fn last_garbage(&self, map: &Map, head: &[Record<'_>]) -> Option<u64> {
+        let overridden_len: u64 = overridden(map, head).map(|put| len_of(&put.encoded)).sum();
+        let garbage_len = self.totals.len - self.totals.live_len + overridden_len;
+        if garbage_len <= self.totals.len / GARBAGE_DIVISOR {
+            return None;
+        }
+        let is_garbage = |&at: &usize| self.current(map, at).is_none_or(|put| put.is_in(head));
+        (0..self.entries.len()).rfind(is_garbage).map(|at| self.first + at as u64)
+    }
+
+    /// The put at a position of `entries`, if it is the latest record of its key.
+    fn current<'a>(&self, map: &'a Map, at: usize) -> Option<&'a Stored> {
+        let put = map.get(self.entries[at].key.as_ref()?)?;
+        if put.index == self.first + at as u64 { Some(put) } else { None }
+    }
+
+    /// Shortens the next step of cleaning. Returns false if it was the shortest already.
+    pub(crate) fn shorten_step(&mut self) -> bool {
+        let before = self.step_len;
+        self.step_len = (before / STEP_FACTOR).max(STEP_LEN_MIN);
+        self.step_len < before
+    }
+
+    pub(crate) fn lengthen_step(&mut self) {
+        self.step_len = (self.step_len * STEP_FACTOR).min(STEP_LEN_MAX);
+    }
+
+    /// The reference to store beside the records `head`, if no plan changes the current puts `map`.
+    pub(crate) fn link(&self, map: &Map, head: &[Record<'_>]) -> CompanionLink {
+        CompanionLink { key: self.key, digest: visible_digest(self.totals, map, head) }
+    }
+
+    /// Like [`Self::link`], after a plan. There is none if that drops all entries.
+    pub(crate) fn planned_link(
+        &self,
+        plan: &CompanionPlan,
+        head: &[Record<'_>],
+    ) -> Option<CompanionLink> {
+        if plan.map.is_empty() {
+            return None;
+        }
+        Some(CompanionLink { key: self.key, digest: visible_digest(plan.totals, &plan.map, head) })
     }
 
     /// Starts a plan from the current puts, or from none, which drops all entries.
@@ -164,6 +242,7 @@ impl Companion {
             next: self.first + self.entries.len() as u64,
             trimmed_count: if map.is_some() { 0 } else { self.entries.len() },
             appended: Vec::new(),
+            last_skipped: None,
         }
     }
 
@@ -185,7 +264,7 @@ impl Companion {
             return Vec::new();
         }
         if matches!(cleaning, Cleaning::Through(_)) {
-            plan.totals.credit = HEAL_STEP_LEN;
+            plan.totals.credit = self.step_len;
         }
         while let Some(front) = self.entries.get(plan.trimmed_count) {
             let index = self.first + plan.trimmed_count as u64;
@@ -198,8 +277,7 @@ impl Companion {
                 plan.totals.credit = plan.totals.credit.min(0);
                 break;
             }
-            let stored = front.key.as_ref().and_then(|key| plan.map.get(key));
-            if let Some(current) = stored.filter(|stored| stored.index == index) {
+            if let Some(current) = self.current(&plan.map, plan.trimmed_count) {
                 if plan.totals.credit <= 0 {
                     break;
                 }
@@ -215,49 +293,18 @@ impl Companion {
 
     /// Trims the front of the log without appending, for a full disk. That drops obsolete entries,
     /// and the puts that `head`, which is sorted, overrides.
-    ///
-    /// Also trims current puts of up to `room` bytes in total, if they precede more obsolete bytes.
-    /// Returns those, which the head must take.
-    pub(crate) fn plan_trim<'a>(
-        &self,
-        plan: &mut CompanionPlan,
-        map: &'a Map,
-        head: &[Record<'_>],
-        room: u64,
-    ) -> Vec<Record<'a>> {
-        let current = |at: usize| {
-            let stored = map.get(self.entries[at].key.as_ref()?)?;
-            (stored.index == self.first + at as u64).then_some(stored)
-        };
-        let is_overridden = |key: &[u8]| head.binary_search_by(|it| it.key.cmp(key)).is_ok();
-        let mut kept_len = 0;
-        let mut freed_len = 0;
+    pub(crate) fn plan_trim(&self, plan: &mut CompanionPlan, map: &Map, head: &[Record<'_>]) {
         for (at, entry) in self.entries.iter().enumerate() {
-            if current(at).is_some_and(|stored| !is_overridden(stored.record().key)) {
-                kept_len += entry.len;
-                if kept_len > room {
+            if let Some(put) = self.current(map, at) {
+                if !put.is_in(head) {
                     break;
                 }
-                continue;
+                plan.map.remove_mut(put.record().key);
+                plan.totals.forget(put);
             }
-            freed_len += entry.len;
-            if freed_len > kept_len {
-                plan.trimmed_count = at + 1;
-            }
+            plan.totals.len -= entry.len;
+            plan.trimmed_count += 1;
         }
-        let trimmed = self.entries.range(..plan.trimmed_count);
-        plan.totals.len -= trimmed.map(|entry| entry.len).sum::<u64>();
-        let mut kept = Vec::new();
-        for stored in (0..plan.trimmed_count).filter_map(current) {
-            let record = stored.record();
-            plan.map.remove_mut(record.key);
-            plan.totals.forget(stored);
-            kept.extend(Some(record).filter(|record| !is_overridden(record.key)));
-        }
-        if plan.map.is_empty() {
-            *plan = self.plan(None);
-        }
-        kept
     }
 
     /// Adds the operations of a plan for the region `owner` to the companion's batch.
@@ -286,7 +333,7 @@ impl Companion {
         self.entries.shrink_to(4 * self.entries.len());
         self.first += plan.trimmed_count as u64;
         self.totals = plan.totals;
-        Some(plan.map).filter(|map| !map.is_empty())
+        if plan.map.is_empty() { None } else { Some(plan.map) }
     }
 }
 
@@ -334,10 +381,29 @@ impl CompanionPlan {
         Entry::new(index, 0, encoded)
     }
 
+    /// Records an entry that cannot be read.
+    fn skip(&mut self) {
+        self.last_skipped = Some(self.end());
+        self.push(None, ENTRY_OVERHEAD);
+    }
+
     fn push(&mut self, key: Option<Arc<[u8]>>, len: u64) {
         self.totals.len += len;
         self.appended.push(EntrySummary { key, len });
     }
+}
+
+/// The puts of `map` whose keys have a record in `head`.
+pub(crate) fn overridden<'a>(
+    map: &'a Map,
+    head: &'a [Record<'_>],
+) -> impl Iterator<Item = &'a Stored> {
+    head.iter().filter_map(|record| map.get(record.key))
+}
+
+/// The digest of the puts in `map`, which has these totals, that `head` does not override.
+fn visible_digest(totals: Totals, map: &Map, head: &[Record<'_>]) -> u64 {
+    overridden(map, head).fold(totals.digest, |sum, put| sum.wrapping_sub(put.digest))
 }
 
 fn len_of(encoded: &[u8]) -> u64 {

@@ -5,6 +5,8 @@
 
 mod copy;
 mod error;
+mod gap;
+mod items;
 mod raw;
 #[expect(clippy::big_endian_bytes, reason = "the byte order of raft-engine")]
 mod tail;
@@ -81,6 +83,15 @@ pub fn in_place_stepwise(
     let original = dir.join(ORIGINAL);
     tracing::warn!(?summary, original = %original.display(), "converted; the original is kept");
     Ok(Some(summary))
+}
+
+/// Prepares `dir`, to which [`copy()`] has written, as an open would: raft-engine then fails there,
+/// and an application that looks for a `.raftlog` file finds one.
+///
+/// # Errors
+/// `Io`.
+pub fn guard(dir: &Path) -> Result<()> {
+    Directories::only(dir).guard()
 }
 
 /// Keeps raft-engine from starting in `dir`, and checks that its files can be kept there.

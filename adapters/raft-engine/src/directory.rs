@@ -3,12 +3,15 @@
 //! Both libraries start empty in a directory without their own files, and a node that does so
 //! forgets its vote. This crate therefore refuses raft-engine's files, and leaves a *guard* that
 //! makes raft-engine fail: a directory with the name of the first file that it would create.
+//! Some applications open a store only if they find a `.raftlog` file, so there is also an empty
+//! *marker* file with that extension.
 //!
 //! A conversion (see `convert`) ends with these steps. Each can be repeated after a crash.
 //!
 //! ```text
 //!  commit   LOCK becomes a directory, so neither library nor a tool can lock the directory
-//!  install  *.raftlog, *.rewrite ──▶ raft-engine-original/
+//!  install  the marker is created
+//!           *.raftlog, *.rewrite ──▶ raft-engine-original/
 //!           the guard is created
 //!           converting/log/* ──▶ the directory itself
 //!           LOCK is removed
@@ -25,7 +28,7 @@ use std::{
 
 use hardlog::{
     fs::{Dir, DiskFs, Fs},
-    layout::{RAFT_ENGINE, RAFT_ENGINE_GUARD, other_store},
+    layout::{RAFT_ENGINE, RAFT_ENGINE_GUARD, RAFT_ENGINE_MARKER, other_store},
 };
 use hardlog_adapter_core::migration::access::create_log_dir;
 
@@ -55,6 +58,11 @@ impl Directories {
         }
         let spill = config.spill_dir.as_ref().filter(|dir| !dir.is_empty()).map(PathBuf::from);
         Ok(Self { main: PathBuf::from(&config.dir), spill })
+    }
+
+    #[cfg(feature = "convert")]
+    pub(crate) fn only(main: &Path) -> Self {
+        Self { main: main.to_owned(), spill: None }
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = &Path> {
@@ -132,7 +140,7 @@ impl Directories {
         )))
     }
 
-    /// Creates the guards that are missing.
+    /// Creates the guards and the marker, if they are missing.
     pub(crate) fn guard(&self) -> Result<()> {
         for dir in self.all() {
             let guard = dir.join(RAFT_ENGINE_GUARD);
@@ -143,7 +151,19 @@ impl Directories {
                 sync(dir)?;
             }
         }
-        Ok(())
+        self.mark()
+    }
+
+    fn mark(&self) -> Result<()> {
+        let fs = DiskFs::new(&self.main);
+        let marker = self.main.join(RAFT_ENGINE_MARKER);
+        if marker.is_file() {
+            return Ok(());
+        }
+        fs.create(Dir::Root, RAFT_ENGINE_MARKER).map_err(Error::io("create", &marker))?;
+        // DURABILITY: without it, some applications would not open the store after a crash. The
+        // file has no contents to sync.
+        sync(&self.main)
     }
 
     /// Whether a conversion is committed but not installed.
@@ -177,6 +197,8 @@ impl Directories {
     pub(crate) fn install(&self, step: Step<'_>) -> Result<()> {
         // DURABILITY: raft-engine must not be able to start on a part of its files.
         sync(&self.main)?;
+        step()?;
+        self.mark()?;
         for dir in self.all().filter(|dir| dir.exists()) {
             move_original(dir, step)?;
         }

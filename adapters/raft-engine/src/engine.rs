@@ -14,7 +14,7 @@ use hardlog::{Entry, Log, fs::Fs, inspect};
 use protobuf::Message;
 
 use crate::{
-    Command, Config, Error, LogBatch, MessageExt, ProtobufCodec, Result, ValueCodec,
+    Command, Config, Error, LogBatch, MessageExt, ProtobufCodec, Result, ValueCodec, clean,
     codec::CodecOf,
     env::{DefaultFileSystem, FileSystem},
     perf, purge,
@@ -54,7 +54,9 @@ impl<F: FileSystem> Engine<F> {
             return if sync { self.sync().map(|()| 0) } else { Ok(0) };
         }
         let store = self.store();
-        let ticket = write::write(store, log_batch)?;
+        let written = write::write(store, log_batch);
+        clean::free_space_if_needed(store);
+        let ticket = written?;
         if sync {
             let started = Instant::now();
             // DURABILITY: the caller asks for it. Threads that wait here share one sync.
@@ -148,7 +150,11 @@ impl<F: FileSystem> Engine<F> {
         mut callback: C,
     ) -> Result<()> {
         self.scan_raw_messages(region_id, start_key, end_key, reverse, |key, value| {
-            VC::decode(value).ok().is_none_or(|value| callback(key, value))
+            match VC::decode(value) {
+                Ok(value) => callback(key, value),
+                // raft-engine skips it too, because a range may hold values of several types.
+                Err(_) => true,
+            }
         })
     }
 
@@ -173,9 +179,12 @@ impl<F: FileSystem> Engine<F> {
         region_id: u64,
         log_idx: u64,
     ) -> Result<Option<M::Entry>> {
-        let found = self.find(region_id).filter(|(_, indexes)| indexes.contains(&log_idx));
-        let Some((region, _)) = found else { return Ok(None) };
+        let Some((region, indexes)) = self.find(region_id) else { return Ok(None) };
+        if !indexes.contains(&log_idx) {
+            return Ok(None);
+        }
         match region.reader.at(log_idx) {
+            // A concurrent write has shortened the log.
             Err(hardlog::Error::Trimmed { .. } | hardlog::Error::BeyondEnd { .. }) => Ok(None),
             entry => decode::<M, C>(region_id, entry).map(Some),
         }
@@ -213,23 +222,30 @@ impl<F: FileSystem> Engine<F> {
         max_size: Option<usize>,
         vec: &mut Vec<M::Entry>,
     ) -> Result<usize> {
-        let Some((region, indexes)) = self.find(region_id).filter(|_| begin < end) else {
+        let Some((region, indexes)) = self.find(region_id) else { return Ok(0) };
+        if begin >= end {
             return Ok(0);
-        };
+        }
         if !indexes.is_empty() && begin < indexes.start {
             return Err(Error::EntryCompacted);
         }
         if indexes.is_empty() || end > indexes.end {
             return Err(Error::EntryNotFound);
         }
-        let mut entries =
-            region.reader.entries(begin..end, max_size.map_or(u64::MAX, |n| n as u64));
+        let entries = region.reader.entries(begin..end, max_size.map_or(u64::MAX, |n| n as u64));
         // A concurrent write may have shortened the log.
         entries.id_at(end - 1).map_err(Error::from_log)?;
         let len_before = vec.len();
-        let fetched =
-            entries.try_for_each(|entry| decode::<M, C>(region_id, entry).map(|it| vec.push(it)));
-        fetched.inspect_err(|_| vec.truncate(len_before)).map(|()| vec.len() - len_before)
+        for entry in entries {
+            match decode::<M, C>(region_id, entry) {
+                Ok(entry) => vec.push(entry),
+                Err(error) => {
+                    vec.truncate(len_before);
+                    return Err(error);
+                }
+            }
+        }
+        Ok(vec.len() - len_before)
     }
 
     /// Returns the index of a region's first entry, if it has entries.
@@ -266,7 +282,7 @@ impl<F: FileSystem> Engine<F> {
     /// `Io`.
     pub fn purge_expired_files(&self) -> Result<Vec<u64>> {
         let Ok(mut purger) = self.purger.try_lock() else { return Ok(Vec::new()) };
-        self.heal();
+        clean::replace_damaged(self.store());
         self.store().remove_unused(1);
         let exceeds_threshold = || {
             let files = inspect::list_files(&*self.fs).map_err(Error::from_log)?;
@@ -305,9 +321,13 @@ impl<F: FileSystem> Engine<F> {
     /// Returns the bytes of the log's segments and index files. This excludes the files that wait
     /// to be reused, and the reserve for a full disk. A failure is logged, and returns 0.
     pub fn get_used_size(&self) -> usize {
-        let files = inspect::list_files(&*self.fs);
-        let files = files.inspect_err(|error| tracing::warn!(%error, "failed to measure the log"));
-        files.map_or(0, |files| usize::try_from(files.bytes()).unwrap_or(usize::MAX))
+        match inspect::list_files(&*self.fs) {
+            Ok(files) => usize::try_from(files.bytes()).unwrap_or(usize::MAX),
+            Err(error) => {
+                tracing::warn!(%error, "failed to measure the log");
+                0
+            }
+        }
     }
 
     /// Returns the directory, as it was configured.
@@ -332,12 +352,13 @@ impl<F: FileSystem> Engine<F> {
     }
 
     fn shut_down(&mut self) -> Result<()> {
+        let Some(store) = self.store.take() else { return Ok(()) };
         // A forked child must not take the locks of its parent's threads.
-        if self.store.as_ref().is_some_and(|store| store.syncer.check_usable().is_ok()) {
-            self.heal();
+        if store.syncer.check_usable().is_ok() {
+            clean::replace_damaged(&store);
         }
         // DURABILITY: closing syncs all writes, as dropping raft-engine does.
-        self.store.take().map_or(Ok(()), |store| store.groups.close().map_err(Error::from_log))
+        store.groups.close().map_err(Error::from_log)
     }
 
     fn store(&self) -> &Store {
@@ -347,17 +368,13 @@ impl<F: FileSystem> Engine<F> {
     /// Returns a region that exists, and the indexes of its entries.
     fn find(&self, id: u64) -> Option<(Arc<Region>, Range<u64>)> {
         let region = self.store().find(id)?;
-        let indexes = Some(region.view()).filter(|view| view.exists())?.indexes.clone();
-        Some((region, indexes))
-    }
-
-    fn heal(&self) {
-        for region in self.store().companion_owners() {
-            if let Err(error) = write::heal(self.store(), &region) {
-                let region = region.id;
-                tracing::error!(%error, region, "failed to rewrite damaged key-values; will retry");
-            }
+        let view = region.view();
+        if !view.exists() {
+            return None;
         }
+        let indexes = view.indexes.clone();
+        drop(view);
+        Some((region, indexes))
     }
 }
 

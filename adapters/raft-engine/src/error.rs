@@ -83,4 +83,9 @@ impl Error {
     pub(crate) fn is_disk_full(&self) -> bool {
         matches!(self, Self::Io(e) if e.kind() == io::ErrorKind::StorageFull)
     }
+
+    /// Whether a write was too large for a batch, a head or the disk.
+    pub(crate) fn is_too_large(&self) -> bool {
+        matches!(self, Self::Full) || self.is_disk_full()
+    }
 }

@@ -31,6 +31,7 @@
 //! ```
 
 mod batch;
+mod clean;
 mod codec;
 mod companion;
 mod config;

@@ -16,7 +16,7 @@ use hardlog_adapter_core::key_values::{CompanionLink, Header, OWNER_SLOT, join_h
 use crate::{
     Config, Error, RecoveryMode, Result,
     companion::Companion,
-    region::Region,
+    region::{Region, records_of},
     store::{Keys, Store, Table},
 };
 
@@ -44,7 +44,7 @@ struct Loader<'a> {
     table: Table,
     keys: Keys,
     /// The companions that no region has claimed yet, with their owners.
-    companions: HashMap<u64, (u64, LogReader)>,
+    companions: HashMap<u64, u64>,
     /// The corrupt groups that no region has claimed yet.
     corrupt: HashMap<u64, Damage>,
     /// The causes by region.
@@ -95,12 +95,13 @@ impl Loader<'_> {
         let writer = self.groups.writer();
         let mut links = Vec::new();
         for group in self.groups.list() {
-            match group.damage {
-                Some(damage) => drop(self.corrupt.insert(group.key, damage)),
-                None => {
-                    let reader = writer.reader(group.key).map_err(Error::from_log)?;
-                    links.extend(self.read_group(group.key, reader));
-                }
+            if let Some(damage) = group.damage {
+                self.corrupt.insert(group.key, damage);
+                continue;
+            }
+            let reader = writer.reader(group.key).map_err(Error::from_log)?;
+            if let Some(link) = self.read_group(group.key, reader) {
+                links.push(link);
             }
         }
         for (id, link) in links {
@@ -109,7 +110,7 @@ impl Loader<'_> {
         for (key, damage) in std::mem::take(&mut self.corrupt) {
             self.add_damage(key, key, format!("its log is corrupt: {damage}"));
         }
-        for (key, (owner, _)) in std::mem::take(&mut self.companions) {
+        for (key, owner) in std::mem::take(&mut self.companions) {
             self.add_damage(owner, key, "it has lost the reference to its key-values".to_owned());
         }
         for id in self.damaged.keys() {
@@ -129,7 +130,7 @@ impl Loader<'_> {
         self.loss = self.loss.max(loss);
         // A companion's losses do not matter if it still matches the digest in its region's head.
         if let Some(owner) = reader.meta(OWNER_SLOT).and_then(|id| id[..].try_into().ok()) {
-            self.companions.insert(key, (u64::from_le_bytes(owner), reader));
+            self.companions.insert(key, u64::from_le_bytes(owner));
             return None;
         }
         let head = join_head(|slot| reader.meta(slot));
@@ -138,7 +139,9 @@ impl Loader<'_> {
         if self.is_unaccepted(loss) {
             self.add_damage(id, key, LOST_WRITES.to_owned());
         }
-        let Some(header) = header.filter(|_| !self.table.contains_key(&id)) else {
+        // A second group for one region is damage, like a head that cannot be decoded.
+        let is_duplicate = self.table.contains_key(&id);
+        let (Some(header), false) = (header, is_duplicate) else {
             if !is_blank(&reader) {
                 let why = "its group was not written by this release of hardlog-raft-engine, or \
                            has lost its first write";
@@ -161,15 +164,17 @@ impl Loader<'_> {
             return Ok(());
         }
         let why = format!("some of its key-values, in group {}, are damaged or lost", link.key);
-        let Some((_, reader)) = self.companions.remove(&link.key) else {
+        if self.companions.remove(&link.key).is_none() {
             self.damaged.entry(id).or_insert(why);
             return Ok(());
-        };
-        let Some((companion, map)) = Companion::load(link, reader)? else {
+        }
+        let region = Arc::clone(&self.table[&id]);
+        let head = region.view().head.clone();
+        let head: Vec<_> = records_of(&head).collect();
+        let Some((companion, map)) = Companion::load(self.groups, link, &head)? else {
             self.add_damage(id, link.key, why);
             return Ok(());
         };
-        let region = &self.table[&id];
         region.lock().companion = Some(Box::new(companion));
         region.view_mut().map = Some(map);
         self.keys.hidden.insert(link.key, id);

@@ -4,8 +4,11 @@
 //! it, they all move to the companion. A few small keys that change with every write therefore
 //! never become entries, even beside a large map.
 //!
-//! A full disk refuses entries but accepts slots. The changes then stay in a longer head, until a
-//! later change finds room. The companion is still trimmed, so that deletions free space.
+//! A full disk refuses entries but accepts slots. The changes can then stay in a longer head, until
+//! a later change finds room. `write` chooses between that and borrowing space for the entries.
+//!
+//! INVARIANT: a companion that has entries has a put that the head does not override. Otherwise the
+//! write drops all of them.
 
 use std::ops::Range;
 
@@ -17,19 +20,26 @@ use smallvec::SmallVec;
 use crate::{
     Command, Error, Result,
     batch::{Change, Item},
-    companion::{Cleaning, CompanionPlan},
+    companion::{Cleaning, CompanionPlan, Stored, overridden},
     region::{Head, Region, View, WriterState, records_of},
-    store::Store,
+    store::{Space, Store},
 };
 
 /// The usual limit for the records of a head. Every segment starts with a copy of all heads, and a
 /// companion would add about as much to that.
-const RECORDS_LEN_MAX: usize = 256;
+pub(crate) const RECORDS_LEN_MAX: usize = 256;
 /// A change that replaces a longer record goes to the companion at once, which frees that record.
 const HIDDEN_LEN_MAX: usize = 4096;
 
 /// The changed keys of a region. The usual number of them needs no allocation.
 type RecordList<'a> = SmallVec<[Record<'a>; 8]>;
+
+/// One way to write a batch.
+#[derive(Clone, Copy)]
+pub(crate) struct Form {
+    pub(crate) overflow: Overflow,
+    pub(crate) space: Space,
+}
 
 /// Where a write stores changed keys that exceed the usual limit of a head.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,8 +55,6 @@ pub(crate) enum HeadUse {
     Small,
     /// All of the batch's changes.
     Changes,
-    /// Also the current puts that keep the companion from being trimmed.
-    ChangesAndFront,
 }
 
 /// Builds one batch of the log.
@@ -54,9 +62,8 @@ pub(crate) struct Planner<'a> {
     store: &'a Store,
     payloads: Payloads<'a>,
     overflow: Overflow,
+    pub(crate) space: Space,
     pub(crate) batch: GroupBatch,
-    /// Whether the batch appends to a companion, or would have if that could be created.
-    pub(crate) has_overflowed: bool,
     /// The buffer in which a head is encoded, and the one that all finished heads share.
     head: Vec<u8>,
     pub(crate) heads: Vec<u8>,
@@ -88,10 +95,11 @@ struct KeyChanges<'a> {
 }
 
 impl<'a> Planner<'a> {
-    pub(crate) fn new(store: &'a Store, payloads: Payloads<'a>, overflow: Overflow) -> Self {
+    pub(crate) fn new(store: &'a Store, payloads: Payloads<'a>, form: Form) -> Self {
+        let Form { overflow, space } = form;
         let batch = GroupBatch::new();
         let heads = Vec::new();
-        Self { store, payloads, overflow, batch, has_overflowed: false, head: Vec::new(), heads }
+        Self { store, payloads, overflow, space, batch, head: Vec::new(), heads }
     }
 
     /// Makes room for the usual changes of `count` regions. Call it first.
@@ -143,7 +151,8 @@ impl<'a> Planner<'a> {
             }
         }
         let exists = !ends_with_clean(items);
-        if keys.is_cleaned || !keys.records.is_empty() || !view.exists() || self.is_healing() {
+        if keys.is_cleaned || !keys.records.is_empty() || !view.exists() || self.is_cleaning_step()
+        {
             self.head.clear();
             plan.companion = self.add_keys(region, &view, state, &keys)?;
             if !exists {
@@ -154,7 +163,7 @@ impl<'a> Planner<'a> {
         Ok(plan)
     }
 
-    fn is_healing(&self) -> bool {
+    fn is_cleaning_step(&self) -> bool {
         matches!(self.overflow, Overflow::Companion(Cleaning::Through(_)))
     }
 
@@ -166,48 +175,53 @@ impl<'a> Planner<'a> {
         state: &mut WriterState,
         keys: &KeyChanges<'_>,
     ) -> Result<Option<Box<CompanionPlan>>> {
-        let is_cleaned = keys.is_cleaned;
-        let map = if is_cleaned { None } else { view.map.as_ref() };
-        let stored = |record: &Record<'_>| map.and_then(|map| map.get(record.key));
         let mut records = RecordList::new();
-        collect_latest(&keys.records, if is_cleaned { &[] } else { &view.head }, &mut records);
-        records.retain(|record| record.value.is_some() || stored(record).is_some());
-        let records_len: usize = records.iter().map(Record::encoded_len).sum();
-        let is_due = records_len > RECORDS_LEN_MAX
-            || records.iter().filter_map(stored).any(|old| old.encoded.len() > HIDDEN_LEN_MAX)
-            || self.is_healing();
-        let cleaning = match self.overflow {
-            Overflow::Companion(cleaning) if is_due => Some(cleaning),
+        collect_latest(&keys.records, if keys.is_cleaned { &[] } else { &view.head }, &mut records);
+        // The puts of the companion, unless the write drops all of them.
+        let map = match &view.map {
+            Some(map) if !keys.is_cleaned && overridden(map, &records).count() < map.size() => {
+                Some(map)
+            }
             _ => None,
         };
-        self.has_overflowed |= cleaning.is_some();
-        if cleaning.is_some() && state.companion.is_none() {
-            state.companion = Some(Box::new(self.store.create_companion(region.id)?));
+        let has_skipped = state.companion.as_ref().is_some_and(|it| it.has_skipped_entries());
+        let is_stored = |key: &[u8]| map.is_some_and(|map| has_skipped || map.contains_key(key));
+        records.retain(|record| record.value.is_some() || is_stored(record.key));
+        let is_long = |put: &Stored| put.encoded.len() > HIDDEN_LEN_MAX;
+        let is_due = records.iter().map(Record::encoded_len).sum::<usize>() > RECORDS_LEN_MAX
+            || map.is_some_and(|map| overridden(map, &records).any(is_long))
+            || self.is_cleaning_step();
+        if is_due && matches!(self.overflow, Overflow::Companion(_)) && state.companion.is_none() {
+            state.companion = Some(Box::new(self.store.create_companion(region.id, self.space)?));
         }
         let mut plan = None;
-        if let Some(companion) = state.companion.as_ref()
-            && (is_due || is_cleaned)
-        {
-            let mut planned = companion.plan(map);
-            let mut entries = Vec::new();
-            if let Some(cleaning) = cleaning {
-                entries = companion.plan_records(&mut planned, &records, cleaning);
-                records.clear();
-            } else if let (Overflow::Head(usage), Some(map)) = (self.overflow, map) {
-                let takes_puts = usage == HeadUse::ChangesAndFront;
-                // The other half of the head stays free for the puts of later compactions.
-                let len_max = if takes_puts { HEAD_LEN_MAX / 2 } else { 0 };
-                let room = len_max.saturating_sub(records_len);
-                records.extend(companion.plan_trim(&mut planned, map, &records, room as u64));
-                records.retain(|record| record.value.is_some() || planned.contains(record.key));
-                records.sort_by_key(|record| record.key);
+        let mut link = None;
+        match (&state.companion, map) {
+            (Some(companion), Some(map)) if !is_due => link = Some(companion.link(map, &records)),
+            (Some(companion), _) if is_due || !companion.is_empty() => {
+                let mut planned = companion.plan(map);
+                let mut entries = Vec::new();
+                match (self.overflow, map) {
+                    (Overflow::Companion(cleaning), _) if is_due => {
+                        entries = companion.plan_records(&mut planned, &records, cleaning);
+                        records.clear();
+                    }
+                    (Overflow::Head(_), Some(map)) => {
+                        companion.plan_trim(&mut planned, map, &records);
+                        records.retain(|record| {
+                            record.value.is_some() || has_skipped || planned.contains(record.key)
+                        });
+                    }
+                    _ => {}
+                }
+                link = companion.planned_link(&planned, &records);
+                companion.encode(&planned, entries, region.id, self.batch.group(companion.key));
+                plan = Some(Box::new(planned));
             }
-            companion.encode(&planned, entries, region.id, self.batch.group(companion.key));
-            plan = Some(Box::new(planned));
+            _ => {}
         }
-        let id = (region.id != region.key).then_some(region.id);
-        let companion = state.companion.as_ref().and_then(|it| it.link(plan.as_deref()));
-        Header { id, companion }.encode(&mut self.head);
+        let id = if region.id == region.key { None } else { Some(region.id) };
+        Header { id, companion: link }.encode(&mut self.head);
         let len_max = match self.overflow {
             Overflow::Head(HeadUse::Small) => {
                 (view.head.len() + RECORDS_LEN_MAX).clamp(META_LEN_MAX, HEAD_LEN_MAX)

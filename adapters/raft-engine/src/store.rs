@@ -11,11 +11,13 @@ use std::{
     hash::{BuildHasher, RandomState},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
 };
 
-use hardlog::{GroupWriter, Groups, LogReader, Syncer, fs::prefetch::prefetch_shared};
+use hardlog::{
+    GroupBatch, GroupWriter, Groups, LogReader, Syncer, Ticket, fs::prefetch::prefetch_shared,
+};
 
 use crate::{
     Error, Result,
@@ -30,7 +32,7 @@ pub(crate) type Table = HashMap<u64, Arc<Region>, foldhash::fast::RandomState>;
 
 pub(crate) struct Store {
     pub(crate) groups: Groups,
-    pub(crate) writer: GroupWriter,
+    writer: GroupWriter,
     pub(crate) syncer: Syncer,
     /// The regions that have a group, by id.
     table: RwLock<Table>,
@@ -38,6 +40,16 @@ pub(crate) struct Store {
     keys: Mutex<Keys>,
     /// About how many groups have become unused since the last removal.
     unused_count: AtomicUsize,
+    /// Whether a write has found the disk full since the companions were last cleaned for that.
+    needs_space: AtomicBool,
+}
+
+/// The disk space that a write may use.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Space {
+    Free,
+    /// On a full disk also the log's reserve for rewrites, because the write frees space.
+    Borrowed,
 }
 
 /// The groups whose keys are not the ids of regions in the table.
@@ -59,6 +71,7 @@ impl Store {
             table: RwLock::new(table),
             unused_count: AtomicUsize::new(keys.spare.len()),
             keys: Mutex::new(keys),
+            needs_space: AtomicBool::new(false),
         }
     }
 
@@ -80,10 +93,30 @@ impl Store {
         self.keys().hidden.values().filter_map(|&id| self.find(id)).collect()
     }
 
-    /// Returns the regions with these distinct ids, and creates the groups that are missing.
+    /// Writes a batch of the log, without a sync.
+    pub(crate) fn write(&self, batch: &GroupBatch, space: Space) -> Result<Ticket> {
+        let written = match space {
+            Space::Free => self.writer.write(batch),
+            Space::Borrowed => self.writer.write_to_reclaim(batch),
+        };
+        written.map_err(Error::from_log)
+    }
+
+    pub(crate) fn record_full_disk(&self) {
+        self.needs_space.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether [`Self::record_full_disk`] was called since the last call.
+    pub(crate) fn take_needs_space(&self) -> bool {
+        self.needs_space.load(Ordering::Relaxed) && self.needs_space.swap(false, Ordering::Relaxed)
+    }
+
+    /// Returns the regions with these distinct ids, and creates the groups that are missing, in the
+    /// space that `space` returns.
     pub(crate) fn find_or_create(
         &self,
         ids: impl ExactSizeIterator<Item = u64> + Clone,
+        space: impl Fn() -> Space,
     ) -> Result<Vec<Arc<Region>>> {
         loop {
             let table = self.table();
@@ -97,39 +130,47 @@ impl Store {
             let mut keys = self.keys();
             let missing: Vec<u64> = ids.clone().filter(|&id| self.find(id).is_none()).collect();
             for ids in missing.chunks(GROUPS_PER_BATCH_MAX) {
-                self.create_regions(&mut keys, ids)?;
+                self.create_regions(&mut keys, ids, space())?;
             }
         }
     }
 
-    fn create_regions(&self, keys: &mut Keys, ids: &[u64]) -> Result<()> {
+    fn create_regions(&self, keys: &mut Keys, ids: &[u64], space: Space) -> Result<()> {
         let is_new = |id: &u64| !self.has_group(*id);
-        // DURABILITY: no sync. That of the first write to a region covers its creation.
-        self.groups.add_unsynced(ids.iter().copied().filter(is_new)).map_err(Error::from_log)?;
+        self.add_groups(ids.iter().copied().filter(is_new), space)?;
         for &id in ids {
             keys.spare.remove(&id);
-            let key = if keys.hidden.contains_key(&id) { self.add_hidden(keys, id)? } else { id };
+            let key =
+                if keys.hidden.contains_key(&id) { self.add_hidden(keys, id, space)? } else { id };
             let region = Region::new(id, key, self.reader(key)?, &[]);
             self.table_mut().insert(id, Arc::new(region));
         }
         Ok(())
     }
 
-    pub(crate) fn create_companion(&self, owner: u64) -> Result<Companion> {
-        let key = self.add_hidden(&mut self.keys(), owner)?;
+    pub(crate) fn create_companion(&self, owner: u64, space: Space) -> Result<Companion> {
+        let key = self.add_hidden(&mut self.keys(), owner, space)?;
         Ok(Companion::empty(key, self.reader(key)?))
     }
 
     /// Creates a group with a random key. No replica has that key, so no repair can give this node
     /// the key-values of another one.
-    fn add_hidden(&self, keys: &mut Keys, owner: u64) -> Result<u64> {
+    fn add_hidden(&self, keys: &mut Keys, owner: u64, space: Space) -> Result<u64> {
         let random = RandomState::new();
         let mut candidates = (0u64..).map(|attempt| random.hash_one((owner, attempt)));
         let key = candidates.find(|key| !self.has_group(*key)).expect("most keys are free");
-        // DURABILITY: no sync, as for a region.
-        self.groups.add_unsynced([key]).map_err(Error::from_log)?;
+        self.add_groups([key], space)?;
         keys.hidden.insert(key, owner);
         Ok(key)
+    }
+
+    fn add_groups(&self, keys: impl IntoIterator<Item = u64>, space: Space) -> Result<()> {
+        // DURABILITY: no sync. That of the first write to a group covers its creation.
+        let added = match space {
+            Space::Free => self.groups.add_unsynced(keys),
+            Space::Borrowed => self.groups.add_to_reclaim(keys),
+        };
+        added.map_err(Error::from_log)
     }
 
     pub(crate) fn count_unused(&self, count: usize) {

@@ -16,14 +16,22 @@ use hardlog::{
 };
 
 use crate::{
-    Error, LogBatch, Result,
+    LogBatch, Result,
     batch::{Change, Item},
     companion::Cleaning,
     perf,
-    plan::{HeadUse, Overflow, Payloads, Planner, ends_with_clean},
+    plan::{Form, HeadUse, Overflow, Payloads, Planner, RECORDS_LEN_MAX, ends_with_clean},
     region::{Region, WriterState},
-    store::Store,
+    store::{Space, Store},
 };
+
+const USUAL: Form =
+    Form { overflow: Overflow::Companion(Cleaning::Proportional), space: Space::Free };
+const UNCLEANED: Form = Form { overflow: Overflow::Companion(Cleaning::Skipped), ..USUAL };
+const BORROWING: Form = Form { space: Space::Borrowed, ..USUAL };
+const BORROWING_UNCLEANED: Form = Form { space: Space::Borrowed, ..UNCLEANED };
+const SMALL_HEADS: Form = Form { overflow: Overflow::Head(HeadUse::Small), ..USUAL };
+const LONG_HEADS: Form = Form { overflow: Overflow::Head(HeadUse::Changes), ..USUAL };
 
 /// A locked region and its changes.
 struct Part<'a> {
@@ -41,8 +49,10 @@ pub(crate) fn write(store: &Store, batch: &mut LogBatch) -> Result<Ticket> {
     if written.is_err() || bytes.is_unique() {
         batch.payloads = bytes.into();
     }
-    if written.is_ok() {
-        batch.clear();
+    match &written {
+        Ok(_) => batch.clear(),
+        Err(error) if error.is_disk_full() => store.record_full_disk(),
+        Err(_) => {}
     }
     written
 }
@@ -54,8 +64,9 @@ fn write_items(store: &Store, items: &[Item], payloads: Payloads<'_>) -> Result<
     let mut changes = Vec::with_capacity(items.len());
     changes.extend(items.chunk_by(|a, b| a.region == b.region));
     changes.retain(|items| !ends_with_clean(items) || store.find(items[0].region).is_some());
+    let space = || if frees_space(items.iter().copied()) { Space::Borrowed } else { Space::Free };
     loop {
-        let regions = store.find_or_create(changes.iter().map(|items| items[0].region))?;
+        let regions = store.find_or_create(changes.iter().map(|items| items[0].region), space)?;
         let parts = regions.iter().zip(&changes);
         let mut parts: Vec<_> =
             parts.map(|(region, items)| Part { region, state: region.lock(), items }).collect();
@@ -76,29 +87,51 @@ fn write_items(store: &Store, items: &[Item], payloads: Payloads<'_>) -> Result<
     }
 }
 
-/// Writes the parts, in a shorter form if the usual one does not fit the batch or the disk.
+/// Writes the parts, in another form if the usual one does not fit the batch or the disk.
 fn write_parts(store: &Store, parts: &mut [Part<'_>], payloads: Payloads<'_>) -> Result<Ticket> {
-    let mut planner = Planner::new(store, payloads, Overflow::Companion(Cleaning::Proportional));
-    let error = match attempt(store, parts, &mut planner) {
-        Err(error) if planner.has_overflowed => error,
+    let error = match attempt(store, parts, &mut Planner::new(store, payloads, USUAL)) {
+        Err(error) if error.is_too_large() => error,
         written => return written,
     };
-    let is_put = |item: &&Item| matches!(item.change, Change::Put { .. });
-    let alternatives: &[Overflow] = match &error {
-        Error::Full => &[Overflow::Companion(Cleaning::Skipped)],
-        _ if !error.is_disk_full() || !payloads.ends.is_empty() => &[],
-        _ if parts.iter().flat_map(|part| part.items).all(is_put) => {
-            &[Overflow::Head(HeadUse::Small)]
-        }
-        _ => &[Overflow::Head(HeadUse::ChangesAndFront), Overflow::Head(HeadUse::Changes)],
-    };
-    for &overflow in alternatives {
-        match attempt(store, parts, &mut Planner::new(store, payloads, overflow)) {
-            Err(again) if matches!(again, Error::Full) || again.is_disk_full() => {}
+    let mut alternatives = &[UNCLEANED][..];
+    if error.is_disk_full() {
+        store.record_full_disk();
+        alternatives = forms_on_full_disk(parts.iter().flat_map(|part| part.items).copied());
+    }
+    for &form in alternatives {
+        match attempt(store, parts, &mut Planner::new(store, payloads, form)) {
+            Err(again) if again.is_too_large() => {}
             written => return written,
         }
     }
     Err(error)
+}
+
+/// The forms in which to try a batch that a full disk has refused.
+fn forms_on_full_disk<'a>(mut items: impl Iterator<Item = &'a Item> + Clone) -> &'static [Form] {
+    let is_long_put = |item: &Item| match &item.change {
+        Change::Put { key, value } => key.len() + value.len() > RECORDS_LEN_MAX,
+        _ => false,
+    };
+    if items.clone().any(is_append) {
+        &[]
+    } else if !frees_space(items.clone()) {
+        &[SMALL_HEADS]
+    } else if items.any(is_long_put) {
+        // Long heads stay in every segment, and would leave no room for those of other regions.
+        &[BORROWING, BORROWING_UNCLEANED, LONG_HEADS]
+    } else {
+        &[LONG_HEADS, BORROWING, BORROWING_UNCLEANED]
+    }
+}
+
+/// Whether a batch compacts, cleans or deletes, and has no entries.
+fn frees_space<'a>(mut items: impl Iterator<Item = &'a Item> + Clone) -> bool {
+    !items.clone().any(is_append) && items.any(|item| !matches!(item.change, Change::Put { .. }))
+}
+
+const fn is_append(item: &Item) -> bool {
+    matches!(item.change, Change::Entries { .. })
 }
 
 fn attempt(store: &Store, parts: &mut [Part<'_>], planner: &mut Planner<'_>) -> Result<Ticket> {
@@ -113,7 +146,7 @@ fn attempt(store: &Store, parts: &mut [Part<'_>], planner: &mut Planner<'_>) -> 
         plans.push(planner.add(region, state, items)?);
     }
     let planned = Instant::now();
-    let ticket = store.writer.write(&planner.batch).map_err(Error::from_log)?;
+    let ticket = store.write(&planner.batch, planner.space)?;
     let written = Instant::now();
     for (part, plan) in parts.iter_mut().zip(plans) {
         plan.apply(part.region, &mut part.state, &planner.heads);
@@ -126,29 +159,18 @@ fn attempt(store: &Store, parts: &mut [Part<'_>], planner: &mut Planner<'_>) -> 
     Ok(ticket)
 }
 
-/// Replaces the faulty entries of a region's companion with the values in memory.
+/// Writes one step of cleaning a region's companion towards the entry `last`.
 ///
 /// # Errors
 /// Those of a write.
-pub(crate) fn heal(store: &Store, region: &Arc<Region>) -> Result<()> {
+pub(crate) fn clean_step<'a>(
+    store: &Store,
+    region: &'a Arc<Region>,
+    state: MutexGuard<'a, WriterState>,
+    last: u64,
+) -> Result<()> {
     let payloads = Payloads { bytes: &Bytes::new(), ends: &[], values: &[] };
-    let mut has_written = false;
-    loop {
-        let state = region.lock();
-        let faulty = state.companion.as_ref().and_then(|it| it.reader.faulty_entries().pop());
-        let Some(faulty) = faulty else { break };
-        let overflow = Overflow::Companion(Cleaning::Through(faulty.id.index));
-        let part = Part { region, state, items: &[] };
-        attempt(store, &mut [part], &mut Planner::new(store, payloads, overflow))?;
-        has_written = true;
-    }
-    if has_written {
-        // DURABILITY: until this sync, a power cut would leave only the damaged copy of a value.
-        store.syncer.sync().map_err(Error::from_log)?;
-        tracing::warn!(
-            region = region.id,
-            "rewrote damaged key-values from memory; check the disk"
-        );
-    }
-    Ok(())
+    let form = Form { overflow: Overflow::Companion(Cleaning::Through(last)), ..BORROWING };
+    let part = Part { region, state, items: &[] };
+    attempt(store, &mut [part], &mut Planner::new(store, payloads, form)).map(drop)
 }

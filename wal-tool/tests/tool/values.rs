@@ -47,16 +47,47 @@ fn the_current_values_of_a_running_node_are_listed() {
 }
 
 #[test]
+fn a_restored_backup_has_the_file_that_some_applications_look_for() {
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    let home = home.path();
+    let _engine = write(&home.join("n1"));
+    keys::succeed(home, "backup n1 first");
+    keys::succeed(home, "backup n1 second --since first");
+    keys::succeed(home, "restore second n2");
+    assert!(home.join("n2/hardlog.raftlog").is_file());
+    assert!(!keys::succeed(home, "verify n2").contains("hardlog.raftlog"));
+    assert_eq!(keys::succeed(home, "values n2"), keys::succeed(home, "values n1"));
+}
+
+/// Flips a bit in the last copy of `stored` in each file.
+fn corrupt(dir: &Path, stored: &[u8]) {
+    for (path, mut bytes) in keys::tree(dir) {
+        if let Some(at) = bytes.windows(stored.len()).rposition(|part| part == stored) {
+            bytes[at + stored.len() - 1] ^= 1;
+            fs::write(path, bytes).expect("write the file");
+        }
+    }
+}
+
+#[test]
+fn damage_to_a_value_that_the_slot_overrides_hides_nothing() {
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    let dir = home.path().join("n1");
+    drop(write(&dir));
+    // The companion's record of `a`.
+    corrupt(&dir, b"\x01a\x04old");
+    let output = tool(home.path(), "values n1");
+    let listed = text(&output.stdout);
+    assert_eq!(code(&output), 3, "{listed}");
+    assert!(listed.contains("region 2: 2 keys") && listed.contains("new"), "{listed}");
+}
+
+#[test]
 fn a_region_with_a_damaged_value_is_named_and_not_listed() {
     let home = tempfile::tempdir().expect("create a temporary directory");
     let dir = home.path().join("n1");
     drop(write(&dir));
-    for (path, mut bytes) in keys::tree(&dir) {
-        if let Some(at) = bytes.windows(20).position(|part| part == b"01234567890123456789") {
-            bytes[at] ^= 1;
-            fs::write(path, bytes).expect("write the file");
-        }
-    }
+    corrupt(&dir, b"01234567890123456789");
     let output = tool(home.path(), "values n1");
     let listed = text(&output.stdout);
     assert_eq!(code(&output), 3, "{listed}");

@@ -100,6 +100,8 @@ fn raft_engine_also_fails_on_a_directory_that_it_never_used() {
 /// After an interruption, raft-engine must fail or have all data. What it then writes must survive
 /// the next conversion. Returns whether it has failed.
 fn check_interrupted(home: &Path, expected: &Contents) -> bool {
+    // Some applications open a store only if they find such a file.
+    assert!(files(&home.join("raft")).keys().any(|name| name.ends_with(".raftlog")));
     let mut expected = expected.clone();
     let old = theirs::Subject::open(&settings(home));
     let has_failed = old.is_err();
@@ -209,6 +211,7 @@ fn the_program_copies_entries_of_any_type_and_every_key() {
     assert_eq!(wrong.map(|args| run(args).0), [1, 2, 2]);
     for dir in ["from", "to"].map(|name| home.join(name)) {
         assert!(raft_engine::Engine::open(crate::fixtures::config(&dir)).is_err());
+        assert!(dir.join("hardlog.raftlog").is_file());
         let config = Config { dir: dir.to_string_lossy().into_owned(), ..Config::default() };
         let engine = Engine::open_with_options(config, |it| it.keys([key.clone()])).unwrap();
         let mut found = Vec::new();
@@ -255,13 +258,16 @@ fn a_gap_that_a_purge_and_a_kill_leave_converts_but_a_lost_file_does_not() {
     let settings =
         |dir: &Path| json!({ "dir": dir, "target-file-size": "64KB", "purge-threshold": "256KB" });
     let engine = theirs::Subject::open(&settings(&home)).unwrap();
+    // The purge rewrites the idle region. A later put replaces the vote of the other one.
+    let vote = |version| Op::Put(b"vote".to_vec(), vec![version]);
+    engine.write(&[(2, Op::Append(vec![entry(1, 1, 10)])), (2, vote(1)), (1, vote(1))], 0, false);
     for index in 1..=200 {
         engine.write(&[(1, Op::Append(vec![entry(index, 1, 4000)]))], 0, false);
         if index == 80 {
             copy_tree(&home, &short);
         }
     }
-    engine.0.compact_to(1, 195);
+    engine.write(&[(1, vote(2)), (1, Op::Compact(195))], 0, false);
     engine.0.purge_expired_files().unwrap();
     copy_tree(&home, &killed);
     let names = files(&killed);
@@ -270,6 +276,36 @@ fn a_gap_that_a_purge_and_a_kill_leave_converts_but_a_lost_file_does_not() {
     assert!(ours::Subject::open(&settings(&killed)).unwrap().contents() == engine.contents());
     fs::remove_file(short.join("0000000000000003.raftlog")).unwrap();
     assert!(matches!(ours::Subject::open(&settings(&short)), Err(Error::Corruption(_))));
+}
+
+#[test]
+fn lost_files_are_refused_however_large_the_source_is() {
+    let root = temp_dir();
+    let settings =
+        |dir: &Path| json!({ "dir": dir, "target-file-size": "64KB", "purge-threshold": "256KB" });
+    // What the second file holds that nothing later replaces. The fifth always holds a vote.
+    let cases = [
+        (None, 5..6),
+        (Some(Op::Put(b"vote".to_vec(), vec![1])), 5..8),
+        (Some(Op::Append(vec![entry(1, 1, 10)])), 5..8),
+    ];
+    for (number, (live, lost)) in cases.into_iter().enumerate() {
+        let home = root.path().join(number.to_string());
+        let engine = theirs::Subject::open(&settings(&home)).unwrap();
+        for index in 1..=200 {
+            let ready = [(1, Op::Append(vec![entry(index, 1, 4000)])), (1, Op::Compact(index))];
+            engine.write(&ready, 0, false);
+            match (index, &live) {
+                (25, Some(live)) => engine.write(&[(2, live.clone())], 0, false),
+                (75, _) => engine.write(&[(3, Op::Put(b"vote".to_vec(), vec![1]))], 0, false),
+                _ => {}
+            }
+        }
+        drop(engine);
+        lost.for_each(|it| fs::remove_file(home.join(format!("{it:016}.raftlog"))).unwrap());
+        let error = ours::Subject::open(&settings(&home)).err().expect("a refusal").to_string();
+        assert!(error.contains("does not follow"), "{error}");
+    }
 }
 
 #[test]

@@ -37,6 +37,8 @@ struct Counts {
     conversions: u64,
     /// The conversions that found entries or keys in raft-engine's rewrite queue.
     rewritten_conversions: u64,
+    /// The conversions that could not tell the gap of a purge from lost files.
+    refused_gaps: u64,
     /// The reopens after which raft-engine differed from itself.
     unstable_reopens: u64,
 }
@@ -239,12 +241,29 @@ impl<'a> Pair<'a> {
             fs::remove_dir_all(&our_dir).unwrap();
             copy_tree(&their_dir, &our_dir);
             counts.rewritten_conversions += u64::from(has_rewritten_data(&our_dir));
-            ours = ours::Subject::open(&config(&settings, &our_dir)).unwrap();
+            ours = convert(&config(&settings, &our_dir), &our_dir, counts);
             assert!(ours.contents() == after, "after the conversion");
             counts.conversions += 1;
         }
         Self { rng, home, settings, theirs, ours, counts }
     }
+}
+
+/// Opens a copy of raft-engine's directory, and follows the advice if a gap is refused.
+fn convert(config: &Value, dir: &Path, counts: &mut Counts) -> ours::Subject {
+    let error = match ours::Subject::open(config) {
+        Ok(converted) => return converted,
+        Err(error) => error.to_string(),
+    };
+    let (before, _) = error.split_once(" does not follow ").expect(&error);
+    let first_kept = Path::new(before.rsplit(' ').next().unwrap());
+    for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
+        if path.extension() == first_kept.extension() && path < first_kept {
+            fs::remove_file(path).unwrap();
+        }
+    }
+    counts.refused_gaps += 1;
+    ours::Subject::open(config).unwrap()
 }
 
 /// Checks that raft-engine has kept every entry and value, even if it has brought back others.

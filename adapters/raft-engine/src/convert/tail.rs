@@ -1,4 +1,4 @@
-//! Checks what raft-engine has cut from the last file of a queue.
+//! Finds the batches in raft-engine's files, and checks what it has cut from the last file of a queue.
 //!
 //! raft-engine truncates that file at the first batch that it cannot read. That is harmless for a
 //! torn write and for the old contents of a recycled file, but corruption loses synced batches.
@@ -22,6 +22,8 @@ use super::error::{Result, SourceError, io_error};
 /// The start of every file. The format version, 1 or 2, follows as a big-endian `u64`.
 pub(super) const MAGIC: &[u8] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5";
 pub(super) const HEADER_LEN: usize = MAGIC.len() + 8;
+/// In format 2, a field of this length follows.
+const ALIGNMENT_LEN: usize = 8;
 const BATCH_HEADER_LEN: usize = 16;
 const CHECKSUM_LEN: usize = 4;
 
@@ -41,9 +43,32 @@ pub(super) fn check(path: &Path, number: u64, offset: u64) -> Result<()> {
     Ok(())
 }
 
-/// The part of a file that raft-engine does not read.
+/// Calls `each` with the items of every batch in the file with this `number`, until one is not intact
+/// or `each` returns false. Returns whether that covers the whole file.
+///
+/// # Errors
+/// `Io`.
+pub(super) fn read_footers(
+    path: &Path,
+    number: u64,
+    mut each: impl FnMut(&[u8]) -> bool,
+) -> Result<bool> {
+    let file = Tail::read(path, number, HEADER_LEN as u64).map_err(|e| io_error(path, e))?;
+    let mut start = if file.is_signed { ALIGNMENT_LEN } else { 0 };
+    while let Some((len, footer)) = file.header(start)
+        && file.is_footer_intact(start, footer, len)
+        && each(&file.bytes[start + footer..start + len - CHECKSUM_LEN])
+    {
+        start += len;
+    }
+    Ok(start == file.bytes.len())
+}
+
+/// The end of a file, such as the part that raft-engine does not read.
 struct Tail {
     bytes: Vec<u8>,
+    /// Whether the file has format 2.
+    is_signed: bool,
     /// The value that is XORed into each footer's checksum.
     signature: u64,
 }
@@ -58,7 +83,7 @@ impl Tail {
         let mut bytes = Vec::new();
         file.seek(SeekFrom::Start(offset))?;
         file.read_to_end(&mut bytes)?;
-        Ok(Self { bytes, signature })
+        Ok(Self { bytes, is_signed, signature })
     }
 
     /// The length and the footer's offset of a batch at `start`, without validating them.

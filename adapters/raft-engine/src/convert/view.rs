@@ -17,7 +17,7 @@
 //!
 //! INVARIANT: files that raft-engine would silently skip or truncate are rejected first: those
 //! before a gap in the numbering, and those with an unreadable header. What it truncates from the
-//! copies is checked after the open. The exception is a gap that a purge explains.
+//! copies is checked after the open. The exception is a gap that a purge explains; see `gap`.
 
 use std::{
     fs::{self, File, TryLockError},
@@ -28,6 +28,7 @@ use std::{
 
 use super::{
     error::{Result, SourceError, io_error},
+    gap,
     tail::{self, HEADER_LEN, MAGIC},
 };
 use crate::Config;
@@ -46,7 +47,7 @@ pub struct View {
 }
 
 /// The number and path of a file in a queue.
-type QueueFile = (u64, PathBuf);
+pub(super) type QueueFile = (u64, PathBuf);
 
 impl View {
     /// Creates a view of `from` in the new directory `dir`. `config` has the sizes with which
@@ -60,7 +61,11 @@ impl View {
         let locks = locks.collect::<Result<_>>()?;
         let mut view = Self { _locks: locks, dir: dir.to_owned(), copied: Vec::new() };
         let mut queues = queues(from)?;
-        drop_recycled(&mut queues[0], config);
+        let purged_count = gap::purged_count(&queues[0], &queues[1], config)?;
+        if purged_count > 0 {
+            queues[0].drain(..purged_count);
+            tracing::warn!(first = ?queues[0][0].1, "ignoring the purged files before this one");
+        }
         queues.iter().try_for_each(|files| check(files))?;
         // Every open of raft-engine creates a `.rewrite` file, and no purge deletes the last one.
         if let ([(2.., first), ..], []) = (&queues[0][..], &queues[1][..]) {
@@ -161,28 +166,10 @@ pub fn lock(dir: &Path) -> Result<Option<File>> {
     }
 }
 
-/// Omits the files before the last gap, as raft-engine does, if a purge explains that gap.
-///
-/// A purge keeps the oldest obsolete files for reuse, and deletes the next ones only if the queue
-/// would otherwise exceed one and a half times the purge threshold. The kept files get other names
-/// at a clean stop, and are permanent after a kill. A shorter queue has lost a file instead.
-fn drop_recycled(files: &mut Vec<QueueFile>, config: &Config) {
-    let mut runs = files.chunk_by(|a, b| a.0.checked_add(1) == Some(b.0)).rev();
-    let (Some(live @ [.., (last, _)]), Some([(first, _), ..])) = (runs.next(), runs.next()) else {
-        return;
-    };
-    let threshold = config.purge_threshold.0 / config.target_file_size.0.max(1);
-    let is_duplicate = files[files.len() - live.len() - 1].0 == live[0].0;
-    if config.enable_log_recycle && !is_duplicate && last - first >= threshold.saturating_mul(3) / 2
-    {
-        tracing::warn!(first = ?live[0].1, "ignoring the purged files that precede this one");
-        files.drain(..files.len() - live.len());
-    }
-}
-
 /// Checks that a queue's files are numbered consecutively and have valid headers.
 fn check(files: &[QueueFile]) -> Result<()> {
-    for pair in files.windows(2) {
+    // The last gap is named, because raft-engine ignores all files before that one.
+    for pair in files.windows(2).rev() {
         let [(before, file), (after, next)] = pair else { continue };
         if before.checked_add(1) != Some(*after) {
             return Err(SourceError::NotInOrder { file: file.clone(), next: next.clone() });

@@ -12,7 +12,7 @@ use hardlog::{
 
 use super::Engine;
 use crate::{
-    Config, Error, Resolution, Result, directory::Directories, env::FileSystem, load::load,
+    Config, Error, Resolution, Result, clean, directory::Directories, env::FileSystem, load::load,
 };
 
 impl Engine {
@@ -110,7 +110,7 @@ impl<F: FileSystem> Engine<F> {
         let store = load(groups, &config, resolution)?;
         let purger = Mutex::new(store.groups.default_log().map_err(Error::from_log)?);
         let engine = Self { config, fs, store: Some(store), purger, file_system: PhantomData };
-        engine.heal();
+        clean::replace_damaged(engine.store());
         engine.store().remove_unused(1);
         Ok(engine)
     }

@@ -193,6 +193,43 @@ fn only_damage_to_a_current_value_stops_the_open() {
 }
 
 #[test]
+fn damage_to_a_value_that_the_head_overrides_costs_nothing() {
+    for change in [put("a", 203, 10), Op::Delete("a".into())] {
+        let (fs, mut expected) = two_versions();
+        expected.write(&open(&fs).unwrap(), &[(1, change)]);
+        corrupt_value(&fs, 202, 400);
+        // The first open trims the damaged entry, and the second one sees the result.
+        assert_eq!(check(&fs, &expected, "overridden value"), None);
+        assert_eq!(check(&fs, &expected, "overridden value, second open"), None);
+    }
+}
+
+#[test]
+fn a_deleted_value_that_is_unreadable_for_one_open_stays_deleted() {
+    let (fs, engine) = create(1);
+    let mut expected = Model::default();
+    let padding = |version| [(2, append(1..2, 9000)), (2, put("vote", version, 1))];
+    expected.write(&engine, &padding(1));
+    expected.write(&engine, &[(1, put("a", 201, 3000))]);
+    expected.write(&engine, &padding(2));
+    expected.write(&engine, &[(1, put("b", 1, 400))]);
+    expected.write(&engine, &[(1, Op::Delete("a".into()))]);
+    for index in 2..30 {
+        expected.write(&engine, &[(2, append(index..index + 1, 4000))]);
+    }
+    drop(engine);
+    corrupt_value(&fs, 201, 3000);
+    let (name, offset) = find_value(&fs, 201, 2000);
+    // Without the rewrite pool, the open cannot clean the companion on the full disk.
+    fs.unlink(Dir::Tmp, "spare-ballast-3").unwrap();
+    fs.set_capacity(Some(fs.used()));
+    expected.write(&open(&fs).unwrap(), &[(1, put("vote", 1, 10))]);
+    fs.flip_bit(Dir::Root, &name, offset - 1, 0);
+    find_value(&fs, 201, 3000);
+    assert_eq!(check(&fs, &expected, "readable again"), None);
+}
+
+#[test]
 fn a_running_engine_rewrites_a_damaged_value_from_memory() {
     let (fs, expected) = two_versions();
     let engine = open(&fs).unwrap();

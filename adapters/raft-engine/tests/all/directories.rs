@@ -24,6 +24,8 @@ fn a_directory_has_one_engine_and_is_not_restarted_empty() {
     let second = Engine::open(config(&dir));
     assert!(matches!(second, Err(Error::Other(why)) if why.to_string().contains("lock")));
     drop(engine);
+    // Some applications look for such a file before they open an existing store.
+    assert!(files(&dir).iter().any(|file| file.extension().is_some_and(|it| it == "raftlog")));
     files(&dir).iter().for_each(|file| fs::remove_file(file).unwrap());
     let error = Engine::open(config(&dir)).unwrap_err().to_string();
     assert!(error.contains("its log is missing"), "{error}");

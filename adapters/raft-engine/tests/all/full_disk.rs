@@ -1,13 +1,20 @@
 //! Key-values on a full disk.
 
+use std::sync::mpsc::channel;
+
 use hardlog::fs::sim::{Model as Disk, Rng, SimFs};
 use hardlog_effort::budget;
-use hardlog_raft_engine::{Engine, Error};
+use hardlog_raft_engine::{Engine, Error, Resolution};
 
 use crate::model::{self, Model, Op, append, companions, create, open, put};
 
 fn is_full<T>(result: &Result<T, Error>) -> bool {
     matches!(result, Err(Error::Io(e)) if e.kind() == std::io::ErrorKind::StorageFull)
+}
+
+/// Limits the disk to what is used, as if another process took all space that the log frees.
+fn take_free_space(fs: &SimFs) {
+    fs.set_capacity(Some(fs.used()));
 }
 
 /// Limits the disk, and appends to region 1 until that fails. Returns the next index.
@@ -86,8 +93,7 @@ fn random_batches_on_a_full_disk_are_applied_whole_or_not_at_all() {
         fill(&fs, &engine, &mut expected);
         let mut refused_count = 0;
         for step in 0..60 {
-            // Another process takes the space that the log frees.
-            fs.set_capacity(Some(fs.used()));
+            take_free_space(&fs);
             let ops = expected.random_batch(&mut rng);
             match model::write(&engine, &ops, true) {
                 written if is_full(&written) => refused_count += 1,
@@ -119,7 +125,7 @@ fn deletions_free_a_disk_that_values_have_filled() {
                 written => written.map(|_| expected.apply(&ops)).unwrap(),
             }
         }
-        fs.set_capacity(Some(fs.used()));
+        take_free_space(&fs);
         let mut keys: Vec<_> = expected.0[&0].values.keys().cloned().collect();
         keys.remove(if keeps_oldest { 0 } else { keys.len() - 1 });
         let deletions: Vec<_> = keys.into_iter().map(|key| (0, Op::Delete(key))).collect();
@@ -144,7 +150,7 @@ fn a_deletion_leaves_room_in_the_head_for_votes_and_compactions() {
         expected.write(&engine, &[(1, put("large", 1, 70_000))]);
         expected.write(&engine, &[(1, put("vote", 1, 10))]);
         let next = fill(&fs, &engine, &mut expected);
-        fs.set_capacity(Some(fs.used()));
+        take_free_space(&fs);
         expected.write(&engine, &[(1, Op::Delete("large".into()))]);
         expected.write(&engine, &[(1, put("vote", 2, 11))]);
         expected.write(&engine, &[(1, Op::Compact(next)), (1, put("applied", 1, 2048))]);
@@ -152,15 +158,99 @@ fn a_deletion_leaves_room_in_the_head_for_votes_and_compactions() {
     }
 }
 
-#[test]
-fn a_compaction_alone_makes_room_for_a_put_that_the_reserve_cannot_take() {
-    let (fs, engine) = create(1);
+/// Writes the batches that `ops` returns for 1, 2, and so on, until the disk is full.
+fn fill_with(fs: &SimFs, engine: &Engine, ops: impl Fn(u64) -> Vec<(u64, Op)>) -> Model {
     let mut expected = Model::default();
-    let next = fill(&fs, &engine, &mut expected);
-    let ops = [(1, Op::Compact(next)), (0, put("large", 1, 100_000))];
-    assert!(is_full(&model::write(&engine, &ops, true)));
-    expected.write(&engine, &ops[..1]);
+    for number in 1.. {
+        if fs.used() > 6 * SEGMENT_LEN {
+            take_free_space(fs);
+        }
+        let ops = ops(number);
+        match model::write(engine, &ops, false) {
+            written if is_full(&written) => break,
+            written => written.map(|_| expected.apply(&ops)).unwrap(),
+        }
+    }
+    engine.sync().unwrap();
+    take_free_space(fs);
+    expected
+}
+
+/// The space that a batch can borrow follows the length of a segment.
+const SEGMENT_LEN: u64 = 4 << 20;
+
+fn open_large(fs: &SimFs) -> Engine {
+    let options = model::options().segment_size(SEGMENT_LEN).create_if_missing(true);
+    model::open_with(fs, options, &Resolution::default()).unwrap()
+}
+
+#[test]
+fn a_large_put_in_the_batch_that_compacts_is_atomic_with_it() {
+    let fs = SimFs::new(1);
+    let engine = open_large(&fs);
+    let before = fill_with(&fs, &engine, |index| vec![(1, append(index..index + 1, 50_000))]);
+    let last = engine.last_index(1).unwrap();
+    // The put needs a new region and a new companion.
+    let ops = [(1, Op::Compact(last)), (0, put("snapshot", 1, 3 << 20))];
+    let mut after = before.clone();
+    let (sender, images) = channel();
+    fs.on_step(move |fs, _| drop(sender.send(fs.kill_image())));
+    after.write(&engine, &ops);
+    fs.clear_hook();
+    let mut rng = Rng::new(1);
+    for killed in images.try_iter().step_by(budget(16, 1)).chain([fs.kill_image()]) {
+        let cut = killed.crash_images(Disk::Strict, 1, &mut rng).map(|image| image.fs);
+        for fs in cut.collect::<Vec<_>>().into_iter().chain([killed]) {
+            let engine = open_large(&fs);
+            let mut found = Model::read(&engine);
+            if found == before {
+                found.write(&engine, &ops);
+            }
+            assert!(found == after);
+            engine.purge_expired_files().unwrap();
+            model::write(&engine, &[(1, append(last + 1..last + 2, 50_000))], true).unwrap();
+        }
+    }
+}
+
+#[test]
+fn regions_that_share_all_segments_can_each_compact_with_a_large_put() {
+    const REGION_COUNT: u64 = 50;
+    let fs = SimFs::new(1);
+    let engine = open_large(&fs);
+    let mut expected = fill_with(&fs, &engine, |number| {
+        let index = number / REGION_COUNT;
+        vec![(number % REGION_COUNT, append(index..index + 1, 20_000))]
+    });
+    for id in 0..REGION_COUNT * 3 / 4 {
+        expected.write(&engine, &[(id, put("snapshot", 1, 100_000)), (id, Op::Compact(u64::MAX))]);
+    }
     engine.purge_expired_files().unwrap();
-    expected.write(&engine, &ops[1..]);
-    assert!(Model::read(&open(&fs.kill_image()).unwrap()) == expected);
+    expected.write(&engine, &[(0, append(1..2, 20_000))]);
+    assert!(Model::read(&open_large(&fs.kill_image())) == expected);
+}
+
+#[test]
+fn deletions_free_space_behind_any_amount_of_current_values() {
+    for (value_len, restarts) in [(1 << 20, false), (5000, true)] {
+        let mut fs = SimFs::new(1);
+        let mut engine = open_large(&fs);
+        let key = |number: u64| format!("{number:05}");
+        let mut expected = fill_with(&fs, &engine, |n| vec![(0, put(&key(n), 1, value_len))]);
+        // The values that remain are the oldest, and fill more than a segment.
+        let count = expected.0[&0].values.len() as u64;
+        assert!(count / 3 * value_len as u64 > SEGMENT_LEN);
+        let deletions: Vec<_> =
+            (count / 3 + 1..=count).map(|n| (0, Op::Delete(key(n).into()))).collect();
+        for ops in deletions.chunks(500) {
+            expected.write(&engine, ops);
+            if restarts {
+                fs = fs.kill_image();
+                engine = open_large(&fs);
+            }
+        }
+        engine.purge_expired_files().unwrap();
+        expected.write(&engine, &[(0, put("large", 1, 1 << 20)), (1, append(1..2, 10))]);
+        assert!(Model::read(&open_large(&fs.kill_image())) == expected);
+    }
 }
