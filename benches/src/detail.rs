@@ -8,20 +8,17 @@ use std::{
     io::{self, Write},
     path::{Path, PathBuf},
     process::ExitCode,
-    time::Duration,
 };
 
 use crate::{
     data::PAYLOAD,
     measure::{
-        self, Plan, State, buffered, latency,
-        open::{opened, restarted},
+        self, Plan, State, buffered,
+        open::opened,
         read::reads,
-        replay,
         sealed::{self, Fill},
-        syncs,
         trim::trim_half,
-        unaligned, writes,
+        writes,
     },
     shape::{SHAPES, Shape},
     store::{HARDLOG, Result},
@@ -33,19 +30,13 @@ use crate::{
 /// A group of measurements: its `--only` name and the function that runs it.
 type Group = (&'static str, fn(&Plan) -> Result<Vec<Figure>>);
 
-const GROUPS: [Group; 12] = [
-    ("latency", latency::figures),
+const GROUPS: [Group; 6] = [
     ("growing", |plan| writes::one_writer(plan, State::Growing)),
     ("steady", |plan| writes::one_writer(plan, State::Steady)),
-    ("unaligned", unaligned::figures),
-    ("syncs", syncs::figures),
     ("threads", writes::threads),
     ("buffered", buffered::figures),
-    ("restart", restarted),
-    ("sealed", |plan| large_log(plan, 64)),
-    ("single", |plan| large_log(plan, 1)),
+    ("sealed", large_log),
     ("sustained", sustained_readys),
-    ("replay", replay::figures),
 ];
 
 /// Runs the child process that `words` asks for, or returns `None` if they do not ask for one.
@@ -81,16 +72,7 @@ fn usage() -> ExitCode {
 {}
 
 groups: {}
-  latency      synced 128-byte writes; the log and the baseline alternate on every write
-  unaligned    a steady log's writes without the log: they start in the middle of a page, and
-               cycle through three files
-  syncs        raw synced writes to a file that is only allocated, to one that another thread
-               zero-fills, and to three files at once
-  restart      an open of 96 MiB of 4 KiB entries, killed one second after the last sync
-  single       sealed, with one entry per batch
-  replay       a cold open and read of 1,024 groups that wrote 256 MiB in turns, in batches of
-               64 entries of 1 KiB, beside the read of a plain file
-docs/benchmarking.md describes the others. A missed target is marked MISS, and is not an error.
+docs/benchmarking.md describes them. A missed target is marked MISS, and is not an error.
 The default of --prefill is 32, and the default sizes are {}.
 
 {}",
@@ -152,13 +134,13 @@ fn run(plan: &Plan, groups: &[Group]) -> Result<()> {
     Ok(writeln!(out, "\n{met} of {judged} targets met")?)
 }
 
-/// Fills one large log with `batch` entries per batch, then measures open, reads and trim.
-fn large_log(plan: &Plan, batch: usize) -> Result<Vec<Figure>> {
-    let batch = Shape { count: batch, len: PAYLOAD };
+/// Fills one large log in batches of 64 entries, then measures open, reads and trim.
+fn large_log(plan: &Plan) -> Result<Vec<Figure>> {
+    let batch = Shape { count: 64, len: PAYLOAD };
     let fill = Fill { bytes: plan.pick(160 << 20, 1 << 30), batch };
     let scratch = plan.scratch()?;
     let log = scratch.path().join("log");
-    sealed::fill_and_kill(&HARDLOG, fill, &log, Duration::ZERO)?;
+    sealed::fill_and_kill(&HARDLOG, fill, &log)?;
     let mut figures = opened(plan, &log, fill)?;
     figures.extend(reads(plan, &log, fill)?);
     figures.extend(trim_half(plan, &log, fill)?);

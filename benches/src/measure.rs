@@ -1,16 +1,12 @@
-//! The workloads of a single log. [`synced`], [`buffered`] and [`sealed`] run on any store. The other
-//! modules produce rows of the detailed table, for hardlog alone.
+//! The workloads of a single log. [`synced`] and [`sealed`] run on any store. The other modules
+//! produce rows of the detailed table, for hardlog alone.
 
 pub mod buffered;
-pub mod latency;
 pub mod open;
 pub mod read;
-pub mod replay;
 pub mod sealed;
 pub mod synced;
-pub mod syncs;
 pub mod trim;
-pub mod unaligned;
 pub mod writes;
 
 use std::{

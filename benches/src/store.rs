@@ -60,8 +60,6 @@ pub trait Store: Send + core::marker::Sync {
 pub struct Kind {
     /// The name shown in result tables.
     pub name: &'static str,
-    /// Whether the store supports writes without a sync.
-    pub buffers: bool,
     /// Opens or creates the store in a directory. Only hardlog uses the options.
     pub open: fn(&Path, &Options) -> Result<Box<dyn Store>>,
 }

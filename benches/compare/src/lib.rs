@@ -2,7 +2,6 @@
 //! `docs/benchmarking.md`.
 
 pub mod groups;
-pub mod os;
 pub mod store;
 pub mod table;
 pub mod timeline;

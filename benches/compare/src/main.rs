@@ -21,12 +21,12 @@ usage: compare DIR [OPTION]...
 Runs the same workloads on all stores and prints Markdown tables. DIR must exist; the stores are
 created in temporary directories inside it. The default of --prefill is 0.
 
-  --only WORKLOAD   growing, steady, threads, disturbed, buffered or sealed; may be repeated
+  --only WORKLOAD   growing, steady, threads, disturbed or sealed; may be repeated
   --stores A,B      run only these stores: hardlog, raft-engine and, if their features are on,
                     rocksdb, redb, okaywal, raft-log, sqlite
   --quick           run a short smoke test; the results are not meaningful
   --threads 8,64    the numbers of threads in threads
-  --mib N           the MiB of data in disturbed, buffered and sealed (default: 1024)
+  --mib N           the MiB of data in disturbed and sealed (default: 1024)
   --plots DIR       write the latency plots of disturbed to DIR";
 
 const QUICK_SPAN: Duration = Duration::from_millis(100);
@@ -34,12 +34,11 @@ const QUICK_SPAN: Duration = Duration::from_millis(100);
 /// A workload: its `--only` name and the function that runs it.
 type Work = (&'static str, fn(&Comparison) -> Result<Vec<ResultTable>>);
 
-const WORKS: [Work; 6] = [
+const WORKS: [Work; 5] = [
     ("growing", writes::growing),
     ("steady", writes::steady),
     ("threads", writes::threads),
     ("disturbed", disturbed::run),
-    ("buffered", writes::bulk),
     ("sealed", sealed::run),
 ];
 

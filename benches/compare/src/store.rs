@@ -25,17 +25,17 @@ mod sqlite;
 /// All stores, with hardlog first.
 pub const ALL: &[Kind] = &[
     HARDLOG,
-    Kind { name: "raft-engine", buffers: true, open: |dir, _| raft_engine::open(dir) },
+    Kind { name: "raft-engine", open: |dir, _| raft_engine::open(dir) },
     #[cfg(feature = "rocksdb")]
-    Kind { name: "rocksdb", buffers: true, open: |dir, _| rocks::open(dir) },
+    Kind { name: "rocksdb", open: |dir, _| rocks::open(dir) },
     #[cfg(feature = "other-stores")]
-    Kind { name: "redb", buffers: true, open: |dir, _| redb::open(dir) },
+    Kind { name: "redb", open: |dir, _| redb::open(dir) },
     #[cfg(feature = "other-stores")]
-    Kind { name: "okaywal", buffers: false, open: |dir, _| okaywal::open(dir) },
+    Kind { name: "okaywal", open: |dir, _| okaywal::open(dir) },
     #[cfg(feature = "other-stores")]
-    Kind { name: "raft-log", buffers: true, open: |dir, _| raft_log::open(dir) },
+    Kind { name: "raft-log", open: |dir, _| raft_log::open(dir) },
     #[cfg(feature = "other-stores")]
-    Kind { name: "sqlite", buffers: false, open: |dir, _| sqlite::open(dir) },
+    Kind { name: "sqlite", open: |dir, _| sqlite::open(dir) },
 ];
 
 /// Looks up a store by name.

@@ -16,37 +16,34 @@ use crate::{
     raw::RawFile,
     rounds::{RAW, Rounds},
     shape::Shape,
-    store::{HARDLOG, Kind, Result, Sync},
+    store::{HARDLOG, Result, Sync},
     table::{Figure, Target},
     trial::{Trial, median_of, median_ratio},
 };
 
 /// What each call appends.
 pub const BATCH: Shape = Shape { count: 256, len: 256 };
-/// The names of the contenders that precede the stores in the result of [`rounds`].
-pub const REFERENCES: [&str; 2] = ["a growing file", "files of 64 MiB with a sync for each 8 MiB"];
+/// The names of the contenders that precede hardlog in the result of [`rounds`].
+const REFERENCES: [&str; 2] = ["a growing file", "files of 64 MiB with a sync for each 8 MiB"];
 /// The default segment size.
 const SEGMENT: usize = 64 << 20;
 /// The unsynced bytes at which a log with default options starts a sync: half of
 /// `Options::recent_max`, which is a lower limit than `Options::write_window`.
 pub const SYNC_INTERVAL: usize = 8 << 20;
 
-/// Runs the rounds for the [`REFERENCES`] and `kinds`. Each trial includes its final sync.
-///
-/// # Errors
-/// Returns any store or I/O error.
-pub fn rounds(plan: &Plan, kinds: &[Kind], mib: u64) -> Result<Rounds<Trial>> {
+/// Runs the rounds for the [`REFERENCES`] and hardlog. Each trial includes its final sync.
+fn rounds(plan: &Plan, mib: u64) -> Result<Rounds<Trial>> {
     let count = usize::try_from(mib << 20)? / BATCH.bytes();
     let payloads = BATCH.payloads();
-    plan.schedule().run(REFERENCES.len() + kinds.len(), |contender| {
+    plan.schedule().run(REFERENCES.len() + 1, |contender| {
         let scratch = plan.scratch()?;
         let dir = scratch.path();
-        let Some(kind) = contender.checked_sub(REFERENCES.len()) else {
+        if contender < REFERENCES.len() {
             let limits =
                 if contender == RAW { (usize::MAX, usize::MAX) } else { (SEGMENT, SYNC_INTERVAL) };
             return raw_files(dir, count, limits);
-        };
-        let log = Contender::growing(plan, &kinds[kind], dir)?;
+        }
+        let log = Contender::growing(plan, &HARDLOG, dir)?;
         let trial = append(&log, &payloads, Duration::MAX, count)?;
         log.close()?;
         Ok(trial)
@@ -54,9 +51,8 @@ pub fn rounds(plan: &Plan, kinds: &[Kind], mib: u64) -> Result<Rounds<Trial>> {
 }
 
 /// Returns the median payload throughput in MB/s.
-#[must_use]
 #[expect(clippy::cast_precision_loss, reason = "a small constant")]
-pub fn megabytes_per_second(trials: &[Trial]) -> f64 {
+fn megabytes_per_second(trials: &[Trial]) -> f64 {
     median_of(trials, Trial::rate) * BATCH.bytes() as f64 / 1e6
 }
 
@@ -66,7 +62,7 @@ pub fn megabytes_per_second(trials: &[Trial]) -> f64 {
 /// Returns any store or I/O error.
 pub fn figures(plan: &Plan) -> Result<Vec<Figure>> {
     let mib = plan.pick(128, 1024);
-    let rounds = rounds(plan, &[HARDLOG], mib)?;
+    let rounds = rounds(plan, mib)?;
     let name = format!("{mib} MiB in appends of {BATCH}, one sync");
     let ours = &rounds.by_contender[REFERENCES.len()];
     let rate = |trials| format!("{:.0} MB/s", megabytes_per_second(trials));

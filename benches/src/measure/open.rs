@@ -13,23 +13,21 @@ use hardlog::{Log, Options};
 
 use super::{
     Plan,
-    sealed::{Fill, Opened, fill_and_kill, open_and_kill},
+    sealed::{Fill, Opened, open_and_kill},
 };
 use crate::{
     data::{link, segments},
     disk,
     raw::RawFile,
     rounds::{RAW, Rounds, Schedule},
-    shape::Shape,
     stats::median,
     store::{HARDLOG, Result},
     table::{Figure, Target, time},
     trial::Trial,
 };
 
-/// The content of the log for [`restarted`]: one and a half segments, which is enough to trigger
-/// preallocation of the next segment.
-const RESTART_FILL: Fill = Fill { bytes: 96 << 20, batch: Shape { count: 1, len: 4 << 10 } };
+/// An open is short, so even a quick run has this many rounds.
+const ROUNDS_MIN: usize = 5;
 const NO_TARGETS: [Target; 2] = [Target::ReportOnly; 2];
 
 /// One open and its baselines.
@@ -59,31 +57,17 @@ impl AsRef<Trial> for Round {
 /// Returns any store or I/O error.
 pub fn opened(plan: &Plan, log: &Path, fill: Fill) -> Result<Vec<Figure>> {
     let name = format!("{} MiB in batches of {}", fill.bytes >> 20, fill.batch.count);
-    let killed = rounds(plan, log, fill, 5)?;
+    let killed = rounds(plan, log, fill)?;
     let targets = [Target::AtMost(20.0), Target::AtMost(16.0)];
     let mut all = figures(&format!("open after kill, {name}"), &killed, targets);
     Log::open(log, Options::new())?.0.close()?;
-    let closed = rounds(plan, log, fill, 5)?;
+    let closed = rounds(plan, log, fill)?;
     all.extend(figures(&format!("open after close, {name}"), &closed, NO_TARGETS));
     Ok(all)
 }
 
-/// Measures a typical server restart: opening a small log whose process was killed one second after
-/// its last sync.
-///
-/// # Errors
-/// Returns any store or I/O error.
-pub fn restarted(plan: &Plan) -> Result<Vec<Figure>> {
-    let scratch = plan.scratch()?;
-    let log = scratch.path().join("log");
-    fill_and_kill(&HARDLOG, RESTART_FILL, &log, Duration::from_secs(1))?;
-    let Fill { bytes, batch } = RESTART_FILL;
-    let name = format!("open after kill, {} MiB in entries of {batch}", bytes >> 20);
-    Ok(figures(&name, &rounds(plan, &log, RESTART_FILL, 9)?, NO_TARGETS))
-}
-
-fn rounds(plan: &Plan, log: &Path, fill: Fill, rounds_min: usize) -> Result<Rounds<Round>> {
-    let schedule = Schedule { rounds: plan.rounds.max(rounds_min), ..plan.schedule() };
+fn rounds(plan: &Plan, log: &Path, fill: Fill) -> Result<Rounds<Round>> {
+    let schedule = Schedule { rounds: plan.rounds.max(ROUNDS_MIN), ..plan.schedule() };
     schedule.run_interleaved(|_| {
         let scratch = plan.scratch()?;
         let copy = scratch.path();

@@ -7,8 +7,7 @@ use std::{
     fs::{self, File},
     os::unix::fs::FileExt,
     path::Path,
-    thread,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use hardlog::Options;
@@ -67,14 +66,13 @@ pub fn child(words: &[&str], kinds: &[Kind]) -> Option<Result<()>> {
     }
 }
 
-/// Fills a log in `dir` from a child process, and kills the child `pause` after its last sync.
+/// Fills a log in `dir` from a child process, and kills the child after its last sync.
 ///
 /// # Errors
 /// Fails if the child cannot fill the log.
-pub fn fill_and_kill(kind: &Kind, fill: Fill, dir: &Path, pause: Duration) -> Result<()> {
+pub fn fill_and_kill(kind: &Kind, fill: Fill, dir: &Path) -> Result<()> {
     let args = [FILL, kind.name, &fill.bytes.to_string(), &fill.batch.word()];
     let (process, _) = data::child(&args, dir)?;
-    thread::sleep(pause);
     Ok(kill(process)?)
 }
 

@@ -11,11 +11,10 @@ use hardlog::{Appender, Entry, Log, LogReader, Options, Syncer};
 use super::{Kind, Result, Store, Sync};
 
 /// hardlog, with a `Syncer` for single writers and an `Appender` for concurrent commits.
-pub const HARDLOG: Kind =
-    Kind { name: "hardlog", buffers: true, open: |dir, options| open(dir, options, true) };
+pub const HARDLOG: Kind = Kind { name: "hardlog", open: |dir, options| open(dir, options, true) };
 /// hardlog without an `Appender`: each thread appends under a mutex, and then waits for its ticket.
 pub const HARDLOG_TICKETS: Kind =
-    Kind { name: "hardlog-tickets", buffers: true, open: |dir, options| open(dir, options, false) };
+    Kind { name: "hardlog-tickets", open: |dir, options| open(dir, options, false) };
 
 struct Hardlog {
     log: Mutex<Log>,

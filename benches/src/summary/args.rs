@@ -14,7 +14,7 @@ usage: cargo bench [-- [DIR] [--quick | --time SECONDS]]
   DIR             a directory on the disk to measure (default: under target)
   --time SECONDS  the time for all workloads together (default: 150)
   --quick         the same as --time 45
-  --detail        run every measurement, which takes half an hour;
+  --detail        run every measurement, with fixed durations;
                   --detail --help lists its options";
 
 const DEFAULT_TIME: Duration = Duration::from_secs(150);

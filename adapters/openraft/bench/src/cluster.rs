@@ -22,7 +22,6 @@ use crate::{
     C,
     databend::DatabendLog,
     machine::Counter,
-    memory::MemoryLog,
     network::{Member, Network},
 };
 
@@ -43,9 +42,6 @@ pub enum Store {
     Plain,
     /// With this delay before each sync, or with its default.
     RaftLog(Option<Duration>),
-    #[cfg(feature = "rocksdb")]
-    RocksDb,
-    Memory,
 }
 
 /// Measures `clients` clients that each write one command at a time for `span`. There is one node
@@ -97,11 +93,6 @@ async fn start(store: Store, id: u64, dir: &Path, network: Network) -> Result<Me
             let log = LogStore::open(Log::create(dir, Options::new())?)?;
             Member::Hardlog(Node::start(id, config, network, log, machine).await?)
         }
-        #[cfg(feature = "rocksdb")]
-        Store::RocksDb => {
-            let log = crate::rocks::RocksLog::open(dir)?;
-            Member::Other(Raft::new(id, config, network, log, machine).await?)
-        }
         Store::Plain => {
             let log = LogStore::open(Log::create(dir, Options::new())?)?;
             let handle = log.log();
@@ -110,9 +101,6 @@ async fn start(store: Store, id: u64, dir: &Path, network: Network) -> Result<Me
         Store::RaftLog(delay) => {
             let log = DatabendLog::open(dir, delay)?;
             Member::Other(Raft::new(id, config, network, log, machine).await?)
-        }
-        Store::Memory => {
-            Member::Other(Raft::new(id, config, network, MemoryLog::default(), machine).await?)
         }
     })
 }

@@ -6,7 +6,7 @@
 use std::{
     fmt::Debug,
     io,
-    ops::{Range, RangeBounds},
+    ops::{Bound, Range, RangeBounds},
     path::Path,
     sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
     time::Duration,
@@ -25,7 +25,7 @@ use raft_log::{
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::oneshot;
 
-use crate::{C, memory::half_open};
+use crate::C;
 
 #[derive(Clone)]
 pub struct DatabendLog(Arc<RwLock<RaftLog<Types>>>);
@@ -155,4 +155,19 @@ impl RaftLogStorage<C> for DatabendLog {
     async fn purge(&mut self, id: LogIdOf<C>) -> io::Result<()> {
         self.write().purge(Packed(id)).map(drop)
     }
+}
+
+/// Converts bounds to a range whose start is not after its end.
+fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
+    let start = match range.start_bound() {
+        Bound::Included(&start) => start,
+        Bound::Excluded(&before) => before.saturating_add(1),
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(&last) => last.saturating_add(1),
+        Bound::Excluded(&end) => end,
+        Bound::Unbounded => u64::MAX,
+    };
+    start..end.max(start)
 }

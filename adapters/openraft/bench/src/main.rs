@@ -1,13 +1,10 @@
-//! Measures a three-node openraft cluster on hardlog, raft-log, RocksDB and in memory. Only the log
-//! store differs between the clusters. See `docs/benchmarking.md`.
+//! Measures a three-node openraft cluster on hardlog and on raft-log. Only the log store differs
+//! between the clusters. See `docs/benchmarking.md`.
 
 mod cluster;
 mod databend;
 mod machine;
-mod memory;
 mod network;
-#[cfg(feature = "rocksdb")]
-mod rocks;
 
 use std::{
     io::{self, Write},
@@ -36,7 +33,7 @@ Measures a three-node openraft cluster on several log stores, and prints Markdow
 share one directory, or each has its own.
 
   --stores A,B       run only these stores: hardlog (with Node), plain, raft-log,
-                     raft-log-eager (without its batching delay), rocksdb, memory
+                     raft-log-eager (without its batching delay)
   --clients 1,256    the numbers of clients
   --seconds 3        the duration of each trial
   --rounds 5         report medians over this many rounds
@@ -47,9 +44,6 @@ const STORES: &[(&str, Store)] = &[
     ("plain", Store::Plain),
     ("raft-log", Store::RaftLog(None)),
     ("raft-log-eager", Store::RaftLog(Some(Duration::ZERO))),
-    #[cfg(feature = "rocksdb")]
-    ("rocksdb", Store::RocksDb),
-    ("memory", Store::Memory),
 ];
 
 const QUANTITIES: [Quantity<Trial>; 4] = [
@@ -149,7 +143,7 @@ fn print(settings: &Settings<'_>, clients: usize, rounds: &Rounds<Trial>) -> io:
         writeln!(out, "| {name} | {} |", cells.join(" | "))?;
     }
     let find = |wanted| rows.iter().find(|(name, _)| *name == wanted).map(|(_, trials)| trials);
-    let others = ["raft-log", "raft-log-eager", "rocksdb"].map(|other| ("hardlog", other));
+    let others = ["raft-log", "raft-log-eager"].map(|other| ("hardlog", other));
     for (first, second) in others.into_iter().chain([("plain", "hardlog")]) {
         if let Some((ours, theirs)) = find(first).zip(find(second)) {
             let cells = QUANTITIES.map(|of| with_range(of.ratios(ours, theirs), decimal));

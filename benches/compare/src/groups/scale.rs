@@ -17,12 +17,16 @@ use hardlog_benches::{
     stats::Samples,
 };
 
-use super::plan::{LEN, Plan};
-use crate::{store::Result, table::ResultTable};
+use crate::{
+    store::Result,
+    table::{ResultTable, Row},
+};
 
 const WRITE_CHILD: &str = "--scale-write";
 const OPEN_CHILD: &str = "--scale-open";
 
+/// The payload size in bytes.
+const LEN: usize = 256;
 const SLOT_KEY: u64 = 1;
 const SLOT_LEN: usize = 32;
 const GROUPS_PER_BATCH: u64 = 64;
@@ -42,14 +46,25 @@ const FIGURES: [&str; 11] = [
     "tmp/ after that write, MiB",
 ];
 
+/// The settings of a run.
+#[derive(Clone, Copy, Debug)]
+pub struct Plan<'a> {
+    /// A directory on the file system to measure.
+    pub dir: &'a Path,
+    /// The number of rounds. Results are medians over the rounds.
+    pub rounds: usize,
+    /// The MiB of payload that follow the first entry of each group.
+    pub mib: u64,
+}
+
 /// Runs both child processes once per round.
 ///
 /// # Errors
 /// Fails if a child fails, which it does if the store does not return what was written.
-pub fn scale(plan: &Plan<'_>) -> Result<Vec<ResultTable>> {
-    let mib = plan.mib.unwrap_or(if plan.quick { 1 } else { 256 });
-    let groups = plan.groups.to_string();
-    let write_count = (plan.groups + (mib << 20) / LEN as u64).to_string();
+pub fn scale(plan: &Plan<'_>, group_count: u64) -> Result<ResultTable> {
+    let mib = plan.mib;
+    let groups = group_count.to_string();
+    let write_count = (group_count + (mib << 20) / LEN as u64).to_string();
     let mut rows = FIGURES.map(|name| (name, Vec::new()));
     for _ in 0..plan.rounds {
         let scratch = tempfile::tempdir_in(plan.dir)?;
@@ -66,7 +81,12 @@ pub fn scale(plan: &Plan<'_>) -> Result<Vec<ResultTable>> {
             values.push(figure);
         }
     }
-    Ok(plan.table(&format!("scale with {mib} MiB of further entries"), rows))
+    Ok(ResultTable {
+        name: format!("{groups} groups, scale with {mib} MiB of further entries"),
+        columns: &[],
+        ratio: "hardlog",
+        rows: rows.map(|(name, ratios)| Row { name, cells: Vec::new(), ratios }).into(),
+    })
 }
 
 /// Runs the child process that `words` asks for, or returns `None` if they do not ask for one.

@@ -10,7 +10,6 @@ use hardlog_benches::{
 use raft_engine::{Command, Config, Engine, LogBatch, ReadableSize};
 use raft_proto::eraftpb::Entry;
 
-use super::raft_engine::region;
 use crate::{
     store::{
         Result, Sync,
@@ -67,6 +66,11 @@ fn row(restart: &Restart) -> Row {
 }
 
 struct RaftEngine(Engine);
+
+/// Maps a group to a region ID. Region 0 is not valid.
+const fn region(group: u64) -> u64 {
+    group + 1
+}
 
 fn open(dir: &Path, settings: &Settings) -> Result<Box<dyn Store>> {
     let purge_mib = PURGE_MIB_MIN.max(u64::from(settings.groups) / GROUPS_PER_PURGE_MIB);

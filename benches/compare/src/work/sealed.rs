@@ -1,11 +1,7 @@
 //! The tables for an existing log: open after a kill and after a clean close, random reads in its
 //! oldest tenth, a scan, trimming the first half, and truncating the tail followed by an append.
 
-use std::{
-    fs,
-    path::Path,
-    time::{Duration, Instant},
-};
+use std::{fs, path::Path, time::Instant};
 
 use hardlog_benches::{
     data::{PAYLOAD, Rng},
@@ -58,7 +54,7 @@ pub fn run(of: &Comparison) -> Result<Vec<ResultTable>> {
         note(&format!("{mib} MiB in {}", kind.name));
         let scratch = of.plan.scratch()?;
         let log = Sealed { plan: &of.plan, kind, fill, dir: &scratch.path().join("log") };
-        fill_and_kill(kind, fill, log.dir, Duration::ZERO)?;
+        fill_and_kill(kind, fill, log.dir)?;
         let mut rows = vec![log.opens()?];
         (kind.open)(log.dir, &of.plan.options)?.close()?;
         rows.push(log.opens()?);

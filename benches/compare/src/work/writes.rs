@@ -1,9 +1,8 @@
-//! The tables for synced writes, from one writer or many threads, and for bulk appends.
+//! The tables for synced writes, from one writer or many threads.
 
 use hardlog_benches::{
     measure::{
         State,
-        buffered::{self, REFERENCES, megabytes_per_second},
         synced::{Load, Stores},
     },
     rounds::{RAW, Rounds},
@@ -99,27 +98,4 @@ fn table(name: &str, names: &[&'static str], rounds: &Rounds<Trial>, load: Load)
         ratio: "writes/s ÷ raw",
         rows: rows.collect(),
     }
-}
-
-/// Measures bulk appends. Stores that sync every write are skipped.
-///
-/// # Errors
-/// Returns any store or I/O error.
-pub fn bulk(of: &Comparison) -> Result<Vec<ResultTable>> {
-    let name = format!("{} MiB, one sync", of.mib());
-    note(&name);
-    let kinds: Vec<_> = of.kinds.iter().copied().filter(|kind| kind.buffers).collect();
-    let rounds = buffered::rounds(&of.plan, &kinds, of.mib())?;
-    let names = REFERENCES.into_iter().chain(kinds.iter().map(|kind| kind.name));
-    let rows = names.zip(&rounds.by_contender).map(|(name, trials)| Row {
-        name,
-        cells: vec![whole(megabytes_per_second(trials))],
-        ratios: RATE.ratios(trials, &rounds.by_contender[RAW]),
-    });
-    Ok(vec![ResultTable {
-        name: format!("{name} (rounds: {})", rounds.disturbance),
-        columns: &["MB/s"],
-        ratio: "MB/s ÷ a growing file",
-        rows: rows.collect(),
-    }])
 }
