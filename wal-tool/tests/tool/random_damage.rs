@@ -1,7 +1,10 @@
 //! Inspecting randomly damaged files yields a documented exit code, without a panic or a hang.
 
 use hardlog::{
-    fs::{Dir, sim::SimFs},
+    fs::{
+        Dir,
+        sim::{Rng, SimFs},
+    },
     inspect::{self, DumpOptions, VerifyOptions},
     layout::{index_name, segment_name, snapshot_name},
 };
@@ -9,21 +12,9 @@ use hardlog_effort::budget;
 
 use crate::directories::{healthy, segments};
 
-/// A deterministic pseudo-random number generator (splitmix64).
-struct SplitMix64(u64);
-
-impl SplitMix64 {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        z ^ (z >> 31)
-    }
-
-    fn below(&mut self, limit: u64) -> u64 {
-        self.next() % limit.max(1)
-    }
+/// Returns a random number below `limit`, or 0 if `limit` is 0.
+fn below(random: &mut Rng, limit: u64) -> u64 {
+    random.next_u64() % limit.max(1)
 }
 
 fn look(disk: &SimFs, what: &str) {
@@ -51,16 +42,15 @@ fn random_damage_to_any_file_causes_no_panic() {
         names.extend([(Dir::Root, segment_name(*id)), (Dir::Root, index_name(*id))]);
     }
     names.retain(|(dir, name)| undamaged.read_file(*dir, name).is_some());
-    let mut random = SplitMix64(1);
+    let mut random = Rng::new(1);
     for round in 0..budget(20, 150) {
         let disk = undamaged.kill_image();
         for _ in 0..=random.below(3) {
-            let (dir, name) = &names[usize::try_from(random.below(names.len() as u64))
-                .expect("the value fits in usize")];
+            let (dir, name) = &names[random.below(names.len())];
             let Some(bytes) = disk.read_file(*dir, name) else { continue };
             let len = bytes.len() as u64;
-            let from = random.below(len);
-            let to = (from + 1 + random.below(9000)).min(len);
+            let from = below(&mut random, len);
+            let to = (from + 1 + below(&mut random, 9000)).min(len);
             match random.below(6) {
                 0 => disk.garble(*dir, name, 0..len, round),
                 1 | 2 => disk.garble(*dir, name, from..to, round),
