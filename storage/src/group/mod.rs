@@ -265,7 +265,7 @@ pub(crate) fn plan_batch(
 /// As [`plan_batch`].
 pub(crate) fn plan_relocation(part: &GroupOps<'_>, before: &Version) -> Result<PlannedBatch> {
     let changes = changes_of_ops(part.ops);
-    let after = plan(before, &changes, false)?;
+    let after = plan(before, &changes)?;
     let effect = Effect { before: before.seq, changes, after, changes_hard_state: false };
     let bytes = encode_groups(std::slice::from_ref(part), BATCH_LEN_MAX)?;
     let space_class = SpaceClass::Rewrite;
@@ -400,7 +400,7 @@ impl Version {
             self.index.append(run, offset);
             self.state.apply(appended, None);
         } else {
-            let after = plan(self, changes, false)?;
+            let after = plan(self, changes)?;
             index_changes(&mut self.index, &self.state, changes, offset);
             self.state = after;
         }

@@ -19,15 +19,22 @@ use crate::{
     group::{Effect, Version, index::EntryIndex},
 };
 
-/// Returns the state that results from applying `changes` to `before`.
-///
-/// `strict` adds the checks of caller input, which every batch on disk has already passed.
+/// Where changes come from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    /// They get additional checks.
+    Caller,
+    /// A batch on disk, which has passed those checks, or one that the log builds itself.
+    Log,
+}
+
+/// Returns the state that results from applying the log's own `changes` to `before`.
 ///
 /// # Errors
 /// The error for the first invalid change.
-pub(super) fn plan(before: &Version, changes: &[Change], strict: bool) -> Result<LogState> {
+pub(super) fn plan(before: &Version, changes: &[Change]) -> Result<LogState> {
     let mut state = before.state.clone();
-    let mut planner = Planner::new(&mut state, before, strict);
+    let mut planner = Planner::new(&mut state, before, Source::Log);
     for change in changes {
         planner.change(change)?;
     }
@@ -39,7 +46,7 @@ pub(super) fn plan(before: &Version, changes: &[Change], strict: bool) -> Result
 /// usual Ready then has one change, which needs no allocation.
 #[inline(always)]
 pub(super) fn plan_ops(before: &Version, ops: &[Op<'_>], effect: &mut Effect) -> Result<()> {
-    let mut planner = Planner::new(&mut effect.after, before, true);
+    let mut planner = Planner::new(&mut effect.after, before, Source::Caller);
     try_for_each_change(ops, |change| {
         planner.change(&change)?;
         if !matches!(change, Change::HardState(_) | Change::Meta(..)) {
@@ -51,7 +58,7 @@ pub(super) fn plan_ops(before: &Version, ops: &[Op<'_>], effect: &mut Effect) ->
 
 struct Planner<'a> {
     state: &'a mut LogState,
-    strict: bool,
+    source: Source,
     /// Runs appended by this batch, which `entry_index` does not contain yet.
     appended: OneOrMany<AppendedRun>,
     entry_index: &'a EntryIndex,
@@ -60,8 +67,12 @@ struct Planner<'a> {
 impl<'a> Planner<'a> {
     /// `state` is a copy of that of `before`.
     #[inline(always)]
-    fn new(state: &'a mut LogState, before: &'a Version, strict: bool) -> Self {
-        Self { state, strict, appended: OneOrMany::default(), entry_index: &before.index }
+    fn new(state: &'a mut LogState, before: &'a Version, source: Source) -> Self {
+        Self { state, source, appended: OneOrMany::default(), entry_index: &before.index }
+    }
+
+    fn is_strict(&self) -> bool {
+        self.source == Source::Caller
     }
 
     fn change(&mut self, change: &Change) -> Result<()> {
@@ -71,7 +82,7 @@ impl<'a> Planner<'a> {
             Change::Truncate(from) => before = self.truncate(*from)?,
             Change::Trim(first, prev) => before = self.trim(*first, *prev)?,
             Change::Reset(first, prev) => self.reset(*first, *prev)?,
-            Change::HardState(next) if self.strict => {
+            Change::HardState(next) if self.is_strict() => {
                 let LogState { hard_state, next: end, .. } = &*self.state;
                 hard_state.check_change(next, *end).map_err(Error::HardState)?;
             }
@@ -90,17 +101,19 @@ impl<'a> Planner<'a> {
         }
         // Recovery may not know where an entry is, because it scans a segment in isolation or has
         // not reached the entry's rewrite yet. The term run of an earlier entry then extends to it.
-        let is_located = self.strict || self.entry_index.covers(index, index + 1);
-        self.entry_index.id(index).filter(|_| is_located)
+        if !self.is_strict() && !self.entry_index.covers(index, index + 1) {
+            return None;
+        }
+        self.entry_index.id(index)
     }
 
     fn entries(&mut self, run: &AppendedRun) -> Result<()> {
         can_follow(self.state, run)?;
         let before = self.state.last_term();
-        if self.strict && run.first.term < before {
+        if self.is_strict() && run.first.term < before {
             return invalid(InvalidBatch::TermWentBack { before, found: run.first.term });
         }
-        if self.strict && (run.first.term, run.first.tag) == (Term::MAX, u64::MAX) {
+        if self.is_strict() && (run.first.term, run.first.tag) == (Term::MAX, u64::MAX) {
             return invalid(InvalidBatch::ReservedId);
         }
         self.appended.push(*run);
@@ -129,11 +142,12 @@ impl<'a> Planner<'a> {
         }
         let held = match to.checked_sub(1) {
             Some(before) if to > first && to <= next => self.id(before),
-            _ => self.state.prev.filter(|_| to == first),
+            _ if to == first => self.state.prev,
+            _ => None,
         };
         let follows = |id: EntryId| id.index.checked_add(1) == Some(to);
         let contradicts = |id| held.is_some_and(|held| held != id);
-        if self.strict && prev.is_some_and(|id| !follows(id) || contradicts(id)) {
+        if self.is_strict() && prev.is_some_and(|id| !follows(id) || contradicts(id)) {
             return invalid(InvalidBatch::BadPrevious);
         }
         Ok(prev.or(held))
@@ -151,7 +165,7 @@ impl<'a> Planner<'a> {
     /// Checks that the log may continue at `from`. New entries would otherwise count as committed.
     fn check_uncommitted(&self, from: Index) -> Result<()> {
         let commit = self.state.hard_state.commit;
-        if self.strict && commit != 0 && from <= commit && from < self.state.next {
+        if self.is_strict() && commit != 0 && from <= commit && from < self.state.next {
             return invalid(InvalidBatch::Committed { from, commit });
         }
         Ok(())
@@ -173,7 +187,7 @@ impl<'a> Planner<'a> {
     fn refill(&self, id: &EntryId) -> Result<()> {
         let inside = (self.state.first..self.state.next).contains(&id.index);
         // When a sealed segment is scanned in isolation, the IDs in older segments are unknown.
-        let matches_id = self.id(id.index).map_or(!self.strict, |found| found == *id);
+        let matches_id = self.id(id.index).map_or(!self.is_strict(), |found| found == *id);
         if inside && matches_id {
             return Ok(());
         }

@@ -6,6 +6,7 @@ use crate::{
     entry::{Entry, FaultyEntry, Index},
     error::{Error, InvalidBatch, Result},
     hard_state::data_loss::DataLoss,
+    write::Wait,
 };
 
 /// # Lost and faulty entries
@@ -80,13 +81,13 @@ impl Log {
             }
             _ => return Err(Error::Invalid(InvalidBatch::NotFaulty(index))),
         }
-        self.wal().prepare_refill(true)?;
+        self.wal().prepare_refill(Wait::Yes)?;
         self.put_large(&[Op::Refill(entry.clone())])
     }
 
     /// Rejects refills whose payload differs from the original entry's, and records the damage
-    /// that the others repair. Unless `wait` is set, that may fail with `WouldBlock`.
-    pub(super) fn prepare_refills(&self, ops: &[Op<'_>], wait: bool) -> Result<()> {
+    /// that the others repair. With `Wait::No`, that may fail with `WouldBlock`.
+    pub(super) fn prepare_refills(&self, ops: &[Op<'_>], wait: Wait) -> Result<()> {
         for op in ops {
             let Op::Refill(entry) = op else { continue };
             let index = entry.id.index;

@@ -32,7 +32,7 @@ use crate::{
     options::{OnDamage, Options},
     read::published::PublishedLog,
     write::{
-        Wal,
+        Wait, Wal,
         append::{BatchWrite, group_ops},
     },
 };
@@ -128,7 +128,7 @@ impl Groups {
     pub fn open_on(fs: Arc<dyn Fs>, options: Options) -> Result<(Self, RecoveryReport)> {
         // A damaged payload must not keep other groups from opening.
         let options = options.on_damage(OnDamage::Faulty);
-        Engine::start(fs, options, |fs, options| open_or_create(fs, options, false))
+        Engine::start(fs, options, |fs, options| open_or_create(fs, options, open::OpenAs::Groups))
             .map(Self::of_new)
     }
 
@@ -139,8 +139,10 @@ impl Groups {
         lock: Box<dyn Any + Send + Sync>,
     ) -> Result<(Self, RecoveryReport)> {
         let options = checked(&*fs, options.on_damage(OnDamage::Faulty))?;
-        Engine::start(fs, options, |fs, options| open::open_locked(fs, options, false, lock))
-            .map(Self::of_new)
+        Engine::start(fs, options, |fs, options| {
+            open::open_locked(fs, options, open::OpenAs::Groups, lock)
+        })
+        .map(Self::of_new)
     }
 
     fn of_new((engine, report): (Arc<Engine>, RecoveryReport)) -> (Self, RecoveryReport) {
@@ -311,7 +313,7 @@ impl Groups {
         let removal = |log: &PublishedLog| GroupOps { is_destroyed: true, ..group_ops(log, &[]) };
         let parts: Vec<_> = logs.iter().map(|log| removal(log)).collect();
         let write = BatchWrite { logs: &logs, parts: &parts };
-        let written = self.engine.wal().write_groups(write, true);
+        let written = self.engine.wal().write_groups(write, Wait::Yes);
         self.table.refresh(&keys);
         for group in locked {
             // A thread that waits for the lock must not find the handle of a removed group.
@@ -358,7 +360,7 @@ impl Groups {
         for logs in affected.chunks(most.max(1)) {
             let parts: Vec<_> =
                 logs.iter().map(|log| group_ops(log, &[Op::AcknowledgeLoss])).collect();
-            self.wait(wal.write_groups(BatchWrite { logs, parts: &parts }, true)?)?;
+            self.wait(wal.write_groups(BatchWrite { logs, parts: &parts }, Wait::Yes)?)?;
         }
         Ok(())
     }
@@ -476,7 +478,7 @@ fn write_parts<'a>(
         if !Arc::ptr_eq(&log.engine, engine) {
             return Err(Error::Invalid(InvalidBatch::OtherDirectory));
         }
-        log.prepare_refills(ops, true)?;
+        log.prepare_refills(ops, Wait::Yes)?;
         parts.push(group_ops(&log.reader.published, ops));
         logs.push(&log.reader.published);
     }
@@ -500,7 +502,7 @@ enum Space {
 impl Space {
     #[inline(always)]
     fn write(self, wal: &Wal, write: BatchWrite<'_>) -> Result<u64> {
-        match (wal.write_groups(write, true), self) {
+        match (wal.write_groups(write, Wait::Yes), self) {
             (Err(full @ Error::Full { .. }), Self::FreeOrBorrowed) => {
                 wal.write_borrowing(write, full)
             }

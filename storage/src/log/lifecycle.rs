@@ -61,7 +61,7 @@ impl Log {
     /// # Errors
     /// As [`Log::open`].
     pub fn open_on(fs: Arc<dyn Fs>, options: Options) -> Result<(Self, RecoveryReport)> {
-        Engine::start(fs, options, |fs, options| open_or_create(fs, options, true))
+        Engine::start(fs, options, |fs, options| open_or_create(fs, options, open::OpenAs::Log))
             .map(Self::of_new)
     }
 }

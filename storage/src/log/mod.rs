@@ -36,7 +36,7 @@ use crate::{
     open::{self, Opened, report::RecoveryReport},
     options::Options,
     read::LogReader,
-    write::{Wal, registry::HandleToken},
+    write::{Wait, Wal, registry::HandleToken},
 };
 
 /// Identifies a write. Tickets increase, and those up to [`Log::durable`] survive a crash.
@@ -128,7 +128,7 @@ impl Log {
         if ops.is_empty() {
             return Ok(self.written());
         }
-        let seq = self.wal().write(&self.reader.published, ops, true)?;
+        let seq = self.wal().write(&self.reader.published, ops, Wait::Yes)?;
         Ok(Ticket::new(self.wal(), seq))
     }
 }
@@ -140,9 +140,9 @@ impl fmt::Debug for Log {
 }
 
 /// Opens the directory, or creates a log if there is none and the options allow it.
-fn open_or_create(fs: Arc<dyn Fs>, options: Options, needs_group0: bool) -> Result<Opened> {
+fn open_or_create(fs: Arc<dyn Fs>, options: Options, handle: open::OpenAs) -> Result<Opened> {
     let options = checked(&*fs, options)?;
-    match open::open(Arc::clone(&fs), options.clone(), needs_group0) {
+    match open::open(Arc::clone(&fs), options.clone(), handle) {
         Err(Error::NotALog { .. }) if options.create_if_missing => {
             check_no_other_store(&*fs)?;
             open::create(fs, options)

@@ -13,6 +13,7 @@ use crate::{
     entry::{Entry, EntryId, Index, Term},
     error::{Error, Result},
     hard_state::HardState,
+    write::Wait,
     write::append::{BatchWrite, group_ops},
 };
 
@@ -184,7 +185,7 @@ impl Log {
     /// visible, but may appear after a crash. The same holds for `Full`, if the file system failed
     /// in the middle of the write and no later write has succeeded. `Poisoned`.
     pub fn write(&mut self, batch: &Batch) -> Result<Ticket> {
-        self.prepare_refills(&batch.ops, true)?;
+        self.prepare_refills(&batch.ops, Wait::Yes)?;
         self.put(&batch.ops)
     }
 
@@ -198,14 +199,14 @@ impl Log {
         if batch.is_empty() {
             return Ok(self.written());
         }
-        self.prepare_refills(&batch.ops, true)?;
+        self.prepare_refills(&batch.ops, Wait::Yes)?;
         self.put_large(&batch.ops)
     }
 
     pub(super) fn put_large(&mut self, ops: &[Op<'_>]) -> Result<Ticket> {
         let log = &self.reader.published;
         let write = BatchWrite { logs: &[log], parts: &[group_ops(log, ops)] };
-        let seq = self.wal().write_within(write, self.large_batch_max(), true)?;
+        let seq = self.wal().write_within(write, self.large_batch_max(), Wait::Yes)?;
         Ok(Ticket::new(self.wal(), seq))
     }
 
@@ -226,9 +227,9 @@ impl Log {
         if batch.is_empty() {
             return Ok(self.written());
         }
-        let prepared = self.prepare_refills(&batch.ops, false);
+        let prepared = self.prepare_refills(&batch.ops, Wait::No);
         let seq =
-            prepared.and_then(|()| self.wal().write(&self.reader.published, &batch.ops, false));
+            prepared.and_then(|()| self.wal().write(&self.reader.published, &batch.ops, Wait::No));
         if matches!(seq, Err(Error::WouldBlock)) {
             self.engine.start_request_thread();
         }

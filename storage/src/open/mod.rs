@@ -115,20 +115,28 @@ pub(crate) fn create(fs: Arc<dyn Fs>, options: Options) -> Result<Opened> {
     Ok(Opened { wal, lock, report })
 }
 
-/// Opens the logs in a directory. If `needs_group0` is set, fails if group 0 is corrupt.
-pub(crate) fn open(fs: Arc<dyn Fs>, options: Options, needs_group0: bool) -> Result<Opened> {
+/// The handle that an open returns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OpenAs {
+    /// The open fails if group 0 is corrupt.
+    Log,
+    Groups,
+}
+
+/// Opens the logs in a directory.
+pub(crate) fn open(fs: Arc<dyn Fs>, options: Options, handle: OpenAs) -> Result<Opened> {
     if !is_log(&*fs)? {
         return Err(Error::NotALog { path: fs.root().to_path_buf() });
     }
     let lock = lock(&*fs)?;
-    open_locked(fs, options, needs_group0, lock)
+    open_locked(fs, options, handle, lock)
 }
 
 /// Like [`open`], for a caller that already holds the directory's `lock`.
 pub(crate) fn open_locked(
     fs: Arc<dyn Fs>,
     mut options: Options,
-    needs_group0: bool,
+    handle: OpenAs,
     lock: Box<dyn Any + Send + Sync>,
 ) -> Result<Opened> {
     let started = Instant::now();
@@ -140,7 +148,7 @@ pub(crate) fn open_locked(
         }
         found => found?,
     };
-    if needs_group0 {
+    if handle == OpenAs::Log {
         diagnosis.newest.check_group0(&*fs)?;
     }
     options.on_damage = diagnosis.on_damage;

@@ -168,7 +168,10 @@ impl BatchCache {
 
     /// Like [`Self::evict`], but evicts at most one batch.
     pub(crate) fn evict_one(&mut self, max: u64, stable_end: u64) -> Option<CachedBatch> {
-        let oldest = self.batches.front().filter(|_| self.is_over(max))?;
+        if !self.is_over(max) {
+            return None;
+        }
+        let oldest = self.batches.front()?;
         if oldest.segment >= self.active && (oldest.end > stable_end || self.keeps_active) {
             return None;
         }

@@ -33,7 +33,7 @@ use crate::{
     segment::Segment,
     stream::{Room, WriteLen, WrittenBatch},
     write::{
-        CLOSED, Wal, Writer, encode::Unindexed, full::SpaceRequest, old_snapshots::marks_in,
+        CLOSED, Wait, Wal, Writer, encode::Unindexed, full::SpaceRequest, old_snapshots::marks_in,
         tasks::Conditions, throttle::Backlog,
     },
 };
@@ -59,20 +59,20 @@ pub(crate) fn group_ops<'a>(log: &PublishedLog, ops: &'a [Op<'a>]) -> GroupOps<'
 }
 
 impl Wal {
-    /// Writes a batch to one group and returns its sequence number. Unless `wait` is set, this
+    /// Writes a batch to one group and returns its sequence number. With `Wait::No`, this
     /// returns `WouldBlock` instead of waiting for a sync, a rotation or preallocation.
-    pub(crate) fn write(&self, log: &Arc<PublishedLog>, ops: &[Op<'_>], wait: bool) -> Result<u64> {
+    pub(crate) fn write(&self, log: &Arc<PublishedLog>, ops: &[Op<'_>], wait: Wait) -> Result<u64> {
         let write = BatchWrite { logs: &[log], parts: &[group_ops(log, ops)] };
         self.write_groups(write, wait)
     }
 
     /// Like [`Self::write`], for one atomic batch to any number of groups.
-    pub(crate) fn write_groups(&self, write: BatchWrite<'_>, wait: bool) -> Result<u64> {
+    pub(crate) fn write_groups(&self, write: BatchWrite<'_>, wait: Wait) -> Result<u64> {
         self.write_within(write, self.options.batch_max, wait)
     }
 
     /// Like [`Self::write_groups`], with `max` in place of `Options::batch_max`.
-    pub(crate) fn write_within(&self, write: BatchWrite<'_>, max: u64, wait: bool) -> Result<u64> {
+    pub(crate) fn write_within(&self, write: BatchWrite<'_>, max: u64, wait: Wait) -> Result<u64> {
         self.check_process()?;
         let has_marks = write.parts.iter().any(|part| marks_in(part.ops).next().is_some());
         let _kept_snapshots = if has_marks { self.check_marks(write.marks(), wait)? } else { None };
@@ -129,7 +129,7 @@ impl Wal {
     ) -> Result<(u64, Index)> {
         let write = BatchWrite { logs: &[log], parts: &[group_ops(log, &[])] };
         let mut first = 0;
-        let seq = self.write_planned(write, true, Some(owner), || {
+        let seq = self.write_planned(write, Wait::Yes, Some(owner), || {
             let version = log.version();
             let state = &version.state;
             let before = state.hard_state.term.max(state.last_term());
@@ -154,7 +154,7 @@ impl Wal {
     ) -> Result<bool> {
         let write = BatchWrite { logs: &[log], parts: &[group_ops(log, &[])] };
         let mut planned = None;
-        let writer = self.with_room(true, |writer| {
+        let writer = self.with_room(Wait::Yes, |writer| {
             // On a full disk, the batch could take the segment reserve, as rewrites may.
             if writer.space.is_full() {
                 return Ok(None);
@@ -177,12 +177,12 @@ impl Wal {
     pub(super) fn write_planned(
         &self,
         write: BatchWrite<'_>,
-        wait: bool,
+        wait: Wait,
         owner: Option<&Weak<()>>,
         mut plan: impl FnMut() -> Result<PlannedBatch>,
     ) -> Result<u64> {
         // Without a background worker, no other thread would make room.
-        let wait = wait || !self.options.background;
+        let wait = if self.options.background { wait } else { Wait::Yes };
         // Encode and checksum outside the writer lock. If planning fails, or another thread writes
         // to one of the groups meanwhile, the batch is planned again under the lock.
         let mut planned = plan();
@@ -208,7 +208,8 @@ impl Wal {
                 writer.tasks.record_failed_write(&e);
                 drop(writer);
                 // Try to continue in a new segment. The batch may or may not survive a crash.
-                if wait && let Err(next) = self.rotator().rotate_if_active(failed, SpaceClass::Vote)
+                if wait == Wait::Yes
+                    && let Err(next) = self.rotator().rotate_if_active(failed, SpaceClass::Vote)
                 {
                     tracing::warn!(error = %next, "failed to rotate after a write error");
                 }
@@ -223,11 +224,11 @@ impl Wal {
     /// call makes, it takes the remaining steps without releasing the lock.
     ///
     /// # Errors
-    /// Those of `make_request`; `WouldBlock` unless `wait` is set; `Full`, `Io`, `Poisoned`.
+    /// Those of `make_request`; `WouldBlock` with `Wait::No`; `Full`, `Io`, `Poisoned`.
     #[inline(always)]
     pub(super) fn with_room(
         &self,
-        wait: bool,
+        wait: Wait,
         mut make_request: impl FnMut(&mut Writer) -> Result<Option<SpaceRequest>>,
     ) -> Result<Option<MutexGuard<'_, Writer>>> {
         let mut may_reclaim = true;
@@ -235,7 +236,7 @@ impl Wal {
         // Whether this call has done the reclamation that the throttle demands of it.
         let mut has_paid = false;
         loop {
-            let mut writer = if wait { self.writer() } else { self.try_writer()? };
+            let mut writer = if wait == Wait::Yes { self.writer() } else { self.try_writer()? };
             writer.stream.health.check_poison()?;
             let Some(request) = make_request(&mut writer)? else { return Ok(None) };
             if let Some(backlog) = writer.backlog(request, has_paid) {
@@ -243,7 +244,8 @@ impl Wal {
                 has_paid |= matches!(backlog, Backlog::Segments(_));
                 continue;
             }
-            if !wait && request.class == SpaceClass::Entries && self.deleter.is_freeing(&writer) {
+            let has_entries = request.class == SpaceClass::Entries;
+            if wait == Wait::No && has_entries && self.deleter.is_freeing(&writer) {
                 return Err(Error::WouldBlock);
             }
             if writer.is_near_rotation() {
@@ -255,7 +257,7 @@ impl Wal {
                 Ok(Room::Here) => {
                     // `segment::length` relies on this.
                     debug_assert!(
-                        request.class != SpaceClass::Entries
+                        !has_entries
                             || stream.offsets().end()
                                 + request.len.batch as u64
                                 + self.options.reserve()
@@ -289,29 +291,27 @@ impl Wal {
             };
             steps = steps.saturating_add(1);
             match made {
-                Err(Error::Full { .. })
-                    if request.class == SpaceClass::Entries && wait && may_reclaim =>
-                {
+                Err(full @ Error::Full { .. }) if has_entries && wait == Wait::Yes => {
+                    if !may_reclaim {
+                        return Err(self.writer().space.with_blocking_entry(full));
+                    }
                     may_reclaim = false;
                     self.reclaim_for_write();
-                }
-                Err(e @ Error::Full { .. }) if request.class == SpaceClass::Entries && wait => {
-                    return Err(self.writer().space.with_blocking_entry(e));
                 }
                 result => result?,
             }
         }
     }
 
-    /// Runs the reclamation that a write waits for, or requests it if the caller cannot `wait`.
+    /// Runs the reclamation that a write waits for, or requests it if the caller cannot wait.
     #[cold]
     fn reduce_backlog(
         &self,
         mut writer: MutexGuard<'_, Writer>,
         backlog: Backlog,
-        wait: bool,
+        wait: Wait,
     ) -> Result<()> {
-        if !wait {
+        if wait == Wait::No {
             writer.tasks.request_reclamation(backlog);
             self.announce_request();
             return Err(Error::WouldBlock);
@@ -325,18 +325,18 @@ impl Wal {
     }
 
     /// Runs the step that must precede the write according to `room`, or requests it if the caller
-    /// cannot `wait`.
+    /// cannot wait.
     #[cold]
     fn make_room(
         &self,
         mut writer: MutexGuard<'_, Writer>,
         room: Result<Room>,
         request: SpaceRequest,
-        wait: bool,
+        wait: Wait,
     ) -> Result<()> {
         let room = room?;
         let active = writer.stream.active().id();
-        if !wait {
+        if wait == Wait::No {
             self.announce_request();
             let conditions = Conditions::of(&writer, room == Room::InSuccessor);
             return Err(writer.tasks.request_room(room, request, conditions));

@@ -9,7 +9,7 @@
 //! INVARIANT: urgent damage is recorded before a refill is written, so that a log opens after its
 //! refills. The exception is a segment whose index file was deleted or damaged since the open.
 
-use crate::{error::Result, group::SpaceClass, write::Wal};
+use crate::{error::Result, group::SpaceClass, write::Wait, write::Wal};
 
 impl Wal {
     /// Records the damage that reads have found, as far as that is possible now.
@@ -22,17 +22,17 @@ impl Wal {
         self.report("flag index files", self.indexes.update_flags(|| self.sealed_segments()));
     }
 
-    /// Records urgent damage before a refill, or requests that unless `wait` is set.
+    /// Records urgent damage before a refill, or requests that with `Wait::No`.
     ///
     /// # Errors
-    /// `WouldBlock` unless `wait` is set; `Full`, `Io`, `Poisoned`.
+    /// `WouldBlock` with `Wait::No`; `Full`, `Io`, `Poisoned`.
     #[cold]
-    pub(crate) fn prepare_refill(&self, wait: bool) -> Result<()> {
+    pub(crate) fn prepare_refill(&self, wait: Wait) -> Result<()> {
         self.check_process()?;
         if self.read_shared.damaged_segments.urgent().is_empty() {
             return Ok(());
         }
-        if wait || !self.options.background {
+        if wait == Wait::Yes || !self.options.background {
             return self.record_urgent_damage();
         }
         let mut writer = self.try_writer()?;

@@ -35,7 +35,7 @@ use crate::{
     stream::{
         Growth, Room, Stream, WriteLen, ballast::Ballast, file_pool::FilePool, stall::IoSlot,
     },
-    write::wake::Wake,
+    write::{Wait, wake::Wake},
 };
 
 /// Votes and opens may use a standby file's capacity divided by this number.
@@ -144,7 +144,7 @@ impl SpaceReserve {
     // ---- admission
 
     /// Decides whether a write fits in the active segment, or what has to happen first. This does
-    /// no I/O unless the disk is full. A caller that cannot `wait` may get space that is allocated
+    /// no I/O unless the disk is full. A caller that cannot wait may get space that is allocated
     /// but not zero-filled.
     ///
     /// # Errors
@@ -154,14 +154,14 @@ impl SpaceReserve {
         &mut self,
         stream: &mut Stream,
         request: SpaceRequest,
-        wait: bool,
+        wait: Wait,
     ) -> Result<Room> {
         if self.full.is_some() {
             return self.admit_on_full_disk(stream, request);
         }
         Ok(match stream.check_room(request.len, keep_free(stream, request)) {
             Room::AfterExtension(extension)
-                if !self.is_filling && stream.extend_without_io(extension, !wait) =>
+                if !self.is_filling && stream.extend_without_io(extension, wait == Wait::No) =>
             {
                 Room::Here
             }

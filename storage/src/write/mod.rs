@@ -181,6 +181,14 @@ pub(crate) struct Writer {
     last_written: SegmentId,
 }
 
+/// Whether a write may wait for a sync, a rotation or other I/O.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Wait {
+    Yes,
+    /// It requests the step from another thread instead, and fails with `WouldBlock`.
+    No,
+}
+
 /// The writer lock, held for I/O that may be slow. `try_write` returns `WouldBlock` meanwhile.
 struct SlowWriter<'a> {
     writer: MutexGuard<'a, Writer>,

@@ -16,7 +16,7 @@ use crate::{
     failures::report,
     group::retention::ObsoleteSnapshots,
     read::published::PublishedLog,
-    write::{Wal, Writer},
+    write::{Wait, Wal, Writer},
 };
 
 pub(super) const ALL_GROUPS: RangeInclusive<GroupNumber> = 0..=GroupNumber::MAX;
@@ -59,13 +59,13 @@ impl Wal {
     /// may have deleted their files. Hold the result until the batch is written.
     ///
     /// # Errors
-    /// Those of [`SnapshotStore::open`](crate::SnapshotStore::open); `WouldBlock` unless `wait` is
-    /// set.
+    /// Those of [`SnapshotStore::open`](crate::SnapshotStore::open); `WouldBlock` with
+    /// `Wait::No`.
     #[cold]
     pub(super) fn check_marks<'a>(
         &self,
         marks: impl Iterator<Item = (&'a PublishedLog, SnapshotMark)>,
-        wait: bool,
+        wait: Wait,
     ) -> Result<Option<RwLockReadGuard<'_, ()>>> {
         let order = |mark: &SnapshotMark| (mark.id.index, mark.id.term);
         let is_late = |(log, mark): &(&PublishedLog, SnapshotMark)| {
@@ -77,7 +77,7 @@ impl Wal {
         }
         let guard = match self.late_marks.try_read() {
             Ok(guard) => guard,
-            Err(TryLockError::WouldBlock) if !wait => return Err(Error::WouldBlock),
+            Err(TryLockError::WouldBlock) if wait == Wait::No => return Err(Error::WouldBlock),
             Err(_) => self.late_marks.read().unwrap_or_else(PoisonError::into_inner),
         };
         for (log, mark) in late {

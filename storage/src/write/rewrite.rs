@@ -42,7 +42,7 @@ use crate::{
     },
     stream::{WriteLen, WrittenBatch},
     write::{
-        Wal,
+        Wait, Wal,
         full::SpaceRequest,
         quarantine,
         usage::{SegmentUsage, Usage},
@@ -382,7 +382,7 @@ fn write_items(wal: &Wal, from: SegmentId, mut items: Vec<RewriteItem>) -> Resul
     };
     let count = |items: &[RewriteItem]| items.iter().map(|it| it.indexes().count()).sum::<usize>();
     let mut bytes = encode(&items)?;
-    let writer = wal.with_room(true, |_| {
+    let writer = wal.with_room(Wait::Yes, |_| {
         let before = count(&items);
         items.retain_mut(|item| item.clip(from));
         if items.is_empty() {

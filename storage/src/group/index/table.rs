@@ -193,7 +193,7 @@ impl<T: Item> Table<T> {
     /// Removes the items whose keys are in `keys`. If there are none, nothing is copied.
     pub(super) fn remove(&mut self, keys: RangeInclusive<Index>) {
         let has_any = self.at_or_after(*keys.start()).is_some_and(|it| it.key() <= *keys.end());
-        if let Some(root) = self.root.as_mut().filter(|_| has_any) {
+        if has_any && let Some(root) = &mut self.root {
             if !remove(root, &keys, &mut self.copied_bytes) {
                 self.root = None;
             }

@@ -17,7 +17,7 @@ use crate::{
     error::{Error, Result},
     group::{PlannedBatch, SpaceClass},
     write::{
-        Wal,
+        Wait, Wal,
         append::BatchWrite,
         full::{
             SpaceReserve,
@@ -51,7 +51,7 @@ impl Wal {
             if write.parts.iter().all(|part| part.created.is_some()) {
                 // The trims that the new groups prepare for would count in the batch's favour, but
                 // are not known yet. A standby file usually has room, and costs the pool nothing.
-                match self.write_planned(write, true, None, || plan_as(SpaceClass::Trim)) {
+                match self.write_planned(write, Wait::Yes, None, || plan_as(SpaceClass::Trim)) {
                     Err(Error::Full { .. }) => {}
                     written => return written,
                 }
@@ -63,7 +63,7 @@ impl Wal {
             self.finish_rotations();
             self.with_space(SpaceReserve::begin_pass);
             let written = match reclaimer.refill_pool_for(&request) {
-                Ok(true) => self.write_planned(write, true, None, plan),
+                Ok(true) => self.write_planned(write, Wait::Yes, None, plan),
                 Ok(false) => Err(full),
                 Err(error) => Err(error),
             };

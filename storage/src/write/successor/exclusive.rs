@@ -8,7 +8,7 @@ use crate::{
     fs::SyncPoint,
     group::SpaceClass,
     stream::Room,
-    write::{CLOSED, Writer, full::SpaceRequest},
+    write::{CLOSED, Wait, Writer, full::SpaceRequest},
 };
 
 impl<'a> Rotator<'a> {
@@ -26,7 +26,7 @@ impl<'a> Rotator<'a> {
                 return Ok(None);
             }
             let Writer { space, stream, .. } = &mut *self.writer;
-            match space.admit(stream, request, true)? {
+            match space.admit(stream, request, Wait::Yes)? {
                 Room::Here => return Ok(Some(self.writer.writer)),
                 Room::AfterReclaim => return Ok(None),
                 // DURABILITY: the batches in the write window, which this acknowledges.

@@ -42,7 +42,7 @@ use crate::{
     layout::{SegmentId, segment_name},
     segment::build::BlankFile,
     stream::stall::IoSlot,
-    write::{Wal, Writer, lock},
+    write::{Wait, Wal, Writer, lock},
 };
 
 /// A write that waits for another thread's step checks again after this time at the latest.
@@ -109,12 +109,12 @@ impl Wal {
     /// proceed, and `None` if it has to ask again.
     ///
     /// # Errors
-    /// `WouldBlock` unless `wait` is set.
+    /// `WouldBlock` with `Wait::No`.
     #[cold]
     pub(in crate::write) fn pace_write<'a>(
         &'a self,
         mut writer: MutexGuard<'a, Writer>,
-        wait: bool,
+        wait: Wait,
     ) -> Result<Option<MutexGuard<'a, Writer>>> {
         let end = writer.stream.offsets().end();
         let is_ahead = match writer.live_tail() {
@@ -131,14 +131,14 @@ impl Wal {
     /// Runs one step of the staged rotation, or waits for the thread that is running one.
     ///
     /// # Errors
-    /// `WouldBlock` unless `wait` is set.
+    /// `WouldBlock` with `Wait::No`.
     #[cold]
     pub(in crate::write) fn await_step(
         &self,
         mut writer: MutexGuard<'_, Writer>,
-        wait: bool,
+        wait: Wait,
     ) -> Result<()> {
-        if !wait {
+        if wait == Wait::No {
             writer.tasks.request_rotation_step();
             self.announce_request();
             return Err(Error::WouldBlock);

@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     group::SpaceClass,
     stream::WriteLen,
-    write::{Writer, full::SpaceRequest},
+    write::{Wait, Writer, full::SpaceRequest},
 };
 
 #[test]
@@ -66,7 +66,7 @@ fn a_waiting_write_gets_room_although_others_use_it_up_after_each_step() {
         let log = Log::create_on(Arc::new(SimFs::new(1)), options).unwrap();
         let wal = log.wal();
         let mut attempts = 0;
-        let room = wal.with_room(true, |writer| {
+        let room = wal.with_room(Wait::Yes, |writer| {
             attempts += 1;
             assert!(attempts < 10, "the write makes no progress");
             // Unless the sync lock is held too, the writer was unlocked since the last attempt.
