@@ -135,6 +135,22 @@ impl<'a> Record<'a> {
         out.extend_from_slice(self.value.unwrap_or_default());
     }
 
+    /// Replaces a value in a valid `head`, if this is a put and the head has one with the same key
+    /// and the same length. Returns whether it has.
+    #[inline]
+    pub fn overwrite_in(&self, head: &mut [u8]) -> bool {
+        let Some((_, mut records)) = Header::split(head) else { return false };
+        let old = records.find(|record| record.key == self.key).and_then(|record| record.value);
+        let end = head.len() - records.0.len();
+        match (old, self.value) {
+            (Some(old), Some(new)) if old.len() == new.len() => {
+                head[end - new.len()..end].copy_from_slice(new);
+                true
+            }
+            _ => false,
+        }
+    }
+
     /// Decodes the payload of a companion's entry.
     #[must_use]
     pub fn decode(payload: &'a [u8]) -> Option<Self> {
@@ -213,6 +229,26 @@ mod tests {
         assert_eq!((decoded, found.collect()), (header, records.to_vec()));
         let valid = (0..head.len()).filter(|len| Header::decode(&head[..*len]).is_some());
         assert_eq!(valid.collect::<Vec<_>>(), [25, 28]);
+    }
+
+    #[test]
+    fn only_a_put_of_the_same_key_and_length_is_overwritten() {
+        let values = [None, Some(&b""[..]), Some(b"1"), Some(b"2"), Some(b"33")];
+        let head_with = |value| {
+            let mut head = Vec::new();
+            Header { id: Some(7), companion: None }.encode(&mut head);
+            for (key, value) in [(b"a", Some(&b"8"[..])), (b"b", value), (b"d", Some(b"9"))] {
+                Record { key, value }.encode(&mut head);
+            }
+            head
+        };
+        for (old, new) in values.into_iter().flat_map(|old| values.map(|new| (old, new))) {
+            let mut head = head_with(old);
+            assert!(!Record { key: b"c", value: new }.overwrite_in(&mut head));
+            let fits = old.is_some() && old.map(<[u8]>::len) == new.map(<[u8]>::len);
+            assert_eq!(Record { key: b"b", value: new }.overwrite_in(&mut head), fits);
+            assert_eq!(head, head_with(if fits { new } else { old }));
+        }
     }
 
     #[test]

@@ -150,17 +150,30 @@ impl<'a> Planner<'a> {
                 }
             }
         }
-        let exists = !ends_with_clean(items);
-        if keys.is_cleaned || !keys.records.is_empty() || !view.exists() || self.is_cleaning_step()
+        if !keys.is_cleaned && keys.records.is_empty() && view.exists() && !self.is_cleaning_step()
         {
+            return Ok(plan);
+        }
+        if keys.is_cleaned || state.companion.is_some() || !self.overwrite(&view, &keys.records) {
             self.head.clear();
             plan.companion = self.add_keys(region, &view, state, &keys)?;
-            if !exists {
+            if ends_with_clean(items) {
                 self.head.clear();
             }
-            plan.head = self.save_head(region.key, &view.head);
         }
+        plan.head = self.save_head(region.key, &view.head);
         Ok(plan)
+    }
+
+    /// A shortcut for [`Self::add_keys`], for a region without a companion. Most writes replace
+    /// values of a short head with others of the same lengths. Returns false for any other write.
+    fn overwrite(&mut self, view: &View, changes: &[Record<'_>]) -> bool {
+        if !view.exists() || view.head.len() > RECORDS_LEN_MAX {
+            return false;
+        }
+        self.head.clear();
+        self.head.extend_from_slice(&view.head);
+        changes.iter().all(|change| change.overwrite_in(&mut self.head))
     }
 
     fn is_cleaning_step(&self) -> bool {
