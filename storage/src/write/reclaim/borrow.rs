@@ -82,7 +82,8 @@ impl Reclaimer<'_> {
             let usage = Usage::measure_exactly(self.wal);
             let shortfall = self.shortfall(request, &usage);
             if shortfall == 0 {
-                return Ok(true);
+                // Not before now, because it lets votes fill another standby file.
+                return Ok(self.wal.with_space(SpaceReserve::complete_standby));
             }
             // The segments that this loop creates are not worth another rotation.
             let has_old_segments = self.wal.writer().retention.oldest() <= newest;
@@ -112,13 +113,13 @@ impl Reclaimer<'_> {
             adds_data: usage.live() + request.len > before.live() + PAGE,
         };
         self.wal.with_space(|space, stream| {
-            space.complete_standby(stream);
             let overhead = space.segment_overhead();
             let ballast = space.ballast();
             let floor = pool_size::floor(stream, ballast, overhead, &after);
             // Rewrites use the rest of the active segment before they draw from the pool.
             let unused = stream.active().disk_len().saturating_sub(stream.offsets().end());
-            let needed = (floor + request.len).saturating_sub(unused);
+            let standby_len = (2 - ballast.standby_count() as u64) * ballast.standby_len();
+            let needed = (floor + standby_len + request.len).saturating_sub(unused);
             ballast.grow_pool_toward(needed);
             needed.saturating_sub(ballast.pool_len())
         })

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::{
-    Entry, Error, GroupBatch, Groups, Options, Result,
+    Class, Entry, Error, GroupBatch, Groups, Options, Result,
     fs::sim::{Model, Rng, SimFs},
 };
 
@@ -13,7 +13,7 @@ const GROUP_COUNT: u64 = 200;
 const RECORDS: u64 = 1000;
 
 fn options() -> Options {
-    Options::new().segment_size(SEGMENT_LEN).background(false)
+    Options::new().segment_size(SEGMENT_LEN).batch_max(4 * SEGMENT_LEN).background(false)
 }
 
 fn take_free_space(fs: &SimFs) {
@@ -104,6 +104,27 @@ fn batches_that_free_nothing_leave_enough_for_trims_and_for_reclamation() {
     assert!(count > 0);
     assert_recovers(&open(&fs.kill_image()));
     trim_with_record(&groups, 1, 40_000).unwrap();
+}
+
+#[test]
+fn refused_batches_do_not_let_votes_use_up_the_pool() {
+    let (fs, groups) = fill();
+    let mut vote_count = 0_u64;
+    for _ in 0..30 {
+        loop {
+            let mut vote = GroupBatch::new();
+            vote.group(0).save_meta(1, Class::Ordered, vote_count.to_le_bytes().repeat(500));
+            match groups.writer().write(&vote) {
+                Err(Error::Full { .. }) => break,
+                written => drop(written.unwrap()),
+            }
+            vote_count += 1;
+        }
+        assert!(groups.writer().write_to_reclaim(&append(&groups, 0, 6_000_000)).is_err());
+        take_free_space(&fs);
+    }
+    assert!(vote_count * 4000 < SEGMENT_LEN / 2, "{vote_count} votes");
+    assert_recovers(&groups);
 }
 
 #[test]
