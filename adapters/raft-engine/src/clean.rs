@@ -4,15 +4,20 @@
 //! Each step is one batch that appends the values at the front of a companion again, from memory,
 //! and trims. It borrows space if the disk is full, and is shortened until the log accepts it.
 
-use std::sync::Arc;
+use std::{cmp::Reverse, sync::Arc};
+
+use hardlog_adapter_core::key_values::Record;
 
 use crate::{
     Error, Result,
-    companion::Companion,
+    companion::{Companion, Map},
     region::{Region, records_of},
     store::Store,
     write,
 };
+
+/// The companions that one write cleans on a full disk. The log measures all groups for each step.
+const COMPANIONS_PER_WRITE_MAX: usize = 16;
 
 /// Replaces the damaged entries of all companions. A failure is only logged.
 pub(crate) fn replace_damaged(store: &Store) {
@@ -36,16 +41,23 @@ pub(crate) fn replace_damaged(store: &Store) {
     }
 }
 
-/// Trims the garbage of the companions if a write has found the disk full. The log counts it as
-/// live until then. After a failure, the next such write tries again.
+/// Trims the companions with the most garbage, if a write has found the disk full. The log counts
+/// that garbage as live until then. The next such write continues, also after a failure.
 pub(crate) fn free_space_if_needed(store: &Store) {
     if !store.take_needs_space() {
         return;
     }
+    let mut owners = Vec::new();
     for region in store.companion_owners() {
+        if let Some(len) = examine(&region, Companion::garbage_len) {
+            owners.push((len, region));
+        }
+    }
+    owners.sort_unstable_by_key(|(len, _)| Reverse(*len));
+    for (_, region) in owners.iter().take(COMPANIONS_PER_WRITE_MAX) {
         // DURABILITY: no sync. The log syncs a trim before it deletes a segment.
-        if let Some(last) = last_garbage(&region)
-            && let Err(error) = clean_through(store, &region, last)
+        if let Some(last) = examine(region, Companion::last_garbage)
+            && let Err(error) = clean_through(store, region, last)
         {
             let region = region.id;
             tracing::debug!(%error, region, "failed to free the space of deleted key-values");
@@ -53,11 +65,15 @@ pub(crate) fn free_space_if_needed(store: &Store) {
     }
 }
 
-fn last_garbage(region: &Region) -> Option<u64> {
+/// Calls `call` with a region's companion, its puts and the records of the head, if it has entries.
+fn examine(
+    region: &Region,
+    call: impl FnOnce(&Companion, &Map, &[Record<'_>]) -> Option<u64>,
+) -> Option<u64> {
     let state = region.lock();
     let view = region.view();
     let head: Vec<_> = records_of(&view.head).collect();
-    state.companion.as_ref()?.last_garbage(view.map.as_ref()?, &head)
+    call(state.companion.as_ref()?, view.map.as_ref()?, &head)
 }
 
 /// Cleans a region's companion up to the entry `last`. Other writes may run between the steps.

@@ -24,6 +24,8 @@ const STEP_FACTOR: i64 = 4;
 /// On a full disk, a companion is cleaned if its garbage exceeds its length divided by this number.
 /// The log does not reclaim less.
 const GARBAGE_DIVISOR: u64 = 4;
+/// It must also exceed this length, which a step of cleaning may itself add to the log.
+const GARBAGE_LEN_MIN: u64 = 4096;
 
 /// The current puts of a companion.
 pub(crate) type Map = rpds::RedBlackTreeMapSync<Arc<[u8]>, Stored>;
@@ -188,14 +190,16 @@ impl Companion {
         faulty.max(self.last_skipped).filter(|&index| self.keeps(index))
     }
 
-    /// The last entry that holds no visible value, if such entries take enough space to be worth
-    /// cleaning on a full disk. `head` is sorted.
-    pub(crate) fn last_garbage(&self, map: &Map, head: &[Record<'_>]) -> Option<u64> {
+    /// The bytes of the entries that hold no visible value, if they are worth cleaning on a full
+    /// disk.
+    pub(crate) fn garbage_len(&self, map: &Map, head: &[Record<'_>]) -> Option<u64> {
         let overridden_len: u64 = overridden(map, head).map(|put| len_of(&put.encoded)).sum();
-        let garbage_len = self.totals.len - self.totals.live_len + overridden_len;
-        if garbage_len <= self.totals.len / GARBAGE_DIVISOR {
-            return None;
-        }
+        let len = self.totals.len - self.totals.live_len + overridden_len;
+        if len > GARBAGE_LEN_MIN.max(self.totals.len / GARBAGE_DIVISOR) { Some(len) } else { None }
+    }
+
+    /// The last entry that holds no visible value. `head` is sorted.
+    pub(crate) fn last_garbage(&self, map: &Map, head: &[Record<'_>]) -> Option<u64> {
         let is_garbage = |&at: &usize| self.current(map, at).is_none_or(|put| put.is_in(head));
         (0..self.entries.len()).rfind(is_garbage).map(|at| self.first + at as u64)
     }

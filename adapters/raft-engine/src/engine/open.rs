@@ -89,7 +89,7 @@ impl<F: FileSystem> Engine<F> {
         let groups = match Groups::open_on(Arc::clone(&fs), options.clone()) {
             Err(hardlog::Error::NotALog { .. }) => {
                 directories.check_new()?;
-                Groups::create_on(Arc::clone(&fs), options)
+                create(Arc::clone(&fs), options)
             }
             opened => opened.map(|(groups, _)| groups),
         };
@@ -114,4 +114,14 @@ impl<F: FileSystem> Engine<F> {
         engine.store().remove_unused(1);
         Ok(engine)
     }
+}
+
+/// Creates a log whose first write needs no new file.
+fn create(fs: Arc<dyn Fs>, options: Options) -> hardlog::Result<Groups> {
+    let groups = Groups::create_on(fs, options)?;
+    // The first group makes the log rotate to the format for groups. The engine removes it again,
+    // because it is empty.
+    // DURABILITY: no sync, because nothing needs the group.
+    groups.add_unsynced([0])?;
+    Ok(groups)
 }

@@ -208,19 +208,16 @@ fn damage_to_a_value_that_the_head_overrides_costs_nothing() {
 fn a_deleted_value_that_is_unreadable_for_one_open_stays_deleted() {
     let (fs, engine) = create(1);
     let mut expected = Model::default();
-    let padding = |version| [(2, append(1..2, 9000)), (2, put("vote", version, 1))];
-    expected.write(&engine, &padding(1));
+    // The full disk has no room to move this value, so the open cannot trim the damaged one.
+    expected.write(&engine, &[(1, put("b", 1, 600_000))]);
     expected.write(&engine, &[(1, put("a", 201, 3000))]);
-    expected.write(&engine, &padding(2));
-    expected.write(&engine, &[(1, put("b", 1, 400))]);
     expected.write(&engine, &[(1, Op::Delete("a".into()))]);
-    for index in 2..30 {
+    for index in 1..30 {
         expected.write(&engine, &[(2, append(index..index + 1, 4000))]);
     }
     drop(engine);
     corrupt_value(&fs, 201, 3000);
     let (name, offset) = find_value(&fs, 201, 2000);
-    // Without the rewrite pool, the open cannot clean the companion on the full disk.
     fs.unlink(Dir::Tmp, "spare-ballast-3").unwrap();
     fs.set_capacity(Some(fs.used()));
     expected.write(&open(&fs).unwrap(), &[(1, put("vote", 1, 10))]);

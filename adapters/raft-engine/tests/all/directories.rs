@@ -34,6 +34,16 @@ fn a_directory_has_one_engine_and_is_not_restarted_empty() {
 }
 
 #[test]
+fn the_first_write_creates_no_file() {
+    // Some applications' tests delete their temporary directory right after the open.
+    let home = tempfile::tempdir().unwrap();
+    let engine = Engine::open_with_options(config(home.path()), |it| it.background(false)).unwrap();
+    let before = files(home.path());
+    Model::default().write(&engine, &[(1, put("vote", 1, 20))]);
+    assert_eq!(files(home.path()), before);
+}
+
+#[test]
 #[cfg(not(feature = "convert"))]
 fn the_files_of_raft_engine_are_refused_with_the_command_that_converts_them() {
     let home = tempfile::tempdir().unwrap();

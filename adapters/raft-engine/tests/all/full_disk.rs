@@ -254,3 +254,23 @@ fn deletions_free_space_behind_any_amount_of_current_values() {
         assert!(Model::read(&open_large(&fs.kill_image())) == expected);
     }
 }
+
+#[test]
+fn one_refused_write_cleans_only_some_of_many_companions() {
+    let fs = SimFs::new(1);
+    let engine = open_large(&fs);
+    for id in 100..140 {
+        let ops = [(id, put("cold", 1, 9000)), (id, put("hot", 1, 6000))];
+        model::write(&engine, &ops, false).unwrap();
+        model::write(&engine, &[(id, put("hot", 2, 6000))], false).unwrap();
+    }
+    let uncleaned_count = || companions(&fs).iter().filter(|(_, len)| *len > 20_000).count();
+    assert_eq!(uncleaned_count(), 40);
+    fill_with(&fs, &engine, |index| vec![(1, append(index..index + 1, 50_000))]);
+    assert!((1..40).contains(&uncleaned_count()));
+    let next = engine.last_index(1).unwrap() + 1;
+    for _ in 0..3 {
+        drop(model::write(&engine, &[(1, append(next..next + 1, 50_000))], false));
+    }
+    assert_eq!(uncleaned_count(), 0);
+}
