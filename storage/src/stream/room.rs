@@ -21,10 +21,10 @@ const FILL_LEN_MIN: u64 = 256 << 10;
 /// From this many bytes per sync, nothing is zero-filled. A network volume transfers about as much
 /// during one round trip, so writing every byte twice would cost more than it saves.
 const LARGE_SYNC_LEN: u64 = 96 << 10;
-/// That limit for many groups on a local disk, whose round trips cost less than the zeros.
-const LOCAL_LARGE_SYNC_LEN: u64 = 16 << 10;
-/// A disk counts as local if a fast sync takes less than this.
-const LOCAL_SYNC_MICROS: u64 = 500;
+/// With many groups, that limit follows the disk: it is what a network volume transfers in the time
+/// of a fast sync, but at least this.
+const LARGE_SYNC_LEN_MIN: u64 = 16 << 10;
+const VOLUME_BYTES_PER_MICROSECOND: u64 = 100;
 /// A sync is fast if about this many others are slower.
 const FAST_SYNC_ODDS: u64 = 32;
 /// For a write, a segment is new while its batches total at most that write's length divided by this
@@ -170,11 +170,13 @@ impl Stream {
     }
 
     pub(super) fn large_sync_len(&self) -> u64 {
+        let mut len = LARGE_SYNC_LEN;
         // A store of many groups grows for long before it recycles a file, and its worker has more
         // urgent work than zeros that save a fast disk little.
-        let has_many_groups = self.segment_len() > self.options.segment_size;
-        let is_local = self.fast_sync_micros < LOCAL_SYNC_MICROS;
-        let len = if has_many_groups && is_local { LOCAL_LARGE_SYNC_LEN } else { LARGE_SYNC_LEN };
+        if self.segment_len() > self.options.segment_size {
+            let transferred = self.fast_sync_micros.saturating_mul(VOLUME_BYTES_PER_MICROSECOND);
+            len = transferred.clamp(LARGE_SYNC_LEN_MIN, LARGE_SYNC_LEN);
+        }
         len.min(self.segment_len() / 16)
     }
 

@@ -96,7 +96,7 @@ fn removing_groups_in_any_order_leaves_the_others_in_theirs() {
 
 #[test]
 fn only_many_groups_on_a_fast_disk_skip_the_zeros_for_syncs_of_24_kib() {
-    for (count, micros, skips) in [(2000, 350, true), (2000, 800, false), (10, 150, false)] {
+    for (count, micros, skips) in [(2000, 150, true), (2000, 800, false), (10, 150, false)] {
         let options = Options::new().segment_size(1 << 20);
         let groups = Groups::create_on(Arc::new(SimFs::new(1)), options).unwrap();
         let mut log = groups.add_all(0..count).unwrap().remove(0);
