@@ -218,7 +218,11 @@ impl Groups {
             return Ok(None);
         }
         let wal = self.engine.wal();
-        wal.rotator().upgrade(Format::Groups)?;
+        let format = wal.writer().format();
+        if format != Format::Groups {
+            // Only this step has to wait for a running sync.
+            wal.rotator().upgrade(Format::Groups)?;
+        }
         let first = wal.options.first_index;
         let (number, active) = {
             let mut writer = wal.writer();

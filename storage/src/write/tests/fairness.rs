@@ -80,3 +80,15 @@ fn a_waiting_write_gets_room_although_others_use_it_up_after_each_step() {
         assert!(writer.stream.health.halted().is_none() && !writer.stream.offsets().is_dirty());
     }
 }
+
+#[test]
+fn adding_a_group_without_a_sync_does_not_wait_for_that_of_another_thread() {
+    let groups = Groups::create_on(Arc::new(SimFs::new(1)), options(1 << 20)).unwrap();
+    drop(groups.add(1).unwrap());
+    let (done, added) = channel();
+    std::thread::scope(|scope| {
+        let _syncing = groups.engine.wal().sync_lock();
+        scope.spawn(|| done.send(groups.add_unsynced([2])));
+        added.recv_timeout(Duration::from_secs(300)).unwrap().unwrap();
+    });
+}
