@@ -286,8 +286,11 @@ fn lost_files_are_refused_however_large_the_source_is() {
     // What the second file holds that nothing later replaces. The fifth always holds a vote.
     let cases = [
         (None, 5..6),
-        (Some(Op::Put(b"vote".to_vec(), vec![1])), 5..8),
-        (Some(Op::Append(vec![entry(1, 1, 10)])), 5..8),
+        (None, 5..7),
+        (None, 5..8),
+        // These leave as many files as a purge keeps.
+        (Some(Op::Put(b"vote".to_vec(), vec![1])), 5..12),
+        (Some(Op::Append(vec![entry(1, 1, 10)])), 5..12),
     ];
     for (number, (live, lost)) in cases.into_iter().enumerate() {
         let home = root.path().join(number.to_string());

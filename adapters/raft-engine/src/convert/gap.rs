@@ -5,9 +5,10 @@
 //! clean stop, and are permanent after a kill. raft-engine therefore ignores all files before the
 //! last gap, also if a file was lost. Nothing records which of the two has happened.
 //!
-//! INVARIANT: a gap is accepted only if the later files compact, replace, delete or rewrite
-//! everything in the files before it. The queue then starts after the gap, like any purged one. A
-//! gap of one file is never accepted, because that is what most faults leave.
+//! INVARIANT: a gap is accepted only if the number of files is the one that a purge leaves, and the
+//! later files compact, replace, delete or rewrite everything in those before the gap. The queue
+//! then starts after the gap, like any purged one. A gap of one file is never accepted, because
+//! that is what most faults leave.
 
 use std::{
     collections::HashMap,
@@ -24,21 +25,24 @@ use super::{
 use crate::Config;
 
 /// Returns how many of the sorted `files` precede a gap that a purge explains. That is 0 if there is
-/// no such gap. `rewrites` are the files of the rewrite queue.
+/// no such gap. `rewrites` are the files of the rewrite queue, and `reserved_count` files wait for
+/// reuse under other names.
 ///
 /// # Errors
 /// `Io`.
 pub(super) fn purged_count(
     files: &[QueueFile],
     rewrites: &[QueueFile],
+    reserved_count: usize,
     config: &Config,
 ) -> Result<usize> {
     let mut runs = files.chunk_by(|a, b| a.0.checked_add(1) == Some(b.0)).rev();
     let (Some(live), Some(kept)) = (runs.next(), runs.next()) else { return Ok(0) };
     let missing_count = (live[0].0 - kept[kept.len() - 1].0).saturating_sub(1);
-    let span = live[live.len() - 1].0 - kept[0].0;
     let threshold = config.purge_threshold.0 / config.target_file_size.0.max(1);
-    if !config.enable_log_recycle || missing_count < 2 || span < threshold.saturating_mul(3) / 2 {
+    // A purge deletes files only to reach this number, and their reuse keeps it while the gap lasts.
+    let is_at_capacity = (files.len() + reserved_count) as u64 == threshold.saturating_mul(3) / 2;
+    if !config.enable_log_recycle || missing_count < 2 || !is_at_capacity {
         return Ok(0);
     }
     let earlier = &files[..files.len() - live.len()];

@@ -33,8 +33,8 @@ use super::{
 };
 use crate::Config;
 
-/// The file extensions of the two queues.
-const QUEUES: [&str; 2] = ["raftlog", "rewrite"];
+/// The file extensions of the two queues, and of the files that wait for reuse.
+const ENDINGS: [&str; 3] = ["raftlog", "rewrite", "raftlog.reserved"];
 
 /// The view's directory, which is removed on drop.
 #[derive(Debug)]
@@ -60,8 +60,9 @@ impl View {
         let locks = from.iter().filter_map(|dir| lock(dir).transpose());
         let locks = locks.collect::<Result<_>>()?;
         let mut view = Self { _locks: locks, dir: dir.to_owned(), copied: Vec::new() };
-        let mut queues = queues(from)?;
-        let purged_count = gap::purged_count(&queues[0], &queues[1], config)?;
+        let [appended, rewritten, reserved] = list(from)?;
+        let purged_count = gap::purged_count(&appended, &rewritten, reserved.len(), config)?;
+        let mut queues = [appended, rewritten];
         if purged_count > 0 {
             queues[0].drain(..purged_count);
             tracing::warn!(first = ?queues[0][0].1, "ignoring the purged files before this one");
@@ -123,15 +124,15 @@ impl Drop for View {
     }
 }
 
-/// The files of both queues, in order.
-fn queues(from: &[&Path]) -> Result<Vec<Vec<QueueFile>>> {
-    let mut queues = vec![Vec::new(); QUEUES.len()];
+/// The files with each of the [`ENDINGS`], in order.
+fn list(from: &[&Path]) -> Result<[Vec<QueueFile>; 3]> {
+    let mut queues = ENDINGS.map(|_| Vec::new());
     for dir in from {
         for entry in fs::read_dir(dir).map_err(|e| io_error(dir, e))? {
             let entry = entry.map_err(|e| io_error(dir, e))?;
             let name = entry.file_name().to_string_lossy().into_owned();
             let Some((number, ending)) = name.split_once('.') else { continue };
-            let queue = QUEUES.iter().position(|queue| *queue == ending);
+            let queue = ENDINGS.iter().position(|queue| *queue == ending);
             if let (Some(queue), Ok(number)) = (queue, number.parse())
                 && !entry.path().is_dir()
             {
