@@ -177,6 +177,12 @@ impl Effect {
         self.changes.iter().all(continues_last_run)
     }
 
+    /// The stored length of the payloads that the batch appends to the group.
+    pub(crate) fn payload_len(&self) -> u64 {
+        let len = |change: &Change| if let Change::Entries(run) = change { run.bytes } else { 0 };
+        self.changes.iter().map(len).sum()
+    }
+
     pub(crate) fn drops_entries(&self) -> bool {
         let drops =
             |c: &Change| matches!(c, Change::Truncate(_) | Change::Trim(..) | Change::Reset(..));

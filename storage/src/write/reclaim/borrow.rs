@@ -12,10 +12,10 @@ use std::{collections::BTreeMap, time::Instant};
 
 use super::Reclaimer;
 use crate::{
-    batch::{PAGE, groups::GroupNumber},
+    batch::groups::GroupNumber,
     entry::Index,
     error::{Error, Result},
-    group::{PlannedBatch, SpaceClass},
+    group::{Effect, PlannedBatch, SpaceClass},
     write::{
         Wait, Wal,
         append::BatchWrite,
@@ -30,6 +30,8 @@ use crate::{
 /// What a batch does to the use of the disk.
 struct Request {
     len: u64,
+    /// The part of that length which is payloads of entries.
+    payload_len: u64,
     /// The first index that each of its groups keeps.
     firsts: BTreeMap<GroupNumber, Index>,
 }
@@ -79,6 +81,10 @@ impl Reclaimer<'_> {
         let newest = self.wal.writer().stream.active().id();
         let mut last = None;
         loop {
+            if self.wal.deleter.is_held() {
+                // Further rewrites would use up the pool without freeing a segment.
+                return Ok(false);
+            }
             let usage = Usage::measure_exactly(self.wal);
             let shortfall = self.shortfall(request, &usage);
             if shortfall == 0 {
@@ -109,8 +115,7 @@ impl Reclaimer<'_> {
         });
         let after = AfterWrite {
             segments: usage.rewrite_costs(request.len),
-            // The headers of a batch do not count as data.
-            adds_data: usage.live() + request.len > before.live() + PAGE,
+            adds_data: usage.live() + request.payload_len > before.live(),
         };
         self.wal.with_space(|space, stream| {
             let overhead = space.segment_overhead();
@@ -130,7 +135,8 @@ impl Request {
     fn of(write: BatchWrite<'_>, batch: &PlannedBatch) -> Self {
         let groups = write.parts.iter().zip(batch.effects());
         let firsts = groups.map(|(part, effect)| (part.number, effect.after.first)).collect();
-        Self { len: batch.bytes.len() as u64, firsts }
+        let payload_len = batch.effects().map(Effect::payload_len).sum();
+        Self { len: batch.bytes.len() as u64, payload_len, firsts }
     }
 }
 

@@ -95,15 +95,17 @@ fn trims_that_each_free_little_of_a_segment_all_get_space_for_their_records() {
 
 #[test]
 fn batches_that_free_nothing_leave_enough_for_trims_and_for_reclamation() {
-    let (fs, groups) = fill();
-    let mut count = 0;
-    while groups.writer().write_to_reclaim(&append(&groups, 0, 8000)).is_ok() {
-        take_free_space(&fs);
-        count += 1;
+    for len in [1000, 3000, 8000] {
+        let (fs, groups) = fill();
+        let mut count = 0;
+        while groups.writer().write_to_reclaim(&append(&groups, 0, len)).is_ok() {
+            take_free_space(&fs);
+            count += 1;
+        }
+        assert!(count > 0);
+        assert_recovers(&open(&fs.kill_image()));
+        trim_with_record(&groups, 1, 40_000).unwrap_or_else(|error| panic!("{len}: {error}"));
     }
-    assert!(count > 0);
-    assert_recovers(&open(&fs.kill_image()));
-    trim_with_record(&groups, 1, 40_000).unwrap();
 }
 
 #[test]
