@@ -420,6 +420,7 @@ fn write_items(wal: &Wal, from: SegmentId, mut items: Vec<RewriteItem>) -> Resul
         item.log.publish(Arc::new(after));
     }
     writer.record_garbage();
+    wal.announce_flush(&writer);
     Ok(end - offset)
 }
 
