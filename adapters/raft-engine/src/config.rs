@@ -106,12 +106,17 @@ impl Config {
     pub fn to_options(&self) -> Options {
         let options = Options::new()
             .segment_size(self.target_file_size.0.clamp(SEGMENT_SIZE_MIN, SEGMENT_SIZE_MAX))
-            .large_segment_size(self.purge_threshold.0 / SPARE_SEGMENTS)
             .batch_max(BATCH_LEN_MAX as u64)
             .recent_max(CACHE_LEN)
             // DURABILITY: applications rely on unsynced writes to survive a crash of the process.
             .write_through(true);
         if self.enable_log_recycle { options } else { options.reuse_files(0) }
+    }
+
+    /// [`Options::large_segment_size`] for a volume with `volume_len` bytes in all. That does not
+    /// change while the disk fills, as its free space would.
+    pub(crate) fn large_segment_size(&self, volume_len: u64) -> u64 {
+        (self.purge_threshold.0 / SPARE_SEGMENTS).min(volume_len / SEGMENTS_PER_VOLUME_MIN)
     }
 }
 
@@ -121,6 +126,9 @@ const CACHE_LEN: u64 = 64 << 20;
 /// The log takes the space of about this many segments beside that for its live data. Together they
 /// may be as large as the purge threshold, which is what the operator allows for garbage.
 const SPARE_SEGMENTS: u64 = 5;
+/// After a full disk, appends resume only with room for a whole segment. On a small volume, speed
+/// is not worth that.
+const SEGMENTS_PER_VOLUME_MIN: u64 = 32;
 
 /// What an open does if the log is incomplete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -178,5 +186,17 @@ impl TryFrom<u64> for Version {
 impl fmt::Display for Version {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         u64::from(*self).fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_large_volume_gets_the_segments_that_the_purge_threshold_allows() {
+        let config = Config { purge_threshold: ReadableSize::gb(5), ..Config::default() };
+        let sizes = [0, 2 << 30, 100 << 30].map(|len| config.large_segment_size(len));
+        assert_eq!(sizes, [0, 64 << 20, 1 << 30]);
     }
 }

@@ -109,7 +109,8 @@ impl Options {
         ///
         /// A rotation visits every group, so with tens of thousands of groups this raises the rate
         /// of writes. The directory then needs up to five times this much more space, and an open
-        /// reads up to this many bytes.
+        /// reads up to this many bytes. After a full disk, appends resume only with room for such a
+        /// segment, so keep it a small part of the volume.
         large_segment_size: u64,
         /// Bytes that may be written and not yet synced before `write` waits; 32 MiB by default.
         /// [`Options::recent_max`] limits them too.

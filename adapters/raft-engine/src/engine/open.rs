@@ -2,6 +2,7 @@
 
 use std::{
     marker::PhantomData,
+    path::{self, Path},
     sync::{Arc, Mutex},
 };
 
@@ -73,7 +74,9 @@ impl<F: FileSystem> Engine<F> {
 
     fn open_directory(mut cfg: Config, adjust: impl FnOnce(Options) -> Options) -> Result<Self> {
         cfg.sanitize()?;
-        let options = adjust(cfg.to_options()).create_if_missing(false);
+        let volume_len = volume_len(Path::new(&cfg.dir)).unwrap_or(0);
+        let options = cfg.to_options().large_segment_size(cfg.large_segment_size(volume_len));
+        let options = adjust(options).create_if_missing(false);
         let directories = Directories::of(&cfg)?;
         directories.resume(&mut || Ok(()))?;
         #[cfg(feature = "convert")]
@@ -124,4 +127,9 @@ fn create(fs: Arc<dyn Fs>, options: Options) -> hardlog::Result<Groups> {
     // DURABILITY: no sync, because nothing needs the group.
     groups.add_unsynced([0])?;
     Ok(groups)
+}
+
+/// The size of the file system that holds `dir`, or would hold it.
+fn volume_len(dir: &Path) -> Option<u64> {
+    path::absolute(dir).ok()?.ancestors().find_map(|dir| fs2::total_space(dir).ok())
 }
