@@ -288,9 +288,9 @@ fn lost_files_are_refused_however_large_the_source_is() {
         (None, 5..6),
         (None, 5..7),
         (None, 5..8),
-        // These leave as many files as a purge keeps.
-        (Some(Op::Put(b"vote".to_vec(), vec![1])), 5..12),
-        (Some(Op::Append(vec![entry(1, 1, 10)])), 5..12),
+        // The last two files stay, so these leave as many as a purge keeps.
+        (Some(Op::Put(b"vote".to_vec(), vec![1])), 5..u64::MAX),
+        (Some(Op::Append(vec![entry(1, 1, 10)])), 5..u64::MAX),
     ];
     for (number, (live, lost)) in cases.into_iter().enumerate() {
         let home = root.path().join(number.to_string());
@@ -305,6 +305,8 @@ fn lost_files_are_refused_however_large_the_source_is() {
             }
         }
         drop(engine);
+        let count = files(&home).keys().filter(|name| name.ends_with(".raftlog")).count() as u64;
+        let lost = lost.start..lost.end.min(count - 1);
         lost.for_each(|it| fs::remove_file(home.join(format!("{it:016}.raftlog"))).unwrap());
         let error = ours::Subject::open(&settings(&home)).err().expect("a refusal").to_string();
         assert!(error.contains("does not follow"), "{error}");

@@ -46,3 +46,17 @@ fn syncs_become_shorter_toward_the_end_of_a_segment() {
     assert!(unsynced.iter().max() >= Some(&14), "{unsynced:?}");
     assert!(unsynced.iter().rev().take(3).all(|mib| *mib <= 3), "{unsynced:?}");
 }
+
+#[test]
+fn rewrites_wake_the_request_thread_too() {
+    let groups = Groups::create_on(Arc::new(SimFs::new(1)), options(16 << 20)).unwrap();
+    let mut log = groups.add(1).unwrap();
+    let source = log.incarnation();
+    log.append_commands(1, vec![vec![7; MIB / 2]; 8]).unwrap();
+    log.rotate_now().unwrap();
+    let wal = log.wal();
+    wal.has_request_thread.store(true, std::sync::atomic::Ordering::Relaxed);
+    assert!(!wal.request_wake.is_woken());
+    while wal.reclaimer().rewrite_readable(source).unwrap() > 0 {}
+    assert!(wal.request_wake.is_woken());
+}
