@@ -186,6 +186,9 @@ impl Wal {
         // Encode and checksum outside the writer lock. If planning fails, or another thread writes
         // to one of the groups meanwhile, the batch is planned again under the lock.
         let mut planned = plan();
+        if wait == Wait::Yes && write.logs.len() >= OVERLAP_GROUPS_MIN {
+            self.spin_for_writer();
+        }
         let writer = self.with_room(wait, |writer| {
             if owner.is_some_and(|owner| owner.strong_count() == 0) {
                 return Err(Error::Poisoned { why: CLOSED.to_owned() });

@@ -73,6 +73,7 @@ use std::{
         Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard, TryLockError,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
+    time::{Duration, Instant},
 };
 
 use self::{
@@ -317,6 +318,21 @@ impl Wal {
     /// Takes the writer lock only if it is free.
     pub(crate) fn idle_writer(&self) -> Option<MutexGuard<'_, Writer>> {
         self.writer.try_lock().ok()
+    }
+
+    /// Spins for a short time while another thread has the writer lock. A batch for many groups
+    /// holds it for about as long as a sleeping thread takes to wake up.
+    fn spin_for_writer(&self) {
+        const SPIN_MAX: Duration = Duration::from_micros(80);
+        /// Each attempt takes the lock's cache line away from its holder.
+        const PAUSES_PER_ATTEMPT: u32 = 32;
+        if self.idle_writer().is_some() {
+            return;
+        }
+        let started = Instant::now();
+        while self.idle_writer().is_none() && started.elapsed() < SPIN_MAX {
+            (0..PAUSES_PER_ATTEMPT).for_each(|_| std::hint::spin_loop());
+        }
     }
 
     fn slow_writer(&self) -> SlowWriter<'_> {
