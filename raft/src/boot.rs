@@ -15,7 +15,7 @@ use hardlog::{
 use self::configurations::{Found, first_membership};
 pub(crate) use self::{
     configurations::{
-        founders, members, past_members, put_configurations, put_past_members,
+        founders, members, past_members, put_configurations, put_past_members, salvaged_members,
         stored_configurations,
     },
     seen_peers::{
@@ -292,7 +292,7 @@ pub(crate) fn check_lone_voter(damaged: &DamagedLog, id: NodeId, dir: &Path) -> 
     }
     let known = stored_configurations(slot)?.into_iter().map(|known| known.membership);
     let alone = |membership: Membership| membership.voters().iter().eq([id]);
-    match known.chain([members(slot)?]).all(alone) {
+    match known.chain([salvaged_members(damaged)?]).all(alone) {
         true => Err(Error::OnlyVoter { lost: lost.to_owned(), dir: dir.to_owned() }),
         false => Ok(()),
     }

@@ -13,9 +13,10 @@ use bytes::Bytes;
 use hardlog::{
     Batch, Class, Index, Log,
     hard_state::slots::{CONFIGURATION_SLOTS, FIRST_MEMBERS_SLOT, PAST_MEMBERS_SLOT},
+    repair::DamagedLog,
 };
 
-use super::{READ_BYTES, is_repaired};
+use super::{READ_BYTES, configuration_of, is_repaired};
 use crate::{
     config::ConfigError,
     core::IdentityEntry,
@@ -120,6 +121,25 @@ pub(crate) fn members(slot: impl Fn(u64) -> Option<Bytes>) -> Result<Membership,
         Some(newest) => Ok(newest.membership),
         None => Ok(founders(slot)?.unwrap_or_default()),
     }
+}
+
+/// The latest membership of a log that does not open.
+///
+/// The damage may have destroyed the only copy of the slots. The segment that held their entry has
+/// then been trimmed, so the newest snapshot has the membership.
+pub(crate) fn salvaged_members(damaged: &DamagedLog) -> Result<Membership, Error> {
+    let slot = |slot| damaged.meta(slot);
+    if stored_configurations(slot)?.is_empty() {
+        for snapshot in damaged.snapshots().list().map_err(Error::Log)?.iter().rev() {
+            // A corrupt snapshot names no members, and neither may one of an earlier release.
+            if let Ok(found) = configuration_of(&snapshot.meta, snapshot.id.index)
+                && !found.membership.is_empty()
+            {
+                return Ok(found.membership);
+            }
+        }
+    }
+    members(slot)
 }
 
 /// The membership at the node's first start, which is empty if the node joined a cluster.

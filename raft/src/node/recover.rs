@@ -52,7 +52,7 @@ impl LogInfo {
 impl NodeContext {
     pub(super) fn log_info(&self, log: &Log) -> Result<LogInfo, Error> {
         let mut info = LogInfo::of(log)?;
-        info.relocated = is_relocated(&self.config, |slot| log.meta(slot))?;
+        info.relocated = is_relocated(&self.config, &info.members, |slot| log.meta(slot));
         Ok(info)
     }
 
@@ -148,7 +148,7 @@ impl NodeContext {
         let mut refused_by = self.startup.check_damaged(&damaged)?;
         loop {
             let mut info = self.with_retries(|_| LogInfo::of_damaged_log(&damaged))?;
-            info.relocated = is_relocated(&self.config, |slot| damaged.meta(slot))?;
+            info.relocated = is_relocated(&self.config, &info.members, |slot| damaged.meta(slot));
             let must_replace = damaged.vote_maybe_lost() || refused_by.is_some();
             let standing =
                 if must_replace { RecoveryState::Replace } else { RecoveryState::Patient };

@@ -58,13 +58,14 @@ impl LogInfo {
     pub(crate) fn of_damaged_log(damaged: &DamagedLog) -> Result<Self, Error> {
         let identity = (damaged.log_id(), damaged.incarnation());
         let reader = damaged.reader().map_err(Error::Log)?;
-        Self::new(
+        let info = Self::new(
             identity,
             damaged.hard_state().commit,
             |slot| damaged.meta(slot),
             reader,
             damaged.snapshots(),
-        )
+        )?;
+        Ok(Self { members: boot::salvaged_members(damaged)?, ..info })
     }
 
     fn new(

@@ -19,15 +19,15 @@ use hardlog::{
 use super::NodeConfig;
 use crate::{Error, Member, Membership, NodeId, boot};
 
-/// Whether a node with this configuration and these metadata slots is relocated.
+/// Whether a node with this configuration, `stored` membership and metadata slots is relocated.
 pub(super) fn is_relocated(
     config: &NodeConfig,
+    stored: &Membership,
     slot: impl Fn(u64) -> Option<Bytes>,
-) -> Result<bool, Error> {
+) -> bool {
     if slot(RELOCATED_SLOT).is_some_and(|value| !value.is_empty()) {
-        return Ok(true);
+        return true;
     }
-    let stored = boot::members(&slot)?;
     let configured = config.peers.iter().filter(|(_, address)| !address.ip().is_unspecified());
     let matches: Vec<bool> = configured
         .filter_map(|(id, address)| Some(stored.members().get(id)?.address == Some(*address)))
@@ -40,17 +40,17 @@ pub(super) fn is_relocated(
         let is_wildcard = |(id, member): (&NodeId, &Member)| (*id, member.address.is_none());
         let founded_with_wildcard = first
             .is_some_and(|first| first.members().iter().map(is_wildcard).eq([(config.id, true)]));
-        return Ok(!founded_with_wildcard && stored.members().keys().any(|id| *id != config.id));
+        return !founded_with_wildcard && stored.members().keys().any(|id| *id != config.id);
     }
-    Ok(!matches.is_empty() && !matches.contains(&true))
+    !matches.is_empty() && !matches.contains(&true)
 }
 
 /// Determines at start-up whether the node is relocated, and records it if so.
 pub(super) fn detect(config: &NodeConfig, log: &mut Log) -> Result<bool, Error> {
-    if !is_relocated(config, |slot| log.meta(slot))? {
+    let stored = boot::members(|slot| log.meta(slot))?;
+    if !is_relocated(config, &stored, |slot| log.meta(slot)) {
         return Ok(false);
     }
-    let stored = boot::members(|slot| log.meta(slot))?;
     for id in stored.members().keys().filter(|id| !config.peers.contains_key(id)) {
         tracing::warn!(
             "not dialling node {id} at its stored address: this node was started with all-new \

@@ -148,7 +148,7 @@ impl Startup {
     }
 }
 
-/// The members in the slots of a log that is not open. The subsequent open reports any problem with
+/// The members of a log that is not open. The subsequent open reports any problem with
 /// the directory or the keys.
 fn stored_members(
     fs: &dyn Fs,
@@ -157,12 +157,12 @@ fn stored_members(
 ) -> Option<Membership> {
     let quick = VerifyOptions::new().quick(true);
     let report = inspect::verify_with_keys(fs, quick, options.master_keys(), &mut |_| {}).ok()?;
-    // Without the newest State, only a salvage of the older segments finds the slots.
+    // Without the newest State, only the older segments or a snapshot have the members.
     if report.outcome() == Outcome::Damaged
         && report.summary.window.is_none()
         && let Ok(Examined::Patient(damaged)) = examine()
     {
-        return boot::members(|slot| damaged.meta(slot)).ok();
+        return boot::salvaged_members(&damaged).ok();
     }
     boot::members(|key| report.summary.slot(key)).ok()
 }

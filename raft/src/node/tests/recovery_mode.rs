@@ -2,10 +2,15 @@
 
 use std::{fs, net::TcpListener};
 
-use hardlog::{Entry, Log};
+use hardlog::{
+    Entry, Log,
+    fs::disk::DiskFs,
+    hard_state::slots::CONFIGURATION_SLOTS,
+    inspect::{self, VerifyOptions},
+};
 
 use super::{
-    cluster::{Cluster, until},
+    cluster::{Cluster, SEGMENT, until},
     repair::{
         corrupt_header, corrupt_snapshots, filled, segments, with_learner, with_segments,
         with_snapshots,
@@ -16,6 +21,7 @@ use crate::{
     payload::Payload,
     restriction::{self, Restriction},
     status::RecoveryState,
+    types::RepairConfig,
 };
 
 fn open(cluster: &Cluster, id: NodeId) -> Log {
@@ -107,6 +113,47 @@ fn a_founder_finds_its_peers_although_its_newest_state_is_corrupt() {
     cluster.peers.retain(|id, _| *id == 1);
     cluster.restart(1);
     await_repair(&cluster, 1);
+}
+
+/// A cluster whose founder is stopped, and has trimmed the segments in which it added the others.
+fn founder_with_one_segment() -> Cluster {
+    let mut cluster = Cluster::start(1);
+    cluster.repair = RepairConfig::default();
+    cluster.add_voter(2);
+    cluster.add_voter(3);
+    cluster.agree();
+    let large = "x".repeat(usize::try_from(SEGMENT / 16).unwrap());
+    let newest = || segments(&cluster.dir(1)).pop();
+    let before = newest();
+    while newest() == before {
+        cluster.write(&large);
+    }
+    cluster.write("in the new segment");
+    cluster.agree();
+    until("the older segments are deleted", || {
+        cluster.handle(1).take_snapshot();
+        segments(&cluster.dir(1)).len() == 1
+    });
+    cluster.shutdown(1);
+    cluster
+}
+
+/// With the membership slots lost, a founder took itself for the only member, and refused to start.
+#[test]
+fn a_founder_finds_its_peers_although_its_only_state_is_corrupt() {
+    let mut cluster = founder_with_one_segment();
+    let report = inspect::verify(&DiskFs::new(cluster.dir(1)), VerifyOptions::new(), &mut |_| {});
+    let slot = report.unwrap().summary.slot(CONFIGURATION_SLOTS[0]).unwrap();
+    let [segment] = &segments(&cluster.dir(1))[..] else { panic!("the log has rotated") };
+    let mut bytes = fs::read(segment).unwrap();
+    let at = bytes.windows(slot.len()).position(|value| value == slot).unwrap();
+    bytes[at] ^= 1;
+    fs::write(segment, bytes).unwrap();
+    cluster.peers.retain(|id, _| *id == 1);
+    cluster.restart(1);
+    await_repair(&cluster, 1);
+    cluster.write("end");
+    cluster.agree();
 }
 
 #[test]
