@@ -55,6 +55,7 @@ fn rewrites_wake_the_request_thread_too() {
     log.append_commands(1, vec![vec![7; MIB / 2]; 8]).unwrap();
     log.rotate_now().unwrap();
     let wal = log.wal();
+    wal.finish_rotations();
     wal.has_request_thread.store(true, std::sync::atomic::Ordering::Relaxed);
     assert!(!wal.request_wake.is_woken());
     while wal.reclaimer().rewrite_readable(source).unwrap() > 0 {}
