@@ -188,11 +188,13 @@ impl Boot {
         let saved = HardState { commit: self.commit(log), ..log.hard_state() };
         let saved = (saved, self.configurations.clone());
         let view = View::new(log.reader());
+        let members = self.configurations.iter().flat_map(|it| it.membership.members().keys());
+        let may_invent = seen_peers::may_invent_identity(log, identity.id, members.copied());
         let cluster_identity = IdentityState {
             committed: origin::stored_identity(|slot| log.meta(slot)),
             // A rescue skips the entries of the former cluster.
             last_entry: self.identity_entry.filter(|entry| entry.id.index > self.applied),
-            fallback: Some(identity.seed),
+            fallback: may_invent.then_some(identity.seed),
         };
         let mut core = Core::with_past_members(identity, config, view, saved, &self.past_members);
         core.restore_cluster_identity(cluster_identity);

@@ -7,7 +7,7 @@ use hardlog::{
     hard_state::slots::{NUMBERS_SLOT, ORIGIN_SLOT, SEEN_SLOT},
 };
 
-use crate::{error::Error, identity, membership::Membership, message::NodeId};
+use crate::{error::Error, identity, membership::Membership, message::NodeId, origin::Origin};
 
 /// The size of one record: node id, log id and incarnation.
 const SEEN_LEN: usize = 32;
@@ -23,6 +23,22 @@ pub(crate) type SeenPeers = BTreeMap<NodeId, (LogId, u64)>;
 /// peers can detect that, so they persist what they have seen.
 pub(crate) fn seen_peers(log: &Log) -> Result<SeenPeers, Error> {
     decode_seen_peers(&log.meta(SEEN_SLOT).unwrap_or_default())
+}
+
+/// Whether the node `id` may invent an identity for its cluster if it knows none.
+///
+/// A snapshot from an earlier release can hide one. A member that holds it would refuse this node as
+/// one of another cluster, unless the two have met. A rescue has discarded all earlier identities.
+pub(super) fn may_invent_identity(
+    log: &Log,
+    id: NodeId,
+    mut members: impl Iterator<Item = NodeId>,
+) -> bool {
+    let is_rescued = Origin::stored(|slot| log.meta(slot)).is_some_and(Origin::is_rescued);
+    if log.snapshot_mark().is_none() || is_rescued {
+        return true;
+    }
+    seen_peers(log).is_ok_and(|seen| members.all(|peer| peer == id || seen.contains_key(&peer)))
 }
 
 /// Decodes the value of `SEEN_SLOT`.
@@ -67,5 +83,31 @@ pub(crate) fn forget_peers_before_joining(log: &mut Log) -> Result<(), Error> {
         // A node must be able to start on a full disk. The next start tries again.
         Err(error) if error.is_shortage() => Ok(()),
         result => result.map_err(Error::Log),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hardlog::{Entry, EntryId, Options};
+
+    use super::*;
+
+    #[test]
+    fn a_node_with_a_snapshot_invents_an_identity_only_if_it_has_met_all_members() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = Log::create(dir.path(), Options::new().segment_size(1 << 20)).unwrap();
+        let mut batch = Batch::new();
+        let mut seen = SeenPeers::from([(2, (LogId([2; 16]), 1))]);
+        put_seen_peers(&mut batch, &mut seen, &Membership::default());
+        log.write(batch.append([Entry::new(1, 1, "")])).unwrap();
+        let results = |log: &Log| [2, 3].map(|last| may_invent_identity(log, 1, 1..=last));
+        assert_eq!(results(&log), [true, true]);
+        let snapshot = log.snapshots().begin(EntryId::new(1, 1), &[]).unwrap();
+        log.mark_snapshot(snapshot.commit().unwrap()).unwrap();
+        assert_eq!(results(&log), [true, false]);
+        let mut batch = Batch::new();
+        Origin::rescued(log.log_id(), 2).store(None, &mut batch);
+        log.write(&batch).unwrap();
+        assert_eq!(results(&log), [true, true]);
     }
 }

@@ -7,6 +7,9 @@
 //!
 //! Earlier releases ignore the data of a no-op entry, and drop it with their next snapshot. During
 //! an upgrade, a leader may therefore invent a second identity. The one of the later term wins.
+//!
+//! Nodes with different identities accept each other only if they have met. A node that may have
+//! missed an identity thus invents one only if it has met all members; see `boot::seen_peers`.
 
 use bytes::Bytes;
 use hardlog::{Entry, EntryId, Term};
@@ -58,7 +61,8 @@ impl IdentityEntry {
 pub(crate) struct IdentityState {
     pub(crate) committed: Option<ClusterIdentity>,
     pub(crate) last_entry: Option<IdentityEntry>,
-    /// The random number that this node states if it leads and knows no other.
+    /// The random number that this node states if it leads and knows no other. `None` if a member
+    /// that it has not met may hold an identity.
     pub(crate) fallback: Option<u64>,
 }
 

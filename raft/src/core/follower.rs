@@ -336,6 +336,8 @@ impl<L: LogView> Core<L> {
         } else {
             self.log.reset(id);
             self.saves.reset();
+            // The snapshot may hide an identity, and have members that this node has not met.
+            self.identity.fallback = None;
             self.configurations.reset(configuration);
             self.record_membership();
             self.set_commit(id.index);

@@ -166,3 +166,13 @@ fn a_server_that_is_added_again_during_its_removal_gets_the_snapshot_that_it_nee
     net.tick(20);
     assert_eq!(net.commands(3), ["d"]);
 }
+
+#[test]
+fn a_node_invents_no_identity_after_it_has_installed_a_snapshot() {
+    let mut net = Net::with_logs(Config::classic(), &[&[1], &[], &[]]);
+    let core = net.core(1);
+    core.identity.fallback = Some(7);
+    assert_eq!(core.first_payload(), crate::payload::Payload::no_op_with_cluster_identity(7));
+    let _ = core.install_snapshot(2, EntryId::new(9, 1), Configuration::default());
+    assert_eq!(core.first_payload(), crate::payload::Payload::no_op());
+}
