@@ -118,7 +118,8 @@ impl Boot {
             let is_member = self.configurations.iter().any(|c| c.membership.contains(*peer));
             is_member || self.past_members.contains(peer)
         };
-        let is_alone = self.configurations.iter().chain(found.lost()).all(|c| is_sole_voter(id, c));
+        let mut known = self.configurations.iter().chain(found.lost());
+        let is_alone = known.all(|c| c.membership.is_sole_voter(id));
         match is_alone && configured.members().keys().all(is_explained) {
             true => Ok(()),
             false => Err(Error::VoteInDoubt),
@@ -133,8 +134,8 @@ impl Boot {
         let has_lost_tail = self
             .restriction
             .is_some_and(|known| matches!(known.reason, VotingRestriction::LostTail { .. }));
-        let is_alone = !has_lost_tail && self.configurations.iter().all(|c| is_sole_voter(id, c));
-        if is_new || is_alone {
+        let is_alone = self.configurations.iter().all(|c| c.membership.is_sole_voter(id));
+        if is_new || is_alone && !has_lost_tail {
             self.resume.check_ends_by(log.last_id().unwrap_or_default())?;
         }
         Ok(())
@@ -248,18 +249,16 @@ fn all_past_members(
 
 /// The voting restriction with which node `id` starts.
 fn voting_restriction(log: &Log, id: NodeId, found: &Found) -> Option<Restriction> {
-    let alone = |configuration| is_sole_voter(id, configuration);
+    let had_peers = found.lost().any(|c| !c.membership.is_sole_voter(id));
+    // The old voters of a joint membership do not count here, because they leave automatically.
+    let ends_alone = |c: &Configuration| c.membership.leave_joint().is_sole_voter(id);
     // A sole voter needs no other node's consent. If it is one only because it has lost the entry
     // that added others, it would lead alone beside the real cluster.
-    if !found.lost().all(alone) && found.current().last().is_some_and(alone) {
+    if had_peers && found.current().last().is_some_and(ends_alone) {
         let term = log.hard_state().term;
         return Some(Restriction::at_least(log, VotingRestriction::LostTail { term }));
     }
     Restriction::of(log)
-}
-
-fn is_sole_voter(id: NodeId, configuration: &Configuration) -> bool {
-    configuration.membership.voters().iter().eq([id])
 }
 
 /// The slots to write with a repair. One flags the log as repaired, because its other slots may
@@ -293,7 +292,7 @@ pub(crate) fn check_lone_voter(damaged: &DamagedLog, id: NodeId, dir: &Path) -> 
         return Ok(());
     }
     let known = stored_configurations(slot)?.into_iter().map(|known| known.membership);
-    let alone = |membership: Membership| membership.voters().iter().eq([id]);
+    let alone = |membership: Membership| membership.is_sole_voter(id);
     match known.chain([salvaged_members(damaged)?]).all(alone) {
         true => Err(Error::OnlyVoter { lost: lost.to_owned(), dir: dir.to_owned() }),
         false => Ok(()),

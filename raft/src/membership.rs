@@ -195,6 +195,11 @@ impl Membership {
         !self.outgoing.is_empty()
     }
 
+    /// Whether no other node votes. In a joint membership, old voters count too.
+    pub(crate) fn is_sole_voter(&self, id: NodeId) -> bool {
+        !self.is_joint() && self.voters.iter().eq([id])
+    }
+
     /// Whether the node is the only member, so that there are no learners either.
     pub(crate) fn has_only(&self, id: NodeId) -> bool {
         self.members.keys().eq([&id])

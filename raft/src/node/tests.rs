@@ -5,6 +5,7 @@ mod cluster;
 mod copies;
 mod crashes;
 mod futures;
+mod joint;
 mod leases;
 mod limits;
 mod membership;

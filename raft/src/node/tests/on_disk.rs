@@ -35,6 +35,11 @@ struct State {
 pub(super) struct Counter(Arc<Mutex<State>>);
 
 impl Counter {
+    /// A machine that has applied the entries up to `last`.
+    pub(super) fn at(last: EntryId) -> Self {
+        Self(Arc::new(Mutex::new(State { last_applied: Some(last), ..State::default() })))
+    }
+
     pub(super) fn count(&self) -> u64 {
         self.state().count
     }
@@ -192,7 +197,7 @@ fn a_machine_with_entries_that_no_log_can_supply_is_refused() {
 }
 
 /// The log of node 1, with three commands of term 1 and a stored commit index of 1.
-fn log_with_old_commit_index(dir: &Path) -> Log {
+pub(super) fn log_with_old_commit_index(dir: &Path) -> Log {
     let mut log = Log::create(dir.join("log"), Options::new().segment_size(1 << 20)).unwrap();
     identity::establish(&mut log, 1, 7).unwrap();
     log.save_hard_state(HardState { term: 2, vote: None, commit: 0 }).unwrap();
@@ -201,7 +206,7 @@ fn log_with_old_commit_index(dir: &Path) -> Log {
     log
 }
 
-fn load(counter: &Counter, log: &mut Log) -> Result<Boot, Error> {
+pub(super) fn load(counter: &Counter, log: &mut Log) -> Result<Boot, Error> {
     Boot::load(&mut counter.clone(), log, 1, &Membership::of_voters((1..=3).collect()))
 }
 
