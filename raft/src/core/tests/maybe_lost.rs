@@ -58,6 +58,25 @@ fn the_grace_period_starts_when_a_leaderless_majority_is_reachable() {
     assert_eq!((risk.first_index, &risk.voters), (2, &[2].into()));
 }
 
+/// Node 3 may be in a minority too, or know that the two absent voters were removed.
+#[test]
+fn a_node_in_a_minority_waits_until_a_peer_reports_a_majority_or_an_operator_ends_the_wait() {
+    for is_reported in [true, false] {
+        let mut net = restarted(4, Some(10));
+        for _ in 0..100 {
+            assert!(!votes_for_node_3(&mut net));
+            net.core(1).tick();
+        }
+        if is_reported {
+            net.core(1).on_peer_state(3, PeerState { reaches_majority: true, ..report(3, 2) });
+            (0..10).for_each(|_| net.core(1).tick());
+        } else {
+            assert!(net.core(1).end_grace());
+        }
+        assert!(votes_for_node_3(&mut net));
+    }
+}
+
 #[test]
 fn a_sole_voter_with_maybe_lost_never_waits() {
     let mut net = restarted(1, None);

@@ -11,7 +11,7 @@ use std::sync::{
 
 use super::Run;
 use crate::{
-    core::RoleName,
+    core::{RoleName, quorum::Tally},
     message::NodeId,
     sessions::Request,
     sim::{
@@ -135,15 +135,15 @@ impl Run {
             ids.iter().for_each(|id| self.end_grace(*id));
         }
         for id in ids {
-            if self.waits_beside_unknown_earlier_voter(id) {
+            if self.waits_for_report_of_earlier_release(id) {
                 self.end_grace(id);
             }
         }
     }
 
-    /// Returns whether a node's grace period is not running, and its configuration lacks a voter
-    /// that runs an earlier release. Such a voter cannot report that it reaches a majority.
-    fn waits_beside_unknown_earlier_voter(&self, id: NodeId) -> bool {
+    /// Returns whether a node's grace period is not running, because it has missed a membership
+    /// change and a voter of an earlier release cannot report that it reaches a majority.
+    fn waits_for_report_of_earlier_release(&self, id: NodeId) -> bool {
         let hosts = &self.cluster.hosts;
         let Some(core) = hosts[&id].process.as_ref().map(NodeProcess::core) else { return false };
         let is_suspended = core.election_wait().is_some_and(|wait| wait.ticks_left.is_none());
@@ -152,7 +152,29 @@ impl Run {
             let is_unknown = host.is_earlier_release && !core.membership().is_voter(*other);
             is_unknown && host.process.as_ref().is_some_and(is_voter)
         };
-        is_suspended && core.maybe_lost().is_some() && hosts.iter().any(is_unknown_voter)
+        let lacks_report =
+            hosts.iter().any(is_unknown_voter) || self.only_earlier_releases_reach_a_majority();
+        is_suspended && core.maybe_lost().is_some() && lacks_report
+    }
+
+    /// Returns whether the remaining nodes all run, and are a majority only in the configurations
+    /// of voters of an earlier release. The upgraded ones cannot tell that from being a minority.
+    fn only_earlier_releases_reach_a_majority(&self) -> bool {
+        let hosts = &self.cluster.hosts;
+        let remains = |host: &Host| !host.retired && !host.stays_down;
+        let answer = |id| Some(hosts.get(&id).is_some_and(remains));
+        let mut found = false;
+        for (id, host) in hosts.iter().filter(|(_, host)| remains(host)) {
+            let Some(process) = &host.process else { return false };
+            let membership = process.core().membership();
+            if membership.is_voter(*id) && membership.tally(answer) == Tally::Won {
+                if !host.is_earlier_release {
+                    return false;
+                }
+                found = true;
+            }
+        }
+        found
     }
 
     /// Permanently stops random nodes, keeping a majority of each configuration in force.
