@@ -147,7 +147,7 @@ impl<'a> Trial<'a> {
     pub(super) fn keep_running(&self, fs: &SimFs) -> Checked {
         let Ok(groups) = self.open(fs) else { return Ok(()) };
         if self.history.models.contains_key(&None) {
-            // A single log has no other group that could go on writing.
+            // A single log has no other group that could continue to write.
             return Ok(());
         }
         let mut log = groups.add(u64::MAX)?;

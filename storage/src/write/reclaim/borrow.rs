@@ -1,7 +1,7 @@
 //! Lets a batch that frees space borrow from the rewrite pool on a full disk.
 //!
 //! Such a batch has entries that must be atomic with its trims. Refusing it would keep the disk full
-//! for good, and trimming first would lose both the old and the new data in a crash. The batch is
+//! forever, and trimming first would lose both the old and the new data in a crash. The batch is
 //! therefore written in a pass of its own, like a rewrite, and later passes return the space.
 //!
 //! INVARIANT: the pool keeps enough to rewrite every segment as the batch leaves it. If earlier

@@ -1,0 +1,101 @@
+//! Paces the worker's scans, rewrites and deletions. This module does no I/O.
+
+use std::{
+    ops::RangeInclusive,
+    time::{Duration, Instant},
+};
+
+use super::{BUSY_FILL_TIME, SCANS_PER_SEGMENT};
+use crate::{batch::groups::GroupNumber, layout::SegmentId, write::usage::SegmentUsage};
+
+/// The worker measures the segments at least this often, plus [`SCAN_PER_GROUP`] for each group.
+const SCAN_INTERVAL: Duration = Duration::from_millis(200);
+const SCAN_PER_GROUP: Duration = Duration::from_micros(50);
+/// It also measures them whenever the application has written an eighth of a segment plus this many
+/// bytes for each group, or else [`Pacer::stride_max`]. Measuring thus takes a small share of the time.
+const SCAN_BYTES_PER_GROUP: u64 = 16 << 10;
+/// In a busy log, the written bytes normally decide, so its scan interval is this many times as long.
+const BUSY_SCAN_FACTOR: u32 = 3;
+/// Bytes per second that the worker rewrites while the application is idle.
+const IDLE_RATE: u64 = 1 << 20;
+/// Bytes per second that the worker deletes, in addition to twice what the application writes. The
+/// rate is limited because a sync waits for the file system to free the blocks of all files that
+/// were unlinked before it.
+const DELETION_RATE: u64 = 128 << 20;
+const MILLIS_PER_SECOND: u64 = 1000;
+
+/// The writer's position, in bytes over all segments, at a point in time.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct WriterPosition {
+    pub(super) position: u64,
+    pub(super) at: Instant,
+}
+
+/// Paces the background worker's reclamation.
+#[derive(Debug, Default)]
+pub(in crate::write) struct Pacer {
+    pub(super) last_round: Option<WriterPosition>,
+    pub(super) last_scan: Option<WriterPosition>,
+    pub(super) last_snapshot_check: Option<Instant>,
+    /// The group at which the deletion of snapshots continues.
+    pub(super) next_snapshot_group: GroupNumber,
+    pub(super) last_full_disk_pass: Option<Instant>,
+    /// Whether the log was busy between the last two scans.
+    pub(super) is_busy: bool,
+    /// Bytes that may be rewritten. It grows by as much as the application writes.
+    pub(super) budget: i64,
+    /// The segment that is being rewritten.
+    pub(super) source: Option<SegmentId>,
+    /// The most bytes that may be written before the next scan, if that exceeds half a segment.
+    pub(super) stride_max: u64,
+    /// The writer's position when the rewrite pool was last checked.
+    pub(super) pool_checked_at: u64,
+    /// The segment whose rewrite the last scan has put off.
+    pub(super) postponed: Option<SegmentUsage>,
+    /// The active segment with which the segments will occupy twice their last measured limit.
+    pub(super) behind_from: Option<SegmentId>,
+    /// The writer's position and the needed segments when a scan last found nothing to reclaim. A
+    /// scan visits every group, and would find the same until one of the two changes.
+    pub(super) settled_at: Option<(u64, RangeInclusive<SegmentId>)>,
+    /// The rounds that have looked for segments to rewrite.
+    pub(super) scan_count: u64,
+    /// Bytes by which deletion is ahead of its rate. Negative if the last round's writes allow more.
+    pub(super) deletion_debt: i64,
+}
+
+impl Pacer {
+    /// Adds to the budget, and returns whether the segments should be measured again.
+    pub(super) fn advance(&mut self, now: WriterPosition, segment_size: u64, groups: u32) -> bool {
+        let written = |since: WriterPosition| now.position.saturating_sub(since.position);
+        let is_writing = self.last_round.is_some_and(|last| written(last) > 0);
+        if let Some(last) = self.last_round.replace(now) {
+            let elapsed_ms = u64::try_from((now.at - last.at).as_millis()).unwrap_or(u64::MAX);
+            let repaid = elapsed_ms.saturating_mul(DELETION_RATE) / MILLIS_PER_SECOND;
+            // Idle time saves up no credit. The writes do, for one round, because the application
+            // can write far more than a burst while a round is busy rewriting.
+            let debt = self.deletion_debt.saturating_sub_unsigned(repaid).max(0);
+            self.deletion_debt = debt.saturating_sub_unsigned(written(last).saturating_mul(2));
+            let earned =
+                written(last).max(elapsed_ms.saturating_mul(IDLE_RATE) / MILLIS_PER_SECOND);
+            self.budget =
+                self.budget.saturating_add_unsigned(earned).min(segment_size.cast_signed());
+        }
+        let stride =
+            segment_size / SCANS_PER_SEGMENT + SCAN_BYTES_PER_GROUP * u64::from(groups - 1);
+        let is_due = |last: WriterPosition| {
+            let factor = if self.is_busy && is_writing { BUSY_SCAN_FACTOR } else { 1 };
+            written(last) >= stride.min(self.stride_max.max(segment_size / 2))
+                || now.at - last.at >= factor * scan_interval(groups)
+        };
+        let is_due = self.last_scan.is_none_or(is_due);
+        if is_due && let Some(last) = self.last_scan.replace(now) {
+            let segments = u128::from(written(last)) * BUSY_FILL_TIME.as_millis();
+            self.is_busy = segments > u128::from(segment_size) * (now.at - last.at).as_millis();
+        }
+        is_due
+    }
+}
+
+pub(super) fn scan_interval(groups: u32) -> Duration {
+    SCAN_INTERVAL + SCAN_PER_GROUP * groups
+}
