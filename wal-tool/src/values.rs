@@ -57,7 +57,11 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     regions.retain(|(id, _)| args.region.is_none_or(|selected| selected == *id));
     regions.sort_by_key(|(id, _)| *id);
     let is_sound = matches!(view.report().outcome(), Outcome::Clean | Outcome::Heals);
-    if let Some(id) = args.region.filter(|_| regions.is_empty() && is_sound) {
+    // In a damaged log, a region that is not listed may still exist.
+    if let Some(id) = args.region
+        && regions.is_empty()
+        && is_sound
+    {
         let dir = args.dir.display();
         return Err(Failure::Usage(format!("{dir} has no region {id}; omit --region to list all")));
     }

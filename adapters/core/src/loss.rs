@@ -49,8 +49,9 @@ impl Loss {
     pub fn forbidding_start(self, has_node: bool) -> Option<Self> {
         match self {
             Self::None | Self::Tail => None,
-            Self::SyncedData => (!has_node).then_some(self),
-            Self::Vote => Some(self),
+            // A `Node` restricts its voting until it has caught up.
+            Self::SyncedData if has_node => None,
+            Self::SyncedData | Self::Vote => Some(self),
         }
     }
 }

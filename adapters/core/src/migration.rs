@@ -271,9 +271,13 @@ impl LogCopy<'_> {
     /// `Source` if there are none or they leave an index gap; `Target`.
     pub fn append(&mut self, entries: &[Entry]) -> Result<()> {
         let next = self.log.next_log_index();
+        let missing = |index| MigrationError::from_source(format!("entry {index} is missing"));
+        if entries.is_empty() {
+            return Err(missing(next));
+        }
         let gap = entries.iter().zip(next..).find(|(entry, index)| entry.index() != *index);
-        if let Some(index) = gap.map(|(_, index)| index).or(entries.is_empty().then_some(next)) {
-            return Err(MigrationError::from_source(format!("entry {index} is missing")));
+        if let Some((_, index)) = gap {
+            return Err(missing(index));
         }
         entries.iter().for_each(|entry| hash_entry(entry, &mut self.hasher));
         crate::append_any_size(&mut self.log, entries)?;

@@ -134,8 +134,10 @@ impl<N: Ord + Clone + Debug, L: Ord + Clone + Debug> NodeState<N, L> {
     /// As `accepts`, for a vote request. It also records that the candidate is waiting.
     pub(crate) fn accepts_candidate(&self, candidate: Option<N>, last: &Option<L>) -> bool {
         // Unlike a candidate's request, a probe has no last log id.
-        let candidate = candidate.filter(|_| last.is_some());
-        if let Some((recovery, candidate)) = self.recovery().as_mut().zip(candidate) {
+        if last.is_some()
+            && let Some(candidate) = candidate
+            && let Some(recovery) = self.recovery().as_mut()
+        {
             recovery.report(candidate, last.clone(), None);
         }
         self.accepts(last)

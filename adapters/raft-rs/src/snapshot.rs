@@ -189,7 +189,10 @@ impl View {
             self.request_snapshot(index);
             return Ok(None);
         }
-        self.can_send(to, &mut file)?.then(|| self.message(file)).transpose()
+        if !self.can_send(to, &mut file)? {
+            return Ok(None);
+        }
+        self.message(file).map(Some)
     }
 
     fn request_snapshot(&self, index: Index) {

@@ -444,6 +444,7 @@ pub(crate) fn raise_commit(batch: &mut Batch, log: &Log, index: Index) {
 
 /// Derives the hard state after installing a snapshot that came without one.
 fn after_install(current: HardState, id: EntryId) -> HardState {
-    let vote = current.vote.filter(|_| current.term >= id.term);
+    // A vote holds only for the term in which it was cast.
+    let vote = if id.term > current.term { None } else { current.vote };
     HardState { term: current.term.max(id.term), vote, commit: current.commit.max(id.index) }
 }

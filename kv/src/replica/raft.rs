@@ -107,8 +107,7 @@ impl Replica for RaftReplica {
             Order::Remove { id } => {
                 // Only the leader knows which nodes are missing data. Other nodes redirect to it.
                 let is_leader = self.handle.status().role == RoleName::Leader;
-                if let Some(why) = removal_blocker(id, &self.handle.cluster()).filter(|_| is_leader)
-                {
+                if is_leader && let Some(why) = removal_blocker(id, &self.handle.cluster()) {
                     return done(Err(OrderRefusal::Senseless(why)));
                 }
                 Change::Remove { id }

@@ -179,7 +179,11 @@ impl Backend {
     pub(crate) async fn finish_purge_through(self: &Arc<Self>, index: Index) -> Result<(), Error> {
         let due = {
             let deferred = self.deferred();
-            deferred.covered_by(index).filter(|_| deferred.machines.is_none())
+            if deferred.machines.is_some() {
+                // The batch that marks the snapshot performs the purge.
+                return Ok(());
+            }
+            deferred.covered_by(index)
         };
         let Some(id) = due else { return Ok(()) };
         self.purge(id).await

@@ -239,7 +239,9 @@ impl<C: Config, K: Codecs<C>> RaftLogStorage<C> for LogStore<C, K> {
         if let Some(pending) = self.pending_membership {
             // DURABILITY: a retiring leader resumes its term with this id; see `resume`.
             self.backend.sync_committed().await.map_err(write_logs)?;
-            self.pending_membership = id.is_none_or(|id| id.index < pending).then_some(pending);
+            if id.is_some_and(|id| id.index >= pending) {
+                self.pending_membership = None;
+            }
         }
         Ok(())
     }
