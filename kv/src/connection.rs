@@ -69,13 +69,13 @@ pub(crate) async fn serve(
     (exchange.session.peer, exchange.session.slot) = (socket.peer_addr().ok(), Some(slot));
     let Some(tls) = &shared.access.tls else {
         let (from, to) = socket.split();
-        return run(&shared, from, Writer::new(to, false), exchange, events).await;
+        return run(&shared, from, Writer::plain(to), exchange, events).await;
     };
     // Boxed, so that connections without TLS do not carry its state.
     Box::pin(async {
         let deadline = Instant::now() + shared.access.timeout;
         let (from, to) = tokio::io::split(timeout_at(deadline, handshake(tls, socket)).await??);
-        run(&shared, from, Writer::new(to, true), exchange, events).await
+        run(&shared, from, Writer::buffering(to), exchange, events).await
     })
     .await
 }
@@ -205,8 +205,12 @@ struct Writer<W> {
 }
 
 impl<W: AsyncWrite + Unpin> Writer<W> {
-    fn new(half: W, buffers: bool) -> Self {
-        Self { half, buffers, unflushed: false }
+    fn plain(half: W) -> Self {
+        Self { half, buffers: false, unflushed: false }
+    }
+
+    fn buffering(half: W) -> Self {
+        Self { half, buffers: true, unflushed: false }
     }
 
     /// Writes part of `output` and returns its length, or flushes if `output` is empty. Cancelling

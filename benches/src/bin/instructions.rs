@@ -58,8 +58,18 @@ const CASES: [Case; 8] = [
     Case { name: "append of 64 x 256 B", operations: 1, runs: 100, run: |d, n| append(d, 64, n) },
     Case { name: "append of 256 B and sync", operations: 1, runs: 200, run: append_and_sync },
     Case { name: "Ready, 64 per batch", operations: READYS, runs: 400, run: readys },
-    Case { name: "at, mapped", operations: READ, runs: 8, run: |dir, n| at(dir, n, true) },
-    Case { name: "at, positioned", operations: READ, runs: 8, run: |dir, n| at(dir, n, false) },
+    Case {
+        name: "at, mapped",
+        operations: READ,
+        runs: 8,
+        run: |dir, n| at(dir, n, ReadMode::Mapped),
+    },
+    Case {
+        name: "at, positioned",
+        operations: READ,
+        runs: 8,
+        run: |dir, n| at(dir, n, ReadMode::Positioned),
+    },
     Case { name: "scan, an entry", operations: READ, runs: 3, run: scan },
     Case { name: "open of a small log", operations: 1, runs: 5, run: open },
 ];
@@ -280,9 +290,9 @@ fn sealed(dir: &Path) -> PathBuf {
     path
 }
 
-fn at(dir: &Path, runs: u64, mapped: bool) {
+fn at(dir: &Path, runs: u64, mode: ReadMode) {
     let path = sealed(dir);
-    let mode = if mapped { ReadMode::Mapped } else { ReadMode::Positioned };
+    let mapped = mode == ReadMode::Mapped;
     // A segment is mapped only after the scrubber has verified it, which is idle afterwards.
     let options = options().read_mode(mode).background(mapped).scrub_rate(u64::MAX);
     let (log, _) = Log::open(&path, options).expect("the log should be readable");

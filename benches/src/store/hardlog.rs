@@ -11,10 +11,10 @@ use hardlog::{Appender, Entry, Log, LogReader, Options, Syncer};
 use super::{Kind, Result, Store, Sync};
 
 /// hardlog, with a `Syncer` for single writers and an `Appender` for concurrent commits.
-pub const HARDLOG: Kind = Kind { name: "hardlog", open: |dir, options| open(dir, options, true) };
+pub const HARDLOG: Kind = Kind { name: "hardlog", open: open_with_appender };
 /// hardlog without an `Appender`: each thread appends under a mutex, and then waits for its ticket.
 pub const HARDLOG_TICKETS: Kind =
-    Kind { name: "hardlog-tickets", open: |dir, options| open(dir, options, false) };
+    Kind { name: "hardlog-tickets", open: |dir, options| Ok(Box::new(open(dir, options)?)) };
 
 struct Hardlog {
     log: Mutex<Log>,
@@ -25,7 +25,13 @@ struct Hardlog {
     appender: Option<Appender>,
 }
 
-fn open(dir: &Path, options: &Options, has_appender: bool) -> Result<Box<dyn Store>> {
+fn open_with_appender(dir: &Path, options: &Options) -> Result<Box<dyn Store>> {
+    let mut store = open(dir, options)?;
+    store.appender = Some(store.with(|log| Ok(log.appender()))?);
+    Ok(Box::new(store))
+}
+
+fn open(dir: &Path, options: &Options) -> Result<Hardlog> {
     let log = if dir.read_dir()?.next().is_some() {
         Log::open(dir, options.clone())?.0
     } else {
@@ -36,14 +42,7 @@ fn open(dir: &Path, options: &Options, has_appender: bool) -> Result<Box<dyn Sto
     };
     let reader = log.reader();
     let syncer = log.syncer();
-    let appender = has_appender.then(|| log.appender());
-    Ok(Box::new(Hardlog {
-        log: Mutex::new(log),
-        entries: Mutex::default(),
-        reader,
-        syncer,
-        appender,
-    }))
+    Ok(Hardlog { log: Mutex::new(log), entries: Mutex::default(), reader, syncer, appender: None })
 }
 
 impl Hardlog {
