@@ -26,6 +26,11 @@ fn only_the_disk_modules_call_the_operating_system() {
 }
 
 #[test]
+fn only_the_disk_modules_and_the_prefetch_contain_unsafe_code() {
+    assert_none(misplaced_unsafe(&sources()));
+}
+
+#[test]
 fn the_codec_the_verdicts_and_the_protocol_are_pure() {
     assert_none(impure(&sources()));
 }
@@ -99,6 +104,11 @@ impl Source {
         self.path.starts_with("storage/src/") && !self.is_test()
     }
 
+    fn is_disk_module(&self) -> bool {
+        let modules = ["disk.rs", "disk/", "map.rs", "windows.rs", "windows/"];
+        modules.iter().any(|name| self.path.starts_with(&format!("storage/src/fs/{name}")))
+    }
+
     /// Returns the numbered lines without comments, up to the inline test module.
     fn code(&self) -> Vec<(usize, &str)> {
         let mut code = Vec::new();
@@ -156,12 +166,8 @@ fn uncommented_syncs(files: &[Source]) -> Vec<String> {
 /// because the simulated disk needs it to fail as a real disk does. Key files are read directly,
 /// because they are outside the log's directory.
 fn outside_fs(files: &[Source]) -> Vec<String> {
-    let allowed = ["disk.rs", "disk/", "map.rs", "windows.rs", "windows/"];
-    let allowed = allowed.map(|name| format!("storage/src/fs/{name}"));
-    let is_allowed = |f: &&Source| {
-        f.path == "storage/src/envelope/key_file.rs"
-            || allowed.iter().any(|path| f.path.starts_with(path))
-    };
+    let is_allowed =
+        |f: &&Source| f.is_disk_module() || f.path == "storage/src/envelope/key_file.rs";
     let banned = ["rustix", "fs2", "memmap2", "libc", "windows_sys", "std::fs", "std::os"];
     let mut violations = Vec::new();
     for file in files.iter().filter(|f| f.is_engine() && !is_allowed(f)) {
@@ -172,6 +178,13 @@ fn outside_fs(files: &[Source]) -> Vec<String> {
         violations.extend(mentions(&Source { path: file.path.clone(), text }, &banned));
     }
     violations
+}
+
+/// The lint `unsafe_code` is not enough, because any file can silence it.
+fn misplaced_unsafe(files: &[Source]) -> Vec<String> {
+    let is_allowed = |f: &Source| f.is_disk_module() || f.path == "storage/src/fs/prefetch.rs";
+    let checked = files.iter().filter(|f| f.is_engine() && !is_allowed(f));
+    checked.flat_map(|file| mentions(file, &["unsafe"])).collect()
 }
 
 fn impure(files: &[Source]) -> Vec<String> {
@@ -311,6 +324,14 @@ mod tests {
         let errno = "use rustix::io::Errno;";
         assert_eq!(outside_fs(&file("storage/src/fs/sim.rs", errno)).len(), 0);
         assert_eq!(found(errno), 1);
+    }
+
+    #[test]
+    fn unsafe_code_is_noticed_outside_its_files() {
+        let found = |path| misplaced_unsafe(&file(path, "unsafe { prefetch(address) }")).len();
+        assert_eq!(found("storage/src/group/prefetch.rs"), 1);
+        assert_eq!(found("storage/src/fs/prefetch.rs"), 0);
+        assert_eq!(found("storage/src/fs/disk/linux.rs"), 0);
     }
 
     #[test]
