@@ -515,7 +515,7 @@ impl Writer {
             // The groups that `reclaim::borrow` creates in another class may grow State as slots do.
             let adds_groups = batch.space_class == SpaceClass::Vote
                 && write.parts.iter().any(|part| part.created.is_some());
-            self.space.reserve_state(&mut self.stream, batch.growth, adds_groups)?;
+            self.space.reserve_state(&mut self.stream, batch, adds_groups)?;
         }
         let offsets = self.stream.offsets();
         if batch.marker.is_some()

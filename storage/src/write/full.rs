@@ -30,7 +30,7 @@ use crate::{
     directory::lacks_space,
     error::{Error, Result},
     fs::{Fs, OUT_OF_INODES},
-    group::SpaceClass,
+    group::{PlannedBatch, SpaceClass},
     options::Options,
     read::published::ReadShared,
     stream::{
@@ -45,6 +45,8 @@ const VOTE_DIVISOR: u64 = 2;
 const TRIM_QUARTERS: u64 = 3;
 /// In a segment that cannot grow, votes leave that capacity divided by this number for trims.
 const KEPT_FOR_TRIMS_DIVISOR: u64 = 4;
+/// A vote lengthens State by at most this many bytes.
+const VOTE_GROWTH_MAX: i64 = 128;
 /// Other writes during a pass are limited to the segment size divided by this number.
 const PASS_ALLOWANCE_DIVISOR: u64 = 16;
 
@@ -309,14 +311,15 @@ impl SpaceReserve {
         Ok(room)
     }
 
-    /// Checks that State stays within its limit after it grows by `growth` bytes, and grows the
-    /// standby files to hold it.
+    /// Checks that State stays within its limit after `batch`, and grows the standby files to hold
+    /// it.
     pub(super) fn reserve_state(
         &mut self,
         stream: &mut Stream,
-        growth: i64,
+        batch: &PlannedBatch,
         adds_groups: bool,
     ) -> Result<()> {
+        let growth = batch.growth;
         if growth <= 0 {
             return Ok(());
         }
@@ -328,7 +331,18 @@ impl SpaceReserve {
         let Err(e) = self.restock_standby(stream, len) else { return Ok(()) };
         // The standby files could not grow. A metadata slot may hold a vote, so State may still
         // grow as long as that leaves enough room for trims. New groups are rejected.
-        let fits = self.ballast.batch_capacity(len) >= len + self.standby_used().unwrap_or(0);
+        let kept_states = match batch.space_class {
+            // Large slots leave room for votes. Those leave room for batches that trim, which may
+            // have to lengthen a slot too, or to create a group.
+            SpaceClass::Vote | SpaceClass::Entries if growth > VOTE_GROWTH_MAX => 2,
+            SpaceClass::Vote | SpaceClass::Entries => 1,
+            SpaceClass::Trim
+            | SpaceClass::Reclaim
+            | SpaceClass::Rewrite
+            | SpaceClass::Borrowing => 0,
+        };
+        let kept = self.standby_used().unwrap_or(0).max(kept_states * len);
+        let fits = self.ballast.batch_capacity(len) >= len + kept;
         if fits && !adds_groups { Ok(()) } else { Err(e) }
     }
 

@@ -274,3 +274,40 @@ fn one_refused_write_cleans_only_some_of_many_companions() {
     }
     assert_eq!(uncleaned_count(), 0);
 }
+
+#[test]
+fn puts_that_free_nothing_leave_room_for_votes_and_compactions() {
+    const REGION_COUNT: u64 = 300;
+    for (plain_len, record_len) in [(2000, 20), (2000, 1000), (200, 20), (100, 20), (100, 1000)] {
+        let fs = SimFs::new(1);
+        let engine = open_large(&fs);
+        let mut expected = fill_with(&fs, &engine, |number| {
+            let index = number / REGION_COUNT;
+            vec![(number % REGION_COUNT, append(index..index + 1, 8000))]
+        });
+        for number in 0.. {
+            let ops = [(number % REGION_COUNT, put(&number.to_string(), 1, plain_len))];
+            match model::write(&engine, &ops, false) {
+                written if is_full(&written) => break,
+                written => written.map(|_| expected.apply(&ops)).unwrap(),
+            }
+        }
+        // The log cannot tell a short put from a vote.
+        let voter_count = if plain_len > 128 { REGION_COUNT } else { 0 };
+        for id in 0..voter_count {
+            let ops = [(id, put("vote", 1, 20))];
+            model::write(&engine, &ops, false)
+                .unwrap_or_else(|error| panic!("{plain_len}, vote of region {id}: {error}"));
+            expected.apply(&ops);
+        }
+        for id in 0..REGION_COUNT {
+            let ops = [(id, Op::Compact(u64::MAX)), (id, put("truncated", 1, record_len))];
+            model::write(&engine, &ops, true)
+                .unwrap_or_else(|error| panic!("{plain_len}, {record_len}, region {id}: {error}"));
+            expected.apply(&ops);
+        }
+        engine.purge_expired_files().unwrap();
+        expected.write(&engine, &[(0, append(1..2, 8000))]);
+        assert!(Model::read(&open_large(&fs.kill_image())) == expected);
+    }
+}
