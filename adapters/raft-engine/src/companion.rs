@@ -9,7 +9,7 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
-use hardlog::{Batch, Class, Entry, Groups, LogReader};
+use hardlog::{Batch, Class, Entry, Groups, Log};
 use hardlog_adapter_core::key_values::{CompanionLink, OWNER_SLOT, Record, digest};
 
 use crate::{Error, Result};
@@ -53,7 +53,7 @@ impl Stored {
 /// What a writer knows about a companion's log.
 pub(crate) struct Companion {
     pub(crate) key: u64,
-    pub(crate) reader: LogReader,
+    pub(crate) log: Log,
     /// The index of the first of `entries`.
     first: u64,
     entries: VecDeque<EntrySummary>,
@@ -105,11 +105,11 @@ pub(crate) struct CompanionPlan {
 
 impl Companion {
     /// Describes a group without entries.
-    pub(crate) fn empty(key: u64, reader: LogReader) -> Self {
-        let first = reader.first_log_index();
+    pub(crate) fn empty(key: u64, log: Log) -> Self {
+        let first = log.first_log_index();
         Self {
             key,
-            reader,
+            log,
             first,
             entries: VecDeque::new(),
             totals: Totals::default(),
@@ -128,8 +128,8 @@ impl Companion {
         link: CompanionLink,
         head: &[Record<'_>],
     ) -> Result<Option<(Self, Map)>> {
-        let reader = groups.writer().reader(link.key).map_err(Error::from_log)?;
-        let mut companion = Self::empty(link.key, reader);
+        let log = groups.get(link.key).map_err(Error::from_log)?;
+        let mut companion = Self::empty(link.key, log);
         let mut read_error = None;
         let mut replayed = companion.replay(&mut read_error)?;
         if read_error.take().is_some() {
@@ -147,10 +147,10 @@ impl Companion {
     /// Reads all entries, and skips the damaged or unreadable ones. `read_error` gets an error that
     /// the log does not count as damage yet. Returns `None` if an entry is not a record.
     fn replay(&self, read_error: &mut Option<hardlog::Error>) -> Result<Option<CompanionPlan>> {
-        let end = self.reader.next_log_index();
+        let end = self.log.next_log_index();
         let mut plan = self.plan(None);
         while plan.end() < end {
-            for entry in self.reader.entries(plan.end()..end, u64::MAX) {
+            for entry in self.log.entries(plan.end()..end, u64::MAX) {
                 match entry {
                     Ok(entry) if Record::decode(&entry.payload).is_some() => {
                         plan.append(entry.detach().payload);
@@ -186,7 +186,7 @@ impl Companion {
 
     /// The last entry that is damaged, or was so at the open.
     pub(crate) fn last_damaged(&self) -> Option<u64> {
-        let faulty = self.reader.faulty_entries().pop().map(|faulty| faulty.id.index);
+        let faulty = self.log.faulty_entries().pop().map(|faulty| faulty.id.index);
         faulty.max(self.last_skipped).filter(|&index| self.keeps(index))
     }
 

@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use hardlog::{DataLoss, Groups, HardState, LogReader, error::Damage};
+use hardlog::{DataLoss, Groups, HardState, Log, LogReader, error::Damage};
 use hardlog_adapter_core::key_values::{CompanionLink, Header, OWNER_SLOT, join_head};
 
 use crate::{
@@ -92,15 +92,14 @@ pub(crate) fn load(groups: Groups, config: &Config, resolution: &Resolution) -> 
 
 impl Loader<'_> {
     fn read_groups(&mut self) -> Result<()> {
-        let writer = self.groups.writer();
         let mut links = Vec::new();
         for group in self.groups.list() {
             if let Some(damage) = group.damage {
                 self.corrupt.insert(group.key, damage);
                 continue;
             }
-            let reader = writer.reader(group.key).map_err(Error::from_log)?;
-            if let Some(link) = self.read_group(group.key, reader) {
+            let log = self.groups.get(group.key).map_err(Error::from_log)?;
+            if let Some(link) = self.read_group(group.key, log) {
                 links.push(link);
             }
         }
@@ -125,7 +124,8 @@ impl Loader<'_> {
     }
 
     /// Classifies a group. Returns the id and the link if it is a region with a companion.
-    fn read_group(&mut self, key: u64, reader: LogReader) -> Option<(u64, CompanionLink)> {
+    fn read_group(&mut self, key: u64, log: Log) -> Option<(u64, CompanionLink)> {
+        let reader = log.reader();
         let loss = reader.data_loss();
         self.loss = self.loss.max(loss);
         // A companion's losses do not matter if it still matches the digest in its region's head.
@@ -154,7 +154,7 @@ impl Loader<'_> {
         if id != key {
             self.keys.hidden.insert(key, id);
         }
-        self.table.insert(id, Arc::new(Region::new(id, key, reader, &head)));
+        self.table.insert(id, Arc::new(Region::new(id, key, log, &head)));
         header.companion.map(|link| (id, link))
     }
 

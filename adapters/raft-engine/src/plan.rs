@@ -13,7 +13,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use hardlog::{Batch, Class, Entry, GroupBatch, types::META_LEN_MAX};
+use hardlog::{Batch, Class, Entry, Log, types::META_LEN_MAX};
 use hardlog_adapter_core::key_values::{HEAD_LEN_MAX, HEAD_SLOT, Header, Record};
 use smallvec::SmallVec;
 
@@ -63,7 +63,6 @@ pub(crate) struct Planner<'a> {
     payloads: Payloads<'a>,
     overflow: Overflow,
     pub(crate) space: Space,
-    pub(crate) batch: GroupBatch,
     /// The buffer in which a head is encoded, and the one that all finished heads share.
     head: Vec<u8>,
     pub(crate) heads: Vec<u8>,
@@ -77,13 +76,21 @@ pub(crate) struct Payloads<'a> {
     pub(crate) values: &'a [u8],
 }
 
-/// A region's state after a planned write.
+/// A region's part of a batch, and its state once that is written.
+#[derive(Default)]
 pub(crate) struct RegionPlan {
+    ops: Batch,
     indexes: Range<u64>,
     entries_len: Option<u64>,
     /// The place of the new head in `Planner::heads`, if it changes.
     head: Option<Range<usize>>,
-    companion: Option<Box<CompanionPlan>>,
+    companion: Option<Box<CompanionWrite>>,
+}
+
+/// The same for a companion.
+struct CompanionWrite {
+    ops: Batch,
+    plan: CompanionPlan,
 }
 
 /// What a batch does to the keys of a region.
@@ -97,18 +104,16 @@ struct KeyChanges<'a> {
 impl<'a> Planner<'a> {
     pub(crate) fn new(store: &'a Store, payloads: Payloads<'a>, form: Form) -> Self {
         let Form { overflow, space } = form;
-        let batch = GroupBatch::new();
         let heads = Vec::new();
-        Self { store, payloads, overflow, space, batch, head: Vec::new(), heads }
+        Self { store, payloads, overflow, space, head: Vec::new(), heads }
     }
 
     /// Makes room for the usual changes of `count` regions. Call it first.
     pub(crate) fn reserve(&mut self, count: usize) {
-        self.batch = GroupBatch::with_capacity(count);
         self.heads.reserve(count * Head::new().inline_size());
     }
 
-    /// Adds a region's changes to the batch.
+    /// Plans a region's changes in an empty `plan`, which is too large to be returned by value.
     ///
     /// # Errors
     /// `InvalidArgument` if entries do not fit the region's log. `Full` if the keys do not fit the
@@ -118,24 +123,19 @@ impl<'a> Planner<'a> {
         region: &Region,
         state: &mut WriterState,
         items: &[&Item],
-    ) -> Result<RegionPlan> {
+        plan: &mut RegionPlan,
+    ) -> Result<()> {
         let view = region.view();
-        let View { indexes, entries_len, .. } = &*view;
-        let mut plan = RegionPlan {
-            indexes: indexes.clone(),
-            entries_len: *entries_len,
-            head: None,
-            companion: None,
-        };
-        let ops = self.batch.group(region.key);
+        plan.indexes = view.indexes.clone();
+        plan.entries_len = view.entries_len;
         let mut keys = KeyChanges::default();
         let values = self.payloads.values;
         let bytes = |range: &Range<usize>| &values[range.clone()];
         for item in items {
             match &item.change {
                 Change::Entries { first, ends } => {
-                    plan.prepare_append(region.id, *first, ops)?;
-                    plan.append(self.payloads, ends.clone(), ops);
+                    plan.prepare_append(region.id, *first)?;
+                    plan.append(self.payloads, ends.clone());
                 }
                 Change::Put { key, value } => {
                     keys.records.push(Record { key: bytes(key), value: Some(bytes(value)) });
@@ -143,16 +143,16 @@ impl<'a> Planner<'a> {
                 Change::Delete { key } => {
                     keys.records.push(Record { key: bytes(key), value: None })
                 }
-                Change::Command(Command::Compact { index }) => plan.compact(*index, ops),
+                Change::Command(Command::Compact { index }) => plan.compact(*index),
                 Change::Command(Command::Clean) => {
-                    plan.compact(u64::MAX, ops);
+                    plan.compact(u64::MAX);
                     keys = KeyChanges { is_cleaned: true, records: RecordList::new() };
                 }
             }
         }
         if !keys.is_cleaned && keys.records.is_empty() && view.exists() && !self.is_cleaning_step()
         {
-            return Ok(plan);
+            return Ok(());
         }
         if keys.is_cleaned || state.companion.is_some() || !self.overwrite(&view, &keys.records) {
             self.head.clear();
@@ -161,8 +161,8 @@ impl<'a> Planner<'a> {
                 self.head.clear();
             }
         }
-        plan.head = self.save_head(region.key, &view.head);
-        Ok(plan)
+        plan.head = self.save_head(&view.head, &mut plan.ops);
+        Ok(())
     }
 
     /// A shortcut for [`Self::add_keys`], for a region without a companion. Most writes replace
@@ -187,7 +187,7 @@ impl<'a> Planner<'a> {
         view: &View,
         state: &mut WriterState,
         keys: &KeyChanges<'_>,
-    ) -> Result<Option<Box<CompanionPlan>>> {
+    ) -> Result<Option<Box<CompanionWrite>>> {
         let mut records = RecordList::new();
         collect_latest(&keys.records, if keys.is_cleaned { &[] } else { &view.head }, &mut records);
         // The puts of the companion, unless the write drops all of them.
@@ -228,8 +228,9 @@ impl<'a> Planner<'a> {
                     _ => {}
                 }
                 link = companion.planned_link(&planned, &records);
-                companion.encode(&planned, entries, region.id, self.batch.group(companion.key));
-                plan = Some(Box::new(planned));
+                let mut ops = Batch::new();
+                companion.encode(&planned, entries, region.id, &mut ops);
+                plan = Some(Box::new(CompanionWrite { ops, plan: planned }));
             }
             _ => {}
         }
@@ -250,8 +251,7 @@ impl<'a> Planner<'a> {
 
     /// Saves the slots in which `self.head` differs from `old`. If there are any, returns the head's
     /// place in `self.heads`.
-    fn save_head(&mut self, key: u64, old: &[u8]) -> Option<Range<usize>> {
-        let ops = self.batch.group(key);
+    fn save_head(&mut self, old: &[u8], ops: &mut Batch) -> Option<Range<usize>> {
         let new = &self.head;
         let mut has_changed = false;
         let starts = (0..old.len().max(new.len())).step_by(META_LEN_MAX);
@@ -273,16 +273,16 @@ impl<'a> Planner<'a> {
 
 impl RegionPlan {
     /// Makes the log end before `first`.
-    fn prepare_append(&mut self, region: u64, first: u64, ops: &mut Batch) -> Result<()> {
+    fn prepare_append(&mut self, region: u64, first: u64) -> Result<()> {
         let Range { start, end } = self.indexes;
         if first == end {
             return Ok(());
         }
         if start == end {
-            ops.reset(first, None);
+            self.ops.reset(first, None);
             self.indexes = first..first;
         } else if (start..end).contains(&first) {
-            ops.trim_tail(first);
+            self.ops.trim_tail(first);
             self.keep(start..first);
         } else {
             return Err(Error::InvalidArgument(format!(
@@ -294,10 +294,10 @@ impl RegionPlan {
         Ok(())
     }
 
-    fn append(&mut self, payloads: Payloads<'_>, range: Range<usize>, ops: &mut Batch) {
+    fn append(&mut self, payloads: Payloads<'_>, range: Range<usize>) {
         let first_offset = range.start.checked_sub(1).map_or(0, |before| payloads.ends[before]);
         let mut offset = first_offset;
-        ops.append(payloads.ends[range].iter().map(|&end| {
+        self.ops.append(payloads.ends[range].iter().map(|&end| {
             let entry = Entry::new(self.indexes.end, 0, payloads.bytes.slice(offset..end));
             self.indexes.end += 1;
             offset = end;
@@ -306,10 +306,10 @@ impl RegionPlan {
         self.entries_len = self.entries_len.map(|len| len + (offset - first_offset) as u64);
     }
 
-    fn compact(&mut self, index: u64, ops: &mut Batch) {
+    fn compact(&mut self, index: u64) {
         let first = index.min(self.indexes.end);
         if first > self.indexes.start {
-            ops.trim_prefix(first);
+            self.ops.trim_prefix(first);
             self.keep(first..self.indexes.end);
         }
     }
@@ -321,14 +321,27 @@ impl RegionPlan {
         self.indexes = kept;
     }
 
+    /// Adds the operations to `parts`, each with the log that they apply to.
+    pub(crate) fn add_parts<'a>(
+        &'a self,
+        state: &'a mut WriterState,
+        parts: &mut Vec<(&'a mut Log, &'a Batch)>,
+    ) {
+        parts.push((state.log.as_mut().expect("a planned region has a group"), &self.ops));
+        if let Some(write) = &self.companion {
+            let companion = state.companion.as_mut().expect("a planned companion exists");
+            parts.push((&mut companion.log, &write.ops));
+        }
+    }
+
     /// Makes a written plan visible. `heads` is that of its planner.
-    pub(crate) fn apply(self, region: &Region, state: &mut WriterState, heads: &[u8]) {
-        let companion = state.companion.as_mut().zip(self.companion);
-        let mut map = companion.map(|(companion, plan)| companion.apply(*plan));
+    pub(crate) fn apply(&mut self, region: &Region, state: &mut WriterState, heads: &[u8]) {
+        let companion = state.companion.as_mut().zip(self.companion.take());
+        let mut map = companion.map(|(companion, write)| companion.apply(write.plan));
         let mut view = region.view_mut();
-        view.indexes = self.indexes;
+        view.indexes = self.indexes.clone();
         view.entries_len = self.entries_len;
-        if let Some(head) = self.head {
+        if let Some(head) = self.head.take() {
             view.head.clear();
             view.head.extend_from_slice(&heads[head]);
             if view.head.capacity() > 2 * RECORDS_LEN_MAX {

@@ -9,7 +9,7 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
 };
 
-use hardlog::LogReader;
+use hardlog::{Log, LogReader};
 use hardlog_adapter_core::key_values::{Header, Record, Records};
 use smallvec::SmallVec;
 
@@ -44,11 +44,10 @@ pub(crate) struct View {
 }
 
 /// The part of a region that only writers use.
-#[derive(Default)]
 pub(crate) struct WriterState {
     pub(crate) companion: Option<Box<Companion>>,
-    /// The group was removed, so the writer must look the region up again.
-    pub(crate) is_removed: bool,
+    /// `None` once the group is released for removal. A writer must then look the region up again.
+    pub(crate) log: Option<Log>,
 }
 
 /// The keys that a scan visits.
@@ -61,11 +60,13 @@ pub(crate) struct Scan<'a> {
 
 impl Region {
     /// A region with the entries that its group has, and with this head.
-    pub(crate) fn new(id: u64, key: u64, reader: LogReader, head: &[u8]) -> Self {
+    pub(crate) fn new(id: u64, key: u64, log: Log, head: &[u8]) -> Self {
+        let reader = log.reader();
         let indexes = reader.first_log_index()..reader.next_log_index();
         let entries_len = indexes.is_empty().then_some(0);
         let view = RwLock::new(View { indexes, entries_len, head: head.into(), map: None });
-        Self { id, key, reader, view, writer: Mutex::default() }
+        let writer = Mutex::new(WriterState { companion: None, log: Some(log) });
+        Self { id, key, reader, view, writer }
     }
 
     pub(crate) fn view(&self) -> RwLockReadGuard<'_, View> {

@@ -15,9 +15,7 @@ use std::{
     },
 };
 
-use hardlog::{
-    GroupBatch, GroupWriter, Groups, LogReader, Syncer, Ticket, fs::prefetch::prefetch_shared,
-};
+use hardlog::{Batch, GroupWriter, Groups, Log, Syncer, Ticket, fs::prefetch::prefetch_shared};
 
 use crate::{
     Error, Result,
@@ -63,6 +61,7 @@ pub(crate) struct Keys {
 
 impl Store {
     pub(crate) fn new(groups: Groups, table: Table, keys: Keys) -> Self {
+        // This also starts the thread that flushes unsynced writes ahead of the write window.
         let writer = groups.writer();
         Self {
             groups,
@@ -94,10 +93,14 @@ impl Store {
     }
 
     /// Writes a batch of the log, without a sync.
-    pub(crate) fn write(&self, batch: &GroupBatch, space: Space) -> Result<Ticket> {
+    pub(crate) fn write<'a>(
+        &self,
+        parts: Vec<(&'a mut Log, &'a Batch)>,
+        space: Space,
+    ) -> Result<Ticket> {
         let written = match space {
-            Space::Free => self.writer.write(batch),
-            Space::Borrowed => self.writer.write_to_reclaim(batch),
+            Space::Free => self.groups.write(parts),
+            Space::Borrowed => self.groups.write_to_reclaim(parts),
         };
         written.map_err(Error::from_log)
     }
@@ -142,7 +145,7 @@ impl Store {
             keys.spare.remove(&id);
             let key =
                 if keys.hidden.contains_key(&id) { self.add_hidden(keys, id, space)? } else { id };
-            let region = Region::new(id, key, self.reader(key)?, &[]);
+            let region = Region::new(id, key, self.log(key)?, &[]);
             self.table_mut().insert(id, Arc::new(region));
         }
         Ok(())
@@ -150,7 +153,7 @@ impl Store {
 
     pub(crate) fn create_companion(&self, owner: u64, space: Space) -> Result<Companion> {
         let key = self.add_hidden(&mut self.keys(), owner, space)?;
-        Ok(Companion::empty(key, self.reader(key)?))
+        Ok(Companion::empty(key, self.log(key)?))
     }
 
     /// Creates a group with a random key. No replica has that key, so no repair can give this node
@@ -210,7 +213,7 @@ impl Store {
         }
         if !region.view().exists() {
             release(region.key);
-            state.is_removed = true;
+            state.log = None;
             self.table_mut().remove(&region.id);
         }
     }
@@ -236,8 +239,8 @@ impl Store {
         !matches!(self.writer.reader(key), Err(hardlog::Error::Group { .. }))
     }
 
-    fn reader(&self, key: u64) -> Result<LogReader> {
-        self.writer.reader(key).map_err(Error::from_log)
+    fn log(&self, key: u64) -> Result<Log> {
+        self.groups.get(key).map_err(Error::from_log)
     }
 
     fn table_mut(&self) -> RwLockWriteGuard<'_, Table> {

@@ -20,7 +20,9 @@ use crate::{
     batch::{Change, Item},
     companion::Cleaning,
     perf,
-    plan::{Form, HeadUse, Overflow, Payloads, Planner, RECORDS_LEN_MAX, ends_with_clean},
+    plan::{
+        Form, HeadUse, Overflow, Payloads, Planner, RECORDS_LEN_MAX, RegionPlan, ends_with_clean,
+    },
     region::{Region, WriterState},
     store::{Space, Store},
 };
@@ -70,7 +72,7 @@ fn write_items(store: &Store, items: &[Item], payloads: Payloads<'_>) -> Result<
         let parts = regions.iter().zip(&changes);
         let mut parts: Vec<_> =
             parts.map(|(region, items)| Part { region, state: region.lock(), items }).collect();
-        if parts.iter().any(|part| part.state.is_removed) {
+        if parts.iter().any(|part| part.state.log.is_none()) {
             continue;
         }
         perf::record(|totals| totals.write_wait_duration += started.elapsed());
@@ -136,19 +138,23 @@ const fn is_append(item: &Item) -> bool {
 
 fn attempt(store: &Store, parts: &mut [Part<'_>], planner: &mut Planner<'_>) -> Result<Ticket> {
     let started = Instant::now();
-    let mut plans = Vec::with_capacity(parts.len());
+    let mut plans: Vec<_> = parts.iter().map(|_| RegionPlan::default()).collect();
     planner.reserve(parts.len());
-    for at in 0..parts.len() {
+    for (at, plan) in plans.iter_mut().enumerate() {
         if let Some(later) = parts.get(at + PREFETCH_DISTANCE) {
             prefetch_shared(later.region);
         }
         let Part { region, state, items } = &mut parts[at];
-        plans.push(planner.add(region, state, items)?);
+        planner.add(region, state, items, plan)?;
+    }
+    let mut batch = Vec::with_capacity(parts.len());
+    for (part, plan) in parts.iter_mut().zip(&plans) {
+        plan.add_parts(&mut part.state, &mut batch);
     }
     let planned = Instant::now();
-    let ticket = store.write(&planner.batch, planner.space)?;
+    let ticket = store.write(batch, planner.space)?;
     let written = Instant::now();
-    for (part, plan) in parts.iter_mut().zip(plans) {
+    for (part, plan) in parts.iter_mut().zip(&mut plans) {
         plan.apply(part.region, &mut part.state, &planner.heads);
     }
     perf::record(|totals| {

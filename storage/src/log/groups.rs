@@ -185,7 +185,7 @@ impl Groups {
         self.add_without_sync(keys, Space::Free)
     }
 
-    /// Like [`Groups::add_unsynced`], for the groups that [`GroupWriter::write_to_reclaim`] needs.
+    /// Like [`Groups::add_unsynced`], for the groups that [`Groups::write_to_reclaim`] needs.
     /// On a full disk, it borrows space as that call does.
     ///
     /// # Errors
@@ -335,6 +335,29 @@ impl Groups {
         &self,
         parts: impl IntoIterator<Item = (&'a mut Log, &'a Batch)>,
     ) -> Result<Ticket> {
+        self.write_in(parts, Space::Free)
+    }
+
+    /// Like [`Self::write`], for a batch that trims but also has to append, such as the record of
+    /// what it trims. On a full disk, the batch may borrow from the space that is reserved for
+    /// rewrites, as long as the log can still reclaim space afterwards. The call may first rewrite
+    /// many segments to get that space back from earlier trims. `docs/disk-space.md` has the limits.
+    ///
+    /// # Errors
+    /// As [`Self::write`]. A batch with a snapshot mark borrows nothing.
+    pub fn write_to_reclaim<'a>(
+        &self,
+        parts: impl IntoIterator<Item = (&'a mut Log, &'a Batch)>,
+    ) -> Result<Ticket> {
+        self.write_in(parts, Space::FreeOrBorrowed)
+    }
+
+    fn write_in<'a>(
+        &self,
+        parts: impl IntoIterator<Item = (&'a mut Log, &'a Batch)>,
+        space: Space,
+    ) -> Result<Ticket> {
+        self.engine.wal().check_process()?;
         let changes = parts.into_iter().map(|(log, batch)| (&*log, &*batch.ops));
         let changes: Vec<_> = changes.collect();
         for (log, _) in &changes {
@@ -343,7 +366,10 @@ impl Groups {
         for (log, _) in &changes {
             log.reader.published.prefetch_version();
         }
-        write_parts(&self.engine, changes.into_iter(), Space::Free)
+        for (log, _) in &changes {
+            log.reader.published.newest().state.slots.prefetch();
+        }
+        write_parts(&self.engine, changes.into_iter(), space)
     }
 
     /// Durably clears [`Log::data_loss`] and [`Log::maybe_lost`] in all groups, normally with one

@@ -44,12 +44,6 @@ impl GroupBatch {
         Self::default()
     }
 
-    /// Creates an empty batch with room for the changes of `group_count` groups.
-    #[must_use]
-    pub fn with_capacity(group_count: usize) -> Self {
-        Self { batches: Vec::with_capacity(group_count), positions: BTreeMap::new() }
-    }
-
     /// Returns whether the batch contains no changes.
     #[must_use]
     pub fn is_empty(&self) -> bool {

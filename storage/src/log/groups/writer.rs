@@ -69,21 +69,6 @@ impl GroupWriter {
     /// `Corrupt` if a group is corrupt; nothing was written. Otherwise as
     /// [`Log::write`](crate::Log::write), for the changes of any group.
     pub fn write(&self, batch: &GroupBatch) -> Result<Ticket> {
-        self.write_in(batch, Space::Free)
-    }
-
-    /// Like [`Self::write`], for a batch that trims but also has to append, such as the record of
-    /// what it trims. On a full disk, the batch may borrow from the space that is reserved for
-    /// rewrites, as long as the log can still reclaim space afterwards. The call may first rewrite
-    /// many segments to get that space back from earlier trims. `docs/disk-space.md` has the limits.
-    ///
-    /// # Errors
-    /// As [`Self::write`]. A batch with a snapshot mark borrows nothing.
-    pub fn write_to_reclaim(&self, batch: &GroupBatch) -> Result<Ticket> {
-        self.write_in(batch, Space::FreeOrBorrowed)
-    }
-
-    fn write_in(&self, batch: &GroupBatch, space: Space) -> Result<Ticket> {
         let table = &*self.table;
         table.engine.wal().check_process()?;
         let groups = table.find_all(batch.parts().map(|(key, _)| key), batch.group_count())?;
@@ -95,7 +80,7 @@ impl GroupWriter {
             version.state.slots.prefetch();
             changes.push((log, without_empty_truncations(&batch.ops, version.state.next)));
         }
-        write_parts(&table.engine, changes.iter().map(|(log, ops)| (*log, &**ops)), space)
+        write_parts(&table.engine, changes.iter().map(|(log, ops)| (*log, &**ops)), Space::Free)
     }
 
     /// Returns a reader of the group `key`, even if its [`Log`](crate::Log) is held elsewhere. Only

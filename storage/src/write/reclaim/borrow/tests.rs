@@ -50,11 +50,17 @@ fn fill() -> (SimFs, Groups) {
     (fs, groups)
 }
 
+fn borrow(groups: &Groups, mut batch: GroupBatch) -> Result<()> {
+    let part = |key| (groups.get(key).unwrap(), batch.group(key).clone());
+    let mut parts: Vec<_> = groups.list().iter().map(|group| group.key).map(part).collect();
+    groups.write_to_reclaim(parts.iter_mut().map(|(log, ops)| (log, &*ops))).map(drop)
+}
+
 fn trim_with_record(groups: &Groups, key: u64, len: usize) -> Result<()> {
     groups.add_to_reclaim([RECORDS + key])?;
     let mut batch = append(groups, RECORDS + key, len);
     batch.group(key).trim_prefix(next_index(groups, key));
-    groups.writer().write_to_reclaim(&batch).map(drop)
+    borrow(groups, batch)
 }
 
 /// Opens a log on a disk without free space, and reads all of it.
@@ -98,7 +104,7 @@ fn batches_that_free_nothing_leave_enough_for_trims_and_for_reclamation() {
     for len in [1000, 3000, 8000] {
         let (fs, groups) = fill();
         let mut count = 0;
-        while groups.writer().write_to_reclaim(&append(&groups, 0, len)).is_ok() {
+        while borrow(&groups, append(&groups, 0, len)).is_ok() {
             take_free_space(&fs);
             count += 1;
         }
@@ -122,7 +128,7 @@ fn refused_batches_do_not_let_votes_use_up_the_pool() {
             }
             vote_count += 1;
         }
-        assert!(groups.writer().write_to_reclaim(&append(&groups, 0, 6_000_000)).is_err());
+        assert!(borrow(&groups, append(&groups, 0, 6_000_000)).is_err());
         take_free_space(&fs);
     }
     assert!(vote_count * 4000 < SEGMENT_LEN / 2, "{vote_count} votes");
@@ -134,13 +140,13 @@ fn a_batch_may_borrow_what_it_drops_from_the_oldest_segment_and_is_atomic() {
     let (fs, groups) = fill();
     groups.add_to_reclaim([RECORDS]).unwrap();
     let mut batch = append(&groups, RECORDS, 900_000);
-    assert!(matches!(groups.writer().write_to_reclaim(&batch), Err(Error::Full { .. })));
+    assert!(matches!(borrow(&groups, batch.clone()), Err(Error::Full { .. })));
     for key in (0..GROUP_COUNT).filter(|key| key % 4 > 0) {
         batch.group(key).trim_prefix(next_index(&groups, key));
     }
     let (sender, images) = std::sync::mpsc::channel();
     fs.on_step(move |fs, _| drop(sender.send(fs.kill_image())));
-    groups.writer().write_to_reclaim(&batch).unwrap();
+    borrow(&groups, batch.clone()).unwrap();
     groups.writer().syncer().sync().unwrap();
     fs.clear_hook();
     let mut rng = Rng::new(1);
