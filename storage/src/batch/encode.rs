@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The length of an Entries section without its table.
-const RUN_LEN: u64 = SECTION_HEADER_LEN as u64 + 32;
+pub(crate) const RUN_LEN: u64 = SECTION_HEADER_LEN as u64 + 32;
 /// An upper bound for the length of a batch's header and padding.
 const BATCH_OVERHEAD_MAX: u64 = BATCH_HEADER_LEN as u64 + 8;
 /// The maximum overhead of a batch that holds one run of entries, in addition to [`entry_len`].

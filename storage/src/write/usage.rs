@@ -73,7 +73,7 @@ impl Usage {
     }
 
     /// Like [`Self::measure`], but reads the live entries of each partly trimmed batch instead of
-    /// estimating their size.
+    /// estimating their size, and counts the header of each change of term or tag.
     pub(super) fn measure_exactly(wal: &Wal) -> Self {
         Self::measure_after_trims(wal, |_| 0).recorded(wal)
     }
@@ -88,7 +88,20 @@ impl Usage {
             let entries = reader.stored_entries(indexes, u64::MAX);
             entries.map(|stored| Some(stored.ok()?.entry.payload.len() as u64)).sum()
         };
-        Self::measure_with(wal, read_row, first_of)
+        let mut usage = Self::measure_with(wal, read_row, &first_of);
+        for log in wal.logs().iter() {
+            let Version { state, index, .. } = &*log.version();
+            index.run_header_bytes(first_of(log).max(state.first), |id, len| usage.add(id, len));
+        }
+        usage
+    }
+
+    /// Adds live bytes to a segment, unless that is obsolete or newer than the measurement.
+    fn add(&mut self, id: SegmentId, bytes: u64) {
+        if let Ok(at) = self.segments.binary_search_by_key(&id, |segment| segment.id) {
+            let segment = &mut self.segments[at];
+            segment.live = segment.live.saturating_add(bytes).min(segment.len);
+        }
     }
 
     /// Tells the throttle how much data is live.
@@ -131,12 +144,7 @@ impl Usage {
             index.live_bytes(
                 first_of(log).min(state.next).max(state.first)..state.next,
                 &|indexes| partial_row(log, indexes),
-                |id, bytes| {
-                    if let Ok(at) = usage.segments.binary_search_by_key(&id, |segment| segment.id) {
-                        let segment = &mut usage.segments[at];
-                        segment.live = segment.live.saturating_add(bytes).min(segment.len);
-                    }
-                },
+                |id, bytes| usage.add(id, bytes),
             );
         }
         usage

@@ -7,7 +7,12 @@
 use std::ops::Range;
 
 use super::{EntryIndex, IndexRow, SealedSpan, row_of};
-use crate::{batch::RUN_OVERHEAD_MAX, entry::Index, layout::SegmentId, segment::Segment};
+use crate::{
+    batch::{RUN_LEN, RUN_OVERHEAD_MAX},
+    entry::Index,
+    layout::SegmentId,
+    segment::Segment,
+};
 
 /// Returns the payload size of the live entries of a partial row, or `None` to use the estimate.
 pub(crate) type MeasurePartialRow<'a> = &'a dyn Fn(Range<Index>) -> Option<u64>;
@@ -18,6 +23,18 @@ impl EntryIndex {
         let spans = self.sealed.iter();
         let inside = spans.filter(|span| range.start <= span.first && span.live_end <= range.end);
         inside.filter_map(|span| span.segment.sealed()).map(|end| end.len).sum()
+    }
+
+    /// Reports the section header of each change of term or tag after the entry `first`, unless
+    /// [`Self::live_bytes`] includes it. This visits every such change.
+    pub(crate) fn run_header_bytes(&self, first: Index, mut add: impl FnMut(SegmentId, u64)) {
+        for run in self.runs.iter_from(first).filter(|run| run.first > first) {
+            if self.in_active(run.first) {
+                add(self.active.id(), RUN_LEN);
+            } else if let Some(segment) = self.sealed_at(run.first) {
+                add(segment.id(), RUN_LEN);
+            }
+        }
     }
 
     /// Reports about how many bytes it takes to rewrite the entries `live` of each segment. A

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::{
-    Class, Entry, Error, GroupBatch, Groups, Options, Result,
+    Class, Entry, EntryId, Error, GroupBatch, Groups, Options, Result,
     fs::sim::{Model, Rng, SimFs},
 };
 
@@ -112,6 +112,43 @@ fn batches_that_free_nothing_leave_enough_for_trims_and_for_reclamation() {
         assert_recovers(&open(&fs.kill_image()));
         trim_with_record(&groups, 1, 40_000).unwrap_or_else(|error| panic!("{len}: {error}"));
     }
+}
+
+/// Fills the disk with `count` segments. [`assert_recovers`] trims nothing in the first `live_count`
+/// of them, whose batches come from `live_batch`.
+fn fill_behind_live_segments(
+    segment_len: u64,
+    [live_count, count]: [u64; 2],
+    live_batch: impl Fn(&Groups) -> GroupBatch,
+) -> Groups {
+    let fs = SimFs::new(1);
+    let options = options().segment_size(segment_len);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
+    groups.add_unsynced(0..GROUP_COUNT).unwrap();
+    let active = || groups.default_log().unwrap().incarnation();
+    let first = active();
+    while active() < first + live_count {
+        groups.writer().write(&live_batch(&groups)).unwrap();
+    }
+    while groups.writer().write(&append(&groups, 1, 8000)).is_ok() {
+        if active() >= first + count {
+            take_free_space(&fs);
+        }
+    }
+    groups
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_headers_of_alternating_tags_cannot_be_borrowed() {
+    let groups = fill_behind_live_segments(32 << 20, [1, 3], |groups| {
+        let ids = (next_index(groups, 0)..).map(|index| EntryId { index, term: 0, tag: index % 2 });
+        let mut batch = GroupBatch::new();
+        batch.group(0).append(ids.take(50).map(|id| Entry::with_id(id, vec![7; 200])));
+        batch
+    });
+    while borrow(&groups, append(&groups, 0, 500_000)).is_ok() {}
+    assert_recovers(&groups);
 }
 
 #[test]
