@@ -125,7 +125,19 @@ impl Ballast {
         self.fail_only_if_full(restocked)
     }
 
-    fn resize_standby(&mut self, state_len: u64) -> io::Result<()> {
+    /// Whether the standby files are too short for `state_len`.
+    pub(crate) fn is_standby_short(&self, state_len: u64) -> bool {
+        self.standby_len < self.standby_target(state_len)
+    }
+
+    /// Like [`Self::restock_standby`], but keeps the length of the files.
+    pub(crate) fn recreate_standby(&mut self, state_len: u64) -> Result<()> {
+        self.pool.grow_toward(self.rename_len);
+        let created = self.create_missing_standby(state_len);
+        self.fail_only_if_full(created)
+    }
+
+    fn create_missing_standby(&mut self, state_len: u64) -> io::Result<()> {
         // This opens the files that a shortage has kept from being adopted.
         self.standby.iter_mut().chain([&mut self.pool]).try_for_each(|file| file.grow(0))?;
         let target = self.standby_target(state_len);
@@ -135,8 +147,13 @@ impl Ballast {
             let least = (self.base_len + state_len - state_len % PAGE).min(target);
             self.standby_len = self.standby_len.max(least);
         }
+        self.standby.iter_mut().try_for_each(|file| file.grow(self.standby_len))
+    }
+
+    fn resize_standby(&mut self, state_len: u64) -> io::Result<()> {
+        self.create_missing_standby(state_len)?;
+        let target = self.standby_target(state_len);
         let before = self.standby_len;
-        self.standby.iter_mut().try_for_each(|file| file.grow(before))?;
         if before < target || before > 2 * target {
             // Leave a margin, because groups are added one at a time.
             let len = (target + state_len / 8).next_multiple_of(PAGE);

@@ -101,7 +101,16 @@ impl SpaceReserve {
 
     pub(super) fn restock_standby(&mut self, stream: &mut Stream, state_len: u64) -> Result<()> {
         let io = stream.pending_io.begin(IoSlot::Writer);
-        let restocked = self.file_pool.release_if_full(|| self.ballast.restock_standby(state_len));
+        // The free space of a full disk may be the pool's, and longer standby files never return it.
+        let awaits_pool = self.is_full() && self.ballast.is_standby_short(state_len);
+        let pool_target = if awaits_pool { Some(self.pool_target(stream)) } else { None };
+        let restocked = self.file_pool.release_if_full(|| {
+            if let Some(target) = pool_target {
+                self.ballast.recreate_standby(state_len)?;
+                self.ballast.restock_pool(target)?;
+            }
+            self.ballast.restock_standby(state_len)
+        });
         drop(io);
         if self.has_both_standby_files() {
             self.set_standby_used(stream, None);
