@@ -185,7 +185,8 @@ impl BackupAttempt<'_> {
 }
 
 /// Fails if the garbage for the `lost` ranges of the newest segment could make synced data in its
-/// copy pass for a torn write. `source` takes the `assessed` ones into account.
+/// copy pass for a torn write, or for one in progress. `source` takes the `assessed` ones into
+/// account.
 fn check_garbage(
     at: FileLocation<'_>,
     lost: &[Range<u64>],
@@ -194,8 +195,7 @@ fn check_garbage(
 ) -> Result<()> {
     let is_new = |range: &&Range<u64>| !assessed.contains(range);
     let new = lost.iter().find(is_new).map(|range| Evidence::Unreadable(range.start));
-    let damage = source.findings.iter().filter(|finding| finding.code != Code::W101);
-    let mut evidence = damage.filter_map(|finding| finding.evidence).chain(new);
+    let mut evidence = source.findings.iter().filter_map(|finding| finding.evidence).chain(new);
     match evidence.find(|it| it.unreadable().is_some()) {
         Some(why) => {
             let why = std::io::Error::other(format!("{why}; repair the log first"));

@@ -5,7 +5,7 @@ use std::{ops::Range, sync::Arc};
 
 use hardlog::{
     Entry, Error, Log, OnDamage, Options, RecoveryReport, backup,
-    fs::{Dir, sim::SimFs},
+    fs::{Dir, Fs, sim::SimFs},
     inspect::{self, Outcome, VerifyOptions},
 };
 use hardlog_tests::{files::find_all, mode::noise};
@@ -175,4 +175,31 @@ fn no_bad_sector_at_the_end_of_a_log_is_reported_as_a_power_failure() {
         }
     }
     assert!(unproven_count > 0, "no sector hid the last write");
+}
+
+/// The lengths move the last batch across a sector, so that in some cases no other batch is damaged.
+#[test]
+fn a_good_backup_is_complete_wherever_the_end_of_the_log_has_a_bad_sector() {
+    for len in (0..512).step_by(32) {
+        let mut written = Written::new(64 << 10, 5, Exit::Closed);
+        let (mut log, _) = written.open(&written.fs, OnDamage::Refuse).unwrap();
+        written.last = entry(9, 2);
+        for entry in [Entry::new(8, 2, noise(8, len)), written.last.clone()] {
+            log.append(&[entry]).unwrap();
+            log.sync().unwrap();
+        }
+        written.newest = format!("{:020}.wal", log.incarnation());
+        written.fs = written.fs.kill_image();
+        let start = written.last_payload().start;
+        for (offset, is_live) in [(start - SECTOR, true), (start, true), (start, false)] {
+            let fs = written.with_bad_sector(offset, PAGE, Reads::CachedOrDirect);
+            let _lock = is_live.then(|| fs.lock().unwrap());
+            let copy = SimFs::new(2);
+            let Ok(made) = backup::backup(&fs, &copy, &mut |_| {}) else { continue };
+            if matches!(made.report.outcome_as_copy(), Outcome::Clean | Outcome::Heals) {
+                let (log, _) = written.open(&copy, OnDamage::Refuse).unwrap();
+                assert_eq!(log.last_id(), Some(written.last.id), "{len} {offset} {is_live}");
+            }
+        }
+    }
 }
