@@ -19,6 +19,10 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
     pub(super) async fn can_resume_term(&self, vote: &Vote<C::NodeId>) -> bool {
         let committed = self.backend.committed().ok().flatten();
         let (_, last) = self.backend.ids();
+        if last.is_some_and(|id| id.term > vote.leader_id.term) {
+            // A repair has copied the entries of a later leader, and cannot change the vote.
+            return false;
+        }
         // A leader without an entry of its own commits one before it serves a read.
         let is_current = committed == last || last.is_some_and(|id| id.term < vote.leader_id.term);
         // If a repair has dropped the tail, the leader would reuse the log ids of those entries.

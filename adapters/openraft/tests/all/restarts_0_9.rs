@@ -70,6 +70,22 @@ async fn a_retiring_leader_resumes_with_its_latest_committed_id_after_a_power_cu
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn no_leader_resumes_if_a_repair_has_copied_entries_of_a_later_term() {
+    for (term, resumes) in [(1, true), (2, false)] {
+        for committed in [log_id(1, 1, 0), log_id(term, 1, 1)] {
+            let disk = SimFs::new(1);
+            let mut log = store(&disk);
+            log.save_vote(&Vote::new_committed(1, 1)).await.unwrap();
+            let last = Entry { log_id: log_id(term, 1, 1), ..membership(1, &[2, 3]) };
+            log.blocking_append([membership(0, &[1, 2]), last]).await.unwrap();
+            log.save_committed(Some(committed)).await.unwrap();
+            let vote = store(&synced_part(&disk)).read_vote().await.unwrap().unwrap();
+            assert_eq!(vote.committed, resumes, "term {term}, committed {committed}");
+        }
+    }
+}
+
 /// Sends a snapshot through entry 20 of term 2, with an append right after it if it is invalid.
 async fn install(raft: &Raft<C>, is_invalid: bool) {
     let meta = SnapshotMeta { last_log_id: Some(log_id(2, 2, 20)), ..SnapshotMeta::default() };
