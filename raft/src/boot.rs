@@ -135,8 +135,14 @@ impl Boot {
             .restriction
             .is_some_and(|known| matches!(known.reason, VotingRestriction::LostTail { .. }));
         let is_alone = self.configurations.iter().all(|c| c.membership.is_sole_voter(id));
-        if is_new || is_alone && !has_lost_tail {
-            self.resume.check_ends_by(log.last_id().unwrap_or_default())?;
+        let last = log.last_id().unwrap_or_default();
+        // A term is durable before its entries are applied, and only a known loss can undo that. In
+        // an earlier term, this node could lead without any entry contradicting the machine.
+        let term = log.hard_state().term.max(last.term);
+        let is_foreign = self.restriction.is_none()
+            && self.resume.last_applied().is_some_and(|applied| applied.term > term);
+        if is_new || is_foreign || is_alone && !has_lost_tail {
+            self.resume.check_ends_by(last)?;
         }
         Ok(())
     }

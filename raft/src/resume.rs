@@ -11,7 +11,8 @@
 //!
 //! INVARIANT: no caller is answered from a state whose history differs from the log's. Logs that
 //! agree on an entry agree on all earlier ones, so it is enough to compare the machine's last entry.
-//! A leader whose log lacks that entry fails the comparison at the first entry of its term.
+//! A leader whose log lacks that entry fails the comparison at the first entry of its term. That
+//! needs a later term than the machine's, which `boot` checks.
 
 use std::io::{self, Read};
 

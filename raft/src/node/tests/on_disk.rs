@@ -226,6 +226,18 @@ fn a_node_starts_with_the_machines_last_entry_as_committed_if_its_log_has_it() {
     }
 }
 
+/// A node led in an earlier term than its machine's, answered reads from it, and skipped commands.
+#[test]
+fn a_machine_may_be_ahead_only_in_a_term_that_the_log_has_reached() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut log = log_with_old_commit_index(dir.path());
+    for (index, term) in (4..=6).flat_map(|index| (1..=4).map(move |term| (index, term))) {
+        let loaded = load(&Counter::at(EntryId::new(index, term)), &mut log);
+        let is_refused = matches!(loaded, Err(Error::StateMachineAhead { .. }));
+        assert_eq!(is_refused, term > log.hard_state().term, "with the machine at {index}.{term}");
+    }
+}
+
 #[test]
 fn a_rescue_flushes_the_machine_before_its_snapshot() {
     let (dir, counter) = (tempfile::tempdir().unwrap(), Counter::default());
