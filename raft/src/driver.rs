@@ -453,8 +453,13 @@ impl Driver {
     /// Whether this leader is syncing and has uncommitted entries. New proposals cannot become
     /// durable before the next sync, so they are best batched. If the followers are
     /// faster than the leader's disk, they commit the entries and proposals are not held back.
+    ///
+    /// A held proposal has no timeout. Only a save counts, because no sync may follow other batches,
+    /// and a blocked leader holds nothing.
     pub(crate) fn is_writing(&self) -> bool {
         self.core.role() == RoleName::Leader
+            && !self.core.is_blocked()
+            && !self.save_tracker.is_settled()
             && self.core.commit() < self.core.last_id().index
             && self.log.durable() < self.log.written()
     }

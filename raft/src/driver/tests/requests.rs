@@ -42,6 +42,21 @@ fn writes_end_and_reads_continue_while_the_followers_are_full() {
     cluster.check();
 }
 
+/// Proposals stayed in the inbox, where nothing ends them, for a sync that nobody had requested.
+#[test]
+fn an_unsynced_snapshot_mark_holds_back_no_proposal() {
+    for rounds in [5, TIMEOUT_ROUNDS] {
+        let (mut cluster, leader) = leader_of_full_followers();
+        cluster.propose(leader, "waits".to_owned());
+        assert!(cluster.machine(leader).driver.is_writing());
+        cluster.rounds(rounds);
+        cluster.snapshot(leader);
+        let driver = &cluster.machine(leader).driver;
+        assert!(driver.log().durable() < driver.log().written());
+        assert!(!driver.is_writing(), "after {rounds} rounds");
+    }
+}
+
 #[test]
 fn a_request_is_released_once_its_caller_has_left() {
     let (mut cluster, leader) = leader_of_full_followers();
