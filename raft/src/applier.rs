@@ -199,6 +199,7 @@ impl<S: StateMachine> Applier<S> {
         let machine = (&mut self.machine, self.resume);
         let Err(error) = boot::restore(machine, &mut self.configuration, &self.store, id) else {
             self.is_partly_restored = false;
+            self.queue.check_on_disk(|| Resume::of(&self.machine).is_past(0));
             self.status_cell.set_applied(id.index);
             return Ok(true);
         };
