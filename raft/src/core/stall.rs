@@ -52,6 +52,8 @@ const TRANSFER_TIMEOUTS: u64 = 12;
 const DOUBLING_LIFETIME_FACTOR: u64 = 32;
 /// The most times that the limit for silent voters is doubled.
 const SILENCE_DOUBLINGS_MAX: u32 = 4;
+/// How often in one stall a follower may start a snapshot again, and still make progress with it.
+const RESTARTS_MAX: u32 = 2;
 
 /// How far a follower has come: an index, and the bytes that it has of a snapshot at that index.
 type Position = (Index, u64);
@@ -85,6 +87,8 @@ struct Follower {
     snapshot: Position,
     /// Its furthest position in this stall. A transfer that keeps restarting is not progress.
     furthest: Position,
+    /// How often a restart has lowered that position.
+    restart_count: u32,
     /// Ticks until its latest report of backpressure expires.
     backpressure_ticks: u32,
     /// Since the previous tick, it has reported that a message is arriving.
@@ -110,7 +114,14 @@ impl Follower {
 
 impl Stall {
     pub(super) fn on_chunk_request(&mut self, from: NodeId, id: EntryId, offset: u64) {
-        self.followers.entry(from).or_default().snapshot = (id.index, offset);
+        let follower = self.followers.entry(from).or_default();
+        let position = (id.index, offset);
+        if position < follower.snapshot && follower.restart_count < RESTARTS_MAX {
+            // The follower has lost its partial file. A successor would have to send it again too.
+            follower.restart_count += 1;
+            follower.furthest = position;
+        }
+        follower.snapshot = position;
     }
 
     fn is_able(&self, id: NodeId) -> bool {
@@ -194,6 +205,7 @@ impl<L: LogView> Core<L> {
             if !is_waiting {
                 // The next stall is measured from here, even if the follower has lost entries.
                 follower.furthest = follower.position(peer.matched);
+                follower.restart_count = 0;
             }
             let is_voter = self.configurations.newest().membership.is_voter(*id);
             let is_supplied =

@@ -148,14 +148,18 @@ fn backpressure_excuses_a_leader_only_while_it_is_repeated() {
 
 #[test]
 fn a_leader_stays_while_a_needed_follower_receives_more_of_a_snapshot() {
-    for restarts in [false, true] {
+    // The ticks per chunk, and those after which the follower starts again.
+    let long = 2 * STALL_TICKS;
+    for (step, period, yields) in [(20, u64::MAX, false), (20, long, false), (1, 20, true)] {
         let mut net = leader_with_entry(3);
-        let stayed = stays(&mut net, &[Follower::Unserved, Follower::Silent], |net, tick| {
+        let ticks = if yields { TICKS } else { TICKS.max(3 * long) };
+        let followers = [Follower::Unserved, Follower::Silent];
+        let tick = yields_at(&mut net, &followers, ticks, |net, tick| {
             needs_snapshot(net, 2);
-            let offset = if restarts { tick % 20 } else { tick / 20 };
+            let offset = tick % period / step;
             reply(net, 2, Body::SnapshotReply { id: EntryId::new(1, 1), offset });
         });
-        assert_eq!(stayed, !restarts);
+        assert_eq!(tick.is_some(), yields, "a restart every {period} ticks");
     }
 }
 
