@@ -22,13 +22,22 @@ use crate::{
     write::registry::GroupVersions,
 };
 
-fn position(groups: &GroupVersions, number: GroupNumber) -> Option<usize> {
-    // The two are equal until a group is removed.
-    let guess = number as usize;
-    if groups.get(guess).is_some_and(|(log, _)| log.number == number) {
-        return Some(guess);
-    }
-    groups.binary_search_by_key(&number, |(log, _)| log.number).ok()
+/// Finds `number` among items whose numbers ascend. Each probe misses the cache, so this uses that
+/// a position is below its number by at most the count of removed groups.
+fn position<T>(
+    items: &[T],
+    number: GroupNumber,
+    number_of: impl Fn(&T) -> GroupNumber,
+) -> Option<usize> {
+    let last = items.len().checked_sub(1)?;
+    let removed_count = number_of(&items[last]) as usize - last;
+    let start = (number as usize).saturating_sub(removed_count);
+    let candidates = items.get(start..=last.min(number as usize))?;
+    candidates.binary_search_by_key(&number, number_of).ok().map(|at| start + at)
+}
+
+fn position_in(groups: &GroupVersions, number: GroupNumber) -> Option<usize> {
+    position(groups, number, |(log, _)| log.number)
 }
 
 /// A group that has written in the tail.
@@ -106,14 +115,14 @@ impl Replay {
                 None => copied.push(number),
             }
         }
-        let positions = copied.into_iter().filter_map(|number| position(&self.sealed, number));
+        let positions = copied.into_iter().filter_map(|number| position_in(&self.sealed, number));
         let versions: Vec<_> = positions.map(|at| &self.sealed[at].1).collect();
         Version::prefetch_for_rotation(versions.into_iter());
     }
 
     fn group(&mut self, number: GroupNumber) -> &mut ReplayedGroup {
         self.groups.entry(number).or_insert_with(|| {
-            let at = position(&self.sealed, number).expect("only an existing group is written");
+            let at = position_in(&self.sealed, number).expect("only an existing group is written");
             let (log, at_seal) = &self.sealed[at];
             let mut version = Version::clone(at_seal);
             version.rotate(&self.successor);
@@ -126,5 +135,21 @@ impl Replay {
 impl ReplayedGroup {
     fn version_mut(&mut self) -> &mut Version {
         Arc::get_mut(&mut self.version).expect("the version is not published yet")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_is_found_whichever_others_were_removed() {
+        for set in 0..256_u32 {
+            let numbers: Vec<GroupNumber> = (0..8).filter(|bit| set >> bit & 1 == 1).collect();
+            for number in 0..12 {
+                let expected = numbers.iter().position(|it| *it == number);
+                assert_eq!(position(&numbers, number, |it| *it), expected, "{numbers:?}");
+            }
+        }
     }
 }
