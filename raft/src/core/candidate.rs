@@ -31,6 +31,13 @@ pub(super) struct Candidate {
     transfer: bool,
 }
 
+/// Why a node starts an election.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    NoLeader,
+    Transfer,
+}
+
 impl<L: LogView> Core<L> {
     pub(super) fn restart_election_timer(&mut self) {
         let Config { election_ticks_min: min, election_ticks_max: max, .. } = self.config;
@@ -79,7 +86,7 @@ impl<L: LogView> Core<L> {
         }
         match self.term.checked_add(1) {
             Some(term) if self.config.pre_vote && term <= TERM_MAX => self.start_pre_vote(),
-            _ => self.start_election(false),
+            _ => self.start_election(Cause::NoLeader),
         }
     }
 
@@ -87,7 +94,7 @@ impl<L: LogView> Core<L> {
     /// because the voters still hear from the leader (dissertation 3.10).
     pub(super) fn on_timeout_now(&mut self) {
         if self.may_campaign() && !self.apply_lag.is_lagging() {
-            self.start_election(true);
+            self.start_election(Cause::Transfer);
         }
     }
 
@@ -102,8 +109,8 @@ impl<L: LogView> Core<L> {
     ///
     /// A transfer bypasses leader stickiness. It must therefore use the very next term, so that no
     /// other leader can have been elected in between.
-    fn next_term(&self, transfer: bool) -> Option<Term> {
-        if transfer {
+    fn next_term(&self, cause: Cause) -> Option<Term> {
+        if cause == Cause::Transfer {
             return self.term.checked_add(1).filter(|term| *term <= TERM_MAX);
         }
         let highest_seen = self.term.max(self.ignored_term);
@@ -155,9 +162,10 @@ impl<L: LogView> Core<L> {
         self.count_pre_votes();
     }
 
-    fn start_election(&mut self, transfer: bool) {
+    fn start_election(&mut self, cause: Cause) {
+        let transfer = cause == Cause::Transfer;
         self.await_election_result();
-        let Some(term) = self.next_term(transfer) else {
+        let Some(term) = self.next_term(cause) else {
             self.leader = None;
             self.role = Role::Follower;
             self.record_role("there is no later term");
@@ -190,8 +198,8 @@ impl<L: LogView> Core<L> {
 
     fn count_pre_votes(&mut self) {
         let Role::PreCandidate(candidate) = &self.role else { return };
-        match self.tally(candidate, !self.must_defer(self.own_ballot(true))) {
-            Tally::Won => self.start_election(false),
+        match self.tally(candidate, Ballot { pre_vote: true, ..self.own_ballot() }) {
+            Tally::Won => self.start_election(Cause::NoLeader),
             Tally::Lost => {
                 self.become_follower(self.term, None, "a majority would not vote for it")
             }
@@ -217,10 +225,10 @@ impl<L: LogView> Core<L> {
 
     fn count_votes(&mut self) {
         let Role::Candidate(candidate) = &self.role else { return };
-        let ballot = self.own_ballot(false);
-        match self.tally(candidate, !self.must_defer(ballot)) {
+        let ballot = self.own_ballot();
+        match self.tally(candidate, ballot) {
             Tally::Won => {
-                if self.tally(candidate, false) != Tally::Won {
+                if self.tally_of_others(candidate) != Tally::Won {
                     self.record_risk(ballot);
                 }
                 self.become_leader();
@@ -249,13 +257,19 @@ impl<L: LogView> Core<L> {
         }
     }
 
-    fn own_ballot(&self, pre_vote: bool) -> Ballot {
-        Ballot { candidate: self.id, last: self.log.last_id(), pre_vote }
+    fn own_ballot(&self) -> Ballot {
+        Ballot { candidate: self.id, last: self.log.last_id(), pre_vote: false }
     }
 
-    fn tally(&self, candidate: &Candidate, with_own_vote: bool) -> Tally {
-        let counts = |id| with_own_vote || id != self.id;
-        let answer = |id| if counts(id) { candidate.answers.get(&id).copied() } else { None };
+    fn tally(&self, candidate: &Candidate, own: Ballot) -> Tally {
+        if self.must_defer(own) {
+            return self.tally_of_others(candidate);
+        }
+        self.membership().tally(|id| candidate.answers.get(&id).copied())
+    }
+
+    fn tally_of_others(&self, candidate: &Candidate) -> Tally {
+        let answer = |id| if id == self.id { None } else { candidate.answers.get(&id).copied() };
         self.membership().tally(answer)
     }
 }

@@ -111,10 +111,10 @@ impl<L: LogView> Core<L> {
     /// The last entry that `voter` reported, if the report counts. A report from a later term than
     /// the loss always counts. Any other must be recent for a pre-vote, and from at least the
     /// current term for a vote (see the module's invariant).
-    fn reported_last(&self, voter: NodeId, pre_vote: bool) -> Option<EntryId> {
+    fn reported_last(&self, voter: NodeId, ballot: Ballot) -> Option<EntryId> {
         let loss = self.restricted.as_ref()?;
         let report = loss.election.reports.get(&voter)?;
-        let applies_now = match pre_vote {
+        let applies_now = match ballot.pre_vote {
             true => self.is_recent(report.received_tick),
             false => report.durable_term >= self.term,
         };
@@ -131,7 +131,7 @@ impl<L: LogView> Core<L> {
         voters.retain(|voter| {
             // A granted vote is a report too, and the only one that earlier releases send.
             let granted = ballot.candidate == self.id && self.has_granted(*voter);
-            let reported = self.reported_last(*voter, ballot.pre_vote).is_some_and(no_newer);
+            let reported = self.reported_last(*voter, ballot).is_some_and(no_newer);
             *voter != ballot.candidate && !granted && !reported
         });
         voters
@@ -162,7 +162,7 @@ impl<L: LogView> Core<L> {
         let own = Ballot { candidate: self.id, last: self.log.last_id(), pre_vote: true };
         let unconfirmed = self.unconfirmed_voters(own);
         let mut absent = unconfirmed.clone();
-        absent.retain(|voter| self.reported_last(*voter, true).is_none());
+        absent.retain(|voter| self.reported_last(*voter, own).is_none());
         if absent.is_empty() { unconfirmed } else { absent }
     }
 

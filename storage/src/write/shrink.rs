@@ -76,10 +76,11 @@ impl Shrinker {
         // Otherwise the active segment could fill a small disk again, without ever being sealed.
         let has_resumed = writer.space.take_has_resumed();
         let writes = Some(writer.tasks.writes());
-        let is_blocked = writer.space.is_full() || writer.stream.health.is_halted();
+        let is_full = writer.space.is_full();
+        let is_blocked = is_full || writer.stream.health.is_halted();
         drop(writer);
         let is_due = has_resumed || is_quiet && writes != self.settled_after;
-        if !is_due || is_blocked || wal.deleter.is_deferred(false) {
+        if !is_due || is_blocked || wal.deleter.is_deferred(is_full) {
             return Ok(());
         }
         let slack = wal.options.shrink_slack;

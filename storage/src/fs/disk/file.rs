@@ -66,7 +66,7 @@ impl Disk {
 
     /// Closes the cached files that have not been used since the previous call.
     pub(super) fn close_idle(&self) {
-        self.retain(|handle| !handle.close(false));
+        self.retain(|handle| !handle.close_if_unused());
     }
 
     /// Adds a file to the cache and evicts others if it is over capacity.
@@ -76,7 +76,7 @@ impl Disk {
         for _ in 0..2 {
             let mut over = lock_unpoisoned(&self.open).len().saturating_sub(OPEN_MAX);
             self.retain(|handle| {
-                let closed = over > 0 && handle.close(false);
+                let closed = over > 0 && handle.close_if_unused();
                 over -= usize::from(closed);
                 !closed
             });
@@ -92,7 +92,7 @@ impl Disk {
     fn reopen(&self, reopen_info: &ReopenInfo, access: Access) -> io::Result<fs::File> {
         let file = match open(&self.dirs, reopen_info.dir, &reopen_info.name, access) {
             Err(error) if is_out_of_descriptors(&error) => {
-                self.retain(|handle| !handle.close(true));
+                self.retain(|handle| !handle.close());
                 open(&self.dirs, reopen_info.dir, &reopen_info.name, access)?
             }
             other => other?,
@@ -175,12 +175,14 @@ impl Handle {
         self.file.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Tries to evict the file. Fails if it is in use or, unless `even_used` is set, was used since
-    /// the last attempt. Returns whether the handle can be removed from the cache.
-    fn close(&self, even_used: bool) -> bool {
-        if self.used.swap(false, Ordering::Relaxed) && !even_used {
-            return false;
-        }
+    /// Like [`Self::close`], but also fails if the file was used since the last such attempt.
+    fn close_if_unused(&self) -> bool {
+        !self.used.swap(false, Ordering::Relaxed) && self.close()
+    }
+
+    /// Tries to evict the file, which fails if it is in use. Returns whether the handle can be
+    /// removed from the cache.
+    fn close(&self) -> bool {
         let (Ok(reopen_info), Ok(mut file)) = (self.reopen_info.try_lock(), self.file.try_write())
         else {
             return false;
