@@ -6,6 +6,7 @@ use std::{
     path::Path,
     sync::Arc,
     thread,
+    time::{Duration, Instant},
 };
 
 use hardlog::{Options, fs::DiskFs};
@@ -21,6 +22,8 @@ use crate::{Command, Config, Engine, Error, LogBatch, Resolution, Result, direct
 const CHUNK_LEN: usize = 4 << 20;
 /// raft-engine allocates for the whole range of a fetch, whatever its limit.
 const CHUNK_ENTRIES_MAX: u64 = 4096;
+/// How often a conversion logs its progress.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What a conversion has copied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -78,8 +81,18 @@ fn copy_and_verify(
     let mut regions = source.raft_groups();
     regions.sort_unstable();
     let mut digests = BTreeMap::new();
-    for region in regions {
+    let mut reported = Instant::now();
+    for &region in &regions {
         digests.insert(region, target.copy_region(&source, region, &mut summary)?);
+        if reported.elapsed() >= REPORT_INTERVAL {
+            reported = Instant::now();
+            tracing::info!(
+                dir = config.dir,
+                "copied {} of {} regions",
+                digests.len(),
+                regions.len()
+            );
+        }
     }
     // DURABILITY: closing syncs the log, and proves its last batch durable.
     target.engine.write(&mut target.batch, false)?;
