@@ -107,6 +107,7 @@ impl Config {
         let options = Options::new()
             .segment_size(self.target_file_size.0.clamp(SEGMENT_SIZE_MIN, SEGMENT_SIZE_MAX))
             .batch_max(BATCH_LEN_MAX as u64)
+            .unsynced_max(UNSYNCED_LEN_MAX)
             .recent_max(CACHE_LEN)
             // DURABILITY: applications rely on unsynced writes to survive a crash of the process.
             .write_through(true);
@@ -120,9 +121,12 @@ impl Config {
     }
 }
 
-/// The batch cache also holds what undoes each put. With the default size, unsynced writes would
-/// fill it before the background worker has synced them.
-const CACHE_LEN: u64 = 64 << 20;
+/// Unsynced batches also hold what undoes each put. They would reach the default limit before the
+/// log has synced them in the background.
+const UNSYNCED_LEN_MAX: u64 = 64 << 20;
+/// raft-engine has no cache of entries, so its applications have their own. With a small one, a
+/// background sync frees the old batches, and not the writers under their lock.
+const CACHE_LEN: u64 = 2 << 20;
 /// The log takes the space of about this many segments beside that for its live data. Together they
 /// may be as large as the purge threshold, which is what the operator allows for garbage.
 const SPARE_SEGMENTS: u64 = 5;

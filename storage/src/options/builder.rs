@@ -24,6 +24,7 @@ pub struct Options {
     pub(crate) is_batch_max_set: bool,
     pub(crate) write_window: u64,
     pub(crate) recent_max: u64,
+    unsynced_max: u64,
     pub(crate) first_index: u64,
     pub(crate) on_damage: OnDamage,
     pub(crate) read_mode: ReadMode,
@@ -61,6 +62,7 @@ impl Default for Options {
             is_batch_max_set: false,
             write_window: 32 << 20,
             recent_max: 16 << 20,
+            unsynced_max: 1 << 20,
             first_index: 1,
             on_damage: OnDamage::Refuse,
             read_mode: ReadMode::default(),
@@ -117,12 +119,17 @@ impl Options {
         write_window: u64,
         /// The memory for the cache of recent batches, including its bookkeeping; 16 MiB by
         /// default. An idle log releases it. Batches stay in it until they are durable, so a write
-        /// waits for a sync once unsynced batches use this much memory, or 1 MiB if that is more.
+        /// waits for a sync once unsynced batches use this much memory, or
+        /// [`Options::unsynced_max`] if that is more.
         ///
         /// The caches of entry locations and of large batch headers may use up to a half and a
         /// quarter as much again. The last large header that was read is kept in any case. While
         /// the entries of many groups are rewritten, they take up to a quarter of a segment.
         recent_max: u64,
+        /// The memory that unsynced batches may use even if [`Options::recent_max`] is lower; 1 MiB
+        /// by default. Raise it for many writes without syncs. Unlike a larger cache, that costs
+        /// nothing while the application syncs often.
+        unsynced_max: u64,
         /// The first index of a new log; 1 by default, and 0 is valid. Used only at creation.
         first_index: u64,
         /// How an open handles damaged payloads; [`OnDamage::Refuse`] by default.
@@ -299,6 +306,11 @@ impl Options {
     /// segment, at most 1 MiB. It is separate from the ballast, which consists of files in `tmp/`.
     pub(crate) fn reserve(&self) -> u64 {
         reserve_of(self.segment_size)
+    }
+
+    /// The memory that unsynced batches may use.
+    pub(crate) fn unsynced_memory_max(&self) -> u64 {
+        self.recent_max.max(self.unsynced_max)
     }
 
     /// Validates the options and rounds the sizes.

@@ -41,13 +41,6 @@ const IDLE_CACHE_MAX: u64 = 256 << 10;
 /// The header cache is limited to `recent_max` divided by this number.
 const HEADER_CACHE_DIVISOR: u64 = 4;
 
-/// Returns the memory that unsynced batches may use. The minimum keeps a small cache from forcing a
-/// sync after every write.
-pub(crate) fn unsynced_memory_max(recent_max: u64) -> u64 {
-    const MIN: u64 = 1 << 20;
-    recent_max.max(MIN)
-}
-
 /// The read state shared by all logs in a directory.
 #[derive(Debug)]
 pub(crate) struct ReadShared {
@@ -55,6 +48,7 @@ pub(crate) struct ReadShared {
     pub(super) root: PathBuf,
     pub(super) on_damage: OnDamage,
     recent_max: u64,
+    unsynced_memory_max: u64,
     recent: Mutex<BatchCache>,
     pub(super) headers: HeaderCache,
     pub(crate) pending_io: Arc<PendingIo>,
@@ -75,6 +69,7 @@ impl ReadShared {
             root,
             on_damage,
             recent_max,
+            unsynced_memory_max: options.unsynced_memory_max(),
             recent,
             headers: HeaderCache::new(recent_max / HEADER_CACHE_DIVISOR),
             pending_io,
@@ -134,7 +129,7 @@ impl ReadShared {
             stable_end,
         ));
         let evicted = recent.evict_one(self.recent_max, stable_end);
-        if evicted.is_none() && recent.is_over(unsynced_memory_max(self.recent_max)) {
+        if evicted.is_none() && recent.is_over(self.unsynced_memory_max) {
             stream.require_sync();
         }
         evicted

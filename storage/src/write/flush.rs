@@ -11,7 +11,6 @@ use std::sync::{Arc, atomic::Ordering};
 
 use crate::{
     error::Result,
-    read::published::unsynced_memory_max,
     write::{Wal, Writer},
 };
 
@@ -62,7 +61,7 @@ impl Wal {
     /// wait for the sync that seals it.
     fn is_sync_due(&self, writer: &Writer) -> bool {
         let stream = &writer.stream;
-        let window = self.options.write_window.min(unsynced_memory_max(self.options.recent_max));
+        let window = self.options.write_window.min(self.options.unsynced_memory_max());
         let room = stream.segment_len().saturating_sub(stream.offsets().end() + stream.reserve());
         let limit = (window / 2).min(room.max(EARLY_SYNC_LEN_MIN));
         stream.offsets().unsynced() > limit && !stream.health.is_halted()

@@ -83,6 +83,7 @@ fn extreme_options() -> Vec<(&'static str, Options)> {
         all.push(("batch_max", options().batch_max(value)));
         all.push(("write_window", options().write_window(value)));
         all.push(("recent_max", options().recent_max(value)));
+        all.push(("unsynced_max", options().unsynced_max(value)));
         all.push(("scrub_rate", options().scrub_rate(value)));
         all.push(("first_index", options().first_index(value)));
     }

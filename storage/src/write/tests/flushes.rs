@@ -61,3 +61,18 @@ fn rewrites_wake_the_request_thread_too() {
     while wal.reclaimer().rewrite_readable(source).unwrap() > 0 {}
     assert!(wal.request_wake.is_woken());
 }
+
+#[test]
+fn unsynced_batches_may_exceed_the_cache_until_their_sync() {
+    for (unsynced_max, needs_sync) in [(1 << 20, true), (4 << 20, false)] {
+        let options = options(32 << 20).background(false).recent_max(0).unsynced_max(unsynced_max);
+        let mut log = crate::Log::create_on(Arc::new(SimFs::new(1)), options).unwrap();
+        let durable = log.durable();
+        for _ in 0..256 {
+            log.append_commands(1, [vec![7; 8 << 10]]).unwrap();
+        }
+        assert_eq!(log.durable() > durable, needs_sync);
+        log.sync().unwrap();
+        assert!(log.wal().read_shared.recent().held_len() < 16 << 10);
+    }
+}
