@@ -23,7 +23,7 @@ use std::{io, sync::Arc};
 use self::file::BallastFile;
 use crate::{
     batch::PAGE,
-    directory::BALLAST as NAMES,
+    directory::{BALLAST as NAMES, lacks_space},
     error::{Error, Result},
     failures::report,
     fs::{Access, Dir, Fs},
@@ -38,6 +38,9 @@ const BLOCKS_MIN: u64 = 10;
 pub(crate) const TRIM_BLOCKS: u64 = 3;
 /// A standby file holds the State of all groups once, and five times as much in batches.
 const STATE_FACTOR: u64 = 6;
+/// The ballast grows at most this many times as much as one standby file. There are two of them, and
+/// the pool's margin includes another one and a few copies of State.
+const GROWTH_FACTOR: u64 = 4;
 
 /// The ballast files. In the methods, `state_len` is the size of the next segment's State and its
 /// marker.
@@ -114,6 +117,11 @@ impl Ballast {
         len.max(self.base_len).next_multiple_of(PAGE)
     }
 
+    /// The target with a margin, because groups are added one at a time.
+    fn resized_len(&self, state_len: u64) -> u64 {
+        (self.standby_target(state_len) + state_len / 8).next_multiple_of(PAGE)
+    }
+
     /// Creates missing standby files and resizes both for `state_len`.
     ///
     /// # Errors
@@ -128,6 +136,15 @@ impl Ballast {
     /// Whether the standby files are too short for `state_len`.
     pub(crate) fn is_standby_short(&self, state_len: u64) -> bool {
         self.standby_len < self.standby_target(state_len)
+    }
+
+    /// Fails with `Full` unless `kept` bytes stay free after the ballast has grown for `state_len`.
+    pub(crate) fn check_room_to_grow(&self, state_len: u64, kept: u64) -> Result<()> {
+        let growth = self.resized_len(state_len).saturating_sub(self.standby_len);
+        if lacks_space(&*self.fs, GROWTH_FACTOR * growth + kept) {
+            return self.fail_only_if_full(Err(io::ErrorKind::StorageFull.into()));
+        }
+        Ok(())
     }
 
     /// Like [`Self::restock_standby`], but keeps the length of the files.
@@ -155,8 +172,7 @@ impl Ballast {
         let target = self.standby_target(state_len);
         let before = self.standby_len;
         if before < target || before > 2 * target {
-            // Leave a margin, because groups are added one at a time.
-            let len = (target + state_len / 8).next_multiple_of(PAGE);
+            let len = self.resized_len(state_len);
             let grown = self.standby.iter_mut().try_for_each(|file| file.grow(len));
             self.standby_len = if grown.is_ok() { len } else { before };
             for file in &mut self.standby {

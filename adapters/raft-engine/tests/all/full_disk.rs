@@ -311,3 +311,40 @@ fn puts_that_free_nothing_leave_room_for_votes_and_compactions() {
         assert!(Model::read(&open_large(&fs.kill_image())) == expected);
     }
 }
+
+#[test]
+fn new_keys_between_compactions_do_not_stop_reclamation() {
+    const COUNT: u64 = 100;
+    let fs = SimFs::new(1);
+    let options = model::options().segment_size(1 << 20).create_if_missing(true);
+    let engine = model::open_with(&fs, options, &Resolution::default()).unwrap();
+    let fits = |ops: &[(u64, Op)]| match model::write(&engine, ops, false) {
+        written if is_full(&written) => false,
+        written => written.map(|_| true).unwrap(),
+    };
+    for number in 0.. {
+        if fs.used() > 6 << 20 {
+            take_free_space(&fs);
+        }
+        let (id, index) = (number % COUNT, number / COUNT);
+        if !fits(&[(id, append(index..index + 1, 8000)), (id, put("vote", 1, 20))]) {
+            break;
+        }
+    }
+    engine.sync().unwrap();
+    take_free_space(&fs);
+    let mut key = 0;
+    let mut left: Vec<u64> = (0..COUNT).collect();
+    let compacts = |id| fits(&[(id, Op::Compact(u64::MAX)), (id, put("tr", 1, 1000))]);
+    left.retain(|&id| {
+        while fits(&[(key % COUNT, put(&format!("{key:06}"), 1, 100))]) {
+            key += 1;
+        }
+        let is_compacted = compacts(id);
+        fits(&[(id, put("vote", 2, 21))]);
+        !is_compacted
+    });
+    engine.purge_expired_files().unwrap();
+    left.retain(|&id| !compacts(id));
+    assert_eq!(left.len(), 0, "regions cannot compact");
+}

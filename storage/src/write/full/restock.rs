@@ -101,13 +101,16 @@ impl SpaceReserve {
 
     pub(super) fn restock_standby(&mut self, stream: &mut Stream, state_len: u64) -> Result<()> {
         let io = stream.pending_io.begin(IoSlot::Writer);
-        // The free space of a full disk may be the pool's, and longer standby files never return it.
-        let awaits_pool = self.is_full() && self.ballast.is_standby_short(state_len);
-        let pool_target = if awaits_pool { Some(self.pool_target(stream)) } else { None };
+        let grows_while_full = self.is_full() && self.ballast.is_standby_short(state_len);
+        let pool_target = if grows_while_full { Some(self.pool_target(stream)) } else { None };
         let restocked = self.file_pool.release_if_full(|| {
             if let Some(target) = pool_target {
+                // Longer standby files never return their space, and admit more slots, which would
+                // lengthen them again. They wait until rewrites and entries have room too.
                 self.ballast.recreate_standby(state_len)?;
                 self.ballast.restock_pool(target)?;
+                let for_entries = stream.next_file_len().saturating_sub(stream.active().disk_len());
+                self.ballast.check_room_to_grow(state_len, for_entries)?;
             }
             self.ballast.restock_standby(state_len)
         });
