@@ -9,6 +9,7 @@ use hardlog::{
     DataLoss,
     fs::LockState,
     inspect::{Advice, Code, Finding, Outcome, Severity, VerifyReport},
+    layout::RAFT_ENGINE_MARKER,
 };
 
 use crate::{
@@ -19,6 +20,10 @@ use crate::{
 /// Follows the verdict if a term or vote may be lost, because the verdict alone can look harmless.
 pub(crate) const VOTE_WARNING: &str =
     "  A vote may be lost: do not let this node vote under its old id.";
+
+/// hardlog-raft-engine cannot keep a region from voting, so it refuses the whole directory.
+const RESOLVE_FIRST: &str = "hardlog-raft-engine does not start while a region is corrupt or has \
+    lost writes. Run hardlog-resolve DIR, which names those regions and the choices.";
 
 /// The values of the JSON field `advice`.
 pub(crate) const NAMES: [&str; 8] = [
@@ -95,6 +100,9 @@ pub(crate) fn print(
     for reason in reasons(advice, report) {
         out.paragraph("  ", &reason)?;
     }
+    if matches!(advice, Advice::StartWithoutVoting | Advice::ReplaceGroups) && has_regions(dir) {
+        out.paragraph("  ", RESOLVE_FIRST)?;
+    }
     if advice == Advice::Repair {
         let text = "Stop the node, and run repair with --from-replica OTHER, where OTHER is a copy \
                     of a healthy node's log.";
@@ -104,14 +112,26 @@ pub(crate) fn print(
 }
 
 /// Prints [`Advice::Repair`] after a repair whose replica could not restore some groups.
-pub(crate) fn print_for_remaining_groups(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
+pub(crate) fn print_for_remaining_groups(
+    report: &VerifyReport,
+    dir: &Path,
+    out: &mut Out,
+) -> io::Result<()> {
     let action = "repair the remaining groups from another replica, or replace them";
     let action = out.styled(Style::Bad, action);
     out.line(&format!("ADVICE  {action}"))?;
     for reason in reasons(Advice::Repair, report) {
         out.paragraph("  ", &reason)?;
     }
+    if has_regions(dir) {
+        return out.paragraph("  ", RESOLVE_FIRST);
+    }
     out.paragraph("  ", "The other groups can run in the meantime.")
+}
+
+/// Whether hardlog-raft-engine uses the directory.
+fn has_regions(dir: &Path) -> bool {
+    dir.join(RAFT_ENGINE_MARKER).is_file()
 }
 
 fn reasons(advice: Advice, report: &VerifyReport) -> Vec<String> {

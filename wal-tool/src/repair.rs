@@ -450,7 +450,7 @@ fn print_applied(applied: &Applied, dir: &Path, backup: &Path, out: &mut Out) ->
 fn print_advice(plan: &Plan, report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
     let advice = advice_after(plan, report);
     if advice == Advice::Repair && plan.needs_another_replica() {
-        advice::print_for_remaining_groups(report, out)?;
+        advice::print_for_remaining_groups(report, dir, out)?;
     } else {
         advice::print(advice, report, dir, out)?;
     }

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// An error describes at most this many regions, and only names the others.
-const DESCRIBED_MAX: usize = 5;
+const DESCRIBED_MAX: usize = 2;
 /// The only cause of damage that a [`Resolution`] can accept.
 const LOST_WRITES: &str = "it has lost synced writes";
 
@@ -234,14 +234,23 @@ fn describe(damaged: &BTreeMap<u64, String>, dir: &str) -> String {
     for (id, why) in damaged.iter().take(DESCRIBED_MAX) {
         let _ = write!(text, "region {id} is damaged: {why}; ");
     }
-    if damaged.values().any(|why| why == LOST_WRITES) {
-        let _ =
-            write!(text, "`hardlog-resolve {dir} --accept-loss` keeps what is left of them; or ");
+    if damaged.len() > DESCRIBED_MAX {
+        let _ = write!(text, "{} regions are damaged in all; ", damaged.len());
+    }
+    if damaged.values().all(|why| why == LOST_WRITES) {
+        // The loss is recorded, so another repair would change nothing.
+        let _ = write!(
+            text,
+            "their votes may be outdated, so keep them with `hardlog-resolve {dir} --accept-loss` \
+             only if they have no peers; otherwise"
+        );
+    } else {
+        let _ = write!(text, "run `wal-tool verify {dir}` and repair the log, or");
     }
     let ids: Vec<String> = damaged.keys().map(u64::to_string).collect();
     format!(
-        "{text}run `wal-tool verify {dir}` and repair the log, or replace the node, or give up the \
-         damaged regions with `hardlog-resolve {dir} --discard {}`",
+        "{text} replace the node, or give up the damaged regions with `hardlog-resolve {dir} \
+         --discard {}`",
         ids.join(",")
     )
 }

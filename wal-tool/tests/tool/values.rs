@@ -94,3 +94,21 @@ fn a_region_with_a_damaged_value_is_named_and_not_listed() {
     assert!(listed.contains("region 2: damaged") && listed.contains("n2"), "{listed}");
     assert!(!listed.contains("new"), "{listed}");
 }
+
+#[test]
+fn the_advice_after_a_loss_names_the_program_that_lets_the_node_start() {
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    let home = home.path();
+    drop(write(&home.join("n1")));
+    assert!(!keys::succeed(home, "verify n1").contains("hardlog-resolve"));
+    let (groups, _) =
+        hardlog::Groups::open(home.join("n1"), hardlog::Options::new()).expect("open the log");
+    groups.get(1).expect("get the group").append_commands(0, ["a", "b"]).expect("append");
+    groups.close().expect("close the log");
+    let command = "truncate n1 --group 1 --after 1";
+    let plan = keys::json(home, command);
+    let digest = plan["digest"].as_str().expect("a digest");
+    tool(home, &format!("{command} --apply --plan-digest {digest} --accept-loss 2..2"));
+    let verified = text(&tool(home, "verify n1").stdout);
+    assert!(verified.contains("hardlog-resolve"), "{verified}");
+}

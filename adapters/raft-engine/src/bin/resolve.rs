@@ -60,5 +60,7 @@ fn parse(mut args: impl Iterator<Item = String>) -> Option<Command> {
 fn run(command: Command) -> Result<(), Box<dyn std::error::Error>> {
     let config = Config { dir: command.dir, ..Config::default() };
     let options = config.to_options().keys(command.key_file.map(MasterKey::from_file).transpose()?);
-    Ok(Engine::resolve(config, options, &command.resolution)?)
+    Engine::resolve(config, options, &command.resolution)?;
+    let _ = writeln!(io::stdout(), "The directory opens. Start the node.");
+    Ok(())
 }
