@@ -112,7 +112,8 @@ impl Options {
         /// A rotation visits every group, so with tens of thousands of groups this raises the rate
         /// of writes. The directory then needs up to five times this much more space, and an open
         /// reads up to this many bytes. After a full disk, appends resume only with room for such a
-        /// segment, so keep it a small part of the volume.
+        /// segment, so keep it a small part of the volume. While it grows, such a log also zero-fills
+        /// its space on a fast disk, and so writes each byte twice.
         large_segment_size: u64,
         /// Bytes that may be written and not yet synced before `write` waits; 32 MiB by default.
         /// [`Options::recent_max`] limits them too.

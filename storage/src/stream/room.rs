@@ -159,14 +159,30 @@ impl Stream {
         self.active().preallocated_len() >= self.segment_len()
     }
 
-    /// Whether syncs are currently so large that zero-filling is skipped.
+    /// Whether syncs are currently so large that the next file is not zero-filled.
     pub(crate) fn has_large_syncs(&self) -> bool {
-        self.would_have_large_syncs(0)
+        self.sync_len(0) >= self.large_sync_len()
     }
 
-    /// Like [`Self::has_large_syncs`], after writing `more` bytes.
-    fn would_have_large_syncs(&self, more: u64) -> bool {
-        self.mean_sync_len.max(self.offsets.unsynced() + more) >= self.large_sync_len()
+    /// Whether syncs are so large that bandwidth matters more than latency, on any disk.
+    pub(crate) const fn has_bulk_writes(&self) -> bool {
+        self.mean_sync_len >= LARGE_SYNC_LEN
+    }
+
+    /// Whether the active segment is zero-filled, after `more` bytes are written.
+    pub(crate) fn fills_active(&self, more: u64) -> bool {
+        let mut limit = self.large_sync_len();
+        if self.options.large_segment_size > self.options.segment_size {
+            // The application prefers a high rate. The long steps in this segment raise it even on a
+            // fast disk, where the many short ones in the next file lower it.
+            limit = LARGE_SYNC_LEN.min(self.segment_len() / 16);
+        }
+        self.sync_len(more) < limit
+    }
+
+    /// The bytes that a sync is expected to cover, after `more` are written.
+    fn sync_len(&self, more: u64) -> u64 {
+        self.mean_sync_len.max(self.offsets.unsynced() + more)
     }
 
     pub(super) fn large_sync_len(&self) -> u64 {
@@ -257,7 +273,8 @@ impl Stream {
                     needed += new_until - at;
                 }
             }
-            let zero_step = (!self.would_have_large_syncs(end - at)).then(|| self.zero_fill_len());
+            let zero_step =
+                if self.fills_active(end - at) { Some(self.zero_fill_len()) } else { None };
             return Room::AfterExtension(Extension { end: needed, zero_step });
         }
         Room::Here

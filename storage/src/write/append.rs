@@ -427,8 +427,8 @@ impl Wal {
             groups.record_marker(seq);
         }
         let frees_segment = retention.unproven() == Some(seq) && retention.has_unproven_segments();
-        let is_prepared = space.file_pool().is_ready() && stream.is_preallocated();
-        let needs_zeros = !is_prepared && !stream.has_large_syncs();
+        let needs_zeros = !space.file_pool().is_ready() && !stream.has_large_syncs()
+            || !stream.is_preallocated() && stream.fills_active(0);
         let size = stream.segment_len();
         if tasks.record_write(stream.offsets().end(), size, needs_zeros) || frees_segment {
             self.worker_wake.now();

@@ -4,7 +4,7 @@
 //! The first sync of a block that is only allocated must also record that the block is in use. With
 //! a journal, that takes two or three round trips instead of one. Space is therefore zero-filled
 //! before it is written, unless syncs are so large that bandwidth matters more than round trips
-//! (`Stream::has_large_syncs`).
+//! (`Stream::has_large_syncs` and `Stream::fills_active`).
 //!
 //! | File | What its zeros cost a sync of batches | Steps |
 //! |---|---|---|
@@ -294,7 +294,7 @@ fn fill_active(wal: &Wal) -> Result<()> {
     // A step may lengthen the file, which a nearly empty log should not need.
     let lead = step.min(end.saturating_sub(segment.header.initial_synced_len));
     let due = stream.segment_len().min(end + stream.reserve() + lead);
-    if from >= due || stream.has_large_syncs() || space.is_full() || stream.health.is_halted() {
+    if from >= due || !stream.fills_active(0) || space.is_full() || stream.health.is_halted() {
         return Ok(());
     }
     let size = stream.file_len_for(due);

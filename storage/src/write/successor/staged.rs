@@ -47,6 +47,8 @@ use crate::{
 
 /// A write that waits for another thread's step checks again after this time at the latest.
 const WAIT_MAX: Duration = Duration::from_millis(10);
+/// During bulk writes, the tail may take only the lead divided by this number.
+const BULK_LEAD_DIVISOR: u64 = 4;
 
 /// The part of a staged rotation that the writer lock protects.
 #[derive(Debug, Default)]
@@ -244,7 +246,12 @@ fn begin(wal: &Wal) -> Result<Option<StagedRotation>> {
     };
     space.file_pool().begin_staged(&blank);
     let end = stream.offsets().end();
-    staging.tail = Some(Tail::new(end, stream.rotation_lead(), space.segment_overhead()));
+    let mut lead = stream.rotation_lead();
+    if stream.has_bulk_writes() {
+        // Such writers outrun the steps anyway, and a write in the tail costs several ordinary ones.
+        lead /= BULK_LEAD_DIVISOR;
+    }
+    staging.tail = Some(Tail::new(end, lead, space.segment_overhead()));
     StagedRotation::new(wal, &writer, blank).map(Some)
 }
 

@@ -96,8 +96,14 @@ fn removing_groups_in_any_order_leaves_the_others_in_theirs() {
 
 #[test]
 fn only_many_groups_on_a_fast_disk_skip_the_zeros_for_syncs_of_24_kib() {
-    for (count, micros, skips) in [(2000, 150, true), (2000, 800, false), (10, 150, false)] {
-        let options = Options::new().segment_size(1 << 20);
+    let cases = [
+        (2000, 150, true, 0),
+        (2000, 800, false, 0),
+        (10, 150, false, 0),
+        (2000, 150, true, 8 << 20),
+    ];
+    for (count, micros, skips, large_size) in cases {
+        let options = Options::new().segment_size(1 << 20).large_segment_size(large_size);
         let groups = Groups::create_on(Arc::new(SimFs::new(1)), options).unwrap();
         let mut log = groups.add_all(0..count).unwrap().remove(0);
         for _ in 0..60 {
@@ -115,5 +121,7 @@ fn only_many_groups_on_a_fast_disk_skip_the_zeros_for_syncs_of_24_kib() {
             stream.record_sync_time(Duration::from_micros(micros));
         }
         assert_eq!(stream.has_large_syncs(), skips, "{count} groups, syncs of {micros} µs");
+        assert_eq!(stream.fills_active(0), !skips || large_size > 0);
+        assert!(!stream.fills_active(96 << 10));
     }
 }
