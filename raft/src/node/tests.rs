@@ -64,6 +64,8 @@ fn many_callers_share_batches_and_each_gets_its_own_reply() {
 fn a_follower_redirects_requests_to_the_leader() {
     let cluster = Cluster::start(3);
     cluster.write("x");
+    // The write needs only one follower, so the other may not have heard from the leader yet.
+    cluster.agree();
     let leader = cluster.leader();
     let follower = (1..=3).find(|id| *id != leader).unwrap();
     let refused = Err(ProposeError::NotLeader { leader: Some(leader) });

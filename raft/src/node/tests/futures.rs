@@ -104,13 +104,17 @@ fn a_subscriber_sees_the_next_leader_and_the_shutdown_of_its_node() {
 
 #[test]
 fn a_panic_in_any_callback_leaves_the_node_running() {
+    /// Skips the panic hook, whose backtrace can take so long that the node counts as stalled.
+    fn unwind() {
+        std::panic::resume_unwind(Box::new("the callback failed"));
+    }
     let mut cluster = Cluster::start(1);
     cluster.write("before");
     let handle = cluster.handle(1);
-    handle.submit("panicked".into(), |_| panic!("placed"), |_| panic!("done"));
-    handle.read(|_| panic!("read"));
-    handle.change_membership(Change::Remove { id: 9 }, |_| panic!("change"));
-    handle.transfer_leadership(None, |_| panic!("transfer"));
+    handle.submit("panicked".into(), |_| unwind(), |_| unwind());
+    handle.read(|_| unwind());
+    handle.change_membership(Change::Remove { id: 9 }, |_| unwind());
+    handle.transfer_leadership(None, |_| unwind());
     cluster.write("after");
     assert_eq!(cluster.commands(1), ["before", "panicked", "after"]);
     cluster.shutdown(1);
