@@ -259,7 +259,7 @@ pub(crate) fn run_restore(args: &RestoreArgs, keys: &KeyFiles, out: &mut Out) ->
         }
         out.line("  This copy lacks all votes and entries written since the backup. While the")?;
         out.line("  cluster runs, do not start it under its old id: add a new node instead.")?;
-        out.line("  To start a new cluster from the backup, use hardlog-kv restore.")?;
+        out.line("  If the log is from hardlog-kv, `hardlog-kv restore` starts a new cluster.")?;
     } else {
         let mut object = json!({
             "schema": "wal-tool.restore/1",
