@@ -155,7 +155,8 @@ impl<'a> Record<'a> {
     #[must_use]
     pub fn decode(payload: &'a [u8]) -> Option<Self> {
         let mut records = Records(payload);
-        records.next().filter(|_| records.0.is_empty())
+        let first = records.next()?;
+        if records.0.is_empty() { Some(first) } else { None }
     }
 }
 

@@ -203,7 +203,7 @@ macro_rules! term_as_leader {
             }
 
             fn from_header(term: u64, tag: u64) -> Option<Self> {
-                Self::try_from(term).ok().filter(|_| tag == 0)
+                if tag == 0 { Self::try_from(term).ok() } else { None }
             }
         }
     )*};

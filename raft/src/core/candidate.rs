@@ -157,7 +157,7 @@ impl<L: LogView> Core<L> {
         candidate.answers.insert(self.id, true);
         self.role = Role::PreCandidate(candidate);
         self.record_role("no leader was heard");
-        self.record_vote_request(true);
+        self.record_vote_request();
         self.request_missing_votes();
         self.count_pre_votes();
     }
@@ -182,7 +182,7 @@ impl<L: LogView> Core<L> {
             (false, false) => "no leader was heard",
         };
         self.record_role(why);
-        self.record_vote_request(false);
+        self.record_vote_request();
         self.request_missing_votes();
     }
 

@@ -84,7 +84,8 @@ impl<L: LogView> Core<L> {
         }
     }
 
-    pub(super) fn record_vote_request(&mut self, pre: bool) {
+    pub(super) fn record_vote_request(&mut self) {
+        let pre = matches!(self.role, super::Role::PreCandidate(_));
         self.record_event(|core| EventKind::AskVote {
             term: core.term + u64::from(pre),
             pre,

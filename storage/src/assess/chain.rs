@@ -156,7 +156,10 @@ impl<'a> ChainWalk<'a> {
             ),
             "the walk makes no progress from {link:?} to {resume:?}"
         );
-        let resume = resume.filter(|_| self.needs_before(link.lost_id(), None));
+        if resume.is_some() && !self.needs_before(link.lost_id(), None) {
+            // The older segments are obsolete, so the walk ends here.
+            return Ok(ChainBreak { writers, resume: None });
+        }
         Ok(ChainBreak { writers, resume })
     }
 
@@ -196,7 +199,8 @@ impl<'a> ChainWalk<'a> {
         headers: impl Iterator<Item = &'h SegmentHeader>,
     ) -> Option<SegmentId> {
         let older = headers.filter(|it| it.id < link.lost_id() && it.log_id == self.log_id);
-        older.map(|header| header.id).max().filter(|_| self.needs_before(link.lost_id(), None))
+        let newest = older.map(|header| header.id).max()?;
+        if self.needs_before(link.lost_id(), None) { Some(newest) } else { None }
     }
 
     /// Returns the segments of other logs among the files that are not in `chain`, oldest first. If
@@ -209,8 +213,12 @@ impl<'a> ChainWalk<'a> {
                 foreign.push(id);
             }
         }
-        let newest = chain.last().copied().filter(|_| 2 * foreign.len() >= self.files.len());
-        Ok(newest.into_iter().chain(foreign).collect())
+        if 2 * foreign.len() >= self.files.len()
+            && let Some(&newest) = chain.last()
+        {
+            foreign.insert(0, newest);
+        }
+        Ok(foreign)
     }
 
     fn header(&self, id: SegmentId) -> Result<Option<SegmentHeader>> {
@@ -287,5 +295,9 @@ fn last_write_seqs(fs: &dyn Fs, id: SegmentId) -> Result<Option<BTreeMap<GroupNu
         is_complete = state.is_last_batch();
         if is_complete { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
-    Ok(unless_lost(read)?.filter(|_| is_complete).map(|_| rows))
+    if unless_lost(read)?.is_none() || !is_complete {
+        // The rows that were not read could belong to any group.
+        return Ok(None);
+    }
+    Ok(Some(rows))
 }

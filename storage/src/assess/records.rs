@@ -275,18 +275,24 @@ impl Reader<'_, '_> {
         if is_whole {
             self.scan.last_whole_seq = seq;
         }
-        self.scan.counts.markers += u64::from(is_marker);
-        self.scan.counts.batches += u64::from(!is_marker);
-        for group in changes.per_group().iter().filter(|_| !is_marker) {
-            let first = group.created.as_ref().map(|created| created.first);
-            let new = || first.map(|it| GroupContents::starting_with(it, it)).unwrap_or_default();
-            let contents = self.scan.groups.entry(group.number).or_insert_with(new);
-            group.changes.iter().for_each(|change| contents.observe(change));
+        if is_marker {
+            self.scan.counts.markers += 1;
+        } else {
+            self.scan.counts.batches += 1;
+            for group in changes.per_group().iter() {
+                let first = group.created.as_ref().map(|created| created.first);
+                let new =
+                    || first.map(|it| GroupContents::starting_with(it, it)).unwrap_or_default();
+                let contents = self.scan.groups.entry(group.number).or_insert_with(new);
+                group.changes.iter().for_each(|change| contents.observe(change));
+            }
         }
         if let GroupChanges::Rewritten(records) = &changes {
             for record in records {
                 self.scan.groups.entry(record.number()).or_default().is_changed = true;
-                self.scan.cut_rewrites.extend((!is_whole).then_some(record.number()));
+                if !is_whole {
+                    self.scan.cut_rewrites.push(record.number());
+                }
                 if let RewriteRecord::Lost(number, id, _) = *record {
                     let detail = "the payload was already unreadable when the entry was rewritten";
                     let finding = Finding::error(Code::W202, &self.file.path, detail);

@@ -94,7 +94,7 @@ pub(crate) const SEGMENT_DIGITS: usize = 20;
 pub(crate) fn segment_id(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".wal")?;
     let is_padded = digits.len() == SEGMENT_DIGITS && digits.bytes().all(|b| b.is_ascii_digit());
-    digits.parse().ok().filter(|_| is_padded)
+    if is_padded { digits.parse().ok() } else { None }
 }
 
 /// The directories of a log.

@@ -115,12 +115,12 @@ pub(crate) struct RowBounds {
 
 impl RowLocation<'_> {
     pub(crate) fn bounds(&self) -> RowBounds {
-        // A version from before a failed write may still use batches past the sealed length.
-        let sealed_len = || Some(self.segment.sealed().filter(|_| self.sealed)?.len);
         let end = match self.end {
             _ if self.is_rewritten => u64::from(self.row.offset) + 1,
             Some(end) => end.into(),
-            None => sealed_len().unwrap_or(u64::MAX),
+            // A version from before a failed write may still use batches past the sealed length.
+            None if !self.sealed => u64::MAX,
+            None => self.segment.sealed().map_or(u64::MAX, |sealed| sealed.len),
         };
         RowBounds { end, seq_max: self.seq_max }
     }

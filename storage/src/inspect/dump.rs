@@ -254,7 +254,11 @@ fn dump_to(
     });
     report.findings.splice(..0, damage);
     report.troubles.extend(troubles);
-    Ok((report, position.filter(|_| flow.is_continue()), codec))
+    if flow.is_break() {
+        // The caller stopped before the end of the log.
+        position = None;
+    }
+    Ok((report, position, codec))
 }
 
 /// Returns the segments that may hold the selected rows, oldest first.
@@ -444,12 +448,17 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
             let stored = StoredEntry::in_run(at, bytes, run, i);
             let StoredEntry { id, payload, is_intact: sound, .. } = stored;
             let row = EntryRow { id, segment, offset, payload, sound };
-            match self.decoder.as_mut().filter(|_| sound).map(|decoder| decoder.decode(&stored)) {
-                None => (self.each)(DumpRow::Entry(row))?,
-                Some(Some(ref payload)) => {
-                    (self.each)(DumpRow::Entry(EntryRow { payload, ..row }))?
+            let decoder = match &mut self.decoder {
+                Some(decoder) if sound => decoder,
+                // A corrupt payload cannot be decoded, so it is shown as it is stored.
+                _ => {
+                    (self.each)(DumpRow::Entry(row))?;
+                    continue;
                 }
-                Some(None) => {
+            };
+            match decoder.decode(&stored) {
+                Some(ref payload) => (self.each)(DumpRow::Entry(EntryRow { payload, ..row }))?,
+                None => {
                     (self.each)(DumpRow::Entry(EntryRow { sound: false, ..row }))?;
                     self.damage(Finding::invalid_envelope(&file.path, at, id))?;
                 }

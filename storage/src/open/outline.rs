@@ -261,7 +261,7 @@ impl OutlineReader<'_> {
             ));
         }
         *durable = at.header.durable.max(*durable);
-        let changes = changes.filter(|_| !marker);
+        let changes = if marker { None } else { changes };
         batches.push(BatchRecord { offset, end: at.end(), seq, marker, changes });
     }
 }

@@ -99,7 +99,11 @@ impl LogReader {
     #[must_use]
     pub fn last_log_index(&self) -> Option<Index> {
         let version = self.published.version();
-        version.state.last.map(|id| id.index).filter(|_| !version.state.is_empty())
+        if version.state.is_empty() {
+            // `last` may still name a trimmed entry.
+            return None;
+        }
+        version.state.last.map(|id| id.index)
     }
 
     /// Returns the index of the next entry to be appended.
@@ -283,8 +287,12 @@ impl LogReader {
         // If the index rows cannot be loaded, only the per-entry overhead is counted.
         for location in version.index.row_locations(first, next).unwrap_or_default() {
             let is_whole_row = location.row.first == at;
-            let known = version.index.rewritten_bytes(at).or(location.row.payload_bytes());
-            let known = known.filter(|_| is_whole_row);
+            let known = if is_whole_row {
+                version.index.rewritten_bytes(at).or(location.row.payload_bytes())
+            } else {
+                // The row's total includes entries before `at`.
+                None
+            };
             let stored = known.unwrap_or_else(|| {
                 let cut = self.stored_entries(at..location.next, u64::MAX);
                 cut.filter_map(Result::ok).map(|stored| stored.entry.payload.len() as u64).sum()

@@ -253,7 +253,8 @@ impl FilePool {
     /// Returns `None` if there is none, or if a file is ready anyway.
     pub(crate) fn wants_sync(&self, active: SegmentId) -> Option<SegmentId> {
         let mut unsynced = self.waiting.iter().filter(|file| !file.is_recyclable(active));
-        unsynced.next_back().filter(|_| !self.is_ready()).map(|file| file.segment.id())
+        let newest = unsynced.next_back()?;
+        if self.is_ready() { None } else { Some(newest.segment.id()) }
     }
 
     /// Records a directory sync that covers the renames of the segments up to `newest`.

@@ -56,6 +56,14 @@ pub(super) struct Deleter {
     holds: Arc<()>,
 }
 
+/// What becomes of an obsolete segment's file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Disposal {
+    Delete,
+    /// The file has been moved to the file pool.
+    Recycle,
+}
+
 impl Deleter {
     pub(super) fn new(
         fs: &Arc<dyn Fs>,
@@ -108,7 +116,7 @@ impl Deleter {
         let mut failed = lock(&self.failed);
         if !failed.is_empty() && !self.is_deferred(is_full) {
             failed.retain(|segment| {
-                let deleted = self.unlink(segment, false);
+                let deleted = self.unlink(segment, Disposal::Delete);
                 deleted.inspect_err(|e| report(&*self.fs, "delete a segment", e)).is_err()
             });
         }
@@ -145,7 +153,8 @@ impl Deleter {
         drop(writer);
         drop(versions);
         let len = segment.disk_len();
-        if let Err(e) = self.unlink(&segment, is_recycled) {
+        let disposal = if is_recycled { Disposal::Recycle } else { Disposal::Delete };
+        if let Err(e) = self.unlink(&segment, disposal) {
             report(&*self.fs, "delete a segment", &e);
             failed.push(segment);
         } else {
@@ -184,7 +193,7 @@ impl Deleter {
     }
 
     /// Unlinks a segment's index file, and the segment itself unless it was moved for recycling.
-    fn unlink(&self, segment: &Segment, is_recycled: bool) -> Result<()> {
+    fn unlink(&self, segment: &Segment, disposal: Disposal) -> Result<()> {
         assert!(
             segment.sealed().is_some(),
             "segment {} is deleted before it has a durable successor",
@@ -196,7 +205,7 @@ impl Deleter {
         }
         // DURABILITY: no directory sync: if the name reappears, the next open finds that the chain
         // does not include it and deletes it again.
-        if !is_recycled
+        if disposal == Disposal::Delete
             && let Err(e) = self.fs.unlink(Dir::Root, &segment_name(segment.id()))
             && e.kind() != ErrorKind::NotFound
         {

@@ -436,12 +436,16 @@ impl SpaceReserve {
         full.is_exhausted = true;
     }
 
-    /// Ends a pass. `is_complete` is true if it found nothing more that is worth reclaiming.
-    pub(super) fn end_pass(&mut self, stream: &mut Stream, is_complete: bool) {
-        let full = self.set_full(stream);
-        full.pass_allowance = None;
-        full.is_exhausted &= is_complete;
+    /// Ends a pass that found nothing more that is worth reclaiming.
+    pub(super) fn end_pass(&mut self, stream: &mut Stream) {
+        self.set_full(stream).pass_allowance = None;
         self.resume_if_room(stream);
+    }
+
+    /// Ends a pass after which another one may still free a segment.
+    pub(super) fn end_partial_pass(&mut self, stream: &mut Stream) {
+        self.set_full(stream).is_exhausted = false;
+        self.end_pass(stream);
     }
 
     /// Whether the disk is full and another pass would probably be futile.

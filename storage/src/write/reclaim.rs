@@ -452,7 +452,10 @@ impl<'a> Reclaimer<'a> {
                 // whole segment.
                 stream.restart_growth();
             }
-            space.end_pass(stream, matches!(is_done, Ok(true)));
+            match is_done {
+                Ok(true) => space.end_pass(stream),
+                _ => space.end_partial_pass(stream),
+            }
         });
         match is_done {
             // Running out of space does not fail the call, because the trims are durable. A later

@@ -525,8 +525,14 @@ pub(super) fn read_stored(
     let mut all = StoredEntries::new(log.mode);
     let mut len = 0;
     for index in indexes.clone() {
-        let scanned = scanned.filter(|_| unscanned.is_none() && live.contains(&index));
-        let stored = scanned.and_then(|scanned| scanned.get(log, version, index)).or_else(|| {
+        let found = match scanned {
+            // Once the reader has started, it supplies all remaining entries in order.
+            Some(scanned) if unscanned.is_none() && live.contains(&index) => {
+                scanned.get(log, version, index)
+            }
+            _ => None,
+        };
+        let stored = found.or_else(|| {
             let left = max.saturating_sub(len);
             let read = || reader.entries_of(Arc::clone(version), index..indexes.end, left).stored();
             unscanned.get_or_insert_with(read).next()?.ok()

@@ -69,7 +69,7 @@ pub(crate) fn run(wal: &Weak<Wal>) {
         }
         let position = wal.writer().stream.position();
         schedule.is_outpaced = write_rate.update(position, Instant::now()) > wal.options.scrub_rate;
-        let due = next_due(&wal, &mut schedule);
+        let mut due = next_due(&wal, &mut schedule);
         let oldest = if schedule.is_behind() { Some(started) } else { schedule.oldest_scrub() };
         metrics::oldest_unverified(oldest.map(|at| at.elapsed()).unwrap_or_default());
         let now = Instant::now();
@@ -84,7 +84,11 @@ pub(crate) fn run(wal: &Weak<Wal>) {
             continue;
         }
         let is_idle = due.is_none();
-        let Some(segment) = due.filter(|_| !is_snapshots_turn) else {
+        if is_snapshots_turn {
+            // Segments and snapshots alternate, so that neither starves.
+            due = None;
+        }
+        let Some(segment) = due else {
             is_snapshots_turn = false;
             if !snapshots.take_turn(&wal, now) && is_idle {
                 wal.scrub_wake.wait(PAUSE);

@@ -98,7 +98,9 @@ impl SegmentReplay<'_> {
         let mut tail = tail_loss(ending, latest, number, log.last_write_seq.unwrap_or(ending.seq));
         if records_writers {
             let may_have_written = self.attribute_damage(log, attribution, chain);
-            tail = tail.max(may_have_written.then_some(DataLoss::UnprovenTail));
+            if may_have_written {
+                tail = tail.max(Some(DataLoss::UnprovenTail));
+            }
             if !log.hidden.vote {
                 // No newer term is lost, so no leader has replaced the entries of this one.
                 log.ledger.confirm_term(log.ledger.state.hard_state.term);
@@ -106,7 +108,10 @@ impl SegmentReplay<'_> {
         } else {
             log.hidden = self.hidden;
             log.is_stateless = self.has_state != Some(true);
-            tail = tail.filter(|_| !self.store.is_newest_lost);
+            if self.store.is_newest_lost {
+                // This segment is not the end of the log.
+                tail = None;
+            }
         }
         log.lose_tail(tail);
         let HiddenHardState { vote, any } = log.hidden;
@@ -153,7 +158,7 @@ impl SegmentReplay<'_> {
         let may_hide_mark = self.header.confines_damage()
             && !self.rows_read.contains(&log.number)
             && log.unmarked_in != Some(newest);
-        if let Some(offset) = self.state_gap.filter(|_| may_hide_mark) {
+        if may_hide_mark && let Some(offset) = self.state_gap {
             // A repair stores this cause, from which the next one infers the same doubt.
             log.corruption =
                 Some(GroupCorruption { segment: newest, offset, reason: Reason::State });

@@ -77,7 +77,9 @@ fn encode_batch<'a>(
         len += 184 + state.slots.values().map(|slot| 24 + slot.value.len()).sum::<usize>();
         states.push(state);
     }
-    if let Some(shared) = shared.filter(|_| rows.peek().is_none()) {
+    if let Some(shared) = shared
+        && rows.peek().is_none()
+    {
         summary::encode_shared(&mut out, shared);
     }
     let slots = states.iter().flat_map(|state| state.slots.values());

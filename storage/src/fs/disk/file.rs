@@ -238,9 +238,13 @@ impl DiskFile {
             "a held file was closed: {:?}",
             self.handle
         );
-        let Some(reopen_info) = reopen_info.filter(|_| self.handle.file().is_none()) else {
+        let Some(reopen_info) = reopen_info else {
             return Ok(false);
         };
+        if self.handle.file().is_some() {
+            // The file is already open.
+            return Ok(false);
+        }
         let file = self.disk.reopen(reopen_info, self.handle.access)?;
         *self.handle.file.write().unwrap_or_else(PoisonError::into_inner) = Some(file);
         Ok(true)
@@ -369,8 +373,12 @@ impl File for DiskFile {
     fn rest(&self, dir: Dir, name: &str) {
         {
             let mut reopen_info = lock_unpoisoned(&self.handle.reopen_info);
+            if reopen_info.is_some() {
+                // An earlier call has recorded how to reopen the file.
+                return;
+            }
             let known = self.handle.file().as_ref().and_then(|file| Identity::of(file).ok());
-            let Some(identity) = known.filter(|_| reopen_info.is_none()) else { return };
+            let Some(identity) = known else { return };
             *reopen_info = Some(ReopenInfo { dir, name: name.to_owned(), identity });
         }
         self.disk.opened(&self.handle);

@@ -256,7 +256,7 @@ impl EntryIndex {
             return;
         }
         // The entries from `next` on keep their IDs.
-        let following = self.runs.at_or_before(next).filter(|_| next < end).copied();
+        let following = if next < end { self.runs.at_or_before(next).copied() } else { None };
         self.runs.remove(first.index..=next);
         self.last_run = None;
         self.runs.insert(TermRun::of(first));

@@ -69,7 +69,7 @@ impl Wal {
                 Ok(false) => Err(full),
                 Err(error) => Err(error),
             };
-            self.with_space(|space, stream| space.end_pass(stream, false));
+            self.with_space(|space, stream| space.end_partial_pass(stream));
             written
         })
     }
