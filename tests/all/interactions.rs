@@ -3,7 +3,7 @@
 use std::{io::Write, sync::Arc, time::Duration};
 
 use hardlog::{
-    Batch, EntryId, Error, Groups, Log, Options,
+    Batch, Entry, EntryId, Error, Groups, Log, Options,
     fs::{
         Dir,
         sim::{Call, EIO, Effect, Fault, SimFs, When},
@@ -400,4 +400,38 @@ fn a_lost_batch_from_before_the_first_group_stops_the_default_log() {
     let default_log = groups.default_log().map(|log| log.hard_state());
     assert!(matches!(default_log, Err(Error::Corrupt(_))), "{default_log:?}");
     groups.get(7).unwrap();
+}
+
+/// The worker never runs here, so the segments that the hold has kept still wait for deletion.
+#[test]
+fn try_write_waits_for_a_deletion_only_while_the_disk_has_no_room() {
+    let fs = SimFs::new(1);
+    let options = options().background(true).manual_worker(true);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
+    let mut log = groups.default_log().unwrap();
+    let hold = groups.hold();
+    for _ in 0..4 {
+        log.append_commands(1, ["old"]).unwrap();
+        log.trim_prefix(log.next_log_index()).unwrap();
+        log.rotate_now().unwrap();
+    }
+    log.reclaim().unwrap();
+    fs.set_capacity(Some(fs.used()));
+    let payload = vec![1; 8 << 10];
+    let refusal = (0..100).find_map(|_| log.append_commands(1, [payload.clone()]).err());
+    assert!(matches!(refusal, Some(Error::Full { .. })), "{refusal:?}");
+    drop(hold);
+
+    let mut batch = Batch::new();
+    batch.append([Entry::new(log.next_log_index(), 1, payload)]);
+    assert!(matches!(log.try_write(&batch), Err(Error::WouldBlock)));
+    fs.set_capacity(None);
+    let answer = (0..10).find_map(|_| {
+        log.serve_requests();
+        match log.try_write(&batch) {
+            Err(Error::WouldBlock) => None,
+            answer => Some(answer),
+        }
+    });
+    answer.expect("the write does not wait for the worker").unwrap();
 }

@@ -248,9 +248,8 @@ impl Wal {
                 continue;
             }
             let has_entries = request.class == SpaceClass::Entries;
-            if wait == Wait::No && has_entries && self.deleter.is_freeing(&writer) {
-                return Err(Error::WouldBlock);
-            }
+            // Ask before the admission, during which a running deletion may end.
+            let is_freeing = wait == Wait::No && has_entries && self.deleter.is_freeing(&writer);
             if writer.is_near_rotation() {
                 let Some(admitted) = self.pace_write(writer, wait)? else { continue };
                 writer = admitted;
@@ -294,6 +293,7 @@ impl Wal {
             };
             steps = steps.saturating_add(1);
             match made {
+                Err(Error::Full { .. }) if is_freeing => return Err(Error::WouldBlock),
                 Err(full @ Error::Full { .. }) if has_entries && wait == Wait::Yes => {
                     if !may_reclaim {
                         return Err(self.writer().space.with_blocking_entry(full));
