@@ -153,10 +153,16 @@ fn compare(states: &[State], found: &Recovered, loss: Tolerance) -> Check {
 
 /// Whether `found` has all of the model's entries below the index that it reports as lost.
 fn reports_its_losses(found: &View, model: &View) -> bool {
+    let marked = model.mark.map(|mark| mark.id.index);
     // A repair may fall back to an older snapshot, and may trim entries that the snapshot covers.
     let mut model = View { mark: found.mark, ..model.clone() };
     if found.first > model.first && found.mark.is_some_and(|m| found.first <= m.id.index + 1) {
         model.apply(&Op::Trim(found.first));
+        // It may also install a snapshot that a crash left unmarked, which commits its entries.
+        let installed = found.mark.map(|mark| mark.id.index);
+        if installed > marked && installed == Some(found.commit) {
+            model.commit = model.commit.max(found.commit);
+        }
     }
     let Some(lost) = found.lost else { return found.matches(&model) };
     model.entries.iter().take_while(|(id, _)| id.index < lost).all(|(id, payload)| {

@@ -63,8 +63,11 @@ impl World {
         let mut result = Err(Error::WouldBlock);
         for round in 0..ROUNDS_MAX {
             result = self.store().log(key).try_write(batch);
-            // The first call may return the failure of a rotation that an earlier write requested.
-            if result.is_ok() || round > 0 && !matches!(result, Err(Error::WouldBlock)) {
+            // The first call that needs a rotation may return the failure of one that an earlier
+            // write requested. That is the second call if the first had to request a sync.
+            let is_outdated = self.bounds_waits() && matches!(result, Err(Error::Full { .. }));
+            let may_retry = round == 0 || round == 1 && is_outdated;
+            if result.is_ok() || !may_retry && !matches!(result, Err(Error::WouldBlock)) {
                 break;
             }
             if self.bounds_waits() {
