@@ -114,6 +114,15 @@ fn fill(cluster: &TestCluster) {
     }
 }
 
+/// Writes more entries to damage, because a repair may trim all those that a snapshot covers.
+fn append_past_snapshots(cluster: &TestCluster) {
+    let mut client = cluster.client();
+    for n in 0..30 {
+        write_with_retry(&mut client, &["SET", "later", &format!("{n:08} ").repeat(200)]);
+    }
+    cluster.settle();
+}
+
 /// Returns the findings that would need an operator. W201 is excluded: the corrupt header of a
 /// sealed batch without entries remains until the log is trimmed past it, but no data is missing.
 fn errors(dir: &Path) -> Vec<Finding> {
@@ -153,6 +162,7 @@ fn corruption_on_any_node_is_repaired_without_violating_linearizability() {
                 cluster.nodes.start(id).unwrap();
                 await_healthy(&cluster);
             }
+            append_past_snapshots(&cluster);
             (1..=3).for_each(|id| cluster.nodes.kill(id).unwrap());
             for id in 1..=3 {
                 let kind = KINDS[usize::try_from(id - 1).unwrap()];
