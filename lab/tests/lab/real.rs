@@ -3,7 +3,7 @@
 
 use std::{
     fs,
-    io::{BufRead, BufReader, Write},
+    io::{self, BufRead, BufReader, Write},
     path::{Path, PathBuf},
     process::{Child, ChildStdout, Command, Stdio},
     thread,
@@ -56,12 +56,32 @@ fn until(what: &str, mut look: impl FnMut() -> bool) {
     }
 }
 
-/// Sends a command and reads the output until it contains `wanted`.
-fn ask(child: &mut Child, from: &mut BufReader<ChildStdout>, line: &str, wanted: &str) {
+/// Sends a command and returns the output up to the line that contains `wanted`.
+fn ask(child: &mut Child, from: &mut BufReader<ChildStdout>, line: &str, wanted: &str) -> String {
     writeln!(child.stdin.as_mut().unwrap(), "{line}").unwrap();
     let mut read = String::new();
     while !read.contains(wanted) {
         assert_ne!(from.read_line(&mut read).unwrap(), 0, "no {wanted:?} in {read}");
+    }
+    read
+}
+
+/// Waits until the three members are a leader and two followers with the same term, log and commit
+/// index, so that any two of them can elect a leader. Returns the term.
+fn settle(child: &mut Child, from: &mut BufReader<ChildStdout>) -> String {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let table = ask(child, from, "state\n# done", "# done");
+        let members = table.lines().filter(|row| !row.contains("not a member"));
+        let rows = members.filter_map(|row| row.trim_start().strip_prefix("node "));
+        let rows: Vec<Vec<_>> = rows.map(|row| row.split_whitespace().collect()).collect();
+        let count = |role: &str| rows.iter().filter(|row| row[1] == role).count();
+        let agree = rows.iter().all(|row| row.get(2..5) == rows[0].get(2..5));
+        if agree && count("leader") == 1 && count("follower") == 2 {
+            return rows[0][2].to_owned();
+        }
+        assert!(Instant::now() < deadline, "the members do not agree: {table}");
+        thread::sleep(Duration::from_millis(20));
     }
 }
 
@@ -70,21 +90,32 @@ fn real_nodes_recover_from_kills_torn_writes_partitions_and_removal() {
     let Some(server) = server() else { return };
     let dir = TempDir::new().unwrap();
     let mut child = spawn_play(&server, dir.path(), &["--dir", "cluster"]);
+    let mut from = BufReader::new(child.stdout.take().unwrap());
+    let mut text = String::new();
+    let mut run = |script: &str| {
+        text += &ask(&mut child, &mut from, &format!("{script}\n# done"), "# done");
+        assert!(!text.contains("\nerror: "), "{text}");
+        settle(&mut child, &mut from)
+    };
+    // A split vote makes the first leader's term greater than 1.
+    let second_entry = format!(" 2:t{} ", run("pace 0\ncreate 3"));
+    run("# a remark\nset colour green\nname old leader\ncrash old\n\
+         expect old role down\nfails get colour old\nget colour\nrestart old");
+    // `get` waits for the election, which the restarted node could otherwise win.
+    run("name rotten leader\nset a 1\nrot rotten 2\nget a\nrestart rotten");
+    run("expect rotten role follower\nremove rotten\nadd");
+    run("expect 4 role follower\nname torn leader\nset b 2\nwait 300ms");
+    run("tear torn\nexpect torn role down\n\
+         restart torn\nexpect torn verdict unproven-tail\nexpect value a 1");
+    run("name cut leader\ndisconnect cut\nset c 3\nreconnect cut");
+    run("name still leader\nhang still\nset d 4\nresume still");
     let script = "\
-        pace 0\ncreate 3\n# a remark\nset colour green\nname old leader\ncrash old\n\
-        expect old role down\nfails get colour old\nget colour\nrestart old\n\
-        name rotten leader\nset a 1\nrot rotten 2\nrestart rotten\n\
-        expect rotten role follower\nremove rotten\nadd\nexpect 4 role follower\n\
-        name torn leader\nset b 2\nwait 300ms\ntear torn\nexpect torn role down\n\
-        restart torn\nexpect torn verdict unproven-tail\nexpect value a 1\nwait 300ms\n\
-        name cut leader\ndisconnect cut\nset c 3\nreconnect cut\nwait 300ms\n\
-        name still leader\nhang still\nset d 4\nresume still\nwait 300ms\n\
         expect value b 2\ntransfer 4\nexpect leader 4\n\
         fails fill 4\nfails power 4\nfails create 3\nfails rot old 999\n\
         state\nlog\nw run.html\nw run.ndjson\nstop\n";
     child.stdin.take().unwrap().write_all(script.as_bytes()).unwrap();
+    text += &io::read_to_string(from).unwrap();
     let output = child.wait_with_output().unwrap();
-    let text = String::from_utf8(output.stdout).unwrap();
     let error = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.success(), "{text}{error}");
     for expected in [
@@ -100,7 +131,7 @@ fn real_nodes_recover_from_kills_torn_writes_partitions_and_removal() {
         "suspended",
         "disconnected",
         "1 entries faulty",
-        "2:t1 ",
+        &second_entry,
     ] {
         assert!(text.contains(expected), "{expected:?} in {text}{error}");
     }

@@ -52,7 +52,10 @@ impl Sandbox {
     /// Writes an executable shell script and returns its path.
     fn script(&self, name: &str, text: &str) -> String {
         let path = self.path(name);
-        fs::write(&path, format!("#!/bin/sh\n{text}")).unwrap();
+        // If this process wrote the file, a child of another test could inherit it while it is open
+        // for writing, and running the script would then fail with `ETXTBSY`.
+        let write = ["-c", r#"printf '#!/bin/sh\n%s' "$1" > "$2""#, "sh", text];
+        assert!(Command::new("sh").args(write).arg(&path).status().unwrap().success());
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
         path.to_str().unwrap().to_owned()
     }
@@ -133,7 +136,8 @@ fn runs_are_ordered_by_seed_and_a_clean_soak_succeeds() {
     let row = out.lines().find(|line| line.starts_with("a ")).unwrap();
     let cells: Vec<&str> = row.split_whitespace().collect();
     assert_eq!(cells[1..4], ["3", "0", "3"], "{row}");
-    assert!(row.contains(" ms ± "), "{row}");
+    // The unit depends on how long the machine takes to run a process.
+    assert!(matches!(cells[4..], [_, "ms" | "s", "±", _, "ms" | "s"]), "{row}");
 }
 
 #[test]
