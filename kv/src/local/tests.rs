@@ -1,4 +1,4 @@
-use std::net::TcpListener;
+use std::net::{Shutdown, TcpListener};
 
 use super::*;
 
@@ -24,8 +24,11 @@ fn a_reserved_port_can_be_listened_on_but_is_not_free() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = LocalCluster::open(dir.path(), 1, options()).unwrap();
     let address = cluster.addresses()[0];
-    drop(TcpListener::bind(address).unwrap());
-    drop(TcpListener::bind(address).unwrap());
+    for _ in 0..2 {
+        let listener = TcpListener::bind(address).unwrap();
+        // Closing is not enough: a child of another test shares the socket until its exec.
+        let _only_on_linux = socket2::SockRef::from(&listener).shutdown(Shutdown::Both);
+    }
     // Without `SO_REUSEADDR` the port is in use, as it is when the OS looks for a free port.
     let stranger = TcpSocket::new_v4().unwrap();
     stranger.set_reuseaddr(false).unwrap();

@@ -21,6 +21,18 @@ use crate::{
 struct Running {
     _runtime: tokio::runtime::Runtime,
     address: SocketAddr,
+    shared: Arc<Shared>,
+}
+
+impl Running {
+    /// Waits until at most `count` clients have a place. A client cannot observe its release.
+    fn wait_for_clients(&self, count: usize, patience: Duration) {
+        let deadline = Instant::now() + patience;
+        while self.shared.connected() > count {
+            assert!(Instant::now() < deadline, "more than {count} clients stay connected");
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    }
 }
 
 fn start(clients_max: usize) -> Running {
@@ -49,8 +61,9 @@ fn start_on(
     let view = replica.view();
     let members = format!("1={address}@1").parse().unwrap();
     let server = configure(Server::new(1, replica, view, members, clients_max));
+    let shared = server.shared();
     runtime.spawn(async move { server.run(listener).await });
-    Running { _runtime: runtime, address }
+    Running { _runtime: runtime, address, shared }
 }
 
 fn connect(running: &Running) -> TcpStream {
@@ -106,13 +119,8 @@ fn clients_beyond_the_limit_are_rejected_until_one_disconnects() {
     assert_eq!(Reply::read(&mut refused).unwrap(), full);
     first.shutdown(Shutdown::Write).unwrap();
     assert_eq!(first.read(&mut [0]).unwrap(), 0);
-    // The permit is released when the server's task ends, which the client cannot observe, so poll.
-    let again = (0..1000).find_map(|_| {
-        let mut socket = connect(&running);
-        socket.write_all(b"PING\r\n").ok()?;
-        (Reply::read(&mut BufReader::new(socket)).ok()? == pong).then_some(())
-    });
-    assert!(again.is_some());
+    running.wait_for_clients(0, Duration::from_secs(20));
+    assert_eq!(call(&connect(&running), "PING"), pong);
 }
 
 #[test]
@@ -158,7 +166,8 @@ fn stalled_clients_are_disconnected_but_idle_ones_are_not() {
     // The incomplete request gets no reply, and the client that does not read gets only some
     // replies.
     assert!(!matches!(slow.read(&mut [0]), Ok(1..)), "an incomplete request was answered");
-    std::thread::sleep(stall_max);
+    // Reading earlier would end the stall. After four seconds, TCP itself would end the connection.
+    running.wait_for_clients(1, Duration::from_secs(3));
     let mut rest = Vec::new();
     let _ = non_reader.read_to_end(&mut rest);
     assert!(rest.len() < 60 << 20, "{}", rest.len());
