@@ -54,6 +54,10 @@ impl Process {
             while self.control.read_line(&mut line).is_ok_and(|len| len > 0) {}
             panic!("a node has stopped: {line}");
         }
+        // An earlier attempt has added the node, although its leader stepped down before answering.
+        if line.contains("is already a member") {
+            return Some(String::new());
+        }
         line.trim_end().strip_prefix("ok ").map(str::to_owned)
     }
 

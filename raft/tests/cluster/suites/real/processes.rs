@@ -157,7 +157,7 @@ impl Processes {
     ) -> io::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         listener.set_nonblocking(true)?;
-        let dir = tempfile::tempdir()?;
+        let dir = tempfile::tempdir_in(hardlog_effort::low_latency_temp_dir())?;
         let header = Header::of_process("suite", (0..size).map(id).collect());
         let tracer = Tracer::to_file(dir.path().join(OWN_TRACE), &header)?;
         let mut cluster = Self {

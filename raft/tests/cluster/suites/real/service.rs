@@ -110,7 +110,8 @@ fn ask(servers: &[Handle], number: u64) -> u64 {
 
 #[test]
 fn test_server_client() {
-    let dir = tempfile::tempdir().expect("a temporary directory should be created");
+    let dir = tempfile::tempdir_in(hardlog_effort::low_latency_temp_dir())
+        .expect("a temporary directory should be created");
     let bind = |_| TcpListener::bind("127.0.0.1:0").expect("a loopback port should be free");
     let listeners: Vec<TcpListener> = (0..5).map(bind).collect();
     let results: BTreeMap<NodeId, Answers> = (1..=5).map(|id| (id, Answers::default())).collect();
