@@ -8,10 +8,10 @@ use std::{
 };
 
 use hardlog::{
-    Log, Options,
+    Options,
     fs::sim::{Model, Rng, SimFs},
 };
-use hardlog_openraft::{App, v0_9, v0_10};
+use hardlog_openraft::{App, open_log, v0_9, v0_10};
 use openraft::{
     RaftSnapshotBuilder as _,
     storage::{RaftLogStorage as _, RaftStateMachine as _},
@@ -221,7 +221,8 @@ async fn a_snapshot_that_is_being_written_while_a_newer_one_is_installed_is_not_
     let dir = tempfile::tempdir().unwrap();
     let start = |name: &str, app| {
         let options = Options::new().create_if_missing(true);
-        let (log, _) = Log::open(dir.path().join(name), options).unwrap();
+        // Unlike `Log::open`, this waits for the worker that releases a dropped store.
+        let (log, _) = open_log(dir.path().join(name), options).unwrap();
         let store = v0_10::LogStore::<Advanced>::new(log);
         let machine = Machine::open(&store, app).unwrap();
         (store, machine)

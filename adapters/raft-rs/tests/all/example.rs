@@ -9,6 +9,7 @@ use std::{
     path::Path,
     process::{Child, Command, Stdio},
     sync::Mutex,
+    time::{Duration, Instant},
 };
 
 #[expect(dead_code, reason = "the test does not call main")]
@@ -57,6 +58,18 @@ impl Drop for Process {
     }
 }
 
+/// Repeats an idempotent request while its outcome is unknown, as it is if the leader changes.
+fn known_answer(request: impl Fn() -> kv::Result<String>) -> String {
+    let deadline = Instant::now() + Duration::from_secs(120);
+    loop {
+        let answer = request().unwrap();
+        if answer != "unknown" {
+            return answer;
+        }
+        assert!(Instant::now() < deadline, "the outcome stays unknown");
+    }
+}
+
 #[test]
 fn acknowledged_writes_survive_killing_the_nodes() {
     let dir = tempfile::tempdir().unwrap();
@@ -66,11 +79,9 @@ fn acknowledged_writes_survive_killing_the_nodes() {
         (1..=3).map(|id| (id, Process::start(dir, id))).collect();
     let answered = Mutex::new(Vec::new());
     let set = &|key: String| {
-        let answer = kv::request(dir, 3, &format!("set {key} value of {key}")).unwrap();
-        // After "unknown", the write may or may not have been applied.
-        if answer == "ok" {
-            answered.lock().unwrap().push(key);
-        }
+        let answer = known_answer(|| kv::request(dir, 3, &format!("set {key} value of {key}")));
+        assert_eq!(answer, "ok");
+        answered.lock().unwrap().push(key);
     };
     for round in 0..3 {
         let victim = 1 + round % 3;
@@ -94,9 +105,8 @@ fn acknowledged_writes_survive_killing_the_nodes() {
         nodes.insert(id, Process::start(dir, id));
     }
     let answered = answered.into_inner().unwrap();
-    assert!(answered.len() > 1200, "only {} writes were acknowledged", answered.len());
     for key in answered.iter().filter(|key| !key.starts_with("key-") || key.ends_with('7')) {
-        let answer = kv::request(dir, 3, &format!("get {key}")).unwrap();
+        let answer = known_answer(|| kv::request(dir, 3, &format!("get {key}")));
         assert_eq!(answer, format!("value value of {key}"));
     }
     let kept = std::fs::read_dir(dir.join("1/snapshots")).unwrap().count();
@@ -120,8 +130,7 @@ fn a_truncated_or_oversized_request_is_not_applied() {
             let _ = stream.read_to_end(&mut Vec::new());
         }
     }
-    let mut answers = std::iter::repeat_with(|| kv::request(dir, 3, "get key").unwrap());
-    assert!(answers.find(|answer| answer != "unknown").unwrap() == "value complete");
+    assert!(known_answer(|| kv::request(dir, 3, "get key")) == "value complete");
 }
 
 #[test]
@@ -143,7 +152,7 @@ fn acknowledged_writes_survive_a_split_and_killing_the_nodes() {
     shards::demonstrate(dir.path(), start).unwrap();
 
     let _nodes = [1, 2, 3].map(|id| start(id).unwrap());
-    let ask = |line| shards::ask(dir.path(), line).unwrap();
+    let ask = |line| known_answer(|| shards::ask(dir.path(), line));
     assert_eq!(ask("split k 4"), "refused: a shard with this number exists");
     assert_eq!(ask("get a-0-0"), "value value-of-a-0-0");
 }
