@@ -1,6 +1,9 @@
 //! Which files are recycled and when, and that readers never see a recycled file's new contents.
 
-use std::sync::Arc;
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use crate::{
     Entry, Error, Log, Options, Verdict,
@@ -362,18 +365,19 @@ fn end_marks_include_the_checksum_of_the_stale_pages() {
 #[test]
 fn the_next_segment_after_a_trim_uses_the_trimmed_file() {
     let fs = SimFs::new(1);
-    let options = options().background(true).reuse_files(1);
+    // A worker that ran during the rotation could fill the pool with a new file before the trim.
+    let options = options().background(true).manual_worker(true).reuse_files(1);
     let mut log = create(&fs, options.clone());
     fill(&mut log);
     trim(&mut log);
-    let started = std::time::Instant::now();
+    let started = Instant::now();
     let is_ready = || {
         let mut writer = log.wal().writer();
         writer.space.file_pool().is_ready() && pool_files(&fs).len() == 1
     };
     while !is_ready() {
         assert!(started.elapsed().as_secs() < 20, "{:?}", fs.names(Dir::Tmp));
-        std::thread::sleep(std::time::Duration::from_millis(5));
+        log.run_worker(Duration::from_millis(5));
     }
     log.rotate_now().unwrap();
     assert!(header(&fs, active_id(&log)).recycled && end_mark(&fs, &log).tail_checksum != 0);
@@ -418,7 +422,9 @@ fn a_continuously_trimmed_log_recycles_its_files() {
     let options = options.scrub_rate(1 << 30);
     let mut log = Log::create(&path, options.clone()).unwrap();
     let (mut used, mut next) = (0, 1);
-    while used < 3 && next < 4000 {
+    // While the worker waits for the disk, the segments that it has yet to index cannot be reused.
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while used < 3 && (next < 4000 || Instant::now() < deadline) {
         let before = active_id(&log);
         while active_id(&log) == before {
             let payload = vec![b'a' + (next % 26) as u8; 30_000];
