@@ -6,6 +6,8 @@ use std::{
     io::{BufRead, BufReader, Read},
     path::Path,
     process::{Command, Stdio},
+    thread,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
@@ -168,8 +170,15 @@ fn follow_prints_entries_as_they_are_written() {
     }
     // After the pipe is closed, the next row makes the tool exit silently.
     drop(lines);
-    log.append(&logs::entries(421..422, 2)).expect("append the entries");
-    log.sync().expect("sync the log");
+    // A process that another test is starting can keep the pipe open during the first rows.
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while child.try_wait().expect("wait for the process").is_none() {
+        assert!(Instant::now() < deadline, "the tool did not exit");
+        let index = log.next_log_index();
+        log.append(&logs::entries(index..index + 1, 2)).expect("append the entries");
+        log.sync().expect("sync the log");
+        thread::sleep(Duration::from_millis(200));
+    }
     let mut printed = String::new();
     child
         .stderr

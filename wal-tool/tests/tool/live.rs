@@ -42,7 +42,9 @@ fn a_live_log_is_never_reported_as_damaged() {
         }
     });
     let mut live_reports = 0;
-    for at in 0..40 {
+    // One slow sync of the writer can outlast all of the first 40 commands.
+    let is_writer_behind = || rounds.load(Ordering::Relaxed) <= 10 && !writer.is_finished();
+    for at in (0..).take_while(|at| *at < 40 || is_writer_behind()) {
         let command = ["verify n1", "status n1", "dump n1 --tail 20", "verify n1 --quick"][at % 4];
         let output = tool(home.path(), command);
         let stdout = text(&output.stdout);

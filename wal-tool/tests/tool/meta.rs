@@ -82,9 +82,11 @@ fn the_documented_commands_install_the_binary_manual_and_completions() {
         "#!/bin/bash\nset -eu\n[ \"$*\" = \"install --locked --path wal-tool --root $PREFIX\" ]\n\
          mkdir -p \"$PREFIX/bin\"\ncp {TOOL} \"$PREFIX/bin/wal-tool\"\n"
     );
-    fs::write(programs.join("cargo"), cargo).expect("write the file");
-    let chmod = Command::new("chmod").arg("755").arg(programs.join("cargo")).status();
-    assert!(chmod.expect("run chmod").success());
+    // A process that another test is starting can inherit this file while it is open for writing.
+    // It cannot be executed then, but a copy can.
+    fs::write(programs.join("script"), cargo).expect("write the file");
+    let copied = Command::new("install").args(["script", "cargo"]).current_dir(&programs).status();
+    assert!(copied.expect("run install").success());
     let path = format!(
         "{}:{}",
         programs.display(),
