@@ -210,12 +210,16 @@ pub fn median_ratio(trials: &[Trial], other: &[Trial], figure: impl Fn(&Trial) -
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
     use super::*;
 
     #[test]
     fn a_trial_counts_every_write_of_every_thread() {
         let dir = std::env::temp_dir();
+        let calls = AtomicUsize::new(0);
         let write = || {
+            calls.fetch_add(1, Ordering::Relaxed);
             thread::sleep(Duration::from_millis(1));
             Ok::<_, ()>(())
         };
@@ -223,7 +227,9 @@ mod tests {
         let one = Trial::run(&dir, span, write).unwrap();
         assert!(one.samples.percentile(0.0) >= 1e6 && one.rate() <= 1000.0, "{}", one.rate());
         let many = Trial::run_threads(&dir, span, 8, &write).unwrap();
-        assert!(many.samples.len() > 8 && many.rate() <= 8000.0, "{}", many.rate());
+        assert!(many.samples.len() >= 8 && many.rate() <= 8000.0, "{}", many.rate());
+        assert!(many.seconds >= span.as_secs_f64(), "{}", many.seconds);
+        assert_eq!(one.samples.len() + many.samples.len(), calls.load(Ordering::Relaxed));
         assert!(Trial::run(&dir, span, || Err(7)).is_err());
         assert_eq!(Trial::run_threads(&dir, span, 8, &|| Err(7)).unwrap_err(), 7);
     }
