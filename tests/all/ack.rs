@@ -36,6 +36,10 @@ impl Harness {
         let root = Path::new(env!("CARGO_TARGET_TMPDIR")).join("ack").join(name);
         let _ = fs::remove_dir_all(&root);
         fs::create_dir_all(&root).unwrap();
+        Self::at(&root)
+    }
+
+    fn at(root: &Path) -> Self {
         Self { dir: root.join("log"), acks: root.join("acks") }
     }
 
@@ -146,7 +150,8 @@ fn acknowledged_writes_survive_kills_and_torn_writes() {
             torn += usize::from(tear((&path, end), acked, seed, &mut rng));
         }
         rounds += 1;
-        if harness.dir.exists() && harness.lines() > 0 {
+        // The next run continues after the last written step, even if no line was printed yet.
+        if harness.lines() > 0 || !harness.segments().is_empty() {
             step = harness.assert_consistent(&format!("round {rounds}, step {acked}, seed {seed}"));
             assert!(step >= acked, "{step} of {acked} steps");
         }
@@ -219,7 +224,9 @@ fn check_detects_a_rolled_back_directory() {
 
 #[test]
 fn damage_to_durable_data_is_reported_as_corruption() {
-    let harness = Harness::new("damage");
+    // During a slow sync, the log writes an idle marker, whose padding moves the batches.
+    let root = tempfile::tempdir_in(hardlog_effort::low_latency_temp_dir()).unwrap();
+    let harness = Harness::at(root.path());
     harness.run(150, 1);
     let (path, end) = (harness.segments().into_iter().rev())
         .map(|path| (path.clone(), harness.end_of(&path).unwrap()))

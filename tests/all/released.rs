@@ -142,7 +142,9 @@ impl FrozenSnapshot for Frozen {
 
 #[test]
 fn a_service_of_the_first_release_continues_after_a_restart() {
-    let dir = tempfile::tempdir().expect("a temporary directory should be created");
+    // A node whose disk stalls fails its proposals and reports itself as a follower.
+    let dir = tempfile::tempdir_in(hardlog_effort::low_latency_temp_dir())
+        .expect("a temporary directory should be created");
     for wanted in ["5", "10"] {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a loopback port should be free");
         let address = listener.local_addr().expect("the listener should have an address");
