@@ -14,6 +14,7 @@ mod mistakes;
 mod modes;
 mod moved;
 mod on_disk;
+mod records;
 mod recovery_mode;
 mod repair;
 mod rescue;

@@ -7,6 +7,7 @@ use hardlog::Log;
 use super::{
     cluster::{Cluster, until},
     membership::change,
+    records::await_recorded,
 };
 use crate::{Change, Error, NodeId, boot, rescue::Rescue};
 
@@ -141,6 +142,9 @@ fn founders_that_were_started_as_joining_nodes_learn_the_membership() {
 fn a_node_that_joined_refuses_a_separately_founded_node_after_a_restart() {
     let mut cluster = Cluster::start(1);
     cluster.add_voter(2);
+    cluster.agree();
+    // Node 2 learns who founded the cluster when it records node 1.
+    await_recorded(&cluster, 1);
     (1..=2).for_each(|id| cluster.shutdown(id));
     cluster.restart(2);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -13,7 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use hardlog::Options;
+use hardlog::{Index, Options};
 use tempfile::TempDir;
 
 use super::membership::{change, transfer};
@@ -67,7 +67,6 @@ impl FrozenSnapshot for Frozen {
 
 /// The nodes of one test and their shared settings.
 pub(super) struct Cluster {
-    dir: TempDir,
     pub(super) peers: BTreeMap<NodeId, SocketAddr>,
     nodes: BTreeMap<NodeId, (Node, Journal)>,
     pub(super) config: Config,
@@ -83,6 +82,8 @@ pub(super) struct Cluster {
     joined: Vec<NodeId>,
     /// Keeps the ports of stopped nodes from being given to other tests.
     reserved_ports: Vec<TcpStream>,
+    /// Comes after the nodes, so that it is deleted once they create no more files.
+    dir: TempDir,
 }
 
 impl Cluster {
@@ -103,7 +104,7 @@ impl Cluster {
         let address = |l: &TcpListener| l.local_addr().unwrap();
         let peers = listeners.iter().map(|(id, l)| (*id, address(l))).collect();
         let mut cluster = Self {
-            dir: tempfile::tempdir().unwrap(),
+            dir: temp_dir(),
             peers,
             nodes: BTreeMap::new(),
             config,
@@ -249,6 +250,17 @@ impl Cluster {
         }
     }
 
+    /// Has all running nodes trim the entries up to `index`, if they have not done so yet.
+    pub(super) fn trim_through(&self, index: Index) {
+        self.agree();
+        until("all nodes have trimmed their logs", || {
+            // A node skips the snapshots that fall due while it is still writing one.
+            let behind: Vec<_> = self.statuses().filter(|status| status.first <= index).collect();
+            behind.iter().for_each(|status| self.handle(status.id).take_snapshot());
+            behind.is_empty()
+        });
+    }
+
     /// Waits until all running nodes have applied all entries, and compares their states.
     pub(super) fn agree(&self) {
         until("all nodes have applied the same entries", || {
@@ -258,6 +270,11 @@ impl Cluster {
         let journals: Vec<_> = self.nodes.keys().map(|id| self.commands(*id)).collect();
         assert!(journals.windows(2).all(|pair| pair[0] == pair[1]), "{journals:?}");
     }
+}
+
+/// A directory for running nodes. A slow sync would make their leader step down.
+pub(super) fn temp_dir() -> TempDir {
+    tempfile::tempdir_in(hardlog_effort::low_latency_temp_dir()).unwrap()
 }
 
 pub(super) fn until(what: &str, mut holds: impl FnMut() -> bool) {

@@ -15,10 +15,15 @@ use crate::{Change, Configuration, Member, NodeId, boot, transport::tests::ports
 struct Original(Vec<TcpListener>);
 
 impl Original {
-    /// Stops the nodes and listens on their addresses. Their directories serve as the copies.
+    /// As `replace_now`, after all nodes have applied a command.
     fn replace(cluster: &mut Cluster) -> Self {
         cluster.write("original");
         cluster.agree();
+        Self::replace_now(cluster)
+    }
+
+    /// Stops the nodes and listens on their addresses. Their directories serve as the copies.
+    fn replace_now(cluster: &mut Cluster) -> Self {
         (1..=3).for_each(|id| cluster.shutdown(id));
         let addresses = std::mem::take(&mut cluster.peers).into_values();
         Self(addresses.map(|address| TcpListener::bind(address).unwrap()).collect())
@@ -140,7 +145,7 @@ fn a_corrupt_copy_is_repaired_from_the_other_copies_only() {
         (1..=3).for_each(|id| cluster.handle(id).take_snapshot());
         cluster.statuses().all(|status| status.snapshot == status.last)
     });
-    let original = Original::replace(&mut cluster);
+    let original = Original::replace_now(&mut cluster);
     corrupt_snapshots(&cluster.dir(1));
     start_copies(&mut cluster, 2, 2);
     cluster.write("drill");

@@ -4,6 +4,7 @@ use std::{fs, net::TcpListener, path::Path, time::Duration};
 
 use super::{
     cluster::{Cluster, Journal, propose, until},
+    records::{await_outdated, await_recorded},
     repair::corrupt_payload,
 };
 use crate::{
@@ -120,7 +121,8 @@ fn with_a_wiped_node() -> (Cluster, NodeId, NodeId) {
     let leader = cluster.leader();
     let victim: NodeId = if leader == 3 { 2 } else { 3 };
     let dir = cluster.dir(victim);
-    until("the victim is known", || cluster.status(victim).applied >= 2);
+    cluster.agree();
+    await_recorded(&cluster, victim);
     cluster.kill(victim);
     fs::remove_dir_all(dir).unwrap();
     cluster.restart(victim);
@@ -156,6 +158,7 @@ fn a_start_on_an_empty_directory_does_not_lock_out_the_real_one() {
     cluster.repair = RepairConfig::default();
     cluster.write("before");
     cluster.agree();
+    await_recorded(&cluster, 3);
     cluster.shutdown(3);
     let (dir, real) = (cluster.dir(3), cluster.dir(100));
     fs::rename(&dir, &real).unwrap();
@@ -202,9 +205,7 @@ fn a_directory_that_was_rolled_back_by_one_start_is_refused() {
     copy(&dir, &kept);
     (1..=3).for_each(|id| cluster.restart(id));
     cluster.write("a 2");
-    // Give the node time to send its raised rollback counters to its peers.
-    cluster.agree();
-    std::thread::sleep(Duration::from_millis(300));
+    await_outdated(&cluster, 1, &kept);
     stop_all(&mut cluster);
     for start in 1..=3 {
         fs::remove_dir_all(&dir).unwrap();
@@ -226,8 +227,7 @@ fn a_rolled_back_node_serves_repairs_but_does_not_participate() {
     copy(&dir, &kept);
     (1..=3).for_each(|id| cluster.restart(id));
     cluster.write("later");
-    cluster.agree();
-    std::thread::sleep(Duration::from_millis(300));
+    await_outdated(&cluster, 1, &kept);
     stop_all(&mut cluster);
     fs::remove_dir_all(&dir).unwrap();
     copy(&kept, &dir);

@@ -11,7 +11,7 @@ use std::{
     task::{Context, Poll, Wake, Waker},
 };
 
-use super::cluster::{Cluster, Journal, WAIT};
+use super::cluster::{Cluster, Journal, WAIT, temp_dir};
 use crate::{
     Change, Member, Node, NodeConfig, ProposeError,
     sessions::{Limits, Session, SessionError, SessionReply, Sessions},
@@ -44,14 +44,14 @@ pub(super) fn single(dir: &Path) -> NodeConfig {
 
 #[test]
 fn the_default_configuration_never_creates_a_log() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let refused = Node::start(single(dir.path()), Journal::default());
     assert!(matches!(refused, Err(crate::Error::Log(hardlog::Error::NotALog { .. }))));
 }
 
 #[test]
 fn futures_keep_their_order_and_fail_after_shutdown() {
-    let (dir, journal) = (tempfile::tempdir().unwrap(), Journal::default());
+    let (dir, journal) = (temp_dir(), Journal::default());
     let node = Node::start(single(dir.path()).first_start(true), journal.clone()).unwrap();
     let handle = node.handle();
     block_on(async {
@@ -122,7 +122,7 @@ fn a_panic_in_any_callback_leaves_the_node_running() {
 
 #[test]
 fn a_session_applies_a_retry_once_and_reports_refusals_as_errors() {
-    let (dir, journal) = (tempfile::tempdir().unwrap(), Journal::default());
+    let (dir, journal) = (temp_dir(), Journal::default());
     let limits = Limits { replies_max: 1, reply_bytes_max: 12, ..Limits::default() };
     let machine = Sessions::new(journal.clone(), limits);
     let node = Node::start(single(dir.path()).first_start(true), machine).unwrap();

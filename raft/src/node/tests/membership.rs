@@ -5,7 +5,10 @@ use std::{
     sync::mpsc::channel,
 };
 
-use super::cluster::{Cluster, WAIT, until};
+use super::{
+    cluster::{Cluster, WAIT, until},
+    records::await_recorded,
+};
 use crate::{AdminError, Change, Config, Handle, Member, NodeId, Refused};
 
 pub(super) fn change(handle: &Handle, change: Change) -> Result<u64, AdminError> {
@@ -142,8 +145,7 @@ fn a_wiped_node_is_refused_even_after_all_peers_restart() {
     let mut cluster = Cluster::start(3);
     cluster.write("x");
     cluster.agree();
-    // Wait until all nodes have connected and recorded each other's log ids.
-    std::thread::sleep(std::time::Duration::from_millis(300));
+    await_recorded(&cluster, 3);
     (1..=3).for_each(|id| cluster.kill(id));
     std::fs::remove_dir_all(cluster.dir(3)).unwrap();
     (1..=3).for_each(|id| cluster.restart(id));

@@ -118,7 +118,13 @@ fn a_running_cluster_reports_exactly_the_listed_metrics() {
     let lagging = 1 + cluster.leader() % 3;
     cluster.kill(lagging);
     (0..100).for_each(|i| drop(cluster.write(&format!("command number {i}"))));
-    until("the leader has trimmed its log", || cluster.status(cluster.leader()).first > 50);
+    cluster.trim_through(50);
+    let is_reported =
+        |name: &str| seen.lock().unwrap().values.get(name).is_some_and(|value| *value > 0.0);
+    until("the stopped node shows in the metrics", || {
+        is_reported("raft_server_follower_lag_entries")
+            && is_reported("raft_network_peer_sent_failures_total")
+    });
     let address = cluster.peers[&cluster.leader()];
     TcpStream::connect(address).unwrap().write_all(&[b'G'; 70]).unwrap();
     cluster.restart(lagging);
@@ -137,8 +143,6 @@ fn a_running_cluster_reports_exactly_the_listed_metrics() {
         "raft_heal_waiting_seconds",
     ];
     until("every metric was reported", || {
-        let seen = seen.lock().unwrap();
-        let is_reported = |name: &String| seen.values.get(name).is_some_and(|value| *value > 0.0);
         expected.iter().all(|name| quiet.contains(&name.as_str()) || is_reported(name))
     });
     // Take a copy, because other tests in this process keep recording metrics.

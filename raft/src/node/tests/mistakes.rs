@@ -7,6 +7,7 @@ use hardlog::{Batch, Log, LogId};
 use super::{
     cluster::{Cluster, Journal, propose, until},
     crashes::copy,
+    records::await_recorded,
 };
 use crate::{
     Config, Membership, Node, NodeConfig, NodeId, boot, identity, origin, rescue::Rescue,
@@ -66,6 +67,7 @@ fn a_wiped_founder_stops_when_a_member_reaches_it() {
     cluster.add_voter(2);
     cluster.write("real");
     cluster.agree();
+    await_recorded(&cluster, 1);
     (1..=2).for_each(|id| cluster.shutdown(id));
     fs::remove_dir_all(cluster.dir(1)).unwrap();
     let address = cluster.peers.remove(&2).unwrap();

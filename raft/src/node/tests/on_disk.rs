@@ -10,7 +10,7 @@ use bytes::Bytes;
 use hardlog::{Entry, EntryId, HardState, Index, Log, Options};
 
 use super::{
-    cluster::{propose, until},
+    cluster::{propose, temp_dir, until},
     futures::{block_on, single},
 };
 use crate::{
@@ -116,7 +116,7 @@ fn take_snapshot(node: &Node) {
 
 #[test]
 fn each_command_is_applied_once_from_whichever_state_has_survived() {
-    let (dir, counter) = (tempfile::tempdir().unwrap(), Counter::default());
+    let (dir, counter) = (temp_dir(), Counter::default());
     let node = start(dir.path(), counter.clone());
     let mut survivors = vec![counter.state()];
     for count in 1..=4 {
@@ -137,7 +137,7 @@ fn each_command_is_applied_once_from_whichever_state_has_survived() {
 
 #[test]
 fn a_snapshot_after_an_entry_without_a_command_needs_no_restore() {
-    let (dir, counter) = (tempfile::tempdir().unwrap(), Counter::default());
+    let (dir, counter) = (temp_dir(), Counter::default());
     propose(&start(dir.path(), counter.clone()).handle(), "add").unwrap();
     take_snapshot(&start(dir.path(), counter.clone()));
     drop(start(dir.path(), counter.clone()));
@@ -146,7 +146,7 @@ fn a_snapshot_after_an_entry_without_a_command_needs_no_restore() {
 
 #[test]
 fn a_session_still_recognizes_the_commands_that_the_machine_had_applied() {
-    let (dir, counter) = (tempfile::tempdir().unwrap(), Counter::default());
+    let (dir, counter) = (temp_dir(), Counter::default());
     let machine = || Sessions::new(counter.clone(), Limits::default());
     let node = start(dir.path(), machine());
     let mut session = block_on(Session::open(&node.handle())).unwrap();
@@ -163,7 +163,7 @@ fn a_session_still_recognizes_the_commands_that_the_machine_had_applied() {
 
 #[test]
 fn a_failed_apply_stops_the_node_and_is_repeated_at_the_next_start() {
-    let (dir, counter) = (tempfile::tempdir().unwrap(), Counter::default());
+    let (dir, counter) = (temp_dir(), Counter::default());
     let node = start(dir.path(), counter.clone());
     counter.set(State { fails: true, ..counter.state() });
     assert_eq!(propose(&node.handle(), "add"), Err(ProposeError::Unknown));
@@ -177,13 +177,13 @@ fn a_failed_apply_stops_the_node_and_is_repeated_at_the_next_start() {
 
 #[test]
 fn a_machine_with_entries_that_no_log_can_supply_is_refused() {
-    let (dir, counter) = (tempfile::tempdir().unwrap(), Counter::default());
+    let (dir, counter) = (temp_dir(), Counter::default());
     propose(&start(dir.path(), counter.clone()).handle(), "add").unwrap();
     let is_refused = |dir: &Path| {
         let started = Node::start(single(dir).first_start(true), counter.clone());
         matches!(started, Err(Error::StateMachineAhead { .. }))
     };
-    let new = tempfile::tempdir().unwrap();
+    let new = temp_dir();
     assert!(is_refused(new.path()) && is_refused(new.path()));
     let last = counter.state().last_applied.unwrap();
     let with_last = |id| counter.set(State { last_applied: Some(id), ..counter.state() });
@@ -218,7 +218,7 @@ pub(super) fn start_commit(counter: &Counter, log: &mut Log) -> Index {
 
 #[test]
 fn a_node_starts_with_the_machines_last_entry_as_committed_if_its_log_has_it() {
-    let (dir, counter) = (tempfile::tempdir().unwrap(), Counter::default());
+    let (dir, counter) = (temp_dir(), Counter::default());
     let mut log = log_with_old_commit_index(dir.path());
     for (index, term, commit) in [(1, 1, 1), (2, 1, 2), (3, 1, 3), (3, 2, 1), (4, 1, 1)] {
         counter.set(State { last_applied: Some(EntryId::new(index, term)), ..State::default() });
@@ -229,7 +229,7 @@ fn a_node_starts_with_the_machines_last_entry_as_committed_if_its_log_has_it() {
 /// A node led in an earlier term than its machine's, answered reads from it, and skipped commands.
 #[test]
 fn a_machine_may_be_ahead_only_in_a_term_that_the_log_has_reached() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let mut log = log_with_old_commit_index(dir.path());
     for (index, term) in (4..=6).flat_map(|index| (1..=4).map(move |term| (index, term))) {
         let loaded = load(&Counter::at(EntryId::new(index, term)), &mut log);
@@ -240,7 +240,7 @@ fn a_machine_may_be_ahead_only_in_a_term_that_the_log_has_reached() {
 
 #[test]
 fn a_rescue_flushes_the_machine_before_its_snapshot() {
-    let (dir, counter) = (tempfile::tempdir().unwrap(), Counter::default());
+    let (dir, counter) = (temp_dir(), Counter::default());
     let mut log = log_with_old_commit_index(dir.path());
     Rescue::plan(&log).unwrap().apply(&mut log).unwrap();
     let rescue = log.last_id();

@@ -20,10 +20,10 @@ use hardlog::{
 use super::{
     cluster::{Cluster, SEGMENT, read, until},
     membership::change,
+    records::counters,
 };
 use crate::{
-    Change, Config, Error, Member, NodeId, ProposeError, rollback, status::RecoveryState,
-    types::RepairConfig,
+    Change, Config, Error, Member, NodeId, ProposeError, status::RecoveryState, types::RepairConfig,
 };
 
 /// Commands that fill several segments.
@@ -108,13 +108,7 @@ pub(super) fn with_snapshots() -> Cluster {
     let mut cluster = Cluster::with(3, Config::production(), 250);
     cluster.repair = RepairConfig::default();
     (0..50).for_each(|i| drop(cluster.write(&format!("command {i}."))));
-    cluster.agree();
-    until("all nodes have a snapshot", || {
-        // A node skips the snapshots that fall due while it is still writing one.
-        let behind: Vec<_> = cluster.statuses().filter(|status| status.first <= 25).collect();
-        behind.iter().for_each(|status| cluster.handle(status.id).take_snapshot());
-        behind.is_empty()
-    });
+    cluster.trim_through(25);
     cluster
 }
 
@@ -142,8 +136,10 @@ fn a_corrupt_snapshot_is_fetched_from_a_peer_even_without_a_leader() {
     let mut cluster = with_snapshots();
     let commands = cluster.commands(1);
     // One snapshot that is recent enough for all the logs.
-    cluster.handle(3).take_snapshot();
-    until("node 3 has taken a snapshot", || cluster.status(3).snapshot == cluster.status(3).last);
+    until("node 3 has taken a snapshot", || {
+        cluster.handle(3).take_snapshot();
+        cluster.status(3).snapshot == cluster.status(3).last
+    });
     (1..=3).for_each(|id| cluster.kill(id));
     (1..=2).for_each(|id| corrupt_snapshots(&cluster.dir(id)));
     (1..=2).for_each(|id| cluster.restart(id));
@@ -194,11 +190,7 @@ pub(super) fn with_learner() -> Cluster {
     let add = Change::AddLearner { id: 2, member, promote: false };
     until("the new node is added", || change(&cluster.handle(1), add.clone()).is_ok());
     // If the first counter were in the newest segment, losing that would look like a rollback.
-    until("the voter has raised its rollback counter", || {
-        let report =
-            inspect::verify(&DiskFs::new(cluster.dir(1)), VerifyOptions::new(), &mut |_| {});
-        report.is_ok_and(|it| it.summary.meta.iter().any(|(slot, ..)| *slot == rollback::SLOT))
-    });
+    until("the voter has raised its rollback counter", || counters(&cluster.dir(1), 2).own > 0);
     filled(cluster)
 }
 
@@ -292,9 +284,7 @@ fn a_snapshot_that_is_corrupted_while_its_node_runs_is_taken_again() {
     let lagging = 1 + cluster.leader() % 3;
     cluster.kill(lagging);
     (0..50).for_each(|i| drop(cluster.write(&format!("more {i}."))));
-    until("the others have trimmed that", || {
-        cluster.statuses().all(|status| status.first > 75 && status.applied == status.last)
-    });
+    cluster.trim_through(75);
     (1..=3).filter(|id| *id != lagging).for_each(|id| corrupt_snapshots(&cluster.dir(id)));
     cluster.restart(lagging);
     cluster.agree();

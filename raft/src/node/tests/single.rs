@@ -30,6 +30,8 @@ fn a_single_node_leads_and_keeps_its_state_across_a_restart() {
 fn a_command_gets_its_entry_id_before_its_reply() {
     let cluster = alone();
     let first = cluster.write("a");
+    // The reply can overtake the status with the new last index.
+    cluster.agree();
     let (sender, receiver) = std::sync::mpsc::channel();
     let done = sender.clone();
     let (status, bytes) = (cluster.status(1), cluster.handle(1).log_bytes());

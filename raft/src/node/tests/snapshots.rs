@@ -42,7 +42,7 @@ fn a_follower_that_needs_trimmed_entries_gets_a_snapshot_in_chunks() {
     let follower = (1..=3).find(|id| *id != leader).unwrap();
     cluster.kill(follower);
     written.extend(write(&cluster, 5, 200));
-    until("the leader has trimmed its log", || cluster.status(cluster.leader()).first > 100);
+    cluster.trim_through(101);
     cluster.restart(follower);
     written.extend(write(&cluster, 205, 5));
     cluster.agree();

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::cluster::{Cluster, until};
+use super::cluster::{Cluster, temp_dir, until};
 use crate::trace::{Event, EventKind, Header, Reader, Role, Tracer};
 
 /// Three nodes that are traced from their second start on.
@@ -26,7 +26,7 @@ fn events(path: &std::path::Path) -> Vec<Event> {
 
 #[test]
 fn the_trace_has_both_ends_of_messages_and_the_roles_and_log_of_every_node() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let path = dir.path().join("trace");
     let mut cluster = traced(&path);
     (0..30).for_each(|i| drop(cluster.write(&format!("{i}"))));
@@ -41,6 +41,17 @@ fn the_trace_has_both_ends_of_messages_and_the_roles_and_log_of_every_node() {
         events(&path)
             .iter()
             .any(|e| matches!(e.what, EventKind::Commit { index, .. } if index == last))
+    });
+    // A node publishes its applied index before it traces it.
+    let applied = cluster.status(leader).applied;
+    until("every node has traced its last apply", || {
+        let is_last =
+            |e: &&Event| matches!(e.what, EventKind::Apply { last, .. } if last == applied);
+        events(&path).iter().filter(is_last).count() == 3
+    });
+    // A follower that lags gets the writes in fewer messages.
+    until("enough messages have arrived", || {
+        events(&path).iter().filter(|e| matches!(e.what, EventKind::Recv { .. })).count() > 100
     });
     let events = events(&path);
     let mut sent = BTreeMap::new();
