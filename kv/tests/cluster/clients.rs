@@ -120,6 +120,7 @@ fn redis_cli_runs_cluster_and_raft_commands() {
     let new = 1 + old % 3;
     assert_eq!(ask(leader, &["RAFT", "TRANSFER", &new.to_string()]), new.to_string());
     until("the new leader", || (cluster.leader() == new).then_some(()));
+    cluster.settle();
     assert_eq!(ask(follower, &["SET", "foo", "3"]), "OK");
     let moved = ask(leader, &["RAFT", "REMOVE", "9"]);
     assert_eq!(moved, format!("MOVED 0 {follower}"));

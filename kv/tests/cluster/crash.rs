@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
-    sync::atomic::{AtomicBool, Ordering},
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering},
     time::Duration,
 };
 
@@ -12,23 +12,14 @@ use hardlog_kv::{
     resp::Reply,
 };
 
-use crate::harness::{TIMEOUT, TestCluster, has, info, printed, redis_cli, until};
+use crate::harness::{StopAtEnd, TIMEOUT, TestCluster, has, info, printed, redis_cli, until};
 
 const KILLS: usize = 10;
 
 type Writes = BTreeMap<String, String>;
 
-/// Stops the writers on drop, even if the test fails.
-struct StopAtEnd<'a>(&'a AtomicBool);
-
-impl Drop for StopAtEnd<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
 /// Writes each key with a new redis-cli process, rotating through the nodes, until stopped.
-fn write_with_redis_cli(addresses: &[SocketAddr], stop: &AtomicBool) -> Writes {
+fn write_with_redis_cli(addresses: &[SocketAddr], stop: &AtomicBool, done: &AtomicUsize) -> Writes {
     let mut acknowledged = Writes::new();
     for n in 0.. {
         if stop.load(Ordering::Relaxed) {
@@ -38,6 +29,7 @@ fn write_with_redis_cli(addresses: &[SocketAddr], stop: &AtomicBool) -> Writes {
         let address = addresses[n % addresses.len()];
         let output = redis_cli(address, &["-c", "SET", &key, &value], "");
         if printed(&output) == "OK" {
+            done.fetch_add(1, Ordering::Relaxed);
             acknowledged.insert(key, value);
         }
     }
@@ -49,6 +41,7 @@ fn write_with_redis_cli(addresses: &[SocketAddr], stop: &AtomicBool) -> Writes {
 fn write_with_client(
     addresses: &[SocketAddr],
     stop: &AtomicBool,
+    done: &AtomicUsize,
 ) -> (Writes, std::ops::RangeInclusive<i64>) {
     let mut client = Client::new(addresses.to_vec(), TIMEOUT);
     let (mut acknowledged, mut counted, mut unsure) = (Writes::new(), 0, 0);
@@ -58,6 +51,7 @@ fn write_with_client(
         }
         let (key, value) = (format!("own-{n}"), format!("value-{n}-{}", "x".repeat(n % 3000)));
         if let Ok(Reply::Simple(_)) = client.call(&["SET", &key, &value]) {
+            done.fetch_add(1, Ordering::Relaxed);
             acknowledged.insert(key, value);
         }
         match client.call(&["INCR", "counter"]) {
@@ -75,11 +69,18 @@ fn ten_leaders_are_killed_and_every_acknowledged_write_is_on_every_node() {
     let mut cluster = TestCluster::start_in(tempfile::tempdir().unwrap(), &["--tick=20"]);
     let addresses = cluster.nodes.addresses();
     let stop = AtomicBool::new(false);
+    let (redis_done, own_done) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let (redis, (own, counter)) = std::thread::scope(|scope| {
-        let redis = with_redis.then(|| scope.spawn(|| write_with_redis_cli(&addresses, &stop)));
-        let own = scope.spawn(|| write_with_client(&addresses, &stop));
+        let redis = with_redis
+            .then(|| scope.spawn(|| write_with_redis_cli(&addresses, &stop, &redis_done)));
+        let own = scope.spawn(|| write_with_client(&addresses, &stop, &own_done));
         let end = StopAtEnd(&stop);
-        for _ in 0..KILLS {
+        for kill in 1..=KILLS {
+            // The bound is low because throughput depends on the machine, especially with a process
+            // per write.
+            let enough = |done: &AtomicUsize| done.load(Ordering::Relaxed) > kill;
+            until("writes of our client", || enough(&own_done).then_some(()));
+            until("writes of redis-cli", || (!with_redis || enough(&redis_done)).then_some(()));
             let leader = cluster.leader();
             std::thread::sleep(Duration::from_millis(300));
             cluster.nodes.kill(leader).unwrap();
@@ -91,10 +92,6 @@ fn ten_leaders_are_killed_and_every_acknowledged_write_is_on_every_node() {
         drop(end);
         (redis.map(|redis| redis.join().unwrap()).unwrap_or_default(), own.join().unwrap())
     });
-    // The bound is low because throughput depends on the machine, especially with a process per
-    // write.
-    assert!(own.len() > KILLS, "only {} writes of our client", own.len());
-    assert!(!with_redis || redis.len() > KILLS, "only {} writes of redis-cli", redis.len());
     cluster.settle();
     let mut sizes = Vec::new();
     for (id, member) in cluster.nodes.members().iter() {

@@ -3,13 +3,13 @@
 use std::{
     io::Write,
     net::TcpStream,
-    sync::atomic::{AtomicBool, Ordering},
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
     time::Duration,
 };
 
 use hardlog_kv::{client::Client, resp::Reply};
 
-use crate::harness::{TestCluster, until};
+use crate::harness::{StopAtEnd, TestCluster, until};
 
 fn open(client: &mut Client) -> String {
     match client.call(&["SESSION", "OPEN"]).unwrap() {
@@ -69,7 +69,7 @@ fn an_append_is_delivered_once_when_the_leader_crashes_after_it() {
 #[test]
 fn a_counter_in_sessions_is_exact_while_leaders_are_killed() {
     let mut cluster = TestCluster::start_with(&["--tick=20", "--snapshot-every=1"]);
-    let stop = AtomicBool::new(false);
+    let (stop, done) = (AtomicBool::new(false), AtomicU64::new(0));
     let addresses = cluster.nodes.addresses();
     let count = |patience| {
         let mut client = Client::new(addresses.clone(), patience);
@@ -80,23 +80,25 @@ fn a_counter_in_sessions_is_exact_while_leaders_are_killed() {
             let words = ["SESSION", &session, &serial.to_string(), "INCR", "counter"];
             // The session makes it safe to retry until there is a reply.
             while !matches!(client.call(&words), Ok(Reply::Integer(_))) {}
+            done.fetch_add(1, Ordering::Relaxed);
         }
         serial
     };
     let total: u64 = std::thread::scope(|scope| {
         let patience = crate::harness::TIMEOUT;
         let counting: Vec<_> = (0..3).map(|_| scope.spawn(move || count(patience))).collect();
-        for _ in 0..3 {
+        let end = StopAtEnd(&stop);
+        for kill in 1..=3 {
             std::thread::sleep(Duration::from_millis(300));
+            until("increments", || (done.load(Ordering::Relaxed) > 10 * kill).then_some(()));
             let leader = cluster.leader();
             cluster.nodes.kill(leader).unwrap();
             cluster.leader();
             cluster.nodes.start(leader).unwrap();
         }
-        stop.store(true, Ordering::Relaxed);
+        drop(end);
         counting.into_iter().map(|thread| thread.join().unwrap()).sum()
     });
-    assert!(total > 30, "only {total} were counted");
     let counted = cluster.client().call(&["GET", "counter"]).unwrap();
     assert_eq!(counted, Reply::text(total.to_string()));
 }

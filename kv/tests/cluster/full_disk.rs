@@ -51,7 +51,8 @@ fn a_repair_waits_for_disk_space_and_descriptors() {
         assert!(node.0.try_wait().unwrap().is_none(), "{}", fs::read_to_string(&output).unwrap());
         fs::read_to_string(&output).unwrap().contains("waiting for space").then_some(())
     });
-    assert_eq!(info(cluster.address(2), "standing").as_deref(), Some("patient"));
+    // The repair starts before the node listens for clients.
+    assert_eq!(until("the node", || info(cluster.address(2), "standing")), "patient");
     let process = node.0.id().to_string();
     let set_limit = |limit| {
         assert!(

@@ -1,10 +1,12 @@
 //! A test cluster and functions for inspecting it.
 
 use std::{
+    collections::BTreeMap,
     io::Write,
     net::SocketAddr,
     path::Path,
     process::{Command, Output, Stdio},
+    sync::atomic::{AtomicBool, Ordering},
     time::{Duration, Instant},
 };
 
@@ -61,7 +63,7 @@ impl TestCluster {
         prepare(dir.path(), &mut nodes);
         nodes.start_all().unwrap();
         let cluster = Self { nodes, _dir: dir };
-        cluster.leader();
+        cluster.settle();
         cluster
     }
 
@@ -80,14 +82,18 @@ impl TestCluster {
         assert!(Command::new("kill").args([signal, &process]).status().unwrap().success());
     }
 
-    /// Waits until a running node reports being the leader, and returns its id.
+    /// Waits until a running node leads in the newest term, and returns its id. The other nodes may
+    /// not know of it yet; see [`Self::settle`].
     pub(crate) fn leader(&self) -> u64 {
-        let running = || {
-            let ids = self.nodes.members().iter().map(|(id, _)| id);
-            ids.filter(|id| self.nodes.process_id(*id).is_some())
-        };
         until("a leader", || {
-            running().find(|id| info(self.address(*id), "raft_role").as_deref() == Some("leader"))
+            let ids = self.nodes.members().iter().map(|(id, _)| id);
+            let running = ids.filter(|id| self.nodes.process_id(*id).is_some());
+            let claims = running.filter_map(|id| {
+                let node = self.numbers(id)?;
+                Some((node["term"], (node["leader"] == id).then_some(id)))
+            });
+            // A deposed leader keeps its claim until it hears of the newer term.
+            claims.max()?.1
         })
     }
 
@@ -97,15 +103,37 @@ impl TestCluster {
         until(text, || output().filter(|output| output.contains(text)));
     }
 
-    /// Waits until every node has applied what the leader has committed.
+    /// Waits until all nodes follow one leader, have applied its log and report having caught up.
     pub(crate) fn settle(&self) {
-        let number = |id, name| info(self.address(id), name)?.parse::<u64>().ok();
-        let commit = number(self.leader(), "commit").unwrap();
-        for (id, _) in self.nodes.members().iter() {
-            until("a node that caught up", || {
-                number(id, "applied").filter(|applied| *applied >= commit)
+        // The target is the end of the log, because the commit index of a new leader may precede
+        // acknowledged writes. It is fixed for each term, because clients may still be writing.
+        let mut targets = BTreeMap::new();
+        until("all nodes to catch up with one leader", || {
+            let nodes = self.nodes.members().iter().map(|(id, _)| Some((id, self.numbers(id)?)));
+            let nodes: Vec<_> = nodes.collect::<Option<_>>()?;
+            let (id, leader) = nodes.iter().find(|(id, node)| node["leader"] == *id)?;
+            let target = *targets.entry(leader["term"]).or_insert(leader["last"]);
+            let settled = nodes.iter().all(|(_, node)| {
+                let follows = node["term"] == leader["term"] && node["leader"] == *id;
+                follows && node["applied"] >= target && node["catching_up"] == 0
             });
-        }
+            settled.then_some(())
+        });
+    }
+
+    /// Returns the numeric fields of one reply to INFO.
+    fn numbers(&self, id: u64) -> Option<BTreeMap<String, u64>> {
+        let fields = info_fields(self.address(id))?.into_iter();
+        Some(fields.filter_map(|(name, value)| Some((name, value.parse().ok()?))).collect())
+    }
+}
+
+/// Stops client threads on drop, even if the test fails.
+pub(crate) struct StopAtEnd<'a>(pub(crate) &'a AtomicBool);
+
+impl Drop for StopAtEnd<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
     }
 }
 
@@ -135,12 +163,16 @@ pub(crate) fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
 
 /// Returns a field of a node's INFO.
 pub(crate) fn info(address: SocketAddr, name: &str) -> Option<String> {
+    info_fields(address)?.remove(name)
+}
+
+fn info_fields(address: SocketAddr) -> Option<BTreeMap<String, String>> {
     let Reply::Bulk(text) = Connection::open(address).ok()?.call(&["INFO"]).ok()? else {
         panic!("INFO must return a bulk string");
     };
     let text = String::from_utf8(text.to_vec()).unwrap();
-    let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
-    Some(line.to_owned())
+    let fields = text.lines().filter_map(|line| line.split_once(':'));
+    Some(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
 }
 
 /// Returns whether a Redis tool is installed, and calls [`skipped`] if it is not.

@@ -57,9 +57,14 @@ fn role(cluster: &TestCluster, id: u64) -> Option<String> {
 /// Returns a port for a node. On Linux, it stays bound until the tests end, so that the system does
 /// not give it to another test. A node can still listen on it, because both set `SO_REUSEADDR`.
 pub(crate) fn free() -> u16 {
+    hold(0)
+}
+
+/// Reserves `port` as [`free`] does, or any port if it is 0.
+pub(crate) fn hold(port: u16) -> u16 {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.set_reuseaddr(true).unwrap();
-    socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+    socket.bind(SocketAddr::from(([127, 0, 0, 1], port))).unwrap();
     let port = socket.local_addr().unwrap().port();
     if cfg!(target_os = "linux") {
         std::mem::forget(socket);
@@ -236,6 +241,17 @@ fn a_joining_node_is_not_added_under_the_id_of_a_member() {
     let number = id.to_string();
     let own = peer_field(&cluster, id, "raft").unwrap();
     let own = format!("{}@{}", cluster.address(id), own.rsplit_once(':').unwrap().1);
+    let restore_address = || {
+        until("the member's own address", || {
+            match cluster.client().call(&["RAFT", "ADD", &number, &own]).ok()? {
+                // The member may have corrected its address first.
+                Reply::Error(why) => {
+                    String::from_utf8_lossy(&why).contains("already a member").then_some(())
+                }
+                reply => matches!(reply, Reply::Integer(_)).then_some(()),
+            }
+        });
+    };
     until("the refusal", || {
         match cluster.client().call(&["RAFT", "ADD", &number, &place]).ok()? {
             Reply::Error(why) => {
@@ -243,7 +259,7 @@ fn a_joining_node_is_not_added_under_the_id_of_a_member() {
             }
             // The leader has not heard from the new node yet.
             _ => {
-                order(&cluster, &["RAFT", "ADD", &number, &own]);
+                restore_address();
                 None
             }
         }
@@ -254,6 +270,6 @@ fn a_joining_node_is_not_added_under_the_id_of_a_member() {
     order(&cluster, &["RAFT", "ADD", &number, &place, "FORCE"]);
     let raft_port = place.rsplit_once('@').unwrap().1;
     cluster.await_output(leader, &format!("voter {id} at 127.0.0.1:{raft_port}"));
-    order(&cluster, &["RAFT", "ADD", &number, &own]);
+    restore_address();
     assert_eq!(peer_field(&cluster, id, "client"), Some(cluster.address(id).to_string()));
 }

@@ -18,6 +18,7 @@ use hardlog_kv::{
 use crate::{
     harness::{PROGRAM, TIMEOUT, TestCluster, info, temp_dir, until, write_with_retry},
     monitor::{get, http_address, metric},
+    replaced::await_outdated,
 };
 
 #[test]
@@ -84,10 +85,16 @@ fn a_node_whose_output_was_closed_stops_gracefully() {
     let dir = temp_dir();
     let options = NodeOptions { program: PROGRAM.into(), arguments: Vec::new() };
     let cluster = LocalCluster::open(dir.path(), 1, options).unwrap();
+    let errors_path = dir.path().join("errors");
+    let errors = || std::fs::read_to_string(&errors_path).unwrap();
     let start = |arguments: &[&str]| {
         let mut command = Command::new(PROGRAM);
         command.args(cluster.serve_arguments(1)).args(arguments);
-        command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+        command
+            .stdout(Stdio::piped())
+            .stderr(std::fs::File::create(&errors_path).unwrap())
+            .spawn()
+            .unwrap()
     };
     // Reads the output until the node is listening, and then closes the pipe.
     let listen = |child: &mut Child| {
@@ -98,13 +105,10 @@ fn a_node_whose_output_was_closed_stops_gracefully() {
         }
         printed
     };
-    let stop = |child: Child| {
+    let stop = |mut child: Child| {
         let id = child.id().to_string();
         assert!(Command::new("kill").args(["-TERM", &id]).status().unwrap().success());
-        let output = child.wait_with_output().unwrap();
-        let printed = String::from_utf8(output.stderr).unwrap();
-        assert!(output.status.success(), "{printed}");
-        printed
+        assert!(child.wait().unwrap().success(), "{}", errors());
     };
     let mut first = start(&["--create"]);
     listen(&mut first);
@@ -115,11 +119,10 @@ fn a_node_whose_output_was_closed_stops_gracefully() {
     let mut stranger = TcpStream::connect(raft).unwrap();
     stranger.write_all(&[b'x'; 100]).unwrap();
     let _ = stranger.read_to_end(&mut Vec::new());
-    let printed = stop(first);
-    assert!(
-        printed.contains("node 1: warning: rejected a peer connection: not a hardlog Raft node"),
-        "{printed}"
-    );
+    // The node closes the connection before it logs the reason.
+    let warning = "node 1: warning: rejected a peer connection: not a hardlog Raft node";
+    until(warning, || errors().contains(warning).then_some(()));
+    stop(first);
     let mut second = start(&[]);
     let report = listen(&mut second);
     assert!(report.to_lowercase().contains("clean"), "the log was closed: {report}");
@@ -263,7 +266,9 @@ fn a_client_that_asks_and_never_reads_does_not_keep_a_node_from_stopping() {
     client.call(&["SET", "k", &"v".repeat(1 << 20)]).unwrap();
     let mut socket = TcpStream::connect(cluster.address(leader)).unwrap();
     socket.write_all("GET k\r\n".repeat(64).as_bytes()).unwrap();
-    std::thread::sleep(Duration::from_millis(100));
+    // A stopping node would redirect requests that it has not started.
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    assert_eq!(socket.peek(&mut [0]).unwrap(), 1);
     cluster.signal(leader, "-TERM");
     let begun = Instant::now();
     let (_, status) = until("the node to exit", || cluster.nodes.take_ended().unwrap().pop());
@@ -299,8 +304,7 @@ fn a_rolled_back_node_prints_how_to_replace_it() {
     cluster.nodes.start(1).unwrap();
     write_with_retry(&mut cluster.client(), &["SET", "a", "2"]);
     cluster.settle();
-    // Give the peers time to learn the node's new incarnation.
-    std::thread::sleep(Duration::from_millis(300));
+    await_outdated(&cluster, &kept);
     cluster.nodes.kill(1).unwrap();
     for way in ["detection by a peer", "the same report after a restart"] {
         if way == "detection by a peer" {

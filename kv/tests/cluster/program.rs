@@ -7,9 +7,17 @@ use std::{
     process::{Child, ChildStdout, Command, Output, Stdio},
 };
 
-use hardlog_kv::{client::Connection, members::Members};
+use hardlog_kv::{
+    client::Connection,
+    local::{LocalCluster, NodeOptions},
+    members::Members,
+};
+use tempfile::TempDir;
 
-use crate::harness::{PROGRAM, temp_dir, until};
+use crate::{
+    harness::{PROGRAM, temp_dir, until},
+    members::hold,
+};
 
 /// A running `hardlog-kv cluster` process.
 struct Running {
@@ -83,13 +91,25 @@ impl Drop for Running {
     }
 }
 
+/// Prepares a cluster whose client and Raft ports no other test gets between two of its runs.
+fn dir_with_held_ports() -> TempDir {
+    let dir = temp_dir();
+    let options = NodeOptions { program: PROGRAM.into(), arguments: Vec::new() };
+    let cluster = LocalCluster::open(dir.path(), 3, options).unwrap();
+    for (_, member) in cluster.members().iter() {
+        hold(member.client_port);
+        hold(member.raft_port);
+    }
+    dir
+}
+
 fn text(output: &Output) -> String {
     String::from_utf8(output.stdout.clone()).unwrap()
 }
 
 #[test]
 fn a_cluster_stops_on_ctrl_c_and_restarts_with_its_data() {
-    let dir = temp_dir();
+    let dir = dir_with_held_ports();
     let mut first = Running::start(dir.path());
     let set = first.client(&["SET", "greeting", "hello"]);
     assert_eq!((text(&set).as_str(), set.status.code()), ("OK\n", Some(0)));
@@ -115,7 +135,7 @@ fn a_cluster_stops_on_ctrl_c_and_restarts_with_its_data() {
 /// unable to reach each other.
 #[test]
 fn a_second_start_is_rejected_and_changes_nothing() {
-    let dir = temp_dir();
+    let dir = dir_with_held_ports();
     let mut first = Running::start(dir.path());
     assert_eq!(text(&first.client(&["SET", "greeting", "hello"])), "OK\n");
     let file = || std::fs::read_to_string(dir.path().join("cluster")).unwrap();
@@ -138,7 +158,7 @@ fn a_second_start_is_rejected_and_changes_nothing() {
 
 #[test]
 fn ports_that_other_programs_took_are_named_and_replaced_and_the_data_is_there() {
-    let dir = temp_dir();
+    let dir = dir_with_held_ports();
     let mut first = Running::start(dir.path());
     assert_eq!(text(&first.client(&["SET", "greeting", "hello"])), "OK\n");
     first.signal("-INT");
@@ -188,7 +208,7 @@ fn a_cluster_whose_output_was_closed_stops_its_nodes_gracefully() {
 
 #[test]
 fn nodes_do_not_outlive_a_cluster_that_is_killed() {
-    let dir = temp_dir();
+    let dir = dir_with_held_ports();
     let mut cluster = Running::start(dir.path());
     assert_eq!(text(&cluster.client(&["SET", "greeting", "hello"])), "OK\n");
     cluster.child.kill().unwrap();

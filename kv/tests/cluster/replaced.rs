@@ -4,7 +4,8 @@ use std::{fs, ops::ControlFlow, path::Path, time::Duration};
 
 use hardlog::{
     fs::disk::DiskFs,
-    inspect::{self, DumpOptions, Row},
+    hard_state::slots::NUMBERS_SLOT,
+    inspect::{self, DumpOptions, Row, VerifyOptions},
     layout::segment_name,
 };
 use hardlog_kv::{client::Connection, resp::Reply};
@@ -23,6 +24,26 @@ fn copy(from: &Path, to: &Path) {
             false => drop(fs::copy(entry.path(), to).unwrap()),
         }
     }
+}
+
+/// Returns the rollback counters that a log holds for `peer`: its own, and the highest received.
+fn counters(dir: &Path, peer: u64) -> Option<(u64, u64)> {
+    let report = inspect::verify(&DiskFs::new(dir), VerifyOptions::new(), &mut |_| {}).ok()?;
+    let slot = report.summary.slot(NUMBERS_SLOT)?;
+    // One number precedes the rows.
+    let (rows, _) = slot.get(8..)?.as_chunks::<8>().0.as_chunks::<3>();
+    let mut rows = rows.iter().map(|row| row.map(u64::from_le_bytes));
+    rows.find_map(|[id, own, heard]| (id == peer).then_some((own, heard)))
+}
+
+/// Waits until a peer can tell that `kept` is an older copy of the directory of node 1.
+pub(crate) fn await_outdated(cluster: &TestCluster, kept: &Path) {
+    let old = [2, 3].map(|peer| (peer, counters(kept, peer).map_or(0, |(own, _)| own)));
+    until("a peer to store a newer counter", || {
+        old.into_iter().find(|(peer, old)| {
+            counters(&cluster.nodes.node_dir(*peer), 1).is_some_and(|(_, heard)| heard > *old)
+        })
+    });
 }
 
 /// Flips a bit of the entry that holds `text`.
@@ -61,8 +82,7 @@ fn a_rolled_back_node_stays_up_and_serves_the_only_intact_copy() {
     cluster.nodes.start_all().unwrap();
     assert_eq!(cluster.client().call(&["SET", "later", "x"]).unwrap(), Reply::OK);
     cluster.settle();
-    // Give the peers time to learn the node's new incarnation.
-    std::thread::sleep(Duration::from_millis(500));
+    await_outdated(&cluster, &kept);
     cluster.nodes.stop_all().unwrap();
     fs::remove_dir_all(&dir).unwrap();
     copy(&kept, &dir);
@@ -91,11 +111,10 @@ fn a_rolled_back_node_stays_up_and_serves_the_only_intact_copy() {
         assert!(matches!(&old, Reply::Error(why) if why.starts_with(b"CLUSTERDOWN")), "{old:?}");
     };
     is_replaced(&cluster);
-    let printed = fs::read_to_string(cluster.nodes.node_output(1)).unwrap();
     for part in
         ["older copy of its disk", "serve --id 1001", "RAFT ADD 1001 NEW", "RAFT REMOVE 1\n"]
     {
-        assert!(printed.contains(part), "{part:?} is not in\n{printed}");
+        cluster.await_output(1, part);
     }
     // The node does not count toward a majority, even after a restart.
     for id in 1..=3 {

@@ -7,7 +7,6 @@
 use std::{
     io::{Read, Write},
     net::{SocketAddr, TcpStream},
-    sync::Barrier,
 };
 
 use crate::{
@@ -25,6 +24,10 @@ fn connect(address: SocketAddr) -> TcpStream {
 /// Sends a pipeline in one write and expects `count` OK replies.
 fn write(socket: &mut TcpStream, pipeline: &str, count: usize) {
     socket.write_all(pipeline.as_bytes()).unwrap();
+    expect_replies(socket, count);
+}
+
+fn expect_replies(socket: &mut TcpStream, count: usize) {
     let mut replies = vec![0; 5 * count];
     socket.read_exact(&mut replies).unwrap();
     assert_eq!(replies, b"+OK\r\n".repeat(count));
@@ -34,14 +37,15 @@ fn pipeline(count: usize, value: &str) -> String {
     (0..count).map(|n| format!("SET key-{n} {value}\r\n")).collect()
 }
 
-/// Writes share a sync only if it takes some time.
+/// Writes share a sync only if it takes some time. The long tick keeps the leader in office if the
+/// disk stalls for a few seconds.
 fn start_on_disk() -> TestCluster {
-    TestCluster::start_in(tempfile::tempdir().unwrap(), &[])
+    TestCluster::start_in(tempfile::tempdir().unwrap(), &["--tick=150"])
 }
 
 #[test]
 fn a_pipeline_received_in_one_read_is_one_batch_and_one_sync() {
-    let cluster = start_on_disk();
+    let cluster = TestCluster::start();
     let leader = cluster.leader();
     let http = http_address(&cluster, leader);
     let counts = || {
@@ -87,19 +91,18 @@ fn writes_of_many_connections_at_once_share_syncs() {
     let (address, http) = (cluster.address(leader), http_address(&cluster, leader));
     let syncs = || metric(http, "raft_wal_fsync_duration_seconds_count").unwrap();
     let before = syncs();
-    let barrier = Barrier::new(CLIENTS);
-    std::thread::scope(|scope| {
-        for n in 0..CLIENTS {
-            let barrier = &barrier;
-            scope.spawn(move || {
-                let mut socket = connect(address);
-                for _ in 0..ROUNDS {
-                    barrier.wait();
-                    write(&mut socket, &format!("SET key-{n} v\r\n"), 1);
-                }
-            });
+    let mut sockets: Vec<_> = (0..CLIENTS).map(|_| connect(address)).collect();
+    for _ in 0..ROUNDS {
+        let earlier = syncs();
+        // With a thread for each client, a busy machine would spread the writes out.
+        for (n, socket) in sockets.iter_mut().enumerate() {
+            socket.write_all(format!("SET key-{n} v\r\n").as_bytes()).unwrap();
         }
-    });
+        for socket in &mut sockets {
+            expect_replies(socket, 1);
+        }
+        until("the leader's sync", || (syncs() > earlier).then_some(()));
+    }
     let (spent, writes) = (syncs() - before, u32::try_from(CLIENTS * ROUNDS).unwrap());
     println!("{spent} syncs for {writes} writes of {CLIENTS} clients, one at a time");
     assert!(spent >= 20.0 && spent * 3.0 < f64::from(writes), "{spent} syncs");

@@ -5,7 +5,7 @@ use std::{
     net::SocketAddr,
     sync::{
         Mutex,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     thread::Scope,
     time::{Duration, Instant},
@@ -96,19 +96,33 @@ pub(super) struct Workers<'a> {
     begun: Instant,
     /// The number of operations started, which also makes every written value unique.
     count: AtomicU64,
+    done: AtomicUsize,
     history: Mutex<History>,
 }
 
 impl<'a> Workers<'a> {
     pub(super) fn new(addresses: &'a [SocketAddr], seed: u64, stop: &'a AtomicBool) -> Self {
         let (count, history) = (AtomicU64::new(0), Mutex::default());
-        Self { addresses, seed, stop, begun: Instant::now(), count, history }
+        Self {
+            addresses,
+            seed,
+            stop,
+            begun: Instant::now(),
+            count,
+            done: AtomicUsize::new(0),
+            history,
+        }
     }
 
     pub(super) fn begin<'scope>(&'scope self, scope: &'scope Scope<'scope, '_>) {
         for worker in 0..WORKERS {
             scope.spawn(move || self.work(worker));
         }
+    }
+
+    /// Returns the number of operations that have completed so far.
+    pub(super) fn done(&self) -> usize {
+        self.done.load(Ordering::Relaxed)
     }
 
     /// Returns the history and all keys.
@@ -140,6 +154,7 @@ impl<'a> Workers<'a> {
             match outcome {
                 Outcome::Done(op) => {
                     add(Some(returned), op);
+                    self.done.fetch_add(1, Ordering::Relaxed);
                     if let Op::Read(Some(value)) | Op::Write(value) = op {
                         last = (key, value);
                     }

@@ -16,9 +16,9 @@ use hardlog::{
 };
 use hardlog_kv::{client::Connection, resp::Reply};
 
-use super::{StopAtEnd, Workers, equal_states, option};
+use super::{Workers, equal_states, option};
 use crate::{
-    harness::{TestCluster, info, until, write_with_retry},
+    harness::{StopAtEnd, TestCluster, info, until, write_with_retry},
     rng::Rng,
 };
 

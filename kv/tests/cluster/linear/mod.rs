@@ -14,7 +14,7 @@ mod heal;
 mod model;
 
 use std::{
-    sync::atomic::{AtomicBool, Ordering},
+    sync::atomic::AtomicBool,
     time::{Duration, Instant},
 };
 
@@ -23,13 +23,14 @@ use hardlog_kv::{
     local::proxy::{Proxy, Rule},
     resp::Reply,
 };
+use tempfile::TempDir;
 
 use self::{
     clients::{Workers, exchange},
     faults::Faults,
     model::{History, Op, Operation, Outcome},
 };
-use crate::harness::{TestCluster, info, until};
+use crate::harness::{StopAtEnd, TIMEOUT, TestCluster, info, temp_dir, until, write_with_retry};
 
 /// The default duration in seconds.
 const SECONDS: u64 = 12;
@@ -39,10 +40,10 @@ fn option(name: &str, default: u64) -> u64 {
 }
 
 /// Starts a cluster whose nodes communicate only through a proxy.
-fn behind_a_proxy(arguments: &[&str]) -> (TestCluster, Proxy) {
+fn behind_a_proxy(dir: TempDir, arguments: &[&str]) -> (TestCluster, Proxy) {
     let mut proxy = None;
     let cluster = TestCluster::start_prepared(
-        tempfile::tempdir().unwrap(),
+        dir,
         |_| arguments.iter().map(|argument| (*argument).to_owned()).collect(),
         |_, nodes| {
             let mut between = Proxy::default();
@@ -76,16 +77,22 @@ fn equal_states(cluster: &TestCluster, keys: &[String]) {
 fn histories_are_linearizable_under_kills_pauses_and_partitions() {
     let (seconds, seed) = (option("HARDLOG_LINEAR_SECONDS", SECONDS), option("HARDLOG_SEED", 1));
     let small = ["--tick=20", "--snapshot-every=1", "--keep-behind=200", "--segment=4"];
-    let (mut cluster, proxy) = behind_a_proxy(&small);
+    let (mut cluster, proxy) = behind_a_proxy(tempfile::tempdir().unwrap(), &small);
     let (addresses, stop) = (cluster.nodes.addresses(), AtomicBool::new(false));
     let workers = Workers::new(&addresses, seed, &stop);
     let mut faults = Faults::new(seed);
     let deadline = Instant::now() + Duration::from_secs(seconds);
+    // A nearly empty history would pass trivially, so a slow machine runs for longer.
+    let is_enough = |done: usize, faults: &Faults| {
+        done > 40 * usize::try_from(seconds).unwrap() && faults.count() > seconds / 3
+    };
     std::thread::scope(|scope| {
         workers.begin(scope);
         // The guard stops the clients even if fault injection panics.
         let end = StopAtEnd(&stop);
-        while Instant::now() < deadline {
+        while Instant::now() < deadline
+            || (!is_enough(workers.done(), &faults) && deadline.elapsed() < TIMEOUT)
+        {
             faults.one(&mut cluster, &proxy);
         }
         drop(end);
@@ -98,29 +105,17 @@ fn histories_are_linearizable_under_kills_pauses_and_partitions() {
     );
     history.check();
     equal_states(&cluster, &keys);
-    // A nearly empty history would pass trivially.
-    assert!(history.done() > 40 * usize::try_from(seconds).unwrap(), "{history}");
-    assert!(faults.count() > seconds / 3, "{faults}");
-}
-
-/// Stops the clients on drop, even if the test fails.
-struct StopAtEnd<'a>(&'a AtomicBool);
-
-impl Drop for StopAtEnd<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
+    assert!(is_enough(history.done(), &faults), "{history}; {faults}");
 }
 
 #[test]
 fn a_follower_whose_replies_are_lost_does_not_count_as_caught_up() {
-    let (cluster, proxy) = behind_a_proxy(&[]);
+    let (cluster, proxy) = behind_a_proxy(temp_dir(), &[]);
     let follower = 1 + cluster.leader() % 3;
     let await_catching_up = |value: &str| {
         let shown = || info(cluster.address(follower), "catching_up");
         until(&format!("catching_up:{value}"), || shown().filter(|shown| shown == value));
     };
-    cluster.settle();
     await_catching_up("0");
     proxy.set_around(follower, true, false, Rule::Hold);
     await_catching_up("1");
@@ -140,7 +135,7 @@ fn read_at_a_deposed_leader(cluster: &TestCluster, proxy: &Proxy, key: &str) -> 
     };
     let mut client = cluster.client();
     let called = at();
-    assert_eq!(client.call(&["SET", key, "1"]).unwrap(), Reply::OK);
+    write_with_retry(&mut client, &["SET", key, "1"]);
     add(called, Some(at()), Op::Write(1));
 
     let old = cluster.leader();
@@ -177,6 +172,7 @@ fn read_at_a_deposed_leader(cluster: &TestCluster, proxy: &Proxy, key: &str) -> 
         add(called, Some(at()), op);
     }
     proxy.heal();
+    cluster.settle();
     history
 }
 
@@ -191,7 +187,7 @@ impl Drop for ResumeOnDrop<'_> {
 
 #[test]
 fn the_checker_detects_a_stale_read_from_a_deposed_leader() {
-    let (cluster, proxy) = behind_a_proxy(&["--tick=20", "--break-reads-for-tests"]);
+    let (cluster, proxy) = behind_a_proxy(temp_dir(), &["--tick=20", "--break-reads-for-tests"]);
     let found = (0..10).find(|round| {
         let history = read_at_a_deposed_leader(&cluster, &proxy, &format!("key-{round}"));
         history.violation().is_some()
@@ -202,7 +198,7 @@ fn the_checker_detects_a_stale_read_from_a_deposed_leader() {
 
 #[test]
 fn a_correct_deposed_leader_serves_no_stale_read() {
-    let (cluster, proxy) = behind_a_proxy(&["--tick=20"]);
+    let (cluster, proxy) = behind_a_proxy(temp_dir(), &["--tick=20"]);
     for round in 0..2 {
         read_at_a_deposed_leader(&cluster, &proxy, &format!("key-{round}")).check();
     }
@@ -210,7 +206,7 @@ fn a_correct_deposed_leader_serves_no_stale_read() {
 
 #[test]
 fn a_leader_cut_off_from_the_others_answers_no_read_until_it_is_back() {
-    let (cluster, proxy) = behind_a_proxy(&["--tick=20"]);
+    let (cluster, proxy) = behind_a_proxy(temp_dir(), &[]);
     let mut client = cluster.client();
     assert_eq!(client.call(&["SET", "foo", "1"]).unwrap(), Reply::OK);
     let leader = cluster.leader();
@@ -221,7 +217,7 @@ fn a_leader_cut_off_from_the_others_answers_no_read_until_it_is_back() {
     assert!(why.starts_with(b"CLUSTERDOWN") || why.starts_with(b"TRYAGAIN"), "{reply:?}");
     // The majority elects a new leader and keeps accepting writes.
     let others = (1..=3).filter(|id| *id != leader).map(|id| cluster.address(id)).collect();
-    let mut client = hardlog_kv::client::Client::new(others, crate::harness::TIMEOUT);
+    let mut client = hardlog_kv::client::Client::new(others, TIMEOUT);
     assert_eq!(client.call(&["SET", "foo", "2"]).unwrap(), Reply::OK);
     let ill = until("the node to report unhealthy", || {
         let (code, why) = crate::monitor::healthz(&cluster, leader);
@@ -231,5 +227,8 @@ fn a_leader_cut_off_from_the_others_answers_no_read_until_it_is_back() {
     proxy.heal();
     cluster.settle();
     assert_eq!(cluster.client().call(&["GET", "foo"]).unwrap(), Reply::text("2"));
-    assert_eq!(crate::monitor::healthz(&cluster, leader).0, 200);
+    // The new leader reports the node as silent until the tick after it has heard from it.
+    until("the node to be ready", || {
+        (crate::monitor::healthz(&cluster, leader).0 == 200).then_some(())
+    });
 }
