@@ -85,6 +85,8 @@ pub(super) struct Rewriter {
     pub(super) is_behind: bool,
     /// The segment that throttled writes are rewriting.
     pub(super) overdue: Option<SegmentUsage>,
+    /// The last exact measurement for a batch that borrows space.
+    pub(super) borrowing_usage: Option<Usage>,
 }
 
 /// The progress of rewriting one segment.

@@ -51,7 +51,7 @@ pub(super) struct SegmentUsage {
 }
 
 /// The segments that are not obsolete yet, oldest first. The last one is the active segment.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Usage {
     segments: Vec<SegmentUsage>,
     segment_size: u64,
@@ -69,7 +69,9 @@ pub(super) struct Usage {
 impl Usage {
     /// Measures all groups. This takes milliseconds with many groups, so it runs without the lock.
     pub(super) fn measure(wal: &Wal) -> Self {
-        Self::measure_with(wal, |_, _| None, |_| 0).recorded(wal)
+        let mut usage = Self::without_live_data(wal);
+        usage.add_entries(&wal.logs(), |_, _| None, |_| 0);
+        usage.recorded(wal)
     }
 
     /// Like [`Self::measure`], but reads the live entries of each partly trimmed batch instead of
@@ -83,17 +85,54 @@ impl Usage {
         wal: &Wal,
         first_of: impl Fn(&PublishedLog) -> Index,
     ) -> Self {
+        // In this order, no group with entries in those segments is missed.
+        let usage = Self::without_live_data(wal);
+        usage.with_exact_entries(&wal.logs(), first_of)
+    }
+
+    /// The live bytes that trimming each of `logs` to the index `first_of` it would drop.
+    pub(super) fn dropped_by_trims(
+        wal: &Wal,
+        logs: &[Arc<PublishedLog>],
+        first_of: impl Fn(&PublishedLog) -> Index,
+    ) -> u64 {
+        let usage = Self::without_live_data(wal);
+        let before = usage.clone().with_exact_entries(logs, |_| 0).live();
+        before.saturating_sub(usage.with_exact_entries(logs, first_of).live())
+    }
+
+    /// Derives an upper bound for the current usage from an earlier measurement, without visiting
+    /// any group: all bytes written since then count as live, and no trim counts. Returns `None` if
+    /// a segment has been added or freed.
+    pub(super) fn upper_bound(&self, wal: &Wal) -> Option<Self> {
+        let mut usage = Self::without_live_data(wal);
+        if !usage.segments.iter().map(|s| s.id).eq(self.segments.iter().map(|s| s.id)) {
+            return None;
+        }
+        for (segment, earlier) in usage.segments.iter_mut().zip(&self.segments) {
+            segment.live = earlier.live;
+        }
+        let active = usage.segments.last_mut()?;
+        active.live += active.len.checked_sub(self.segments.last()?.len)?;
+        Some(usage)
+    }
+
+    fn with_exact_entries(
+        mut self,
+        logs: &[Arc<PublishedLog>],
+        first_of: impl Fn(&PublishedLog) -> Index,
+    ) -> Self {
         let read_row = |log: &Arc<PublishedLog>, indexes| {
             let reader = LogReader { published: Arc::clone(log) };
             let entries = reader.stored_entries(indexes, u64::MAX);
             entries.map(|stored| Some(stored.ok()?.entry.payload.len() as u64)).sum()
         };
-        let mut usage = Self::measure_with(wal, read_row, &first_of);
-        for log in wal.logs().iter() {
+        self.add_entries(logs, read_row, &first_of);
+        for log in logs {
             let Version { state, index, .. } = &*log.version();
-            index.run_header_bytes(first_of(log).max(state.first), |id, len| usage.add(id, len));
+            index.run_header_bytes(first_of(log).max(state.first), |id, len| self.add(id, len));
         }
-        usage
+        self
     }
 
     /// Adds live bytes to a segment, unless that is obsolete or newer than the measurement.
@@ -110,13 +149,9 @@ impl Usage {
         self
     }
 
-    fn measure_with(
-        wal: &Wal,
-        partial_row: impl Fn(&Arc<PublishedLog>, Range<Index>) -> Option<u64>,
-        first_of: impl Fn(&PublishedLog) -> Index,
-    ) -> Self {
+    /// The current segments, as if no entry were live.
+    fn without_live_data(wal: &Wal) -> Self {
         let mut writer = wal.writer();
-        let logs = Arc::clone(writer.groups.logs());
         let chain = writer.stream.chain().iter().filter(|s| s.id() >= writer.retention.oldest());
         let segments = chain.map(|s| SegmentUsage {
             id: s.id(),
@@ -139,15 +174,23 @@ impl Usage {
         }
         drop(writer);
         debug_assert!(usage.segments.is_sorted_by(|a, b| a.id < b.id), "unsorted chain: {usage:?}");
+        usage
+    }
+
+    fn add_entries(
+        &mut self,
+        logs: &[Arc<PublishedLog>],
+        partial_row: impl Fn(&Arc<PublishedLog>, Range<Index>) -> Option<u64>,
+        first_of: impl Fn(&PublishedLog) -> Index,
+    ) {
         for (log, version) in logs.chunks(PREFETCHED_GROUPS).flat_map(prefetched) {
             let Version { state, index, .. } = &*version;
             index.live_bytes(
                 first_of(log).min(state.next).max(state.first)..state.next,
                 &|indexes| partial_row(log, indexes),
-                |id, bytes| usage.add(id, bytes),
+                |id, bytes| self.add(id, bytes),
             );
         }
-        usage
     }
 
     fn sealed(&self) -> &[SegmentUsage] {

@@ -8,7 +8,7 @@
 //! batches have taken the rest, the pass first rewrites the segments in which those freed space,
 //! however little of each segment that is.
 
-use std::{collections::BTreeMap, time::Instant};
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use super::Reclaimer;
 use crate::{
@@ -16,6 +16,7 @@ use crate::{
     entry::Index,
     error::{Error, Result},
     group::{Effect, PlannedBatch, SpaceClass},
+    read::published::PublishedLog,
     write::{
         Wait, Wal,
         append::BatchWrite,
@@ -30,8 +31,8 @@ use crate::{
 /// What a batch does to the use of the disk.
 struct Request {
     len: u64,
-    /// The part of that length which is payloads of entries.
-    payload_len: u64,
+    /// Whether it appends more than it drops.
+    adds_data: bool,
     /// The first index that each of its groups keeps.
     firsts: BTreeMap<GroupNumber, Index>,
 }
@@ -59,9 +60,12 @@ impl Wal {
                 }
             }
             let plan = || plan_as(SpaceClass::Borrowing);
-            let request = Request::of(write, &plan()?);
+            let batch = plan()?;
             let mut reclaimer = self.reclaimer();
             self.health.check_poison()?;
+            // Under the lock, so that no rewrite moves the entries while they are measured.
+            let request = Request::of(self, write, &batch);
+            drop(batch);
             self.finish_rotations();
             self.with_space(SpaceReserve::begin_pass);
             let written = match reclaimer.refill_pool_for(&request) {
@@ -76,8 +80,18 @@ impl Wal {
 }
 
 impl Reclaimer<'_> {
-    /// Frees segments until the pool can spare the space for a batch. Returns whether it can.
+    /// Prepares the ballast for a batch. Returns whether it can spare the space.
     fn refill_pool_for(&mut self, request: &Request) -> Result<bool> {
+        // Each of many groups may write such a batch, so most of them must not measure all groups.
+        let bound = self.rewriter.borrowing_usage.as_ref().and_then(|it| it.upper_bound(self.wal));
+        let is_covered = bound.is_some_and(|bound| self.shortfall(request, &bound) == 0);
+        // A new standby file comes last, because votes may fill it.
+        Ok((is_covered || self.free_segments_for(request)?)
+            && self.wal.with_space(SpaceReserve::complete_standby))
+    }
+
+    /// Frees segments until the pool can spare the space for a batch. Returns whether it can.
+    fn free_segments_for(&mut self, request: &Request) -> Result<bool> {
         let newest = self.wal.writer().stream.active().id();
         let mut last = None;
         loop {
@@ -86,10 +100,11 @@ impl Reclaimer<'_> {
                 return Ok(false);
             }
             let usage = Usage::measure_exactly(self.wal);
-            let shortfall = self.shortfall(request, &usage);
+            self.rewriter.borrowing_usage = Some(usage.clone());
+            let trimmed = Usage::measure_after_trims(self.wal, |log| request.first_of(log));
+            let shortfall = self.shortfall(request, &trimmed);
             if shortfall == 0 {
-                // Not before now, because it lets votes fill another standby file.
-                return Ok(self.wal.with_space(SpaceReserve::complete_standby));
+                return Ok(true);
             }
             // The segments that this loop creates are not worth another rotation.
             let has_old_segments = self.wal.writer().retention.oldest() <= newest;
@@ -109,14 +124,10 @@ impl Reclaimer<'_> {
     }
 
     /// Moves free space into the pool as far as a batch needs it, and returns the missing bytes.
-    fn shortfall(&self, request: &Request, before: &Usage) -> u64 {
-        let usage = Usage::measure_after_trims(self.wal, |log| {
-            request.firsts.get(&log.number).copied().unwrap_or(0)
-        });
-        let after = AfterWrite {
-            segments: usage.rewrite_costs(request.len),
-            adds_data: usage.live() + request.payload_len > before.live(),
-        };
+    /// `usage` includes at least the data that is live after the batch's trims.
+    fn shortfall(&self, request: &Request, usage: &Usage) -> u64 {
+        let after =
+            AfterWrite { segments: usage.rewrite_costs(request.len), adds_data: request.adds_data };
         self.wal.with_space(|space, stream| {
             let overhead = space.segment_overhead();
             let ballast = space.ballast();
@@ -132,11 +143,18 @@ impl Reclaimer<'_> {
 }
 
 impl Request {
-    fn of(write: BatchWrite<'_>, batch: &PlannedBatch) -> Self {
+    fn of(wal: &Wal, write: BatchWrite<'_>, batch: &PlannedBatch) -> Self {
         let groups = write.parts.iter().zip(batch.effects());
         let firsts = groups.map(|(part, effect)| (part.number, effect.after.first)).collect();
-        let payload_len = batch.effects().map(Effect::payload_len).sum();
-        Self { len: batch.bytes.len() as u64, payload_len, firsts }
+        let mut request = Self { len: batch.bytes.len() as u64, adds_data: true, firsts };
+        let logs: Vec<_> = write.logs.iter().copied().map(Arc::clone).collect();
+        let dropped_len = Usage::dropped_by_trims(wal, &logs, |log| request.first_of(log));
+        request.adds_data = batch.effects().map(Effect::payload_len).sum::<u64>() > dropped_len;
+        request
+    }
+
+    fn first_of(&self, log: &PublishedLog) -> Index {
+        self.firsts.get(&log.number).copied().unwrap_or(0)
     }
 }
 
