@@ -4,19 +4,19 @@
 //! Each step is one batch that appends the values at the front of a companion again, from memory,
 //! and trims. It borrows space if the disk is full, and is shortened until the log accepts it.
 
-use std::{cmp::Reverse, sync::Arc};
+use std::sync::Arc;
 
 use hardlog_adapter_core::key_values::Record;
 
 use crate::{
     Error, Result,
     companion::{Companion, Map},
-    region::{Region, records_of},
+    region::{Region, WriterState, records_of},
     store::Store,
     write,
 };
 
-/// The companions that one write cleans on a full disk. The log measures all groups for each step.
+/// The companions that one write cleans on a full disk. This bounds its latency.
 const COMPANIONS_PER_WRITE_MAX: usize = 16;
 
 /// Replaces the damaged entries of all companions. A failure is only logged.
@@ -47,17 +47,19 @@ pub(crate) fn free_space_if_needed(store: &Store) {
     if !store.take_needs_space() {
         return;
     }
-    let mut owners = Vec::new();
-    for region in store.companion_owners() {
-        if let Some(len) = examine(&region, Companion::garbage_len) {
-            owners.push((len, region));
+    let find = |id| store.find(id);
+    for region in store.garbage.take_changed().into_iter().filter_map(find) {
+        let mut state = region.lock();
+        let len = examine(&region, &state, Companion::garbage_len);
+        if let Some(companion) = &mut state.companion {
+            store.garbage.record_len(region.id, companion, len);
         }
     }
-    owners.sort_unstable_by_key(|(len, _)| Reverse(*len));
-    for (_, region) in owners.iter().take(COMPANIONS_PER_WRITE_MAX) {
+    for region in store.garbage.largest(COMPANIONS_PER_WRITE_MAX).into_iter().filter_map(find) {
+        let last = examine(&region, &region.lock(), Companion::last_garbage);
         // DURABILITY: no sync. The log syncs a trim before it deletes a segment.
-        if let Some(last) = examine(region, Companion::last_garbage)
-            && let Err(error) = clean_through(store, region, last)
+        if let Some(last) = last
+            && let Err(error) = clean_through(store, &region, last)
         {
             let region = region.id;
             tracing::debug!(%error, region, "failed to free the space of deleted key-values");
@@ -68,9 +70,9 @@ pub(crate) fn free_space_if_needed(store: &Store) {
 /// Calls `call` with a region's companion, its puts and the records of the head, if it has entries.
 fn examine(
     region: &Region,
+    state: &WriterState,
     call: impl FnOnce(&Companion, &Map, &[Record<'_>]) -> Option<u64>,
 ) -> Option<u64> {
-    let state = region.lock();
     let view = region.view();
     let head: Vec<_> = records_of(&view.head).collect();
     call(state.companion.as_ref()?, view.map.as_ref()?, &head)

@@ -62,6 +62,8 @@ pub(crate) struct Companion {
     last_skipped: Option<u64>,
     /// The bytes that the next step of cleaning appends again.
     step_len: i64,
+    /// Whether the store's `GarbageIndex` knows that it must measure this companion again.
+    pub(crate) is_changed: bool,
 }
 
 struct EntrySummary {
@@ -115,6 +117,7 @@ impl Companion {
             totals: Totals::default(),
             last_skipped: None,
             step_len: STEP_LEN_MAX,
+            is_changed: false,
         }
     }
 

@@ -41,6 +41,7 @@ mod directory;
 mod engine;
 pub mod env;
 mod error;
+mod garbage;
 mod load;
 mod perf;
 mod plan;

@@ -20,6 +20,7 @@ use hardlog::{Batch, GroupWriter, Groups, Log, Syncer, Ticket, fs::prefetch::pre
 use crate::{
     Error, Result,
     companion::Companion,
+    garbage::GarbageIndex,
     region::{Region, WriterState},
 };
 
@@ -40,6 +41,7 @@ pub(crate) struct Store {
     unused_count: AtomicUsize,
     /// Whether a write has found the disk full since the companions were last cleaned for that.
     needs_space: AtomicBool,
+    pub(crate) garbage: GarbageIndex,
 }
 
 /// The disk space that a write may use.
@@ -69,6 +71,7 @@ impl Store {
             writer,
             table: RwLock::new(table),
             unused_count: AtomicUsize::new(keys.spare.len()),
+            garbage: GarbageIndex::new(keys.hidden.values().copied().collect()),
             keys: Mutex::new(keys),
             needs_space: AtomicBool::new(false),
         }
@@ -210,6 +213,7 @@ impl Store {
         };
         if let Some(companion) = state.companion.take_if(|companion| companion.is_empty()) {
             release(companion.key);
+            self.garbage.remove(region.id);
         }
         if !region.view().exists() {
             release(region.key);

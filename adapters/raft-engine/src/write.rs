@@ -156,6 +156,9 @@ fn attempt(store: &Store, parts: &mut [Part<'_>], planner: &mut Planner<'_>) -> 
     let written = Instant::now();
     for (part, plan) in parts.iter_mut().zip(&mut plans) {
         plan.apply(part.region, &mut part.state, &planner.heads);
+        if let Some(companion) = &mut part.state.companion {
+            store.garbage.record_change(part.region.id, companion);
+        }
     }
     perf::record(|totals| {
         totals.log_populating_duration += planned - started;

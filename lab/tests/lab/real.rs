@@ -88,7 +88,7 @@ fn settle(child: &mut Child, from: &mut BufReader<ChildStdout>) -> String {
 #[test]
 fn real_nodes_recover_from_kills_torn_writes_partitions_and_removal() {
     let Some(server) = server() else { return };
-    let dir = TempDir::new().unwrap();
+    let dir = TempDir::new_in(hardlog_effort::low_latency_temp_dir()).unwrap();
     let mut child = spawn_play(&server, dir.path(), &["--dir", "cluster"]);
     let mut from = BufReader::new(child.stdout.take().unwrap());
     let mut text = String::new();
@@ -150,7 +150,7 @@ fn real_nodes_recover_from_kills_torn_writes_partitions_and_removal() {
 #[test]
 fn a_cluster_resumes_from_its_directory() {
     let Some(server) = server() else { return };
-    let dir = TempDir::new().unwrap();
+    let dir = TempDir::new_in(hardlog_effort::low_latency_temp_dir()).unwrap();
     for script in ["create 1\nset a 1\nadd\n", "create 2\nget a\nexpect 2 verdict clean-end\n"] {
         let mut child = spawn_play(&server, dir.path(), &["--dir", "cluster"]);
         child.stdin.take().unwrap().write_all(script.as_bytes()).unwrap();
@@ -165,7 +165,7 @@ fn a_cluster_resumes_from_its_directory() {
 #[test]
 fn ctrl_c_kills_all_nodes_and_removes_the_temporary_directory() {
     let Some(server) = server() else { return };
-    let dir = TempDir::new().unwrap();
+    let dir = TempDir::new_in(hardlog_effort::low_latency_temp_dir()).unwrap();
     let mut child = spawn_play(&server, dir.path(), &[]);
     let mut from = BufReader::new(child.stdout.take().unwrap());
     ask(&mut child, &mut from, "create 2", "node 2");
@@ -183,7 +183,7 @@ fn ctrl_c_kills_all_nodes_and_removes_the_temporary_directory() {
 #[test]
 fn nodes_exit_when_raft_lab_is_killed() {
     let Some(server) = server() else { return };
-    let dir = TempDir::new().unwrap();
+    let dir = TempDir::new_in(hardlog_effort::low_latency_temp_dir()).unwrap();
     let mut child = spawn_play(&server, dir.path(), &[]);
     let mut from = BufReader::new(child.stdout.take().unwrap());
     ask(&mut child, &mut from, "create 1", "node 1");
@@ -195,7 +195,7 @@ fn nodes_exit_when_raft_lab_is_killed() {
 
 #[test]
 fn startup_failures_report_the_reason() {
-    let dir = TempDir::new().unwrap();
+    let dir = TempDir::new_in(hardlog_effort::low_latency_temp_dir()).unwrap();
     let play = |args: &[&str], script: &str| {
         let mut child = spawn_play(Path::new("/nowhere/kv"), dir.path(), args);
         child.stdin.take().unwrap().write_all(script.as_bytes()).unwrap();

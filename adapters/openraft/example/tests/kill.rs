@@ -4,7 +4,7 @@ use std::process::Command;
 
 #[test]
 fn acknowledged_writes_survive_killing_the_nodes() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir_in(hardlog_effort::low_latency_temp_dir()).unwrap();
     let demo = || {
         let mut command = Command::new(env!("CARGO_BIN_EXE_hardlog-openraft-example"));
         let run = command.arg("demo").arg(dir.path()).output().unwrap();

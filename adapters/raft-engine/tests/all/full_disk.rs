@@ -276,6 +276,26 @@ fn one_refused_write_cleans_only_some_of_many_companions() {
 }
 
 #[test]
+fn a_companion_that_gains_the_most_garbage_is_cleaned_first() {
+    let fs = SimFs::new(1);
+    let engine = open_large(&fs);
+    let write = |id, op| model::write(&engine, &[(id, op)], false).unwrap();
+    // Region 100 starts with the least garbage.
+    for id in 100..200 {
+        let hot_len = if id == 100 { 12_000 } else { 13_000 };
+        write(id, put("cold", 1, 9000));
+        write(id, put("deleted", 1, 9000));
+        write(id, put("hot", 1, hot_len));
+        write(id, put("hot", 2, hot_len));
+    }
+    fill_with(&fs, &engine, |index| vec![(1, append(index..index + 1, 50_000))]);
+    let shortest = || companions(&fs).iter().map(|(_, len)| *len).min().unwrap();
+    assert!(shortest() > 30_000);
+    write(100, Op::Delete("deleted".into()));
+    assert!(shortest() < 25_000, "{}", shortest());
+}
+
+#[test]
 fn puts_that_free_nothing_leave_room_for_votes_and_compactions() {
     const REGION_COUNT: u64 = 300;
     for (plain_len, record_len) in [(2000, 20), (2000, 1000), (200, 20), (100, 20), (100, 1000)] {
@@ -347,4 +367,36 @@ fn new_keys_between_compactions_do_not_stop_reclamation() {
     engine.purge_expired_files().unwrap();
     left.retain(|&id| !compacts(id));
     assert_eq!(left.len(), 0, "regions cannot compact");
+}
+
+/// The median allocations of a compaction with a large put, on a full disk with `count` regions.
+fn allocations_of_a_compaction(count: u64) -> u64 {
+    let fs = SimFs::new(1);
+    // The worker never runs, so the disk stays full.
+    let options = model::options().background(true).manual_worker(true);
+    let options = options.segment_size(SEGMENT_LEN).create_if_missing(true);
+    let engine = model::open_with(&fs, options, &Resolution::default()).unwrap();
+    for id in 0..count {
+        model::write(&engine, &[(id, put("truncated", 1, 400))], false).unwrap();
+    }
+    fill_with(&fs, &engine, |number| {
+        let index = number / count;
+        vec![(number % count, append(index..index + 1, 8000)), (number % count, put("vote", 1, 9))]
+    });
+    let compact = |id| {
+        take_free_space(&fs);
+        let ops = [(id, Op::Compact(u64::MAX)), (id, put("truncated", 2, 400))];
+        allocation_counter::measure(|| _ = model::write(&engine, &ops, false).unwrap()).count_total
+    };
+    let mut counts: Vec<_> = (0..21).map(compact).collect();
+    assert!(is_full(&model::write(&engine, &[(0, append(1..2, 8000))], false)));
+    counts.sort_unstable();
+    counts[counts.len() / 2]
+}
+
+#[test]
+fn a_compaction_on_a_full_disk_does_not_visit_the_other_regions() {
+    let few = allocations_of_a_compaction(50);
+    let many = allocations_of_a_compaction(800);
+    assert!(many <= few + few / 10, "{few} allocations with few regions, {many} with many");
 }
