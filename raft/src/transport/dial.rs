@@ -38,7 +38,7 @@ pub(super) struct Connection {
     pub(super) address: SocketAddr,
     pub(super) peer: PeerInfo,
     endpoint: Endpoint,
-    /// The route's generation when the connection was opened.
+    /// The route's generation before the connection was opened.
     generation: u64,
     /// Set if the peer only serves repairs.
     expires: Option<Instant>,
@@ -57,6 +57,8 @@ impl Dialler {
                     .push((endpoint.to_string(), io::Error::other("cannot resolve the host name")));
             }
             for address in addresses {
+                // A handshake may act on an admission that changes before it returns.
+                let generation = self.route.generation();
                 match self.connect(address) {
                     Ok((wire, peer)) => {
                         let connection = Connection {
@@ -64,7 +66,7 @@ impl Dialler {
                             address,
                             peer,
                             endpoint: endpoint.clone(),
-                            generation: self.route.generation(),
+                            generation,
                             expires: None,
                         };
                         if peer.access == Access::Full {

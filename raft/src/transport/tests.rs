@@ -45,6 +45,11 @@ fn start(settings: &Settings, listener: TcpListener) -> (Transport, Receiver<Mes
     (Transport::start(settings, listener, deliver).unwrap(), receiver)
 }
 
+/// An address that is not a loopback one, but can reach nothing except `listener`.
+fn non_loopback_address(listener: &TcpListener) -> SocketAddr {
+    (std::net::Ipv4Addr::UNSPECIFIED, listener.local_addr().unwrap().port()).into()
+}
+
 fn heartbeat(from: NodeId, to: NodeId, round: u64) -> Message {
     Message { from, to, term: 1, body: Body::Heartbeat { commit: 0, round } }
 }
@@ -167,7 +172,8 @@ fn a_heartbeat_overtakes_blocked_entries() {
 #[test]
 fn a_non_loopback_address_is_rejected_unless_insecure_is_set() {
     let a = listener();
-    let peers = BTreeMap::from([(1, a.local_addr().unwrap()), (2, "192.0.2.1:9".parse().unwrap())]);
+    let b = listener();
+    let peers = BTreeMap::from([(1, a.local_addr().unwrap()), (2, non_loopback_address(&b))]);
     let deliver: Deliver = Arc::new(|_| true);
     let refused = Transport::start(&settings(1, &peers), a, Arc::clone(&deliver));
     assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::InvalidInput);
@@ -181,9 +187,34 @@ fn a_peer_that_moves_to_a_non_loopback_address_is_skipped() {
     let own = a.local_addr().unwrap();
     let deliver: Deliver = Arc::new(|_| true);
     let mut one = Transport::start(&settings(1, &BTreeMap::from([(1, own)])), a, deliver).unwrap();
-    let away = "192.0.2.1:9".parse().unwrap();
+    let b = listener();
+    let away = non_loopback_address(&b);
     one.set_peers(&BTreeMap::from([(1, own), (2, away)])).unwrap();
     assert!(one.outboxes.is_empty(), "the peer must have no outbox");
+}
+
+#[test]
+fn a_connection_that_is_invalidated_during_its_handshake_is_not_used() {
+    let (a, b) = (listener(), listener());
+    let peers = BTreeMap::from([(1, a.local_addr().unwrap()), (2, b.local_addr().unwrap())]);
+    let (one, _at_one) = start(&settings(1, &peers), a);
+    let (two, _at_two) = start(&settings(2, &peers), b);
+    let manual = listener();
+    let endpoints = vec![Endpoint::At(manual.local_addr().unwrap())];
+    let route = Arc::new(Route::new(endpoints, Vec::new()));
+    let dialler = one.dialler(2, Arc::clone(&route), Purpose::CONTROL);
+    for is_invalidated in [true, false] {
+        std::thread::scope(|scope| {
+            let dialling = scope.spawn(|| dialler.is_current(&mut dialler.dial().unwrap()));
+            let socket = Socket::new(manual.accept().unwrap().0, WAIT).unwrap();
+            if is_invalidated {
+                route.invalidate_connections();
+            }
+            let mut wire: Box<dyn Wire> = Box::new(socket);
+            two.handshaker.accept(&mut wire).unwrap();
+            assert_eq!(dialling.join().unwrap(), !is_invalidated);
+        });
+    }
 }
 
 #[test]

@@ -132,7 +132,8 @@ fn nothing_is_sent_to_a_peer_with_the_wrong_certificate() {
 fn tls_allows_non_loopback_addresses() {
     let ours = authority();
     let a = listener();
-    let peers = BTreeMap::from([(1, a.local_addr().unwrap()), (2, "192.0.2.1:9".parse().unwrap())]);
+    let b = listener();
+    let peers = BTreeMap::from([(1, a.local_addr().unwrap()), (2, non_loopback_address(&b))]);
     let deliver: Deliver = Arc::new(|_| true);
     let settings = secured(1, &peers, tls(&ours, &ours, 1, 7));
     assert!(Transport::start(&settings, a, deliver).is_ok());
