@@ -165,9 +165,17 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether the cause is a lack of space, descriptors or memory, so that a retry may succeed.
+    /// Whether the cause is a lack of space, descriptors, threads or memory, so that a retry may
+    /// succeed.
     pub(crate) fn is_shortage(&self) -> bool {
         match self {
+            Self::Thread(_) => true,
+            // `EAGAIN`: the log or the transport could not start a thread.
+            Self::Log(hardlog::Error::Io { source, .. }) | Self::Network(source)
+                if source.kind() == io::ErrorKind::WouldBlock =>
+            {
+                true
+            }
             Self::Log(error) => error.is_shortage(),
             Self::Restore { source, .. } => {
                 hardlog::Error::find_in(source).is_some_and(hardlog::Error::is_shortage)

@@ -105,11 +105,7 @@ impl NodeContext {
                 self.serve_repairs_only(&log, &error)?;
                 Ok(None)
             }
-            boot => {
-                let boot = boot?;
-                let listener = self.with_retries(Self::listener)?;
-                self.start_workers(log, &boot, machine, listener).map(Some)
-            }
+            boot => self.start_workers(log, &boot?, machine).map(Some),
         }
     }
 
@@ -121,8 +117,9 @@ impl NodeContext {
         Ok(booted)
     }
 
-    /// Repeats `step` while a shortage makes it fail, unless the node shuts down.
-    fn with_retries<T>(
+    /// Repeats `step` while a shortage makes it fail, unless the node shuts down or `Node::start`
+    /// can still return the error.
+    pub(super) fn with_retries<T>(
         &mut self,
         mut step: impl FnMut(&mut Self) -> Result<T, Error>,
     ) -> Result<T, Error> {
@@ -136,10 +133,10 @@ impl NodeContext {
 
     /// Pauses if `error` is a shortage. Returns whether the caller should try again.
     fn wait_if_shortage(&self, error: &Error) -> bool {
-        if !error.is_shortage() {
+        if !self.waits_out_shortages || !error.is_shortage() {
             return false;
         }
-        tracing::warn!(%error, "waiting for space, descriptors or memory to continue the recovery");
+        tracing::warn!(%error, "waiting for space, descriptors, threads or memory to continue the recovery");
         self.refuse_requests(DISK_FULL_RETRY)
     }
 
@@ -174,7 +171,7 @@ impl NodeContext {
                 // Finish the repair anyway: peers may need this node's data, and the repaired log
                 // records the rejection.
                 Ok(RepairOutcome::Refused(again, by)) => (damaged, refused_by) = (again, Some(by)),
-                Err(Error::Log(error)) if error.is_shortage() => {
+                Err(error) if error.is_shortage() => {
                     if !mode.wait_for_space(&error) {
                         return Ok(None);
                     }
@@ -236,6 +233,7 @@ impl NodeContext {
                 return false;
             }
             status_cell.record_iteration(false);
+            self.handle.watchdog.report_progress();
             input.redirect(None);
             inbox.take_requests().redirect(None);
         }

@@ -15,7 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use hardlog::{Error as LogError, Index, Log};
+use hardlog::{Index, Log};
 
 use super::{
     Handle, RepairService,
@@ -96,8 +96,8 @@ impl RecoveryMode {
 
     /// Serves repairs until a step that failed on a full disk is due again. Returns false if the
     /// node is shutting down.
-    pub(super) fn wait_for_space(&mut self, error: &LogError) -> bool {
-        tracing::warn!(%error, "waiting for space, descriptors or memory to repair the log");
+    pub(super) fn wait_for_space(&mut self, error: &Error) -> bool {
+        tracing::warn!(%error, "waiting for space, descriptors, threads or memory to repair the log");
         self.serve_for(DISK_FULL_RETRY)
     }
 
@@ -139,7 +139,7 @@ impl RecoveryMode {
                     tracing::info!("{}", logging::repaired(id, started.elapsed(), 0, &sources));
                     return Ok(true);
                 }
-                Err(Error::Log(error)) if error.is_shortage() => {
+                Err(error) if error.is_shortage() => {
                     if !self.wait_for_space(&error) {
                         return Ok(false);
                     }

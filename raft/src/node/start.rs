@@ -65,8 +65,17 @@ pub(super) fn start<S: StateMachine>(builder: NodeBuilder, machine: S) -> Result
     let threads = Arc::clone(&node.threads);
     let exit = Exit(handle.clone());
     let (apply_thread, tasks) = channel::<Task>();
-    let mut context =
-        NodeContext { config, contacts, repair, policy, startup, handle, threads, apply_thread };
+    let mut context = NodeContext {
+        config,
+        contacts,
+        repair,
+        policy,
+        startup,
+        handle,
+        threads,
+        apply_thread,
+        waits_out_shortages: false,
+    };
     context.spawn("apply", move || tasks.into_iter().for_each(|task| task()))?;
     let (opened, machine) = match opened {
         OpenedLog::Log(log) => match context.boot(log, machine)? {
@@ -77,8 +86,8 @@ pub(super) fn start<S: StateMachine>(builder: NodeBuilder, machine: S) -> Result
             }
             Booted { log, machine, boot } => {
                 let boot = boot?;
-                let listener = context.listener()?;
-                let runner = context.start_workers(log, &boot, machine, listener)?;
+                context.listener()?; // Fail before any write if the address is in use.
+                let runner = context.start_workers(log, &boot, machine)?;
                 node.raft = Some(exit.spawn(move || runner.run())?);
                 return Ok(node);
             }
@@ -90,6 +99,7 @@ pub(super) fn start<S: StateMachine>(builder: NodeBuilder, machine: S) -> Result
     };
     context.listener()?; // Fail now if the address is in use.
     context.publish_standing(RecoveryState::Patient);
+    context.waits_out_shortages = true;
     node.raft = Some(exit.spawn(move || context.recover(opened, machine))?);
     Ok(node)
 }
@@ -129,6 +139,8 @@ pub(super) struct NodeContext {
     threads: Arc<Mutex<Vec<JoinHandle<()>>>>,
     /// Runs tasks on the thread that owns the state machine.
     apply_thread: Sender<Task>,
+    /// Set once `Node::start` has returned, because no caller could then retry.
+    pub(super) waits_out_shortages: bool,
 }
 
 impl NodeContext {
@@ -185,35 +197,39 @@ impl NodeContext {
 
     /// Starts all threads except the Raft thread, and returns that thread's state.
     pub(super) fn start_workers<S: StateMachine>(
-        self,
+        mut self,
         mut log: Log,
         boot: &Boot,
         machine: S,
-        listener: TcpListener,
     ) -> Result<Runner, Error> {
         let Handle { inbox, status_cell, .. } = self.handle.clone();
         // This is the only place that sets the handle's log reader, so `set` cannot fail.
         let _first = self.handle.log.set(log.reader());
         let relocated = relocation::detect(&self.config, &mut log)?;
-        let info = self.log_info(&log)?;
-        let counters = Arc::new(info.counters(self.counter_config(info.incarnation))?);
+        let info = self.with_retries(|node| node.log_info(&log))?;
         let repair_service =
             Arc::new(RepairService::new(info.repair_server(&self.config.raft), &self.handle));
-        let messages = Arc::clone(&inbox);
-        let deliver = Arc::new(move |message| messages.message(message));
         let core = self.core(&log, boot);
         first_status(&status_cell, &log, &core, boot.applied);
-        let configured = self.config.peers.keys().copied();
-        let parts = TransportParts {
-            listener,
-            admission: Admission::of(&core, configured, &boot.initial_membership),
-            counters: &counters,
-            repair_service: &repair_service,
-            deliver: Some(deliver),
-        };
-        let transport = self.transport(&info, parts)?;
+        let transfer_worker = self.with_retries(|node| node.spawn_transfer_worker(&log))?;
+        let snapshot_trigger = self.with_retries(|node| node.spawn_snapshot_writer(&log))?;
+        let watchdog = self.with_retries(|node| node.watchdog())?;
+        // The transport starts last, because a node that waits discards what it reports.
+        let (transport, counters) = self.with_retries(|node| {
+            let counters = Arc::new(info.counters(node.counter_config(info.incarnation))?);
+            let messages = Arc::clone(&inbox);
+            let listener = node.listener()?;
+            let configured = node.config.peers.keys().copied();
+            let parts = TransportParts {
+                listener,
+                admission: Admission::of(&core, configured, &boot.initial_membership),
+                counters: &counters,
+                repair_service: &repair_service,
+                deliver: Some(Arc::new(move |message| messages.message(message))),
+            };
+            Ok((node.transport(&info, parts)?, counters))
+        })?;
         transport.announce(&Notice::Capacity(Config::command_capacity(log.batch_max())));
-        let transfer_worker = self.spawn_transfer_worker(&log)?;
         let (applier, queue) = ApplyQueue::new();
         let worker = Applier {
             machine,
@@ -223,7 +239,7 @@ impl NodeContext {
             store: log.snapshots(),
             status_cell: Arc::clone(&status_cell),
             inbox: Arc::clone(&inbox),
-            snapshot_trigger: self.spawn_snapshot_writer(&log)?,
+            snapshot_trigger,
             configuration: boot.configuration.clone(),
             node_tracer: self.config.tracer.of(self.config.id),
             repair_enabled: self.repair.is_on(),
@@ -233,7 +249,7 @@ impl NodeContext {
         let last = log.next_log_index().saturating_sub(1);
         Ok(Runner {
             announced: boot.configurations.last().cloned().unwrap_or_default(),
-            watchdog: Some(self.watchdog()?),
+            watchdog: Some(watchdog),
             peers: Peers::new(
                 &self.config,
                 &self.contacts,
