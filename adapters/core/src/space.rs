@@ -46,9 +46,14 @@ impl Space {
 
     /// Asks the file system for its free space.
     pub fn measure(&self) {
+        let at = Instant::now();
         let free = self.syncer.free_space().unwrap_or(0);
         let growth = self.syncer.growth_forecast();
-        *self.measured() = Some(Measurement { free, growth, at: Instant::now() });
+        let mut measured = self.measured();
+        // Another thread may have measured later and finished first.
+        if measured.is_none_or(|other| other.at <= at) {
+            *measured = Some(Measurement { free, growth, at });
+        }
     }
 
     /// Keeps the measurement current after an attempt to write `len` bytes.
