@@ -104,7 +104,10 @@ fn real_nodes_recover_from_kills_torn_writes_partitions_and_removal() {
     // `get` waits for the election, which the restarted node could otherwise win.
     run("name rotten leader\nset a 1\nrot rotten 2\nget a\nrestart rotten");
     run("expect rotten role follower\nremove rotten\nadd");
-    run("expect 4 role follower\nname torn leader\nset b 2\nwait 300ms");
+    // Peers reject a node that loses a synced rollback counter. Node 4 has just written its first
+    // one, and writes the next ten seconds later.
+    run("expect 4 role follower\ntransfer 4");
+    run("name torn leader\nset b 2\nwait 300ms");
     run("tear torn\nexpect torn role down\n\
          restart torn\nexpect torn verdict unproven-tail\nexpect value a 1");
     run("name cut leader\ndisconnect cut\nset c 3\nreconnect cut");
