@@ -87,6 +87,8 @@ struct SegmentReplay<'a> {
     rows_read: BTreeSet<GroupNumber>,
     /// The groups that a batch of this segment has added.
     created: BTreeSet<GroupNumber>,
+    /// The groups that a lost batch of this sealed segment has added.
+    created_in_gap: BTreeSet<GroupNumber>,
     /// For a single log, the hard state updates that damage in this segment may hide.
     hidden: HiddenHardState,
     /// The start offset of the last gap that may hide a hard state update.
@@ -124,6 +126,7 @@ impl<'a> SegmentReplay<'a> {
             state_gap: None,
             rows_read: BTreeSet::new(),
             created: BTreeSet::new(),
+            created_in_gap: BTreeSet::new(),
             hidden: HiddenHardState::default(),
             hiding_gap: None,
             depends_on_marker: false,
@@ -253,7 +256,27 @@ impl<'a> SegmentReplay<'a> {
         if scan.attribution.first_unattributed().is_none_or(|gap| gap.prev_seq.is_some()) {
             let exists =
                 |number: GroupNumber| number == 0 || scan.latest.others.contains_key(&number);
-            self.store.logs.retain(|number, _| exists(*number));
+            self.store
+                .logs
+                .retain(|number, _| exists(*number) || self.created_in_gap.contains(number));
+        }
+    }
+
+    /// Handles a group that has written to this segment, if neither State nor a readable record
+    /// has introduced it. A gap then hides its creation and the marker that repeats it.
+    fn infer_lost_creation(&mut self, number: GroupNumber) {
+        let has_all_rows = self.has_state == Some(true) && self.state_gap.is_none();
+        // Only a successor's State can supply the group's key.
+        if !(self.has_gap && has_all_rows && self.segment.has_successor) || number == 0 {
+            return;
+        }
+        let gap = self.last_gap;
+        let log = self.log(number);
+        if log.key.is_none() && log.ledger.start_unknown {
+            // Any earlier entry was in the gap. That State also shows where the log starts.
+            log.ledger.reset_as_lost(0);
+            log.expect_loss_in(gap);
+            self.created_in_gap.insert(number);
         }
     }
 

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use hardlog::{
-    Log,
+    Log, OnDamage,
     fs::{Dir, sim::SimFs},
     repair::{self, RepairOptions, Step},
 };
 use hardlog_tests::{files::find_all, mode::Mode};
 
 use super::{
-    faults::{Fault, Kind, PAGE},
+    faults::{Fault, Kind, PAGE, Reads},
     history::{History, Key, Style},
     procedures::{self, Trial},
 };
@@ -389,4 +389,34 @@ fn a_replica_replaces_the_entries_of_an_earlier_leader_of_the_same_term() {
         newest = logs[0].log.incarnation();
     });
     check_procedures(&history, &Fault::in_segment(newest, Kind::Truncated(0)));
+}
+
+/// An unreadable folio hides the creation of a group, its marker, and perhaps its first entries.
+#[test]
+fn a_group_whose_creation_is_lost_in_a_sealed_segment_keeps_its_entries() {
+    for (early_count, late_count) in [(0, 3), (3, 3), (3, 0)] {
+        let mut first = 0;
+        let history = History::write(Mode::Plain, &GROUPS, |logs| {
+            first = logs[1].log.incarnation();
+            (0..early_count).for_each(|_| logs[1].append(1));
+            (0..4).for_each(|_| logs[0].elect());
+            (0..late_count).for_each(|_| logs[1].append(1));
+            for _ in 0..2 {
+                logs[1].log.rotate_now().unwrap();
+                logs[1].append(2);
+            }
+            logs[1].commit();
+        });
+        let folio_len = 4 * PAGE;
+        let kind = Kind::UnreadableFolio { offset: folio_len, folio_len, reads: Reads::OnlyCached };
+        let fault = Fault::in_segment(first, kind);
+        for policy in [OnDamage::Refuse, OnDamage::Faulty] {
+            let trial = Trial::with_policy(&history, &fault, policy);
+            for (name, procedure) in procedures::ALL {
+                procedure(&trial).unwrap_or_else(|why| {
+                    panic!("{early_count} and {late_count} entries, {policy:?}, {name}: {why}")
+                });
+            }
+        }
+    }
 }

@@ -213,6 +213,9 @@ impl SegmentReplay<'_> {
         let is_new_write = batch.offset >= self.header.initial_synced_len;
         let is_summary = self.request.is_summary;
         self.created.extend(created.as_ref().map(|_| *number));
+        if created.is_none() && is_new_write {
+            self.infer_lost_creation(*number);
+        }
         let log = self.log(*number);
         if let Some(created) = created {
             log.create(**created);
