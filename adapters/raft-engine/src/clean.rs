@@ -55,13 +55,14 @@ pub(crate) fn free_space_if_needed(store: &Store) {
             store.garbage.record_len(region.id, companion, len);
         }
     }
-    for region in store.garbage.largest(COMPANIONS_PER_WRITE_MAX).into_iter().filter_map(find) {
+    for region in store.garbage.due(COMPANIONS_PER_WRITE_MAX).into_iter().filter_map(find) {
         let last = examine(&region, &region.lock(), Companion::last_garbage);
         // DURABILITY: no sync. The log syncs a trim before it deletes a segment.
         if let Some(last) = last
             && let Err(error) = clean_through(store, &region, last)
         {
             let region = region.id;
+            store.garbage.record_failure(region);
             tracing::debug!(%error, region, "failed to free the space of deleted key-values");
         }
     }

@@ -21,6 +21,8 @@ struct Regions {
     lens: HashMap<u64, u64>,
     /// The same, as pairs of bytes and region.
     ranked: BTreeSet<(u64, u64)>,
+    /// The rank of the last region whose cleaning has failed since [`GarbageIndex::due`].
+    failed: Option<(u64, u64)>,
 }
 
 impl GarbageIndex {
@@ -57,9 +59,19 @@ impl GarbageIndex {
         self.lock().remove(region);
     }
 
-    /// Up to `count` regions, starting with the one that has the most garbage.
-    pub(crate) fn largest(&self, count: usize) -> Vec<u64> {
-        self.lock().ranked.iter().rev().take(count).map(|&(_, region)| region).collect()
+    /// Records that a region could not be cleaned.
+    pub(crate) fn record_failure(&self, region: u64) {
+        let mut regions = self.lock();
+        regions.failed = regions.lens.get(&region).map(|&len| (len, region));
+    }
+
+    /// Up to `count` regions, in the order of decreasing garbage. After a failure, they start below
+    /// that region and wrap around, so that repeated failures do not hold up the others.
+    pub(crate) fn due(&self, count: usize) -> Vec<u64> {
+        let mut regions = self.lock();
+        let start = regions.failed.take().unwrap_or_default();
+        let ranks = regions.ranked.range(start..).chain(regions.ranked.range(..start));
+        ranks.rev().take(count).map(|&(_, region)| region).collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, Regions> {
@@ -73,5 +85,25 @@ impl Regions {
         if let Some(len) = self.lens.remove(&region) {
             self.ranked.remove(&(len, region));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn regions_that_cannot_be_cleaned_do_not_hold_up_the_others() {
+        let lens: HashMap<_, _> = (1..=5).map(|region| (region, region * 1000)).collect();
+        let ranked = lens.iter().map(|(&region, &len)| (len, region)).collect();
+        let index = GarbageIndex(Mutex::new(Regions { lens, ranked, ..Regions::default() }));
+        for expected in [[5, 4], [3, 2], [1, 5]] {
+            assert_eq!(index.due(2), expected);
+            for region in expected {
+                index.record_failure(region);
+            }
+        }
+        assert_eq!(index.due(2), [4, 3]);
+        assert_eq!(index.due(2), [5, 4], "after a round without a failure");
     }
 }
