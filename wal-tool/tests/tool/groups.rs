@@ -241,6 +241,21 @@ fn groups_can_be_listed_while_the_directory_is_written() {
     }
 }
 
+/// Waits until the worker has indexed all sealed segments. An earlier copy has the warning W104.
+fn await_index_files(dir: &Path) {
+    let started = std::time::Instant::now();
+    loop {
+        let disk = hardlog::fs::DiskFs::new(dir);
+        let files = hardlog::inspect::list_files(&disk).expect("list the files");
+        let mut sealed = files.segments.keys().rev().skip(1);
+        if sealed.all(|id| dir.join(format!("{id:020}.idx")).exists()) {
+            return;
+        }
+        assert!(started.elapsed().as_secs() < 60, "a sealed segment has no index file");
+        std::thread::sleep(std::time::Duration::from_millis(5));
+    }
+}
+
 #[test]
 fn backups_include_all_groups_and_incremental_backups_link_unchanged_files() {
     let home = set_up();
@@ -254,6 +269,7 @@ fn backups_include_all_groups_and_incremental_backups_link_unchanged_files() {
     let (groups, _) = Groups::open(home.path().join("many"), options()).expect("open the store");
     let mut log = groups.get(40).expect("the group exists");
     log.append(&logs::entries(21..31, 5)).expect("append the entries");
+    await_index_files(&home.path().join("many"));
     // Take this backup while the store is open and may delete files.
     let second = json(home.path(), "backup many second --since first");
     drop(log);
