@@ -246,6 +246,8 @@ impl NodeContext {
             is_partly_restored: false,
         };
         self.on_apply_thread(move || worker.run())?;
+        // A running node enters recovery mode if its peers reject it.
+        self.waits_out_shortages = true;
         let last = log.next_log_index().saturating_sub(1);
         Ok(Runner {
             announced: boot.configurations.last().cloned().unwrap_or_default(),
