@@ -46,6 +46,8 @@ pub(crate) struct AssessedLog {
     /// The group's row in a State, or the Create section that added the group, was read and can be
     /// trusted. If not, the first index is only inferred.
     pub(crate) has_state: bool,
+    /// The group's creation is lost, so its log starts at 0 until a row or a marker shows more.
+    pub(super) is_start_provisional: bool,
     /// The newest segment is readable, and shows the group's index range.
     pub(crate) is_current: bool,
     /// The newest State of a single log is unreadable. It may have recorded a loss of entries.
@@ -142,6 +144,11 @@ impl AssessedLog {
         self.key = Some(created.key);
         if self.ledger.start_unknown {
             self.initial = LogState::new(created.first);
+        }
+        let is_provisional = std::mem::take(&mut self.is_start_provisional) && !self.has_state;
+        if is_provisional && self.ledger.state.first < created.first {
+            self.ledger.raise_start_to(created.first);
+            self.initial.apply(&Change::Trim(created.first, None), None);
         }
     }
 

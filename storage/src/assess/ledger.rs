@@ -110,6 +110,14 @@ impl Ledger {
         }
     }
 
+    /// Moves the start of the log up to `first`. The id of the entry before it is not known.
+    pub(super) fn raise_start_to(&mut self, first: Index) {
+        debug_assert!(self.state.first < first, "the log already starts at {}", self.state.first);
+        self.trim(first);
+        self.state.apply(&Change::Trim(first, None), None);
+        self.assert_bounds();
+    }
+
     /// Returns the range that contains `index`.
     pub(crate) fn range_at(&self, index: Index) -> Option<&EntryRange> {
         let at = self.ranges.partition_point(|range| range.last < index);

@@ -275,6 +275,7 @@ impl<'a> SegmentReplay<'a> {
         if log.key.is_none() && log.ledger.start_unknown {
             // Any earlier entry was in the gap. That State also shows where the log starts.
             log.ledger.reset_as_lost(0);
+            log.is_start_provisional = true;
             log.expect_loss_in(gap);
             self.created_in_gap.insert(number);
         }

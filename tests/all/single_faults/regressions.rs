@@ -420,3 +420,26 @@ fn a_group_whose_creation_is_lost_in_a_sealed_segment_keeps_its_entries() {
         }
     }
 }
+
+/// Without the group's creation and its row, only the first marker shows where its log starts.
+#[test]
+fn a_group_whose_creation_and_state_are_lost_keeps_its_entries() {
+    for sealed_count in [0, 3] {
+        let mut first = 0;
+        let history = History::write(Mode::Plain, &GROUPS, |logs| {
+            first = logs[1].log.incarnation();
+            (0..4).for_each(|_| logs[0].elect());
+            logs[1].elect();
+            (0..sealed_count).for_each(|_| logs[1].append(1));
+            logs[1].log.rotate_now().unwrap();
+            logs[1].append(2);
+            logs[1].commit();
+        });
+        let fault = Fault::in_segment(first + 1, Kind::GarbledPage(STATE_OFFSET));
+        let trial = Trial::new(&history, &fault);
+        let fs = trial.damaged();
+        fs.garble(Dir::Root, &hardlog::layout::segment_name(first), 4 * PAGE..8 * PAGE, 1);
+        let ends = trial.repair(&fs, None).unwrap();
+        assert_eq!(ends.get(&Some(2)), Some(&history.models[&Some(2)].next()), "{sealed_count}");
+    }
+}
