@@ -1,9 +1,11 @@
 //! Fails the start of each thread that a Raft node needs between its repair and its return to the
-//! cluster. `Node::start` has returned by then, so only the node itself can retry.
+//! cluster, and of those after its rejection. `Node::start` has returned by then, so only the node
+//! itself can retry.
 
 #![expect(unsafe_code, reason = "the definition of a C function")]
 
 use std::{
+    collections::BTreeMap,
     ffi::{c_int, c_void},
     fs,
     io::{self, Read, Write},
@@ -16,16 +18,22 @@ use std::{
 };
 
 use hardlog::{
+    Class, Log, Options,
     fs::DiskFs,
+    hard_state::slots::NUMBERS_SLOT,
     inspect::{self, DumpOptions, Row},
     layout::segment_name,
 };
 use hardlog_raft::{
-    Bytes, Command, FrozenSnapshot, Node, NodeConfig, StateMachine, types::RepairConfig,
+    Bytes, Command, FrozenSnapshot, Handle, Node, NodeConfig, StateMachine, types::RepairConfig,
 };
 
 /// The threads that Raft threads may still start before one fails. `None` after that failure.
 static STARTS_LEFT: Mutex<Option<usize>> = Mutex::new(None);
+/// Once this node has been rejected, Raft threads fail to start the given number of threads.
+static AFTER_REJECTION: Mutex<Option<(Handle, usize)>> = Mutex::new(None);
+/// Held by each test, because they share the state above.
+static ONE_TEST: Mutex<()> = Mutex::new(());
 
 type Pointer = *mut c_void;
 
@@ -38,6 +46,12 @@ unsafe extern "C" fn pthread_create(
 ) -> c_int {
     type Function = unsafe extern "C" fn(Pointer, Pointer, Pointer, Pointer) -> c_int;
     if thread::current().name() == Some("raft") {
+        if let Some((node, left @ 1..)) = &mut *AFTER_REJECTION.lock().unwrap()
+            && node.status().disowned_by.is_some()
+        {
+            *left -= 1;
+            return libc::EAGAIN;
+        }
         let mut left = STARTS_LEFT.lock().unwrap();
         match left.take() {
             Some(0) => return libc::EAGAIN,
@@ -75,6 +89,18 @@ impl FrozenSnapshot for Stateless {
     }
 }
 
+fn listen() -> BTreeMap<u64, TcpListener> {
+    (1..=2).map(|id| (id, TcpListener::bind("127.0.0.1:0").unwrap())).collect()
+}
+
+fn start(id: u64, listeners: &BTreeMap<u64, TcpListener>, parent: &Path) -> Node {
+    let peers = listeners.iter().map(|(id, it)| (*id, it.local_addr().unwrap()));
+    let mut config = NodeConfig::new(id, 7, peers, parent.join(id.to_string()));
+    config.listener = Some(listeners[&id].try_clone().unwrap());
+    let builder = Node::builder(config.first_start(true)).repair(RepairConfig::default());
+    builder.start(Stateless).unwrap()
+}
+
 /// Commits a command, which takes both nodes.
 fn commit(nodes: [&Node; 2]) {
     let deadline = Instant::now() + Duration::from_secs(60);
@@ -107,23 +133,25 @@ fn corrupt_batch_header(dir: &Path) {
     fs::write(path, bytes).unwrap();
 }
 
+/// Makes the node in `dir` recall a higher rollback counter than node 1 has ever sent.
+fn raise_received_counter(dir: &Path) {
+    let (mut log, _) = Log::open(dir, Options::new()).unwrap();
+    // The floor, and one row: the peer, the node's own counter and the received one.
+    let value = [0, 1, 1 << 40, 1 << 40].map(u64::to_le_bytes).concat();
+    log.save_meta(NUMBERS_SLOT, Class::Promise, &value).unwrap();
+    log.close().unwrap();
+}
+
 /// Repairs a node, and fails one thread after `count` others. Returns false if it needs no more.
 fn repair_with_failure_after(count: usize) -> bool {
     let dir = tempfile::tempdir_in(hardlog_effort::low_latency_temp_dir()).unwrap();
-    let listeners = [1, 2].map(|id| (id, TcpListener::bind("127.0.0.1:0").unwrap()));
-    let start = |(id, listener): &(u64, TcpListener)| {
-        let peers = listeners.iter().map(|(id, it)| (*id, it.local_addr().unwrap()));
-        let mut config = NodeConfig::new(*id, 7, peers, dir.path().join(id.to_string()));
-        config.listener = Some(listener.try_clone().unwrap());
-        let builder = Node::builder(config.first_start(true)).repair(RepairConfig::default());
-        builder.start(Stateless).unwrap()
-    };
-    let [node, peer] = listeners.each_ref().map(start);
+    let listeners = listen();
+    let [node, peer] = [1, 2].map(|id| start(id, &listeners, dir.path()));
     (0..6).for_each(|_| commit([&node, &peer]));
     node.shutdown().unwrap();
     corrupt_batch_header(&dir.path().join("1"));
     *STARTS_LEFT.lock().unwrap() = Some(count);
-    let node = start(&listeners[0]);
+    let node = start(1, &listeners, dir.path());
     commit([&node, &peer]);
     node.shutdown().unwrap();
     STARTS_LEFT.lock().unwrap().take().is_none()
@@ -131,8 +159,32 @@ fn repair_with_failure_after(count: usize) -> bool {
 
 #[test]
 fn a_repaired_node_rejoins_after_any_thread_fails_to_start() {
+    let _alone = ONE_TEST.lock();
     let mut counts = (0..).step_by(hardlog_effort::budget(6, 1));
     let needed = counts.find(|&count| !repair_with_failure_after(count)).unwrap();
     // Two transports, the log and the node's workers.
     assert!(needed >= 12, "only {needed} threads were started");
+}
+
+#[test]
+fn a_rejected_node_retries_after_a_thread_fails_to_start() {
+    let _alone = ONE_TEST.lock();
+    let dir = tempfile::tempdir_in(hardlog_effort::low_latency_temp_dir()).unwrap();
+    let listeners = listen();
+    let nodes = [1, 2].map(|id| start(id, &listeners, dir.path()));
+    // Only a peer with committed entries can make a node leave Raft.
+    (0..6).for_each(|_| commit(nodes.each_ref()));
+    drop(nodes);
+    raise_received_counter(&dir.path().join("2"));
+    let node = start(1, &listeners, dir.path());
+    // One attempt to start the transport fails twice, so only a retry causes the third failure.
+    *AFTER_REJECTION.lock().unwrap() = Some((node.handle(), 3));
+    let _peer = start(2, &listeners, dir.path());
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while AFTER_REJECTION.lock().unwrap().take_if(|(_, left)| *left == 0).is_none() {
+        let status = node.handle().status();
+        assert!(status.error.is_none() && Instant::now() < deadline, "{status:?}");
+        thread::sleep(Duration::from_millis(10));
+    }
+    assert_eq!(node.handle().status().error, None);
 }
