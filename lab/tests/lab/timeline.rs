@@ -271,33 +271,35 @@ fn the_page_stays_responsive_with_a_hundred_thousand_events() {
     let cut = format!("{cells}.filter(cell => cell.scrollWidth > cell.clientWidth).length");
     assert_eq!(browser.eval(&cut), 0, "an index is cut off");
     // Show all topics, then pan and zoom from the entire trace down to milliseconds.
-    let frames = "new Promise(done => {
+    let most_calls_in_a_frame = "(() => {
         lab.hidden.clear();
-        const times = [], begin = lab.model.begin, span = lab.model.end - begin;
-        let before = 0, at = 0;
-        const frame = now => {
-            if (before) times.push(now - before);
-            before = now;
-            if (++at > 90) return done(times.sort((a, b) => a - b));
-            const width = span * Math.pow(0.9, at), from = begin + span * 0.4 + at * width / 60;
-            lab.setView(from, from + width, true);
-            lab.drawNow();
-            requestAnimationFrame(frame);
-        };
-        requestAnimationFrame(frame);
-    })";
-    let mut medians = Vec::new();
-    // Take the best of three attempts, because the machine may be busy.
-    for _ in 0..3 {
-        let times = browser.eval(frames);
-        let median = times[times.as_array().unwrap().len() / 2].as_f64().unwrap();
-        medians.push(median);
-        if median < 33.4 {
-            break;
+        const context = lab.painter.context;
+        let calls = 0;
+        for (const name in context) {
+            const method = context[name];
+            if (typeof method !== 'function') continue;
+            context[name] = (...values) => {
+                calls++;
+                return method.apply(context, values);
+            };
         }
-    }
-    println!("median of a frame, ms: {medians:?}");
-    assert!(medians.last().unwrap() < &33.4, "{medians:?}");
+        const begin = lab.model.begin, span = lab.model.end - begin;
+        let most = 0;
+        for (let at = 0; at < 30; at++) {
+            const width = span * Math.pow(0.73, at), from = begin + (span - width) * 0.4;
+            lab.setView(from, from + width, true);
+            calls = 0;
+            lab.drawNow();
+            most = Math.max(most, calls);
+        }
+        return most;
+    })()";
+    let calls = browser.eval(most_calls_in_a_frame).as_u64().unwrap();
+    browser.no_errors();
+    // The screen bounds most of a frame's work. Drawing every event would double the calls.
+    browser.open(&self::page(&dir, "short", &TraceBuilder::trace(50_000)), "");
+    let fewer = browser.eval(most_calls_in_a_frame).as_u64().unwrap();
+    assert!(calls < fewer + fewer / 4, "{calls} canvas calls, and {fewer} for half the events");
     browser.no_errors();
 }
 
