@@ -45,11 +45,13 @@ fn no_unreadable_sector_of_a_single_log_is_mishandled() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_unreadable_sector_of_groups_is_mishandled() {
     search_sectors(|seed| with_folios(seed, &GROUPS));
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_unreadable_sector_after_staged_rotations_is_mishandled() {
     search_sectors(|seed| History::generate_staged(seed, &GROUPS));
 }

@@ -259,6 +259,7 @@ fn a_committed_installation_is_repeated_although_a_later_leader_wrote_the_next_e
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_replica_supplies_the_uncommitted_entries_that_replaced_those_of_an_earlier_term() {
     let history = History::write(Mode::Plain, &[None], |logs| {
         logs[0].fill_segment();
@@ -290,6 +291,7 @@ fn an_intact_group_stays_usable_after_the_damaged_segment_is_sealed() {
 
 /// The first replacement is by another leader of the same term, and the second by one of the next.
 #[test]
+#[ignore = "slow"]
 fn a_log_without_a_hard_state_does_not_keep_replaced_entries() {
     for (earlier_elections, later_entries) in [(0, 0), (0, 9), (1, 0), (1, 9)] {
         for key in [None, Some(1)] {

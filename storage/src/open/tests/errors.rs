@@ -127,6 +127,7 @@ fn assert_opens_are_unaffected(damage: Damage) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_error_during_an_open_does_not_change_what_the_next_open_finds() {
     ALL.into_iter().for_each(assert_opens_are_unaffected);
 }

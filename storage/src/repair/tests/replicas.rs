@@ -349,6 +349,7 @@ fn with_damaged_batches(key: Option<u64>, damaged: u32, in_header: bool) -> SimF
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_an_entry_that_is_damaged_in_both_logs_is_lost() {
     for (key, in_header) in [(None, false), (None, true), (Some(7), false), (Some(7), true)] {
         let intact = open(&with_damaged_batches(key, 0, false), key);

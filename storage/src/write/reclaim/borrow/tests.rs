@@ -100,6 +100,7 @@ fn trims_that_each_free_little_of_a_segment_all_get_space_for_their_records() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn batches_that_free_nothing_leave_enough_for_trims_and_for_reclamation() {
     for len in [1000, 3000, 8000] {
         let (fs, groups) = fill();

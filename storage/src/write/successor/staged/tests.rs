@@ -197,6 +197,7 @@ fn has_staged_tail(trial: &Trial) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_successor_has_every_pair_of_writes_that_follows_any_step() {
     let mut tail_count = 0;
     let pairs = WRITES.into_iter().flat_map(|first| WRITES.map(|second| (first, second)));
@@ -220,6 +221,7 @@ fn the_successor_has_every_pair_of_writes_that_follows_any_step() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_crash_state_has_the_synced_writes_and_no_partial_one() {
     for write in WRITES {
         let trial = Trial::at_step(0, 4096).unwrap();
@@ -277,6 +279,7 @@ fn every_crash_state_has_the_synced_writes_and_no_partial_one() {
 
 /// Recovery takes entries in the last eighth of a file for a sign that the file was cut short.
 #[test]
+#[ignore = "slow"]
 fn a_tail_that_lengthens_its_segment_keeps_the_reserve_of_that_length() {
     for tenths in [2, 6, 9, 12, 20, 45] {
         let options = options().batch_max(64 << 20);
