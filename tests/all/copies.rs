@@ -1,6 +1,8 @@
 //! Interrupts backups, recoveries and repairs at each call (`hardlog_tests::copies`). Negative
 //! controls omit one sync at a time, and must then find a failure.
 
+mod races;
+
 use std::sync::{Arc, Mutex};
 
 use hardlog::{

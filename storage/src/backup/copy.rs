@@ -36,6 +36,12 @@ pub(crate) fn path(at: FileLocation<'_>) -> PathBuf {
     at.fs.file_path(at.dir, at.name)
 }
 
+/// Returns the error for a file that the writer has changed under a backup. Its kind is that of a
+/// deleted file, because both make the backup start over.
+pub(super) fn changed(at: FileLocation<'_>, how: &str) -> Error {
+    Error::io("copy", path(at), io::Error::new(io::ErrorKind::NotFound, how))
+}
+
 /// Opens a file for reading and returns it with its length.
 ///
 /// # Errors
@@ -63,7 +69,7 @@ pub(super) fn read(
 /// segment without room for one looks truncated. The caller must sync the directory.
 ///
 /// # Errors
-/// `Io`, `Full`.
+/// `Full`; `Io`, which is [`changed`] if the file ends before `end`.
 pub(crate) fn copy(
     from: FileLocation<'_>,
     to: FileLocation<'_>,
@@ -93,7 +99,10 @@ pub(crate) fn copy(
                 break;
             }
         }
-        if end.is_some() {
+        if let Some(end) = end {
+            if at < end {
+                return Err(changed(from, "it was shortened"));
+            }
             let zeros = usize::try_from(marker_offset(at) + PAGE - at).unwrap_or(0);
             put(&vec![0; zeros], true)?;
         }

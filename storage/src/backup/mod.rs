@@ -7,7 +7,8 @@
 //! A backup [pins](Fs::pin) the source, so that the writer defers deleting and recycling files. It
 //! never blocks the writer, and it keeps only a few files open. Correctness does not depend on the
 //! pin: the finished copy is verified in full, and the backup starts over if the copy is damaged
-//! while the source is not. A damaged source is copied with its damage, and the result says so.
+//! while the source is not, or if it ends too early (`completeness`). A damaged source is copied
+//! with its damage, and the result says so.
 //!
 //! Files are copied and verified as they are stored, so an encrypted log needs no key.
 //!
@@ -20,6 +21,7 @@
 //! INVARIANT: the name of the newest segment is durable before any other segment is copied. An
 //! interrupted copy therefore lacks files that it refers to, and cannot pass for a shorter log.
 
+mod completeness;
 pub(crate) mod copy;
 mod transfer;
 
@@ -142,7 +144,7 @@ pub fn backup_since(
         let pin = pin(from);
         let disk = Reread::new(from);
         let from: &dyn Fs = &disk;
-        let mut report = verify(from, VerifyOptions::new().quick(true), &mut |_| {})?;
+        let source = verify(from, VerifyOptions::new().quick(true), &mut |_| {})?;
         let mut transfer = BackupAttempt {
             from,
             to,
@@ -152,7 +154,7 @@ pub fn backup_since(
             linked_count: 0,
             durable_newest: None,
         };
-        let copied = transfer.run(&report);
+        let copied = transfer.run(&source);
         let BackupAttempt { files, linked_count: shared, .. } = transfer;
         let pin_error = pin.err(); // Releases the pin.
         failure = match copied {
@@ -161,30 +163,13 @@ pub fn backup_since(
             Ok(()) => {
                 let has_garbage = !disk.lost_ranges().is_empty();
                 let copy = verify(to, VerifyOptions::new(), &mut |_| {})?;
-                if !is_usable(&copy) {
-                    let _pin = self::pin(from);
-                    // One thread, like all other reads of the source. The calls then have a fixed
-                    // order, so a backup of a simulated disk is repeatable.
-                    report = verify(from, VerifyOptions::new().threads(1), &mut |_| {})?;
-                }
-                // A file that was linked from the earlier backup can have damage of its own, if the
-                // log was damaged when that backup was made.
-                if is_usable(&copy) || (!is_usable(&report) && shared == 0) {
-                    report.cached |= copy.cached;
-                    // Only the copy can show whether the source's bad sectors matter.
-                    let is_unreadable = report.outcome() == Outcome::Unreadable;
-                    if has_garbage || is_unreadable && is_usable(&copy) {
-                        report = as_source(copy, &report);
-                    }
+                if let Some(why) = completeness::shortfall(&source, &copy) {
+                    why
+                } else if let Some(report) = accept(from, source, &copy, has_garbage, shared)? {
                     return Ok(Backup { files, shared, report });
-                }
-                linkable = None;
-                let mut findings = copy.findings.iter();
-                if let Some(missing) = findings.find(|f| matches!(f.code, Code::W301 | Code::W502))
-                {
-                    explain_deletion(missing, pin_error)
                 } else {
-                    format!("the copy does not verify ({copy}); check the target disk")
+                    linkable = None;
+                    explain_damage(&copy, pin_error)
                 }
             }
         };
@@ -193,6 +178,33 @@ pub fn backup_since(
     }
     let why = io::Error::other(format!("gave up after {ATTEMPTS_MAX} attempts: {failure}"));
     Err(Error::io("back up", from.root(), why))
+}
+
+/// Returns the report of the backup, or `None` if `copy` may have damage that its source lacks.
+fn accept(
+    from: &dyn Fs,
+    mut source: VerifyReport,
+    copy: &VerifyReport,
+    has_garbage: bool,
+    linked_count: usize,
+) -> Result<Option<VerifyReport>> {
+    if !is_usable(copy) {
+        let _pin = pin(from);
+        // One thread, like all other reads of the source. The calls then have a fixed order, so a
+        // backup of a simulated disk is repeatable.
+        source = verify(from, VerifyOptions::new().threads(1), &mut |_| {})?;
+        // A file that was linked from the earlier backup can have damage of its own, if the log was
+        // damaged when that backup was made.
+        if is_usable(&source) || linked_count > 0 {
+            return Ok(None);
+        }
+    }
+    source.cached |= copy.cached;
+    // Only the copy can show whether the source's bad sectors matter.
+    if has_garbage || source.outcome() == Outcome::Unreadable && is_usable(copy) {
+        return Ok(Some(as_source(copy.clone(), &source)));
+    }
+    Ok(Some(source))
 }
 
 /// Copies the backup in `from` to `to` byte for byte, and verifies the result. Calls `progress`
@@ -266,6 +278,13 @@ fn as_source(mut copy: VerifyReport, source: &VerifyReport) -> VerifyReport {
     }
 }
 
+fn explain_damage(copy: &VerifyReport, pin_error: Option<io::Error>) -> String {
+    match copy.findings.iter().find(|f| matches!(f.code, Code::W301 | Code::W502)) {
+        Some(missing) => explain_deletion(missing, pin_error),
+        None => format!("the copy does not verify ({copy}); check the target disk"),
+    }
+}
+
 fn explain_deletion(symptom: &dyn std::fmt::Display, pin_error: Option<io::Error>) -> String {
     let cause = match pin_error {
         Some(error) => format!("the log could not be pinned ({error}); stop the writer"),
@@ -273,7 +292,10 @@ fn explain_deletion(symptom: &dyn std::fmt::Display, pin_error: Option<io::Error
                  runs on another host; free disk space, or upgrade or stop the writer"
             .to_owned(),
     };
-    format!("the writer deleted a file that the backup needs ({symptom}): {cause}, then try again")
+    format!(
+        "the writer deleted or shortened a file that the backup needs ({symptom}): {cause}, then \
+         try again"
+    )
 }
 
 /// Deletes the files of a failed attempt, of which the first is the newest segment.

@@ -9,13 +9,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io::ErrorKind,
     ops::Range,
 };
 
 use super::{
     BaseBackup, CopiedFile,
-    copy::{FileLocation, checksum, copy, open, path, read},
+    completeness::check_scan,
+    copy::{FileLocation, changed, checksum, copy, open, path, read},
     sync_all_names, sync_newest_name,
 };
 use crate::{
@@ -46,6 +46,7 @@ pub(super) struct BackupAttempt<'a> {
 impl BackupAttempt<'_> {
     /// Copies the log that `source` describes and makes the copy durable.
     pub(super) fn run(&mut self, source: &VerifyReport) -> Result<()> {
+        check_scan(self.from, source)?;
         let is_live = source.lock.is_held();
         let wanted = |segment: &&SegmentReport| !is_live || segment.role != Role::Leftover;
         let mut segments = source.segments.iter().rev().filter(wanted);
@@ -159,7 +160,7 @@ impl BackupAttempt<'_> {
         // Detect whether the writer recycled the file during the copy. Recycling overwrites the
         // headers before any other byte, so comparing them is enough.
         if read_prefix(&*file, at)? != headers {
-            return Err(Error::io("copy", path(at), ErrorKind::NotFound.into()));
+            return Err(changed(at, "it was recycled"));
         }
         Ok(())
     }

@@ -290,6 +290,8 @@ pub struct VerifyReport {
     pub unreadable_bytes: u64,
     /// So many reads failed with a media error that the verification stopped retrying them.
     pub(crate) is_disk_failing: bool,
+    /// The sequence number of the last valid batch, or `None` if the newest segment was not read.
+    pub(crate) last_seq: Option<u64>,
 }
 
 impl VerifyReport {

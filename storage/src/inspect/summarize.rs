@@ -89,6 +89,7 @@ pub(super) fn summarize(
         cached: false,
         unreadable_bytes: 0,
         is_disk_failing: false,
+        last_seq: store.ending.filter(|_| !store.is_newest_lost).map(|ending| ending.seq),
         took: Duration::ZERO,
         mode: encoding.mode(),
         key_id: encoding.key_id(),
