@@ -8,7 +8,9 @@ use std::{ops::Range, process::Command};
 
 use hardlog_effort::{budget, is_full};
 use hardlog_tests::{
-    combined::{Coverage, add_coverage, run_shared_writer, run_threads, simulate},
+    combined::{
+        Coverage, add_coverage, run_shared_writer, run_threads, simulate, simulate_backups,
+    },
     mode::Mode,
 };
 
@@ -66,6 +68,15 @@ fn compressed_and_encrypted_stores_match_the_model() {
         (80..budget(81, 120), Mode::EncryptedCompressed),
     ]);
     assert_reached(&coverage, &["master keys rotated", "opens refused for lack of the key"]);
+}
+
+#[test]
+fn concurrent_backups_are_complete() {
+    let mut coverage = Coverage::new();
+    for seed in 0..budget(1, 24) {
+        add_coverage(&mut coverage, simulate_backups(seed, Mode::of_seed(seed), false).unwrap());
+    }
+    assert_reached(&coverage, &["concurrent backups complete on a full disk"]);
 }
 
 /// Only the program counts allocations.

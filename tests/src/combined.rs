@@ -73,7 +73,25 @@ const HANG_AFTER: Duration = Duration::from_secs(300);
 /// # Errors
 /// The first violated guarantee, a panic or a hang.
 pub fn simulate(seed: u64, mode: Mode, verbose: bool) -> Check<Coverage> {
-    let run = |verbose| supervise(seed, mode, move || World::create(seed, mode, verbose)?.run());
+    simulate_with(seed, mode, verbose, |world| world)
+}
+
+/// Like [`simulate`], but the run consists mostly of backups and the steps during them.
+///
+/// # Errors
+/// As [`simulate`].
+pub fn simulate_backups(seed: u64, mode: Mode, verbose: bool) -> Check<Coverage> {
+    simulate_with(seed, mode, verbose, World::with_frequent_backups)
+}
+
+fn simulate_with(
+    seed: u64,
+    mode: Mode,
+    verbose: bool,
+    adjust: fn(World) -> World,
+) -> Check<Coverage> {
+    let run =
+        |verbose| supervise(seed, mode, move || adjust(World::create(seed, mode, verbose)?).run());
     let started = Instant::now();
     let failure = match run(verbose) {
         Err(failure) if started.elapsed() < HANG_AFTER => failure,

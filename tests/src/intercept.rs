@@ -58,6 +58,7 @@ enum Call<'a> {
     },
     SyncDir(Dir),
     Link,
+    Pin,
     Other(CallKind),
 }
 
@@ -66,6 +67,7 @@ impl Call<'_> {
         match self {
             Self::SyncFile { .. } | Self::SyncDir(_) => CallKind::Sync,
             Self::Link => CallKind::Modify,
+            Self::Pin => CallKind::Query,
             Self::Other(kind) => kind,
         }
     }
@@ -125,6 +127,15 @@ impl Intercepted {
                 _ => false,
             };
             Ok(if is_omitted { Action::Omit } else { Action::Forward })
+        })
+    }
+
+    /// Wraps `inner` in a file system without pins, so that the writer does not notice a backup.
+    #[must_use]
+    pub fn without_pins(inner: impl Fs + 'static) -> Self {
+        Self::with_hook(inner, |call| match call {
+            Call::Pin => Err(io::ErrorKind::Unsupported.into()),
+            _ => Ok(Action::Forward),
         })
     }
 
@@ -223,7 +234,8 @@ impl Fs for Intercepted {
     }
 
     fn pin(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
-        self.pass(CallKind::Query)?.pin()
+        (self.hook.0)(Call::Pin)?;
+        self.inner.pin()
     }
 
     fn is_pinned(&self) -> bool {

@@ -9,6 +9,7 @@ use std::{
 use hardlog_tests::{
     combined::{
         Check, CountingAllocator, Coverage, add_coverage, run_shared_writer, run_threads, simulate,
+        simulate_backups,
     },
     mode::Mode,
 };
@@ -17,13 +18,15 @@ use hardlog_tests::{
 static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 const USAGE: &str = "\
-usage: combined [--from SEED] [--count N] [--seconds N] [--mode MODE] [--threads-every N] [--verbose]
+usage: combined [--from SEED] [--count N] [--seconds N] [--mode MODE] [--threads-every N]
+                [--backups] [--verbose]
   --from SEED        the first seed (default 0)
   --count N          stop after N seeds (default 1000, or no limit with --seconds)
   --seconds N        stop after N seconds
   --mode MODE        plain, compressed, encrypted or encrypted-compressed
                      (default: each seed uses the next of these)
   --threads-every N  also run each Nth seed with real threads in a temporary directory
+  --backups          make about every tenth simulated step a concurrent backup
   --verbose          print each simulated step";
 
 #[derive(Default)]
@@ -33,6 +36,7 @@ struct Args {
     seconds: Option<u64>,
     mode: Option<Mode>,
     threads_every: Option<u64>,
+    backups: bool,
     verbose: bool,
 }
 
@@ -46,6 +50,7 @@ fn parse() -> Option<Args> {
             "--seconds" => args.seconds = Some(number()?),
             "--threads-every" => args.threads_every = Some(number()?),
             "--mode" => args.mode = Some(words.next()?.parse().ok()?),
+            "--backups" => args.backups = true,
             "--verbose" => args.verbose = true,
             _ => return None,
         }
@@ -66,6 +71,7 @@ fn main() -> io::Result<ExitCode> {
     let count = args.count.unwrap_or(if args.seconds.is_some() { u64::MAX } else { 1000 });
     let (started, limit) =
         (Instant::now(), args.seconds.map_or(Duration::MAX, Duration::from_secs));
+    let simulate = if args.backups { simulate_backups } else { simulate };
     let (mut out, mut coverage) = (io::stdout(), Coverage::new());
     let (mut passed, mut failed, mut end) = (0, 0, args.from);
     for seed in
@@ -89,9 +95,13 @@ fn main() -> io::Result<ExitCode> {
         }
         end = seed + 1;
     }
+    let count_of = |event| coverage.get(event).copied().unwrap_or(0);
+    let backups = count_of("concurrent backups complete");
+    let on_full_disk = count_of("concurrent backups complete on a full disk");
     for (event, count) in coverage {
         writeln!(out, "{count:>12} {event}")?;
     }
+    writeln!(out, "{backups} concurrent backups were complete, {on_full_disk} on a full disk")?;
     writeln!(out, "seeds {}..{end} in {:.0?}", args.from, started.elapsed())?;
     writeln!(out, "{passed} passed, {failed} failed")?;
     Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })

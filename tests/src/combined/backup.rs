@@ -1,4 +1,8 @@
 //! The step that backs up the running store, restores the backup and compares it with the history.
+//!
+//! The store keeps working during the backup. The disk may be full or fill up, a staged rotation
+//! may end, and the pin may be missing. A backup may then fail, but one that succeeds must hold
+//! everything that was durable when it started.
 
 use std::{
     io,
@@ -18,11 +22,16 @@ use hardlog::{
 
 use super::{
     Check,
+    config::{Features, Step},
     history::{Recovered, Tolerance},
     store::Store,
+    workload,
     world::World,
 };
 use crate::{intercept::Intercepted, mode::ModeOptions};
+
+/// The most steps that the store takes during one backup.
+const STEPS_MAX: u32 = 100;
 
 /// The last successful backup, on which an incremental one can build.
 pub(super) struct EarlierBackup {
@@ -30,7 +39,30 @@ pub(super) struct EarlierBackup {
     files: Vec<CopiedFile>,
 }
 
+/// What happened while a backup ran.
+#[derive(Default)]
+struct Concurrency {
+    /// The writer cannot see the backup.
+    lacks_pin: bool,
+    /// The first step is to end the staged rotation that started before the backup.
+    is_staging: bool,
+    step_count: u32,
+    /// After one of the steps, the disk had no room for a segment.
+    was_full: bool,
+    has_rotated: bool,
+}
+
 impl World {
+    /// Makes the run short, and about every tenth step of it a backup.
+    pub(super) fn with_frequent_backups(mut self) -> Self {
+        let Features { steps, step_count, .. } = &mut self.features;
+        // After corruption, a backup cannot be shown to be complete.
+        steps.retain(|step| !matches!(step, Step::Corrupt | Step::CorruptAndRefill));
+        steps.extend(vec![Step::Backup; steps.len() / 10]);
+        *step_count /= 3;
+        self
+    }
+
     pub(super) fn back_up(&mut self) -> Check {
         if self.disk.crash_at.is_some() {
             return Ok(());
@@ -42,20 +74,28 @@ impl World {
             let CopiedFile { dir, name, len, .. } = self.random.pick(files);
             fs.flip_bit(dir, &name, self.random.below(len), 0);
         }
-        let (from, target) = (self.history.durable(), SimFs::new(self.random.rng.next_u64()));
-        let result = self.interleave_backup(&target, earlier.as_ref())?;
+        let is_staging = self.random.one_in(2) && self.write_staged_tail()?;
+        let from = self.history.durable();
+        let target = SimFs::new(self.random.rng.next_u64());
+        let lacks_pin = self.random.one_in(4);
+        let mut during = Concurrency { lacks_pin, is_staging, ..Concurrency::default() };
+        let result = self.interleave_backup(&target, earlier.as_ref(), &mut during)?;
         let loss = self.disk.loss;
-        let may_fail =
-            self.disk.is_faulty || self.disk.capacity.is_some() || loss > Tolerance::Nothing;
+        let may_be_damaged = self.disk.is_faulty || loss > Tolerance::Nothing;
+        let may_lose_files = self.disk.capacity.is_some() || during.lacks_pin;
         let backup = match result {
             Ok(backup) if is_usable(&backup) => backup,
-            _ if may_fail => return Ok(()),
+            _ if may_be_damaged => return Ok(()),
             // `recover_space` trims without a snapshot, because that would not fit on a full disk.
             Ok(backup) if backup.report.findings.iter().any(|f| f.code == Code::W504) => {
                 return Ok(());
             }
             Ok(backup) => return Err(format!("the backup reports damage: {}", backup.report)),
-            Err(e) => return Err(format!("the backup failed: {e}")),
+            Err(e) => {
+                ensure!(may_lose_files, "the backup failed: {e}");
+                self.count("backups that gave up because the writer ignored the pin");
+                return Ok(());
+            }
         };
         // A reported backup must survive a power cut of the target disk.
         let mut images = target.crash_images(Model::Strict, 1, &mut self.random.rng);
@@ -68,7 +108,82 @@ impl World {
         } else {
             "backups restored"
         });
+        // After corruption, the comparison accepts missing entries.
+        if during.step_count > 0 && loss == Tolerance::Nothing {
+            self.count_complete(&during);
+        }
         self.earlier_backup = Some(EarlierBackup { fs, files: backup.files });
+        Ok(())
+    }
+
+    fn count_complete(&mut self, during: &Concurrency) {
+        self.count("concurrent backups complete");
+        if during.was_full {
+            self.count("concurrent backups complete on a full disk");
+        }
+        if during.has_rotated {
+            self.count("concurrent backups complete across a rotation");
+        }
+    }
+
+    /// Starts a staged rotation, and syncs a batch that it will have to copy. Returns false if the
+    /// store stages no rotations.
+    fn write_staged_tail(&mut self) -> Check<bool> {
+        if !self.config.has_worker || !self.store().default_log().stage_rotation() {
+            return Ok(false);
+        }
+        // A sealed segment keeps one page after its data, so a shorter tail is never cut off.
+        let len = (12 << 10).min(self.store().default_log().batch_max() / 4 * 3);
+        let key = self.random_key();
+        let view = self.view(key);
+        let entries = workload::entries(&mut self.random, &view, 1, len);
+        self.write(key, vec![entries])?;
+        self.take(Step::Sync).map(|()| true)
+    }
+
+    /// Ends the staged rotation and often a second one, after which the worker may shorten the
+    /// segment that the first has sealed. Sometimes the disk fills up in between.
+    fn end_staged_rotation(&mut self) {
+        for _ in 0..self.random.pick(&[1, 2]) {
+            self.rotate_in_steps();
+            self.run_worker();
+        }
+        self.collect_acknowledgements();
+    }
+
+    fn rotate_in_steps(&mut self) {
+        let active = self.store().default_log().incarnation();
+        while self.store().default_log().incarnation() == active {
+            if self.random.one_in(12) {
+                self.take_free_space();
+            }
+            if !self.store().default_log().stage_rotation() {
+                break;
+            }
+        }
+    }
+
+    /// Like `fill_disk`, but never restarts the store.
+    fn take_free_space(&mut self) {
+        if self.disk.capacity.is_none() && !self.disk.is_faulty {
+            let free = self.random.pick(&[0, 4096, 20 << 10]);
+            self.set_capacity(Some(self.disk.fs.used() + free));
+        }
+    }
+
+    /// Takes one step during a backup.
+    fn step_during_backup(&mut self, during: &mut Concurrency) -> Check {
+        let active = self.store().default_log().incarnation();
+        match self.random.pick(&self.features.steps) {
+            _ if std::mem::take(&mut during.is_staging) => self.end_staged_rotation(),
+            Step::FillDisk => self.take_free_space(),
+            step if step.keeps_store_open() => self.take(step)?,
+            _ => return Ok(()),
+        }
+        during.step_count += 1;
+        during.has_rotated |= self.store().default_log().incarnation() != active;
+        let free = self.disk.capacity.map(|capacity| capacity.saturating_sub(self.disk.fs.used()));
+        during.was_full |= free.is_some_and(|free| free < self.config.segment_size);
         Ok(())
     }
 
@@ -78,25 +193,29 @@ impl World {
         &mut self,
         target: &SimFs,
         earlier: Option<&EarlierBackup>,
+        during: &mut Concurrency,
     ) -> Check<Result<Backup, Error>> {
         let ((pause, paused), (resume, resumed)) = (mpsc::channel(), mpsc::channel());
         let resumed = Mutex::new(resumed);
-        let source = Intercepted::new(self.disk.fs.clone(), move |_| {
+        let wait = move |_| {
             let _ = pause.send(());
             let _ = resumed.lock().map(|resumed| resumed.recv());
             Ok(())
-        });
-        let (rarity, mut steps_left) = (self.random.pick(&[3, 15, 80]), 100_u32);
+        };
+        let disk = self.disk.fs.clone();
+        let source = match during.lacks_pin {
+            true => Intercepted::new(Intercepted::without_pins(disk), wait),
+            false => Intercepted::new(disk, wait),
+        };
+        let rarity = self.random.pick(&[3, 15, 80]);
         thread::scope(|scope| {
             let backup = scope.spawn(move || copy(&source, target, earlier));
             // The loop ends when the backup drops its source. An early return drops `resume`.
             let resume = resume;
             for () in paused {
                 for _ in 0..if self.random.one_in(rarity) { self.random.below(8) } else { 0 } {
-                    let step = self.random.pick(&self.features.steps);
-                    if step.keeps_store_open() && steps_left > 0 {
-                        steps_left -= 1;
-                        self.take(step)?;
+                    if during.step_count < STEPS_MAX {
+                        self.step_during_backup(during)?;
                     }
                 }
                 let _ = resume.send(());

@@ -3,7 +3,8 @@
 //! Each log has a writer thread, and the engine runs its own threads. In a session, another file
 //! takes all free space and returns it again, after which writes and reclamation must resume. The
 //! session ends with a close, a drop or a power cut, on a disk that may be full. The next open must
-//! show every acknowledged write, and `verify` must find no damage.
+//! show every acknowledged write, and `verify` must find no damage. Backups run while the threads
+//! write, and must hold every write that was acknowledged before.
 
 use std::{
     collections::BTreeMap,
@@ -17,20 +18,25 @@ use std::{
 
 use hardlog::{
     Error, Groups, Log, Options,
-    fs::{Dir, Fs},
+    backup::backup,
+    fs::{Dir, Fs, sim::SimFs},
     inspect::{self, Outcome, VerifyOptions},
     layout::segment_name,
 };
 
 use super::{
     Check, Coverage,
+    backup::{is_usable, restore_and_read},
     config::Random,
     history::{History, Key, Tolerance},
     store::{Store, write_snapshot},
     threads::{join, only},
     workload,
 };
-use crate::view::{Op, View, batch_of};
+use crate::{
+    mode::{Mode, ModeOptions},
+    view::{Op, View, batch_of},
+};
 
 /// The start of every failure that shows a loss of data.
 pub const DATA_LOST: &str = "data was lost";
@@ -108,9 +114,9 @@ impl Test<'_> {
     fn run_session(&mut self) -> Check {
         let mut store = self.open()?;
         for _ in 0..self.random.below(3) {
-            self.write(&mut store, false)?;
+            self.write_during_backup(&mut store, false)?;
             self.fill()?;
-            self.write(&mut store, false)?;
+            self.write_during_backup(&mut store, true)?;
             self.check_resumption(&mut store)?;
         }
         self.check_resumption(&mut store)?;
@@ -136,6 +142,32 @@ impl Test<'_> {
 
     fn count(&mut self, event: &'static str, count: u64) {
         *self.coverage.entry(event).or_default() += count;
+    }
+
+    fn write_during_backup(&mut self, store: &mut Store, is_full: bool) -> Check {
+        let from: Vec<_> = self.histories.values().map(History::durable).collect();
+        let source = self.volume.fs();
+        let target = SimFs::new(0);
+        let made = thread::scope(|scope| {
+            let thread = scope.spawn(|| Ok(backup(&*source, &target, &mut |_| {})));
+            self.write(store, false).and(join(thread))
+        })?;
+        let made = match made {
+            Ok(made) => made,
+            // The writer ignores the pin on a full disk.
+            Err(e) if is_full && e.to_string().contains("gave up") => return Ok(()),
+            Err(e) => return Err(format!("the backup failed: {e}")),
+        };
+        ensure!(is_usable(&made), "the backup reports damage: {}", made.report);
+        let mode = ModeOptions::new(Mode::Plain, 0);
+        let found = restore_and_read(&target, &mode, store.groups.is_some(), Tolerance::Nothing)?;
+        for ((key, history), from) in self.histories.iter().zip(from) {
+            let compared = history.check(from, &only(&found, *key), Tolerance::Nothing);
+            compared.map_err(|why| format!("the restored backup is wrong: {why}"))?;
+        }
+        self.count("concurrent backups complete", 1);
+        self.count("concurrent backups complete on a full disk", u64::from(is_full));
+        Ok(())
     }
 
     /// Writes to all logs concurrently, and cuts the power meanwhile if `cuts_power`.
