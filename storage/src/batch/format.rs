@@ -58,6 +58,13 @@ impl Format {
         Ok(GroupChanges::for_group0(changes))
     }
 
+    /// Returns whether another State batch follows this one, which then ends with a row.
+    pub(crate) fn continues_state(self, header: &BatchHeader, bytes: &[u8]) -> bool {
+        let last = self.sections(header, bytes).last();
+        self == Self::Groups
+            && last.is_some_and(|it| it.is_ok_and(|it| matches!(it.body, Section::State(_))))
+    }
+
     /// Decodes a State batch. Any other batch is `DecodeError::Malformed`.
     pub(crate) fn state(
         self,

@@ -193,12 +193,15 @@ pub(crate) struct Scan<'a> {
     pub(crate) offset: u64,
     /// The sequence number of the last batch.
     pub(crate) seq: u64,
+    /// The last batch, if it is part of State.
+    last_state: Option<FoundBatch>,
 }
 
 impl<'a> Scan<'a> {
     /// Starts a scan at `offset`, after the batch with sequence number `seq`.
     pub(crate) fn new(file: &'a dyn File, context: ReadContext, offset: u64, seq: u64) -> Self {
-        Self { reader: BufferedReader::new(file, context.end), context, offset, seq }
+        let reader = BufferedReader::new(file, context.end);
+        Self { reader, context, offset, seq, last_state: None }
     }
 
     /// Reads `len` bytes at a time, or the rest of a longer batch, and reads no byte twice. The file
@@ -219,6 +222,7 @@ impl<'a> Scan<'a> {
         let marker = marker_offset(here);
         if zero_header
             && marker < self.context.end
+            && !self.is_inside_state()?
             && let Some(at) = self.expected(marker, true)?
         {
             return self.found(at);
@@ -233,8 +237,22 @@ impl<'a> Scan<'a> {
         self.seq = seq;
     }
 
+    /// Discards the buffered bytes, so that the next step reads the file again.
+    pub(crate) fn discard_buffer(&mut self) {
+        self.reader.buf.clear();
+    }
+
+    /// Returns whether another State batch must follow. All of them have the sequence number of the
+    /// first marker, so that number cannot show that zeros have replaced one.
+    fn is_inside_state(&mut self) -> io::Result<bool> {
+        let Some(at) = self.last_state else { return Ok(false) };
+        let bytes = self.reader.get(at.offset, at.header.len())?;
+        Ok(bytes.len() == at.header.len() && self.context.format.continues_state(&at.header, bytes))
+    }
+
     /// Returns the step for the batch `at`, and advances past it if its bodies are valid.
     fn found(&mut self, at: FoundBatch) -> io::Result<(ScanStep, &[u8])> {
+        self.last_state = at.state.then_some(at);
         if at.bodies.is_ok() {
             self.skip_to(at.end(), at.header.seq);
         }

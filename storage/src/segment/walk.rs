@@ -287,7 +287,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
                     // The evidence of durability was written after these bytes, so a concurrent
                     // write to them has finished. If they are still invalid, they are corrupt.
                     reread_offset = Some(here);
-                    scan = Scan::new(&*segment.file, self.context, here, before);
+                    scan.discard_buffer();
                     continue;
                 }
                 (_, Some((at, _))) if self.is_redundant_marker(&at) => {
