@@ -9,8 +9,8 @@ use crate::{
     batch::{
         BATCH_HEADER_LEN, BatchHeader, PAGE,
         end_mark::{END_MARK_LEN, EndMark, untouched_from},
-        groups::{GroupNumber, changes::GroupChanges},
-        is_zero, marker_offset,
+        groups::{GroupNumber, changes::GroupChanges, first_marker, hard_states::LatestHardStates},
+        is_zero, marker_offset, padded_end,
     },
     error::{Evidence, Result},
     fs::sectors::ranges_between,
@@ -22,6 +22,9 @@ use crate::{
         verdict::{Observed, Row, Verdict, classify},
     },
 };
+
+/// The block sizes that a writer can have.
+const BLOCK_LENS: [u64; 5] = [PAGE, 2 * PAGE, 4 * PAGE, 8 * PAGE, 16 * PAGE];
 
 /// A position at which the expected batch is missing, invalid or has corrupt bodies.
 #[derive(Clone, Copy, Debug)]
@@ -49,8 +52,14 @@ pub(crate) struct Classification {
 }
 
 impl SegmentFile {
-    /// Classifies a suspect point. `sealed` is as for [`Self::read_context`].
-    pub(crate) fn classify(&self, sealed: Option<u64>, at: SuspectPoint) -> Result<Classification> {
+    /// Classifies a suspect point. `sealed` is as for [`Self::read_context`], and `latest` has the
+    /// groups and hard states before that point.
+    pub(crate) fn classify(
+        &self,
+        sealed: Option<u64>,
+        at: SuspectPoint,
+        latest: &LatestHardStates,
+    ) -> Result<Classification> {
         let context = self.read_context(sealed);
         let end = context.end;
         let initial_synced_len = self.header.initial_synced_len;
@@ -77,7 +86,7 @@ impl SegmentFile {
             })
             .map_err(|e| self.io(e))?;
         }
-        tail.resume_at = self.after_markers(sealed, at, &tail)?;
+        tail.resume_at = self.after_markers(sealed, at, &tail, latest)?;
         let untouched = match tail_content {
             // A writer only creates files of whole pages, so any other length means truncation.
             TailContent::Zeros => self.len.is_multiple_of(PAGE),
@@ -115,6 +124,7 @@ impl SegmentFile {
         sealed: Option<u64>,
         at: SuspectPoint,
         tail: &TailScan,
+        latest: &LatestHardStates,
     ) -> Result<Option<u64>> {
         if !at.state_read || tail.at_valid_end.is_some_and(|found| !found.header.is_marker()) {
             return Ok(None);
@@ -126,14 +136,16 @@ impl SegmentFile {
         }
         match sealed {
             Some(end) => Ok((end <= self.len && self.last_seq == Some(last_seq)).then_some(end)),
-            None => Ok(self.is_initial_marker_next(at)?.then_some(self.header.initial_synced_len)),
+            None => Ok(self
+                .is_initial_marker_next(at, latest)?
+                .then_some(self.header.initial_synced_len)),
         }
     }
 
     /// Returns whether only padding and one marker appear to lie between the end of valid data and
     /// the initial synced length. No later batch confirms that only a marker is lost, so the walk
     /// then reports an unproven end.
-    fn is_initial_marker_next(&self, at: SuspectPoint) -> Result<bool> {
+    fn is_initial_marker_next(&self, at: SuspectPoint, latest: &LatestHardStates) -> Result<bool> {
         let marker = marker_offset(at.valid_end);
         let end = self.header.initial_synced_len;
         let io = |e| self.io(e);
@@ -148,7 +160,11 @@ impl SegmentFile {
             header.len() as u64 == end - marker
                 || header.is_marker() && header.seq.wrapping_add(1) == at.seq
         });
-        Ok(is_recognizable || end - marker <= PAGE)
+        // The marker repeats State, which therefore gives its length. The writer's block size, to
+        // which it is padded, is not recorded.
+        let len = first_marker::len(self.header.format, latest);
+        let has_length = BLOCK_LENS.iter().any(|&block| padded_end(marker, len, block) == end);
+        Ok(is_recognizable || has_length || end - marker <= PAGE)
     }
 
     /// Examines the bytes from the end of valid data to the end of the file.

@@ -277,7 +277,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
                 ScanStep::Stop(stop) => (None, stop.zero_header),
             };
             let point = self.suspect_point(here, before, zero_header);
-            let outcome = segment.classify(self.sealed, point)?;
+            let outcome = segment.classify(self.sealed, point, &self.hard_states)?;
             let evidence = outcome.evidence;
             let (flow, resume_at) = match (outcome.verdict, bad) {
                 (Verdict::CleanEnd | Verdict::Unproven, _) => {

@@ -3,14 +3,37 @@
 
 use super::{
     GroupNumber, NewGroup, SharedState,
+    hard_states::LatestHardStates,
     rows::StateRow,
     seq_distance,
     summary::{FIXED_LEN, encode_fixed, set_oldest_segment},
 };
 use crate::{
-    batch::{BATCH_HEADER_LEN, SECTION_HEADER_LEN, encode::Encoder, state::LogState},
+    batch::{
+        BATCH_HEADER_LEN, Format, SECTION_HEADER_LEN, encode::Encoder, hard_state::GroupHardState,
+        pad8, state::LogState,
+    },
     layout::SegmentId,
 };
+
+/// Returns the length, without a Filler, of the first marker of a segment whose State has these
+/// groups and hard states.
+pub(crate) fn len(format: Format, latest: &LatestHardStates) -> u64 {
+    const HARD_STATE_LEN: usize = SECTION_HEADER_LEN + 32;
+    const META_LEN: usize = SECTION_HEADER_LEN + 24;
+    let len_of = |group: &GroupHardState| {
+        HARD_STATE_LEN + group.slots.values().map(|slot| META_LEN + slot.value.len()).sum::<usize>()
+    };
+    let added = latest.others.len();
+    let before_hard_states = match format {
+        Format::SingleLog => BATCH_HEADER_LEN,
+        Format::Groups => {
+            FirstMarker::WRITERS_OFFSET + 8 * (added + 1) + FirstMarker::CREATE_LEN * added
+        }
+    };
+    let groups = latest.others.values().map(|live| &live.hard_state).chain([&latest.group0]);
+    pad8(before_hard_states + groups.map(len_of).sum::<usize>()) as u64
+}
 
 /// Builds the marker that lists all groups, one group at a time.
 pub(crate) struct FirstMarker {
