@@ -21,6 +21,7 @@
 
 pub(crate) mod accept;
 mod listings;
+mod lost_removals;
 mod range;
 mod rewrites;
 
@@ -75,6 +76,8 @@ pub(crate) struct Ledger {
     pub(crate) replaced_from: Option<Index>,
     /// The gap in which entries that turn out to be missing were lost.
     pub(super) last_gap: Site,
+    /// The last entry before the oldest State that was read.
+    last_before_chain: Option<EntryId>,
     /// The number of ranges that [`Self::summarize`] last left.
     summarized_len: usize,
 }
@@ -483,6 +486,7 @@ impl Ledger {
         let starts_outside_range =
             recorded.first < self.state.first || recorded.first >= self.state.next;
         if std::mem::take(&mut self.start_unknown) || starts_outside_range {
+            self.last_before_chain = recorded.last;
             is_consistent = self.is_end_lost || self.ranges.is_empty();
             self.ranges.clear();
             self.suspects.clear();

@@ -3,6 +3,7 @@
 
 mod fallback;
 mod snapshot;
+mod without_snapshot;
 
 use std::{borrow::Cow, ops::ControlFlow};
 
@@ -23,7 +24,7 @@ use crate::{
     repair::{
         Loss, Refusal, RepairError, RepairOptions, Step, cursor,
         peer_entries::accept,
-        replica::{MergedEntries, Source, merge},
+        replica::{MergedEntries, Source, known_id, merge},
         salvage::LogSource,
     },
 };
@@ -62,6 +63,8 @@ pub(crate) struct LogPlan {
     pub(crate) slots_doubtful: bool,
     /// See [`GroupPlan::replaced_from`](crate::repair::GroupPlan::replaced_from).
     pub(crate) replaced_from: Option<Index>,
+    /// The replica shows that the application trims entries that no snapshot covers.
+    pub(super) trims_without_snapshot: bool,
     pub(crate) hopeless: Option<String>,
 }
 
@@ -95,7 +98,8 @@ impl LogPlan {
     /// Returns whether no state remains from which the log could be replayed.
     pub(super) fn lacks_base(&self) -> bool {
         let is_start_lost = self.trimmed.is_some() && self.state.mark.is_none();
-        self.hopeless.is_some() || self.has_snapshot_gap() || is_start_lost
+        let is_uncovered = self.has_snapshot_gap() && !self.trims_without_snapshot;
+        self.hopeless.is_some() || is_uncovered || is_start_lost
     }
 
     /// Raises the commit index to `index`, which a newly marked snapshot covers.
@@ -219,17 +223,34 @@ impl LogPlanner<'_> {
         }
         let Ledger { state, is_end_lost, .. } = &log.ledger;
         let committed_end = if *is_end_lost { 0 } else { state.first_uncommitted() };
-        let end = state.next.max(staged_end.unwrap_or(committed_end));
+        let mut end = state.next.max(staged_end.unwrap_or(committed_end));
         let mut merged = self.with_log(&log).merge(end)?;
         let confirmed_suspect = merged.confirmed_suspect;
         if let Some(id) = confirmed_suspect {
             log.to_mut().ledger.confirm_through(id);
             merged = self.with_log(&log).merge(end)?;
         }
+        let replaced_from = self.find_lost_truncation(&log.ledger, &merged);
+        if replaced_from.is_some() {
+            end = merged.end;
+            log.to_mut().ledger.repeat_truncation(end);
+        }
         let planner = self.with_log(&log);
-        let plan = LogPlan { confirmed_suspect, ..planner.plan_up_to(end, merged)? };
+        let plan = LogPlan { confirmed_suspect, replaced_from, ..planner.plan_up_to(end, merged)? };
         planner.assert_invariants(&plan);
         Ok(plan)
+    }
+
+    /// Returns the index at which the copies begin that end `merged`, if they contradict the local
+    /// entries after them. A copy takes the place of another entry only if that was not committed.
+    /// If a vote may be lost, so may a later leader's entries, and the caller must accept the loss.
+    fn find_lost_truncation(&self, ours: &Ledger, merged: &MergedEntries) -> Option<Index> {
+        let theirs = &self.offline_replica().filter(|_| !self.ours.log.hidden.vote)?.log.ledger;
+        let last = merged.end.checked_sub(1)?;
+        let id = known_id(ours, last).or_else(|| known_id(theirs, last))?;
+        let copies = merged.sources.iter().rev().take_while(|source| source.theirs);
+        let from = copies.last().map_or(merged.end, |source| source.first).min(merged.end);
+        ours.ends_with_replaced(id).then_some(from)
     }
 
     /// Chooses the source of each entry from the first unusable one up to, but excluding, `end`.

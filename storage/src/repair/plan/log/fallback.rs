@@ -39,7 +39,7 @@ impl LogPlanner<'_> {
             return Ok(own);
         }
         let Some(theirs) = self.offline_replica() else { return Ok(own) };
-        let Some(base) = base_of(theirs)? else { return Ok(own) };
+        let Some(base) = base_of(theirs)? else { return self.plan_without_snapshot(own, theirs) };
         let first = self.ours.log.ledger.state.first;
         let start = base.id().map_or(theirs.log.ledger.state.first, |id| id.index + 1);
         let mark = if base == Base::Empty { None } else { theirs.log.ledger.state.mark };
@@ -193,7 +193,7 @@ impl LogPlanner<'_> {
 
     /// Returns the replica of an offline repair. A node that repairs from its peers asks them for a
     /// snapshot itself, and a trim or truncation must drop nothing else.
-    fn offline_replica(&self) -> Option<LogSource<'_>> {
+    pub(super) fn offline_replica(&self) -> Option<LogSource<'_>> {
         if self.peer_slots.is_some() || self.repair_options.is_manual_edit() {
             return None;
         }

@@ -1,0 +1,53 @@
+//! Recognizes the truncations and trims that a lost batch made, so that a repair does not ask a
+//! replica for entries that the log no longer held.
+
+use super::{EntryStatus, Ledger, accept::anchor, have_same_leader};
+use crate::{
+    batch::change::Change,
+    entry::{EntryId, Index},
+    layout::SegmentId,
+};
+
+impl Ledger {
+    /// Returns whether the log ends with suspect entries that cannot follow `id`. They are then a
+    /// deposed leader's, if the repaired log holds `id`.
+    pub(crate) fn ends_with_replaced(&self, id: EntryId) -> bool {
+        let last = self.state.next.checked_sub(1).filter(|last| *last > id.index);
+        let Some(last) = last.and_then(|last| self.id(last)) else { return false };
+        let is_replaced = |own: EntryId| own != id && have_same_leader(own, last);
+        self.is_end_lost
+            && anchor(self, id.index).is_none()
+            && (last.term < id.term || self.id(id.index).is_some_and(is_replaced))
+    }
+
+    /// Repeats a lost truncation. Unlike a readable one, it does not show where the log ends.
+    pub(crate) fn repeat_truncation(&mut self, from: Index) {
+        self.truncate(from);
+    }
+
+    /// Returns an entry through which a lost batch has trimmed the log, given that a batch is lost
+    /// and that a replica has trimmed through `theirs`. `oldest` is the oldest segment that exists.
+    ///
+    /// The evidence is that the segments with the first entries are gone, which a writer deletes
+    /// only after a durable trim. That trim may have gone further, but nothing shows how far.
+    pub(crate) fn find_lost_trim(&self, oldest: SegmentId, theirs: EntryId) -> Option<EntryId> {
+        let gone = self.ranges.first()?;
+        if gone.status != EntryStatus::Missing || gone.home.segment >= oldest {
+            return None;
+        }
+        if theirs.index <= gone.last {
+            return Some(theirs).filter(|id| id.index >= gone.first);
+        }
+        let is_certain = |id: &EntryId| {
+            !self.may_be_replaced(id.index) || (id.term, id.tag) == (theirs.term, theirs.tag)
+        };
+        self.last_before_chain.filter(|id| id.index == gone.last).filter(is_certain)
+    }
+
+    /// Repeats a lost trim through `last`. Unlike the application's, it keeps the record of losses.
+    pub(crate) fn repeat_trim(&mut self, last: EntryId) {
+        let before = self.state.clone();
+        let _ = self.replay(&[Change::Trim(last.index + 1, Some(last))], 0, 0);
+        self.state.copy_losses_from(&before);
+    }
+}
