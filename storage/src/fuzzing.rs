@@ -57,6 +57,7 @@ const HEADER: SegmentHeader = SegmentHeader {
     predecessor: None,
     initial_synced_len: 0,
     recycled: false,
+    has_sound_rows: false,
     format: Format::SingleLog,
     encoding: Encoding::Plain,
 };

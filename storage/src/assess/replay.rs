@@ -324,14 +324,16 @@ impl<'a> SegmentReplay<'a> {
 
     /// Finds the groups that this segment's State did not record as corrupt, without their rows.
     ///
-    /// Only a repair records a lost vote, and it replaces a segment. If no id is skipped before
-    /// this segment, a lost row therefore recorded one only if the predecessor's row did.
+    /// The header may show that no row did. Otherwise, only a repair records a lost vote, and it
+    /// replaces a segment. If no id is skipped before this segment, a lost row therefore recorded
+    /// one only if the predecessor's row did.
     fn infer_unmarked_groups(&mut self) {
-        let SegmentHeader { id, predecessor, .. } = self.header;
+        let SegmentHeader { id, predecessor, has_sound_rows, .. } = self.header;
         let adjacent =
             predecessor.map(|named| named.id).filter(|&it| Some(it) == id.checked_sub(1));
         for log in self.store.logs.values_mut().filter(|log| log.corruption.is_none()) {
-            if self.state_gap.is_none() || adjacent.is_some() && log.unmarked_in == adjacent {
+            let follows_unmarked = adjacent.is_some() && log.unmarked_in == adjacent;
+            if self.state_gap.is_none() || has_sound_rows || follows_unmarked {
                 log.unmarked_in = Some(id);
             }
         }

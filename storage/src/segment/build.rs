@@ -18,6 +18,7 @@ use crate::{
     batch::{
         BATCH_HEADER_LEN, HeaderParams, PAGE, complete_header,
         end_mark::{EndMark, untouched_from},
+        groups::rows,
         marker_offset, pad_to_block,
     },
     error::{Error, Result},
@@ -169,8 +170,8 @@ impl NewSegment {
         Ok(new)
     }
 
-    /// Starts a segment that follows the batch `seq`. The creation time, the recycled flag and the
-    /// initial synced length in `header` are replaced.
+    /// Starts a segment that follows the batch `seq`. The creation time, the compatible features
+    /// and the initial synced length in `header` are replaced.
     pub(crate) fn empty(
         fs: &dyn Fs,
         blank: &BlankFile,
@@ -183,7 +184,9 @@ impl NewSegment {
         let page_checksums = blank.page_checksums.clone();
         let created = u64::try_from(fs.now().as_nanos()).unwrap_or(u64::MAX);
         let recycled = blank.recycled;
-        let header = SegmentHeader { created, recycled, initial_synced_len: 0, ..header };
+        let has_sound_rows = header.confines_damage();
+        let header =
+            SegmentHeader { created, recycled, has_sound_rows, initial_synced_len: 0, ..header };
         Self {
             block: fs.block(),
             file,
@@ -267,6 +270,7 @@ impl NewSegment {
         if !self.header.format.is_decodable(self.header.mode(), batch) {
             self.undecodable.get_or_insert(offset);
         }
+        self.header.has_sound_rows = self.header.has_sound_rows && rows::are_sound(batch);
         let len = batch.len() as u64;
         self.seq = seq;
         self.end = offset + len;

@@ -36,6 +36,8 @@ const REWRITE_LEN_MAX: u64 = BATCH_LEN_MAX + (1 << 20);
 const CHECKSUM_CRC32: u16 = 1;
 /// The compatible feature bit for [`SegmentHeader::recycled`].
 const RECYCLED: u64 = 1;
+/// The compatible feature bit for [`SegmentHeader::has_sound_rows`].
+const SOUND_ROWS: u64 = 2;
 /// The incompatible feature bit for [`Format::Groups`].
 pub(crate) const GROUPS: u64 = 1;
 
@@ -83,6 +85,10 @@ pub(crate) struct SegmentHeader {
     pub(crate) initial_synced_len: u64,
     /// Whether the file held an earlier segment, whose stale data may follow the last batch.
     pub(crate) recycled: bool,
+    /// No State row records a corrupt group, or a loss of synced data or of a vote. The first marker
+    /// repeats no such record, so it can stand in for a lost row only if there was none. Earlier
+    /// releases leave this unset, and so does a single log.
+    pub(crate) has_sound_rows: bool,
     /// The format of the batches.
     pub(crate) format: Format,
     /// How payloads and slot values are stored, and the wrapped data key if they are encrypted.
@@ -142,7 +148,9 @@ impl SegmentHeader {
         LE::write_u16(&mut out[field::MINOR], FORMAT_MINOR);
         LE::write_u16(&mut out[field::CHECKSUM_KIND], CHECKSUM_CRC32);
         // No read-only compatible features are defined.
-        LE::write_u64(&mut out[field::COMPAT], if self.recycled { RECYCLED } else { 0 });
+        let recycled = if self.recycled { RECYCLED } else { 0 };
+        let sound_rows = if self.has_sound_rows { SOUND_ROWS } else { 0 };
+        LE::write_u64(&mut out[field::COMPAT], recycled | sound_rows);
         let groups = if self.format == Format::Groups { GROUPS } else { 0 };
         LE::write_u64(&mut out[field::INCOMPAT], groups | self.encoding.features());
         out[field::LOG_ID].copy_from_slice(&self.log_id.0);
@@ -237,7 +245,7 @@ fn decode_copy(copy: &[u8]) -> Result<SegmentHeader, HeaderError> {
         sealed_len,
         last_seq,
     });
-    let recycled = LE::read_u64(&copy[field::COMPAT]) & RECYCLED != 0;
+    let compat = LE::read_u64(&copy[field::COMPAT]);
     let format = if features & GROUPS != 0 { Format::Groups } else { Format::SingleLog };
     // `batch_max` bounds the reader's allocations, so a forged value must not lift the limit.
     let batch_max = batch_max.min(BATCH_LEN_MAX);
@@ -249,7 +257,8 @@ fn decode_copy(copy: &[u8]) -> Result<SegmentHeader, HeaderError> {
         batch_max,
         predecessor,
         initial_synced_len,
-        recycled,
+        recycled: compat & RECYCLED != 0,
+        has_sound_rows: compat & SOUND_ROWS != 0,
         format,
         encoding,
     })
@@ -270,6 +279,7 @@ mod tests {
             predecessor,
             initial_synced_len: 8200,
             recycled: false,
+            has_sound_rows: false,
             format: Format::SingleLog,
             encoding: Encoding::Plain,
         }

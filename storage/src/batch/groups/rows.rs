@@ -9,9 +9,12 @@
 use std::iter::Peekable;
 
 use super::{GroupNumber, SharedState, corruption::GroupCorruption, summary};
-use crate::batch::{
-    BatchHeader, DecodeError, GroupSection, GroupSections, Section, encode::Encoder,
-    state::LogState,
+use crate::{
+    batch::{
+        BatchHeader, DecodeError, GroupSection, GroupSections, Section, encode::Encoder,
+        state::LogState,
+    },
+    hard_state::data_loss::DataLoss,
 };
 
 /// A State batch ends once it reaches this length, so one bad page affects at most about 40 groups.
@@ -84,6 +87,22 @@ fn encode_batch<'a>(
     }
     let slots = states.iter().flat_map(|state| state.slots.values());
     out.finish(slots.map(|slot| &*slot.value)).into_vec()
+}
+
+/// Returns whether a complete batch has no row that records a corruption, or a loss of synced data
+/// or of a vote.
+pub(crate) fn are_sound(bytes: &[u8]) -> bool {
+    let Some(header) = BatchHeader::peek_any(bytes) else { return false };
+    let mut rows =
+        GroupSections::of(&header, bytes).map_while(|section| match section.ok()?.body {
+            Section::State(row) => Some(row),
+            _ => None,
+        });
+    rows.all(|row| {
+        let [_, _, segment, cause] = row.extra;
+        GroupCorruption::decode([segment, cause]).is_none()
+            && row.state.loss < Some(DataLoss::SyncedData)
+    })
 }
 
 /// Decodes the rows of a complete, verified State batch. The last batch also has the shared state.

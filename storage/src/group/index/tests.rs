@@ -178,6 +178,7 @@ fn segment(id: u64) -> Arc<Segment> {
         predecessor: None,
         initial_synced_len: 0,
         recycled: false,
+        has_sound_rows: false,
         encoding: crate::envelope::Encoding::Plain,
         format: Format::SingleLog,
     };

@@ -102,6 +102,7 @@ impl TestSegment {
             predecessor,
             initial_synced_len: 0,
             recycled: false,
+            has_sound_rows: false,
             encoding: crate::envelope::Encoding::Plain,
             format: if GROUPED.get() { Format::Groups } else { Format::SingleLog },
         };

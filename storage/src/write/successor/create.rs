@@ -275,6 +275,7 @@ impl<'a> SegmentFactory<'a> {
             predecessor,
             initial_synced_len: 0,
             recycled: false,
+            has_sound_rows: false,
             format,
             encoding: self.codec.encoding(),
         })
