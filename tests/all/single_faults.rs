@@ -4,13 +4,17 @@
 //! `HARDLOG_FAULT_HISTORIES` sets the number of histories, and `HARDLOG_FAULT_SEED` the first. Of
 //! each one's faults, every `HARDLOG_FAULT_STRIDE`th is tried. Unreadable sectors have a search
 //! of their own, over every sector, size of folio and `OnDamage`, with `HARDLOG_SECTOR_STRIDE`.
+//! So do the edges of batches, in the histories of `layouts`, with `HARDLOG_EDGE_STRIDE`.
 
 mod double_faults;
+mod edges;
 mod faults;
 mod history;
+mod layouts;
 mod procedures;
 mod regressions;
 mod sectors;
+mod twin;
 
 use hardlog::OnDamage;
 use hardlog_effort::{budget, setting};
@@ -19,7 +23,7 @@ use hardlog_tests::mode::Mode;
 use self::{
     faults::Fault,
     history::{History, Key, Style},
-    procedures::Trial,
+    procedures::{Procedure, Trial},
 };
 
 const GROUPS: [Key; 3] = [Some(1), Some(2), Some(3)];
@@ -37,6 +41,21 @@ fn no_single_fault_of_groups_is_mishandled() {
 #[test]
 fn no_single_fault_after_staged_rotations_is_mishandled() {
     search(|seed| History::generate_staged(seed, &GROUPS));
+}
+
+#[test]
+fn no_single_fault_at_the_edge_of_a_batch_is_mishandled() {
+    let stride: usize = setting("HARDLOG_EDGE_STRIDE", budget(47, 3));
+    let mut results = Results::default();
+    for seed in seeds(2) {
+        let history = layouts::generate(seed);
+        for fault in Fault::at_batches(&history.fs).iter().step_by(stride) {
+            let trial = Trial::new(&history, fault);
+            results.add(seed, &trial);
+            results.run(seed, &trial, &[("repair from a twin", twin::repair_from_twin)]);
+        }
+    }
+    results.check();
 }
 
 #[test]
@@ -106,7 +125,11 @@ impl Results {
     fn add(&mut self, seed: u64, trial: &Trial<'_>) {
         self.trial_count += 1;
         self.repair_count += usize::from(trial.needs_repair);
-        for (name, procedure) in procedures::ALL {
+        self.run(seed, trial, &procedures::ALL);
+    }
+
+    fn run(&mut self, seed: u64, trial: &Trial<'_>, procedures: &[(&str, Procedure)]) {
+        for (name, procedure) in procedures {
             if let Err(why) = procedure(trial) {
                 let Trial { fault, on_damage, .. } = trial;
                 self.wrong.push(format!("history {seed}, {fault:?}, {on_damage:?}, {name}: {why}"));

@@ -1,6 +1,7 @@
 //! Lists and applies the single faults of a directory.
 
 use hardlog::fs::{Dir, sim::SimFs};
+use hardlog_tests::evidence::{self, Segment};
 
 pub(super) const PAGE: u64 = 4096;
 pub(super) const SECTOR: u64 = 512;
@@ -31,6 +32,7 @@ pub(super) enum Kind {
         folio_len: u64,
         reads: Reads,
     },
+    ZeroedSector(u64),
     GarbledSector(u64),
     FlippedBit(u64),
 }
@@ -70,6 +72,17 @@ impl Fault {
                 }
                 all.extend(kinds.into_iter().map(|kind| Self { dir, name: name.clone(), kind }));
             }
+        }
+        all
+    }
+
+    /// Lists faults at the start of every batch, and at the edges and in each page of every State
+    /// and first marker.
+    pub(super) fn at_batches(fs: &SimFs) -> Vec<Self> {
+        let mut all = Vec::new();
+        for segment in evidence::segments(fs) {
+            let fault = |kind| Self { dir: Dir::Root, name: segment.name.clone(), kind };
+            all.extend(batch_faults(&segment).into_iter().map(fault));
         }
         all
     }
@@ -119,6 +132,7 @@ impl Fault {
                     fs.disable_cache_bypass();
                 }
             }
+            Kind::ZeroedSector(start) => fs.zero(dir, name, start..len.min(start + SECTOR)),
             Kind::GarbledSector(start) => {
                 fs.garble(dir, name, start..len.min(start + SECTOR), start);
             }
@@ -135,6 +149,31 @@ impl Fault {
         }
         fs
     }
+}
+
+fn batch_faults(segment: &Segment) -> Vec<Kind> {
+    let sector_of = |offset: u64| offset / SECTOR * SECTOR;
+    let mut kinds = Vec::new();
+    for header in &segment.headers {
+        let start = header.at as u64;
+        let end = header.end as u64;
+        let is_first_marker = header.marker && end == segment.initial_synced_len;
+        let mut own = vec![Kind::ZeroedSector(sector_of(start))];
+        if header.state || is_first_marker {
+            own.extend([
+                Kind::GarbledSector(sector_of(start)),
+                Kind::UnreadableSector(sector_of(start)),
+                Kind::GarbledSector(sector_of(end - 1)),
+            ]);
+            own.extend((start / PAGE..end.div_ceil(PAGE)).map(|it| Kind::ZeroedPage(it * PAGE)));
+        } else if !header.marker {
+            // The header's checksum.
+            own.push(Kind::FlippedBit(start + 4));
+        }
+        own.retain(|kind| !kinds.contains(kind));
+        kinds.extend(own);
+    }
+    kinds
 }
 
 fn unreadable_sectors(bytes: &[u8]) -> Vec<Kind> {

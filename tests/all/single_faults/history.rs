@@ -15,6 +15,8 @@ pub(super) type Key = Option<u64>;
 
 /// The ordered slot that the histories write.
 pub(super) const SLOT: u64 = 20;
+/// The promise slot that makes State and the first marker longer.
+pub(super) const PROMISE_SLOT: u64 = 30;
 
 /// How the application uses its log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -57,7 +59,10 @@ pub(super) struct Model {
     pub(super) terms: BTreeMap<u64, u64>,
     pub(super) hard_state: HardState,
     pub(super) slot: Option<Bytes>,
+    pub(super) promise: Option<Bytes>,
     pub(super) snapshot_index: u64,
+    /// The last index in a state machine that keeps its state on disk, and needs no snapshot file.
+    pub(super) applied_index: u64,
 }
 
 impl Model {
@@ -114,13 +119,16 @@ impl Member {
     }
 
     pub(super) fn append(&mut self, count: u64) {
-        let mut batch = Batch::new();
+        self.append_to(&mut Batch::new(), count);
+    }
+
+    fn append_to(&mut self, batch: &mut Batch, count: u64) {
         for _ in 0..count {
             let index = self.model.next();
             self.model.terms.insert(index, self.model.hard_state.term);
             batch.append(self.model.entry(self.key, index));
         }
-        self.write(&batch);
+        self.write(batch);
     }
 
     pub(super) fn commit(&mut self) {
@@ -150,11 +158,41 @@ impl Member {
 
     /// Votes for a new leader, which drops the uncommitted entries.
     pub(super) fn elect(&mut self) {
+        if let Some(from) = self.vote_and_drop_tail() {
+            self.write(Batch::new().trim_tail(from));
+        }
+    }
+
+    /// Votes for a new leader, whose `count` entries replace the uncommitted ones in one batch.
+    pub(super) fn replace_tail(&mut self, count: u64) {
+        let mut batch = Batch::new();
+        if let Some(from) = self.vote_and_drop_tail() {
+            batch.trim_tail(from);
+        }
+        self.append_to(&mut batch, count);
+    }
+
+    /// Saves a new vote, and drops the model's uncommitted entries. Returns the first of those.
+    fn vote_and_drop_tail(&mut self) -> Option<u64> {
         let HardState { term, commit, .. } = self.model.hard_state;
         self.model.hard_state = self.model.hard_state.with_vote(term + 1, 1 + term % 3);
         self.save_vote();
-        if !self.model.terms.split_off(&(commit + 1)).is_empty() {
-            self.write(Batch::new().trim_tail(commit + 1));
+        self.model.terms.split_off(&(commit + 1)).into_keys().next()
+    }
+
+    pub(super) fn set_promise(&mut self, value: Vec<u8>) {
+        self.model.promise = Some(value.clone().into());
+        self.write(Batch::new().save_meta(PROMISE_SLOT, Class::Promise, value));
+    }
+
+    /// Trims the committed entries but for `kept` of them, without a snapshot.
+    pub(super) fn trim_applied(&mut self, kept: u64) {
+        let index = self.model.hard_state.commit;
+        let first = (index + 1).saturating_sub(kept);
+        if first > self.log.first_log_index() {
+            self.model.applied_index = index;
+            self.write(Batch::new().trim_prefix(first));
+            self.log.reclaim().unwrap();
         }
     }
 
@@ -207,6 +245,7 @@ pub(super) struct History {
     pub(super) options: Options,
     pub(super) models: BTreeMap<Key, Model>,
     peers: OnceCell<[SimFs; 4]>,
+    twin: OnceCell<SimFs>,
 }
 
 impl History {
@@ -240,10 +279,32 @@ impl History {
             members.push(member);
         }
         script(&mut members);
+        Self::close(fs, options, groups, members)
+    }
+
+    /// Restarts a copy of the directory, and runs `script` on its logs.
+    pub(super) fn resume(&self, script: impl FnOnce(&SimFs, &mut [Member])) -> Self {
+        let fs = self.fs.kill_image();
+        let (groups, _) = Groups::open_on(Arc::new(fs.clone()), self.options.clone()).unwrap();
+        let member = |(&key, model): (&Key, &Model)| {
+            let log = key.map_or_else(|| groups.default_log(), |key| groups.get(key)).unwrap();
+            Member { key, log, model: model.clone() }
+        };
+        let mut members: Vec<_> = self.models.iter().map(member).collect();
+        script(&fs, &mut members);
+        Self::close(fs, self.options.clone(), groups, members)
+    }
+
+    fn close(fs: SimFs, options: Options, groups: Groups, members: Vec<Member>) -> Self {
         let models = members.into_iter().map(|member| (member.key, member.model)).collect();
         groups.close().unwrap();
         fs.settle();
-        Self { fs, options, models, peers: OnceCell::new() }
+        Self { fs, options, models, peers: OnceCell::new(), twin: OnceCell::new() }
+    }
+
+    /// Returns a replica with the same history, which has since committed all of it.
+    pub(super) fn twin(&self) -> &SimFs {
+        self.twin.get_or_init(|| self.resume(|_, logs| logs.iter_mut().for_each(Member::commit)).fs)
     }
 
     /// Returns peers without a snapshot, with an older one and with a newer one. The last has a newer

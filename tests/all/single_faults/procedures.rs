@@ -13,11 +13,11 @@ use hardlog::{
 
 use super::{
     faults::{Fault, Kind, Reads},
-    history::{History, Key, SLOT, Style},
+    history::{History, Key, PROMISE_SLOT, SLOT, Style},
 };
 
-type Checked<T = ()> = Result<T, Box<dyn Error>>;
-type Procedure = fn(&Trial<'_>) -> Checked;
+pub(super) type Checked<T = ()> = Result<T, Box<dyn Error>>;
+pub(super) type Procedure = fn(&Trial<'_>) -> Checked;
 /// For each log, one past the last index that its snapshot and entries supply without a gap.
 pub(super) type Ends = BTreeMap<Key, u64>;
 
@@ -41,13 +41,14 @@ macro_rules! ensure {
         }
     };
 }
+pub(super) use ensure;
 
 /// A history with one fault.
 pub(super) struct Trial<'a> {
-    history: &'a History,
+    pub(super) history: &'a History,
     pub(super) fault: &'a Fault,
     pub(super) on_damage: OnDamage,
-    options: Options,
+    pub(super) options: Options,
     /// Verification rejects the directory.
     pub(super) needs_repair: bool,
 }
@@ -67,13 +68,13 @@ impl<'a> Trial<'a> {
         self.fault.apply(&self.history.fs)
     }
 
-    fn may_lose_votes(&self) -> bool {
+    pub(super) fn may_lose_votes(&self) -> bool {
         self.fault.may_destroy_votes(&self.history.fs)
     }
 
     /// Without terms or a commit index, nothing may confirm a replica's entries. A repair must then
     /// report them as lost.
-    fn is_termless(&self) -> bool {
+    pub(super) fn is_termless(&self) -> bool {
         self.history.models.values().any(|model| model.style == Style::Termless)
     }
 
@@ -104,13 +105,13 @@ impl<'a> Trial<'a> {
             }
         }
         ensure!(next >= model.next() || is_reported(next), "{key:?} silently ends before {next}");
-        let has_vote = model.is_vote_in(log);
+        let has_vote = model.is_vote_in(log) && log.meta(PROMISE_SLOT) == model.promise;
         let is_excused = self.may_lose_votes() && log.data_loss() == Some(DataLoss::Vote);
         ensure!(has_vote || is_excused, "{key:?} went back to {hard_state:?}");
         let has_slot = log.meta(SLOT) == model.slot;
         ensure!(has_slot || log.maybe_lost().is_some(), "{key:?} silently lost a slot");
         let mark = log.snapshot_mark().filter(|mark| log.snapshots().verify(mark.id).is_ok());
-        let covered = mark.map_or(0, |mark| mark.id.index);
+        let covered = mark.map_or(0, |mark| mark.id.index).max(model.applied_index);
         let first = log.first_log_index();
         if first > 1 && covered + 1 >= first {
             let prev = model.entry(key, first - 1).map(|entry| entry.id);
@@ -190,11 +191,17 @@ impl<'a> Trial<'a> {
             ensure!(is_recorded || plan.loss.is_none(), "{key:?} does not record {:?}", plan.loss);
             if key.is_none() {
                 let damaged = plan.groups.iter().filter(|group| group.obstacle.is_some());
-                pending.extend(damaged.map(|group| Some(group.key)));
+                let keys = damaged.map(|group| Some(group.key));
+                pending.extend(keys.filter(|&key| replica.is_some() || is_sampled(key)));
             }
         }
         self.served(fs)
     }
+}
+
+/// Selects the groups for the procedures that read the whole directory once for each group.
+fn is_sampled(key: Key) -> bool {
+    key.is_none_or(|key| key <= 3 || key % 12 == 9)
 }
 
 fn verifies(fs: &SimFs) -> bool {
@@ -220,6 +227,9 @@ fn status(trial: &Trial<'_>) -> Checked {
         let is_whole = report.troubles.is_empty()
             && group.map_or(is_good(report.outcome()), |it| it.condition == Condition::Whole);
         ensure!(!is_whole || ends.contains_key(&key), "{key:?} does not open: {report}");
+        if !is_sampled(key) {
+            continue;
+        }
         let Ok(view) = LiveEntries::with_keys(&fs, key, keys) else { continue };
         let is_reported = |index| view.report().summary.maybe_lost.is_some_and(|it| it <= index);
         let mut wrong = None;
@@ -412,7 +422,7 @@ fn recover(trial: &Trial<'_>) -> Checked {
     if !trial.needs_repair {
         return Ok(());
     }
-    for &key in trial.history.models.keys() {
+    for &key in trial.history.models.keys().filter(|&&key| is_sampled(key)) {
         let to: Arc<dyn Fs> = Arc::new(SimFs::new(4));
         match RepairOptions::default().for_group(key).recover(&*from, &to, options) {
             Ok(_) => drop(trial.judge(key, &Log::open_on(to, options.clone())?.0)?),
