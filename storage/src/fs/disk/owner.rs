@@ -36,6 +36,14 @@ const ROOT_UID: u32 = 0;
 const OWNER_BITS: u32 = 0o700;
 /// The permission bits of a file's group. With an access control list, they limit its entries.
 const GROUP_BITS: u32 = 0o070;
+const READ_WRITE: u32 = 0o6;
+
+/// Linux encodes an access control list as a version, followed by entries. Each has a tag and
+/// permissions of 16 bits and an id of 32 bits, all little-endian.
+const ACL_HEADER_LEN: usize = 4;
+const ACL_ENTRY_LEN: usize = 8;
+/// The tag of the entry for the file's own group, `ACL_GROUP_OBJ`.
+const ACL_GROUP_TAG: [u8; 2] = 4_u16.to_le_bytes();
 
 /// What a new file or directory gets.
 #[derive(Clone, Debug)]
@@ -121,15 +129,17 @@ impl OwnershipSource {
         if !mode.intersects(Mode::RWXG) {
             return Ok(found);
         }
-        if mode.contains(Mode::RGRP | Mode::WGRP) && inherited_group(root)? == Some(found.gid) {
-            found.other_users = OtherUsers::Share;
-        }
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let segment = rustix::fs::openat(root, name, flags, Mode::empty());
         match segment.map_err(io::Error::from).and_then(|fd| GroupAccess::of(&fd.into())) {
             Ok(access) => found.access = Some(access),
             Err(error) if error.kind() == ErrorKind::NotFound => return Err(error),
             Err(error) => self.stay_private(error)?,
+        }
+        if found.access.as_ref().is_some_and(GroupAccess::lets_group_write)
+            && inherited_group(root)? == Some(found.gid)
+        {
+            found.other_users = OtherUsers::Share;
         }
         Ok(found)
     }
@@ -259,6 +269,17 @@ impl Ownership {
 impl GroupAccess {
     fn of(file: &File) -> io::Result<Self> {
         Ok(Self { bits: file.metadata()?.mode() & GROUP_BITS, acl: system::acl(file)? })
+    }
+
+    /// Returns whether the file's own group can read and write it.
+    fn lets_group_write(&self) -> bool {
+        let mut permissions = self.bits >> 3;
+        if let Some(acl) = &self.acl {
+            let mut entries = acl.get(ACL_HEADER_LEN..).unwrap_or_default().chunks(ACL_ENTRY_LEN);
+            let entry = entries.find_map(|entry| entry.strip_prefix(&ACL_GROUP_TAG)?.first());
+            permissions &= entry.map_or(0, |bits| u32::from(*bits));
+        }
+        permissions & READ_WRITE == READ_WRITE
     }
 }
 
