@@ -84,6 +84,36 @@ fn the_members_of_a_group_take_turns_on_a_volume_that_is_shared_with_it() {
     }
 }
 
+/// With an access control list, the group bits are its mask and say nothing about the group.
+#[test]
+fn a_list_shares_a_log_only_if_it_lets_the_group_write() {
+    if Command::new("setfacl").arg("--version").output().is_err() {
+        return eprintln!("skipped: needs setfacl");
+    }
+    for (group_access, expected) in [("-", 4), ("rX", 4), ("rwX", 0)] {
+        let grant = format!(
+            "chgrp -R 61000 log; chmod g+s log log/*/; \
+             setfacl -R -m u:61235:rwX,g::{group_access} log"
+        );
+        let Some(home) = set_up(&grant) else { return };
+        let output = truncate_as(AS_OTHER, home.path(), 595);
+        assert_eq!(code(&output), expected, "{group_access}: {output:?}");
+        let output = truncate_as(AS_OWNER, home.path(), 590);
+        assert_eq!(code(&output), 0, "{group_access}: {output:?}");
+    }
+}
+
+/// A service may change its user after it has entered its directory.
+#[test]
+fn a_log_is_created_below_a_directory_that_its_user_cannot_search() {
+    let prepare = format!("mkdir -p private/own; chown {OWNER} private/own; chmod 700 private");
+    let Some(home) = set_up(&prepare) else { return };
+    let own = home.path().join("private/own");
+    fs::write(own.join("log.json"), succeed(home.path(), "export log")).expect("write the file");
+    let output = run_as(AS_OWNER, &own, "import new log.json --segment-size 65536");
+    assert_eq!(code(&output), 0, "{output:?}");
+}
+
 #[test]
 fn root_that_must_obey_permissions_does_not_lock_itself_out() {
     let prepare = format!("chmod -R a+rwX log; mkdir -m 777 new; chown {OWNER} new");

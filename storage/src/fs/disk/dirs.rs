@@ -196,11 +196,9 @@ impl Dirs {
     /// Syncs the parent directory of `path`, which must exist. `created` is true if this process
     /// created `path`.
     pub(super) fn sync_parent(&self, path: &Path, created: bool) -> io::Result<()> {
-        let path = path.canonicalize()?;
-        let Some(parent) = path.parent() else {
-            return Ok(()); // `/` has no parent
-        };
-        let fd = match rustix::fs::open(parent, DIR_FLAGS, Mode::empty()) {
+        // An absolute path would need permission to search every directory above.
+        let parent = path.join("..");
+        let fd = match rustix::fs::open(&parent, DIR_FLAGS, Mode::empty()) {
             Err(Errno::ACCESS) if !created => {
                 // DURABILITY: skipped for lack of permission. An administrator created the log
                 // directory inside one that this user cannot read.
