@@ -29,11 +29,17 @@ pub(super) fn verify_in_place(
     let block = fs.block();
     let start = block_start(next.sealed_at.end, block);
     let position = |offset: u64| usize::try_from(offset - start).map_err(io::Error::other);
-    let file = fs.open(Dir::Root, &segment_name(segment.id()), Access::ReadWrite)?;
+    let name = segment_name(segment.id());
+    // Some file systems accept a direct read, and serve it from a cache.
+    let has_direct_reads = fs.open(Dir::Root, &name, Access::Read)?.bypass_cache();
+    let file = fs.open(Dir::Root, &name, Access::ReadWrite)?;
     let mut tail = vec![0; position(point.end.next_multiple_of(block))?];
     let is_on_device = |tail: &mut [u8]| -> io::Result<bool> {
         // DURABILITY: the successor will record that the tail is durable.
         file.sync()?;
+        if !has_direct_reads {
+            return Err(ErrorKind::Unsupported.into());
+        }
         read_direct(&*file, tail, start)?;
         for batch in &next.tail {
             let found = &tail[position(batch.offset)?..position(batch.end)?];
@@ -72,4 +78,37 @@ fn read_direct(file: &dyn File, buf: &mut [u8], start: u64) -> io::Result<()> {
         file.read_direct(chunk, offset)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use crate::{
+        Log, Options,
+        fs::sim::{Call, SimFs},
+    };
+
+    /// Opens a killed log with a long unsynced tail on a full disk, and counts the writes.
+    fn writes_of_open(has_direct_reads: bool) -> u64 {
+        let options = Options::new().segment_size(4 << 20).background(false);
+        let disk = SimFs::new(1);
+        let mut log = Log::create_on(Arc::new(disk.clone()), options.clone()).unwrap();
+        log.append_commands(1, [vec![7; 1 << 20]]).unwrap();
+        let disk = disk.kill_image();
+        disk.set_capacity(Some(disk.used()));
+        if !has_direct_reads {
+            disk.disable_cache_bypass();
+        }
+        let before = disk.count(Call::Write);
+        let (log, report) = Log::open_on(Arc::new(disk.clone()), options).unwrap();
+        assert_eq!((report.read_only, log.next_log_index()), (None, 2));
+        disk.count(Call::Write) - before
+    }
+
+    /// The simulated disk accepts direct reads in both cases.
+    #[test]
+    fn the_tail_is_written_again_if_a_direct_read_may_come_from_a_cache() {
+        assert_eq!(writes_of_open(false), writes_of_open(true) + 1);
+    }
 }
