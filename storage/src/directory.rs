@@ -17,8 +17,8 @@ use crate::{
     error::{Error, Result},
     fs::{Dir, DirEntry, Fs, Kind, LockState, Process, is_known_to_lack, is_shortage},
     layout::{
-        BALLAST_SCRATCH, Classified, RAFT_ENGINE_MARKER, SegmentId, SnapshotName, classify,
-        other_store, segment_name,
+        BACKUP_MARKER, BALLAST_SCRATCH, Classified, RAFT_ENGINE_MARKER, SegmentId, SnapshotName,
+        classify, other_store, segment_name,
     },
 };
 
@@ -49,6 +49,8 @@ pub struct Inventory {
     pub irregular: Vec<String>,
     /// The length of [`RAFT_ENGINE_MARKER`], if that file exists.
     pub(crate) marker_len: Option<u64>,
+    /// Whether [`BACKUP_MARKER`] exists.
+    pub(crate) is_backup_copy: bool,
 }
 
 /// Lists the directory of `fs`.
@@ -82,6 +84,7 @@ impl Inventory {
             foreign: Vec::new(),
             irregular: Vec::new(),
             marker_len: None,
+            is_backup_copy: false,
         };
         for &dir in dirs {
             for file in list(fs, dir)? {
@@ -129,6 +132,9 @@ impl Inventory {
             (Classified::Segment(_), _) => self.irregular.push(name),
             // Every healthy log has ballast, so it is not reported as a leftover.
             (Classified::Temporary, Kind::File) if BALLAST.contains(&name.as_str()) => {}
+            (Classified::Temporary, Kind::File) if name == BACKUP_MARKER => {
+                self.is_backup_copy = true;
+            }
             (Classified::Temporary, Kind::File | Kind::Other) => {
                 let elsewhere = dir != Dir::Tmp;
                 let name = if elsewhere { format!("{}/{name}", dir.name()) } else { name };

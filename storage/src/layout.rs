@@ -34,6 +34,10 @@ pub(crate) const BALLAST: [&str; 3] = ["spare-ballast-1", "spare-ballast-2", "sp
 /// A short-lived file in `tmp/`: the replacement of a ballast file, or a probe for free space.
 pub(crate) const BALLAST_SCRATCH: &str = "spare-ballast-new";
 
+/// An empty file in `tmp/` of a backup or a restored log. The first open deletes it, like any
+/// temporary file, so it shows that no node has run on the copy.
+pub(crate) const BACKUP_MARKER: &str = "backup-copy";
+
 /// The origin of a file that waits in `tmp/` to become a segment (see `stream::file_pool`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PoolFile {
@@ -219,6 +223,7 @@ fn is_temporary(name: &str) -> bool {
         || PoolFile::parse(name).is_some()
         || BALLAST.contains(&name)
         || name == BALLAST_SCRATCH
+        || name == BACKUP_MARKER
         || RENAME_PROBE.contains(&name)
         || name.strip_prefix("copy-").is_some_and(is_copy)
         || name.strip_prefix("wal-tool-bench-").is_some_and(is_number)

@@ -159,6 +159,8 @@ pub(crate) fn write_atomically(
     let written = fill(&*file).and_then(|()| {
         // DURABILITY: the contents must be durable before the rename.
         file.sync().map_err(wrap)?;
+        // A copy is cold data, and a container is charged for its page cache.
+        file.evict();
         fs.rename((in_dir, &unfinished), (dir, name)).map_err(wrap)
     });
     if written.is_err() {

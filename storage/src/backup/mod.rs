@@ -12,9 +12,10 @@
 //!
 //! Files are copied and verified as they are stored, so an encrypted log needs no key.
 //!
-//! The copy and any linked files are checked on the device. The source is read through the page
-//! cache, which may still hold the contents of a sector that has gone bad. A sector that
-//! stays unreadable is copied as garbage, which the verification then judges.
+//! The copy and any linked files are checked on the device. Sealed segments and snapshots are read
+//! from the device too, so that they do not fill the page cache. After a read error or a damaged
+//! copy they are read through that cache, which may still hold the contents of a sector that has
+//! gone bad. A sector that stays unreadable is copied as garbage, which the verification judges.
 //!
 //! INVARIANT: the source is never modified, and no existing file in the target is overwritten.
 //! INVARIANT: a file gets its final name in the target only after its contents are durable.
@@ -39,9 +40,9 @@ use self::{
 use crate::{
     directory::{Inventory, list_files},
     error::{Error, Result},
-    fs::{Dir, Fs, reread::Reread},
+    fs::{Dir, Fs, Uncached, reread::Reread},
     inspect::{Code, Outcome, VerifyOptions, VerifyReport, verify},
-    layout::{RAFT_ENGINE_MARKER, index_name, segment_name},
+    layout::{BACKUP_MARKER, RAFT_ENGINE_MARKER, index_name, segment_name},
 };
 
 /// How often a backup tries to produce a copy that verifies.
@@ -140,13 +141,17 @@ pub fn backup_since(
     prepare_target(from, to)?;
     let mut linkable = earlier.map(LinkableFiles::new);
     let mut failure = String::new();
+    let device = Uncached::new(from);
+    let mut has_seen_damage = false;
     for _ in 0..ATTEMPTS_MAX {
         let pin = pin(from);
         let disk = Reread::new(from);
         let from: &dyn Fs = &disk;
         let source = verify(from, VerifyOptions::new().quick(true), &mut |_| {})?;
+        has_seen_damage |= !is_usable(&source);
         let mut transfer = BackupAttempt {
             from,
+            device: (!has_seen_damage).then_some(&device),
             to,
             linkable: linkable.as_ref(),
             progress: &mut *progress,
@@ -165,7 +170,12 @@ pub fn backup_since(
                 let copy = verify(to, VerifyOptions::new(), &mut |_| {})?;
                 if let Some(why) = completeness::shortfall(&source, &copy) {
                     why
+                } else if !is_usable(&copy) && !has_seen_damage {
+                    has_seen_damage = true;
+                    linkable = None;
+                    explain_damage(&copy, pin_error)
                 } else if let Some(report) = accept(from, source, &copy, has_garbage, shared)? {
+                    mark_as_copy(to)?;
                     return Ok(Backup { files, shared, report });
                 } else {
                     linkable = None;
@@ -221,6 +231,7 @@ pub fn restore(
     progress: &mut dyn FnMut(&CopiedFile),
 ) -> Result<Backup> {
     prepare_target(from, to)?;
+    let from = &Uncached::new(from);
     let mut files = Vec::new();
     copy_in_order(to, files_in_copy_order(&list_files(from)?), |phase| -> Result<()> {
         for file in phase {
@@ -230,7 +241,18 @@ pub fn restore(
         }
         Ok(())
     })?;
+    mark_as_copy(to)?;
     Ok(Backup { files, shared: 0, report: verify(to, VerifyOptions::new(), &mut |_| {})? })
+}
+
+/// Records that `fs` comes from a backup, so that no verification advises starting a node on it.
+pub(crate) fn mark_as_copy(fs: &dyn Fs) -> Result<()> {
+    let wrap = |e| Error::io("create", fs.file_path(Dir::Tmp, BACKUP_MARKER), e);
+    match fs.create(Dir::Tmp, BACKUP_MARKER) {
+        Err(e) if e.kind() != io::ErrorKind::AlreadyExists => Err(wrap(e)),
+        // DURABILITY: the warning must last as long as the copy. The file is empty.
+        _ => fs.sync_dir(Dir::Tmp).map_err(wrap),
+    }
 }
 
 fn prepare_target(from: &dyn Fs, to: &dyn Fs) -> Result<()> {
@@ -274,6 +296,7 @@ fn as_source(mut copy: VerifyReport, source: &VerifyReport) -> VerifyReport {
         path: source.path.clone(),
         lock: source.lock.clone(),
         cached: source.cached,
+        is_backup_copy: source.is_backup_copy,
         ..copy
     }
 }

@@ -21,7 +21,7 @@ use super::{
 use crate::{
     directory::Inventory,
     error::{Error, Evidence, Result},
-    fs::{Dir, File, Fs},
+    fs::{Dir, File, Fs, Uncached, disk::is_unreadable},
     inspect::{Code, Condition, Role, SegmentReport, VerifyOptions, VerifyReport, verify},
     layout::{
         Classified, RAFT_ENGINE_MARKER, SegmentId, SnapshotName, classify, index_name, segment_name,
@@ -33,6 +33,8 @@ use crate::{
 /// The state of one attempt.
 pub(super) struct BackupAttempt<'a> {
     pub(super) from: &'a dyn Fs,
+    /// The source without retries and without the page cache, unless the attempt is to use that.
+    pub(super) device: Option<&'a dyn Fs>,
     pub(super) to: &'a dyn Fs,
     pub(super) linkable: Option<&'a LinkableFiles<'a>>,
     pub(super) progress: &'a mut dyn FnMut(&CopiedFile),
@@ -106,7 +108,7 @@ impl BackupAttempt<'_> {
 
     /// Copies the snapshots of the groups that exist in the copy of the newest segment.
     fn live_snapshots(&mut self, source: &VerifyReport) -> Result<()> {
-        let copy = verify(self.to, VerifyOptions::new().quick(true), &mut |_| {})?;
+        let copy = verify(&Uncached::new(self.to), VerifyOptions::new().quick(true), &mut |_| {})?;
         let groups = copy.groups.iter().map(|group| (group.number, group.log.mark));
         let marks: BTreeMap<_, _> = groups.chain([(0, copy.summary.mark)]).collect();
         let marked = marks.iter().filter_map(|(&group, mark)| {
@@ -177,11 +179,24 @@ impl BackupAttempt<'_> {
         let from = FileLocation::new(self.from, dir, name);
         let linked = self.linkable.and_then(|earlier| earlier.link(from));
         self.linked_count += usize::from(linked.is_some());
-        let to = FileLocation { fs: self.to, ..from };
-        let file = linked.map_or_else(|| copy_checked(from, to, end), Ok)?;
+        let file = linked.map_or_else(|| self.copy(from, end), Ok)?;
         (self.progress)(&file);
         self.files.push(file);
         Ok(())
+    }
+
+    fn copy(&self, from: FileLocation<'_>, end: Option<u64>) -> Result<CopiedFile> {
+        let to = FileLocation { fs: self.to, ..from };
+        // The scan has just read the newest segment and the index files through the page cache.
+        let is_cold = !self.files.is_empty()
+            && !matches!(classify(from.dir, from.name), Classified::Index(_));
+        if let Some(fs) = self.device.filter(|_| is_cold) {
+            match copy_checked(FileLocation { fs, ..from }, to, end) {
+                Err(Error::Io { op: "read", source, .. }) if is_unreadable(&source) => {}
+                other => return other,
+            }
+        }
+        copy_checked(from, to, end)
     }
 }
 

@@ -28,6 +28,10 @@ pub trait File: Send + Sync + fmt::Debug {
         let _ = (offset, len);
     }
 
+    /// Drops the file's clean pages from the page cache. This is only a hint, and fails silently.
+    /// Does nothing by default.
+    fn evict(&self) {}
+
     /// Writes at `offset` with one system call, which is retried only if it is interrupted before
     /// writing anything. The data is visible immediately and durable after [`File::sync`]. After an
     /// error or a short write, the contents from `offset` on are unspecified.

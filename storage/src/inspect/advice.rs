@@ -8,6 +8,7 @@
 //! | Too many sectors are unreadable to assess the log | `Replace` |
 //! | A file cannot be read, and not because of a bad sector | `RestoreAccess` |
 //! | The default log, or every added group, may have lost a vote | `Replace` |
+//! | The directory comes from a backup | `BackupCopy`, or `Repair` if it is damaged |
 //! | A node of `hardlog-raft` lacks only what its peers can supply | `StartAndFetch` |
 //! | A log is damaged, and has its vote | `Repair` |
 //! | Some groups may have lost a vote | `ReplaceGroups` |
@@ -43,6 +44,9 @@ pub enum Advice {
     RestoreAccess,
     /// Verify it with a release that can read its format.
     Upgrade,
+    /// Do not start it under its old id while its cluster runs. It comes from a backup, so it lacks
+    /// all later votes and entries.
+    BackupCopy,
 }
 
 impl VerifyReport {
@@ -68,6 +72,8 @@ impl VerifyReport {
             Advice::Repair
         } else if self.has_node_lost_vote() {
             Advice::Replace
+        } else if self.is_backup_copy {
+            if needs_repair { Advice::Repair } else { Advice::BackupCopy }
         } else if outcome == Outcome::Damaged && self.can_fetch_from_peers() {
             Advice::StartAndFetch
         } else if needs_repair {

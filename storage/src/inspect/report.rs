@@ -288,6 +288,8 @@ pub struct VerifyReport {
     pub unauthenticated: bool,
     /// The number of bytes in sectors that the disk cannot read. The findings name them.
     pub unreadable_bytes: u64,
+    /// The directory is a backup or was restored from one, and has not been opened since.
+    pub is_backup_copy: bool,
     /// So many reads failed with a media error that the verification stopped retrying them.
     pub(crate) is_disk_failing: bool,
     /// The sequence number of the last valid batch, or `None` if the newest segment was not read.

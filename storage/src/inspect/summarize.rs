@@ -88,6 +88,7 @@ pub(super) fn summarize(
         quick: false,
         cached: false,
         unreadable_bytes: 0,
+        is_backup_copy: inventory.is_backup_copy,
         is_disk_failing: false,
         last_seq: store.ending.filter(|_| !store.is_newest_lost).map(|ending| ending.seq),
         took: Duration::ZERO,

@@ -341,6 +341,9 @@ pub struct Plan {
     pub log_id: Option<LogId>,
     /// The key of the selected group, or `None` for the default log.
     pub group: Option<u64>,
+    /// The selected log is the default log of a multi-group store, and nothing shows that it was
+    /// ever written to. What it may have lost then concerns no application.
+    pub is_unused_default_log: bool,
     /// Whether a process has the log open.
     pub lock: LockState,
     /// The outcome of verifying the log before the repair.

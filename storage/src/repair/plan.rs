@@ -121,6 +121,7 @@ impl RepairRequest<'_> {
                 let unknown =
                     Error::Group { key: self.group.unwrap_or(0), why: GroupError::Unknown };
                 let selected = local.find(fs, self.group).ok_or(unknown)?;
+                plan.is_unused_default_log = is_unused_default_log(selected);
                 let repair_options = self.repair_options;
                 let diagnosis = Diagnosis::of(selected, report);
                 let planner = Planner {
@@ -147,6 +148,8 @@ impl RepairRequest<'_> {
         if !self.allows_plaintext && plan.stores_decrypted_data() {
             return Err(Refusal::Plaintext.into());
         }
+        // The replica may show that the log had entries.
+        plan.is_unused_default_log &= plan.after == plan.before && plan.loss.is_none();
         plan.vows_doubtful |= is_truncated || plan.data_loss == Some(DataLoss::Vote);
         let mut groups = None;
         if plan.dropped_group_count() > 0 {
@@ -158,6 +161,12 @@ impl RepairRequest<'_> {
         plan.compute_digest(inventory);
         Ok(plan)
     }
+}
+
+fn is_unused_default_log(LogSource { store, log, .. }: LogSource<'_>) -> bool {
+    let state = &log.ledger.state;
+    let has_state = state.hard_state.term > 0 || state.mark.is_some() || state.slots.len() > 0;
+    log.number == 0 && store.logs.len() > 1 && state.first == state.next && !has_state
 }
 
 /// The inputs from which a [`Plan`] is made.
@@ -409,6 +418,7 @@ impl Plan {
         Ok(Self {
             log_id: None,
             group,
+            is_unused_default_log: false,
             lock: report.lock.clone(),
             outcome: report.outcome(),
             findings: report.findings.clone(),

@@ -268,6 +268,13 @@ impl File for DiskFile {
         }
     }
 
+    #[cfg(target_os = "linux")]
+    fn evict(&self) {
+        if let Ok(file) = self.open() {
+            system::evict(&file);
+        }
+    }
+
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<usize> {
         let file = self.open_for_write()?;
         retry_on_eintr(|| file.write_at(buf, offset))

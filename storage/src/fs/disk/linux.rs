@@ -123,6 +123,11 @@ pub(super) fn read_ahead(file: &fs::File, offset: u64, len: u64) {
     }
 }
 
+/// See [`File::evict`](crate::fs::File::evict).
+pub(super) fn evict(file: &fs::File) {
+    let _ = fadvise(file, 0, None, Advice::DontNeed);
+}
+
 /// Splits a range into requests that load all of it, even if the kernel shortens each to half of
 /// [`READ_AHEAD_LEN`]. A request for pages that are already being loaded starts no I/O.
 fn read_ahead_requests(range: Range<u64>) -> impl Iterator<Item = Range<u64>> {
