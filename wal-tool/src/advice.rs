@@ -21,12 +21,16 @@ use crate::{
 pub(crate) const VOTE_WARNING: &str =
     "  A vote may be lost: do not let this node vote under its old id.";
 
+const BACKUP_WARNING: &str = "It comes from a backup, and lacks all later votes and entries. If \
+    other nodes survive, add a node with a new id instead. Start it only if the log has no \
+    replicas, or as the first node of a new cluster.";
+
 /// hardlog-raft-engine cannot keep a region from voting, so it refuses the whole directory.
 const RESOLVE_FIRST: &str = "hardlog-raft-engine does not start while a region is corrupt or has \
     lost writes. Run hardlog-resolve DIR, which names those regions and the choices.";
 
 /// The values of the JSON field `advice`.
-pub(crate) const NAMES: [&str; 8] = [
+pub(crate) const NAMES: [&str; 9] = [
     "start",
     "start without voting",
     "start and fetch",
@@ -35,6 +39,7 @@ pub(crate) const NAMES: [&str; 8] = [
     "replace",
     "restore access",
     "upgrade",
+    "backup copy",
 ];
 
 /// Returns the name of `advice` in JSON.
@@ -47,6 +52,7 @@ pub(crate) const fn name(advice: Advice) -> &'static str {
         Advice::ReplaceGroups => "replace groups",
         Advice::RestoreAccess => "restore access",
         Advice::Upgrade => "upgrade",
+        Advice::BackupCopy => "backup copy",
         _ => "replace",
     }
 }
@@ -93,6 +99,9 @@ pub(crate) fn print(
             (Style::Bad, "make the files readable, and check again".to_owned())
         }
         Advice::Upgrade => (Style::Bad, "check the node with a newer release".to_owned()),
+        Advice::BackupCopy => {
+            (Style::Warn, "do not start this copy under its old id while the cluster runs".into())
+        }
         _ => (Style::Bad, "replace the node".to_owned()),
     };
     let action = out.styled(style, &action);
@@ -146,6 +155,9 @@ fn reasons(advice: Advice, report: &VerifyReport) -> Vec<String> {
             reasons.push(VOTE_WARNING.trim_start().to_owned());
         }
         return reasons;
+    }
+    if report.is_backup_copy {
+        reasons.push(BACKUP_WARNING.to_owned());
     }
     if advice == Advice::StartAndFetch {
         reasons.push("If repair from peers is turned off, repair it from a replica.".to_owned());

@@ -22,6 +22,7 @@ use crate::{
 )]
 pub(crate) struct Arguments {
     /// Directory of the log; the same as `wal-tool status DIR`.
+    #[arg(value_parser = crate::backup::log_dir())]
     pub(crate) dir: Option<PathBuf>,
     #[command(subcommand)]
     pub(crate) command: Option<Command>,

@@ -4,6 +4,8 @@
 //!   PATH/manifest.json    name, length and CRC-32 of every file
 //!   PATH/log/             the files, in their original layout
 //! ```
+//!
+//! An argument that is only read may name either `PATH` or `PATH/log`.
 
 use std::{
     collections::BTreeSet,
@@ -11,6 +13,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use clap::builder::{PathBufValueParser, TypedValueParser};
 use hardlog::{
     MasterKey, Mode,
     backup::{Backup, BaseBackup, CopiedFile, backup_since, restore},
@@ -23,7 +26,7 @@ use crate::{
     exit::{self, CommandResult, DAMAGED, Failure},
     json,
     keys::{self, KeyFiles},
-    next, number,
+    nearby, next, number,
     out::{Out, note},
     staging::StagedDir,
     verify,
@@ -41,12 +44,13 @@ const MANIFEST_MAX: u64 = 256 << 20;
 #[command(after_help = exit::CODES)]
 pub(crate) struct BackupArgs {
     /// The log's directory; a process may have it open.
+    #[arg(value_parser = log_dir())]
     pub(crate) dir: PathBuf,
     /// The backup directory to create; it must be missing or empty.
     pub(crate) to: PathBuf,
     /// An earlier backup of the same log on the same file system. Unchanged files are hard-linked
     /// instead of copied. Each backup is complete and can be deleted independently.
-    #[arg(long, value_name = "BACKUP")]
+    #[arg(long, value_name = "BACKUP", value_parser = backup_dir())]
     pub(crate) since: Option<PathBuf>,
 }
 
@@ -55,12 +59,35 @@ pub(crate) struct BackupArgs {
 #[command(after_help = exit::CODES)]
 pub(crate) struct RestoreArgs {
     /// A directory created by `wal-tool backup`.
+    #[arg(value_parser = backup_dir())]
     pub(crate) backup: PathBuf,
     /// The log directory to create; it must be missing or empty.
     pub(crate) dir: PathBuf,
     /// Restore nothing unless the backup is encrypted and a given master key authenticates it.
     #[arg(long)]
     pub(crate) require_encrypted: bool,
+}
+
+/// Parses the path of a log that is only read. A backup stands for the log in it.
+pub(crate) fn log_dir() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().map(|path| if is_backup(&path) { path.join(FILES) } else { path })
+}
+
+/// Parses the path of a backup. The log in a backup stands for the backup.
+fn backup_dir() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().map(|path| {
+        let parent = match path.parent() {
+            Some(parent) if path.ends_with(FILES) && parent != Path::new("") => parent.to_owned(),
+            _ => path.join(".."),
+        };
+        let real = |path: &Path| fs::canonicalize(path).ok();
+        let is_its_log = is_backup(&parent) && real(&parent.join(FILES)) == real(&path);
+        if is_its_log && !is_backup(&path) { parent } else { path }
+    })
+}
+
+fn is_backup(dir: &Path) -> bool {
+    dir.join(MANIFEST).is_file() && dir.join(FILES).is_dir() && !nearby::is_log(dir)
 }
 
 /// Runs `backup`.

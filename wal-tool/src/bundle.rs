@@ -53,6 +53,7 @@ const CHUNK_LEN: usize = 1 << 20;
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory; a process may have it open.
+    #[arg(value_parser = crate::backup::log_dir())]
     pub(crate) dir: PathBuf,
     /// The tar file to create; it must not exist. Defaults to `NAME.bundle.tar`.
     #[arg(long, short, value_name = "FILE")]

@@ -27,6 +27,7 @@ use crate::{
 pub(crate) struct Args {
     /// The directories of two to sixteen replicas.
     #[arg(required = true, num_args = 2..=inspect::REPLICAS_MAX, value_name = "DIR")]
+    #[arg(value_parser = crate::backup::log_dir())]
     pub(crate) dirs: Vec<PathBuf>,
     #[command(flatten)]
     pub(crate) selector: GroupSelector,

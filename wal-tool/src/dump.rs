@@ -34,6 +34,7 @@ const PREVIEW_LEN: usize = 28;
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory.
+    #[arg(value_parser = crate::backup::log_dir())]
     pub(crate) dir: PathBuf,
     /// Only entries with these indexes, both ends included: `7`, `40..60`, `40..`, `..60`.
     #[arg(value_parser = indexes, value_name = "A..B")]

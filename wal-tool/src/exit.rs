@@ -35,7 +35,7 @@ pub(crate) const INTERRUPTED: u8 = 130;
 pub(crate) const CODES: &str = "\
 Exit codes:
   0    clean
-  1    the next open recovers automatically (torn tail), or a group is corrupt
+  1    the next open recovers automatically (torn tail), or groups are corrupt
   2    invalid arguments
   3    damage that needs peers or a repair, or replicas conflict
   4    I/O error, or not a log

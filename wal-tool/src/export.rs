@@ -49,6 +49,7 @@ const BUFFER: usize = 256 << 10;
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory.
+    #[arg(value_parser = crate::backup::log_dir())]
     pub(crate) dir: PathBuf,
     /// Write to this file, which must not exist, instead of standard output.
     #[arg(long, short, value_name = "FILE")]

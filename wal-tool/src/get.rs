@@ -24,6 +24,7 @@ use crate::{
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory, or a single segment file.
+    #[arg(value_parser = crate::backup::log_dir())]
     pub(crate) dir: PathBuf,
     /// The entry's index.
     #[arg(value_parser = crate::args::number)]

@@ -33,6 +33,7 @@ const LISTED_MAX: usize = 6;
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
     /// The directory; a process may have it open.
+    #[arg(value_parser = crate::backup::log_dir())]
     pub(crate) dir: PathBuf,
     /// List only damaged groups.
     #[arg(long)]

@@ -18,6 +18,7 @@ use crate::{
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory, or a single segment file.
+    #[arg(value_parser = crate::backup::log_dir())]
     pub(crate) dir: PathBuf,
     /// `7` shows the header of segment 7; `7@0x2000` shows the batch at or around that offset.
     #[arg(value_parser = location, value_name = "SEGMENT[@OFFSET]")]

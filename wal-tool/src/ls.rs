@@ -27,6 +27,7 @@ const WITHOUT_SEGMENTS: &str = "not checked; snapshot export can read it";
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory, or a single segment file.
+    #[arg(value_parser = crate::backup::log_dir())]
     pub(crate) dir: PathBuf,
     /// List snapshots instead of segments.
     #[arg(long)]

@@ -122,7 +122,8 @@ fn below(dir: &Path) -> Vec<PathBuf> {
     logs
 }
 
-fn is_log(dir: &Path) -> bool {
+/// Returns whether `dir` holds a segment.
+pub(crate) fn is_log(dir: &Path) -> bool {
     let is_segment = |entry: fs::DirEntry| {
         let name = entry.file_name();
         matches!(classify(Dir::Root, &name.to_string_lossy()), Classified::Segment(_))

@@ -25,12 +25,13 @@ use crate::{
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory, which is not modified.
+    #[arg(value_parser = crate::backup::log_dir())]
     pub(crate) dir: PathBuf,
     /// The new directory; it must be missing or empty.
     #[arg(long, value_name = "NEW")]
     pub(crate) output: PathBuf,
-    /// The log directory of a healthy peer from which to copy lost entries.
-    #[arg(long, value_name = "DIR")]
+    /// The log directory or a backup of a healthy peer, from which to copy lost entries.
+    #[arg(long, value_name = "DIR", value_parser = crate::backup::log_dir())]
     pub(crate) from_replica: Option<PathBuf>,
     /// Allow copying data from an encrypted replica into a log that is NOT encrypted.
     #[arg(long, requires = "from_replica")]

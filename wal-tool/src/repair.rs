@@ -8,6 +8,7 @@
 //! from the environment.
 
 mod summary;
+mod verdict;
 
 use std::{
     fs, io,
@@ -32,6 +33,7 @@ use self::summary::groups;
 use crate::{
     advice,
     args::{Format, GroupSelector, indexes},
+    backup::log_dir,
     exit::{self, CommandResult, Failure},
     interrupt, json, next, number,
     out::{COLUMNS, Out, Style},
@@ -50,9 +52,9 @@ const SLOTS_WARNING: &str = "newer metadata may have been lost";
 pub(crate) struct Args {
     /// The log's directory.
     pub(crate) dir: PathBuf,
-    /// The log directory of a healthy peer or backup from which to copy lost entries. Without
+    /// The log directory or a backup of a healthy peer, from which to copy lost entries. Without
     /// --group, every damaged group is restored if the replica can supply all that it lost.
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = log_dir())]
     pub(crate) from_replica: Option<PathBuf>,
     /// Allow copying data from an encrypted replica into a log that is NOT encrypted.
     #[arg(long, requires = "from_replica")]
@@ -133,7 +135,7 @@ impl<'a> PlanCommand<'a> {
         apply_options.backup.as_deref().map_or(Ok(()), outside)?;
         if !apply_options.apply {
             let plan = planned(&*disk, request, out)?;
-            show(&plan, self, out)?;
+            show(&plan, self, &*disk, out)?;
             return Ok(plan.outcome.code());
         }
         let digest = match &apply_options.plan_digest {
@@ -141,7 +143,7 @@ impl<'a> PlanCommand<'a> {
             None => {
                 require_terminal(out)?;
                 let plan = planned(&*disk, request, out)?;
-                show(&plan, self, out)?;
+                show(&plan, self, &*disk, out)?;
                 out.finish()?;
                 if out.is_closed() {
                     let why = "the plan could not be shown, because the output is closed";
@@ -223,9 +225,9 @@ fn confirm(plan: &Plan, apply_options: &Apply) -> Result<(), Failure> {
     Err(Failure::Refused("cancelled; nothing was changed".to_owned()))
 }
 
-fn show(plan: &Plan, command: &PlanCommand<'_>, out: &mut Out) -> io::Result<()> {
+fn show(plan: &Plan, command: &PlanCommand<'_>, disk: &dyn Fs, out: &mut Out) -> io::Result<()> {
     match out.format {
-        Format::Human => human(plan, command, out),
+        Format::Human => human(plan, command, out).and_then(|()| verdict::print(plan, disk, out)),
         Format::Json | Format::Ndjson => out.object(&object(plan, command.dir)),
     }
 }
@@ -316,11 +318,7 @@ fn losses(plan: &Plan, out: &mut Out) -> io::Result<()> {
         None if plan.groups.is_empty() => "log".to_owned(),
         None => "default log".to_owned(),
     };
-    let is_unused_default = plan.group.is_none()
-        && !plan.groups.is_empty()
-        && plan.before == plan.after
-        && plan.after.is_some_and(|(first, next)| first == next);
-    if plan.hopeless.is_none() && !is_unused_default {
+    if plan.hopeless.is_none() && !plan.is_unused_default_log {
         out.line(&format!("  {log} {} becomes {}", window(plan.before), window(plan.after)))?;
     }
     dropped(plan, out)?;
@@ -336,7 +334,9 @@ fn losses(plan: &Plan, out: &mut Out) -> io::Result<()> {
         };
         out.line(&format!("  no entry is dropped{but}"))?;
     }
-    warnings(plan, out)?;
+    if !plan.is_unused_default_log {
+        warnings(plan, out)?;
+    }
     groups(plan, out)
 }
 
@@ -471,7 +471,7 @@ fn print_advice(plan: &Plan, report: &VerifyReport, dir: &Path, out: &mut Out) -
 fn print_doubtful_slots(plan: &Plan, out: &mut Out) -> io::Result<()> {
     let doubtful = plan.groups.iter().filter(|group| group.slots_doubtful);
     let keys: Vec<_> = doubtful.map(|group| Some(group.key)).collect();
-    if plan.slots_doubtful && plan.group.is_none() {
+    if plan.slots_doubtful && plan.group.is_none() && !plan.is_unused_default_log {
         let text = "Replace it instead if it cannot recover the metadata that may be lost. Under \
                     openraft it can.";
         out.paragraph("  ", text)?;

@@ -47,6 +47,7 @@ enum Subcommand {
     #[command(after_help = exit::CODES)]
     Ls {
         /// The log's directory.
+        #[arg(value_parser = crate::backup::log_dir())]
         dir: PathBuf,
         #[command(flatten)]
         selector: GroupSelector,
@@ -69,6 +70,7 @@ enum Subcommand {
 #[derive(Debug, clap::Args)]
 struct SnapshotArgs {
     /// The log's directory.
+    #[arg(value_parser = crate::backup::log_dir())]
     dir: PathBuf,
     /// Index of the snapshot's last entry. By default, `show` uses the current snapshot and
     /// `verify` checks all.

@@ -22,6 +22,7 @@ const LISTED_TERMS_MAX: usize = 12;
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory, or a single segment file.
+    #[arg(value_parser = crate::backup::log_dir())]
     pub(crate) dir: PathBuf,
     #[command(flatten)]
     pub(crate) selector: GroupSelector,

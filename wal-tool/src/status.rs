@@ -30,6 +30,7 @@ const FINDINGS_MAX: usize = 5;
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory.
+    #[arg(value_parser = crate::backup::log_dir())]
     pub(crate) dir: PathBuf,
     #[command(flatten)]
     pub(crate) selector: GroupSelector,

@@ -27,6 +27,7 @@ use crate::{
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory.
+    #[arg(value_parser = crate::backup::log_dir())]
     pub(crate) dir: PathBuf,
     /// List only the region with this id.
     #[arg(long, visible_alias = "group", value_name = "ID", value_parser = crate::args::number)]

@@ -35,6 +35,7 @@ const FINDINGS_MAX: usize = 100;
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory.
+    #[arg(value_parser = crate::backup::log_dir())]
     pub(crate) dir: PathBuf,
     /// Read only what an open reads: headers, index files, the last segment, and the start and end
     /// of each snapshot.

@@ -71,8 +71,13 @@ fn describe_rebuilds(count: usize, steps: &[Step]) -> String {
     )
 }
 
+/// Returns whether `group` is the selected one, and the plan drops entries of it.
+fn drops_entries(plan: &Plan, group: &GroupPlan) -> bool {
+    plan.group == Some(group.key) && (plan.loss.is_some() || plan.trimmed.is_some())
+}
+
 /// Returns the label, if any, and the description of the plan's effect on a group.
-fn describe_group(group: &GroupPlan) -> (Option<&'static str>, String) {
+fn describe_group(group: &GroupPlan, drops_entries: bool) -> (Option<&'static str>, String) {
     let (label, loss) = match (group.obstacle, group.data_loss, group.fate) {
         (Some(why), _, GroupOutcome::Corrupt) => {
             return (Some("CORRUPT"), format!("these logs cannot be opened; {why}"));
@@ -85,6 +90,7 @@ fn describe_group(group: &GroupPlan) -> (Option<&'static str>, String) {
             Some("MAYBE LOST"),
             "these logs record lost synced data, and must not vote until they have caught up",
         ),
+        (None, _, GroupOutcome::Kept) if drops_entries => (None, "all other entries are kept"),
         (None, _, GroupOutcome::Kept) => (None, "no data is lost"),
         (None, ..) if group.rebuilt => {
             (None, "these logs report maybe_lost until the loss is acknowledged")
@@ -96,6 +102,7 @@ fn describe_group(group: &GroupPlan) -> (Option<&'static str>, String) {
         ),
     };
     let work = match (group.rebuilt, group.trimmed) {
+        (true, _) if drops_entries => "rebuilt without the entries above; ",
         (true, Some(_)) => "rebuilt, with a snapshot in place of the first entries; ",
         (true, None) => "rebuilt; ",
         (false, _) => "",
@@ -116,11 +123,12 @@ pub(super) fn groups(plan: &Plan, out: &mut Out) -> io::Result<()> {
     for group in &plan.groups {
         let GroupPlan { obstacle, rebuilt, fate, trimmed, data_loss, .. } = *group;
         let loss = data_loss.filter(|loss| obstacle.is_none() && *loss > DataLoss::UnprovenTail);
-        let work = (rebuilt, trimmed.is_some(), group.replaced_from.is_some());
+        let is_replaced = group.replaced_from.is_some();
+        let work = (drops_entries(plan, group), rebuilt, trimmed.is_some(), is_replaced);
         outcomes.entry((obstacle, loss, group.slots_doubtful, work, fate)).or_default().push(group);
     }
     for same_outcome in outcomes.values().rev() {
-        let (word, message) = describe_group(same_outcome[0]);
+        let (word, message) = describe_group(same_outcome[0], drops_entries(plan, same_outcome[0]));
         let mut keys: Vec<(u64, u64)> = Vec::new();
         for group in same_outcome {
             match keys.last_mut() {

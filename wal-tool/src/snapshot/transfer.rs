@@ -48,6 +48,7 @@ const CHUNK_LEN: usize = 192 << 10;
 #[derive(Debug, clap::Args)]
 pub(super) struct ExportArgs {
     /// The log's directory, or a snapshot file. Neither needs the log's segments.
+    #[arg(value_parser = crate::backup::log_dir())]
     dir: PathBuf,
     /// Index of the snapshot's last entry. Defaults to the current snapshot.
     #[arg(value_parser = parse)]

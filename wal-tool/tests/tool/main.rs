@@ -6,6 +6,7 @@
 mod codes;
 mod copies;
 mod directories;
+mod drills;
 mod dump;
 mod exits;
 mod fixtures;
@@ -41,6 +42,8 @@ mod malformed;
 mod online_backup;
 #[cfg(target_os = "linux")]
 mod owners;
+#[cfg(target_os = "linux")]
+mod page_cache;
 #[cfg(target_os = "linux")]
 mod random_directories;
 #[cfg(target_os = "linux")]

@@ -1,0 +1,174 @@
+//! What an operator reads while following the procedures of the troubleshooting page.
+
+use std::{fs, path::Path, sync::Arc};
+
+use hardlog::{
+    Groups, HardState, Log,
+    fs::{Dir, sim::SimFs},
+    layout::segment_name,
+};
+
+use crate::{
+    code, directories as logs,
+    keys::{json, succeed},
+    text, tool,
+};
+
+const COPY_ADVICE: &str = "ADVICE do not start this copy under its old id";
+
+fn set_up(directories: &[(&str, SimFs)]) -> tempfile::TempDir {
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    for (name, disk) in directories {
+        logs::write_to(disk, &home.path().join(name));
+    }
+    home
+}
+
+/// Returns the output of a command, with its lines joined.
+fn output_of(home: &Path, arguments: &str) -> String {
+    text(&tool(home, arguments).stdout).split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// Applies the plan of `command`, and returns the output of that.
+fn apply(home: &Path, command: &str) -> String {
+    let plan = tool(home, &format!("{command} --json")).stdout;
+    let plan: serde_json::Value = serde_json::from_slice(&plan).expect("parse the JSON");
+    let digest = plan["digest"].as_str().expect("a string");
+    let loss = plan["accept_loss"].as_str().map(|range| format!("--accept-loss {range}"));
+    let loss = loss.unwrap_or_default();
+    output_of(home, &format!("{command} --apply --plan-digest {digest} {loss}"))
+}
+
+#[test]
+fn a_group_whose_entries_are_dropped_is_not_said_to_lose_nothing() {
+    for edit in ["trim many --before 100", "truncate many --after 295"] {
+        let home = set_up(&[("many", logs::many())]);
+        let command = format!("{edit} --group 7");
+        for printed in [output_of(home.path(), &command), apply(home.path(), &command)] {
+            assert!(printed.contains("(7): rebuilt without the entries above"), "{printed}");
+            assert!(printed.contains("2 groups (12, 40): no data is lost"), "{printed}");
+            assert_eq!(printed.matches("no data is lost").count(), 1, "{printed}");
+            assert!(!printed.contains("snapshot in place"), "{printed}");
+        }
+    }
+}
+
+#[test]
+fn a_restored_log_is_not_to_be_started_until_a_node_has_opened_it() {
+    let home = set_up(&[("log", logs::healthy())]);
+    let home = home.path();
+    succeed(home, "backup log backup");
+    succeed(home, "restore backup new");
+    assert!(apply(home, "truncate new --after 595").contains(COPY_ADVICE));
+    succeed(home, "restore backup second");
+    for command in ["status new", "verify new", "status second", "verify second", "verify backup"] {
+        let printed = output_of(home, command);
+        assert!(printed.contains(COPY_ADVICE) && !printed.contains("start the node"), "{printed}");
+        assert_eq!(json(home, command)["advice"], "backup copy");
+    }
+    assert_eq!(json(home, "verify log")["advice"], "start");
+    let (log, report) = Log::open(home.join("second"), logs::options()).expect("open the log");
+    assert!(report.is_clean(), "{report}");
+    log.close().expect("close cleanly");
+    assert_eq!(json(home, "verify second")["advice"], "start");
+}
+
+#[test]
+fn the_last_line_of_a_plan_is_its_verdict() {
+    let home = set_up(&[
+        ("healthy", logs::healthy()),
+        ("damaged", logs::bad_payload()),
+        ("torn", logs::torn()),
+        ("no-snapshot", logs::missing_snapshot()),
+        ("many", logs::many()),
+        ("many-damaged", logs::many_damaged()),
+    ]);
+    for (arguments, verdict) in [
+        ("healthy", "nothing to apply"),
+        ("damaged --from-replica healthy", "safe to apply"),
+        ("damaged", "review first: entries are dropped"),
+        ("torn", "review first: entries may be lost"),
+        ("no-snapshot", "cannot be applied"),
+        ("many-damaged --from-replica many", "safe to apply"),
+        ("many-damaged", "nothing to apply, but damage remains"),
+    ] {
+        let printed = text(&tool(home.path(), &format!("repair {arguments}")).stdout);
+        assert_eq!(printed.lines().last(), Some(&*format!("VERDICT  {verdict}")), "{printed}");
+    }
+}
+
+#[test]
+fn a_backup_and_the_log_in_it_can_stand_for_each_other() {
+    let home = set_up(&[("healthy", logs::healthy()), ("damaged", logs::bad_payload())]);
+    let home = home.path();
+    succeed(home, "backup healthy b");
+    for (number, path) in ["b", "b/", "b/log", "b/log/", "b/log/."].into_iter().enumerate() {
+        succeed(home, &format!("restore {path} restored-{number}"));
+        assert_ne!(
+            json(home, &format!("backup healthy next-{number} --since {path}"))["shared"],
+            0
+        );
+        succeed(home, &format!("recover damaged --output new-{number} --from-replica {path}"));
+        let plan = output_of(home, &format!("repair damaged --from-replica {path}"));
+        assert!(plan.ends_with("safe to apply"), "{plan}");
+        for command in ["", "status", "verify", "ls", "export", "snapshot verify", "diff healthy"] {
+            succeed(home, &format!("{command} {path}"));
+        }
+    }
+    succeed(&home.join("b"), "restore log ../from-inside");
+    assert_eq!(code(&tool(home, "restore b/log/snapshots wrong")), 4);
+}
+
+/// Returns a closed store whose groups 1 and 2 have a vote and entries in several segments.
+fn two_groups() -> SimFs {
+    let disk = SimFs::new(1);
+    let groups = Groups::create_on(Arc::new(disk.clone()), logs::options()).expect("create it");
+    let mut all = groups.add_all([1, 2]).expect("add the groups");
+    for first in (1..300).step_by(10) {
+        for log in &mut all {
+            log.save_hard_state(HardState { term: 5, vote: Some(2), commit: 0 }).expect("vote");
+            log.append(&logs::entries(first..first + 10, 5)).expect("append the entries");
+            log.sync().expect("sync the log");
+        }
+    }
+    drop(all);
+    groups.close().expect("close cleanly");
+    disk
+}
+
+#[test]
+fn the_troubleshooting_page_has_the_exit_code_for_groups_that_are_all_down() {
+    let disk = two_groups();
+    disk.remove_file(Dir::Root, &segment_name(logs::segments(&disk)[1]));
+    let home = set_up(&[("log", disk)]);
+    assert_eq!(code(&tool(home.path(), "verify log")), 3);
+    let (groups, _) = Groups::open(home.path().join("log"), logs::options()).expect("open it");
+    assert!(groups.list().iter().all(|group| group.damage.is_some()));
+    groups.close().expect("close cleanly");
+    let output = tool(home.path(), "verify log");
+    assert!(code(&output) == 1 && text(&output.stdout).contains("CORRUPT GROUPS"), "{output:?}");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/troubleshooting.md");
+    let page = fs::read_to_string(page).expect("read the page");
+    assert!(page.contains("exits with 1 and `CORRUPT GROUPS`"));
+}
+
+#[test]
+fn an_unused_default_log_causes_no_warning() {
+    let replica = two_groups();
+    let mut doubtful_count = 0;
+    for segment in logs::segments(&replica) {
+        // The first page of State, and a page of entries.
+        for offset in [8192, 32 << 10] {
+            let disk = replica.kill_image();
+            disk.zero(Dir::Root, &segment_name(segment), offset..offset + 4096);
+            let home = set_up(&[("log", disk), ("replica", replica.kill_image())]);
+            let command = "repair log --from-replica replica";
+            let plan = output_of(home.path(), &format!("{command} --json"));
+            let plan: serde_json::Value = serde_json::from_str(&plan).expect("parse the JSON");
+            doubtful_count += u32::from(plan["slots_doubtful"] == true);
+            let applied = apply(home.path(), command);
+            assert!(!applied.contains("Replace it instead"), "{segment}@{offset}: {applied}");
+        }
+    }
+    assert!(doubtful_count > 0, "no damage has put the default log's metadata in doubt");
+}
