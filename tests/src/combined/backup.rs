@@ -74,10 +74,10 @@ impl World {
             let CopiedFile { dir, name, len, .. } = self.random.pick(files);
             fs.flip_bit(dir, &name, self.random.below(len), 0);
         }
-        let is_staging = self.random.one_in(2) && self.write_staged_tail()?;
+        let is_staging = !self.random.one_in(4) && self.write_staged_tail()?;
         let from = self.history.durable();
         let target = SimFs::new(self.random.rng.next_u64());
-        let lacks_pin = self.random.one_in(4);
+        let lacks_pin = self.random.one_in(if is_staging { 2 } else { 4 });
         let mut during = Concurrency { lacks_pin, is_staging, ..Concurrency::default() };
         let result = self.interleave_backup(&target, earlier.as_ref(), &mut during)?;
         let loss = self.disk.loss;
@@ -141,26 +141,24 @@ impl World {
         self.take(Step::Sync).map(|()| true)
     }
 
-    /// Ends the staged rotation and often a second one, after which the worker may shorten the
-    /// segment that the first has sealed. Sometimes the disk fills up in between.
-    fn end_staged_rotation(&mut self) {
-        for _ in 0..self.random.pick(&[1, 2]) {
-            self.rotate_in_steps();
-            self.run_worker();
-        }
-        self.collect_acknowledgements();
-    }
-
-    fn rotate_in_steps(&mut self) {
+    /// Ends the staged rotation, sometimes on a disk that fills up meanwhile. Often rotates again,
+    /// which lets the writer shorten the segment that the staged rotation has sealed.
+    fn end_staged_rotation(&mut self) -> Check {
         let active = self.store().default_log().incarnation();
         while self.store().default_log().incarnation() == active {
-            if self.random.one_in(12) {
+            if self.random.one_in(24) {
                 self.take_free_space();
             }
             if !self.store().default_log().stage_rotation() {
                 break;
             }
         }
+        if !self.random.one_in(4) {
+            let result = self.store().log(None).rotate_now();
+            self.accept("rotate", result)?;
+        }
+        self.collect_acknowledgements();
+        Ok(())
     }
 
     /// Like `fill_disk`, but never restarts the store.
@@ -175,7 +173,7 @@ impl World {
     fn step_during_backup(&mut self, during: &mut Concurrency) -> Check {
         let active = self.store().default_log().incarnation();
         match self.random.pick(&self.features.steps) {
-            _ if std::mem::take(&mut during.is_staging) => self.end_staged_rotation(),
+            _ if std::mem::take(&mut during.is_staging) => self.end_staged_rotation()?,
             Step::FillDisk => self.take_free_space(),
             step if step.keeps_store_open() => self.take(step)?,
             _ => return Ok(()),
