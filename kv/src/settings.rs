@@ -145,8 +145,8 @@ pub(crate) struct Settings {
     access: AccessSettings,
     #[command(flatten)]
     key_files: KeyFiles,
-    /// Compress new entries with LZ4. The log must have been created with this setting or with
-    /// encryption [default: false]
+    /// Compress new entries with LZ4. It can change at any start. Releases before 0.1.5 cannot
+    /// open an unencrypted log after that [default: false]
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = values::boolean)]
     compression: Option<bool>,
     /// The least severe events to print on standard error: error, warn, info or debug [default: info]

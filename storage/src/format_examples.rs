@@ -75,8 +75,27 @@ fn a_batch_of_entries_is_as_documented() {
 
 #[test]
 #[cfg(feature = "compression")]
-fn a_batch_in_a_compressed_directory_is_as_documented() {
-    let options = crate::Options::new().compression(true);
+fn a_packed_batch_is_as_documented() {
+    use crate::batch::groups::write::{GroupOps, encode_groups, relink};
+
+    let entries = [Entry::new(5, 3, "set x 1;".repeat(64))];
+    let hard_state = HardState { term: 3, vote: Some(1), commit: 4 };
+    let ops = [Op::Entries(entries.as_slice().into()), Op::HardState(hard_state)];
+    let part = GroupOps { number: 300, created: None, ops: &ops, is_destroyed: false };
+    let compressor = crate::envelope::BlockCompressor::default();
+    let batch = encode_groups(&[part], 1 << 20, Some(&compressor));
+    let mut bytes = batch.expect("the batch is below the limit").into_vec();
+    relink(&mut bytes, |_| 2);
+    let params = HeaderParams { salt: SALT, offset: 12_376, seq: 8, durable: 7, marker: false };
+    complete_header(&mut bytes, params);
+    check("packed batch", &bytes);
+}
+
+#[test]
+#[cfg(feature = "compression")]
+fn a_batch_with_envelopes_is_as_documented() {
+    let mut options = crate::Options::new().compression(true);
+    options.envelope.creates_envelopes = true;
     let codec = crate::envelope::Codec::create(&options.envelope, LOG_ID).expect("needs no key");
     let entries = [Entry::new(5, 3, "set x 1"), Entry::new(6, 3, Bytes::new())];
     let op = Op::Entries(entries.as_slice().into());

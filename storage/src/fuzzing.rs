@@ -19,11 +19,11 @@ use bytes::Bytes;
 use crate::{
     Entry, EntryId, Error, Groups, Log, OnDamage, Options,
     batch::{
-        BATCH_HEADER_LEN, BatchHeader, Format, HeaderParams, PAGE, complete_header,
-        groups::GroupNumber, is_state,
+        BATCH_HEADER_LEN, BatchHeader, Format, HeaderParams, PAGE, Section, complete_header,
+        filter::filter_sections, groups::GroupNumber, is_state,
     },
     entry::LogId,
-    envelope::{Codec, Context, Encoding, KeyBlock, MasterKey, Mode, Settings},
+    envelope::{BlockCompressor, Codec, Context, Encoding, KeyBlock, MasterKey, Mode, Settings},
     fs::{Dir, Fs, sim::SimFs},
     group::index::RowBounds,
     group::index::{
@@ -89,6 +89,9 @@ pub fn batch(data: &[u8]) {
             assert!(decodes, "a verified batch failed to decode");
         }
         let _ = format.bad_bodies(Mode::Plain, &batch_header, &bytes);
+        if intact {
+            copy_batch(&bytes);
+        }
         let region = Region {
             bytes: bytes.clone().into(),
             base: offset,
@@ -101,6 +104,16 @@ pub fn batch(data: &[u8]) {
         for index in [0, 1, u64::MAX - 1] {
             let _ = (region.find(offset, index, bounds), region.find_refill(offset, index));
         }
+    }
+}
+
+/// Copies a verified batch as a repair does, which decompresses all of its blocks.
+fn copy_batch(bytes: &[u8]) {
+    let wanted = |_, section: &Section<'_>| !matches!(section, Section::State(_));
+    for compressor in [None, Some(&BlockCompressor::default())] {
+        let Some((copy, _)) = filter_sections(bytes, compressor, wanted) else { continue };
+        assert!(copy.len() <= 255 * bytes.len(), "decompression exceeded its bound");
+        assert!(Format::Groups.is_decodable(Mode::Plain, &copy), "the copy is malformed");
     }
 }
 
@@ -222,7 +235,10 @@ pub fn envelope(data: &[u8]) {
     let id = EntryId::new(7, 2);
     let codecs = CODECS.get_or_init(|| {
         let keys = [Arc::default(), MasterKey::generate().into_iter().collect()];
-        let create = |keys| Codec::create(&Settings { keys, compression: true }, log_id).ok();
+        let create = |keys| {
+            Codec::create(&Settings { keys, compression: true, creates_envelopes: true }, log_id)
+                .ok()
+        };
         keys.into_iter().filter_map(create).collect()
     });
     let _ = KeyBlock::decode(data);

@@ -7,6 +7,7 @@
 
 mod envelopes;
 mod groups;
+mod packed;
 
 use std::{
     fs,

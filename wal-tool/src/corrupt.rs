@@ -177,11 +177,9 @@ fn damage(args: &Args, disk: &DiskFs, found: &Inventory) -> Result<InjectedDamag
         }
         DamageKind::Payload => {
             let places = payloads(disk)?;
-            let (segment, offset, payload) = random.pick(&places).ok_or_else(no_target)?;
-            let file = root.join(segment_name(segment));
-            let at = find(&file, offset, &payload)?.ok_or_else(no_target)?;
-            let at = at + random.below(payload.len() as u64);
-            flip(file, at, "one bit of a payload is flipped")
+            let (segment, (offset, len)) = random.pick(&places).ok_or_else(no_target)?;
+            let at = offset + random.below(len);
+            flip(root.join(segment_name(segment)), at, "one bit of a payload is flipped")
         }
     }
 }
@@ -265,14 +263,17 @@ fn batches(disk: &DiskFs) -> Result<Vec<(u64, u64)>, Failure> {
     Ok(places)
 }
 
-/// Returns the segment, batch offset and payload of each entry with 8 to 4095 payload bytes.
-fn payloads(disk: &DiskFs) -> Result<Vec<(u64, u64, Vec<u8>)>, Failure> {
+/// A segment, and an offset and a length in it.
+type StoredBytes = (u64, (u64, u64));
+
+/// Returns where each entry with 8 to 4095 payload bytes is stored.
+fn payloads(disk: &DiskFs) -> Result<Vec<StoredBytes>, Failure> {
     let mut places = Vec::new();
     inspect::dump(disk, &stored_rows(), &mut |row| {
         if let DumpRow::Entry(entry) = row
             && (8..4096).contains(&entry.payload.len())
         {
-            places.push((entry.segment, entry.offset, entry.payload.to_vec()));
+            places.push((entry.segment, entry.stored_at));
         }
         stop_if_enough(places.len())
     })?;
@@ -282,15 +283,4 @@ fn payloads(disk: &DiskFs) -> Result<Vec<(u64, u64, Vec<u8>)>, Failure> {
 /// Stops the scan once there are enough candidates, to bound time and memory.
 fn stop_if_enough(places: usize) -> ControlFlow<()> {
     if places < 10_000 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-}
-
-/// Returns the file offset of `payload`, searching from its batch header at `offset`.
-fn find(file: &Path, offset: u64, payload: &[u8]) -> Result<Option<u64>, Failure> {
-    let mut bytes = Vec::new();
-    let mut open = fs::File::open(file).map_err(|e| failed("open", file, e))?;
-    open.seek(SeekFrom::Start(offset))
-        .and_then(|_| open.take(4 << 20).read_to_end(&mut bytes))
-        .map_err(|e| failed("read", file, e))?;
-    let at = bytes.windows(payload.len()).position(|window| window == payload);
-    Ok(at.map(|at| offset + at as u64))
 }

@@ -37,7 +37,9 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let code = report.outcome().code();
     if out.format == Format::Human {
         human(&stats, &report, out)?;
-        if let Some(mode) = keys::describe_mode(&report) {
+        if let Some(ratio) = describe_compression(&stats) {
+            out.paragraph("  ", &ratio)?;
+        } else if let Some(mode) = keys::describe_mode(&report) {
             out.paragraph("  ", &format!("sizes count stored bytes: the log is {mode}"))?;
         }
         keys::print_unchecked(&report, out)?;
@@ -57,6 +59,8 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
         "sizes": rows("below", sizes),
         "dropped": stats.dropped,
         "damage": stats.damage,
+        "batch_bytes": stats.batch_bytes(),
+        "uncompressed_batch_bytes": stats.uncompressed_batch_bytes,
         "trims": trims(&report).into_iter().map(|trim| trim.object()).collect::<Vec<_>>(),
     });
     keys::add_mode(&mut summary, &report);
@@ -77,6 +81,22 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     }
     out.object(&summary)?;
     Ok(code)
+}
+
+/// Returns what packing has saved, if any batch is packed.
+fn describe_compression(stats: &Stats) -> Option<String> {
+    let stored = stats.batch_bytes();
+    let uncompressed = stats.uncompressed_batch_bytes;
+    let hundredths = uncompressed.saturating_mul(100).checked_div(stored)?;
+    (stored < uncompressed).then(|| {
+        format!(
+            "compression ratio {}.{:02}: the batches take {}, and would take {} uncompressed",
+            hundredths / 100,
+            hundredths % 100,
+            number::size(stored),
+            number::size(uncompressed)
+        )
+    })
 }
 
 fn object(count: Count) -> Value {

@@ -2,11 +2,13 @@
 //!
 //! Verification, dumps and the view of live entries all read entries through this type.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use super::ledger::Origin;
 use crate::{
-    batch::{EntryRun, Section, groups::GroupNumber},
+    batch::{EntryRun, Payloads, Section, groups::GroupNumber},
     entry::{EntryId, Index},
     envelope::{Codec, Mode, PlainChecksum},
     segment::{header::SegmentHeader, scan::FoundBatch, walk::WalkEvent},
@@ -16,7 +18,10 @@ use crate::{
 #[derive(Clone, Copy)]
 pub(crate) struct StoredEntry<'a> {
     pub(crate) id: EntryId,
+    /// Empty if its block is damaged.
     pub(crate) payload: &'a [u8],
+    /// The length that the batch records for `payload`.
+    pub(crate) len: usize,
     /// The checksum that the batch records for `payload`.
     pub(crate) crc: u32,
     /// The checksum of the plaintext.
@@ -26,28 +31,46 @@ pub(crate) struct StoredEntry<'a> {
 }
 
 impl<'a> StoredEntry<'a> {
-    /// Returns the entry at position `i` of `run`, a section of the batch in `bytes`.
-    pub(crate) fn in_run(batch: &FoundBatch, bytes: &'a [u8], run: &EntryRun<'_>, i: u32) -> Self {
+    /// Returns the entry at position `i` of `run`, a section of `batch`.
+    pub(crate) fn in_run(
+        batch: &FoundBatch,
+        payloads: &'a mut Payloads<'_>,
+        run: &EntryRun<'_>,
+        i: u32,
+    ) -> Self {
         let (body, crc) = run.payload(i);
         let id = run.id(run.first.index + Index::from(i));
-        let payload = bytes.get(body).unwrap_or_default();
-        let is_intact = batch.is_payload_valid(payload, crc);
-        Self { id, payload, crc, checksum: run.checksum(i), is_intact }
+        let len = body.len();
+        let (payload, is_intact) = checked_payload(batch, payloads, body, crc);
+        Self { id, payload, len, crc, checksum: run.checksum(i), is_intact }
     }
 
     /// Returns the entry in `section` if that is a refill.
     pub(crate) fn in_refill(
         batch: &FoundBatch,
-        bytes: &'a [u8],
+        payloads: &'a mut Payloads<'_>,
         section: Section<'_>,
     ) -> Option<Self> {
         let Section::Refill { id, crc, body, checksum, .. } = section else { return None };
-        let payload = bytes.get(body)?;
-        Some(Self { id, payload, crc, checksum, is_intact: batch.is_payload_valid(payload, crc) })
+        let len = body.len();
+        let (payload, is_intact) = checked_payload(batch, payloads, body, crc);
+        Some(Self { id, payload, len, crc, checksum, is_intact })
     }
 }
 
-/// An entry whose stored bytes match their CRC, but are not a valid envelope.
+/// Returns a payload of `batch`, and whether it matches `crc`.
+fn checked_payload<'a>(
+    batch: &FoundBatch,
+    payloads: &'a mut Payloads<'_>,
+    body: Range<usize>,
+    crc: u32,
+) -> (&'a [u8], bool) {
+    let is_verified = batch.bodies.is_ok() && !payloads.has_blocks();
+    let Some(payload) = payloads.get(body) else { return (&[], false) };
+    (payload, is_verified || crc32fast::hash(payload) == crc)
+}
+
+/// An entry whose stored bytes match their CRC, but cannot be decrypted or decompressed.
 pub(super) struct InvalidEntry {
     pub(super) number: GroupNumber,
     pub(super) id: EntryId,
@@ -62,12 +85,18 @@ pub(super) fn invalid_entries(
     event: &WalkEvent<'_>,
 ) -> Vec<InvalidEntry> {
     let (at, bytes) = match event {
-        _ if codec.mode() == Mode::Plain => return Vec::new(),
         WalkEvent::Batch(at, bytes, _) => (*at, *bytes),
         WalkEvent::BadBody(bad) => (bad.at, bad.bytes),
         _ => return Vec::new(),
     };
+    let has_envelopes = codec.mode() != Mode::Plain;
+    // The walk has already checked the payloads of a batch with a damaged block.
+    let has_unchecked_blocks = at.bodies.is_ok() && Payloads::of(bytes).has_blocks();
+    if !has_envelopes && !has_unchecked_blocks {
+        return Vec::new();
+    }
     let copy = Bytes::copy_from_slice(bytes);
+    let mut payloads = Payloads::of(&copy);
     let mut decoder = codec.decoder();
     let mut invalid = Vec::new();
     for section in header.format.sections(&at.header, bytes).map_while(Result::ok) {
@@ -78,17 +107,20 @@ pub(super) fn invalid_entries(
             Section::Refill { .. } => Origin::Refill,
             _ => Origin::Append,
         };
-        let mut check = |StoredEntry { id, payload, checksum, is_intact, .. }| {
-            let envelope = copy.slice_ref(payload);
-            if is_intact && decoder.entry(log_id, id, &envelope, Some(checksum)).is_err() {
+        let mut check = |entry: StoredEntry<'_>| {
+            let StoredEntry { id, payload, checksum, is_intact, .. } = entry;
+            let mut decode = || decoder.entry(log_id, id, &copy.slice_ref(payload), Some(checksum));
+            let is_invalid =
+                if has_unchecked_blocks { !is_intact } else { is_intact && decode().is_err() };
+            if is_invalid {
                 invalid.push(InvalidEntry { number, id, batch: *at, origin });
             }
         };
         if let Section::Entries(run) | Section::Rewrite(run) = &section.body {
             for i in 0..run.count {
-                check(StoredEntry::in_run(at, &copy, run, i));
+                check(StoredEntry::in_run(at, &mut payloads, run, i));
             }
-        } else if let Some(refill) = StoredEntry::in_refill(at, &copy, section.body) {
+        } else if let Some(refill) = StoredEntry::in_refill(at, &mut payloads, section.body) {
             check(refill);
         }
     }

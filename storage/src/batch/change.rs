@@ -17,7 +17,8 @@ use crate::{
 pub(crate) struct AppendedRun {
     pub(crate) first: EntryId,
     pub(crate) count: u64,
-    /// The total length of the payloads as they are stored.
+    /// The total length of the payloads as they are stored. Payloads that share a compressed block
+    /// divide it in proportion to their lengths.
     pub(crate) bytes: u64,
 }
 

@@ -26,6 +26,13 @@ pub(crate) fn hash(bytes: &[u8]) -> u32 {
     sum.finalize()
 }
 
+/// Returns the CRC-32 of consecutive `pieces`.
+pub(super) fn hash_all<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> u32 {
+    let mut sum = new_hasher();
+    pieces.for_each(|piece| sum.update(piece));
+    sum.finalize()
+}
+
 /// Given the `crc` of `len` bytes, returns the CRC-32 of a zero byte followed by them.
 ///
 /// A CRC is linear, so the difference between the two depends only on the length.

@@ -7,7 +7,7 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 
 use super::{
     BATCH_HEADER_LEN, Class, MARKER, META_LEN_MAX, META_SLOTS_MAX, STATE_LOSS_SHIFT, Slot,
-    SnapshotMark, crc, header_field, kind, magic_at, pad8,
+    SnapshotMark, compact::read_varint, crc, header_field, kind, magic_at, pad8,
 };
 use crate::{
     batch::{
@@ -139,8 +139,11 @@ pub(crate) struct EntryRun<'a> {
     /// Eight bytes per entry: the stored payload's end offset relative to `body`, then its CRC.
     /// Unless the mode is plain, the plaintext checksums of all entries follow.
     pub(crate) table: &'a [u8],
-    /// The offset of the first payload from the start of the batch.
+    /// The offset of the first payload from the start of the batch. In a packed batch, this and the
+    /// ranges of the payloads are [plain offsets](super::packed).
     pub(crate) body: usize,
+    /// The payloads' share of the stored bytes, if the batch has blocks.
+    pub(crate) share: Option<u32>,
 }
 
 impl EntryRun<'_> {
@@ -180,11 +183,16 @@ impl EntryRun<'_> {
         })
     }
 
-    /// Returns the first id, the entry count and the total payload length.
+    /// Returns the first id, the entry count and the stored length of the payloads.
     pub(crate) fn appended(&self) -> AppendedRun {
-        // `bodies_len` checked that the end offsets never decrease, so the last one is the total.
-        let bytes = self.table_entry(self.count - 1).0.into();
+        let bytes = self.share.unwrap_or_else(|| self.payloads_len()).into();
         AppendedRun { first: self.first, count: self.count.into(), bytes }
+    }
+
+    /// Returns the total length of the payloads, as if they were in no block.
+    pub(crate) fn payloads_len(&self) -> u32 {
+        // `bodies_len` checked that the end offsets never decrease, so the last one is the total.
+        self.table_entry(self.count - 1).0
     }
 
     /// Returns the total payload length, or `None` if the end offsets ever decrease.
@@ -320,8 +328,12 @@ impl Section<'_> {
 }
 
 /// Parses the content of a section whose bodies start at offset `body` in the batch.
-pub(super) fn parse(kind: u16, content: &[u8], body: usize) -> Option<Section<'_>> {
-    let mut at = FieldReader { content };
+pub(super) fn parse<const IS_COMPACT: bool>(
+    kind: u16,
+    content: &[u8],
+    body: usize,
+) -> Option<Section<'_>> {
+    let mut at = FieldReader::<IS_COMPACT> { content };
     let section = match kind {
         kind::ENTRIES => Section::Entries(at.run(body)?),
         kind::HARD_STATE => Section::HardState(at.hard_state()?),
@@ -334,8 +346,8 @@ pub(super) fn parse(kind: u16, content: &[u8], body: usize) -> Option<Section<'_
         kind::SNAPSHOT_MARK => Section::SnapshotMark(at.mark()?),
         kind::REFILL => {
             let id = at.id()?;
-            let crc = at.u32()?;
-            let len = at.u32()? as usize;
+            let (crc, len) = at.pair()?;
+            let len = len as usize;
             let (mode, field) = at.checksum_field()?;
             let checksum = plain_checksum(crc, field);
             Section::Refill { id, crc, body: body..body.checked_add(len)?, mode, checksum }
@@ -356,15 +368,14 @@ pub(super) fn parse(kind: u16, content: &[u8], body: usize) -> Option<Section<'_
 /// Returns the total length of a section's bodies without validating the section, or `None` if it
 /// has to be parsed for that.
 #[inline]
-pub(super) fn peek_body_len(kind: u16, content: &[u8]) -> Option<usize> {
+pub(super) fn peek_body_len<const IS_COMPACT: bool>(kind: u16, content: &[u8]) -> Option<usize> {
     match kind {
         kind::ENTRIES | kind::REWRITE => {
-            let mut at = FieldReader { content };
+            let mut at = FieldReader::<IS_COMPACT> { content };
             at.id()?;
-            let count = at.u32()? as usize;
-            let _mode = at.u32()?;
-            at.take(count.checked_sub(1)?.checked_mul(8)?)?;
-            Some(at.u32()? as usize)
+            let (count, _mode) = at.pair()?;
+            at.take((count as usize).checked_sub(1)?.checked_mul(8)?)?;
+            Some(LE::read_u32(at.take(4)?) as usize)
         }
         kind::HARD_STATE | kind::TRIM_BEFORE => Some(0),
         _ => None,
@@ -372,23 +383,27 @@ pub(super) fn peek_body_len(kind: u16, content: &[u8]) -> Option<usize> {
 }
 
 /// Reads the fields of a section in order. Methods return `None` on short or invalid input.
-struct FieldReader<'a> {
+///
+/// The fields are 8-byte words, or variable-length integers in a [compact](super::compact) section.
+struct FieldReader<'a, const IS_COMPACT: bool> {
     content: &'a [u8],
 }
 
-impl<'a> FieldReader<'a> {
+impl<'a, const IS_COMPACT: bool> FieldReader<'a, IS_COMPACT> {
     fn take(&mut self, len: usize) -> Option<&'a [u8]> {
         let (front, rest) = self.content.split_at_checked(len)?;
         self.content = rest;
         Some(front)
     }
 
-    fn u32(&mut self) -> Option<u32> {
-        self.take(4).map(LE::read_u32)
+    fn u64(&mut self) -> Option<u64> {
+        if IS_COMPACT { read_varint(&mut self.content) } else { self.take(8).map(LE::read_u64) }
     }
 
-    fn u64(&mut self) -> Option<u64> {
-        self.take(8).map(LE::read_u64)
+    /// Reads a word that holds two fields of 32 bits.
+    fn pair(&mut self) -> Option<(u32, u32)> {
+        let word = self.u64()?.to_le_bytes();
+        Some((LE::read_u32(&word), LE::read_u32(&word[4..])))
     }
 
     fn index(&mut self) -> Option<Index> {
@@ -405,12 +420,11 @@ impl<'a> FieldReader<'a> {
 
     fn run(&mut self, body: usize) -> Option<EntryRun<'a>> {
         let first = self.id()?;
-        let count = self.u32()?;
-        let codec = self.u32()?;
+        let (count, codec) = self.pair()?;
         let mode = *MODES.get(codec as usize)?;
         let table = self.take((count as usize).checked_mul(8 + mode.checksum_len())?)?;
         let is_valid = count > 0 && first.index.checked_add(u64::from(count) - 1)? <= INDEX_MAX;
-        is_valid.then_some(EntryRun { first, count, mode, table, body })
+        is_valid.then_some(EntryRun { first, count, mode, table, body, share: None })
     }
 
     /// Reads the plaintext checksum that ends a section. Its length identifies the mode.
@@ -420,8 +434,7 @@ impl<'a> FieldReader<'a> {
     }
 
     fn lost(&mut self) -> Option<Lost> {
-        let crc = self.u32()?;
-        let known = self.u32()?;
+        let (crc, known) = self.pair()?;
         let (mode, field) = self.checksum_field()?;
         let is_valid = match known {
             0 => crc == 0 && is_zero(field),
@@ -449,21 +462,23 @@ impl<'a> FieldReader<'a> {
     }
 
     fn mark(&mut self) -> Option<SnapshotMark> {
-        let mark = SnapshotMark { id: self.id()?, size: self.u64()?, crc: self.u32()? };
-        (self.u32()? == 0).then_some(mark)
+        let id = self.id()?;
+        let size = self.u64()?;
+        let (crc, reserved) = self.pair()?;
+        (reserved == 0).then_some(SnapshotMark { id, size, crc })
     }
 
     fn slot(&mut self, body: usize) -> Option<SlotLocation> {
         let key = self.u64()?;
-        let class = self.u32()?;
-        let crc = self.u32()?;
-        let len = self.u32()? as usize;
+        let (class, crc) = self.pair()?;
+        let (len, reserved) = self.pair()?;
+        let len = len as usize;
         let class = match class {
             0 => Class::Ordered,
             1 => Class::Promise,
             _ => return None,
         };
-        let is_valid = self.u32()? == 0 && len <= META_LEN_MAX + Mode::Encrypted.slot_overhead();
+        let is_valid = reserved == 0 && len <= META_LEN_MAX + Mode::Encrypted.slot_overhead();
         is_valid.then_some(SlotLocation { key, class, crc, body: body..body.checked_add(len)? })
     }
 
@@ -484,8 +499,7 @@ impl<'a> FieldReader<'a> {
         let mut extra = [self.u64()?, self.u64()?, self.u64()?, self.u64()?];
         let loss = DataLoss::decode((extra[3] >> STATE_LOSS_SHIFT) as u8);
         extra[3] &= (1 << STATE_LOSS_SHIFT) - 1;
-        let count = self.u32()?;
-        let pad = self.u32()?;
+        let (count, pad) = self.pair()?;
         if count as usize > META_SLOTS_MAX || pad != 0 {
             return None;
         }

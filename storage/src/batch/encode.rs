@@ -4,11 +4,11 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::Bytes;
 
 use super::{
-    BATCH_HEADER_LEN, Class, HeaderParams, MARKER, Op, PAGE, SECTION_HEADER_LEN, STATE_LOSS_SHIFT,
-    SnapshotMark, crc,
-    end_mark::END_TRAILER_LEN,
-    header_field, kind, magic_at, pad8, padded_end, section_field,
-    vectored::{EncodedBatch, LARGE_BATCH_LEN, is_large_payload},
+    BATCH_HEADER_LEN, Class, HeaderParams, MARKER, Op, SECTION_HEADER_LEN, STATE_LOSS_SHIFT,
+    SnapshotMark, crc, header_field, kind, magic_at,
+    pack::Unpacked,
+    pad8, padded_end, section_field,
+    vectored::{EncodedBatch, LARGE_BATCH_LEN, is_large_payload, spare_capacity},
 };
 use crate::{
     batch::{
@@ -17,7 +17,7 @@ use crate::{
         stored::{Lost, StoredEntries},
     },
     entry::{Entry, EntryId},
-    envelope::Mode,
+    envelope::{BlockCompressor, Mode},
     error::{Error, Result},
     hard_state::{HardState, data_loss::DataLoss},
 };
@@ -38,32 +38,32 @@ const UNCOMPRESSED_PREFIX: &[u8] = &[0];
 pub(super) enum Body<'a> {
     /// It is referenced if it is large.
     Payload(&'a Bytes),
-    /// It is always copied.
+    /// A slot value, or the start of an envelope. It is always copied.
     Short(&'a [u8]),
 }
 
 /// The bodies of a batch, in order.
 pub(super) trait Bodies {
-    fn for_each_body(&self, visit: &mut impl FnMut(Body<'_>));
+    fn for_each_body<'a>(&'a self, visit: &mut impl FnMut(Body<'a>));
 }
 
 impl<T: Bodies> Bodies for [T] {
     #[inline(always)]
-    fn for_each_body(&self, visit: &mut impl FnMut(Body<'_>)) {
+    fn for_each_body<'a>(&'a self, visit: &mut impl FnMut(Body<'a>)) {
         self.iter().for_each(|item| item.for_each_body(visit));
     }
 }
 
 impl Bodies for Entry {
     #[inline(always)]
-    fn for_each_body(&self, visit: &mut impl FnMut(Body<'_>)) {
+    fn for_each_body<'a>(&'a self, visit: &mut impl FnMut(Body<'a>)) {
         visit(Body::Payload(&self.payload));
     }
 }
 
 impl Bodies for Op<'_> {
     #[inline(always)]
-    fn for_each_body(&self, visit: &mut impl FnMut(Body<'_>)) {
+    fn for_each_body<'a>(&'a self, visit: &mut impl FnMut(Body<'a>)) {
         match self {
             Self::Entries(entries) => entries.for_each_body(visit),
             Self::Refill(entry) => entry.for_each_body(visit),
@@ -89,15 +89,15 @@ impl Bodies for Op<'_> {
 
 /// Builds a batch from the sections that `write` emits and from `bodies`, `len` bytes in total.
 ///
-/// Large payloads are referenced instead of copied. The buffer has spare capacity for the bytes
-/// written after the batch: a zero header, an end mark and, if the batch is at least
-/// [`LARGE_BATCH_LEN`] long, the rest of a page.
+/// Large payloads are referenced instead of copied, and the buffer has [`spare_capacity`]. With a
+/// `compressor`, which requires payloads without envelopes, the batch is packed if that pays.
 ///
 /// # Errors
-/// `TooLarge` if the batch would be longer than `max` bytes.
+/// `TooLarge` if the batch would be longer than `max` bytes without packing.
 pub(super) fn encode_with(
     len: u64,
     max: u64,
+    compressor: Option<&BlockCompressor>,
     bodies: &[impl Bodies],
     write: impl FnOnce(&mut Encoder),
 ) -> Result<EncodedBatch> {
@@ -106,10 +106,8 @@ pub(super) fn encode_with(
         return Err(Error::TooLarge { len, max });
     }
     let len = usize::try_from(len).expect("a batch within the limit fits in memory");
-    let mut page = 0;
     let mut referenced_len = 0;
     if len >= LARGE_BATCH_LEN {
-        page = usize::try_from(PAGE).expect("a page fits in memory");
         bodies.for_each_body(&mut |body| {
             if let Body::Payload(payload) = body
                 && is_large_payload(payload)
@@ -118,8 +116,13 @@ pub(super) fn encode_with(
             }
         });
     }
-    let mut out = Encoder::with_capacity(len - referenced_len + END_TRAILER_LEN + page);
+    let mut out = Encoder::with_capacity(len - referenced_len + spare_capacity(len));
     write(&mut out);
+    if let Some(compressor) = compressor
+        && let Some(packed) = pack(&out.buf[BATCH_HEADER_LEN..], bodies, compressor)
+    {
+        return Ok(packed);
+    }
     let batch = out.finish_with(|out| {
         bodies.for_each_body(&mut |body| match body {
             Body::Payload(payload) => out.payload(payload),
@@ -128,6 +131,21 @@ pub(super) fn encode_with(
     });
     debug_assert_eq!(batch.len(), len, "the length that was checked against the limit is wrong");
     Ok(batch)
+}
+
+#[inline(never)]
+fn pack(
+    sections: &[u8],
+    bodies: &[impl Bodies],
+    compressor: &BlockCompressor,
+) -> Option<EncodedBatch> {
+    let payloads = Vec::with_capacity(bodies.len());
+    let mut unpacked = Unpacked { sections, slot_values: Vec::new(), payloads };
+    bodies.for_each_body(&mut |body| match body {
+        Body::Payload(payload) => unpacked.payloads.push(payload),
+        Body::Short(value) => unpacked.slot_values.push(value),
+    });
+    unpacked.pack(compressor)
 }
 
 /// Returns the length of a batch whose sections and bodies take `len` bytes.

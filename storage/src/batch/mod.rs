@@ -15,7 +15,8 @@
 //!
 //! There are two formats (`Format`). They share the header, the sections that change a log
 //! (`encode`, `decode`) and the parser (`sections`). `groups` adds the rest of the multi-group
-//! format.
+//! format. In either format, a batch may be *packed* to save space (`pack`, `packed`, `compact`).
+//! The parser yields the same sections for it, and [`Payloads`] the same payloads.
 //!
 //! INVARIANT: the header CRC covers the header and the sections, and is seeded with the segment's
 //! salt and the batch's offset, so a batch is valid at exactly one offset of one file. Each body
@@ -25,15 +26,19 @@
 //! slow down recovery's search for headers by filling payloads with forged ones.
 
 pub(crate) mod change;
+pub(crate) mod compact;
 pub(crate) mod crc;
 mod decode;
 mod encode;
 pub(crate) mod end_mark;
+pub(crate) mod filter;
 mod format;
 pub(crate) mod groups;
 pub(crate) mod hard_state;
 pub(crate) mod lists;
 pub(crate) mod one_or_many;
+mod pack;
+pub(crate) mod packed;
 mod sections;
 pub(crate) mod slot_value;
 pub(crate) mod slots;
@@ -51,6 +56,7 @@ pub(crate) use encode::{
     pad_to_block, split_to_fit,
 };
 pub(crate) use format::decode_state_lossy;
+pub(crate) use packed::Payloads;
 pub(crate) use sections::{BadBodies, BadPayload, GroupSection, GroupSections, PlainAppend};
 #[cfg(test)]
 pub(crate) use tests::encode;
@@ -126,6 +132,8 @@ pub(crate) mod kind {
     pub(crate) const REWRITE: u16 = 13;
     pub(crate) const REWRITE_LOST: u16 = 14;
     pub(crate) const SUMMARY: u16 = 15;
+    /// The only section of a packed batch, which contains the others.
+    pub(crate) const PACKED: u16 = 16;
     pub(crate) const SKIPPABLE: u16 = 1 << 15;
     /// Zeros that extend a marker to a block boundary.
     pub(crate) const FILLER: u16 = SKIPPABLE | 1;

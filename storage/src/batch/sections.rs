@@ -10,10 +10,13 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 use super::{
     BATCH_HEADER_LEN, Format, SECTION_HEADER_LEN,
     change::AppendedRun,
+    compact::{CompactSection, Owner},
     crc,
     decode::{BatchHeader, DecodeError, Section, is_zero, parse, peek_body_len},
     groups::GroupNumber,
-    kind, section_field,
+    kind,
+    packed::{Blocks, Packed, Payloads},
+    pad8, section_field,
 };
 use crate::{
     entry::{EntryId, Index},
@@ -24,11 +27,16 @@ use crate::{
 /// `mode` is that of the batch's segment. A section of another mode violates the format.
 impl Format {
     /// Returns the sections of a batch. The bodies need not be present.
+    #[inline]
     pub(crate) fn sections<'a>(self, header: &BatchHeader, bytes: &'a [u8]) -> GroupSections<'a> {
         let sections = bytes.get(BATCH_HEADER_LEN..header.metadata_len()).unwrap_or_default();
         let body = header.metadata_len();
         let end = header.content_len();
-        GroupSections { format: self, sections, body, end }
+        let ordinary = GroupSections { format: self, sections, body, end, packed: None };
+        if sections.starts_with(&kind::PACKED.to_le_bytes()) {
+            return ordinary.into_packed(bytes);
+        }
+        ordinary
     }
 
     /// Verifies all bodies and the padding of a complete batch. A [`PlainAppend`] is returned in
@@ -45,7 +53,7 @@ impl Format {
         let mut sections = self.sections(header, bytes);
         let (append, is_valid) = match sections.next().transpose()? {
             Some(GroupSection { number, link, body: Section::Entries(run) })
-                if sections.is_done() && run.mode == mode =>
+                if sections.is_done() && run.mode == mode && sections.packed.is_none() =>
             {
                 let append = PlainAppend { number, link, run: run.appended() };
                 (Some(append), run.are_payloads_valid(bytes))
@@ -55,6 +63,21 @@ impl Format {
         // The padding was written as zeros together with the batch, so it is verified too.
         let padding = bytes.get(header.content_len()..header.len()).is_some_and(is_zero);
         if is_valid && padding { Ok(append) } else { Err(DecodeError::BodyChecksum) }
+    }
+
+    /// Returns the length that a batch with valid sections has, or would have, without packing.
+    pub(crate) fn unpacked_len(self, header: &BatchHeader, bytes: &[u8]) -> usize {
+        let mut all = self.sections(header, bytes);
+        if !all.is_packed() {
+            return header.len();
+        }
+        let mut len = BATCH_HEADER_LEN + all.end - header.metadata_len();
+        let mut section = Vec::new();
+        while all.clone().copy_next(&mut section).is_some() && all.next().is_some() {
+            len += section.len();
+            section.clear();
+        }
+        pad8(len)
     }
 
     /// Returns the bodies of a complete batch that fail their CRC.
@@ -68,13 +91,21 @@ impl Format {
         bytes: &[u8],
     ) -> Result<BadBodies, DecodeError> {
         let mut bad = BadBodies::default();
-        for section in self.sections(header, bytes) {
+        let sections = self.sections(header, bytes);
+        if sections.packed.is_some() && mode != Mode::Plain {
+            return Err(DecodeError::Malformed);
+        }
+        // Valid blocks vouch for their payloads, so that a scan decompresses nothing.
+        let blocks = sections.blocks();
+        let are_blocks_valid = !blocks.is_empty() && blocks.are_valid(bytes);
+        let mut payloads = Payloads::of(bytes);
+        for section in sections {
             let GroupSection { number, body, .. } = section?;
             if !body.suits(mode) {
                 return Err(DecodeError::Malformed);
             }
             let mut check = |id, range: Range<usize>, stored, checksum: &dyn Fn() -> _| {
-                let computed = bytes.get(range).map(crc::hash);
+                let computed = payloads.get(range).map(crc::hash);
                 if computed != Some(stored) {
                     let computed = computed.unwrap_or(0);
                     let checksum = checksum();
@@ -82,6 +113,8 @@ impl Format {
                 }
             };
             match body {
+                Section::Entries(_) | Section::Rewrite(_) | Section::Refill { .. }
+                    if are_blocks_valid => {}
                 Section::Entries(run) | Section::Rewrite(run) => {
                     for i in 0..run.count {
                         let (range, stored) = run.payload(i);
@@ -130,16 +163,59 @@ pub(crate) struct GroupSection<'a> {
 pub(crate) struct GroupSections<'a> {
     format: Format,
     sections: &'a [u8],
-    /// The offset of the next body from the start of the batch.
+    /// The offset of the next body from the start of the batch. In a packed batch, this and `end`
+    /// are the plain offsets of the payloads.
     body: usize,
     /// The offset at which the bodies end.
     end: usize,
+    packed: Option<PackedPosition<'a>>,
+}
+
+/// The rest of an iterator's position in a packed batch.
+#[derive(Clone, Copy, Debug)]
+struct PackedPosition<'a> {
+    blocks: Blocks<'a>,
+    /// The offset of the next slot value.
+    slot_value: usize,
+    /// That of the previous section.
+    owner: Option<Owner>,
 }
 
 impl<'a> GroupSections<'a> {
     /// Returns the sections of a batch in the multi-group format.
     pub(crate) fn of(header: &BatchHeader, bytes: &'a [u8]) -> Self {
         Format::Groups.sections(header, bytes)
+    }
+
+    /// Descends into the Packed section of `batch`. If that is malformed, the iterator stays before
+    /// it, and so reports an unknown kind.
+    #[inline(never)]
+    fn into_packed(self, batch: &'a [u8]) -> Self {
+        let Some(Packed { blocks, sections }) = Packed::of(batch) else { return self };
+        let Some(end) = blocks.plain_end(self.end) else { return self };
+        let packed = Some(PackedPosition { blocks, slot_value: self.body, owner: None });
+        Self { sections, body: blocks.start, end, packed, ..self }
+    }
+
+    /// Whether the batch is packed. Its sections are then meaningless without its start.
+    pub(crate) const fn is_packed(&self) -> bool {
+        self.packed.is_some()
+    }
+
+    /// Returns the table that locates the batch's payloads.
+    pub(crate) fn blocks(&self) -> Blocks<'a> {
+        self.packed.map(|packed| packed.blocks).unwrap_or_default()
+    }
+
+    /// Appends the next section to `out` in its ordinary form, unless it is malformed.
+    pub(super) fn copy_next(mut self, out: &mut Vec<u8>) -> Option<()> {
+        let sections = self.sections;
+        if let Some(packed) = self.packed {
+            return CompactSection::split(sections, packed.owner)?.expand(out);
+        }
+        self.step()?;
+        out.extend_from_slice(&sections[..sections.len() - self.sections.len()]);
+        Some(())
     }
 
     /// Returns the length of the sections that have not been yielded.
@@ -152,15 +228,31 @@ impl<'a> GroupSections<'a> {
     /// uses a later section.
     #[inline]
     pub(crate) fn skip_other_groups(&mut self, group: GroupNumber) {
+        if self.packed.is_some() {
+            return self.skip_packed(group);
+        }
         while self.format == Format::Groups
             && let Some((header, rest)) = self.sections.split_first_chunk::<SECTION_HEADER_LEN>()
             && LE::read_u32(&header[section_field::GROUP]) != group
             && let Some((content, rest)) =
                 rest.split_at_checked(LE::read_u32(&header[section_field::LEN]) as usize)
             && let Some(body_len) =
-                peek_body_len(LE::read_u16(&header[section_field::KIND]), content)
+                peek_body_len::<false>(LE::read_u16(&header[section_field::KIND]), content)
         {
             self.sections = rest;
+            self.body = self.body.saturating_add(body_len);
+        }
+    }
+
+    #[inline(never)]
+    fn skip_packed(&mut self, group: GroupNumber) {
+        while let Some(packed) = &mut self.packed
+            && let Some(section) = CompactSection::split(self.sections, packed.owner)
+            && section.owner.number != group
+            && let Some(body_len) = peek_body_len::<true>(section.kind, section.content)
+        {
+            packed.owner = Some(section.owner);
+            self.sections = section.rest;
             self.body = self.body.saturating_add(body_len);
         }
     }
@@ -178,14 +270,48 @@ impl<'a> GroupSections<'a> {
             rest.split_at_checked(LE::read_u32(&header[section_field::LEN]) as usize)?;
         let number = LE::read_u32(&header[section_field::GROUP]);
         let link = LE::read_u32(&header[section_field::LINK]);
-        let needs_groups = matches!(kind, kind::CREATE..=kind::SUMMARY) || number != 0 || link != 0;
-        if flags != 0 || (needs_groups && self.format == Format::SingleLog) {
+        if flags != 0 || !self.allows(kind, Owner { number, link }) {
             return None;
         }
-        let body = parse(kind, content, self.body)?;
+        let body = parse::<false>(kind, content, self.body)?;
         self.sections = rest;
         self.body = self.body.checked_add(body.body_len()?)?;
         (self.body <= self.end).then_some(GroupSection { number, link, body })
+    }
+
+    #[inline(never)]
+    fn step_packed(&mut self) -> Option<GroupSection<'a>> {
+        let previous = self.packed.as_ref()?.owner;
+        let CompactSection { kind, owner, content, rest, .. } =
+            CompactSection::split(self.sections, previous)?;
+        if !self.allows(kind, owner) {
+            return None;
+        }
+        let packed = self.packed.as_mut()?;
+        let next = if kind == kind::META { &mut packed.slot_value } else { &mut self.body };
+        let start = *next;
+        let mut body = parse::<true>(kind, content, start)?;
+        *next = start.checked_add(body.body_len()?)?;
+        let values_left = packed.blocks.start.checked_sub(packed.slot_value)?;
+        if self.body > self.end || rest.is_empty() && values_left > 0 {
+            return None;
+        }
+        if let Section::Entries(run) | Section::Rewrite(run) = &mut body
+            && !packed.blocks.is_empty()
+        {
+            run.share = Some(packed.blocks.share(start..self.body));
+        }
+        packed.owner = Some(owner);
+        self.sections = rest;
+        Some(GroupSection { number: owner.number, link: owner.link, body })
+    }
+
+    /// Returns whether the format has sections of this kind and owner.
+    #[inline(always)]
+    fn allows(&self, kind: u16, owner: Owner) -> bool {
+        let needs_groups =
+            matches!(kind, kind::CREATE..=kind::SUMMARY) || owner != Owner { number: 0, link: 0 };
+        !needs_groups || self.format == Format::Groups
     }
 }
 
@@ -196,7 +322,8 @@ impl<'a> Iterator for GroupSections<'a> {
         if self.is_done() {
             return None;
         }
-        Some(self.step().ok_or_else(|| {
+        let section = if self.packed.is_none() { self.step() } else { self.step_packed() };
+        Some(section.ok_or_else(|| {
             self.sections = &[];
             self.end = self.body;
             DecodeError::Malformed

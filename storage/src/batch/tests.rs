@@ -26,7 +26,7 @@ const PARAMS: HeaderParams =
 /// Encodes `ops` for group 0, without links, which makes the batch valid in both formats.
 pub(crate) fn encode(ops: &[Op<'_>], max: u64) -> Result<Vec<u8>, Error> {
     let part = GroupOps { number: 0, created: None, ops, is_destroyed: false };
-    Ok(encode_groups(&[part], max)?.into_vec())
+    Ok(encode_groups(&[part], max, None)?.into_vec())
 }
 
 fn completed(ops: &[Op<'_>]) -> Vec<u8> {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::end_mark::END_TRAILER_LEN;
+use super::{PAGE, end_mark::END_TRAILER_LEN};
 
 /// A batch of at least this length bypasses the write buffer, and a payload of at least this length
 /// is referenced instead of copied.
@@ -20,6 +20,14 @@ const LARGE_PAYLOADS_MAX: usize = 256;
 /// Returns whether a payload is large enough to be referenced instead of copied.
 pub(crate) fn is_large_payload(payload: &Bytes) -> bool {
     payload.len() >= LARGE_BATCH_LEN
+}
+
+/// Returns the room to leave in the buffer of a batch of `len` bytes for what is written after it:
+/// a zero header, an end mark and, if the batch bypasses the write buffer, the rest of a page.
+#[inline(always)]
+pub(super) fn spare_capacity(len: usize) -> usize {
+    let page = usize::try_from(PAGE).expect("a page fits in memory");
+    END_TRAILER_LEN + if len >= LARGE_BATCH_LEN { page } else { 0 }
 }
 
 /// A batch that is ready to be written, plus any trailing bytes for the same write.

@@ -9,7 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{
     Encoding, InvalidEnvelope, Mode, SUPPORTED_FEATURES, Settings,
-    compress::{COMPRESS_LEN_MIN, compress, decompress},
+    compress::{BlockCompressor, COMPRESS_LEN_MIN, compress, decompress},
     crypto::{BlockCipher, Secret, Xaes},
     encrypt::{
         Context, Decryptor, ENCRYPTED_OVERHEAD, ENCRYPTED_PREFIX_LEN, Encryptor, FORMAT_LZ4,
@@ -41,6 +41,7 @@ pub(crate) struct Codec {
 enum Scheme {
     #[default]
     Plain,
+    Packed(Arc<BlockCompressor>),
     Compressed,
     Encrypted(Arc<Keys>),
 }
@@ -58,16 +59,14 @@ impl Codec {
     /// # Errors
     /// `Options` if this build lacks the mode; `Io` if no random bytes are available.
     pub(crate) fn create(settings: &Settings, log_id: LogId) -> Result<Self> {
-        if !settings.mode().is_supported() {
-            let what = "cannot compress: this build lacks hardlog's Cargo feature `compression`";
-            return Err(Error::Options { what });
-        }
+        check_supported(settings)?;
         let scheme = match settings.keys.first() {
             Some(master) => {
                 let data_key = take_secret(&mut random()?)?;
                 Scheme::encrypted(&data_key, KeyBlock::wrap(&data_key, master, log_id)?)
             }
-            None if settings.compression => Scheme::Compressed,
+            None if settings.compression && settings.creates_envelopes => Scheme::Compressed,
+            None if settings.compression => Scheme::Packed(Arc::default()),
             None => Scheme::Plain,
         };
         Ok(Self { scheme, compression: settings.compression })
@@ -84,10 +83,14 @@ impl Codec {
         log_id: LogId,
         path: &Path,
     ) -> Result<Self> {
-        if !encoding.mode().is_supported() {
+        if !encoding.directory_mode().is_supported() {
             return Err(Error::NewerFormat {
                 path: path.into(),
-                found: format!("features {:#x} ({})", encoding.features(), encoding.mode()),
+                found: format!(
+                    "features {:#x} ({})",
+                    encoding.features(),
+                    encoding.directory_mode()
+                ),
                 supported: format!("features {SUPPORTED_FEATURES:#x}"),
             });
         }
@@ -105,12 +108,11 @@ impl Codec {
                             change; omit the key, or copy the entries to a new, encrypted log";
                 return Err(Error::Options { what });
             }
-            Encoding::Plain if settings.compression => {
-                let what = "compression is on, but the log was created without it and its mode \
-                            cannot change; turn it off, or copy the entries to a new log";
-                return Err(Error::Options { what });
+            Encoding::Plain if !settings.compression => Scheme::Plain,
+            Encoding::Plain | Encoding::Packed => {
+                check_supported(settings)?;
+                Scheme::Packed(Arc::default())
             }
-            Encoding::Plain => Scheme::Plain,
             Encoding::Compressed => Scheme::Compressed,
         };
         Ok(Self { scheme, compression: settings.compression })
@@ -119,7 +121,7 @@ impl Codec {
     #[inline]
     pub(crate) const fn mode(&self) -> Mode {
         match self.scheme {
-            Scheme::Plain => Mode::Plain,
+            Scheme::Plain | Scheme::Packed(_) => Mode::Plain,
             Scheme::Compressed => Mode::Compressed,
             Scheme::Encrypted(_) => Mode::Encrypted,
         }
@@ -129,8 +131,18 @@ impl Codec {
     pub(crate) fn encoding(&self) -> Encoding {
         match &self.scheme {
             Scheme::Plain => Encoding::Plain,
+            Scheme::Packed(_) => Encoding::Packed,
             Scheme::Compressed => Encoding::Compressed,
             Scheme::Encrypted(keys) => Encoding::Encrypted(keys.block),
+        }
+    }
+
+    /// Returns the compressor with which to pack new batches, if they are packed.
+    #[inline]
+    pub(crate) fn compressor(&self) -> Option<&BlockCompressor> {
+        match &self.scheme {
+            Scheme::Packed(compressor) if self.compression => Some(compressor),
+            _ => None,
         }
     }
 
@@ -142,11 +154,14 @@ impl Codec {
     }
 
     /// Computes a payload's CRC, and compresses the payload if that is enabled and worthwhile.
-    /// In a plain directory it does neither.
+    /// Without envelopes it does neither.
     #[inline]
     pub(crate) fn compress(&self, payload: Bytes) -> Content {
-        let crc = if self.mode() == Mode::Plain { 0 } else { crc32fast::hash(&payload) };
         let plain_len = payload.len();
+        if self.mode() == Mode::Plain {
+            return Content { bytes: payload, is_lz4: false, plain_len, crc: 0 };
+        }
+        let crc = crc32fast::hash(&payload);
         match self.compression.then(|| compress(&payload)).flatten() {
             Some(compressed) => Content { bytes: compressed.into(), is_lz4: true, plain_len, crc },
             None => Content { bytes: payload, is_lz4: false, plain_len, crc },
@@ -164,7 +179,7 @@ impl Codec {
         entries: impl Iterator<Item = (EntryId, Content)>,
     ) -> Result<Vec<Stored>> {
         let mut encryption = match &self.scheme {
-            Scheme::Plain => {
+            Scheme::Plain | Scheme::Packed(_) => {
                 let unchanged = |envelope: Bytes| {
                     let crc = crc32fast::hash(&envelope).to_le_bytes();
                     Stored { envelope, checksum: PlainChecksum::from_slice(&crc) }
@@ -273,6 +288,11 @@ impl Codec {
     }
 }
 
+fn check_supported(settings: &Settings) -> Result<()> {
+    let what = "cannot compress: this build lacks hardlog's Cargo feature `compression`";
+    if settings.mode().is_supported() { Ok(()) } else { Err(Error::Options { what }) }
+}
+
 impl Scheme {
     fn encrypted(data_key: &Secret, block: KeyBlock) -> Self {
         let envelope = Xaes::new(&data_key.derive(ENVELOPE_LABEL));
@@ -313,7 +333,7 @@ impl Decoder {
         checksum: Option<PlainChecksum>,
     ) -> Result<Bytes, InvalidEnvelope> {
         let payload = match (&self.codec.scheme, &envelope[..]) {
-            (Scheme::Plain, _) => return Ok(envelope.clone()),
+            (Scheme::Plain | Scheme::Packed(_), _) => return Ok(envelope.clone()),
             (Scheme::Compressed, [0, ..]) => return Ok(envelope.slice(1..)),
             (Scheme::Compressed, [FORMAT_LZ4, content @ ..]) => decompress(content)?,
             (Scheme::Compressed, _) => return Err(InvalidEnvelope),

@@ -1,9 +1,12 @@
-//! Compresses single payloads with LZ4, and decompresses them within strict bounds.
+//! Compresses with LZ4, and decompresses within strict bounds: the content of an envelope, or a
+//! block of a packed batch.
 //!
-//! Compressed content is the payload's length as a `u32`, followed by one LZ4 block.
+//! An envelope's compressed content is the payload's length as a `u32`, followed by one LZ4 block.
 //!
 //! INVARIANT: decompression allocates at most 255 times its input and at most 512 MiB. The current
 //! `batch_max` is no bound, because an entry may have been written with other options.
+
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use super::InvalidEnvelope;
 
@@ -18,24 +21,61 @@ const LEN_FIELD: usize = 4;
 const SAMPLED_LEN_MIN: usize = 32 << 10;
 const SAMPLE_PIECES: usize = 8;
 const SAMPLE_PIECE_LEN: usize = 192;
+/// After this many blocks in a row that did not shrink, the data counts as incompressible. Mixed
+/// data rarely has such a run.
+const MISSES_MAX: u32 = 8;
+/// Of incompressible data, one block in this many is still tried. That costs about one percent of
+/// the time of a write. It is a prime, so that it does not lock on to a pattern of the application.
+const RETRY_PERIOD: u32 = 31;
+
+/// Compresses the blocks of one directory, and mostly stops trying while they do not shrink.
+#[derive(Debug, Default)]
+pub(crate) struct BlockCompressor {
+    /// The number of blocks since the last one that shrank.
+    misses: AtomicU32,
+}
+
+impl BlockCompressor {
+    /// Returns whether to call [`Self::compress`] for the next block, which has `len` bytes.
+    pub(crate) fn should_try(&self, len: usize) -> bool {
+        if len < COMPRESS_LEN_MIN {
+            return false;
+        }
+        let misses = self.misses.fetch_add(1, Relaxed);
+        misses < MISSES_MAX || misses.is_multiple_of(RETRY_PERIOD)
+    }
+
+    /// Appends the compressed form of `block` to `out`, if that saves at least an eighth.
+    pub(crate) fn compress(&self, block: &[u8], out: &mut Vec<u8>) {
+        if append_if_shorter(block, 0, out) {
+            self.misses.store(0, Relaxed);
+        }
+    }
+}
 
 /// Returns the compressed content, if compression saves at least an eighth of `payload`.
 pub(super) fn compress(payload: &[u8]) -> Option<Vec<u8>> {
-    if !(COMPRESS_LEN_MIN..=PLAIN_LEN_MAX).contains(&payload.len()) {
+    if payload.len() < COMPRESS_LEN_MIN {
         return None;
     }
-    if payload.len() >= SAMPLED_LEN_MIN && !sample_shrinks(payload) {
-        return None;
+    let mut content = u32::try_from(payload.len()).ok()?.to_le_bytes().to_vec();
+    append_if_shorter(payload, LEN_FIELD, &mut content).then_some(content)
+}
+
+/// Appends the LZ4 block for `plain` to `out` if that, with `overhead` more bytes, saves an eighth.
+fn append_if_shorter(plain: &[u8], overhead: usize, out: &mut Vec<u8>) -> bool {
+    if plain.len() > PLAIN_LEN_MAX || plain.len() >= SAMPLED_LEN_MIN && !sample_shrinks(plain) {
+        return false;
     }
-    let mut content = lz4::compress_after(LEN_FIELD, payload)?;
-    content[..LEN_FIELD].copy_from_slice(&u32::try_from(payload.len()).ok()?.to_le_bytes());
+    let start = out.len();
+    let len = lz4::append(plain, out).filter(|len| overhead + len <= plain.len() - plain.len() / 8);
     debug_assert!(
-        payload.len() <= plain_len_max(&content[LEN_FIELD..]),
-        "decompression would refuse to expand {} bytes to {}",
-        content.len(),
-        payload.len()
+        len.is_none_or(|len| is_plausible_block(len, plain.len())),
+        "decompression would refuse to expand {len:?} bytes to {}",
+        plain.len()
     );
-    (content.len() <= payload.len() - payload.len() / 8).then_some(content)
+    out.truncate(start + len.unwrap_or(0));
+    len.is_some()
 }
 
 /// Returns whether evenly spaced pieces of `payload` shrink at all. Encrypted or already compressed
@@ -47,35 +87,52 @@ fn sample_shrinks(payload: &[u8]) -> bool {
         piece.copy_from_slice(&part[part.len() / 2..][..SAMPLE_PIECE_LEN]);
     }
     let sample = sample.as_flattened();
-    lz4::compress_after(0, sample).is_some_and(|block| block.len() < sample.len())
+    lz4::append(sample, &mut Vec::new()).is_some_and(|len| len < sample.len())
 }
 
-/// Returns the most bytes that `block` may decompress to.
-fn plain_len_max(block: &[u8]) -> usize {
-    PLAIN_LEN_MAX.min(block.len().saturating_mul(EXPANSION_MAX))
+/// Returns the most bytes that `stored_len` bytes may decompress to.
+fn plain_len_max(stored_len: usize) -> usize {
+    PLAIN_LEN_MAX.min(stored_len.saturating_mul(EXPANSION_MAX))
+}
+
+/// Returns whether a writer can store `plain_len` bytes in `stored_len`, compressed or not.
+pub(crate) fn is_plausible_block(stored_len: usize, plain_len: usize) -> bool {
+    stored_len > 0 && (stored_len..=plain_len_max(stored_len)).contains(&plain_len)
 }
 
 pub(super) fn decompress(content: &[u8]) -> Result<Vec<u8>, InvalidEnvelope> {
     let (len, block) = content.split_first_chunk::<LEN_FIELD>().ok_or(InvalidEnvelope)?;
-    let len = u32::from_le_bytes(*len) as usize;
-    if len > plain_len_max(block) {
+    let mut payload = Vec::new();
+    decompress_block(block, u32::from_le_bytes(*len) as usize, &mut payload)?;
+    Ok(payload)
+}
+
+/// Replaces the contents of `out` with the `len` bytes that the LZ4 `block` must produce.
+pub(crate) fn decompress_block(
+    block: &[u8],
+    len: usize,
+    out: &mut Vec<u8>,
+) -> Result<(), InvalidEnvelope> {
+    if len > plain_len_max(block.len()) {
         return Err(InvalidEnvelope);
     }
-    let mut payload = vec![0; len];
-    let is_exact = lz4::decompress_into(block, &mut payload) == Some(len);
-    if is_exact { Ok(payload) } else { Err(InvalidEnvelope) }
+    if out.capacity() < len {
+        // A new allocation can use pre-zeroed pages; `resize` would write the zeros.
+        *out = vec![0; len];
+    }
+    out.resize(len, 0);
+    if lz4::decompress_into(block, out) == Some(len) { Ok(()) } else { Err(InvalidEnvelope) }
 }
 
 #[cfg(feature = "compression")]
 mod lz4 {
     use lz4_flex::block;
 
-    /// Returns `offset` zero bytes, followed by the LZ4 block for `input`.
-    pub(super) fn compress_after(offset: usize, input: &[u8]) -> Option<Vec<u8>> {
-        let mut out = vec![0; offset + block::get_maximum_output_size(input.len())];
-        let len = block::compress_into(input, &mut out[offset..]).ok()?;
-        out.truncate(offset + len);
-        Some(out)
+    /// Appends the LZ4 block for `input` and some unused bytes. Returns the length of the block.
+    pub(super) fn append(input: &[u8], out: &mut Vec<u8>) -> Option<usize> {
+        let start = out.len();
+        out.resize(start + block::get_maximum_output_size(input.len()), 0);
+        block::compress_into(input, &mut out[start..]).ok()
     }
 
     pub(super) fn decompress_into(input: &[u8], out: &mut [u8]) -> Option<usize> {
@@ -86,7 +143,7 @@ mod lz4 {
 /// A build without the feature refuses to create or open a directory that would need these.
 #[cfg(not(feature = "compression"))]
 mod lz4 {
-    pub(super) fn compress_after(_: usize, _: &[u8]) -> Option<Vec<u8>> {
+    pub(super) fn append(_: &[u8], _: &mut Vec<u8>) -> Option<usize> {
         None
     }
 

@@ -1,6 +1,8 @@
 //! Compression and encryption of entries, metadata slots and snapshots.
 //!
-//! In a compressed or encrypted directory, each entry payload is stored in an *envelope*. The log's
+//! An unencrypted directory is compressed by packing its batches, for which this module only
+//! provides LZ4. In an encrypted directory, and in a compressed one that a release before 0.1.5
+//! created, each entry payload is stored in an *envelope* instead. The log's
 //! CRCs cover the stored bytes, so detecting torn writes, scrubbing and backups need no key.
 //!
 //! ```text
@@ -38,7 +40,7 @@ pub(crate) use self::codec::Stored;
 pub use self::key::MasterKey;
 pub(crate) use self::{
     codec::{Codec, Content, Decoder, PlainChecksum},
-    compress::COMPRESS_LEN_MIN,
+    compress::{BlockCompressor, COMPRESS_LEN_MIN, decompress_block, is_plausible_block},
     encrypt::{Context, ENCRYPTED_OVERHEAD, ENCRYPTED_PREFIX_LEN, SnapshotPart, random},
     key::{KEY_BLOCK_LEN, KeyBlock},
 };
@@ -48,12 +50,17 @@ pub use crate::error::KeyId;
 pub(crate) const ENVELOPES: u64 = 1 << 1;
 /// The incompatible feature bit of an encrypted segment or snapshot.
 pub(crate) const ENCRYPTED: u64 = 1 << 2;
-/// Those of the two bits that this build can read.
+/// The incompatible feature bit of a segment that may have packed batches, or follows such a one.
+pub(crate) const PACKED: u64 = 1 << 3;
+/// Those of the three bits that this build can read.
 pub(crate) const SUPPORTED_FEATURES: u64 =
-    if cfg!(feature = "compression") { ENVELOPES } else { 0 }
+    if cfg!(feature = "compression") { ENVELOPES | PACKED } else { 0 }
         | if cfg!(feature = "encryption") { ENCRYPTED } else { 0 };
 
-/// How a directory stores entries. The mode is chosen at creation and never changes.
+/// How a directory stores entries. A plain directory becomes a compressed one when it is opened
+/// with compression. Otherwise the mode never changes.
+// Inside the engine, a `Mode` names the form of the payloads. That is `Plain` for packed batches,
+// and `Compressed` for unencrypted envelopes. `Encoding::directory_mode` is what callers see.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(rename_all = "lowercase"))]
@@ -71,7 +78,7 @@ impl Mode {
     /// The largest [`Mode::entry_overhead`] of all modes.
     pub const ENTRY_OVERHEAD_MAX: u64 = Self::Encrypted.entry_overhead();
 
-    /// Returns how many more bytes an uncompressed entry takes than in a plain directory.
+    /// Returns how many more bytes an entry can take than in a plain directory.
     #[must_use]
     pub const fn entry_overhead(self) -> u64 {
         (self.envelope_overhead() + self.checksum_len()) as u64
@@ -132,6 +139,9 @@ impl fmt::Display for Mode {
 pub(crate) enum Encoding {
     #[default]
     Plain,
+    /// Payloads have no envelopes, and batches may be packed.
+    Packed,
+    /// Payloads have unencrypted envelopes. No new directory uses this.
     Compressed,
     Encrypted(KeyBlock),
 }
@@ -140,17 +150,32 @@ impl Encoding {
     /// Decodes a segment header's incompatible feature bits and the bytes at the offset of its key
     /// block. Returns `None` if the bits contradict each other or a required key block is damaged.
     pub(crate) fn decode(features: u64, key_block: &[u8]) -> Option<Self> {
-        match (features & ENVELOPES != 0, features & ENCRYPTED != 0) {
-            (false, false) => Some(Self::Plain),
-            (true, false) => Some(Self::Compressed),
-            (true, true) => KeyBlock::decode(key_block).map(Self::Encrypted),
-            (false, true) => None,
+        match features & (ENVELOPES | ENCRYPTED | PACKED) {
+            0 => Some(Self::Plain),
+            PACKED => Some(Self::Packed),
+            ENVELOPES => Some(Self::Compressed),
+            bits if bits == ENVELOPES | ENCRYPTED => {
+                KeyBlock::decode(key_block).map(Self::Encrypted)
+            }
+            _ => None,
         }
     }
 
+    /// Returns the mode to report to the application.
+    pub(crate) const fn directory_mode(&self) -> Mode {
+        if matches!(self, Self::Packed) { Mode::Compressed } else { self.mode() }
+    }
+
+    /// Returns the compressor for a batch of entries that are already stored. It ignores the option
+    /// and the data of other writes, because the entries would otherwise grow when they are moved.
+    pub(crate) fn compressor_for_copies(&self) -> Option<BlockCompressor> {
+        matches!(self, Self::Packed).then(BlockCompressor::default)
+    }
+
+    /// Returns the form of the payloads.
     pub(crate) const fn mode(&self) -> Mode {
         match self {
-            Self::Plain => Mode::Plain,
+            Self::Plain | Self::Packed => Mode::Plain,
             Self::Compressed => Mode::Compressed,
             Self::Encrypted(_) => Mode::Encrypted,
         }
@@ -158,12 +183,12 @@ impl Encoding {
 
     /// Returns the incompatible feature bits for a segment header.
     pub(crate) const fn features(&self) -> u64 {
-        self.mode().features()
+        if matches!(self, Self::Packed) { PACKED } else { self.mode().features() }
     }
 
     pub(crate) const fn key_block(&self) -> Option<KeyBlock> {
         match self {
-            Self::Plain | Self::Compressed => None,
+            Self::Plain | Self::Packed | Self::Compressed => None,
             Self::Encrypted(block) => Some(*block),
         }
     }
@@ -181,6 +206,9 @@ pub(crate) struct Settings {
     pub(crate) keys: Arc<[MasterKey]>,
     /// Whether new entries are compressed.
     pub(crate) compression: bool,
+    /// Whether a new compressed directory gets envelopes, as it did before batches could be packed.
+    /// Only tests set this.
+    pub(crate) creates_envelopes: bool,
 }
 
 impl Settings {

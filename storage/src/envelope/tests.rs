@@ -24,7 +24,7 @@ fn open(settings: &Settings, encoding: Encoding) -> crate::Result<Codec> {
 }
 
 fn compressing() -> Settings {
-    Settings { compression: true, ..Settings::default() }
+    Settings { compression: true, creates_envelopes: true, ..Settings::default() }
 }
 
 #[test]
@@ -112,8 +112,9 @@ fn printable_and_constant_keys_are_weak() {
 }
 
 #[test]
-fn plain_directory_rejects_compression_and_contradictory_features_are_invalid() {
-    assert!(matches!(open(&compressing(), Encoding::Plain), Err(Error::Options { .. })));
+fn contradictory_features_are_invalid() {
+    assert_eq!(Encoding::decode(PACKED | 1, &[]), Some(Encoding::Packed));
+    assert_eq!(Encoding::decode(PACKED | ENVELOPES, &[]), None);
     assert_eq!(Encoding::decode(1, &[]), Some(Encoding::Plain));
     assert_eq!(Encoding::decode(ENVELOPES, &[]), Some(Encoding::Compressed));
     assert_eq!(Encoding::decode(ENCRYPTED, &[]), None);
@@ -123,8 +124,10 @@ fn plain_directory_rejects_compression_and_contradictory_features_are_invalid() 
 #[cfg(not(feature = "compression"))]
 #[test]
 fn build_without_the_features_refuses_their_directories_and_options() {
-    let opened = open(&Settings::default(), Encoding::Compressed);
-    assert!(matches!(opened, Err(Error::NewerFormat { .. })));
+    for encoding in [Encoding::Compressed, Encoding::Packed] {
+        assert!(matches!(open(&Settings::default(), encoding), Err(Error::NewerFormat { .. })));
+    }
+    assert!(matches!(open(&compressing(), Encoding::Plain), Err(Error::Options { .. })));
     assert!(matches!(Codec::create(&compressing(), LOG), Err(Error::Options { .. })));
     assert!(matches!(MasterKey::generate(), Err(Error::Options { .. })));
 }

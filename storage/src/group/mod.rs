@@ -18,7 +18,7 @@ use self::{
 };
 use crate::{
     batch::{
-        Format, Op,
+        BatchHeader, Format, GroupSections, Op, Section,
         change::{AppendedRun, Change, Changes, changes_of_ops},
         groups::{
             GroupNumber,
@@ -31,7 +31,7 @@ use crate::{
         vectored::EncodedBatch,
     },
     entry::{INDEX_MAX, Index},
-    envelope::Mode,
+    envelope::{BlockCompressor, Mode},
     error::{Error, InvalidBatch, Result},
     fs::prefetch::prefetch_shared,
     segment::{Segment, header::BATCH_LEN_MAX},
@@ -211,6 +211,31 @@ impl PlannedBatch {
         Err(Error::Invalid(InvalidBatch::IndexSpace))
     }
 
+    /// Gives each appended run the length that a replay of the encoded batch will find.
+    #[inline(never)]
+    fn count_stored_bytes(&mut self) {
+        let bytes = self.bytes.prefix_mut();
+        let header = BatchHeader::peek_any(bytes).expect("an encoded batch has a header");
+        let sections = GroupSections::of(&header, bytes);
+        if sections.blocks().is_empty() {
+            return;
+        }
+        let stored = sections.map_while(Result::ok).filter_map(|section| match section.body {
+            Section::Entries(run) => Some(run.appended()),
+            _ => None,
+        });
+        let effects = std::iter::once(&mut self.effect).chain(&mut self.others);
+        let changes = effects.flat_map(|effect| effect.changes.iter_mut());
+        let planned = changes.filter_map(|change| match change {
+            Change::Entries(run) => Some(run),
+            _ => None,
+        });
+        for (planned, stored) in planned.zip(stored) {
+            debug_assert_eq!((planned.first, planned.count), (stored.first, stored.count));
+            planned.bytes = stored.bytes;
+        }
+    }
+
     /// Returns the effect on each group.
     pub(crate) fn effects(&self) -> impl Iterator<Item = &Effect> {
         std::iter::once(&self.effect).chain(&self.others)
@@ -228,6 +253,7 @@ pub(crate) fn plan_batch(
     parts: &[GroupOps<'_>],
     versions: impl IntoIterator<Item: Deref<Target = Arc<Version>>>,
     max: u64,
+    compressor: Option<&BlockCompressor>,
 ) -> Result<PlannedBatch> {
     let mut first = None;
     let mut others = Vec::with_capacity(parts.len().saturating_sub(1));
@@ -258,10 +284,14 @@ pub(crate) fn plan_batch(
     for (at, ops) in with_trims.iter() {
         parts.to_mut()[*at].ops = ops;
     }
-    let bytes = encode_groups(&parts, max)?;
+    let bytes = encode_groups(&parts, max, compressor)?;
     let marker = needs_marker.then(Vec::new);
     let effect = first.expect("a batch writes to at least one group");
-    Ok(PlannedBatch { bytes, marker, space_class, effect, others, growth })
+    let mut batch = PlannedBatch { bytes, marker, space_class, effect, others, growth };
+    if compressor.is_some() {
+        batch.count_stored_bytes();
+    }
+    Ok(batch)
 }
 
 /// Encodes a batch that truncates a group's entries and appends them again. Unlike a caller's batch,
@@ -273,9 +303,13 @@ pub(crate) fn plan_relocation(part: &GroupOps<'_>, before: &Version) -> Result<P
     let changes = changes_of_ops(part.ops);
     let after = plan(before, &changes)?;
     let effect = Effect { before: before.seq, changes, after, changes_hard_state: false };
-    let bytes = encode_groups(std::slice::from_ref(part), BATCH_LEN_MAX)?;
+    let compressor = before.index.active_header().encoding.compressor_for_copies();
+    let bytes = encode_groups(std::slice::from_ref(part), BATCH_LEN_MAX, compressor.as_ref())?;
     let space_class = SpaceClass::Rewrite;
-    Ok(PlannedBatch { bytes, marker: None, space_class, effect, others: Vec::new(), growth: 0 })
+    let mut batch =
+        PlannedBatch { bytes, marker: None, space_class, effect, others: Vec::new(), growth: 0 };
+    batch.count_stored_bytes();
+    Ok(batch)
 }
 
 /// The bytes by which `part` makes State and its marker grow.

@@ -18,7 +18,7 @@ use crate::{
         stored_entry::StoredEntry,
     },
     batch::{
-        Class, EntryRun, Section, SnapshotMark,
+        Class, EntryRun, Payloads, Section, SnapshotMark,
         groups::{GroupNumber, changes::GroupChanges, rows::StateRow},
     },
     entry::{EntryId, Index, Term},
@@ -60,8 +60,8 @@ pub struct DumpOptions {
     pub group: Option<u64>,
     /// Master keys, one of which must open the log if it is encrypted.
     pub keys: Vec<MasterKey>,
-    /// Yield payloads as they are stored, without decrypting or decompressing them. No key is
-    /// needed then.
+    /// Yield the envelopes of payloads, without decrypting or decompressing them. No key is needed
+    /// then. A payload that shares a compressed block has no envelope, and is decompressed anyway.
     pub stored: bool,
 }
 
@@ -112,6 +112,9 @@ pub struct BatchRow {
     pub offset: u64,
     /// Its length in bytes.
     pub len: u64,
+    /// The length that it would have without [compression](crate::Options::compression). Entries
+    /// that are compressed one by one, as in an encrypted log, count as they are stored.
+    pub uncompressed_len: u64,
     /// Its sequence number. State and markers repeat the number of the preceding batch.
     pub sequence: u64,
     /// The highest sequence number that it records as durable.
@@ -175,8 +178,11 @@ pub struct EntryRow<'a> {
     pub segment: SegmentId,
     /// Offset of its batch.
     pub offset: u64,
+    /// The offset and the length of the bytes in the segment that store its payload. If that is in
+    /// a compressed block, they are those of the block.
+    pub stored_at: (u64, u64),
     /// The payload. These are the stored bytes if the entry is not `sound`, or if
-    /// [`DumpOptions::stored`] is set.
+    /// [`DumpOptions::stored`] is set. It is empty if its compressed block is damaged.
     pub payload: &'a [u8],
     /// Whether the payload matches its checksum and can be decoded.
     pub sound: bool,
@@ -341,7 +347,7 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
         match event {
             WalkEvent::State(at, state) => {
                 for StateRow { state, .. } in state.rows.iter().filter(|row| row.number == group) {
-                    self.batch(segment, at)?;
+                    self.batch(segment, at, at.header.len())?;
                     self.change(segment, at, ChangeRow::HardState(state.hard_state))?;
                     if let Some(mark) = state.mark {
                         self.change(segment, at, ChangeRow::SnapshotMark(mark))?;
@@ -350,7 +356,7 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
                 ControlFlow::Continue(())
             }
             WalkEvent::Batch(at, bytes, changes) if concerns(&changes, group) => {
-                self.batch(segment, at)?;
+                self.batch(segment, at, file.header.format.unpacked_len(&at.header, bytes))?;
                 self.sections(file, at, bytes)
             }
             WalkEvent::Batch(..) => ControlFlow::Continue(()),
@@ -373,7 +379,7 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
             // The corrupt payloads belong to other groups.
             return self.sections(file, at, bytes);
         }
-        self.batch(file.header.id, at)?;
+        self.batch(file.header.id, at, file.header.format.unpacked_len(&at.header, bytes))?;
         self.sections(file, at, bytes)?;
         let ends = ids.first().zip(ids.last());
         let code = if ends.is_some() { Code::W202 } else { Code::W201 };
@@ -395,7 +401,12 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
         if self.options.is_filtered() { ControlFlow::Continue(()) } else { (self.each)(row) }
     }
 
-    fn batch(&mut self, segment: SegmentId, at: &FoundBatch) -> ControlFlow<()> {
+    fn batch(
+        &mut self,
+        segment: SegmentId,
+        at: &FoundBatch,
+        unpacked_len: usize,
+    ) -> ControlFlow<()> {
         let kind = match (at.state, at.header.is_marker()) {
             (true, _) => BatchKind::State,
             (false, true) => BatchKind::Marker,
@@ -406,6 +417,7 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
             segment,
             offset: at.offset,
             len: at.end() - at.offset,
+            uncompressed_len: unpacked_len as u64,
             sequence: at.header.seq,
             durable: at.header.durable,
             sound: at.bodies.is_ok(),
@@ -422,9 +434,10 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
     }
 
     fn sections(&mut self, file: &SegmentFile, at: &FoundBatch, bytes: &[u8]) -> ControlFlow<()> {
+        let mut payloads = Payloads::of(bytes);
         for section in file.sections_of(self.group, at, bytes) {
             if let Section::Entries(run) = section {
-                self.entries(file, at, bytes, &run)?;
+                self.entries(file, at, &mut payloads, &run)?;
             } else if let Some(change) = ChangeRow::of(section) {
                 self.change(file.header.id, at, change)?;
             }
@@ -436,7 +449,7 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
         &mut self,
         file: &SegmentFile,
         at: &FoundBatch,
-        bytes: &[u8],
+        payloads: &mut Payloads<'_>,
         run: &EntryRun<'_>,
     ) -> ControlFlow<()> {
         let segment = file.header.id;
@@ -445,9 +458,11 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
             if !self.options.shows(&run.id(run.first.index + Index::from(i))) {
                 continue;
             }
-            let stored = StoredEntry::in_run(at, bytes, run, i);
+            let in_batch = payloads.stored_range(run.payload(i).0);
+            let stored_at = (offset + in_batch.start as u64, in_batch.len() as u64);
+            let stored = StoredEntry::in_run(at, payloads, run, i);
             let StoredEntry { id, payload, is_intact: sound, .. } = stored;
-            let row = EntryRow { id, segment, offset, payload, sound };
+            let row = EntryRow { id, segment, offset, stored_at, payload, sound };
             let decoder = match &mut self.decoder {
                 Some(decoder) if sound => decoder,
                 // A corrupt payload cannot be decoded, so it is shown as it is stored.

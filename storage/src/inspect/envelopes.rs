@@ -41,7 +41,7 @@ pub fn check_keys(fs: &dyn Fs, keys: &[MasterKey]) -> Result<Option<MasterKey>> 
 pub(crate) fn options_for(encoding: &Encoding, options: &Options) -> Options {
     let adapted = options.clone();
     let keys = options.master_keys();
-    match encoding.mode() {
+    match encoding.directory_mode() {
         Mode::Plain => adapted.keys([]).compression(false),
         Mode::Compressed => adapted.keys([]).compression(true),
         Mode::Encrypted => match keys.iter().find(|k| Some(k.id()) == encoding.key_id()) {

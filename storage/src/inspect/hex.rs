@@ -11,6 +11,7 @@
 //! INVARIANT: segment salts and wrapped data keys are never included in the output.
 
 mod batch;
+mod packed;
 
 use std::ops::ControlFlow;
 

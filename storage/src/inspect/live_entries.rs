@@ -66,10 +66,10 @@ pub struct LiveEntry<'a> {
 impl<'a> LiveEntry<'a> {
     /// Describes an entry of `batch`, assuming that its stored bytes are the plaintext.
     fn new(stored: &StoredEntry<'a>, segment: SegmentId, batch: &FoundBatch) -> Self {
-        let StoredEntry { id, payload, crc, is_intact: sound, .. } = *stored;
+        let StoredEntry { id, payload, len, crc, is_intact: sound, .. } = *stored;
         let offset = batch.offset;
         let sequence = batch.header.seq;
-        let plaintext = Plaintext { len: Some(payload.len()), crc: Some(crc) };
+        let plaintext = Plaintext { len: Some(len), crc: Some(crc) };
         Self { id, segment, offset, sequence, crc, payload, sound, refilled: false, plaintext }
     }
 }

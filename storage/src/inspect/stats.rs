@@ -52,6 +52,9 @@ pub struct Stats {
     pub dropped: u64,
     /// The number of damaged regions found.
     pub damage: u64,
+    /// The sum of [`BatchRow::uncompressed_len`](super::BatchRow::uncompressed_len) for the
+    /// batches other than State and markers.
+    pub uncompressed_batch_bytes: u64,
 }
 
 impl ChangeRow {
@@ -76,7 +79,7 @@ impl ChangeRow {
 }
 
 /// Computes statistics over all segments of the log. Also returns the report of the underlying
-/// [`dump`]. Sizes count stored bytes, so an encrypted log needs no key.
+/// [`dump`]. An entry in an envelope counts with its stored bytes, so an encrypted log needs no key.
 ///
 /// # Errors
 /// As [`dump`].
@@ -98,6 +101,9 @@ pub fn stats_of_group(fs: &dyn Fs, group: Option<u64>) -> Result<(Stats, VerifyR
             DumpRow::Batch(batch) => {
                 kind = batch.kind;
                 stats.kinds.entry(batch.kind.name()).or_default().add(batch.len);
+                if kind == BatchKind::Batch {
+                    stats.uncompressed_batch_bytes += batch.uncompressed_len;
+                }
             }
             // Changes in State and markers only repeat earlier batches, so they are not counted.
             DumpRow::Change(_, _, change) if kind == BatchKind::Batch => {
@@ -128,6 +134,12 @@ pub fn stats_of_group(fs: &dyn Fs, group: Option<u64>) -> Result<(Stats, VerifyR
 }
 
 impl Stats {
+    /// Returns the stored length of the batches other than State and markers.
+    #[must_use]
+    pub fn batch_bytes(&self) -> u64 {
+        self.kinds.get(BatchKind::Batch.name()).map_or(0, |count| count.bytes)
+    }
+
     fn term(&mut self, term: Term, len: u64) {
         self.terms.entry(term).or_default().add(len);
         if self.terms.len() > TERMS_MAX

@@ -92,7 +92,7 @@ pub(super) fn summarize(
         is_disk_failing: false,
         last_seq: store.ending.filter(|_| !store.is_newest_lost).map(|ending| ending.seq),
         took: Duration::ZERO,
-        mode: encoding.mode(),
+        mode: encoding.directory_mode(),
         key_id: encoding.key_id(),
         unauthenticated: encoding.mode() == Mode::Encrypted && store.codec.mode() == Mode::Plain,
     })

@@ -418,7 +418,7 @@ impl Groups {
     /// How the directory stores payloads. All groups have the same mode and data key.
     #[must_use]
     pub fn mode(&self) -> Mode {
-        self.engine.wal().mode()
+        self.engine.wal().codec().encoding().directory_mode()
     }
 
     /// Lists the added groups in order of creation.

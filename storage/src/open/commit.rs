@@ -122,6 +122,7 @@ pub(super) fn commit(
     report.rotated_from = report.key_id.filter(|&found| Some(found) != key_id);
     report.incarnation = active.id;
     report.key_id = key_id;
+    report.mode = active.encoding.directory_mode();
     Ok((wal, report))
 }
 

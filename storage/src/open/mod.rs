@@ -107,7 +107,7 @@ pub(crate) fn create(fs: Arc<dyn Fs>, options: Options) -> Result<Opened> {
         log_id,
         incarnation: 1,
         window,
-        mode: wal.mode(),
+        mode: wal.codec().encoding().directory_mode(),
         key_id: wal.codec().encoding().key_id(),
         took: started.elapsed(),
         ..RecoveryReport::default()
@@ -452,7 +452,7 @@ fn report_of(
     RecoveryReport {
         log_id: newest_segment.header.log_id,
         incarnation: newest_segment.id(),
-        mode: newest_segment.header.mode(),
+        mode: newest_segment.header.encoding.directory_mode(),
         key_id: newest_segment.header.encoding.key_id(),
         end: Some((newest_segment.path.clone(), valid_end)),
         verdict: Some(verdict),

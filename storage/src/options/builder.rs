@@ -198,10 +198,11 @@ impl Options {
     }
 
     /// Whether new entries are compressed with LZ4; false by default. It needs the Cargo feature
-    /// `compression`. A payload of at least 512 bytes is compressed if it shrinks by an eighth.
+    /// `compression`. The entries of a batch are compressed together, across groups. With
+    /// [keys](Self::keys), each is compressed on its own.
     ///
-    /// A log that was created with compression or with [keys](Self::keys) can change this option at
-    /// any open. Opening a plain log with it fails with [`Error::Options`].
+    /// The option can change at any open. Once an unencrypted log has been opened with it, it needs
+    /// a build with that feature, and releases before 0.1.5 refuse it.
     ///
     /// Compressed lengths reveal something about the contents, even in an encrypted log. Leave
     /// compression off if an entry mixes secrets with untrusted input.

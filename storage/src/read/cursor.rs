@@ -11,7 +11,12 @@
 use std::{ops::Range, sync::Arc};
 
 use crate::{
-    batch::{crc, stored::plain_checksum, vectored::CachedBytes},
+    batch::{
+        crc,
+        packed::{InBlock, LastBlock},
+        stored::{StoredEntry, plain_checksum},
+        vectored::CachedBytes,
+    },
     entry::{Entry, EntryId, Index},
     error::Result,
     group::{
@@ -57,6 +62,7 @@ pub(super) struct RunCursor {
     pub(super) copies: bool,
     /// The batch, if `payloads` is its first slice in the batch cache.
     cached: Option<CachedBytes>,
+    last_block: LastBlock,
 }
 
 impl RunCursor {
@@ -79,6 +85,7 @@ impl RunCursor {
             start: 0,
             copies: false,
             cached: None,
+            last_block: LastBlock::default(),
         }
     }
 
@@ -144,7 +151,8 @@ impl RunCursor {
     pub(super) fn missing_piece(&self, index: Index, end: Index, max: u64) -> Option<Range<u64>> {
         let header = self.header.as_ref().filter(|_| self.cached.is_none())?;
         let first = self.start_of(index)?..self.table_entry(index)?.0;
-        if first.is_empty() || self.payloads.get(&first).is_some() {
+        let (stored, _) = self.stored_range(first.clone())?;
+        if first.is_empty() || self.payloads.get(&stored).is_some() {
             return None;
         }
         let ends = header.runs_from(index)?.iter().take_while(|run| run.first.index < end);
@@ -154,7 +162,32 @@ impl RunCursor {
         });
         let limit = first.start.saturating_add(max);
         let last = ends.take(PIECE_ENTRIES_MAX).take_while(|&end| end <= limit).last();
-        Some(first.start..last.unwrap_or(first.end))
+        let last = last.unwrap_or(first.end);
+        Some(stored.start..self.stored_range(last - 1..last)?.0.end)
+    }
+
+    /// Whether the payloads are in blocks. They are then not verified ahead.
+    pub(super) const fn has_blocks(&self) -> bool {
+        self.position.batch_with_blocks.is_some()
+    }
+
+    /// Returns the part of a compressed block that the entry `index` accounts for, if it is in one
+    /// and the cursor is at its run.
+    pub(super) fn share_of_block(&self, index: Index) -> Option<u64> {
+        if !self.has_blocks() || !(self.position.first.index..self.position.next).contains(&index) {
+            return None;
+        }
+        let (block, in_block) =
+            self.stored_range(self.start_of(index)?..self.table_entry(index)?.0)?;
+        Some(in_block?.share_of(block.end - block.start))
+    }
+
+    /// Returns the file range that stores the payload which the entry table places at `plain`.
+    #[inline]
+    fn stored_range(&self, plain: Range<u64>) -> Option<(Range<u64>, Option<InBlock>)> {
+        let Some(batch) = self.position.batch_with_blocks else { return Some((plain, None)) };
+        let in_batch = |offset: u64| usize::try_from(offset - batch).ok();
+        Some(self.tables.stored_range(batch, in_batch(plain.start)?..in_batch(plain.end)?))
     }
 
     /// Continues with the bytes that were read for [`Self::missing_piece`].
@@ -227,13 +260,20 @@ impl RunCursor {
         let start = self.start_of(index)?;
         let (end, crc) = self.table_entry(index)?;
         let id = EntryId { index, ..self.position.first };
-        let len = usize::try_from(end - start).ok()?;
-        let bytes = self.cached.as_ref().and_then(|it| it.payload(self.in_payloads(start), len));
+        let (range, in_block) = self.stored_range(start..end)?;
+        let from = self.in_payloads(range.start);
+        let len = usize::try_from(range.end - range.start).ok()?;
+        let bytes = self.cached.as_ref().and_then(|it| it.payload(from, len));
         let checksum = plain_checksum(crc, self.checksum_field(index)?);
-        let payload = PayloadRef { id, range: start..end, crc, checksum, bytes };
+        let payload = PayloadRef { id, range, in_block, crc, checksum, bytes };
         let in_region = uses_region && payload.bytes.is_none();
         let payload = if in_region { payload.in_region(&self.payloads) } else { payload };
         Some(payload.copied_if(self.copies))
+    }
+
+    /// Reads and verifies a payload that [`Self::payload`] has located.
+    pub(super) fn read(&mut self, log: &PublishedLog, payload: PayloadRef) -> Result<StoredEntry> {
+        log.read_next_payload(&self.segment, payload, &mut self.last_block)
     }
 
     /// Returns the plaintext checksum of `index` as it is stored. It is empty in a plain directory.

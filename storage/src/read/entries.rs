@@ -131,6 +131,9 @@ impl Entries {
         // A faulty entry must take the slow path, which clears its record if it is readable.
         let end = end.min(self.published.faulty.next_from(index + 1));
         let run = self.run.as_mut().ok_or_else(|| missing_entry(&self.published, index))?;
+        if run.has_blocks() {
+            return self.read_from_run(true).map(|stored| stored.entry);
+        }
         // Entries that need a copy are not verified ahead, so that the fast path never copies.
         run.verify(index, if run.copies { end.min(index + 1) } else { end });
         if let Some(mut entry) = run.take(index) {
@@ -146,23 +149,35 @@ impl Entries {
     /// Reads and verifies the next entry, which is in the cursor's run. With `uses_region`, the
     /// payload is taken from the cursor's region if it is there.
     #[inline(never)]
-    fn read_from_run(&self, uses_region: bool) -> Result<StoredEntry> {
-        let payload = |run: &RunCursor| run.payload(self.next, uses_region);
-        let found = self.run.as_ref().and_then(|run| Some((run, payload(run)?)));
-        let (run, payload) = found.ok_or_else(|| missing_entry(&self.published, self.next))?;
-        self.published.read_payload(&run.segment, payload)
+    fn read_from_run(&mut self, uses_region: bool) -> Result<StoredEntry> {
+        let found =
+            self.run.as_mut().and_then(|run| Some((run.payload(self.next, uses_region)?, run)));
+        let (payload, run) = found.ok_or_else(|| missing_entry(&self.published, self.next))?;
+        run.read(&self.published, payload)
     }
 
     /// Converts the iterator to one that does not decode the entries. Its byte limit then applies
     /// to the stored payloads.
     pub(crate) fn stored(mut self) -> impl Iterator<Item = Result<StoredEntry>> {
+        std::iter::from_fn(move || self.next_stored())
+    }
+
+    /// Like [`Self::stored`], for the bytes that each payload takes on disk.
+    pub(super) fn stored_lens(mut self) -> impl Iterator<Item = Result<u64>> {
         std::iter::from_fn(move || {
-            let stored = (self.next < self.end).then(|| self.step_stored())?;
-            match stored {
-                Ok(stored) => self.advance(stored.entry.payload.len()).then_some(Ok(stored)),
-                Err(e) => self.fail(e),
-            }
+            let len = |StoredEntry { entry, .. }, run: Option<&RunCursor>| {
+                let share = run.and_then(|run| run.share_of_block(entry.id.index));
+                share.unwrap_or(entry.payload.len() as u64)
+            };
+            Some(self.next_stored()?.map(|stored| len(stored, self.run.as_ref())))
         })
+    }
+
+    fn next_stored(&mut self) -> Option<Result<StoredEntry>> {
+        match (self.next < self.end).then(|| self.step_stored())? {
+            Ok(stored) => self.advance(stored.entry.payload.len()).then_some(Ok(stored)),
+            Err(e) => self.fail(e),
+        }
     }
 
     /// Moves past the next entry, whose payload has `len` bytes. If that exceeds the budget, ends

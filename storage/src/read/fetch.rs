@@ -9,7 +9,9 @@ use bytes::Bytes;
 
 use super::{PROBE_LEN, STRIDE, missing_entry};
 use crate::{
-    batch::{BATCH_HEADER_LEN, BatchHeader, LARGE_BATCH_LEN, crc, stored::StoredEntry},
+    batch::{
+        BATCH_HEADER_LEN, BatchHeader, LARGE_BATCH_LEN, crc, packed::LastBlock, stored::StoredEntry,
+    },
     entry::{Entry, Index},
     envelope::Mode,
     error::{Error, Evidence, Reason, Result},
@@ -56,7 +58,7 @@ impl PayloadRef {
     /// data. The returned entry then does not keep that buffer alive. Large payloads are not
     /// copied, because they normally have a buffer of their own.
     pub(super) fn copied_if(self, is_wasteful: bool) -> Self {
-        let copies = is_wasteful && self.len() < LARGE_BATCH_LEN as u64;
+        let copies = is_wasteful && self.in_block.is_none() && self.len() < LARGE_BATCH_LEN as u64;
         let copy = |bytes: Bytes| if copies { Bytes::copy_from_slice(&bytes) } else { bytes };
         Self { bytes: self.bytes.map(copy), ..self }
     }
@@ -323,7 +325,7 @@ impl PublishedLog {
         );
         let first = run.run.first.index.max(wanted.start);
         let end = (run.run.last() + 1).min(wanted.end).min(location.next);
-        if !run.is_only_run {
+        if !run.is_only_run || !run.blocks.is_empty() {
             return;
         }
         let locations = (first..end).map_while(|index| {
@@ -372,16 +374,38 @@ impl PublishedLog {
         segment: &Segment,
         payload: PayloadRef,
     ) -> Result<StoredEntry> {
-        let PayloadRef { id, range, crc, checksum, bytes } = payload;
+        self.read_next_payload(segment, payload, &mut LastBlock::default())
+    }
+
+    /// Like [`Self::read_payload`], for one of several payloads of `segment` that may share a block.
+    #[inline(always)]
+    pub(super) fn read_next_payload(
+        &self,
+        segment: &Segment,
+        payload: PayloadRef,
+        last: &mut LastBlock,
+    ) -> Result<StoredEntry> {
+        let PayloadRef { id, range, in_block, crc, checksum, bytes } = payload;
         let len = usize::try_from(range.end - range.start).unwrap_or(usize::MAX);
-        let payload = match bytes {
-            Some(bytes) => bytes,
-            None => self.read_region(segment, range.start, len)?.bytes,
+        let read = || match bytes {
+            Some(bytes) => Ok(bytes),
+            None => self.read_region(segment, range.start, len).map(|region| region.bytes),
         };
-        if payload.len() != len || crc::hash(&payload) != crc {
-            return Err(corrupt_entry(segment, range.start, id.index, Reason::Payload));
+        let payload = match in_block {
+            None => Some(read()?).filter(|payload| payload.len() == len),
+            Some(in_block) => {
+                if !last.is_at(range.start) {
+                    last.load(range.start, &read()?, in_block);
+                }
+                last.take(in_block)
+            }
+        };
+        match payload {
+            Some(payload) if crc::hash(&payload) == crc => {
+                Ok(StoredEntry { entry: Entry { id, payload }, checksum })
+            }
+            _ => Err(corrupt_entry(segment, range.start, id.index, Reason::Payload)),
         }
-        Ok(StoredEntry { entry: Entry { id, payload }, checksum })
     }
 
     /// Finds the payload that refills `index` in the batch at `offset`.

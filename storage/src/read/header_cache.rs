@@ -40,8 +40,10 @@ pub(super) struct RunPosition {
     pub(super) count: u32,
     /// Offset of the run's entry table in the region that holds the batch header.
     pub(super) table: usize,
-    /// File offset of the run's payloads.
+    /// File offset of the run's payloads, as if they were in no block.
     pub(super) body: u64,
+    /// File offset of the batch, if it has blocks.
+    pub(super) batch_with_blocks: Option<u64>,
     /// One past the last live index of the run.
     pub(super) next: Index,
     /// File offset at which to search for the entry that follows the run.
@@ -58,6 +60,7 @@ impl RunPosition {
             count: run.run.count,
             table: batch_start + run.table,
             body: run.batch + run.run.body as u64,
+            batch_with_blocks: (!run.blocks.is_empty()).then_some(run.batch),
             next: run.next,
             after: run.after,
         }

@@ -12,7 +12,10 @@ use bytes::Bytes;
 use crate::{
     batch::{
         BATCH_HEADER_LEN, BatchHeader, EntryRun, Format, GroupSection, Section,
-        groups::GroupNumber, is_zero, marker_offset, stored::Lost,
+        groups::GroupNumber,
+        is_zero, marker_offset,
+        packed::{Blocks, Extent, InBlock},
+        stored::Lost,
     },
     entry::{EntryId, Index},
     envelope::{Mode, PlainChecksum},
@@ -133,7 +136,7 @@ impl Region {
         if run.mode != self.mode || !header.is_crc_valid(bytes, self.salt, offset) {
             return Some(Lookup::BadHeader { offset });
         }
-        let location = RunLocation::new(header, offset, run, remaining);
+        let location = RunLocation::new(header, offset, (run, sections.blocks()), remaining);
         Some(Lookup::Run(RunLocation { next, is_only_run: runs == 1, ..location }))
     }
 
@@ -155,6 +158,7 @@ impl Region {
                 if let Section::Entries(run) | Section::Rewrite(run) = body
                     && (number, run.mode) == (self.group, self.mode)
                 {
+                    let run = (run, sections.blocks());
                     return Some(RunLocation::new(header, offset, run, sections.remaining_len()));
                 }
             }
@@ -187,11 +191,21 @@ impl Region {
             if let Section::Refill { id, crc, body, mode, checksum } = body
                 && (number, id.index, mode) == (self.group, index, self.mode)
             {
-                let range = offset + body.start as u64..offset + body.end as u64;
-                found = Some(PayloadRef { id, range, crc, checksum, bytes: None });
+                let (range, in_block) = self.stored_range(offset, body);
+                found = Some(PayloadRef { id, range, in_block, crc, checksum, bytes: None });
             }
         }
         found
+    }
+
+    /// Returns the file range that stores a payload of the batch at `offset`, whose sections are in
+    /// the region. `payload` is the range that its section gives.
+    pub(super) fn stored_range(
+        &self,
+        offset: u64,
+        payload: Range<usize>,
+    ) -> (Range<u64>, Option<InBlock>) {
+        in_file(offset, Blocks::of(self.tail(offset)).locate(payload))
     }
 
     /// Returns what the batch at `offset` records about `index`, if it rewrote that entry without
@@ -231,6 +245,7 @@ impl Region {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RunLocation<'a> {
     pub(crate) run: EntryRun<'a>,
+    pub(crate) blocks: Blocks<'a>,
     /// One past the last entry that no later run of the same batch replaces.
     pub(crate) next: Index,
     /// Offset of the batch.
@@ -250,10 +265,16 @@ pub(crate) struct RunLocation<'a> {
 impl<'a> RunLocation<'a> {
     /// Describes a run in the batch at `offset`, whose section is followed by `remaining` bytes of
     /// sections. It takes no account of the batch's other runs.
-    fn new(header: &BatchHeader, offset: u64, run: EntryRun<'a>, remaining: usize) -> Self {
+    fn new(
+        header: &BatchHeader,
+        offset: u64,
+        (run, blocks): (EntryRun<'a>, Blocks<'a>),
+        remaining: usize,
+    ) -> Self {
         let end = offset + header.len() as u64;
         Self {
             run,
+            blocks,
             next: run.last() + 1,
             batch: offset,
             header_len: header.metadata_len(),
@@ -284,10 +305,11 @@ impl<'a> RunLocation<'a> {
     pub(crate) fn payload(&self, index: Index) -> PayloadRef {
         let i = u32::try_from(index - self.run.first.index).expect("the index is in the run");
         let (range, crc) = self.run.payload(i);
-        let range = self.batch + range.start as u64..self.batch + range.end as u64;
+        let (range, in_block) = in_file(self.batch, self.blocks.locate(range));
         PayloadRef {
             id: self.run.id(index),
             range,
+            in_block,
             crc,
             checksum: self.run.checksum(i),
             bytes: None,
@@ -295,15 +317,23 @@ impl<'a> RunLocation<'a> {
     }
 }
 
+/// Converts an extent of the batch at `offset` to file offsets.
+#[inline]
+const fn in_file(offset: u64, extent: Extent) -> (Range<u64>, Option<InBlock>) {
+    (offset + extent.stored.start as u64..offset + extent.stored.end as u64, extent.in_block)
+}
+
 /// The location and checksum of a payload in its segment.
 #[derive(Clone, Debug)]
 pub(crate) struct PayloadRef {
     pub(crate) id: EntryId,
     pub(crate) range: Range<u64>,
-    /// The CRC of the stored bytes.
+    /// Set if `range` is a compressed block that contains the payload.
+    pub(crate) in_block: Option<InBlock>,
+    /// The CRC of the payload, or of its envelope.
     pub(crate) crc: u32,
     pub(crate) checksum: PlainChecksum,
-    /// The payload, if it is already in memory. It has not been verified.
+    /// The bytes of `range`, if they are already in memory. They have not been verified.
     pub(crate) bytes: Option<Bytes>,
 }
 

@@ -31,7 +31,7 @@ use std::{ops::Range, sync::Arc};
 use bytes::Bytes;
 
 use crate::{
-    batch::{Class, SnapshotMark, stored::StoredEntry},
+    batch::{Class, SnapshotMark},
     entry::{Entry, EntryId, FaultyEntry, Index, Term},
     envelope::Mode,
     error::{Error, Evidence, Reason, Result},
@@ -83,10 +83,10 @@ impl LogReader {
         self.published.shared.pending_io.oldest()
     }
 
-    /// Returns how the directory stores payloads. The mode never changes.
+    /// Returns how the directory stores payloads. The mode does not change while it is open.
     #[must_use]
     pub fn mode(&self) -> Mode {
-        self.published.mode
+        self.published.shared.codec.encoding().directory_mode()
     }
 
     /// Returns the first index of the log.
@@ -252,13 +252,12 @@ impl LogReader {
         }
     }
 
-    /// Like [`Self::entries`], but returns and counts the stored bytes without decoding them.
-    pub(crate) fn stored_entries(
+    /// Reads the entries in `range`, and returns the bytes that each payload takes on disk.
+    pub(crate) fn stored_lens(
         &self,
         range: Range<Index>,
-        max_bytes: u64,
-    ) -> impl Iterator<Item = Result<StoredEntry>> + use<> {
-        self.entries(range, max_bytes).stored()
+    ) -> impl Iterator<Item = Result<u64>> + use<> {
+        self.entries(range, u64::MAX).stored_lens()
     }
 
     /// Returns the total length of the sealed segments whose entries all lie in `range`, without
@@ -283,7 +282,7 @@ impl LogReader {
         let next = version.state.next;
         let mut bytes = (next - first).saturating_mul(ENTRY_OVERHEAD) + HARD_STATE_BYTES;
         let mut at = first;
-        let overhead = self.mode().envelope_overhead() as u64;
+        let overhead = self.published.mode.envelope_overhead() as u64;
         // If the index rows cannot be loaded, only the per-entry overhead is counted.
         for location in version.index.row_locations(first, next).unwrap_or_default() {
             let is_whole_row = location.row.first == at;
@@ -293,10 +292,8 @@ impl LogReader {
                 // The row's total includes entries before `at`.
                 None
             };
-            let stored = known.unwrap_or_else(|| {
-                let cut = self.stored_entries(at..location.next, u64::MAX);
-                cut.filter_map(Result::ok).map(|stored| stored.entry.payload.len() as u64).sum()
-            });
+            let measure = || self.stored_lens(at..location.next).filter_map(Result::ok).sum();
+            let stored = known.unwrap_or_else(measure);
             bytes += stored.saturating_sub((location.next - at).saturating_mul(overhead));
             at = location.next;
         }

@@ -33,9 +33,9 @@ impl LogReader {
             if !cursor.as_mut().is_some_and(|cursor| cursor.seek(index)) {
                 cursor = log.recent_cursor(&version, index);
             }
-            let run = cursor.as_ref()?;
+            let run = cursor.as_mut()?;
             let payload = run.payload(index, true).filter(|payload| payload.bytes.is_some())?;
-            let stored = log.read_payload(&run.segment, payload).ok()?;
+            let stored = run.read(log, payload).ok()?;
             let entry = match &mut decoder {
                 Some(decoder) => log.decode(&version, stored, decoder).ok()?,
                 None => stored.entry,

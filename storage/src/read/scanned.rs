@@ -12,7 +12,9 @@ use std::{ops::Range, sync::Arc};
 use bytes::Bytes;
 
 use crate::{
-    batch::{EntryRun, GroupSection, Section, groups::GroupNumber, stored::StoredEntry},
+    batch::{
+        EntryRun, GroupSection, Payloads, Section, crc, groups::GroupNumber, stored::StoredEntry,
+    },
     entry::{Entry, EntryId, Index},
     envelope::PlainChecksum,
     group::Version,
@@ -78,11 +80,12 @@ impl ScannedEntries {
             && let Ok((ScanStep::Batch(batch), bytes)) = scan.next()
         {
             let sections = segment.header.format.sections(&batch.header, bytes);
+            let mut payloads = Payloads::of(bytes);
             for GroupSection { number, body, .. } in sections.map_while(Result::ok) {
                 if let Section::Entries(run) = body
                     && let Some(at) = found.position(number)
                 {
-                    found.memory_use += found.groups[at].add(batch.offset, &run, bytes);
+                    found.memory_use += found.groups[at].add(batch.offset, &run, &mut payloads);
                 }
             }
             found.shrink_to(memory_max);
@@ -156,18 +159,21 @@ impl ScannedGroup {
         })
     }
 
-    /// Collects the live entries of a run in the verified batch `bytes` at offset `batch`. Returns
+    /// Collects the live entries of a run in the verified batch at offset `batch`. Returns
     /// the additional memory.
-    fn add(&mut self, batch: u64, run: &EntryRun<'_>, bytes: &[u8]) -> usize {
+    fn add(&mut self, batch: u64, run: &EntryRun<'_>, payloads: &mut Payloads<'_>) -> usize {
         let before = self.memory_use();
         if std::mem::replace(&mut self.last_batch, batch) == batch {
             // This run may replace entries of the batch's earlier one.
             self.records.truncate(self.records.partition_point(|record| record.batch < batch));
-        } else if run.count <= RUN_COUNT_MAX && run.appended().bytes <= RUN_BYTES_MAX {
+        } else if run.count <= RUN_COUNT_MAX && u64::from(run.payloads_len()) <= RUN_BYTES_MAX {
             for i in 0..run.count {
                 let id = run.id(run.first.index + Index::from(i));
+                let (range, stored_crc) = run.payload(i);
+                let is_verified = !payloads.has_blocks();
                 if self.live.contains(&id.index)
-                    && let Some(payload) = bytes.get(run.payload(i).0)
+                    && let Some(payload) = payloads.get(range)
+                    && (is_verified || crc::hash(payload) == stored_crc)
                 {
                     let start = self.payloads.len();
                     self.payloads.extend_from_slice(payload);

@@ -126,7 +126,9 @@ impl SegmentWriter {
         let ops = GroupOps { number, created: None, ops: &[op], is_destroyed: false };
         // Readers reject longer batches. An entry from a replica can outgrow the limit when it is
         // encoded for this log.
-        self.copy(encode_groups(&[ops], BATCH_LEN_MAX)?.into_vec(), &[number])
+        let compressor = self.header.encoding.compressor_for_copies();
+        let batch = encode_groups(&[ops], BATCH_LEN_MAX, compressor.as_ref())?;
+        self.copy(batch.into_vec(), &[number])
     }
 
     /// Makes the next batch of a group link to a batch that does not exist. This preserves the

@@ -7,19 +7,14 @@
 //! data, so that it can be repaired later. A *link* is the distance, in sequence numbers, from a
 //! group's batch to that group's previous batch.
 
-use std::{
-    collections::BTreeMap,
-    ops::{ControlFlow, Range},
-};
-
-use byteorder::{ByteOrder, LittleEndian as LE};
+use std::{collections::BTreeMap, ops::ControlFlow};
 
 use crate::{
     assess::{AssessedLog, Assessment},
     batch::{
-        BATCH_HEADER_LEN, BatchHeader, GroupSection, GroupSections, Section,
+        Section,
+        filter::filter_sections,
         groups::{GroupNumber, changes::GroupChange, seq_distance},
-        header_field, pad8,
     },
     clients::losses::is_ordered_loss_slot,
     error::Result,
@@ -73,8 +68,10 @@ pub(super) fn copy_groups(
                     && !bad_slots.contains(&number)
                     && !is_superseded(section, &store.logs[&number])
             };
+            let compressor =
+                newest.header.encoding.compressor_for_copies().filter(|_| at.bodies.is_ok());
             if !at.header.is_marker()
-                && let Some((batch, writers)) = filter_sections(bytes, wanted)
+                && let Some((batch, writers)) = filter_sections(bytes, compressor.as_ref(), wanted)
             {
                 result = writer.copy(batch, &writers);
             }
@@ -91,59 +88,5 @@ fn is_superseded(section: &Section<'_>, log: &AssessedLog) -> bool {
         Section::AcknowledgeLoss => true,
         Section::Meta(slot) => is_ordered_loss_slot(slot.key) && log.hidden.any,
         _ => false,
-    }
-}
-
-/// Builds a batch from the wanted sections of `bytes`, which is a complete batch with valid
-/// sections. Only the length fields of the new header are set. Returns the batch and the groups
-/// that wrote to it, or `None` if no section is wanted.
-fn filter_sections(
-    bytes: &[u8],
-    wanted: impl Fn(GroupNumber, &Section<'_>) -> bool,
-) -> Option<(Vec<u8>, Vec<GroupNumber>)> {
-    let header = BatchHeader::peek_any(bytes)?;
-    let mut batch = vec![0; BATCH_HEADER_LEN];
-    let mut bodies = Vec::new();
-    let mut groups: Vec<GroupNumber> = Vec::new();
-    let mut all = GroupSections::of(&header, bytes);
-    loop {
-        let from = header.metadata_len() - all.remaining_len();
-        let Some(Ok(GroupSection { number, body: content, .. })) = all.next() else { break };
-        if !wanted(number, &content) {
-            continue;
-        }
-        batch.extend_from_slice(&bytes[from..header.metadata_len() - all.remaining_len()]);
-        bodies.extend(body(&content));
-        // A rewrite only moves existing entries, so it does not count as a write by the group, and
-        // the group's next batch does not link to it.
-        let is_rewrite = matches!(content, Section::Rewrite(_) | Section::RewriteLost(..));
-        if !is_rewrite && groups.last() != Some(&number) {
-            groups.push(number);
-        }
-    }
-    let sections = batch.len() - BATCH_HEADER_LEN;
-    for body in bodies {
-        batch.extend_from_slice(&bytes[body]);
-    }
-    let body = batch.len() - BATCH_HEADER_LEN - sections;
-    let why_it_fits = "the filtered batch is no larger than the original";
-    LE::write_u32(
-        &mut batch[header_field::SECTIONS_LEN],
-        u32::try_from(sections).expect(why_it_fits),
-    );
-    LE::write_u32(&mut batch[header_field::BODY_LEN], u32::try_from(body).expect(why_it_fits));
-    batch.resize(pad8(batch.len()), 0);
-    (sections > 0).then_some((batch, groups))
-}
-
-/// Returns the byte range of a section's payloads or slot value within its batch.
-fn body(content: &Section<'_>) -> Option<Range<usize>> {
-    match content {
-        Section::Entries(run) | Section::Rewrite(run) => {
-            Some(run.payload(0).0.start..run.payload(run.count - 1).0.end)
-        }
-        Section::Meta(slot) => Some(slot.body.clone()),
-        Section::Refill { body, .. } => Some(body.clone()),
-        _ => None,
     }
 }

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use crate::{
     assess::ledger::{EntryLocation, EntryRange, EntryStatus, Origin},
     batch::{
-        BATCH_HEADER_LEN, BatchHeader, GroupSection, GroupSections, Section, groups::GroupNumber,
-        stored::StoredEntry,
+        BATCH_HEADER_LEN, BatchHeader, GroupSection, GroupSections, Payloads, Section,
+        groups::GroupNumber, header_field, stored::StoredEntry,
     },
     entry::{Entry, EntryId, Index},
     envelope::PlainChecksum,
@@ -174,6 +174,7 @@ impl RangeReader<'_, '_> {
                 bytes.extend_from_slice(bodies.map_err(|e| segment.io(e))?);
                 let sections_len = part.sections.end - part.sections.start;
                 let body_len = part.bodies.end - part.bodies.start;
+                bytes[header_field::SECTIONS_LEN].copy_from_slice(&sections_len.to_le_bytes());
                 let header = BatchHeader { sections_len, body_len, seq: 0, durable: 0, flags: 0 };
                 if self.visit(part.batch.into(), &header, &bytes, origin)?.is_break() {
                     return Ok(ControlFlow::Break(()));
@@ -191,17 +192,16 @@ impl RangeReader<'_, '_> {
         bytes: &[u8],
         origin: Origin,
     ) -> Result<ControlFlow<()>> {
-        let mut copy = None;
+        let mut payloads = Payloads::of(bytes);
         let sections = own_sections(header, bytes, self.number);
         while self.next <= self.range.last
             && let Some(id) = self.range.status.id(self.next)
             && let Some(Payload { body, crc, checksum }) = find_payload(&sections, id, origin)
-            && bytes.get(body.clone()).is_some()
         {
-            let payload = copy.get_or_insert_with(|| Bytes::copy_from_slice(bytes)).slice(body);
-            if crc32fast::hash(&payload) != crc {
+            let payload = payloads.get(body).filter(|payload| crc32fast::hash(payload) == crc);
+            let Some(payload) = payload.map(Bytes::copy_from_slice) else {
                 return Err(self.corrupt(offset, Reason::Payload));
-            }
+            };
             if (self.each)(StoredEntry { entry: Entry { id, payload }, checksum })?.is_break() {
                 return Ok(ControlFlow::Break(()));
             }

@@ -15,7 +15,7 @@ use super::{
     walk::{WalkChecks, WalkEvent},
 };
 use crate::{
-    batch::{GroupSection, GroupSections, Section, groups::GroupNumber},
+    batch::{BATCH_HEADER_LEN, GroupSection, GroupSections, Section, groups::GroupNumber},
     error::Result,
     layout::SegmentId,
 };
@@ -82,17 +82,25 @@ fn parts_of(at: &FoundBatch, bytes: &[u8]) -> Option<Vec<(GroupNumber, BatchPart
         let from = position(&all);
         let Some(Ok(GroupSection { number, body, .. })) = all.next() else { break };
         let (Section::Entries(run) | Section::Rewrite(run)) = body else { continue };
+        if all.is_packed() {
+            // Its sections and blocks cannot be decoded apart from each other.
+            let bodies = at.header.metadata_len()..at.header.content_len();
+            spans.insert(number, (BATCH_HEADER_LEN..bodies.start, bodies));
+            continue;
+        }
         let start = run.payload(0).0.start;
         let (sections, bodies) = spans.entry(number).or_insert((from..from, start..start));
         sections.end = position(&all);
         bodies.end = run.payload(run.count - 1).0.end;
     }
     let in_file = |offset: usize| u32::try_from(at.offset + offset as u64).ok();
+    let shared_crc = bytes.get(BATCH_HEADER_LEN..at.header.metadata_len());
+    let shared_crc = shared_crc.filter(|_| all.is_packed()).map(crc32fast::hash);
     let parts = spans.into_iter().map(|(number, (sections, bodies))| {
         let part = BatchPart {
             batch: in_file(0)?,
             sections: in_file(sections.start)?..in_file(sections.end)?,
-            sections_crc: crc32fast::hash(bytes.get(sections)?),
+            sections_crc: shared_crc.or_else(|| bytes.get(sections).map(crc32fast::hash))?,
             bodies: in_file(bodies.start)?..in_file(bodies.end)?,
         };
         Some((number, part))

@@ -342,10 +342,10 @@ mod tests {
         assert_eq!(SegmentHeader::decode(&copy), Err(newer));
         for (feature, refused) in [(16, false), (24, true), (32, true)] {
             let mut copy = header().encode();
-            copy[feature] = 8;
+            copy[feature] = 16;
             let crc = crc32fast::hash(&copy[..128]);
             LE::write_u32(&mut copy[128..132], crc);
-            let newer = HeaderError::Newer { major: 1, minor: 0, incompat: 8 };
+            let newer = HeaderError::Newer { major: 1, minor: 0, incompat: 16 };
             let wanted = if refused { Err(newer) } else { Ok(header()) };
             assert_eq!(SegmentHeader::decode(&copy), wanted, "features at {feature}");
         }

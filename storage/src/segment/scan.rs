@@ -115,11 +115,6 @@ impl FoundBatch {
         let reuses_seq = self.state || self.header.is_marker();
         if reuses_seq { self.header.seq } else { self.header.seq.wrapping_sub(1) }
     }
-
-    /// Returns whether one of the batch's payloads matches its stored `crc`.
-    pub(crate) fn is_payload_valid(&self, payload: &[u8], crc: u32) -> bool {
-        self.bodies.is_ok() || crc32fast::hash(payload) == crc
-    }
 }
 
 /// The parameters needed to read and validate the batches of one segment.

@@ -88,7 +88,7 @@ impl SnapshotReader {
             // The data key is bound to the directory's id. `of_group` is its own inverse.
             let group = SnapshotName::parse(name).map_or(0, |name| name.group);
             let directory_id = reader.header.log_id.of_group(group);
-            let settings = Settings { keys: keys.into(), compression: false };
+            let settings = Settings { keys: keys.into(), ..Settings::default() };
             let codec = Codec::open(&settings, &reader.encoding, directory_id, &reader.path)?;
             reader.unlock(&codec)?;
         }

@@ -90,7 +90,7 @@ impl Wal {
             }
             log.newest()
         });
-        plan_batch(write.parts, versions, self.stored_len_max(max))
+        plan_batch(write.parts, versions, self.stored_len_max(max), self.codec().compressor())
     }
 
     /// Calls `then` with the stored form of `write`.
@@ -139,7 +139,7 @@ impl Wal {
             first = state.next;
             let ops = [entries.op(self.codec(), log.log_id, EntryId::new(first, term))?];
             let max = self.stored_len_max(self.options.batch_max);
-            plan_batch(&[group_ops(log, &ops)], [&version], max)
+            plan_batch(&[group_ops(log, &ops)], [&version], max, self.codec().compressor())
         })?;
         Ok((seq, first))
     }

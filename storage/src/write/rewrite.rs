@@ -10,8 +10,9 @@
 //! INVARIANT: a rewrite changes no group's log. It skips entries that were trimmed, truncated or
 //! refilled after they were read.
 //!
-//! INVARIANT: stored bytes are copied without decoding them, so a rewrite never makes an entry
-//! longer. The size of the ballast depends on that.
+//! INVARIANT: envelopes are copied without decoding them, so a rewrite never makes one longer. The
+//! payloads of packed batches are compressed again with their new neighbors, and take at most their
+//! plain length.
 
 use std::{
     collections::BTreeSet,
@@ -22,14 +23,15 @@ use std::{
 
 use crate::{
     batch::{
-        change::AppendedRun,
+        BatchHeader,
         groups::{
             GroupNumber,
+            changes::{GroupChanges, decode_changes},
             write::{RewriteOp, encode_rewrite},
         },
         stored::{Lost, StoredEntries},
     },
-    entry::{Entry, Index},
+    entry::Index,
     error::{Error, Result},
     group::{SpaceClass, Version, undo::Undo},
     layout::SegmentId,
@@ -183,25 +185,6 @@ impl RewriteItem {
         match &self.content {
             RewriteContent::Entries(entries) => vec![RewriteOp::Entries(number, entries)],
             RewriteContent::Abandoned(entries) => entries.iter().map(abandon).collect(),
-        }
-    }
-
-    /// Splits the entries into runs with the same term and tag.
-    fn runs(&self) -> Vec<AppendedRun> {
-        let run = |run: &[Entry]| AppendedRun {
-            first: run[0].id,
-            count: run.len() as u64,
-            bytes: run.iter().map(|entry| entry.payload.len() as u64).sum(),
-        };
-        let kind = |entry: &Entry| (entry.id.term, entry.id.tag);
-        match &self.content {
-            RewriteContent::Entries(stored) => {
-                stored.entries().chunk_by(|a, b| kind(a) == kind(b)).map(run).collect()
-            }
-            RewriteContent::Abandoned(entries) => {
-                let run = |it: &FaultRecord| AppendedRun { first: it.id(), count: 1, bytes: 0 };
-                entries.iter().map(run).collect()
-            }
         }
     }
 
@@ -380,7 +363,7 @@ fn write_items(wal: &Wal, from: SegmentId, mut items: Vec<RewriteItem>) -> Resul
     let encode = |items: &[RewriteItem]| {
         let ops: Vec<_> = items.iter().flat_map(RewriteItem::ops).collect();
         // If the batch exceeds the active segment's limit, admission starts a suitable segment.
-        encode_rewrite(&ops, u64::MAX)
+        encode_rewrite(&ops, u64::MAX, wal.codec().encoding().compressor_for_copies().as_ref())
     };
     let count = |items: &[RewriteItem]| items.iter().map(|it| it.indexes().count()).sum::<usize>();
     let mut bytes = encode(&items)?;
@@ -402,15 +385,20 @@ fn write_items(wal: &Wal, from: SegmentId, mut items: Vec<RewriteItem>) -> Resul
     let before = |log: &PublishedLog| Arc::clone(&log.newest_in(writer.stream.active()));
     let undo = items.iter().map(|item| (item.log.number, Undo::Version(before(&item.log))));
     let undo = undo.collect();
+    let header = BatchHeader::peek_any(bytes.prefix_mut()).expect("an encoded batch has a header");
+    let Ok(GroupChanges::Rewritten(records)) = decode_changes(&header, bytes.prefix_mut()) else {
+        return Err(writer.stream.poison("a batch of rewritten entries is malformed".to_owned()));
+    };
     let WrittenBatch { segment, offset, end, seq, bytes } = writer.stream.append(bytes, None)?;
     let cached = CachedBatch { segment, offset, end, seq, bytes, undo };
     if let Some(tail) = &mut writer.staging.tail {
         tail.record(Some(&cached), None);
     }
     drop(wal.read_shared.cache_batch(cached, &mut writer.stream));
-    for item in &items {
+    for (item, records) in items.iter().zip(records.chunk_by(|a, b| a.number() == b.number())) {
+        debug_assert_eq!(item.log.number, records[0].number(), "each item is another group");
         let mut after = Version::clone(&item.log.version());
-        for run in item.runs() {
+        for run in records.iter().map(|record| record.run()) {
             after.record_rewrite(&run, offset);
             debug_assert_eq!(
                 after.index.id(run.first.index),

@@ -124,8 +124,7 @@ impl Usage {
     ) -> Self {
         let read_row = |log: &Arc<PublishedLog>, indexes| {
             let reader = LogReader { published: Arc::clone(log) };
-            let entries = reader.stored_entries(indexes, u64::MAX);
-            entries.map(|stored| Some(stored.ok()?.entry.payload.len() as u64)).sum()
+            reader.stored_lens(indexes).map(Result::ok).sum()
         };
         self.add_entries(logs, read_row, &first_of);
         for log in logs {

@@ -23,8 +23,10 @@ use super::{
 const FIRST_KEY: [u8; 32] = *b"the first key of the fixtures...";
 const CURRENT_KEY: [u8; 32] = *b"the second key of the fixtures..";
 
-const BUILDERS: [FixtureBuilder; 3] =
-    [("compressed", compressed), ("encrypted", encrypted), ("encrypted-groups", encrypted_groups)];
+/// The fixture `compressed` was written like `encrypted`, without keys, by a release that gave a new
+/// compressed directory envelopes.
+const BUILDERS: [FixtureBuilder; 2] =
+    [("encrypted", encrypted), ("encrypted-groups", encrypted_groups)];
 
 /// The incompatible feature bits.
 const GROUPS: u64 = 1;
@@ -74,13 +76,26 @@ fn each_fixture_has_its_feature_bits_and_its_contents() {
 }
 
 #[test]
+fn a_compressed_directory_of_an_earlier_release_keeps_its_format() {
+    let sim = load(&fixtures("envelopes").join("compressed/data"));
+    let (mut log, _) = Log::open_on(Arc::new(sim.clone()), options().compression(true)).unwrap();
+    let before = log.live_bytes();
+    append(&mut log, 8..9, 1, 3000);
+    assert!(log.live_bytes() - before < 300);
+    log.close().unwrap();
+    assert_eq!(features(&sim), ENVELOPES);
+    let (log, _) = Log::open_on(Arc::new(sim), options()).unwrap();
+    assert_eq!(log.at(8).unwrap(), entry(8, 1, 3000));
+}
+
+#[test]
 #[ignore = "writes fixtures that are missing"]
 fn make_fixtures() {
     make_missing("envelopes", &BUILDERS, dump);
 }
 
 /// The incompatible feature bits of the newest segment.
-fn features(sim: &SimFs) -> u64 {
+pub(super) fn features(sim: &SimFs) -> u64 {
     let newest = evidence::segments(sim).pop().unwrap();
     evidence::incompatible_features(&sim.read_file(Dir::Root, &newest.name).unwrap()).unwrap()
 }
@@ -137,10 +152,6 @@ fn single_log(seed: u64, first: Options, second: Options) -> SimFs {
     write_second_session(&mut log);
     log.close().unwrap();
     sim
-}
-
-fn compressed() -> SimFs {
-    single_log(31, with_keys(&[]), with_keys(&[]))
 }
 
 /// The first segment and the snapshot have the key block of a master key that was rotated out.

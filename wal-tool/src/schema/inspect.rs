@@ -329,6 +329,9 @@ fn stats() -> Fields {
         ("dropped", count()),
         // The number of damaged regions.
         ("damage", count()),
+        // The stored length of the batches, and their length if they were not packed.
+        ("batch_bytes", count()),
+        ("uncompressed_batch_bytes", count()),
         ("trims", list_or_count("a.trim")),
     ])
 }

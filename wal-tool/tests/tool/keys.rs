@@ -228,9 +228,7 @@ fn an_export_of_an_encrypted_log_needs_consent_and_can_be_imported_in_any_mode()
         assert_eq!(json(home, &format!("import {name} log.json {options}"))["mode"], mode);
         assert_eq!(succeed(home, &format!("export {name} --plaintext --key-file b")), export);
         assert_eq!(contains_plaintext(&home.join(name)), mode != "encrypted", "{name}");
-        let kinds = &json(home, &format!("stats {name}"))["kinds"];
-        let mut kinds = kinds.as_array().expect("`kinds` is an array").iter();
-        sizes.push(kinds.find(|row| row["kind"] == "entry").and_then(|row| row["bytes"].as_u64()));
+        sizes.push(json(home, &format!("stats {name}"))["batch_bytes"].as_u64());
     }
     let are_compressed: Vec<bool> = sizes.iter().map(|size| *size < sizes[0]).collect();
     assert_eq!(are_compressed, [false, true, true, false, true]);

@@ -100,12 +100,15 @@ fn batch_of(disk: &SimFs, group: Option<u64>, index: u64) -> (u64, usize) {
     found.expect("the log has the entry")
 }
 
-/// Flips a bit in the stored bytes of entry 36, the first of its batch.
+/// Flips a bit in the stored bytes of entry 36, the first of its batch. In a compressed log, they
+/// are a block that also holds the next four entries.
 pub(crate) fn damage_entry(disk: &SimFs, group: Option<u64>, keeps_crc_valid: bool) {
     let (segment, at) = batch_of(disk, group, 36);
     let mut forge = Forge::open(disk, segment);
-    let len = forge.number(at + 88, 4);
-    forge.flip_first_body(at, len, keeps_crc_valid.then_some(at + 92));
+    // The end and the CRC of the first block, or of the first payload.
+    let row = at + if forge.number(at + 40, 2) == 16 { 68 } else { 88 };
+    let len = forge.number(row, 4);
+    forge.flip_first_body(at, len, keeps_crc_valid.then_some(row + 4));
     forge.save(disk);
 }
 
@@ -196,6 +199,24 @@ fn a_replica_of_any_mode_restores_entries_and_snapshots_of_a_log_or_group() {
             }
         }
     }
+}
+
+#[test]
+fn stats_shows_the_ratio_of_a_compressed_log_and_a_drill_damages_one_of_its_blocks() {
+    let home = home_with_keys();
+    let home = home.path();
+    logs::write_to(&single(Kind::Plain), &home.join("plain"));
+    logs::write_to(&single(Kind::Compressed), &home.join("log"));
+    let [plain, packed] = ["plain", "log"].map(|name| run(home, &format!("stats {name}"), 0));
+    assert_eq!(plain["uncompressed_batch_bytes"], plain["batch_bytes"]);
+    assert_eq!(packed["uncompressed_batch_bytes"], plain["batch_bytes"]);
+    assert!(packed["batch_bytes"].as_u64() < plain["batch_bytes"].as_u64().map(|len| len / 8));
+    let has_ratio = |name| text(&tool(home, name).stdout).contains("compression ratio 1");
+    assert_eq!(["stats plain", "stats log"].map(has_ratio), [false, true]);
+
+    fs::write(home.join("log/.lab"), "").expect("allow drills");
+    run(home, "corrupt log --kind payload --seed 3", 0);
+    assert!(text(&tool(home, "verify log").stdout).contains("W202"));
 }
 
 #[test]
@@ -307,13 +328,19 @@ fn contents_are_shown_decoded_unless_the_stored_bytes_are_requested() {
         damage_entry(&disk, None, false);
         let options = kind.options().on_damage(hardlog::OnDamage::Faulty);
         let (mut log, _) = Log::open_on(Arc::new(disk.clone()), options).expect("open the log");
-        assert!(log.at(36).is_err());
-        log.refill(&Entry::new(36, 1, payload(36))).expect("refill the entry");
+        let is_packed = kind == Kind::Compressed;
+        let faulty: Vec<u64> = (11..=60).filter(|index| log.at(*index).is_err()).collect();
+        assert_eq!(faulty, if is_packed { vec![36, 37, 38, 39, 40] } else { vec![36] });
+        for &index in &faulty {
+            log.refill(&Entry::new(index, 1, payload(index))).expect("refill the entry");
+        }
         log.close().expect("close cleanly");
         logs::write_to(&disk, &home.join(name));
         for index in [35, 36, 38] {
             let entry = run(home, &format!("get {name} {index} --value utf8"), 0);
-            assert!(entry["utf8"] == payload(index) && entry["refilled"] == (index == 36));
+            assert!(
+                entry["utf8"] == payload(index) && entry["refilled"] == faulty.contains(&index)
+            );
             assert_eq!(entry["crc"]["stored"], entry["crc"]["computed"]);
         }
         let (segment, at) = batch_of(&disk, None, 58);
@@ -321,9 +348,11 @@ fn contents_are_shown_decoded_unless_the_stored_bytes_are_requested() {
         let rows = tool(home, &format!("dump {file} 58 --value utf8 {KEYS}"));
         assert!(text(&rows.stdout).contains(&payload(58)), "{rows:?}");
         let rows = tool(home, &format!("dump {name} 58 --stored --value utf8"));
-        assert!(text(&rows.stdout).contains(" 58 ") && !text(&rows.stdout).contains(&payload(58)));
+        assert!(text(&rows.stdout).contains(" 58 "));
+        assert_eq!(text(&rows.stdout).contains(&payload(58)), is_packed, "it has no envelope");
         let fields = run(home, &format!("hex {name} {segment}@{at}"), 0).to_string();
-        assert!(fields.contains("entry 60: plain sum") && !fields.contains("\"more\""), "{fields}");
+        let last = if is_packed { "block 0, 3550 bytes" } else { "entry 60: plain sum" };
+        assert!(fields.contains(last) && !fields.contains("\"more\""), "{fields}");
     }
 }
 

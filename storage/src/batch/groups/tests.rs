@@ -70,7 +70,7 @@ fn multi_group_batch_round_trips() {
         GroupOps { created, ..part(u32::MAX, &right) },
         GroupOps { is_destroyed: true, ..part(2, &[]) },
     ];
-    let mut bytes = encode_groups(&parts, MAX).unwrap().into_vec();
+    let mut bytes = encode_groups(&parts, MAX, None).unwrap().into_vec();
     relink(&mut bytes, |number| if number == u32::MAX { 0 } else { number * 10 });
     let header = checked(&mut bytes);
     assert_eq!(Groups.verify_bodies(Mode::Plain, &header, &bytes), Ok(None));
@@ -96,7 +96,7 @@ fn multi_group_batch_round_trips() {
 #[test]
 fn group_0_is_encoded_like_a_single_log() {
     let ops = [append(1, &["x", "y"]), Op::AcknowledgeLoss];
-    let mut multi = encode_groups(&[part(0, &ops)], MAX).unwrap().into_vec();
+    let mut multi = encode_groups(&[part(0, &ops)], MAX, None).unwrap().into_vec();
     let header = checked(&mut multi);
     let single = multi.clone();
     assert_eq!(SingleLog.verify_bodies(Mode::Plain, &header, &single), Ok(None));
@@ -111,7 +111,7 @@ fn group_0_is_encoded_like_a_single_log() {
 #[test]
 fn verification_returns_a_plain_append_in_decoded_form() {
     let ops = [append(3, &["abc", "d"])];
-    let mut bytes = encode_groups(&[part(6, &ops)], MAX).unwrap().into_vec();
+    let mut bytes = encode_groups(&[part(6, &ops)], MAX, None).unwrap().into_vec();
     relink(&mut bytes, |_| seq_distance(u64::MAX, 1));
     let header = checked(&mut bytes);
     let run = AppendedRun { first: EntryId::new(3, 1), count: 2, bytes: 4 };
@@ -126,7 +126,10 @@ fn verification_returns_a_plain_append_in_decoded_form() {
     assert!(matches!(bad[..], [bad] if (bad.number, bad.id.index) == (6, 3)), "{bad:?}");
     assert!(slots.is_empty());
     assert_eq!(Groups.verify_bodies(Mode::Plain, &header, &bytes), Err(DecodeError::BodyChecksum));
-    assert!(matches!(encode_groups(&[part(6, &ops)], 90), Err(Error::TooLarge { max: 90, .. })));
+    assert!(matches!(
+        encode_groups(&[part(6, &ops)], 90, None),
+        Err(Error::TooLarge { max: 90, .. })
+    ));
 }
 
 /// Returns a checksum that differs for each index.
@@ -149,11 +152,11 @@ fn plaintext_checksums_round_trip_and_are_valid_only_in_their_own_mode() {
         let (all, one) = (stored(mode, &entries), stored(mode, &entries[..1]));
         let lost = Lost { mode, checksum: Some(checksum(mode, 4)) };
         let batches = [
-            (encode_groups(&[part(3, &[Op::Stored(Box::new(all.clone()))])], MAX), 4..7),
-            (encode_groups(&[part(3, &[Op::Stored(Box::new(one.clone()))])], MAX), 4..5),
-            (encode_groups(&[part(3, &[Op::StoredRefill(Box::new(one))])], MAX), 4..5),
-            (encode_rewrite(&[RewriteOp::Entries(3, &all)], MAX), 4..7),
-            (encode_rewrite(&[RewriteOp::Lost(3, entries[0].id, lost)], MAX), 4..5),
+            (encode_groups(&[part(3, &[Op::Stored(Box::new(all.clone()))])], MAX, None), 4..7),
+            (encode_groups(&[part(3, &[Op::Stored(Box::new(one.clone()))])], MAX, None), 4..5),
+            (encode_groups(&[part(3, &[Op::StoredRefill(Box::new(one))])], MAX, None), 4..5),
+            (encode_rewrite(&[RewriteOp::Entries(3, &all)], MAX, None), 4..7),
+            (encode_rewrite(&[RewriteOp::Lost(3, entries[0].id, lost)], MAX, None), 4..5),
         ];
         for (batch, indexes) in batches {
             let mut bytes = batch.unwrap().into_vec();
@@ -189,7 +192,7 @@ fn rewritten_and_lost_entries_round_trip() {
         RewriteOp::Lost(9, lost, unknown),
         RewriteOp::Entries(9, &first),
     ];
-    let mut bytes = encode_rewrite(&items, MAX).unwrap().into_vec();
+    let mut bytes = encode_rewrite(&items, MAX, None).unwrap().into_vec();
     let header = checked(&mut bytes);
     assert_eq!(
         Groups.verify_bodies(Mode::Plain, &header, &bytes),
@@ -223,8 +226,8 @@ fn short_payloads_are_encoded_like_their_envelopes() {
         envelope::{Codec, Settings},
     };
     let log_id = LogId([1; 16]);
-    let codec =
-        Codec::create(&Settings { compression: true, ..Settings::default() }, log_id).unwrap();
+    let settings = Settings { compression: true, creates_envelopes: true, ..Settings::default() };
+    let codec = Codec::create(&settings, log_id).unwrap();
     let entry =
         |(len, index): (usize, u64)| Entry::new(index, index / 3, vec![len.to_le_bytes()[0]; len]);
     let entries: Vec<_> = [0, 1, 15, 256, 511, 0].into_iter().zip(1..).map(entry).collect();
@@ -233,7 +236,7 @@ fn short_payloads_are_encoded_like_their_envelopes() {
     op.push_stored(&codec, log_id, &mut direct).unwrap();
     assert!(matches!(direct[..], [Op::Uncompressed(_)]));
     let stored = [Op::Stored(Box::new(StoredEntries::encode(&codec, log_id, &entries).unwrap()))];
-    let encode = |ops| encode_groups(&[part(3, ops)], MAX).unwrap().into_vec();
+    let encode = |ops| encode_groups(&[part(3, ops)], MAX, None).unwrap().into_vec();
     assert_eq!(encode(&direct), encode(&stored));
     assert_eq!(changes_of_ops(&direct), changes_of_ops(&stored));
 }
@@ -390,7 +393,7 @@ fn invalid_section_combinations_are_malformed() {
     let ops = [append(1, &["x"]), Op::TruncateFrom(1)];
     let created = Some(NewGroup { key: 1, first: 1 });
     let parts = [GroupOps { created, ..part(4, &ops) }, part(5, &ops)];
-    let bytes = encode_groups(&parts, MAX).unwrap().into_vec();
+    let bytes = encode_groups(&parts, MAX, None).unwrap().into_vec();
     // The offsets of group 4's Create, Entries and TruncateFrom, then of group 5's first section.
     let create = BATCH_HEADER_LEN;
     let entries = create + SECTION_HEADER_LEN + 16;
@@ -410,7 +413,7 @@ fn invalid_section_combinations_are_malformed() {
     assert_eq!(decode_modified(&bytes, fifth, 0x7fff), malformed, "an unknown kind");
     assert_eq!(decode_modified(&bytes, create + 4, 15), malformed, "truncated content");
     let last = [GroupOps { is_destroyed: true, ..part(4, &[]) }, part(4, &ops)];
-    let mut bytes = encode_groups(&last, MAX).unwrap().into_vec();
+    let mut bytes = encode_groups(&last, MAX, None).unwrap().into_vec();
     let header = checked(&mut bytes);
     assert_eq!(decode_changes(&header, &bytes), malformed, "changed after it was destroyed");
 }
@@ -435,7 +438,7 @@ proptest! {
         let group_ops: Vec<GroupOps<'_>> = both().map(|((&number, (_, is_destroyed, _)), ops)| {
             GroupOps { is_destroyed: *is_destroyed, ..part(number, ops) }
         }).collect();
-        let mut bytes = encode_groups(&group_ops, MAX).unwrap().into_vec();
+        let mut bytes = encode_groups(&group_ops, MAX, None).unwrap().into_vec();
         relink(&mut bytes, |number| parts[&number].0);
         let header = checked(&mut bytes);
         prop_assert!(Groups.verify_bodies(Mode::Plain, &header, &bytes).is_ok());

@@ -5,13 +5,16 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 use super::{GroupNumber, NewGroup};
 use crate::{
     batch::{
-        BATCH_HEADER_LEN, Op, SECTION_HEADER_LEN,
+        BATCH_HEADER_LEN, Op, SECTION_HEADER_LEN, compact,
         encode::{Bodies, Body, batch_len, encode_with, op_len, stored_len},
-        header_field, kind, section_field,
+        header_field, kind,
+        packed::Packed,
+        section_field,
         stored::{Lost, StoredEntries},
         vectored::EncodedBatch,
     },
     entry::EntryId,
+    envelope::BlockCompressor,
     error::Result,
 };
 
@@ -35,13 +38,13 @@ pub(crate) enum RewriteOp<'a> {
 
 impl Bodies for GroupOps<'_> {
     #[inline(always)]
-    fn for_each_body(&self, visit: &mut impl FnMut(Body<'_>)) {
+    fn for_each_body<'a>(&'a self, visit: &mut impl FnMut(Body<'a>)) {
         self.ops.for_each_body(visit);
     }
 }
 
 impl Bodies for RewriteOp<'_> {
-    fn for_each_body(&self, visit: &mut impl FnMut(Body<'_>)) {
+    fn for_each_body<'a>(&'a self, visit: &mut impl FnMut(Body<'a>)) {
         if let Self::Entries(_, stored) = self {
             stored.entries().for_each_body(visit);
         }
@@ -51,9 +54,13 @@ impl Bodies for RewriteOp<'_> {
 /// Encodes a batch that applies atomically to several groups. [`relink`] fills in the links later.
 ///
 /// # Errors
-/// `TooLarge` if the batch would be longer than `max` bytes.
-pub(crate) fn encode_groups(parts: &[GroupOps<'_>], max: u64) -> Result<EncodedBatch> {
-    encode_with(parts.iter().map(part_len).sum(), max, parts, |out| {
+/// `TooLarge` if the batch would be longer than `max` bytes without packing.
+pub(crate) fn encode_groups(
+    parts: &[GroupOps<'_>],
+    max: u64,
+    compressor: Option<&BlockCompressor>,
+) -> Result<EncodedBatch> {
+    encode_with(parts.iter().map(part_len).sum(), max, compressor, parts, |out| {
         for part in parts {
             out.group = part.number;
             if let Some(created) = part.created {
@@ -69,7 +76,7 @@ pub(crate) fn encode_groups(parts: &[GroupOps<'_>], max: u64) -> Result<EncodedB
     })
 }
 
-/// Returns the length of the batch that [`encode_groups`] builds.
+/// Returns the length of the batch that [`encode_groups`] builds without a compressor.
 pub(crate) fn encoded_len(parts: &[GroupOps<'_>]) -> u64 {
     batch_len(parts.iter().map(part_len).sum())
 }
@@ -86,12 +93,16 @@ fn part_len(part: &GroupOps<'_>) -> u64 {
 ///
 /// # Errors
 /// As [`encode_groups`].
-pub(crate) fn encode_rewrite(items: &[RewriteOp<'_>], max: u64) -> Result<EncodedBatch> {
+pub(crate) fn encode_rewrite(
+    items: &[RewriteOp<'_>],
+    max: u64,
+    compressor: Option<&BlockCompressor>,
+) -> Result<EncodedBatch> {
     let len = |item: &RewriteOp<'_>| match item {
         RewriteOp::Entries(_, stored) => stored_len(stored),
         RewriteOp::Lost(_, _, lost) => (SECTION_HEADER_LEN + 32 + lost.mode.checksum_len()) as u64,
     };
-    encode_with(items.iter().map(len).sum(), max, items, |out| {
+    encode_with(items.iter().map(len).sum(), max, compressor, items, |out| {
         for item in items {
             match *item {
                 RewriteOp::Entries(number, stored) => {
@@ -113,6 +124,9 @@ pub(crate) fn encode_rewrite(items: &[RewriteOp<'_>], max: u64) -> Result<Encode
 /// [`complete_header`](crate::batch::complete_header), because the header CRC covers the links.
 pub(crate) fn relink(batch: &mut [u8], mut link_of: impl FnMut(GroupNumber) -> u32) {
     let end = BATCH_HEADER_LEN + LE::read_u32(&batch[header_field::SECTIONS_LEN]) as usize;
+    if let Some(len) = Packed::of(batch).map(|packed| packed.sections.len()) {
+        return compact::relink(&mut batch[end - len..end], link_of);
+    }
     let mut rest = &mut batch[BATCH_HEADER_LEN..end];
     while let Some((header, after)) = rest.split_at_mut_checked(SECTION_HEADER_LEN) {
         let link = link_of(LE::read_u32(&header[section_field::GROUP]));

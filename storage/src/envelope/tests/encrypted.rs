@@ -16,7 +16,7 @@ const ID: EntryId = EntryId { index: 7, term: 2, tag: 5 };
 fn keys(bytes: &[u8]) -> Settings {
     Settings {
         keys: bytes.iter().map(|&byte| MasterKey::new([byte; 32])).collect(),
-        compression: true,
+        ..compressing()
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use super::{Field, FieldCollector, FieldValidity, compare_crc, read, read_le};
+use super::{Field, FieldCollector, FieldValidity, compare_crc, packed, read, read_le};
 use crate::{
     batch::{BATCH_HEADER_LEN, BatchHeader, SECTION_HEADER_LEN, is_zero, kind, magic_at, pad8},
     entry::Index,
@@ -64,6 +64,7 @@ pub(super) fn fields(
     }
     let mut bodies = Vec::new();
     let mut left = sections_len;
+    let is_packed = at.peek(0, 2) == u64::from(kind::PACKED);
     while left >= SECTION_HEADER_LEN as u64 && at.bytes.len() >= SECTION_HEADER_LEN {
         left = left.saturating_sub(section(&mut at, left, link_name, &mut bodies));
     }
@@ -74,6 +75,9 @@ pub(super) fn fields(
     for DeclaredBody { name, len, crc } in bodies {
         let len = usize::try_from(len).unwrap_or(usize::MAX);
         at.push(len, &name, |bytes| compare_crc(crc, crc32fast::hash(bytes)));
+    }
+    if is_packed {
+        packed::bodies(&mut at, &bytes, usize::try_from(bodies_len).unwrap_or(usize::MAX));
     }
     let end = offset + total;
     if let Some(padding) = usize::try_from(end.next_multiple_of(8) - end).ok().filter(|n| *n > 0) {
@@ -140,6 +144,7 @@ fn kind_name(kind: u16) -> &'static str {
         kind::REWRITE => "carry",
         kind::REWRITE_LOST => "carry lost",
         kind::SUMMARY => "summary",
+        kind::PACKED => "packed",
         _ => "unknown",
     }
 }
@@ -158,6 +163,7 @@ fn contents(at: &mut FieldCollector<'_>, kind: u16, bodies: &mut Vec<DeclaredBod
             last_checksum(at);
         }
         kind::SUMMARY => summary(at),
+        kind::PACKED => packed::contents(at, kind_name),
         kind::HARD_STATE => {
             for name in ["term", "vote", "commit", "has a vote"] {
                 at.number(8, name);

@@ -9,7 +9,7 @@ use crate::{
         ledger::{EntryLocation, EntryRange, Origin},
         stored_entry::StoredEntry,
     },
-    batch::{EntryRun, Section},
+    batch::{EntryRun, Payloads, Section},
     entry::Index,
     error::{Error, Result, unless_lost},
     fs::Fs,
@@ -127,11 +127,12 @@ impl<'a, 'e> EntryEmitter<'a, 'e> {
             *end = replaced.min(run.last().saturating_add(1));
             replaced = replaced.min(run.first.index);
         }
+        let mut payloads = Payloads::of(bytes);
         for (run, end) in runs {
             for index in run.first.index.max(self.next)..end {
                 if self.is_live_copy(index, segment, at.offset) {
                     self.skip_to(index)?;
-                    self.emit_from_run(&run, segment, at, bytes)?;
+                    self.emit_from_run(&run, segment, at, &mut payloads)?;
                 }
             }
         }
@@ -188,10 +189,13 @@ impl<'a, 'e> EntryEmitter<'a, 'e> {
             return Flow::Continue(());
         };
         let sections = file.sections_of(self.view.group, &at, &bytes);
+        let mut payloads = Payloads::of(&bytes);
         if origin == Origin::Refill {
-            let refills =
-                sections.filter_map(|section| StoredEntry::in_refill(&at, &bytes, section));
-            let Some(refill) = refills.filter(|it| it.id.index == self.next).last() else {
+            let is_next =
+                |it: &_| matches!(it, Section::Refill { id, .. } if id.index == self.next);
+            let last = sections.filter(is_next).last();
+            let Some(refill) = last.and_then(|it| StoredEntry::in_refill(&at, &mut payloads, it))
+            else {
                 return Flow::Continue(());
             };
             let live = LiveEntry { refilled: true, ..LiveEntry::new(&refill, segment, &at) };
@@ -201,7 +205,7 @@ impl<'a, 'e> EntryEmitter<'a, 'e> {
             let Section::Rewrite(run) = section else { continue };
             for index in run.first.index.max(self.next)..end.min(run.last().saturating_add(1)) {
                 self.next = index;
-                self.emit_from_run(&run, segment, &at, &bytes)?;
+                self.emit_from_run(&run, segment, &at, &mut payloads)?;
             }
         }
         Flow::Continue(())
@@ -213,13 +217,13 @@ impl<'a, 'e> EntryEmitter<'a, 'e> {
         run: &EntryRun<'_>,
         segment: SegmentId,
         at: &FoundBatch,
-        bytes: &[u8],
+        payloads: &mut Payloads<'_>,
     ) -> Flow {
         let index = self.next;
         // INVARIANT: a run holds at most 2^32 entries, and `index` is one of them.
         let i = u32::try_from(index - run.first.index).unwrap_or(u32::MAX);
         debug_assert!(i < run.count, "entry {index} is number {i} of {}", run.count);
-        let stored = StoredEntry::in_run(at, bytes, run, i);
+        let stored = StoredEntry::in_run(at, payloads, run, i);
         self.emit(&stored, LiveEntry::new(&stored, segment, at))
     }
 

@@ -3,6 +3,7 @@
 mod damage;
 mod debug;
 mod keys;
+mod packed;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -29,9 +30,16 @@ fn with_keys(keys: &[u8]) -> Options {
     plain().keys(keys.iter().map(|&byte| key(byte)))
 }
 
-/// Options for a compressed directory, and for an encrypted one without and with compression.
+/// Options for a compressed directory as releases before 0.1.5 created it.
+fn with_envelopes() -> Options {
+    let mut options = plain().compression(true);
+    options.envelope.creates_envelopes = true;
+    options
+}
+
+/// Options for a compressed directory with envelopes, and for an encrypted one without and with compression.
 fn envelope_modes() -> [Options; 3] {
-    [plain().compression(true), with_keys(&[1]), with_keys(&[1]).compression(true)]
+    [with_envelopes(), with_keys(&[1]), with_keys(&[1]).compression(true)]
 }
 
 fn create(options: &Options) -> (Arc<SimFs>, Log) {
@@ -152,8 +160,8 @@ fn a_range_read_counts_plaintext_and_live_bytes_omits_envelopes() {
 
 #[test]
 fn compression_can_be_switched_at_any_open() {
-    for options in [plain(), with_keys(&[1])] {
-        let (fs, log) = create(&options.clone().compression(true));
+    for options in [plain(), with_envelopes(), with_keys(&[1])] {
+        let (fs, log) = create(&options);
         log.close().unwrap();
         let entries: Vec<_> = (1..=4).map(|index| entry(index, 1, 4000)).collect();
         for (count, is_on) in (1..).zip([true, false, true, false]) {

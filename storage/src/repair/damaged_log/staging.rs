@@ -68,7 +68,7 @@ impl DamagedLog {
 
     /// Returns the options for the staging log, which has no background worker.
     fn staging_options(&self) -> Options {
-        let options = match self.salvaged.codec.mode() {
+        let options = match self.salvaged.codec.encoding().directory_mode() {
             Mode::Compressed => self.options.clone().compression(true),
             Mode::Plain | Mode::Encrypted => self.options.clone(),
         };

@@ -173,7 +173,7 @@ impl TestSegment {
     pub(crate) fn group_batch(&mut self, parts: &[GroupOps<'_>]) -> u64 {
         self.seq += 1;
         let (seq, here) = (self.seq, self.at);
-        let mut bytes = encode_groups(parts, 1 << 20).expect("fits").into_vec();
+        let mut bytes = encode_groups(parts, 1 << 20, None).expect("fits").into_vec();
         if self.header.format == Format::Groups {
             let last_write = &self.last_write_seqs;
             relink(&mut bytes, |number| {

@@ -244,7 +244,7 @@ fn damage_in_a_long_batch_header_is_neither_returned_nor_rewritten() {
             log.append(&entries).unwrap();
             let name = segment_name(log.incarnation());
             log.rotate_now().unwrap();
-            let checksum = log.reader().stored_entries(2..3, 0).next().unwrap().unwrap().checksum;
+            let checksum = log.entries(2..3, 0).stored().next().unwrap().unwrap().checksum;
             let file = fs.read_file(Dir::Root, &name).unwrap();
             let find = |bytes: &[u8]| file.windows(bytes.len()).position(|at| at == bytes).unwrap();
             let at = match field {

@@ -98,11 +98,8 @@ fn one_header_copy_with_an_intact_key_block_suffices() {
 
 #[test]
 fn options_that_the_mode_cannot_support_are_refused() {
-    let compressed = plain().compression(true);
-    let cases =
-        [(plain(), compressed.clone()), (plain(), with_keys(&[1])), (compressed, with_keys(&[1]))];
-    for (created, opened) in cases {
-        let e = refusal(&two_segments(&created), opened);
+    for created in [plain(), plain().compression(true), super::with_envelopes()] {
+        let e = refusal(&two_segments(&created), with_keys(&[1]));
         assert!(matches!(e, Error::Options { .. }), "{e}");
     }
 }
@@ -123,7 +120,7 @@ fn segments_and_sections_of_different_modes_are_corruption() {
         assert_eq!(reason(&fs, with_keys(&[1])), Reason::MixedModes);
     }
     // A header that understates the mode must not make the log return envelopes as payloads.
-    let fs = two_segments(&plain().compression(true));
+    let fs = two_segments(&super::with_envelopes());
     [1, 2].into_iter().for_each(|segment| set_encoding(&fs, segment, Encoding::Plain));
     assert_eq!(reason(&fs, plain()), Reason::Meaning);
 }

@@ -1,0 +1,107 @@
+//! Builds a batch from some of the sections of another one, for a repair.
+
+use std::ops::Range;
+
+use byteorder::{ByteOrder, LittleEndian as LE};
+use bytes::Bytes;
+
+use super::{
+    BATCH_HEADER_LEN,
+    decode::{BatchHeader, Section},
+    groups::GroupNumber,
+    header_field,
+    pack::Unpacked,
+    packed::Payloads,
+    pad8,
+    sections::{GroupSection, GroupSections},
+};
+use crate::envelope::BlockCompressor;
+
+/// A body of the new batch.
+enum Body {
+    Payload(Bytes),
+    SlotValue(Range<usize>),
+}
+
+/// Builds a batch from the wanted sections of `bytes`, which is a complete batch with valid
+/// sections. Only the length fields of the new header are set. Returns the batch and the groups
+/// that wrote to it, or `None` if no section is wanted.
+///
+/// A corrupt payload keeps its CRC, and so stays faulty. If its block is damaged, zeros take its
+/// place. Pass no `compressor` for such a batch, because a valid block would hide it from a scan.
+pub(crate) fn filter_sections(
+    bytes: &[u8],
+    compressor: Option<&BlockCompressor>,
+    wanted: impl Fn(GroupNumber, &Section<'_>) -> bool,
+) -> Option<(Vec<u8>, Vec<GroupNumber>)> {
+    let header = BatchHeader::peek_any(bytes)?;
+    let mut batch = vec![0; BATCH_HEADER_LEN];
+    let mut bodies = Vec::new();
+    let mut groups: Vec<GroupNumber> = Vec::new();
+    let mut payloads = Payloads::of(bytes);
+    let mut payload = |range: Range<usize>| {
+        let found = payloads.get(range.clone()).map(Bytes::copy_from_slice);
+        Body::Payload(found.unwrap_or_else(|| vec![0; range.len()].into()))
+    };
+    let mut all = GroupSections::of(&header, bytes);
+    loop {
+        let before = all.clone();
+        let Some(Ok(GroupSection { number, body: content, .. })) = all.next() else { break };
+        if !wanted(number, &content) {
+            continue;
+        }
+        before.copy_next(&mut batch)?;
+        match &content {
+            Section::Entries(run) | Section::Rewrite(run) => {
+                bodies.extend((0..run.count).map(|i| payload(run.payload(i).0)));
+            }
+            Section::Refill { body, .. } => bodies.push(payload(body.clone())),
+            Section::Meta(slot) => bodies.push(Body::SlotValue(slot.body.clone())),
+            _ => {}
+        }
+        // A rewrite only moves existing entries, so it does not count as a write by the group, and
+        // the group's next batch does not link to it.
+        let is_rewrite = matches!(content, Section::Rewrite(_) | Section::RewriteLost(..));
+        if !is_rewrite && groups.last() != Some(&number) {
+            groups.push(number);
+        }
+    }
+    if batch.len() == BATCH_HEADER_LEN {
+        return None;
+    }
+    let packed = compressor.and_then(|it| pack(&batch[BATCH_HEADER_LEN..], &bodies, bytes, it));
+    Some((packed.unwrap_or_else(|| with_bodies(batch, &bodies, bytes)), groups))
+}
+
+fn pack(
+    sections: &[u8],
+    bodies: &[Body],
+    original: &[u8],
+    compressor: &BlockCompressor,
+) -> Option<Vec<u8>> {
+    let mut unpacked = Unpacked { sections, ..Unpacked::default() };
+    for body in bodies {
+        match body {
+            Body::Payload(payload) => unpacked.payloads.push(payload),
+            Body::SlotValue(range) => unpacked.slot_values.push(&original[range.clone()]),
+        }
+    }
+    Some(unpacked.pack(compressor)?.into_vec())
+}
+
+/// Completes an ordinary batch that ends with its sections.
+fn with_bodies(mut batch: Vec<u8>, bodies: &[Body], original: &[u8]) -> Vec<u8> {
+    let metadata_len = batch.len();
+    for body in bodies {
+        batch.extend_from_slice(match body {
+            Body::Payload(payload) => payload,
+            Body::SlotValue(range) => &original[range.clone()],
+        });
+    }
+    let narrow = |len: usize| u32::try_from(len).expect("a reader limits the length of a batch");
+    let body_len = batch.len() - metadata_len;
+    LE::write_u32(&mut batch[header_field::SECTIONS_LEN], narrow(metadata_len - BATCH_HEADER_LEN));
+    LE::write_u32(&mut batch[header_field::BODY_LEN], narrow(body_len));
+    batch.resize(pad8(batch.len()), 0);
+    batch
+}

@@ -1,0 +1,157 @@
+//! Builds a [packed](super::packed) batch from the sections and bodies of an ordinary one.
+//!
+//! INVARIANT: a packed batch is shorter than the ordinary one, so every limit and every estimate
+//! that holds for that one still holds.
+
+use std::ops::Range;
+
+use byteorder::{ByteOrder, LittleEndian as LE};
+use bytes::Bytes;
+
+use super::{
+    BATCH_HEADER_LEN, SECTION_HEADER_LEN,
+    compact::compact,
+    crc, header_field, kind,
+    packed::{BLOCK_ROW_LEN, PACKED_PREFIX_LEN},
+    pad8, section_field,
+    vectored::{EncodedBatch, is_large_payload, spare_capacity},
+};
+use crate::envelope::{BlockCompressor, is_plausible_block};
+
+/// A block holds whole payloads of at most this many bytes together, or one longer payload. A read
+/// decompresses a whole block. With half of this, LZ4 would store a tenth more of typical JSON.
+pub(crate) const BLOCK_LEN_MAX: usize = 8 << 10;
+/// Shorter sections are not packed for their own sake, because that saves only a few bytes.
+const SECTIONS_LEN_MIN: usize = 256;
+
+/// The contents of an ordinary batch.
+#[derive(Default)]
+pub(super) struct Unpacked<'a> {
+    pub(super) sections: &'a [u8],
+    pub(super) slot_values: Vec<&'a [u8]>,
+    pub(super) payloads: Vec<&'a Bytes>,
+}
+
+/// Consecutive payloads that are stored together.
+struct PlannedBlock<'a> {
+    payloads: &'a [&'a Bytes],
+    plain_len: usize,
+    /// Its place in the buffer of compressed blocks, unless it is stored as it is.
+    compressed: Option<Range<usize>>,
+}
+
+impl Unpacked<'_> {
+    /// Returns the packed batch, or `None` if that would not be worthwhile. Only the lengths in
+    /// its header are set.
+    pub(super) fn pack(&self, compressor: &BlockCompressor) -> Option<EncodedBatch> {
+        let mut compressed = Vec::new();
+        let blocks = plan_blocks(&self.payloads, compressor, &mut compressed);
+        if compressed.is_empty() && self.sections.len() < SECTIONS_LEN_MIN {
+            return None;
+        }
+        let values_len: usize = self.slot_values.iter().map(|value| value.len()).sum();
+        let plain_len: usize = blocks.iter().map(|block| block.plain_len).sum();
+        if !compressed.is_empty() && !is_plausible_block(plain_len, plain_len) {
+            // Only a repair's copy of an oversized rewrite of an earlier release is this long.
+            return None;
+        }
+        let raw = blocks.iter().filter(|block| block.compressed.is_none());
+        let copied = raw.flat_map(|block| block.payloads).filter(|it| !is_large_payload(it));
+        let copied_len = compressed.len() + copied.map(|payload| payload.len()).sum::<usize>();
+        let table = if compressed.is_empty() { &[][..] } else { &blocks[..] };
+
+        // Compact sections take about a third of the ordinary ones.
+        let metadata_len = table.len() * BLOCK_ROW_LEN + self.sections.len() / 3;
+        let len = BATCH_HEADER_LEN + PACKED_PREFIX_LEN + metadata_len + values_len + copied_len;
+        let mut metadata = Vec::with_capacity(len + spare_capacity(len));
+        metadata.resize(BATCH_HEADER_LEN + SECTION_HEADER_LEN, 0);
+        metadata.extend_from_slice(&narrow(values_len).to_le_bytes());
+        metadata.extend_from_slice(&narrow(table.len()).to_le_bytes());
+        write_table(table, &compressed, &mut metadata);
+        compact(self.sections, &mut metadata)?;
+        let sections_len = metadata.len() - BATCH_HEADER_LEN;
+
+        let mut out = EncodedBatch::from(metadata);
+        self.slot_values.iter().for_each(|value| out.extend(value));
+        for block in blocks {
+            match block.compressed {
+                Some(range) => out.extend(&compressed[range]),
+                None => block.payloads.iter().for_each(|payload| out.payload(payload)),
+            }
+        }
+        let body_len = out.len() - BATCH_HEADER_LEN - sections_len;
+        set_lengths(out.prefix_mut(), sections_len, body_len);
+        out.fill_to(pad8(out.len()));
+        (sections_len + body_len < self.sections.len() + values_len + plain_len).then_some(out)
+    }
+}
+
+/// Divides the payloads into blocks, and appends those that shrink to `compressed`.
+fn plan_blocks<'a>(
+    mut payloads: &'a [&'a Bytes],
+    compressor: &BlockCompressor,
+    compressed: &mut Vec<u8>,
+) -> Vec<PlannedBlock<'a>> {
+    let mut blocks = Vec::new();
+    let mut joined = Vec::new();
+    while !payloads.is_empty() {
+        let mut plain_len = 0;
+        let fits = |payload: &&&Bytes| {
+            let fits = plain_len == 0 || plain_len + payload.len() <= BLOCK_LEN_MAX;
+            plain_len += if fits { payload.len() } else { 0 };
+            fits
+        };
+        let (own, rest) = payloads.split_at(payloads.iter().take_while(fits).count());
+        payloads = rest;
+        let start = compressed.len();
+        if compressor.should_try(plain_len) {
+            let plain = if let [only] = own { &only[..] } else { join(own, &mut joined) };
+            compressor.compress(plain, compressed);
+        }
+        let range = Some(start..compressed.len()).filter(|range| !range.is_empty());
+        // Only empty payloads at the end can form an empty block.
+        if plain_len > 0 {
+            blocks.push(PlannedBlock { payloads: own, plain_len, compressed: range });
+        }
+    }
+    blocks
+}
+
+fn join<'a>(payloads: &[&Bytes], joined: &'a mut Vec<u8>) -> &'a [u8] {
+    joined.clear();
+    joined.reserve(BLOCK_LEN_MAX);
+    payloads.iter().for_each(|payload| joined.extend_from_slice(payload));
+    joined
+}
+
+fn write_table(blocks: &[PlannedBlock<'_>], compressed: &[u8], out: &mut Vec<u8>) {
+    let mut plain_end = 0;
+    let mut stored_end = 0;
+    for block in blocks {
+        let (stored_len, crc) = match block.compressed.clone() {
+            Some(range) => (range.len(), crc::hash(&compressed[range])),
+            None => (block.plain_len, crc::hash_all(block.payloads.iter().map(|it| &it[..]))),
+        };
+        plain_end += block.plain_len;
+        stored_end += stored_len;
+        let row = [narrow(plain_end), narrow(stored_end), crc];
+        out.extend_from_slice(row.map(u32::to_le_bytes).as_flattened());
+    }
+}
+
+/// Completes the lengths in the batch header, and the header of the Packed section.
+fn set_lengths(batch: &mut [u8], sections_len: usize, body_len: usize) {
+    let (header, section) = batch.split_at_mut(BATCH_HEADER_LEN);
+    LE::write_u32(&mut header[header_field::SECTIONS_LEN], narrow(sections_len));
+    LE::write_u32(&mut header[header_field::BODY_LEN], narrow(body_len));
+    LE::write_u16(&mut section[section_field::KIND], kind::PACKED);
+    LE::write_u32(&mut section[section_field::LEN], narrow(sections_len - SECTION_HEADER_LEN));
+}
+
+fn narrow(len: usize) -> u32 {
+    u32::try_from(len).expect("the length of a batch is limited to less than 4 GiB")
+}
+
+#[cfg(test)]
+#[cfg(feature = "compression")]
+mod tests;

@@ -1,0 +1,206 @@
+use super::*;
+use crate::{
+    Class, Entry, EntryId, HardState, Mode, SnapshotMark,
+    batch::{
+        BatchHeader, DecodeError, Format, GroupSections, Op, Payloads, Section,
+        filter::filter_sections,
+        groups::{
+            NewGroup,
+            write::{GroupOps, encode_groups, relink},
+        },
+        packed::Blocks,
+        slot_value::SlotValue,
+    },
+    fs::sim::Rng,
+};
+
+fn text(index: u64, len: usize) -> Vec<u8> {
+    format!(r#"{{"key":{index},"state":"open"}}"#).bytes().cycle().take(len).collect()
+}
+
+fn noise(rng: &mut Rng, len: usize) -> Vec<u8> {
+    (0..len).map(|_| rng.next_u64().to_le_bytes()[0]).collect()
+}
+
+/// Returns an operation of any kind, with integers of any width.
+fn random_op(rng: &mut Rng, lens: &[usize]) -> Op<'static> {
+    let mut word = || rng.next_u64() >> 1 >> rng.below(64);
+    let id = EntryId { index: word(), term: word(), tag: word() };
+    let entry = |rng: &mut Rng, n: u64| {
+        let len = lens[rng.below(lens.len())];
+        let payload = if rng.below(4) == 0 { noise(rng, len) } else { text(n, len) };
+        Entry::with_id(EntryId { index: id.index + n, ..id }, payload)
+    };
+    match rng.below(12) {
+        0 => Op::HardState(HardState { term: id.term, vote: Some(u64::MAX), commit: id.index }),
+        1 => {
+            let value = SlotValue::copy_of(&text(id.index, rng.below(100)));
+            Op::Meta { key: u64::MAX - id.tag, class: Class::Promise, value }
+        }
+        2 => Op::TruncateFrom(id.index),
+        3 => Op::TrimBefore { first: id.index + 1, prev: Some(id) },
+        4 => Op::Reset { first: id.index, prev: None },
+        5 => Op::SnapshotMark(SnapshotMark { id, size: id.tag, crc: u32::MAX }),
+        6 => Op::Refill(entry(rng, 0)),
+        7 => Op::AcknowledgeLoss,
+        _ => {
+            let count = 1 + rng.below(5) as u64;
+            Op::Entries((0..count).map(|n| entry(rng, n)).collect::<Vec<_>>().into())
+        }
+    }
+}
+
+/// Encodes the same random operations as an ordinary batch, and with a compressor.
+fn random_batches(seed: u64, lens: &[usize]) -> [Vec<u8>; 2] {
+    let rng = &mut Rng::new(seed);
+    let ops: Vec<Vec<_>> = (0..=rng.below(6))
+        .map(|_| (0..=rng.below(4)).map(|_| random_op(rng, lens)).collect())
+        .collect();
+    let parts = (1..).zip(&ops).map(|(n, ops): (u32, _)| GroupOps {
+        number: n << (5 * (n - 1)),
+        created: (n == 2).then_some(NewGroup { key: u64::MAX, first: 1 }),
+        ops,
+        is_destroyed: n == 3,
+    });
+    let parts: Vec<_> = parts.collect();
+    [None, Some(&BlockCompressor::default())].map(|compressor| {
+        let mut bytes = encode_groups(&parts, u64::MAX, compressor).unwrap().into_vec();
+        relink(&mut bytes, |number| !number);
+        bytes
+    })
+}
+
+fn header(bytes: &[u8]) -> BatchHeader {
+    BatchHeader::peek_any(bytes).unwrap()
+}
+
+fn verify(bytes: &[u8]) -> Result<(), DecodeError> {
+    Format::Groups.verify_bodies(Mode::Plain, &header(bytes), bytes).map(drop)
+}
+
+/// Returns the plain range and the CRC of each payload.
+fn payloads(bytes: &[u8]) -> Vec<(Range<usize>, u32)> {
+    let sections = GroupSections::of(&header(bytes), bytes).map_while(Result::ok);
+    let of_section = |section| match section {
+        Section::Entries(run) => (0..run.count).map(|i| run.payload(i)).collect(),
+        Section::Refill { body, crc, .. } => vec![(body, crc)],
+        _ => Vec::new(),
+    };
+    sections.flat_map(|section| of_section(section.body)).collect()
+}
+
+#[test]
+fn a_packed_batch_is_shorter_and_expands_to_the_ordinary_one() {
+    let (mut compact_only, mut with_blocks) = (0, 0);
+    for seed in 0..400 {
+        let lens: &[usize] = if seed % 3 == 0 { &[0, 9] } else { &[0, 300, 3000, 8192, 40_000] };
+        let [ordinary, packed] = random_batches(seed, lens);
+        assert_eq!(verify(&packed), Ok(()), "seed {seed}");
+        assert!(packed.len() <= ordinary.len(), "seed {seed}");
+        let copy = |compressor| filter_sections(&packed, compressor, |_, _| true).unwrap().0;
+        assert!(copy(None) == ordinary, "seed {seed}");
+        assert!(copy(Some(&BlockCompressor::default())) == packed, "seed {seed}");
+        let blocks = Blocks::of(&packed);
+        for (payload, _) in payloads(&packed).into_iter().filter(|_| !blocks.is_empty()) {
+            let block = blocks.iter().find(|block| block.plain.contains(&payload.start));
+            let Some(block) = block.filter(|_| !payload.is_empty()) else { continue };
+            assert!(payload.end <= block.plain.end, "seed {seed}: a payload spans two blocks");
+            assert!(block.plain.len() <= BLOCK_LEN_MAX.max(payload.len()), "seed {seed}");
+        }
+        with_blocks += u32::from(!blocks.is_empty());
+        compact_only += u32::from(blocks.is_empty() && packed != ordinary);
+    }
+    assert!(compact_only > 50 && with_blocks > 150, "{compact_only}, {with_blocks}");
+}
+
+#[test]
+fn a_damaged_byte_costs_the_entries_of_its_compressed_block_and_nothing_else() {
+    let mut checked = 0;
+    for seed in 0..12 {
+        let [_, packed] = random_batches(seed, &[0, 300, 3000]);
+        let all = payloads(&packed);
+        for block in Blocks::of(&packed).iter() {
+            let is_compressed = block.stored.len() < block.plain.len();
+            for at in block.stored.clone().step_by(37) {
+                let mut damaged = packed.clone();
+                damaged[at] ^= 4;
+                let hit = block.plain.start + (at - block.stored.start);
+                let is_lost = |range: &Range<usize>| match is_compressed {
+                    true => !range.is_empty() && block.plain.contains(&range.start),
+                    false => range.contains(&hit),
+                };
+                let lost = all.iter().filter(|(range, _)| is_lost(range)).map(|(_, crc)| *crc);
+                let lost: Vec<u32> = lost.collect();
+                // A repair copies the batch without its blocks, and the same entries stay faulty.
+                let copy = filter_sections(&damaged, None, |_, _| true).unwrap().0;
+                for bytes in [&damaged, &copy] {
+                    let bad =
+                        Format::Groups.bad_bodies(Mode::Plain, &header(bytes), bytes).unwrap();
+                    let found: Vec<u32> = bad.payloads.iter().map(|bad| bad.stored).collect();
+                    assert_eq!(
+                        (found, bad.slots),
+                        (lost.clone(), vec![]),
+                        "seed {seed}, byte {at}"
+                    );
+                    assert_eq!(verify(bytes), Err(DecodeError::BodyChecksum));
+                }
+                checked += 1;
+            }
+        }
+    }
+    assert!(checked > 500, "{checked}");
+}
+
+#[test]
+fn forged_metadata_is_rejected_or_yields_no_wrong_payload() {
+    let mut rejected = 0;
+    for seed in 0..6 {
+        let [_, packed] = random_batches(seed, &[0, 300, 3000]);
+        let mut original = Payloads::of(&packed);
+        let known = payloads(&packed).into_iter().map(|(at, _)| original.get(at).unwrap().to_vec());
+        let known: Vec<_> = known.collect();
+        for bit in 8 * BATCH_HEADER_LEN..8 * header(&packed).metadata_len() {
+            let mut forged = packed.clone();
+            forged[bit / 8] ^= 1 << (bit % 8);
+            if verify(&forged) == Err(DecodeError::Malformed) {
+                rejected += 1;
+                continue;
+            }
+            let mut found = Payloads::of(&forged);
+            for (range, stored) in payloads(&forged) {
+                let payload =
+                    found.get(range).filter(|it| !it.is_empty() && crc::hash(it) == stored);
+                assert!(
+                    payload.is_none_or(|it| known.iter().any(|known| known == it)),
+                    "bit {bit}"
+                );
+            }
+        }
+    }
+    assert!(rejected > 1000, "{rejected}");
+}
+
+#[test]
+fn a_directory_with_envelopes_has_no_packed_batches() {
+    let hard_state = [Op::HardState(HardState::default())];
+    let part = |number| GroupOps { number, created: None, ops: &hard_state, is_destroyed: false };
+    let parts: Vec<_> = (0..20).map(part).collect();
+    let packed = encode_groups(&parts, u64::MAX, Some(&BlockCompressor::default()));
+    let packed = packed.unwrap().into_vec();
+    let verify = |mode| Format::Groups.verify_bodies(mode, &header(&packed), &packed);
+    assert_eq!(verify(Mode::Plain), Ok(None));
+    assert_eq!(verify(Mode::Encrypted), Err(DecodeError::Malformed));
+}
+
+#[test]
+fn few_incompressible_blocks_are_tried_and_compression_resumes() {
+    let compressor = BlockCompressor::default();
+    let block = noise(&mut Rng::new(1), 4096);
+    let mut out = Vec::new();
+    let mut tries = |block: &[u8], count| {
+        let tried = (0..count).filter(|_| compressor.should_try(block.len()));
+        tried.map(|_| compressor.compress(block, &mut out)).count()
+    };
+    assert!((30..50).contains(&tries(&block, 1000)));
+    assert!(tries(&text(1, 4096), 1000) > 960);
+}

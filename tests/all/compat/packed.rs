@@ -1,0 +1,144 @@
+//! Format compatibility for packed batches. The fixtures are in `tests/fixtures/packed/`. The
+//! independent reader, `tests/fixtures/groups.py`, reads those that have groups.
+//!
+//! `cargo test -p hardlog-tests make_fixtures -- --ignored` writes the missing fixtures.
+
+use std::{fs, io::Write, sync::Arc};
+
+use hardlog::{
+    Batch, Class, Entry, EntryId, GroupBatch, Groups, HardState, Log, OnDamage, Options,
+    fs::sim::SimFs,
+};
+use hardlog_tests::mode::noise;
+
+use super::{
+    FixtureBuilder, append, entry, envelopes::features, find, groups, list_fixtures, load,
+    make_missing, read_by_python, store,
+};
+
+const BUILDERS: [FixtureBuilder; 3] =
+    [("switched-on", switched_on), ("all-kinds", all_kinds), ("damaged-block", damaged_block)];
+
+/// The incompatible feature bits.
+const GROUPS: u64 = 1;
+const PACKED: u64 = 8;
+
+#[test]
+fn the_engine_and_a_second_reader_read_each_fixture_as_it_was_written() {
+    for (name, path) in list_fixtures("packed", &BUILDERS) {
+        let expected = fs::read_to_string(path.join("expected.txt")).unwrap();
+        let sim = load(&path.join("data"));
+        assert_eq!(features(&sim) & !GROUPS, PACKED, "{name}");
+        assert_eq!(dump(&sim), expected, "{name}");
+        let faulty = expected.lines().filter(|line| line.starts_with("faulty")).count();
+        assert_eq!(faulty, if name == "damaged-block" { 4 } else { 0 }, "{name}");
+        if features(&sim) & GROUPS != 0
+            && let Some(read) = read_by_python("groups.py", &path.join("data"))
+        {
+            assert_eq!(read, expected, "{name}");
+        }
+    }
+}
+
+#[test]
+fn the_second_reader_reads_what_the_engine_writes_today() {
+    for sim in [all_kinds(), damaged_block()] {
+        let dir = tempfile::tempdir().unwrap();
+        store(&sim, dir.path());
+        let Some(read) = read_by_python("groups.py", dir.path()) else { return };
+        assert_eq!(read, dump(&sim));
+    }
+}
+
+#[test]
+#[ignore = "writes fixtures that are missing"]
+fn make_fixtures() {
+    make_missing("packed", &BUILDERS, dump);
+}
+
+fn dump(sim: &SimFs) -> String {
+    let dump_with = if features(sim) & GROUPS == 0 { super::dump_with } else { groups::dump_with };
+    dump_with(Arc::new(sim.kill_image()), options())
+}
+
+// ---- fixture generators
+
+fn options() -> Options {
+    Options::new().segment_size(64 << 10).background(false).on_damage(OnDamage::Faulty)
+}
+
+/// A single log that was opened without compression, with it, and without it again.
+fn switched_on() -> SimFs {
+    let sim = SimFs::new(41);
+    Log::create_on(Arc::new(sim.clone()), options()).unwrap().close().unwrap();
+    for (first, is_on) in [(1, false), (4, true), (7, false)] {
+        let options = options().carry(false).compression(is_on);
+        let (mut log, _) = Log::open_on(Arc::new(sim.clone()), options).unwrap();
+        append(&mut log, first..first + 3, 1, 900);
+        log.close().unwrap();
+    }
+    sim
+}
+
+fn created(seed: u64) -> (SimFs, Groups) {
+    let sim = SimFs::new(seed);
+    let groups = Groups::create_on(Arc::new(sim.clone()), options().compression(true)).unwrap();
+    drop(groups.add_all(1..=12).unwrap());
+    (sim, groups)
+}
+
+/// Every kind of compact section that an undamaged log has, in batches with compressed and
+/// uncompressed blocks and without blocks.
+fn all_kinds() -> SimFs {
+    let (sim, groups) = created(42);
+    let mut batch = GroupBatch::new();
+    for key in 1..=12 {
+        let noisy = Entry::new(2, 1, noise(key, if key == 5 { 9000 } else { 10 }));
+        batch.replace_tail(key, [entry(1, 1, 700), noisy, entry(3, 1, 0), entry(4, 1, 40)]);
+        batch.group(key).save_meta(u64::MAX - 1, Class::Ordered, "a slot between payloads");
+    }
+    groups.writer().write(&batch).unwrap();
+    let mut log = groups.get(3).unwrap();
+    log.rotate_now().unwrap();
+    (0..2).for_each(|_| groups.carry_now().unwrap());
+    let mut snapshot = log.snapshots().begin(EntryId::new(2, 1), b"members").unwrap();
+    snapshot.write_all(b"the state of the machine").unwrap();
+    let tagged = Entry { id: EntryId { index: 4, term: 2, tag: u64::MAX }, ..entry(4, 2, 900) };
+    let mut batch = Batch::new();
+    batch
+        .save_hard_state(HardState { term: 2, vote: Some(u64::MAX), commit: 3 })
+        .refill(entry(1, 1, 700))
+        .mark_snapshot(snapshot.commit().unwrap())
+        .trim_tail(4)
+        .append([tagged])
+        .save_meta(1, Class::Promise, "a promise")
+        .acknowledge_loss();
+    log.write(&batch).unwrap();
+    drop(log);
+    let mut batch = GroupBatch::new();
+    for key in 4..=9 {
+        batch.group(key).trim_prefix(2).append([entry(5, 1, 20)]);
+    }
+    batch.group(10).reset(1 << 40, Some(EntryId::new((1 << 40) - 1, 7)));
+    groups.writer().write(&batch).unwrap();
+    groups.remove_all([1, 2, 6, 7, 8, 9, 11, 12]).unwrap();
+    groups.close().unwrap();
+    sim
+}
+
+/// One bit is flipped in the second of three blocks, which holds the entries of groups 5 to 8.
+fn damaged_block() -> SimFs {
+    let (sim, groups) = created(43);
+    let literal = Entry::new(1, 1, noise(1, 30));
+    let mut batch = GroupBatch::new();
+    for key in 1..=12 {
+        let prefix = if key == 6 { &literal.payload[..] } else { &[] };
+        let payload = [prefix, &entry(key, 1, 1900).payload].concat();
+        batch.replace_tail(key, [Entry::new(1, 1, payload)]);
+    }
+    groups.writer().write(&batch).unwrap();
+    groups.close().unwrap();
+    let (name, at) = find(&sim, &literal);
+    sim.flip_bit(hardlog::fs::Dir::Root, &name, at + 7, 2);
+    sim
+}
