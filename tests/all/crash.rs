@@ -120,7 +120,7 @@ fn recycled_segments_recover_correctly() {
 /// rotation. To save time, the seed pairs each mode with one of the configurations above.
 #[test]
 fn compressed_and_encrypted_logs_recover_correctly() {
-    for (mode, nth) in Mode::WITH_ENVELOPES.into_iter().zip(seed() % 3..) {
+    for (mode, nth) in Mode::NOT_PLAIN.into_iter().zip(seed() % 3..) {
         let [buffer, recycle, groups] = [1, 2, 0].map(|rest| nth % 3 == rest);
         let base = Opts { mode, buffer, recycle, groups, ..opts() };
         let result = assert_recovers(&campaign(base, 0, 10));

@@ -82,7 +82,7 @@ fn no_damage_is_silent_or_causes_a_panic() {
 #[test]
 fn no_damage_to_a_compressed_or_encrypted_log_is_silent() {
     let every = every_bit();
-    for mode in Mode::WITH_ENVELOPES.into_iter().skip(if is_thorough() { 0 } else { 2 }) {
+    for mode in Mode::NOT_PLAIN.into_iter().skip(if is_thorough() { 0 } else { 2 }) {
         let sample = SampleLog::in_mode(9, mode).unwrap();
         let mut damages = sample.damages(every);
         damages.retain(|damage| match *damage {

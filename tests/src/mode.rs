@@ -10,7 +10,7 @@ pub enum Mode {
     /// Neither compression nor encryption.
     #[default]
     Plain,
-    /// A compressed directory. Some opens turn compression off.
+    /// A directory with packed batches. Some opens turn compression off.
     Compressed,
     /// An encrypted directory in which compression is always off.
     Encrypted,
@@ -22,9 +22,8 @@ impl Mode {
     /// All modes.
     pub const ALL: [Self; 4] =
         [Self::Plain, Self::Compressed, Self::Encrypted, Self::EncryptedCompressed];
-    /// The modes that store entries in envelopes.
-    pub const WITH_ENVELOPES: [Self; 3] =
-        [Self::Compressed, Self::Encrypted, Self::EncryptedCompressed];
+    /// The modes that compress or encrypt.
+    pub const NOT_PLAIN: [Self; 3] = [Self::Compressed, Self::Encrypted, Self::EncryptedCompressed];
 
     /// Assigns the modes to consecutive seeds in turn.
     #[must_use]
@@ -142,7 +141,12 @@ impl ModeOptions {
     /// # Errors
     /// If the report has the wrong mode, or a writable log does not use the current key.
     pub fn confirm(&mut self, report: &RecoveryReport) -> Result<bool, String> {
-        if report.mode != self.mode.of_directory() {
+        // A directory that was created without compression is plain until an open turns that on.
+        let may_be_plain =
+            self.mode == Mode::Compressed && (!self.compression || report.read_only.is_some());
+        if report.mode != self.mode.of_directory()
+            && !(may_be_plain && report.mode == hardlog::Mode::Plain)
+        {
             return Err(format!("a {} directory opened as {}", self.mode, report.mode));
         }
         if report.key_id == self.keys.first().map(MasterKey::id) {

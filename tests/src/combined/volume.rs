@@ -4,7 +4,8 @@
 //! takes all free space and returns it again, after which writes and reclamation must resume. The
 //! session ends with a close, a drop or a power cut, on a disk that may be full. The next open must
 //! show every acknowledged write, and `verify` must find no damage. Backups run while the threads
-//! write, and must hold every write that was acknowledged before.
+//! write, and must hold every write that was acknowledged before. With an odd seed, every other
+//! session compresses.
 
 use std::{
     collections::BTreeMap,
@@ -70,7 +71,8 @@ pub trait Volume {
 /// # Errors
 /// The first violated guarantee.
 pub fn run(seed: u64, volume: &mut dyn Volume) -> Check<Coverage> {
-    let mut random = Random::new(seed);
+    let mode = if seed.is_multiple_of(2) { Mode::Plain } else { Mode::Compressed };
+    let mut random = Random::for_mode(seed, mode);
     let keys: Vec<u64> = (0..random.pick(&[0, 2, 5])).collect();
     let options = Options::new().segment_size(random.pick(&[64 << 10, 256 << 10, 1 << 20]));
     let created = Groups::create_on(volume.fs(), options.clone());
@@ -78,7 +80,8 @@ pub fn run(seed: u64, volume: &mut dyn Volume) -> Check<Coverage> {
     let history = |key| (key, History::new([(key, Arc::new(View::new(1)))].into()));
     let histories = keys.into_iter().map(Some).chain([None]).map(history).collect();
     let mut test = Test { volume, options, histories, random, coverage: Coverage::new() };
-    for _ in 0..SESSIONS {
+    for session in 0..SESSIONS {
+        test.options = test.options.compression(mode.compresses() && session.is_multiple_of(2));
         test.run_session()?;
     }
     test.open()?;
@@ -176,7 +179,7 @@ impl Test<'_> {
         let refused = thread::scope(|scope| {
             let mut threads = Vec::new();
             for ((&key, log), history) in store.logs.iter_mut().zip(self.histories.values_mut()) {
-                let random = Random::new(self.random.rng.next_u64());
+                let random = Random::for_mode(self.random.rng.next_u64(), self.random.mode);
                 let writer = Writer { key, log, history, random, is_off };
                 let count = if cuts_power { 10 * WRITES_PER_PHASE } else { WRITES_PER_PHASE };
                 threads.push(scope.spawn(move || writer.run(count)));
@@ -205,7 +208,7 @@ impl Test<'_> {
         loop {
             let mut is_writable = true;
             for ((&key, log), history) in store.logs.iter_mut().zip(self.histories.values_mut()) {
-                let random = Random::new(self.random.rng.next_u64());
+                let random = Random::for_mode(self.random.rng.next_u64(), self.random.mode);
                 is_writable &= Writer { key, log, history, random, is_off }.compact()?;
             }
             let files = fs.list(Dir::Root).map_err(|e| e.to_string())?;

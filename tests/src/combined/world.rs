@@ -83,7 +83,9 @@ impl Session {
 impl World {
     pub(super) fn create(seed: u64, mode: Mode, verbose: bool) -> Check<Self> {
         let mut random = Random::for_mode(seed, mode);
-        let (mode, mode_dice) = (ModeOptions::new(mode, 0), Random::new(!seed));
+        let (mut mode, mode_dice) = (ModeOptions::new(mode, 0), Random::new(!seed));
+        // Some directories are plain until a later open turns compression on.
+        mode.set_compression(seed % 4 != 3);
         let features = Features::draw(&mut random);
         let config = Config::draw(&mut random, &features);
         let fs = SimFs::new(seed);
