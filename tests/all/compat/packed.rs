@@ -7,7 +7,7 @@ use std::{fs, io::Write, sync::Arc};
 
 use hardlog::{
     Batch, Class, Entry, EntryId, GroupBatch, Groups, HardState, Log, OnDamage, Options,
-    fs::sim::SimFs,
+    fs::{Dir, sim::SimFs},
 };
 use hardlog_tests::mode::noise;
 
@@ -37,6 +37,19 @@ fn the_engine_and_a_second_reader_read_each_fixture_as_it_was_written() {
         {
             assert_eq!(read, expected, "{name}");
         }
+    }
+}
+
+#[test]
+fn the_fixtures_with_groups_have_the_bit_for_sound_rows() {
+    const COMPATIBLE_FEATURES: usize = 16;
+    const SOUND_ROWS: u8 = 2;
+    for (name, path) in list_fixtures("packed", &BUILDERS) {
+        let sim = load(&path.join("data"));
+        let newest = hardlog_tests::evidence::segments(&sim).pop().unwrap();
+        let header = sim.read_file(Dir::Root, &newest.name).unwrap();
+        let has_bit = header[COMPATIBLE_FEATURES] & SOUND_ROWS != 0;
+        assert_eq!(has_bit, features(&sim) & GROUPS != 0, "{name}");
     }
 }
 
@@ -139,6 +152,6 @@ fn damaged_block() -> SimFs {
     groups.writer().write(&batch).unwrap();
     groups.close().unwrap();
     let (name, at) = find(&sim, &literal);
-    sim.flip_bit(hardlog::fs::Dir::Root, &name, at + 7, 2);
+    sim.flip_bit(Dir::Root, &name, at + 7, 2);
     sim
 }
