@@ -248,9 +248,11 @@ async fn expiry(deadline: Option<std::time::Instant>) {
 async fn writes_blocked(shared: &Shared) {
     loop {
         sleep(ABANDON_INTERVAL).await;
-        // The writes that wait for the state machine are committed, and will be answered.
+        // The writes that a busy node has accepted will be answered.
         let block = shared.replica.progress().write_block;
-        if block.is_some_and(|block| block != WriteBlock::ApplyBacklog) {
+        if block
+            .is_some_and(|block| !matches!(block, WriteBlock::ApplyBacklog | WriteBlock::Overload))
+        {
             return;
         }
     }

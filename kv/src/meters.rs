@@ -112,8 +112,13 @@ const RECOVERY_STATES: [RecoveryState; 5] = [
 ];
 
 /// Every cause for which a node refuses writes. `raft_server_write_block` has one series for each.
-const WRITE_BLOCKS: [WriteBlock; 4] =
-    [WriteBlock::DiskFull, WriteBlock::Shortage, WriteBlock::NoCommit, WriteBlock::ApplyBacklog];
+const WRITE_BLOCKS: [WriteBlock; 5] = [
+    WriteBlock::DiskFull,
+    WriteBlock::Shortage,
+    WriteBlock::NoCommit,
+    WriteBlock::ApplyBacklog,
+    WriteBlock::Overload,
+];
 
 const CERTIFICATE_EXPIRY: &str = "kv_certificate_expires_in_seconds";
 const CPU: &str = "process_cpu_seconds_total";

@@ -272,6 +272,9 @@ impl Progress {
             WriteBlock::DiskFull => "this node's disk is full: free space on its file system",
             WriteBlock::Shortage => "this node lacks file descriptors or memory: raise its limits",
             WriteBlock::ApplyBacklog => "this node is still applying earlier writes: wait for it",
+            WriteBlock::Overload => {
+                "writes arrive faster than the cluster completes them: send fewer"
+            }
             _ => {
                 "no majority is storing writes: check the followers for full or slow disks, or \
                  wait until they have caught up"

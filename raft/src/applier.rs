@@ -119,11 +119,16 @@ impl<S: StateMachine> Applier<S> {
     /// Does the work that is queued now. Returns false if some of it has to wait for a faulty entry,
     /// a sync, the snapshot writer or the end of a shortage, or if the queue was closed.
     pub(crate) fn work(&mut self) -> Result<bool, Error> {
+        self.work_until(Index::MAX)
+    }
+
+    /// As [`Self::work`], but the entries after `limit` have to wait too.
+    pub(crate) fn work_until(&mut self, limit: Index) -> Result<bool, Error> {
         let pass = self.queue.begin_pass();
         if !self.is_partly_restored {
             self.answer_callers(&[], &[]);
         }
-        if !self.apply(pass.target)? {
+        if !self.apply(pass.target.min(limit))? || limit < pass.target {
             self.queue.suspend_pass(pass);
             return Ok(false);
         }
@@ -203,6 +208,9 @@ impl<S: StateMachine> Applier<S> {
             self.status_cell.set_applied(id.index);
             return Ok(true);
         };
+        if error.is_shortage() && !self.is_partly_restored && !matches!(error, Error::Log(_)) {
+            tracing::warn!(%error, "retrying the restore until space, descriptors or memory are free");
+        }
         self.is_partly_restored |= !matches!(error, Error::Log(_));
         // The log deletes a snapshot once newer ones are marked.
         if error.is_shortage() || self.reader.snapshot_mark() != mark {

@@ -29,8 +29,8 @@ pub enum ProposeError {
     /// The command exceeds the size limit or is too large for a voter's log, and was not proposed.
     #[error("the command is too large")]
     TooLarge,
-    /// Too many requests are pending, the node cannot commit, or a read has timed out. The request
-    /// had no effect. [`Status::write_block`](crate::Status::write_block) names a lasting cause.
+    /// The node is overloaded or cannot commit, or a read has timed out. The request had no effect.
+    /// [`Status::write_block`](crate::Status::write_block) names a lasting cause.
     #[error("too many requests are pending, or the node cannot serve them now")]
     Busy,
     /// The node has stopped. The request had no effect.
@@ -118,7 +118,7 @@ impl<T> Call<T> {
         self
     }
 
-    /// Starts the call's timeout.
+    /// Starts or restarts the call's timeout.
     pub(crate) fn mark_received(&mut self, tick: u64) {
         self.received_tick = tick;
     }

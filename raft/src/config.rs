@@ -12,6 +12,8 @@ const BATCH_EXTRA: u64 = 48 << 10;
 const MESSAGE_DATA_MAX: u64 = 256 << 20;
 /// The allowance for a message's headers and metadata, beyond its entries or snapshot chunk.
 const MESSAGE_EXTRA: u64 = 1 << 20;
+/// The default of [`Policy::request_timeout`].
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The Raft settings of a node. [`Config::check`] validates them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -100,11 +102,13 @@ pub struct Policy {
     /// default, 0, keeps the configured interval.
     pub snapshot_size_factor: u32,
     /// Whether a leader transfers leadership if its disk is persistently much slower than those of
-    /// a quorum of followers, or if its state machine has stalled. True by default.
+    /// a quorum of followers, or if its state machine stays behind. True by default.
     pub slow_leader_transfer: bool,
     /// How long a request may wait for its result. A command or membership change then fails with
     /// `Unknown`, and a read with `Busy`. 10 s by default, plus four times the recent sync time on a
-    /// slow disk. With `None`, requests wait for as long as the node leads.
+    /// slow disk. A leader accepts only as many commands as it can finish well within this time, and
+    /// refuses the rest with `Busy`. With `None`, only the limits of [`Config`] apply, and requests
+    /// wait for as long as the node leads.
     pub request_timeout: Option<Duration>,
 }
 
@@ -115,7 +119,7 @@ impl Default for Policy {
             catch_up_bytes_max: None,
             snapshot_size_factor: 0,
             slow_leader_transfer: true,
-            request_timeout: Some(Duration::from_secs(10)),
+            request_timeout: Some(REQUEST_TIMEOUT),
         }
     }
 }
@@ -153,6 +157,8 @@ pub enum Mutation {
     VotesTwice,
     /// Logs are compared by their length alone.
     LongerLogWins,
+    /// A leader accepts commands however long they will have to wait.
+    NoAdmissionControl,
 }
 
 /// Why a [`Config`] is invalid.

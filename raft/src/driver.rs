@@ -22,6 +22,7 @@
 //! - The log is trimmed only in the batch that marks the snapshot, or after it.
 
 pub(crate) mod admin;
+mod admission;
 mod backlog;
 mod monitor;
 mod peer_records;
@@ -44,11 +45,11 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use bytes::Bytes;
 use hardlog::{Batch, EntryId, Error as LogError, Index, Log, SnapshotMark, Syncer, Ticket};
 
 use self::{
     admin::{AdminRequest, PendingAdmin},
+    admission::Admission,
     backlog::Backlog,
     monitor::Monitor,
     peer_records::PeerRecords,
@@ -96,7 +97,7 @@ pub(crate) struct Output {
     pub(crate) repair_requests: Vec<(NodeId, RepairRequest)>,
     /// Responses to peers' repair requests.
     pub(crate) repair_responses: Vec<(NodeId, RepairResponse)>,
-    /// The write would have blocked, so the node should call `pump` again soon.
+    /// A write or a queued command has to wait briefly, so the node should call `pump` again soon.
     pub(crate) retry_soon: bool,
 }
 
@@ -178,6 +179,7 @@ pub(crate) struct Driver {
     retention: Retention,
     monitor: Monitor,
     backlog: Backlog,
+    admission: Admission,
     /// The log may record a voting restriction, although the core may have ended it.
     restriction_is_stored: bool,
     /// Ticks until the leader may be asked for its last index again.
@@ -185,6 +187,9 @@ pub(crate) struct Driver {
     /// The log's state if it had accepted the latest save that it refused.
     #[cfg(feature = "sim")]
     pub(crate) refused_save: Option<(hardlog::HardState, EntryId)>,
+    /// Every write would block, as on a disk that is saturated.
+    #[cfg(feature = "sim")]
+    pub(crate) disk_is_busy: bool,
 }
 
 impl Driver {
@@ -206,10 +211,13 @@ impl Driver {
             retention: Retention::default(),
             monitor: Monitor::new(Arc::clone(&parts.status_cell)),
             backlog: Backlog::new(Arc::clone(&parts.status_cell), log.next_log_index()),
+            admission: Admission::default(),
             restriction_is_stored,
             last_index_retry_ticks: 0,
             #[cfg(feature = "sim")]
             refused_save: None,
+            #[cfg(feature = "sim")]
+            disk_is_busy: false,
             repair: parts.repair_rate.map(|rate| RepairState::new(rate, parts.status_cell)),
             core: parts.core,
             syncer: parts.log.syncer(),
@@ -304,6 +312,10 @@ impl Driver {
         self.core.on_arriving(from);
     }
 
+    pub(crate) fn assume_arriving(&mut self, at: NodeId) {
+        self.core.assume_arriving(at);
+    }
+
     pub(crate) fn tick(&mut self, out: &mut Output) {
         self.core.tick();
         self.rollback_guard.tick();
@@ -333,17 +345,6 @@ impl Driver {
         // a chance to report that this node was rolled back.
         if self.rollback_guard.is_verified() {
             out.states.extend(self.core.take_peer_states());
-        }
-    }
-
-    pub(crate) fn propose(&mut self, data: &Bytes, mut call: Call<Bytes>) {
-        match self.core.propose(data) {
-            Ok(id) => {
-                call.mark_received(self.core.ticks());
-                call.mark_appended(id);
-                self.waiting.push_back(PendingProposal { index: id.index, term: id.term, call });
-            }
-            Err(refused) => call.answer(Err(refused.into())),
         }
     }
 
@@ -477,6 +478,7 @@ impl Driver {
         self.trace_synced();
         out.counters.extend(self.rollback_guard.durable(self.syncer.durable()));
         self.core.durable(proof);
+        self.admit_queued(out);
         let Ready { save, send, promises, apply_to, reads, reads_lost, snapshots } =
             self.core.ready();
         self.trace_core_events();

@@ -179,11 +179,48 @@ impl Error {
             Self::Log(error) => error.is_shortage(),
             Self::Restore { source, .. } => {
                 hardlog::Error::find_in(source).is_some_and(hardlog::Error::is_shortage)
+                    || has_os_shortage(source)
             }
-            Self::Network(source) => source.raw_os_error().is_some_and(|code| {
-                hardlog::Error::from(io::Error::from_raw_os_error(code)).is_shortage()
-            }),
+            Self::Network(source) => has_os_shortage(source),
             _ => false,
+        }
+    }
+}
+
+/// Whether `error` is, or was caused by, a shortage that the operating system reported.
+fn has_os_shortage(error: &io::Error) -> bool {
+    let first: &(dyn std::error::Error + 'static) = error;
+    // The source of an `io::Error` skips the error that it wraps.
+    let causes = std::iter::successors(Some(first), |cause| {
+        match cause.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
+            Some(wrapped) => Some(wrapped),
+            None => cause.source(),
+        }
+    });
+    causes.filter_map(|cause| cause.downcast_ref::<io::Error>()).any(|cause| {
+        let copy = cause.raw_os_error().map_or(cause.kind().into(), io::Error::from_raw_os_error);
+        hardlog::Error::from(copy).is_shortage()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Debug, thiserror::Error)]
+    #[error("the database failed")]
+    struct DatabaseError(#[source] io::Error);
+
+    #[test]
+    fn a_restore_is_retried_exactly_if_a_shortage_is_among_its_causes() {
+        let wrappers: [fn(io::Error) -> io::Error; 3] =
+            [|cause| cause, io::Error::other, |cause| io::Error::other(DatabaseError(cause))];
+        let kinds = [(io::ErrorKind::StorageFull, true), (io::ErrorKind::InvalidData, false)];
+        for wrap in wrappers {
+            for (kind, is_shortage) in kinds {
+                let error = Error::Restore { index: 1, source: wrap(kind.into()) };
+                assert_eq!(error.is_shortage(), is_shortage, "{error:?}");
+            }
         }
     }
 }

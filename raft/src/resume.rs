@@ -84,7 +84,9 @@ impl Resume {
         if !included.is_empty() {
             machine.replay(included);
         }
-        let Some(index) = first_new else { return Ok((new, Vec::new())) };
+        let Some(index) = first_new.filter(|_| !new.is_empty()) else {
+            return Ok((new, Vec::new()));
+        };
         let replies = machine.try_apply(new).map_err(|source| Error::Apply { index, source })?;
         assert!(replies.len() == new.len(), "{} replies to {} commands", replies.len(), new.len());
         Ok((new, replies))

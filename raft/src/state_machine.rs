@@ -34,6 +34,10 @@ pub struct Command {
 pub trait StateMachine: Send + 'static {
     /// Applies commands in index order and returns one reply for each. Every application command is
     /// passed exactly once, and Raft's own entries are omitted.
+    ///
+    /// A call carries 1 to 16 commands, which bounds the memory for their replies. A machine that
+    /// syncs in each call is therefore limited to 16 commands per sync. It need not sync before
+    /// [`flush`](Self::flush), because the log has the commands.
     fn apply(&mut self, commands: &[Command]) -> Vec<Bytes>;
 
     /// Returns a frozen view of the current state. This should be cheap: the view is written in the
@@ -45,8 +49,8 @@ pub trait StateMachine: Send + 'static {
     /// The old state need not survive an error, so a large state machine can free it first.
     ///
     /// # Errors
-    /// If the snapshot is unreadable or invalid. The node then stops, unless `from` failed for lack
-    /// of descriptors or memory, in which case it calls this again.
+    /// If the snapshot is unreadable or invalid. The node then stops. If the error or one of its
+    /// sources is a lack of space, descriptors or memory, a running node calls this again instead.
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()>;
 
     /// The last entry that the state includes: the last command that was applied, or the id from a

@@ -102,7 +102,7 @@ pub struct Status {
     pub write_block: Option<WriteBlock>,
 }
 
-/// Why a node accepts no commands. It resumes by itself once the cause is gone.
+/// Why a node refuses commands. It resumes by itself once the cause is gone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum WriteBlock {
@@ -116,6 +116,9 @@ pub enum WriteBlock {
     /// Too many committed entries wait for its state machine, or it leads and its state machine has
     /// made no progress for eight of the longest election timeouts.
     ApplyBacklog,
+    /// It leads, and is offered more commands than the cluster can finish in time. It accepts as
+    /// many as it can, and refuses the rest.
+    Overload,
 }
 
 impl WriteBlock {
@@ -127,6 +130,7 @@ impl WriteBlock {
             Self::Shortage => "shortage",
             Self::NoCommit => "no_commit",
             Self::ApplyBacklog => "apply_backlog",
+            Self::Overload => "overload",
         }
     }
 }

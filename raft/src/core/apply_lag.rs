@@ -3,7 +3,7 @@
 //! - With a full backlog, the node takes no more commands from clients or from the leader. Its log
 //!   cannot be trimmed before they are applied, so it would grow without bound.
 //! - With a stalled state machine, a leader takes no more commands either. It could not answer them.
-//! - With a full backlog or a stalled state machine, the node could not answer clients. It declines
+//! - In either case, or if it is far behind, the node could not answer clients in time. It declines
 //!   leadership transfers and lets the other voters campaign first. It still votes and campaigns,
 //!   because it may be the only electable node.
 //!
@@ -25,11 +25,13 @@ pub(crate) struct ApplyLag {
     pub(crate) backlog_is_full: bool,
     /// The apply thread has work, and has made no progress for a long time.
     pub(crate) is_stalled: bool,
+    /// The apply thread's oldest work has waited for long, or is from before the node started.
+    pub(crate) is_behind: bool,
 }
 
 impl ApplyLag {
     pub(crate) fn is_lagging(self) -> bool {
-        self.backlog_is_full || self.is_stalled
+        self.backlog_is_full || self.is_stalled || self.is_behind
     }
 }
 
@@ -42,7 +44,7 @@ impl<L: LogView> Core<L> {
     /// Whether this node refuses commands because of its state machine.
     pub(crate) fn waits_for_state_machine(&self) -> bool {
         match self.role() {
-            RoleName::Leader => self.apply_lag.is_lagging(),
+            RoleName::Leader => self.apply_lag.backlog_is_full || self.apply_lag.is_stalled,
             _ => self.apply_lag.backlog_is_full,
         }
     }

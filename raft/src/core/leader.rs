@@ -64,6 +64,8 @@ pub(super) struct Transfer {
     pub(super) elapsed: u32,
     /// The value of `elapsed` when `TimeoutNow` was last sent.
     pub(super) timeout_now_sent_at: Option<u32>,
+    /// If no target was named, the voters to try after `to`, with the best one last.
+    pub(super) alternatives: Vec<NodeId>,
 }
 
 /// Reads that wait for confirmation that this node is still the leader. One round of heartbeats is
@@ -187,11 +189,12 @@ impl<L: LogView> Core<L> {
 
     // ---- proposals
 
-    pub(super) fn propose_command(&mut self, command: &Bytes) -> Result<EntryId, Refused> {
+    /// Why [`Core::propose`] would refuse `command` now, if it would.
+    pub(crate) fn check_command(&self, command: &Bytes) -> Result<(), Refused> {
         let cannot_answer =
             self.has_refused_save() || self.is_blocked() || self.waits_for_state_machine();
         let not_leader = Refused::NotLeader { leader: self.leader };
-        let Role::Leader(leader) = &mut self.role else { return Err(not_leader) };
+        let Role::Leader(leader) = &self.role else { return Err(not_leader) };
         if leader.transfer.is_some() {
             return Err(Refused::Transferring);
         }
@@ -205,6 +208,12 @@ impl<L: LogView> Core<L> {
         {
             return Err(Refused::Busy);
         }
+        Ok(())
+    }
+
+    pub(super) fn propose_command(&mut self, command: &Bytes) -> Result<EntryId, Refused> {
+        self.check_command(command)?;
+        let Role::Leader(leader) = &mut self.role else { unreachable!("only a leader passes") };
         let entry = Entry::new(self.log.last_index() + 1, self.term, Payload::command(command));
         let bytes = entry_bytes(&entry);
         leader.uncommitted.push_back((entry.index(), bytes));

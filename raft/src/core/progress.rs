@@ -25,6 +25,8 @@ pub struct Peer {
     pub catch_up: CatchUp,
     /// Set if it was removed, and is only being sent entries so that it learns of its removal.
     pub leaving: Option<Leaving>,
+    /// The last entry that the latest probe carried.
+    probe_end: Index,
 }
 
 /// A removed node. It counts toward no quorum, and is tracked only briefly because it may be down.
@@ -75,7 +77,7 @@ impl CatchUp {
 pub enum Progress {
     /// The match index is unknown, so one request is sent at a time.
     Probe {
-        /// A request is in flight. A heartbeat reply allows the next one.
+        /// A request is in flight. Until it is answered, only empty ones follow it.
         waiting: bool,
     },
     /// The match index is known, so requests are pipelined.
@@ -110,6 +112,7 @@ impl Peer {
             round: 0,
             catch_up: CatchUp::default(),
             leaving: None,
+            probe_end: 0,
         }
     }
 
@@ -164,16 +167,36 @@ impl Peer {
         match &self.progress {
             Progress::Probe { waiting } => !waiting && self.matched < last,
             Progress::Replicate { inflight, bytes, .. } => {
-                self.next <= last && inflight.len() < limits.count && *bytes < limits.bytes
+                // A follower that has not stored its probe would probably drop a whole window too.
+                let count_max = if self.matched < self.probe_end { 1 } else { limits.count };
+                self.next <= last && inflight.len() < count_max && *bytes < limits.bytes
             }
             Progress::Snapshot => false,
         }
     }
 
+    /// Whether it has not acknowledged everything that was sent to it.
+    pub(super) fn awaits_reply(&self) -> bool {
+        match &self.progress {
+            Progress::Probe { waiting } => *waiting,
+            Progress::Replicate { inflight, .. } => !inflight.is_empty(),
+            Progress::Snapshot => true,
+        }
+    }
+
+    /// The last entry of the oldest request in flight, unless that request repeats an earlier one.
+    pub(super) fn first_attempt_end(&self) -> Option<Index> {
+        let Progress::Replicate { inflight, .. } = &self.progress else { return None };
+        inflight.front().map(|(last, _)| *last).filter(|_| self.matched >= self.probe_end)
+    }
+
     /// A request with entries up to `last` was sent.
     pub(super) fn sent(&mut self, last: Index, len: u64) {
         match &mut self.progress {
-            Progress::Probe { waiting } => *waiting = true,
+            Progress::Probe { waiting } => {
+                *waiting = true;
+                self.probe_end = last;
+            }
             Progress::Replicate { inflight, bytes, .. } => {
                 inflight.push_back((last, len));
                 *bytes += len;
@@ -265,14 +288,12 @@ impl Peer {
         }
     }
 
-    /// Handles a heartbeat reply. Returns whether the requests in flight seem to be lost, in which
-    /// case the caller should send an empty request after `next - 1`.
+    /// Handles a heartbeat reply. Returns whether the requests in flight may be lost, in which
+    /// case the caller should send an empty request after `next - 1`. Only the answer to that causes
+    /// entries to be sent again, because on a slow link they may still be in transit.
     pub(super) fn on_heartbeat_reply(&mut self) -> bool {
         match &mut self.progress {
-            Progress::Probe { waiting } => {
-                *waiting = false;
-                false
-            }
+            Progress::Probe { waiting } => *waiting,
             Progress::Replicate { inflight, stalled, .. } if !inflight.is_empty() => {
                 *stalled += 1;
                 let lost = *stalled > 1;
@@ -303,14 +324,29 @@ mod tests {
     }
 
     #[test]
-    fn a_probe_sends_one_request_and_waits_for_an_answer_or_a_heartbeat() {
+    fn a_probe_sends_one_request_and_waits_for_an_answer() {
         let mut peer = Peer::new(5);
         assert!(peer.may_send(4, LIMITS), "an empty request probes for the last matching entry");
         peer.sent(4, 0);
         assert!(!peer.may_send(4, LIMITS));
         assert_eq!(peer.next, 5, "a probe does not advance the next index");
-        assert!(!peer.on_heartbeat_reply());
-        assert!(peer.may_send(4, LIMITS));
+        assert!(peer.on_heartbeat_reply(), "an empty request asks whether the probe was lost");
+        assert!(!peer.may_send(4, LIMITS));
+    }
+
+    #[test]
+    fn a_follower_that_dropped_its_probe_gets_one_request_at_a_time() {
+        let mut peer = Peer::new(5);
+        peer.sent(6, 10);
+        peer.accepted(4, 1);
+        assert!(peer.may_send(9, LIMITS));
+        peer.sent(6, 10);
+        assert!(!peer.may_send(9, LIMITS));
+        assert_eq!(peer.first_attempt_end(), None);
+        peer.accepted(6, 1);
+        peer.sent(7, 10);
+        assert!(peer.may_send(9, LIMITS));
+        assert_eq!(peer.first_attempt_end(), Some(7));
     }
 
     #[test]

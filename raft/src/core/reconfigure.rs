@@ -254,7 +254,7 @@ impl<L: LogView> Core<L> {
 
     /// Starts a leadership transfer and returns its target, which defaults to the most up-to-date
     /// responsive voter. Proposals are refused meanwhile. The transfer is aborted after an election
-    /// timeout.
+    /// timeout. If a default target has not campaigned by then, the next responsive voter is tried.
     ///
     /// # Errors
     /// If this node is not the leader, a transfer to a different node is in progress, or the target
@@ -262,7 +262,8 @@ impl<L: LogView> Core<L> {
     pub fn transfer_leadership(&mut self, to: Option<NodeId>) -> Result<NodeId, Refused> {
         let leader = self.leading()?;
         let under_way = leader.transfer.as_ref().map(|transfer| transfer.to);
-        let to = to.or(under_way).or_else(|| self.best_transfer_target());
+        let mut alternatives = if to.is_none() { self.transfer_targets() } else { Vec::new() };
+        let to = to.or(under_way).or_else(|| alternatives.pop());
         let to = to.ok_or(Refused::Change(ChangeError::NoVoter))?;
         if under_way.is_some_and(|other| other != to) {
             return Err(Refused::Transferring);
@@ -272,7 +273,8 @@ impl<L: LogView> Core<L> {
         }
         let Role::Leader(leader) = &mut self.role else { return Ok(to) };
         if under_way.is_none() {
-            leader.transfer = Some(Transfer { to, elapsed: 0, timeout_now_sent_at: None });
+            leader.transfer =
+                Some(Transfer { to, elapsed: 0, timeout_now_sent_at: None, alternatives });
         }
         self.send_timeout_now();
         Ok(to)
@@ -284,13 +286,20 @@ impl<L: LogView> Core<L> {
     }
 
     pub(super) fn best_transfer_target(&self) -> Option<NodeId> {
-        let leader = self.leading().ok()?;
-        let voters = leader.peers.iter().filter(|(id, _)| self.membership().is_voter(**id));
+        self.transfer_targets().pop()
+    }
+
+    /// The responsive voters, or all if there is none, with the most up-to-date one last.
+    fn transfer_targets(&self) -> Vec<NodeId> {
+        let peers = self.followers().into_iter().flatten();
+        let mut voters: Vec<_> = peers.filter(|(id, _)| self.membership().is_voter(**id)).collect();
         // Prefer responsive voters: one that is down may still have the highest match index.
         let is_responsive = |peer: &Peer| peer.quiet_ticks() <= 2 * self.config.heartbeat_ticks;
-        let best = voters
-            .max_by_key(|(id, peer)| (is_responsive(peer), peer.matched, std::cmp::Reverse(**id)));
-        best.map(|(id, _)| *id)
+        if voters.iter().any(|(_, peer)| is_responsive(peer)) {
+            voters.retain(|(_, peer)| is_responsive(peer));
+        }
+        voters.sort_by_key(|(id, peer)| (peer.matched, std::cmp::Reverse(**id)));
+        voters.into_iter().map(|(id, _)| *id).collect()
     }
 
     pub(super) fn tick_transfer(&mut self) {
@@ -299,7 +308,15 @@ impl<L: LogView> Core<L> {
         let Some(transfer) = &mut leader.transfer else { return };
         transfer.elapsed += 1;
         if transfer.elapsed > ticks_max {
-            leader.transfer = None;
+            // A target that was asked has declined, for example because its state machine lags.
+            let was_asked = transfer.timeout_now_sent_at.take().is_some();
+            match transfer.alternatives.pop().filter(|_| was_asked) {
+                Some(next) => {
+                    transfer.to = next;
+                    transfer.elapsed = 0;
+                }
+                None => leader.transfer = None,
+            }
         }
         self.send_timeout_now();
     }

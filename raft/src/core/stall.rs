@@ -20,6 +20,9 @@
 //! term serves no reads. A report expires unless more data causes another, so it cannot excuse a
 //! leader that has stopped sending. Earlier releases send none.
 //!
+//! A follower also reports that a long message is arriving. Earlier releases do not, so one that
+//! answers heartbeats is assumed to be receiving whatever it has not acknowledged.
+//!
 //! No node can tell which end of a link is slow, except by trying another leader. A transfer
 //! therefore has a time limit, which runs while a successor could be elected and would find all
 //! committed entries on a quorum. It does not run while a needed follower catches up, because a
@@ -79,6 +82,8 @@ pub(super) struct Stall {
     /// Those of the `waiting_ticks` in which the time limit has run.
     transfer_ticks: u64,
     followers: BTreeMap<NodeId, Follower>,
+    /// The last entry that was reported as arriving at a voter, until the driver takes it.
+    arriving_index: Option<Index>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -175,10 +180,29 @@ impl<L: LogView> Core<L> {
     /// Handles a follower's report that part of a message with entries or a chunk has arrived.
     pub(crate) fn on_arriving(&mut self, from: NodeId) {
         if let Role::Leader(leader) = &mut self.role
-            && leader.peers.contains_key(&from)
+            && let Some(peer) = leader.peers.get(&from)
         {
-            leader.stall.followers.entry(from).or_default().is_receiving = true;
+            let stall = &mut leader.stall;
+            stall.followers.entry(from).or_default().is_receiving = true;
+            // Entries that the follower cannot store would arrive again and again.
+            if self.configurations.newest().membership.is_voter(from) {
+                stall.arriving_index = stall.arriving_index.max(peer.first_attempt_end());
+            }
         }
+    }
+
+    /// Replaces the reports of a follower whose release sends none. Call it on each tick.
+    pub(crate) fn assume_arriving(&mut self, at: NodeId) {
+        let peer = self.followers().and_then(|peers| peers.get(&at));
+        if peer.is_some_and(|peer| self.responds(peer) && peer.awaits_reply()) {
+            self.on_arriving(at);
+        }
+    }
+
+    /// The last entry whose first transmission to a voter has advanced since the previous call.
+    pub(crate) fn take_arriving_index(&mut self) -> Option<Index> {
+        let Role::Leader(leader) = &mut self.role else { return None };
+        leader.stall.arriving_index.take()
     }
 
     /// Returns true once after this node has yielded.

@@ -181,10 +181,10 @@ impl Driver {
         let Some((started_in, to, call)) = self.admin.transfer.take() else { return };
         if !leads || term != started_in {
             call.answer(Ok(Ok(self.core.leader().unwrap_or(to))));
-        } else if self.core.transferring().is_none() {
-            call.answer(Ok(Err(Refused::GivenUp)));
-        } else {
+        } else if let Some(to) = self.core.transferring() {
             self.admin.transfer = Some((started_in, to, call));
+        } else {
+            call.answer(Ok(Err(Refused::GivenUp)));
         }
     }
 }

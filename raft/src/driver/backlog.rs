@@ -1,12 +1,13 @@
-//! Measures how far the state machine lags, and replaces a leader whose state machine has stalled.
+//! Measures how far the state machine lags, and replaces a leader whose state machine stays behind.
 //! `core/apply_lag.rs` has the rules for a lagging node.
 
-use std::sync::Arc;
+use std::{collections::VecDeque, sync::Arc};
 
 use hardlog::Index;
 
 use super::Driver;
 use crate::{
+    config::REQUEST_TIMEOUT,
     core::{ApplyLag, RoleName},
     status::StatusCell,
 };
@@ -17,6 +18,11 @@ const SNAPSHOT_FACTOR: u64 = 2;
 const BYTES_MIN: u64 = 64 << 20;
 /// Election timeouts without progress after which a busy apply thread counts as stalled.
 const STALL_TIMEOUTS: u64 = 8;
+/// A node is behind once its oldest work has waited for the request timeout divided by this. That
+/// is half the wait to which `admission` holds an overloaded leader.
+const BEHIND_DIVISOR: u64 = 2 * super::admission::WINDOW_DIVISOR;
+/// The most ticks whose entries are timed separately. Later entries count as older than they are.
+const DISPATCHES_MAX: usize = 4096;
 
 /// The unfinished work of the apply thread.
 pub(super) struct Backlog {
@@ -30,6 +36,10 @@ pub(super) struct Backlog {
     progress: (Index, u64),
     /// Ticks for which the apply thread has had work and made no progress.
     idle_ticks: u64,
+    /// The last index of the unapplied entries that were dispatched in each tick, with that tick.
+    dispatches: VecDeque<(Index, u64)>,
+    /// Ticks since the oldest work of the current period of being behind began to wait.
+    behind_ticks: u64,
     /// A lag was logged, and the apply thread has had work ever since.
     is_logged: bool,
 }
@@ -42,24 +52,58 @@ impl Backlog {
             start_index,
             progress: (0, 0),
             idle_ticks: 0,
+            dispatches: VecDeque::new(),
+            behind_ticks: 0,
             is_logged: false,
+        }
+    }
+
+    pub(super) fn applied(&self) -> Index {
+        self.status_cell.applied()
+    }
+
+    /// Ticks for which the apply thread's oldest work has waited at tick `now`.
+    pub(super) fn wait_ticks(&self, now: u64) -> u64 {
+        let applied = self.applied();
+        let oldest = self.dispatches.iter().find(|(last, _)| *last > applied);
+        oldest.map_or(0, |(_, tick)| now - tick).max(self.idle_ticks)
+    }
+
+    fn record_dispatch(&mut self, dispatched: Index, now: u64) {
+        let applied = self.applied();
+        let done = self.dispatches.partition_point(|(last, _)| *last <= applied);
+        self.dispatches.drain(..done);
+        let is_full = self.dispatches.len() >= DISPATCHES_MAX;
+        match self.dispatches.back_mut() {
+            Some((last, _)) if is_full || *last == dispatched => *last = dispatched,
+            _ if dispatched > applied => self.dispatches.push_back((dispatched, now)),
+            _ => {}
         }
     }
 }
 
 impl Driver {
     pub(super) fn tick_backlog(&mut self) {
+        let now = self.core.ticks();
+        let timeout = self.ticks_of(self.policy.request_timeout.unwrap_or(REQUEST_TIMEOUT));
         let backlog = &mut self.backlog;
         let applied = backlog.status_cell.applied();
         // The repair of a faulty entry may need later entries, up to the end of a peer's snapshot.
         let steps = if self.core.has_unapplied_faulty() { None } else { self.applier.steps() };
         let Some(steps) = steps else {
             backlog.idle_ticks = 0;
+            backlog.dispatches.clear();
+            backlog.behind_ticks = 0;
             backlog.is_logged = false;
             return self.core.set_apply_lag(ApplyLag::default());
         };
         let before = std::mem::replace(&mut backlog.progress, (applied, steps));
         backlog.idle_ticks = if backlog.progress == before { backlog.idle_ticks + 1 } else { 0 };
+        backlog.record_dispatch(self.dispatched, now);
+        let wait_ticks = backlog.wait_ticks(now);
+        let is_slow = wait_ticks > timeout / BEHIND_DIVISOR;
+        backlog.behind_ticks = if is_slow { wait_ticks.max(backlog.behind_ticks + 1) } else { 0 };
+        let is_replaying = applied < self.dispatched && applied + 1 < backlog.start_index;
         let first = (applied + 1).max(backlog.start_index).max(self.log.first_log_index());
         let bytes = self.sizes.bytes_in(first..self.dispatched + 1, self.log.next_log_index());
         let snapshot_bytes = self.log.snapshot_mark().map_or(0, |mark| mark.size);
@@ -68,12 +112,15 @@ impl Driver {
         let lag = ApplyLag {
             backlog_is_full: bytes >= bytes_max,
             is_stalled: backlog.idle_ticks >= stall_ticks,
+            is_behind: is_slow || is_replaying,
         };
         self.core.set_apply_lag(lag);
-        if lag.is_lagging() && !std::mem::replace(&mut backlog.is_logged, true) {
+        let is_lasting =
+            lag.backlog_is_full || lag.is_stalled || backlog.behind_ticks >= stall_ticks;
+        if is_lasting && !std::mem::replace(&mut backlog.is_logged, true) {
             tracing::warn!(
                 "the apply thread is slow or blocked, at entry {applied} of {}; this node avoids \
-                 leading, refuses commands from clients, and accepts none from a leader while \
+                 leading, limits commands from clients, and accepts none from a leader while \
                  {bytes_max} bytes wait to be applied. If this lasts, check the state machine and \
                  the request callbacks, or reduce the write rate",
                 self.dispatched
@@ -84,16 +131,16 @@ impl Driver {
             // `Busy` instead of the leader's id.
             self.applier.redirect_callers(self.core.leader());
         }
-        // Twice the stall time, so that followers that are busy with the same command decline.
+        // Followers that are as slow decline, and each offer suspends commands for a while.
         let interval = 2 * stall_ticks;
-        if lag.is_stalled && backlog.idle_ticks.is_multiple_of(interval) {
-            let attempt = backlog.idle_ticks / interval;
-            self.replace_stalled_leader(attempt);
+        if is_slow && backlog.behind_ticks.is_multiple_of(interval) {
+            let attempt = backlog.behind_ticks / interval;
+            self.replace_lagging_leader(attempt);
         }
     }
 
     /// Offers leadership to each responsive voter in turn, because a lagging one declines it.
-    fn replace_stalled_leader(&mut self, attempt: u64) {
+    fn replace_lagging_leader(&mut self, attempt: u64) {
         if !self.policy.slow_leader_transfer {
             return;
         }
@@ -107,7 +154,7 @@ impl Driver {
         let Some(to) = turn.map(|turn| voters[turn]) else { return };
         if self.core.transfer_leadership(Some(to)).is_ok() {
             tracing::warn!(
-                "the leader's state machine has stalled; offering leadership to node {to}"
+                "the leader's state machine is slow or has stalled; offering leadership to node {to}"
             );
         }
     }

@@ -2,7 +2,9 @@
 //! no commands.
 //!
 //! A proposal that ends here stays in the log, so its outcome is unknown. A read has no effect, so
-//! it fails with `Busy`.
+//! it fails with `Busy`. The timeout of a command restarts while its entry is arriving at a voter.
+
+use std::time::Duration;
 
 use super::Driver;
 use crate::{
@@ -17,6 +19,10 @@ impl Driver {
             let reads = std::mem::take(&mut self.reads);
             reads.into_values().for_each(|call| call.answer(Err(ProposeError::Busy)));
         }
+        if let Some(index) = self.core.take_arriving_index() {
+            let arriving = self.waiting.iter_mut().take_while(|proposal| proposal.index <= index);
+            arriving.for_each(|proposal| proposal.call.mark_received(self.core.ticks()));
+        }
         // This visits every pending request, so it does not run on each tick.
         if self.core.ticks().is_multiple_of(self.core.shortest_timeout().into()) {
             self.end_requests(self.cutoff());
@@ -25,10 +31,13 @@ impl Driver {
 
     fn cutoff(&self) -> Cutoff {
         let Some(timeout) = self.policy.request_timeout else { return Cutoff(0) };
-        let ticks = timeout.as_nanos().div_ceil(self.core.config().tick.as_nanos());
-        let ticks = u64::try_from(ticks).unwrap_or(u64::MAX);
-        let ticks = ticks.saturating_add(self.core.sync_allowance().into());
+        let ticks = self.ticks_of(timeout).saturating_add(self.core.sync_allowance().into());
         Cutoff(self.core.ticks().saturating_sub(ticks))
+    }
+
+    pub(super) fn ticks_of(&self, duration: Duration) -> u64 {
+        let ticks = duration.as_nanos().div_ceil(self.core.config().tick.as_nanos());
+        u64::try_from(ticks).unwrap_or(u64::MAX)
     }
 
     fn end_requests(&mut self, cutoff: Cutoff) {
@@ -58,6 +67,8 @@ impl Driver {
             Some(WriteBlock::NoCommit)
         } else if self.core.waits_for_state_machine() {
             Some(WriteBlock::ApplyBacklog)
+        } else if self.is_overloaded() {
+            Some(WriteBlock::Overload)
         } else {
             None
         }

@@ -13,6 +13,10 @@ use crate::{
 impl Driver {
     /// Writes the core's save, a pending snapshot mark, or both.
     pub(super) fn write(&mut self, mut save: Option<Save>, out: &mut Output) -> Result<(), Error> {
+        #[cfg(feature = "sim")]
+        if self.disk_is_busy {
+            return Ok(());
+        }
         // Between the attempts of a leader that waits for space, a snapshot mark can free some.
         if self.core.waits_for_space() && self.core.ticks() < self.save_retry_tick {
             save = None;

@@ -163,9 +163,9 @@ impl Handle {
         self.inbox.admin_request(kind(change, call));
     }
 
-    /// Transfers leadership to voter `to`, or to the most up-to-date voter if `to` is `None`.
-    /// `done` is called once. On success it receives the new or intended leader, after this node
-    /// has stepped down.
+    /// Transfers leadership to voter `to`, or to the most up-to-date voter that accepts it if `to`
+    /// is `None`. `done` is called once. On success it receives the new or intended leader, after
+    /// this node has stepped down.
     ///
     /// `done` runs on a thread of the node and must be quick.
     pub fn transfer_leadership(

@@ -230,6 +230,7 @@ impl NodeContext {
             Ok((node.transport(&info, parts)?, counters))
         })?;
         transport.announce(&Notice::Capacity(Config::command_capacity(log.batch_max())));
+        transport.announce(&Notice::ReportsArrivals);
         let (applier, queue) = ApplyQueue::new();
         let worker = Applier {
             machine,

@@ -464,7 +464,8 @@ impl SimCluster {
         let wants_sync = host.process.as_ref().is_some_and(super::process::NodeProcess::wants_sync);
         if wants_sync && !host.syncing {
             host.syncing = true;
-            let at = (self.now + time * host.slowness + host.sync_delay).max(host.hangs_until);
+            let time = time * host.slowness + host.sync_delay + host.start_writeback();
+            let at = (self.now + time).max(host.hangs_until);
             let generation = host.generation;
             self.schedule(at, Event::Sync(id, generation));
         }

@@ -134,6 +134,11 @@ impl Network {
         self.slow_uplinks.keys().copied().filter(|from| is_busy(*from)).collect()
     }
 
+    /// Returns the longest time that a slow uplink needs for the data that it has not sent yet.
+    pub(super) fn longest_queue(&self, now: Micros) -> Micros {
+        self.links.values().map(|link| link.busy_until.saturating_sub(now)).max().unwrap_or(0)
+    }
+
     /// Returns the links that are cut.
     pub(super) fn cuts(&self) -> Vec<(NodeId, NodeId)> {
         self.links.iter().filter(|(_, link)| link.cut).map(|(ends, _)| *ends).collect()

@@ -143,7 +143,7 @@ pub enum Bug {
 
 impl Bug {
     /// All bugs, with their command-line names.
-    pub const ALL: [(&'static str, Self); 22] = [
+    pub const ALL: [(&'static str, Self); 23] = [
         ("ack-before-sync", Self::Omitted(SyncPoint::Batches)),
         ("self-vote-not-persisted", Self::Core(Mutation::SelfVoteNotSaved)),
         ("vote-reset-on-step-down", Self::Core(Mutation::VoteForgotten)),
@@ -166,6 +166,7 @@ impl Bug {
         ("maybe-lost-ignored", Self::MaybeLostIgnored),
         ("maybe-lost-cleared-at-commit", Self::Core(Mutation::LossClearedAtCommit)),
         ("no-retention-for-catch-up", Self::NoRetention),
+        ("no-admission-control", Self::Core(Mutation::NoAdmissionControl)),
     ];
 }
 

@@ -7,6 +7,7 @@ mod forks;
 mod incidents;
 mod leaders;
 mod mistakes;
+mod overload;
 mod stalls;
 #[cfg(test)]
 mod tests;

@@ -360,6 +360,10 @@ impl NodeProcess {
         self.driver.on_arriving(from);
     }
 
+    pub(super) fn assume_arriving(&mut self, at: NodeId) {
+        self.driver.assume_arriving(at);
+    }
+
     /// The part of the status that the driver fills in.
     pub(super) fn status(&self) -> Status {
         let mut status = Status::new(self.core().id());
@@ -408,20 +412,30 @@ impl NodeProcess {
         bytes
     }
 
+    /// Runs the applier for one call to the state machine. Returns whether the Raft thread should
+    /// run a round.
+    pub(super) fn apply_one_batch(&mut self) -> bool {
+        let needs_snapshot = self.applied() + 1 < self.log().first_log_index();
+        let batch_end = self.applied() + applier::APPLY_BATCH_COMMANDS as u64;
+        self.apply_until(if needs_snapshot { Index::MAX } else { batch_end })
+    }
+
+    fn apply_until(&mut self, limit: Index) -> bool {
+        match self.applier.work_until(limit) {
+            Ok(is_finished) => self.applier_waits = !is_finished && self.applied() < limit,
+            Err(error) => {
+                self.inbox.report(Report::Failed(error));
+                return true;
+            }
+        }
+        self.snapshot_jobs.extend(self.jobs.try_iter());
+        false
+    }
+
     /// Runs one job of `worker`. Returns whether the Raft thread should run a round.
     pub(super) fn work(&mut self, worker: Worker) -> bool {
         match worker {
-            Worker::Applier => {
-                match self.applier.work() {
-                    Ok(is_finished) => self.applier_waits = !is_finished,
-                    Err(error) => {
-                        self.inbox.report(Report::Failed(error));
-                        return true;
-                    }
-                }
-                self.snapshot_jobs.extend(self.jobs.try_iter());
-                false
-            }
+            Worker::Applier => self.apply_until(Index::MAX),
             Worker::SnapshotTransfer => {
                 let Some(job) = self.transfer_tasks.pop_front() else { return false };
                 self.transfer_worker.work(job);
@@ -454,8 +468,14 @@ impl NodeProcess {
         }
     }
 
+    /// Accepts no write before the next sync, which therefore covers only the earlier ones.
+    pub(super) fn block_writes(&mut self) {
+        self.driver.disk_is_busy = true;
+    }
+
     /// Syncs everything that the log has written.
     pub(super) fn sync(&mut self) {
+        self.driver.disk_is_busy = false;
         if self.failed.is_none() {
             // The log's callback delivers the result, including any error, to the driver.
             let _reported_by_callback = self.log().sync();

@@ -45,6 +45,8 @@ pub(crate) enum Notice {
     Backpressure,
     /// A message from the receiver is arriving, but takes long. See `arrival`.
     Arriving,
+    /// The sender sends `Arriving`, so its silence means that nothing arrives.
+    ReportsArrivals,
 }
 
 impl Notice {
@@ -61,6 +63,7 @@ impl Notice {
             Self::Capacity(_) => 7,
             Self::Backpressure => 8,
             Self::Arriving => 9,
+            Self::ReportsArrivals => 10,
         }
     }
 
@@ -93,12 +96,13 @@ mod tests {
             Notice::Capacity(9),
             Notice::Backpressure,
             Notice::Arriving,
+            Notice::ReportsArrivals,
         ];
         for (kind, notice) in (0..).zip(notices) {
             let mut bytes = notice.encode().unwrap();
             assert_eq!((bytes[0], notice.kind()), (kind, kind), "the kinds keep their numbers");
             assert_eq!(Notice::decode(&bytes), Some(notice));
-            bytes[0] = 10;
+            bytes[0] = 11;
             assert_eq!(Notice::decode(&bytes), None);
         }
     }

@@ -153,3 +153,9 @@ fn simulator_detects_maybe_lost_cleared_at_the_commit_index() {
 fn simulator_detects_endless_snapshot_transfers_without_log_retention() {
     assert_detected("no-retention-for-catch-up", 10);
 }
+
+#[test]
+#[ignore = "slow"]
+fn simulator_detects_a_leader_without_admission_control() {
+    assert_detected("no-admission-control", 3);
+}

@@ -269,3 +269,18 @@ fn a_pass_applies_nothing_once_the_driver_has_stopped() {
     assert!(!machine.applier.work().unwrap());
     assert_eq!(machine.applier.status_cell.applied(), applied);
 }
+
+#[test]
+fn a_transfer_without_a_target_passes_over_a_follower_that_is_behind() {
+    let mut cluster = TestCluster::new(3, 1, 1 << 30);
+    cluster.settle("first");
+    let leader = cluster.leader().unwrap();
+    // Of two followers with equal logs, the one with the lower id is tried first.
+    let late = if leader == 1 { 2 } else { 1 };
+    cluster.machine(late).applier_is_late = true;
+    cluster.propose(leader, "waits".to_owned());
+    cluster.rounds(60);
+    assert_eq!(cluster.machine(leader).driver.core.transfer_leadership(None), Ok(late));
+    cluster.rounds(50);
+    assert_eq!(cluster.leader(), Some(6 - leader - late));
+}

@@ -172,6 +172,7 @@ impl SimCluster {
             self.round(id);
             self.check_stalled_leader(id);
             self.report_arriving(ProcessId { node: id, generation });
+            self.assume_arrivals(id);
         }
         self.schedule(next, Event::Tick(id, generation));
     }
@@ -202,7 +203,16 @@ impl SimCluster {
             return;
         }
         let Some(process) = &mut host.process else { return };
-        if process.work(worker) && !host.paused {
+        let needs_round = if worker == Worker::Applier && host.apply_cost > 0 {
+            let before = process.applied();
+            let needs_round = process.apply_one_batch();
+            let time = (process.applied() - before) * host.apply_cost;
+            host.stalled_until.insert(worker, now + time);
+            needs_round
+        } else {
+            process.work(worker)
+        };
+        if needs_round && !host.paused {
             self.round_soon(id);
         } else {
             self.after(id);

@@ -6,7 +6,7 @@ use std::{
 };
 
 use hardlog::{
-    EntryId, Log, Options, Ticket,
+    EntryId, Index, Log, Options, Ticket,
     fs::sim::{Rng, SimFs},
 };
 
@@ -75,6 +75,12 @@ pub(in crate::sim) struct Host {
     pub(in crate::sim) slowness: u64,
     /// Time added to every sync.
     pub(in crate::sim) sync_delay: Micros,
+    /// The time that the disk needs for each entry, in addition to that of a sync.
+    pub(in crate::sim) write_cost: Micros,
+    /// The log's next index when the latest sync began.
+    synced_end: Index,
+    /// The time that the state machine needs for each entry.
+    pub(in crate::sim) apply_cost: Micros,
     /// Losses that only `maybe_lost` protects.
     pub(super) torn_tails: Vec<TornTail>,
     /// The number of the disk call at which the power fails.
@@ -151,6 +157,9 @@ impl Host {
             hangs_since: None,
             slowness: 1,
             sync_delay: 0,
+            write_cost: 0,
+            synced_end: 0,
+            apply_cost: 0,
             torn_tails: Vec::new(),
             cut_at: None,
             initialized: false,
@@ -209,6 +218,17 @@ impl Host {
         if let Some(process) = &mut self.process {
             process.had_io_fault = true;
         }
+    }
+
+    /// Returns the time that a sync needs for the new entries. If it takes any, writes wait for it.
+    pub(super) fn start_writeback(&mut self) -> Micros {
+        let Some(process) = &mut self.process else { return 0 };
+        let end = process.log().next_log_index();
+        let count = end.saturating_sub(std::mem::replace(&mut self.synced_end, end));
+        if self.write_cost > 0 {
+            process.block_writes();
+        }
+        count * self.write_cost
     }
 
     /// Resets all per-process state, and returns the process if one was running.

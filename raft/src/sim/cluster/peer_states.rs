@@ -81,6 +81,17 @@ impl SimCluster {
         }
     }
 
+    /// Tells a leader which of its followers report no arriving messages, as its node would.
+    pub(super) fn assume_arrivals(&mut self, id: NodeId) {
+        let earlier = self.hosts.iter().filter(|(_, host)| host.is_earlier_release);
+        let earlier: Vec<_> = earlier.map(|(id, _)| *id).collect();
+        if !earlier.contains(&id)
+            && let Some(process) = self.process(id)
+        {
+            earlier.into_iter().for_each(|at| process.assume_arriving(at));
+        }
+    }
+
     fn receives_notice(&mut self, sender: ProcessId, to: NodeId) -> bool {
         let understands = self.hosts.get(&to).is_some_and(|host| !host.is_earlier_release);
         understands && self.network.is_link_up(sender.node, to) && self.ensure_connected(sender, to)

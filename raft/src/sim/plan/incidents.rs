@@ -45,10 +45,12 @@ pub(in crate::sim) enum Incident {
     FullLeaderWithFaultyEntry,
     FullMajority,
     CutOffBesideFullFollower,
+    Overload,
+    OnlyFollowerOnSlowLink,
 }
 
 impl Incident {
-    const ALL: [Self; 27] = [
+    const ALL: [Self; 29] = [
         Self::Blackout,
         Self::AbsentVoter,
         Self::SlowLeader,
@@ -76,6 +78,8 @@ impl Incident {
         Self::FullLeaderWithFaultyEntry,
         Self::FullMajority,
         Self::CutOffBesideFullFollower,
+        Self::Overload,
+        Self::OnlyFollowerOnSlowLink,
     ];
 }
 
@@ -105,6 +109,10 @@ impl Plan {
             }
             (Some(Bug::Core(mutation @ Mutation::ChangeBeforeOwnCommit)), _) => {
                 self.script(Incident::TwoChanges, rng);
+                self.setting.config.mutation = Some(mutation);
+            }
+            (Some(Bug::Core(mutation @ Mutation::NoAdmissionControl)), _) => {
+                self.script(Incident::Overload, rng);
                 self.setting.config.mutation = Some(mutation);
             }
             (Some(Bug::NoRetention), _) => {
@@ -175,6 +183,13 @@ impl Plan {
                 setting.heals = true;
             }
             Incident::LossBeforeLeaderFails => setting.size = 3,
+            Incident::OnlyFollowerOnSlowLink => {
+                setting.size = 3;
+                // The segment size limits that of a command.
+                setting.options = setting.options.clone().segment_size(1 << 20);
+            }
+            // The default is for nodes that are far faster than these will be.
+            Incident::Overload => setting.config.append_bytes_max = 4 << 10,
             Incident::EditedPeers => setting.size = 1,
             Incident::CutOffBesideFullFollower => setting.size = 5,
             _ => {}

@@ -64,6 +64,8 @@ impl Run {
             Incident::FullLeaderWithFaultyEntry => self.full_leader_with_faulty_entry(leader),
             Incident::CutOffBesideFullFollower => self.leader_cut_off_beside_full_follower(leader),
             Incident::FullMajority => self.full_majority(leader),
+            Incident::Overload => self.overload(leader),
+            Incident::OnlyFollowerOnSlowLink => self.only_follower_on_slow_link(leader),
         }
     }
 

@@ -1,0 +1,103 @@
+//! Each overload and slow link in turn, where a seed would select only one.
+
+use hardlog::fs::sim::Rng;
+use hardlog_effort::budget;
+
+use super::{Bottleneck, LOAD_SECONDS, Load, Run, SECOND};
+use crate::{
+    config::{Config, Mutation},
+    message::NodeId,
+    sim::plan::{Incident, Plan},
+};
+
+const CAPACITY: u64 = 50;
+
+/// A cluster that serves writes, and its leader.
+fn start(incident: Incident, seed: u64, change: impl FnOnce(&mut Config)) -> (Run, NodeId) {
+    let mut rng = Rng::new(seed);
+    let mut plan = Plan::draw(&mut rng, None);
+    plan.script(incident, &mut rng);
+    plan.setting.size = 3;
+    change(&mut plan.setting.config);
+    let mut run = Run::new(plan, seed, rng.next_u64());
+    assert_eq!(run.serves_within(5 * SECOND, "after the start"), Ok(()));
+    run.idle_for(SECOND / 2);
+    let leader = run.cluster.leader().unwrap();
+    (run, leader)
+}
+
+fn load(bottleneck: Bottleneck, factor: u64) -> Load {
+    Load { bottleneck, capacity: CAPACITY, rate: factor * CAPACITY, burst: 0 }
+}
+
+#[test]
+fn an_overloaded_cluster_keeps_its_throughput_and_recovers() {
+    let loads = [(10, LOAD_SECONDS), (2, 0), (10, 0), (2, LOAD_SECONDS)];
+    for (seed, (factor, burst_seconds)) in (0..budget(1, 4)).zip(loads) {
+        for bottleneck in Bottleneck::ALL {
+            let (mut run, leader) = start(Incident::Overload, seed, |_| {});
+            let load = Load { burst: burst_seconds * CAPACITY, ..load(bottleneck, factor) };
+            assert_eq!(run.outlast(leader, load), Ok(()));
+            assert_eq!(run.cluster.violation, None);
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_cluster_without_admission_control_fails_at_each_bottleneck() {
+    for bottleneck in [Bottleneck::Disks, Bottleneck::Links, Bottleneck::Machines] {
+        let mutation = Some(Mutation::NoAdmissionControl);
+        let (mut run, leader) = start(Incident::Overload, 0, |config| config.mutation = mutation);
+        let found = run.outlast(leader, load(bottleneck, 10)).unwrap_err();
+        assert!(found.what.starts_with("too few commands"), "{found}");
+    }
+}
+
+/// The room that the default settings assume is 20 s of work here, so the first commands time out.
+#[test]
+#[ignore = "slow"]
+fn a_leader_that_was_late_assumes_less_room_while_the_overload_lasts() {
+    let default = Config::default().append_bytes_max;
+    let (mut run, leader) =
+        start(Incident::Overload, 0, |config| config.append_bytes_max = default);
+    let load = load(Bottleneck::Machines, 10);
+    assert!(run.offer(leader, load).unknown > 0);
+    assert_eq!(run.outlast(leader, load), Ok(()));
+}
+
+#[test]
+fn a_fast_cluster_refuses_no_command_of_a_burst() {
+    let (mut run, leader) = start(Incident::Overload, 0, |_| {});
+    let load = Load { capacity: SECOND, rate: 0, burst: 3000, bottleneck: Bottleneck::Machines };
+    let found = run.offer(leader, load);
+    assert_eq!((found.acknowledged, found.reported_overload), (load.burst, false));
+}
+
+#[test]
+fn the_only_follower_gets_its_entries_over_a_slow_link() {
+    for is_earlier_release in [false, true] {
+        let (mut run, leader) = start(Incident::OnlyFollowerOnSlowLink, 0, |_| {});
+        assert_eq!(run.catch_up_slowly(leader, is_earlier_release, 15), Ok(()));
+        assert_eq!(run.commit_slowly(leader, 15), Ok(()));
+        assert_eq!(run.cluster.violation, None);
+    }
+}
+
+/// Prints the figures of the graph in `docs/reference.md`.
+#[test]
+#[ignore = "slow"]
+fn throughput_follows_the_offered_load_up_to_the_capacity() {
+    for mutation in [None, Some(Mutation::NoAdmissionControl)] {
+        for bottleneck in [Bottleneck::Disks, Bottleneck::Links, Bottleneck::Machines] {
+            let percentages = [1, 2, 4, 6, 8, 10].map(|factor| {
+                let (mut run, leader) =
+                    start(Incident::Overload, 0, |config| config.mutation = mutation);
+                let found = run.offer(leader, load(bottleneck, factor));
+                found.acknowledged * 100 / (CAPACITY * LOAD_SECONDS)
+            });
+            eprintln!("{bottleneck:?}, {mutation:?}: {percentages:?}");
+            assert!(mutation.is_some() || percentages.iter().all(|percent| *percent >= 80));
+        }
+    }
+}
