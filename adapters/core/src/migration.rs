@@ -11,6 +11,7 @@
 pub mod access;
 mod marker;
 mod once;
+mod origin;
 
 use std::{
     fs,

@@ -21,8 +21,8 @@ const MARKER: &str = "migrated-to-hardlog";
 /// into it.
 #[derive(Clone, Debug)]
 pub struct OldLog {
-    path: PathBuf,
-    name: Option<String>,
+    pub(super) path: PathBuf,
+    pub(super) name: Option<String>,
 }
 
 impl OldLog {

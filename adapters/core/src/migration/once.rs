@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | present | missing or marked | open |
 //! | the pending copy | unmarked | discard the log, and continue as if it were missing |
+//! | has this store as its [`Origin`] | unmarked | open |
 //! | any other | unmarked | if the old store is empty, mark it and open; otherwise fail |
 //! | missing | marked | fail |
 //! | missing | unmarked, has data | copy, write the pending file, publish, open, and mark |
@@ -24,8 +25,8 @@ use std::{
 use hardlog::{Error, Log, Options, RecoveryReport};
 
 use super::{
-    Migration, MigrationError, OldLog, Result, io_error, marker::Marker, resolve, staging_of,
-    sync_parent,
+    Migration, MigrationError, OldLog, Result, io_error, marker::Marker, origin::Origin, resolve,
+    staging_of, sync_parent,
 };
 use crate::open::open_log;
 
@@ -36,6 +37,7 @@ type Opened = (Log, RecoveryReport);
 pub struct MigrateOnce {
     dir: PathBuf,
     options: Options,
+    origin: Origin,
     step: Step,
 }
 
@@ -45,8 +47,7 @@ enum Step {
     Open(Opened, Option<Marker>),
     /// The copy becomes the log.
     Copy(Migration, Marker),
-    /// The copy only shows whether the old store is empty. The application may have created that
-    /// store's directory after the log, for its other files.
+    /// The copy only shows whether the old store is empty, for a log that was not made in its place.
     Inspect(Migration, Marker, Box<Opened>),
 }
 
@@ -56,16 +57,18 @@ impl MigrateOnce {
     /// # Errors
     /// `AlreadyMigrated`, `Open`, `Io`, and those of [`Migration::begin`].
     pub fn begin(dir: &Path, options: Options, old: impl Into<OldLog>) -> Result<Self> {
+        let old = old.into();
+        let origin = Origin::of(dir, &old)?;
         let dir = resolve(dir)?;
-        let marker = Marker::of(&old.into())?;
+        let marker = Marker::of(&old)?;
         let step = match open(&dir, &options) {
-            Ok(opened) => step_with_log(&dir, &options, marker, opened)?,
+            Ok(opened) => step_with_log(&dir, &options, marker, &origin, opened)?,
             Err(missing @ Error::NotALog { .. }) => {
                 step_without_log(&dir, &options, marker, missing)?
             }
             Err(error) => return Err(MigrationError::Open(error)),
         };
-        Ok(Self { dir, options, step })
+        Ok(Self { dir, options, origin, step })
     }
 
     /// The migration into which the old store must be copied, if it must.
@@ -82,7 +85,7 @@ impl MigrateOnce {
     /// `EmptySource`, `NotMigrated`, `NotSingleLog`, `Open`, `Io`, and those of
     /// [`Migration::finish`].
     pub fn finish(self) -> Result<Opened> {
-        let Self { dir, options, step } = self;
+        let Self { dir, options, origin, step } = self;
         let (opened, marker) = match step {
             Step::Open(opened, marker) => (opened, marker),
             Step::Copy(migration, marker) => {
@@ -102,6 +105,7 @@ impl MigrateOnce {
         // cut would then remove a log on which the node has voted.
         sync_parent(&dir)?;
         marker.as_ref().map_or(Ok(()), Marker::confirm)?;
+        origin.record(&opened.0)?;
         Ok(opened)
     }
 }
@@ -110,6 +114,7 @@ fn step_with_log(
     dir: &Path,
     options: &Options,
     marker: Option<Marker>,
+    origin: &Origin,
     opened: Opened,
 ) -> Result<Step> {
     let marker = match marker {
@@ -117,6 +122,9 @@ fn step_with_log(
         marked_or_missing => return Ok(Step::Open(opened, marked_or_missing)),
     };
     if !marker.is_pending(&opened.0)? {
+        if origin.is_recorded(&opened.0)? {
+            return Ok(Step::Open(opened, None));
+        }
         let migration = Migration::beside(dir.to_owned(), options.clone())?;
         return Ok(Step::Inspect(migration, marker, Box::new(opened)));
     }

@@ -124,6 +124,7 @@ fn publish_without_marker(dir: &Path) {
     once.finish().unwrap();
     let marker = marker::Marker::of(&old.into()).unwrap().unwrap().path;
     fs::rename(&marker, with_suffix(&marker, ".pending")).unwrap();
+    fs::remove_file(dir.join(origin::ORIGIN_FILE)).unwrap();
 }
 
 #[test]
@@ -229,6 +230,32 @@ fn a_log_beside_an_unmarked_store_opens_only_if_that_is_empty() {
             let (log, has_read) = start(&dir, options(), &old, false).unwrap();
             assert_eq!((log.log_id(), has_read), (id, reads_old));
         }
+    }
+}
+
+/// The state machine may share the old store's directory. Its files then look like old data.
+#[test]
+fn a_log_that_has_replaced_the_store_at_a_path_never_reads_that_path_again() {
+    for is_migrated in [false, true] {
+        let root = tempfile::tempdir().unwrap();
+        let (before, after) = (root.path().join("before"), root.path().join("after"));
+        fs::create_dir_all(if is_migrated { before.join("old") } else { before.clone() }).unwrap();
+        let options = || options().create_if_missing(true);
+        let id =
+            start(&before.join("log"), options(), before.join("old"), true).unwrap().0.log_id();
+
+        // The node's files move, and the old log is deleted together with its marker.
+        fs::rename(&before, &after).unwrap();
+        let (dir, old) = (after.join("log"), after.join("old"));
+        if is_migrated {
+            fs::remove_dir_all(&old).unwrap();
+        }
+        fs::create_dir(&old).unwrap();
+        let (log, has_read) = start(&dir, options(), &old, true).unwrap();
+        assert_eq!((log.log_id(), has_read), (id, false));
+        drop(log);
+        let refused = start(&dir, options(), OldLog::named(&old, "other"), true);
+        assert!(matches!(refused, Err(MigrationError::NotMigrated { .. })), "{refused:?}");
     }
 }
 
