@@ -253,7 +253,7 @@ pub(crate) fn run_restore(args: &RestoreArgs, keys: &KeyFiles, out: &mut Out) ->
     if let Some((name, ..)) = copied.symmetric_difference(&wanted).next() {
         return Err(Failure::Damaged(format!(
             "the backup has changed since it was made: {name} does not match {}; nothing was \
-             restored",
+             restored; use another backup, or copy this one's `log` directory and repair the copy",
             path.display()
         )));
     }

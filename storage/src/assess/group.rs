@@ -323,6 +323,11 @@ impl AssessedLog {
         state
     }
 
+    /// Returns whether a record shows that the group has written a batch, even if that is lost.
+    pub(crate) fn has_written(&self) -> bool {
+        self.last_write_seq.is_some_and(|seq| seq > 0)
+    }
+
     /// Records that the group lost batches at the current position.
     pub(super) fn add_gap(&mut self, gap: Option<GapSite>) {
         self.expect_loss_in(gap);

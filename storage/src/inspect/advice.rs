@@ -145,6 +145,7 @@ impl Summary {
     /// Returns whether nothing shows that the log was ever written to.
     fn is_unused(&self) -> bool {
         let is_empty = self.window.is_none_or(|(first, next)| first == next);
-        is_empty && self.hard_state.term == 0 && self.mark.is_none() && self.slots == 0
+        let has_state = self.hard_state.term > 0 || self.mark.is_some() || self.slots > 0;
+        is_empty && !has_state && !self.has_written
     }
 }

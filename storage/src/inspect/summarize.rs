@@ -166,7 +166,8 @@ fn group_summary(store: &Assessment, log: &AssessedLog, state: &LogState) -> Gro
     let log_id = store.segments.last().map(|_| store.log_id.of_group(number));
     // The open or repair that marked a group as corrupt has recorded a lost vote.
     let hidden = if log.is_marked_corrupt { HiddenHardState::default() } else { log.hidden };
-    let mut summary = Summary { log_id, hidden, ..Summary::default() };
+    let has_written = log.has_written();
+    let mut summary = Summary { log_id, hidden, has_written, ..Summary::default() };
     if store.ending.is_some() {
         summary = Summary {
             log_id,
@@ -180,6 +181,7 @@ fn group_summary(store: &Assessment, log: &AssessedLog, state: &LogState) -> Gro
             maybe_lost: state.maybe_lost,
             loss: state.data_loss(),
             hidden,
+            has_written,
         };
         // The default codec would pass encrypted values through.
         if store.codec.mode() == store.newest().header.mode() {

@@ -166,7 +166,8 @@ impl RepairRequest<'_> {
 fn is_unused_default_log(LogSource { store, log, .. }: LogSource<'_>) -> bool {
     let state = &log.ledger.state;
     let has_state = state.hard_state.term > 0 || state.mark.is_some() || state.slots.len() > 0;
-    log.number == 0 && store.logs.len() > 1 && state.first == state.next && !has_state
+    let is_used = log.has_written() || has_state || state.first < state.next;
+    log.number == 0 && store.logs.len() > 1 && !is_used
 }
 
 /// The inputs from which a [`Plan`] is made.

@@ -8,7 +8,10 @@
 use std::sync::Arc;
 
 use crate::{
-    backup::copy::{FileLocation, copy, open},
+    backup::{
+        copy::{FileLocation, copy, open},
+        mark_as_copy,
+    },
     directory,
     error::Error,
     fs::{Dir, Fs},
@@ -109,6 +112,9 @@ impl RepairRequest<'_> {
         let rebuild = Rebuild { plan: &plan, work, from, replica: self.repair_options.replica, to };
         rebuild.run(write.clone(), options, options.segment_size)?;
         open_once(to, work, options, lock)?;
+        if directory::list_files(from)?.is_backup_copy {
+            mark_as_copy(&**to)?;
+        }
         let report =
             verify_with_keys(&**to, VerifyOptions::new(), options.master_keys(), &mut |_| {})?;
         Ok(Recovered { plan, report, quarantined })

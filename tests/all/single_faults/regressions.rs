@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use hardlog::{
-    Log, OnDamage,
+    Batch, Entry, Groups, Log, OnDamage, Options,
     fs::{Dir, sim::SimFs},
     repair::{self, RepairOptions, Step},
 };
@@ -444,4 +444,58 @@ fn a_group_whose_creation_and_state_are_lost_keeps_its_entries() {
         let ends = trial.repair(&fs, None).unwrap();
         assert_eq!(ends.get(&Some(2)), Some(&history.models[&Some(2)].next()), "{sealed_count}");
     }
+}
+
+/// Flips a bit in the sections of the batch whose first payload is `payload`.
+fn damage_batch_header(fs: &SimFs, payload: &[u8]) {
+    let Fault { name, kind, .. } = flip_near(fs, payload, -20);
+    let Kind::FlippedBit(offset) = kind else { unreachable!() };
+    fs.flip_bit(Dir::Root, &name, offset, 0);
+}
+
+/// A truncation deletes segments too, so their absence does not prove a trim.
+#[test]
+fn a_lost_truncation_is_not_repeated_as_the_replicas_trim() {
+    let options = || Options::new().segment_size(64 << 10).background(false);
+    let entry = |index, term| Entry::new(index, term, format!("entry {index} of term {term}"));
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+    log.save_vote(2, 1).unwrap();
+    log.append(&(1..=10).map(|index| entry(index, 2)).collect::<Vec<_>>()).unwrap();
+    log.save_commit(5).unwrap();
+    log.trim_prefix(6).unwrap();
+    (0..2).for_each(|_| log.rotate_now().unwrap());
+    log.reclaim().unwrap();
+    log.save_vote(3, 2).unwrap();
+    log.write(Batch::new().trim_tail(6).append((6..=10).map(|index| entry(index, 3)))).unwrap();
+    log.sync().unwrap();
+    log.reclaim().unwrap();
+    log.append(&[entry(11, 3)]).unwrap();
+    log.close().unwrap();
+    let replica = fs.kill_image();
+    let (mut ahead, _) = Log::open_on(Arc::new(replica.clone()), options()).unwrap();
+    ahead.save_commit(11).unwrap();
+    ahead.trim_prefix(10).unwrap();
+    ahead.close().unwrap();
+
+    damage_batch_header(&fs, b"entry 6 of term 3");
+    let options = RepairOptions { replica: Some(&replica), ..RepairOptions::default() };
+    let plan = repair::plan(&fs, &options).unwrap();
+    assert_eq!(plan.to_accept().map(|loss| loss.first), Some(6), "{plan:?}");
+}
+
+#[test]
+fn a_default_log_whose_only_batch_is_lost_does_not_count_as_unused() {
+    let fs = SimFs::new(1);
+    let options = Options::new().segment_size(64 << 10).background(false);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
+    let mut added = groups.add(1).unwrap();
+    groups.default_log().unwrap().append_commands(0, ["the only entry"]).unwrap();
+    added.sync().unwrap();
+    added.save_vote(1, 1).unwrap();
+    drop(added);
+    groups.close().unwrap();
+    damage_batch_header(&fs, b"the only entry");
+    let plan = repair::plan(&fs, &RepairOptions::default()).unwrap();
+    assert!(!plan.is_unused_default_log, "{plan:?}");
 }

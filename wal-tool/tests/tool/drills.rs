@@ -61,7 +61,9 @@ fn a_restored_log_is_not_to_be_started_until_a_node_has_opened_it() {
     succeed(home, "restore backup new");
     assert!(apply(home, "truncate new --after 595").contains(COPY_ADVICE));
     succeed(home, "restore backup second");
-    for command in ["status new", "verify new", "status second", "verify second", "verify backup"] {
+    succeed(home, "recover backup --output third");
+    let commands = ["status new", "verify new", "status second", "verify second", "verify third"];
+    for command in commands.into_iter().chain(["verify backup"]) {
         let printed = output_of(home, command);
         assert!(printed.contains(COPY_ADVICE) && !printed.contains("start the node"), "{printed}");
         assert_eq!(json(home, command)["advice"], "backup copy");

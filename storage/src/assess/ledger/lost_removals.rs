@@ -28,20 +28,20 @@ impl Ledger {
     /// Returns an entry through which a lost batch has trimmed the log, given that a batch is lost
     /// and that a replica has trimmed through `theirs`. `oldest` is the oldest segment that exists.
     ///
-    /// The evidence is that the segments with the first entries are gone, which a writer deletes
-    /// only after a durable trim. That trim may have gone further, but nothing shows how far.
+    /// The evidence is that the segments with the first entries are gone, although no leader can
+    /// have replaced those entries. The trim may have gone further, but nothing shows how far.
     pub(crate) fn find_lost_trim(&self, oldest: SegmentId, theirs: EntryId) -> Option<EntryId> {
         let gone = self.ranges.first()?;
         if gone.status != EntryStatus::Missing || gone.home.segment >= oldest {
             return None;
         }
-        if theirs.index <= gone.last {
-            return Some(theirs).filter(|id| id.index >= gone.first);
-        }
-        let is_certain = |id: &EntryId| {
-            !self.may_be_replaced(id.index) || (id.term, id.tag) == (theirs.term, theirs.tag)
-        };
-        self.last_before_chain.filter(|id| id.index == gone.last).filter(is_certain)
+        let last_gone = self.last_before_chain.filter(|id| id.index == gone.last);
+        let through = if theirs.index <= gone.last { theirs } else { last_gone? };
+        // If one leader wrote both entries, the log had the earlier one, which is committed.
+        let is_committed =
+            last_gone.is_some_and(|id| (id.term, id.tag) == (theirs.term, theirs.tag));
+        let is_certain = is_committed || !self.may_be_replaced(through.index);
+        (is_certain && through.index >= gone.first).then_some(through)
     }
 
     /// Repeats a lost trim through `last`. Unlike the application's, it keeps the record of losses.
