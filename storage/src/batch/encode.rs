@@ -44,6 +44,9 @@ pub(super) enum Body<'a> {
 
 /// The bodies of a batch, in order.
 pub(super) trait Bodies {
+    /// Whether these are all the bodies of one group, so that the next ones are another's.
+    const ENDS_GROUP: bool = false;
+
     fn for_each_body<'a>(&'a self, visit: &mut impl FnMut(Body<'a>));
 }
 
@@ -134,17 +137,22 @@ pub(super) fn encode_with(
 }
 
 #[inline(never)]
-fn pack(
+fn pack<B: Bodies>(
     sections: &[u8],
-    bodies: &[impl Bodies],
+    bodies: &[B],
     compressor: &BlockCompressor,
 ) -> Option<EncodedBatch> {
     let payloads = Vec::with_capacity(bodies.len());
-    let mut unpacked = Unpacked { sections, slot_values: Vec::new(), payloads };
-    bodies.for_each_body(&mut |body| match body {
-        Body::Payload(payload) => unpacked.payloads.push(payload),
-        Body::Short(value) => unpacked.slot_values.push(value),
-    });
+    let mut unpacked = Unpacked { sections, payloads, ..Unpacked::default() };
+    for part in bodies {
+        part.for_each_body(&mut |body| match body {
+            Body::Payload(payload) => unpacked.payloads.push(payload),
+            Body::Short(value) => unpacked.slot_values.push(value),
+        });
+        if B::ENDS_GROUP {
+            unpacked.group_ends.push(unpacked.payloads.len());
+        }
+    }
     unpacked.pack(compressor)
 }
 

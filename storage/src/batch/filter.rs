@@ -21,6 +21,8 @@ use crate::envelope::BlockCompressor;
 enum Body {
     Payload(Bytes),
     SlotValue(Range<usize>),
+    /// The following bodies belong to another group.
+    GroupEnd,
 }
 
 /// Builds a batch from the wanted sections of `bytes`, which is a complete batch with valid
@@ -44,6 +46,7 @@ pub(crate) fn filter_sections(
         Body::Payload(found.unwrap_or_else(|| vec![0; range.len()].into()))
     };
     let mut all = GroupSections::of(&header, bytes);
+    let mut current = None;
     loop {
         let before = all.clone();
         let Some(Ok(GroupSection { number, body: content, .. })) = all.next() else { break };
@@ -51,6 +54,9 @@ pub(crate) fn filter_sections(
             continue;
         }
         before.copy_next(&mut batch)?;
+        if current.replace(number).is_some_and(|previous| previous != number) {
+            bodies.push(Body::GroupEnd);
+        }
         match &content {
             Section::Entries(run) | Section::Rewrite(run) => {
                 bodies.extend((0..run.count).map(|i| payload(run.payload(i).0)));
@@ -84,6 +90,7 @@ fn pack(
         match body {
             Body::Payload(payload) => unpacked.payloads.push(payload),
             Body::SlotValue(range) => unpacked.slot_values.push(&original[range.clone()]),
+            Body::GroupEnd => unpacked.group_ends.push(unpacked.payloads.len()),
         }
     }
     Some(unpacked.pack(compressor)?.into_vec())
@@ -96,6 +103,7 @@ fn with_bodies(mut batch: Vec<u8>, bodies: &[Body], original: &[u8]) -> Vec<u8> 
         batch.extend_from_slice(match body {
             Body::Payload(payload) => payload,
             Body::SlotValue(range) => &original[range.clone()],
+            Body::GroupEnd => continue,
         });
     }
     let narrow = |len: usize| u32::try_from(len).expect("a reader limits the length of a batch");

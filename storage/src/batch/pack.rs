@@ -2,6 +2,9 @@
 //!
 //! INVARIANT: a packed batch is shorter than the ordinary one, so every limit and every estimate
 //! that holds for that one still holds.
+//!
+//! INVARIANT: no block is shared by two groups. A rewrite moves one group at a time, so entries
+//! that only resemble those of other groups would grow, and outgrow the ballast of a full disk.
 
 use std::ops::Range;
 
@@ -30,6 +33,8 @@ pub(super) struct Unpacked<'a> {
     pub(super) sections: &'a [u8],
     pub(super) slot_values: Vec<&'a [u8]>,
     pub(super) payloads: Vec<&'a Bytes>,
+    /// The positions in `payloads` at which a group ends, in order. The last one may be omitted.
+    pub(super) group_ends: Vec<usize>,
 }
 
 /// Consecutive payloads that are stored together.
@@ -45,7 +50,12 @@ impl Unpacked<'_> {
     /// its header are set.
     pub(super) fn pack(&self, compressor: &BlockCompressor) -> Option<EncodedBatch> {
         let mut compressed = Vec::new();
-        let blocks = plan_blocks(&self.payloads, compressor, &mut compressed);
+        let mut blocks = Vec::new();
+        let mut start = 0;
+        for end in self.group_ends.iter().copied().chain([self.payloads.len()]) {
+            plan_blocks(&self.payloads[start..end], compressor, &mut compressed, &mut blocks);
+            start = end;
+        }
         if compressed.is_empty() && self.sections.len() < SECTIONS_LEN_MIN {
             return None;
         }
@@ -86,13 +96,13 @@ impl Unpacked<'_> {
     }
 }
 
-/// Divides the payloads into blocks, and appends those that shrink to `compressed`.
+/// Divides one group's payloads into `blocks`, and appends those that shrink to `compressed`.
 fn plan_blocks<'a>(
     mut payloads: &'a [&'a Bytes],
     compressor: &BlockCompressor,
     compressed: &mut Vec<u8>,
-) -> Vec<PlannedBlock<'a>> {
-    let mut blocks = Vec::new();
+    blocks: &mut Vec<PlannedBlock<'a>>,
+) {
     let mut joined = Vec::new();
     while !payloads.is_empty() {
         let mut plain_len = 0;
@@ -114,7 +124,6 @@ fn plan_blocks<'a>(
             blocks.push(PlannedBlock { payloads: own, plain_len, compressed: range });
         }
     }
-    blocks
 }
 
 fn join<'a>(payloads: &[&Bytes], joined: &'a mut Vec<u8>) -> &'a [u8] {

@@ -29,7 +29,7 @@ use crate::{
             changes::{GroupChanges, decode_changes},
             write::{RewriteOp, encode_rewrite},
         },
-        stored::{Lost, StoredEntries},
+        stored::{Lost, StoredEntries, StoredEntry},
     },
     entry::Index,
     error::{Error, Result},
@@ -54,7 +54,10 @@ use crate::{
 /// The most bytes that one batch normally rewrites, unless a single entry is larger. The
 /// application's next write waits for the batch, and its next sync flushes it.
 const BATCH: u64 = 16 << 10;
-/// What an entry counts against that limit, in addition to its payload.
+/// That limit counts compressed payloads with their stored length, so that a rewrite spends no more
+/// on batch headers than the ballast allows for. This one bounds their uncompressed length.
+const PLAIN_LEN_MAX: u64 = 1 << 20;
+/// What an entry counts against [`BATCH`], in addition to its payload.
 const ENTRY_COST: u64 = 64;
 /// What an abandoned entry counts against that limit. Each read of one parses its whole batch, so
 /// this is far more than its size.
@@ -441,6 +444,7 @@ fn read_items(
 ) -> Vec<RewriteItem> {
     let mut items = Vec::new();
     let mut left = max;
+    let mut plain_left = PLAIN_LEN_MAX.max(max);
     for (log, _) in live_ranges(wal, progress.segment, progress.group) {
         // All reads use one version, so that a concurrent trim cannot make them fail.
         let version = log.version();
@@ -450,7 +454,9 @@ fn read_items(
         // An unreadable entry retains this segment and all later ones until it is abandoned.
         // The count is limited too, because empty entries do not use up the byte limit.
         let end = end.min(start.saturating_add(BATCH_ENTRIES_MAX.max(max / ENTRY_COST)));
-        let mut stored = read_stored(&log, &version, start..end, left, progress.scanned.as_ref());
+        let limit = PayloadLens { stored: left, plain: plain_left };
+        let (mut stored, mut lens) =
+            read_within(&log, &version, start..end, limit, progress.scanned.as_ref());
         let cached_copy = |index| log.read_cached_copy(&*wal.fs, &version, index);
         if stored.entries().is_empty() {
             let mut room = left;
@@ -460,11 +466,12 @@ fn read_items(
                     break;
                 }
                 room = room.saturating_sub(cost);
+                lens.stored += copy.entry.payload.len() as u64;
                 stored.push(copy);
             }
         }
         let entries = stored.entries();
-        let mut cost = entries.iter().map(|entry| entry.payload.len() as u64 + ENTRY_COST).sum();
+        let mut cost = lens.stored + entries.len() as u64 * ENTRY_COST;
         if cost > left + BATCH.max(max) && !items.is_empty() {
             // A large entry gets a batch of its own.
             break;
@@ -493,11 +500,19 @@ fn read_items(
             items.push(RewriteItem { log, version, content: RewriteContent::Entries(stored) });
         }
         left = left.saturating_sub(cost);
-        if left == 0 || is_unfinished || items.len() == BATCH_GROUPS_MAX {
+        plain_left = plain_left.saturating_sub(lens.plain);
+        if left == 0 || plain_left == 0 || is_unfinished || items.len() == BATCH_GROUPS_MAX {
             break;
         }
     }
     items
+}
+
+/// The length of some payloads on disk, and after their blocks are decompressed.
+#[derive(Clone, Copy, Default)]
+struct PayloadLens {
+    stored: u64,
+    plain: u64,
 }
 
 /// Reads the leading entries of `indexes`, up to the first error. Their payloads exceed `max` bytes
@@ -509,11 +524,22 @@ pub(super) fn read_stored(
     max: u64,
     scanned: Option<&ScannedEntries>,
 ) -> StoredEntries {
+    read_within(log, version, indexes, PayloadLens { stored: max, plain: max }, scanned).0
+}
+
+/// Like [`read_stored`], with a limit for each length. Also returns the lengths.
+fn read_within(
+    log: &Arc<PublishedLog>,
+    version: &Arc<Version>,
+    indexes: Range<Index>,
+    max: PayloadLens,
+    scanned: Option<&ScannedEntries>,
+) -> (StoredEntries, PayloadLens) {
     let live = version.state.first..version.state.next;
     let reader = LogReader { published: Arc::clone(log) };
     let mut unscanned = None;
     let mut all = StoredEntries::new(log.mode);
-    let mut len = 0;
+    let mut lens = PayloadLens::default();
     for index in indexes.clone() {
         let found = match scanned {
             // Once the reader has started, it supplies all remaining entries in order.
@@ -522,19 +548,31 @@ pub(super) fn read_stored(
             }
             _ => None,
         };
-        let stored = found.or_else(|| {
-            let left = max.saturating_sub(len);
-            let read = || reader.entries_of(Arc::clone(version), index..indexes.end, left).stored();
-            unscanned.get_or_insert_with(read).next()?.ok()
+        let with_len = |stored: StoredEntry| {
+            let len = stored.entry.payload.len() as u64;
+            (stored, len)
+        };
+        let found = found.map(with_len).or_else(|| {
+            let left = max.stored.saturating_sub(lens.stored);
+            let read = || {
+                reader.entries_of(Arc::clone(version), index..indexes.end, left).stored_with_lens()
+            };
+            match unscanned.get_or_insert_with(read).next() {
+                // The reader's own limit counts uncompressed bytes.
+                None if lens.stored < lens.plain => unscanned.insert(read()).next()?.ok(),
+                next => next?.ok(),
+            }
         });
-        let Some(stored) = stored else { break };
-        len += stored.entry.payload.len() as u64;
-        if len > max && index > indexes.start {
+        let Some((stored, len)) = found else { break };
+        let plain = lens.plain + stored.entry.payload.len() as u64;
+        let next = PayloadLens { stored: lens.stored + len, plain };
+        if (next.stored > max.stored || next.plain > max.plain) && index > indexes.start {
             break;
         }
+        lens = next;
         all.push(stored);
     }
-    all
+    (all, lens)
 }
 
 #[cfg(test)]

@@ -139,7 +139,8 @@ fn all_kinds() -> SimFs {
     sim
 }
 
-/// One bit is flipped in the second of three blocks, which holds the entries of groups 5 to 8.
+/// One bit is flipped in the block of group 6. In the fixture, groups 5 to 8 share that block, which
+/// the format allows.
 fn damaged_block() -> SimFs {
     let (sim, groups) = created(43);
     let literal = Entry::new(1, 1, noise(1, 30));

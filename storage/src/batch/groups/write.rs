@@ -37,6 +37,8 @@ pub(crate) enum RewriteOp<'a> {
 }
 
 impl Bodies for GroupOps<'_> {
+    const ENDS_GROUP: bool = true;
+
     #[inline(always)]
     fn for_each_body<'a>(&'a self, visit: &mut impl FnMut(Body<'a>)) {
         self.ops.for_each_body(visit);
@@ -44,6 +46,8 @@ impl Bodies for GroupOps<'_> {
 }
 
 impl Bodies for RewriteOp<'_> {
+    const ENDS_GROUP: bool = true;
+
     fn for_each_body<'a>(&'a self, visit: &mut impl FnMut(Body<'a>)) {
         if let Self::Entries(_, stored) = self {
             stored.entries().for_each_body(visit);

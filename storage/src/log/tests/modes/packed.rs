@@ -223,3 +223,42 @@ fn reclamation_follows_the_stored_size_of_the_live_entries() {
     assert!(segments <= 5, "{segments} segments hold {} bytes", logs[0].live_bytes());
     assert_entries(&logs[0], &kept);
 }
+
+/// Idle groups hold the oldest segment, so the disk stays full unless their entries are rewritten.
+#[test]
+fn a_rewrite_of_compressed_entries_fits_in_the_ballast() {
+    const SEGMENT_LEN: u64 = 1 << 20;
+    let rng = &mut Rng::new(1);
+    let mut noise =
+        |len| -> Vec<u8> { (0..len / 8).flat_map(|_| rng.next_u64().to_le_bytes()).collect() };
+    // One command for many groups, and entries that shrink to a hundredth.
+    for (group_count, entry_count, is_noise) in [(16, 1, true), (1, 50, false)] {
+        let fs = Arc::new(SimFs::new(1));
+        let options = plain().segment_size(SEGMENT_LEN).compression(true);
+        let groups = Groups::create_on(fs.clone(), options).unwrap();
+        drop(groups.add_all(0..=group_count).unwrap());
+        let mut next = 1;
+        let incarnation = || groups.default_log().unwrap().incarnation();
+        let first = incarnation();
+        while incarnation() == first {
+            let payload = if is_noise { noise(504) } else { vec![0; 9000] };
+            let entries = (next..next + entry_count).map(|at| Entry::new(at, 1, payload.clone()));
+            let entries: Vec<_> = entries.collect();
+            let mut batch = GroupBatch::new();
+            for key in 1..=group_count {
+                batch.replace_tail(key, entries.clone());
+            }
+            groups.writer().write(&batch).unwrap();
+            next += entry_count;
+        }
+        fs.set_capacity(Some(12 * SEGMENT_LEN));
+        let mut filler = groups.get(0).unwrap();
+        while filler.append_commands(1, [noise(32 << 10)]).is_ok() {}
+        filler.trim_prefix(filler.next_log_index()).unwrap();
+        filler.sync().unwrap();
+        filler.reclaim().unwrap();
+        filler.append_commands(1, ["there is space again"]).unwrap();
+        let idle = groups.get(group_count).unwrap();
+        assert_eq!(idle.entries(1..next, u64::MAX).map(Result::unwrap).count() as u64, next - 1);
+    }
+}
