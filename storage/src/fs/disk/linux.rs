@@ -258,22 +258,26 @@ fn file_system_type(file: &fs::File) -> Option<u32> {
     u32::try_from(kind & i128::from(u32::MAX)).ok()
 }
 
-/// Returns the bytes available to this process on the file system of `dir`.
+/// Returns the bytes that are known to be available to this process on the file system of `dir`.
 pub(super) fn free_space(dir: &fs::File) -> io::Result<u64> {
     let stat = fstatvfs(dir)?;
-    let mut blocks = stat.f_bavail;
-    if file_system_type(dir) == Some(EXT4) && rustix::process::geteuid().is_root() {
-        // Root may use the reserved blocks, except the 2%, or at most 4096, that ext4 keeps for its
-        // own metadata.
-        blocks = blocks.max(stat.f_bfree.saturating_sub((stat.f_blocks / 50).min(4096)));
-    }
-    Ok(blocks.saturating_mul(stat.f_frsize))
+    let is_ext4_root = file_system_type(dir) == Some(EXT4) && rustix::process::geteuid().is_root();
+    Ok(free_bytes(&stat, is_ext4_root))
 }
 
-/// Returns whether an allocation can never get more than [`free_space`]. XFS and btrfs may free the
-/// blocks of deleted files only when an allocation needs them.
-pub(super) fn reports_all_free_space(file: &fs::File) -> bool {
-    matches!(file_system_type(file), Some(EXT4 | TMPFS))
+/// Returns the most that an allocation by any process can get, if there is such a limit. XFS and
+/// btrfs may free the blocks of deleted files only when an allocation needs them.
+pub(super) fn free_space_max(file: &fs::File) -> Option<u64> {
+    let kind = file_system_type(file).filter(|kind| matches!(*kind, EXT4 | TMPFS))?;
+    Some(free_bytes(&fstatvfs(file).ok()?, kind == EXT4))
+}
+
+/// Counts the reserved blocks of ext4 if `has_reserved`, except the 2%, or at most 4096, that it
+/// keeps for its own metadata.
+fn free_bytes(stat: &rustix::fs::StatVfs, has_reserved: bool) -> u64 {
+    let with_reserved = stat.f_bfree.saturating_sub((stat.f_blocks / 50).min(4096));
+    let blocks = if has_reserved { stat.f_bavail.max(with_reserved) } else { stat.f_bavail };
+    blocks.saturating_mul(stat.f_frsize)
 }
 
 /// Returns the free blocks that a rename needs if the directory `dir` has to grow.

@@ -58,9 +58,9 @@ pub(super) const fn rename_blocks(_dir: &fs::File) -> u64 {
     super::RENAME_BLOCKS
 }
 
-/// Always false, because these systems may free space when an allocation needs it.
-pub(super) const fn reports_all_free_space(_file: &fs::File) -> bool {
-    false
+/// Always `None`, because these systems may free space when an allocation needs it.
+pub(super) const fn free_space_max(_file: &fs::File) -> Option<u64> {
+    None
 }
 
 /// Always `None`, because access control lists are not copied on these systems.
