@@ -257,6 +257,7 @@ mod read;
 pub mod repair;
 mod segment;
 pub mod snapshot;
+mod space;
 mod stream;
 mod write;
 
@@ -274,11 +275,12 @@ pub use {
     options::builder::Options,
     read::LogReader,
     snapshot::store::SnapshotStore,
+    space::formula::StoreSize,
 };
 
 // For the adapters.
 #[doc(hidden)]
-pub use stream::sizing::GrowthForecast;
+pub use space::sizing::GrowthForecast;
 
 // Released paths.
 #[doc(hidden)]

@@ -195,6 +195,7 @@ fn impure(files: &[Source]) -> Vec<String> {
         "storage/src/segment/header.rs",
         "storage/src/segment/verdict.rs",
         "storage/src/snapshot/format.rs",
+        "storage/src/space/",
         "raft/src/core/",
         "raft/src/membership/",
         "raft/src/membership.rs",
@@ -251,8 +252,9 @@ fn undocumented(files: &[Source]) -> Vec<String> {
 fn format_tests(files: &[Source]) -> Vec<String> {
     let codecs =
         ["batch/", "segment/header.rs", "group/format.rs", "group/index/file", "repair/format.rs"];
-    // These choose the format of a new directory, and upgrade it when a group is added.
-    let choosers = ["write/successor/create.rs", "log/groups.rs"];
+    // These choose the format of a new directory, and upgrade it when a group is added. The
+    // formula for disk space predicts that choice.
+    let choosers = ["write/successor/create.rs", "log/groups.rs", "space/formula.rs"];
     let test_support = ["fuzzing.rs", "format_examples.rs", "segment/scan/test_segment.rs"];
     let allowed = [&codecs[..], &choosers, &test_support].concat();
     let is_checked = |file: &&Source| {

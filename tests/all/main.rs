@@ -26,6 +26,7 @@
 //! | `released` | A program written for the first release still compiles and runs |
 //! | `repair` | A repair drops exactly what its plan names, and can be interrupted |
 //! | `single_faults` | No procedure returns wrong data or hides a loss after one fault |
+//! | `space` | Appends resume on a volume that has the space which the formula asks for |
 //!
 //! Shared code is in the `hardlog_tests` library.
 
@@ -75,3 +76,5 @@ mod released;
 mod repair;
 #[cfg(test)]
 mod single_faults;
+#[cfg(test)]
+mod space;

@@ -130,8 +130,7 @@ const CACHE_LEN: u64 = 2 << 20;
 /// The log takes the space of about this many segments beside that for its live data. Together they
 /// may be as large as the purge threshold, which is what the operator allows for garbage.
 const SPARE_SEGMENTS: u64 = 5;
-/// After a full disk, appends resume only with room for a whole segment. On a small volume, speed
-/// is not worth that.
+/// The reserve for a full disk grows with the segments. On a small volume, speed is not worth that.
 const SEGMENTS_PER_VOLUME_MIN: u64 = 32;
 
 /// What an open does if the log is incomplete.

@@ -16,6 +16,7 @@ use self::{
     index::{EntryIndex, Level, SegmentIndex},
     rules::{can_follow, index_changes, plan, plan_ops, resolve_trims},
 };
+pub(crate) use crate::space::SpaceClass;
 use crate::{
     batch::{
         BatchHeader, Format, GroupSections, Op, Section,
@@ -75,24 +76,6 @@ impl GroupList {
             next: None,
         }
     }
-}
-
-/// The purpose of a write, which decides how much of the ballast it may use on a full disk. A batch
-/// has the highest class of its parts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum SpaceClass {
-    /// Hard state, metadata, a new group or an open.
-    Vote,
-    /// A snapshot mark, or a small trim or truncation.
-    Trim,
-    /// A group removal, a large trim, or a step that the log needs to delete files or stay durable.
-    Reclaim,
-    /// Live entries of an old segment.
-    Rewrite,
-    /// A batch that the application needs in order to free space; see `write::reclaim::borrow`.
-    Borrowing,
-    /// New entries, which use no ballast.
-    Entries,
 }
 
 /// A validated and encoded batch that has not been written. It does not depend on its file offset.

@@ -7,7 +7,7 @@ use std::{fmt, sync::Arc};
 use super::{Ticket, engine::spawn};
 use crate::{
     error::{Error, Result},
-    stream::sizing::GrowthForecast,
+    space::sizing::GrowthForecast,
     write::Wal,
 };
 

@@ -382,23 +382,31 @@ fn is_small_and_intact(outline: &SegmentOutline, max: u64) -> bool {
         })
 }
 
-/// Whether the newest segment may be a standby file of the ballast. The open then loads all of its
-/// batches, because on a full disk the other standby file has to replace it.
+/// Whether the newest segment may be a standby file of the ballast, or hold the rewrites of an
+/// unfinished pass. The open then loads all of its batches, because on a full disk a standby file
+/// has to replace it.
 fn may_be_standby(fs: &dyn Fs, outline: &SegmentOutline, file_len: u64) -> bool {
-    let has_entries = |group_changes: &GroupChanges| {
-        let mut changes = group_changes.per_group().iter().flat_map(|group| group.changes.iter());
-        matches!(group_changes, GroupChanges::Rewritten(_))
-            || changes.any(|c| matches!(c, Change::Entries(_)))
-    };
-    let mut len = 0;
+    /// With both standby files in place, only the copied batches of a regular segment have entries.
+    const COPIED_LEN_MAX: u64 = 128 << 10;
+    let standby_len = Ballast::standby_len_in(fs);
+    let limit = (file_len / ENTRIES_DIVISOR).min(standby_len.map_or(u64::MAX, |_| COPIED_LEN_MAX));
+    let mut entries_len = 0;
+    let mut has_rewrites = false;
+    for item in outline.batches.iter() {
+        let groups = item.changes.iter().flat_map(GroupChanges::per_group);
+        if groups.flat_map(|group| group.changes.iter()).any(|it| matches!(it, Change::Entries(_)))
+        {
+            entries_len += item.end - item.offset;
+        }
+        if entries_len > limit {
+            return false;
+        }
+        has_rewrites |= matches!(item.changes, Some(GroupChanges::Rewritten(_)));
+    }
     outline.condition <= Condition::MarkersMissing
-        && !Ballast::is_standby_complete_in(fs)
-        && outline.batches.iter().filter(|item| item.changes.as_ref().is_some_and(has_entries)).all(
-            |item| {
-                len += item.end - item.offset;
-                len <= file_len / ENTRIES_DIVISOR
-            },
-        )
+        && standby_len.is_none_or(|len| {
+            (len == file_len || has_rewrites) && !outline.may_record_repair(u64::MAX)
+        })
 }
 
 /// Replays the batches of the newest segment. Returns the end of the record at position `base_pos`,

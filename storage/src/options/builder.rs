@@ -111,8 +111,8 @@ impl Options {
         ///
         /// A rotation visits every group, so with tens of thousands of groups this raises the rate
         /// of writes. The directory then needs up to five times this much more space, and an open
-        /// reads up to this many bytes. After a full disk, appends resume only with room for such a
-        /// segment, so keep it a small part of the volume. While it grows, such a log also zero-fills
+        /// reads up to this many bytes. The reserve for a full disk can take two such
+        /// segments, so keep it a small part of the volume. While it grows, such a log also zero-fills
         /// its space on a fast disk, and so writes each byte twice.
         large_segment_size: u64,
         /// Bytes that may be written and not yet synced before `write` waits; 32 MiB by default.

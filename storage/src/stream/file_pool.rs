@@ -22,7 +22,6 @@
 use std::{io, sync::Arc};
 
 use crate::{
-    error::{Error, Result},
     failures::report,
     fs::{Access, Dir, File, Fs, SyncPoint, write_full},
     layout::{PoolFile, SegmentId, segment_name},
@@ -291,17 +290,6 @@ impl FilePool {
         let had_partial = self.release_partial();
         let had_staged = self.release_staged();
         had_partial || had_staged || !deleted.is_empty()
-    }
-
-    /// Runs `allocate`, and once more after deleting the pool's files if the disk is full.
-    pub(crate) fn release_if_full<T>(
-        &mut self,
-        mut allocate: impl FnMut() -> Result<T>,
-    ) -> Result<T> {
-        match allocate() {
-            Err(Error::Full { .. }) if self.release_all() => allocate(),
-            result => result,
-        }
     }
 
     /// Takes the oldest file that may be overwritten, given that `active` is the active segment.

@@ -6,7 +6,7 @@
 //! Each write ends with a *trailer*, which the next write overwrites: a zeroed batch header and, in
 //! a recycled file, an end mark.
 //!
-//! INVARIANT: after a failed write or sync, the active segment is never written again.
+//! INVARIANT: after a failed write or sync, the active segment receives no new batch.
 
 pub(crate) mod ballast;
 pub(crate) mod buffer;
@@ -15,7 +15,6 @@ pub(crate) mod health;
 pub(crate) mod offsets;
 mod primitives;
 mod room;
-pub(crate) mod sizing;
 pub(crate) mod stall;
 pub(crate) mod watermark;
 
@@ -26,7 +25,6 @@ use self::{
     buffer::WriteBuffer,
     health::Health,
     offsets::{DurablePoint, SyncCoverage, WriteOffsets},
-    sizing::Sizing,
     stall::{IoSlot, PendingIo},
 };
 use crate::{
@@ -40,6 +38,7 @@ use crate::{
     layout::SegmentId,
     options::Options,
     segment::{FILL_STEP, Segment},
+    space::sizing::Sizing,
 };
 
 /// Writeback is started early whenever this many bytes have accumulated.
@@ -63,6 +62,8 @@ pub(crate) struct Stream {
     /// [`Self::require_sync`].
     write_window: u64,
     pub(crate) growth: Growth,
+    /// The length at which a segment is full during a pass on a full disk; otherwise 0.
+    pub(crate) long_segment_len: u64,
     /// An fdatasync is running outside the writer lock, or is about to. Batches are buffered.
     syncing: bool,
     buffer: WriteBuffer,
@@ -111,6 +112,7 @@ impl Stream {
             health: Arc::default(),
             write_window: options.write_window,
             growth: Growth::Ahead,
+            long_segment_len: 0,
             syncing: false,
             buffer: WriteBuffer::default(),
             mean_sync_len: 0,

@@ -7,12 +7,13 @@
 
 use std::{io::ErrorKind, time::Duration};
 
-use super::{Stream, sizing::GrowthForecast, stall::IoSlot};
+use super::{Stream, stall::IoSlot};
 use crate::{
     batch::{PAGE, marker_offset, padded_end},
     error::{Error, Result},
     options::{reserve_after, reserve_of},
     segment::FILL_STEP,
+    space::sizing::{GROWTH_MIN, GrowthForecast},
 };
 
 /// Without a background worker, a write that finds no prepared space zero-fills this much plus a
@@ -40,14 +41,14 @@ pub(crate) enum Room {
     AfterSync,
     /// After the running reclamation pass on a full disk has ended.
     AfterReclaim,
-    /// After more of the active segment is preallocated.
+    /// After more of the active segment, or of the rewrite pool, is preallocated.
     AfterExtension(Extension),
     /// After a rotation, because the active segment cannot take the batch.
     InSuccessor,
 }
 
 /// Space that a write needs in the active segment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Extension {
     end: u64,
     /// How much to zero-fill at a time, or `None` if the space only has to be allocated.
@@ -57,7 +58,7 @@ pub(crate) struct Extension {
 /// How the active segment's file is extended when a write reaches its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Growth {
-    /// Ahead of the writer; see [`Sizing::file_len`](super::sizing::Sizing::file_len).
+    /// Ahead of the writer; see [`Sizing::file_len`](crate::space::sizing::Sizing::file_len).
     Ahead,
     /// Only as far as the write requires, because the disk is full.
     AsNeeded,
@@ -229,6 +230,21 @@ impl Stream {
         }
     }
 
+    /// Allocates the space for a write and the shortest step of growth after it.
+    ///
+    /// # Errors
+    /// `Full` or `Io`.
+    pub(crate) fn allocate_step(&self, len: WriteLen, keep_free: u64) -> Result<()> {
+        let end = self.end_of(len) + keep_free + GROWTH_MIN;
+        let _io = self.pending_io.begin(IoSlot::Writer);
+        self.active().reserve(end.next_multiple_of(PAGE).min(self.segment_len()), 0)
+    }
+
+    /// The preallocated bytes after the write offset.
+    pub(crate) fn unused_len(&self) -> u64 {
+        self.active().disk_len().saturating_sub(self.offsets.end())
+    }
+
     /// Extends the segment if that needs no I/O, because its file is allocated and either needs no
     /// zero-filling or `may_skip_zeros`. The caller ensures that no other thread is extending it.
     pub(crate) fn extend_without_io(&self, extension: Extension, may_skip_zeros: bool) -> bool {
@@ -262,7 +278,7 @@ impl Stream {
         }
         let mut needed = end + keep_free;
         if needed > self.active().preallocated_len() {
-            if needed > self.segment_len() {
+            if needed > self.segment_len().max(self.long_segment_len) {
                 let new_until =
                     self.active().header.initial_synced_len + batch as u64 / NEW_SEGMENT_DIVISOR;
                 if at > new_until {

@@ -169,7 +169,11 @@ impl Wal {
             planned.as_mut().map(|batch| writer.prepare(write, batch)).transpose()
         })?;
         let (Some(mut writer), Some(batch)) = (writer, planned) else { return Ok(false) };
-        self.append(&mut writer, write, batch).map(|_| true)
+        // If this counted as a write of the application, an idle log could move forever.
+        let last_written = writer.last_written;
+        self.append(&mut writer, write, batch)?;
+        writer.last_written = last_written;
+        Ok(true)
     }
 
     /// Writes the batch that `plan` builds from the groups' current versions. Fails if the handle
@@ -296,7 +300,7 @@ impl Wal {
                 Err(Error::Full { .. }) if is_freeing => return Err(Error::WouldBlock),
                 Err(full @ Error::Full { .. }) if has_entries && wait == Wait::Yes => {
                     if !may_reclaim {
-                        return Err(self.writer().space.with_blocking_entry(full));
+                        return Err(self.writer().space.with_refusal(full));
                     }
                     may_reclaim = false;
                     self.reclaim_for_write();
@@ -432,9 +436,6 @@ impl Wal {
         let size = stream.segment_len();
         if tasks.record_write(stream.offsets().end(), size, needs_zeros) || frees_segment {
             self.worker_wake.now();
-            if !self.options.background {
-                space.top_up_pool(stream);
-            }
             self.announce_flush(writer);
         }
         metrics::batch_written(len);

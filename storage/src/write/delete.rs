@@ -240,11 +240,17 @@ impl Deleter {
         oversized.map(|(segment, keep)| Oversized { segment: Arc::clone(segment), keep }).collect()
     }
 
-    /// Frees the unused space of segments, unless a hold or a backup may be copying them.
-    pub(super) fn shorten(&self, segments: Vec<Oversized>, is_full: bool) {
+    /// Whether no hold or backup may be copying the segments. A backup notices a deleted file, but
+    /// would take a shortened one for a shorter log, so this holds on a full disk too.
+    pub(super) fn may_shorten(&self) -> bool {
+        !self.is_deferred(false)
+    }
+
+    /// Frees the unused space of segments, if [`Self::may_shorten`] allows it.
+    pub(super) fn shorten(&self, segments: Vec<Oversized>) {
         for Oversized { segment, keep } in segments {
             let _deleting = lock(&self.failed);
-            if self.is_deferred(is_full) {
+            if !self.may_shorten() {
                 return;
             }
             if let Err(e) = segment.release_tail(&*self.fs, keep) {

@@ -4,9 +4,7 @@
 //! |---|---|
 //! | new entries | no ballast; they wait until all of it is allocated again |
 //! | rewrites and borrowing writes | the rewrite pool, while both standby files are available |
-//! | votes and opens | half of a standby file's capacity |
-//! | marks and small trims | three quarters of it |
-//! | removals and large trims | all of it |
+//! | votes, opens, marks, trims and removals | their share of a standby file (`space::reserve`) |
 //!
 //! See `stream::ballast` for the files. The ballast is separate from the *segment reserve*
 //! (`Options::reserve`), the end of each segment that entries may not use. The error messages in
@@ -16,8 +14,8 @@
 //!
 //! INVARIANT: while a standby file is missing, the active segment holds only as many batches as fit
 //! in the other one, and all of them stay in memory. A successor can therefore always replace it.
+//! INVARIANT: entries are admitted only while the rewrite pool can move all entries, including them.
 
-pub(super) mod pool_size;
 mod restock;
 
 use std::{
@@ -33,20 +31,13 @@ use crate::{
     group::{PlannedBatch, SpaceClass},
     options::Options,
     read::published::ReadShared,
+    space::{Layout, reserve::base_len, segment_overhead},
     stream::{
         Growth, Room, Stream, WriteLen, ballast::Ballast, file_pool::FilePool, stall::IoSlot,
     },
     write::{Wait, wake::Wake},
 };
 
-/// Votes and opens may use a standby file's capacity divided by this number.
-const VOTE_DIVISOR: u64 = 2;
-/// Marks and small trims may use this many quarters of that capacity.
-const TRIM_QUARTERS: u64 = 3;
-/// In a segment that cannot grow, votes leave that capacity divided by this number for trims.
-const KEPT_FOR_TRIMS_DIVISOR: u64 = 4;
-/// A vote lengthens State by at most this many bytes.
-const VOTE_GROWTH_MAX: i64 = 128;
 /// Other writes during a pass are limited to the segment size divided by this number.
 const PASS_ALLOWANCE_DIVISOR: u64 = 16;
 
@@ -55,6 +46,8 @@ const PASS_ALLOWANCE_DIVISOR: u64 = 16;
 #[derive(Debug)]
 pub(crate) struct SpaceReserve {
     fs: Arc<dyn Fs>,
+    /// The file system's block size.
+    block: u64,
     options: Options,
     read_shared: Arc<ReadShared>,
     worker_wake: Arc<Wake>,
@@ -63,16 +56,20 @@ pub(crate) struct SpaceReserve {
     file_pool: FilePool,
     /// Bytes of the next State and its marker.
     state_len: u64,
+    /// An upper bound for the bytes of live entries, which is 0 only if there are none.
+    entry_len: u64,
+    /// The value of `entry_len` up to which the rewrite pool is long enough.
+    entry_len_max: u64,
     /// Set from a failed allocation until entries can be written again.
     full: Option<DiskFull>,
-    /// Describes the unreadable entry at which the last reclamation pass stopped.
-    pub(super) blocking_entry: Option<String>,
+    /// Says why the last reclamation pass could not make room, and what to do about it.
+    pub(super) refusal: Option<String>,
     /// The background worker is zero-filling the active segment, so extending it would wait.
     is_filling: bool,
     /// The last attempt to restock the ballast found no space.
     lacks_ballast: bool,
-    /// The log has left the full-disk state since [`Self::take_has_resumed`].
-    has_resumed: bool,
+    /// The active segment could not grow as usual. The worker clears this.
+    pub(super) is_tight: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -105,20 +102,25 @@ impl SpaceReserve {
         options: &Options,
         read_shared: &Arc<ReadShared>,
         worker_wake: &Arc<Wake>,
+        has_entries: bool,
     ) -> Self {
+        let block = fs.block();
         Self {
             fs: Arc::clone(fs),
+            block,
             options: options.clone(),
             read_shared: Arc::clone(read_shared),
             worker_wake: Arc::clone(worker_wake),
-            ballast: Ballast::new(fs, options),
+            ballast: Ballast::new(fs, base_len(options, block)),
             file_pool: FilePool::new(fs, options),
             state_len: 0,
             full: None,
-            blocking_entry: None,
+            entry_len: if has_entries { u64::MAX } else { 0 },
+            entry_len_max: 0,
+            refusal: None,
             is_filling: false,
             lacks_ballast: false,
-            has_resumed: false,
+            is_tight: false,
         }
     }
 
@@ -136,7 +138,26 @@ impl SpaceReserve {
 
     /// An upper bound for the headers, State and first marker of the next segment.
     pub(super) fn segment_overhead(&self) -> u64 {
-        self.ballast.segment_overhead(self.state_len)
+        segment_overhead(self.state_len, self.block)
+    }
+
+    pub(super) fn layout(&self, stream: &Stream) -> Layout {
+        Layout {
+            segment_len: stream.segment_len(),
+            state_len: self.state_len,
+            block: self.block,
+            base_len: self.ballast.base_len,
+            standby_len: self.ballast.standby_len(),
+            can_rewrite: stream.active().header.format.can_rewrite(),
+        }
+    }
+
+    /// Runs `allocate`, and once more after deleting the files for future segments if that helps.
+    fn or_release<T>(&mut self, mut allocate: impl FnMut(&mut Self) -> Result<T>) -> Result<T> {
+        match allocate(self) {
+            Err(Error::Full { .. }) if self.file_pool.release_all() => allocate(self),
+            result => result,
+        }
     }
 
     pub(super) fn no_room(&self, cause: &'static str) -> Error {
@@ -159,35 +180,63 @@ impl SpaceReserve {
         request: SpaceRequest,
         wait: Wait,
     ) -> Result<Room> {
-        if self.full.is_some() {
-            return self.admit_on_full_disk(stream, request);
+        let room = match self.full {
+            Some(_) => self.admit_on_full_disk(stream, request)?,
+            None => match stream.check_room(request.len, keep_free(stream, request)) {
+                Room::Here | Room::AfterExtension(_) if !self.covers(request) => {
+                    Room::AfterExtension(Default::default())
+                }
+                Room::AfterExtension(extension)
+                    if !self.is_filling
+                        && stream.extend_without_io(extension, wait == Wait::No) =>
+                {
+                    Room::Here
+                }
+                room => room,
+            },
+        };
+        if room == Room::Here && request.class > SpaceClass::Rewrite {
+            self.entry_len = self.entry_len.saturating_add(request.len.batch as u64);
         }
-        Ok(match stream.check_room(request.len, keep_free(stream, request)) {
-            Room::AfterExtension(extension)
-                if !self.is_filling && stream.extend_without_io(extension, wait == Wait::No) =>
-            {
-                Room::Here
-            }
-            room => room,
-        })
+        Ok(room)
     }
 
-    /// Extends the active segment for a write, or enters the full-disk state.
+    /// Whether the rewrite pool is long enough for a write.
+    #[inline(always)]
+    fn covers(&self, request: SpaceRequest) -> bool {
+        request.class != SpaceClass::Entries
+            || self.entry_len.saturating_add(request.len.batch as u64) <= self.entry_len_max
+    }
+
+    /// Extends the rewrite pool and the active segment for a write, or enters the full-disk state.
     ///
     /// # Errors
     /// `Io`.
     pub(super) fn extend_for(&mut self, stream: &mut Stream, request: SpaceRequest) -> Result<()> {
-        if !self.is_full() {
-            let keep_free = keep_free(stream, request);
-            match self.file_pool.release_if_full(|| stream.room(request.len, keep_free)) {
-                Err(Error::Full { .. }) => {
-                    self.set_full(stream);
-                }
-                Err(error) => return Err(error),
-                Ok(_) => {}
-            }
+        if self.is_full() {
+            return Ok(());
+        }
+        match self.try_extend_for(stream, request) {
+            Err(Error::Full { .. }) => _ = self.set_full(stream),
+            result => _ = result?,
         }
         Ok(())
+    }
+
+    fn try_extend_for(&mut self, stream: &mut Stream, request: SpaceRequest) -> Result<Room> {
+        if !self.covers(request) {
+            self.restock_pool(stream, request.len.batch as u64)?;
+        }
+        let keep_free = keep_free(stream, request);
+        match self.or_release(|_| stream.room(request.len, keep_free)) {
+            // The disk is not full only because the file cannot grow as far ahead as usual.
+            Err(Error::Full { .. }) => {
+                self.is_tight = true;
+                stream.allocate_step(request.len, keep_free)?;
+                stream.room(request.len, keep_free)
+            }
+            room => room,
+        }
     }
 
     pub(super) const fn set_filling(&mut self, is_filling: bool) {
@@ -215,11 +264,11 @@ impl SpaceReserve {
         }
     }
 
-    /// Adds the entry that blocks reclamation, if there is one, to an error of a full disk.
-    pub(super) fn with_blocking_entry(&self, error: Error) -> Error {
-        match (error, &self.blocking_entry) {
-            (Error::Full { op, path, source }, Some(entry)) => {
-                let source = io::Error::new(source.kind(), format!("{source}; {entry}"));
+    /// Adds the reason why reclamation cannot make room, if it is known, to an error of a full disk.
+    pub(super) fn with_refusal(&self, error: Error) -> Error {
+        match (error, &self.refusal) {
+            (Error::Full { op, path, source }, Some(refusal)) => {
+                let source = io::Error::new(source.kind(), format!("{source}; {refusal}"));
                 Error::Full { op, path, source }
             }
             (error, _) => error,
@@ -227,14 +276,15 @@ impl SpaceReserve {
     }
 
     /// Admits entries, and leaves the full-disk state, if the ballast can be allocated and the
-    /// active segment can grow as usual.
+    /// active segment can grow by a step.
     fn admit_entries(&mut self, stream: &mut Stream, len: WriteLen) -> Result<Room> {
-        self.restock(stream)?;
-        let room = self.file_pool.release_if_full(|| {
+        self.restock_for(stream, len.batch as u64)?;
+        let keep_free = stream.reserve_after(len);
+        let room = self.or_release(|_| {
             if !stream.health.is_halted() {
-                stream.active().reserve(stream.next_file_len(), 0)?;
+                stream.allocate_step(len, keep_free)?;
             }
-            stream.room(len, stream.reserve_after(len))
+            stream.room(len, keep_free)
         })?;
         if room == Room::Here {
             self.clear_full(stream);
@@ -242,33 +292,36 @@ impl SpaceReserve {
         Ok(room)
     }
 
-    /// Admits a rewrite during a pass, shrinking the rewrite pool until the write fits.
+    /// Admits a rewrite during a pass.
     fn admit_rewrite(&mut self, stream: &mut Stream, len: WriteLen, keep: u64) -> Result<Room> {
         if !self.complete_standby(stream) {
             return Err(
                 self.no_room("the reserve for rewrites is used up; trim the oldest entries")
             );
         }
+        self.room_from_pool(stream, len, keep)
+    }
+
+    /// Moves space from the rewrite pool to the active segment until a write fits.
+    fn room_from_pool(&mut self, stream: &mut Stream, len: WriteLen, keep: u64) -> Result<Room> {
         loop {
-            match self.file_pool.release_if_full(|| stream.room(len, keep)) {
-                Err(Error::Full { .. }) if self.ballast.draw_from_pool() => {}
-                room => return room,
+            let room = self.or_release(|_| stream.room(len, keep));
+            let is_full = matches!(room, Err(Error::Full { .. }));
+            let drawn = if is_full { self.ballast.draw_from_pool() } else { 0 };
+            if drawn == 0 {
+                return room;
             }
+            // Take all of it, before another process does.
+            let _ = stream.active().reserve(stream.active().disk_len() + drawn, 0);
         }
     }
 
     /// Admits a write without entries, within its class's share of a standby file.
     fn admit_metadata(&mut self, stream: &mut Stream, request: SpaceRequest) -> Result<Room> {
         let SpaceRequest { len, class, .. } = request;
-        let capacity = self.standby_capacity();
-        let share = match class {
-            SpaceClass::Vote => capacity / VOTE_DIVISOR,
-            SpaceClass::Trim => capacity / 4 * TRIM_QUARTERS,
-            SpaceClass::Reclaim
-            | SpaceClass::Rewrite
-            | SpaceClass::Borrowing
-            | SpaceClass::Entries => capacity,
-        };
+        let layout = self.layout(stream);
+        let capacity = layout.standby_capacity();
+        let share = layout.standby_share(class);
         if self.standby_used().is_some_and(|used| used + len.batch as u64 > share) {
             // This class has used up its share. Try to recreate the missing standby file, because
             // space may have been freed meanwhile.
@@ -289,15 +342,20 @@ impl SpaceReserve {
         }
         // Trims must fit even while a hold or a reader prevents the segment's replacement.
         let protects_trims = class == SpaceClass::Vote && stream.growth == Growth::Fixed;
-        let keep_free = if protects_trims { capacity / KEPT_FOR_TRIMS_DIVISOR } else { 0 };
-        let room = match self.file_pool.release_if_full(|| stream.room(len, keep_free)) {
+        let keep_free = if protects_trims { (capacity - share) / 2 } else { 0 };
+        // A rotation in the middle of a pass would cost the pool far more than this write.
+        let room = match full.pass_allowance.is_some() && !self.is_using_standby() {
+            true => self.room_from_pool(stream, len, 0),
+            false => self.or_release(|_| stream.room(len, keep_free)),
+        };
+        let room = match room {
             Err(Error::Full { .. }) if stream.has_writes() || !full.has_rotated => {
                 Room::InSuccessor
             }
             room => room?,
         };
         if room == Room::Here {
-            let marker = len.marker.map_or(0, |len| len as u64 + self.fs.block());
+            let marker = len.marker.map_or(0, |len| len as u64 + self.block);
             let full = self.set_full(stream);
             let batch = len.batch as u64;
             full.standby_used = full.standby_used.map(|used| used + batch);
@@ -331,18 +389,9 @@ impl SpaceReserve {
         let Err(e) = self.restock_standby(stream, len) else { return Ok(()) };
         // The standby files could not grow. A metadata slot may hold a vote, so State may still
         // grow as long as that leaves enough room for trims. New groups are rejected.
-        let kept_states = match batch.space_class {
-            // Large slots leave room for votes. Those leave room for batches that trim, which may
-            // have to lengthen a slot too, or to create a group.
-            SpaceClass::Vote | SpaceClass::Entries if growth > VOTE_GROWTH_MAX => 2,
-            SpaceClass::Vote | SpaceClass::Entries => 1,
-            SpaceClass::Trim
-            | SpaceClass::Reclaim
-            | SpaceClass::Rewrite
-            | SpaceClass::Borrowing => 0,
-        };
-        let kept = self.standby_used().unwrap_or(0).max(kept_states * len);
-        let fits = self.ballast.batch_capacity(len) >= len + kept;
+        let layout = Layout { state_len: len, ..self.layout(stream) };
+        let used = self.standby_used().unwrap_or(0);
+        let fits = layout.admits_growth(batch.space_class, growth.unsigned_abs(), used);
         if fits && !adds_groups { Ok(()) } else { Err(e) }
     }
 
@@ -367,7 +416,7 @@ impl SpaceReserve {
         stream.set_segment_len_min(len_min, lead);
         // A staged segment starts with one more marker. With large blocks and a very short segment,
         // that could make the next rotation due at once.
-        let empty_len = self.segment_overhead() + PAGE + self.fs.block();
+        let empty_len = self.segment_overhead() + PAGE + self.block;
         if stream.segment_len() - stream.reserve() < empty_len + lead + PAGE {
             stream.set_segment_len_min(len_min, 0);
         }
@@ -383,14 +432,15 @@ impl SpaceReserve {
         if !self.options.background {
             self.ballast.audit();
         }
-        // The standby files have the first claim on any free space.
-        match self.restock_standby(stream, self.state_len) {
-            Err(e) if !self.has_both_standby_files() => Err(e),
-            _ if self.is_full() && class != SpaceClass::Entries => {
-                Err(self.no_room("the disk is full; trim or free disk space"))
-            }
-            _ => Ok(()),
+        // The ballast has the first claim on any free space. Only longer standby files can wait.
+        let standby = self.restock_standby(stream, self.state_len);
+        if !self.has_both_standby_files() {
+            standby?;
         }
+        if self.is_full() && class != SpaceClass::Entries {
+            return Err(self.no_room("the disk is full; trim or free disk space"));
+        }
+        if self.layout(stream).can_rewrite { self.restock_pool(stream, 0) } else { Ok(()) }
     }
 
     /// Enters the full-disk state. Returns true unless a standby file is the active segment.
@@ -404,7 +454,7 @@ impl SpaceReserve {
         &mut self,
         stream: &mut Stream,
         standby_used: Option<u64>,
-        may_shrink: bool,
+        may_shrink: impl FnOnce() -> bool,
     ) {
         if let Some(full) = &mut self.full {
             full.has_rotated = standby_used.is_some();
@@ -415,13 +465,13 @@ impl SpaceReserve {
             return;
         }
         self.set_full(stream);
-        // Return the unused space of the sealed segment to a depleted rewrite pool. Otherwise each
-        // restart during a reclamation pass would waste the rest of a standby file.
-        if may_shrink
+        // Return the unused space of the sealed segment to the ballast. Otherwise each rotation of
+        // a pass would waste the rest of a standby file.
+        if self.layout(stream).can_rewrite
+            && may_shrink()
             && let [.., sealed, _] = stream.chain()
-            && self.ballast.pool_len() < self.pool_target(stream)
+            && sealed.release_tail(&*self.fs, 0).is_ok_and(|len| len > 0)
         {
-            self.ballast.owe_pool(sealed.release_tail(&*self.fs, 0).unwrap_or(0));
             let _ = self.restock(stream);
         }
     }
@@ -431,21 +481,19 @@ impl SpaceReserve {
     /// Refuses entries and limits other writes until [`Self::end_pass`].
     pub(super) fn begin_pass(&mut self, stream: &mut Stream) {
         let allowance = stream.segment_len() / PASS_ALLOWANCE_DIVISOR;
+        stream.long_segment_len = self.layout(stream).long_segment_len();
         let full = self.set_full(stream);
         full.pass_allowance = Some(allowance);
         full.is_exhausted = true;
     }
 
-    /// Ends a pass that found nothing more that is worth reclaiming.
-    pub(super) fn end_pass(&mut self, stream: &mut Stream) {
-        self.set_full(stream).pass_allowance = None;
+    /// Ends a pass. Unless it `is_complete`, another one may still free a segment.
+    pub(super) fn end_pass(&mut self, stream: &mut Stream, is_complete: bool) {
+        stream.long_segment_len = 0;
+        let full = self.set_full(stream);
+        full.pass_allowance = None;
+        full.is_exhausted &= is_complete;
         self.resume_if_room(stream);
-    }
-
-    /// Ends a pass after which another one may still free a segment.
-    pub(super) fn end_partial_pass(&mut self, stream: &mut Stream) {
-        self.set_full(stream).is_exhausted = false;
-        self.end_pass(stream);
     }
 
     /// Whether the disk is full and another pass would probably be futile.
@@ -460,19 +508,12 @@ impl SpaceReserve {
         }
     }
 
-    /// Whether the ballast is complete and the disk has room for `count` more segments.
-    pub(super) fn has_free_segments(&mut self, stream: &mut Stream, count: u64) -> bool {
-        self.restock(stream).is_ok() && !lacks_space(&*self.fs, count * stream.next_file_len())
-    }
-
-    pub(super) fn take_has_resumed(&mut self) -> bool {
-        std::mem::take(&mut self.has_resumed)
-    }
-
-    /// Leaves the full-disk state if space has become available.
+    /// Leaves the full-disk state if the active segment could grow as usual. With less space, only
+    /// an append that fits does so, and passes continue until then.
     fn resume_if_room(&mut self, stream: &mut Stream) {
         let is_waiting = self.full.is_some_and(|full| full.pass_allowance.is_none());
-        if is_waiting && self.has_free_segments(stream, 1) {
+        let len = stream.next_file_len();
+        if is_waiting && self.restock(stream).is_ok() && !lacks_space(&*self.fs, len) {
             self.clear_full(stream);
         }
     }
@@ -490,9 +531,8 @@ impl SpaceReserve {
         debug_assert!(self.has_both_standby_files(), "entries resume with {count} standby files");
         self.set_standby_used(stream, None);
         self.full = None;
-        self.has_resumed = true;
         stream.growth = Growth::Ahead;
-        self.blocking_entry = None;
+        self.refusal = None;
     }
 }
 

@@ -41,6 +41,8 @@ struct Queue {
     pending: Vec<PendingIndex>,
     /// The segments before this one are being deleted.
     oldest: SegmentId,
+    /// The last attempt has failed, and no file was queued since.
+    has_failed: bool,
 }
 
 /// A sealed segment, and the index of each group that wrote to it, starting with group 0.
@@ -89,7 +91,14 @@ impl IndexWriter {
 
     /// Queues the index file of a sealed segment.
     pub(crate) fn enqueue(&self, segment: Arc<Segment>, groups: Vec<(GroupNumber, SegmentIndex)>) {
-        lock(&self.queue).pending.push(PendingIndex { segment, groups });
+        let mut queue = lock(&self.queue);
+        queue.pending.push(PendingIndex { segment, groups });
+        queue.has_failed = false;
+    }
+
+    /// Whether another attempt to write the queued files should wait.
+    pub(super) fn has_failed(&self) -> bool {
+        lock(&self.queue).has_failed
     }
 
     /// Forgets the segments before `oldest`, which are about to be deleted.
@@ -127,7 +136,8 @@ impl IndexWriter {
             failed.push(pending);
         }
         // Check under the lock, so that the queue does not keep a deleted file open.
-        let Queue { pending, oldest } = &mut *lock(&self.queue);
+        let Queue { pending, oldest, has_failed } = &mut *lock(&self.queue);
+        *has_failed = !failed.is_empty();
         let remaining = skipped.into_iter().chain(failed);
         pending.extend(remaining.filter(|pending| pending.segment.id() >= *oldest));
         result
@@ -199,6 +209,10 @@ impl IndexWriter {
         let name = index_name(segment.id());
         let _ = self.fs.unlink(Dir::Tmp, &name);
         let written = self.fs.create(Dir::Tmp, &name).and_then(|file| {
+            if self.has_failed() {
+                // If the disk is still nearly full, fail before anything is written.
+                file.allocate(bytes.len() as u64)?;
+            }
             write_in_steps(&*file, bytes, 0)?;
             // DURABILITY: a damaged segment may not be scannable. For any other, a torn or missing
             // index is rebuilt, and the sync only saves the next open that scan.

@@ -17,14 +17,13 @@
 //! | [`Throttle`] | Holding back writes that outrun reclamation | Under the writer lock |
 //! | [`Rotator`] | Switching to a new segment | While it holds the sync and writer locks |
 //! | [`Stager`] | Writing a large State while writes continue | With its own lock |
-//! | [`Reclaimer`] | Making segments obsolete | While it holds the `rewriter` lock |
+//! | [`Reclaimer`] | Carrying out the plans of `space` | While it holds the `rewriter` lock |
 //! | [`Rewriter`] | Copying live entries out of old segments | Under the `rewriter` lock |
 //! | [`Deleter`] | Deleting obsolete files and freeing unused space | with its own lock |
 //! | [`Leftovers`] | Repeating deletions after a shortage | with its own lock |
 //! | [`IndexWriter`] | Index files | with its own lock |
 //! | [`Presence`] | Detecting segments that another program has removed | without a lock |
 //! | [`Preallocator`] | Zero-filling, and the file for the next segment | with its own lock |
-//! | `Shrinker` | Freeing the space that a small log does not need | In the worker |
 //! | `Worker`, `Scrubber`, [`requests`] | Background tasks | On their threads |
 //!
 //! A single log is a store with one group. [`Format`] describes what differs on disk.
@@ -36,7 +35,7 @@
 //! INVARIANT: a thread that syncs, renames, deletes or preallocates under the writer lock holds it
 //! as a [`SlowWriter`], so that `try_write` does not wait for it. The exceptions are admission on a
 //! full disk, and growing the standby files for a larger State.
-//! INVARIANT: after a failed write or sync, the active segment is never written again. The log
+//! INVARIANT: after a failed write or sync, the active segment receives no new batch. The log
 //! continues in a successor with a copy of all data not proven durable, or it is poisoned.
 
 pub(crate) mod append;
@@ -56,7 +55,6 @@ pub(crate) mod registry;
 pub(crate) mod requests;
 mod rewrite;
 pub(crate) mod scrub;
-mod shrink;
 pub(crate) mod successor;
 mod sync;
 mod tasks;
@@ -112,12 +110,12 @@ use crate::{
     },
     segment::Segment,
     snapshot::SnapshotStore,
+    space::sizing::GrowthForecast,
     stream::{
         Stream,
         file_pool::FilePool,
         health::{CLOSED, Health},
         offsets::WriteOffsets,
-        sizing::GrowthForecast,
         watermark::Watermark,
     },
 };
@@ -239,7 +237,9 @@ impl Wal {
         let group0 = Arc::clone(groups.group0());
         let indexes = Arc::new(IndexWriter::new(&fs, &read_shared));
         let durable = stream.offsets().durable();
-        let mut space = SpaceReserve::new(&fs, &options, &read_shared, &worker_wake);
+        let has_entries = |version: Arc<Version>| version.state.first < version.state.next;
+        let has_entries = groups.logs().iter().map(|log| log.version()).any(has_entries);
+        let mut space = SpaceReserve::new(&fs, &options, &read_shared, &worker_wake, has_entries);
         let state_lens = groups.logs().iter().map(|log| state_bytes_of(&log.version().state));
         let state_len: u64 = state_lens.sum();
         space.record_state_growth(&mut stream, state_len.cast_signed());
@@ -475,7 +475,7 @@ impl Wal {
     /// Frees the unused space of sealed segments without holding the writer lock.
     fn shorten_segments(&self) {
         let oversized = self.deleter.oversized(&self.writer(), &self.options, usize::MAX);
-        self.deleter.shorten(oversized, self.is_full());
+        self.deleter.shorten(oversized);
     }
 
     /// After rotations, advances each group to the new active segment and queues the index files.

@@ -42,13 +42,9 @@ use crate::{
         published::PublishedLog,
         scanned::ScannedEntries,
     },
+    space::{SegmentUsage, Usage},
     stream::{WriteLen, WrittenBatch},
-    write::{
-        Wait, Wal,
-        full::SpaceRequest,
-        quarantine,
-        usage::{SegmentUsage, Usage},
-    },
+    write::{Wait, Wal, full::SpaceRequest, quarantine},
 };
 
 /// The most bytes that one batch normally rewrites, unless a single entry is larger. The
@@ -88,8 +84,8 @@ pub(super) struct Rewriter {
     /// Whether the segments occupy twice their limit. A writer that never pauses admits about one
     /// batch per write, so the batches must then be large.
     pub(super) is_behind: bool,
-    /// The segment that throttled writes are rewriting.
-    pub(super) overdue: Option<SegmentUsage>,
+    /// The segment that the planner has chosen, until it is empty.
+    pub(super) source: Option<SegmentUsage>,
     /// The last exact measurement for a batch that borrows space.
     pub(super) borrowing_usage: Option<Usage>,
 }
@@ -284,7 +280,7 @@ impl Rewriter {
     fn abandon(&mut self, wal: &Wal, from: SegmentId, now: Instant) -> Result<u64> {
         let attempts = count_attempt(&mut self.unreadable, wal, from, now);
         let is_full = wal.is_full();
-        if attempts.tries < TRIES || !(is_full || Usage::measure(wal).exceeds_limit(2)) {
+        if attempts.tries < TRIES || !(is_full || Usage::measure(wal).is_behind()) {
             return Ok(0);
         }
         // The live copy of a refilled entry can be in another segment.

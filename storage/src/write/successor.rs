@@ -248,7 +248,7 @@ impl<'a> Rotator<'a> {
                 successor => (successor, false),
             };
         let successor = successor.map_err(|failure| self.creation_error(failure))?;
-        let may_shrink = handover.seals(self.active()) && !wal.deleter.is_held();
+        let may_shrink = handover.seals(self.active());
         self.adopt(&handover, successor);
         let standby_used = is_standby.then(|| handover.tail_len());
         drop(handover);
@@ -273,14 +273,13 @@ impl<'a> Rotator<'a> {
     fn settle(&mut self, class: SpaceClass, standby_used: Option<u64>, may_shrink: bool) {
         let wal = self.wal;
         let Writer { space, stream, .. } = &mut *self.writer;
-        space.record_rotation(stream, standby_used, may_shrink);
+        space.record_rotation(stream, standby_used, || may_shrink && wal.deleter.may_shorten());
         // Do not wait for the worker, because a series of I/O errors could fill the disk first.
         // Reclamation frees the space itself without the locks, since that can take long.
-        let is_full = self.writer.space.is_full();
-        if class != SpaceClass::Reclaim || is_full {
+        if class != SpaceClass::Reclaim || self.writer.space.is_full() {
             // The two newest sealed segments are those whose unused space has just changed.
             let oversized = wal.deleter.oversized(&self.writer, &wal.options, 2);
-            wal.deleter.shorten(oversized, is_full);
+            wal.deleter.shorten(oversized);
         }
         if !wal.options.background {
             wal.report("write index files", wal.indexes.write_pending());
@@ -383,6 +382,9 @@ impl<'a> Rotator<'a> {
         let sealed = handover.seals(&old).then(|| Arc::clone(&old));
         if sealed.is_none() {
             self.retire(&old);
+            if self.writer.last_written == old.id() {
+                self.writer.last_written = segment.id();
+            }
         }
         let versions = groups.into_iter().map(|group| (group.log, group.at_seal)).collect();
         self.record_switch(Rotation { sealed, versions }, oldest);

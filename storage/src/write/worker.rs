@@ -19,7 +19,7 @@ use crate::{
     error::{Error, Result},
     write::{
         Wal, full::SpaceReserve, lock, preallocate::refill_active, reclaim::Pacer,
-        shrink::Shrinker, tasks::Conditions,
+        tasks::Conditions,
     },
 };
 
@@ -46,7 +46,6 @@ pub(crate) struct Worker {
     /// When the log was last written, or its cached batches were last read.
     cache_used_at: Instant,
     pacer: Pacer,
-    shrinker: Shrinker,
 }
 
 /// The worker's thread.
@@ -74,7 +73,6 @@ impl Worker {
             audited_at: now,
             cache_used_at: now,
             pacer: Pacer::default(),
-            shrinker: Shrinker::default(),
         }
     }
 
@@ -103,7 +101,8 @@ impl Worker {
             // Each write meanwhile has to be copied, so the other tasks wait.
             return wal.worker_wake.now();
         }
-        if now - self.audited_at >= AUDIT_INTERVAL {
+        let audits = now - self.audited_at >= AUDIT_INTERVAL;
+        if audits {
             self.audited_at = now;
             match wal.check_presence() {
                 Err(Error::Poisoned { .. }) => return,
@@ -117,12 +116,13 @@ impl Worker {
             retry_failed_requests(wal);
         }
         lock(&wal.preallocator).run(wal, is_idle.then_some(self.writes));
-        wal.report("write index files", wal.indexes.write_pending());
+        if audits || !wal.indexes.has_failed() {
+            wal.report("write index files", wal.indexes.write_pending());
+        }
         self.evict_batches(wal, now);
         wal.release_staged_tails();
         wal.mark_damaged();
         wal.report("reclaim space", wal.reclaimer().reclaim_paced(&mut self.pacer, now));
-        wal.report("shrink the log", self.shrinker.run(wal, now));
     }
 
     /// Frees the cached batches that are no longer needed. The versions that wait for an index file

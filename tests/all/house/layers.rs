@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Source, assert_none, sources};
 
 /// All layers, lowest first.
-const LAYERS: [&str; 26] = [
+const LAYERS: [&str; 27] = [
     "fs",
     "entry",
     "hard_state",
@@ -20,6 +20,7 @@ const LAYERS: [&str; 26] = [
     "batch",
     "clients",
     "segment",
+    "space",
     "stream",
     "group",
     "snapshot",

@@ -348,6 +348,7 @@ fn a_trim_of_any_group_frees_space_on_a_full_disk() {
         }
     };
     assert!(matches!(full, Error::Full { .. }), "{full}");
+    fs.set_capacity(Some(fs.used()));
     b.save_vote(4, 1).unwrap();
     b.sync().unwrap();
     assert!(matches!(b.append_commands(4, [vec![7; 4000]]), Err(Error::Full { .. })));

@@ -12,7 +12,7 @@ use crate::{
     batch::{PAGE, is_zero},
     failures::report,
     fs::{Access, Dir, File, Fs, lacks_descriptors_or_memory, read_full, write_full},
-    segment::{Segment, build::BlankFile, fill},
+    segment::{Segment, build::BlankFile, fill, header::BATCHES_OFFSET},
 };
 
 /// The name of a replacement until it is complete.
@@ -127,13 +127,29 @@ impl BallastFile {
 
     /// Frees everything after `len`.
     pub(super) fn shrink(&mut self, len: u64) {
-        let Some(file) = self.file.as_ref().filter(|_| len < self.len) else { return };
+        let Some(file) = self.file.clone().filter(|_| len < self.len) else { return };
         debug_assert!(len.is_multiple_of(PAGE), "{} shrinks to {len} bytes", self.name);
-        if len > 0 && self.former_segment.is_none() && file.truncate(len).is_ok() {
+        if len > 0 && !self.is_read() && self.disown().and_then(|()| file.truncate(len)).is_ok() {
             self.len = len;
         } else {
             self.recreate(len);
         }
+    }
+
+    fn is_read(&self) -> bool {
+        self.former_segment.as_ref().is_some_and(|old| old.strong_count() > 0)
+    }
+
+    /// Makes a former segment without readers safe to change. Its headers are zeroed first, so that
+    /// another process that has the file open can detect the reuse.
+    fn disown(&mut self) -> io::Result<()> {
+        if let Some(file) = self.file.as_deref().filter(|_| self.former_segment.is_some()) {
+            // DURABILITY: the removal of the segment's name, before its contents are changed.
+            self.fs.sync_dir(Dir::Root)?;
+            fill(file, 0, BATCHES_OFFSET)?;
+            self.former_segment = None;
+        }
+        Ok(())
     }
 
     fn recreate(&mut self, len: u64) {
@@ -153,8 +169,7 @@ impl BallastFile {
 
     /// Hands the file over, filled with zeros. None if it is missing, unusable or still being read.
     pub(super) fn take(&mut self) -> Option<BlankFile> {
-        let is_read = self.former_segment.as_ref().is_some_and(|old| old.strong_count() > 0);
-        if self.len == 0 || is_read {
+        if self.len == 0 || self.is_read() {
             return None;
         }
         let cleared = self.clear().or_else(|e| {
@@ -166,7 +181,6 @@ impl BallastFile {
             self.clear()
         });
         cleared.ok()?;
-        self.former_segment = None;
         let file = self.file.take()?;
         let len = std::mem::take(&mut self.len);
         Some(BlankFile {
@@ -179,12 +193,9 @@ impl BallastFile {
     }
 
     /// Checks that the name still refers to the open file, and fills the file with zeros.
-    fn clear(&self) -> io::Result<()> {
+    fn clear(&mut self) -> io::Result<()> {
+        self.disown()?;
         let file = self.file.as_deref().ok_or(io::ErrorKind::NotFound)?;
-        if self.former_segment.is_some() {
-            // DURABILITY: the removal of the segment's name, before its contents are overwritten.
-            self.fs.sync_dir(Dir::Root)?;
-        }
         let token = self.fs.random()?.to_le_bytes();
         let mut found = [0; 8];
         write_full(file, &token, 0)?;

@@ -1,10 +1,17 @@
 //! Keeps the standby files and the rewrite pool at their target sizes.
 
-use super::{SpaceReserve, pool_size};
+use super::SpaceReserve;
 use crate::{
+    batch::PAGE,
+    directory::lacks_space,
     error::Result,
+    segment::Segment,
+    space::{Layout, plan::Free, reserve::Pass},
     stream::{Growth, Stream, stall::IoSlot},
 };
+
+/// A store whose standby files are longer than this has no rewrite pool until its first entry.
+const EAGER_POOL_STANDBY_MAX: u64 = 4 << 20;
 
 impl SpaceReserve {
     /// Creates or grows the standby files and the rewrite pool to their target sizes.
@@ -12,29 +19,26 @@ impl SpaceReserve {
     /// # Errors
     /// `Full`.
     pub(in crate::write) fn restock(&mut self, stream: &mut Stream) -> Result<()> {
-        let restocked = self.resize_ballast(stream);
-        self.lacks_ballast = restocked.is_err();
-        restocked
+        self.restock_for(stream, 0)
+    }
+
+    /// Like [`Self::restock`], before a batch with `len` bytes of entries.
+    pub(super) fn restock_for(&mut self, stream: &mut Stream, len: u64) -> Result<()> {
+        self.shrink_pool(stream, len);
+        let standby = self.restock_standby(stream, self.state_len);
+        let pool = self.restock_pool(stream, len);
+        self.lacks_ballast |= standby.is_err();
+        // `restock_standby` only logs errors other than `Full`, so a standby file may still be
+        // missing. Fail in that case, or new entries would take the space that the file needs.
+        if standby.is_ok() && self.is_full() && !self.has_both_standby_files() {
+            return Err(self.no_room("the reserve in tmp/ could not be created again; retry"));
+        }
+        standby.and(pool)
     }
 
     /// Whether the ballast waits for space. It would take that of a new file for the next segment.
     pub(in crate::write) const fn lacks_ballast(&self) -> bool {
         self.lacks_ballast
-    }
-
-    fn resize_ballast(&mut self, stream: &mut Stream) -> Result<()> {
-        let target = self.pool_target(stream);
-        // The target of a large log varies with its segments, and its pool does not follow each dip.
-        if self.is_full() || !stream.is_large() || self.ballast.pool_len() > 2 * target {
-            self.ballast.shrink_pool(target);
-        }
-        self.restock_standby(stream, self.state_len)?;
-        // `restock_standby` only logs errors other than `Full`, so a standby file may still be
-        // missing. Fail in that case, or new entries would take the space that the file needs.
-        if self.is_full() && !self.has_both_standby_files() {
-            return Err(self.no_room("the reserve in tmp/ could not be created again; retry"));
-        }
-        self.file_pool.release_if_full(|| self.ballast.restock_pool(target))
     }
 
     /// Repairs ballast files that another program has changed, and restocks the ballast. On a full
@@ -48,33 +52,99 @@ impl SpaceReserve {
         Ok(())
     }
 
-    /// The part of the rewrite pool that follows the data in the segments.
-    pub(in crate::write) fn rewrite_pool_share(&self) -> u64 {
-        let fixed = pool_size::fixed_len(&self.ballast, self.segment_overhead());
-        self.ballast.pool_len().saturating_sub(fixed)
-    }
-
-    /// Whether [`Self::top_up_pool`] has anything to do.
-    pub(in crate::write) fn is_pool_short(&self, stream: &Stream) -> bool {
-        !self.is_full() && self.ballast.pool_len() < self.pool_target(stream)
-    }
-
-    /// Grows the rewrite pool along with the data in the active segment.
-    pub(in crate::write) fn top_up_pool(&mut self, stream: &Stream) {
-        if !self.is_full() {
-            let _io = stream.pending_io.begin(IoSlot::Writer);
-            // If this fails, entries may still fill the space that the segment has allocated.
-            let _ = self.ballast.restock_pool(self.pool_target(stream));
+    /// Asks the kernel how much space there is beside the complete ballast.
+    pub(in crate::write) fn probe(&mut self, stream: &mut Stream) -> Free {
+        let least = self.layout(stream).resume_len().saturating_sub(stream.unused_len());
+        if self.restock(stream).is_err() || least > 0 && lacks_space(&*self.fs, least) {
+            Free::TooLittle
+        } else if lacks_space(&*self.fs, 2 * stream.segment_len()) {
+            Free::Enough
+        } else {
+            Free::Ample
         }
     }
 
-    pub(super) fn pool_target(&self, stream: &Stream) -> u64 {
-        pool_size::target(stream, &self.ballast, self.segment_overhead())
+    /// The bytes of the rewrite pool and the active segment that remain once both standby files
+    /// exist. Negative if they do not suffice for that.
+    pub(in crate::write) fn spare_len(&self, stream: &Stream) -> i64 {
+        let missing = (2 - self.ballast.standby_count() as u64) * self.ballast.standby_len();
+        (self.ballast.pool_len() + stream.unused_len()).cast_signed()
+            - (missing + self.ballast.rename_len()).cast_signed()
     }
 
-    /// The most bytes of batches that can be copied to a standby file.
-    pub(in crate::write) fn standby_capacity(&self) -> u64 {
-        self.ballast.batch_capacity(self.state_len)
+    /// Records that the live entries take at most `len` bytes. None may have been written since.
+    pub(in crate::write) fn limit_entries(&mut self, len: u64) {
+        self.entry_len = self.entry_len.min(len);
+    }
+
+    /// Whether the worker should restock, so that no write has to wait for the rewrite pool.
+    pub(in crate::write) fn is_pool_short(&self, stream: &Stream) -> bool {
+        let left = self.entry_len_max.saturating_sub(self.entry_len);
+        !self.is_full() && !self.lacks_ballast && left < self.pool_lead(stream, 0).1 / 2
+    }
+
+    /// The bytes of future entries that the pool must cover before a batch of `len` bytes, and those
+    /// that it should cover.
+    fn pool_lead(&self, stream: &Stream, len: u64) -> (u64, u64) {
+        if len == 0 && self.entry_len == 0 && self.ballast.standby_len() > EAGER_POOL_STANDBY_MAX {
+            return (0, 0);
+        }
+        let step = self.layout(stream).pool_step();
+        let least = len.max(step);
+        let room = stream.segment_len().saturating_sub(stream.offsets().end());
+        // The pool doubles with the entries, except in a small log, whose size matters more.
+        let doubled = self.entry_len.saturating_sub(4 * step).min(room);
+        (least, if self.is_full() { least } else { doubled.max(least) })
+    }
+
+    fn shrink_pool(&mut self, stream: &Stream, len: u64) {
+        let overhead = self.segment_overhead();
+        let written = stream.chain().iter().map(|segment| data_len(stream, segment, overhead));
+        self.entry_len = self.entry_len.min(written.sum::<u64>().max(1));
+        let target = self.pool_target(stream, self.layout(stream), self.pool_lead(stream, len).1);
+        // The target of a large log varies with its segments, and its pool does not follow each dip.
+        if self.is_full() || !stream.is_large() || self.ballast.pool_len() > 2 * target {
+            self.ballast.shrink_pool(target);
+        }
+    }
+
+    /// Grows the rewrite pool for a batch with `len` bytes of entries, and further if it can.
+    pub(super) fn restock_pool(&mut self, stream: &Stream, len: u64) -> Result<()> {
+        let _io = stream.pending_io.begin(IoSlot::Writer);
+        let layout = self.layout(stream);
+        let (least, wanted) = self.pool_lead(stream, len);
+        self.entry_len_max = if layout.can_rewrite { 0 } else { u64::MAX };
+        let mut lead = wanted;
+        self.lacks_ballast =
+            self.ballast.grow_pool(self.pool_target(stream, layout, lead)).is_err();
+        if self.lacks_ballast {
+            lead = least;
+            let target = self.pool_target(stream, layout, lead);
+            // What a pass has freed must return to the pool, even if that stays short.
+            self.or_release(|space| space.ballast.grow_pool(target))
+                .inspect_err(|_| self.ballast.grow_pool_toward(target))?;
+        }
+        self.entry_len_max = self.entry_len_max.max(self.entry_len.saturating_add(lead));
+        Ok(())
+    }
+
+    /// The length of a pool with which a pass can rewrite all segments after `added` more bytes of
+    /// entries, whatever is trimmed by then.
+    fn pool_target(&self, stream: &Stream, layout: Layout, added: u64) -> u64 {
+        let mut pass = Pass::new(layout);
+        let fits = stream.offsets().end() + added <= layout.long_segment_len();
+        for segment in stream.chain() {
+            let added = if fits && segment.sealed().is_none() { added } else { 0 };
+            pass.add(
+                data_len(stream, segment, layout.overhead()) + added,
+                segment.disk_len() + added,
+            );
+        }
+        if !fits {
+            pass.add(added, added);
+        }
+        pass.limit(self.entry_len.saturating_add(added));
+        pass.pool_len() + self.ballast.rename_len()
     }
 
     pub(in crate::write) fn has_both_standby_files(&self) -> bool {
@@ -100,35 +170,54 @@ impl SpaceReserve {
     }
 
     pub(super) fn restock_standby(&mut self, stream: &mut Stream, state_len: u64) -> Result<()> {
-        let io = stream.pending_io.begin(IoSlot::Writer);
-        let grows_while_full = self.is_full() && self.ballast.is_standby_short(state_len);
-        let pool_target = if grows_while_full { Some(self.pool_target(stream)) } else { None };
-        let restocked = self.file_pool.release_if_full(|| {
-            if let Some(target) = pool_target {
-                // Longer standby files never return their space, and admit more slots, which would
-                // lengthen them again. They wait until rewrites and entries have room too.
-                self.ballast.recreate_standby(state_len)?;
-                self.ballast.restock_pool(target)?;
-                let for_entries = stream.next_file_len().saturating_sub(stream.active().disk_len());
-                self.ballast.check_room_to_grow(state_len, for_entries)?;
-            }
-            self.ballast.restock_standby(state_len)
-        });
-        drop(io);
+        let restocked = self.or_release(|space| space.resize_standby(stream, state_len));
         if self.has_both_standby_files() {
             self.set_standby_used(stream, None);
         }
         restocked
     }
 
+    fn resize_standby(&mut self, stream: &Stream, state_len: u64) -> Result<()> {
+        let _io = stream.pending_io.begin(IoSlot::Writer);
+        let layout = Layout { state_len, ..self.layout(stream) };
+        // The disk may be nearly full, and two short files are more useful than one long file.
+        let least = layout.base_len + state_len - state_len % PAGE;
+        self.ballast.create_standby(least.min(layout.standby_len_min()))?;
+        if !self.has_both_standby_files() {
+            return Ok(());
+        }
+        let before = self.ballast.standby_len();
+        let resized = Layout { standby_len: before, ..layout }.with_resized_standby();
+        if resized.standby_len > before {
+            // Longer standby files never return their space, and admit more slots, which would
+            // lengthen them again. They wait until rewrites, and entries on a full disk, have room.
+            let for_entries = if self.is_full() { resized.resume_len() } else { 0 };
+            let target = self.pool_target(stream, resized, self.pool_lead(stream, 0).0);
+            self.ballast.grow_pool(target + for_entries)?;
+            let grown = self.ballast.resize_standby(resized.standby_len);
+            self.shrink_pool(stream, 0);
+            self.entry_len_max = self.entry_len_max.min(self.entry_len);
+            return grown;
+        }
+        self.ballast.resize_standby(resized.standby_len)
+    }
+
     /// Recreates missing standby files, with space from the rewrite pool if necessary. Returns
     /// whether both exist.
     pub(in crate::write) fn complete_standby(&mut self, stream: &mut Stream) -> bool {
-        while !self.has_both_standby_files()
-            && self.restock_standby(stream, self.state_len).is_err()
-            && !self.has_both_standby_files()
-            && self.ballast.draw_from_pool()
-        {}
+        if !self.has_both_standby_files() && self.restock_standby(stream, self.state_len).is_err() {
+            self.ballast.pay_from_pool(|ballast| ballast.create_standby(0).is_ok());
+        }
+        if self.has_both_standby_files() {
+            self.set_standby_used(stream, None);
+        }
         self.has_both_standby_files()
     }
+}
+
+/// The bytes of batches and markers in a segment. `overhead` is that of a new segment.
+fn data_len(stream: &Stream, segment: &Segment, overhead: u64) -> u64 {
+    let end = segment.sealed().map_or(stream.offsets().end(), |sealed| sealed.len);
+    // The initial contents may include copied batches.
+    end.saturating_sub(segment.header.initial_synced_len.min(overhead))
 }

@@ -10,22 +10,21 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
-use super::Reclaimer;
+use super::{
+    Reclaimer,
+    execute::{Budget, Runner, Stop},
+};
 use crate::{
     batch::groups::GroupNumber,
     entry::Index,
     error::{Error, Result},
     group::{Effect, PlannedBatch, SpaceClass},
     read::published::PublishedLog,
-    write::{
-        Wait, Wal,
-        append::BatchWrite,
-        full::{
-            SpaceReserve,
-            pool_size::{self, AfterWrite},
-        },
-        usage::Usage,
+    space::{
+        Usage,
+        plan::{Action, Free, Goal},
     },
+    write::{Wait, Wal, append::BatchWrite, full::SpaceReserve},
 };
 
 /// What a batch does to the use of the disk.
@@ -66,14 +65,13 @@ impl Wal {
             // Under the lock, so that no rewrite moves the entries while they are measured.
             let request = Request::of(self, write, &batch);
             drop(batch);
-            self.finish_rotations();
-            self.with_space(SpaceReserve::begin_pass);
+            reclaimer.begin_pass();
             let written = match reclaimer.refill_pool_for(&request) {
                 Ok(true) => self.write_planned(write, Wait::Yes, None, plan),
                 Ok(false) => Err(full),
                 Err(error) => Err(error),
             };
-            self.with_space(|space, stream| space.end_partial_pass(stream));
+            self.with_space(|space, stream| space.end_pass(stream, false));
             written
         })
     }
@@ -92,52 +90,25 @@ impl Reclaimer<'_> {
 
     /// Frees segments until the pool can spare the space for a batch. Returns whether it can.
     fn free_segments_for(&mut self, request: &Request) -> Result<bool> {
-        let newest = self.wal.writer().stream.active().id();
-        let mut last = None;
-        loop {
-            if self.wal.deleter.is_held() {
-                // Further rewrites would use up the pool without freeing a segment.
-                return Ok(false);
-            }
-            let usage = Usage::measure_exactly(self.wal);
-            self.rewriter.borrowing_usage = Some(usage.clone());
-            let trimmed = Usage::measure_after_trims(self.wal, |log| request.first_of(log));
-            let shortfall = self.shortfall(request, &trimmed);
-            if shortfall == 0 {
-                return Ok(true);
-            }
-            // The segments that this loop creates are not worth another rotation.
-            let has_old_segments = self.wal.writer().retention.oldest() <= newest;
-            if has_old_segments && usage.dead_count() > 0 && self.free_dead_segments()? {
-                continue;
-            }
-            let due = usage.due_to_free(shortfall).map(|segment| segment.id);
-            let Some(source) = due.filter(|&id| id <= newest && Some(id) > last) else {
-                return Ok(false);
-            };
-            self.wal.rotator().rotate_if_active(source, SpaceClass::Reclaim)?;
-            if !self.rewrite_segment(source, Instant::now())? {
-                return Ok(false);
-            }
-            last = Some(source);
-        }
+        let stop = self.run(&mut Budget::unlimited(Runner::Pass), Instant::now(), |it| {
+            let usage = it.rewriter.borrowing_usage.insert(Usage::measure_exactly(it.wal)).clone();
+            let trimmed = Usage::measure_after_trims(it.wal, |log| request.first_of(log));
+            let shortfall = it.shortfall(request, &trimmed);
+            usage.plan(Goal::Borrow(it.full_disk(Free::TooLittle), shortfall))
+        })?;
+        Ok(stop == Stop::Planned(Action::Done))
     }
 
     /// Moves free space into the pool as far as a batch needs it, and returns the missing bytes.
     /// `usage` includes at least the data that is live after the batch's trims.
     fn shortfall(&self, request: &Request, usage: &Usage) -> u64 {
-        let after =
-            AfterWrite { segments: usage.rewrite_costs(request.len), adds_data: request.adds_data };
+        let needed = usage.pool_len_after(request.len, request.adds_data) + request.len;
         self.wal.with_space(|space, stream| {
-            let overhead = space.segment_overhead();
-            let ballast = space.ballast();
-            let floor = pool_size::floor(stream, ballast, overhead, &after);
-            // Rewrites use the rest of the active segment before they draw from the pool.
-            let unused = stream.active().disk_len().saturating_sub(stream.offsets().end());
-            let standby_len = (2 - ballast.standby_count() as u64) * ballast.standby_len();
-            let needed = (floor + standby_len + request.len).saturating_sub(unused);
-            ballast.grow_pool_toward(needed);
-            needed.saturating_sub(ballast.pool_len())
+            let missing =
+                |space: &SpaceReserve| needed.saturating_add_signed(-space.spare_len(stream));
+            let len = space.ballast().pool_len() + missing(space);
+            space.ballast().grow_pool_toward(len);
+            missing(space)
         })
     }
 }

@@ -5,9 +5,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{BUSY_FILL_TIME, SCANS_PER_SEGMENT};
-use crate::{batch::groups::GroupNumber, layout::SegmentId, write::usage::SegmentUsage};
+use crate::{batch::groups::GroupNumber, layout::SegmentId, space::SegmentUsage};
 
+/// The log is *busy* if it is written fast enough to fill a segment in this time.
+const BUSY_FILL_TIME: Duration = Duration::from_secs(60);
+/// The write rate of a small log is measured in periods of this length.
+const PERIOD: Duration = Duration::from_secs(3);
+/// How often the segments are measured while one segment is written, if there is only one group.
+const SCANS_PER_SEGMENT: u64 = 8;
 /// The worker measures the segments at least this often, plus [`SCAN_PER_GROUP`] for each group.
 const SCAN_INTERVAL: Duration = Duration::from_millis(200);
 const SCAN_PER_GROUP: Duration = Duration::from_micros(50);
@@ -44,12 +49,14 @@ pub(in crate::write) struct Pacer {
     pub(super) is_busy: bool,
     /// Bytes that may be rewritten. It grows by as much as the application writes.
     pub(super) budget: i64,
-    /// The segment that is being rewritten.
-    pub(super) source: Option<SegmentId>,
     /// The most bytes that may be written before the next scan, if that exceeds half a segment.
     pub(super) stride_max: u64,
-    /// The writer's position when the rewrite pool was last checked.
-    pub(super) pool_checked_at: u64,
+    /// The start of the current [`PERIOD`].
+    pub(super) period: Option<WriterPosition>,
+    /// Whether a small log is in the middle of shrinking.
+    pub(super) is_shrinking: bool,
+    /// The number of writes after which an idle log had nothing left to shrink.
+    pub(super) shrunk_after: Option<u64>,
     /// The segment whose rewrite the last scan has put off.
     pub(super) postponed: Option<SegmentUsage>,
     /// The active segment with which the segments will occupy twice their last measured limit.
@@ -89,11 +96,25 @@ impl Pacer {
         };
         let is_due = self.last_scan.is_none_or(is_due);
         if is_due && let Some(last) = self.last_scan.replace(now) {
-            let segments = u128::from(written(last)) * BUSY_FILL_TIME.as_millis();
-            self.is_busy = segments > u128::from(segment_size) * (now.at - last.at).as_millis();
+            self.is_busy = rate(last, now) > segment_size;
         }
         is_due
     }
+
+    /// Returns the write rate of the period that ends now, if one does; see [`rate`].
+    pub(super) fn end_period(&mut self, now: WriterPosition) -> Option<u64> {
+        if self.period.is_some_and(|start| now.at - start.at < PERIOD) {
+            return None;
+        }
+        self.period.replace(now).map(|start| rate(start, now))
+    }
+}
+
+/// The bytes that would be written in [`BUSY_FILL_TIME`] at the rate between two positions.
+fn rate(from: WriterPosition, to: WriterPosition) -> u64 {
+    let written = u128::from(to.position.saturating_sub(from.position));
+    let len = written * BUSY_FILL_TIME.as_micros() / (to.at - from.at).as_micros().max(1);
+    u64::try_from(len).unwrap_or(u64::MAX)
 }
 
 pub(super) fn scan_interval(groups: u32) -> Duration {

@@ -5,14 +5,21 @@
 //! segment cannot be replaced, only a write that reclaims space may take the last one. Recovery
 //! from an I/O error has no such right, and fails instead, so that the next open still finds a
 //! standby file.
+//!
+//! An open also replaces a segment with rewritten entries, whatever its length, if the rewrite pool
+//! can lend the space for the copy. A crash loop would otherwise spend the pool on copies of State.
 
 use super::{Rotator, Successor, create::CreateError, handover::Handover, verify::verify_in_place};
 use crate::{
-    error::Error, fs::Dir, group::SpaceClass, stream::ballast::TRIM_BLOCKS, write::Writer,
+    error::Error,
+    fs::Dir,
+    group::SpaceClass,
+    segment::build::BlankFile,
+    space::{Layout, reserve::TRIM_BLOCKS},
+    write::Writer,
 };
 
-/// Batches that may hold entries are copied to a standby file only if they take at most its
-/// capacity divided by this number.
+/// New entries take at most the length of a standby file divided by this number.
 pub(crate) const ENTRIES_DIVISOR: u64 = 8;
 
 impl Rotator<'_> {
@@ -29,20 +36,25 @@ impl Rotator<'_> {
         if class == SpaceClass::Entries {
             return Err(CreateError::BeforeRename(full));
         }
-        let capacity = space.standby_capacity();
+        let layout = space.layout(stream);
         if space.ballast().standby_count() == 0 {
             self.release_sealed_tails();
         }
-        self.minimize_copy(handover, capacity);
+        let long_standby = self.replace_rewrites(handover, layout);
+        if long_standby.is_none() {
+            self.minimize_copy(handover, layout);
+        }
         let Writer { space, stream, .. } = &mut *self.writer;
         let replaces = !handover.seals(stream.active());
         if !replaces && !space.has_both_standby_files() && self.wal.deleter.is_held() {
             let cause = "a hold keeps the log from reusing its reserve; drop the hold";
             return Err(CreateError::BeforeRename(space.no_room(cause)));
         }
-        let may_take = handover.tail_len() <= capacity
-            && (replaces || space.complete_standby(stream) || class == SpaceClass::Reclaim);
-        let blank = if may_take { space.ballast().take_standby() } else { None };
+        let blank = long_standby.or_else(|| {
+            let may_take = handover.tail_len() <= layout.standby_capacity()
+                && (replaces || space.complete_standby(stream) || class == SpaceClass::Reclaim);
+            if may_take { space.ballast().take_standby() } else { None }
+        });
         // Without a standby file, a minimal segment may still fit in the remaining free space.
         let room = Some(TRIM_BLOCKS * self.wal.fs.block());
         let successor = self.create(handover, blank, room).inspect_err(|_| {
@@ -62,16 +74,37 @@ impl Rotator<'_> {
         let fs = &*self.wal.fs;
         // DURABILITY: the name of the active segment, which may hold the only other copy of the
         // batches after its predecessor's sealed length. An open may have failed to sync it.
-        if !self.wal.deleter.is_held() && fs.sync_dir(Dir::Root).is_ok() {
+        if self.wal.deleter.may_shorten() && fs.sync_dir(Dir::Root).is_ok() {
             for segment in self.writer.stream.chain() {
                 let _ = segment.release_tail(fs, 0);
             }
         }
     }
 
+    /// Makes `handover` replace the segment that an open has found, if that has too many batches
+    /// for an ordinary copy. Returns a standby file with room for them.
+    fn replace_rewrites(&mut self, handover: &mut Handover, layout: Layout) -> Option<BlankFile> {
+        // The old file must be able to take the place of the standby file.
+        if self.active().created_by_process
+            || self.active().disk_len() < layout.standby_len
+            || !layout.can_rewrite
+            || !self.writer.space.has_both_standby_files()
+            || self.wal.deleter.is_held()
+        {
+            return None;
+        }
+        let replacement = self.replacement(layout.long_segment_len());
+        let replacement = replacement.filter(|it| it.tail_len() > layout.copied_len_max())?;
+        let mut lens = layout.replacement_lens(replacement.tail_len()).into_iter();
+        let blank = lens.find_map(|len| self.writer.space.ballast().take_long_standby(len))?;
+        *handover = replacement;
+        Some(blank)
+    }
+
     /// Chooses whether to replace the active segment, copy its tail, or leave the tail in place.
-    fn minimize_copy(&self, handover: &mut Handover, capacity: u64) {
-        let small = capacity / ENTRIES_DIVISOR;
+    fn minimize_copy(&self, handover: &mut Handover, layout: Layout) {
+        let small = layout.copied_len_max();
+        let capacity = layout.standby_capacity();
         let limit = if self.writer.space.has_both_standby_files() { small } else { capacity };
         if !self.wal.deleter.is_held()
             && let Some(replacement) = self.replacement(limit)

@@ -108,7 +108,7 @@ fn a_writer_reclaims_nothing_within_the_bound_or_right_after_a_large_trim() {
         let mut log = groups.default_log().unwrap();
         log.append_commands(1, vec![vec![7; 30_000]; live_count]).unwrap();
         log.trim_prefix(log.next_log_index()).unwrap();
-        crate::write::usage::Usage::measure(log.wal());
+        crate::space::Usage::measure(log.wal());
         (0..later_count).for_each(|_| replace_entries(&mut log, true));
         assert!(fs.names(Dir::Root).contains(&crate::layout::segment_name(1)));
     }
@@ -244,7 +244,7 @@ fn a_throttled_write_waits_for_work_in_proportion_to_its_length() {
             busy.append_commands(1, [vec![7; 30_000]]).unwrap();
         }
         busy.trim_prefix(busy.next_log_index()).unwrap();
-        crate::write::usage::Usage::measure(busy.wal());
+        crate::space::Usage::measure(busy.wal());
         let written = count_written(&fs);
         let oldest = || groups.list()[0].oldest;
         let before = oldest();

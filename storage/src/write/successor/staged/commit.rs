@@ -104,8 +104,9 @@ impl Rotator<'_> {
             // State does not release what the tail has dropped.
             self.writer.record_garbage();
         }
-        // With this class, the worker shortens the old segment later, without the locks.
-        self.settle(SpaceClass::Reclaim, None, !wal.deleter.is_held());
+        // With this class, the worker shortens the old segment later, without the locks, and keeps
+        // the tail, which lies after the sealed length.
+        self.settle(SpaceClass::Reclaim, None, false);
         Ok(Some(replaced))
     }
 

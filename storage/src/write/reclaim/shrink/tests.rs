@@ -273,13 +273,28 @@ fn a_move_includes_the_writes_that_overtake_it() {
         let wal = Arc::clone(log.wal());
         let mut batch = crate::Batch::new();
         change(&mut batch);
-        let old = super::SealedEntries::read(&wal).unwrap();
+        let old = crate::write::reclaim::relocate::SealedEntries::read(&wal).unwrap();
         log.write(&batch).unwrap();
         let expected = entries(&log);
-        assert_eq!(old.append_again(&wal).unwrap(), super::Outcome::Shrunk);
+        assert!(old.append_again(&wal).unwrap());
         assert!(entries(&log) == expected);
         assert_eq!(wal.group0.version().index.oldest(), None, "an old segment is still needed");
         log.close().unwrap();
         assert!(entries(&open(&fs, tiny(), None)) == expected);
+    }
+}
+
+/// The estimate of the live data omits the header of each change of term.
+#[test]
+fn entries_that_take_far_more_than_their_estimate_are_not_moved_again_and_again() {
+    for key in KINDS {
+        let (_fs, mut log) = create(tiny().segment_size(2 << 20), key);
+        let entries: Vec<_> = (1..2000).map(|index| Entry::new(index, index, "")).collect();
+        log.append(&entries).unwrap();
+        idle(&log, 20);
+        let segment = log.incarnation();
+        log.append(&[Entry::new(2000, 2000, "")]).unwrap();
+        idle(&log, 20);
+        assert_eq!(log.incarnation(), segment, "{key:?}");
     }
 }

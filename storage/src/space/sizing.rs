@@ -1,4 +1,4 @@
-//! Decides how long a segment is, and how much of it is allocated. This module does no I/O.
+//! Decides how long a segment is, and how much of it is allocated.
 //!
 //! A segment is full at `Options::segment_size`, or later if its State is large. Its file starts
 //! short and grows in place, by a multiple of what the log has written. A small log thus takes little
@@ -12,13 +12,13 @@ use crate::{batch::PAGE, options::reserve_of};
 /// size in four steps. Each step makes one sync slower.
 const GROWTH_FACTOR: u64 = 3;
 /// The least that a file grows by.
-const GROWTH_MIN: u64 = 512 << 10;
+pub(crate) const GROWTH_MIN: u64 = 512 << 10;
 /// A segment is lengthened in steps, of which the configured size has this many. Otherwise each new
 /// group would outdate the files for future segments.
 const STEPS_PER_SEGMENT: u64 = 16;
 
 #[derive(Debug)]
-pub(super) struct Sizing {
+pub(crate) struct Sizing {
     segment_size: u64,
     segment_len: u64,
     /// The room that is left for entries when a staged rotation starts; 0 if none is staged.
@@ -32,7 +32,7 @@ pub(super) struct Sizing {
 }
 
 impl Sizing {
-    pub(super) const fn new(segment_size: u64, sealed_len: u64) -> Self {
+    pub(crate) const fn new(segment_size: u64, sealed_len: u64) -> Self {
         let segment_len = segment_size;
         Self {
             segment_size,
@@ -44,21 +44,21 @@ impl Sizing {
         }
     }
 
-    pub(super) const fn segment_len(&self) -> u64 {
+    pub(crate) const fn segment_len(&self) -> u64 {
         self.segment_len
     }
 
-    pub(super) const fn lead(&self) -> u64 {
+    pub(crate) const fn lead(&self) -> u64 {
         self.lead
     }
 
-    pub(super) const fn lead_start(&self) -> u64 {
+    pub(crate) const fn lead_start(&self) -> u64 {
         self.lead_start
     }
 
     /// Makes segments long enough to hold `len_min` bytes, and then the `lead` and their reserve.
     /// `end` is the write offset.
-    pub(super) fn set_len_min(&mut self, len_min: u64, lead: u64, end: u64) {
+    pub(crate) fn set_len_min(&mut self, len_min: u64, lead: u64, end: u64) {
         let mut len = self.len_for(len_min + lead);
         if lead > 0 {
             // If State shrinks late in a segment, the rotation must still find its lead.
@@ -77,20 +77,20 @@ impl Sizing {
         if len <= self.segment_size { self.segment_size } else { len.next_multiple_of(step) }
     }
 
-    pub(super) const fn position(&self, written: u64) -> u64 {
+    pub(crate) const fn position(&self, written: u64) -> u64 {
         self.sealed_len.saturating_add(written)
     }
 
-    pub(super) const fn record_rotation(&mut self, written: u64) {
+    pub(crate) const fn record_rotation(&mut self, written: u64) {
         self.sealed_len = self.position(written);
     }
 
-    pub(super) const fn restart(&mut self, written: u64) {
+    pub(crate) const fn restart(&mut self, written: u64) {
         self.growth_start = self.position(written);
     }
 
     /// The length to allocate for a file that needs room up to `end`.
-    pub(super) fn file_len(&self, end: u64, written: u64) -> u64 {
+    pub(crate) fn file_len(&self, end: u64, written: u64) -> u64 {
         let data_len = self.position(written) - self.growth_start;
         let len = end.saturating_add(data_len.saturating_mul(GROWTH_FACTOR).max(GROWTH_MIN));
         if len > self.segment_len / 2 {

@@ -1,0 +1,71 @@
+//! Moves the entries of a small single log to the active segment. Its format has no rewrites, so one
+//! atomic batch truncates all of its entries and appends them again.
+//!
+//! INVARIANT: a move changes nothing in the log, and drops no entry that it has not read intact.
+
+use std::{ops::Range, sync::Arc};
+
+use crate::{
+    batch::{Op, stored::StoredEntries},
+    entry::Index,
+    error::Result,
+    group::Version,
+    layout::SegmentId,
+    space::plan::small_len_max,
+    write::{Wal, rewrite::read_stored},
+};
+
+/// The live entries of a single log that were in sealed segments at one time.
+pub(super) struct SealedEntries {
+    /// The active segment at that time.
+    active: SegmentId,
+    indexes: Range<Index>,
+    stored: StoredEntries,
+}
+
+impl SealedEntries {
+    /// Reads them without the writer lock. Returns `None` if one is unreadable.
+    pub(super) fn read(wal: &Wal) -> Option<Self> {
+        let version = wal.group0.version();
+        let indexes = version.state.first..sealed_end(&version);
+        let stored = read_all(wal, &version, indexes.clone())?;
+        let active = version.index.active_header().id;
+        wal.group0.faulty_entries().is_empty().then_some(Self { active, indexes, stored })
+    }
+
+    /// Moves all of the log's entries to the active segment. Returns whether it has.
+    pub(super) fn append_again(&self, wal: &Wal) -> Result<bool> {
+        wal.write_relocation(&wal.group0, |version| self.ops_for(wal, version))
+    }
+
+    /// The operations that store all entries of a later `version` again.
+    fn ops_for(&self, wal: &Wal, version: &Arc<Version>) -> Option<Vec<Op<'static>>> {
+        // Until the next rotation, writes can only drop sealed entries and add others after them.
+        let kept = version.state.first..sealed_end(version);
+        let is_subset = self.indexes.start <= kept.start && kept.end <= self.indexes.end;
+        if version.index.active_header().id != self.active || kept.is_empty() || !is_subset {
+            return None;
+        }
+        let position = |index| usize::try_from(index - self.indexes.start).expect("it was read");
+        let mut old = self.stored.clone();
+        old.keep(position(kept.start)..position(kept.end));
+        // The newer entries are few, and usually in the batch cache.
+        let new = read_all(wal, version, kept.end..version.state.next)?;
+        let [old, new] = [old, new].map(|entries| Op::Stored(Box::new(entries)));
+        Some(vec![Op::TruncateFrom(kept.start), old, new])
+    }
+}
+
+/// Reads entries of a single log. Returns `None` if one is unreadable, or if the estimate of the
+/// live bytes was far too low.
+fn read_all(wal: &Wal, version: &Arc<Version>, indexes: Range<Index>) -> Option<StoredEntries> {
+    let len_max = 2 * small_len_max(&wal.options);
+    let stored = read_stored(&wal.group0, version, indexes.clone(), len_max, None);
+    (stored.entries().len() as u64 == indexes.end - indexes.start).then_some(stored)
+}
+
+/// The end of the live entries that are in sealed segments. They precede all others.
+fn sealed_end(version: &Version) -> Index {
+    let end = version.index.sealed_bounds().map_or(0, |(_, end)| end);
+    end.clamp(version.state.first, version.state.next)
+}

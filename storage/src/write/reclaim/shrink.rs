@@ -1,0 +1,84 @@
+//! Frees the space that a small log has left over, once it is no longer busy or the disk is
+//! nearly full.
+
+use std::time::Instant;
+
+use super::{
+    Pacer, Reclaimer,
+    execute::{Budget, Runner, Stop},
+    pacer::WriterPosition,
+};
+use crate::{
+    directory::lacks_space,
+    error::Result,
+    space::{
+        Usage,
+        plan::{Action, Goal, small_len_max},
+    },
+};
+
+impl Reclaimer<'_> {
+    /// Starts to shrink the log at the end of a quiet period if that is due, or continues to.
+    pub(super) fn shrink(&mut self, pacer: &mut Pacer, now: Instant) -> Result<()> {
+        let wal = self.wal;
+        let mut writer = wal.writer();
+        let position = WriterPosition { position: writer.stream.position(), at: now };
+        let writes = Some(writer.tasks.writes());
+        // A busy log could otherwise fill a small disk with one segment, which no trim frees.
+        let is_tight = !writer.space.is_full() && std::mem::take(&mut writer.space.is_tight);
+        drop(writer);
+        let rate = pacer.end_period(position).filter(|_| pacer.shrunk_after != writes);
+        let rate = if is_tight { Some(0) } else { rate };
+        if rate.is_none() && !pacer.is_shrinking {
+            return Ok(());
+        }
+        if wal.is_full() || wal.health.is_halted() || wal.deleter.is_deferred(false) {
+            pacer.is_shrinking = false;
+            return Ok(());
+        }
+        if let Some(rate) = rate {
+            pacer.is_shrinking = rate <= wal.options.segment_size && self.starts_shrinking(rate);
+            // The files are checked once more when the writes have stopped.
+            pacer.shrunk_after = writes.filter(|_| rate == 0);
+        }
+        if !pacer.is_shrinking {
+            return Ok(());
+        }
+        let _span = tracing::debug_span!("shrink").entered();
+        let stop = self.run(&mut Budget::unlimited(Runner::Worker), now, |it| {
+            // An estimate that is too low would find a gain in every move.
+            let usage = Usage::measure_exactly(it.wal);
+            if usage.live() > small_len_max(&wal.options) {
+                return Action::Done;
+            }
+            usage.plan(Goal::Shrink { has_room: !lacks_space(&*wal.fs, usage.copies_len()) })
+        });
+        pacer.is_shrinking = matches!(stop, Ok(Stop::Paused));
+        if matches!(stop, Err(_) | Ok(Stop::Planned(Action::Refuse(_)))) {
+            pacer.shrunk_after = None;
+        }
+        stop.map(drop)
+    }
+
+    /// Whether a quiet log is small, and has files that it should free. `rate` is per minute.
+    fn starts_shrinking(&self, rate: u64) -> bool {
+        let usage = Usage::measure(self.wal);
+        if usage.live() > small_len_max(&self.wal.options) {
+            return false;
+        }
+        self.wal.with_space(|space, stream| {
+            // Without this, the files of a slow writer would soon look like those after a burst.
+            stream.restart_growth();
+            let spare_len = space.file_pool().disk_len() + space.ballast().pool_len();
+            let spare_len = spare_len.saturating_sub(space.ballast().rename_len());
+            let is_due = usage.should_shrink(spare_len, self.wal.options.shrink_slack, rate);
+            if is_due {
+                space.file_pool().release_all();
+            }
+            is_due
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

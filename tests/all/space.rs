@@ -1,0 +1,510 @@
+//! The promise of docs/disk-space.md, on the real engine: if the volume has what
+//! `Options::space_needed` asks for, appends resume, however often the process restarts.
+//!
+//! Each scenario fills a volume, and then trims only until the formula is satisfied.
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use hardlog::{
+    Class, Entry, Error, GroupBatch, Groups, Options, StoreSize,
+    fs::{
+        Dir, Fs,
+        sim::{Call, Rng, SimFs, Step},
+    },
+    layout::{index_name, segment_name},
+};
+use hardlog_effort::{budget, setting};
+
+const KIB: u64 = 1 << 10;
+const MIB: u64 = 1 << 20;
+/// The groups that one batch writes to.
+const BATCH_GROUPS: usize = 50;
+/// The batches that a long life rewrites. A segment of the usual size has more than this.
+const LIFE_MAX: usize = 12;
+
+/// Which entries the application drops.
+#[derive(Clone, Copy, Debug)]
+enum Trim {
+    /// The oldest of every group.
+    Oldest,
+    /// All entries of some groups, so that every segment stays partly live.
+    SomeGroups,
+    /// The newest of every group, so that the garbage lies behind fully live segments.
+    Newest,
+}
+
+/// When the process is killed.
+#[derive(Clone, Copy, Debug)]
+enum Kill {
+    Never,
+    /// After this many writes to the active segment.
+    AfterWrites(usize),
+    /// In every other life, at any call from the start of the open on.
+    Anywhere,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Scenario {
+    seed: u64,
+    group_count: u64,
+    segment_size: u64,
+    entry_len: u64,
+    slot_len: u64,
+    /// The live bytes for which the volume is sized.
+    live_bytes: u64,
+    trim: Trim,
+    kill: Kill,
+    /// Another program takes all free space before the trims, and between two lives as much as the
+    /// formula leaves.
+    has_neighbour: bool,
+    /// A group votes in each life.
+    votes: bool,
+}
+
+impl Scenario {
+    fn random(seed: u64, group_count: u64, segment_size: u64) -> Self {
+        let mut rng = Rng::new(seed);
+        let mut pick = |choices: &[u64]| choices[rng.below(choices.len())];
+        let entry_len = pick(&[16, 300, 4 * KIB, (segment_size / 8).min(100 * KIB)]);
+        let live_bytes =
+            pick(&[0, segment_size / 4, 3 * segment_size, 3 * segment_size, 8 * segment_size]);
+        let writes = 1 + usize::try_from(segment_size / MIB).unwrap();
+        let mut scenario = Self {
+            seed,
+            group_count,
+            segment_size,
+            entry_len,
+            slot_len: pick(&[0, 0, 100]),
+            live_bytes,
+            has_neighbour: pick(&[0, 1]) == 1,
+            votes: pick(&[0, 1]) == 1,
+            trim: [Trim::Oldest, Trim::SomeGroups, Trim::Newest][rng.below(3)],
+            kill: Kill::AfterWrites(writes * (1 + rng.below(LIFE_MAX))),
+        };
+        scenario.kill = [scenario.kill, scenario.kill, Kill::Anywhere, Kill::Never][rng.below(4)];
+        scenario
+    }
+
+    fn options(&self) -> Options {
+        Options::new().segment_size(self.segment_size).manual_worker(true)
+    }
+
+    fn space_needed(&self, live_bytes: u64) -> u64 {
+        let slot_bytes =
+            if self.slot_len > 0 { self.group_count * (self.slot_len + 32) } else { 0 };
+        let size = StoreSize { live_bytes, group_count: self.group_count, slot_bytes };
+        self.options().space_needed(size)
+    }
+
+    fn entry(&self, key: u64, index: u64) -> Entry {
+        let pattern = [key, index].map(u64::to_le_bytes).concat();
+        let payload: Vec<u8> = pattern.repeat(usize::try_from(self.entry_len / 16).unwrap());
+        Entry::new(index, 1, payload)
+    }
+}
+
+/// A store on a volume, and the entries that it must have.
+struct Run {
+    scenario: Scenario,
+    fs: SimFs,
+    capacity: u64,
+    /// The first and the next index of each group.
+    windows: Vec<(u64, u64)>,
+}
+
+impl Run {
+    fn create(scenario: Scenario, capacity: u64) -> (Self, Groups) {
+        let fs = SimFs::new(scenario.seed);
+        fs.set_capacity(Some(capacity));
+        let groups = Groups::create_on(Arc::new(fs.clone()), scenario.options()).unwrap();
+        groups.add_unsynced(0..scenario.group_count).unwrap();
+        let keys: Vec<u64> = (0..scenario.group_count).collect();
+        for keys in keys.chunks(BATCH_GROUPS).filter(|_| scenario.slot_len > 0) {
+            let mut batch = GroupBatch::new();
+            let value = vec![7; usize::try_from(scenario.slot_len).unwrap()];
+            for key in keys {
+                batch.group(*key).save_meta(1, Class::Ordered, value.clone());
+            }
+            groups.writer().write(&batch).unwrap();
+        }
+        (Self { scenario, fs, capacity, windows: vec![(1, 1); keys.len()] }, groups)
+    }
+
+    fn fill(scenario: Scenario) -> (Self, Groups) {
+        let (mut run, groups) = Self::create(scenario, scenario.space_needed(scenario.live_bytes));
+        let keys: Vec<u64> = (0..scenario.group_count).collect();
+        // A batch takes up to about a sixteenth of a segment.
+        let per_batch = (scenario.segment_size / 16).min(100 * KIB) / (scenario.entry_len + 8);
+        let width = usize::try_from(per_batch).unwrap().clamp(1, BATCH_GROUPS).min(keys.len());
+        let depth = (per_batch / width as u64).clamp(1, 200);
+        for keys in keys.chunks(width).cycle() {
+            if !run.append(&groups, keys, depth) {
+                break;
+            }
+        }
+        groups.writer().syncer().sync().unwrap();
+        (run, groups)
+    }
+
+    /// Appends `count` entries to each of the groups. Returns false if the disk is full.
+    fn append(&mut self, groups: &Groups, keys: &[u64], count: u64) -> bool {
+        let mut batch = GroupBatch::new();
+        for &key in keys {
+            let next = self.window(key).1;
+            batch.group(key).append((next..next + count).map(|at| self.scenario.entry(key, at)));
+        }
+        match groups.writer().write(&batch) {
+            Err(Error::Full { .. }) => return false,
+            written => drop(written.unwrap()),
+        }
+        keys.iter().for_each(|key| self.window(*key).1 += count);
+        true
+    }
+
+    fn window(&mut self, key: u64) -> &mut (u64, u64) {
+        &mut self.windows[usize::try_from(key).unwrap()]
+    }
+
+    fn space_needed(&self, windows: &[(u64, u64)]) -> u64 {
+        let count: u64 = windows.iter().map(|(first, next)| next - first).sum();
+        self.scenario.space_needed(count * (self.scenario.entry_len + 16))
+    }
+
+    /// The windows after a trim that keeps about `percent` of the entries.
+    fn trimmed(&self, percent: u64) -> Vec<(u64, u64)> {
+        let trim = |(key, &(first, next)): (u64, &(u64, u64))| {
+            let kept = ((next - first) * percent + key % 100) / 100;
+            match self.scenario.trim {
+                Trim::SomeGroups if self.windows.len() >= 100 => {
+                    (if key * 37 % 100 < percent { first } else { next }, next)
+                }
+                Trim::Oldest | Trim::SomeGroups => (next - kept, next),
+                Trim::Newest => (first, first + kept),
+            }
+        };
+        (0..).zip(&self.windows).map(trim).collect()
+    }
+
+    /// Drops as few entries as the formula allows. Returns false if it allows none to remain.
+    fn trim(&mut self, groups: &Groups) -> bool {
+        let mut all = (0..100).rev().map(|percent| self.trimmed(percent));
+        let Some(windows) = all.find(|it| self.space_needed(it) <= self.capacity) else {
+            return false;
+        };
+        let mut batch = GroupBatch::new();
+        for (key, (new, old)) in (0..).zip(windows.iter().zip(&self.windows)) {
+            if new.0 > old.0 {
+                batch.group(key).trim_prefix(new.0);
+            } else if new.1 < old.1 {
+                batch.group(key).trim_tail(new.1);
+            }
+        }
+        groups.writer().write(&batch).unwrap();
+        groups.writer().syncer().sync().unwrap();
+        self.windows = windows;
+        true
+    }
+
+    fn let_neighbour_write(&mut self, least: u64) {
+        if self.scenario.has_neighbour {
+            self.capacity = self.capacity.min(self.fs.used().max(least));
+            self.fs.set_capacity(Some(self.capacity));
+        }
+    }
+
+    /// Runs one process until it is killed or has nothing left to do. Returns it if it can append.
+    fn live(&mut self, number: u64) -> Option<Groups> {
+        self.let_neighbour_write(self.space_needed(&self.windows));
+        let fs = self.fs.kill_image();
+        fs.set_capacity(Some(self.capacity));
+        let image = Arc::new(Mutex::new(None));
+        let mut is_due = self.kill_rule(number);
+        let killed = Arc::clone(&image);
+        fs.on_step(move |fs, step| {
+            let mut killed = killed.lock().unwrap();
+            if killed.is_none() && is_due(step) {
+                *killed = Some(fs.kill_image());
+                fs.cut_at(0);
+            }
+        });
+        let is_alive = || image.lock().unwrap().is_none();
+        let opened = Groups::open_on(Arc::new(fs.clone()), self.scenario.options());
+        if is_alive() {
+            let (groups, report) = opened.unwrap();
+            assert_eq!(report.read_only, None, "life {number} of {:?}", self.scenario);
+            let mut log = groups.get(0).unwrap();
+            if self.scenario.votes {
+                let voted = log.save_vote(number + 2, 1);
+                assert!(voted.is_ok() || !is_alive(), "{voted:?} in {:?}", self.scenario);
+            }
+            (0..4).take_while(|_| is_alive()).for_each(|_| log.run_worker(Duration::from_secs(9)));
+            drop(log);
+            fs.clear_hook();
+            if is_alive() {
+                self.fs = fs;
+                return self.append(&groups, &[0], 1).then_some(groups);
+            }
+        }
+        self.fs = image.lock().unwrap().take().unwrap();
+        None
+    }
+
+    fn kill_rule(&self, life: u64) -> impl FnMut(&Step) -> bool + use<> {
+        let kill = self.scenario.kill;
+        let any_call = Rng::new(self.scenario.seed ^ life << 32).below(120) as u64;
+        let mut write_count = 0;
+        move |step| {
+            // Zero-filling writes whole pages.
+            let is_batch = step.call == Call::Write && !step.len.is_multiple_of(4 * KIB);
+            write_count += usize::from(is_batch && step.dir == Dir::Root);
+            match kill {
+                Kill::Never => false,
+                // The first write of a life may be its vote.
+                Kill::AfterWrites(count) => write_count > count,
+                Kill::Anywhere if life.is_multiple_of(2) => step.number >= any_call,
+                Kill::Anywhere => write_count > LIFE_MAX,
+            }
+        }
+    }
+
+    fn assert_intact(&self, groups: &Groups) {
+        for (key, &(first, next)) in (0..).zip(&self.windows) {
+            let log = groups.writer().reader(key).unwrap();
+            assert_eq!(log.next_log_index(), next);
+            for (index, entry) in (first..next).zip(log.entries(first..next, u64::MAX)) {
+                assert!(entry.unwrap() == self.scenario.entry(key, index), "{:?}", self.scenario);
+            }
+        }
+    }
+}
+
+/// Returns the number of lives after which appends resumed, or else the remaining files.
+fn check(scenario: Scenario) -> Result<u64, String> {
+    let (mut run, groups) = Run::fill(scenario);
+    let needed = scenario.space_needed(0);
+    run.let_neighbour_write(needed);
+    assert!(run.trim(&groups), "an empty store fits: {scenario:?}");
+    run.fs = run.fs.kill_image();
+    drop(groups);
+    let names = |fs: &SimFs| fs.list(Dir::Root).unwrap().into_iter().map(|it| it.len).collect();
+    let mut before: Vec<u64> = Vec::new();
+    let mut idle_count = 0;
+    for life in 0..5000 {
+        if let Some(groups) = run.live(life) {
+            run.assert_intact(&groups);
+            assert_rests(&run.fs, &groups, &scenario);
+            return Ok(life + 1);
+        }
+        // The files may keep their lengths while rewrites fill their preallocated space.
+        let after = names(&run.fs);
+        idle_count = if after == before { idle_count + 1 } else { 0 };
+        before = after;
+        if idle_count > 150 {
+            break;
+        }
+    }
+    let tmp: Vec<u64> = run.fs.list(Dir::Tmp).unwrap().iter().map(|file| file.len).collect();
+    Err(format!("{scenario:?} stays full on {} bytes: {before:?}, tmp/ {tmp:?}", run.capacity))
+}
+
+/// Checks that the store stops writing once the application has.
+fn assert_rests(fs: &SimFs, groups: &Groups, scenario: &Scenario) {
+    let log = groups.default_log().unwrap();
+    let is_quiet = |_| {
+        let count = fs.count(Call::Write);
+        (0..5).for_each(|_| log.run_worker(Duration::from_secs(30)));
+        fs.count(Call::Write) == count
+    };
+    assert!((0..200).any(is_quiet), "{scenario:?} keeps writing");
+}
+
+fn search(group_count: u64, segment_size: u64, seed_count: u64) {
+    let first = setting("HARDLOG_SEED", 1);
+    let seeds = first..first + seed_count;
+    let results = seeds.map(|seed| check(Scenario::random(seed, group_count, segment_size)));
+    let (lives, failures): (Vec<_>, Vec<_>) = results.partition(Result::is_ok);
+    let failures: Vec<_> = failures.into_iter().filter_map(Result::err).collect();
+    println!("lives: {:?}", lives.iter().flatten().collect::<Vec<_>>());
+    assert!(failures.is_empty(), "{} failures:\n{}", failures.len(), failures.join("\n"));
+}
+
+#[test]
+fn appends_resume_with_one_group() {
+    search(1, 256 * KIB, budget(4, 60));
+}
+
+#[test]
+fn appends_resume_with_100_groups() {
+    search(100, 256 * KIB, budget(4, 60));
+}
+
+/// The live segments come first, so that the pool must last for many lives.
+fn crash_loop(group_count: u64, segment_size: u64, write_count: usize) -> Scenario {
+    Scenario {
+        seed: 1,
+        group_count,
+        segment_size,
+        entry_len: (segment_size / 64).min(4 * KIB),
+        slot_len: 0,
+        live_bytes: 3 * segment_size,
+        trim: Trim::Newest,
+        kill: Kill::AfterWrites(write_count),
+        has_neighbour: true,
+        votes: true,
+    }
+}
+
+#[test]
+fn appends_resume_although_each_life_rewrites_only_one_batch() {
+    for group_count in [1, 100] {
+        let lives = check(crash_loop(group_count, 256 * KIB, 1)).unwrap();
+        assert!(lives > 20, "{lives} lives");
+    }
+}
+
+/// State takes about a ninth of a segment, as it does with 25,000 groups and the default options.
+#[test]
+#[ignore = "slow"]
+fn appends_resume_if_state_lengthens_the_segments() {
+    search(1500, 4 * MIB, 4);
+    check(crash_loop(1500, 4 * MIB, 20)).unwrap();
+}
+
+#[test]
+#[ignore = "slow"]
+fn appends_resume_with_25_000_groups() {
+    let scenario = crash_loop(25_000, 64 * MIB, 1000);
+    let lives = check(Scenario { live_bytes: 16 * MIB, trim: Trim::SomeGroups, ..scenario });
+    println!("{} lives", lives.unwrap());
+}
+
+/// The garbage is shorter than a standby file, and all of it is in the active segment.
+#[test]
+fn a_store_that_trims_nearly_everything_frees_its_only_segment() {
+    let scenario = crash_loop(1500, 4 * MIB, 0);
+    let (mut run, groups) = Run::create(scenario, u64::MAX);
+    let keys: Vec<u64> = (0..10).collect();
+    while run.append(&groups, &keys, 1) {
+        if run.windows[0].1 == 20 {
+            run.fs.set_capacity(Some(run.fs.used()));
+        }
+    }
+    let mut batch = GroupBatch::new();
+    for key in keys {
+        batch.group(key).trim_prefix(run.window(key).1 - 1);
+    }
+    groups.writer().write(&batch).unwrap();
+    groups.default_log().unwrap().reclaim().unwrap();
+    assert!((0..100).all(|_| run.append(&groups, &[0], 1)));
+}
+
+#[test]
+fn an_empty_store_takes_little_space() {
+    for (group_count, len_max) in
+        [(10_000, 32 * MIB), (100_000, 250 * MIB)].into_iter().take(budget(1, 2))
+    {
+        let fs = SimFs::new(1);
+        let options = || Options::new().manual_worker(true);
+        let mut groups = Groups::create_on(Arc::new(fs.clone()), options()).unwrap();
+        groups.add_unsynced(0..group_count).unwrap();
+        for _ in 0..3 {
+            groups.default_log().unwrap().run_worker(Duration::from_secs(2));
+            println!("{group_count} groups take {} KiB", fs.used() / KIB);
+            assert!(fs.used() <= len_max, "{group_count} groups take {} bytes", fs.used());
+            groups.close().unwrap();
+            groups = Groups::open_on(Arc::new(fs.clone()), options()).unwrap().0;
+        }
+    }
+}
+
+#[test]
+fn a_full_disk_does_not_shorten_a_segment_that_a_backup_has_pinned() {
+    let (mut run, groups) = Run::create(crash_loop(1, 4 * MIB, 0), u64::MAX);
+    assert!((0..10).all(|_| run.append(&groups, &[0], 10)));
+    let mut log = groups.get(0).unwrap();
+    let name = segment_name(log.incarnation());
+    let len = || run.fs.read_file(Dir::Root, &name).unwrap().len();
+    let before = len();
+    let pin = run.fs.pin().unwrap();
+    run.fs.set_capacity(Some(run.fs.used()));
+    log.rotate_now().unwrap_err();
+    let first = log.incarnation();
+    for term in 2..2000 {
+        if log.incarnation() == first {
+            log.save_vote(term, 1).unwrap();
+        }
+    }
+    assert!(log.incarnation() > first);
+    assert_eq!(len(), before);
+    drop(pin);
+}
+
+#[test]
+fn the_manual_has_the_values_of_the_formula() {
+    let row = |(name, group_count)| {
+        let cell = |live_bytes| {
+            let needed =
+                Options::new().space_needed(StoreSize { live_bytes, group_count, slot_bytes: 0 });
+            match needed.div_ceil(MIB) {
+                mib @ ..1000 => format!("{mib} MiB"),
+                mib => format!("{:.1} GiB", mib as f64 / 1024.0),
+            }
+        };
+        format!("| {name} | {} |\n", [0, 100 * MIB, 10_240 * MIB].map(cell).join(" | "))
+    };
+    let table =
+        [("None", 0), ("100", 100), ("10,000", 10_000), ("100,000", 100_000)].map(row).concat();
+    assert!(include_str!("../../docs/disk-space.md").contains(&table), "expected:\n{table}");
+}
+
+/// A record of 1 KB per second, of which the log keeps 200.
+#[test]
+fn a_slow_writer_stays_small_and_causes_few_extra_writes() {
+    const RECORD_COUNT: u64 = 1500;
+    for key in [None, Some(1)] {
+        let fs = SimFs::new(1);
+        let groups = Groups::create_on(Arc::new(fs.clone()), Options::new().manual_worker(true));
+        let groups = groups.unwrap();
+        let mut log = key.map_or_else(|| groups.default_log(), |key| groups.add(key)).unwrap();
+        let first = log.incarnation();
+        for index in 1..=RECORD_COUNT {
+            log.append_commands(1, [vec![7; 1000]]).unwrap();
+            log.trim_prefix(index.saturating_sub(200).max(1)).unwrap();
+            log.sync().unwrap();
+            // A log that shrinks briefly has both its old and its new files.
+            [0, 1, 0, 0, 0].into_iter().for_each(|secs| log.run_worker(Duration::from_secs(secs)));
+            assert!(fs.used() < 8 * MIB, "{key:?}: {} bytes after {index} records", fs.used());
+        }
+        // Each new segment costs about a MiB of zeros, and each record a page.
+        let count = log.incarnation() - first;
+        println!("{key:?}: {count} new segments");
+        assert!(count <= RECORD_COUNT / 60, "{key:?}: {count} new segments");
+    }
+}
+
+#[test]
+fn an_index_file_that_does_not_fit_is_not_written_again_and_again() {
+    let (mut run, groups) = Run::create(crash_loop(1500, 4 * MIB, 0), u64::MAX);
+    let keys: Vec<u64> = (0..1500).collect();
+    assert!(keys.chunks(500).all(|keys| run.append(&groups, &keys[..200], 1)));
+    let mut log = groups.default_log().unwrap();
+    log.rotate_now().unwrap();
+    run.fs.set_capacity(Some(run.fs.used() + 8 * KIB));
+    let is_indexed = || run.fs.names(Dir::Root).contains(&index_name(log.incarnation() - 1));
+    // Nothing may free space, so that the file never fits.
+    let hold = groups.hold();
+    log.run_worker(Duration::from_secs(1));
+    run.fs.record_steps();
+    (0..20).for_each(|_| log.run_worker(Duration::from_millis(100)));
+    let steps = run.fs.steps();
+    let count =
+        |call| steps.iter().filter(|it| it.call == call && it.name.ends_with(".idx")).count();
+    assert!(!is_indexed() && count(Call::Write) == 0 && count(Call::Create) <= 2, "{steps:?}");
+    drop(hold);
+    run.fs.set_capacity(None);
+    log.run_worker(Duration::from_secs(1));
+    assert!(is_indexed());
+}
