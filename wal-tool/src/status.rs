@@ -6,8 +6,8 @@ use std::{
 };
 
 use hardlog::{
-    MasterKey,
-    fs::{Dir, LockState, holder_for_people},
+    Class, MasterKey, Options, StoreSize,
+    fs::{Dir, Fs, LockState, holder_for_people},
     inspect::{self, Finding, Inventory, Outcome, Role, Severity, VerifyOptions, VerifyReport},
 };
 use serde_json::json;
@@ -51,6 +51,8 @@ pub(crate) fn run(
         log: fs.free_space().ok(),
         snapshots: fs.free_space_in(Dir::Snapshots).ok(),
         is_out_of_inodes: fs.is_out_of_inodes(),
+        used: directory_len(fs),
+        needed: Options::new().space_needed(store_size(&report)),
     };
     if out.format == Format::Human {
         human(&report, &found, &free, dir, out)?;
@@ -61,6 +63,8 @@ pub(crate) fn run(
             fields.insert("lacks".to_owned(), json!(faulty_findings(&report).count()));
             fields.insert("free_bytes".to_owned(), json!(free.log));
             fields.insert("free_bytes_snapshots".to_owned(), json!(free.snapshots));
+            fields.insert("directory_bytes".to_owned(), json!(free.used));
+            fields.insert("needed_bytes".to_owned(), json!(free.needed));
             if free.is_out_of_inodes {
                 fields.insert("out_of_inodes".to_owned(), json!(true));
             }
@@ -72,11 +76,45 @@ pub(crate) fn run(
     Ok(report.outcome().code())
 }
 
-/// Free bytes on the file systems of the log and of its snapshots.
+/// The length of all files in the directory, including the ballast and the quarantine.
+fn directory_len(fs: &dyn Fs) -> u64 {
+    let files = Dir::ALL.into_iter().flat_map(|dir| fs.list(dir).unwrap_or_default());
+    let files = files.filter(|file| file.kind == hardlog::fs::Kind::File);
+    files.fold(0, |sum, file| sum.saturating_add(file.len))
+}
+
+/// The contents of the directory, as [`StoreSize`] defines them.
+fn store_size(report: &VerifyReport) -> StoreSize {
+    const ENTRY_LEN: u64 = 16;
+    const SLOT_LEN: u64 = 32;
+    let mut size = StoreSize::default();
+    if report.groups.is_empty() {
+        let needed = report.segments.iter().skip_while(|segment| segment.live.is_none());
+        size.live_bytes = needed.fold(0, |sum, segment| sum.saturating_add(segment.end));
+        return size;
+    }
+    // The list includes the default log.
+    size.group_count = (report.groups.len() as u64 - 1).max(1);
+    for group in &report.groups {
+        let count = group.log.window.map_or(0, |(first, next)| next.saturating_sub(first));
+        let len = count.saturating_mul(ENTRY_LEN + report.mode.entry_overhead());
+        size.live_bytes = size.live_bytes.saturating_add(len).saturating_add(group.bytes);
+        for (_, class, value) in &group.log.meta {
+            let copies = if *class == Class::Promise { 2 } else { 1 };
+            size.slot_bytes += copies * (SLOT_LEN + value.len() as u64);
+        }
+    }
+    size
+}
+
+/// Free bytes on the file systems of the log and of its snapshots, and the directory's own bytes.
 struct FreeSpace {
     log: Option<u64>,
     snapshots: Option<u64>,
     is_out_of_inodes: bool,
+    used: u64,
+    /// What the formula asks for. The directory does not record its options.
+    needed: u64,
 }
 
 impl FreeSpace {
@@ -125,6 +163,9 @@ fn human(
     row("snapshots", snapshots(report))?;
     row("segments", segments(report))?;
     row("bytes", format!("{} in all files of the log", number::size(found.bytes())))?;
+    row("directory", format!("{} with the reserve", number::size(free.used)))?;
+    let needed = number::size(free.needed);
+    row("needs", format!("up to {needed} with default options, plus snapshots"))?;
     row("free space", free.text())?;
     if free.is_out_of_inodes {
         row("free inodes", "none: no file can be created; see df -i".to_owned())?;

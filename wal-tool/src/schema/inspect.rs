@@ -52,6 +52,7 @@ pub(super) fn top_level() -> Vec<Definition> {
     status.extend([("lacks", count()), ("free_bytes", or_null(count()))]);
     status.push(("quarantined", count()));
     status.push(("free_bytes_snapshots", or_null(count())));
+    status.extend([("directory_bytes", count()), ("needed_bytes", count())]);
     // Present if the file system has no free inodes.
     status.push(("out_of_inodes?", boolean()));
     status.push(("temporary", count()));
