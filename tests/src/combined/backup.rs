@@ -90,6 +90,11 @@ impl World {
             Ok(backup) if backup.report.findings.iter().any(|f| f.code == Code::W504) => {
                 return Ok(());
             }
+            // On a full disk, a few writes can suffice for another rotation.
+            Ok(backup) if self.disk.capacity.is_some() && was_outrun(&backup) => {
+                self.count("backups that gave up because the writer ignored the pin");
+                return Ok(());
+            }
             Ok(backup) => return Err(format!("the backup reports damage: {}", backup.report)),
             Err(e) => {
                 ensure!(may_lose_files, "the backup failed: {e}");
@@ -231,6 +236,13 @@ fn copy(source: &dyn Fs, target: &SimFs, earlier: Option<&EarlierBackup>) -> Res
     };
     let earlier = earlier.map(|EarlierBackup { fs, files }| BaseBackup { fs, files, link: &link });
     backup_since(source, target, earlier, &mut |_| {})
+}
+
+/// Whether the backup says only that it must be repeated, because the log kept rotating.
+fn was_outrun(backup: &Backup) -> bool {
+    let report = &backup.report;
+    report.count(hardlog::inspect::Severity::Error) == 0
+        && report.to_string().contains("the log started a new segment whenever it was read")
 }
 
 /// Whether the backup claims to be a sound copy.
