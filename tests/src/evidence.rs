@@ -22,6 +22,7 @@ const KIND_REFILL: u16 = 8;
 const KIND_STATE: u16 = 9;
 const KIND_CREATE: u16 = 11;
 const KIND_REWRITE: u16 = 13;
+const KIND_PACKED: u16 = 16;
 
 /// A batch header whose checksum is valid for its segment and offset.
 #[derive(Clone, Debug)]
@@ -124,6 +125,10 @@ fn parse_header(bytes: &[u8], salt: u64, at: usize) -> Option<BatchHeader> {
         kind = kind.or(Some(word));
         let (len, group) = (u32_at(bytes, section + 4)?, u32_at(bytes, section + 8)?);
         let content = section + SECTION_LEN;
+        if word == u32::from(KIND_PACKED) {
+            groups = packed_groups(bytes.get(content..end)?)?;
+            break;
+        }
         let key = match u16::try_from(word) {
             Ok(KIND_STATE) if group > 0 => u64_at(bytes, content + 128),
             Ok(KIND_CREATE) => u64_at(bytes, content),
@@ -142,6 +147,34 @@ fn parse_header(bytes: &[u8], salt: u64, at: usize) -> Option<BatchHeader> {
         state: kind == Some(KIND_STATE.into()),
         groups,
     })
+}
+
+/// Removes an unsigned LEB128 integer from the start of `bytes`.
+fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
+    let len = bytes.iter().position(|byte| byte & 0x80 == 0)? + 1;
+    let digits = bytes.split_off(..len)?.iter().rev();
+    Some(digits.fold(0, |value, byte| value << 7 | u64::from(byte & 0x7f)))
+}
+
+/// Returns [`BatchHeader::groups`] from the content of a Packed section.
+fn packed_groups(content: &[u8]) -> Option<BTreeMap<u32, Option<u64>>> {
+    let block_count = usize::try_from(u32_at(content, 4)?).ok()?;
+    let mut rest = content.get(8 + 12 * block_count..)?;
+    let mut groups = BTreeMap::new();
+    let mut group = 0;
+    while let Some(&tag) = rest.split_off_first() {
+        if tag % 2 == 1 {
+            group = u32::try_from(take_varint(&mut rest)?).ok()?;
+            let _link = rest.split_off(..4)?;
+        }
+        let len = usize::try_from(take_varint(&mut rest)?).ok()?;
+        let mut fields = rest.split_off(..len)?;
+        let key = groups.entry(group).or_default();
+        if u16::from(tag / 2) == KIND_CREATE {
+            *key = take_varint(&mut fields);
+        }
+    }
+    Some(groups)
 }
 
 /// The groups that a damaged byte range may affect.
