@@ -64,6 +64,8 @@ pub(crate) struct Stream {
     pub(crate) growth: Growth,
     /// The length at which a segment is full during a pass on a full disk; otherwise 0.
     pub(crate) long_segment_len: u64,
+    /// The offset up to which the rewrite pool could move new entries, if the format has one.
+    pub(crate) covered_end: u64,
     /// An fdatasync is running outside the writer lock, or is about to. Batches are buffered.
     syncing: bool,
     buffer: WriteBuffer,
@@ -113,6 +115,7 @@ impl Stream {
             write_window: options.write_window,
             growth: Growth::Ahead,
             long_segment_len: 0,
+            covered_end: u64::MAX,
             syncing: false,
             buffer: WriteBuffer::default(),
             mean_sync_len: 0,

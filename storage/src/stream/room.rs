@@ -16,6 +16,9 @@ use crate::{
     space::sizing::{GROWTH_MIN, GrowthForecast},
 };
 
+/// The most by which a file grows beyond what the rewrite pool covers. On a full disk, entries could
+/// not use that space.
+const UNCOVERED_STEP_MAX: u64 = 8 << 20;
 /// Without a background worker, a write that finds no prepared space zero-fills this much plus a
 /// quarter of the bytes written to the segment.
 const FILL_LEN_MIN: u64 = 256 << 10;
@@ -139,7 +142,11 @@ impl Stream {
     /// The length of the active segment's file once it has room up to `end`.
     pub(crate) fn file_len_for(&self, end: u64) -> u64 {
         let len = self.active().disk_len();
-        if len >= end { len } else { self.sizing.file_len(end, self.written_len()) }
+        if len >= end {
+            return len;
+        }
+        let usable = self.covered_end.max((end + UNCOVERED_STEP_MAX).next_multiple_of(PAGE));
+        self.sizing.file_len(end, self.written_len()).min(usable)
     }
 
     /// The bytes that were written to the active segment after it was created.

@@ -414,3 +414,21 @@ fn threads_that_find_a_segment_full_together_rotate_once() {
     let (alone, together) = (begun(1), begun(16));
     assert!(alone > 10 && together <= alone + alone / 4, "{together} files instead of {alone}");
 }
+
+/// Entries need the rewrite pool too, so a file that grew far ahead of it would waste its space.
+#[test]
+fn a_full_disk_leaves_entries_the_space_of_a_fully_allocated_segment() {
+    const SEGMENT_LEN: u64 = 32 << 20;
+    let fs = SimFs::new(1);
+    let options = Options::new().segment_size(SEGMENT_LEN).background(false);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
+    let mut log = groups.add(1).unwrap();
+    let payload = bytes::Bytes::from(vec![7; 256 << 10]);
+    while log.wal().writer().stream.active().disk_len() < SEGMENT_LEN {
+        log.append_commands(1, [payload.clone()]).unwrap();
+    }
+    fs.set_capacity(Some(fs.used()));
+    while log.live_bytes() < SEGMENT_LEN / 4 * 3 {
+        log.append_commands(1, [payload.clone()]).unwrap();
+    }
+}

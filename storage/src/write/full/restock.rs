@@ -1,5 +1,7 @@
 //! Keeps the standby files and the rewrite pool at their target sizes.
 
+use std::sync::Arc;
+
 use super::SpaceReserve;
 use crate::{
     batch::PAGE,
@@ -109,8 +111,9 @@ impl SpaceReserve {
     }
 
     /// Grows the rewrite pool for a batch with `len` bytes of entries, and further if it can.
-    pub(super) fn restock_pool(&mut self, stream: &Stream, len: u64) -> Result<()> {
-        let _io = stream.pending_io.begin(IoSlot::Writer);
+    pub(super) fn restock_pool(&mut self, stream: &mut Stream, len: u64) -> Result<()> {
+        let pending_io = Arc::clone(&stream.pending_io);
+        let _io = pending_io.begin(IoSlot::Writer);
         let layout = self.layout(stream);
         let (least, wanted) = self.pool_lead(stream, len);
         self.entry_len_max = if layout.can_rewrite { 0 } else { u64::MAX };
@@ -125,6 +128,9 @@ impl SpaceReserve {
                 .inspect_err(|_| self.ballast.grow_pool_toward(target))?;
         }
         self.entry_len_max = self.entry_len_max.max(self.entry_len.saturating_add(lead));
+        if layout.can_rewrite {
+            stream.covered_end = (stream.offsets().end() + lead).next_multiple_of(PAGE);
+        }
         Ok(())
     }
 
