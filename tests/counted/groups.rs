@@ -25,11 +25,11 @@ fn write_to_all(groups: &Groups, logs: &mut [Log]) -> Ticket {
 #[test]
 fn one_fdatasync_serves_all_groups() {
     let fs = CountingFs::new(SimFs::new(11));
-    let groups = Groups::create_on(fs.fs.clone(), crate::options().segment_size(1 << 20)).unwrap();
+    let groups = Groups::create_on(fs.fs.clone(), crate::options().segment_size(4 << 20)).unwrap();
     let mut logs = groups.add_all(0..64).unwrap();
     // Warm up, so that the segment and the ballast are already allocated. The ballast grows until
-    // half of the segment is used.
-    for _ in 0..24 {
+    // two thirds of the segment are used.
+    for _ in 0..138 {
         logs.iter_mut().for_each(|log| _ = log.append(&[entry(log)]).unwrap());
         logs[0].sync().unwrap();
     }
