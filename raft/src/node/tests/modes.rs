@@ -89,15 +89,16 @@ fn assert_canary_only_in_unencrypted_logs(cluster: &Cluster) {
     assert_eq!([1, 2, 3, 4].map(|id| has_canary(&cluster.dir(id))), [true, true, false, false]);
 }
 
-/// The segment file and the stored bytes of each entry.
-fn stored_entries(dir: &Path) -> BTreeMap<Index, (PathBuf, Vec<u8>)> {
+/// The segment file of each entry, and an offset within its stored bytes.
+fn stored_entries(dir: &Path) -> BTreeMap<Index, (PathBuf, u64)> {
     let mut found = BTreeMap::new();
     let mut options = DumpOptions::default();
     options.stored = true;
     inspect::dump(&DiskFs::new(dir), &options, &mut |row| {
         if let Row::Entry(entry) = row {
             let file = dir.join(segment_name(entry.segment));
-            found.insert(entry.id.index, (file, entry.payload.to_vec()));
+            let (offset, len) = entry.stored_at;
+            found.insert(entry.id.index, (file, offset + len / 2));
         }
         ControlFlow::Continue(())
     })
@@ -107,17 +108,17 @@ fn stored_entries(dir: &Path) -> BTreeMap<Index, (PathBuf, Vec<u8>)> {
 
 /// Flips a bit in the stored bytes of an entry.
 fn corrupt_entry(dir: &Path, index: Index) {
-    let (file, stored) = stored_entries(dir).remove(&index).unwrap();
+    let (file, offset) = stored_entries(dir).remove(&index).unwrap();
     let mut bytes = fs::read(&file).unwrap();
-    let start = bytes.windows(stored.len()).position(|window| window == stored).unwrap();
-    bytes[start + stored.len() / 2] ^= 1;
+    bytes[usize::try_from(offset).unwrap()] ^= 1;
     fs::write(file, bytes).unwrap();
 }
 
 #[test]
 fn each_mode_supplies_faulty_entries_to_every_other() {
     let mut cluster = mixed(NEVER);
-    let indexes = write(&cluster, 8, 2000);
+    // No two commands of this length share a compressed block.
+    let indexes = write(&cluster, 8, 5000);
     let commands = cluster.commands(1);
     (1..=4).for_each(|id| cluster.shutdown(id));
     // Each of four entries stays intact on only one node.
