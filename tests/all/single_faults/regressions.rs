@@ -453,9 +453,9 @@ fn damage_batch_header(fs: &SimFs, payload: &[u8]) {
     fs.flip_bit(Dir::Root, &name, offset, 0);
 }
 
-/// A truncation deletes segments too, so their absence does not prove a trim.
-#[test]
-fn a_lost_truncation_is_not_repeated_as_the_replicas_trim() {
+/// Plans the repair of a log that has lost the batch which replaced entries 6..=10 by those up to
+/// `last`, and so released their segment. The replica has committed all, and starts at `first`.
+fn plan_after_lost_truncation(last: u64, first: u64) -> repair::Plan {
     let options = || Options::new().segment_size(64 << 10).background(false);
     let entry = |index, term| Entry::new(index, term, format!("entry {index} of term {term}"));
     let fs = SimFs::new(1);
@@ -467,21 +467,32 @@ fn a_lost_truncation_is_not_repeated_as_the_replicas_trim() {
     (0..2).for_each(|_| log.rotate_now().unwrap());
     log.reclaim().unwrap();
     log.save_vote(3, 2).unwrap();
-    log.write(Batch::new().trim_tail(6).append((6..=10).map(|index| entry(index, 3)))).unwrap();
+    log.write(Batch::new().trim_tail(6).append((6..=last).map(|index| entry(index, 3)))).unwrap();
     log.sync().unwrap();
     log.reclaim().unwrap();
-    log.append(&[entry(11, 3)]).unwrap();
     log.close().unwrap();
     let replica = fs.kill_image();
     let (mut ahead, _) = Log::open_on(Arc::new(replica.clone()), options()).unwrap();
-    ahead.save_commit(11).unwrap();
-    ahead.trim_prefix(10).unwrap();
+    ahead.save_commit(last).unwrap();
+    ahead.trim_prefix(first).unwrap();
     ahead.close().unwrap();
 
     damage_batch_header(&fs, b"entry 6 of term 3");
     let options = RepairOptions { replica: Some(&replica), ..RepairOptions::default() };
-    let plan = repair::plan(&fs, &options).unwrap();
+    repair::plan(&fs, &options).unwrap()
+}
+
+/// A truncation deletes segments too, so their absence does not prove a trim.
+#[test]
+fn a_lost_truncation_is_not_repeated_as_the_replicas_trim() {
+    let plan = plan_after_lost_truncation(10, 10);
     assert_eq!(plan.to_accept().map(|loss| loss.first), Some(6), "{plan:?}");
+}
+
+#[test]
+fn replaced_entries_in_a_released_segment_do_not_count_as_lost() {
+    let plan = plan_after_lost_truncation(6, 6);
+    assert_eq!((plan.to_accept(), plan.after), (None, Some((6, 7))), "{plan:?}");
 }
 
 #[test]

@@ -13,7 +13,10 @@ impl Ledger {
     /// deposed leader's, if the repaired log holds `id`.
     pub(crate) fn ends_with_replaced(&self, id: EntryId) -> bool {
         let last = self.state.next.checked_sub(1).filter(|last| *last > id.index);
-        let Some(last) = last.and_then(|last| self.id(last)) else { return false };
+        // The truncation may have released the last entry's segment, but State still has its id.
+        let recorded = |last| self.state.last.filter(|id| id.index == last);
+        let last = last.and_then(|last| self.id(last).or_else(|| recorded(last)));
+        let Some(last) = last else { return false };
         let is_replaced = |own: EntryId| own != id && have_same_leader(own, last);
         self.is_end_lost
             && anchor(self, id.index).is_none()
