@@ -16,7 +16,7 @@
 //! There are two formats (`Format`). They share the header, the sections that change a log
 //! (`encode`, `decode`) and the parser (`sections`). `groups` adds the rest of the multi-group
 //! format. In either format, a batch may be *packed* to save space (`pack`, `packed`, `compact`).
-//! The parser yields the same sections for it, and [`Payloads`] the same payloads.
+//! The parser yields the same sections for it, and `Payloads` the same payloads.
 //!
 //! INVARIANT: the header CRC covers the header and the sections, and is seeded with the segment's
 //! salt and the batch's offset, so a batch is valid at exactly one offset of one file. Each body
