@@ -18,6 +18,8 @@ pub(crate) const TRIM_BLOCKS: u64 = 3;
 const RESTART_BLOCKS: u64 = 8;
 /// Up to this length of State, a standby file has room to spare, because that costs little.
 const SMALL_STATE_LEN: u64 = 256 << 10;
+/// Up to this length of State, each group can also write its term before each vote.
+const SEPARATE_TERMS_STATE_LEN: u64 = 3 << 20;
 /// The pool grows in steps of this length, unless the segments are short.
 const POOL_STEP: u64 = 128 << 10;
 /// The pool exceeds the demand of a pass by that divided by this number. This share is for the
@@ -35,9 +37,10 @@ impl Layout {
         POOL_STEP.min(self.segment_len / 4)
     }
 
-    /// The room for four votes of each group. A vote takes 88 bytes, and a group 280 in State.
-    const fn vote_room(&self) -> u64 {
-        self.state_len / 3 * 4
+    /// The room for four votes of each group, and for separate writes of their terms as far as that
+    /// costs little. Either write takes 88 bytes, and a group 280 in State.
+    fn vote_room(&self) -> u64 {
+        (self.state_len + self.state_len.min(SEPARATE_TERMS_STATE_LEN)) / 3 * 4
     }
 
     /// The room for one trim or removal of each group.
@@ -47,7 +50,7 @@ impl Layout {
 
     /// The least length of a standby file: State, the votes and the trims.
     pub(crate) fn standby_len_min(&self) -> u64 {
-        let spare = self.state_len.min(SMALL_STATE_LEN) / 3 * 8;
+        let spare = self.state_len.min(SMALL_STATE_LEN) / 3 * 4;
         let len = self.state_len + self.vote_room() + self.trim_room() + spare;
         (self.base_len / 8 * 7 + len).max(self.base_len).next_multiple_of(PAGE)
     }
