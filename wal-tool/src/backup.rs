@@ -68,12 +68,12 @@ pub(crate) struct RestoreArgs {
     pub(crate) require_encrypted: bool,
 }
 
-/// Parses the path of a log that is only read. A backup stands for the log in it.
+/// Parses the path of a log that is only read. For a backup, returns its `log` directory.
 pub(crate) fn log_dir() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().map(|path| if is_backup(&path) { path.join(FILES) } else { path })
 }
 
-/// Parses the path of a backup. The log in a backup stands for the backup.
+/// Parses the path of a backup. Also accepts its `log` directory.
 fn backup_dir() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().map(|path| {
         let parent = match path.parent() {

@@ -86,7 +86,7 @@ pub(crate) struct SegmentHeader {
     /// Whether the file held an earlier segment, whose stale data may follow the last batch.
     pub(crate) recycled: bool,
     /// No State row records a corrupt group, or a loss of synced data or of a vote. The first marker
-    /// repeats no such record, so it can stand in for a lost row only if there was none. Earlier
+    /// repeats no such record, so it can replace a lost row only if there was none. Earlier
     /// releases leave this unset, and so does a single log.
     pub(crate) has_sound_rows: bool,
     /// The format of the batches.

@@ -288,7 +288,7 @@ fn endings(layout: Layout) -> Vec<(Vec<File>, bool)> {
     endings
 }
 
-/// Every full disk with up to `count` more sealed segments. Each may also stand for six in a row.
+/// Every full disk with up to `count` more sealed segments. Each may also be repeated six times.
 fn full_disks(layout: Layout, count: usize) -> Vec<Disk> {
     let runs: Vec<Vec<File>> =
         sealed_files(layout).into_iter().flat_map(|file| [vec![file], vec![file; 6]]).collect();

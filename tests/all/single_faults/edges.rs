@@ -63,7 +63,7 @@ fn the_first_marker_supplies_the_votes_of_rows_that_are_lost_after_a_restart() {
 }
 
 #[test]
-fn state_stands_in_for_a_first_marker_of_several_pages() {
+fn state_replaces_a_lost_first_marker_of_several_pages() {
     for keys in [&GROUPS[..], &[None]] {
         let history = with_long_state(keys).resume(|_, _| {});
         let fault = fault_in(&history.fs, |it| it.marker, Kind::GarbledSector);
@@ -73,7 +73,7 @@ fn state_stands_in_for_a_first_marker_of_several_pages() {
 }
 
 #[test]
-fn state_stands_in_for_a_first_marker_that_is_padded_to_a_block() {
+fn state_replaces_a_lost_first_marker_that_is_padded_to_a_block() {
     let fs = SimFs::new(1);
     fs.set_block(8 * PAGE, 8 * PAGE);
     let options = history::options(Mode::Plain, 1 << 20);

@@ -40,7 +40,7 @@ fn apply(home: &Path, command: &str) -> String {
 }
 
 #[test]
-fn a_group_whose_entries_are_dropped_is_not_said_to_lose_nothing() {
+fn a_group_whose_entries_are_dropped_is_not_reported_as_lossless() {
     for edit in ["trim many --before 100", "truncate many --after 295"] {
         let home = set_up(&[("many", logs::many())]);
         let command = format!("{edit} --group 7");
@@ -100,7 +100,7 @@ fn the_last_line_of_a_plan_is_its_verdict() {
 }
 
 #[test]
-fn a_backup_and_the_log_in_it_can_stand_for_each_other() {
+fn commands_accept_a_backup_or_its_log_directory() {
     let home = set_up(&[("healthy", logs::healthy()), ("damaged", logs::bad_payload())]);
     let home = home.path();
     succeed(home, "backup healthy b");
