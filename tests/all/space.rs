@@ -508,3 +508,26 @@ fn an_index_file_that_does_not_fit_is_not_written_again_and_again() {
     log.run_worker(Duration::from_secs(1));
     assert!(is_indexed());
 }
+
+/// The slot needs longer standby files, and the entry a longer rewrite pool. Each may lack space.
+#[test]
+fn a_batch_that_lengthens_state_ends_with_any_amount_of_free_space() {
+    let mut results = std::collections::BTreeSet::new();
+    for free in (0..400 * KIB).step_by(8 << 10) {
+        let (run, groups) = Run::create(crash_loop(1, 256 * KIB, 0), u64::MAX);
+        run.fs.set_capacity(Some(run.fs.used() + free));
+        run.fs.on_step(move |_, step| assert!(step.number < 20_000, "{free} bytes: no progress"));
+        for index in 1..=12 {
+            let mut batch = GroupBatch::new();
+            batch.group(0).append([run.scenario.entry(0, index)]);
+            batch.group(0).save_meta(index, Class::Ordered, vec![7; 1000]);
+            let result = groups.writer().write(&batch);
+            results.insert(result.is_ok());
+            if let Err(error) = result {
+                assert!(matches!(error, Error::Full { .. }), "{error}");
+                break;
+            }
+        }
+    }
+    assert_eq!(results.len(), 2, "the free space must decide the result");
+}

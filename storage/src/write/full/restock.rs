@@ -199,10 +199,16 @@ impl SpaceReserve {
             // lengthen them again. They wait until rewrites, and entries on a full disk, have room.
             let for_entries = if self.is_full() { resized.resume_len() } else { 0 };
             let target = self.pool_target(stream, resized, self.pool_lead(stream, 0).0);
+            let pool_len = self.ballast.pool_len();
             self.ballast.grow_pool(target + for_entries)?;
             let grown = self.ballast.resize_standby(resized.standby_len);
-            self.shrink_pool(stream, 0);
-            self.entry_len_max = self.entry_len_max.min(self.entry_len);
+            if self.ballast.standby_len() == before {
+                // A write repeats this attempt after each step, so it must not undo the pool's growth.
+                self.ballast.shrink_pool(pool_len);
+            } else {
+                self.shrink_pool(stream, 0);
+                self.entry_len_max = self.entry_len_max.min(self.entry_len);
+            }
             return grown;
         }
         self.ballast.resize_standby(resized.standby_len)
