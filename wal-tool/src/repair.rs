@@ -491,7 +491,8 @@ fn advice_after(plan: &Plan, report: &VerifyReport) -> Advice {
     let group = report.groups.iter().find(|group| group.key == plan.group);
     let log = group.map_or(&report.summary, |group| &group.log);
     let has_loss = log.data_loss() >= Some(DataLoss::SyncedData);
-    let is_start_lost = has_loss && plan.trimmed.is_some() && log.mark.is_none();
+    let covered = log.mark.map(|mark| mark.id.index);
+    let is_start_lost = has_loss && plan.trimmed.is_some_and(|trimmed| trimmed.last > covered);
     if is_start_lost { Advice::Replace } else { report.advice() }
 }
 

@@ -494,6 +494,12 @@ impl Plan {
                 "apply the plan: only safe for a cluster of one node, or if this node never votes \
                  again under its id; the log keeps a record of the lost vote",
             );
+        } else if self.hopeless.is_none() && self.is_start_lost {
+            ways.push(
+                "accept the loss: only safe if the application has applied the entries that are \
+                 dropped at the start, and stores that state durably outside the log; until the \
+                 node has caught up it must neither vote nor be counted",
+            );
         } else if self.hopeless.is_none() {
             ways.push(
                 "accept the loss: only safe while every committed entry is on a majority without \

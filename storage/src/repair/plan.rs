@@ -229,7 +229,7 @@ impl Planner<'_> {
             let rebuilt = planner.plan_selected()?;
             plan.loss = rebuilt.loss;
             plan.trimmed = rebuilt.trimmed;
-            let is_uncovered = rebuilt.trimmed.is_some() && rebuilt.state.mark.is_none();
+            let is_uncovered = rebuilt.trims_uncovered();
             plan.is_trim_uncovered = is_uncovered && self.repair_options.keep_from.is_some();
             plan.is_start_lost = is_uncovered && self.repair_options.keep_from.is_none();
             plan.vows_doubtful = rebuilt.vows_doubtful;

@@ -6,6 +6,7 @@ use hardlog::{
     Entry, Groups, Log,
     fs::sim::SimFs,
     inspect::{self, Outcome, VerifyOptions},
+    repair::RepairOptions,
 };
 use hardlog_tests::{
     evidence::{self, BatchHeader},
@@ -147,5 +148,39 @@ fn a_lost_trim_is_repeated_only_as_far_as_segments_are_gone() {
         trial.ensure_complete(&ends).unwrap();
         let (log, _) = Log::open_on(Arc::new(fs), history.options.clone()).unwrap();
         assert_eq!(log.first_log_index(), if kept == 6 { 9 } else { 10 });
+    }
+}
+
+/// The sector takes the end of an entry, and the trim that dropped it. No segment is gone.
+#[test]
+fn a_lost_trim_beside_a_lost_entry_costs_no_later_entry() {
+    for key in [None, Some(1)] {
+        let history = History::write(Mode::Plain, &[key], |logs| {
+            logs[0].append(8);
+            logs[0].commit();
+            logs[0].append(1);
+            logs[0].commit();
+            logs[0].trim_applied(0);
+            logs[0].append(1);
+            logs[0].append(6);
+        });
+        let newest = evidence::segments(&history.fs).pop().unwrap();
+        let trim = newest.headers.iter().filter(|it| !it.marker).nth_back(2).unwrap();
+        let kind = Kind::GarbledSector(trim.at as u64 / 512 * 512);
+        let fault = Fault { dir: hardlog::fs::Dir::Root, name: newest.name, kind };
+        let trial = check_twin(&history, &fault);
+        let plan_with = |replica: &SimFs| {
+            let options = RepairOptions { replica: Some(replica), ..RepairOptions::default() };
+            options.for_group(key).plan(&trial.damaged()).unwrap()
+        };
+        let dropped = plan_with(history.twin()).to_accept().map(|loss| (loss.first, loss.last));
+        assert_eq!(dropped, Some((1, Some(9))));
+        // The local state machine cannot have applied entries that the log never had.
+        let ahead = history.resume(|_, logs| {
+            logs[0].append(3);
+            logs[0].commit();
+            logs[0].trim_applied(1);
+        });
+        assert_eq!(plan_with(&ahead.fs).trimmed, None);
     }
 }

@@ -97,9 +97,13 @@ impl LogPlan {
 
     /// Returns whether no state remains from which the log could be replayed.
     pub(super) fn lacks_base(&self) -> bool {
-        let is_start_lost = self.trimmed.is_some() && self.state.mark.is_none();
         let is_uncovered = self.has_snapshot_gap() && !self.trims_without_snapshot;
-        self.hopeless.is_some() || is_uncovered || is_start_lost
+        self.hopeless.is_some() || is_uncovered || self.trims_uncovered()
+    }
+
+    /// Returns whether the plan drops entries at the start that the snapshot does not cover.
+    pub(super) fn trims_uncovered(&self) -> bool {
+        self.trimmed.is_some() && (self.state.mark.is_none() || self.has_snapshot_gap())
     }
 
     /// Raises the commit index to `index`, which a newly marked snapshot covers.
@@ -151,7 +155,7 @@ impl LogPlanner<'_> {
             Err(conflict @ RepairError::Refused(Refusal::ReplicaConflicts { index, .. })) => {
                 self.plan_without_replaced(index)?.ok_or(conflict)?
             }
-            own => self.fall_back(own?)?,
+            own => self.offer_lost_trim(self.fall_back(own?)?)?,
         };
         // A trim that the caller requests loses nothing that the application needs.
         let is_start_lost = plan.lacks_base() && self.repair_options.keep_from.is_none();

@@ -232,7 +232,7 @@ fn base_of(theirs: LogSource<'_>) -> Result<Option<Base>> {
 
 /// Checks that the snapshot `id` is not of an earlier term than a committed entry that it covers.
 /// Nothing else can be compared if the two logs do not overlap.
-fn check_may_follow(ours: &AssessedLog, id: EntryId) -> Result<(), Refusal> {
+pub(super) fn check_may_follow(ours: &AssessedLog, id: EntryId) -> Result<(), Refusal> {
     let before_damage = ours.ledger.first_unusable().saturating_sub(1);
     let committed = [ours.commit_seen, before_damage]
         .into_iter()
@@ -251,7 +251,11 @@ fn check_may_follow(ours: &AssessedLog, id: EntryId) -> Result<(), Refusal> {
 
 /// Returns whether the local entries after the committed snapshot `id`, if any, belong to its
 /// history.
-fn is_shown_to_continue(ours: LogSource<'_>, theirs: LogSource<'_>, id: EntryId) -> Result<bool> {
+pub(super) fn is_shown_to_continue(
+    ours: LogSource<'_>,
+    theirs: LogSource<'_>,
+    id: EntryId,
+) -> Result<bool> {
     let ledger = &ours.log.ledger;
     let Some(next) = anchor(ledger, id.index) else { return Ok(true) };
     if ours.log.has_committed(next.index) || have_same_leader(id, next) {

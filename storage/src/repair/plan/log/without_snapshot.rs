@@ -1,11 +1,18 @@
 //! Restores the start of a log whose application trims entries that no snapshot covers, because its
 //! state machine is on disk.
 //!
-//! INVARIANT: the replica's first index never becomes the log's only because the replica has
-//! trimmed further. The local state machine may not have applied those entries.
+//! INVARIANT: the replica's first index becomes the log's only if the log shows that it was trimmed
+//! that far, or if the caller accepts it. The local state machine may not have applied those entries.
 
-use super::{LogPlan, LogPlanner};
-use crate::repair::{RepairError, salvage::LogSource};
+use super::{
+    LogPlan, LogPlanner,
+    fallback::{check_may_follow, is_shown_to_continue},
+};
+use crate::{
+    assess::{AssessedLog, ledger::accept::accept_entry},
+    entry::EntryId,
+    repair::{RepairError, salvage::LogSource},
+};
 
 impl LogPlanner<'_> {
     /// Returns `own`, or a better plan if the replica has trimmed without a snapshot.
@@ -15,10 +22,7 @@ impl LogPlanner<'_> {
         theirs: LogSource<'_>,
     ) -> Result<LogPlan, RepairError> {
         let replica = &theirs.log.ledger.state;
-        let is_uncovered = |index| replica.mark.is_none_or(|mark| mark.id.index < index);
-        let Some(prev) = replica.prev.filter(|prev| is_uncovered(prev.index)) else {
-            return Ok(own);
-        };
+        let Some(prev) = uncovered_prev(theirs.log) else { return Ok(own) };
         let mut log = self.ours.log.clone();
         // The replica has committed `prev`, which by Log Matching confirms the entries up to there.
         let confirmed = Some(prev).filter(|prev| prev.term > 0);
@@ -26,15 +30,15 @@ impl LogPlanner<'_> {
             log.ledger.confirm_through(id);
         }
         let mut trimmed = None;
-        // A later State would have repeated the trim, like the slots.
-        let may_lack_trim = log.lost_in.is_some() && log.slots_doubtful;
         let oldest = self.ours.store.segments.first().map_or(0, |oldest| oldest.header.id);
         if own.trimmed.is_some() && !log.has_state && replica.first <= own.state.first {
             // The start is only inferred. Lost batches may have held entries before the replica's.
             trimmed = log.lost_in.map(|_| self.loss(1, Some(prev.index)));
             log.ledger.lower_start_to(replica.first);
             log.ledger.state.prev = Some(prev);
-        } else if may_lack_trim && let Some(last) = log.ledger.find_lost_trim(oldest, prev) {
+        } else if may_lack_trim(&log)
+            && let Some(last) = log.ledger.find_lost_trim(oldest, prev)
+        {
             log.ledger.repeat_trim(last);
         }
         let plan = self.with_log(&log).plan_with_trim()?;
@@ -43,4 +47,42 @@ impl LogPlanner<'_> {
         let plan = LogPlan { confirmed_suspect, trimmed, trims_without_snapshot: true, ..plan };
         Ok(if plan.state.next >= own.state.next { plan } else { own })
     }
+
+    /// Returns `own`, or a plan that drops the start of the log instead of its end, if the replica
+    /// has trimmed the lost entries and a lost batch may have done the same.
+    pub(super) fn offer_lost_trim(&self, own: LogPlan) -> Result<LogPlan, RepairError> {
+        let ours = self.ours.log;
+        let Some(theirs) = self.offline_replica() else { return Ok(own) };
+        let Some(prev) = uncovered_prev(theirs.log) else { return Ok(own) };
+        let is_needed = own.loss.is_some_and(|loss| loss.first <= prev.index);
+        // The application cannot have applied an entry that its log never had.
+        let had_prev = prev.index < ours.ledger.state.next || ours.has_committed(prev.index);
+        let is_possible = had_prev && may_lack_trim(ours) && check_may_follow(ours, prev).is_ok();
+        if !(is_needed && is_possible && is_shown_to_continue(self.ours, theirs, prev)?) {
+            return Ok(own);
+        }
+        let mut log = ours.clone();
+        accept_entry(&mut log.ledger, prev);
+        log.ledger.repeat_trim(prev);
+        let plan = match self.with_log(&log).plan() {
+            Ok(plan) if plan.loss.is_none() && plan.hopeless.is_none() => plan,
+            Ok(_) | Err(RepairError::Refused(_)) => return Ok(own),
+            Err(error) => return Err(error),
+        };
+        let first = own.trimmed.map_or(ours.ledger.state.first, |lost| lost.first);
+        let trimmed = Some(self.loss(first, Some(prev.index)));
+        Ok(LogPlan { trimmed, trims_without_snapshot: true, ..plan })
+    }
+}
+
+/// Returns the last entry that `log` has trimmed, unless its snapshot covers that.
+fn uncovered_prev(log: &AssessedLog) -> Option<EntryId> {
+    let state = &log.ledger.state;
+    state.prev.filter(|prev| state.mark.is_none_or(|mark| mark.id.index < prev.index))
+}
+
+/// Returns whether a lost batch may have trimmed `log`. A later State would have repeated the trim,
+/// like the slots.
+const fn may_lack_trim(log: &AssessedLog) -> bool {
+    log.lost_in.is_some() && log.slots_doubtful
 }
