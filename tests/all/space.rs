@@ -17,6 +17,7 @@ use hardlog::{
     layout::{index_name, segment_name},
 };
 use hardlog_effort::{budget, setting};
+use hardlog_tests::mode::noise;
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
@@ -36,6 +37,20 @@ enum Trim {
     Newest,
 }
 
+/// What the payloads have in common. All but the first are written with compression.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Data {
+    Plain,
+    /// Any two share some text.
+    Text,
+    /// All groups get the same incompressible commands.
+    Broadcast,
+    /// Each group gets each incompressible command three times.
+    Repeated,
+    /// Every fourth group has incompressible entries, and the others have text.
+    Mixed,
+}
+
 /// When the process is killed.
 #[derive(Clone, Copy, Debug)]
 enum Kill {
@@ -52,6 +67,7 @@ struct Scenario {
     group_count: u64,
     segment_size: u64,
     entry_len: u64,
+    data: Data,
     slot_len: u64,
     /// The live bytes for which the volume is sized.
     live_bytes: u64,
@@ -77,6 +93,7 @@ impl Scenario {
             group_count,
             segment_size,
             entry_len,
+            data: Data::Plain,
             slot_len: pick(&[0, 0, 100]),
             live_bytes,
             has_neighbour: pick(&[0, 1]) == 1,
@@ -89,7 +106,8 @@ impl Scenario {
     }
 
     fn options(&self) -> Options {
-        Options::new().segment_size(self.segment_size).manual_worker(true)
+        let options = Options::new().segment_size(self.segment_size).manual_worker(true);
+        options.compression(self.data != Data::Plain)
     }
 
     fn space_needed(&self, live_bytes: u64) -> u64 {
@@ -100,8 +118,15 @@ impl Scenario {
     }
 
     fn entry(&self, key: u64, index: u64) -> Entry {
-        let pattern = [key, index].map(u64::to_le_bytes).concat();
-        let payload: Vec<u8> = pattern.repeat(usize::try_from(self.entry_len / 16).unwrap());
+        let len = usize::try_from(self.entry_len / 16 * 16).unwrap();
+        let own = key << 32 | index;
+        let payload = match self.data {
+            Data::Plain => [key, index].map(u64::to_le_bytes).concat().repeat(len / 16),
+            Data::Broadcast => noise(index, len),
+            Data::Repeated => noise(key << 32 | index.div_ceil(3), len),
+            Data::Mixed if key.is_multiple_of(4) => noise(own, len),
+            Data::Text | Data::Mixed => [noise(own, len / 4), noise(0, len / 4 * 3)].concat(),
+        };
         Entry::new(index, 1, payload)
     }
 }
@@ -113,6 +138,8 @@ struct Run {
     capacity: u64,
     /// The first and the next index of each group.
     windows: Vec<(u64, u64)>,
+    /// The live bytes with which each entry counts.
+    stored_len: u64,
 }
 
 impl Run {
@@ -130,7 +157,8 @@ impl Run {
             }
             groups.writer().write(&batch).unwrap();
         }
-        (Self { scenario, fs, capacity, windows: vec![(1, 1); keys.len()] }, groups)
+        let windows = vec![(1, 1); keys.len()];
+        (Self { scenario, fs, capacity, windows, stored_len: scenario.entry_len + 16 }, groups)
     }
 
     fn fill(scenario: Scenario) -> (Self, Groups) {
@@ -146,7 +174,19 @@ impl Run {
             }
         }
         groups.writer().syncer().sync().unwrap();
+        run.measure_compression(&groups);
         (run, groups)
+    }
+
+    /// Counts the entries with their compressed length, unless the trims drop what they resemble.
+    fn measure_compression(&mut self, groups: &Groups) {
+        let Scenario { data, trim, group_count, .. } = self.scenario;
+        if data == Data::Plain || matches!(trim, Trim::SomeGroups) && group_count > 1 {
+            return;
+        }
+        let live_bytes = |key| groups.writer().reader(key).unwrap().live_bytes();
+        let count: u64 = self.windows.iter().map(|(first, next)| next - first).sum();
+        self.stored_len = (0..group_count).map(live_bytes).sum::<u64>().div_ceil(count);
     }
 
     /// Appends `count` entries to each of the groups. Returns false if the disk is full.
@@ -170,7 +210,7 @@ impl Run {
 
     fn space_needed(&self, windows: &[(u64, u64)]) -> u64 {
         let count: u64 = windows.iter().map(|(first, next)| next - first).sum();
-        self.scenario.space_needed(count * (self.scenario.entry_len + 16))
+        self.scenario.space_needed(count * self.stored_len)
     }
 
     /// The windows after a trim that keeps about `percent` of the entries.
@@ -231,7 +271,11 @@ impl Run {
             }
         });
         let is_alive = || image.lock().unwrap().is_none();
-        let opened = Groups::open_on(Arc::new(fs.clone()), self.scenario.options());
+        let mut options = self.scenario.options();
+        if (self.scenario.seed + number).is_multiple_of(2) {
+            options = options.compression(false);
+        }
+        let opened = Groups::open_on(Arc::new(fs.clone()), options);
         if is_alive() {
             let (groups, report) = opened.unwrap();
             assert_eq!(report.read_only, None, "life {number} of {:?}", self.scenario);
@@ -324,8 +368,11 @@ fn assert_rests(fs: &SimFs, groups: &Groups, scenario: &Scenario) {
 fn search(group_count: u64, segment_size: u64, seed_count: u64) {
     let first = setting("HARDLOG_SEED", 1);
     let seeds = first..first + seed_count;
-    let results = seeds.map(|seed| check(Scenario::random(seed, group_count, segment_size)));
-    let (lives, failures): (Vec<_>, Vec<_>) = results.partition(Result::is_ok);
+    check_all(seeds.map(|seed| Scenario::random(seed, group_count, segment_size)));
+}
+
+fn check_all(scenarios: impl Iterator<Item = Scenario>) {
+    let (lives, failures): (Vec<_>, Vec<_>) = scenarios.map(check).partition(Result::is_ok);
     let failures: Vec<_> = failures.into_iter().filter_map(Result::err).collect();
     println!("lives: {:?}", lives.iter().flatten().collect::<Vec<_>>());
     assert!(failures.is_empty(), "{} failures:\n{}", failures.len(), failures.join("\n"));
@@ -341,6 +388,28 @@ fn appends_resume_with_100_groups() {
     search(100, 256 * KIB, budget(4, 60));
 }
 
+#[test]
+#[ignore = "slow"]
+fn appends_resume_with_compression() {
+    let first: u64 = setting("HARDLOG_SEED", 1);
+    let kinds = [Data::Broadcast, Data::Text, Data::Repeated, Data::Mixed].into_iter().cycle();
+    check_all((first..first + 40).zip(kinds).map(|(seed, data)| {
+        let group_count = if seed.is_multiple_of(5) { 1 } else { 100 };
+        let scenario = Scenario { data, ..Scenario::random(seed, group_count, 256 * KIB) };
+        // Each open scans the segments, which takes long with so many tiny entries.
+        let kill = if scenario.entry_len < 100 { Kill::AfterWrites(200) } else { scenario.kill };
+        Scenario { kill, ..scenario }
+    }));
+}
+
+/// Rewritten group by group, these entries would take many times their space.
+#[test]
+fn appends_resume_behind_entries_that_only_resemble_those_of_other_groups() {
+    let scenario =
+        Scenario { data: Data::Broadcast, entry_len: 1000, ..crash_loop(16, 256 * KIB, 40) };
+    check(scenario).unwrap();
+}
+
 /// The live segments come first, so that the pool must last for many lives.
 fn crash_loop(group_count: u64, segment_size: u64, write_count: usize) -> Scenario {
     Scenario {
@@ -348,6 +417,7 @@ fn crash_loop(group_count: u64, segment_size: u64, write_count: usize) -> Scenar
         group_count,
         segment_size,
         entry_len: (segment_size / 64).min(4 * KIB),
+        data: Data::Plain,
         slot_len: 0,
         live_bytes: 3 * segment_size,
         trim: Trim::Newest,

@@ -24,6 +24,8 @@ use crate::{
 
 /// The length of an Entries section without its table.
 pub(crate) const RUN_LEN: u64 = SECTION_HEADER_LEN as u64 + 32;
+/// About the same for a packed batch, with a share of the batch's header.
+pub(crate) const PACKED_RUN_LEN: u64 = 24;
 /// An upper bound for the length of a batch's header and padding.
 const BATCH_OVERHEAD_MAX: u64 = BATCH_HEADER_LEN as u64 + 8;
 /// The maximum overhead of a batch that holds one run of entries, in addition to [`entry_len`].
@@ -40,13 +42,12 @@ pub(super) enum Body<'a> {
     Payload(&'a Bytes),
     /// A slot value, or the start of an envelope. It is always copied.
     Short(&'a [u8]),
+    /// In a packed batch, the next payload starts a block; see `Unpacked::block_starts`.
+    BlockStart,
 }
 
 /// The bodies of a batch, in order.
 pub(super) trait Bodies {
-    /// Whether these are all the bodies of one group, so that the next ones are another's.
-    const ENDS_GROUP: bool = false;
-
     fn for_each_body<'a>(&'a self, visit: &mut impl FnMut(Body<'a>));
 }
 
@@ -130,6 +131,7 @@ pub(super) fn encode_with(
         bodies.for_each_body(&mut |body| match body {
             Body::Payload(payload) => out.payload(payload),
             Body::Short(bytes) => out.extend(bytes),
+            Body::BlockStart => {}
         });
     });
     debug_assert_eq!(batch.len(), len, "the length that was checked against the limit is wrong");
@@ -137,22 +139,18 @@ pub(super) fn encode_with(
 }
 
 #[inline(never)]
-fn pack<B: Bodies>(
+fn pack(
     sections: &[u8],
-    bodies: &[B],
+    bodies: &[impl Bodies],
     compressor: &BlockCompressor,
 ) -> Option<EncodedBatch> {
     let payloads = Vec::with_capacity(bodies.len());
     let mut unpacked = Unpacked { sections, payloads, ..Unpacked::default() };
-    for part in bodies {
-        part.for_each_body(&mut |body| match body {
-            Body::Payload(payload) => unpacked.payloads.push(payload),
-            Body::Short(value) => unpacked.slot_values.push(value),
-        });
-        if B::ENDS_GROUP {
-            unpacked.group_ends.push(unpacked.payloads.len());
-        }
-    }
+    bodies.for_each_body(&mut |body| match body {
+        Body::Payload(payload) => unpacked.payloads.push(payload),
+        Body::Short(value) => unpacked.slot_values.push(value),
+        Body::BlockStart => unpacked.block_starts.push(unpacked.payloads.len()),
+    });
     unpacked.pack(compressor)
 }
 

@@ -6,7 +6,7 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::Bytes;
 
 use super::{
-    BATCH_HEADER_LEN,
+    BATCH_HEADER_LEN, crc,
     decode::{BatchHeader, Section},
     groups::GroupNumber,
     header_field,
@@ -21,8 +21,8 @@ use crate::envelope::BlockCompressor;
 enum Body {
     Payload(Bytes),
     SlotValue(Range<usize>),
-    /// The following bodies belong to another group.
-    GroupEnd,
+    /// The next payload is from another block.
+    BlockStart,
 }
 
 /// Builds a batch from the wanted sections of `bytes`, which is a complete batch with valid
@@ -30,7 +30,7 @@ enum Body {
 /// that wrote to it, or `None` if no section is wanted.
 ///
 /// A corrupt payload keeps its CRC, and so stays faulty. If its block is damaged, zeros take its
-/// place. Pass no `compressor` for such a batch, because a valid block would hide it from a scan.
+/// place. A batch with such a payload is not packed, because a valid block would hide it from a scan.
 pub(crate) fn filter_sections(
     bytes: &[u8],
     compressor: Option<&BlockCompressor>,
@@ -41,12 +41,18 @@ pub(crate) fn filter_sections(
     let mut bodies = Vec::new();
     let mut groups: Vec<GroupNumber> = Vec::new();
     let mut payloads = Payloads::of(bytes);
-    let mut payload = |range: Range<usize>| {
+    let mut block = None;
+    let mut is_intact = true;
+    let mut add_payload = |bodies: &mut Vec<Body>, (range, stored_crc): (Range<usize>, u32)| {
+        if payloads.block_of(&range).is_some_and(|own| block.replace(own) != Some(own)) {
+            bodies.push(Body::BlockStart);
+        }
         let found = payloads.get(range.clone()).map(Bytes::copy_from_slice);
-        Body::Payload(found.unwrap_or_else(|| vec![0; range.len()].into()))
+        let payload = found.unwrap_or_else(|| vec![0; range.len()].into());
+        is_intact &= compressor.is_none() || crc::hash(&payload) == stored_crc;
+        bodies.push(Body::Payload(payload));
     };
     let mut all = GroupSections::of(&header, bytes);
-    let mut current = None;
     loop {
         let before = all.clone();
         let Some(Ok(GroupSection { number, body: content, .. })) = all.next() else { break };
@@ -54,14 +60,11 @@ pub(crate) fn filter_sections(
             continue;
         }
         before.copy_next(&mut batch)?;
-        if current.replace(number).is_some_and(|previous| previous != number) {
-            bodies.push(Body::GroupEnd);
-        }
         match &content {
             Section::Entries(run) | Section::Rewrite(run) => {
-                bodies.extend((0..run.count).map(|i| payload(run.payload(i).0)));
+                (0..run.count).for_each(|i| add_payload(&mut bodies, run.payload(i)));
             }
-            Section::Refill { body, .. } => bodies.push(payload(body.clone())),
+            Section::Refill { body, crc, .. } => add_payload(&mut bodies, (body.clone(), *crc)),
             Section::Meta(slot) => bodies.push(Body::SlotValue(slot.body.clone())),
             _ => {}
         }
@@ -75,6 +78,7 @@ pub(crate) fn filter_sections(
     if batch.len() == BATCH_HEADER_LEN {
         return None;
     }
+    let compressor = compressor.filter(|_| is_intact);
     let packed = compressor.and_then(|it| pack(&batch[BATCH_HEADER_LEN..], &bodies, bytes, it));
     Some((packed.unwrap_or_else(|| with_bodies(batch, &bodies, bytes)), groups))
 }
@@ -90,7 +94,7 @@ fn pack(
         match body {
             Body::Payload(payload) => unpacked.payloads.push(payload),
             Body::SlotValue(range) => unpacked.slot_values.push(&original[range.clone()]),
-            Body::GroupEnd => unpacked.group_ends.push(unpacked.payloads.len()),
+            Body::BlockStart => unpacked.block_starts.push(unpacked.payloads.len()),
         }
     }
     Some(unpacked.pack(compressor)?.into_vec())
@@ -103,7 +107,7 @@ fn with_bodies(mut batch: Vec<u8>, bodies: &[Body], original: &[u8]) -> Vec<u8> 
         batch.extend_from_slice(match body {
             Body::Payload(payload) => payload,
             Body::SlotValue(range) => &original[range.clone()],
-            Body::GroupEnd => continue,
+            Body::BlockStart => continue,
         });
     }
     let narrow = |len: usize| u32::try_from(len).expect("a reader limits the length of a batch");

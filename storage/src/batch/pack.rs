@@ -2,9 +2,6 @@
 //!
 //! INVARIANT: a packed batch is shorter than the ordinary one, so every limit and every estimate
 //! that holds for that one still holds.
-//!
-//! INVARIANT: no block is shared by two groups. A rewrite moves one group at a time, so entries
-//! that only resemble those of other groups would grow, and outgrow the ballast of a full disk.
 
 use std::ops::Range;
 
@@ -33,8 +30,10 @@ pub(super) struct Unpacked<'a> {
     pub(super) sections: &'a [u8],
     pub(super) slot_values: Vec<&'a [u8]>,
     pub(super) payloads: Vec<&'a Bytes>,
-    /// The positions in `payloads` at which a group ends, in order. The last one may be omitted.
-    pub(super) group_ends: Vec<usize>,
+    /// The positions in `payloads` at which a block must start, in order. A copy of stored payloads
+    /// keeps their blocks in this way, so that it does not outgrow the original. For the same
+    /// reason, it is packed and compressed however little that saves.
+    pub(super) block_starts: Vec<usize>,
 }
 
 /// Consecutive payloads that are stored together.
@@ -52,11 +51,13 @@ impl Unpacked<'_> {
         let mut compressed = Vec::new();
         let mut blocks = Vec::new();
         let mut start = 0;
-        for end in self.group_ends.iter().copied().chain([self.payloads.len()]) {
+        let is_copy = !self.block_starts.is_empty();
+        let compressor = if is_copy { &BlockCompressor::exhaustive() } else { compressor };
+        for end in self.block_starts.iter().copied().chain([self.payloads.len()]) {
             plan_blocks(&self.payloads[start..end], compressor, &mut compressed, &mut blocks);
             start = end;
         }
-        if compressed.is_empty() && self.sections.len() < SECTIONS_LEN_MIN {
+        if compressed.is_empty() && self.sections.len() < SECTIONS_LEN_MIN && !is_copy {
             return None;
         }
         let values_len: usize = self.slot_values.iter().map(|value| value.len()).sum();
@@ -96,7 +97,7 @@ impl Unpacked<'_> {
     }
 }
 
-/// Divides one group's payloads into `blocks`, and appends those that shrink to `compressed`.
+/// Divides `payloads` into `blocks`, and appends those that shrink to `compressed`.
 fn plan_blocks<'a>(
     mut payloads: &'a [&'a Bytes],
     compressor: &BlockCompressor,

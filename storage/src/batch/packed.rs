@@ -253,6 +253,18 @@ impl<'a> Payloads<'a> {
         self.blocks.locate(plain).stored
     }
 
+    /// Returns the stored bytes that the payload at `plain` accounts for.
+    pub(crate) fn share(&self, plain: Range<usize>) -> u64 {
+        if self.has_blocks() { self.blocks.share(plain).into() } else { plain.len() as u64 }
+    }
+
+    /// Returns the offset of the block that holds the payload at `plain`. Returns `None` if the
+    /// payload is empty or the batch has no blocks.
+    pub(crate) fn block_of(&self, plain: &Range<usize>) -> Option<usize> {
+        let block = self.blocks.containing(plain.start).filter(|_| !plain.is_empty());
+        block.map(|block| block.stored.start)
+    }
+
     /// Returns the payload that a section places at `plain`, without checking its CRC. Returns
     /// `None` if it is cut off or its block is damaged.
     pub(crate) fn get(&mut self, plain: Range<usize>) -> Option<&[u8]> {

@@ -73,6 +73,12 @@ impl StoredEntries {
         self.entries.push(stored.entry);
     }
 
+    /// Like [`Self::push`], for all of `later`.
+    pub(crate) fn extend(&mut self, later: &Self) {
+        self.checksums.extend_from_slice(&later.checksums);
+        self.entries.extend_from_slice(&later.entries);
+    }
+
     /// Keeps only the entries at these positions.
     pub(crate) fn keep(&mut self, positions: Range<usize>) {
         let len = self.mode.checksum_len();

@@ -17,6 +17,8 @@ const PLAIN_LEN_MAX: usize = 512 << 20;
 /// One byte of an LZ4 block produces at most this many bytes.
 const EXPANSION_MAX: usize = 255;
 const LEN_FIELD: usize = 4;
+/// A saving of less than the length divided by this number is not worth a decompression per read.
+const SAVING_DIVISOR: usize = 8;
 /// From this length on, compressing a sample costs much less than a failed attempt on the payload.
 const SAMPLED_LEN_MIN: usize = 32 << 10;
 const SAMPLE_PIECES: usize = 8;
@@ -33,11 +35,20 @@ const RETRY_PERIOD: u32 = 31;
 pub(crate) struct BlockCompressor {
     /// The number of blocks since the last one that shrank.
     misses: AtomicU32,
+    is_exhaustive: bool,
 }
 
 impl BlockCompressor {
+    /// Returns a compressor that tries every block, and accepts any saving.
+    pub(crate) fn exhaustive() -> Self {
+        Self { is_exhaustive: true, ..Self::default() }
+    }
+
     /// Returns whether to call [`Self::compress`] for the next block, which has `len` bytes.
     pub(crate) fn should_try(&self, len: usize) -> bool {
+        if self.is_exhaustive {
+            return len > 0;
+        }
         if len < COMPRESS_LEN_MIN {
             return false;
         }
@@ -45,9 +56,10 @@ impl BlockCompressor {
         misses < MISSES_MAX || misses.is_multiple_of(RETRY_PERIOD)
     }
 
-    /// Appends the compressed form of `block` to `out`, if that saves at least an eighth.
+    /// Appends the compressed form of `block` to `out`, if that saves enough.
     pub(crate) fn compress(&self, block: &[u8], out: &mut Vec<u8>) {
-        if append_if_shorter(block, 0, out) {
+        let saving_min = if self.is_exhaustive { 1 } else { block.len() / SAVING_DIVISOR };
+        if append_if_shorter(block, saving_min, out) {
             self.misses.store(0, Relaxed);
         }
     }
@@ -59,16 +71,17 @@ pub(super) fn compress(payload: &[u8]) -> Option<Vec<u8>> {
         return None;
     }
     let mut content = u32::try_from(payload.len()).ok()?.to_le_bytes().to_vec();
-    append_if_shorter(payload, LEN_FIELD, &mut content).then_some(content)
+    let saving_min = LEN_FIELD + payload.len() / SAVING_DIVISOR;
+    append_if_shorter(payload, saving_min, &mut content).then_some(content)
 }
 
-/// Appends the LZ4 block for `plain` to `out` if that, with `overhead` more bytes, saves an eighth.
-fn append_if_shorter(plain: &[u8], overhead: usize, out: &mut Vec<u8>) -> bool {
+/// Appends the LZ4 block for `plain` to `out` if that saves at least `saving_min` bytes.
+fn append_if_shorter(plain: &[u8], saving_min: usize, out: &mut Vec<u8>) -> bool {
     if plain.len() > PLAIN_LEN_MAX || plain.len() >= SAMPLED_LEN_MIN && !sample_shrinks(plain) {
         return false;
     }
     let start = out.len();
-    let len = lz4::append(plain, out).filter(|len| overhead + len <= plain.len() - plain.len() / 8);
+    let len = lz4::append(plain, out).filter(|len| len + saving_min <= plain.len());
     debug_assert!(
         len.is_none_or(|len| is_plausible_block(len, plain.len())),
         "decompression would refuse to expand {len:?} bytes to {}",

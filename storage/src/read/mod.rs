@@ -20,6 +20,7 @@ mod entries;
 pub(crate) mod faulty;
 mod fetch;
 mod header_cache;
+pub(crate) mod live_batches;
 pub(crate) mod location_cache;
 pub(crate) mod lookup;
 pub(crate) mod published;

@@ -35,7 +35,7 @@ use crate::{
 /// The maximum size of a rebuilt segment. Offsets within it must fit in 32 bits.
 pub(crate) const SEGMENT_MAX: u64 = 3 << 30;
 /// The target size of a batch. A single larger entry gets its own batch.
-const BATCH_BYTES: u64 = 1 << 20;
+pub(super) const BATCH_BYTES: u64 = 1 << 20;
 /// The maximum number of entries in a batch.
 const BATCH_ENTRIES: usize = 4096;
 /// An upper bound on the encoding overhead per entry, including its share of the batch header.

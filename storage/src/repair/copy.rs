@@ -68,8 +68,7 @@ pub(super) fn copy_groups(
                     && !bad_slots.contains(&number)
                     && !is_superseded(section, &store.logs[&number])
             };
-            let compressor =
-                newest.header.encoding.compressor_for_copies().filter(|_| at.bodies.is_ok());
+            let compressor = newest.header.encoding.compressor_for_copies();
             if !at.header.is_marker()
                 && let Some((batch, writers)) = filter_sections(bytes, compressor.as_ref(), wanted)
             {

@@ -10,9 +10,13 @@
 //! INVARIANT: a rewrite changes no group's log. It skips entries that were trimmed, truncated or
 //! refilled after they were read.
 //!
-//! INVARIANT: envelopes are copied without decoding them, so a rewrite never makes one longer. The
-//! payloads of packed batches are compressed again with their new neighbors, and take at most their
-//! plain length.
+//! INVARIANT: the rewritten entries take no more space than their old segment. Envelopes are copied
+//! without decoding them, but the payloads of packed batches are compressed again with their new
+//! neighbors. A segment is rewritten group by group, which joins scattered entries. If that makes
+//! them grow too much, as it does when many groups got the same command, the rest is rewritten in
+//! the order of the file, which can keep each block together.
+
+mod batch;
 
 use std::{
     collections::BTreeSet,
@@ -21,30 +25,22 @@ use std::{
     time::{Duration, Instant},
 };
 
+use self::batch::{RewriteBatch, RewriteContent, RewriteItem};
 use crate::{
-    batch::{
-        BatchHeader,
-        groups::{
-            GroupNumber,
-            changes::{GroupChanges, decode_changes},
-            write::{RewriteOp, encode_rewrite},
-        },
-        stored::{Lost, StoredEntries, StoredEntry},
-    },
+    batch::{groups::GroupNumber, stored::StoredEntries},
     entry::Index,
     error::{Error, Result},
-    group::{SpaceClass, Version, undo::Undo},
+    group::Version,
     layout::SegmentId,
     read::{
         LogReader,
-        batch_cache::CachedBatch,
         faulty::{FaultCause, FaultRecord},
+        live_batches::LiveBatches,
         published::PublishedLog,
         scanned::ScannedEntries,
     },
     space::{SegmentUsage, Usage},
-    stream::{WriteLen, WrittenBatch},
-    write::{Wait, Wal, full::SpaceRequest, quarantine},
+    write::{Wal, quarantine},
 };
 
 /// The most bytes that one batch normally rewrites, unless a single entry is larger. The
@@ -91,18 +87,55 @@ pub(super) struct Rewriter {
 }
 
 /// The progress of rewriting one segment.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Progress {
     segment: SegmentId,
     /// The group that was rewritten last.
     group: GroupNumber,
     item_count: u64,
     scanned: Option<ScannedEntries>,
+    /// The bytes that the payloads which were read by group took on disk, and take now.
+    old_len: u64,
+    new_len: u64,
+    /// Set once they have grown too much.
+    file_order: Option<LiveBatches>,
 }
 
 impl Progress {
-    const fn new(segment: SegmentId) -> Self {
-        Self { segment, group: 0, item_count: 0, scanned: None }
+    fn new(segment: SegmentId) -> Self {
+        Self { segment, ..Self::default() }
+    }
+
+    /// Returns the batches for about `max` more bytes, or none at the end. Without a `usage`, the
+    /// payloads may not grow at all.
+    fn next_batches(
+        &mut self,
+        wal: &Wal,
+        max: u64,
+        usage: Option<SegmentUsage>,
+        may_abandon: &dyn Fn(&FaultRecord) -> bool,
+    ) -> Result<Vec<RewriteBatch>> {
+        if let Some(position) = &mut self.file_order
+            && let Some(segment) = wal.sealed_segments().iter().find(|it| it.id() == self.segment)
+        {
+            // Highly compressed entries would take too much memory in a larger batch.
+            let batches = position.read(segment, &wal.logs(), max.min(BATCH));
+            if !batches.is_empty() {
+                return RewriteBatch::shortest(wal, batches, 2 * max);
+            }
+        }
+        let items = self.read(wal, max, may_abandon);
+        if items.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut batch = RewriteBatch::new(wal, items)?;
+        self.new_len += batch.payload_len();
+        let growth_max = usage.map_or(0, |usage| usage.growth_max(self.old_len, wal.is_full()));
+        if self.new_len <= self.old_len + growth_max || self.file_order.is_some() {
+            return Ok(vec![batch]);
+        }
+        *self = Self { file_order: Some(LiveBatches::Start), ..Self::new(self.segment) };
+        self.next_batches(wal, max, usage, may_abandon)
     }
 
     /// Reads the next batch, starting at the group that was rewritten last.
@@ -160,72 +193,6 @@ struct UnreadableSegment {
 /// A group, and a range of its live entries in one segment.
 type LiveRange = (Arc<PublishedLog>, Range<Index>);
 
-/// One group's part of a rewrite batch.
-struct RewriteItem {
-    log: Arc<PublishedLog>,
-    /// The group's version from before the entries were read.
-    version: Arc<Version>,
-    content: RewriteContent,
-}
-
-enum RewriteContent {
-    /// At least one entry.
-    Entries(StoredEntries),
-    /// At least one faulty entry, with consecutive indexes.
-    Abandoned(Vec<FaultRecord>),
-}
-
-impl RewriteItem {
-    fn ops(&self) -> Vec<RewriteOp<'_>> {
-        let PublishedLog { number, mode, .. } = *self.log;
-        let abandon = |faulty: &FaultRecord| {
-            RewriteOp::Lost(number, faulty.id(), Lost { mode, checksum: faulty.checksum })
-        };
-        match &self.content {
-            RewriteContent::Entries(entries) => vec![RewriteOp::Entries(number, entries)],
-            RewriteContent::Abandoned(entries) => entries.iter().map(abandon).collect(),
-        }
-    }
-
-    fn indexes(&self) -> Range<Index> {
-        let (first, count) = match &self.content {
-            RewriteContent::Entries(all) => (all.entries()[0].id.index, all.entries().len()),
-            RewriteContent::Abandoned(all) => (all[0].id().index, all.len()),
-        };
-        first..first + count as u64
-    }
-
-    /// Drops the entries that are no longer live in `segment`. Returns false if the whole item has
-    /// to be dropped, because no entry remains or one was refilled meanwhile.
-    fn clip(&mut self, segment: SegmentId) -> bool {
-        let read = self.indexes();
-        let version = self.log.version();
-        let Some(live) = first_live_range(&version, segment) else { return false };
-        let kept = read.start.max(live.start)..read.end.min(live.end);
-        if kept.is_empty() || refills_in(&self.version, &kept) != refills_in(&version, &kept) {
-            return false;
-        }
-        let position = |index| usize::try_from(index - read.start).expect("within the item");
-        match &mut self.content {
-            RewriteContent::Entries(all) => all.keep(position(kept.start)..position(kept.end)),
-            RewriteContent::Abandoned(all) => all.retain(|it| kept.contains(&it.id().index)),
-        }
-        true
-    }
-}
-
-/// Returns the index, segment and batch offset of each refill among `indexes`.
-fn refills_in(version: &Version, indexes: &Range<Index>) -> Vec<(Index, SegmentId, u32)> {
-    let mut refills = Vec::new();
-    let mut index = version.index.next_refill(indexes.start);
-    while index < indexes.end {
-        let location = version.index.refill_location(index);
-        refills.extend(location.map(|(segment, offset)| (index, segment.id(), offset)));
-        index = version.index.next_refill(index + 1);
-    }
-    refills
-}
-
 impl Rewriter {
     /// Rewrites one batch of a sealed segment's live entries. Returns about how many bytes it
     /// wrote, and 0 if no readable entry is left.
@@ -262,7 +229,9 @@ impl Rewriter {
         let progress = self.progress.take().filter(|progress| progress.segment == from);
         let mut progress = progress.unwrap_or_else(|| Progress::new(from));
         let max = self.batch_len(wal);
-        let len = write_items(wal, from, progress.read(wal, max, may_abandon))?;
+        let usage = self.source.filter(|source| source.id == from);
+        let batches = progress.next_batches(wal, max, usage, may_abandon)?;
+        let len = batches.into_iter().map(|batch| batch.write(wal, from)).sum::<Result<u64>>()?;
         self.progress = (len > 0).then_some(progress);
         Ok(len)
     }
@@ -353,66 +322,6 @@ pub(super) fn has_live_entries(wal: &Wal, segment: SegmentId) -> bool {
     live_ranges(wal, segment, 0).next().is_some()
 }
 
-/// Writes one batch with those of the `items` that are still live in the sealed segment `from`.
-/// Returns about how many bytes it wrote, and 0 only if there were no items.
-fn write_items(wal: &Wal, from: SegmentId, mut items: Vec<RewriteItem>) -> Result<u64> {
-    if items.is_empty() {
-        return Ok(0);
-    }
-    let encode = |items: &[RewriteItem]| {
-        let ops: Vec<_> = items.iter().flat_map(RewriteItem::ops).collect();
-        // If the batch exceeds the active segment's limit, admission starts a suitable segment.
-        encode_rewrite(&ops, u64::MAX, wal.codec().encoding().compressor_for_copies().as_ref())
-    };
-    let count = |items: &[RewriteItem]| items.iter().map(|it| it.indexes().count()).sum::<usize>();
-    let mut bytes = encode(&items)?;
-    let writer = wal.with_room(Wait::Yes, |_| {
-        let before = count(&items);
-        items.retain_mut(|item| item.clip(from));
-        if items.is_empty() {
-            return Ok(None);
-        }
-        if count(&items) < before {
-            // Without the lock, a group that keeps trimming would outdate every attempt.
-            bytes = encode(&items)?;
-        }
-        let len = WriteLen { batch: bytes.len(), marker: None };
-        Ok(Some(SpaceRequest { len, class: SpaceClass::Rewrite, held_mark: None }))
-    })?;
-    // The application has dropped or refilled these entries, which is progress too.
-    let Some(mut writer) = writer else { return Ok(BATCH) };
-    let before = |log: &PublishedLog| Arc::clone(&log.newest_in(writer.stream.active()));
-    let undo = items.iter().map(|item| (item.log.number, Undo::Version(before(&item.log))));
-    let undo = undo.collect();
-    let header = BatchHeader::peek_any(bytes.prefix_mut()).expect("an encoded batch has a header");
-    let Ok(GroupChanges::Rewritten(records)) = decode_changes(&header, bytes.prefix_mut()) else {
-        return Err(writer.stream.poison("a batch of rewritten entries is malformed".to_owned()));
-    };
-    let WrittenBatch { segment, offset, end, seq, bytes } = writer.stream.append(bytes, None)?;
-    let cached = CachedBatch { segment, offset, end, seq, bytes, undo };
-    if let Some(tail) = &mut writer.staging.tail {
-        tail.record(Some(&cached), None);
-    }
-    drop(wal.read_shared.cache_batch(cached, &mut writer.stream));
-    for (item, records) in items.iter().zip(records.chunk_by(|a, b| a.number() == b.number())) {
-        debug_assert_eq!(item.log.number, records[0].number(), "each item is another group");
-        let mut after = Version::clone(&item.log.version());
-        for run in records.iter().map(|record| record.run()) {
-            after.record_rewrite(&run, offset);
-            debug_assert_eq!(
-                after.index.id(run.first.index),
-                item.log.version().index.id(run.first.index),
-                "a rewrite changes an entry of group {}",
-                item.log.number
-            );
-        }
-        item.log.publish(Arc::new(after));
-    }
-    writer.record_garbage();
-    wal.announce_flush(&writer);
-    Ok(end - offset)
-}
-
 fn first_live_range(version: &Version, segment: SegmentId) -> Option<Range<Index>> {
     let Version { state, index, .. } = version;
     index.first_live_range(segment, state.first).map(|(first, next)| first..next)
@@ -434,7 +343,7 @@ fn live_ranges(wal: &Wal, from: SegmentId, first: GroupNumber) -> impl Iterator<
 /// passed on without a payload if that was abandoned earlier, or if `may_abandon` allows it.
 fn read_items(
     wal: &Wal,
-    progress: &Progress,
+    progress: &mut Progress,
     max: u64,
     may_abandon: &dyn Fn(&FaultRecord) -> bool,
 ) -> Vec<RewriteItem> {
@@ -493,7 +402,9 @@ fn read_items(
                 });
             }
         } else {
-            items.push(RewriteItem { log, version, content: RewriteContent::Entries(stored) });
+            progress.old_len += lens.stored;
+            let content = RewriteContent::Entries(stored, Vec::new());
+            items.push(RewriteItem { log, version, content });
         }
         left = left.saturating_sub(cost);
         plain_left = plain_left.saturating_sub(lens.plain);
@@ -544,11 +455,7 @@ fn read_within(
             }
             _ => None,
         };
-        let with_len = |stored: StoredEntry| {
-            let len = stored.entry.payload.len() as u64;
-            (stored, len)
-        };
-        let found = found.map(with_len).or_else(|| {
+        let found = found.or_else(|| {
             let left = max.stored.saturating_sub(lens.stored);
             let read = || {
                 reader.entries_of(Arc::clone(version), index..indexes.end, left).stored_with_lens()

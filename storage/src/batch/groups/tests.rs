@@ -155,7 +155,7 @@ fn plaintext_checksums_round_trip_and_are_valid_only_in_their_own_mode() {
             (encode_groups(&[part(3, &[Op::Stored(Box::new(all.clone()))])], MAX, None), 4..7),
             (encode_groups(&[part(3, &[Op::Stored(Box::new(one.clone()))])], MAX, None), 4..5),
             (encode_groups(&[part(3, &[Op::StoredRefill(Box::new(one))])], MAX, None), 4..5),
-            (encode_rewrite(&[RewriteOp::Entries(3, &all)], MAX, None), 4..7),
+            (encode_rewrite(&[RewriteOp::Entries(3, &all, &[])], MAX, None), 4..7),
             (encode_rewrite(&[RewriteOp::Lost(3, entries[0].id, lost)], MAX, None), 4..5),
         ];
         for (batch, indexes) in batches {
@@ -187,10 +187,10 @@ fn rewritten_and_lost_entries_round_trip() {
     let [known, unknown] =
         [Some(plain_checksum(0, &[])), None].map(|checksum| Lost { mode: Mode::Plain, checksum });
     let items = [
-        RewriteOp::Entries(3, &all),
+        RewriteOp::Entries(3, &all, &[]),
         RewriteOp::Lost(3, lost, known),
         RewriteOp::Lost(9, lost, unknown),
-        RewriteOp::Entries(9, &first),
+        RewriteOp::Entries(9, &first, &[]),
     ];
     let mut bytes = encode_rewrite(&items, MAX, None).unwrap().into_vec();
     let header = checked(&mut bytes);

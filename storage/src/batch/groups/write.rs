@@ -13,7 +13,7 @@ use crate::{
         stored::{Lost, StoredEntries},
         vectored::EncodedBatch,
     },
-    entry::EntryId,
+    entry::{EntryId, Index},
     envelope::BlockCompressor,
     error::Result,
 };
@@ -30,15 +30,13 @@ pub(crate) struct GroupOps<'a> {
 /// Entries of one group to rewrite from an old segment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RewriteOp<'a> {
-    /// Consecutive entries.
-    Entries(GroupNumber, &'a StoredEntries),
+    /// Consecutive entries, and the sorted indexes of those that must start a block.
+    Entries(GroupNumber, &'a StoredEntries, &'a [Index]),
     /// An entry whose payload is unreadable.
     Lost(GroupNumber, EntryId, Lost),
 }
 
 impl Bodies for GroupOps<'_> {
-    const ENDS_GROUP: bool = true;
-
     #[inline(always)]
     fn for_each_body<'a>(&'a self, visit: &mut impl FnMut(Body<'a>)) {
         self.ops.for_each_body(visit);
@@ -46,11 +44,13 @@ impl Bodies for GroupOps<'_> {
 }
 
 impl Bodies for RewriteOp<'_> {
-    const ENDS_GROUP: bool = true;
-
     fn for_each_body<'a>(&'a self, visit: &mut impl FnMut(Body<'a>)) {
-        if let Self::Entries(_, stored) = self {
-            stored.entries().for_each_body(visit);
+        let Self::Entries(_, stored, block_starts) = self else { return };
+        for entry in stored.entries() {
+            if block_starts.binary_search(&entry.id.index).is_ok() {
+                visit(Body::BlockStart);
+            }
+            entry.for_each_body(visit);
         }
     }
 }
@@ -103,13 +103,13 @@ pub(crate) fn encode_rewrite(
     compressor: Option<&BlockCompressor>,
 ) -> Result<EncodedBatch> {
     let len = |item: &RewriteOp<'_>| match item {
-        RewriteOp::Entries(_, stored) => stored_len(stored),
+        RewriteOp::Entries(_, stored, _) => stored_len(stored),
         RewriteOp::Lost(_, _, lost) => (SECTION_HEADER_LEN + 32 + lost.mode.checksum_len()) as u64,
     };
     encode_with(items.iter().map(len).sum(), max, compressor, items, |out| {
         for item in items {
             match *item {
-                RewriteOp::Entries(number, stored) => {
+                RewriteOp::Entries(number, stored, _) => {
                     out.group = number;
                     out.stored(kind::REWRITE, stored);
                 }

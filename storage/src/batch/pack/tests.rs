@@ -99,7 +99,12 @@ fn a_packed_batch_is_shorter_and_expands_to_the_ordinary_one() {
         assert!(packed.len() <= ordinary.len(), "seed {seed}");
         let copy = |compressor| filter_sections(&packed, compressor, |_, _| true).unwrap().0;
         assert!(copy(None) == ordinary, "seed {seed}");
-        assert!(copy(Some(&BlockCompressor::default())) == packed, "seed {seed}");
+        let repacked = copy(Some(&BlockCompressor::default()));
+        assert!(repacked.len() <= packed.len(), "seed {seed}");
+        assert!(
+            filter_sections(&repacked, None, |_, _| true).unwrap().0 == ordinary,
+            "seed {seed}"
+        );
         let blocks = Blocks::of(&packed);
         for (payload, _) in payloads(&packed).into_iter().filter(|_| !blocks.is_empty()) {
             let block = blocks.iter().find(|block| block.plain.contains(&payload.start));
@@ -132,7 +137,8 @@ fn a_damaged_byte_costs_the_entries_of_its_compressed_block_and_nothing_else() {
                 let lost = all.iter().filter(|(range, _)| is_lost(range)).map(|(_, crc)| *crc);
                 let lost: Vec<u32> = lost.collect();
                 // A repair copies the batch without its blocks, and the same entries stay faulty.
-                let copy = filter_sections(&damaged, None, |_, _| true).unwrap().0;
+                let compressor = BlockCompressor::default();
+                let copy = filter_sections(&damaged, Some(&compressor), |_, _| true).unwrap().0;
                 for bytes in [&damaged, &copy] {
                     let bad =
                         Format::Groups.bad_bodies(Mode::Plain, &header(bytes), bytes).unwrap();

@@ -8,8 +8,9 @@ use std::ops::Range;
 
 use super::{EntryIndex, IndexRow, SealedSpan, row_of};
 use crate::{
-    batch::{RUN_LEN, RUN_OVERHEAD_MAX},
+    batch::{PACKED_RUN_LEN, RUN_LEN, RUN_OVERHEAD_MAX},
     entry::Index,
+    envelope::Encoding,
     layout::SegmentId,
     segment::Segment,
 };
@@ -45,16 +46,19 @@ impl EntryIndex {
         measure: MeasurePartialRow<'_>,
         mut add: impl FnMut(SegmentId, u64),
     ) {
-        let mut add = |segment: &Segment, count: u64, payload: u64| {
+        let mut add = |segment: &Segment, count: u64, payload: u64, overhead: u64| {
             if count > 0 {
                 let table = count.saturating_mul(8 + segment.header.mode().checksum_len() as u64);
-                add(segment.id(), table.saturating_add(payload).saturating_add(RUN_OVERHEAD_MAX));
+                add(segment.id(), table.saturating_add(payload).saturating_add(overhead));
             }
         };
         for (segment, run) in self.rewritten.iter() {
             let row = run.first.index..run.next;
             let count = run.next.saturating_sub(row.start.max(live.start));
-            add(segment, count, row_payload(row, Some(run.bytes.into()), &live, measure));
+            let payload = row_payload(row, Some(run.bytes.into()), &live, measure);
+            // A rewrite of packed batches can leave a run for each entry.
+            let is_packed = segment.header.encoding == Encoding::Packed;
+            add(segment, count, payload, if is_packed { PACKED_RUN_LEN } else { RUN_OVERHEAD_MAX });
         }
         for span in self.sealed.iter() {
             let mut at = span.rewritten_end.max(live.start);
@@ -65,7 +69,7 @@ impl EntryIndex {
                 payload += span_payload(span, from..to, measure);
                 at = to;
             }
-            add(&span.segment, count, payload);
+            add(&span.segment, count, payload, RUN_OVERHEAD_MAX);
         }
         if let Some(start) = self.active_rows.first {
             // The entries are measured after the lock of the rows is released.
@@ -73,7 +77,7 @@ impl EntryIndex {
                 .active_rows
                 .with_rows_from(live.start, |rows| RowSum::of(rows, live.end, &live));
             let count = live.end.saturating_sub(start.max(live.start));
-            add(&self.active, count, sum.total(&live, measure));
+            add(&self.active, count, sum.total(&live, measure), RUN_OVERHEAD_MAX);
         }
     }
 }

@@ -230,6 +230,21 @@ impl EntryIndex {
         self.rewritten.first_uncovered(span.rewritten_end.max(first), span.live_end)
     }
 
+    /// Returns the end of the leading entries of `range` that are stored in a sealed segment.
+    pub(crate) fn end_in(&self, segment: SegmentId, range: Range<Index>) -> Index {
+        let mut at = range.start;
+        while at < range.end {
+            at = match (self.rewritten.at(at), self.sealed_span(at)) {
+                (Some((home, run)), _) if home.id() == segment => run.next,
+                (None, Some(span)) if span.segment.id() == segment => {
+                    span.live_end.min(self.rewritten.next_start_after(at))
+                }
+                _ => break,
+            };
+        }
+        at.min(range.end)
+    }
+
     /// Records that the batch at `offset` of the active segment rewrote `run`. The log holds the
     /// entries `live`.
     pub(crate) fn record_rewrite(&mut self, live: Range<Index>, run: &AppendedRun, offset: u64) {

@@ -1,11 +1,12 @@
 //! Plans the new contents of one group's log: the entries to keep and to fetch, the state, and the
 //! snapshot. The rules are the same for a single log and for each group of a multi-group store.
 
+mod estimate;
 mod fallback;
 mod snapshot;
 mod without_snapshot;
 
-use std::{borrow::Cow, ops::ControlFlow};
+use std::borrow::Cow;
 
 use bytes::Bytes;
 
@@ -22,15 +23,12 @@ use crate::{
     inspect::{SnapshotReport, VerifyReport},
     layout::SnapshotName,
     repair::{
-        Loss, Refusal, RepairError, RepairOptions, Step, cursor,
+        Loss, Refusal, RepairError, RepairOptions, Step,
         peer_entries::accept,
         replica::{MergedEntries, Source, known_id, merge},
         salvage::LogSource,
     },
 };
-
-/// The estimated length of an entry in a segment, apart from its payload.
-const ENTRY_OVERHEAD: u64 = 64;
 
 /// The planned contents of one log. For the undocumented fields, see the fields of the same name in
 /// [`Plan`](crate::repair::Plan).
@@ -367,26 +365,6 @@ impl LogPlanner<'_> {
     /// Returns the log from which the entries of `source` are copied.
     const fn log_of(&self, source: &Source) -> Option<LogSource<'_>> {
         if source.theirs { self.theirs } else { Some(self.ours) }
-    }
-
-    /// Estimates the bytes that `plan` adds to the new segment, beyond those of the replaced ones.
-    pub(super) fn estimate_len(&self, plan: &LogPlan) -> Result<u64> {
-        let store = self.ours.store;
-        let mut len = 0;
-        let overhead = ENTRY_OVERHEAD + store.codec.mode().entry_overhead();
-        for source in &plan.sources {
-            if store.newest().header.confines_damage() {
-                // Only the newest segment is replaced, so its length does not bound the entries'.
-                let log = self.log_of(source).unwrap_or(self.ours);
-                cursor::read(log, source.first..=source.last, &mut |entry| {
-                    len += entry.payload.len() as u64 + overhead;
-                    Ok(ControlFlow::Continue(()))
-                })?;
-            } else if source.theirs {
-                len += (source.last - source.first + 1).saturating_mul(overhead);
-            }
-        }
-        Ok(len)
     }
 
     /// Plans a log that is known to have had entries up to, but excluding, the index `end`.

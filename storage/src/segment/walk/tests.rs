@@ -25,7 +25,8 @@ fn ending_in_oversized_batch(is_rewrite: bool) -> (TestSegment, u64) {
     if is_rewrite {
         let stored = StoredEntries::encode(&Codec::default(), segment.header.log_id, &entry(1));
         let stored = stored.expect("needs no random bytes");
-        let batch = encode_rewrite(&[RewriteOp::Entries(0, &stored)], 1 << 20, None).expect("fits");
+        let batch =
+            encode_rewrite(&[RewriteOp::Entries(0, &stored, &[])], 1 << 20, None).expect("fits");
         segment.seq += 1;
         segment.put(batch.into_vec(), segment.seq, false);
     } else {

@@ -124,10 +124,10 @@ impl Reclaimer<'_> {
             let Some(entries) = SealedEntries::read(wal) else { return Ok(None) };
             return Ok(Some(if entries.append_again(wal)? { source.live } else { 0 }));
         }
-        let len = self.rewriter.rewrite_batch(wal, source.id, now)?;
-        if len > 0 {
-            self.rewriter.source = Some(source);
-        }
+        self.rewriter.source = Some(source);
+        let len = self.rewriter.rewrite_batch(wal, source.id, now);
+        self.rewriter.source.take_if(|_| !matches!(len, Ok(1..)));
+        let len = len?;
         Ok((len > 0 || !has_live_entries(wal, source.id)).then_some(len))
     }
 

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{BATCH_GROUPS_MAX, Progress, TRIES, has_live_entries, write_items};
+use super::{BATCH_GROUPS_MAX, Progress, RewriteBatch, TRIES, has_live_entries};
 use crate::{
     entry::Entry,
     error::{Error, Result},
@@ -289,7 +289,7 @@ fn a_group_that_is_removed_while_its_entries_are_rewritten_stays_removed() {
     let items = Progress::new(old).read(wal, 4096, &|_| false);
     drop(a);
     groups.remove(1).unwrap();
-    write_items(wal, old, items).unwrap();
+    RewriteBatch::new(wal, items).unwrap().write(wal, old).unwrap();
     append(&mut b, 1, 10);
     b.sync().unwrap();
     let check = |b: &Log| {
@@ -369,7 +369,7 @@ fn a_rewrite_keeps_what_any_concurrent_trim_and_truncation_leave() {
             let read =
                 |log: &Log| log.entries(first..9, u64::MAX).collect::<Result<Vec<_>>>().unwrap();
             let expected = read(&log);
-            assert!(write_items(wal, old, items).unwrap() > 0);
+            assert!(RewriteBatch::new(wal, items).unwrap().write(wal, old).unwrap() > 0);
             assert!(!has_live_entries(wal, old), "{first}..{end} need another attempt");
             assert_eq!(read(&log), expected);
             log.rotate_now().unwrap();

@@ -1,0 +1,195 @@
+//! Encodes one batch of rewritten entries, and writes those that are still live.
+
+use std::{ops::Range, sync::Arc};
+
+use crate::{
+    batch::{
+        BatchHeader,
+        groups::{
+            changes::{GroupChanges, decode_changes},
+            write::{RewriteOp, encode_rewrite},
+        },
+        stored::{Lost, StoredEntries},
+        vectored::EncodedBatch,
+    },
+    entry::Index,
+    error::Result,
+    group::{SpaceClass, Version, undo::Undo},
+    layout::SegmentId,
+    read::{
+        batch_cache::CachedBatch,
+        faulty::FaultRecord,
+        live_batches::{LiveBatch, LiveRun, join_by_group},
+        published::PublishedLog,
+    },
+    stream::{WriteLen, WrittenBatch},
+    write::{Wait, Wal, full::SpaceRequest},
+};
+
+/// One group's part of a rewrite batch.
+pub(super) struct RewriteItem {
+    pub(super) log: Arc<PublishedLog>,
+    /// The group's version from before the entries were read.
+    pub(super) version: Arc<Version>,
+    pub(super) content: RewriteContent,
+}
+
+pub(super) enum RewriteContent {
+    /// At least one entry, and the indexes of those that must start a block.
+    Entries(StoredEntries, Vec<Index>),
+    /// At least one faulty entry, with consecutive indexes.
+    Abandoned(Vec<FaultRecord>),
+}
+
+impl RewriteItem {
+    fn ops(&self) -> Vec<RewriteOp<'_>> {
+        let PublishedLog { number, mode, .. } = *self.log;
+        let abandon = |faulty: &FaultRecord| {
+            RewriteOp::Lost(number, faulty.id(), Lost { mode, checksum: faulty.checksum })
+        };
+        match &self.content {
+            RewriteContent::Entries(all, starts) => vec![RewriteOp::Entries(number, all, starts)],
+            RewriteContent::Abandoned(entries) => entries.iter().map(abandon).collect(),
+        }
+    }
+
+    fn indexes(&self) -> Range<Index> {
+        let (first, count) = match &self.content {
+            RewriteContent::Entries(all, _) => (all.entries()[0].id.index, all.entries().len()),
+            RewriteContent::Abandoned(all) => (all[0].id().index, all.len()),
+        };
+        first..first + count as u64
+    }
+
+    /// Drops the entries that are no longer live in `segment`. Returns false if the whole item has
+    /// to be dropped, because no entry remains or one was refilled meanwhile.
+    fn clip(&mut self, segment: SegmentId) -> bool {
+        let read = self.indexes();
+        let version = self.log.version();
+        let start = read.start.max(version.state.first);
+        let kept = start..version.index.end_in(segment, start..read.end);
+        if kept.is_empty() || refills_in(&self.version, &kept) != refills_in(&version, &kept) {
+            return false;
+        }
+        let position = |index| usize::try_from(index - read.start).expect("within the item");
+        match &mut self.content {
+            RewriteContent::Entries(all, _) => all.keep(position(kept.start)..position(kept.end)),
+            RewriteContent::Abandoned(all) => all.retain(|it| kept.contains(&it.id().index)),
+        }
+        true
+    }
+}
+
+/// Returns the index, segment and batch offset of each refill among `indexes`.
+fn refills_in(version: &Version, indexes: &Range<Index>) -> Vec<(Index, SegmentId, u32)> {
+    let mut refills = Vec::new();
+    let mut index = version.index.next_refill(indexes.start);
+    while index < indexes.end {
+        let location = version.index.refill_location(index);
+        refills.extend(location.map(|(segment, offset)| (index, segment.id(), offset)));
+        index = version.index.next_refill(index + 1);
+    }
+    refills
+}
+
+/// At least one item, each of another group, and their encoding.
+pub(super) struct RewriteBatch {
+    items: Vec<RewriteItem>,
+    bytes: EncodedBatch,
+}
+
+impl RewriteBatch {
+    pub(super) fn new(wal: &Wal, items: Vec<RewriteItem>) -> Result<Self> {
+        Ok(Self { bytes: encode(wal, &items)?, items })
+    }
+
+    /// Encodes `batches` as they are, or as one batch of at most `max` bytes if that is no longer.
+    pub(super) fn shortest(wal: &Wal, batches: Vec<LiveBatch>, max: u64) -> Result<Vec<Self>> {
+        let item = |LiveRun { log, version, entries, block_starts }| RewriteItem {
+            log,
+            version,
+            content: RewriteContent::Entries(entries, block_starts),
+        };
+        let encode = |batch: LiveBatch| Self::new(wal, batch.into_iter().map(item).collect());
+        let joined = join_by_group(&batches).map(encode).transpose()?;
+        let apart = batches.into_iter().map(encode).collect::<Result<Vec<_>>>()?;
+        let max = max.min(apart.iter().map(Self::len).sum());
+        Ok(joined.filter(|joined| joined.len() <= max).map_or(apart, |joined| vec![joined]))
+    }
+
+    fn len(&self) -> u64 {
+        self.bytes.len() as u64
+    }
+
+    /// The bytes that the payloads take in this batch.
+    pub(super) fn payload_len(&mut self) -> u64 {
+        header_of(&mut self.bytes).body_len.into()
+    }
+
+    /// Writes the entries that are still live in the sealed segment `from`. Returns about how many
+    /// bytes that took, and never 0.
+    pub(super) fn write(self, wal: &Wal, from: SegmentId) -> Result<u64> {
+        let Self { mut items, mut bytes } = self;
+        let count =
+            |items: &[RewriteItem]| items.iter().map(|it| it.indexes().count()).sum::<usize>();
+        let writer = wal.with_room(Wait::Yes, |_| {
+            let before = count(&items);
+            items.retain_mut(|item| item.clip(from));
+            if items.is_empty() {
+                return Ok(None);
+            }
+            if count(&items) < before {
+                // Without the lock, a group that keeps trimming would outdate every attempt.
+                bytes = encode(wal, &items)?;
+            }
+            let len = WriteLen { batch: bytes.len(), marker: None };
+            Ok(Some(SpaceRequest { len, class: SpaceClass::Rewrite, held_mark: None }))
+        })?;
+        // The application has dropped or refilled these entries, which is progress too.
+        let Some(mut writer) = writer else { return Ok(bytes.len() as u64) };
+        let before = |log: &PublishedLog| Arc::clone(&log.newest_in(writer.stream.active()));
+        let undo = items.iter().map(|item| (item.log.number, Undo::Version(before(&item.log))));
+        let undo = undo.collect();
+        let header = header_of(&mut bytes);
+        let Ok(GroupChanges::Rewritten(records)) = decode_changes(&header, bytes.prefix_mut())
+        else {
+            return Err(writer
+                .stream
+                .poison("a batch of rewritten entries is malformed".to_owned()));
+        };
+        let WrittenBatch { segment, offset, end, seq, bytes } =
+            writer.stream.append(bytes, None)?;
+        let cached = CachedBatch { segment, offset, end, seq, bytes, undo };
+        if let Some(tail) = &mut writer.staging.tail {
+            tail.record(Some(&cached), None);
+        }
+        drop(wal.read_shared.cache_batch(cached, &mut writer.stream));
+        for (item, records) in items.iter().zip(records.chunk_by(|a, b| a.number() == b.number())) {
+            debug_assert_eq!(item.log.number, records[0].number(), "each item is another group");
+            let mut after = Version::clone(&item.log.version());
+            for run in records.iter().map(|record| record.run()) {
+                after.record_rewrite(&run, offset);
+                debug_assert_eq!(
+                    after.index.id(run.first.index),
+                    item.log.version().index.id(run.first.index),
+                    "a rewrite changes an entry of group {}",
+                    item.log.number
+                );
+            }
+            item.log.publish(Arc::new(after));
+        }
+        writer.record_garbage();
+        wal.announce_flush(&writer);
+        Ok(end - offset)
+    }
+}
+
+fn encode(wal: &Wal, items: &[RewriteItem]) -> Result<EncodedBatch> {
+    let ops: Vec<_> = items.iter().flat_map(RewriteItem::ops).collect();
+    // If the batch exceeds the active segment's limit, admission starts a suitable segment.
+    encode_rewrite(&ops, u64::MAX, wal.codec().encoding().compressor_for_copies().as_ref())
+}
+
+fn header_of(bytes: &mut EncodedBatch) -> BatchHeader {
+    BatchHeader::peek_any(bytes.prefix_mut()).expect("an encoded batch has a header")
+}
