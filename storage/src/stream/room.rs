@@ -70,7 +70,7 @@ pub(crate) enum Growth {
 }
 
 /// The lengths of a batch and of the marker that is written with it.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct WriteLen {
     pub(crate) batch: usize,
     pub(crate) marker: Option<usize>,

@@ -34,7 +34,7 @@ use crate::{
     stream::{Room, WriteLen, WrittenBatch},
     write::{
         CLOSED, Wait, Wal, Writer, encode::Unindexed, full::SpaceRequest, old_snapshots::marks_in,
-        tasks::Conditions, throttle::Backlog,
+        tasks::Step, throttle::Backlog,
     },
 };
 
@@ -341,24 +341,24 @@ impl Wal {
         request: SpaceRequest,
         wait: Wait,
     ) -> Result<()> {
-        let room = room?;
-        let active = writer.stream.active().id();
+        let step = match room? {
+            Room::Here => return Ok(()),
+            Room::AfterSync => Step::Sync,
+            // The pass is already running, so there is nothing to request.
+            Room::AfterReclaim if wait == Wait::No => return Err(Error::WouldBlock),
+            Room::AfterReclaim => {
+                drop(writer);
+                drop(self.reclaimer());
+                return Ok(());
+            }
+            Room::AfterExtension(_) => Step::Extension(request),
+            Room::InSuccessor => Step::Rotation(writer.stream.active().id(), request.class),
+        };
         if wait == Wait::No {
-            self.announce_request();
-            let conditions = Conditions::of(&writer, room == Room::InSuccessor);
-            return Err(writer.tasks.request_room(room, request, conditions));
+            return Err(self.request(&mut writer, step));
         }
         drop(writer);
-        match room {
-            Room::Here => {}
-            Room::AfterSync => self.sync()?,
-            Room::AfterReclaim => drop(self.reclaimer()),
-            Room::AfterExtension(_) => {
-                self.with_space(|space, stream| space.extend_for(stream, request))?
-            }
-            Room::InSuccessor => self.rotator().rotate_if_active(active, request.class)?,
-        }
-        Ok(())
+        self.run_step(step)
     }
 
     /// Frees space before a write that failed with `Full` is retried.

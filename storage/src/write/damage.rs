@@ -9,7 +9,8 @@
 //! INVARIANT: urgent damage is recorded before a refill is written, so that a log opens after its
 //! refills. The exception is a segment whose index file was deleted or damaged since the open.
 
-use crate::{error::Result, group::SpaceClass, write::Wait, write::Wal};
+use super::{Wait, Wal, tasks::Step};
+use crate::{error::Result, group::SpaceClass};
 
 impl Wal {
     /// Records the damage that reads have found, as far as that is possible now.
@@ -37,8 +38,7 @@ impl Wal {
         }
         let mut writer = self.try_writer()?;
         writer.stream.health.check_poison()?;
-        self.announce_request();
-        Err(writer.tasks.request_damage_record())
+        Err(self.request(&mut writer, Step::DamageRecord))
     }
 
     /// Gives each segment with urgent damage a durable index file with the damage flag.

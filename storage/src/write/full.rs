@@ -87,10 +87,10 @@ struct DiskFull {
 }
 
 /// The length of a write and what it needs the space for.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SpaceRequest {
-    pub(super) len: WriteLen,
     pub(super) class: SpaceClass,
+    pub(super) len: WriteLen,
     /// A group whose obsolete snapshots must be deleted before the write may mark another one.
     pub(super) held_mark: Option<GroupNumber>,
 }

@@ -14,7 +14,11 @@ use std::{
 use crate::{
     error::{Error, Result},
     group::SpaceClass,
-    write::{Wal, full::SpaceRequest, tasks::Conditions, throttle::Backlog},
+    write::{
+        Wal, Writer,
+        tasks::{Conditions, Failure, Step},
+        throttle::Backlog,
+    },
 };
 
 /// Each request wakes the thread, so this only has to be finite.
@@ -39,6 +43,26 @@ impl Wal {
         self.worker_wake.now();
     }
 
+    /// Leaves a step to those threads, and returns the error for the caller of `try_write`.
+    pub(super) fn request(&self, writer: &mut Writer, step: Step) -> Error {
+        self.announce_request();
+        writer.tasks.request(step, Conditions::of(writer))
+    }
+
+    /// Runs a step on this thread, which must not hold the writer lock.
+    pub(super) fn run_step(&self, step: Step) -> Result<()> {
+        match step {
+            Step::Sync => self.sync(),
+            Step::Staging => {
+                self.step_rotation();
+                Ok(())
+            }
+            Step::Rotation(segment, class) => self.rotator().rotate_if_active(segment, class),
+            Step::Extension(write) => self.with_space(|it, stream| it.extend_for(stream, write)),
+            Step::DamageRecord => self.record_urgent_damage(),
+        }
+    }
+
     /// Runs all requested steps.
     pub(crate) fn serve_requests(&self, now: Instant) {
         self.report("unblock try_write", self.make_requested_room());
@@ -46,40 +70,30 @@ impl Wal {
     }
 
     pub(super) fn make_requested_room(&self) -> Result<()> {
-        let requests = self.writer().tasks.take_requests();
-        // If the sync fails, the segment is halted, and the next `try_write` asks for a rotation.
-        let synced = if requests.sync { self.sync() } else { Ok(()) };
-        if requests.rotation_step {
-            self.step_rotation();
-        }
-        for (segment, class) in requests.rotations {
-            self.record_attempt(class, None, self.rotator().rotate_if_active(segment, class));
-        }
-        for (class, request) in requests.extensions {
-            let extended = self.with_space(|space, stream| space.extend_for(stream, request));
-            self.record_attempt(class, Some(request), extended);
-        }
-        if requests.damage_record {
-            let failure = self.record_urgent_damage().err();
-            self.writer().tasks.damage_failure = failure;
+        let mut synced = Ok(());
+        let steps = std::mem::take(&mut self.writer().tasks.steps);
+        for step in steps {
+            let result = self.run_step(step);
+            match step {
+                // A failed sync halts the segment, and the next `try_write` asks for a rotation.
+                Step::Sync | Step::Staging => synced = synced.and(result),
+                Step::Rotation(_, class) => self.record_attempt(step, class, result),
+                Step::Extension(write) => self.record_attempt(step, write.class, result),
+                Step::DamageRecord => self.writer().tasks.damage_failure = result.err(),
+            }
         }
         synced
     }
 
-    fn record_attempt(
-        &self,
-        class: SpaceClass,
-        extension: Option<SpaceRequest>,
-        result: Result<()>,
-    ) {
-        let result = match result {
-            // The worker is about to free space, and `try_write` then asks again.
-            Err(Error::Full { .. }) if self.has_deletable_segment() => Ok(()),
-            result => result,
-        };
+    fn record_attempt(&self, step: Step, class: SpaceClass, result: Result<()>) {
+        // If the worker is about to free space, `try_write` then asks again.
+        let will_pass = matches!(result, Err(Error::Full { .. })) && self.has_deletable_segment();
         let mut writer = self.writer();
-        let conditions = Conditions::of(&writer, extension.is_none());
-        writer.tasks.record_attempt(class, extension, result.map_err(|e| (conditions, e)));
+        let conditions = Conditions::of(&writer);
+        match result.err().filter(|_| !will_pass) {
+            Some(error) => writer.tasks.failures.insert(class, Failure { step, conditions, error }),
+            None => writer.tasks.failures.remove(&class),
+        };
     }
 
     fn reduce_requested_backlogs(&self, now: Instant) -> Result<()> {

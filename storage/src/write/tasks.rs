@@ -1,12 +1,14 @@
 //! The tasks that the writer leaves to the background threads, and when to wake the worker.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem::discriminant,
+};
 
 use crate::{
     error::Error,
     group::SpaceClass,
     layout::SegmentId,
-    stream::Room,
     write::{Writer, full::SpaceRequest, index_files::Rotation, throttle::Backlog},
 };
 
@@ -20,42 +22,27 @@ const STRIDE: u64 = 1 << 20;
 /// From this many failed writes in a row, their error is a lasting one.
 const LASTING_FAILURES: u32 = 2;
 
-/// The steps that `try_write` could not wait for, and that `requests` runs instead.
-#[derive(Debug, Default)]
-pub(super) struct RoomRequests {
+/// Work that must precede a write. A blocking write runs it, and `try_write` leaves it to
+/// `requests`, which runs the steps in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Step {
     /// The write window is full.
-    pub(super) sync: bool,
-    /// The segments that were found full or unwritable. Each class has its own request, because a
-    /// full disk allows only some of them.
-    pub(super) rotations: BTreeSet<(SegmentId, SpaceClass)>,
-    /// The last write of each class for which the active segment must be extended.
-    pub(super) extensions: BTreeMap<SpaceClass, SpaceRequest>,
-    /// A write waits for a step of the staged rotation.
-    pub(super) rotation_step: bool,
+    Sync,
+    /// The write is ahead of the staged rotation.
+    Staging,
+    /// This segment is full or unwritable. Each class has its own request, because a full disk
+    /// allows only some of them.
+    Rotation(SegmentId, SpaceClass),
+    /// The active segment must be extended for this write.
+    Extension(SpaceRequest),
     /// A refill waits for urgent damage to be recorded.
-    pub(super) damage_record: bool,
-}
-
-impl RoomRequests {
-    /// Requests the extension for a write, or else a rotation from the segment `active`.
-    fn add(&mut self, class: SpaceClass, active: SegmentId, extension: Option<SpaceRequest>) {
-        match extension {
-            Some(request) => {
-                self.extensions.insert(class, request);
-            }
-            None => {
-                self.rotations.insert((active, class));
-            }
-        }
-    }
+    DamageRecord,
 }
 
 /// The conditions under which a requested step ran. Its error is outdated once any of them changes,
 /// because another thread has then completed the step or freed space for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Conditions {
-    /// Whether the step is a rotation, as opposed to an extension.
-    rotates: bool,
     oldest: SegmentId,
     active: SegmentId,
     preallocated_len: u64,
@@ -63,10 +50,9 @@ pub(super) struct Conditions {
 }
 
 impl Conditions {
-    pub(super) fn of(writer: &Writer, rotates: bool) -> Self {
+    pub(super) fn of(writer: &Writer) -> Self {
         let Writer { stream, space, .. } = writer;
         Self {
-            rotates,
             oldest: stream.chain()[0].id(),
             active: stream.active().id(),
             preallocated_len: stream.active().preallocated_len(),
@@ -75,13 +61,12 @@ impl Conditions {
     }
 }
 
-/// A requested step that has failed, and has not succeeded since.
+/// A requested rotation or extension that has failed, and has not succeeded since.
 #[derive(Debug)]
-struct Failure {
-    conditions: Conditions,
-    /// The write that needed an extension, or `None` for a rotation.
-    extension: Option<SpaceRequest>,
-    error: Error,
+pub(super) struct Failure {
+    pub(super) step: Step,
+    pub(super) conditions: Conditions,
+    pub(super) error: Error,
 }
 
 /// Work for the background threads. The writer lock protects it.
@@ -89,12 +74,12 @@ struct Failure {
 pub(super) struct PendingTasks {
     /// Rotations after which the groups have not been moved to the new segment.
     rotations: Vec<Rotation>,
-    requests: RoomRequests,
+    pub(super) steps: BTreeSet<Step>,
     /// The reclamation that throttled calls of `try_write` wait for.
     backlogs: BTreeSet<Backlog>,
     /// Every `try_write` of a class that needs the same step under the same conditions returns its
     /// error, until another attempt succeeds.
-    failures: BTreeMap<SpaceClass, Failure>,
+    pub(super) failures: BTreeMap<SpaceClass, Failure>,
     /// The error of the last attempt to record damage for a refill.
     pub(super) damage_failure: Option<Error>,
     /// The number of batches in a row whose write has failed, and the error of the last one.
@@ -107,41 +92,29 @@ pub(super) struct PendingTasks {
 }
 
 impl PendingTasks {
-    /// Requests a step that makes room, and returns the error for the caller of `try_write`: that of
-    /// the last attempt if it has failed, and otherwise `WouldBlock`.
-    pub(super) fn request_room(
-        &mut self,
-        room: Room,
-        request: SpaceRequest,
-        now: Conditions,
-    ) -> Error {
-        let class = request.class;
-        match room {
-            Room::Here | Room::AfterReclaim => return Error::WouldBlock,
-            Room::AfterSync => {
-                self.requests.sync = true;
-                return Error::WouldBlock;
-            }
-            Room::AfterExtension(_) => self.requests.add(class, now.active, Some(request)),
-            Room::InSuccessor => self.requests.add(class, now.active, None),
+    /// Requests a step, and returns the error for the caller of `try_write`: that of the last
+    /// attempt if it has failed, and otherwise `WouldBlock`.
+    pub(super) fn request(&mut self, step: Step, now: Conditions) -> Error {
+        if let Step::Extension(new) = step {
+            // Only the last write of each class counts, which bounds the set on a stalled disk.
+            self.steps.retain(|it| !matches!(it, Step::Extension(old) if old.class == new.class));
         }
+        self.steps.insert(step);
+        let class = match step {
+            Step::Sync | Step::Staging => return Error::WouldBlock,
+            Step::DamageRecord => {
+                return self.damage_failure.as_ref().map_or(Error::WouldBlock, Error::duplicate);
+            }
+            Step::Rotation(_, class) | Step::Extension(SpaceRequest { class, .. }) => class,
+        };
         let failure = self.failures.get(&class).filter(|failure| failure.conditions == now);
+        let failure = failure.filter(|failure| discriminant(&failure.step) == discriminant(&step));
         match (failure, &self.write_failure) {
             (Some(failure), _) => failure.error.duplicate(),
             // Each rotation succeeds, and the first write after it fails again.
             (None, Some(error)) if self.failed_writes >= LASTING_FAILURES => error.duplicate(),
             (None, _) => Error::WouldBlock,
         }
-    }
-
-    /// Requests that urgent damage be recorded, and returns the error for `try_write`.
-    pub(super) fn request_damage_record(&mut self) -> Error {
-        self.requests.damage_record = true;
-        self.damage_failure.as_ref().map_or(Error::WouldBlock, Error::duplicate)
-    }
-
-    pub(super) const fn request_rotation_step(&mut self) {
-        self.requests.rotation_step = true;
     }
 
     pub(super) fn request_reclamation(&mut self, backlog: Backlog) {
@@ -156,36 +129,15 @@ impl PendingTasks {
         std::mem::take(&mut self.backlogs)
     }
 
-    pub(super) fn take_requests(&mut self) -> RoomRequests {
-        std::mem::take(&mut self.requests)
-    }
-
-    /// Records the result of a requested rotation, or of the extension for a write.
-    pub(super) fn record_attempt(
-        &mut self,
-        class: SpaceClass,
-        extension: Option<SpaceRequest>,
-        result: Result<(), (Conditions, Error)>,
-    ) {
-        match result {
-            Ok(()) => self.failures.remove(&class),
-            Err((conditions, error)) => {
-                self.failures.insert(class, Failure { conditions, extension, error })
-            }
-        };
-    }
-
-    /// Requests the failed steps again, so that no error outlives its cause for long. `now` gives
-    /// the current conditions of a rotation, which also show whether a full disk still is.
+    /// Requests the failed steps again, so that no error outlives its cause for long. For a full
+    /// disk, the conditions already show whether it still is.
     pub(super) fn retry_failures(&mut self, now: Conditions) {
-        let is_current = |then: Conditions| then == Conditions { rotates: then.rotates, ..now };
-        self.failures.retain(|_, failure| is_current(failure.conditions));
-        for (class, failure) in &self.failures {
-            if !matches!(failure.error, Error::Full { .. }) {
-                self.requests.add(*class, now.active, failure.extension);
-            }
+        self.failures.retain(|_, failure| failure.conditions == now);
+        let retried = self.failures.values().filter(|it| !matches!(it.error, Error::Full { .. }));
+        self.steps.extend(retried.map(|failure| failure.step));
+        if self.damage_failure.is_some() {
+            self.steps.insert(Step::DamageRecord);
         }
-        self.requests.damage_record |= self.damage_failure.is_some();
     }
 
     pub(super) fn record_failed_write(&mut self, error: &Error) {

@@ -155,7 +155,7 @@ fn stage_rotation(wal: &Wal) -> bool {
 
 fn retry_failed_requests(wal: &Wal) {
     let mut writer = wal.writer();
-    let now = Conditions::of(&writer, true);
+    let now = Conditions::of(&writer);
     writer.tasks.retry_failures(now);
     drop(writer);
     wal.report("unblock try_write", wal.make_requested_room());

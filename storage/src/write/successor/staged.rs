@@ -37,12 +37,12 @@ use std::{
 
 use self::{steps::StagedRotation, tail::Tail};
 use crate::{
-    error::{Error, Result},
+    error::Result,
     group::SpaceClass,
     layout::{SegmentId, segment_name},
     segment::build::BlankFile,
     stream::stall::IoSlot,
-    write::{Wait, Wal, Writer, lock},
+    write::{Wait, Wal, Writer, lock, tasks::Step},
 };
 
 /// A write that waits for another thread's step checks again after this time at the latest.
@@ -141,9 +141,7 @@ impl Wal {
         wait: Wait,
     ) -> Result<()> {
         if wait == Wait::No {
-            writer.tasks.request_rotation_step();
-            self.announce_request();
-            return Err(Error::WouldBlock);
+            return Err(self.request(&mut writer, Step::Staging));
         }
         match self.try_stager() {
             Some(mut stager) => {
