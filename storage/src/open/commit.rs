@@ -183,7 +183,7 @@ impl<'a> Committer<'a> {
         let mut preallocated = Vec::new();
         let keep = |name: &str, len| {
             let writer = &mut *self.wal.writer();
-            let is_ballast = writer.space.ballast().claim(name, len);
+            let is_ballast = writer.space.ballast.claim(name, len);
             let is_preallocated = !is_ballast && writer.file_pool().may_adopt(name, len);
             if is_preallocated {
                 preallocated.push(name.to_owned());
@@ -205,12 +205,12 @@ impl<'a> Committer<'a> {
             }
             return result;
         }
-        self.removed.extend(self.wal.writer().space.file_pool().adopt(preallocated));
+        self.removed.extend(self.wal.writer().space.file_pool.adopt(preallocated));
         for id in self.replaced() {
             // A crash on a full disk may have interrupted the recycling of this replaced segment as
             // a standby file, so try again.
             let name = segment_name(*id);
-            if self.wal.writer().space.ballast().recycle(&name, self.found.segments[id], None) {
+            if self.wal.writer().space.ballast.recycle(&name, self.found.segments[id], None) {
                 self.removed.push(name);
             }
         }

@@ -319,7 +319,7 @@ impl Wal {
         wait: Wait,
     ) -> Result<()> {
         if wait == Wait::No {
-            writer.tasks.request_reclamation(backlog);
+            writer.tasks.backlogs.insert(backlog);
             self.announce_request();
             return Err(Error::WouldBlock);
         }
@@ -431,7 +431,7 @@ impl Wal {
             groups.record_marker(seq);
         }
         let frees_segment = retention.unproven() == Some(seq) && retention.has_unproven_segments();
-        let needs_zeros = !space.file_pool().is_ready() && !stream.has_large_syncs()
+        let needs_zeros = !space.file_pool.is_ready() && !stream.has_large_syncs()
             || !stream.is_preallocated() && stream.fills_active(0);
         let size = stream.segment_len();
         if tasks.record_write(stream.offsets().end(), size, needs_zeros) || frees_segment {

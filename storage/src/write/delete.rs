@@ -142,7 +142,8 @@ impl Deleter {
         // Space is freed only when a file is closed, so drop the versions that refer to the file.
         self.indexes.discard_before(retention.oldest());
         self.read_shared.recent().release_before(retention.oldest());
-        let versions = (!tasks.has_rotations()).then(|| self.read_shared.recent().take_versions());
+        let versions =
+            tasks.rotations.is_empty().then(|| self.read_shared.recent().take_versions());
         let segment = stream.pop_oldest();
         let active = stream.active().id();
         let is_recycled = !writer.space.is_full()

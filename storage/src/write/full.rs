@@ -51,9 +51,9 @@ pub(crate) struct SpaceReserve {
     options: Options,
     read_shared: Arc<ReadShared>,
     worker_wake: Arc<Wake>,
-    ballast: Ballast,
+    pub(crate) ballast: Ballast,
     /// Files for future segments. They are deleted first when the disk is full.
-    file_pool: FilePool,
+    pub(crate) file_pool: FilePool,
     /// Bytes of the next State and its marker.
     state_len: u64,
     /// An upper bound for the bytes of live entries, which is 0 only if there are none.
@@ -65,7 +65,7 @@ pub(crate) struct SpaceReserve {
     /// Says why the last reclamation pass could not make room, and what to do about it.
     pub(super) refusal: Option<String>,
     /// The background worker is zero-filling the active segment, so extending it would wait.
-    is_filling: bool,
+    pub(super) is_filling: bool,
     /// The last attempt to restock the ballast found no space.
     lacks_ballast: bool,
     /// The active segment could not grow as usual. The worker clears this.
@@ -122,14 +122,6 @@ impl SpaceReserve {
             lacks_ballast: false,
             is_tight: false,
         }
-    }
-
-    pub(crate) const fn file_pool(&mut self) -> &mut FilePool {
-        &mut self.file_pool
-    }
-
-    pub(crate) const fn ballast(&mut self) -> &mut Ballast {
-        &mut self.ballast
     }
 
     pub(super) const fn is_full(&self) -> bool {
@@ -237,10 +229,6 @@ impl SpaceReserve {
             }
             room => room,
         }
-    }
-
-    pub(super) const fn set_filling(&mut self, is_filling: bool) {
-        self.is_filling = is_filling;
     }
 
     #[cold]

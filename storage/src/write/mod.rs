@@ -391,7 +391,7 @@ impl Wal {
     fn should_yield_reclaimer(&self) -> bool {
         self.rewriter_waiters.load(Ordering::Relaxed) > 0
             || self.worker_wake.is_stopped()
-            || self.writer().tasks.has_backlog_request()
+            || !self.writer().tasks.backlogs.is_empty()
     }
 
     /// The length at which a segment is full.
@@ -483,7 +483,7 @@ impl Wal {
     fn finish_rotations(&self) {
         let _finishing = lock(&self.finishing);
         let mut writer = self.writer();
-        let rotations = writer.tasks.take_rotations();
+        let rotations = std::mem::take(&mut writer.tasks.rotations);
         if rotations.is_empty() {
             return;
         }
@@ -532,7 +532,7 @@ impl Writer {
     /// The pool of files for future segments, set up for the files that the log can use now.
     pub(crate) fn file_pool(&mut self) -> &mut FilePool {
         let len_max = if self.stream.is_large() { self.stream.segment_len() } else { 0 };
-        let pool = self.space.file_pool();
+        let pool = &mut self.space.file_pool;
         pool.set_file_len_max(len_max);
         pool
     }

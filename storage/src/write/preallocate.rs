@@ -95,28 +95,28 @@ impl Preallocator {
     fn recycle_trimmed(&mut self, wal: &Wal) -> Result<()> {
         let newest = {
             let Writer { space, stream, .. } = &mut *wal.writer();
-            space.file_pool().wants_sync(stream.active().id())
+            space.file_pool.wants_sync(stream.active().id())
         };
         if let Some(newest) = newest {
             // DURABILITY: the removal of the old names, before the files are overwritten.
             if !wal.options.omitted_sync.is(SyncPoint::LostName) {
                 wal.fs.sync_dir(Dir::Root).map_err(|e| Error::io("sync", wal.fs.root(), e))?;
             }
-            wal.writer().space.file_pool().synced(newest);
+            wal.writer().space.file_pool.synced(newest);
         }
         // Complete a partial file first, if zero-filling continues and the pool has room for it.
         // The pool is then one file ahead of the trims, wherever in a segment they happen.
         let is_filling = {
             let Writer { space, stream, .. } = &mut *wal.writer();
-            !stream.has_large_syncs() && space.file_pool().has_room()
+            !stream.has_large_syncs() && space.file_pool.has_room()
         };
         let keeps_partial = self.partial.as_ref().is_some_and(|file| file.recycled || is_filling);
-        if keeps_partial || wal.writer().space.file_pool().is_ready() {
+        if keeps_partial || wal.writer().space.file_pool.is_ready() {
             return Ok(());
         }
         let next = || {
             let Writer { space, stream, .. } = &mut *wal.writer();
-            space.file_pool().take_recyclable(stream.active().id())
+            space.file_pool.take_recyclable(stream.active().id())
         };
         let Some(blank) = reuse(&*wal.fs, next) else { return Ok(()) };
         let blank = self.replace_partial(wal, blank);
@@ -125,7 +125,7 @@ impl Preallocator {
         // Nothing is zero-filled while syncs are large, so a short file is ready as it is.
         let Writer { space, stream, .. } = &mut *wal.writer();
         if stream.has_large_syncs() {
-            self.finish(space.file_pool());
+            self.finish(&mut space.file_pool);
         }
         Ok(())
     }
@@ -134,7 +134,7 @@ impl Preallocator {
     /// partial file. A new partial file needs no room: [`Self::recycle_trimmed`] replaces it.
     fn delete_excess(&self, wal: &Wal) {
         let preparing = usize::from(self.partial.as_ref().is_some_and(|file| file.recycled));
-        let excess = wal.writer().space.file_pool().take_excess(preparing);
+        let excess = wal.writer().space.file_pool.take_excess(preparing);
         for file in excess {
             file.delete(&*wal.fs);
         }
@@ -194,7 +194,7 @@ impl Preallocator {
             self.due_len = 0;
         }
         // Skip zero-filling if each sync flushes many bytes: it writes every byte twice.
-        if space.file_pool().is_ready() || !idle && stream.has_large_syncs() {
+        if space.file_pool.is_ready() || !idle && stream.has_large_syncs() {
             return None;
         }
         if space.lacks_ballast() || !stream.is_large() {
@@ -229,7 +229,7 @@ impl Preallocator {
         if result.is_err() {
             self.release(wal);
         } else if self.partial.as_ref().is_some_and(|file| file.len >= wal.segment_len()) {
-            self.finish(wal.writer().space.file_pool());
+            self.finish(&mut wal.writer().space.file_pool);
         }
         result
     }
@@ -246,7 +246,7 @@ impl Preallocator {
     /// Deletes the partial file. Work on another file starts from nothing, at the pace of the writer.
     pub(super) fn release(&mut self, wal: &Wal) {
         if !is_released(wal) {
-            wal.with_space(|space, _| space.file_pool().release_partial());
+            wal.with_space(|space, _| space.file_pool.release_partial());
         }
         self.partial = None;
         self.due_len = 0;
@@ -264,8 +264,8 @@ impl Preallocator {
     /// Makes `blank` the partial file, and deletes the previous one.
     fn replace_partial(&mut self, wal: &Wal, blank: BlankFile) -> &mut BlankFile {
         let mut writer = wal.writer();
-        let is_previous_named = writer.space.file_pool().end_partial();
-        writer.space.file_pool().begin_partial(&blank);
+        let is_previous_named = writer.space.file_pool.end_partial();
+        writer.space.file_pool.begin_partial(&blank);
         drop(writer);
         if let Some(previous) = self.partial.take()
             && is_previous_named
@@ -279,7 +279,7 @@ impl Preallocator {
 
 /// Whether the pool has no partial file. If the worker has one, it was deleted to free space.
 fn is_released(wal: &Wal) -> bool {
-    !wal.writer().space.file_pool().has_partial()
+    !wal.writer().space.file_pool.has_partial()
 }
 
 /// Zero-fills one step of the active segment, if less than a step of zeros is left for the writer.
@@ -298,14 +298,14 @@ fn fill_active(wal: &Wal) -> Result<()> {
         return Ok(());
     }
     let size = stream.file_len_for(due);
-    space.set_filling(true);
+    space.is_filling = true;
     drop(writer);
     let filled = (0..step.min(size.saturating_sub(from)).div_ceil(FILL_STEP))
         .take_while(|_| !wal.worker_wake.is_stopped())
         .try_for_each(|_| {
             segment.fill_step(size, FILL_STEP - segment.preallocated_len() % FILL_STEP)
         });
-    wal.writer().space.set_filling(false);
+    wal.writer().space.is_filling = false;
     filled?;
     // DURABILITY: only a hint that shortens the next sync of batches. The range is empty if the
     // segment has been sealed and shortened meanwhile.

@@ -97,14 +97,14 @@ impl Wal {
     }
 
     fn reduce_requested_backlogs(&self, now: Instant) -> Result<()> {
-        if !self.writer().tasks.has_backlog_request() {
+        if self.writer().tasks.backlogs.is_empty() {
             return Ok(());
         }
         // Other requests must not wait for the lock. If the worker has it, that yields it and then
         // serves these requests itself.
         let Some(mut reclaimer) = self.try_reclaimer() else { return Ok(()) };
         self.health.check_poison()?;
-        let backlogs = self.writer().tasks.take_backlogs();
+        let backlogs = std::mem::take(&mut self.writer().tasks.backlogs);
         let mut result = Ok(());
         for backlog in backlogs {
             let Backlog::Segments(cost) = backlog else {

@@ -292,14 +292,14 @@ impl<'a> Rotator<'a> {
     /// Creates the successor in a preallocated, recycled or new file.
     fn create_in_free_space(&mut self, handover: &Handover) -> Result<Successor, CreateError> {
         let active = self.active().id();
-        let blank = self.writer.space.file_pool().take(active);
+        let blank = self.writer.space.file_pool.take(active);
         let mut successor = self.create(handover, blank, None);
         if matches!(&successor, Err(CreateError::BeforeRename(e)) if e.is_not_found()) {
             // Another program has deleted the preallocated file.
             successor = self.create(handover, None, None);
         }
         if matches!(&successor, Err(CreateError::BeforeRename(Error::Full { .. })))
-            && self.writer.space.file_pool().release_all()
+            && self.writer.space.file_pool.release_all()
         {
             successor = self.create(handover, None, None);
         }
@@ -338,7 +338,7 @@ impl<'a> Rotator<'a> {
             segment_len: writer.stream.segment_len(),
         };
         let factory = SegmentFactory::of(self.wal);
-        let ballast = self.writer.space.ballast();
+        let ballast = &mut self.writer.space.ballast;
         Ok(Successor {
             created: factory.create(&plan, blank, room, Some(ballast))?,
             groups,
@@ -398,11 +398,11 @@ impl<'a> Rotator<'a> {
         let segment = Arc::clone(writer.stream.active());
         let last_seq = writer.stream.offsets().seq();
         wal.watermark.advance(last_seq);
-        writer.tasks.record_rotation(rotation);
+        writer.tasks.rotations.push(rotation);
         if writer.groups.count() == 1 || !wal.options.background || writer.space.is_full() {
             // Move all groups to the new segment now instead of leaving that to the worker. With
             // one group this is cheap, and on a full disk the old files must be closed right away.
-            for rotation in writer.tasks.take_rotations() {
+            for rotation in std::mem::take(&mut writer.tasks.rotations) {
                 rotation.finish(&segment, &wal.indexes);
             }
         }
@@ -429,7 +429,7 @@ impl<'a> Rotator<'a> {
         // DURABILITY: no directory sync: if the name reappears, the chain skips it and the next
         // open deletes it.
         let is_gone = old.mark_unlinked().is_ok()
-            && (space.is_full() && space.ballast().recycle(&name, old.disk_len(), Some(old))
+            && (space.is_full() && space.ballast.recycle(&name, old.disk_len(), Some(old))
                 || self.wal.fs.unlink(Dir::Root, &name).is_ok());
         if !is_gone {
             old.mark_suspect();

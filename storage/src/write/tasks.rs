@@ -73,10 +73,10 @@ pub(super) struct Failure {
 #[derive(Debug, Default)]
 pub(super) struct PendingTasks {
     /// Rotations after which the groups have not been moved to the new segment.
-    rotations: Vec<Rotation>,
+    pub(super) rotations: Vec<Rotation>,
     pub(super) steps: BTreeSet<Step>,
     /// The reclamation that throttled calls of `try_write` wait for.
-    backlogs: BTreeSet<Backlog>,
+    pub(super) backlogs: BTreeSet<Backlog>,
     /// Every `try_write` of a class that needs the same step under the same conditions returns its
     /// error, until another attempt succeeds.
     pub(super) failures: BTreeMap<SpaceClass, Failure>,
@@ -117,18 +117,6 @@ impl PendingTasks {
         }
     }
 
-    pub(super) fn request_reclamation(&mut self, backlog: Backlog) {
-        self.backlogs.insert(backlog);
-    }
-
-    pub(super) fn has_backlog_request(&self) -> bool {
-        !self.backlogs.is_empty()
-    }
-
-    pub(super) fn take_backlogs(&mut self) -> BTreeSet<Backlog> {
-        std::mem::take(&mut self.backlogs)
-    }
-
     /// Requests the failed steps again, so that no error outlives its cause for long. For a full
     /// disk, the conditions already show whether it still is.
     pub(super) fn retry_failures(&mut self, now: Conditions) {
@@ -143,18 +131,6 @@ impl PendingTasks {
     pub(super) fn record_failed_write(&mut self, error: &Error) {
         self.failed_writes = self.failed_writes.saturating_add(1);
         self.write_failure = Some(error.duplicate());
-    }
-
-    pub(super) fn record_rotation(&mut self, rotation: Rotation) {
-        self.rotations.push(rotation);
-    }
-
-    pub(super) const fn has_rotations(&self) -> bool {
-        !self.rotations.is_empty()
-    }
-
-    pub(super) fn take_rotations(&mut self) -> Vec<Rotation> {
-        std::mem::take(&mut self.rotations)
     }
 
     pub(super) const fn writes(&self) -> u64 {

@@ -372,8 +372,8 @@ fn the_next_segment_after_a_trim_uses_the_trimmed_file() {
     trim(&mut log);
     let started = Instant::now();
     let is_ready = || {
-        let mut writer = log.wal().writer();
-        writer.space.file_pool().is_ready() && pool_files(&fs).len() == 1
+        let writer = log.wal().writer();
+        writer.space.file_pool.is_ready() && pool_files(&fs).len() == 1
     };
     while !is_ready() {
         assert!(started.elapsed().as_secs() < 20, "{:?}", fs.names(Dir::Tmp));

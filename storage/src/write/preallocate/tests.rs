@@ -42,7 +42,7 @@ fn fill_to(log: &mut Log, offset: u64) {
 /// the most zero-fill writes in one round, and the number of syncs.
 fn fill_next_file(fs: &SimFs, log: &mut Log, preallocator: &mut Preallocator) -> (u64, u64) {
     let (mut most, mut syncs) = (0, 0);
-    while !log.wal().writer().space.file_pool().is_ready() {
+    while !log.wal().writer().space.file_pool.is_ready() {
         assert_eq!(log.incarnation(), 1, "the file is complete before it is needed");
         append_synced(log, SMALL, 1);
         fill_active(log.wal()).unwrap();
@@ -102,7 +102,7 @@ fn an_idle_log_completes_the_next_file_and_syncs_after_every_256_kib() {
     fill_active(log.wal()).unwrap();
     let (writes, syncs) = (fs.count(Call::Write), fs.count(Call::Sync));
     Preallocator::default().prepare_next_file(log.wal(), true).unwrap();
-    assert!(log.wal().writer().space.file_pool().is_ready());
+    assert!(log.wal().writer().space.file_pool.is_ready());
     assert_eq!((fs.count(Call::Write) - writes, fs.count(Call::Sync) - syncs), (64, 16));
 }
 
@@ -324,8 +324,8 @@ fn nearly_full(is_complete: bool) -> (SimFs, Groups, Log) {
     if is_complete {
         log.run_worker(Duration::from_secs(1));
     }
-    let mut writer = log.wal().writer();
-    let pool = writer.space.file_pool();
+    let writer = log.wal().writer();
+    let pool = &writer.space.file_pool;
     assert_eq!((pool.is_ready(), pool.has_partial()), (is_complete, !is_complete));
     drop(writer);
     fs.set_capacity(Some(fs.used() + MIB / 16));
@@ -340,7 +340,7 @@ fn a_partial_file_gives_up_its_space_like_a_complete_one() {
         groups.add_all(1..600).unwrap();
         // The worker must not continue with the released file.
         log.run_worker(Duration::from_secs(1));
-        assert!(!log.wal().writer().space.file_pool().has_partial());
+        assert!(!log.wal().writer().space.file_pool.has_partial());
 
         let (fs, _groups, mut log) = nearly_full(is_complete);
         fs.set_capacity(Some(fs.used() + 2 * MIB));

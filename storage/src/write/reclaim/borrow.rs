@@ -106,8 +106,8 @@ impl Reclaimer<'_> {
         self.wal.with_space(|space, stream| {
             let missing =
                 |space: &SpaceReserve| needed.saturating_add_signed(-space.spare_len(stream));
-            let len = space.ballast().pool_len() + missing(space);
-            space.ballast().grow_pool_toward(len);
+            let len = space.ballast.pool_len() + missing(space);
+            space.ballast.grow_pool_toward(len);
             missing(space)
         })
     }

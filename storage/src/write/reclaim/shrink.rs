@@ -69,11 +69,11 @@ impl Reclaimer<'_> {
         self.wal.with_space(|space, stream| {
             // Without this, the files of a slow writer would soon look like those after a burst.
             stream.restart_growth();
-            let spare_len = space.file_pool().disk_len() + space.ballast().pool_len();
-            let spare_len = spare_len.saturating_sub(space.ballast().rename_len());
+            let spare_len = space.file_pool.disk_len() + space.ballast.pool_len();
+            let spare_len = spare_len.saturating_sub(space.ballast.rename_len());
             let is_due = usage.should_shrink(spare_len, self.wal.options.shrink_slack, rate);
             if is_due {
-                space.file_pool().release_all();
+                space.file_pool.release_all();
             }
             is_due
         })

@@ -92,7 +92,7 @@ impl Writer {
 
     /// The tail of the staged rotation, unless nothing is left but to cancel it.
     pub(in crate::write) fn live_tail(&mut self) -> Option<&mut Tail> {
-        if !self.is_writable() || !self.space.file_pool().has_staged() {
+        if !self.is_writable() || !self.space.file_pool.has_staged() {
             // The pool releases the staged file when the disk needs its space.
             return None;
         }
@@ -102,7 +102,7 @@ impl Writer {
     /// Stops recording the tail, and deletes the staged file.
     pub(in crate::write) fn cancel_staging(&mut self) {
         self.staging.tail = None;
-        self.space.file_pool().release_staged();
+        self.space.file_pool.release_staged();
     }
 }
 
@@ -238,11 +238,11 @@ fn begin(wal: &Wal) -> Result<Option<StagedRotation>> {
     // Only rotations use this name. The worker may at any time replace a file with the name of a
     // preallocated one.
     let name = segment_name(old.id() + 1);
-    let blank = match space.file_pool().take(old.id()) {
+    let blank = match space.file_pool.take(old.id()) {
         Some(blank) => blank.renamed(&*wal.fs, name)?,
         None => BlankFile::create(&*wal.fs, name)?,
     };
-    space.file_pool().begin_staged(&blank);
+    space.file_pool.begin_staged(&blank);
     let end = stream.offsets().end();
     let mut lead = stream.rotation_lead();
     if stream.has_bulk_writes() {

@@ -37,7 +37,7 @@ impl Rotator<'_> {
             return Err(CreateError::BeforeRename(full));
         }
         let layout = space.layout(stream);
-        if space.ballast().standby_count() == 0 {
+        if space.ballast.standby_count() == 0 {
             self.release_sealed_tails();
         }
         let long_standby = self.replace_rewrites(handover, layout);
@@ -53,7 +53,7 @@ impl Rotator<'_> {
         let blank = long_standby.or_else(|| {
             let may_take = handover.tail_len() <= layout.standby_capacity()
                 && (replaces || space.complete_standby(stream) || class == SpaceClass::Reclaim);
-            if may_take { space.ballast().take_standby() } else { None }
+            if may_take { space.ballast.take_standby() } else { None }
         });
         // Without a standby file, a minimal segment may still fit in the remaining free space.
         let room = Some(TRIM_BLOCKS * self.wal.fs.block());
@@ -96,7 +96,7 @@ impl Rotator<'_> {
         let replacement = self.replacement(layout.long_segment_len());
         let replacement = replacement.filter(|it| it.tail_len() > layout.copied_len_max())?;
         let mut lens = layout.replacement_lens(replacement.tail_len()).into_iter();
-        let blank = lens.find_map(|len| self.writer.space.ballast().take_long_standby(len))?;
+        let blank = lens.find_map(|len| self.writer.space.ballast.take_long_standby(len))?;
         *handover = replacement;
         Some(blank)
     }

@@ -88,8 +88,8 @@ impl Rotator<'_> {
         successor.raise_preallocated_len(built.preallocated_len);
 
         self.writer.staging.tail = None;
-        self.writer.space.file_pool().end_staged();
-        let ballast = Some(self.writer.space.ballast());
+        self.writer.space.file_pool.end_staged();
+        let ballast = Some(&mut self.writer.space.ballast);
         let installed = SegmentFactory::of(wal).install(&blank, successor.id(), ballast);
         installed.map_err(|failure| self.creation_error(failure))?;
 
