@@ -70,9 +70,8 @@ impl FileInUse {
 pub(crate) struct TrimmedFile {
     name: String,
     segment: Arc<Segment>,
-    /// The segment that was active when the file was renamed. The next rotation syncs the
-    /// directory, which makes the rename durable. `None` once another directory sync has done so.
-    since: Option<SegmentId>,
+    /// Whether the rename is durable; see [`FilePool::synced`].
+    is_synced: bool,
 }
 
 impl TrimmedFile {
@@ -82,11 +81,6 @@ impl TrimmedFile {
 
     fn has_reader(&self) -> bool {
         Arc::strong_count(&self.segment) > 1
-    }
-
-    /// Whether the rename is durable, given that `active` is the active segment.
-    fn is_recyclable(&self, active: SegmentId) -> bool {
-        self.since.is_none_or(|since| active > since)
     }
 }
 
@@ -214,9 +208,9 @@ impl FilePool {
         deleted
     }
 
-    /// Moves a trimmed segment's file to `tmp/` for recycling. `active` is the active segment.
+    /// Moves a trimmed segment's file to `tmp/` for recycling.
     /// Returns false if the caller should delete the file instead.
-    pub(crate) fn recycle(&mut self, segment: &Arc<Segment>, active: SegmentId) -> bool {
+    pub(crate) fn recycle(&mut self, segment: &Arc<Segment>) -> bool {
         // A file of another size or from an earlier process may have unwritten blocks. A suspect
         // file, such as one whose sync failed, may have unreadable blocks.
         let fits = segment.created_by_process && segment.preallocated_len() <= self.file_len_max;
@@ -241,8 +235,7 @@ impl FilePool {
             remove(&*self.fs, &name);
             return false;
         }
-        let since = Some(active);
-        self.waiting.push(TrimmedFile { name, segment: Arc::clone(segment), since });
+        self.waiting.push(TrimmedFile { name, segment: Arc::clone(segment), is_synced: false });
         let count = self.waiting.len();
         debug_assert!(count <= self.options.reuse_files, "{count} trimmed files exceed the limit");
         true
@@ -250,9 +243,8 @@ impl FilePool {
 
     /// The id of the newest trimmed segment whose file a directory sync would make recyclable.
     /// Returns `None` if there is none, or if a file is ready anyway.
-    pub(crate) fn wants_sync(&self, active: SegmentId) -> Option<SegmentId> {
-        let mut unsynced = self.waiting.iter().filter(|file| !file.is_recyclable(active));
-        let newest = unsynced.next_back()?;
+    pub(crate) fn wants_sync(&self) -> Option<SegmentId> {
+        let newest = self.waiting.iter().rfind(|file| !file.is_synced)?;
         if self.is_ready() { None } else { Some(newest.segment.id()) }
     }
 
@@ -260,7 +252,7 @@ impl FilePool {
     pub(crate) fn synced(&mut self, newest: SegmentId) {
         let synced = self.waiting.iter_mut().filter(|file| file.segment.id() <= newest);
         for file in synced {
-            file.since = None;
+            file.is_synced = true;
         }
     }
 
@@ -292,22 +284,21 @@ impl FilePool {
         had_partial || had_staged || !deleted.is_empty()
     }
 
-    /// Takes the oldest file that may be overwritten, given that `active` is the active segment.
-    pub(crate) fn take_recyclable(&mut self, active: SegmentId) -> Option<TrimmedFile> {
+    /// Takes the oldest file that may be overwritten.
+    pub(crate) fn take_recyclable(&mut self) -> Option<TrimmedFile> {
         // DURABILITY: the rename is durable once a later rotation, or the background worker, has
         // synced the directory.
-        let is_recyclable = |file: &TrimmedFile| {
-            file.is_recyclable(active) || self.options.omitted_sync.is(SyncPoint::LostName)
-        };
-        let at = self.waiting.iter().position(|file| is_recyclable(file) && !file.has_reader())?;
+        let omits_sync = self.options.omitted_sync.is(SyncPoint::LostName);
+        let is_recyclable = |it: &TrimmedFile| (it.is_synced || omits_sync) && !it.has_reader();
+        let at = self.waiting.iter().position(is_recyclable)?;
         Some(self.waiting.remove(at))
     }
 
-    /// Takes a file for the segment after `active`, if one is available.
-    pub(crate) fn take(&mut self, active: SegmentId) -> Option<BlankFile> {
+    /// Takes a file for the next segment, if one is available.
+    pub(crate) fn take(&mut self) -> Option<BlankFile> {
         let fs = Arc::clone(&self.fs);
         let ready = self.ready.pop();
-        let mut blank = ready.or_else(|| reuse(&*fs, || self.take_recyclable(active)))?;
+        let mut blank = ready.or_else(|| reuse(&*fs, || self.take_recyclable()))?;
         if let Err(e) = check_unchanged(&*fs, &blank) {
             tracing::warn!(name = blank.name, error = %e, "cannot use a prepared file; deleting it");
             remove(&*fs, &blank.name);

@@ -145,10 +145,9 @@ impl Deleter {
         let versions =
             tasks.rotations.is_empty().then(|| self.read_shared.recent().take_versions());
         let segment = stream.pop_oldest();
-        let active = stream.active().id();
         let is_recycled = !writer.space.is_full()
             && segment.mark_unlinked().is_ok()
-            && writer.file_pool().recycle(&segment, active);
+            && writer.file_pool().recycle(&segment);
         self.is_unlinking.store(true, Ordering::Release);
         drop(io);
         drop(writer);

@@ -93,10 +93,7 @@ impl Preallocator {
 
     /// Prepares the next file from a trimmed segment, if there is one, to avoid zero-filling.
     fn recycle_trimmed(&mut self, wal: &Wal) -> Result<()> {
-        let newest = {
-            let Writer { space, stream, .. } = &mut *wal.writer();
-            space.file_pool.wants_sync(stream.active().id())
-        };
+        let newest = wal.writer().space.file_pool.wants_sync();
         if let Some(newest) = newest {
             // DURABILITY: the removal of the old names, before the files are overwritten.
             if !wal.options.omitted_sync.is(SyncPoint::LostName) {
@@ -114,10 +111,7 @@ impl Preallocator {
         if keeps_partial || wal.writer().space.file_pool.is_ready() {
             return Ok(());
         }
-        let next = || {
-            let Writer { space, stream, .. } = &mut *wal.writer();
-            space.file_pool.take_recyclable(stream.active().id())
-        };
+        let next = || wal.writer().space.file_pool.take_recyclable();
         let Some(blank) = reuse(&*wal.fs, next) else { return Ok(()) };
         let blank = self.replace_partial(wal, blank);
         let read = blank.read_page_checksums(&*wal.fs, keep_reading(wal));

@@ -291,8 +291,7 @@ impl<'a> Rotator<'a> {
 
     /// Creates the successor in a preallocated, recycled or new file.
     fn create_in_free_space(&mut self, handover: &Handover) -> Result<Successor, CreateError> {
-        let active = self.active().id();
-        let blank = self.writer.space.file_pool.take(active);
+        let blank = self.writer.space.file_pool.take();
         let mut successor = self.create(handover, blank, None);
         if matches!(&successor, Err(CreateError::BeforeRename(e)) if e.is_not_found()) {
             // Another program has deleted the preallocated file.
@@ -398,6 +397,9 @@ impl<'a> Rotator<'a> {
         let segment = Arc::clone(writer.stream.active());
         let last_seq = writer.stream.offsets().seq();
         wal.watermark.advance(last_seq);
+        // DURABILITY: the directory was synced for the successor's name. Trimmed files are renamed
+        // under the writer lock, which has been held since, so that sync has covered them all.
+        writer.space.file_pool.synced(segment.id());
         writer.tasks.rotations.push(rotation);
         if writer.groups.count() == 1 || !wal.options.background || writer.space.is_full() {
             // Move all groups to the new segment now instead of leaving that to the worker. With

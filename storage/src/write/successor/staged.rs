@@ -238,7 +238,7 @@ fn begin(wal: &Wal) -> Result<Option<StagedRotation>> {
     // Only rotations use this name. The worker may at any time replace a file with the name of a
     // preallocated one.
     let name = segment_name(old.id() + 1);
-    let blank = match space.file_pool.take(old.id()) {
+    let blank = match space.file_pool.take() {
         Some(blank) => blank.renamed(&*wal.fs, name)?,
         None => BlankFile::create(&*wal.fs, name)?,
     };
