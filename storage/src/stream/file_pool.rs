@@ -43,25 +43,39 @@ pub(crate) struct FilePool {
     waiting: Vec<TrimmedFile>,
     /// The file that the background worker is preparing. The worker does its I/O without a lock, so
     /// it must ask whether the file has been released meanwhile.
-    partial: Option<FileInUse>,
+    pub(crate) partial: FileInUse,
     /// Likewise, the file that a staged rotation is writing.
-    staged: Option<FileInUse>,
+    pub(crate) staged: FileInUse,
 }
 
-/// The name of a file that another thread writes without the writer lock, and a handle of it.
-#[derive(Debug)]
-struct FileInUse(String, Arc<dyn File>);
+/// The name and a handle of a file that another thread writes without the writer lock, if any.
+#[derive(Debug, Default)]
+pub(crate) struct FileInUse(Option<(String, Arc<dyn File>)>);
 
 impl FileInUse {
-    fn of(blank: &BlankFile) -> Self {
-        Self(blank.name.clone(), Arc::clone(&blank.file))
+    /// Records the file, so that a full disk can take its space.
+    pub(crate) fn begin(&mut self, blank: &BlankFile) {
+        debug_assert!(!self.exists(), "tmp/{} displaces a file in use", blank.name);
+        self.0 = Some((blank.name.clone(), Arc::clone(&blank.file)));
     }
 
-    fn delete(self, fs: &dyn Fs) {
-        remove(fs, &self.0);
+    pub(crate) const fn exists(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Leaves the file to the thread that writes it. Returns false if it has been released.
+    pub(crate) fn end(&mut self) -> bool {
+        self.0.take().is_some()
+    }
+
+    /// Deletes the file. Returns false if there was none.
+    pub(crate) fn release(&mut self, fs: &dyn Fs) -> bool {
+        let Some((name, file)) = self.0.take() else { return false };
+        remove(fs, &name);
         // If this fails, the space is freed once the other thread has closed the file.
         // DURABILITY: no sync, because nothing depends on the file.
-        let _ = self.1.truncate(0);
+        let _ = file.truncate(0);
+        true
     }
 }
 
@@ -92,8 +106,8 @@ impl FilePool {
             file_len_max: options.segment_size,
             ready: Vec::new(),
             waiting: Vec::new(),
-            partial: None,
-            staged: None,
+            partial: FileInUse::default(),
+            staged: FileInUse::default(),
         }
     }
 
@@ -114,7 +128,7 @@ impl FilePool {
     pub(crate) fn disk_len(&self) -> u64 {
         let ready: u64 = self.ready.iter().map(|blank| blank.len).sum();
         let waiting: u64 = self.waiting.iter().map(|file| file.segment.disk_len()).sum();
-        let partial = if self.has_partial() { self.options.segment_size } else { 0 };
+        let partial = if self.partial.exists() { self.options.segment_size } else { 0 };
         ready + waiting + partial
     }
 
@@ -133,46 +147,6 @@ impl FilePool {
         self.ready.push(blank);
     }
 
-    /// Records the file that the worker is preparing, so that a full disk can take its space.
-    pub(crate) fn begin_partial(&mut self, blank: &BlankFile) {
-        debug_assert!(!self.has_partial(), "tmp/{} is a second partial file", blank.name);
-        self.partial = Some(FileInUse::of(blank));
-    }
-
-    pub(crate) const fn has_partial(&self) -> bool {
-        self.partial.is_some()
-    }
-
-    /// Leaves the partial file to the worker. Returns false if it has been released.
-    pub(crate) fn end_partial(&mut self) -> bool {
-        self.partial.take().is_some()
-    }
-
-    /// Deletes the partial file. Returns false if there was none.
-    pub(crate) fn release_partial(&mut self) -> bool {
-        self.partial.take().map(|file| file.delete(&*self.fs)).is_some()
-    }
-
-    /// Records the file of a staged rotation, so that a full disk can take its space.
-    pub(crate) fn begin_staged(&mut self, blank: &BlankFile) {
-        debug_assert!(!self.has_staged(), "tmp/{} is a second staged file", blank.name);
-        self.staged = Some(FileInUse::of(blank));
-    }
-
-    pub(crate) const fn has_staged(&self) -> bool {
-        self.staged.is_some()
-    }
-
-    /// Leaves the staged file to the rotation, which is about to rename it.
-    pub(crate) fn end_staged(&mut self) {
-        self.staged = None;
-    }
-
-    /// Deletes the staged file. Returns false if there was none.
-    pub(crate) fn release_staged(&mut self) -> bool {
-        self.staged.take().map(|file| file.delete(&*self.fs)).is_some()
-    }
-
     /// Whether a file in `tmp/` is a pool file from an earlier open that may be overwritten.
     pub(crate) fn may_adopt(&self, name: &str, len: u64) -> bool {
         let is_spare = PoolFile::parse(name).is_some_and(|kind| kind != PoolFile::Mapped);
@@ -187,20 +161,15 @@ impl FilePool {
     pub(crate) fn adopt(&mut self, names: Vec<String>) -> Vec<String> {
         let mut deleted = Vec::new();
         for name in names {
-            let blank = if self.ready.len() < self.capacity() {
-                recycle_leftover(&*self.fs, &name).unwrap_or_else(|e| {
+            if self.ready.len() < self.capacity()
+                && let Ok(Some(blank)) = recycle_leftover(&*self.fs, &name).inspect_err(|e| {
                     tracing::debug!(name, error = %e, "cannot recycle a file in tmp/; deleting it");
-                    None
                 })
+            {
+                self.ready.push(blank);
             } else {
-                None
-            };
-            match blank {
-                Some(blank) => self.ready.push(blank),
-                None => {
-                    remove(&*self.fs, &name);
-                    deleted.push(format!("tmp/{name}"));
-                }
+                remove(&*self.fs, &name);
+                deleted.push(format!("tmp/{name}"));
             }
         }
         // Use the file with the most written blocks first.
@@ -279,8 +248,8 @@ impl FilePool {
         for name in deleted.iter() {
             remove(&*self.fs, name);
         }
-        let had_partial = self.release_partial();
-        let had_staged = self.release_staged();
+        let had_partial = self.partial.release(&*self.fs);
+        let had_staged = self.staged.release(&*self.fs);
         had_partial || had_staged || !deleted.is_empty()
     }
 

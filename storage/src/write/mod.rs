@@ -510,7 +510,7 @@ impl Wal {
             // after the directory lock is released.
             let _sync_guard = self.sync_lock();
             let mut writer = self.writer();
-            stager.cancel(&mut writer);
+            stager.cancel(self, &mut writer);
             if let Err(e) = writer.stream.flush() {
                 tracing::warn!(error = %e, "failed to write buffered batches at shutdown");
             }

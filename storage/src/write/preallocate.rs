@@ -231,7 +231,7 @@ impl Preallocator {
     /// Makes the partial file ready for use, unless the pool has released it.
     fn finish(&mut self, pool: &mut FilePool) {
         if let Some(file) = self.partial.take()
-            && pool.end_partial()
+            && pool.partial.end()
         {
             pool.put(file);
         }
@@ -240,7 +240,7 @@ impl Preallocator {
     /// Deletes the partial file. Work on another file starts from nothing, at the pace of the writer.
     pub(super) fn release(&mut self, wal: &Wal) {
         if !is_released(wal) {
-            wal.with_space(|space, _| space.file_pool.release_partial());
+            wal.with_space(|space, _| space.file_pool.partial.release(&*wal.fs));
         }
         self.partial = None;
         self.due_len = 0;
@@ -258,8 +258,8 @@ impl Preallocator {
     /// Makes `blank` the partial file, and deletes the previous one.
     fn replace_partial(&mut self, wal: &Wal, blank: BlankFile) -> &mut BlankFile {
         let mut writer = wal.writer();
-        let is_previous_named = writer.space.file_pool.end_partial();
-        writer.space.file_pool.begin_partial(&blank);
+        let is_previous_named = writer.space.file_pool.partial.end();
+        writer.space.file_pool.partial.begin(&blank);
         drop(writer);
         if let Some(previous) = self.partial.take()
             && is_previous_named
@@ -273,7 +273,7 @@ impl Preallocator {
 
 /// Whether the pool has no partial file. If the worker has one, it was deleted to free space.
 fn is_released(wal: &Wal) -> bool {
-    !wal.writer().space.file_pool.has_partial()
+    !wal.writer().space.file_pool.partial.exists()
 }
 
 /// Zero-fills one step of the active segment, if less than a step of zeros is left for the writer.

@@ -236,7 +236,7 @@ impl<'a> Rotator<'a> {
             self.active().id()
         );
         let _io = wal.read_shared.pending_io.begin(IoSlot::Writer);
-        self.writer.cancel_staging();
+        self.writer.cancel_staging(wal);
         self.delete_if_full();
         let Writer { space, stream, .. } = &mut *self.writer;
         let admitted = space.admit_new_file(stream, class).map_err(CreateError::BeforeRename);

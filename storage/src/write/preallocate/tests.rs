@@ -326,7 +326,7 @@ fn nearly_full(is_complete: bool) -> (SimFs, Groups, Log) {
     }
     let writer = log.wal().writer();
     let pool = &writer.space.file_pool;
-    assert_eq!((pool.is_ready(), pool.has_partial()), (is_complete, !is_complete));
+    assert_eq!((pool.is_ready(), pool.partial.exists()), (is_complete, !is_complete));
     drop(writer);
     fs.set_capacity(Some(fs.used() + MIB / 16));
     (fs, groups, log)
@@ -340,7 +340,7 @@ fn a_partial_file_gives_up_its_space_like_a_complete_one() {
         groups.add_all(1..600).unwrap();
         // The worker must not continue with the released file.
         log.run_worker(Duration::from_secs(1));
-        assert!(!log.wal().writer().space.file_pool.has_partial());
+        assert!(!log.wal().writer().space.file_pool.partial.exists());
 
         let (fs, _groups, mut log) = nearly_full(is_complete);
         fs.set_capacity(Some(fs.used() + 2 * MIB));

@@ -92,7 +92,7 @@ impl Writer {
 
     /// The tail of the staged rotation, unless nothing is left but to cancel it.
     pub(in crate::write) fn live_tail(&mut self) -> Option<&mut Tail> {
-        if !self.is_writable() || !self.space.file_pool.has_staged() {
+        if !self.is_writable() || !self.space.file_pool.staged.exists() {
             // The pool releases the staged file when the disk needs its space.
             return None;
         }
@@ -100,9 +100,9 @@ impl Writer {
     }
 
     /// Stops recording the tail, and deletes the staged file.
-    pub(in crate::write) fn cancel_staging(&mut self) {
+    pub(in crate::write) fn cancel_staging(&mut self, wal: &Wal) {
         self.staging.tail = None;
-        self.space.file_pool.release_staged();
+        self.space.file_pool.staged.release(&*wal.fs);
     }
 }
 
@@ -204,15 +204,15 @@ impl Stager {
         }
         // After a panic in a step, the tail exists without a rotation too.
         if self.rotation.is_none() && wal.writer().staging.tail.is_some() {
-            wal.slow_writer().cancel_staging();
+            wal.slow_writer().cancel_staging(wal);
         }
         wal.step_ended.notify_all();
         self.rotation.is_some()
     }
 
     /// Ends the rotation, so that no step writes to its file after the directory is unlocked.
-    pub(in crate::write) fn cancel(&mut self, writer: &mut Writer) {
-        writer.cancel_staging();
+    pub(in crate::write) fn cancel(&mut self, wal: &Wal, writer: &mut Writer) {
+        writer.cancel_staging(wal);
         self.rotation = None;
     }
 }
@@ -242,7 +242,7 @@ fn begin(wal: &Wal) -> Result<Option<StagedRotation>> {
         Some(blank) => blank.renamed(&*wal.fs, name)?,
         None => BlankFile::create(&*wal.fs, name)?,
     };
-    space.file_pool.begin_staged(&blank);
+    space.file_pool.staged.begin(&blank);
     let end = stream.offsets().end();
     let mut lead = stream.rotation_lead();
     if stream.has_bulk_writes() {

@@ -88,7 +88,7 @@ impl Rotator<'_> {
         successor.raise_preallocated_len(built.preallocated_len);
 
         self.writer.staging.tail = None;
-        self.writer.space.file_pool.end_staged();
+        self.writer.space.file_pool.staged.end();
         let ballast = Some(&mut self.writer.space.ballast);
         let installed = SegmentFactory::of(wal).install(&blank, successor.id(), ballast);
         installed.map_err(|failure| self.creation_error(failure))?;
