@@ -69,6 +69,7 @@ use std::{
     ops::{Deref, DerefMut},
     sync::{
         Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard, TryLockError,
+        TryLockResult,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
@@ -344,10 +345,8 @@ impl Wal {
 
     /// Takes the writer lock, or fails with `WouldBlock` if a [`SlowWriter`] has or awaits it.
     fn try_writer(&self) -> Result<MutexGuard<'_, Writer>> {
-        match self.slow_io.try_read() {
-            Err(TryLockError::WouldBlock) => Err(Error::WouldBlock),
-            _no_slow_io => Ok(self.writer()),
-        }
+        let _no_slow_io = if_free(self.slow_io.try_read()).ok_or(Error::WouldBlock)?;
+        Ok(self.writer())
     }
 
     /// Does not wait for the disk.
@@ -375,15 +374,6 @@ impl Wal {
         let rewriter = lock(&self.rewriter);
         self.rewriter_waiters.fetch_sub(1, Ordering::Relaxed);
         Reclaimer::new(self, rewriter)
-    }
-
-    /// Takes the lock for a reclamation, unless one is running.
-    fn try_reclaimer(&self) -> Option<Reclaimer<'_>> {
-        match self.rewriter.try_lock() {
-            Ok(rewriter) => Some(Reclaimer::new(self, rewriter)),
-            Err(TryLockError::Poisoned(lock)) => Some(Reclaimer::new(self, lock.into_inner())),
-            Err(TryLockError::WouldBlock) => None,
-        }
     }
 
     /// Whether the worker should end its reclamation, because a write waits for the lock or the log
@@ -560,6 +550,15 @@ impl Deref for SlowWriter<'_> {
 impl DerefMut for SlowWriter<'_> {
     fn deref_mut(&mut self) -> &mut Writer {
         &mut self.writer
+    }
+}
+
+/// The guard of a lock that was free, even if a thread has panicked while holding it.
+fn if_free<G>(attempt: TryLockResult<G>) -> Option<G> {
+    match attempt {
+        Ok(guard) => Some(guard),
+        Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
+        Err(TryLockError::WouldBlock) => None,
     }
 }
 

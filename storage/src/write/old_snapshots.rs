@@ -7,7 +7,7 @@
 
 use std::{
     ops::RangeInclusive,
-    sync::{PoisonError, RwLockReadGuard, RwLockWriteGuard, TryLockError},
+    sync::{PoisonError, RwLockReadGuard, TryLockError},
 };
 
 use crate::{
@@ -16,7 +16,7 @@ use crate::{
     failures::report,
     group::retention::ObsoleteSnapshots,
     read::published::PublishedLog,
-    write::{Wait, Wal, Writer},
+    write::{Wait, Wal, Writer, if_free},
 };
 
 pub(super) const ALL_GROUPS: RangeInclusive<GroupNumber> = 0..=GroupNumber::MAX;
@@ -32,7 +32,8 @@ impl Wal {
         mut continues: impl FnMut() -> bool,
     ) -> Option<GroupNumber> {
         loop {
-            let no_late_mark = self.exclude_late_marks()?;
+            // While a late mark is being written, the deletion is left for later.
+            let no_late_mark = if_free(self.late_marks.try_write())?;
             let obsolete = self.take_snapshots(&mut self.writer(), groups.clone(), GROUPS_PER_STEP);
             let last = *obsolete.last_key_value()?.0;
             let failed = self.unlink_snapshots(obsolete);
@@ -50,7 +51,7 @@ impl Wal {
 
     /// Deletes all obsolete snapshots under the writer lock, for a log without a worker.
     pub(super) fn delete_snapshots_locked(&self, writer: &mut Writer) {
-        let Some(_no_late_mark) = self.exclude_late_marks() else { return };
+        let Some(_no_late_mark) = if_free(self.late_marks.try_write()) else { return };
         let obsolete = self.take_snapshots(writer, ALL_GROUPS, usize::MAX);
         writer.retention.retry_snapshots(self.unlink_snapshots(obsolete));
     }
@@ -84,15 +85,6 @@ impl Wal {
             self.snapshots.of_group(log.number).open(mark.id)?;
         }
         Ok(Some(guard))
-    }
-
-    /// Returns `None` while a late mark is being written. The deletion is then left for later.
-    fn exclude_late_marks(&self) -> Option<RwLockWriteGuard<'_, ()>> {
-        match self.late_marks.try_write() {
-            Ok(guard) => Some(guard),
-            Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
-            Err(TryLockError::WouldBlock) => None,
-        }
     }
 
     fn take_snapshots(

@@ -15,7 +15,7 @@ use crate::{
     error::{Error, Result},
     group::SpaceClass,
     write::{
-        Wal, Writer,
+        Reclaimer, Wal, Writer, if_free,
         tasks::{Conditions, Failure, Step},
         throttle::Backlog,
     },
@@ -102,7 +102,8 @@ impl Wal {
         }
         // Other requests must not wait for the lock. If the worker has it, that yields it and then
         // serves these requests itself.
-        let Some(mut reclaimer) = self.try_reclaimer() else { return Ok(()) };
+        let Some(rewriter) = if_free(self.rewriter.try_lock()) else { return Ok(()) };
+        let mut reclaimer = Reclaimer::new(self, rewriter);
         self.health.check_poison()?;
         let backlogs = std::mem::take(&mut self.writer().tasks.backlogs);
         let mut result = Ok(());

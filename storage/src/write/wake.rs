@@ -1,9 +1,11 @@
 //! An interruptible sleep, which signals new work or shutdown to a background thread.
 
 use std::{
-    sync::{Condvar, Mutex, MutexGuard, PoisonError},
+    sync::{Condvar, Mutex, PoisonError},
     time::Duration,
 };
+
+use super::lock;
 
 /// Wakes or stops a sleeping thread.
 #[derive(Debug, Default)]
@@ -21,27 +23,27 @@ struct WakeState {
 impl Wake {
     /// Wakes the thread. If it is not sleeping, its next wait returns immediately.
     pub(crate) fn now(&self) {
-        self.lock().is_woken = true;
+        lock(&self.state).is_woken = true;
         self.changed.notify_all();
     }
 
     pub(crate) fn stop(&self) {
-        self.lock().stopped = true;
+        lock(&self.state).stopped = true;
         self.changed.notify_all();
     }
 
     /// Whether the next wait will return immediately, because of a call to [`Self::now`].
     pub(crate) fn is_woken(&self) -> bool {
-        self.lock().is_woken
+        lock(&self.state).is_woken
     }
 
     pub(crate) fn is_stopped(&self) -> bool {
-        self.lock().stopped
+        lock(&self.state).stopped
     }
 
     /// Sleeps until woken, for at most `pause`. Returns false once stopped.
     pub(crate) fn wait(&self, pause: Duration) -> bool {
-        let state = self.lock();
+        let state = lock(&self.state);
         let idle = |state: &mut WakeState| !state.is_woken && !state.stopped;
         let (mut state, _) = self
             .changed
@@ -49,9 +51,5 @@ impl Wake {
             .unwrap_or_else(PoisonError::into_inner);
         state.is_woken = false;
         !state.stopped
-    }
-
-    fn lock(&self) -> MutexGuard<'_, WakeState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

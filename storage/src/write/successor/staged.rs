@@ -31,7 +31,7 @@ mod steps;
 pub(in crate::write) mod tail;
 
 use std::{
-    sync::{Arc, MutexGuard, PoisonError, TryLockError},
+    sync::{Arc, MutexGuard},
     time::Duration,
 };
 
@@ -42,7 +42,7 @@ use crate::{
     layout::{SegmentId, segment_name},
     segment::build::BlankFile,
     stream::stall::IoSlot,
-    write::{Wait, Wal, Writer, lock, tasks::Step},
+    write::{Wait, Wal, Writer, if_free, lock, tasks::Step},
 };
 
 /// A write that waits for another thread's step checks again after this time at the latest.
@@ -143,7 +143,7 @@ impl Wal {
         if wait == Wait::No {
             return Err(self.request(&mut writer, Step::Staging));
         }
-        match self.try_stager() {
+        match if_free(self.stager.try_lock()) {
             Some(mut stager) => {
                 drop(writer);
                 stager.step(self);
@@ -180,14 +180,6 @@ impl Wal {
         drop(writer);
         while self.step_rotation() {}
         self.rotator().rotate_if_active(active, class)
-    }
-
-    fn try_stager(&self) -> Option<MutexGuard<'_, Stager>> {
-        match self.stager.try_lock() {
-            Ok(stager) => Some(stager),
-            Err(TryLockError::Poisoned(lock)) => Some(PoisonError::into_inner(lock)),
-            Err(TryLockError::WouldBlock) => None,
-        }
     }
 }
 
