@@ -418,9 +418,9 @@ impl Wal {
             tail.record(Some(&cached), marker_copy);
         }
         let evicted = self.read_shared.cache_batch(cached, &mut writer.stream);
-        writer.publish(write.group(0), &mut effect, offset);
+        writer.publish(write, 0, &mut effect, offset);
         for (at, effect) in (1..).zip(&mut others) {
-            writer.publish(write.group(at), effect, offset);
+            writer.publish(write, at, effect, offset);
         }
         let Writer { stream, groups, retention, space, tasks, last_written, .. } = writer;
         *last_written = segment;
@@ -443,22 +443,12 @@ impl Wal {
     }
 }
 
-/// One group of a [`BatchWrite`].
-#[derive(Clone, Copy)]
-struct GroupWrite<'a> {
-    log: &'a Arc<PublishedLog>,
-    part: &'a GroupOps<'a>,
-}
-
 impl<'a> BatchWrite<'a> {
-    const fn group(self, at: usize) -> GroupWrite<'a> {
-        GroupWrite { log: self.logs[at], part: &self.parts[at] }
-    }
-
     /// Advances a group to the `active` segment, and returns the record that reverts `effect`.
     #[inline(always)]
     fn undo(self, at: usize, active: &Arc<Segment>, effect: &Effect) -> Undo {
-        let GroupWrite { log, part } = self.group(at);
+        let log = self.logs[at];
+        let part = &self.parts[at];
         if let Some(NewGroup { first, .. }) = part.created {
             // A rotation may have happened since the new group's log was constructed.
             log.publish(Arc::new(Version::empty(first, Arc::clone(active))));
@@ -551,11 +541,12 @@ impl Writer {
         }
     }
 
-    /// Publishes a group's version after the last batch, which was written at `offset`.
+    /// Publishes the version of group `at` after the last batch, which was written at `offset`.
     // Inlined because it is on the hot path of every append.
     #[inline(always)]
-    fn publish(&mut self, group: GroupWrite<'_>, effect: &mut Effect, offset: u64) {
-        let GroupWrite { log, part } = group;
+    fn publish(&mut self, write: BatchWrite<'_>, at: usize, effect: &mut Effect, offset: u64) {
+        let log = write.logs[at];
+        let part = &write.parts[at];
         let seq = self.stream.offsets().seq();
         let mut drops_entries = part.is_destroyed;
         if !effect.is_plain_append() {

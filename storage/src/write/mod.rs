@@ -16,13 +16,13 @@
 //! | [`PendingTasks`] | Requests to the background threads | Under the writer lock |
 //! | [`Throttle`] | Holding back writes that outrun reclamation | Under the writer lock |
 //! | [`Rotator`] | Switching to a new segment | While it holds the sync and writer locks |
-//! | [`Stager`] | Writing a large State while writes continue | With its own lock |
+//! | [`StagedRotation`] | Writing a large State while writes continue | With its own lock |
 //! | [`Reclaimer`] | Carrying out the plans of `space` | While it holds the `rewriter` lock |
 //! | [`Rewriter`] | Copying live entries out of old segments | Under the `rewriter` lock |
 //! | [`Deleter`] | Deleting obsolete files and freeing unused space | with its own lock |
 //! | [`Leftovers`] | Repeating deletions after a shortage | with its own lock |
 //! | [`IndexWriter`] | Index files | with its own lock |
-//! | [`Presence`] | Detecting segments that another program has removed | without a lock |
+//! | [`presence`] | Detecting segments that another program has removed | without a lock |
 //! | [`Preallocator`] | Zero-filling, and the file for the next segment | with its own lock |
 //! | `Worker`, `Scrubber`, [`requests`] | Background tasks | On their threads |
 //!
@@ -82,14 +82,13 @@ use self::{
     leftovers::Leftovers,
     old_snapshots::ALL_GROUPS,
     preallocate::Preallocator,
-    presence::Presence,
     reclaim::Reclaimer,
     registry::{GroupRegistry, Logs},
     rewrite::Rewriter,
     successor::{
         Rotator,
         create::{CreatedSegment, SegmentFactory},
-        staged::{Stager, Staging, readers::TailReaders},
+        staged::{Staging, readers::TailReaders, steps::StagedRotation},
     },
     tasks::PendingTasks,
     throttle::Throttle,
@@ -138,7 +137,8 @@ pub(crate) struct Wal {
     rewriter_waiters: AtomicUsize,
     /// Shared by the writes that mark an older snapshot, and exclusive while snapshots are deleted.
     late_marks: RwLock<()>,
-    stager: Mutex<Stager>,
+    /// Locked by the thread that runs a step of the staged rotation.
+    stager: Mutex<Option<StagedRotation>>,
     /// Wakes the writes that wait for a step of a staged rotation. They wait with `writer`.
     step_ended: Condvar,
     /// Locked before the batch cache, and with no other lock but `stager`.
@@ -160,7 +160,8 @@ pub(crate) struct Wal {
     deleter: Deleter,
     preallocator: Mutex<Preallocator>,
     pub(crate) leftovers: Arc<Leftovers>,
-    presence: Presence,
+    /// The sealed segment after which the next `check_presence` continues.
+    presence_cursor: AtomicU64,
     worker_wake: Arc<Wake>,
     request_wake: Wake,
     has_request_thread: AtomicBool,
@@ -252,7 +253,7 @@ impl Wal {
             deleter: Deleter::new(&fs, &read_shared, &indexes),
             preallocator: Mutex::default(),
             leftovers,
-            presence: Presence::default(),
+            presence_cursor: AtomicU64::new(0),
             snapshots,
             process: Process::default(),
             health: Arc::clone(&stream.health),
@@ -500,7 +501,9 @@ impl Wal {
             // after the directory lock is released.
             let _sync_guard = self.sync_lock();
             let mut writer = self.writer();
-            stager.cancel(self, &mut writer);
+            // No step may write to the staged file after the directory is unlocked.
+            writer.cancel_staging(self);
+            *stager = None;
             if let Err(e) = writer.stream.flush() {
                 tracing::warn!(error = %e, "failed to write buffered batches at shutdown");
             }

@@ -12,10 +12,7 @@
 use std::{
     io::{self, ErrorKind},
     ops::Range,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
 };
 
 use crate::{
@@ -35,13 +32,6 @@ const SEALED_PER_CHECK: usize = 64;
 /// page would not do, because a payload can equal the zeros or the stale data that it overwrites.
 const COMPARED_LEN: u64 = 1 << 20;
 
-/// The progress of the checks.
-#[derive(Debug, Default)]
-pub(super) struct Presence {
-    /// The sealed segment after which the next check continues.
-    last_checked: AtomicU64,
-}
-
 impl Wal {
     /// Looks for the active segment, the oldest one and up to [`SEALED_PER_CHECK`] others.
     ///
@@ -56,12 +46,12 @@ impl Wal {
         let sealed = writer.stream.chain().iter().filter(|segment| needed.contains(&segment.id()));
         let mut sealed = sealed.map(|segment| (segment.id(), required_len(segment)));
         let oldest = sealed.next();
-        let last_checked = self.presence.last_checked.load(Ordering::Relaxed);
+        let last_checked = self.presence_cursor.load(Ordering::Relaxed);
         let others: Vec<_> =
             sealed.filter(|&(id, _)| id > last_checked).take(SEALED_PER_CHECK).collect();
         drop(writer);
         let last = others.last().filter(|_| others.len() == SEALED_PER_CHECK);
-        self.presence.last_checked.store(last.map_or(0, |&(id, _)| id), Ordering::Relaxed);
+        self.presence_cursor.store(last.map_or(0, |&(id, _)| id), Ordering::Relaxed);
         for (id, len) in oldest.into_iter().chain(others) {
             if is_removed_or_shorter(&*self.fs, id, len) {
                 self.poison_if_needed(id)?;

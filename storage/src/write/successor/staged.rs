@@ -27,7 +27,7 @@ mod file;
 pub(in crate::write) mod readers;
 mod replay;
 mod state;
-mod steps;
+pub(in crate::write) mod steps;
 pub(in crate::write) mod tail;
 
 use std::{
@@ -59,12 +59,6 @@ pub(in crate::write) struct Staging {
     attempted: SegmentId,
     /// The segment that reclamation wants to seal before it is full.
     requested: SegmentId,
-}
-
-/// Runs the steps of staged rotations. One thread at a time has it.
-#[derive(Default)]
-pub(in crate::write) struct Stager {
-    rotation: Option<StagedRotation>,
 }
 
 impl Writer {
@@ -146,7 +140,7 @@ impl Wal {
         match if_free(self.stager.try_lock()) {
             Some(mut stager) => {
                 drop(writer);
-                stager.step(self);
+                step(self, &mut stager);
                 self.worker_wake.now();
             }
             None => drop(self.step_ended.wait_timeout(writer, WAIT_MAX)),
@@ -156,7 +150,7 @@ impl Wal {
 
     /// Runs one step of the staged rotation, if one is due. Returns whether more steps remain.
     pub(crate) fn step_rotation(&self) -> bool {
-        lock(&self.stager).step(self)
+        step(self, &mut lock(&self.stager))
     }
 
     /// Asks the worker for a staged rotation. Returns false if the rotation cannot be staged.
@@ -183,30 +177,22 @@ impl Wal {
     }
 }
 
-impl Stager {
-    /// Starts a rotation if one is due, or runs its next step. Returns whether more steps remain.
-    fn step(&mut self, wal: &Wal) -> bool {
-        let result = match self.rotation.take() {
-            Some(rotation) => rotation.step(wal),
-            None => begin(wal),
-        };
-        match result {
-            Ok(rotation) => self.rotation = rotation,
-            Err(e) => wal.report("prepare the next segment's State", Err(e)),
-        }
-        // After a panic in a step, the tail exists without a rotation too.
-        if self.rotation.is_none() && wal.writer().staging.tail.is_some() {
-            wal.slow_writer().cancel_staging(wal);
-        }
-        wal.step_ended.notify_all();
-        self.rotation.is_some()
+/// Starts a rotation if one is due, or runs its next step. Returns whether more steps remain.
+fn step(wal: &Wal, stager: &mut Option<StagedRotation>) -> bool {
+    let result = match stager.take() {
+        Some(rotation) => rotation.step(wal),
+        None => begin(wal),
+    };
+    match result {
+        Ok(rotation) => *stager = rotation,
+        Err(e) => wal.report("prepare the next segment's State", Err(e)),
     }
-
-    /// Ends the rotation, so that no step writes to its file after the directory is unlocked.
-    pub(in crate::write) fn cancel(&mut self, wal: &Wal, writer: &mut Writer) {
-        writer.cancel_staging(wal);
-        self.rotation = None;
+    // After a panic in a step, the tail exists without a rotation too.
+    if stager.is_none() && wal.writer().staging.tail.is_some() {
+        wal.slow_writer().cancel_staging(wal);
     }
+    wal.step_ended.notify_all();
+    stager.is_some()
 }
 
 /// Chooses the sealed length and takes a file for the successor, if a rotation is due.
@@ -243,13 +229,6 @@ fn begin(wal: &Wal) -> Result<Option<StagedRotation>> {
     }
     staging.tail = Some(Tail::new(end, lead, space.segment_overhead()));
     StagedRotation::new(wal, &writer, blank).map(Some)
-}
-
-impl std::fmt::Debug for Stager {
-    /// Omits the buffers, which hold the application's data.
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Stager").field("is_running", &self.rotation.is_some()).finish()
-    }
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// A staged rotation between two steps.
-pub(super) struct StagedRotation {
+pub(in crate::write) struct StagedRotation {
     file: StagedFile,
     phase: Phase,
 }
@@ -70,5 +70,12 @@ impl StagedRotation {
         };
         file.write_step()?;
         Ok(Some(Self { file, phase }))
+    }
+}
+
+impl std::fmt::Debug for StagedRotation {
+    /// Omits the buffers, which hold the application's data.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("StagedRotation").finish_non_exhaustive()
     }
 }
