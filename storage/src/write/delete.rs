@@ -20,13 +20,11 @@ use std::{
 use crate::{
     error::{Error, Result},
     failures::report,
-    fs::{Dir, Fs},
+    fs::Dir,
     layout::{index_name, segment_name},
-    options::Options,
-    read::published::ReadShared,
     segment::Segment,
     stream::stall::IoSlot,
-    write::{Wal, Writer, index_files::IndexWriter, lock, registry::oldest_live},
+    write::{Wal, Writer, lock, registry::oldest_live},
 };
 
 /// A sealed segment is shortened if its unused space exceeds its length divided by this number. A
@@ -41,11 +39,8 @@ pub(super) struct Oversized {
 }
 
 /// Deletes obsolete segments, and decides when deletions must wait.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Deleter {
-    fs: Arc<dyn Fs>,
-    read_shared: Arc<ReadShared>,
-    indexes: Arc<IndexWriter>,
     /// Segments that have left the chain but could not be deleted. Locked during each deletion.
     failed: Mutex<Vec<Arc<Segment>>>,
     /// A segment has left the chain, and its space is not free yet.
@@ -56,31 +51,7 @@ pub(super) struct Deleter {
     holds: Arc<()>,
 }
 
-/// What becomes of an obsolete segment's file.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Disposal {
-    Delete,
-    /// The file has been moved to the file pool.
-    Recycle,
-}
-
 impl Deleter {
-    pub(super) fn new(
-        fs: &Arc<dyn Fs>,
-        read_shared: &Arc<ReadShared>,
-        indexes: &Arc<IndexWriter>,
-    ) -> Self {
-        Self {
-            fs: fs.clone(),
-            read_shared: read_shared.clone(),
-            indexes: indexes.clone(),
-            failed: Default::default(),
-            is_unlinking: Default::default(),
-            checked_before: Default::default(),
-            holds: Default::default(),
-        }
-    }
-
     /// Waits for a running deletion, and defers all others until the result is dropped.
     pub(super) fn hold(&self) -> Arc<()> {
         let _deleting = lock(&self.failed);
@@ -93,8 +64,8 @@ impl Deleter {
 
     /// Whether obsolete files must be kept for now. A backup's pin is ignored on a full disk, but a
     /// hold (`Groups::hold`) is not.
-    pub(super) fn is_deferred(&self, is_full: bool) -> bool {
-        self.is_held() || !is_full && self.fs.is_pinned()
+    pub(super) fn is_deferred(&self, wal: &Wal, is_full: bool) -> bool {
+        self.is_held() || !is_full && wal.fs.is_pinned()
     }
 
     /// Whether the disk is full, but a segment is being deleted or is about to be. Deletions start
@@ -112,38 +83,41 @@ impl Deleter {
         lock(&self.failed).push(segment);
     }
 
-    pub(super) fn retry_failed(&self, is_full: bool) {
+    pub(super) fn retry_failed(&self, wal: &Wal, is_full: bool) {
         let mut failed = lock(&self.failed);
-        if !failed.is_empty() && !self.is_deferred(is_full) {
+        if !failed.is_empty() && !self.is_deferred(wal, is_full) {
             failed.retain(|segment| {
-                let deleted = self.unlink(segment, Disposal::Delete);
-                deleted.inspect_err(|e| report(&*self.fs, "delete a segment", e)).is_err()
+                let deleted = Self::unlink(wal, segment, false);
+                deleted.inspect_err(|e| report(&*wal.fs, "delete a segment", e)).is_err()
             });
         }
     }
 
     /// Deletes all obsolete segments under the writer lock.
-    pub(super) fn delete_all(&self, writer: &mut Writer) {
-        let _io = self.read_shared.pending_io.begin(IoSlot::Writer);
-        self.retry_failed(writer.space.is_full());
-        while self.delete_next(&mut *writer).is_some() {}
+    pub(super) fn delete_all(&self, wal: &Wal, writer: &mut Writer) {
+        let _io = wal.read_shared.pending_io.begin(IoSlot::Writer);
+        self.retry_failed(wal, writer.space.is_full());
+        while self.delete_next(wal, &mut *writer).is_some() {}
     }
 
     /// Removes the oldest segment from the chain if it is obsolete, and recycles or deletes its
     /// file. Drops `writer` before it unlinks the segment. Returns the segment's length.
-    pub(super) fn delete_next(&self, mut writer: impl DerefMut<Target = Writer>) -> Option<u64> {
-        let io = self.read_shared.pending_io.begin(IoSlot::Writer);
+    pub(super) fn delete_next(
+        &self,
+        wal: &Wal,
+        mut writer: impl DerefMut<Target = Writer>,
+    ) -> Option<u64> {
+        let io = wal.read_shared.pending_io.begin(IoSlot::Writer);
         let mut failed = lock(&self.failed);
-        if !has_obsolete(&writer) || self.is_deferred(writer.space.is_full()) {
+        if !has_obsolete(&writer) || self.is_deferred(wal, writer.space.is_full()) {
             return None;
         }
         self.check_oldest(&writer).ok()?;
         let Writer { stream, retention, tasks, .. } = &mut *writer;
         // Space is freed only when a file is closed, so drop the versions that refer to the file.
-        self.indexes.discard_before(retention.oldest());
-        self.read_shared.recent().release_before(retention.oldest());
-        let versions =
-            tasks.rotations.is_empty().then(|| self.read_shared.recent().take_versions());
+        wal.indexes.discard_before(retention.oldest());
+        wal.read_shared.recent().release_before(retention.oldest());
+        let versions = tasks.rotations.is_empty().then(|| wal.read_shared.recent().take_versions());
         let segment = stream.pop_oldest();
         let is_recycled = !writer.space.is_full()
             && segment.mark_unlinked().is_ok()
@@ -153,9 +127,8 @@ impl Deleter {
         drop(writer);
         drop(versions);
         let len = segment.disk_len();
-        let disposal = if is_recycled { Disposal::Recycle } else { Disposal::Delete };
-        if let Err(e) = self.unlink(&segment, disposal) {
-            report(&*self.fs, "delete a segment", &e);
+        if let Err(e) = Self::unlink(wal, &segment, is_recycled) {
+            report(&*wal.fs, "delete a segment", &e);
             failed.push(segment);
         } else {
             // Closing the file frees its space.
@@ -193,7 +166,7 @@ impl Deleter {
     }
 
     /// Unlinks a segment's index file, and the segment itself unless it was moved for recycling.
-    fn unlink(&self, segment: &Segment, disposal: Disposal) -> Result<()> {
+    fn unlink(wal: &Wal, segment: &Segment, is_recycled: bool) -> Result<()> {
         assert!(
             segment.sealed().is_some(),
             "segment {} is deleted before it has a durable successor",
@@ -205,23 +178,18 @@ impl Deleter {
         }
         // DURABILITY: no directory sync: if the name reappears, the next open finds that the chain
         // does not include it and deletes it again.
-        if disposal == Disposal::Delete
-            && let Err(e) = self.fs.unlink(Dir::Root, &segment_name(segment.id()))
+        if !is_recycled
+            && let Err(e) = wal.fs.unlink(Dir::Root, &segment_name(segment.id()))
             && e.kind() != ErrorKind::NotFound
         {
             return Err(Error::io("delete", &segment.path, e));
         }
-        let _ = self.fs.unlink(Dir::Root, &index_name(segment.id()));
+        let _ = wal.fs.unlink(Dir::Root, &index_name(segment.id()));
         Ok(())
     }
 
     /// Finds the segments with much unused space among the last `count` sealed ones.
-    pub(super) fn oversized(
-        &self,
-        writer: &Writer,
-        options: &Options,
-        count: usize,
-    ) -> Vec<Oversized> {
+    pub(super) fn oversized(wal: &Wal, writer: &Writer, count: usize) -> Vec<Oversized> {
         let active = writer.stream.active();
         // DURABILITY: the name of a segment from an earlier process may not be durable, and a crash
         // could then make its predecessor the newest segment again.
@@ -230,31 +198,31 @@ impl Deleter {
         }
         // A repair falls back on the predecessor if the active segment is destroyed, so it keeps
         // the batches that the active segment has copied, and the segment reserve after them.
-        let fallback_len = writer.stream.initial_end() + options.reserve();
+        let fallback_len = writer.stream.initial_end() + wal.options.reserve();
         let keeps = std::iter::once(fallback_len).chain(std::iter::repeat(0));
         let sealed = writer.stream.chain().iter().rev().skip(1).take(count);
         let oversized = sealed.zip(keeps).filter(|(segment, keep)| {
             segment.id() >= writer.retention.oldest()
-                && segment.unused_len(&*self.fs, *keep) > segment.disk_len() / UNUSED_DIVISOR
+                && segment.unused_len(&*wal.fs, *keep) > segment.disk_len() / UNUSED_DIVISOR
         });
         oversized.map(|(segment, keep)| Oversized { segment: Arc::clone(segment), keep }).collect()
     }
 
     /// Whether no hold or backup may be copying the segments. A backup notices a deleted file, but
     /// would take a shortened one for a shorter log, so this holds on a full disk too.
-    pub(super) fn may_shorten(&self) -> bool {
-        !self.is_deferred(false)
+    pub(super) fn may_shorten(&self, wal: &Wal) -> bool {
+        !self.is_deferred(wal, false)
     }
 
     /// Frees the unused space of segments, if [`Self::may_shorten`] allows it.
-    pub(super) fn shorten(&self, segments: Vec<Oversized>) {
+    pub(super) fn shorten(&self, wal: &Wal, segments: Vec<Oversized>) {
         for Oversized { segment, keep } in segments {
             let _deleting = lock(&self.failed);
-            if !self.may_shorten() {
+            if !self.may_shorten(wal) {
                 return;
             }
-            if let Err(e) = segment.release_tail(&*self.fs, keep) {
-                report(&*self.fs, "shorten a segment", &e);
+            if let Err(e) = segment.release_tail(&*wal.fs, keep) {
+                report(&*wal.fs, "shorten a segment", &e);
             }
         }
     }

@@ -156,7 +156,7 @@ pub(crate) struct Wal {
     /// The default log, which every directory has.
     pub(crate) group0: Arc<PublishedLog>,
     pub(crate) watermark: Watermark,
-    pub(crate) indexes: Arc<IndexWriter>,
+    pub(crate) indexes: IndexWriter,
     deleter: Deleter,
     preallocator: Mutex<Preallocator>,
     pub(crate) leftovers: Arc<Leftovers>,
@@ -237,7 +237,7 @@ impl Wal {
         let worker_wake = Arc::default();
         let groups = GroupRegistry::new(groups, &read_shared);
         let group0 = Arc::clone(groups.group0());
-        let indexes = Arc::new(IndexWriter::new(&fs, &read_shared));
+        let indexes = IndexWriter::new(&fs, &read_shared);
         let durable = stream.offsets().durable();
         let has_entries = |version: Arc<Version>| version.state.first < version.state.next;
         let has_entries = groups.logs().iter().map(|log| log.version()).any(has_entries);
@@ -250,7 +250,7 @@ impl Wal {
         let throttle = Throttle::new(&options);
         let last_written = stream.active().id();
         Self {
-            deleter: Deleter::new(&fs, &read_shared, &indexes),
+            deleter: Deleter::default(),
             preallocator: Mutex::default(),
             leftovers,
             presence_cursor: AtomicU64::new(0),
@@ -420,13 +420,13 @@ impl Wal {
         if self.options.background {
             return self.worker_wake.now();
         }
-        self.deleter.delete_all(writer);
+        self.deleter.delete_all(self, writer);
         self.delete_snapshots_locked(writer);
     }
 
     fn has_deletable_segment(&self) -> bool {
         let has_obsolete = delete::has_obsolete(&self.writer());
-        has_obsolete && !self.deleter.is_deferred(self.is_full())
+        has_obsolete && !self.deleter.is_deferred(self, self.is_full())
     }
 
     /// Deletes obsolete segments without holding the writer lock. `continues` is called with 0, and
@@ -434,11 +434,11 @@ impl Wal {
     fn delete_segments(&self, mut continues: impl FnMut(u64) -> bool) {
         // The versions of an unfinished rotation would keep the deleted files open.
         self.finish_rotations();
-        self.deleter.retry_failed(self.is_full());
+        self.deleter.retry_failed(self, self.is_full());
         if !self.leftovers.is_empty() {
             // DURABILITY: an open may delete segments only once its own segment is durable.
             let is_committed = self.writer().stream.active().created_by_process;
-            self.leftovers.delete(is_committed && !self.deleter.is_deferred(self.is_full()));
+            self.leftovers.delete(is_committed && !self.deleter.is_deferred(self, self.is_full()));
         }
         if self.has_deletable_segment() {
             self.deleter.check_ahead(self);
@@ -446,7 +446,7 @@ impl Wal {
         let mut len = 0;
         while continues(len)
             && self.has_deletable_segment()
-            && let Some(deleted) = self.deleter.delete_next(self.slow_writer())
+            && let Some(deleted) = self.deleter.delete_next(self, self.slow_writer())
         {
             len = deleted;
         }
@@ -465,8 +465,8 @@ impl Wal {
 
     /// Frees the unused space of sealed segments without holding the writer lock.
     fn shorten_segments(&self) {
-        let oversized = self.deleter.oversized(&self.writer(), &self.options, usize::MAX);
-        self.deleter.shorten(oversized);
+        let oversized = Deleter::oversized(self, &self.writer(), usize::MAX);
+        self.deleter.shorten(self, oversized);
     }
 
     /// After rotations, advances each group to the new active segment and queues the index files.

@@ -94,7 +94,7 @@ impl Wal {
         count: usize,
     ) -> ObsoleteSnapshots {
         let Writer { retention, space, .. } = writer;
-        if !retention.has_obsolete_snapshots() || self.deleter.is_deferred(space.is_full()) {
+        if !retention.has_obsolete_snapshots() || self.deleter.is_deferred(self, space.is_full()) {
             return ObsoleteSnapshots::new();
         }
         retention.take_snapshots(groups, count)

@@ -47,7 +47,7 @@ use crate::{
     segment::{Segment, build::BlankFile},
     stream::stall::IoSlot,
     write::{
-        SlowWriter, Wal, Writer,
+        Deleter, SlowWriter, Wal, Writer,
         index_files::Rotation,
         presence::{is_detached, lost_segment},
     },
@@ -273,13 +273,13 @@ impl<'a> Rotator<'a> {
     fn settle(&mut self, class: SpaceClass, standby_used: Option<u64>, may_shrink: bool) {
         let wal = self.wal;
         let Writer { space, stream, .. } = &mut *self.writer;
-        space.record_rotation(stream, standby_used, || may_shrink && wal.deleter.may_shorten());
+        space.record_rotation(stream, standby_used, || may_shrink && wal.deleter.may_shorten(wal));
         // Do not wait for the worker, because a series of I/O errors could fill the disk first.
         // Reclamation frees the space itself without the locks, since that can take long.
         if class != SpaceClass::Reclaim || self.writer.space.is_full() {
             // The two newest sealed segments are those whose unused space has just changed.
-            let oversized = wal.deleter.oversized(&self.writer, &wal.options, 2);
-            wal.deleter.shorten(oversized);
+            let oversized = Deleter::oversized(wal, &self.writer, 2);
+            wal.deleter.shorten(wal, oversized);
         }
         if !wal.options.background {
             wal.report("write index files", wal.indexes.write_pending());
@@ -419,7 +419,7 @@ impl<'a> Rotator<'a> {
     /// cannot wait for the worker to free space.
     fn delete_if_full(&mut self) {
         if self.writer.space.is_full() {
-            self.wal.deleter.delete_all(&mut self.writer);
+            self.wal.deleter.delete_all(self.wal, &mut self.writer);
         }
     }
 

@@ -32,7 +32,7 @@ impl Reclaimer<'_> {
         if rate.is_none() && !pacer.is_shrinking {
             return Ok(());
         }
-        if wal.is_full() || wal.health.is_halted() || wal.deleter.is_deferred(false) {
+        if wal.is_full() || wal.health.is_halted() || wal.deleter.is_deferred(wal, false) {
             pacer.is_shrinking = false;
             return Ok(());
         }

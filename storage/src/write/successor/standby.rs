@@ -74,7 +74,7 @@ impl Rotator<'_> {
         let fs = &*self.wal.fs;
         // DURABILITY: the name of the active segment, which may hold the only other copy of the
         // batches after its predecessor's sealed length. An open may have failed to sync it.
-        if self.wal.deleter.may_shorten() && fs.sync_dir(Dir::Root).is_ok() {
+        if self.wal.deleter.may_shorten(self.wal) && fs.sync_dir(Dir::Root).is_ok() {
             for segment in self.writer.stream.chain() {
                 let _ = segment.release_tail(fs, 0);
             }
