@@ -30,20 +30,17 @@ use self::{
 use crate::{
     batch::BadPayload,
     error::{Error, Evidence, Reason, Result},
-    fs::{Access, Dir, File, Fs, disk::is_unreadable, paced::IO_STEP},
+    fs::{Access, Dir, File, disk::is_unreadable, paced::IO_STEP},
     layout::segment_name,
     metrics,
-    options::{Options, ReadMode},
-    read::{
-        faulty::search::read_errors_in,
-        published::{PublishedLog, ReadShared},
-    },
+    options::ReadMode,
+    read::{faulty::search::read_errors_in, published::PublishedLog},
     segment::{
         Segment,
         header::BATCHES_OFFSET,
         scan::{Scan, ScanStep},
     },
-    write::{Wal, wake::Wake},
+    write::Wal,
 };
 
 /// The interval between checks for work.
@@ -69,26 +66,19 @@ pub(crate) fn run(wal: &Weak<Wal>) {
         }
         let position = wal.writer().stream.position();
         schedule.is_outpaced = write_rate.update(position, Instant::now()) > wal.options.scrub_rate;
-        let mut due = next_due(&wal, &mut schedule);
+        let due = next_due(&wal, &mut schedule);
         let oldest = if schedule.is_behind() { Some(started) } else { schedule.oldest_scrub() };
         metrics::oldest_unverified(oldest.map(|at| at.elapsed()).unwrap_or_default());
         let now = Instant::now();
-        if wal.options.scrub_rate == 0 {
+        let wait = if wal.options.scrub_rate == 0 { PAUSE } else { paused_until.max(now) - now };
+        if !wait.is_zero() {
             drop(due);
-            wal.scrub_wake.wait(PAUSE);
-            continue;
-        }
-        if now < paused_until {
-            drop(due);
-            wal.scrub_wake.wait((paused_until - now).min(PAUSE));
+            wal.scrub_wake.wait(wait.min(PAUSE));
             continue;
         }
         let is_idle = due.is_none();
-        if is_snapshots_turn {
-            // Segments and snapshots alternate, so that neither starves.
-            due = None;
-        }
-        let Some(segment) = due else {
+        // Segments and snapshots alternate, so that neither starves.
+        let Some(segment) = due.filter(|_| !is_snapshots_turn) else {
             is_snapshots_turn = false;
             if !snapshots.take_turn(&wal, now) && is_idle {
                 wal.scrub_wake.wait(PAUSE);
@@ -98,7 +88,7 @@ pub(crate) fn run(wal: &Weak<Wal>) {
         is_snapshots_turn = true;
         let coverage = Scrubber::new(&wal).scrub_and_report(&segment);
         // A scrub does not pause after its last step, which is the only one of a small segment.
-        let time_for = |bytes| Duration::from_secs_f64(ratio(bytes, wal.options.scrub_rate));
+        let time_for = |bytes| read_time(bytes, wal.options.scrub_rate);
         let len = segment.sealed().map_or(0, |sealed| sealed.len);
         paused_until = now + time_for(len).min(now.elapsed() + time_for(IO_STEP));
         if coverage == Coverage::Postponed {
@@ -146,21 +136,12 @@ pub(super) fn logs_with_failed_reads(wal: &Wal) -> Vec<Arc<PublishedLog>> {
 pub(crate) struct Scrubber<'a> {
     /// Weak, so that the log of a removed group is freed.
     logs: Vec<Weak<PublishedLog>>,
-    shared: &'a ReadShared,
-    fs: &'a dyn Fs,
-    options: &'a Options,
-    wake: &'a Wake,
+    wal: &'a Wal,
 }
 
 impl<'a> Scrubber<'a> {
     pub(crate) fn new(wal: &'a Wal) -> Self {
-        Self {
-            logs: wal.logs().iter().map(Arc::downgrade).collect(),
-            shared: &wal.read_shared,
-            fs: &*wal.fs,
-            options: &wal.options,
-            wake: &wal.scrub_wake,
-        }
+        Self { logs: wal.logs().iter().map(Arc::downgrade).collect(), wal }
     }
 
     fn logs(&self) -> impl Iterator<Item = Arc<PublishedLog>> {
@@ -173,7 +154,7 @@ impl<'a> Scrubber<'a> {
         for log in self.logs() {
             log.faulty.defer_warnings();
         }
-        if let Err(e) = self.scrub_file(segment, &*file, self.options.scrub_rate) {
+        if let Err(e) = self.scrub_file(segment, &*file, self.wal.options.scrub_rate) {
             segment.mark_suspect();
             let error = format_args!("{e:#}");
             let segment = segment.id();
@@ -191,7 +172,7 @@ impl<'a> Scrubber<'a> {
     /// Returns the handle through which to scrub `segment`, or `None` to try again later.
     fn open(&self, segment: &Segment) -> Option<(Arc<dyn File>, Coverage)> {
         let shared = Arc::clone(&segment.file);
-        match self.fs.open(Dir::Root, &segment_name(segment.id()), Access::Read) {
+        match self.wal.fs.open(Dir::Root, &segment_name(segment.id()), Access::Read) {
             Ok(file) if file.bypass_cache() => Some((file, Coverage::Device)),
             Ok(_) => Some((shared, Coverage::PageCache)),
             // The segment was just trimmed, or else the log's own handle shows what is lost.
@@ -257,12 +238,9 @@ impl<'a> Scrubber<'a> {
             if read >= IO_STEP {
                 metrics::scrubbed(read);
                 counted = scan.offset;
-                let due = Duration::from_secs_f64(ratio(scan.offset, rate));
                 // A deleted segment occupies its space until the scrub ends.
-                while started.elapsed() < due && !self.wake.is_stopped() && !segment.is_unlinked() {
-                    self.wake.wait(due.saturating_sub(started.elapsed()).min(PAUSE));
-                }
-                if self.wake.is_stopped() {
+                pause(self.wal, started, read_time(scan.offset, rate), || segment.is_unlinked());
+                if self.wal.scrub_wake.is_stopped() {
                     return Ok(());
                 }
             }
@@ -271,7 +249,7 @@ impl<'a> Scrubber<'a> {
         if let Some(damage) = damage {
             return Err(damage);
         }
-        let is_complete = scan.offset >= end && self.options.read_mode == ReadMode::Mapped;
+        let is_complete = scan.offset >= end && self.wal.options.read_mode == ReadMode::Mapped;
         if is_complete {
             segment.allow_mapping();
         }
@@ -295,24 +273,32 @@ impl<'a> Scrubber<'a> {
     /// Reads the live entries of a segment that cannot be scanned, which records the faulty ones.
     fn read_live_entries(&self, segment: &Segment) {
         // Even if no entry is faulty, only the index file still describes the segment.
-        self.shared.damaged_segments.insert(segment.id());
-        let logs = self.logs().take_while(|_| !self.wake.is_stopped());
+        self.wal.read_shared.damaged_segments.insert(segment.id());
+        let logs = self.logs().take_while(|_| !self.wal.scrub_wake.is_stopped());
         for log in logs {
             let errors = read_errors_in(&log, segment.id());
-            errors.take_while(|_| !self.wake.is_stopped()).for_each(drop);
+            errors.take_while(|_| !self.wal.scrub_wake.is_stopped()).for_each(drop);
         }
     }
 
     /// Makes the log's reads of a damaged segment see what the scrubber has seen.
     fn distrust_caches(&self, segment: &Segment) {
         segment.mark_suspect();
-        self.shared.bypass_caches(segment);
+        self.wal.read_shared.bypass_caches(segment);
     }
 }
 
+/// The time in which `rate` allows reading `len` bytes.
 #[expect(clippy::cast_precision_loss, reason = "a pause need not be exact")]
-fn ratio(bytes: u64, rate: u64) -> f64 {
-    bytes as f64 / rate.max(1) as f64
+fn read_time(len: u64, rate: u64) -> Duration {
+    Duration::from_secs_f64(len as f64 / rate.max(1) as f64)
+}
+
+/// Waits until `time` has passed since `started`, the log is closed or the scrub `is_cancelled`.
+fn pause(wal: &Wal, started: Instant, time: Duration, is_cancelled: impl Fn() -> bool) {
+    while started.elapsed() < time && !wal.scrub_wake.is_stopped() && !is_cancelled() {
+        wal.scrub_wake.wait(time.saturating_sub(started.elapsed()).min(PAUSE));
+    }
 }
 
 fn scrub_damage(segment: &Segment, offset: u64, reason: Reason) -> Error {

@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::{
-    PAUSE, ratio,
+    pause, read_time,
     schedule::{RESCRUB_INTERVAL, RETRY_INTERVAL},
 };
 use crate::{
@@ -129,33 +129,24 @@ impl<'a> Turn<'a> {
         let started = Instant::now();
         let mut reader = self.wal.snapshots.of_group(self.name.group).open_for_scrub(self.id)?;
         let step_len = usize::try_from(IO_STEP).expect("a step is small");
+        let rate = self.wal.options.scrub_rate;
         let mut read_len = 0;
         while self.record.next_chunk < reader.chunk_count() {
-            if read_len >= self.wal.options.segment_size || self.is_cancelled() {
+            // A deleted snapshot occupies its space until the turn ends.
+            let is_cancelled = self.wal.scrub_wake.is_stopped() || !self.is_marked();
+            if read_len >= self.wal.options.segment_size || is_cancelled {
                 return Ok(false);
             }
             reader.load_in_steps(self.record.next_chunk, step_len, |len| {
                 metrics::scrubbed(len);
                 read_len += len;
-                self.pause(started, read_len);
+                if rate > 0 {
+                    pause(self.wal, started, read_time(read_len, rate), || !self.is_marked());
+                }
             })?;
             self.record.next_chunk += 1;
         }
         Ok(true)
-    }
-
-    /// Waits until the rate allows `read_len` bytes since `started`.
-    fn pause(&self, started: Instant, read_len: u64) {
-        let rate = self.wal.options.scrub_rate;
-        let due = Duration::from_secs_f64(ratio(read_len, rate));
-        while rate > 0 && started.elapsed() < due && !self.is_cancelled() {
-            self.wal.scrub_wake.wait(due.saturating_sub(started.elapsed()).min(PAUSE));
-        }
-    }
-
-    /// A deleted snapshot occupies its space until the turn ends.
-    fn is_cancelled(&self) -> bool {
-        self.wal.scrub_wake.is_stopped() || !self.is_marked()
     }
 
     fn is_marked(&self) -> bool {

@@ -9,7 +9,7 @@ use super::{
     *,
 };
 use crate::{
-    Entry, Groups, Log, OnDamage, fs::sim::SimFs, layout::SegmentId,
+    Entry, Groups, Log, OnDamage, Options, fs::sim::SimFs, layout::SegmentId,
     segment::scan::test_segment::CountingFile,
 };
 
