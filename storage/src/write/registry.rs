@@ -60,21 +60,14 @@ pub(super) fn oldest_live(logs: &Logs, limit: SegmentId) -> SegmentId {
     logs.iter().filter_map(|log| log.newest().index.oldest()).fold(limit, SegmentId::min)
 }
 
-/// An existing group.
-#[derive(Debug)]
-struct RegisteredGroup {
-    log: Arc<PublishedLog>,
-    owner: Weak<()>,
-}
-
 /// All existing groups.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct GroupRegistry {
-    /// The groups by number. Group 0 always exists.
-    registered: BTreeMap<GroupNumber, RegisteredGroup>,
-    /// Their logs in the same order. A task that visits them all takes a snapshot, which costs the
-    /// writer nothing unless it adds or removes a group meanwhile.
+    /// Group 0 always exists. A task that visits all logs takes a snapshot, which costs the writer
+    /// nothing unless it adds or removes a group meanwhile.
     logs: Logs,
+    /// The last handle that was acquired for each group.
+    owners: BTreeMap<GroupNumber, Weak<()>>,
     /// The numbers of the added groups, by key.
     keys: BTreeMap<u64, GroupNumber>,
     /// The logs of removed groups that may still have readers.
@@ -94,37 +87,25 @@ pub(crate) struct GroupRegistry {
 impl GroupRegistry {
     pub(super) fn new(list: GroupList, read_shared: &Arc<ReadShared>) -> Self {
         let GroupList { groups, next } = list;
-        let registered = groups.into_iter().map(|group| {
-            let log = Arc::new(PublishedLog::new(group, Arc::clone(read_shared)));
-            (log.number, RegisteredGroup { log, owner: Weak::new() })
-        });
-        let registered: BTreeMap<_, _> = registered.collect();
-        let added = registered.iter().filter(|(number, _)| **number != 0);
-        let keys = added.map(|(&number, registered)| (registered.log.key, number)).collect();
+        let publish = |group| Arc::new(PublishedLog::new(group, Arc::clone(read_shared)));
+        let mut logs: Vec<_> = groups.into_iter().map(publish).collect();
+        logs.sort_unstable_by_key(|log| log.number);
+        debug_assert_eq!(logs[0].number, 0, "the default log is missing");
+        let keys = logs[1..].iter().map(|log| (log.key, log.number)).collect();
         // A repair by an earlier release may have recorded a number that is in use.
-        let unused = registered.keys().next_back().map_or(1, |last| last.saturating_add(1));
+        let unused = logs.last().map_or(1, |last| last.number.saturating_add(1));
         let next = next.unwrap_or(0).max(unused);
-        Self {
-            logs: Arc::new(registered.values().map(|group| Arc::clone(&group.log)).collect()),
-            registered,
-            keys,
-            removed: Vec::new(),
-            next,
-            taken: BTreeSet::new(),
-            marker: 0,
-            writers: Vec::new(),
-            marked_at: None,
-        }
+        Self { logs: Arc::new(logs), keys, next, ..Self::default() }
     }
 
     /// The number of groups, including group 0.
     pub(crate) fn count(&self) -> u32 {
-        u32::try_from(self.registered.len()).unwrap_or(u32::MAX)
+        u32::try_from(self.logs.len()).unwrap_or(u32::MAX)
     }
 
     /// The default log, which every directory has.
     pub(super) fn group0(&self) -> &Arc<PublishedLog> {
-        &self.registered[&0].log
+        &self.logs[0]
     }
 
     pub(crate) const fn logs(&self) -> &Logs {
@@ -167,7 +148,7 @@ impl GroupRegistry {
 
     /// The log of an existing group.
     pub(crate) fn log(&self, number: GroupNumber) -> Option<&Arc<PublishedLog>> {
-        self.registered.get(&number).map(|registered| &registered.log)
+        self.logs.get(self.position_of(number)).filter(|log| log.number == number)
     }
 
     /// The number of the group with this key.
@@ -180,13 +161,14 @@ impl GroupRegistry {
         &mut self,
         number: GroupNumber,
     ) -> Option<(Arc<PublishedLog>, HandleToken)> {
-        let registered = self.registered.get_mut(&number)?;
-        if registered.owner.strong_count() > 0 {
+        let log = Arc::clone(self.log(number)?);
+        let last = self.owners.entry(number).or_default();
+        if last.strong_count() > 0 {
             return None;
         }
         let owner = HandleToken::default();
-        registered.owner = Arc::downgrade(&owner);
-        Some((Arc::clone(&registered.log), owner))
+        *last = Arc::downgrade(&owner);
+        Some((log, owner))
     }
 
     /// Allocates `count` consecutive group numbers and returns the first, or `None` if exhausted.
@@ -284,11 +266,9 @@ impl GroupRegistry {
     /// Registers a new group.
     pub(super) fn add(&mut self, log: &Arc<PublishedLog>) {
         let number = log.number;
+        debug_assert!(self.log(number).is_none(), "group number {number} is assigned twice");
         let at = self.position_of(number);
         Arc::make_mut(&mut self.logs).insert(at, Arc::clone(log));
-        let registered = RegisteredGroup { log: Arc::clone(log), owner: Weak::new() };
-        let replaced = self.registered.insert(number, registered);
-        debug_assert!(replaced.is_none(), "group number {number} is assigned twice");
         self.keys.insert(log.key, number);
     }
 
@@ -296,10 +276,12 @@ impl GroupRegistry {
     pub(super) fn remove(&mut self, numbers: impl Iterator<Item = GroupNumber>) {
         let mut positions = Vec::new();
         for number in numbers {
-            if let Some(gone) = self.registered.remove(&number) {
-                self.keys.remove(&gone.log.key);
-                self.removed.push(Arc::downgrade(&gone.log));
-                positions.push(self.position_of(number));
+            let at = self.position_of(number);
+            if let Some(gone) = self.logs.get(at).filter(|log| log.number == number) {
+                self.owners.remove(&number);
+                self.keys.remove(&gone.key);
+                self.removed.push(Arc::downgrade(gone));
+                positions.push(at);
             }
         }
         if positions.is_empty() {
