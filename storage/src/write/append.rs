@@ -242,7 +242,7 @@ impl Wal {
         let mut steps = 0;
         // Whether this call has done the reclamation that the throttle demands of it.
         let mut has_paid = false;
-        loop {
+        let (mut writer, request) = loop {
             let mut writer = if wait == Wait::Yes { self.writer() } else { self.try_writer()? };
             writer.stream.health.check_poison()?;
             let Some(request) = make_request(&mut writer)? else { return Ok(None) };
@@ -259,7 +259,7 @@ impl Wal {
                 writer = admitted;
             }
             let Writer { space, stream, .. } = &mut *writer;
-            let room = match space.admit(stream, request, wait) {
+            let made = match space.admit(stream, request, wait) {
                 Ok(Room::Here) => {
                     // `segment::length` relies on this.
                     debug_assert!(
@@ -271,12 +271,8 @@ impl Wal {
                         "{request:?} at {:?} uses the segment reserve",
                         stream.offsets()
                     );
-                    writer.charge(request, has_paid);
-                    return Ok(Some(writer));
+                    break (writer, request);
                 }
-                room => room,
-            };
-            let made = match room {
                 Ok(Room::InSuccessor) if writer.live_tail().is_some() => {
                     self.await_step(writer, wait)?;
                     continue;
@@ -286,10 +282,7 @@ impl Wal {
                 {
                     drop(writer);
                     match self.rotator().into_room(&mut make_request) {
-                        Ok(Some(mut writer)) => {
-                            writer.charge(request, has_paid);
-                            return Ok(Some(writer));
-                        }
+                        Ok(Some(writer)) => break (writer, request),
                         result => result.map(drop),
                     }
                 }
@@ -307,7 +300,11 @@ impl Wal {
                 }
                 result => result?,
             }
+        };
+        if !has_paid {
+            writer.throttle.charge(request.class, request.len);
         }
+        Ok(Some(writer))
     }
 
     /// Runs the reclamation that a write waits for, or requests it if the caller cannot wait.
@@ -528,17 +525,9 @@ impl Writer {
         if let Some(group) = request.held_mark {
             return Some(Backlog::Snapshots(group));
         }
-        let cost = self.throttle.owed(&self.stream, request.class, request.len)?;
+        let cost = self.throttle.owed(&self.stream, request)?;
         // Passes reclaim the space of a full disk.
         if has_paid || self.space.is_full() { None } else { Some(Backlog::Segments(cost)) }
-    }
-
-    /// Takes the cost of an admitted write from the throttle's credit, unless it `has_paid`.
-    #[inline(always)]
-    fn charge(&mut self, request: SpaceRequest, has_paid: bool) {
-        if !has_paid {
-            self.throttle.charge(request.class, request.len);
-        }
     }
 
     /// Publishes the version of group `at` after the last batch, which was written at `offset`.

@@ -22,6 +22,7 @@ use crate::{
     layout::SegmentId,
     options::Options,
     stream::{Stream, WriteLen},
+    write::full::SpaceRequest,
 };
 
 /// The segments may occupy this multiple of the live data, plus [`SPARE_SEGMENTS`].
@@ -51,7 +52,7 @@ pub(super) enum Backlog {
 }
 
 /// The writer lock protects this state.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Throttle {
     /// Without a worker, the application decides when to reclaim segments.
     limits_segments: bool,
@@ -69,27 +70,14 @@ pub(super) struct Throttle {
 }
 
 impl Throttle {
-    pub(super) const fn new(options: &Options) -> Self {
-        Self {
-            limits_segments: options.background,
-            live: 0,
-            limit: 0,
-            checked: 0,
-            is_exceeded: false,
-            credit: 0,
-            allowance: 0,
-            marks: MarkCounts::new(),
-        }
+    pub(super) fn new(options: &Options) -> Self {
+        Self { limits_segments: options.background, ..Self::default() }
     }
 
     /// The credit that a write needs and does not have, or `None` if it need not wait.
     #[inline(always)]
-    pub(super) fn owed(
-        &mut self,
-        stream: &Stream,
-        class: SpaceClass,
-        len: WriteLen,
-    ) -> Option<u64> {
+    pub(super) fn owed(&mut self, stream: &Stream, request: SpaceRequest) -> Option<u64> {
+        let SpaceRequest { class, len, .. } = request;
         if stream.active().id() > self.checked {
             self.check_segments(stream);
         }
