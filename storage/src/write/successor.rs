@@ -322,7 +322,8 @@ impl<'a> Rotator<'a> {
         let kept = handover.predecessor.map(|predecessor| predecessor.id);
         let kept = kept.filter(|&id| id >= writer.retention.oldest() && !needs_space);
         let oldest = writer.groups.oldest_live(kept.unwrap_or(id));
-        self.check_handover(handover, oldest).map_err(CreateError::BeforeRename)?;
+        let last = handover.sealed_at.seq + handover.tail.len() as u64;
+        self.check_successor(last, oldest).map_err(CreateError::BeforeRename)?;
         let groups = handover.versions(&writer.groups);
         let plan = SuccessorPlan {
             id,
@@ -338,18 +339,14 @@ impl<'a> Rotator<'a> {
         };
         let factory = SegmentFactory::of(self.wal);
         let ballast = &mut self.writer.space.ballast;
-        Ok(Successor {
-            created: factory.create(&plan, blank, room, Some(ballast))?,
-            groups,
-            oldest,
-        })
+        let created = factory.create(&plan, blank, room, Some(ballast))?;
+        Ok(Successor { created, groups, oldest })
     }
 
-    /// Checks that a successor will hold every batch that it proves durable, and that it needs no
-    /// obsolete segment.
-    fn check_handover(&self, handover: &Handover, oldest: SegmentId) -> Result<()> {
+    /// Checks that a successor whose `last` batch is given holds every batch that it proves
+    /// durable, and that the `oldest` segment that it needs is not obsolete.
+    fn check_successor(&self, last: u64, oldest: SegmentId) -> Result<()> {
         let Writer { stream, retention, .. } = &*self.writer;
-        let last = handover.sealed_at.seq + handover.tail.len() as u64;
         // A segment from an earlier process may have lost batches to corruption.
         stream
             .ensure(!self.active().created_by_process || last == stream.offsets().seq(), || {

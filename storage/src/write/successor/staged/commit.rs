@@ -70,14 +70,11 @@ impl Rotator<'_> {
         file.copy_tail(replay, usize::MAX);
         file.flush()?;
 
-        let Writer { stream, groups, retention, .. } = &*self.writer;
+        let Writer { stream, groups, .. } = &*self.writer;
         let successor = Arc::clone(&replay.successor);
         let last_seq = file.new.seq();
         let oldest = replay.oldest;
-        stream
-            .ensure(last_seq == stream.offsets().seq() && oldest >= retention.oldest(), || {
-                format!("the staged segment ends at batch {last_seq}, and needs segment {oldest}")
-            })?;
+        self.check_successor(last_seq, oldest)?;
         // DURABILITY: this marker proves the whole tail durable, once the file is synced below.
         let marker = groups.encode_marker(self.format, last_seq, oldest, &[]);
         let last_batch = file.last_batch;

@@ -11,11 +11,12 @@ use crate::{
     segment::{
         Segment,
         build::{BlankFile, BuiltSegment, NewSegment},
-        header::{BATCHES_OFFSET, Predecessor},
+        header::BATCHES_OFFSET,
         segment_path,
     },
     write::{
         Wal, Writer,
+        successor::Handover,
         successor::create::{SegmentFactory, usual_preallocation},
     },
 };
@@ -53,17 +54,16 @@ impl StagedFile {
         let Writer { stream, groups, space, .. } = writer;
         let old = &stream.active().header;
         let sealed_at = DurablePoint { end: stream.offsets().end(), seq: stream.offsets().seq() };
-        let DurablePoint { end: sealed_len, seq: last_seq } = sealed_at;
-        let predecessor = Predecessor { id: old.id, salt: old.salt, sealed_len, last_seq };
+        let predecessor = Handover::sealing(stream.active(), sealed_at, Vec::new()).predecessor;
         // The tail can have any batch that the old segment accepts.
         let batch_max_min = old.batch_max.max(stream.batch_max_min());
         let factory = SegmentFactory::of(wal);
-        let header = factory.header(old.id + 1, old.format, Some(predecessor), batch_max_min)?;
+        let header = factory.header(old.id + 1, old.format, predecessor, batch_max_min)?;
         let path = segment_path(&*wal.fs, header.id);
         let step_len = STEP_LEN.min(stream.segment_len() / STEPS_PER_SEGMENT_MIN);
         let rows_per_step = step_len * u64::from(groups.count()) / space.segment_overhead() + 1;
         Ok(Self {
-            new: NewSegment::empty(&*wal.fs, &blank, path, header, last_seq),
+            new: NewSegment::empty(&*wal.fs, &blank, path, header, sealed_at.seq),
             blank,
             sealed_at,
             tail: VecDeque::new(),
