@@ -205,37 +205,27 @@ impl Stream {
         marker: Option<Vec<u8>>,
     ) -> Result<WrittenBatch> {
         let segment = self.active().id();
-        let salt = self.active().header.salt;
         let offset = self.offsets.end();
         let seq = self.offsets.seq() + 1;
-        let durable = self.offsets.durable();
-        complete_header(
-            bytes.prefix_mut(),
-            HeaderParams { salt, offset, seq, durable, marker: false },
-        );
+        self.stamp(bytes.prefix_mut(), offset, seq, false);
         let len = bytes.len();
         let limit = self.active().header.batch_max;
         debug_assert!(len as u64 <= limit, "a batch of {len} bytes exceeds the limit of {limit}");
         let end = offset + len as u64;
         let mut last = end;
-        let mut marked = None;
         if let Some(mut marker) = marker {
             let at = marker_offset(end);
             // Pad, so that no later write touches the block that holds the hard state.
             pad_to_block(&mut marker, at, self.offsets.block());
-            complete_header(
-                &mut marker,
-                HeaderParams { salt, offset: at, seq, durable, marker: true },
-            );
+            self.stamp(&mut marker, at, seq, true);
             bytes.fill_to(usize::try_from(at - offset).expect("within a segment"));
             bytes.extend(&marker);
             last = at + marker.len() as u64;
-            marked = Some(last);
         }
         self.write_or_buffer(&mut bytes, offset, last, seq)?;
         self.offsets.record_batch(end);
-        if let Some(end) = marked {
-            self.offsets.record_marker(end);
+        if last > end {
+            self.offsets.record_marker(last);
         }
         if !self.options.background
             && let Some(range) = self.take_writeback()
@@ -243,6 +233,14 @@ impl Stream {
             self.write_back(range);
         }
         Ok(WrittenBatch { segment, offset, end, seq, bytes: bytes.into_cached(len) })
+    }
+
+    /// Completes the header of a batch or a `marker` for `offset` in the active segment.
+    #[inline(always)]
+    fn stamp(&self, bytes: &mut [u8], offset: u64, seq: u64, marker: bool) {
+        let salt = self.active().header.salt;
+        let durable = self.offsets.durable();
+        complete_header(bytes, HeaderParams { salt, offset, seq, durable, marker });
     }
 
     /// Whether the next batch will probably have a sync to itself.
@@ -285,10 +283,8 @@ impl Stream {
             return Ok(false);
         }
         let offset = marker_offset(self.offsets.end());
-        let salt = self.active().header.salt;
         let seq = self.offsets.seq();
-        let durable = self.offsets.durable();
-        complete_header(&mut marker, HeaderParams { salt, offset, seq, durable, marker: true });
+        self.stamp(&mut marker, offset, seq, true);
         let end = offset + marker.len() as u64;
         let need = self.written_to(end);
         let size = self.segment_len();
