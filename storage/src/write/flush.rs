@@ -9,10 +9,7 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use crate::{
-    error::Result,
-    write::{Wal, Writer},
-};
+use crate::write::{Wal, Writer};
 
 /// A rotation syncs this many bytes about as fast as none.
 const EARLY_SYNC_LEN_MIN: u64 = 2 << 20;
@@ -34,7 +31,11 @@ impl Wal {
     /// Starts writeback of the accumulated batches, and syncs if that is due.
     pub(super) fn flush(&self) {
         self.start_writeback();
-        self.report("sync", self.sync_if_due());
+        let is_due = self.is_sync_due(&self.writer());
+        if is_due {
+            // DURABILITY: for performance only. A write that finds the window full syncs by itself.
+            self.report("sync", self.sync());
+        }
     }
 
     /// This takes CPU time and may wait for the device's queue, so it runs without the writer lock.
@@ -45,15 +46,6 @@ impl Wal {
         drop(writer);
         // DURABILITY: only a hint that shortens the next sync. Nothing relies on it.
         segment.file.write_back(range.start, range.end - range.start);
-    }
-
-    fn sync_if_due(&self) -> Result<()> {
-        let is_due = self.is_sync_due(&self.writer());
-        if !is_due {
-            return Ok(());
-        }
-        // DURABILITY: for performance only. A write that finds the window full syncs by itself.
-        self.sync()
     }
 
     /// Whether unsynced batches fill half of the write window or of the batch cache, and the active

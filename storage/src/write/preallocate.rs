@@ -211,7 +211,7 @@ impl Preallocator {
             self.due_len += share.min(FILL_RATE_MAX * written).min(ROUND_LEN_MAX);
         }
         // Round down, or the first step would complete the file of a small segment far too early.
-        let due = whole_steps(self.due_len, size);
+        let due = if self.due_len >= size { size } else { self.due_len / IO_STEP * IO_STEP };
         (due > 0).then_some(due)
     }
 
@@ -305,11 +305,6 @@ fn fill_active(wal: &Wal) -> Result<()> {
     // segment has been sealed and shortened meanwhile.
     segment.file.write_back(from, segment.preallocated_len().saturating_sub(from));
     Ok(())
-}
-
-/// Rounds `len` down to whole steps, unless it reaches the end of a file of `size` bytes.
-const fn whole_steps(len: u64, size: u64) -> u64 {
-    if len >= size { size } else { len / IO_STEP * IO_STEP }
 }
 
 /// Computes the checksums of the stale pages after the write offset, if the active segment is a

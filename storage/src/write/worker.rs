@@ -79,15 +79,13 @@ impl Worker {
     /// Runs each task once. Reads no clock, so that tests can drive it.
     pub(crate) fn run_tasks(&mut self, wal: &Wal, now: Instant) {
         wal.serve_requests(now);
-        {
-            let writer = wal.writer();
-            if writer.stream.health.check_poison().is_err() {
-                return;
-            }
-            if writer.tasks.writes() != self.writes {
-                self.writes = writer.tasks.writes();
-                self.written_at = now;
-            }
+        if wal.health.check_poison().is_err() {
+            return;
+        }
+        let writes = wal.writer().tasks.writes();
+        if writes != self.writes {
+            self.writes = writes;
+            self.written_at = now;
         }
         if !wal.request_thread_flushes() {
             wal.flush();
@@ -97,7 +95,8 @@ impl Worker {
             wal.report("write an idle marker", write_idle_marker(wal));
         }
         wal.finish_rotations();
-        if stage_rotation(wal) {
+        if (0..ROUND_ROTATION_STEPS).all(|_| wal.step_rotation()) {
+            refill_active(wal);
             // Each write meanwhile has to be copied, so the other tasks wait.
             return wal.worker_wake.now();
         }
@@ -142,15 +141,6 @@ impl Worker {
         drop(writer);
         drop(evicted);
     }
-}
-
-/// Runs a few steps of a staged rotation, if one is due. Returns whether more remain.
-fn stage_rotation(wal: &Wal) -> bool {
-    let is_unfinished = (0..ROUND_ROTATION_STEPS).all(|_| wal.step_rotation());
-    if is_unfinished {
-        refill_active(wal);
-    }
-    is_unfinished
 }
 
 fn retry_failed_requests(wal: &Wal) {
