@@ -6,7 +6,7 @@ use std::{
     any::Any,
     fmt, io,
     sync::{
-        Arc, Mutex, PoisonError, Weak,
+        Arc, Mutex, PoisonError,
         mpsc::{Sender, channel},
     },
     thread::{self, JoinHandle},
@@ -73,7 +73,7 @@ impl Engine {
         if thread.is_some() {
             return;
         }
-        let wal = Arc::downgrade(&self.wal);
+        let wal = Arc::clone(&self.wal);
         let builder = thread::Builder::new().name("hardlog-request".to_owned());
         match builder.spawn(move || requests::run(&wal)) {
             Ok(handle) => *thread = Some(handle),
@@ -121,27 +121,19 @@ impl Drop for Engine {
 struct Threads {
     handles: Vec<JoinHandle<()>>,
     /// One for each thread that still waits for the `Wal`. It exits if this is dropped.
-    waiting: Vec<Sender<Weak<Wal>>>,
+    waiting: Vec<Sender<Arc<Wal>>>,
 }
 
 impl Threads {
     fn spawn_all(&mut self, monitor_wake: Arc<Wake>) -> io::Result<()> {
         self.spawn("hardlog-keeper", worker::run)?;
         self.spawn("hardlog-scrub", scrub::run)?;
-        self.spawn("hardlog-monitor", move |wal| {
-            if let Some(wal) = wal.upgrade() {
-                super::monitor::run(&wal, &monitor_wake);
-            }
-        })
+        self.spawn("hardlog-monitor", move |wal| super::monitor::run(wal, &monitor_wake))
     }
 
     /// Starts a thread that calls `run` once the directory is open.
-    fn spawn(
-        &mut self,
-        name: &str,
-        run: impl FnOnce(&Weak<Wal>) + Send + 'static,
-    ) -> io::Result<()> {
-        let (sender, opened) = channel();
+    fn spawn(&mut self, name: &str, run: impl FnOnce(&Wal) + Send + 'static) -> io::Result<()> {
+        let (sender, opened) = channel::<Arc<Wal>>();
         let handle = thread::Builder::new().name(name.to_owned()).spawn(move || {
             if let Ok(wal) = opened.recv() {
                 run(&wal);
@@ -154,7 +146,7 @@ impl Threads {
 
     fn run(&mut self, wal: &Arc<Wal>) {
         for thread in self.waiting.drain(..) {
-            thread.send(Arc::downgrade(wal)).expect("the thread waits for this");
+            thread.send(Arc::clone(wal)).expect("the thread waits for this");
         }
     }
 }

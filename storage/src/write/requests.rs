@@ -7,7 +7,7 @@
 //! that could not be started.
 
 use std::{
-    sync::{Weak, atomic::Ordering},
+    sync::atomic::Ordering,
     time::{Duration, Instant},
 };
 
@@ -25,8 +25,7 @@ use crate::{
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
 
 /// The request thread.
-pub(crate) fn run(wal: &Weak<Wal>) {
-    let Some(wal) = wal.upgrade() else { return };
+pub(crate) fn run(wal: &Wal) {
     wal.has_request_thread.store(true, Ordering::Relaxed);
     // A write may have woken only the worker just before.
     wal.request_wake.now();

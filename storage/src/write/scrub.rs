@@ -47,7 +47,7 @@ use crate::{
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// The scrubber's thread.
-pub(crate) fn run(wal: &Weak<Wal>) {
+pub(crate) fn run(wal: &Wal) {
     let mut schedule = Schedule::default();
     let mut snapshots = SnapshotScrubber::default();
     let mut is_snapshots_turn = true;
@@ -55,9 +55,9 @@ pub(crate) fn run(wal: &Weak<Wal>) {
     let started = Instant::now();
     let mut paused_until = started;
     let mut write_rate = WriteRate::default();
-    while let Some(wal) = wal.upgrade().filter(|wal| !wal.scrub_wake.is_stopped()) {
+    while !wal.scrub_wake.is_stopped() {
         wal.fs.close_idle();
-        for log in logs_with_failed_reads(&wal) {
+        for log in logs_with_failed_reads(wal) {
             log.retry_failed_reads(Instant::now());
             log.faulty.warn_if_due();
             for id in log.faulty.take_suspects() {
@@ -66,7 +66,7 @@ pub(crate) fn run(wal: &Weak<Wal>) {
         }
         let position = wal.writer().stream.position();
         schedule.is_outpaced = write_rate.update(position, Instant::now()) > wal.options.scrub_rate;
-        let due = next_due(&wal, &mut schedule);
+        let due = next_due(wal, &mut schedule);
         let oldest = if schedule.is_behind() { Some(started) } else { schedule.oldest_scrub() };
         metrics::oldest_unverified(oldest.map(|at| at.elapsed()).unwrap_or_default());
         let now = Instant::now();
@@ -80,13 +80,13 @@ pub(crate) fn run(wal: &Weak<Wal>) {
         // Segments and snapshots alternate, so that neither starves.
         let Some(segment) = due.filter(|_| !is_snapshots_turn) else {
             is_snapshots_turn = false;
-            if !snapshots.take_turn(&wal, now) && is_idle {
+            if !snapshots.take_turn(wal, now) && is_idle {
                 wal.scrub_wake.wait(PAUSE);
             }
             continue;
         };
         is_snapshots_turn = true;
-        let coverage = Scrubber::new(&wal).scrub_and_report(&segment);
+        let coverage = Scrubber::new(wal).scrub_and_report(&segment);
         // A scrub does not pause after its last step, which is the only one of a small segment.
         let time_for = |bytes| read_time(bytes, wal.options.scrub_rate);
         let len = segment.sealed().map_or(0, |sealed| sealed.len);

@@ -10,10 +10,7 @@
 //! If `Options::background` is off, there is no worker, and a call that depends on a task runs that
 //! task itself. Durability does not depend on any of these tasks.
 
-use std::{
-    sync::Weak,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use crate::{
     error::{Error, Result},
@@ -49,20 +46,16 @@ pub(crate) struct Worker {
 }
 
 /// The worker's thread.
-pub(crate) fn run(wal: &Weak<Wal>) {
+pub(crate) fn run(wal: &Wal) {
     let mut worker = Worker::new(Instant::now());
-    while let Some(wal) = wal.upgrade()
-        && wal.worker_wake.wait(wal.options.idle_marker.min(SLEEP_MAX))
-    {
-        worker.run_tasks(&wal, Instant::now());
+    while wal.worker_wake.wait(wal.options.idle_marker.min(SLEEP_MAX)) {
+        worker.run_tasks(wal, Instant::now());
     }
     // Before exiting, write the index files of recently sealed segments, so that the next open need
     // not scan those segments. This is safe because the directory stays locked until this thread
     // has exited.
-    if let Some(wal) = wal.upgrade() {
-        wal.finish_rotations();
-        wal.report("write index files", wal.indexes.write_pending());
-    }
+    wal.finish_rotations();
+    wal.report("write index files", wal.indexes.write_pending());
 }
 
 impl Worker {
