@@ -66,7 +66,7 @@ impl Options {
         let len_min = format.segment_len_min(state_len, large_segment_size);
         sizing.set_len_min(len_min, format.rotation_lead(state_len, segment_size), 0);
         let layout = Layout {
-            segment_len: sizing.segment_len(),
+            segment_len: sizing.segment_len,
             state_len,
             block: PAGE,
             base_len: base_len(self, PAGE),

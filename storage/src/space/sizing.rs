@@ -20,11 +20,11 @@ const STEPS_PER_SEGMENT: u64 = 16;
 #[derive(Debug)]
 pub(crate) struct Sizing {
     segment_size: u64,
-    segment_len: u64,
+    pub(crate) segment_len: u64,
     /// The room that is left for entries when a staged rotation starts; 0 if none is staged.
-    lead: u64,
+    pub(crate) lead: u64,
     /// The offset at which it starts.
-    lead_start: u64,
+    pub(crate) lead_start: u64,
     /// The length of the batches in all earlier segments that this process has seen.
     sealed_len: u64,
     /// The position from which data counts toward the growth of files.
@@ -42,18 +42,6 @@ impl Sizing {
             sealed_len,
             growth_start: 0,
         }
-    }
-
-    pub(crate) const fn segment_len(&self) -> u64 {
-        self.segment_len
-    }
-
-    pub(crate) const fn lead(&self) -> u64 {
-        self.lead
-    }
-
-    pub(crate) const fn lead_start(&self) -> u64 {
-        self.lead_start
     }
 
     /// Makes segments long enough to hold `len_min` bytes, and then the `lead` and their reserve.
@@ -151,11 +139,11 @@ mod tests {
         for end in (0..250).step_by(7).map(|mib| mib * MIB) {
             let mut sizing = Sizing::new(64 * MIB, 0);
             sizing.set_len_min(224 * MIB, 28 * MIB, 0);
-            let (len, lead_start) = (sizing.segment_len(), sizing.lead_start());
+            let (len, lead_start) = (sizing.segment_len, sizing.lead_start);
             sizing.set_len_min(80 * MIB, 10 * MIB, end);
-            assert!(sizing.segment_len() <= len && sizing.lead_start() >= end.min(lead_start));
+            assert!(sizing.segment_len <= len && sizing.lead_start >= end.min(lead_start));
             sizing.set_len_min(80 * MIB, 10 * MIB, 10 * MIB);
-            assert_eq!(sizing.segment_len(), 92 * MIB);
+            assert_eq!(sizing.segment_len, 92 * MIB);
         }
     }
 
@@ -165,12 +153,12 @@ mod tests {
             let mut sizing = Sizing::new(segment_size, 0);
             for len_min in [0, 30 << 10, 5 * MIB, 224 * MIB, 8 * 448 * MIB, 0] {
                 sizing.set_len_min(len_min, (len_min / 8).min(256 * MIB), 0);
-                assert!(sizing.lead_start().saturating_add(PAGE) >= len_min);
-                let len = sizing.segment_len();
+                assert!(sizing.lead_start.saturating_add(PAGE) >= len_min);
+                let len = sizing.segment_len;
                 assert!(len - reserve_of(len) + PAGE >= len_min, "{len} for {len_min}");
                 assert!((segment_size..4000 * MIB).contains(&len) && len.is_multiple_of(PAGE));
             }
-            assert_eq!(sizing.segment_len(), segment_size);
+            assert_eq!(sizing.segment_len, segment_size);
         }
     }
 }

@@ -79,7 +79,7 @@ pub(crate) struct WriteLen {
 impl Stream {
     /// The length at which a segment is full.
     pub(crate) const fn segment_len(&self) -> u64 {
-        self.sizing.segment_len()
+        self.sizing.segment_len
     }
 
     /// The segment reserve of a segment of that length.
@@ -101,13 +101,13 @@ impl Stream {
 
     /// The room that is left for entries when a staged rotation starts; 0 if none is staged.
     pub(crate) const fn rotation_lead(&self) -> u64 {
-        self.sizing.lead()
+        self.sizing.lead
     }
 
     /// Whether no more than that room is left.
     #[inline(always)]
     pub(crate) const fn is_in_rotation_lead(&self) -> bool {
-        self.offsets.end() >= self.sizing.lead_start()
+        self.offsets.end() >= self.sizing.lead_start
     }
 
     /// The bytes of batches and markers that the log had when it was opened, or has written since.
