@@ -155,26 +155,34 @@ fn a_lost_trim_is_repeated_only_as_far_as_segments_are_gone() {
 #[test]
 fn a_lost_trim_beside_a_lost_entry_costs_no_later_entry() {
     for key in [None, Some(1)] {
-        let history = History::write(Mode::Plain, &[key], |logs| {
-            logs[0].append(8);
-            logs[0].commit();
-            logs[0].append(1);
-            logs[0].commit();
-            logs[0].trim_applied(0);
-            logs[0].append(1);
-            logs[0].append(6);
-        });
-        let newest = evidence::segments(&history.fs).pop().unwrap();
-        let trim = newest.headers.iter().filter(|it| !it.marker).nth_back(2).unwrap();
-        let kind = Kind::GarbledSector(trim.at as u64 / 512 * 512);
-        let fault = Fault { dir: hardlog::fs::Dir::Root, name: newest.name, kind };
+        let with_padding = |len| {
+            let history = History::write(Mode::Plain, &[key], |logs| {
+                // The first trim of a group starts a segment.
+                logs[0].append(1);
+                logs[0].commit();
+                logs[0].trim_applied(0);
+                logs[0].append(7);
+                logs[0].set_slot(vec![0; len]);
+                logs[0].append(1);
+                logs[0].commit();
+                logs[0].trim_applied(0);
+                logs[0].append(1);
+                logs[0].append(6);
+            });
+            let newest = evidence::segments(&history.fs).pop().unwrap();
+            let trim = newest.headers.iter().filter(|it| !it.marker).nth_back(2).unwrap().at;
+            let kind = Kind::GarbledSector(trim as u64 / 512 * 512);
+            let fault = Fault { dir: hardlog::fs::Dir::Root, name: newest.name, kind };
+            (trim % 512 > 200).then_some((history, fault))
+        };
+        let (history, fault) = [0, 256].into_iter().find_map(with_padding).unwrap();
         let trial = check_twin(&history, &fault);
         let plan_with = |replica: &SimFs| {
             let options = RepairOptions { replica: Some(replica), ..RepairOptions::default() };
             options.for_group(key).plan(&trial.damaged()).unwrap()
         };
         let dropped = plan_with(history.twin()).to_accept().map(|loss| (loss.first, loss.last));
-        assert_eq!(dropped, Some((1, Some(9))));
+        assert_eq!(dropped, Some((2, Some(9))));
         // The local state machine cannot have applied entries that the log never had.
         let ahead = history.resume(|_, logs| {
             logs[0].append(3);
