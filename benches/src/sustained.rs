@@ -22,7 +22,7 @@ use bytes::Bytes;
 
 pub use self::hardlog::HARDLOG;
 use self::{
-    logs::{ENTRY_LEN, Logs, Payloads},
+    logs::{Logs, Payloads},
     settings::Settings,
     shape::Shape,
     turn::Turn,
@@ -89,6 +89,7 @@ pub struct Kind {
 pub struct Outcome {
     batches: Trial,
     entries_per_batch: f64,
+    entry_len: f64,
 }
 
 impl AsRef<Trial> for Outcome {
@@ -98,7 +99,6 @@ impl AsRef<Trial> for Outcome {
 }
 
 /// What the workload reports for each shape.
-#[expect(clippy::cast_precision_loss, reason = "the length is far below 2^53")]
 pub const QUANTITIES: [Quantity<Outcome>; 7] = [
     Quantity::new("entries/s", |of| of.batches.rate() * of.entries_per_batch, whole),
     Quantity::new("p50", |of| of.batches.samples.percentile(0.5), time),
@@ -113,7 +113,7 @@ pub const QUANTITIES: [Quantity<Outcome>; 7] = [
     Quantity::new(
         "device bytes ÷ payload",
         |of| {
-            let payload_len = of.entries_per_batch * ENTRY_LEN as f64;
+            let payload_len = of.entries_per_batch * of.entry_len;
             of.batches.device_per_write(|device| device.bytes) / payload_len
         },
         decimal,
@@ -167,11 +167,13 @@ impl<'a> Run<'a> {
             let store = (kind.open)(&dir, settings)?;
             contenders.push(Contender { kind, dir, store, logs: Logs::new(settings.groups) });
         }
-        let run = Self { settings, payloads: Payloads::new(), contenders, scratch };
+        let run =
+            Self { settings, payloads: Payloads::new(settings.entry_len), contenders, scratch };
 
         let shape = Shape::warm_up(settings.groups);
         let warm_len = usize::try_from(u64::from(settings.warm_mib) << 20)?;
-        let batch_count = warm_len.div_ceil(shape.readys as usize * ENTRY_LEN);
+        let batch_count =
+            warm_len.div_ceil(shape.readys as usize * usize::from(settings.entry_len));
         for contender in &run.contenders[RAW + 1..] {
             run.turn(contender, shape).run(Duration::MAX, batch_count)?;
             run.settle();
@@ -201,7 +203,8 @@ impl<'a> Run<'a> {
                 self.settle();
                 batches
             };
-            Ok(Outcome { batches, entries_per_batch: shape.readys.into() })
+            let entry_len = self.settings.entry_len.into();
+            Ok(Outcome { batches, entries_per_batch: shape.readys.into(), entry_len })
         })
     }
 

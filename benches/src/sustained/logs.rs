@@ -12,8 +12,6 @@ use bytes::Bytes;
 use super::{Ready, Store, shape::Payload};
 use crate::{data::Rng, store::Result};
 
-/// The size of each payload in bytes.
-pub(super) const ENTRY_LEN: usize = 256;
 /// A group is trimmed when it has this many entries.
 const TRIM_AT: u64 = 200;
 /// The number of entries that a trim retains.
@@ -25,11 +23,12 @@ const POOL_LEN: usize = 8 << 20;
 pub(super) struct Payloads {
     noise: Bytes,
     json: Bytes,
+    len: usize,
 }
 
 impl Payloads {
-    pub(super) fn new() -> Self {
-        Self { noise: Rng(1).bytes(POOL_LEN), json: Rng(2).json(POOL_LEN) }
+    pub(super) fn new(len: u16) -> Self {
+        Self { noise: Rng(1).bytes(POOL_LEN), json: Rng(2).json(POOL_LEN), len: len.into() }
     }
 
     #[expect(clippy::cast_possible_truncation, reason = "any bits of a random number will do")]
@@ -38,8 +37,8 @@ impl Payloads {
             Payload::Noise => &self.noise,
             Payload::Json => &self.json,
         };
-        let offset = Rng(group << 32 | index).next_u64() as usize % (POOL_LEN - ENTRY_LEN);
-        &pool[offset..offset + ENTRY_LEN]
+        let offset = Rng(group << 32 | index).next_u64() as usize % (POOL_LEN - self.len);
+        &pool[offset..offset + self.len]
     }
 }
 
@@ -151,7 +150,7 @@ mod tests {
 
     #[test]
     fn a_log_of_200_entries_is_trimmed_to_50() {
-        let payloads = Payloads::new();
+        let payloads = Payloads::new(256);
         let logs = Logs::new(1);
         let mut first = 1;
         for index in 1..1000 {
@@ -164,7 +163,7 @@ mod tests {
 
     #[test]
     fn a_missing_entry_a_wrong_payload_and_a_wrong_commit_index_are_detected() {
-        let payloads = Payloads::new();
+        let payloads = Payloads::new(256);
         let expected = Expected { group: 7, last: 3, payloads: &payloads };
         let entry = |index| (index, payloads.get(7, index, Payload::Json).to_vec().into());
         let mut entries: Vec<(u64, Bytes)> = (1..=3).map(entry).collect();

@@ -22,14 +22,20 @@ options of sustained:
                          many Readys per batch, and then pauses for that long on average;
                          may be repeated
   --groups N,M           the numbers of groups; each has its own run
+  --entry-bytes 256      the length of each payload, up to 65,535
   --warm-mib N           the payload that each store receives first
   --compression no       whether hardlog's compression is on: yes or no";
+
+/// The default length of a payload.
+const ENTRY_LEN: u16 = 256;
 
 /// The parameters of one run.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The number of groups.
     pub groups: u32,
+    /// The length of each payload in bytes.
+    pub entry_len: u16,
     /// The MiB of payload that each store receives before it is measured.
     pub warm_mib: u32,
     /// The shapes, in the order in which they are measured.
@@ -82,6 +88,7 @@ impl Set {
                     Shape { payload: Payload::Json, ..Shape::synced(4, 100) },
                     Shape { sync: Sync::No, ..one_thread },
                 ],
+                entry_len: ENTRY_LEN,
                 has_compression: false,
                 schedule: schedule(5, 2),
             },
@@ -89,6 +96,7 @@ impl Set {
                 groups: 100_000,
                 warm_mib: 600,
                 shapes: vec![Shape::synced(2, 64)],
+                entry_len: ENTRY_LEN,
                 has_compression: false,
                 schedule: schedule(3, 15),
             },
@@ -100,6 +108,7 @@ impl Set {
                     Shape::synced(3, 16),
                     Shape { pause: Duration::from_micros(2500), ..Shape::synced(4, 8) },
                 ],
+                entry_len: ENTRY_LEN,
                 has_compression: false,
                 schedule: schedule(3, 3),
             },
@@ -112,6 +121,7 @@ impl Set {
 pub struct Selection {
     set: Set,
     groups: Vec<u32>,
+    entry_len: Option<u16>,
     warm_mib: Option<u32>,
     shapes: Vec<Shape>,
     has_compression: bool,
@@ -129,6 +139,7 @@ impl Selection {
             ("--set", "modelled") => self.set = Set::Modelled,
             ("--shape", _) => self.shapes.push(Shape::parse(value)?),
             ("--groups", _) => self.groups = parse_group_counts(value)?,
+            ("--entry-bytes", _) => self.entry_len = Some(value.parse().ok().filter(|&n| n > 0)?),
             ("--warm-mib", _) => self.warm_mib = Some(value.parse().ok()?),
             ("--compression", "yes" | "no") => self.has_compression = value == "yes",
             ("--rounds", _) => self.rounds = Some(value.parse().ok().filter(|&n| n > 0)?),
@@ -152,6 +163,7 @@ impl Selection {
         let set = self.set.settings();
         let settings = Settings {
             groups: set.groups,
+            entry_len: self.entry_len.unwrap_or(set.entry_len),
             warm_mib: self.warm_mib.unwrap_or(set.warm_mib),
             shapes: if self.shapes.is_empty() { set.shapes } else { self.shapes.clone() },
             has_compression: self.has_compression,
