@@ -76,8 +76,10 @@ struct Scenario {
     /// Another program takes all free space before the trims, and between two lives as much as the
     /// formula leaves.
     has_neighbour: bool,
-    /// A group votes in each life.
-    votes: bool,
+    /// The number of groups that vote in each life.
+    votes: u64,
+    /// The length of a slot that each group saves on the full disk, if that is accepted.
+    late_slot_len: usize,
 }
 
 impl Scenario {
@@ -97,7 +99,8 @@ impl Scenario {
             slot_len: pick(&[0, 0, 100]),
             live_bytes,
             has_neighbour: pick(&[0, 1]) == 1,
-            votes: pick(&[0, 1]) == 1,
+            votes: pick(&[0, 1]),
+            late_slot_len: if seed.is_multiple_of(3) { 200 } else { 0 },
             trim: [Trim::Oldest, Trim::SomeGroups, Trim::Newest][rng.below(3)],
             kill: Kill::AfterWrites(writes * (1 + rng.below(LIFE_MAX))),
         };
@@ -111,8 +114,8 @@ impl Scenario {
     }
 
     fn space_needed(&self, live_bytes: u64) -> u64 {
-        let slot_bytes =
-            if self.slot_len > 0 { self.group_count * (self.slot_len + 32) } else { 0 };
+        let lens = [self.slot_len, self.late_slot_len as u64].into_iter().filter(|len| *len > 0);
+        let slot_bytes = lens.map(|len| self.group_count * (len + 32)).sum();
         let size = StoreSize { live_bytes, group_count: self.group_count, slot_bytes };
         self.options().space_needed(size)
     }
@@ -176,6 +179,22 @@ impl Run {
         groups.writer().syncer().sync().unwrap();
         run.measure_compression(&groups);
         (run, groups)
+    }
+
+    /// Fills the volume, trims, and kills the process.
+    fn after_trim(scenario: Scenario) -> Self {
+        let (mut run, groups) = Self::fill(scenario);
+        let needed = scenario.space_needed(0);
+        run.let_neighbour_write(needed);
+        assert!(run.trim(&groups), "an empty store fits: {scenario:?}");
+        for key in (0..scenario.group_count).filter(|_| scenario.late_slot_len > 0) {
+            let value = vec![7; scenario.late_slot_len];
+            let saved = groups.get(key).unwrap().save_meta(2, Class::Ordered, &value);
+            assert!(matches!(saved, Ok(_) | Err(Error::Full { .. })), "{saved:?}");
+        }
+        run.fs = run.fs.kill_image();
+        drop(groups);
+        run
     }
 
     /// Counts the entries with their compressed length, unless the trims drop what they resemble.
@@ -279,11 +298,18 @@ impl Run {
         if is_alive() {
             let (groups, report) = opened.unwrap();
             assert_eq!(report.read_only, None, "life {number} of {:?}", self.scenario);
-            let mut log = groups.get(0).unwrap();
-            if self.scenario.votes {
-                let voted = log.save_vote(number + 2, 1);
-                assert!(voted.is_ok() || !is_alive(), "{voted:?} in {:?}", self.scenario);
+            for key in 0..self.scenario.votes {
+                let voted = groups.get(key).and_then(|mut log| log.save_vote(number + 2, 1));
+                // If all groups vote, only four votes are promised.
+                let may_refuse = self.scenario.votes > 1 && number >= 4;
+                let is_refused = may_refuse && matches!(voted, Err(Error::Full { .. }));
+                assert!(
+                    voted.is_ok() || is_refused || !is_alive(),
+                    "{voted:?} in {:?}",
+                    self.scenario
+                );
             }
+            let log = groups.default_log().unwrap();
             (0..4).take_while(|_| is_alive()).for_each(|_| log.run_worker(Duration::from_secs(9)));
             drop(log);
             fs.clear_hook();
@@ -327,12 +353,7 @@ impl Run {
 
 /// Returns the number of lives after which appends resumed, or else the remaining files.
 fn check(scenario: Scenario) -> Result<u64, String> {
-    let (mut run, groups) = Run::fill(scenario);
-    let needed = scenario.space_needed(0);
-    run.let_neighbour_write(needed);
-    assert!(run.trim(&groups), "an empty store fits: {scenario:?}");
-    run.fs = run.fs.kill_image();
-    drop(groups);
+    let mut run = Run::after_trim(scenario);
     let names = |fs: &SimFs| fs.list(Dir::Root).unwrap().into_iter().map(|it| it.len).collect();
     let mut before: Vec<u64> = Vec::new();
     let mut idle_count = 0;
@@ -423,7 +444,8 @@ fn crash_loop(group_count: u64, segment_size: u64, write_count: usize) -> Scenar
         trim: Trim::Newest,
         kill: Kill::AfterWrites(write_count),
         has_neighbour: true,
-        votes: true,
+        votes: 1,
+        late_slot_len: 0,
     }
 }
 
@@ -433,6 +455,23 @@ fn appends_resume_although_each_life_rewrites_only_one_batch() {
         let lives = check(crash_loop(group_count, 256 * KIB, 1)).unwrap();
         assert!(lives > 20, "{lives} lives");
     }
+}
+
+/// The markers of the votes fill a standby file in each life, which the rewrite pool must replace.
+#[test]
+fn appends_resume_although_all_groups_vote_in_each_life() {
+    check(Scenario { votes: 100, ..crash_loop(100, MIB, 103) }).unwrap();
+}
+
+/// The open recycles a long segment as a standby file, while those files wait to grow.
+#[test]
+#[ignore = "slow"]
+fn one_crash_does_not_leave_the_rewrite_pool_in_a_standby_file() {
+    let scenario = Scenario { late_slot_len: 1000, votes: 0, ..crash_loop(100, 64 * MIB, 1900) };
+    let mut run = Run::after_trim(Scenario { live_bytes: 100 * MIB, ..scenario });
+    assert!(run.live(0).is_none());
+    run.scenario.kill = Kill::Never;
+    assert!(run.live(1).is_some());
 }
 
 /// State takes about a ninth of a segment, as it does with 25,000 groups and the default options.

@@ -157,6 +157,7 @@ pub(crate) fn open_locked(
     let (wal, mut report) = commit(fs, options, diagnosis)?;
     if report.group_count.is_some() && report.read_only.is_none() {
         preserved::release(&*wal.fs, &corrupt);
+        wal.reclaimer().resume_pass(Instant::now());
     }
     report.took = started.elapsed();
     if report.rotated_from.is_some() {

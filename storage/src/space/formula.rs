@@ -21,10 +21,12 @@ const INDEX_DIVISOR: u64 = 8;
 pub struct StoreSize {
     /// The size on disk of all live entries: the sum of [`Log::live_bytes`](crate::Log::live_bytes),
     /// plus [`Mode::entry_overhead`](crate::Mode::entry_overhead) for each entry and 48 bytes for
-    /// each change of term or tag.
+    /// each change of term or tag. An entry that was compressed only because it resembles entries
+    /// that have since been dropped counts with its uncompressed length.
     ///
     /// A directory without groups does not move its entries. Count everything that it has written
-    /// since its first live entry, including about 120 bytes for each batch and 4 KiB for each vote.
+    /// since its first live entry, including about 120 bytes for each batch, and 4 KiB for each vote
+    /// and for each pause that is longer than [`Options::idle_marker`].
     pub live_bytes: u64,
     /// The number of groups beside the default log; 0 for a directory that has never had any.
     pub group_count: u64,

@@ -125,6 +125,12 @@ impl Layout {
         [with(self.reserve().max(least)), with(least)]
     }
 
+    /// The bytes that other writes may use during a pass: about half of the pool's margin.
+    pub(crate) fn pass_allowance(&self, pool_len: u64) -> u64 {
+        let len = if self.can_rewrite { pool_len.min(self.segment_len) } else { self.segment_len };
+        len.max(self.base_len) / POOL_MARGIN_DIVISOR / 2
+    }
+
     /// Dead segments of this length repay a rotation many times over.
     pub(super) fn release_len(&self) -> u64 {
         (self.segment_len / 2).max(8 * self.overhead())

@@ -38,9 +38,6 @@ use crate::{
     write::{Wait, wake::Wake},
 };
 
-/// Other writes during a pass are limited to the segment size divided by this number.
-const PASS_ALLOWANCE_DIVISOR: u64 = 16;
-
 /// The ballast and the file pool, and the rules for using their space. The writer lock protects
 /// this state.
 #[derive(Debug)]
@@ -468,8 +465,9 @@ impl SpaceReserve {
 
     /// Refuses entries and limits other writes until [`Self::end_pass`].
     pub(super) fn begin_pass(&mut self, stream: &mut Stream) {
-        let allowance = stream.segment_len() / PASS_ALLOWANCE_DIVISOR;
-        stream.long_segment_len = self.layout(stream).long_segment_len();
+        let layout = self.layout(stream);
+        let allowance = layout.pass_allowance(self.ballast.pool_len());
+        stream.long_segment_len = layout.long_segment_len();
         let full = self.set_full(stream);
         full.pass_allowance = Some(allowance);
         full.is_exhausted = true;

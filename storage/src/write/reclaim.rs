@@ -13,7 +13,7 @@
 //! | A quiet, small log | `Shrink` | None |
 //! | A throttled write | `CatchUp` | Twice its length |
 //! | `Log::reclaim` | `Tidy` if there is no worker, then `Release` | The sealed segments |
-//! | A full disk | `Resume` | None |
+//! | A full disk, also at an open | `Resume` | None |
 //! | A batch that borrows space | `Borrow` | None |
 //!
 //! The last two are *passes*, which may use the ballast and during which new entries are rejected.
@@ -119,6 +119,16 @@ impl<'a> Reclaimer<'a> {
         match rewritten {
             Err(Error::Full { .. }) => proven,
             rewritten => rewritten.and(proven),
+        }
+    }
+
+    /// Runs a pass before the application can write, if an earlier process has used the margin of
+    /// the rewrite pool. The votes of a crash loop would otherwise use up the rest.
+    pub(crate) fn resume_pass(mut self, now: Instant) {
+        let wal = self.wal;
+        let pool_len = wal.writer().space.ballast.pool_len();
+        if wal.is_full() && pool_len < Usage::measure(wal).pool_len_after(0, false) {
+            wal.report("reclaim space", self.run_full_disk_pass(now));
         }
     }
 

@@ -193,6 +193,8 @@ impl SpaceReserve {
             return Ok(());
         }
         let before = self.ballast.standby_len();
+        // A recycled segment may be longer, with space that belongs to the pool.
+        self.ballast.resize_standby(before)?;
         let resized = Layout { standby_len: before, ..layout }.with_resized_standby();
         if resized.standby_len > before {
             // Longer standby files never return their space, and admit more slots, which would
