@@ -157,15 +157,13 @@ fn a_lost_trim_beside_a_lost_entry_costs_no_later_entry() {
     for key in [None, Some(1)] {
         let with_padding = |len| {
             let history = History::write(Mode::Plain, &[key], |logs| {
-                // The first trim of a group starts a segment.
-                logs[0].append(1);
-                logs[0].commit();
-                logs[0].trim_applied(0);
-                logs[0].append(7);
+                logs[0].append(8);
                 logs[0].set_slot(vec![0; len]);
                 logs[0].append(1);
                 logs[0].commit();
-                logs[0].trim_applied(0);
+                // With groups, reclaiming would start a segment, whose State repeats the trim.
+                logs[0].log.trim_prefix(10).unwrap();
+                logs[0].model.applied_index = 9;
                 logs[0].append(1);
                 logs[0].append(6);
             });
@@ -182,7 +180,7 @@ fn a_lost_trim_beside_a_lost_entry_costs_no_later_entry() {
             options.for_group(key).plan(&trial.damaged()).unwrap()
         };
         let dropped = plan_with(history.twin()).to_accept().map(|loss| (loss.first, loss.last));
-        assert_eq!(dropped, Some((2, Some(9))));
+        assert_eq!(dropped, Some((1, Some(9))));
         // The local state machine cannot have applied entries that the log never had.
         let ahead = history.resume(|_, logs| {
             logs[0].append(3);

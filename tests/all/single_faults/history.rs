@@ -55,6 +55,8 @@ impl Style {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Model {
     pub(super) style: Style,
+    /// The directory packs its batches, so most payloads are made compressible.
+    is_packed: bool,
     /// The term of each entry, including the trimmed ones.
     pub(super) terms: BTreeMap<u64, u64>,
     pub(super) hard_state: HardState,
@@ -74,7 +76,8 @@ impl Model {
         let term = *self.terms.get(&index)?;
         let seed = key.unwrap_or(0) << 48 | term << 32 | index;
         let len = 40 + Rng::new(seed).below(if index.is_multiple_of(16) { 5000 } else { 900 });
-        Some(Entry::with_id(self.id(index, term), noise(seed, len)))
+        let copies = if self.is_packed && !index.is_multiple_of(5) { 2 } else { 1 };
+        Some(Entry::with_id(self.id(index, term), noise(seed, len).repeat(copies)))
     }
 
     const fn id(&self, index: u64, term: u64) -> EntryId {
@@ -244,6 +247,7 @@ pub(super) struct History {
     pub(super) fs: SimFs,
     pub(super) options: Options,
     pub(super) models: BTreeMap<Key, Model>,
+    resume_count: u32,
     peers: OnceCell<[SimFs; 4]>,
     twin: OnceCell<SimFs>,
 }
@@ -274,7 +278,9 @@ impl History {
         let mut members = Vec::new();
         for &key in keys {
             let log = key.map_or_else(|| groups.default_log(), |key| groups.add(key)).unwrap();
-            let mut member = Member { key, log, model: Model { style, ..Model::default() } };
+            let is_packed = log.mode() == hardlog::Mode::Compressed;
+            let model = Model { style, is_packed, ..Model::default() };
+            let mut member = Member { key, log, model };
             member.elect();
             members.push(member);
         }
@@ -282,24 +288,30 @@ impl History {
         Self::close(fs, options, groups, members)
     }
 
-    /// Restarts a copy of the directory, and runs `script` on its logs.
+    /// Restarts a copy of the directory, and runs `script` on its logs. Every second restart turns
+    /// compression off.
     pub(super) fn resume(&self, script: impl FnOnce(&SimFs, &mut [Member])) -> Self {
         let fs = self.fs.kill_image();
-        let (groups, _) = Groups::open_on(Arc::new(fs.clone()), self.options.clone()).unwrap();
+        let mut options = self.options.clone();
+        if self.resume_count % 2 == 1 {
+            options = options.compression(false);
+        }
+        let (groups, _) = Groups::open_on(Arc::new(fs.clone()), options).unwrap();
         let member = |(&key, model): (&Key, &Model)| {
             let log = key.map_or_else(|| groups.default_log(), |key| groups.get(key)).unwrap();
             Member { key, log, model: model.clone() }
         };
         let mut members: Vec<_> = self.models.iter().map(member).collect();
         script(&fs, &mut members);
-        Self::close(fs, self.options.clone(), groups, members)
+        let resume_count = self.resume_count + 1;
+        Self { resume_count, ..Self::close(fs, self.options.clone(), groups, members) }
     }
 
     fn close(fs: SimFs, options: Options, groups: Groups, members: Vec<Member>) -> Self {
         let models = members.into_iter().map(|member| (member.key, member.model)).collect();
         groups.close().unwrap();
         fs.settle();
-        Self { fs, options, models, peers: OnceCell::new(), twin: OnceCell::new() }
+        Self { fs, options, models, resume_count: 0, peers: OnceCell::new(), twin: OnceCell::new() }
     }
 
     /// Returns a replica with the same history, which has since committed all of it.
