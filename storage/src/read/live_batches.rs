@@ -248,3 +248,7 @@ impl Collector {
         self.finished_len = self.len;
     }
 }
+
+#[cfg(test)]
+#[cfg(feature = "compression")]
+mod tests;

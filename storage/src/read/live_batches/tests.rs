@@ -1,0 +1,137 @@
+//! Segments in which all groups get the same commands, with entries that are replaced or damaged.
+
+use super::*;
+use crate::{
+    GroupBatch, Groups, Options,
+    fs::{
+        Dir,
+        sim::{Rng, SimFs},
+    },
+    inspect::{self, Outcome, VerifyOptions},
+    layout::segment_name,
+};
+
+const GROUP_COUNT: u64 = 8;
+
+fn options() -> Options {
+    Options::new().background(false).compression(true)
+}
+
+fn command(rng: &mut Rng) -> Bytes {
+    let len = [0, 30, 400, 900, 900][rng.below(5)];
+    (0..len).map(|_| rng.next_u64().to_le_bytes()[0]).collect()
+}
+
+/// A replacement has the id of the entry that it replaces, so only its position identifies it.
+fn write_segment(seed: u64) -> (Arc<SimFs>, Groups, Arc<Segment>) {
+    let rng = &mut Rng::new(seed);
+    let fs = Arc::new(SimFs::new(seed));
+    let groups = Groups::create_on(fs.clone(), options()).unwrap();
+    drop(groups.add_all(0..GROUP_COUNT).unwrap());
+    for _ in 0..80 {
+        let commands = [command(rng), command(rng)];
+        let entries =
+            |first| (first..).zip(&commands).map(|(at, it)| Entry::new(at, 1, it.clone()));
+        let mut batch = GroupBatch::new();
+        for key in 0..GROUP_COUNT {
+            let log = groups.writer().reader(key).unwrap();
+            let next = log.next_log_index();
+            let last = (next - 1).max(log.first_log_index());
+            let batch = batch.group(key);
+            match rng.below(20) {
+                0 => batch.trim_tail(last).append(entries(last)),
+                1 => batch.append(entries(next)).trim_tail(next + 1).append(entries(next + 1)),
+                2 => batch.append(entries(next)).trim_tail(next + 1),
+                3 => batch.trim_prefix(last.min(log.first_log_index() + 3)),
+                _ => batch.append(entries(next)),
+            };
+        }
+        groups.writer().write(&batch).unwrap();
+    }
+    let segment = seal(&groups);
+    (fs, groups, segment)
+}
+
+fn seal(groups: &Groups) -> Arc<Segment> {
+    groups.default_log().unwrap().rotate_now().unwrap();
+    groups.engine.wal().read_shared.clear_caches();
+    groups.engine.wal().sealed_segments().pop().unwrap()
+}
+
+fn contents(groups: &Groups) -> Vec<Vec<Entry>> {
+    let logs = (0..GROUP_COUNT).map(|key| groups.writer().reader(key).unwrap());
+    let all = logs.map(|log| log.entries(log.first_log_index()..Index::MAX, u64::MAX));
+    all.map(|entries| entries.map(Result::unwrap).collect()).collect()
+}
+
+fn rewrite(groups: &Groups, segment: &Segment) {
+    while groups.engine.wal().reclaimer().rewrite_readable(segment.id()).unwrap() > 0 {}
+}
+
+fn assert_reopens(fs: Arc<SimFs>, groups: Groups, expected: &[Vec<Entry>]) {
+    groups.default_log().unwrap().reclaim().unwrap();
+    groups.close().unwrap();
+    let report = inspect::verify(&*fs, VerifyOptions::new(), &mut |_| {}).unwrap();
+    assert_eq!(report.outcome(), Outcome::Clean, "{report}");
+    assert!(contents(&Groups::open_on(fs, options()).unwrap().0) == expected);
+}
+
+#[test]
+fn the_file_order_has_exactly_the_entries_that_reads_return() {
+    for (seed, max) in [(1, 1), (2, 3000), (3, 1 << 20)] {
+        let (_, groups, segment) = write_segment(seed);
+        let mut found: BTreeMap<u64, Vec<Entry>> = BTreeMap::new();
+        let mut position = LiveBatches::Start;
+        while position != LiveBatches::End {
+            for run in position.read(&segment, &groups.engine.wal().logs(), max).concat() {
+                found.entry(run.log.key).or_default().extend_from_slice(run.entries.entries());
+            }
+        }
+        assert!(found.into_values().eq(contents(&groups)), "seed {seed}");
+    }
+}
+
+#[test]
+fn repeated_rewrites_do_not_grow() {
+    let (fs, groups, mut segment) = write_segment(4);
+    let expected = contents(&groups);
+    let len = segment.sealed().unwrap().len;
+    let plain_len: usize = expected.iter().flatten().map(|entry| entry.payload.len()).sum();
+    assert!(3 * len < plain_len as u64, "{plain_len} bytes take {len}");
+    for _ in 0..3 {
+        rewrite(&groups, &segment);
+        segment = seal(&groups);
+        assert!((len / 2..=len).contains(&segment.sealed().unwrap().len));
+    }
+    assert_reopens(fs, groups, &expected);
+}
+
+#[test]
+fn the_entries_of_a_damaged_block_stay_behind_until_they_are_refilled() {
+    let (fs, groups, segment) = write_segment(5);
+    let expected = contents(&groups);
+    let victim = expected[3][60..].iter().find(|entry| entry.payload.len() > 400).unwrap();
+    let name = segment_name(segment.id());
+    let bytes = fs.read_file(Dir::Root, &name).unwrap();
+    let at = bytes.windows(16).position(|window| *window == victim.payload[100..116]).unwrap();
+    fs.flip_bit(Dir::Root, &name, at as u64, 0);
+    groups.engine.wal().read_shared.clear_caches();
+    rewrite(&groups, &segment);
+    groups.close().unwrap();
+
+    let groups = Groups::open_on(fs.clone(), options().on_damage(crate::OnDamage::Faulty));
+    let groups = groups.unwrap().0;
+    let mut refill_count = 0;
+    for (key, entries) in (0..).zip(&expected) {
+        let mut log = groups.get(key).unwrap();
+        for entry in entries {
+            if log.at(entry.id.index).is_err() {
+                log.refill(entry).unwrap();
+                refill_count += 1;
+            }
+        }
+    }
+    assert!((2..=2 * GROUP_COUNT).contains(&refill_count), "{refill_count} entries were faulty");
+    rewrite(&groups, &segment);
+    assert_reopens(fs, groups, &expected);
+}
