@@ -32,7 +32,7 @@ mod verify;
 use std::sync::{Arc, MutexGuard};
 
 use self::{
-    create::{CreateError, CreatedSegment, SegmentFactory, SuccessorPlan},
+    create::{CreatedSegment, SegmentFactory, SuccessorPlan},
     handover::{GroupVersions, Handover, replay_tail, state_row},
 };
 use crate::{
@@ -239,33 +239,19 @@ impl<'a> Rotator<'a> {
         self.writer.cancel_staging(wal);
         self.delete_if_full();
         let Writer { space, stream, .. } = &mut *self.writer;
-        let admitted = space.admit_new_file(stream, class).map_err(CreateError::BeforeRename);
-        let (successor, is_standby) =
-            match admitted.and_then(|()| self.create_in_free_space(&handover)) {
-                Err(CreateError::BeforeRename(full @ Error::Full { .. })) => {
-                    (self.create_in_standby(&mut handover, class, full), true)
-                }
-                successor => (successor, false),
-            };
-        let successor = successor.map_err(|failure| self.creation_error(failure))?;
+        let admitted = space.admit_new_file(stream, class);
+        let created = admitted.and_then(|()| self.create_in_free_space(&handover));
+        let is_standby = matches!(created, Err(Error::Full { .. }));
+        let successor = match created {
+            Err(full) if is_standby => self.create_in_standby(&mut handover, class, full)?,
+            created => created?,
+        };
         let may_shrink = handover.seals(self.active());
         self.adopt(&handover, successor);
         let standby_used = is_standby.then(|| handover.tail_len());
         drop(handover);
         self.settle(class, standby_used, may_shrink);
         Ok(())
-    }
-
-    /// Returns the error for the caller, and poisons the log if the rename may have taken effect.
-    fn creation_error(&self, failure: CreateError) -> Error {
-        match failure {
-            CreateError::BeforeRename(e) => e,
-            CreateError::AfterRename(e) => {
-                let poisoned = self.writer.stream.poison(e.to_string());
-                // A shortage would tell the caller to retry.
-                if e.is_shortage() { poisoned } else { e }
-            }
-        }
     }
 
     /// Restocks the ballast and frees what a switch has left unused. For `standby_used` and
@@ -290,15 +276,17 @@ impl<'a> Rotator<'a> {
     }
 
     /// Creates the successor in a preallocated, recycled or new file.
-    fn create_in_free_space(&mut self, handover: &Handover) -> Result<Successor, CreateError> {
+    fn create_in_free_space(&mut self, handover: &Handover) -> Result<Successor> {
         let blank = self.writer.space.file_pool.take();
         let mut successor = self.create(handover, blank, None);
-        if matches!(&successor, Err(CreateError::BeforeRename(e)) if e.is_not_found()) {
+        // A rename that may have taken effect has poisoned the log, and must not be repeated.
+        if matches!(&successor, Err(e) if e.is_not_found())
+            && self.wal.health.check_poison().is_ok()
+        {
             // Another program has deleted the preallocated file.
             successor = self.create(handover, None, None);
         }
-        if matches!(&successor, Err(CreateError::BeforeRename(Error::Full { .. })))
-            && self.writer.space.file_pool.release_all()
+        if matches!(successor, Err(Error::Full { .. })) && self.writer.space.file_pool.release_all()
         {
             successor = self.create(handover, None, None);
         }
@@ -311,7 +299,7 @@ impl<'a> Rotator<'a> {
         handover: &Handover,
         blank: Option<BlankFile>,
         room: Option<u64>,
-    ) -> Result<Successor, CreateError> {
+    ) -> Result<Successor> {
         let writer = &*self.writer;
         let id = self.active().id() + 1;
         // Keep the predecessor even if it has no live entries, because a repair falls back on it.
@@ -323,7 +311,7 @@ impl<'a> Rotator<'a> {
         let kept = kept.filter(|&id| id >= writer.retention.oldest() && !needs_space);
         let oldest = writer.groups.oldest_live(kept.unwrap_or(id));
         let last = handover.sealed_at.seq + handover.tail.len() as u64;
-        self.check_successor(last, oldest).map_err(CreateError::BeforeRename)?;
+        self.check_successor(last, oldest)?;
         let groups = handover.versions(&writer.groups);
         let plan = SuccessorPlan {
             id,
@@ -338,8 +326,7 @@ impl<'a> Rotator<'a> {
             segment_len: writer.stream.segment_len(),
         };
         let factory = SegmentFactory::of(self.wal);
-        let ballast = &mut self.writer.space.ballast;
-        let created = factory.create(&plan, blank, room, Some(ballast))?;
+        let created = factory.create(&plan, blank, room, Some(&mut self.writer))?;
         Ok(Successor { created, groups, oldest })
     }
 

@@ -31,8 +31,8 @@ use crate::{
         header::{BATCH_LEN_MAX, Predecessor, SegmentHeader},
         segment_path,
     },
-    stream::{WrittenBatch, ballast::Ballast},
-    write::Wal,
+    stream::WrittenBatch,
+    write::{Wal, Writer},
 };
 
 /// The initial contents of a successor.
@@ -71,14 +71,6 @@ pub(crate) struct CreatedSegment {
     pub(crate) copied: Vec<WrittenBatch>,
 }
 
-/// A failure to create a successor.
-pub(crate) enum CreateError {
-    /// The old segment is unchanged and still the newest.
-    BeforeRename(Error),
-    /// The rename may have taken effect, so either segment may be the newest after a crash.
-    AfterRename(Error),
-}
-
 /// Creates the segments of one directory.
 pub(crate) struct SegmentFactory<'a> {
     pub(crate) fs: &'a dyn Fs,
@@ -108,41 +100,44 @@ impl<'a> SegmentFactory<'a> {
             segment_len: self.options.segment_size,
         };
         self.create(&plan, None, None, None)
-            .map_err(|(CreateError::BeforeRename(e) | CreateError::AfterRename(e))| e)
     }
 
     /// Writes, syncs and renames the segment that `plan` describes, in `blank` or else in a new
-    /// file. `room` overrides the space to preallocate after its marker, for a full disk. The
-    /// `ballast` provides space for the directory entry if necessary.
+    /// file. `room` overrides the space to preallocate after its marker, for a full disk. See
+    /// [`Self::install`] for `writer`.
     pub(crate) fn create(
         &self,
         plan: &SuccessorPlan<'_>,
         blank: Option<BlankFile>,
         room: Option<u64>,
-        ballast: Option<&mut Ballast>,
-    ) -> Result<CreatedSegment, CreateError> {
-        let blank = blank.map_or_else(|| BlankFile::create(self.fs, segment_name(plan.id)), Ok);
-        let blank = blank.map_err(CreateError::BeforeRename)?;
+        writer: Option<&mut Writer>,
+    ) -> Result<CreatedSegment> {
+        let blank = blank.map_or_else(|| BlankFile::create(self.fs, segment_name(plan.id)), Ok)?;
         let created =
             self.write_contents(plan, &blank, room).map_err(|e| self.discard(&blank, e))?;
-        self.install(&blank, plan.id, ballast)?;
+        self.install(&blank, plan.id, writer)?;
         tracing::debug!(segment = plan.id, copied = plan.tail.len(), "created a segment");
         Ok(created)
     }
 
-    fn discard(&self, blank: &BlankFile, error: Error) -> CreateError {
+    fn discard(&self, blank: &BlankFile, error: Error) -> Error {
         // DURABILITY: no directory sync: a leftover in tmp/ is removed by the next open.
         let _ = self.fs.unlink(Dir::Tmp, &blank.name);
-        CreateError::BeforeRename(error)
+        error
     }
 
     /// Syncs a complete file, and durably gives it the name of the segment `id`.
+    ///
+    /// An open log passes its `writer`, whose ballast provides space for the directory entry if
+    /// necessary. It is poisoned by an error after which the rename may have taken effect, because
+    /// either segment may then be the newest after a crash.
     pub(super) fn install(
         &self,
         blank: &BlankFile,
         id: SegmentId,
-        mut ballast: Option<&mut Ballast>,
-    ) -> Result<(), CreateError> {
+        writer: Option<&mut Writer>,
+    ) -> Result<()> {
+        let (stream, mut ballast) = writer.map(|it| (&it.stream, &mut it.space.ballast)).unzip();
         let discard = |e| self.discard(blank, e);
         if !self.options.omitted_sync.is(SyncPoint::Successor) {
             let path = || self.fs.file_path(Dir::Tmp, &blank.name);
@@ -151,30 +146,29 @@ impl<'a> SegmentFactory<'a> {
         }
         let final_name = segment_name(id);
         let failed = |op, e| Error::io(op, segment_path(self.fs, id), e);
-        let rename = || {
-            let renamed = self.fs.rename((Dir::Tmp, &blank.name), (Dir::Root, &final_name));
-            renamed.map_err(|e| match self.had_no_effect(&e, &final_name) {
-                true => CreateError::BeforeRename(failed("rename to", e)),
-                false => CreateError::AfterRename(failed("rename to", e)),
-            })
+        let poison = |e: Error| match stream.map(|stream| stream.poison(e.to_string())) {
+            // A shortage would tell the caller to retry.
+            Some(poisoned) if e.is_shortage() => poisoned,
+            _ => e,
         };
-        let mut renamed = rename();
-        if let Err(CreateError::BeforeRename(Error::Full { .. })) = renamed
-            && let Some(ballast) = &mut ballast
-        {
-            renamed = ballast.with_rename_space(rename).unwrap_or(renamed);
+        // Returns the refusal if the rename has changed nothing.
+        let rename = || match self.fs.rename((Dir::Tmp, &blank.name), (Dir::Root, &final_name)) {
+            Ok(()) => Ok(None),
+            Err(e) if self.had_no_effect(&e, &final_name) => Ok(Some(failed("rename to", e))),
+            Err(e) => Err(poison(failed("rename to", e))),
+        };
+        let mut refusal = rename()?;
+        if let (Some(Error::Full { .. }), Some(ballast)) = (&refusal, &mut ballast) {
+            refusal = ballast.with_rename_space(rename).unwrap_or(Ok(refusal))?;
         }
-        if let Err(CreateError::BeforeRename(e)) = renamed {
+        if let Some(e) = refusal {
             // If a standby file were deleted, another process could take its space.
             let is_kept = ballast.is_some_and(|ballast| ballast.claim(&blank.name, blank.len));
-            return Err(if is_kept { CreateError::BeforeRename(e) } else { discard(e) });
+            return Err(if is_kept { e } else { discard(e) });
         }
-        renamed?;
         if !self.options.omitted_sync.is(SyncPoint::SuccessorName) {
             // DURABILITY: the name, before any write to the new segment is acknowledged.
-            self.fs
-                .sync_dir(Dir::Root)
-                .map_err(|e| CreateError::AfterRename(failed("sync the directory of", e)))?;
+            self.fs.sync_dir(Dir::Root).map_err(|e| poison(failed("sync the directory of", e)))?;
         }
         Ok(())
     }

@@ -9,9 +9,9 @@
 //! An open also replaces a segment with rewritten entries, whatever its length, if the rewrite pool
 //! can lend the space for the copy. A crash loop would otherwise spend the pool on copies of State.
 
-use super::{Rotator, Successor, create::CreateError, handover::Handover, verify::verify_in_place};
+use super::{Rotator, Successor, handover::Handover, verify::verify_in_place};
 use crate::{
-    error::Error,
+    error::{Error, Result},
     fs::Dir,
     group::SpaceClass,
     segment::build::BlankFile,
@@ -30,11 +30,11 @@ impl Rotator<'_> {
         handover: &mut Handover,
         class: SpaceClass,
         full: Error,
-    ) -> Result<Successor, CreateError> {
+    ) -> Result<Successor> {
         let Writer { space, stream, .. } = &mut *self.writer;
         let is_first = space.record_failed_allocation(stream);
         if class == SpaceClass::Entries {
-            return Err(CreateError::BeforeRename(full));
+            return Err(full);
         }
         let layout = space.layout(stream);
         if space.ballast.standby_count() == 0 {
@@ -48,7 +48,7 @@ impl Rotator<'_> {
         let replaces = !handover.seals(stream.active());
         if !replaces && !space.has_both_standby_files() && self.wal.deleter.is_held() {
             let cause = "a hold keeps the log from reusing its reserve; drop the hold";
-            return Err(CreateError::BeforeRename(space.no_room(cause)));
+            return Err(space.no_room(cause));
         }
         let blank = long_standby.or_else(|| {
             let may_take = handover.tail_len() <= layout.standby_capacity()

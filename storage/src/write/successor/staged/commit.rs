@@ -86,9 +86,7 @@ impl Rotator<'_> {
 
         self.writer.staging.tail = None;
         self.writer.space.file_pool.staged.end();
-        let ballast = Some(&mut self.writer.space.ballast);
-        let installed = SegmentFactory::of(wal).install(&blank, successor.id(), ballast);
-        installed.map_err(|failure| self.creation_error(failure))?;
+        SegmentFactory::of(wal).install(&blank, successor.id(), Some(&mut self.writer))?;
 
         let batches = std::mem::take(&mut replay.batches);
         wal.read_shared.recent().rotate_past(successor.id(), last_batch, batches);
