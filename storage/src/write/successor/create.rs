@@ -216,29 +216,23 @@ impl<'a> SegmentFactory<'a> {
         // exceed its limit by a sixteenth.
         let shares_runs = RUN as u64 <= self.options.recent_max / CACHE_EXCESS_DIVISOR;
         for run in runs(plan.tail) {
-            let start = new.end();
+            let mut offset = new.end();
             let mut bytes = Vec::with_capacity(run.iter().map(|cached| cached.bytes.len()).sum());
             for cached in run {
                 let at = bytes.len();
                 bytes.extend_from_slice(&cached.bytes.contiguous());
                 new.assign_offset(&mut bytes[at..], cached.seq);
             }
-            new.write(&bytes, start)?;
-            let bytes = Bytes::from(bytes);
-            let mut at = 0;
-            copied.extend(run.iter().map(|cached| {
-                let piece = bytes.slice(at..at + cached.bytes.len());
+            new.write(&bytes, offset)?;
+            let mut rest = Bytes::from(bytes);
+            for cached in run {
+                let piece = rest.split_to(cached.bytes.len());
                 let piece = if shares_runs { piece } else { Bytes::copy_from_slice(&piece) };
-                let offset = start + at as u64;
-                at += piece.len();
-                WrittenBatch {
-                    segment: plan.id,
-                    offset,
-                    end: start + at as u64,
-                    seq: cached.seq,
-                    bytes: CachedBytes::Contiguous(piece),
-                }
-            }));
+                let end = offset + piece.len() as u64;
+                let bytes = CachedBytes::Contiguous(piece);
+                copied.push(WrittenBatch { segment: plan.id, offset, end, seq: cached.seq, bytes });
+                offset = end;
+            }
         }
         let room = |end| match room {
             Some(room) => end + room,

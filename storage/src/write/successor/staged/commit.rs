@@ -68,7 +68,6 @@ impl Rotator<'_> {
         let Some(tail) = self.writer.live_tail() else { return Ok(None) };
         file.tail.extend(tail.take(0));
         file.copy_tail(replay, usize::MAX);
-        file.flush()?;
 
         let Writer { stream, groups, .. } = &*self.writer;
         let successor = Arc::clone(&replay.successor);

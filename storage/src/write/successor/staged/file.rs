@@ -165,19 +165,16 @@ impl StagedFile {
         }
     }
 
-    /// Writes all of the buffer at once.
-    pub(super) fn flush(&self) -> Result<()> {
-        let (unwritten, offset) = self.unwritten();
-        self.new.write(unwritten, offset)
-    }
-
-    /// Writes the last marker and the headers, and checks that no other program has changed the file.
+    /// Writes the rest of the buffer, the last marker and the headers, and checks that no other
+    /// program has changed the file.
     pub(super) fn finish(
         self,
         fs: &dyn Fs,
         marker: Vec<u8>,
         segment_len: u64,
     ) -> Result<(BlankFile, BuiltSegment)> {
+        let (unwritten, offset) = self.unwritten();
+        self.new.write(unwritten, offset)?;
         let Self { blank, new, first_header, .. } = self;
         let built = new.finish(marker, |end| usual_preallocation(end, segment_len))?;
         let check = || {
