@@ -254,9 +254,9 @@ impl Wal {
             let has_entries = request.class == SpaceClass::Entries;
             // Ask before the admission, during which a running deletion may end.
             let is_freeing = wait == Wait::No && has_entries && self.deleter.is_freeing(&writer);
-            if writer.is_near_rotation() {
-                let Some(admitted) = self.pace_write(writer, wait)? else { continue };
-                writer = admitted;
+            if writer.is_ahead_of_staging() {
+                self.await_step(writer, wait)?;
+                continue;
             }
             let Writer { space, stream, .. } = &mut *writer;
             let made = match space.admit(stream, request, wait) {

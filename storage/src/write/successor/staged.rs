@@ -62,10 +62,18 @@ pub(in crate::write) struct Staging {
 }
 
 impl Writer {
-    /// Whether a write has to ask [`Wal::pace_write`] before it proceeds.
+    /// Whether a write would outrun the staged rotation, and has to [`Wal::await_step`] first.
     #[inline(always)]
-    pub(in crate::write) const fn is_near_rotation(&self) -> bool {
-        self.stream.is_in_rotation_lead() || self.staging.tail.is_some()
+    pub(in crate::write) fn is_ahead_of_staging(&mut self) -> bool {
+        if !self.stream.is_in_rotation_lead() && self.staging.tail.is_none() {
+            return false;
+        }
+        let end = self.stream.offsets().end();
+        match self.live_tail() {
+            Some(tail) => !tail.admits(end),
+            // The worker may be busy for longer than the rest of the segment lasts.
+            None => self.is_staging_due(),
+        }
     }
 
     /// Whether the active segment can be left with a staged rotation.
@@ -101,29 +109,6 @@ impl Writer {
 }
 
 impl Wal {
-    /// Keeps a write from outrunning the staged rotation. Returns the writer if the write may
-    /// proceed, and `None` if it has to ask again.
-    ///
-    /// # Errors
-    /// `WouldBlock` with `Wait::No`.
-    #[cold]
-    pub(in crate::write) fn pace_write<'a>(
-        &'a self,
-        mut writer: MutexGuard<'a, Writer>,
-        wait: Wait,
-    ) -> Result<Option<MutexGuard<'a, Writer>>> {
-        let end = writer.stream.offsets().end();
-        let is_ahead = match writer.live_tail() {
-            Some(tail) => !tail.admits(end),
-            // The worker may be busy for longer than the rest of the segment lasts.
-            None => writer.is_staging_due(),
-        };
-        if !is_ahead {
-            return Ok(Some(writer));
-        }
-        self.await_step(writer, wait).map(|()| None)
-    }
-
     /// Runs one step of the staged rotation, or waits for the thread that is running one.
     ///
     /// # Errors
