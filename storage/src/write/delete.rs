@@ -31,12 +31,8 @@ use crate::{
 /// segment that was filled thus keeps its length, and can be recycled without zero-filling.
 const UNUSED_DIVISOR: u64 = 4;
 
-/// A sealed segment that is worth shortening.
-pub(super) struct Oversized {
-    segment: Arc<Segment>,
-    /// The bytes to keep after its sealed length.
-    keep: u64,
-}
+/// A sealed segment that is worth shortening, and the bytes to keep after its sealed length.
+type Oversized = (Arc<Segment>, u64);
 
 /// Deletes obsolete segments, and decides when deletions must wait.
 #[derive(Debug, Default)]
@@ -205,20 +201,16 @@ impl Deleter {
             segment.id() >= writer.retention.oldest()
                 && segment.unused_len(&*wal.fs, *keep) > segment.disk_len() / UNUSED_DIVISOR
         });
-        oversized.map(|(segment, keep)| Oversized { segment: Arc::clone(segment), keep }).collect()
+        oversized.map(|(segment, keep)| (Arc::clone(segment), keep)).collect()
     }
 
-    /// Whether no hold or backup may be copying the segments. A backup notices a deleted file, but
-    /// would take a shortened one for a shorter log, so this holds on a full disk too.
-    pub(super) fn may_shorten(&self, wal: &Wal) -> bool {
-        !self.is_deferred(wal, false)
-    }
-
-    /// Frees the unused space of segments, if [`Self::may_shorten`] allows it.
-    pub(super) fn shorten(&self, wal: &Wal, segments: Vec<Oversized>) {
-        for Oversized { segment, keep } in segments {
+    /// Frees the unused space of segments, unless a hold or a backup may be copying them.
+    pub(super) fn shorten(&self, wal: &Wal, segments: impl IntoIterator<Item = Oversized>) {
+        for (segment, keep) in segments {
             let _deleting = lock(&self.failed);
-            if !self.may_shorten(wal) {
+            // A backup notices a deleted file, but would take a shortened one for a shorter log,
+            // so its pin counts on a full disk too.
+            if self.is_deferred(wal, false) {
                 return;
             }
             if let Err(e) = segment.release_tail(&*wal.fs, keep) {

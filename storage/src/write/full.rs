@@ -433,32 +433,19 @@ impl SpaceReserve {
         !self.set_full(stream).has_rotated
     }
 
-    /// Restocks the ballast after a rotation. If the successor is a standby file, `standby_used` is
-    /// the bytes of batches in it. `may_shrink` allows freeing the unused end of the old segment.
-    pub(super) fn record_rotation(
-        &mut self,
-        stream: &mut Stream,
-        standby_used: Option<u64>,
-        may_shrink: impl FnOnce() -> bool,
-    ) {
+    /// Restocks the ballast after a rotation, and returns whether it is complete. If the successor
+    /// is a standby file, `used` is the bytes of batches in it.
+    pub(super) fn record_rotation(&mut self, stream: &mut Stream, used: Option<u64>) -> bool {
         if let Some(full) = &mut self.full {
-            full.has_rotated = standby_used.is_some();
+            full.has_rotated = used.is_some();
         }
-        self.set_standby_used(stream, standby_used);
+        self.set_standby_used(stream, used);
         self.resize_segments(stream);
-        if self.restock(stream).is_ok() {
-            return;
+        let is_restocked = self.restock(stream).is_ok();
+        if !is_restocked {
+            self.set_full(stream);
         }
-        self.set_full(stream);
-        // Return the unused space of the sealed segment to the ballast. Otherwise each rotation of
-        // a pass would waste the rest of a standby file.
-        if self.layout(stream).can_rewrite
-            && may_shrink()
-            && let [.., sealed, _] = stream.chain()
-            && sealed.release_tail(&*self.fs, 0).is_ok_and(|len| len > 0)
-        {
-            let _ = self.restock(stream);
-        }
+        is_restocked
     }
 
     // ---- reclamation passes

@@ -254,12 +254,20 @@ impl<'a> Rotator<'a> {
         Ok(())
     }
 
-    /// Restocks the ballast and frees what a switch has left unused. For `standby_used` and
-    /// `may_shrink`, see `SpaceReserve::record_rotation`.
+    /// Restocks the ballast and frees what a switch has left unused. If the successor is a standby
+    /// file, `standby_used` is the bytes of batches in it. `may_shrink` allows freeing all of the
+    /// old segment after its sealed length.
     fn settle(&mut self, class: SpaceClass, standby_used: Option<u64>, may_shrink: bool) {
         let wal = self.wal;
         let Writer { space, stream, .. } = &mut *self.writer;
-        space.record_rotation(stream, standby_used, || may_shrink && wal.deleter.may_shorten(wal));
+        let is_restocked = space.record_rotation(stream, standby_used);
+        if !is_restocked && may_shrink && self.format.can_rewrite() {
+            // Return the unused space of the sealed segment to the ballast. Otherwise each rotation
+            // of a pass would waste the rest of a standby file.
+            let sealed = stream.chain().iter().nth_back(1);
+            wal.deleter.shorten(wal, sealed.map(|sealed| (Arc::clone(sealed), 0)));
+            let _ = space.restock(stream);
+        }
         // Do not wait for the worker, because a series of I/O errors could fill the disk first.
         // Reclamation frees the space itself without the locks, since that can take long.
         if class != SpaceClass::Reclaim || self.writer.space.is_full() {

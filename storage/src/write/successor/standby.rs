@@ -71,13 +71,11 @@ impl Rotator<'_> {
     /// Frees the unused ends of all sealed segments. This is the only space that the log can still
     /// use if another program has deleted the standby files and taken their space.
     fn release_sealed_tails(&self) {
-        let fs = &*self.wal.fs;
         // DURABILITY: the name of the active segment, which may hold the only other copy of the
         // batches after its predecessor's sealed length. An open may have failed to sync it.
-        if self.wal.deleter.may_shorten(self.wal) && fs.sync_dir(Dir::Root).is_ok() {
-            for segment in self.writer.stream.chain() {
-                let _ = segment.release_tail(fs, 0);
-            }
+        if self.wal.fs.sync_dir(Dir::Root).is_ok() {
+            let segments = self.writer.stream.chain().iter().cloned();
+            self.wal.deleter.shorten(self.wal, segments.map(|segment| (segment, 0)));
         }
     }
 
