@@ -99,6 +99,10 @@ struct Progress {
     new_len: u64,
     /// Set once they have grown too much.
     file_order: Option<LiveBatches>,
+    /// The planner's measurement of the segment. Without one, the payloads may not grow at all.
+    usage: Option<SegmentUsage>,
+    /// The segments in quarantine, if the next batch may abandon faulty entries.
+    quarantined: Option<BTreeSet<SegmentId>>,
 }
 
 impl Progress {
@@ -106,15 +110,8 @@ impl Progress {
         Self { segment, ..Self::default() }
     }
 
-    /// Returns the batches for about `max` more bytes, or none at the end. Without a `usage`, the
-    /// payloads may not grow at all.
-    fn next_batches(
-        &mut self,
-        wal: &Wal,
-        max: u64,
-        usage: Option<SegmentUsage>,
-        may_abandon: &dyn Fn(&FaultRecord) -> bool,
-    ) -> Result<Vec<RewriteBatch>> {
+    /// Returns the batches for about `max` more bytes, or none at the end.
+    fn next_batches(&mut self, wal: &Wal, max: u64) -> Result<Vec<RewriteBatch>> {
         if let Some(position) = &mut self.file_order
             && let Some(segment) = wal.sealed_segments().iter().find(|it| it.id() == self.segment)
         {
@@ -124,36 +121,39 @@ impl Progress {
                 return RewriteBatch::shortest(wal, batches, 2 * max);
             }
         }
-        let items = self.read(wal, max, may_abandon);
+        let items = self.read(wal, max);
         if items.is_empty() {
             return Ok(Vec::new());
         }
         let mut batch = RewriteBatch::new(wal, items)?;
         self.new_len += batch.payload_len();
-        let growth_max = usage.map_or(0, |usage| usage.growth_max(self.old_len, wal.is_full()));
+        let growth_max = self.usage.map_or(0, |it| it.growth_max(self.old_len, wal.is_full()));
         if self.new_len <= self.old_len + growth_max || self.file_order.is_some() {
             return Ok(vec![batch]);
         }
-        *self = Self { file_order: Some(LiveBatches::Start), ..Self::new(self.segment) };
-        self.next_batches(wal, max, usage, may_abandon)
+        let file_order = Some(LiveBatches::Start);
+        *self =
+            Self { file_order, quarantined: self.quarantined.take(), ..Self::new(self.segment) };
+        self.next_batches(wal, max)
+    }
+
+    fn may_abandon(&self, faulty: &FaultRecord) -> bool {
+        let Some(quarantined) = &self.quarantined else { return false };
+        faulty.cause == FaultCause::Checksum
+            || quarantined.contains(&faulty.segment().unwrap_or(self.segment))
     }
 
     /// Reads the next batch, starting at the group that was rewritten last.
-    fn read(
-        &mut self,
-        wal: &Wal,
-        max: u64,
-        may_abandon: &dyn Fn(&FaultRecord) -> bool,
-    ) -> Vec<RewriteItem> {
+    fn read(&mut self, wal: &Wal, max: u64) -> Vec<RewriteItem> {
         if !self.scanned.as_ref().is_some_and(|it| it.reaches(self.segment, self.group)) {
             // Free the last scan's memory before the next one.
             self.scanned = None;
             self.scanned = self.scan_if_due(wal);
         }
-        let mut items = read_items(wal, self, max, may_abandon);
+        let mut items = read_items(wal, self, max);
         if items.is_empty() && self.group > 0 {
             self.group = 0;
-            items = read_items(wal, self, max, may_abandon);
+            items = read_items(wal, self, max);
         }
         if let Some(last) = items.last() {
             let groups = items.iter().filter(|item| item.log.number != self.group);
@@ -200,7 +200,8 @@ impl Rewriter {
     /// # Errors
     /// `Full`, `Io`, `Poisoned`.
     pub(super) fn rewrite_readable(&mut self, wal: &Wal, from: SegmentId) -> Result<u64> {
-        self.rewrite_with(wal, from, &|_| false)
+        let progress = self.progress.take().filter(|progress| progress.segment == from);
+        self.advance(wal, progress.unwrap_or_else(|| Progress::new(from)))
     }
 
     /// Like [`Self::rewrite_readable`], but eventually abandons the payloads of faulty entries.
@@ -219,20 +220,13 @@ impl Rewriter {
         }
     }
 
-    /// Rewrites one batch, and abandons the faulty entries for which `may_abandon` returns true.
-    fn rewrite_with(
-        &mut self,
-        wal: &Wal,
-        from: SegmentId,
-        may_abandon: &dyn Fn(&FaultRecord) -> bool,
-    ) -> Result<u64> {
-        let progress = self.progress.take().filter(|progress| progress.segment == from);
-        let mut progress = progress.unwrap_or_else(|| Progress::new(from));
-        let max = self.batch_len(wal);
-        let usage = self.source.filter(|source| source.id == from);
-        let batches = progress.next_batches(wal, max, usage, may_abandon)?;
+    /// Rewrites one batch, and keeps the `progress` for the next one.
+    fn advance(&mut self, wal: &Wal, mut progress: Progress) -> Result<u64> {
+        let from = progress.segment;
+        progress.usage = self.source.filter(|source| source.id == from);
+        let batches = progress.next_batches(wal, self.batch_len(wal))?;
         let len = batches.into_iter().map(|batch| batch.write(wal, from)).sum::<Result<u64>>()?;
-        self.progress = (len > 0).then_some(progress);
+        self.progress = (len > 0).then_some(Progress { quarantined: None, ..progress });
         Ok(len)
     }
 
@@ -247,7 +241,18 @@ impl Rewriter {
     /// Abandons one batch of faulty entries, once reading has failed [`TRIES`] times and the disk is
     /// full or the segments occupy twice their limit.
     fn abandon(&mut self, wal: &Wal, from: SegmentId, now: Instant) -> Result<u64> {
-        let attempts = count_attempt(&mut self.unreadable, wal, from, now);
+        self.unreadable.take_if(|attempts| attempts.segment != from);
+        let first =
+            UnreadableSegment { segment: from, tries: 0, last: now, quarantined: BTreeSet::new() };
+        let attempts = self.unreadable.get_or_insert(first);
+        // Without a background worker, every call to `reclaim` counts as an attempt.
+        if attempts.tries == 0 || !wal.options.background || now - attempts.last >= PAUSE {
+            attempts.tries = attempts.tries.saturating_add(1);
+            attempts.last = now;
+            if let Some(entry) = describe_blocking_entry(wal, from) {
+                tracing::warn!(segment = from, "failed to rewrite a segment: {entry}");
+            }
+        }
         let is_full = wal.is_full();
         if attempts.tries < TRIES || !(is_full || Usage::measure(wal).is_behind()) {
             return Ok(0);
@@ -263,11 +268,8 @@ impl Rewriter {
             quarantine::quarantine_segments(&*wal.fs, &(&segments - &attempts.quarantined))?;
             attempts.quarantined.extend(segments);
         }
-        let quarantined = attempts.quarantined.clone();
-        let may_abandon = |faulty: &FaultRecord| {
-            faulty.cause == FaultCause::Checksum || quarantined.contains(&segment_of(faulty))
-        };
-        let rewritten = self.rewrite_with(wal, from, &may_abandon)?;
+        let quarantined = Some(attempts.quarantined.clone());
+        let rewritten = self.advance(wal, Progress { quarantined, ..Progress::new(from) })?;
         if rewritten > 0 {
             tracing::error!(
                 segment = from,
@@ -276,27 +278,6 @@ impl Rewriter {
         }
         Ok(rewritten)
     }
-}
-
-/// Counts an attempt to rewrite the unreadable entries of `segment`, at most once per [`PAUSE`].
-fn count_attempt<'a>(
-    record: &'a mut Option<UnreadableSegment>,
-    wal: &Wal,
-    segment: SegmentId,
-    now: Instant,
-) -> &'a mut UnreadableSegment {
-    record.take_if(|attempts| attempts.segment != segment);
-    let first = UnreadableSegment { segment, tries: 0, last: now, quarantined: BTreeSet::new() };
-    let attempts = record.get_or_insert(first);
-    // Without a background worker, every call to `reclaim` counts as an attempt.
-    if attempts.tries == 0 || !wal.options.background || now - attempts.last >= PAUSE {
-        attempts.tries = attempts.tries.saturating_add(1);
-        attempts.last = now;
-        if let Some(entry) = describe_blocking_entry(wal, segment) {
-            tracing::warn!(segment, "failed to rewrite a segment: {entry}");
-        }
-    }
-    attempts
 }
 
 /// Returns the first live entry of a sealed segment and the error, if it is unreadable.
@@ -340,13 +321,8 @@ fn live_ranges(wal: &Wal, from: SegmentId, first: GroupNumber) -> impl Iterator<
 }
 
 /// Reads one batch of a segment's live entries, starting at the progress's group. A faulty entry is
-/// passed on without a payload if that was abandoned earlier, or if `may_abandon` allows it.
-fn read_items(
-    wal: &Wal,
-    progress: &mut Progress,
-    max: u64,
-    may_abandon: &dyn Fn(&FaultRecord) -> bool,
-) -> Vec<RewriteItem> {
+/// passed on without a payload if that was abandoned earlier, or if the progress allows it.
+fn read_items(wal: &Wal, progress: &mut Progress, max: u64) -> Vec<RewriteItem> {
     let mut items = Vec::new();
     let mut left = max;
     let mut plain_left = PLAIN_LEN_MAX.max(max);
@@ -390,16 +366,14 @@ fn read_items(
                 .map_while(|index| log.read_fault(index))
                 .take_while(|faulty| {
                     faulty.cause == FaultCause::Abandoned
-                        || may_abandon(faulty) && matches!(cached_copy(faulty.id().index), Ok(None))
+                        || progress.may_abandon(faulty)
+                            && matches!(cached_copy(faulty.id().index), Ok(None))
                 })
                 .collect();
             cost = faulty.len() as u64 * ABANDONED_COST;
             if !faulty.is_empty() {
-                items.push(RewriteItem {
-                    log,
-                    version,
-                    content: RewriteContent::Abandoned(faulty),
-                });
+                let content = RewriteContent::Abandoned(faulty);
+                items.push(RewriteItem { log, version, content });
             }
         } else {
             progress.old_len += lens.stored;
