@@ -25,8 +25,7 @@ use crate::{
     error::{Error, InvalidBatch, Result},
     fs::prefetch::PREFETCH_DISTANCE,
     group::{
-        Effect, PlannedBatch, SpaceClass, Version, plan_batch, plan_relocation, retention::Release,
-        undo::Undo,
+        Effect, PlannedBatch, SpaceClass, Version, plan_batch, retention::Release, undo::Undo,
     },
     metrics,
     read::{batch_cache::CachedBatch, published::PublishedLog},
@@ -142,38 +141,6 @@ impl Wal {
             plan_batch(&[group_ops(log, &ops)], [&version], max, self.codec().compressor())
         })?;
         Ok((seq, first))
-    }
-
-    /// Writes a batch that stores a log's entries again without changing its state. `ops_for` builds
-    /// it from the current version, under the writer lock. Returns false, and writes nothing, if
-    /// that returns `None` or the disk is full.
-    pub(super) fn write_relocation(
-        &self,
-        log: &Arc<PublishedLog>,
-        ops_for: impl Fn(&Arc<Version>) -> Option<Vec<Op<'static>>>,
-    ) -> Result<bool> {
-        let write = BatchWrite { logs: &[log], parts: &[group_ops(log, &[])] };
-        let mut planned = None;
-        let writer = self.with_room(Wait::Yes, |writer| {
-            // On a full disk, the batch could take the segment reserve, as rewrites may.
-            if writer.space.is_full() {
-                return Ok(None);
-            }
-            if !planned.as_ref().is_some_and(|batch| write.is_unchanged_since(batch)) {
-                let version = log.version();
-                let Some(ops) = ops_for(&version) else { return Ok(None) };
-                let batch = plan_relocation(&group_ops(log, &ops), &version)?;
-                // It bypasses the checks of committed entries, so it must not change anything.
-                planned = Some(batch).filter(|batch| batch.effect.after == version.state);
-            }
-            planned.as_mut().map(|batch| writer.prepare(write, batch)).transpose()
-        })?;
-        let (Some(mut writer), Some(batch)) = (writer, planned) else { return Ok(false) };
-        // If this counted as a write of the application, an idle log could move forever.
-        let last_written = writer.last_written;
-        self.append(&mut writer, write, batch)?;
-        writer.last_written = last_written;
-        Ok(true)
     }
 
     /// Writes the batch that `plan` builds from the groups' current versions. Fails if the handle
@@ -382,7 +349,7 @@ impl Wal {
 
     /// Appends and publishes a batch. Returns its sequence number and any batch evicted from the
     /// cache, which the caller drops after releasing the lock.
-    fn append(
+    pub(super) fn append(
         &self,
         writer: &mut Writer,
         write: BatchWrite<'_>,
@@ -466,7 +433,7 @@ impl<'a> BatchWrite<'a> {
     }
 
     /// Whether no other thread has written to one of the groups since `batch` was planned.
-    fn is_unchanged_since(self, batch: &PlannedBatch) -> bool {
+    pub(super) fn is_unchanged_since(self, batch: &PlannedBatch) -> bool {
         self.logs.iter().zip(batch.effects()).all(|(log, effect)| log.seq() == effect.before)
     }
 
@@ -491,7 +458,11 @@ impl Writer {
     /// Does the part of planning that needs the writer lock, and returns the space that the batch
     /// needs.
     #[inline(always)]
-    fn prepare(&mut self, write: BatchWrite<'_>, batch: &mut PlannedBatch) -> Result<SpaceRequest> {
+    pub(super) fn prepare(
+        &mut self,
+        write: BatchWrite<'_>,
+        batch: &mut PlannedBatch,
+    ) -> Result<SpaceRequest> {
         let format = self.format();
         let mut held_mark = None;
         if !batch.is_plain_append() {

@@ -396,19 +396,8 @@ struct PayloadLens {
     plain: u64,
 }
 
-/// Reads the leading entries of `indexes`, up to the first error. Their payloads exceed `max` bytes
-/// only if there is just one.
-pub(super) fn read_stored(
-    log: &Arc<PublishedLog>,
-    version: &Arc<Version>,
-    indexes: Range<Index>,
-    max: u64,
-    scanned: Option<&ScannedEntries>,
-) -> StoredEntries {
-    read_within(log, version, indexes, PayloadLens { stored: max, plain: max }, scanned).0
-}
-
-/// Like [`read_stored`], with a limit for each length. Also returns the lengths.
+/// Reads the leading entries of `indexes`, up to the first error, and returns them with the lengths
+/// of their payloads. Those exceed `max` only if there is just one.
 fn read_within(
     log: &Arc<PublishedLog>,
     version: &Arc<Version>,

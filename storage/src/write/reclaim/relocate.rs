@@ -9,10 +9,14 @@ use crate::{
     batch::{Op, stored::StoredEntries},
     entry::Index,
     error::Result,
-    group::Version,
+    group::{Version, plan_relocation},
     layout::SegmentId,
+    read::LogReader,
     space::plan::small_len_max,
-    write::{Wal, rewrite::read_stored},
+    write::{
+        Wait, Wal,
+        append::{BatchWrite, group_ops},
+    },
 };
 
 /// The live entries of a single log that were in sealed segments at one time.
@@ -35,7 +39,29 @@ impl SealedEntries {
 
     /// Moves all of the log's entries to the active segment. Returns whether it has.
     pub(super) fn append_again(&self, wal: &Wal) -> Result<bool> {
-        wal.write_relocation(&wal.group0, |version| self.ops_for(wal, version))
+        let log = &wal.group0;
+        let write = BatchWrite { logs: &[log], parts: &[group_ops(log, &[])] };
+        let mut planned = None;
+        let writer = wal.with_room(Wait::Yes, |writer| {
+            // On a full disk, the batch could take the segment reserve, as rewrites may.
+            if writer.space.is_full() {
+                return Ok(None);
+            }
+            if !planned.as_ref().is_some_and(|batch| write.is_unchanged_since(batch)) {
+                let version = log.version();
+                let Some(ops) = self.ops_for(wal, &version) else { return Ok(None) };
+                let batch = plan_relocation(&group_ops(log, &ops), &version)?;
+                // It bypasses the checks of committed entries, so it must not change anything.
+                planned = Some(batch).filter(|batch| batch.effect.after == version.state);
+            }
+            planned.as_mut().map(|batch| writer.prepare(write, batch)).transpose()
+        })?;
+        let (Some(mut writer), Some(batch)) = (writer, planned) else { return Ok(false) };
+        // If this counted as a write of the application, an idle log could move forever.
+        let last_written = writer.last_written;
+        wal.append(&mut writer, write, batch)?;
+        writer.last_written = last_written;
+        Ok(true)
     }
 
     /// The operations that store all entries of a later `version` again.
@@ -60,7 +86,11 @@ impl SealedEntries {
 /// live bytes was far too low.
 fn read_all(wal: &Wal, version: &Arc<Version>, indexes: Range<Index>) -> Option<StoredEntries> {
     let len_max = 2 * small_len_max(&wal.options);
-    let stored = read_stored(&wal.group0, version, indexes.clone(), len_max, None);
+    let reader = LogReader { published: Arc::clone(&wal.group0) };
+    let mut stored = StoredEntries::new(wal.mode());
+    for entry in reader.entries_of(Arc::clone(version), indexes.clone(), len_max).stored() {
+        stored.push(entry.ok()?);
+    }
     (stored.entries().len() as u64 == indexes.end - indexes.start).then_some(stored)
 }
 
