@@ -1,8 +1,9 @@
 //! Measures the live data in each segment, for the planner (`space::plan`).
 
-use std::{ops::Range, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
+    batch::groups::GroupNumber,
     entry::Index,
     group::{Version, index::Level},
     layout::SegmentId,
@@ -14,39 +15,38 @@ use crate::{
 /// The groups whose memory a measurement requests together.
 const PREFETCHED_GROUPS: usize = 32;
 
+/// The first index that each of some groups would keep.
+pub(super) type Trims = BTreeMap<GroupNumber, Index>;
+
 impl Usage {
     /// Measures all groups. This takes milliseconds with many groups, so it runs without the lock.
     pub(super) fn measure(wal: &Wal) -> Self {
         let mut usage = Self::without_live_data(wal);
-        usage.add_entries(&wal.logs(), |_, _| None, |_| 0);
+        for version in wal.logs().chunks(PREFETCHED_GROUPS).flat_map(prefetched) {
+            let Version { state, index, .. } = &*version;
+            index.live_bytes(state.first..state.next, &|_| None, |id, len| usage.add(id, len));
+        }
         usage.recorded(wal)
     }
 
     /// Like [`Self::measure`], but reads the live entries of each partly trimmed batch instead of
     /// estimating their size, and counts the header of each change of term or tag.
     pub(super) fn measure_exactly(wal: &Wal) -> Self {
-        Self::measure_after_trims(wal, |_| 0).recorded(wal)
+        Self::measure_after_trims(wal, &Trims::new()).recorded(wal)
     }
 
-    /// Like [`Self::measure_exactly`], as if each log were trimmed to the index `first_of` it.
-    pub(super) fn measure_after_trims(
-        wal: &Wal,
-        first_of: impl Fn(&PublishedLog) -> Index,
-    ) -> Self {
+    /// Like [`Self::measure_exactly`], as if the `trims` had been written.
+    pub(super) fn measure_after_trims(wal: &Wal, trims: &Trims) -> Self {
         // In this order, no group with entries in those segments is missed.
         let usage = Self::without_live_data(wal);
-        usage.with_exact_entries(&wal.logs(), first_of)
+        usage.with_exact_entries(&wal.logs(), trims)
     }
 
-    /// The live bytes that trimming each of `logs` to the index `first_of` it would drop.
-    pub(super) fn dropped_by_trims(
-        wal: &Wal,
-        logs: &[Arc<PublishedLog>],
-        first_of: impl Fn(&PublishedLog) -> Index,
-    ) -> u64 {
+    /// The live bytes that the `trims` would drop from `logs`.
+    pub(super) fn dropped_by_trims(wal: &Wal, logs: &[Arc<PublishedLog>], trims: &Trims) -> u64 {
         let usage = Self::without_live_data(wal);
-        let before = usage.clone().with_exact_entries(logs, |_| 0).live();
-        before.saturating_sub(usage.with_exact_entries(logs, first_of).live())
+        let before = usage.clone().with_exact_entries(logs, &Trims::new()).live();
+        before.saturating_sub(usage.with_exact_entries(logs, trims).live())
     }
 
     /// Derives an upper bound for the current usage from an earlier measurement, without visiting
@@ -65,19 +65,15 @@ impl Usage {
         Some(usage)
     }
 
-    fn with_exact_entries(
-        mut self,
-        logs: &[Arc<PublishedLog>],
-        first_of: impl Fn(&PublishedLog) -> Index,
-    ) -> Self {
-        let read_row = |log: &Arc<PublishedLog>, indexes| {
+    fn with_exact_entries(mut self, logs: &[Arc<PublishedLog>], trims: &Trims) -> Self {
+        for (log, version) in logs.iter().zip(logs.chunks(PREFETCHED_GROUPS).flat_map(prefetched)) {
+            let Version { state, index, .. } = &*version;
+            let first = trims.get(&log.number).map_or(state.first, |first| state.first.max(*first));
             let reader = LogReader { published: Arc::clone(log) };
-            reader.stored_lens(indexes).map(Result::ok).sum()
-        };
-        self.add_entries(logs, read_row, &first_of);
-        for log in logs {
-            let Version { state, index, .. } = &*log.version();
-            index.run_header_bytes(first_of(log).max(state.first), |id, len| self.add(id, len));
+            let read_row = |indexes| reader.stored_lens(indexes).map(Result::ok).sum();
+            let live = first.min(state.next)..state.next;
+            index.live_bytes(live, &read_row, |id, len| self.add(id, len));
+            index.run_header_bytes(first, |id, len| self.add(id, len));
         }
         self
     }
@@ -121,31 +117,15 @@ impl Usage {
         debug_assert!(usage.segments.is_sorted_by(|a, b| a.id < b.id), "unsorted chain: {usage:?}");
         usage
     }
-
-    fn add_entries(
-        &mut self,
-        logs: &[Arc<PublishedLog>],
-        partial_row: impl Fn(&Arc<PublishedLog>, Range<Index>) -> Option<u64>,
-        first_of: impl Fn(&PublishedLog) -> Index,
-    ) {
-        for (log, version) in logs.chunks(PREFETCHED_GROUPS).flat_map(prefetched) {
-            let Version { state, index, .. } = &*version;
-            index.live_bytes(
-                first_of(log).min(state.next).max(state.first)..state.next,
-                &|indexes| partial_row(log, indexes),
-                |id, bytes| self.add(id, bytes),
-            );
-        }
-    }
 }
 
-/// Returns the logs with their versions, after it has started to load what a measurement reads.
-fn prefetched(logs: &[Arc<PublishedLog>]) -> Vec<(&Arc<PublishedLog>, Arc<Version>)> {
+/// Returns the versions of the logs, after it has started to load what a measurement reads.
+fn prefetched(logs: &[Arc<PublishedLog>]) -> Vec<Arc<Version>> {
     logs.iter().for_each(PublishedLog::prefetch);
     logs.iter().for_each(|log| log.prefetch_version());
-    let all: Vec<_> = logs.iter().map(|log| (log, log.version())).collect();
+    let all: Vec<_> = logs.iter().map(|log| log.version()).collect();
     for level in [Level::Root, Level::Items] {
-        all.iter().for_each(|(_, version)| version.index.prefetch_spans(level));
+        all.iter().for_each(|version| version.index.prefetch_spans(level));
     }
     all
 }

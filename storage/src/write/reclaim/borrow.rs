@@ -8,23 +8,20 @@
 //! batches have taken the rest, the pass first rewrites the segments in which those freed space,
 //! however little of each segment that is.
 
-use std::{collections::BTreeMap, sync::Arc, time::Instant};
+use std::{sync::Arc, time::Instant};
 
 use super::{
     Reclaimer,
     execute::{Budget, Runner, Stop},
 };
 use crate::{
-    batch::groups::GroupNumber,
-    entry::Index,
     error::{Error, Result},
     group::{Effect, PlannedBatch, SpaceClass},
-    read::published::PublishedLog,
     space::{
         Usage,
         plan::{Action, Free, Goal},
     },
-    write::{Wait, Wal, append::BatchWrite, full::SpaceReserve},
+    write::{Wait, Wal, append::BatchWrite, full::SpaceReserve, usage::Trims},
 };
 
 /// What a batch does to the use of the disk.
@@ -33,7 +30,7 @@ struct Request {
     /// Whether it appends more than it drops.
     adds_data: bool,
     /// The first index that each of its groups keeps.
-    firsts: BTreeMap<GroupNumber, Index>,
+    firsts: Trims,
 }
 
 impl Wal {
@@ -92,7 +89,7 @@ impl Reclaimer<'_> {
     fn free_segments_for(&mut self, request: &Request) -> Result<bool> {
         let stop = self.run(&mut Budget::unlimited(Runner::Pass), Instant::now(), |it| {
             let usage = it.rewriter.borrowing_usage.insert(Usage::measure_exactly(it.wal)).clone();
-            let trimmed = Usage::measure_after_trims(it.wal, |log| request.first_of(log));
+            let trimmed = Usage::measure_after_trims(it.wal, &request.firsts);
             let shortfall = it.shortfall(request, &trimmed);
             usage.plan(Goal::Borrow(it.full_disk(Free::TooLittle), shortfall))
         })?;
@@ -117,15 +114,10 @@ impl Request {
     fn of(wal: &Wal, write: BatchWrite<'_>, batch: &PlannedBatch) -> Self {
         let groups = write.parts.iter().zip(batch.effects());
         let firsts = groups.map(|(part, effect)| (part.number, effect.after.first)).collect();
-        let mut request = Self { len: batch.bytes.len() as u64, adds_data: true, firsts };
         let logs: Vec<_> = write.logs.iter().copied().map(Arc::clone).collect();
-        let dropped_len = Usage::dropped_by_trims(wal, &logs, |log| request.first_of(log));
-        request.adds_data = batch.effects().map(Effect::payload_len).sum::<u64>() > dropped_len;
-        request
-    }
-
-    fn first_of(&self, log: &PublishedLog) -> Index {
-        self.firsts.get(&log.number).copied().unwrap_or(0)
+        let dropped_len = Usage::dropped_by_trims(wal, &logs, &firsts);
+        let adds_data = batch.effects().map(Effect::payload_len).sum::<u64>() > dropped_len;
+        Self { len: batch.bytes.len() as u64, adds_data, firsts }
     }
 }
 
