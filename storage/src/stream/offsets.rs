@@ -18,19 +18,12 @@ use crate::batch::{PAGE, block_start};
 pub(crate) struct WriteOffsets {
     /// The unit that a failed writeback can damage; see `Fs::block`.
     block: u64,
-    /// The sequence number of the last batch.
-    seq: u64,
-    /// End of the last batch or marker.
-    end: u64,
-    /// The sequence number and end offset that the last sync covered.
-    durable: u64,
-    durable_end: u64,
+    /// What a sync would cover if it started now.
+    written: SyncCoverage,
+    /// What the last sync has covered.
+    synced: SyncCoverage,
     /// The offset of the first byte that was written since that sync.
     dirty_from: Option<u64>,
-    /// The highest sequence number that a marker or State in the segment records as durable.
-    marker_seq: u64,
-    /// Like `marker_seq`, counting only markers that have been synced.
-    synced_marker_seq: u64,
 }
 
 /// An offset up to which a segment is proven durable, and at which it could be sealed.
@@ -44,37 +37,30 @@ pub(crate) struct DurablePoint {
 /// The data that a sync covers, captured before the sync starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SyncCoverage {
+    /// The sequence number of the last batch.
     pub(crate) seq: u64,
+    /// End of the last batch or marker.
     pub(super) end: u64,
+    /// The highest sequence number that a marker or State in the segment records as durable.
     marker_seq: u64,
 }
 
 impl WriteOffsets {
     /// The offsets of a segment that is durable up to `end`. `seq` is its last batch.
     pub(crate) const fn new(block: u64, seq: u64, end: u64) -> Self {
-        let durable = seq;
-        let durable_end = end;
-        Self {
-            block,
-            seq,
-            end,
-            durable,
-            durable_end,
-            dirty_from: None,
-            marker_seq: seq,
-            synced_marker_seq: seq,
-        }
+        let synced = SyncCoverage { seq, end, marker_seq: seq };
+        Self { block, written: synced, synced, dirty_from: None }
     }
 
     /// Adds batches up to `seq` and `end` that an open found but that may not be durable.
     pub(crate) const fn with_unsynced(self, seq: u64, end: u64) -> Self {
-        Self { seq, end, ..self }
+        Self { written: SyncCoverage { seq, end, ..self.written }, ..self }
     }
 
     /// Records that a write is about to start at `from`.
     pub(super) fn mark_dirty(&mut self, from: u64) {
         debug_assert!(
-            from == self.end || from > self.end && from.is_multiple_of(PAGE),
+            from == self.written.end || from > self.written.end && from.is_multiple_of(PAGE),
             "a write at {from} starts neither at the end of the data nor on a later page: {self:?}"
         );
         self.dirty_from.get_or_insert(from);
@@ -82,50 +68,49 @@ impl WriteOffsets {
 
     /// Records a batch that ends at `end`.
     pub(super) fn record_batch(&mut self, end: u64) {
-        self.seq += 1;
+        self.written.seq += 1;
         self.advance_end(end);
     }
 
     /// Records a marker that ends at `end`.
     pub(super) fn record_marker(&mut self, end: u64) {
-        self.marker_seq = self.durable;
+        self.written.marker_seq = self.synced.seq;
         self.advance_end(end);
     }
 
     fn advance_end(&mut self, end: u64) {
-        debug_assert!(end > self.end, "a write ends at {end}, within older data: {self:?}");
+        debug_assert!(end > self.written.end, "a write ends at {end}, within older data: {self:?}");
         debug_assert!(self.is_dirty(), "the write up to {end} was not marked dirty: {self:?}");
-        self.end = end;
+        self.written.end = end;
         self.assert_ordered();
     }
 
     fn assert_ordered(&self) {
+        let Self { written, synced, dirty_from, .. } = self;
         debug_assert!(
-            [self.synced_marker_seq, self.marker_seq, self.durable, self.seq].is_sorted(),
+            [synced.marker_seq, written.marker_seq, synced.seq, written.seq].is_sorted(),
             "the sequence numbers are out of order: {self:?}"
         );
         debug_assert!(
-            [self.durable_end, self.dirty_from.unwrap_or(self.end), self.end].is_sorted(),
+            [synced.end, dirty_from.unwrap_or(written.end), written.end].is_sorted(),
             "the offsets are out of order: {self:?}"
         );
     }
 
     pub(crate) const fn sync_coverage(&self) -> SyncCoverage {
-        SyncCoverage { seq: self.seq, end: self.end, marker_seq: self.marker_seq }
+        self.written
     }
 
     /// Records a successful sync that covered `by`.
     pub(super) fn record_sync(&mut self, by: SyncCoverage) {
         debug_assert!(
-            by.seq >= self.durable
-                && by.end >= self.durable_end
-                && by.marker_seq >= self.synced_marker_seq,
+            by.seq >= self.synced.seq
+                && by.end >= self.synced.end
+                && by.marker_seq >= self.synced.marker_seq,
             "{by:?} covers less than an earlier sync: {self:?}"
         );
-        self.durable = by.seq;
-        self.durable_end = by.end;
-        self.synced_marker_seq = by.marker_seq;
-        self.dirty_from = (self.end > by.end).then_some(by.end);
+        self.synced = by;
+        self.dirty_from = (self.written.end > by.end).then_some(by.end);
         self.assert_ordered();
     }
 
@@ -134,22 +119,22 @@ impl WriteOffsets {
     }
 
     pub(crate) const fn seq(&self) -> u64 {
-        self.seq
+        self.written.seq
     }
 
     /// The offset of the next batch.
     pub(crate) const fn end(&self) -> u64 {
-        self.end
+        self.written.end
     }
 
     /// The highest durable sequence number. Every batch header records it.
     pub(crate) const fn durable(&self) -> u64 {
-        self.durable
+        self.synced.seq
     }
 
     /// The end of the data that the last sync covered.
     pub(crate) const fn durable_end(&self) -> u64 {
-        self.durable_end
+        self.synced.end
     }
 
     pub(crate) const fn is_dirty(&self) -> bool {
@@ -158,29 +143,29 @@ impl WriteOffsets {
 
     /// Bytes written since the last sync.
     pub(crate) fn unsynced(&self) -> u64 {
-        self.dirty_from.map_or(0, |from| self.end.saturating_sub(from))
+        self.dirty_from.map_or(0, |from| self.written.end.saturating_sub(from))
     }
 
     /// The highest sequence number that a marker proves. If it is lower than [`Self::durable`], a
     /// new marker would prove more batches durable.
     pub(crate) const fn marker_seq(&self) -> u64 {
-        self.marker_seq
+        self.written.marker_seq
     }
 
     /// The highest sequence number whose proof of durability survives a power cut.
     pub(crate) const fn synced_marker_seq(&self) -> u64 {
-        self.synced_marker_seq
+        self.synced.marker_seq
     }
 
     /// The limit for the sealed length after a failure. The data before it is durable and shares no
     /// block with dirty data.
     pub(crate) fn sealable_end(&self) -> u64 {
-        block_start(self.dirty_from.unwrap_or(self.end), self.block).min(self.durable_end)
+        block_start(self.dirty_from.unwrap_or(self.written.end), self.block).min(self.synced.end)
     }
 
     /// No future write can damage the data before this offset.
     pub(crate) const fn stable_end(&self) -> u64 {
-        block_start(self.durable_end, self.block)
+        block_start(self.synced.end, self.block)
     }
 }
 
