@@ -20,7 +20,7 @@ impl Wal {
         if has_urgent && !self.is_full() && !self.health.is_halted() {
             self.report("record damage", self.record_urgent_damage());
         }
-        self.report("flag index files", self.indexes.update_flags(|| self.sealed_segments()));
+        self.report("flag index files", self.indexes.update_flags(self));
     }
 
     /// Records urgent damage before a refill, or requests that with `Wait::No`.
@@ -51,8 +51,8 @@ impl Wal {
             self.rotator().rotate_if_active(active, SpaceClass::Entries)?;
         }
         self.finish_rotations();
-        self.indexes.write_pending()?;
-        self.indexes.update_flags(|| self.sealed_segments())?;
+        self.indexes.write_pending(self)?;
+        self.indexes.update_flags(self)?;
         damaged.remove_urgent(&urgent);
         Ok(())
     }

@@ -111,7 +111,7 @@ impl Deleter {
         self.check_oldest(&writer).ok()?;
         let Writer { stream, retention, tasks, .. } = &mut *writer;
         // Space is freed only when a file is closed, so drop the versions that refer to the file.
-        wal.indexes.discard_before(retention.oldest());
+        wal.indexes.discard_before(wal, retention.oldest());
         wal.read_shared.recent().release_before(retention.oldest());
         let versions = tasks.rotations.is_empty().then(|| wal.read_shared.recent().take_versions());
         let segment = stream.pop_oldest();

@@ -9,27 +9,23 @@ use crate::{
     batch::groups::GroupNumber,
     error::{Error, Result},
     failures::report,
-    fs::{Dir, Fs, paced::write_in_steps},
+    fs::{Dir, paced::write_in_steps},
     group::index::{
         SegmentIndex,
         file::{SegmentIdentity, encode_file},
         load::read_with_identity,
     },
     layout::{SegmentId, index_name},
-    read::published::ReadShared,
     segment::Segment,
     write::{
-        lock,
+        Wal, lock,
         registry::{GroupVersions, prefetched},
     },
 };
 
-/// Queues and writes index files. It needs none of the engine's locks.
-#[derive(Debug)]
+/// Queues and writes index files. Only [`Self::update_flags`] takes the writer lock.
+#[derive(Debug, Default)]
 pub(crate) struct IndexWriter {
-    fs: Arc<dyn Fs>,
-    /// Records which segments are damaged.
-    read_shared: Arc<ReadShared>,
     queue: Mutex<Queue>,
     /// Held while a file is written, so that the record of its damage flag stays accurate.
     writing: Mutex<()>,
@@ -80,15 +76,6 @@ impl Rotation {
 }
 
 impl IndexWriter {
-    pub(super) fn new(fs: &Arc<dyn Fs>, read_shared: &Arc<ReadShared>) -> Self {
-        Self {
-            fs: Arc::clone(fs),
-            read_shared: Arc::clone(read_shared),
-            queue: Mutex::default(),
-            writing: Mutex::default(),
-        }
-    }
-
     /// Queues the index file of a sealed segment.
     pub(crate) fn enqueue(&self, segment: Arc<Segment>, groups: Vec<(GroupNumber, SegmentIndex)>) {
         let mut queue = lock(&self.queue);
@@ -102,8 +89,8 @@ impl IndexWriter {
     }
 
     /// Forgets the segments before `oldest`, which are about to be deleted.
-    pub(super) fn discard_before(&self, oldest: SegmentId) {
-        self.read_shared.damaged_segments.discard_before(oldest);
+    pub(super) fn discard_before(&self, wal: &Wal, oldest: SegmentId) {
+        wal.read_shared.damaged_segments.discard_before(oldest);
         let mut queue = lock(&self.queue);
         queue.oldest = queue.oldest.max(oldest);
         queue.pending.retain(|pending| pending.segment.id() >= oldest);
@@ -115,7 +102,7 @@ impl IndexWriter {
     ///
     /// # Errors
     /// `Full` or `Io`, for a damaged segment.
-    pub(super) fn write_pending(&self) -> Result<()> {
+    pub(super) fn write_pending(&self, wal: &Wal) -> Result<()> {
         let _writing = lock(&self.writing);
         let queue = std::mem::take(&mut lock(&self.queue).pending);
         let mut result = Ok(());
@@ -123,12 +110,12 @@ impl IndexWriter {
         let mut failed = Vec::new();
         for pending in queue {
             let PendingIndex { segment, groups } = &pending;
-            if !failed.is_empty() && !self.read_shared.damaged_segments.contains(segment.id()) {
+            if !failed.is_empty() && !wal.read_shared.damaged_segments.contains(segment.id()) {
                 skipped.push(pending);
                 continue;
             }
             let encode = |identity: &_| Ok(Some(encode_file(&segment.header, identity, groups)));
-            match self.update(segment, encode) {
+            match self.update(wal, segment, encode) {
                 Ok(true) => continue,
                 Ok(false) => {}
                 Err(e) => result = Err(e),
@@ -148,20 +135,17 @@ impl IndexWriter {
     ///
     /// # Errors
     /// As [`Self::write_pending`].
-    pub(super) fn update_flags(
-        &self,
-        sealed_segments: impl FnOnce() -> Vec<Arc<Segment>>,
-    ) -> Result<()> {
-        let outdated = self.read_shared.damaged_segments.outdated_flags();
+    pub(super) fn update_flags(&self, wal: &Wal) -> Result<()> {
+        let outdated = wal.read_shared.damaged_segments.outdated_flags();
         if outdated.is_empty() {
             return Ok(());
         }
         let mut result = Ok(());
-        for segment in sealed_segments() {
+        for segment in wal.sealed_segments() {
             if outdated.binary_search(&segment.id()).is_ok() {
                 let _writing = lock(&self.writing);
-                let encode = |identity: &_| read_with_identity(&*self.fs, segment.id(), identity);
-                result = result.and(self.update(&segment, encode).map(drop));
+                let encode = |identity: &_| read_with_identity(&*wal.fs, segment.id(), identity);
+                result = result.and(self.update(wal, &segment, encode).map(drop));
             }
         }
         result
@@ -172,6 +156,7 @@ impl IndexWriter {
     /// false if the write failed and the segment is not damaged.
     fn update(
         &self,
+        wal: &Wal,
         segment: &Segment,
         encode: impl FnOnce(&SegmentIdentity) -> Result<Option<Vec<u8>>>,
     ) -> Result<bool> {
@@ -180,35 +165,35 @@ impl IndexWriter {
             "an index file is written without the lock"
         );
         let Some(sealed) = segment.sealed() else { return Ok(true) };
-        let damaged = &self.read_shared.damaged_segments;
+        let damaged = &wal.read_shared.damaged_segments;
         let is_damaged = damaged.contains(segment.id());
         let identity = SegmentIdentity::new(&segment.header, sealed.len, sealed.last_seq);
         let identity = if is_damaged { identity.damaged() } else { identity };
         let Some(bytes) = encode(&identity)? else { return Ok(true) };
-        let mut written = self.write(segment, &bytes);
+        let mut written = self.write(wal, segment, &bytes);
         if is_damaged {
             // DURABILITY: otherwise a power cut could restore the index file without the flag. If a
             // flag returns instead, the next open only reads the segment again.
-            written = written.and_then(|()| self.fs.sync_dir(Dir::Root));
+            written = written.and_then(|()| wal.fs.sync_dir(Dir::Root));
         }
         match written {
             Ok(()) => damaged.set_flagged(segment.id(), is_damaged),
             Err(e) if is_damaged => {
-                let path = self.fs.file_path(Dir::Root, &index_name(segment.id()));
+                let path = wal.fs.file_path(Dir::Root, &index_name(segment.id()));
                 return Err(Error::io("record damage in", path, e));
             }
             Err(e) => {
-                report(&*self.fs, "write index files", &e);
+                report(&*wal.fs, "write index files", &e);
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    fn write(&self, segment: &Segment, bytes: &[u8]) -> io::Result<()> {
+    fn write(&self, wal: &Wal, segment: &Segment, bytes: &[u8]) -> io::Result<()> {
         let name = index_name(segment.id());
-        let _ = self.fs.unlink(Dir::Tmp, &name);
-        let written = self.fs.create(Dir::Tmp, &name).and_then(|file| {
+        let _ = wal.fs.unlink(Dir::Tmp, &name);
+        let written = wal.fs.create(Dir::Tmp, &name).and_then(|file| {
             if self.has_failed() {
                 // If the disk is still nearly full, fail before anything is written.
                 file.allocate(bytes.len() as u64)?;
@@ -217,13 +202,13 @@ impl IndexWriter {
             // DURABILITY: a damaged segment may not be scannable. For any other, a torn or missing
             // index is rebuilt, and the sync only saves the next open that scan.
             file.sync()?;
-            self.fs.rename((Dir::Tmp, &name), (Dir::Root, &name))
+            wal.fs.rename((Dir::Tmp, &name), (Dir::Root, &name))
         });
         if written.is_err() {
-            let _ = self.fs.unlink(Dir::Tmp, &name);
+            let _ = wal.fs.unlink(Dir::Tmp, &name);
         } else if segment.is_unlinked() {
             // The segment was deleted before its index file existed.
-            let _ = self.fs.unlink(Dir::Root, &name);
+            let _ = wal.fs.unlink(Dir::Root, &name);
         }
         written
     }

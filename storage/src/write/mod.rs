@@ -237,7 +237,6 @@ impl Wal {
         let worker_wake = Arc::default();
         let groups = GroupRegistry::new(groups, &read_shared);
         let group0 = Arc::clone(groups.group0());
-        let indexes = IndexWriter::new(&fs, &read_shared);
         let durable = stream.offsets().durable();
         let has_entries = |version: Arc<Version>| version.state.first < version.state.next;
         let has_entries = groups.logs().iter().map(|log| log.version()).any(has_entries);
@@ -284,7 +283,7 @@ impl Wal {
             }),
             read_shared,
             group0,
-            indexes,
+            indexes: IndexWriter::default(),
             worker_wake,
             request_wake: Wake::default(),
             has_request_thread: AtomicBool::new(false),

@@ -276,7 +276,7 @@ impl<'a> Rotator<'a> {
             wal.deleter.shorten(wal, oversized);
         }
         if !wal.options.background {
-            wal.report("write index files", wal.indexes.write_pending());
+            wal.report("write index files", wal.indexes.write_pending(wal));
         }
         // No sync may follow, and the tail can be much larger than the cache's limit.
         drop(wal.read_shared.evict(self.writer.stream.offsets().stable_end()));

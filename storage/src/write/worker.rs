@@ -55,7 +55,7 @@ pub(crate) fn run(wal: &Wal) {
     // not scan those segments. This is safe because the directory stays locked until this thread
     // has exited.
     wal.finish_rotations();
-    wal.report("write index files", wal.indexes.write_pending());
+    wal.report("write index files", wal.indexes.write_pending(wal));
 }
 
 impl Worker {
@@ -109,7 +109,7 @@ impl Worker {
         }
         lock(&wal.preallocator).run(wal, is_idle.then_some(self.writes));
         if audits || !wal.indexes.has_failed() {
-            wal.report("write index files", wal.indexes.write_pending());
+            wal.report("write index files", wal.indexes.write_pending(wal));
         }
         self.evict_batches(wal, now);
         wal.release_staged_tails();
