@@ -228,15 +228,8 @@ impl FilePool {
     /// Takes the trimmed files by which the pool exceeds its limit, if `preparing` more files count
     /// as part of it. A file that has a reader does not count, because deleting it frees nothing.
     pub(crate) fn take_excess(&mut self, preparing: usize) -> Vec<TrimmedFile> {
-        let mut room = self.capacity().saturating_sub(self.ready.len() + preparing);
-        let is_excess = |file: &mut TrimmedFile| {
-            if file.has_reader() {
-                return false;
-            }
-            let is_excess = room == 0;
-            room = room.saturating_sub(1);
-            is_excess
-        };
+        let mut places = self.ready.len() + preparing..self.capacity();
+        let is_excess = |file: &mut TrimmedFile| !file.has_reader() && places.next().is_none();
         self.waiting.extract_if(.., is_excess).collect()
     }
 
@@ -268,32 +261,28 @@ impl FilePool {
         let fs = Arc::clone(&self.fs);
         let ready = self.ready.pop();
         let mut blank = ready.or_else(|| reuse(&*fs, || self.take_recyclable()))?;
-        if let Err(e) = check_unchanged(&*fs, &blank) {
+        if let Err(e) = self.prepare(&mut blank) {
             tracing::warn!(name = blank.name, error = %e, "cannot use a prepared file; deleting it");
-            remove(&*fs, &blank.name);
-            return None;
-        }
-        // End marks need the checksums of a recycled file's stale pages. If there is a background
-        // worker, it computes them instead.
-        let needs_checksums = self.options.sum_files && !self.options.background;
-        if needs_checksums
-            && blank.recycled
-            && let Err(e) = blank.read_page_checksums(&*fs, |_| true)
-        {
-            tracing::warn!(error = %e, "failed to read a recycled file; deleting it");
             remove(&*fs, &blank.name);
             return None;
         }
         Some(blank)
     }
-}
 
-/// Checks that no other program has replaced or truncated a prepared file, and reserves any holes
-/// in it. An open would take a segment without its preallocated length for an incomplete copy.
-fn check_unchanged(fs: &dyn Fs, blank: &BlankFile) -> io::Result<()> {
-    blank.check_unchanged(fs, blank.len)?;
-    let file = &*blank.file;
-    if file.allocated()? < blank.len { file.allocate(blank.len) } else { Ok(()) }
+    /// Checks that no other program has replaced or truncated a file, and reserves any holes in it.
+    /// An open would take a segment without its preallocated length for an incomplete copy.
+    fn prepare(&self, blank: &mut BlankFile) -> io::Result<()> {
+        blank.check_unchanged(&*self.fs, blank.len)?;
+        if blank.file.allocated()? < blank.len {
+            blank.file.allocate(blank.len)?;
+        }
+        // End marks need the checksums of a recycled file's stale pages. If there is a background
+        // worker, it computes them instead.
+        if blank.recycled && self.options.sum_files && !self.options.background {
+            blank.read_page_checksums(&*self.fs, |_| true).map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
 }
 
 /// Recycles the first file from `next` that is not in use elsewhere, and deletes those before it.
