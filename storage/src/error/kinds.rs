@@ -220,16 +220,7 @@ impl Error {
         reason: Reason,
         evidence: Evidence,
     ) -> Self {
-        Self::Corrupt(Box::new(Damage {
-            file: file.into(),
-            offset,
-            indexes: None,
-            reason,
-            evidence,
-            group: None,
-            is_unattributed: false,
-            needs_offline_repair: false,
-        }))
+        Self::Corrupt(Box::new(Damage::new(file.into(), offset, reason, evidence)))
     }
 
     /// Sets the first and last affected index.

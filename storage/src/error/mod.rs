@@ -282,6 +282,25 @@ impl std::fmt::Display for Damage {
 }
 
 impl Damage {
+    /// Damage that names no entries and no group.
+    pub(crate) const fn new(
+        file: PathBuf,
+        offset: u64,
+        reason: Reason,
+        evidence: Evidence,
+    ) -> Self {
+        Self {
+            file,
+            offset,
+            indexes: None,
+            reason,
+            evidence,
+            group: None,
+            is_unattributed: false,
+            needs_offline_repair: false,
+        }
+    }
+
     /// The log's directory.
     fn dir(&self) -> &Path {
         // If all files are missing, `file` is the directory itself.

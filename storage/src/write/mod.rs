@@ -100,7 +100,7 @@ use crate::{
     envelope::Codec,
     error::{Error, Result},
     failures::report,
-    fs::{Fs, Process},
+    fs::{Fs, Process, lock_unpoisoned as lock},
     group::{GroupList, Version, retention::Retention},
     layout::SegmentId,
     options::Options,
@@ -562,9 +562,4 @@ fn if_free<G>(attempt: TryLockResult<G>) -> Option<G> {
         Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
         Err(TryLockError::WouldBlock) => None,
     }
-}
-
-/// Locks a mutex even if a thread has panicked while holding it.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -134,16 +134,7 @@ impl GroupRegistry {
             }
         };
         let group = (number != 0).then_some(log.key);
-        Some(Damage {
-            file,
-            offset,
-            indexes: None,
-            reason,
-            evidence,
-            group,
-            is_unattributed: false,
-            needs_offline_repair: false,
-        })
+        Some(Damage { group, ..Damage::new(file, offset, reason, evidence) })
     }
 
     /// The log of an existing group.
