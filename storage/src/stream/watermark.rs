@@ -183,12 +183,6 @@ impl Watermark {
         queue.next.ticket_waiters > 0 || queue.next.writes.len() > 1
     }
 
-    /// The number of threads in the next commit group.
-    #[cfg(all(test, not(loom)))]
-    pub(crate) fn waiting(&self) -> usize {
-        self.lock().next.size
-    }
-
     /// Closes the queue. Waiters and callbacks whose tickets are not durable fail.
     pub(crate) fn close(&self) {
         self.health.poison(CLOSED.to_owned());

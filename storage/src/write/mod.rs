@@ -400,11 +400,6 @@ impl Wal {
         writer.stream.chain().iter().filter(|segment| segment.sealed().is_some()).cloned().collect()
     }
 
-    #[cfg(test)]
-    pub(crate) fn scrub(&self, segment: &Segment, rate: u64) -> Result<()> {
-        scrub::Scrubber::new(self).scrub(segment, rate)
-    }
-
     /// Defers the deletion of segments and snapshots until the result is dropped.
     pub(crate) fn hold(&self) -> Arc<()> {
         // Wait for a running rotation, which may replace and delete a segment. A running deletion

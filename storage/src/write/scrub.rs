@@ -186,12 +186,6 @@ impl<'a> Scrubber<'a> {
         }
     }
 
-    #[cfg(test)]
-    pub(crate) fn scrub(&self, segment: &Segment, rate: u64) -> Result<()> {
-        let (file, _) = self.open(segment).expect("the segment can be opened");
-        self.scrub_file(segment, &*file, rate)
-    }
-
     /// Verifies a sealed segment by reading `file` at `rate` bytes per second. Damaged entries are
     /// read individually, which records them as faulty. With [`ReadMode::Mapped`], reads may
     /// then map an intact segment.

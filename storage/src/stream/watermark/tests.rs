@@ -4,6 +4,13 @@ use std::{sync::mpsc, thread};
 
 use super::*;
 
+impl Watermark {
+    /// The number of threads in the next commit group.
+    pub(crate) fn waiting(&self) -> usize {
+        self.lock().next.size
+    }
+}
+
 /// Blocks the first sync until [`TAKEOVER_MIN`] more threads are waiting and `during_sync` has
 /// run. Returns the results of those threads and the number of syncs that they ran themselves.
 fn contend(watermark: &Watermark, during_sync: &dyn Fn()) -> (Vec<Result<()>>, u64) {

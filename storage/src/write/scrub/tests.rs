@@ -13,6 +13,19 @@ use crate::{
     segment::scan::test_segment::CountingFile,
 };
 
+impl Wal {
+    pub(crate) fn scrub(&self, segment: &Segment, rate: u64) -> Result<()> {
+        Scrubber::new(self).scrub(segment, rate)
+    }
+}
+
+impl Scrubber<'_> {
+    fn scrub(&self, segment: &Segment, rate: u64) -> Result<()> {
+        let (file, _) = self.open(segment).expect("the segment can be opened");
+        self.scrub_file(segment, &*file, rate)
+    }
+}
+
 fn entry(index: u64) -> Entry {
     Entry::new(index, 1, format!("payload {index:0>300}"))
 }
