@@ -47,7 +47,7 @@ pub(crate) enum SpaceClass {
 }
 
 /// The sizes that follow from a store's options and its State.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Layout {
     /// The length at which a segment is full.
     pub(crate) segment_len: u64,

@@ -145,7 +145,7 @@ impl Layout {
 }
 
 /// The effect on the disk of rewriting some segments in order.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Pass {
     layout: Layout,
     /// The bytes of rewritten entries.
@@ -163,17 +163,8 @@ pub(crate) struct Pass {
 }
 
 impl Pass {
-    pub(crate) const fn new(layout: Layout) -> Self {
-        Self {
-            layout,
-            live: 0,
-            overhead: 0,
-            emptied: 0,
-            deleted: 0,
-            newest: 0,
-            longest: 0,
-            peak: 0,
-        }
+    pub(crate) fn new(layout: Layout) -> Self {
+        Self { layout, ..Self::default() }
     }
 
     /// Rewrites the `live` bytes of a segment whose file has `len` bytes.

@@ -17,7 +17,7 @@ pub(crate) const GROWTH_MIN: u64 = 512 << 10;
 /// group would outdate the files for future segments.
 const STEPS_PER_SEGMENT: u64 = 16;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Sizing {
     segment_size: u64,
     pub(crate) segment_len: u64,
@@ -32,16 +32,9 @@ pub(crate) struct Sizing {
 }
 
 impl Sizing {
-    pub(crate) const fn new(segment_size: u64, sealed_len: u64) -> Self {
+    pub(crate) fn new(segment_size: u64, sealed_len: u64) -> Self {
         let segment_len = segment_size;
-        Self {
-            segment_size,
-            segment_len,
-            lead: 0,
-            lead_start: u64::MAX,
-            sealed_len,
-            growth_start: 0,
-        }
+        Self { segment_size, segment_len, lead_start: u64::MAX, sealed_len, ..Self::default() }
     }
 
     /// Makes segments long enough to hold `len_min` bytes, and then the `lead` and their reserve.

@@ -247,7 +247,10 @@ impl Wal {
         let retention = Retention::new(stream.chain()[0].id());
         let tasks = PendingTasks::default();
         let throttle = Throttle::new(&options);
+        let staging = Staging::default();
         let last_written = stream.active().id();
+        let writer =
+            Writer { stream, groups, retention, space, tasks, throttle, staging, last_written };
         Self {
             deleter: Deleter::default(),
             preallocator: Mutex::default(),
@@ -255,8 +258,8 @@ impl Wal {
             presence_cursor: AtomicU64::new(0),
             snapshots,
             process: Process::default(),
-            health: Arc::clone(&stream.health),
-            watermark: Watermark::new(durable, Arc::clone(&stream.health)),
+            health: Arc::clone(&writer.stream.health),
+            watermark: Watermark::new(durable, Arc::clone(&writer.stream.health)),
             fs,
             options,
             log_id,
@@ -270,17 +273,8 @@ impl Wal {
             sync_lock: Mutex::new(()),
             finishing: Mutex::new(()),
             slow_io: RwLock::new(()),
-            slow_io_forecast: Mutex::new(stream.growth_forecast()),
-            writer: Mutex::new(Writer {
-                stream,
-                groups,
-                retention,
-                space,
-                tasks,
-                throttle,
-                staging: Staging::default(),
-                last_written,
-            }),
+            slow_io_forecast: Mutex::new(writer.stream.growth_forecast()),
+            writer: Mutex::new(writer),
             read_shared,
             group0,
             indexes: IndexWriter::default(),
