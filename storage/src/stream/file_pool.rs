@@ -36,7 +36,7 @@ pub(crate) struct FilePool {
     fs: Arc<dyn Fs>,
     options: Options,
     /// The length of the longest file that is worth keeping; 0 in a small log.
-    file_len_max: u64,
+    pub(crate) file_len_max: u64,
     /// Files that are ready for use. The last one is used first.
     ready: Vec<BlankFile>,
     /// Files of trimmed segments, oldest first.
@@ -109,11 +109,6 @@ impl FilePool {
             partial: FileInUse::default(),
             staged: FileInUse::default(),
         }
-    }
-
-    /// Makes the pool accept only files of at most `len` bytes.
-    pub(crate) const fn set_file_len_max(&mut self, len: u64) {
-        self.file_len_max = len;
     }
 
     /// The most files that the pool holds. Lengthened segments take no more space together than

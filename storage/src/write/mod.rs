@@ -513,9 +513,8 @@ impl Writer {
     /// The pool of files for future segments, set up for the files that the log can use now.
     pub(crate) fn file_pool(&mut self) -> &mut FilePool {
         let len_max = if self.stream.is_large() { self.stream.segment_len() } else { 0 };
-        let pool = &mut self.space.file_pool;
-        pool.set_file_len_max(len_max);
-        pool
+        self.space.file_pool.file_len_max = len_max;
+        &mut self.space.file_pool
     }
 
     /// Creates or grows the ballast files; see [`SpaceReserve::restock`].

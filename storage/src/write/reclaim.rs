@@ -349,7 +349,7 @@ impl<'a> Reclaimer<'a> {
             Ok(Stop::Unreadable(segment)) => (false, describe_blocking_entry(self.wal, segment)),
             Ok(Stop::Paused) | Err(_) => (false, None),
         };
-        let is_small = self.wal.writer().throttle.live() <= small_len_max(&self.wal.options);
+        let is_small = self.wal.writer().throttle.live <= small_len_max(&self.wal.options);
         self.wal.with_space(|space, stream| {
             if is_small {
                 // Otherwise the next growth step could take all the space that the pass has freed.

@@ -57,7 +57,7 @@ pub(super) struct Throttle {
     /// Without a worker, the application decides when to reclaim segments.
     limits_segments: bool,
     /// The live bytes when they were last measured.
-    live: u64,
+    pub(super) live: u64,
     /// The size of the segments above which writes wait.
     limit: u64,
     /// The newest segment whose first write was checked against that limit.
@@ -119,14 +119,6 @@ impl Throttle {
         if !self.is_exceeded {
             self.credit = 0;
         }
-    }
-
-    pub(super) const fn live(&self) -> u64 {
-        self.live
-    }
-
-    pub(super) const fn record_live(&mut self, live: u64) {
-        self.live = live;
     }
 
     /// The bytes that reclamation has to process before a write of this `cost` has its credit.

@@ -88,7 +88,7 @@ impl Usage {
 
     /// Tells the throttle how much data is live.
     fn recorded(self, wal: &Wal) -> Self {
-        wal.writer().throttle.record_live(self.live());
+        wal.writer().throttle.live = self.live();
         self
     }
 
