@@ -165,7 +165,7 @@ impl Watermark {
         let progress = Arc::clone(&queue.next.progress);
         let led = self.join(queue, &progress, sync);
         let results = progress.written.get().expect("the commit group has ended");
-        let WrittenEntries { seq, first_index } = results.starting_at(position)?;
+        let WrittenEntries { seq, first_index } = position.result_in(results)?;
         self.unless_durable(seq, led)?;
         self.wait(seq, sync)?;
         debug_assert!(

@@ -142,7 +142,7 @@ pub(crate) struct Wal {
     /// Wakes the writes that wait for a step of a staged rotation. They wait with `writer`.
     step_ended: Condvar,
     /// Locked before the batch cache, and with no other lock but `stager`.
-    tail_readers: Mutex<Vec<TailReaders>>,
+    tail_readers: Mutex<TailReaders>,
     sync_lock: Mutex<()>,
     /// Held by `finish_rotations`, so that no call returns before the index files are queued.
     finishing: Mutex<()>,

@@ -50,8 +50,7 @@ pub(super) struct QueuePosition {
 }
 
 /// The result of each write group. The list is incomplete if the leader panicked.
-#[derive(Default)]
-pub(super) struct WriteResults(Vec<Result<WrittenEntries, Arc<Error>>>);
+pub(super) type WriteResults = Vec<Result<WrittenEntries, Arc<Error>>>;
 
 impl WriteGroups {
     pub(super) fn len(&self) -> usize {
@@ -80,19 +79,16 @@ impl WriteGroups {
     /// Writes and removes all write groups. One that fails does not affect the others.
     pub(super) fn write(&mut self, results: &mut WriteResults) {
         for WriteGroup { writer, entries, .. } in self.0.drain(..) {
-            results.0.push(writer.write(entries).map_err(Arc::new));
+            results.push(writer.write(entries).map_err(Arc::new));
         }
     }
 }
 
-impl WriteResults {
-    /// The result for the entry at `position` and the rest of its write group.
-    pub(super) fn starting_at(
-        &self,
-        position: QueuePosition,
-    ) -> Result<WrittenEntries, Arc<Error>> {
+impl QueuePosition {
+    /// The result for the entry at this position and the rest of its write group.
+    pub(super) fn result_in(self, results: &WriteResults) -> Result<WrittenEntries, Arc<Error>> {
         let panicked = || Error::Poisoned { why: "the writing thread panicked".to_owned() };
-        let group = self.0.get(position.group).ok_or_else(panicked)?.clone()?;
-        Ok(WrittenEntries { first_index: group.first_index + position.entry as u64, ..group })
+        let group = results.get(self.group).ok_or_else(panicked)?.clone()?;
+        Ok(WrittenEntries { first_index: group.first_index + self.entry as u64, ..group })
     }
 }

@@ -4,7 +4,6 @@ use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use super::{
     file::StagedFile,
-    readers::TailReaders,
     replay::{Replay, ReplayedGroup},
 };
 use crate::{
@@ -40,7 +39,7 @@ pub(super) fn commit(wal: &Wal, file: StagedFile, mut replay: Replay) -> Result<
     }
     // Without this, a busy worker would let the tails accumulate.
     wal.release_staged_tails();
-    lock(&wal.tail_readers).push(TailReaders { segment, versions });
+    lock(&wal.tail_readers).push((segment, versions));
     Ok(())
 }
 
