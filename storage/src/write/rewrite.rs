@@ -204,22 +204,6 @@ impl Rewriter {
         self.advance(wal, progress.unwrap_or_else(|| Progress::new(from)))
     }
 
-    /// Like [`Self::rewrite_readable`], but eventually abandons the payloads of faulty entries.
-    pub(super) fn rewrite_batch(
-        &mut self,
-        wal: &Wal,
-        from: SegmentId,
-        now: Instant,
-    ) -> Result<u64> {
-        match self.rewrite_readable(wal, from)? {
-            0 if has_live_entries(wal, from) => match blocking_entry(wal, from) {
-                Some((.., error)) if error.is_shortage() => Err(error),
-                _ => self.abandon(wal, from, now),
-            },
-            len => Ok(len),
-        }
-    }
-
     /// Rewrites one batch, and keeps the `progress` for the next one.
     fn advance(&mut self, wal: &Wal, mut progress: Progress) -> Result<u64> {
         let from = progress.segment;
@@ -240,7 +224,11 @@ impl Rewriter {
 
     /// Abandons one batch of faulty entries, once reading has failed [`TRIES`] times and the disk is
     /// full or the segments occupy twice their limit.
-    fn abandon(&mut self, wal: &Wal, from: SegmentId, now: Instant) -> Result<u64> {
+    pub(super) fn abandon(&mut self, wal: &Wal, from: SegmentId, now: Instant) -> Result<u64> {
+        // A shortage says nothing about the entry, so it does not count as an attempt.
+        if let Some((.., error)) = blocking_entry(wal, from).filter(|(.., e)| e.is_shortage()) {
+            return Err(error);
+        }
         self.unreadable.take_if(|attempts| attempts.segment != from);
         let first =
             UnreadableSegment { segment: from, tries: 0, last: now, quarantined: BTreeSet::new() };

@@ -125,7 +125,10 @@ impl Reclaimer<'_> {
             return Ok(Some(if entries.append_again(wal)? { source.live } else { 0 }));
         }
         self.rewriter.source = Some(source);
-        let len = self.rewriter.rewrite_batch(wal, source.id, now);
+        let len = match self.rewriter.rewrite_readable(wal, source.id) {
+            Ok(0) if has_live_entries(wal, source.id) => self.rewriter.abandon(wal, source.id, now),
+            len => len,
+        };
         self.rewriter.source.take_if(|_| !matches!(len, Ok(1..)));
         let len = len?;
         Ok((len > 0 || !has_live_entries(wal, source.id)).then_some(len))
