@@ -324,12 +324,10 @@ impl<'a> Rotator<'a> {
         let plan = SuccessorPlan {
             id,
             format: self.format,
-            predecessor: handover.predecessor,
+            handover,
             at_seal: groups.iter().map(|group| state_row(&group.log, &group.at_seal)).collect(),
             newest: groups.iter().map(|group| state_row(&group.log, &group.newest)).collect(),
             shared: writer.groups.shared_state(oldest),
-            seq: handover.sealed_at.seq,
-            tail: &handover.tail,
             batch_max_min: writer.stream.batch_max_min(),
             segment_len: writer.stream.segment_len(),
         };

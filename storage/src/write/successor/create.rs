@@ -23,7 +23,7 @@ use crate::{
     fs::{Access, BLOCK_MAX, Dir, Fs, SyncPoint, is_shortage},
     layout::{SegmentId, segment_name},
     options::{Options, reserve_after},
-    read::batch_cache::CachedBatch,
+    read::batch_cache::{CachedBatch, DurablePoint},
     read::published::CACHE_EXCESS_DIVISOR,
     segment::{
         FILL_STEP, Segment,
@@ -32,23 +32,19 @@ use crate::{
         segment_path,
     },
     stream::WrittenBatch,
-    write::{Wal, Writer},
+    write::{Wal, Writer, successor::Handover},
 };
 
 /// The initial contents of a successor.
-pub(crate) struct SuccessorPlan<'a> {
+pub(super) struct SuccessorPlan<'a> {
     pub(crate) id: SegmentId,
     pub(crate) format: Format,
-    pub(crate) predecessor: Option<Predecessor>,
+    pub(crate) handover: &'a Handover,
     /// All groups at the sealed length but with their newest hard state, for State.
     pub(crate) at_seal: Vec<StateRow<&'a LogState>>,
     /// All groups after the tail, for the first marker.
     pub(crate) newest: Vec<StateRow<&'a LogState>>,
     pub(crate) shared: SharedState,
-    /// The last sequence number within the predecessor's sealed length.
-    pub(crate) seq: u64,
-    /// The batches after the sealed length, which the successor copies.
-    pub(crate) tail: &'a [CachedBatch],
     /// The header must allow batches of at least this length.
     pub(crate) batch_max_min: u64,
     /// The length at which the successor will be full.
@@ -87,15 +83,14 @@ impl<'a> SegmentFactory<'a> {
     /// Creates the first segment of a new directory, whose default log has the given state.
     pub(crate) fn create_first(&self, state: &LogState) -> Result<CreatedSegment> {
         let rows = vec![StateRow { number: 0, key: 0, last_write_seq: 0, corruption: None, state }];
+        let sealed_at = DurablePoint { end: 0, seq: 0 };
         let plan = SuccessorPlan {
             id: 1,
             format: Format::SingleLog,
-            predecessor: None,
+            handover: &Handover { sealed_at, tail: Vec::new(), predecessor: None },
             at_seal: rows.clone(),
             newest: rows,
             shared: SharedState::default(),
-            seq: 0,
-            tail: &[],
             batch_max_min: 0,
             segment_len: self.options.segment_size,
         };
@@ -105,7 +100,7 @@ impl<'a> SegmentFactory<'a> {
     /// Writes, syncs and renames the segment that `plan` describes, in `blank` or else in a new
     /// file. `room` overrides the space to preallocate after its marker, for a full disk. See
     /// [`Self::install`] for `writer`.
-    pub(crate) fn create(
+    pub(super) fn create(
         &self,
         plan: &SuccessorPlan<'_>,
         blank: Option<BlankFile>,
@@ -116,7 +111,7 @@ impl<'a> SegmentFactory<'a> {
         let created =
             self.write_contents(plan, &blank, room).map_err(|e| self.discard(&blank, e))?;
         self.install(&blank, plan.id, writer)?;
-        tracing::debug!(segment = plan.id, copied = plan.tail.len(), "created a segment");
+        tracing::debug!(segment = plan.id, copied = plan.handover.tail.len(), "created a segment");
         Ok(created)
     }
 
@@ -193,16 +188,17 @@ impl<'a> SegmentFactory<'a> {
         blank: &BlankFile,
         room: Option<u64>,
     ) -> Result<CreatedSegment> {
+        let Handover { sealed_at, tail, predecessor } = plan.handover;
         let path = segment_path(self.fs, plan.id);
-        let header = self.header(plan.id, plan.format, plan.predecessor, plan.batch_max_min)?;
+        let header = self.header(plan.id, plan.format, *predecessor, plan.batch_max_min)?;
         let mut batches = plan.format.encode_state(&plan.at_seal, plan.shared).into_iter();
         let state = batches.next().expect("State has at least one batch");
-        let first = FirstBatch { seq: plan.seq, state };
+        let first = FirstBatch { seq: sealed_at.seq, state };
         let mut new = NewSegment::begin(self.fs, blank, path, header, first)?;
         let mut bytes = Vec::new();
         let mut at = new.end();
         while let Some(mut batch) = batches.next() {
-            new.assign_offset(&mut batch, plan.seq);
+            new.assign_offset(&mut batch, sealed_at.seq);
             bytes.extend_from_slice(&batch);
             if bytes.len() >= RUN || batches.len() == 0 {
                 new.write(&bytes, at)?;
@@ -211,11 +207,12 @@ impl<'a> SegmentFactory<'a> {
             }
         }
         let state_end = new.end();
-        let mut copied = Vec::with_capacity(plan.tail.len());
+        let mut copied = Vec::with_capacity(tail.len());
         // A shared buffer stays in memory until the cache has evicted its whole run. The cache may
         // exceed its limit by a sixteenth.
         let shares_runs = RUN as u64 <= self.options.recent_max / CACHE_EXCESS_DIVISOR;
-        for run in runs(plan.tail) {
+        let mut uncopied = &tail[..];
+        while let Some(run) = take_run(&mut uncopied) {
             let mut offset = new.end();
             let mut bytes = Vec::with_capacity(run.iter().map(|cached| cached.bytes.len()).sum());
             for cached in run {
@@ -285,18 +282,13 @@ impl<'a> SegmentFactory<'a> {
 /// Consecutive batches are written in calls of about this size.
 const RUN: usize = 256 << 10;
 
-/// Splits batches into runs of at most [`RUN`] bytes. A larger batch forms a run by itself.
-fn runs(batches: &[CachedBatch]) -> impl Iterator<Item = &[CachedBatch]> {
-    let mut rest = batches;
-    std::iter::from_fn(move || {
-        let mut len = 0;
-        let fits = |cached: &&CachedBatch| {
-            len += cached.bytes.len();
-            len <= RUN
-        };
-        let count = rest.iter().take_while(fits).count().max(1);
-        let (run, after) = rest.split_at_checked(count)?;
-        rest = after;
-        Some(run)
-    })
+/// Takes a run of at most [`RUN`] bytes from `batches`. A larger batch forms a run by itself.
+fn take_run<'a>(batches: &mut &'a [CachedBatch]) -> Option<&'a [CachedBatch]> {
+    let mut len = 0;
+    let fits = |cached: &&CachedBatch| {
+        len += cached.bytes.len();
+        len <= RUN
+    };
+    let count = batches.iter().take_while(fits).count().max(1);
+    batches.split_off(..count)
 }
