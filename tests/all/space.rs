@@ -49,6 +49,8 @@ enum Data {
     Repeated,
     /// Every fourth group has incompressible entries, and the others have text.
     Mixed,
+    /// Every third group has zeros, and the others get the same incompressible commands.
+    BroadcastBesideZeros,
 }
 
 /// When the process is killed.
@@ -125,7 +127,8 @@ impl Scenario {
         let own = key << 32 | index;
         let payload = match self.data {
             Data::Plain => [key, index].map(u64::to_le_bytes).concat().repeat(len / 16),
-            Data::Broadcast => noise(index, len),
+            Data::BroadcastBesideZeros if key.is_multiple_of(3) => vec![0; len],
+            Data::Broadcast | Data::BroadcastBesideZeros => noise(index, len),
             Data::Repeated => noise(key << 32 | index.div_ceil(3), len),
             Data::Mixed if key.is_multiple_of(4) => noise(own, len),
             Data::Text | Data::Mixed => [noise(own, len / 4), noise(0, len / 4 * 3)].concat(),
@@ -413,9 +416,10 @@ fn appends_resume_with_100_groups() {
 #[ignore = "slow"]
 fn appends_resume_with_compression() {
     let first: u64 = setting("HARDLOG_SEED", 1);
-    let kinds = [Data::Broadcast, Data::Text, Data::Repeated, Data::Mixed].into_iter().cycle();
-    check_all((first..first + 40).zip(kinds).map(|(seed, data)| {
-        let group_count = if seed.is_multiple_of(5) { 1 } else { 100 };
+    let kinds =
+        [Data::Broadcast, Data::Text, Data::Repeated, Data::Mixed, Data::BroadcastBesideZeros];
+    check_all((first..first + 40).zip(kinds.into_iter().cycle()).map(|(seed, data)| {
+        let group_count = [1, 3, 100, 100][usize::try_from(seed % 4).unwrap()];
         let scenario = Scenario { data, ..Scenario::random(seed, group_count, 256 * KIB) };
         // Each open scans the segments, which takes long with so many tiny entries.
         let kill = if scenario.entry_len < 100 { Kill::AfterWrites(200) } else { scenario.kill };
@@ -429,6 +433,9 @@ fn appends_resume_behind_entries_that_only_resemble_those_of_other_groups() {
     let scenario =
         Scenario { data: Data::Broadcast, entry_len: 1000, ..crash_loop(16, 256 * KIB, 40) };
     check(scenario).unwrap();
+    let data = Data::BroadcastBesideZeros;
+    check(Scenario { data, group_count: 3, entry_len: 2600, live_bytes: 2 * MIB, ..scenario })
+        .unwrap();
 }
 
 /// The live segments come first, so that the pool must last for many lives.

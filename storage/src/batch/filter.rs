@@ -20,6 +20,7 @@ use crate::envelope::BlockCompressor;
 /// A body of the new batch.
 enum Body {
     Payload(Bytes),
+    Corrupt(Bytes),
     SlotValue(Range<usize>),
     /// The next payload is from another block.
     BlockStart,
@@ -30,7 +31,7 @@ enum Body {
 /// that wrote to it, or `None` if no section is wanted.
 ///
 /// A corrupt payload keeps its CRC, and so stays faulty. If its block is damaged, zeros take its
-/// place. A batch with such a payload is not packed, because a valid block would hide it from a scan.
+/// place. In a packed batch, it gets a block of its own that fails its CRC too.
 pub(crate) fn filter_sections(
     bytes: &[u8],
     compressor: Option<&BlockCompressor>,
@@ -42,15 +43,14 @@ pub(crate) fn filter_sections(
     let mut groups: Vec<GroupNumber> = Vec::new();
     let mut payloads = Payloads::of(bytes);
     let mut block = None;
-    let mut is_intact = true;
     let mut add_payload = |bodies: &mut Vec<Body>, (range, stored_crc): (Range<usize>, u32)| {
         if payloads.block_of(&range).is_some_and(|own| block.replace(own) != Some(own)) {
             bodies.push(Body::BlockStart);
         }
         let found = payloads.get(range.clone()).map(Bytes::copy_from_slice);
         let payload = found.unwrap_or_else(|| vec![0; range.len()].into());
-        is_intact &= compressor.is_none() || crc::hash(&payload) == stored_crc;
-        bodies.push(Body::Payload(payload));
+        let is_corrupt = compressor.is_some() && crc::hash(&payload) != stored_crc;
+        bodies.push(if is_corrupt { Body::Corrupt(payload) } else { Body::Payload(payload) });
     };
     let mut all = GroupSections::of(&header, bytes);
     loop {
@@ -78,7 +78,6 @@ pub(crate) fn filter_sections(
     if batch.len() == BATCH_HEADER_LEN {
         return None;
     }
-    let compressor = compressor.filter(|_| is_intact);
     let packed = compressor.and_then(|it| pack(&batch[BATCH_HEADER_LEN..], &bodies, bytes, it));
     Some((packed.unwrap_or_else(|| with_bodies(batch, &bodies, bytes)), groups))
 }
@@ -93,6 +92,12 @@ fn pack(
     for body in bodies {
         match body {
             Body::Payload(payload) => unpacked.payloads.push(payload),
+            Body::Corrupt(payload) => {
+                let at = unpacked.payloads.len();
+                unpacked.block_starts.extend([at, at + 1]);
+                unpacked.corrupt.push(at);
+                unpacked.payloads.push(payload);
+            }
             Body::SlotValue(range) => unpacked.slot_values.push(&original[range.clone()]),
             Body::BlockStart => unpacked.block_starts.push(unpacked.payloads.len()),
         }
@@ -105,7 +110,7 @@ fn with_bodies(mut batch: Vec<u8>, bodies: &[Body], original: &[u8]) -> Vec<u8> 
     let metadata_len = batch.len();
     for body in bodies {
         batch.extend_from_slice(match body {
-            Body::Payload(payload) => payload,
+            Body::Payload(payload) | Body::Corrupt(payload) => payload,
             Body::SlotValue(range) => &original[range.clone()],
             Body::BlockStart => continue,
         });

@@ -34,6 +34,9 @@ pub(super) struct Unpacked<'a> {
     /// keeps their blocks in this way, so that it does not outgrow the original. For the same
     /// reason, it is packed and compressed however little that saves.
     pub(super) block_starts: Vec<usize>,
+    /// The positions of the corrupt payloads, in order. Each is alone in its block, which gets a
+    /// wrong CRC, because a valid block would hide it from a scan.
+    pub(super) corrupt: Vec<usize>,
 }
 
 /// Consecutive payloads that are stored together.
@@ -42,6 +45,7 @@ struct PlannedBlock<'a> {
     plain_len: usize,
     /// Its place in the buffer of compressed blocks, unless it is stored as it is.
     compressed: Option<Range<usize>>,
+    is_corrupt: bool,
 }
 
 impl Unpacked<'_> {
@@ -54,7 +58,11 @@ impl Unpacked<'_> {
         let is_copy = !self.block_starts.is_empty();
         let compressor = if is_copy { &BlockCompressor::exhaustive() } else { compressor };
         for end in self.block_starts.iter().copied().chain([self.payloads.len()]) {
+            let count = blocks.len();
             plan_blocks(&self.payloads[start..end], compressor, &mut compressed, &mut blocks);
+            if let Some(block) = blocks.get_mut(count) {
+                block.is_corrupt = self.corrupt.binary_search(&start).is_ok();
+            }
             start = end;
         }
         if compressed.is_empty() && self.sections.len() < SECTIONS_LEN_MIN && !is_copy {
@@ -122,7 +130,12 @@ fn plan_blocks<'a>(
         let range = Some(start..compressed.len()).filter(|range| !range.is_empty());
         // Only empty payloads at the end can form an empty block.
         if plain_len > 0 {
-            blocks.push(PlannedBlock { payloads: own, plain_len, compressed: range });
+            blocks.push(PlannedBlock {
+                payloads: own,
+                plain_len,
+                compressed: range,
+                is_corrupt: false,
+            });
         }
     }
 }
@@ -144,6 +157,7 @@ fn write_table(blocks: &[PlannedBlock<'_>], compressed: &[u8], out: &mut Vec<u8>
         };
         plain_end += block.plain_len;
         stored_end += stored_len;
+        let crc = if block.is_corrupt { !crc } else { crc };
         let row = [narrow(plain_end), narrow(stored_end), crc];
         out.extend_from_slice(row.map(u32::to_le_bytes).as_flattened());
     }

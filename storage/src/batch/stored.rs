@@ -73,10 +73,13 @@ impl StoredEntries {
         self.entries.push(stored.entry);
     }
 
-    /// Like [`Self::push`], for all of `later`.
-    pub(crate) fn extend(&mut self, later: &Self) {
-        self.checksums.extend_from_slice(&later.checksums);
-        self.entries.extend_from_slice(&later.entries);
+    /// Returns the entries in the form that [`Self::push`] takes.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = StoredEntry> {
+        let len = self.mode.checksum_len();
+        self.entries.iter().enumerate().map(move |(at, entry)| StoredEntry {
+            entry: entry.clone(),
+            checksum: PlainChecksum::from_slice(&self.checksums[at * len..][..len]),
+        })
     }
 
     /// Keeps only the entries at these positions.

@@ -158,6 +158,7 @@ pub(crate) fn open_locked(
     if report.group_count.is_some() && report.read_only.is_none() {
         preserved::release(&*wal.fs, &corrupt);
         wal.reclaimer().resume_pass(Instant::now());
+        report.incarnation = wal.writer().stream.active().id();
     }
     report.took = started.elapsed();
     if report.rotated_from.is_some() {

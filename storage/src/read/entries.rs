@@ -158,20 +158,18 @@ impl Entries {
 
     /// Converts the iterator to one that does not decode the entries. Its byte limit then applies
     /// to the stored payloads.
-    #[cfg(test)]
     pub(crate) fn stored(mut self) -> impl Iterator<Item = Result<StoredEntry>> {
         std::iter::from_fn(move || self.next_stored())
     }
 
-    /// Like [`Self::stored`], with the bytes that each payload takes on disk.
-    pub(crate) fn stored_with_lens(mut self) -> impl Iterator<Item = Result<(StoredEntry, u64)>> {
+    /// Like [`Self::stored`], for the bytes that each payload takes on disk.
+    pub(super) fn stored_lens(mut self) -> impl Iterator<Item = Result<u64>> {
         std::iter::from_fn(move || {
-            let with_len = |stored: StoredEntry, run: Option<&RunCursor>| {
-                let share = run.and_then(|run| run.share_of_block(stored.entry.id.index));
-                let len = share.unwrap_or(stored.entry.payload.len() as u64);
-                (stored, len)
+            let len = |StoredEntry { entry, .. }, run: Option<&RunCursor>| {
+                let share = run.and_then(|run| run.share_of_block(entry.id.index));
+                share.unwrap_or(entry.payload.len() as u64)
             };
-            Some(self.next_stored()?.map(|stored| with_len(stored, self.run.as_ref())))
+            Some(self.next_stored()?.map(|stored| len(stored, self.run.as_ref())))
         })
     }
 

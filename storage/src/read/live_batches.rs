@@ -7,7 +7,7 @@
 //! INVARIANT: an entry is returned only if a read would find it in the same section, and its
 //! payload matches its CRC.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -28,17 +28,23 @@ use crate::{
     },
 };
 
-/// The bytes that one read asks for. Most calls need only a few batches.
-const READ_LEN: u64 = 64 << 10;
+/// The most groups in a batch of rewritten entries. A later read of any of them reads the sections
+/// of all.
+pub(crate) const BATCH_GROUPS_MAX: usize = 256;
+/// A window takes about this much memory, or a quarter of its segment if that is more. The longer it
+/// is, the more entries of each group it can join.
+const WINDOW_MEMORY: u64 = 16 << 20;
+/// About the memory of an entry beside its payload, and of a run beside its entries.
+const ENTRY_MEMORY: u64 = 128;
+const RUN_MEMORY: u64 = 384;
+/// Batches are sized for at most this compression ratio, because some entries may not shrink at all.
+const RATIO_MAX: u64 = 4;
 /// The length of an entry in the table of its section.
 const TABLE_ROW_LEN: u64 = 8;
 
 /// Consecutive live entries of one group.
-#[derive(Clone)]
 pub(crate) struct LiveRun {
     pub(crate) log: Arc<PublishedLog>,
-    /// The version in which they are live.
-    pub(crate) version: Arc<Version>,
     pub(crate) entries: StoredEntries,
     /// The entries that are in another block than the live entry before them.
     pub(crate) block_starts: Vec<Index>,
@@ -48,8 +54,9 @@ pub(crate) struct LiveRun {
 pub(crate) type LiveBatch = Vec<LiveRun>;
 
 /// A position in a sealed segment. It keeps no file open.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum LiveBatches {
+    #[default]
     Start,
     /// At this offset, after the batch with this sequence number.
     At(u64, u64),
@@ -57,24 +64,25 @@ pub(crate) enum LiveBatches {
 }
 
 impl LiveBatches {
-    /// Reads whole batches until their live entries take `max` bytes on disk, and divides a longer
-    /// batch into parts of that length. Returns nothing only at the end. `logs` are in the order of
+    /// Reads the next window, and divides each batch whose live entries exceed `max` bytes on disk.
+    /// It is empty only at the end, or once `keep_going` returns false. `logs` are in the order of
     /// their numbers.
     pub(crate) fn read(
         &mut self,
         segment: &Segment,
         logs: &[Arc<PublishedLog>],
         max: u64,
-    ) -> Vec<LiveBatch> {
+        keep_going: impl Fn() -> bool,
+    ) -> Window {
         let (offset, seq) = match *self {
             Self::Start => (BATCHES_OFFSET, segment.header.predecessor.map_or(0, |it| it.last_seq)),
             Self::At(offset, seq) => (offset, seq),
-            Self::End => return Vec::new(),
+            Self::End => return Window::default(),
         };
         let context = segment.read_context(segment.sealed().map_or(0, |sealed| sealed.len));
-        let mut scan = Scan::new(&*segment.file, context, offset, seq).in_steps(READ_LEN);
-        let mut found = Collector { max, ..Collector::default() };
-        while found.len < max {
+        let mut scan = Scan::new(&*segment.file, context, offset, seq);
+        let mut found = Window { max, ..Window::default() };
+        while found.memory < WINDOW_MEMORY.max(context.end / 4) && keep_going() {
             let Ok((ScanStep::Batch(at) | ScanStep::BadBody(at), bytes)) = scan.next() else {
                 *self = Self::End;
                 break;
@@ -89,7 +97,7 @@ impl LiveBatches {
             scan.skip_to(at.end(), at.header.seq);
             *self = Self::At(scan.offset, scan.seq);
         }
-        found.batches
+        found
     }
 }
 
@@ -97,23 +105,6 @@ impl LiveRun {
     fn is_followed_by(&self, index: Index) -> bool {
         self.entries.entries().last().is_some_and(|last| last.id.index + 1 == index)
     }
-}
-
-/// Joins the runs of each group, and forgets their blocks. Returns `None` unless they are adjacent.
-pub(crate) fn join_by_group(batches: &[LiveBatch]) -> Option<LiveBatch> {
-    let mut joined: BTreeMap<GroupNumber, LiveRun> = BTreeMap::new();
-    for run in batches.iter().flatten() {
-        match joined.get_mut(&run.log.number) {
-            Some(earlier) if earlier.is_followed_by(run.entries.entries()[0].id.index) => {
-                earlier.entries.extend(&run.entries);
-            }
-            Some(_) => return None,
-            None => {
-                joined.insert(run.log.number, LiveRun { block_starts: Vec::new(), ..run.clone() });
-            }
-        }
-    }
-    Some(joined.into_values().collect())
 }
 
 /// An Entries or Rewrite section.
@@ -169,19 +160,41 @@ impl SectionRun<'_> {
     }
 }
 
+/// The live entries in a part of a segment.
 #[derive(Default)]
-struct Collector {
+pub(crate) struct Window {
     max: u64,
-    batches: Vec<LiveBatch>,
+    pub(crate) batches: Vec<LiveBatch>,
     current: LiveBatch,
     /// The block of the last payload in `current`.
     block: Option<usize>,
     /// The bytes on disk of all entries, and of those before `current`.
     len: u64,
     finished_len: u64,
+    plain_len: u64,
+    memory: u64,
 }
 
-impl Collector {
+impl Window {
+    /// Returns the same entries in the order of their groups and indexes, without their blocks.
+    pub(crate) fn by_group(&self) -> Vec<LiveBatch> {
+        let mut runs: Vec<&LiveRun> = self.batches.iter().flatten().collect();
+        runs.sort_by_key(|run| (run.log.number, run.entries.entries()[0].id.index));
+        let ratio = (self.plain_len / self.len.max(1)).clamp(1, RATIO_MAX);
+        let mut sorted = Self { max: self.max, ..Self::default() };
+        for run in runs {
+            if sorted.current.len() == BATCH_GROUPS_MAX {
+                sorted.end_batch();
+            }
+            for stored in run.entries.iter() {
+                let len = stored.entry.payload.len() as u64 / ratio;
+                sorted.push(&run.log, stored, len, None);
+            }
+        }
+        sorted.end_batch();
+        sorted.batches
+    }
+
     fn add_run(
         &mut self,
         log: &Arc<PublishedLog>,
@@ -203,17 +216,18 @@ impl Collector {
             {
                 let entry = Entry { id, payload: Bytes::copy_from_slice(payload) };
                 let block = payloads.block_of(&range).or(self.block);
-                self.push(log, &version, StoredEntry { entry, checksum: run.checksum(i) }, block);
-                self.len += payloads.share(range) + TABLE_ROW_LEN;
+                let stored = StoredEntry { entry, checksum: run.checksum(i) };
+                self.push(log, stored, payloads.share(range), block);
             }
         }
     }
 
+    /// Adds an entry whose payload takes `len` bytes on disk.
     fn push(
         &mut self,
         log: &Arc<PublishedLog>,
-        version: &Arc<Version>,
         stored: StoredEntry,
+        len: u64,
         block: Option<usize>,
     ) {
         let index = stored.entry.id.index;
@@ -221,14 +235,15 @@ impl Collector {
         let skips_entries =
             self.current.last().is_some_and(|run| is_own(run) && !run.is_followed_by(index));
         let is_inside_block = block.is_some() && block == self.block;
-        if skips_entries || !is_inside_block && self.len - self.finished_len >= self.max {
+        let is_complete = self.len - self.finished_len >= self.max || len >= self.max;
+        if skips_entries || is_complete && !is_inside_block {
             self.end_batch();
         }
         if !self.current.last().is_some_and(is_own) {
             self.len += PACKED_RUN_LEN;
+            self.memory += RUN_MEMORY;
             self.current.push(LiveRun {
                 log: Arc::clone(log),
-                version: Arc::clone(version),
                 entries: StoredEntries::new(log.mode),
                 block_starts: Vec::new(),
             });
@@ -237,6 +252,10 @@ impl Collector {
         if std::mem::replace(&mut self.block, block) != block {
             run.block_starts.push(index);
         }
+        let plain_len = stored.entry.payload.len() as u64;
+        self.len += len + TABLE_ROW_LEN;
+        self.plain_len += plain_len;
+        self.memory += plain_len + ENTRY_MEMORY;
         run.entries.push(stored);
     }
 

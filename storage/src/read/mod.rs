@@ -258,7 +258,7 @@ impl LogReader {
         &self,
         range: Range<Index>,
     ) -> impl Iterator<Item = Result<u64>> + use<> {
-        self.entries(range, u64::MAX).stored_with_lens().map(|read| read.map(|(_, len)| len))
+        self.entries(range, u64::MAX).stored_lens()
     }
 
     /// Returns the total length of the sealed segments whose entries all lie in `range`, without

@@ -58,8 +58,6 @@ struct Record {
     checksum: PlainChecksum,
     /// The position in [`ScannedGroup::payloads`].
     payload: Range<usize>,
-    /// The bytes that the payload takes on disk.
-    share: u64,
 }
 
 impl ScannedEntries {
@@ -101,14 +99,13 @@ impl ScannedEntries {
         self.segment == segment && self.first_omitted.is_none_or(|omitted| number < omitted)
     }
 
-    /// Returns the entry `index`, which must be live in `version`, if it was collected. Also
-    /// returns the bytes that its payload takes on disk.
+    /// Returns the entry `index`, which must be live in `version`, if it was collected.
     pub(crate) fn get(
         &self,
         log: &PublishedLog,
         version: &Version,
         index: Index,
-    ) -> Option<(StoredEntry, u64)> {
+    ) -> Option<StoredEntry> {
         let group = &self.groups[self.position(log.number)?];
         let location = log.locate(version, index).ok()?;
         if location.segment.id() != self.segment
@@ -120,9 +117,9 @@ impl ScannedEntries {
         }
         let key = (u64::from(location.row.offset), index);
         let at = group.records.binary_search_by_key(&key, |it| (it.batch, it.id.index)).ok()?;
-        let Record { id, checksum, payload, share, .. } = &group.records[at];
+        let Record { id, checksum, payload, .. } = &group.records[at];
         let payload = Bytes::copy_from_slice(&group.payloads[payload.clone()]);
-        Some((StoredEntry { entry: Entry { id: *id, payload }, checksum: *checksum }, *share))
+        Some(StoredEntry { entry: Entry { id: *id, payload }, checksum: *checksum })
     }
 
     fn position(&self, number: GroupNumber) -> Option<usize> {
@@ -175,15 +172,13 @@ impl ScannedGroup {
                 let (range, stored_crc) = run.payload(i);
                 let is_verified = !payloads.has_blocks();
                 if self.live.contains(&id.index)
-                    && let Some(payload) = payloads.get(range.clone())
+                    && let Some(payload) = payloads.get(range)
                     && (is_verified || crc::hash(payload) == stored_crc)
                 {
                     let start = self.payloads.len();
                     self.payloads.extend_from_slice(payload);
                     let payload = start..self.payloads.len();
-                    let share = payloads.share(range);
-                    let checksum = run.checksum(i);
-                    self.records.push(Record { batch, id, checksum, payload, share });
+                    self.records.push(Record { batch, id, checksum: run.checksum(i), payload });
                 }
             }
         }

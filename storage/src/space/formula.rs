@@ -21,8 +21,10 @@ const INDEX_DIVISOR: u64 = 8;
 pub struct StoreSize {
     /// The size on disk of all live entries: the sum of [`Log::live_bytes`](crate::Log::live_bytes),
     /// plus [`Mode::entry_overhead`](crate::Mode::entry_overhead) for each entry and 48 bytes for
-    /// each change of term or tag. An entry that was compressed only because it resembles entries
-    /// that have since been dropped counts with its uncompressed length.
+    /// each change of term or tag.
+    ///
+    /// With compression, an entry can need up to its uncompressed length once the other entries of
+    /// its block are dropped. If thousands of groups write in turn, count the 48 bytes for each entry.
     ///
     /// A directory without groups does not move its entries. Count everything that it has written
     /// since its first live entry, including about 120 bytes for each batch, and 4 KiB for each vote

@@ -114,17 +114,6 @@ pub(crate) struct SegmentUsage {
     pub(crate) live: u64,
 }
 
-impl SegmentUsage {
-    /// The bytes by which `len` bytes of its payloads may grow when they are compressed again.
-    ///
-    /// They get their part of half the garbage, so that the rewrite still frees space. Some garbage
-    /// may turn out to be needed by the live entries of its block, so a full disk risks less.
-    pub(crate) fn growth_max(&self, len: u64, is_full: bool) -> u64 {
-        let growth = len.saturating_mul(self.end.saturating_sub(self.live) / 2) / self.live.max(1);
-        if is_full { growth.min(len / reserve::POOL_MARGIN_DIVISOR) } else { growth }
-    }
-}
-
 /// A measurement of a store.
 #[derive(Clone, Debug)]
 pub(crate) struct Usage {

@@ -24,7 +24,7 @@ const SEPARATE_TERMS_STATE_LEN: u64 = 3 << 20;
 const POOL_STEP: u64 = 128 << 10;
 /// The pool exceeds the demand of a pass by that divided by this number. This share is for the
 /// writes during the pass, for the headers of rewrites and for borrowing.
-pub(super) const POOL_MARGIN_DIVISOR: u64 = 8;
+const POOL_MARGIN_DIVISOR: u64 = 8;
 
 /// The length of a standby file if State is small.
 pub(crate) fn base_len(options: &Options, block: u64) -> u64 {

@@ -10,16 +10,16 @@
 //! INVARIANT: a rewrite changes no group's log. It skips entries that were trimmed, truncated or
 //! refilled after they were read.
 //!
-//! INVARIANT: the rewritten entries take no more space than their old segment. Envelopes are copied
-//! without decoding them, but the payloads of packed batches are compressed again with their new
-//! neighbors. A segment is rewritten group by group, which joins scattered entries. If that makes
-//! them grow too much, as it does when many groups got the same command, the rest is rewritten in
-//! the order of the file, which can keep each block together.
+//! INVARIANT: on a full disk, the rewritten entries take no more space than their old segment.
+//! Envelopes are copied without decoding them. The payloads of packed batches are compressed again,
+//! and can grow many times over if they are separated from similar ones of other groups. A packed
+//! segment is therefore rewritten in *windows* of its file, each either group by group or in its old
+//! blocks, whichever is shorter.
 
 mod batch;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeSet, VecDeque},
     ops::Range,
     sync::Arc,
     time::{Duration, Instant},
@@ -27,18 +27,23 @@ use std::{
 
 use self::batch::{RewriteBatch, RewriteContent, RewriteItem};
 use crate::{
-    batch::{groups::GroupNumber, stored::StoredEntries},
+    batch::{
+        groups::GroupNumber,
+        stored::{StoredEntries, StoredEntry},
+    },
     entry::Index,
+    envelope::Encoding,
     error::{Error, Result},
     group::Version,
     layout::SegmentId,
     read::{
         LogReader,
         faulty::{FaultCause, FaultRecord},
-        live_batches::LiveBatches,
+        live_batches::{BATCH_GROUPS_MAX, LiveBatches},
         published::PublishedLog,
         scanned::ScannedEntries,
     },
+    segment::Segment,
     space::{SegmentUsage, Usage},
     write::{Wal, quarantine},
 };
@@ -46,9 +51,9 @@ use crate::{
 /// The most bytes that one batch normally rewrites, unless a single entry is larger. The
 /// application's next write waits for the batch, and its next sync flushes it.
 const BATCH: u64 = 16 << 10;
-/// That limit counts compressed payloads with their stored length, so that a rewrite spends no more
-/// on batch headers than the ballast allows for. This one bounds their uncompressed length.
-const PLAIN_LEN_MAX: u64 = 1 << 20;
+/// While the disk has room, rewrites of a packed segment read group by group until they have written
+/// its length divided by this number. That saves the scan of a segment with few live entries.
+const BY_GROUP_DIVISOR: u64 = 16;
 /// What an entry counts against [`BATCH`], in addition to its payload.
 const ENTRY_COST: u64 = 64;
 /// What an abandoned entry counts against that limit. Each read of one parses its whole batch, so
@@ -69,8 +74,6 @@ const PAUSE: Duration = Duration::from_secs(60);
 const BATCH_DIVISOR: u64 = 16;
 /// The most entries of one group in a batch of the usual length. An empty entry takes 8 bytes.
 const BATCH_ENTRIES_MAX: u64 = BATCH / 8;
-/// The most groups in a batch. A later read of any of them reads the sections of all.
-const BATCH_GROUPS_MAX: usize = 256;
 
 /// The progress of rewriting.
 #[derive(Debug, Default)]
@@ -94,13 +97,10 @@ struct Progress {
     group: GroupNumber,
     item_count: u64,
     scanned: Option<ScannedEntries>,
-    /// The bytes that the payloads which were read by group took on disk, and take now.
-    old_len: u64,
-    new_len: u64,
-    /// Set once they have grown too much.
-    file_order: Option<LiveBatches>,
-    /// The planner's measurement of the segment. Without one, the payloads may not grow at all.
-    usage: Option<SegmentUsage>,
+    written: u64,
+    /// The start of the next window, and the remaining batches of the last one.
+    position: LiveBatches,
+    pending: VecDeque<RewriteBatch>,
     /// The segments in quarantine, if the next batch may abandon faulty entries.
     quarantined: Option<BTreeSet<SegmentId>>,
 }
@@ -110,31 +110,28 @@ impl Progress {
         Self { segment, ..Self::default() }
     }
 
-    /// Returns the batches for about `max` more bytes, or none at the end.
-    fn next_batches(&mut self, wal: &Wal, max: u64) -> Result<Vec<RewriteBatch>> {
-        if let Some(position) = &mut self.file_order
-            && let Some(segment) = wal.sealed_segments().iter().find(|it| it.id() == self.segment)
+    /// Returns the next batch of about `max` bytes, or `None` if no readable entry is left.
+    fn next_batch(&mut self, wal: &Wal, max: u64) -> Result<Option<RewriteBatch>> {
+        if self.pending.is_empty()
+            && let Some(segment) =
+                self.file(wal).filter(|it| it.header.encoding == Encoding::Packed)
+            && let Some(sealed) = segment.sealed()
+            && (wal.is_full() || self.written >= sealed.len / BY_GROUP_DIVISOR)
         {
-            // Highly compressed entries would take too much memory in a larger batch.
-            let batches = position.read(segment, &wal.logs(), max.min(BATCH));
-            if !batches.is_empty() {
-                return RewriteBatch::shortest(wal, batches, 2 * max);
-            }
+            self.scanned = None;
+            let keep_going = || !wal.worker_wake.is_stopped();
+            let window = self.position.read(&segment, &wal.logs(), max, keep_going);
+            self.pending = RewriteBatch::shortest(wal, window)?;
+        }
+        if let Some(batch) = self.pending.pop_front() {
+            return Ok(Some(batch));
         }
         let items = self.read(wal, max);
-        if items.is_empty() {
-            return Ok(Vec::new());
-        }
-        let mut batch = RewriteBatch::new(wal, items)?;
-        self.new_len += batch.payload_len();
-        let growth_max = self.usage.map_or(0, |it| it.growth_max(self.old_len, wal.is_full()));
-        if self.new_len <= self.old_len + growth_max || self.file_order.is_some() {
-            return Ok(vec![batch]);
-        }
-        let file_order = Some(LiveBatches::Start);
-        *self =
-            Self { file_order, quarantined: self.quarantined.take(), ..Self::new(self.segment) };
-        self.next_batches(wal, max)
+        if items.is_empty() { Ok(None) } else { RewriteBatch::new(wal, items).map(Some) }
+    }
+
+    fn file(&self, wal: &Wal) -> Option<Arc<Segment>> {
+        wal.writer().stream.chain().iter().find(|it| it.id() == self.segment).cloned()
     }
 
     fn may_abandon(&self, faulty: &FaultRecord) -> bool {
@@ -169,8 +166,7 @@ impl Progress {
         if self.item_count <= 1 + segment_len / SCAN_BYTES_PER_ITEM {
             return None;
         }
-        let mut sealed = wal.sealed_segments().into_iter();
-        let segment = sealed.find(|it| it.id() == self.segment && !it.is_suspect())?;
+        let segment = self.file(wal).filter(|segment| !segment.is_suspect())?;
         let logs = wal.logs();
         let remaining = &logs[logs.partition_point(|log| log.number < self.group)..];
         let memory_max = segment_len / SCAN_MEMORY_DIVISOR;
@@ -206,11 +202,10 @@ impl Rewriter {
 
     /// Rewrites one batch, and keeps the `progress` for the next one.
     fn advance(&mut self, wal: &Wal, mut progress: Progress) -> Result<u64> {
-        let from = progress.segment;
-        progress.usage = self.source.filter(|source| source.id == from);
-        let batches = progress.next_batches(wal, self.batch_len(wal))?;
-        let len = batches.into_iter().map(|batch| batch.write(wal, from)).sum::<Result<u64>>()?;
-        self.progress = (len > 0).then_some(Progress { quarantined: None, ..progress });
+        let Some(batch) = progress.next_batch(wal, self.batch_len(wal))? else { return Ok(0) };
+        let len = batch.write(wal, progress.segment)?;
+        progress.written += len;
+        self.progress = Some(Progress { quarantined: None, ..progress });
         Ok(len)
     }
 
@@ -310,10 +305,9 @@ fn live_ranges(wal: &Wal, from: SegmentId, first: GroupNumber) -> impl Iterator<
 
 /// Reads one batch of a segment's live entries, starting at the progress's group. A faulty entry is
 /// passed on without a payload if that was abandoned earlier, or if the progress allows it.
-fn read_items(wal: &Wal, progress: &mut Progress, max: u64) -> Vec<RewriteItem> {
+fn read_items(wal: &Wal, progress: &Progress, max: u64) -> Vec<RewriteItem> {
     let mut items = Vec::new();
     let mut left = max;
-    let mut plain_left = PLAIN_LEN_MAX.max(max);
     for (log, _) in live_ranges(wal, progress.segment, progress.group) {
         // All reads use one version, so that a concurrent trim cannot make them fail.
         let version = log.version();
@@ -323,24 +317,14 @@ fn read_items(wal: &Wal, progress: &mut Progress, max: u64) -> Vec<RewriteItem> 
         // An unreadable entry retains this segment and all later ones until it is abandoned.
         // The count is limited too, because empty entries do not use up the byte limit.
         let end = end.min(start.saturating_add(BATCH_ENTRIES_MAX.max(max / ENTRY_COST)));
-        let limit = PayloadLens { stored: left, plain: plain_left };
-        let (mut stored, mut lens) =
-            read_within(&log, &version, start..end, limit, progress.scanned.as_ref());
+        let mut stored = read_stored(&log, &version, start..end, left, progress.scanned.as_ref());
         let cached_copy = |index| log.read_cached_copy(&*wal.fs, &version, index);
         if stored.entries().is_empty() {
-            let mut room = left;
-            for copy in (start..end).map_while(|index| cached_copy(index).ok()?) {
-                let cost = copy.entry.payload.len() as u64 + ENTRY_COST;
-                if cost > room && !stored.entries().is_empty() {
-                    break;
-                }
-                room = room.saturating_sub(cost);
-                lens.stored += copy.entry.payload.len() as u64;
-                stored.push(copy);
-            }
+            let copies = (start..end).map_while(|index| cached_copy(index).ok()?);
+            stored = take_within(&log, copies, left, ENTRY_COST);
         }
         let entries = stored.entries();
-        let mut cost = lens.stored + entries.len() as u64 * ENTRY_COST;
+        let mut cost = entries.iter().map(|entry| entry.payload.len() as u64 + ENTRY_COST).sum();
         if cost > left + BATCH.max(max) && !items.is_empty() {
             // A large entry gets a batch of its own.
             break;
@@ -360,73 +344,56 @@ fn read_items(wal: &Wal, progress: &mut Progress, max: u64) -> Vec<RewriteItem> 
                 .collect();
             cost = faulty.len() as u64 * ABANDONED_COST;
             if !faulty.is_empty() {
-                let content = RewriteContent::Abandoned(faulty);
-                items.push(RewriteItem { log, version, content });
+                items.push(RewriteItem::new(log, &version, RewriteContent::Abandoned(faulty)));
             }
         } else {
-            progress.old_len += lens.stored;
-            let content = RewriteContent::Entries(stored, Vec::new());
-            items.push(RewriteItem { log, version, content });
+            items.push(RewriteItem::new(log, &version, RewriteContent::Entries(stored, vec![])));
         }
         left = left.saturating_sub(cost);
-        plain_left = plain_left.saturating_sub(lens.plain);
-        if left == 0 || plain_left == 0 || is_unfinished || items.len() == BATCH_GROUPS_MAX {
+        if left == 0 || is_unfinished || items.len() == BATCH_GROUPS_MAX {
             break;
         }
     }
     items
 }
 
-/// The length of some payloads on disk, and after their blocks are decompressed.
-#[derive(Clone, Copy, Default)]
-struct PayloadLens {
-    stored: u64,
-    plain: u64,
-}
-
-/// Reads the leading entries of `indexes`, up to the first error, and returns them with the lengths
-/// of their payloads. Those exceed `max` only if there is just one.
-fn read_within(
+/// Reads the leading live entries of `indexes`, up to the first error or `max` bytes of payloads.
+fn read_stored(
     log: &Arc<PublishedLog>,
     version: &Arc<Version>,
     indexes: Range<Index>,
-    max: PayloadLens,
+    max: u64,
     scanned: Option<&ScannedEntries>,
-) -> (StoredEntries, PayloadLens) {
-    let live = version.state.first..version.state.next;
+) -> StoredEntries {
     let reader = LogReader { published: Arc::clone(log) };
     let mut unscanned = None;
+    let entries = indexes.clone().map_while(|index| {
+        // Once the reader has started, it supplies all remaining entries in order.
+        let scanned = scanned.filter(|_| unscanned.is_none());
+        let read = || reader.entries_of(Arc::clone(version), index..indexes.end, max).stored();
+        let found = scanned.and_then(|scanned| scanned.get(log, version, index));
+        found.or_else(|| unscanned.get_or_insert_with(read).next()?.ok())
+    });
+    take_within(log, entries, max, 0)
+}
+
+/// Takes the first of `entries`, and more while their payloads, each with `overhead`, fit in `max`.
+fn take_within(
+    log: &PublishedLog,
+    entries: impl Iterator<Item = StoredEntry>,
+    max: u64,
+    overhead: u64,
+) -> StoredEntries {
     let mut all = StoredEntries::new(log.mode);
-    let mut lens = PayloadLens::default();
-    for index in indexes.clone() {
-        let found = match scanned {
-            // Once the reader has started, it supplies all remaining entries in order.
-            Some(scanned) if unscanned.is_none() && live.contains(&index) => {
-                scanned.get(log, version, index)
-            }
-            _ => None,
-        };
-        let found = found.or_else(|| {
-            let left = max.stored.saturating_sub(lens.stored);
-            let read = || {
-                reader.entries_of(Arc::clone(version), index..indexes.end, left).stored_with_lens()
-            };
-            match unscanned.get_or_insert_with(read).next() {
-                // The reader's own limit counts uncompressed bytes.
-                None if lens.stored < lens.plain => unscanned.insert(read()).next()?.ok(),
-                next => next?.ok(),
-            }
-        });
-        let Some((stored, len)) = found else { break };
-        let plain = lens.plain + stored.entry.payload.len() as u64;
-        let next = PayloadLens { stored: lens.stored + len, plain };
-        if (next.stored > max.stored || next.plain > max.plain) && index > indexes.start {
+    let mut len = 0;
+    for stored in entries {
+        len += stored.entry.payload.len() as u64 + overhead;
+        if len > max && !all.entries().is_empty() {
             break;
         }
-        lens = next;
         all.push(stored);
     }
-    (all, lens)
+    all
 }
 
 #[cfg(test)]

@@ -136,9 +136,10 @@ fn a_damaged_byte_costs_the_entries_of_its_compressed_block_and_nothing_else() {
                 };
                 let lost = all.iter().filter(|(range, _)| is_lost(range)).map(|(_, crc)| *crc);
                 let lost: Vec<u32> = lost.collect();
-                // A repair copies the batch without its blocks, and the same entries stay faulty.
+                // A repair packs the batch again, and the same entries stay faulty.
                 let compressor = BlockCompressor::default();
                 let copy = filter_sections(&damaged, Some(&compressor), |_, _| true).unwrap().0;
+                assert!(copy.len() <= damaged.len() + 40 * lost.len() + 2 * BLOCK_ROW_LEN);
                 for bytes in [&damaged, &copy] {
                     let bad =
                         Format::Groups.bad_bodies(Mode::Plain, &header(bytes), bytes).unwrap();

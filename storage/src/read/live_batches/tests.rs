@@ -1,5 +1,7 @@
 //! Segments in which all groups get the same commands, with entries that are replaced or damaged.
 
+use std::collections::BTreeMap;
+
 use super::*;
 use crate::{
     GroupBatch, Groups, Options,
@@ -80,28 +82,43 @@ fn assert_reopens(fs: Arc<SimFs>, groups: Groups, expected: &[Vec<Entry>]) {
 fn the_file_order_has_exactly_the_entries_that_reads_return() {
     for (seed, max) in [(1, 1), (2, 3000), (3, 1 << 20)] {
         let (_, groups, segment) = write_segment(seed);
-        let mut found: BTreeMap<u64, Vec<Entry>> = BTreeMap::new();
-        let mut position = LiveBatches::Start;
-        while position != LiveBatches::End {
-            for run in position.read(&segment, &groups.engine.wal().logs(), max).concat() {
+        let window = LiveBatches::Start.read(&segment, &groups.engine.wal().logs(), max, || true);
+        for batches in [&window.batches, &window.by_group()] {
+            let mut found: BTreeMap<u64, Vec<Entry>> = BTreeMap::new();
+            for run in batches.iter().flatten() {
                 found.entry(run.log.key).or_default().extend_from_slice(run.entries.entries());
             }
+            assert!(found.into_values().eq(contents(&groups)), "seed {seed}");
         }
-        assert!(found.into_values().eq(contents(&groups)), "seed {seed}");
     }
 }
 
 #[test]
-fn repeated_rewrites_do_not_grow() {
+fn a_window_starts_where_the_last_one_ended() {
+    let (_, groups, segment) = write_segment(6);
+    let mut position = LiveBatches::Start;
+    let mut count = 0;
+    while position != LiveBatches::End {
+        let is_first = std::cell::Cell::new(true);
+        let window = position.read(&segment, &groups.engine.wal().logs(), 1, || is_first.take());
+        count +=
+            window.batches.iter().flatten().map(|run| run.entries.entries().len()).sum::<usize>();
+    }
+    assert_eq!(count, contents(&groups).concat().len());
+}
+
+#[test]
+fn repeated_rewrites_keep_the_compression() {
     let (fs, groups, mut segment) = write_segment(4);
     let expected = contents(&groups);
     let len = segment.sealed().unwrap().len;
     let plain_len: usize = expected.iter().flatten().map(|entry| entry.payload.len()).sum();
-    assert!(3 * len < plain_len as u64, "{plain_len} bytes take {len}");
+    assert!(2 * len < plain_len as u64, "{plain_len} bytes take {len}");
     for _ in 0..3 {
         rewrite(&groups, &segment);
         segment = seal(&groups);
-        assert!((len / 2..=len).contains(&segment.sealed().unwrap().len));
+        // The disk has room, so the first batches are rewritten group by group.
+        assert!((len / 2..=len + len / 8).contains(&segment.sealed().unwrap().len));
     }
     assert_reopens(fs, groups, &expected);
 }

@@ -103,8 +103,7 @@ fn an_entry_that_was_replaced_in_the_same_term_is_never_returned() {
     for (log, entries) in logs.iter().zip(contents(&logs)) {
         let published = log.reader().published;
         for entry in entries {
-            if let Some((stored, _)) = scanned.get(&published, &published.version(), entry.id.index)
-            {
+            if let Some(stored) = scanned.get(&published, &published.version(), entry.id.index) {
                 assert_eq!(stored.entry, entry);
                 collected += 1;
             }

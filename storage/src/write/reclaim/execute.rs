@@ -124,13 +124,11 @@ impl Reclaimer<'_> {
             let Some(entries) = SealedEntries::read(wal) else { return Ok(None) };
             return Ok(Some(if entries.append_again(wal)? { source.live } else { 0 }));
         }
-        self.rewriter.source = Some(source);
-        let len = match self.rewriter.rewrite_readable(wal, source.id) {
-            Ok(0) if has_live_entries(wal, source.id) => self.rewriter.abandon(wal, source.id, now),
+        let len = match self.rewriter.rewrite_readable(wal, source.id)? {
+            0 if has_live_entries(wal, source.id) => self.rewriter.abandon(wal, source.id, now)?,
             len => len,
         };
-        self.rewriter.source.take_if(|_| !matches!(len, Ok(1..)));
-        let len = len?;
+        self.rewriter.source = (len > 0).then_some(source);
         Ok((len > 0 || !has_live_entries(wal, source.id)).then_some(len))
     }
 

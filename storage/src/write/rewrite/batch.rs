@@ -1,6 +1,6 @@
 //! Encodes one batch of rewritten entries, and writes those that are still live.
 
-use std::{ops::Range, sync::Arc};
+use std::{cmp, collections::VecDeque, ops::Range, sync::Arc};
 
 use crate::{
     batch::{
@@ -19,7 +19,7 @@ use crate::{
     read::{
         batch_cache::CachedBatch,
         faulty::FaultRecord,
-        live_batches::{LiveBatch, LiveRun, join_by_group},
+        live_batches::{LiveRun, Window},
         published::PublishedLog,
     },
     stream::{WriteLen, WrittenBatch},
@@ -27,13 +27,15 @@ use crate::{
 };
 
 /// One group's part of a rewrite batch.
+#[derive(Debug)]
 pub(super) struct RewriteItem {
     pub(super) log: Arc<PublishedLog>,
-    /// The group's version from before the entries were read.
-    pub(super) version: Arc<Version>,
-    pub(super) content: RewriteContent,
+    /// The refills among the entries when they were read. A version would keep its files open.
+    refills: Vec<(Index, SegmentId, u32)>,
+    content: RewriteContent,
 }
 
+#[derive(Debug)]
 pub(super) enum RewriteContent {
     /// At least one entry, and the indexes of those that must start a block.
     Entries(StoredEntries, Vec<Index>),
@@ -42,6 +44,16 @@ pub(super) enum RewriteContent {
 }
 
 impl RewriteItem {
+    /// `version` is the one from which the entries were read.
+    pub(super) fn new(log: Arc<PublishedLog>, version: &Version, content: RewriteContent) -> Self {
+        let item = Self { log, refills: Vec::new(), content };
+        Self { refills: refills_in(version, &item.indexes()), ..item }
+    }
+
+    fn of_run(LiveRun { log, entries, block_starts }: LiveRun) -> Self {
+        Self { log, refills: Vec::new(), content: RewriteContent::Entries(entries, block_starts) }
+    }
+
     fn ops(&self) -> Vec<RewriteOp<'_>> {
         let PublishedLog { number, mode, .. } = *self.log;
         let abandon = |faulty: &FaultRecord| {
@@ -68,7 +80,8 @@ impl RewriteItem {
         let version = self.log.version();
         let start = read.start.max(version.state.first);
         let kept = start..version.index.end_in(segment, start..read.end);
-        if kept.is_empty() || refills_in(&self.version, &kept) != refills_in(&version, &kept) {
+        self.refills.retain(|(index, ..)| kept.contains(index));
+        if kept.is_empty() || self.refills != refills_in(&version, &kept) {
             return false;
         }
         let position = |index| usize::try_from(index - read.start).expect("within the item");
@@ -93,6 +106,7 @@ fn refills_in(version: &Version, indexes: &Range<Index>) -> Vec<(Index, SegmentI
 }
 
 /// At least one item, each of another group, and their encoding.
+#[derive(Debug)]
 pub(super) struct RewriteBatch {
     items: Vec<RewriteItem>,
     bytes: EncodedBatch,
@@ -103,27 +117,13 @@ impl RewriteBatch {
         Ok(Self { bytes: encode(wal, &items)?, items })
     }
 
-    /// Encodes `batches` as they are, or as one batch of at most `max` bytes if that is no longer.
-    pub(super) fn shortest(wal: &Wal, batches: Vec<LiveBatch>, max: u64) -> Result<Vec<Self>> {
-        let item = |LiveRun { log, version, entries, block_starts }| RewriteItem {
-            log,
-            version,
-            content: RewriteContent::Entries(entries, block_starts),
-        };
-        let encode = |batch: LiveBatch| Self::new(wal, batch.into_iter().map(item).collect());
-        let joined = join_by_group(&batches).map(encode).transpose()?;
-        let apart = batches.into_iter().map(encode).collect::<Result<Vec<_>>>()?;
-        let max = max.min(apart.iter().map(Self::len).sum());
-        Ok(joined.filter(|joined| joined.len() <= max).map_or(apart, |joined| vec![joined]))
-    }
-
-    fn len(&self) -> u64 {
-        self.bytes.len() as u64
-    }
-
-    /// The bytes that the payloads take in this batch.
-    pub(super) fn payload_len(&mut self) -> u64 {
-        header_of(&mut self.bytes).body_len.into()
+    /// Encodes a window group by group, or in its old batches and blocks if that is shorter.
+    pub(super) fn shortest(wal: &Wal, window: Window) -> Result<VecDeque<Self>> {
+        let one =
+            |runs: Vec<_>| Self::new(wal, runs.into_iter().map(RewriteItem::of_run).collect());
+        let all = |batches: Vec<_>| batches.into_iter().map(one).collect::<Result<VecDeque<_>>>();
+        let len = |all: &VecDeque<Self>| all.iter().map(|batch| batch.bytes.len()).sum::<usize>();
+        Ok(cmp::min_by_key(all(window.by_group())?, all(window.batches)?, len))
     }
 
     /// Writes the entries that are still live in the sealed segment `from`. Returns about how many
@@ -150,7 +150,7 @@ impl RewriteBatch {
         let before = |log: &PublishedLog| Arc::clone(&log.newest_in(writer.stream.active()));
         let undo = items.iter().map(|item| (item.log.number, Undo::Version(before(&item.log))));
         let undo = undo.collect();
-        let header = header_of(&mut bytes);
+        let header = BatchHeader::peek_any(bytes.prefix_mut()).expect("a batch has a header");
         let Ok(GroupChanges::Rewritten(records)) = decode_changes(&header, bytes.prefix_mut())
         else {
             return Err(writer
@@ -188,8 +188,4 @@ fn encode(wal: &Wal, items: &[RewriteItem]) -> Result<EncodedBatch> {
     let ops: Vec<_> = items.iter().flat_map(RewriteItem::ops).collect();
     // If the batch exceeds the active segment's limit, admission starts a suitable segment.
     encode_rewrite(&ops, u64::MAX, wal.codec().encoding().compressor_for_copies().as_ref())
-}
-
-fn header_of(bytes: &mut EncodedBatch) -> BatchHeader {
-    BatchHeader::peek_any(bytes.prefix_mut()).expect("an encoded batch has a header")
 }
