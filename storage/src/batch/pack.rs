@@ -124,6 +124,10 @@ fn plan_blocks<'a>(
         payloads = rest;
         let start = compressed.len();
         if compressor.should_try(plain_len) {
+            if start == 0 && !rest.is_empty() {
+                // Growing the buffer for each block would copy it several times.
+                compressed.reserve(4 * BLOCK_LEN_MAX);
+            }
             let plain = if let [only] = own { &only[..] } else { join(own, &mut joined) };
             compressor.compress(plain, compressed);
         }

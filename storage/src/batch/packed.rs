@@ -147,7 +147,7 @@ impl<'a> Blocks<'a> {
 
     /// Returns the stored bytes that the consecutive payloads `plain` account for. Each block is
     /// divided in proportion to the plain lengths. The result is 0 only for empty payloads.
-    pub(super) fn share(&self, plain: Range<usize>) -> u32 {
+    pub(crate) fn share(&self, plain: Range<usize>) -> u32 {
         let mut share = 0;
         let mut at = plain.start;
         while at < plain.end

@@ -19,7 +19,7 @@ use self::{
 pub(crate) use crate::space::SpaceClass;
 use crate::{
     batch::{
-        BatchHeader, Format, GroupSections, Op, Section,
+        Format, Op,
         change::{AppendedRun, Change, Changes, changes_of_ops},
         groups::{
             GroupNumber,
@@ -27,6 +27,7 @@ use crate::{
             state_bytes_of,
             write::{GroupOps, encode_groups},
         },
+        packed::Blocks,
         slots::Slots,
         state::LogState,
         vectored::EncodedBatch,
@@ -196,27 +197,27 @@ impl PlannedBatch {
 
     /// Gives each appended run the length that a replay of the encoded batch will find.
     #[inline(never)]
-    fn count_stored_bytes(&mut self) {
-        let bytes = self.bytes.prefix_mut();
-        let header = BatchHeader::peek_any(bytes).expect("an encoded batch has a header");
-        let sections = GroupSections::of(&header, bytes);
-        if sections.blocks().is_empty() {
-            return;
-        }
-        let stored = sections.map_while(Result::ok).filter_map(|section| match section.body {
-            Section::Entries(run) => Some(run.appended()),
+    fn count_stored_bytes(&mut self, parts: &[GroupOps<'_>]) {
+        let blocks = Blocks::of(self.bytes.prefix_mut());
+        let Some(mut at) = blocks.iter().next().map(|block| block.plain.start) else { return };
+        let mut refill_lens = parts.iter().flat_map(|part| part.ops).filter_map(|op| match op {
+            Op::Refill(entry) => Some(entry.payload.len()),
             _ => None,
         });
-        let effects = std::iter::once(&mut self.effect).chain(&mut self.others);
-        let changes = effects.flat_map(|effect| effect.changes.iter_mut());
-        let planned = changes.filter_map(|change| match change {
-            Change::Entries(run) => Some(run),
-            _ => None,
-        });
-        for (planned, stored) in planned.zip(stored) {
-            debug_assert_eq!((planned.first, planned.count), (stored.first, stored.count));
-            planned.bytes = stored.bytes;
+        for effect in std::iter::once(&mut self.effect).chain(&mut self.others) {
+            for change in effect.changes.iter_mut() {
+                match change {
+                    Change::Entries(run) => {
+                        let start = at;
+                        at += usize::try_from(run.bytes).expect("the payloads are in memory");
+                        run.bytes = blocks.share(start..at).into();
+                    }
+                    Change::Refill(_) => at += refill_lens.next().unwrap_or(0),
+                    _ => {}
+                }
+            }
         }
+        debug_assert_eq!(Some(at), blocks.iter().last().map(|block| block.plain.end));
     }
 
     /// Returns the effect on each group.
@@ -272,7 +273,7 @@ pub(crate) fn plan_batch(
     let effect = first.expect("a batch writes to at least one group");
     let mut batch = PlannedBatch { bytes, marker, space_class, effect, others, growth };
     if compressor.is_some() {
-        batch.count_stored_bytes();
+        batch.count_stored_bytes(&parts);
     }
     Ok(batch)
 }
@@ -291,7 +292,7 @@ pub(crate) fn plan_relocation(part: &GroupOps<'_>, before: &Version) -> Result<P
     let space_class = SpaceClass::Rewrite;
     let mut batch =
         PlannedBatch { bytes, marker: None, space_class, effect, others: Vec::new(), growth: 0 };
-    batch.count_stored_bytes();
+    batch.count_stored_bytes(&[*part]);
     Ok(batch)
 }
 
