@@ -63,14 +63,10 @@ pub(crate) struct Layout {
     pub(crate) can_rewrite: bool,
 }
 
-/// An upper bound for the headers, State and first marker of a segment.
-pub(crate) const fn segment_overhead(state_len: u64, block: u64) -> u64 {
-    BATCHES_OFFSET + state_len + state_len / 64 + PAGE + block
-}
-
 impl Layout {
+    /// An upper bound for the headers, State and first marker of a segment.
     pub(crate) const fn overhead(&self) -> u64 {
-        segment_overhead(self.state_len, self.block)
+        BATCHES_OFFSET + self.state_len + self.state_len / 64 + PAGE + self.block
     }
 
     /// The end of a segment that entries leave free.
@@ -79,7 +75,7 @@ impl Layout {
     }
 
     /// The space that one more segment takes beside its batches, once its file is shortened.
-    const fn rotation_cost(&self) -> u64 {
+    pub(crate) const fn rotation_cost(&self) -> u64 {
         self.overhead() + PAGE + self.block
     }
 

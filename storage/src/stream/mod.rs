@@ -50,7 +50,7 @@ const VOLUME_SYNC_MICROS: u64 = 1000;
 /// The chain of segments and the writer's position in it.
 #[derive(Debug)]
 pub(crate) struct Stream {
-    options: Options,
+    pub(crate) options: Options,
     /// All segment files, oldest first, the active one last.
     chain: Vec<Arc<Segment>>,
     offsets: WriteOffsets,

@@ -31,7 +31,7 @@ use crate::{
     group::{PlannedBatch, SpaceClass},
     options::Options,
     read::published::ReadShared,
-    space::{Layout, reserve::base_len, segment_overhead},
+    space::{Layout, reserve::base_len},
     stream::{
         Growth, Room, Stream, WriteLen, ballast::Ballast, file_pool::FilePool, stall::IoSlot,
     },
@@ -45,7 +45,6 @@ pub(crate) struct SpaceReserve {
     fs: Arc<dyn Fs>,
     /// The file system's block size.
     block: u64,
-    options: Options,
     read_shared: Arc<ReadShared>,
     worker_wake: Arc<Wake>,
     pub(crate) ballast: Ballast,
@@ -63,8 +62,8 @@ pub(crate) struct SpaceReserve {
     pub(super) refusal: Option<String>,
     /// The background worker is zero-filling the active segment, so extending it would wait.
     pub(super) is_filling: bool,
-    /// The last attempt to restock the ballast found no space.
-    lacks_ballast: bool,
+    /// The ballast waits for space, and would take that of a new file for the next segment.
+    pub(super) lacks_ballast: bool,
     /// The active segment could not grow as usual. The worker clears this.
     pub(super) is_tight: bool,
 }
@@ -105,7 +104,6 @@ impl SpaceReserve {
         Self {
             fs: Arc::clone(fs),
             block,
-            options: options.clone(),
             read_shared: Arc::clone(read_shared),
             worker_wake: Arc::clone(worker_wake),
             ballast: Ballast::new(fs, base_len(options, block)),
@@ -123,11 +121,6 @@ impl SpaceReserve {
 
     pub(super) const fn is_full(&self) -> bool {
         self.full.is_some()
-    }
-
-    /// An upper bound for the headers, State and first marker of the next segment.
-    pub(super) fn segment_overhead(&self) -> u64 {
-        segment_overhead(self.state_len, self.block)
     }
 
     pub(super) fn layout(&self, stream: &Stream) -> Layout {
@@ -392,16 +385,16 @@ impl SpaceReserve {
     #[cold]
     fn resize_segments(&self, stream: &mut Stream) {
         let format = stream.active().header.format;
-        let lead = match self.options.background {
-            true => format.rotation_lead(self.state_len, self.options.segment_size),
+        let lead = match stream.options.background {
+            true => format.rotation_lead(self.state_len, stream.options.segment_size),
             // Only the worker could write State while the application continues.
             false => 0,
         };
-        let len_min = format.segment_len_min(self.state_len, self.options.large_segment_size);
+        let len_min = format.segment_len_min(self.state_len, stream.options.large_segment_size);
         stream.set_segment_len_min(len_min, lead);
         // A staged segment starts with one more marker. With large blocks and a very short segment,
         // that could make the next rotation due at once.
-        let empty_len = self.segment_overhead() + PAGE + self.block;
+        let empty_len = self.layout(stream).rotation_cost();
         if stream.segment_len() - stream.reserve() < empty_len + lead + PAGE {
             stream.set_segment_len_min(len_min, 0);
         }
@@ -414,7 +407,7 @@ impl SpaceReserve {
     /// # Errors
     /// `Full` if it needs a standby file.
     pub(super) fn admit_new_file(&mut self, stream: &mut Stream, class: SpaceClass) -> Result<()> {
-        if !self.options.background {
+        if !stream.options.background {
             self.ballast.audit();
         }
         // The ballast has the first claim on any free space. Only longer standby files can wait.

@@ -246,7 +246,7 @@ impl Wal {
         space.record_state_growth(&mut stream, state_len.cast_signed());
         let retention = Retention::new(stream.chain()[0].id());
         let tasks = PendingTasks::default();
-        let throttle = Throttle::new(&options);
+        let throttle = Throttle::default();
         let staging = Staging::default();
         let last_written = stream.active().id();
         let writer =

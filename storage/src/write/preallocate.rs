@@ -80,7 +80,7 @@ impl Preallocator {
         wal.report("recycle a segment", self.recycle_trimmed(wal));
         self.delete_excess(wal);
         // The tasks above can take long enough for the writer to resume.
-        let is_idle = idle_after == Some(wal.writer().tasks.writes());
+        let is_idle = idle_after == Some(wal.writer().tasks.writes);
         // A segment that many groups have lengthened is too costly to keep for writes that may not come.
         let is_idle = is_idle && wal.segment_len() == wal.options.segment_size;
         // An idle log makes one attempt. If that fails, or the ballast takes the file's space, more
@@ -191,7 +191,7 @@ impl Preallocator {
         if space.file_pool.is_ready() || !idle && stream.has_large_syncs() {
             return None;
         }
-        if space.lacks_ballast() || !stream.is_large() {
+        if space.lacks_ballast || !stream.is_large() {
             // The ballast has the first claim on free space, and a small log needs no second file.
             self.due_len = 0;
             return None;

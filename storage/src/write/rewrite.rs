@@ -186,8 +186,8 @@ struct UnreadableSegment {
     quarantined: BTreeSet<SegmentId>,
 }
 
-/// A group, and a range of its live entries in one segment.
-type LiveRange = (Arc<PublishedLog>, Range<Index>);
+/// A group, its version, and a range of its live entries in one segment.
+type LiveRange = (Arc<PublishedLog>, Arc<Version>, Range<Index>);
 
 impl Rewriter {
     /// Rewrites one batch of a sealed segment's live entries. Returns about how many bytes it
@@ -246,7 +246,7 @@ impl Rewriter {
         // that this rewrite is meant to free.
         if !is_full {
             let faults =
-                live_ranges(wal, from, 0).filter_map(|(log, live)| log.read_fault(live.start));
+                live_ranges(wal, from, 0).filter_map(|(log, _, live)| log.read_fault(live.start));
             let segments: BTreeSet<SegmentId> = faults.map(|faulty| segment_of(&faulty)).collect();
             quarantine::quarantine_segments(&*wal.fs, &(&segments - &attempts.quarantined))?;
             attempts.quarantined.extend(segments);
@@ -265,8 +265,8 @@ impl Rewriter {
 
 /// Returns the first live entry of a sealed segment and the error, if it is unreadable.
 fn blocking_entry(wal: &Wal, segment: SegmentId) -> Option<(Arc<PublishedLog>, Index, Error)> {
-    let (log, live) = live_ranges(wal, segment, 0).next()?;
-    let error = log.read(&log.version(), live.start).err()?;
+    let (log, version, live) = live_ranges(wal, segment, 0).next()?;
+    let error = log.read(&version, live.start).err()?;
     Some((log, live.start, error))
 }
 
@@ -286,11 +286,6 @@ pub(super) fn has_live_entries(wal: &Wal, segment: SegmentId) -> bool {
     live_ranges(wal, segment, 0).next().is_some()
 }
 
-fn first_live_range(version: &Version, segment: SegmentId) -> Option<Range<Index>> {
-    let Version { state, index, .. } = version;
-    index.first_live_range(segment, state.first).map(|(first, next)| first..next)
-}
-
 /// The groups from number `first` on that have live entries in a sealed segment, each with its
 /// first live index range there. Empty if the format cannot hold rewritten entries.
 fn live_ranges(wal: &Wal, from: SegmentId, first: GroupNumber) -> impl Iterator<Item = LiveRange> {
@@ -298,8 +293,9 @@ fn live_ranges(wal: &Wal, from: SegmentId, first: GroupNumber) -> impl Iterator<
     let start = logs.partition_point(|log| log.number < first);
     let end = if wal.writer().format().can_rewrite() { logs.len() } else { 0 };
     (start..end).filter_map(move |at| {
-        let live = first_live_range(&logs[at].version(), from)?;
-        Some((Arc::clone(&logs[at]), live))
+        let version = logs[at].version();
+        let (start, end) = version.index.first_live_range(from, version.state.first)?;
+        Some((Arc::clone(&logs[at]), version, start..end))
     })
 }
 
@@ -308,12 +304,8 @@ fn live_ranges(wal: &Wal, from: SegmentId, first: GroupNumber) -> impl Iterator<
 fn read_items(wal: &Wal, progress: &Progress, max: u64) -> Vec<RewriteItem> {
     let mut items = Vec::new();
     let mut left = max;
-    for (log, _) in live_ranges(wal, progress.segment, progress.group) {
-        // All reads use one version, so that a concurrent trim cannot make them fail.
-        let version = log.version();
-        let Some(Range { start, end }) = first_live_range(&version, progress.segment) else {
-            continue;
-        };
+    // All reads use one version, so that a concurrent trim cannot make them fail.
+    for (log, version, Range { start, end }) in live_ranges(wal, progress.segment, progress.group) {
         // An unreadable entry retains this segment and all later ones until it is abandoned.
         // The count is limited too, because empty entries do not use up the byte limit.
         let end = end.min(start.saturating_add(BATCH_ENTRIES_MAX.max(max / ENTRY_COST)));
@@ -358,7 +350,7 @@ fn read_items(wal: &Wal, progress: &Progress, max: u64) -> Vec<RewriteItem> {
 }
 
 /// Reads the leading live entries of `indexes`, up to the first error or `max` bytes of payloads.
-fn read_stored(
+pub(super) fn read_stored(
     log: &Arc<PublishedLog>,
     version: &Arc<Version>,
     indexes: Range<Index>,

@@ -86,7 +86,7 @@ pub(super) struct PendingTasks {
     failed_writes: u32,
     write_failure: Option<Error>,
     /// The number of writes so far, from which the worker detects an idle log.
-    writes: u64,
+    pub(super) writes: u64,
     /// The write offset at which the writer last woke the worker.
     last_wake: u64,
 }
@@ -131,10 +131,6 @@ impl PendingTasks {
     pub(super) fn record_failed_write(&mut self, error: &Error) {
         self.failed_writes = self.failed_writes.saturating_add(1);
         self.write_failure = Some(error.duplicate());
-    }
-
-    pub(super) const fn writes(&self) -> u64 {
-        self.writes
     }
 
     /// Counts a write that ends at offset `at` in a segment of `size` bytes. Returns whether to

@@ -20,7 +20,6 @@ use crate::{
     batch::{PAGE, groups::GroupNumber},
     group::SpaceClass,
     layout::SegmentId,
-    options::Options,
     stream::{Stream, WriteLen},
     write::full::SpaceRequest,
 };
@@ -54,8 +53,6 @@ pub(super) enum Backlog {
 /// The writer lock protects this state.
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
-    /// Without a worker, the application decides when to reclaim segments.
-    limits_segments: bool,
     /// The live bytes when they were last measured.
     pub(super) live: u64,
     /// The size of the segments above which writes wait.
@@ -70,10 +67,6 @@ pub(super) struct Throttle {
 }
 
 impl Throttle {
-    pub(super) fn new(options: &Options) -> Self {
-        Self { limits_segments: options.background, ..Self::default() }
-    }
-
     /// The credit that a write needs and does not have, or `None` if it need not wait.
     #[inline(always)]
     pub(super) fn owed(&mut self, stream: &Stream, request: SpaceRequest) -> Option<u64> {
@@ -114,7 +107,8 @@ impl Throttle {
         let bound = LIVE_FACTOR * self.live + SPARE_SEGMENTS * size;
         self.limit = self.limit.min(len + GROWTH_SEGMENTS * size).max(bound);
         self.checked = stream.active().id();
-        self.is_exceeded = self.limits_segments && len > self.limit;
+        // Without a worker, the application decides when to reclaim segments.
+        self.is_exceeded = stream.options.background && len > self.limit;
         self.allowance = COST_FACTOR * size / PASSING_DIVISOR;
         if !self.is_exceeded {
             self.credit = 0;

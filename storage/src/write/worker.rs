@@ -75,7 +75,7 @@ impl Worker {
         if wal.health.check_poison().is_err() {
             return;
         }
-        let writes = wal.writer().tasks.writes();
+        let writes = wal.writer().tasks.writes;
         if writes != self.writes {
             self.writes = writes;
             self.written_at = now;

@@ -38,11 +38,6 @@ impl SpaceReserve {
         standby.and(pool)
     }
 
-    /// Whether the ballast waits for space. It would take that of a new file for the next segment.
-    pub(in crate::write) const fn lacks_ballast(&self) -> bool {
-        self.lacks_ballast
-    }
-
     /// Repairs ballast files that another program has changed, and restocks the ballast. On a full
     /// disk, leaves the full-disk state if enough space has been freed.
     pub(in crate::write) fn audit(&mut self, stream: &mut Stream) -> Result<()> {
@@ -100,7 +95,7 @@ impl SpaceReserve {
     }
 
     fn shrink_pool(&mut self, stream: &Stream, len: u64) {
-        let overhead = self.segment_overhead();
+        let overhead = self.layout(stream).overhead();
         let written = stream.chain().iter().map(|segment| data_len(stream, segment, overhead));
         self.entry_len = self.entry_len.min(written.sum::<u64>().max(1));
         let target = self.pool_target(stream, self.layout(stream), self.pool_lead(stream, len).1);

@@ -239,7 +239,7 @@ fn an_idle_store_does_not_fill_the_next_file_again_and_again() {
     groups.add_all(1..1000).unwrap();
     let idle = || (0..20).for_each(|_| log.run_worker(Duration::from_millis(500)));
     idle();
-    assert!(log.wal().writer().space.lacks_ballast() && !log.wal().is_full());
+    assert!(log.wal().writer().space.lacks_ballast && !log.wal().is_full());
     let writes = fs.count(Call::Write);
     idle();
     assert_eq!(fs.count(Call::Write), writes);

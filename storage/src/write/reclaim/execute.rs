@@ -67,7 +67,7 @@ impl Reclaimer<'_> {
     ) -> Result<Stop> {
         let wal = self.wal;
         let runner = budget.runner;
-        let writes = wal.writer().tasks.writes();
+        let writes = wal.writer().tasks.writes;
         let mut rewritten = 0;
         let mut rotations = 0;
         let mut has_lacked_space = false;
@@ -166,7 +166,7 @@ impl Reclaimer<'_> {
     /// `writes` batches.
     fn ends_round(&self, rewritten: u64, writes: u64) -> bool {
         let is_needed =
-            || self.wal.worker_wake.is_woken() && self.wal.writer().tasks.writes() != writes;
+            || self.wal.worker_wake.is_woken() && self.wal.writer().tasks.writes != writes;
         self.wal.options.background
             && (rewritten >= ROUND_LEN || is_needed() || self.wal.should_yield_reclaimer())
     }

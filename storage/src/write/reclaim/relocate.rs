@@ -11,11 +11,11 @@ use crate::{
     error::Result,
     group::{Version, plan_relocation},
     layout::SegmentId,
-    read::LogReader,
     space::plan::small_len_max,
     write::{
         Wait, Wal,
         append::{BatchWrite, group_ops},
+        rewrite::read_stored,
     },
 };
 
@@ -86,11 +86,7 @@ impl SealedEntries {
 /// live bytes was far too low.
 fn read_all(wal: &Wal, version: &Arc<Version>, indexes: Range<Index>) -> Option<StoredEntries> {
     let len_max = 2 * small_len_max(&wal.options);
-    let reader = LogReader { published: Arc::clone(&wal.group0) };
-    let mut stored = StoredEntries::new(wal.mode());
-    for entry in reader.entries_of(Arc::clone(version), indexes.clone(), len_max).stored() {
-        stored.push(entry.ok()?);
-    }
+    let stored = read_stored(&wal.group0, version, indexes.clone(), len_max, None);
     (stored.entries().len() as u64 == indexes.end - indexes.start).then_some(stored)
 }
 

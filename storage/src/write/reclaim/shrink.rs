@@ -23,7 +23,7 @@ impl Reclaimer<'_> {
         let wal = self.wal;
         let mut writer = wal.writer();
         let position = WriterPosition { position: writer.stream.position(), at: now };
-        let writes = Some(writer.tasks.writes());
+        let writes = Some(writer.tasks.writes);
         // A busy log could otherwise fill a small disk with one segment, which no trim frees.
         let is_tight = !writer.space.is_full() && std::mem::take(&mut writer.space.is_tight);
         drop(writer);

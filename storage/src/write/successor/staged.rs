@@ -212,7 +212,7 @@ fn begin(wal: &Wal) -> Result<Option<StagedRotation>> {
         // Such writers outrun the steps anyway, and a write in the tail costs several ordinary ones.
         lead /= BULK_LEAD_DIVISOR;
     }
-    staging.tail = Some(Tail::new(end, lead, space.segment_overhead()));
+    staging.tail = Some(Tail::new(end, lead, space.layout(stream).overhead()));
     StagedRotation::new(wal, &writer, blank).map(Some)
 }
 

@@ -61,7 +61,8 @@ impl StagedFile {
         let header = factory.header(old.id + 1, old.format, predecessor, batch_max_min)?;
         let path = segment_path(&*wal.fs, header.id);
         let step_len = STEP_LEN.min(stream.segment_len() / STEPS_PER_SEGMENT_MIN);
-        let rows_per_step = step_len * u64::from(groups.count()) / space.segment_overhead() + 1;
+        let rows_per_step =
+            step_len * u64::from(groups.count()) / space.layout(stream).overhead() + 1;
         Ok(Self {
             new: NewSegment::empty(&*wal.fs, &blank, path, header, sealed_at.seq),
             blank,

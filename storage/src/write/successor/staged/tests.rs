@@ -421,7 +421,7 @@ fn the_worker_can_prepare_a_file_after_a_rotation_has_taken_the_previous_one() {
     let old = log.incarnation();
     assert!(log.stage_rotation());
     // A worker that is in the middle of a round does not know of the rotation.
-    let writes = log.wal().writer().tasks.writes();
+    let writes = log.wal().writer().tasks.writes;
     append(&mut log, 1).unwrap();
     crate::write::lock(&log.wal().preallocator).run(log.wal(), Some(writes + 1));
     assert!(log.wal().writer().file_pool().is_ready());
