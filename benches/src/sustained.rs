@@ -258,6 +258,7 @@ mod tests {
 
     fn settings() -> Settings {
         Settings {
+            entry_len: 256,
             groups: 13,
             warm_mib: 1,
             shapes: ["1,4,noise,0,nosync", "3,2,json,50,sync"]
