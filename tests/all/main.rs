@@ -4,10 +4,9 @@
 //! | Module | Checks |
 //! |---|---|
 //! | `ack` | Acknowledged writes survive SIGKILL and torn writes |
-//! | `calls` | A single log survives a fault at any file system call, and a full disk |
 //! | `combined` | The engine matches a model when all features and faults are combined |
 //! | `compat` | The engine and an independent reader can read every released format |
-//! | `copies` | An interrupted backup or recovery never opens as a shorter log |
+//! | `conventions` | The source follows the conventions that no lint covers |
 //! | `crash` | The guarantees hold after a power cut, SIGKILL or corrupt sector, and the engine agrees with the model |
 //! | `damage` | No flipped bit, truncation, or lost block or file returns wrong data |
 //! | `data_loss` | The record of a loss lasts until it is acknowledged |
@@ -15,11 +14,12 @@
 //! | `encryption` | An encrypted directory reveals no data, and a wrong key changes nothing |
 //! | `faulty` | No payload that may be intact is destroyed, and a refill lasts |
 //! | `fuzz` | No input causes a panic or exceeds a limit |
-//! | `group_calls` | Groups keep their durable data after a fault at any call |
 //! | `group_crashes` | Groups recover to a common batch, and each reports its own loss |
-//! | `house` | The source follows the conventions that no lint covers |
+//! | `group_io_faults` | Groups keep their durable data after a fault at any call |
 //! | `housekeeping` | A log survives or reports changes by other programs to its directory |
 //! | `interactions` | The faults that randomized tests found stay fixed |
+//! | `interrupted_copies` | An interrupted backup or recovery never opens as a shorter log |
+//! | `io_faults` | A single log survives a fault at any file system call, and a full disk |
 //! | `model` | The format model loses no data, and needs each of its rules |
 //! | `persister` | The persister of the API reference runs a cluster through power cuts |
 //! | `readme` | The README's example runs, and the manual's links are valid |
@@ -33,13 +33,11 @@
 #[cfg(test)]
 mod ack;
 #[cfg(test)]
-mod calls;
-#[cfg(test)]
 mod combined;
 #[cfg(test)]
 mod compat;
 #[cfg(test)]
-mod copies;
+mod conventions;
 #[cfg(test)]
 mod crash;
 #[cfg(test)]
@@ -55,15 +53,17 @@ mod faulty;
 #[cfg(test)]
 mod fuzz;
 #[cfg(test)]
-mod group_calls;
-#[cfg(test)]
 mod group_crashes;
 #[cfg(test)]
-mod house;
+mod group_io_faults;
 #[cfg(test)]
 mod housekeeping;
 #[cfg(test)]
 mod interactions;
+#[cfg(test)]
+mod interrupted_copies;
+#[cfg(test)]
+mod io_faults;
 #[cfg(test)]
 mod model;
 #[cfg(test)]

@@ -1,8 +1,6 @@
 //! Shared code for the tests in `all/` and `counted/` and for the search programs in `bin/`.
 
-pub mod calls;
 pub mod combined;
-pub mod copies;
 pub mod counting;
 pub mod crash;
 pub mod damage;
@@ -10,6 +8,8 @@ pub mod evidence;
 pub mod files;
 pub mod groups;
 pub mod intercept;
+pub mod interrupted_copies;
+pub mod io_faults;
 pub mod mode;
 pub mod peer_repair;
 pub mod repair;

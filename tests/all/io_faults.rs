@@ -11,8 +11,8 @@ use hardlog::{
 };
 use hardlog_effort::{budget, is_full};
 use hardlog_tests::{
-    calls::{self, Mode},
     crash::world::options,
+    io_faults::{self, Mode},
 };
 
 #[test]
@@ -33,7 +33,7 @@ fn any_call_may_fail_while_segments_are_recycled() {
 }
 
 fn each_call_fails(mode: Mode) {
-    let calls = calls::count(mode).unwrap();
+    let calls = io_faults::count(mode).unwrap();
     assert!(calls > if mode == Mode::Buffered { 180 } else { 200 }, "only {calls} calls");
     let effects = [
         Effect::Fail(EIO),
@@ -49,7 +49,7 @@ fn each_call_fails(mode: Mode) {
             let durations = [false, true].into_iter();
             for lasting in durations.filter(|&lasting| is_full() || lasting == ((n + nth) % 2 == 0))
             {
-                match calls::run_with_fault(n, effect, lasting, mode) {
+                match io_faults::run_with_fault(n, effect, lasting, mode) {
                     Ok(run) => {
                         struck += u64::from(run.struck > 0);
                         errors += u64::from(run.errors > 0);

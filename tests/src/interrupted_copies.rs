@@ -3,7 +3,7 @@
 //!
 //! The target disk loses power at each modifying call, and a sample of its crash states is checked.
 //! Once the copy has been reported as done, every crash state must hold the complete log.
-//! `all/copies.rs` runs these checks with all syncs, and again with each sync omitted.
+//! `all/interrupted_copies.rs` runs these checks with all syncs, and with each sync omitted.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Interrupts backups, recoveries and repairs at each call (`hardlog_tests::copies`). Negative
-//! controls omit one sync at a time, and must then find a failure.
+//! Interrupts backups, recoveries and repairs at each call (`hardlog_tests::interrupted_copies`).
+//! Negative controls omit one sync at a time, and must then find a failure.
 
 mod races;
 
@@ -11,12 +11,12 @@ use hardlog::{
 };
 use hardlog_effort::{budget, is_full};
 use hardlog_tests::{
-    copies::{
-        CopyStats, backed_up, interrupt_backup, interrupt_recovery, interrupt_truncation_backup,
-    },
     crash::world::options,
     damage::{Damage, SampleLog},
     intercept::{Intercepted, Skip},
+    interrupted_copies::{
+        CopyStats, backed_up, interrupt_backup, interrupt_recovery, interrupt_truncation_backup,
+    },
     repair::interrupt,
 };
 
