@@ -91,8 +91,9 @@ pub struct FaultyEntry {
     /// The entry's id.
     pub id: EntryId,
     /// The CRC-32 of the payload before compression and encryption, or `None` if the stored
-    /// checksum is damaged too or cannot be trusted. In an encrypted log, it reveals information
-    /// about the payload.
+    /// checksum is damaged too or cannot be trusted. The log of the openraft adapter omits it too,
+    /// because each node encodes an entry itself. In an encrypted log, it reveals information about
+    /// the payload.
     pub checksum: Option<u32>,
 }
 

@@ -2,7 +2,11 @@
 
 use bytes::Bytes;
 
-use crate::{batch::Class, entry::EntryId, hard_state::HardState};
+use crate::{
+    batch::Class,
+    entry::{EntryId, FaultyEntry},
+    hard_state::HardState,
+};
 
 /// What can be read of the openraft adapter's state without the application's types. The adapter
 /// leaves the hard state empty, and keeps its vote and the committed id in two slots.
@@ -39,5 +43,21 @@ impl OpenraftSlots {
             _ => return None,
         };
         Some(Self { committed })
+    }
+
+    /// Whether every replica's entry with this id is the same entry, whatever its bytes.
+    ///
+    /// Each node encodes an entry itself, so the order of a map or the node's release can change the
+    /// payload. An entry of term 0 has no leader, and holds the members that its node was given.
+    pub(crate) const fn id_decides(self, id: EntryId) -> bool {
+        id.term > 0
+    }
+
+    /// Removes the checksum from `faulty` if a peer's copy need not have it.
+    pub(crate) fn for_peers(slots: Option<Self>, faulty: FaultyEntry) -> FaultyEntry {
+        if slots.is_some_and(|slots| slots.id_decides(faulty.id)) {
+            return FaultyEntry::new(faulty.id, None);
+        }
+        faulty
     }
 }

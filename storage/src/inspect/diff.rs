@@ -9,7 +9,8 @@
 //! If either log is damaged, only different payloads under the same id count as a violation.
 //!
 //! One thread per replica reads a [`LiveEntries`]. Payloads are compared by the length and checksum
-//! of their plaintext, so the replicas may have different modes and keys.
+//! of their plaintext, so the replicas may have different modes and keys. The nodes of the openraft
+//! adapter each encode an entry themselves, so only their ids are compared.
 //!
 //! INVARIANT: memory use is one `LiveEntries` and a few thousand entry ids per replica.
 
@@ -23,6 +24,7 @@ use std::{
 
 use crate::{
     assess::finding::{Code, Finding, Severity},
+    clients::openraft::OpenraftSlots,
     entry::{EntryId, Index},
     envelope::MasterKey,
     error::{Error, Result},
@@ -182,11 +184,18 @@ struct ComparedEntry {
 fn read(fs: &dyn Fs, window: &LiveEntries, to: &SyncSender<Vec<ComparedEntry>>) -> Result<u64> {
     let mut chunk = Vec::with_capacity(CHUNK_LEN);
     let mut missing = 0_u64;
+    let summary = &window.report().summary;
+    let slots = OpenraftSlots::detect(summary.hard_state, |wanted| {
+        let (_, class, value) = summary.meta.iter().find(|(key, ..)| *key == wanted)?;
+        Some((*class, value.clone()))
+    });
     window.entries(fs, 0..=Index::MAX, &mut |row| {
         match row {
             LiveItem::Entry(entry) => {
                 missing += u64::from(entry.plaintext.crc.is_none());
-                chunk.push(ComparedEntry { id: entry.id, payload: entry.plaintext });
+                let id_decides = slots.is_some_and(|slots| slots.id_decides(entry.id));
+                let payload = if id_decides { Plaintext::default() } else { entry.plaintext };
+                chunk.push(ComparedEntry { id: entry.id, payload });
             }
             LiveItem::Missing((first, last), _) => missing += last - first + 1,
         }

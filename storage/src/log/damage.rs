@@ -72,10 +72,11 @@ impl Log {
     pub fn refill(&mut self, entry: &Entry) -> Result<Ticket> {
         let index = entry.id.index;
         let was_listed = self.reader.published.faulty.contains(entry.id);
+        let is_same = |found| self.reader.published.is_same_entry(&found, entry);
         match self.reader.published.faulty_entry(index) {
             Some(faulty) if faulty.matches(entry) => {}
             // The entry has become readable again, which the caller could not know.
-            None if was_listed && self.at(index).is_ok_and(|found| found == *entry) => {}
+            None if was_listed && self.at(index).is_ok_and(is_same) => {}
             Some(faulty) if faulty.id == entry.id => {
                 return Err(Error::Invalid(InvalidBatch::OtherBytes(index)));
             }
@@ -95,7 +96,9 @@ impl Log {
             let differs = match faulty {
                 Some(faulty) => faulty.id == entry.id && !faulty.matches(entry),
                 None => match self.at(index) {
-                    Ok(found) => found.id == entry.id && found != *entry,
+                    Ok(found) => {
+                        found.id == entry.id && !self.reader.published.is_same_entry(&found, entry)
+                    }
                     // The entry may be intact, and there is nothing to compare the refill with.
                     Err(e @ Error::Io { .. }) => return Err(e),
                     Err(_) => false,

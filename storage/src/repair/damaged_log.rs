@@ -250,7 +250,8 @@ impl DamagedLog {
                 MissingData::Between { from, anchor }
             });
         }
-        next_want(&self.ledger, from)
+        let store = &self.salvaged;
+        next_want(&self.ledger, from, store.group0().openraft_slots(&store.codec, store.log_id))
     }
 
     /// Returns the first known entry after the gap that contains `index`. A peer that supplies a

@@ -17,6 +17,7 @@ use crate::{
         EntryStatus, Ledger,
         accept::{accept_entry, accept_snapshot, anchor},
     },
+    clients::openraft::OpenraftSlots,
     entry::{EntryId, FaultyEntry, Index},
 };
 
@@ -43,12 +44,17 @@ pub enum MissingData {
 
 /// Returns the next request for `ours`, assuming that all entries before `from` are repaired.
 /// Returns `None` if nothing is missing, or if no anchor follows the gap to validate a reply.
-pub(crate) fn next_want(ours: &Ledger, from: Index) -> Option<MissingData> {
+pub(crate) fn next_want(
+    ours: &Ledger,
+    from: Index,
+    slots: Option<OpenraftSlots>,
+) -> Option<MissingData> {
     let unusable = ours.certain_ranges(from).find(|range| !range.is_intact())?;
     let from = unusable.first;
     match unusable.status {
         EntryStatus::BadPayload { crc, .. } => {
-            Some(MissingData::Entry(FaultyEntry::new(ours.id(from)?, crc)))
+            let faulty = FaultyEntry::new(ours.id(from)?, crc);
+            Some(MissingData::Entry(OpenraftSlots::for_peers(slots, faulty)))
         }
         _ => Some(MissingData::Between { from, anchor: anchor(ours, from)? }),
     }

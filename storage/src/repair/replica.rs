@@ -11,6 +11,7 @@
 //!
 //! An application without terms stores every entry with term 0, and keeps the real term in the
 //! payload. Equal ids then prove nothing, and only equal checksums show that both logs hold an entry.
+//! With the openraft adapter, different checksums prove nothing, and the ids decide.
 //!
 //! INVARIANT: a copied entry is placed next to a local one only if both are shown to belong to one
 //! history. A leader checks only a follower's last entry, so Raft would never correct the join.
@@ -362,7 +363,9 @@ impl Agreement {
             _ => checksums(local, indexes.clone())?,
         };
         let other = checksums(replica, indexes.clone())?;
-        let equal_count = own.iter().zip(&other).take_while(|(own, other)| own == other).count();
+        let id_decides = ours.id(first).is_some_and(|id| id_decides(local, replica, id));
+        let pairs = own.iter().zip(&other);
+        let equal_count = pairs.take_while(|(own, other)| id_decides || own == other).count();
         let end = first + equal_count as u64;
         if let Some((&own, &other)) = own.get(equal_count).zip(other.get(equal_count))
             && !may_differ
@@ -385,6 +388,15 @@ impl Agreement {
         }
         Ok(())
     }
+}
+
+/// Returns whether the two logs may store the entry `id` with different bytes.
+fn id_decides(local: LogSource<'_>, replica: LogSource<'_>, id: EntryId) -> bool {
+    let [own, other] = [local, replica]
+        .map(|source| source.log.openraft_slots(&source.store.codec, source.store.log_id));
+    // The damage may include the slot of the vote, by which such a log is recognized.
+    let is_same_kind = own.is_some() || local.log.hidden.vote;
+    is_same_kind && other.is_some_and(|slots| slots.id_decides(id))
 }
 
 /// Computes the payload checksums of the entries in the inclusive `range`.

@@ -186,16 +186,20 @@ impl AssessedLog {
         Ok(())
     }
 
+    /// Returns `None` unless this is a log of the openraft adapter.
+    pub(super) fn openraft_slots(&self, codec: &Codec, store_id: LogId) -> Option<OpenraftSlots> {
+        let log_id = store_id.of_group(self.number);
+        let state = &self.ledger.state;
+        OpenraftSlots::detect(state.hard_state, |key| {
+            let slot = state.slots.get(&key)?;
+            Some((slot.class, slot.decode(codec, log_id, key).ok()?))
+        })
+    }
+
     /// Uses the openraft adapter's committed id in place of the commit index that its log lacks. The
     /// slot outlives an entry that an earlier repair has dropped, so the log must not contradict it.
     fn apply_committed_slot(&mut self, codec: &Codec, store_id: LogId) {
-        let log_id = store_id.of_group(self.number);
-        let state = &self.ledger.state;
-        let slots = OpenraftSlots::detect(state.hard_state, |key| {
-            let slot = state.slots.get(&key)?;
-            Some((slot.class, slot.decode(codec, log_id, key).ok()?))
-        });
-        let committed = slots.and_then(|slots| slots.committed);
+        let committed = self.openraft_slots(codec, store_id).and_then(|slots| slots.committed);
         if let Some(id) = committed.filter(|id| self.ledger.may_have_held(*id)) {
             self.ledger.confirm_through(id);
             self.commit_in_slot = id.index;

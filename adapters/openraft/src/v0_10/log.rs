@@ -140,13 +140,16 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
         self.faulty_entries()
     }
 
-    /// Repairs faulty entries with copies from peers. Each copy is verified against the stored id
-    /// and checksum. Blocks until the entries are durable.
+    /// Repairs faulty entries with copies from members of the same Raft group. Each copy must have
+    /// the stored id and must decode. Its bytes may differ from the lost ones, because each node
+    /// encodes an entry itself. Blocks until the entries are durable.
     ///
     /// # Errors
-    /// `Invalid` if an entry is not faulty or does not match; the preceding entries have been
-    /// written. `Full`, `Io`, `Poisoned`.
+    /// `Decode` or `OtherEntry` for an invalid copy; nothing has been written. `Invalid` if an entry
+    /// is not faulty or does not match; the preceding entries have been written. `Full`, `Io`,
+    /// `Poisoned`.
     pub fn refill(&self, entries: &[hardlog::Entry]) -> Result<(), Error> {
+        entries.iter().try_for_each(|entry| decode::<C, K>(entry).map(drop))?;
         self.backend.refill(entries)
     }
 

@@ -19,6 +19,7 @@ mod power;
 mod power_cuts;
 mod random_calls;
 mod released;
+mod replicas;
 mod restarts_0_9;
 mod shortages;
 mod simulation_0_10;

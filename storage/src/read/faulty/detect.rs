@@ -8,7 +8,8 @@ use std::{
 use super::{FaultCause, FaultRecord, PayloadSource};
 use crate::{
     batch::stored::{Lost, StoredEntry},
-    entry::{FaultyEntry, Index},
+    clients::openraft::OpenraftSlots,
+    entry::{Entry, FaultyEntry, Index},
     envelope::PlainChecksum,
     error::{Error, Reason, Result},
     fs::{
@@ -30,16 +31,32 @@ impl PublishedLog {
         }
         let entries: Vec<FaultRecord> = self.faulty.state().entries.values().copied().collect();
         let version = self.version();
+        let slots = self.openraft_slots();
         entries
             .iter()
             .filter(|faulty| self.is_still_faulty(&version, faulty))
-            .map(|faulty| faulty.entry)
+            .map(|faulty| OpenraftSlots::for_peers(slots, faulty.entry))
             .collect()
     }
 
     /// Reads the entry at `index` and returns its ID and checksum if it is faulty.
     pub(crate) fn faulty_entry(&self, index: Index) -> Option<FaultyEntry> {
-        self.is_unreadable(index).then(|| self.faulty.get(index))?.map(|faulty| faulty.entry)
+        let faulty = self.is_unreadable(index).then(|| self.faulty.get(index))??;
+        Some(OpenraftSlots::for_peers(self.openraft_slots(), faulty.entry))
+    }
+
+    /// Whether a peer's `copy` is the same entry as the intact local entry `own`.
+    pub(crate) fn is_same_entry(&self, own: &Entry, copy: &Entry) -> bool {
+        let id_decides = self.openraft_slots().is_some_and(|slots| slots.id_decides(own.id));
+        own.id == copy.id && (id_decides || own.payload == copy.payload)
+    }
+
+    fn openraft_slots(&self) -> Option<OpenraftSlots> {
+        let version = self.version();
+        OpenraftSlots::detect(version.state.hard_state, |key| {
+            let slot = version.state.slots.get(&key)?;
+            Some((slot.class, self.slot_value(key, slot)?))
+        })
     }
 
     /// Reads the entry at `index` and returns its record if its live copy is faulty.
