@@ -150,23 +150,31 @@ pub struct Finding {
     pub groups: Vec<Option<u64>>,
     /// The numbers of the affected groups. Unlike `groups`, this is also set for a single log.
     pub(crate) numbers: Vec<GroupNumber>,
+    pub(super) subject: Subject,
 }
 
-/// The detail text for non-zero padding. [`Finding::is_not_zero`] matches on it.
-const NONZERO_PADDING: &str = "non-zero bytes in padding; no live data is affected";
-
-const ONLY_CORRUPT_GROUPS: &str = "; only corrupt groups are affected";
+/// Which data a finding is about, where its code does not say so.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Subject {
+    Any,
+    /// Non-zero padding, which nothing depends on.
+    Padding,
+    /// Data that only groups need that are recorded as corrupt.
+    CorruptGroups,
+}
 
 impl Finding {
     /// Returns a finding for non-zero bytes in padding, which nothing depends on.
     pub(crate) fn nonzero_padding(file: impl Into<PathBuf>, from: u64, to: u64) -> Self {
-        Self::warning(Code::W105, file, NONZERO_PADDING).at(from, to - from)
+        let detail = "non-zero bytes in padding; no live data is affected";
+        let finding = Self::warning(Code::W105, file, detail).at(from, to - from);
+        Self { subject: Subject::Padding, ..finding }
     }
 
     /// Returns the title of the code, or a more exact one if the damage has made groups corrupt.
     #[must_use]
     pub fn title(&self) -> &'static str {
-        if self.code == Code::W105 && self.detail.contains(ONLY_CORRUPT_GROUPS) {
+        if self.subject == Subject::CorruptGroups {
             "damage to corrupt groups"
         } else {
             self.code.title()
@@ -175,12 +183,13 @@ impl Finding {
 
     /// Notes that only groups that are recorded as corrupt need the damaged data.
     pub(crate) fn confine_to_corrupt_groups(&mut self) {
-        self.detail.push_str(ONLY_CORRUPT_GROUPS);
+        self.subject = Subject::CorruptGroups;
+        self.detail.push_str("; only corrupt groups are affected");
     }
 
     /// Returns whether this finding is about non-zero padding, which needs no repair.
     pub(crate) fn is_not_zero(&self) -> bool {
-        self.code == Code::W105 && self.detail == NONZERO_PADDING
+        self.subject == Subject::Padding
     }
 
     /// Returns whether this finding is an error about a missing or unusable segment file.
@@ -289,6 +298,7 @@ impl Finding {
             detail: detail.to_string(),
             groups: Vec::new(),
             numbers: Vec::new(),
+            subject: Subject::Any,
         }
     }
 

@@ -10,6 +10,7 @@ use super::{
     indexed_gaps::IndexedLoss,
     ledger::{EntryLocation, EntryStatus, Ledger, Origin},
     site::Site,
+    standing::{Health, InNewest, Start},
 };
 use crate::{
     batch::{
@@ -43,21 +44,13 @@ pub(crate) struct AssessedLog {
     pub(crate) initial_write_seq: u64,
     /// The sequence number of the group's last batch, or `None` before the group's first record.
     pub(super) last_write_seq: Option<u64>,
-    /// The group's row in a State, or the Create section that added the group, was read and can be
-    /// trusted. If not, the first index is only inferred.
-    pub(crate) has_state: bool,
-    /// The group's creation is lost, so its log starts at 0 until a row or a marker shows more.
-    pub(super) is_start_provisional: bool,
-    /// The newest segment is readable, and shows the group's index range.
-    pub(crate) is_current: bool,
-    /// The newest State of a single log is unreadable. It may have recorded a loss of entries.
-    pub(crate) is_stateless: bool,
+    pub(super) start: Start,
+    pub(super) in_newest: InNewest,
+    pub(super) health: Health,
     /// Which parts of the hard state may have been lost.
     pub(crate) hidden: HiddenHardState,
     /// Lost batches or an unreadable State may have held newer metadata slot values.
     pub(crate) slots_doubtful: bool,
-    /// Every corrupt slot value is known to be of class `Ordered`, or a later marker repeats it.
-    pub(super) has_only_ordered_losses: bool,
     /// The highest commit index in any valid record.
     pub(crate) commit_seen: u64,
     /// The commit index in the slot of the openraft adapter, or 0. Only a repair reads it.
@@ -66,11 +59,6 @@ pub(crate) struct AssessedLog {
     pub(crate) unproven: Option<u64>,
     /// What the group may have lost after the valid data, and its `maybe_lost` apart from that.
     tail: Option<(DataLoss, Option<Index>)>,
-    /// The cause that a repair records if it leaves the group as it is. It comes from State or from
-    /// damage in the newest segment.
-    pub(crate) corruption: Option<GroupCorruption>,
-    /// An earlier open or repair recorded the group as corrupt in State.
-    pub(crate) is_marked_corrupt: bool,
     /// The newest segment whose State is known not to record the group as corrupt, even if the
     /// group's row is lost. Any other lost row may have been the only record of a lost vote.
     pub(super) unmarked_in: Option<SegmentId>,
@@ -139,14 +127,49 @@ impl AssessedLog {
         Self { number, ledger: Ledger::unknown(), initial: LogState::new(1), ..Self::default() }
     }
 
+    /// Returns whether a record gives the first index, which is otherwise only inferred.
+    pub(crate) fn has_state(&self) -> bool {
+        self.start == Start::Recorded
+    }
+
+    /// Returns whether the newest segment is readable, and shows the group's index range.
+    pub(crate) fn is_current(&self) -> bool {
+        self.in_newest == InNewest::Current
+    }
+
+    /// Returns whether this is a single log whose newest State is unreadable.
+    pub(crate) fn is_stateless(&self) -> bool {
+        self.in_newest == InNewest::StateLost
+    }
+
+    /// Returns the cause that a repair records if it leaves the group as it is.
+    pub(crate) fn corruption(&self) -> Option<GroupCorruption> {
+        self.health.damage().map(|damage| damage.cause)
+    }
+
+    /// Returns whether an earlier open or repair recorded the group as corrupt in State.
+    pub(crate) const fn is_marked_corrupt(&self) -> bool {
+        matches!(self.health, Health::Marked(_))
+    }
+
+    /// Takes over what the current segments record about the group from `current`.
+    pub(crate) fn take_place_of(&mut self, current: &mut Self) {
+        self.initial = std::mem::take(&mut current.initial);
+        self.initial_write_seq = current.initial_write_seq;
+        self.health = current.health;
+    }
+
     /// Applies a Create section that shows only that the group exists, as in a full marker.
     pub(super) fn identify(&mut self, created: NewGroup) {
         self.key = Some(created.key);
         if self.ledger.start_unknown {
             self.initial = LogState::new(created.first);
         }
-        let is_provisional = std::mem::take(&mut self.is_start_provisional) && !self.has_state;
-        if is_provisional && self.ledger.state.first < created.first {
+        if self.start != Start::Provisional {
+            return;
+        }
+        self.start = Start::Inferred;
+        if self.ledger.state.first < created.first {
             self.ledger.raise_start_to(created.first);
             self.initial.apply(&Change::Trim(created.first, None), None);
         }
@@ -158,26 +181,30 @@ impl AssessedLog {
         if self.ledger.start_unknown {
             let _ = self.ledger.reconcile(&self.initial);
             self.last_write_seq = Some(0);
-            self.has_state = true;
+            self.start = Start::Recorded;
         }
     }
 
     /// Applies a State row. Returns false if the row contradicts the batches replayed so far. If
     /// the row shows that the group lost a batch, the loss is attributed to `gap`.
+    ///
+    /// An open stops replaying a corrupt group at the damage, and guesses the index range if the row
+    /// itself was lost. The group's rows in later segments repeat the state at which it stopped.
+    ///
+    /// | Row | Compared with the replayed batches | Its index range is |
+    /// |---|---|---|
+    /// | Not corrupt | Any age | Applied |
+    /// | Corrupt | Newer | Applied |
+    /// | Corrupt | The same age | Applied only if it is no guess and the start is not recorded yet |
+    /// | Corrupt | Older | Ignored |
     pub(super) fn apply_row(&mut self, row: StateRow<LogState>, gap: Option<GapSite>) -> bool {
         let StateRow { number, key, last_write_seq, corruption, state } = row;
         self.key = (number != 0).then_some(key);
-        self.corruption = corruption;
-        self.is_marked_corrupt = corruption.is_some();
-        self.has_only_ordered_losses &= corruption.is_some();
+        self.health.mark(corruption);
         self.commit_seen = self.commit_seen.max(state.hard_state.commit);
-        // An open stops replaying a corrupt group at the damage, and guesses the index range if the
-        // row itself was lost. The group's rows in later segments repeat the state at which that
-        // open stopped. The batches replayed here may be newer than such a row, which is then
-        // ignored. A row of the same age is ignored too, unless it is the group's first real state.
         let is_guess = corruption.is_some_and(|found| found.reason == Reason::State);
         let is_superseded = |known: u64| {
-            known > last_write_seq || known == last_write_seq && (self.has_state || is_guess)
+            known > last_write_seq || known == last_write_seq && (self.has_state() || is_guess)
         };
         let is_stale = corruption.is_some() && self.last_write_seq.is_some_and(is_superseded);
         let mut is_consistent = true;
@@ -186,12 +213,14 @@ impl AssessedLog {
                 self.add_gap(gap);
             }
             self.expect_loss_in(gap);
-            if !self.has_state {
+            if !self.has_state() {
                 // The start was only inferred, so a lower one does not show a lost reset.
                 self.ledger.lower_start_to(state.first);
             }
             is_consistent = self.ledger.reconcile(&state);
-            self.has_state |= !is_guess;
+            if !is_guess {
+                self.start = Start::Recorded;
+            }
         }
         // Even a row that is ignored has the newest record of losses.
         self.ledger.state.loss = state.loss;
@@ -229,7 +258,7 @@ impl AssessedLog {
         let state = &self.ledger.state;
         let LogState { first, next, .. } = *state;
         // A lost batch can have moved the start.
-        let is_start_known = self.has_state && self.ledger.commit_before_gap.is_none();
+        let is_start_known = self.has_state() && self.ledger.commit_before_gap.is_none();
         let outside = |what, index| format!("found {what} {index} in a log of {first}..{next}");
         match *change {
             _ if !self.is_end_known() => None,
@@ -251,7 +280,7 @@ impl AssessedLog {
     }
 
     const fn is_end_known(&self) -> bool {
-        !(self.ledger.start_unknown || self.ledger.is_end_lost || self.is_marked_corrupt)
+        !(self.ledger.start_unknown || self.ledger.is_end_lost || self.is_marked_corrupt())
     }
 
     /// Applies a marker of a single log.
@@ -266,9 +295,11 @@ impl AssessedLog {
 
     /// Records that the batches of a segment are not read, so only the next State shows the bounds
     /// of the log.
-    pub(super) const fn skip_batches(&mut self) {
+    pub(super) fn skip_batches(&mut self) {
         self.last_write_seq = None;
-        self.has_state = false;
+        if self.has_state() {
+            self.start = Start::Inferred;
+        }
         self.ledger.is_end_lost = true;
     }
 
@@ -290,7 +321,7 @@ impl AssessedLog {
 
     /// Returns the state that an open continues from. It replays no batch of a corrupt group.
     pub(super) const fn recorded_state(&self) -> &LogState {
-        if self.is_marked_corrupt { &self.initial } else { &self.ledger.state }
+        if self.is_marked_corrupt() { &self.initial } else { &self.ledger.state }
     }
 
     /// Returns the state that an open recovers.
@@ -309,7 +340,7 @@ impl AssessedLog {
     /// write in progress.
     pub(crate) fn live_state(&self) -> LogState {
         let mut state = self.state_with_latest_promises();
-        if !self.is_marked_corrupt
+        if !self.is_marked_corrupt()
             && let Some((_, maybe_lost)) = self.tail
         {
             state.maybe_lost = maybe_lost;
@@ -323,9 +354,13 @@ impl AssessedLog {
         state
     }
 
-    /// Returns whether a record shows that the group has written a batch, even if that is lost.
-    pub(crate) fn has_written(&self) -> bool {
-        self.last_write_seq.is_some_and(|seq| seq > 0)
+    /// Returns whether anything shows that the log was ever written to, even if that batch is lost.
+    /// Most applications with groups never use the default log, whose damage then costs nothing.
+    pub(crate) fn is_used(&self) -> bool {
+        let state = &self.ledger.state;
+        let has_metadata =
+            state.hard_state.term > 0 || state.mark.is_some() || state.slots.len() > 0;
+        has_metadata || state.first < state.next || self.last_write_seq.is_some_and(|seq| seq > 0)
     }
 
     /// Records that the group lost batches at the current position.
@@ -360,10 +395,8 @@ impl AssessedLog {
     /// Records that the batch at this position holds a corrupt slot value of the group. `class` is
     /// `Promise` unless the slot is known to be `Ordered`.
     pub(crate) fn lose_slot(&mut self, segment: SegmentId, offset: u64, class: Class) {
-        self.has_only_ordered_losses =
-            class == Class::Ordered && (self.corruption.is_none() || self.has_only_ordered_losses);
         self.slots_doubtful = true;
-        self.corruption.get_or_insert(GroupCorruption { segment, offset, reason: Reason::Payload });
+        self.health.lose_slot(GroupCorruption { segment, offset, reason: Reason::Payload }, class);
     }
 
     /// Confirms the entries of the latest leader that is known.

@@ -62,7 +62,7 @@ struct Group<'a> {
 impl<'a> Group<'a> {
     fn of(request: Request<'_>, store: &Assessment, log: &'a AssessedLog) -> Self {
         // Entries that were not found may be in a segment that was not read.
-        let is_complete = log.is_current && store.troubles.is_empty() && !request.fs.is_part();
+        let is_complete = log.is_current() && store.troubles.is_empty() && !request.fs.is_part();
         let ranges = &log.ledger.ranges;
         let is_located =
             |range: &EntryRange| store.segment(range.home.segment).is_some_and(|it| !it.is_cut_off);
@@ -256,7 +256,7 @@ impl Judge<'_> {
                 let defect = of_group(number, finding.entries(Some(indexes), None));
                 defects.push(defect.because(Reason::Entries, Evidence::Chain));
             }
-            if group.log.is_current {
+            if group.log.is_current() {
                 // An older value is not used instead, because the slot may hold a vote.
                 let log_id = self.store.log_id.of_group(number);
                 for key in group.log.ledger.state.invalid_slots(codec, log_id) {

@@ -35,6 +35,7 @@ pub(crate) mod records;
 mod replay;
 pub(crate) mod site;
 pub(crate) mod stale_copy;
+mod standing;
 pub(crate) mod stored_entry;
 pub(crate) mod troubles;
 pub(crate) mod unreadable;
@@ -236,7 +237,7 @@ impl Assessment {
     fn should_follow_indexes(&self) -> bool {
         !self.is_newest_lost
             && self.segments.iter().rev().skip(1).all(|segment| segment.has_successor)
-            && self.logs.values().all(|log| log.corruption.is_none())
+            && self.logs.values().all(|log| log.corruption().is_none())
             && self.logs.values().any(|log| log.ledger.is_uncertain())
     }
 

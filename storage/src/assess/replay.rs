@@ -24,6 +24,7 @@ use super::{
     prefetch::{Prefetcher, with_prefetch},
     records::{DEFECTS_MAX, SegmentScan, cut_short},
     site::Site,
+    standing::Start,
 };
 use crate::{
     batch::groups::GroupNumber,
@@ -275,7 +276,7 @@ impl<'a> SegmentReplay<'a> {
         if log.key.is_none() && log.ledger.start_unknown {
             // Any earlier entry was in the gap. That State also shows where the log starts.
             log.ledger.reset_as_lost(0);
-            log.is_start_provisional = true;
+            log.start = log.start.max(Start::Provisional);
             log.expect_loss_in(gap);
             self.created_in_gap.insert(number);
         }
@@ -331,7 +332,7 @@ impl<'a> SegmentReplay<'a> {
         let SegmentHeader { id, predecessor, has_sound_rows, .. } = self.header;
         let adjacent =
             predecessor.map(|named| named.id).filter(|&it| Some(it) == id.checked_sub(1));
-        for log in self.store.logs.values_mut().filter(|log| log.corruption.is_none()) {
+        for log in self.store.logs.values_mut().filter(|log| log.corruption().is_none()) {
             let follows_unmarked = adjacent.is_some() && log.unmarked_in == adjacent;
             if self.state_gap.is_none() || has_sound_rows || follows_unmarked {
                 log.unmarked_in = Some(id);

@@ -99,7 +99,7 @@ impl VerifyReport {
         }
         let default_log = self.groups.first().map_or(&self.summary, |group| &group.log);
         let added_count = self.added().count();
-        let is_default_in_use = added_count == 0 || !default_log.is_unused();
+        let is_default_in_use = added_count == 0 || default_log.is_used;
         (is_default_in_use && self.has_lost_vote(default_log))
             || (added_count > 0 && self.groups_to_replace().count() == added_count)
     }
@@ -112,7 +112,7 @@ impl VerifyReport {
 
     /// Returns all logs, except a default log that the application of a multi-group store ignores.
     fn logs_in_use(&self) -> impl Iterator<Item = &Summary> {
-        let groups = self.groups.iter().filter(|group| group.number > 0 || !group.log.is_unused());
+        let groups = self.groups.iter().filter(|group| group.number > 0 || group.log.is_used);
         groups.map(|group| &group.log).chain(self.groups.is_empty().then_some(&self.summary))
     }
 
@@ -138,14 +138,5 @@ impl VerifyReport {
 
     fn errors(&self) -> impl Iterator<Item = &Finding> {
         self.findings.iter().filter(|finding| finding.severity == Severity::Error)
-    }
-}
-
-impl Summary {
-    /// Returns whether nothing shows that the log was ever written to.
-    fn is_unused(&self) -> bool {
-        let is_empty = self.window.is_none_or(|(first, next)| first == next);
-        let has_state = self.hard_state.term > 0 || self.mark.is_some() || self.slots > 0;
-        is_empty && !has_state && !self.has_written
     }
 }

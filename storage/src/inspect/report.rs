@@ -46,8 +46,8 @@ pub struct Summary {
     pub(super) loss: Option<DataLoss>,
     /// The hard state that damage may have destroyed, unless `loss` already accounts for it.
     pub(super) hidden: HiddenHardState,
-    /// A record shows that the log has written a batch, even if that is lost.
-    pub(super) has_written: bool,
+    /// Something shows that the log was written to, even if that batch is lost.
+    pub(super) is_used: bool,
 }
 
 impl Summary {

@@ -61,7 +61,7 @@ pub(super) fn summarize(
         let state = if is_live { log.live_state() } else { log.recovered_state() };
         if let Some(cause) = store.recorded_corrupt.get(&number) {
             findings.push(corrupt_group(number, cause, &newest));
-        } else if log.is_current && log.corruption.is_none() && !log.ledger.is_end_lost {
+        } else if log.is_current() && log.corruption().is_none() && !log.ledger.is_end_lost {
             check_consistency(number, &state, &newest, &mut findings);
         }
         groups.push(group_summary(store, log, &state));
@@ -165,13 +165,13 @@ fn group_summary(store: &Assessment, log: &AssessedLog, state: &LogState) -> Gro
     let number = log.number;
     let log_id = store.segments.last().map(|_| store.log_id.of_group(number));
     // The open or repair that marked a group as corrupt has recorded a lost vote.
-    let hidden = if log.is_marked_corrupt { HiddenHardState::default() } else { log.hidden };
-    let has_written = log.has_written();
-    let mut summary = Summary { log_id, hidden, has_written, ..Summary::default() };
+    let hidden = if log.is_marked_corrupt() { HiddenHardState::default() } else { log.hidden };
+    let is_used = log.is_used();
+    let mut summary = Summary { log_id, hidden, is_used, ..Summary::default() };
     if store.ending.is_some() {
         summary = Summary {
             log_id,
-            window: log.is_current.then_some((state.first, state.next)),
+            window: log.is_current().then_some((state.first, state.next)),
             prev: state.prev,
             last: state.last_id(),
             hard_state: state.hard_state,
@@ -181,7 +181,7 @@ fn group_summary(store: &Assessment, log: &AssessedLog, state: &LogState) -> Gro
             maybe_lost: state.maybe_lost,
             loss: state.data_loss(),
             hidden,
-            has_written,
+            is_used,
         };
         // The default codec would pass encrypted values through.
         if store.codec.mode() == store.newest().header.mode() {

@@ -167,8 +167,8 @@ pub(crate) fn execute(
     let Some(write) = &work.write else { return Ok(lock) };
     quarantine(&**fs, plan)?;
     let waiting = write.copied.iter().map(|number| &work.local.logs[number]);
-    let unmarked = waiting.filter(|log| !log.is_marked_corrupt);
-    let newly_corrupt = unmarked.filter_map(|log| Some((log.number, log.corruption?)));
+    let unmarked = waiting.filter(|log| !log.is_marked_corrupt());
+    let newly_corrupt = unmarked.filter_map(|log| Some((log.number, log.corruption()?)));
     preserve(&**fs, &found, &newly_corrupt.collect());
     let rebuild = Rebuild { plan, work, from: &**fs, replica: repair_options.replica, to: fs };
     if let Err(error) = rebuild.run(write.clone(), &how.options, u64::MAX) {

@@ -100,7 +100,7 @@ impl Check<'_> {
             return Ok(Some(format!("lose its vote of term {}", before.term)));
         }
         let Some(planned) = planned else {
-            return match (old.log.corruption, new.log.corruption) {
+            return match (old.log.corruption(), new.log.corruption()) {
                 (None, None) => first_changed(old, new, 0..Index::MAX),
                 (Some(_), Some(_)) => Ok(None),
                 (None, Some(_)) => Ok(Some("become corrupt".to_owned())),

@@ -57,7 +57,7 @@ pub(super) fn copy_groups(
                 let seq = at.header.seq;
                 let is_link_intact = *link == 0 || *link == seq_distance(seq, seq.min(*last));
                 if (!is_link_intact || bad_slots.contains(number))
-                    && store.logs[number].corruption.is_some()
+                    && store.logs[number].corruption().is_some()
                 {
                     writer.break_link(*number);
                 }

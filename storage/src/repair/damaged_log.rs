@@ -282,7 +282,7 @@ impl DamagedLog {
                 let usable = self.snapshots().usable_matching(mark.id, state.first, id_at);
                 unless_lost(usable)?.is_none()
             }
-            None => self.salvaged.group0().is_stateless,
+            None => self.salvaged.group0().is_stateless(),
         };
         Ok(is_needed && is_lost)
     }

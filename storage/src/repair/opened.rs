@@ -128,7 +128,7 @@ fn planned_logs(work: &RepairWork) -> impl Iterator<Item = PlannedLog<'_>> {
             let state = LogState { next: plan.end(), ..plan.state.clone() };
             return Some(PlannedLog { store, assessed, key, state, is_rebuilt: true });
         }
-        let is_damaged = assessed.corruption.is_some()
+        let is_damaged = assessed.corruption().is_some()
             || store.newly_corrupt.contains_key(&assessed.number)
             || assessed.ledger.has_missing()
             || assessed.ledger.is_uncertain();

@@ -121,7 +121,8 @@ impl RepairRequest<'_> {
                 let unknown =
                     Error::Group { key: self.group.unwrap_or(0), why: GroupError::Unknown };
                 let selected = local.find(fs, self.group).ok_or(unknown)?;
-                plan.is_unused_default_log = is_unused_default_log(selected);
+                plan.is_unused_default_log =
+                    self.group.is_none() && local.logs.len() > 1 && !selected.log.is_used();
                 let repair_options = self.repair_options;
                 let diagnosis = Diagnosis::of(selected, report);
                 let planner = Planner {
@@ -161,13 +162,6 @@ impl RepairRequest<'_> {
         plan.compute_digest(inventory);
         Ok(plan)
     }
-}
-
-fn is_unused_default_log(LogSource { store, log, .. }: LogSource<'_>) -> bool {
-    let state = &log.ledger.state;
-    let has_state = state.hard_state.term > 0 || state.mark.is_some() || state.slots.len() > 0;
-    let is_used = log.has_written() || has_state || state.first < state.next;
-    log.number == 0 && store.logs.len() > 1 && !is_used
 }
 
 /// The inputs from which a [`Plan`] is made.

@@ -143,8 +143,8 @@ impl Assessment {
     fn adopt_snapshot(&mut self, fs: &dyn Fs, names: &Inventory) -> Result<()> {
         let log = self.group0();
         let state = &log.ledger.state;
-        let is_mark_known = state.mark.is_some() || (log.has_state && !log.slots_doubtful);
-        if !log.is_stateless || is_mark_known || state.first <= 1 {
+        let is_mark_known = state.mark.is_some() || (log.has_state() && !log.slots_doubtful);
+        if !log.is_stateless() || is_mark_known || state.first <= 1 {
             return Ok(());
         }
         let source = LogSource { fs, store: self, log };

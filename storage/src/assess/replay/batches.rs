@@ -3,7 +3,7 @@
 use super::SegmentReplay;
 use crate::{
     assess::{
-        AssessedLog, Request,
+        Request,
         chain::Writers,
         defect::{Defect, Scope},
         finding::{Code, Finding},
@@ -11,6 +11,7 @@ use crate::{
         ledger::{EntryLocation, Origin},
         records::{Batch, FaultyPayload, Record},
         site::Site,
+        standing::{Health, Start},
     },
     batch::{
         Class, PAGE,
@@ -133,15 +134,15 @@ impl SegmentReplay<'_> {
                 }
             }
             log.commit_seen = log.commit_seen.max(state.hard_state.commit);
-            if !log.is_marked_corrupt {
+            if !log.is_marked_corrupt() {
                 log.expect_loss_in(gap);
-                if !log.has_state {
+                if !log.has_state() {
                     log.ledger.lower_start_to(state.first);
                 }
                 let _ = log.ledger.reconcile(&state);
             }
             log.initial = state;
-            log.has_state = true;
+            log.start = Start::Recorded;
             log.lose_slot(segment, offset, Class::Promise);
             self.has_state = Some(true);
             self.hidden.any = true;
@@ -194,10 +195,11 @@ impl SegmentReplay<'_> {
             let term = hard_state.term_and_vote.map_or(0, |(term, _)| term);
             let log = self.log(*number);
             log.ledger.confirm_term(term);
-            let is_in_doubt = log.corruption.is_some() && !log.is_marked_corrupt;
-            if is_in_doubt && !bad_slots.contains(number) {
+            if let Health::Damaged(damage) = &mut log.health
+                && !bad_slots.contains(number)
+            {
                 // The marker repeats the `Promise` slots whose values were corrupt.
-                log.has_only_ordered_losses = true;
+                damage.lost_slots = Class::Ordered;
             }
         }
         for number in &summary.destroyed {
@@ -224,7 +226,7 @@ impl SegmentReplay<'_> {
             log.check_link(batch.seq, *link, gap);
         }
         log.last_write_seq = Some(batch.last_seq);
-        if is_new_write && !log.is_marked_corrupt {
+        if is_new_write && !log.is_marked_corrupt() {
             // A corrupt group cannot be written to.
             log.unmarked_in = Some(segment);
         }
@@ -287,14 +289,16 @@ impl SegmentReplay<'_> {
         let segment = self.header.id;
         let mut run = record.run();
         let Request { codec, is_summary, .. } = self.request;
-        let AssessedLog { ledger, is_marked_corrupt, .. } = self.log(record.number());
+        let log = self.log(record.number());
+        let is_marked_corrupt = log.is_marked_corrupt();
+        let ledger = &mut log.ledger;
         // The background worker rewrites the entries that a corrupt group had before the damage,
         // even those that the group replaced in batches after the damage. Ignore the rewritten
         // copies of the replaced entries.
-        if *is_marked_corrupt && let Some(replaced) = ledger.replaced_from {
+        if is_marked_corrupt && let Some(replaced) = ledger.replaced_from {
             run.count = run.count.min(replaced.saturating_sub(run.first.index));
         }
-        if *is_marked_corrupt && run.count > 0 {
+        if is_marked_corrupt && run.count > 0 {
             ledger.distrust_moved(&run);
         }
         match *record {
@@ -309,7 +313,7 @@ impl SegmentReplay<'_> {
                 );
             }
         }
-        if !*is_marked_corrupt {
+        if !is_marked_corrupt {
             ledger.confirm_rewritten(&run);
         }
         if is_summary {

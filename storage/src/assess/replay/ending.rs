@@ -14,11 +14,15 @@ use crate::{
         effect::{CauseEvidence, hidden_by, tail_loss},
         group::HiddenHardState,
         records::SegmentScan,
+        standing::{Damage, InNewest},
     },
-    batch::groups::{
-        GroupNumber,
-        attribution::{GapAttribution, GapImpact, LostRange},
-        corruption::GroupCorruption,
+    batch::{
+        Class,
+        groups::{
+            GroupNumber,
+            attribution::{GapAttribution, GapImpact, LostRange},
+            corruption::GroupCorruption,
+        },
     },
     error::Reason,
     hard_state::data_loss::DataLoss,
@@ -94,7 +98,13 @@ impl SegmentReplay<'_> {
             newest.copy_to(&mut log.ledger.state);
         }
         let is_listed = self.rows_read.contains(&number) || self.created.contains(&number);
-        log.is_current = self.store.ending.is_some() && (is_listed || number != 0 && !self.has_gap);
+        log.in_newest = if !records_writers && self.has_state != Some(true) {
+            InNewest::StateLost
+        } else if self.store.ending.is_some() && (is_listed || number != 0 && !self.has_gap) {
+            InNewest::Current
+        } else {
+            InNewest::Unknown
+        };
         let mut tail = tail_loss(ending, latest, number, log.last_write_seq.unwrap_or(ending.seq));
         if records_writers {
             let may_have_written = self.attribute_damage(log, attribution, chain);
@@ -107,7 +117,6 @@ impl SegmentReplay<'_> {
             }
         } else {
             log.hidden = self.hidden;
-            log.is_stateless = self.has_state != Some(true);
             if self.store.is_newest_lost {
                 // This segment is not the end of the log.
                 tail = None;
@@ -138,15 +147,15 @@ impl SegmentReplay<'_> {
         let impact = attribution.impact_on(log.number);
         // If an earlier open marked the group as corrupt, it stopped replaying the group at the
         // damage, so the group's last batches may be gone.
-        let mut is_end_lost = log.is_marked_corrupt;
+        let mut is_end_lost = log.is_marked_corrupt();
         match impact {
             GapImpact::Affected(gap) | GapImpact::Unknown(gap) if may_hide_vote => {
-                log.corruption = Some(GroupCorruption::of_gap(&gap));
+                log.health.replace_cause(GroupCorruption::of_gap(&gap));
                 is_end_lost = true;
             }
             GapImpact::Affected(LostRange { segment, from: offset, .. }) => {
-                let reason = if log.has_state { Reason::MissingBatch } else { Reason::State };
-                log.corruption.get_or_insert(GroupCorruption { segment, offset, reason });
+                let reason = if log.has_state() { Reason::MissingBatch } else { Reason::State };
+                log.health.add_cause(GroupCorruption { segment, offset, reason });
                 is_end_lost |= unattributed.is_some();
             }
             GapImpact::Unknown(_) | GapImpact::Unaffected => {}
@@ -160,16 +169,20 @@ impl SegmentReplay<'_> {
             && log.unmarked_in != Some(newest);
         if may_hide_mark && let Some(offset) = self.state_gap {
             // A repair stores this cause, from which the next one infers the same doubt.
-            log.corruption =
-                Some(GroupCorruption { segment: newest, offset, reason: Reason::State });
+            log.health.replace_cause(GroupCorruption {
+                segment: newest,
+                offset,
+                reason: Reason::State,
+            });
         }
-        if let Some(GroupCorruption { segment, reason, .. }) = log.corruption {
+        if let Some(Damage { cause, lost_slots }) = log.health.damage() {
+            let GroupCorruption { segment, reason, .. } = cause;
             log.hidden = hidden_by(CauseEvidence {
                 reason,
                 is_attributed: segment == self.header.id && !is_end_lost,
                 is_in_chain: chain.contains(&segment),
                 may_hide_cause: log.unmarked_in < Some(segment),
-                is_ordered: log.has_only_ordered_losses,
+                is_ordered: lost_slots == Class::Ordered,
             });
             log.slots_doubtful = true;
         }

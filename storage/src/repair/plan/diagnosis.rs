@@ -102,7 +102,7 @@ impl DamagedGroups {
         found.unusable.extend(store.newly_corrupt.keys());
         for (&number, log) in &store.logs {
             let cause = store.newly_corrupt.get(&number);
-            if log.corruption.is_some() || cause.is_some_and(GroupCorruption::is_permanent) {
+            if log.corruption().is_some() || cause.is_some_and(GroupCorruption::is_permanent) {
                 found.unrecorded.insert(number);
             } else if log.ledger.has_missing() || log.ledger.is_uncertain() {
                 found.broken.insert(number);
@@ -110,7 +110,7 @@ impl DamagedGroups {
         }
         found.unusable.extend(&found.unrecorded);
         found.broken.extend(&found.unusable);
-        found.unrecorded.retain(|n| store.logs.get(n).is_some_and(|log| !log.is_marked_corrupt));
+        found.unrecorded.retain(|n| store.logs.get(n).is_some_and(|log| !log.is_marked_corrupt()));
         found
     }
 

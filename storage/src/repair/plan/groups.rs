@@ -59,7 +59,7 @@ fn plan_without_loss(planner: &LogPlanner<'_>) -> Result<Result<LogPlan, Obstacl
     let is_shortened = next < log.ledger.state.next && rebuilt.replaced_from.is_none();
     Ok(if rebuilt.vows_doubtful {
         Err(Obstacle::VoteMayBeLost)
-    } else if !log.has_state {
+    } else if !log.has_state() {
         Err(Obstacle::StateLost)
     } else if planner.theirs.is_none() {
         Err(Obstacle::NotInReplica)

@@ -410,7 +410,7 @@ impl LogPlanner<'_> {
         self.choose_snapshot(&mut plan)?;
         // If no State survives, only a snapshot or a trim explains why the log starts this late.
         let is_start_unexplained =
-            !log.has_state && first > 1 && plan.state.mark.is_none() && plan.state.prev.is_none();
+            !log.has_state() && first > 1 && plan.state.mark.is_none() && plan.state.prev.is_none();
         if is_start_unexplained && self.peer_slots.is_none() {
             plan.trimmed = Some(self.loss(1, Some(first - 1)));
         }
@@ -459,7 +459,7 @@ impl LogPlanner<'_> {
     /// caller does not record that itself. State repeats the slots of all older segments.
     fn has_unreported_stale_slots(&self) -> bool {
         let LogSource { store, log, .. } = self.ours;
-        let damaged = log.lost_in.max(log.corruption.map(|cause| cause.segment));
+        let damaged = log.lost_in.max(log.corruption().map(|cause| cause.segment));
         damaged == Some(store.newest().header.id)
             && self
                 .peer_slots
@@ -500,7 +500,7 @@ impl LogPlanner<'_> {
         }
         let dropped = plan.loss.map(|loss| loss.first);
         let mut all = vec![state.maybe_lost, dropped, plan.unproven];
-        let may_be_unrecorded = ours.is_stateless
+        let may_be_unrecorded = ours.is_stateless()
             || (self.peer_slots.is_none() && (plan.vows_doubtful || plan.slots_doubtful));
         if may_be_unrecorded {
             // A lost State may have recorded an earlier `maybe_lost`.
@@ -524,11 +524,11 @@ impl LogPlanner<'_> {
             state.mark_vote_in_doubt(codec, log_id)?;
         }
         // The ledger ignores the slots in the rows that follow a group's corruption.
-        if ours.is_marked_corrupt && ours.initial.is_ordered_loss_slot_marked(codec, log_id) {
+        if ours.is_marked_corrupt() && ours.initial.is_ordered_loss_slot_marked(codec, log_id) {
             state.mark_ordered_loss_slot(codec, log_id)?;
             state.record_loss(DataLoss::Vote);
         }
-        plan.vows_doubtful |= ours.is_marked_corrupt && state.loss == Some(DataLoss::Vote);
+        plan.vows_doubtful |= ours.is_marked_corrupt() && state.loss == Some(DataLoss::Vote);
         Ok(())
     }
 }

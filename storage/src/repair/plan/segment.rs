@@ -172,7 +172,8 @@ fn unchanged_row(store: &Assessment, log: &AssessedLog) -> Result<StateRow<LogSt
     }
     GroupHardState::of(&latest).copy_to(&mut state);
     state.copy_losses_from(&latest);
-    let AssessedLog { number, key, initial_write_seq: last_write_seq, corruption, .. } = *log;
+    let AssessedLog { number, key, initial_write_seq: last_write_seq, .. } = *log;
+    let corruption = log.corruption();
     Ok(StateRow { number, key: key.unwrap_or(0), last_write_seq, corruption, state })
 }
 

@@ -19,7 +19,7 @@ use crate::{
 
 /// Replaces the log of each group that State records as corrupt, if its files were preserved.
 pub(super) fn reassess(fs: &dyn Fs, names: &Inventory, store: &mut Assessment) -> Result<()> {
-    if !store.logs.values().any(|log| log.is_marked_corrupt) {
+    if !store.logs.values().any(|log| log.is_marked_corrupt()) {
         return Ok(());
     }
     for state in Preserved::all(fs)? {
@@ -31,10 +31,10 @@ pub(super) fn reassess(fs: &dyn Fs, names: &Inventory, store: &mut Assessment) -
             sealed_lens: lens.collect(),
             appends: then.appends.clone(),
         });
-        for log in store.logs.values_mut().filter(|log| log.is_marked_corrupt) {
+        for log in store.logs.values_mut().filter(|log| log.is_marked_corrupt()) {
             let hard_state = log.ledger.state.hard_state;
             if then.log_id == store.log_id
-                && log.corruption.is_some_and(|cause| state.describes(log.number, &cause))
+                && log.corruption().is_some_and(|cause| state.describes(log.number, &cause))
                 && let Some(mut earlier) = then.logs.remove(&log.number)
                 && earlier.ledger.state.hard_state.same_promise(&hard_state)
             {
@@ -60,9 +60,6 @@ fn adopt(log: &mut AssessedLog, mut earlier: AssessedLog) {
     GroupHardState::of(&log.ledger.state).copy_to(state);
     state.maybe_lost = state.maybe_lost.into_iter().chain(log.initial.maybe_lost).min();
     state.loss = state.loss.max(log.initial.loss);
-    earlier.initial = std::mem::take(&mut log.initial);
-    earlier.initial_write_seq = log.initial_write_seq;
-    earlier.corruption = log.corruption;
-    earlier.is_marked_corrupt = true;
+    earlier.take_place_of(log);
     *log = earlier;
 }

@@ -77,7 +77,7 @@ impl LogPlanner<'_> {
             log.ledger.state.prev = mark.map(|mark| mark.id);
         }
         log.ledger.state.mark = mark;
-        if !log.has_state {
+        if !log.has_state() {
             log.restore_prev();
         }
         let mut plan = self.with_log(&log).plan()?;

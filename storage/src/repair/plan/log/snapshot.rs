@@ -114,7 +114,7 @@ impl LogPlanner<'_> {
             None => true,
         };
         // Unless a batch is lost, the log itself shows that it never marked the file.
-        let may_be_marked = log.slots_doubtful || log.has_indexed_loss || !log.has_state;
+        let may_be_marked = log.slots_doubtful || log.has_indexed_loss || !log.has_state();
         log.ledger.may_have_held(id)
             && !self.is_truncated(id)
             && (may_be_marked && is_shown_locally

@@ -31,7 +31,7 @@ impl LogPlanner<'_> {
         }
         let mut trimmed = None;
         let oldest = self.ours.store.segments.first().map_or(0, |oldest| oldest.header.id);
-        if own.trimmed.is_some() && !log.has_state && replica.first <= own.state.first {
+        if own.trimmed.is_some() && !log.has_state() && replica.first <= own.state.first {
             // The start is only inferred. Lost batches may have held entries before the replica's.
             trimmed = log.lost_in.map(|_| self.loss(1, Some(prev.index)));
             log.ledger.lower_start_to(replica.first);
