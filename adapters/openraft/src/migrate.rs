@@ -15,8 +15,8 @@ use crate::{
     error::Error,
 };
 
-/// Entries read from the source at a time.
-const CHUNK_ENTRY_COUNT: u64 = 64;
+/// The payload bytes after which the entries that were read are written.
+const CHUNK_LEN: usize = 256 << 10;
 
 pub(crate) type Result<T> = std::result::Result<T, MigrationError>;
 
@@ -32,6 +32,9 @@ pub(crate) struct SourceState {
 pub(crate) struct Copier<'a> {
     copy: LogCopy<'a>,
     state: SourceState,
+    /// The entries that are read but not written, and the bytes of their payloads.
+    chunk: Vec<Entry>,
+    chunk_len: usize,
 }
 
 impl<'a> Copier<'a> {
@@ -46,23 +49,36 @@ impl<'a> Copier<'a> {
         }
         batch.save_meta(COMMITTED, Class::Ordered, codec::encode_id(state.committed));
         copy.log().write(&batch)?;
-        Ok(Self { copy, state })
+        Ok(Self { copy, state, chunk: Vec::new(), chunk_len: 0 })
     }
 
-    /// The entries to read next, or `None` once all are copied.
+    /// The entries to read next, or `None` once all are copied. A source cannot be asked for a
+    /// number of bytes, and any entry may be large, so they are read one at a time.
     pub(crate) fn next_range(&mut self) -> Option<Range<Index>> {
-        let next = self.copy.log().next_log_index();
+        let next = self.copy.log().next_log_index().saturating_add(self.chunk.len() as u64);
         let end = self.state.last?.index.saturating_add(1);
-        (next < end).then(|| next..end.min(next.saturating_add(CHUNK_ENTRY_COUNT)))
+        // The first read must find the start of the log, at index 0 or 1.
+        (next < end).then(|| next..end.min(next.max(1) + 1))
     }
 
     pub(crate) fn append(&mut self, entries: impl Iterator<Item = Result<Entry>>) -> Result<()> {
         let entries = entries.collect::<Result<Vec<_>>>()?;
         // openraft starts a log at index 0, but its storage interface also permits index 1.
-        if self.copy.log().next_log_index() == 0 && entries.first().map(Entry::index) == Some(1) {
+        let is_first = self.copy.log().next_log_index() == 0 && self.chunk.is_empty();
+        if is_first && entries.first().map(Entry::index) == Some(1) {
             self.copy.log().reset(1, None)?;
         }
-        self.copy.append(&entries)
+        if let Some(missing) = self.next_range().filter(|_| entries.is_empty()) {
+            return Err(source_error(format!("entry {} is missing", missing.start)));
+        }
+        self.chunk_len += entries.iter().map(|entry| entry.payload.len()).sum::<usize>();
+        self.chunk.extend(entries);
+        if self.chunk_len >= CHUNK_LEN || self.next_range().is_none() {
+            self.copy.append(&self.chunk)?;
+            self.chunk.clear();
+            self.chunk_len = 0;
+        }
+        Ok(())
     }
 
     /// Completes the copy. `state` is that of the source now, which must not have changed.

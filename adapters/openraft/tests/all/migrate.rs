@@ -1,6 +1,12 @@
 //! Migration from stores in redb, and from one codec to another.
 
-use std::{fs, io::Result, ops::RangeBounds, path::Path, sync::Arc};
+use std::{
+    fs,
+    io::Result,
+    ops::{Bound, RangeBounds},
+    path::Path,
+    sync::Arc,
+};
 
 use hardlog::{Log, Options};
 use hardlog_openraft::{MessagePack, v0_9, v0_10};
@@ -53,6 +59,10 @@ impl RaftLogReader<C> for RedbLog {
         &mut self,
         range: R,
     ) -> Result<Vec<EntryOf<C>>> {
+        if let Bound::Excluded(end) = range.end_bound() {
+            let count = (0..*end).filter(|index| range.contains(index)).count();
+            assert!(count <= 2, "a read of {count} large entries could exhaust the memory");
+        }
         let rows = self.db.begin_read().unwrap().open_table(LOG).unwrap().range(range).unwrap();
         rows.map(|row| Ok(serde_json::from_slice(&row.unwrap().1.value())?)).collect()
     }
