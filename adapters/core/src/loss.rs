@@ -2,7 +2,10 @@
 
 use hardlog::{DataLoss, Log, LogReader};
 
-use crate::recovery::RECOVERY_SLOT;
+/// The metadata slot that is non-empty while a node is recovering. Unlike `maybe_lost`, it is not
+/// cleared by a trim. It exists from a node's first start, so that an open or a repair can record a
+/// lost vote in it.
+pub const RECOVERY_SLOT: u64 = u64::MAX;
 
 /// What a log may have lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -32,11 +32,7 @@ use std::{
 use hardlog::{Batch, Class, Log};
 
 use crate::loss::Loss;
-
-/// The metadata slot that is non-empty while a node is recovering. Unlike `maybe_lost`, it is not
-/// cleared by a trim. It exists from a node's first start, so that an open or a repair can record a
-/// lost vote in it.
-pub const RECOVERY_SLOT: u64 = u64::MAX;
+pub use crate::loss::RECOVERY_SLOT;
 
 /// The value of [`RECOVERY_SLOT`] if the end of the log may be lost.
 pub(crate) const TAIL_LOST: &[u8] = &[1];

@@ -22,6 +22,7 @@ use serde::{
     de::{DeserializeOwned, IgnoredAny},
 };
 
+pub use crate::error::BoxError;
 use crate::error::{Error, ValueKind};
 
 /// `Log::large_batch_max` if the application has not set `batch_max`.
@@ -69,9 +70,6 @@ pub trait Codec<T>: Send + Sync + 'static {
         Self::decode(bytes)
     }
 }
-
-/// The error type of a codec.
-pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The recommended codec: MessagePack with field and variant names.
 ///

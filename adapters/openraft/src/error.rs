@@ -7,7 +7,10 @@ use std::io;
 
 use hardlog::Index;
 
-use crate::{codec::BoxError, digest::SnapshotDigest};
+use crate::digest::SnapshotDigest;
+
+/// The error type of a codec.
+pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// An error from a log store, a state machine or a `Node`.
 #[derive(Debug, thiserror::Error)]

@@ -80,8 +80,8 @@ pub use protobuf;
 pub use shared::SharedStorage;
 /// The logging library of raft-rs, for the logger that [`Node::new`] takes.
 pub use slog;
-pub use snapshot::SnapshotData;
-pub use storage::{CONF_STATE_SLOT, LogStorage};
+pub use storage::LogStorage;
 /// The version of raft-rs that this adapter supports.
 pub use tikv_raft as raft;
+pub use view::{CONF_STATE_SLOT, SnapshotData};
 pub use write::Update;

@@ -7,10 +7,7 @@ use hardlog::{Batch, Class, Index, Ticket};
 use tikv_raft::eraftpb::ConfState;
 
 use crate::{
-    convert,
-    error::Result,
-    storage::{CONF_STATE_SLOT, LogStorage},
-    write::raise_commit,
+    convert, error::Result, storage::LogStorage, view::CONF_STATE_SLOT, write::raise_commit,
 };
 
 impl LogStorage {

@@ -14,7 +14,7 @@ use tikv_raft::{
     eraftpb::{ConfState, Snapshot},
 };
 
-use crate::{convert, storage::CONF_STATE_SLOT};
+use crate::{convert, view::CONF_STATE_SLOT};
 
 /// Limits of one read from the source.
 const CHUNK_LEN: u64 = 4 << 20;

@@ -24,35 +24,13 @@ use tikv_raft::{
 use crate::{
     convert,
     error::{Error, Result},
-    storage::{CONF_STATE_SLOT, LogStorage},
-    view::View,
+    storage::LogStorage,
+    view::{CONF_STATE_SLOT, SnapshotData, View},
     write::{Installed, Update, raise_commit},
 };
 
 /// The most snapshot data that fits a protobuf message, with room for the other fields.
 const MESSAGE_DATA_MAX: u64 = (2 << 30) - (1 << 20);
-
-/// How snapshot data is transferred from the leader to a follower.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SnapshotData {
-    /// Inside raft-rs's message, which holds the whole snapshot in memory. This is the default,
-    /// with no `max`. A snapshot of 2 GiB or more can be marked, but fits no message.
-    InMessage {
-        /// The maximum snapshot size in bytes.
-        max: u64,
-    },
-    /// Outside the message, which carries only the metadata. The application reads the file and its
-    /// `offer` from `SnapshotStore::open` on the leader, and writes it with
-    /// `SnapshotStore::receive` on the follower. It steps the message only after the receiver's
-    /// `commit`.
-    Aside,
-}
-
-impl Default for SnapshotData {
-    fn default() -> Self {
-        Self::InMessage { max: u64::MAX }
-    }
-}
 
 impl LogStorage {
     /// Starts a snapshot of the state machine as of `index`, with the membership `members` at that

@@ -21,13 +21,8 @@ use tikv_raft::{
 use crate::{
     convert,
     error::{Error, Result},
-    snapshot::SnapshotData,
-    view::View,
+    view::{CONF_STATE_SLOT, SnapshotData, View},
 };
-
-/// The metadata slot of the log that holds the membership. The adapter also uses
-/// [`RECOVERY_SLOT`](crate::RECOVERY_SLOT), which leaves 14 slots to the application.
-pub const CONF_STATE_SLOT: u64 = 1;
 
 /// A log that implements raft-rs's `Storage`.
 ///

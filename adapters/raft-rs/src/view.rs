@@ -22,13 +22,37 @@ use crate::{
     convert,
     error::{Error, Result},
     offers::Offers,
-    snapshot::SnapshotData,
-    storage::CONF_STATE_SLOT,
 };
 
 /// How long a read that raft-rs cannot postpone waits for file descriptors or memory.
 const SHORTAGE_WAIT_MAX: Duration = Duration::from_secs(10);
 const SHORTAGE_PAUSE: Duration = Duration::from_millis(10);
+
+/// The metadata slot of the log that holds the membership. The adapter also uses
+/// [`RECOVERY_SLOT`](crate::RECOVERY_SLOT), which leaves 14 slots to the application.
+pub const CONF_STATE_SLOT: u64 = 1;
+
+/// How snapshot data is transferred from the leader to a follower.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SnapshotData {
+    /// Inside raft-rs's message, which holds the whole snapshot in memory. This is the default,
+    /// with no `max`. A snapshot of 2 GiB or more can be marked, but fits no message.
+    InMessage {
+        /// The maximum snapshot size in bytes.
+        max: u64,
+    },
+    /// Outside the message, which carries only the metadata. The application reads the file and its
+    /// `offer` from `SnapshotStore::open` on the leader, and writes it with
+    /// `SnapshotStore::receive` on the follower. It steps the message only after the receiver's
+    /// `commit`.
+    Aside,
+}
+
+impl Default for SnapshotData {
+    fn default() -> Self {
+        Self::InMessage { max: u64::MAX }
+    }
+}
 
 /// Clones share the state of snapshot transfers.
 #[derive(Clone, Debug)]

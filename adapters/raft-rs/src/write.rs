@@ -28,7 +28,8 @@ use tikv_raft::{
 use crate::{
     RECOVERY_SLOT, convert,
     error::{Error, Result},
-    storage::{CONF_STATE_SLOT, LogStorage},
+    storage::LogStorage,
+    view::CONF_STATE_SLOT,
 };
 
 const RESERVED_SLOTS: [u64; 2] = [CONF_STATE_SLOT, RECOVERY_SLOT];

@@ -1,9 +1,13 @@
 //! Checks the layering of `storage/src`. Each top-level module is a layer, and may use only itself
-//! and lower layers.
+//! and lower layers. Neither there nor in the adapters may sibling files import each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Source, assert_none, sources};
+
+const ENGINE: &str = "storage/src/";
+const ADAPTERS: [&str; 3] =
+    ["adapters/core/src/", "adapters/openraft/src/", "adapters/raft-rs/src/"];
 
 /// All layers, lowest first.
 const LAYERS: [&str; 27] = [
@@ -40,18 +44,23 @@ const INDEPENDENT: [&str; 2] = ["stream", "group"];
 
 #[test]
 fn modules_use_only_lower_layers() {
-    let found = Imports::of(&sources()).upward();
+    let found = Imports::of(&sources(), ENGINE).upward();
     let violation = |(file, layer)| format!("{file}: may not use the layer `{layer}`");
     assert_none(found.into_iter().map(violation).collect());
 }
 
 #[test]
 fn sibling_modules_have_no_import_cycles() {
-    let found = Imports::of(&sources()).cycles();
-    assert_none(found.iter().map(|file| format!("{file}: is in an import cycle")).collect());
+    let all = sources();
+    for root in [ENGINE].into_iter().chain(ADAPTERS) {
+        let imports = Imports::of(&all, root);
+        assert!(!imports.files.is_empty(), "{root} has no modules");
+        let violation = |file| format!("{root}{file}: is in an import cycle");
+        assert_none(imports.cycles().into_iter().map(violation).collect());
+    }
 }
 
-/// The import graph of the engine's modules.
+/// The import graph of a crate's modules.
 struct Imports {
     /// The file of each module.
     files: BTreeMap<String, String>,
@@ -59,28 +68,35 @@ struct Imports {
 }
 
 impl Imports {
-    fn of(all: &[Source]) -> Self {
-        let engine = || all.iter().filter(|file| file.is_engine()).filter_map(module);
-        let files = engine().map(|(path, file)| (path, file.path["storage/src/".len()..].into()));
+    /// `root` is the crate's source directory.
+    fn of(all: &[Source], root: &str) -> Self {
+        let modules =
+            || all.iter().filter(|file| !file.is_test()).filter_map(|file| module(file, root));
+        let files = modules().map(|(path, file)| (path, file.path[root.len()..].into()));
         let files: BTreeMap<String, String> = files.collect();
-        let root = all.iter().find(|file| file.path == "storage/src/lib.rs");
-        let exports = root.map_or_else(Vec::new, |root| paths(root, "pub use "));
-        let named = engine().map(|(path, file)| {
-            let parent = path.rsplit_once("::").map_or("", |(parent, _)| parent);
+        let lib = all.iter().find(|file| file.path == format!("{root}lib.rs"));
+        let exports = lib.map_or_else(Vec::new, |lib| paths(lib, "pub use "));
+        let named = modules().map(|(path, file)| {
+            // In a top-level file, only an inline module uses `super`.
+            let parent = path.rsplit_once("::").map_or(&*path, |(parent, _)| parent);
             let relative =
                 paths(file, "super::").into_iter().map(|name| format!("{parent}::{name}"));
-            let named = paths(file, "crate::").into_iter().chain(relative).map(|name| {
+            let named = paths(file, "crate::").into_iter().chain(relative).filter_map(|name| {
                 // Resolve re-exports: `crate::Entry` is `crate::entry::Entry`.
                 let export = exports.iter().find(|export| {
                     let (_, last) = export.rsplit_once("::").unwrap_or_default();
                     name.split("::").next() == Some(last)
                 });
                 let mut module = export.unwrap_or(&name).as_str();
+                if export.is_some() && !files.contains_key(layer(module)) {
+                    // It is an item of another crate.
+                    return None;
+                }
                 while !files.contains_key(module) {
                     module = module.rsplit_once("::").unwrap_or_default().0;
                     assert!(!module.is_empty(), "{}: cannot resolve crate::{name}", file.path);
                 }
-                module.to_owned()
+                Some(module.to_owned())
             });
             let named = named.collect();
             (path, named)
@@ -104,7 +120,7 @@ impl Imports {
         upward.map(|(from, to)| (self.files[from].clone(), layer(to).to_owned())).collect()
     }
 
-    /// Returns the files in import cycles within a layer, ignoring parent and child imports.
+    /// Returns the files in import cycles, ignoring parent and child imports.
     fn cycles(&self) -> BTreeSet<String> {
         let within = |inner: &str, outer: &str| {
             let rest = inner.strip_prefix(outer);
@@ -113,7 +129,7 @@ impl Imports {
         let next = |from: &String| {
             let named = self.named.get(from).into_iter().flatten();
             let is_related = |to: &str| within(to, from) || within(from, to);
-            let next = named.filter(|to| layer(to) == layer(from) && !is_related(to));
+            let next = named.filter(|to| !is_related(to));
             next.cloned().collect::<Vec<_>>()
         };
         let in_cycle = |start: &&String| {
@@ -130,8 +146,8 @@ impl Imports {
 }
 
 /// Returns a file's module path, or `None` for the crate root and the format examples.
-fn module(file: &Source) -> Option<(String, &Source)> {
-    let path = file.path.strip_prefix("storage/src/")?.strip_suffix(".rs")?;
+fn module<'a>(file: &'a Source, root: &str) -> Option<(String, &'a Source)> {
+    let path = file.path.strip_prefix(root)?.strip_suffix(".rs")?;
     let path = path.strip_suffix("/mod").unwrap_or(path);
     let is_part = !["lib", "format_examples"].contains(&path);
     is_part.then(|| (path.replace('/', "::"), file))
@@ -181,7 +197,7 @@ mod tests {
             path: format!("storage/src/{path}"),
             text: (*text).to_owned(),
         };
-        Imports::of(&files.iter().map(file).collect::<Vec<_>>())
+        Imports::of(&files.iter().map(file).collect::<Vec<_>>(), ENGINE)
     }
 
     #[test]
@@ -210,5 +226,8 @@ mod tests {
         let parent = ("write/mod.rs", "use crate::write::a::A;");
         assert_eq!(uses(&[parent, a, b("use crate::write::{Wal, a::A};")]).cycles().len(), 2);
         assert_eq!(uses(&[parent, a, b("use crate::write::Wal;")]).cycles().len(), 0);
+        let lib = ("lib.rs", "pub use a::A;\npub use other_crate::C;");
+        let top_level = [lib, ("a.rs", "use crate::{C, b::B};"), ("b.rs", "use crate::A;")];
+        assert_eq!(uses(&top_level).cycles().len(), 2);
     }
 }
