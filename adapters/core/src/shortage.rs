@@ -29,6 +29,8 @@ struct State {
     limit: Option<Duration>,
     is_stopped: bool,
     waiting_count: usize,
+    /// How many of the waiting calls write to the log.
+    writing_count: usize,
     /// The latest error of a waiting call.
     cause: String,
 }
@@ -40,13 +42,20 @@ pub struct Wait {
     /// The sum of the pauses and of the counted attempts, to which the limit applies. The caller's
     /// clock may be simulated.
     paused: Duration,
+    is_write: bool,
 }
 
 impl Shortages {
     /// A call of the store of `log` waits for `limit`, or forever for `None`.
     #[must_use]
     pub fn new(log: LogId, limit: Option<Duration>) -> Arc<Self> {
-        let state = State { limit, is_stopped: false, waiting_count: 0, cause: String::new() };
+        let state = State {
+            limit,
+            is_stopped: false,
+            waiting_count: 0,
+            writing_count: 0,
+            cause: String::new(),
+        };
         Arc::new(Self { log, state: Mutex::new(state) })
     }
 
@@ -75,7 +84,19 @@ impl Shortages {
     /// Begins the attempts of a call.
     #[must_use]
     pub fn wait(self: &Arc<Self>) -> Wait {
-        Wait { shortages: Arc::clone(self), paused: Duration::ZERO }
+        Wait { shortages: Arc::clone(self), paused: Duration::ZERO, is_write: false }
+    }
+
+    /// As [`Self::wait`], for a call that writes or syncs the log.
+    #[must_use]
+    pub fn write_wait(self: &Arc<Self>) -> Wait {
+        Wait { shortages: Arc::clone(self), paused: Duration::ZERO, is_write: true }
+    }
+
+    /// As [`Self::cause`], but only while a [write](Self::write_wait) is waiting.
+    pub fn write_cause(&self) -> Option<String> {
+        let state = self.state();
+        (state.writing_count > 0).then(|| state.cause.clone())
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -100,6 +121,7 @@ impl Wait {
         state.cause = error.to_string();
         if !self.is_waiting() {
             state.waiting_count += 1;
+            state.writing_count += usize::from(self.is_write);
             drop(state);
             tracing::warn!(
                 %log,
@@ -161,7 +183,9 @@ impl Wait {
 impl Drop for Wait {
     fn drop(&mut self) {
         if self.is_waiting() {
-            self.shortages.state().waiting_count -= 1;
+            let mut state = self.shortages.state();
+            state.waiting_count -= 1;
+            state.writing_count -= usize::from(self.is_write);
         }
     }
 }

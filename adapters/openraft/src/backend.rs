@@ -1,31 +1,32 @@
 //! The version-independent storage backend, shared by a node's log store and state machine.
 //!
 //! `v0_10` and `v0_9` convert openraft's types to entry ids and bytes, and call [`Backend`]. This
-//! file contains the write path. The submodules handle reads, syncs, the committed id, deferred
+//! file orders the writes. The submodules handle appends, reads, syncs, the committed id, deferred
 //! purges, snapshots and closing.
 //!
 //! INVARIANT: all writes go to one log in call order, so a write is never durable without the
-//! earlier ones. Votes and appends therefore need no sync between them. `committed` describes the
-//! one exception.
+//! earlier ones. Votes and appends therefore need no sync between them. Only during a shortage can
+//! a write overtake the committed id, or a purge, a snapshot mark or an application's slot overtake
+//! queued entries, because it may be the one that frees the disk.
 //!
 //! INVARIANT: only the `Log` is locked during I/O. The async functions lock it on a worker, and
 //! take what they need to know from its reader, which never waits for the disk.
 
+mod admission;
+mod append;
 mod close;
 mod committed;
 mod durable;
 #[cfg(feature = "v0_10")]
 mod offers;
 mod purge;
+mod queue;
 mod read;
 mod snapshots;
 
-use std::{
-    io,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+use std::sync::{
+    Arc, Mutex, MutexGuard, PoisonError,
+    atomic::{AtomicBool, Ordering},
 };
 
 use hardlog::{
@@ -33,14 +34,16 @@ use hardlog::{
     types::FaultyEntry,
 };
 use hardlog_adapter_core::{
-    append_any_size,
     loss::Loss,
     space::{self, Space},
 };
 
 #[cfg(feature = "v0_9-plain")]
 pub(crate) use self::purge::MachineHandle;
-use self::{close::Closing, committed::UnwrittenCommit, durable::Waiters, purge::DeferredPurge};
+use self::{
+    admission::UnfinishedWrites, close::Closing, committed::UnwrittenCommit, durable::Waiters,
+    purge::DeferredPurge,
+};
 pub(crate) use self::{
     close::{Closer, OpenLog},
     read::{READ_MAX, Reader, half_open},
@@ -72,6 +75,7 @@ pub(crate) struct Backend {
     #[cfg(feature = "v0_9-plain")]
     pub(crate) incarnation: u64,
     closing: Mutex<Closing>,
+    unfinished_writes: UnfinishedWrites,
     waiters: Mutex<Waiters>,
     /// Held while waiters are told of a sync, which a worker and the log's thread may do at once.
     reporting: Mutex<()>,
@@ -100,6 +104,7 @@ impl Backend {
             #[cfg(feature = "v0_9-plain")]
             incarnation: log.incarnation(),
             closing: Mutex::default(),
+            unfinished_writes: UnfinishedWrites::default(),
             waiters: Mutex::default(),
             reporting: Mutex::default(),
             unwritten_commit: Mutex::default(),
@@ -179,56 +184,9 @@ impl Backend {
         })
     }
 
-    /// Appends entries, which are readable on return. Calls `done` once they are durable or the
-    /// sync has failed. Entries at or before the purged id are already applied and are skipped.
-    pub(crate) async fn append(
-        self: &Arc<Self>,
-        mut entries: Vec<Entry>,
-        done: impl FnOnce(io::Result<()>) + Send + 'static,
-    ) -> Result<(), Error> {
-        if let (Some(purged), _) = self.ids() {
-            entries.retain(|entry| entry.index() > purged.index);
-        }
-        if let Some(first) = entries.first().map(Entry::index) {
-            self.wait_for_purge(first).await?;
-            self.set_first_index(first).await?;
-            if !self.has_appended.swap(true, Ordering::Relaxed) {
-                self.expose_missed_purge(first).await?;
-            }
-        }
-        let mut done = Some(done);
-        let append = move |backend: &Arc<Self>, log: &mut Log| {
-            backend.write_committed(log)?;
-            let next = log.next_log_index();
-            let len = entries.iter().map(|entry| entry.payload.len() as u64).sum();
-            let appended = append_any_size(log, &entries);
-            backend.space.measure_after_write(len);
-            // The next attempt continues after the batches that this one has written.
-            let written = next..log.next_log_index();
-            entries.retain(|entry| !written.contains(&entry.index()));
-            let ticket = appended.map_err(|error| backend.space.with_needed_space(error, len))?;
-            if let Some(done) = done.take() {
-                backend.when_durable(ticket, move |result| done(result.map_err(Into::into)));
-            }
-            Ok(())
-        };
-        self.write_with(append).await?;
-        self.sync_inline().await
-    }
-
-    /// Makes a log that has never held an entry start at the index of openraft's first entry.
-    async fn set_first_index(self: &Arc<Self>, first: u64) -> Result<(), Error> {
-        let log = self.state();
-        if log.last_id().is_none() && log.next_log_index() != first {
-            let mut batch = Batch::new();
-            batch.reset(first, None);
-            self.write(batch).await?;
-        }
-        Ok(())
-    }
-
     /// Removes all entries after `last`, or all entries for `None`, and waits until that is durable.
     pub(crate) async fn truncate_after(self: &Arc<Self>, last: Option<u64>) -> Result<(), Error> {
+        self.wait_for_queue().await?;
         let (first, next) = self.reader.index_range();
         let from = last.map_or(first, |last| last.saturating_add(1)).max(first);
         if from >= next {
@@ -245,6 +203,7 @@ impl Backend {
 
     /// Saves the vote and waits until it is durable.
     pub(crate) async fn save_vote(self: &Arc<Self>, vote: Vec<u8>) -> Result<(), Error> {
+        self.wait_for_queue().await?;
         let mut batch = Batch::new();
         batch.save_meta(VOTE, Class::Promise, vote);
         let ticket = self.write(batch).await?;
@@ -261,18 +220,26 @@ impl Backend {
         self: &Arc<Self>,
         mut step: impl FnMut(&Arc<Self>, &mut Log) -> hardlog::Result<T> + Send + 'static,
     ) -> Result<T, Error> {
+        let _unfinished = self.unfinished_writes.begin();
         let backend = Arc::clone(self);
         self.runner.run(Pool::Write, move || backend.with_log(|log| step(&backend, log))).await
     }
 
-    /// Locks the log, writes the committed id, and runs `step`. Blocks on the disk.
+    /// Locks the log, writes the queued entries and the committed id, and runs `step`. Blocks on
+    /// the disk.
     pub(crate) fn with_log<T>(
         &self,
         step: impl FnOnce(&mut Log) -> hardlog::Result<T>,
     ) -> Result<T, Error> {
+        self.lock_log(|log| {
+            self.write_unwritten(log).or_else(ignore_shortage)?;
+            step(log)
+        })
+    }
+
+    fn lock_log<T>(&self, step: impl FnOnce(&mut Log) -> hardlog::Result<T>) -> Result<T, Error> {
         let shared = lock(&self.log);
         let mut log = lock(shared.as_ref().ok_or(Error::Closed)?);
-        self.write_committed(&mut log).or_else(ignore_shortage)?;
         Ok(step(&mut log)?)
     }
 }

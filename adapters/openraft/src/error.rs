@@ -150,6 +150,16 @@ pub enum Error {
          Log::acknowledge_loss if the group has no other member"
     )]
     DataLost,
+    /// A leader's request was refused, because an earlier write is still waiting. The node keeps
+    /// running, and the leader repeats the request.
+    #[error(
+        "cannot accept the leader's request while an earlier write waits: {cause}; the node \
+         continues by itself once that ends"
+    )]
+    Busy {
+        /// What the write is waiting for.
+        cause: String,
+    },
 }
 
 #[doc(hidden)]

@@ -34,7 +34,8 @@
 //! # Guarantees
 //!
 //! - `append` returns once the entries are readable, and invokes the callback once they are
-//!   durable. Concurrent appends and votes share one sync, and callbacks run in call order.
+//!   durable. Up to 512 KiB of them may still wait for their write, whose error then goes to the
+//!   callback. Concurrent appends and votes share one sync, and callbacks run in call order.
 //! - `save_vote` returns once the vote is durable. After a crash, the log never reverts to an older
 //!   vote.
 //! - A former leader does not resume its term with a committed id that a power cut may have set

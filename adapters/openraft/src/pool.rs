@@ -23,8 +23,6 @@ use hardlog::{Log, LogId};
 const THREADS_MAX: usize = 4;
 /// The time for which a thread waits for another job.
 const IDLE_TIME: Duration = Duration::from_secs(5);
-/// The time after which a job from [`Slot::submit_later`] is due.
-const DELAY: Duration = Duration::from_millis(10);
 
 static DIRECTORIES: Mutex<BTreeMap<LogId, Weak<Pools>>> = Mutex::new(BTreeMap::new());
 
@@ -96,7 +94,7 @@ impl Pools {
 
     /// Lets the calling worker of [`Pool::Write`] run `sync` directly after its current job. Returns
     /// false if other jobs are waiting, or if another worker is syncing.
-    pub(crate) fn sync_next(&self, sync: impl FnOnce() + Send + 'static) -> bool {
+    pub(crate) fn sync_next(&self, sync: impl FnOnce(SyncTurn) + Send + 'static) -> bool {
         let queue = &self.0[Pool::Write as usize];
         let mut state = queue.lock();
         if state.is_syncing || !state.jobs.is_empty() {
@@ -104,16 +102,13 @@ impl Pools {
         }
         state.is_syncing = true;
         let turn = SyncTurn(Arc::clone(queue));
-        state.jobs.push_back(Box::new(move || {
-            sync();
-            drop(turn);
-        }));
+        state.jobs.push_back(Box::new(move || sync(turn)));
         true
     }
 }
 
 /// Lets another worker sync when it is dropped, even after a panic.
-struct SyncTurn(Arc<Queue>);
+pub(crate) struct SyncTurn(Arc<Queue>);
 
 impl Drop for SyncTurn {
     fn drop(&mut self) {
@@ -131,10 +126,12 @@ impl Slot<'_> {
         }
     }
 
-    /// Like [`Self::submit`], but the job starts after [`DELAY`]. It is dropped if the pools are.
-    pub(crate) fn submit_later(mut self, job: impl FnOnce() + Send + 'static) {
-        self.state.delayed.push_back((Instant::now() + DELAY, Box::new(job)));
-        let changes_timeout = self.state.delayed.len() == 1;
+    /// Like [`Self::submit`], but the job starts after `delay`. It is dropped if the pools are.
+    pub(crate) fn submit_later(mut self, delay: Duration, job: impl FnOnce() + Send + 'static) {
+        let due = Instant::now() + delay;
+        let position = self.state.delayed.partition_point(|(other, _)| *other <= due);
+        self.state.delayed.insert(position, (due, Box::new(job)));
+        let changes_timeout = position == 0;
         drop(self.state);
         if changes_timeout {
             self.wake.notify_one();
@@ -155,13 +152,15 @@ impl Queue {
         let mut state = self.lock();
         let mut has_timed_out = false;
         loop {
-            if let Some(job) = state.jobs.pop_front() {
-                return Some(job);
-            }
             let first_due = state.delayed.front().map(|(due, _)| *due);
             let delay = first_due.map(|due| due.saturating_duration_since(Instant::now()));
             if delay == Some(Duration::ZERO) {
-                return state.delayed.pop_front().map(|(_, job)| job);
+                // It joins the other jobs, so that a busy pool cannot postpone it forever.
+                let due = state.delayed.pop_front().map(|(_, job)| job);
+                state.jobs.extend(due);
+            }
+            if let Some(job) = state.jobs.pop_front() {
+                return Some(job);
             }
             let is_last_writer = pool == Pool::Write && state.thread_count == 1;
             if state.is_closed || (has_timed_out && delay.is_none() && !is_last_writer) {

@@ -3,8 +3,8 @@
 //! INVARIANT: an async function of this crate reaches a file, or a lock that is held during I/O,
 //! only through [`Runner`].
 //!
-//! A call pauses on the async runtime's timer and not on a worker. The workers therefore remain
-//! available to the votes and purges of other groups, which can free a full disk.
+//! A call pauses on the async runtime's timer or in a pool's queue, and not on a worker. The workers
+//! therefore remain available to the votes and purges of other groups, which can free a full disk.
 
 use std::{
     sync::Arc,
@@ -17,7 +17,7 @@ use hardlog_adapter_core::shortage::{Shortages, Wait};
 
 use crate::{
     error::Error,
-    pool::{Pool, Pools},
+    pool::{Pool, Pools, SyncTurn},
 };
 
 /// How long a call waits for a shortage to end, unless the application sets another limit. A
@@ -75,7 +75,8 @@ impl Runner {
         T: Send + 'static,
         F: FnMut() -> Result<T, Error> + Send + 'static,
     {
-        let mut wait = self.shortages.wait();
+        let mut wait =
+            if pool == Pool::Write { self.shortages.write_wait() } else { self.shortages.wait() };
         loop {
             let failure = match self.attempt(pool, work).await {
                 Ok(value) => {
@@ -117,19 +118,46 @@ impl Runner {
         Ok(())
     }
 
-    /// Like [`Self::spawn`], for a write that may wait a few milliseconds.
-    pub(crate) fn spawn_later(&self, job: impl FnOnce() + Send + 'static) -> Result<(), Error> {
+    /// Like [`Self::spawn`], for a write that a worker starts after `delay`.
+    pub(crate) fn spawn_later(
+        &self,
+        delay: Duration,
+        job: impl FnOnce() + Send + 'static,
+    ) -> Result<(), Error> {
         match self.mode {
             Mode::Threads => {
-                self.pools.reserve(Pool::Write).map_err(Error::Thread)?.submit_later(job);
+                self.pools.reserve(Pool::Write).map_err(Error::Thread)?.submit_later(delay, job);
             }
             Mode::Manual | Mode::Inline => job(),
         }
         Ok(())
     }
 
+    /// Runs `retry` after a pause, for a write whose caller has returned. Returns false if the write
+    /// must fail with `error` instead.
+    pub(crate) fn retry_later(
+        &self,
+        mut wait: Wait,
+        error: &Error,
+        retry: impl FnOnce(Wait) + Send + 'static,
+    ) -> bool {
+        if !error.is_shortage() {
+            return false;
+        }
+        let Some(pause) = wait.pause_after(error) else { return false };
+        if self.mode != Mode::Threads {
+            std::thread::sleep(pause);
+        }
+        self.spawn_later(pause, move || retry(wait)).is_ok()
+    }
+
+    /// Returns early if the runtime shuts down.
+    pub(crate) async fn sleep(&self, duration: Duration) {
+        let _ = (self.timer)(duration).await;
+    }
+
     /// See [`Pools::sync_next`]. Returns false without workers.
-    pub(crate) fn sync_next(&self, sync: impl FnOnce() + Send + 'static) -> bool {
+    pub(crate) fn sync_next(&self, sync: impl FnOnce(SyncTurn) + Send + 'static) -> bool {
         self.mode == Mode::Threads && self.pools.sync_next(sync)
     }
 

@@ -73,7 +73,7 @@ impl OpenLog {
     pub(crate) fn lock(&self) -> MutexGuard<'_, Log> {
         let mut log = lock(self.0.log.as_ref().expect("taken only during drop"));
         // openraft's next write repeats this, and reports an error.
-        let _ = self.write_committed(&mut log);
+        let _ = self.write_unwritten(&mut log);
         log
     }
 
@@ -154,12 +154,12 @@ impl Backend {
         !matches!(*lock(&self.closing), Closing::Open)
     }
 
-    fn drop_log(&self) {
+    fn drop_log(self: &Arc<Self>) {
         // DURABILITY: no sync. No unsynced write has been reported as durable.
         drop(self.take_log());
     }
 
-    fn close_log(&self) {
+    fn close_log(self: &Arc<Self>) {
         // DURABILITY: syncs all writes, so that the next open finds a clean end.
         let result = self.take_log().map_or(Ok(()), Log::close).map_err(Error::Log);
         let waiting = mem::replace(&mut *lock(&self.closing), Closing::Done(result));
@@ -167,12 +167,13 @@ impl Backend {
     }
 
     /// Waits for a write in progress, and makes all later ones fail.
-    fn take_log(&self) -> Option<Log> {
-        let shared = lock(&self.log).take()?;
+    fn take_log(self: &Arc<Self>) -> Option<Log> {
+        let mut locked = lock(&self.log);
+        let shared = locked.take()?;
         let log = Arc::into_inner(shared).expect("the owner has dropped its reference");
         let mut log = log.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner);
-        // The node learns the committed id again if this fails.
-        let _ = self.write_committed(&mut log);
+        // If this fails, the queue's own job reports that, and the node relearns the committed id.
+        let _ = self.flush_queue(&mut log);
         Some(log)
     }
 }

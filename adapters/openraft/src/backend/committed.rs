@@ -3,24 +3,29 @@
 //! openraft applies no entry until `save_committed` returns, so a round trip to a worker would delay
 //! every command. The id stays in memory until the next write, or for a few milliseconds.
 //!
-//! INVARIANT: the id is written before any later entry. Only during a shortage can other writes
-//! overtake it, because a purge must be able to free the disk.
+//! INVARIANT: the id is written no earlier than its entry, and no later than the next append.
 //!
 //! DURABILITY: not synced. An older committed id is harmless unless a leader resumes its term,
 //! which `read_vote` and `Node` prevent.
 
-use std::{mem, sync::Arc};
+use std::{mem, sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use hardlog::{Class, EntryId, Log};
 
 use super::{Backend, COMMITTED, lock};
 use crate::{codec, error::Error};
 
+/// How long the id waits for an append whose batch it can share.
+const DELAY: Duration = Duration::from_millis(10);
+
+/// A value of the slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Commit(pub(super) Option<EntryId>);
+
 #[derive(Debug, Default)]
 pub(super) struct UnwrittenCommit {
     /// The new value of the slot.
-    value: Option<Bytes>,
+    value: Option<Commit>,
     /// Whether a job that will write it is queued.
     is_queued: bool,
 }
@@ -32,7 +37,7 @@ impl Backend {
             self.wait_for_purge(id.index).await?;
         }
         let mut unwritten = lock(&self.unwritten_commit);
-        unwritten.value = Some(codec::encode_id(id).into());
+        unwritten.value = Some(Commit(id));
         if mem::replace(&mut unwritten.is_queued, true) {
             return Ok(());
         }
@@ -43,7 +48,7 @@ impl Backend {
             lock(&backend.unwritten_commit).is_queued = false;
             let _ = backend.with_log(|_| Ok(()));
         };
-        if self.runner.spawn_later(job).is_err() {
+        if self.runner.spawn_later(DELAY, job).is_err() {
             lock(&self.unwritten_commit).is_queued = false;
         }
         Ok(())
@@ -53,7 +58,7 @@ impl Backend {
     #[cfg(feature = "v0_9-plain")]
     pub(crate) async fn sync_committed(self: &Arc<Self>) -> Result<(), Error> {
         let written = self.write_with(|backend, log| {
-            backend.write_committed(log)?;
+            backend.write_unwritten(log)?;
             Ok(log.written())
         });
         self.wait_durable(written.await?).await
@@ -63,23 +68,38 @@ impl Backend {
     /// then learns the committed id again from a leader.
     pub(crate) fn committed(&self) -> Result<Option<EntryId>, Error> {
         let log = self.state();
-        let unwritten = lock(&self.unwritten_commit).value.clone();
-        let Some(bytes) = unwritten.or_else(|| log.meta(COMMITTED)) else { return Ok(None) };
-        let saved = codec::decode_id(&bytes)?;
+        let saved = match (self.unwritten_commit(), log.meta(COMMITTED)) {
+            (Some(Commit(id)), _) => id,
+            (None, Some(bytes)) => codec::decode_id(&bytes)?,
+            (None, None) => return Ok(None),
+        };
         let (purged, last) = self.ids();
         if last.is_none() && !self.needs_recovery() {
             // The log has never held an entry, so it has lost none.
             return Ok(saved);
         }
         let is_purged = |id: &EntryId| purged.is_some_and(|purged| id.index <= purged.index);
-        Ok(saved.filter(|id| is_purged(id) || log.id_at(id.index).is_ok_and(|found| found == *id)))
+        Ok(saved.filter(|id| is_purged(id) || self.reader.contains(*id)))
     }
 
-    pub(super) fn write_committed(&self, log: &mut Log) -> hardlog::Result<()> {
-        let Some(value) = lock(&self.unwritten_commit).value.clone() else { return Ok(()) };
-        log.save_meta(COMMITTED, Class::Ordered, &value)?;
-        // openraft may have saved a newer id meanwhile.
-        lock(&self.unwritten_commit).value.take_if(|newest| *newest == value);
+    pub(super) fn unwritten_commit(&self) -> Option<Commit> {
+        lock(&self.unwritten_commit).value
+    }
+
+    /// Writes `commit` in a batch of its own.
+    pub(super) fn write_commit(
+        &self,
+        log: &mut Log,
+        commit: Option<Commit>,
+    ) -> hardlog::Result<()> {
+        let Some(commit) = commit else { return Ok(()) };
+        log.save_meta(COMMITTED, Class::Ordered, &codec::encode_id(commit.0))?;
+        self.mark_written(commit);
         Ok(())
+    }
+
+    pub(super) fn mark_written(&self, commit: Commit) {
+        // openraft may have saved a newer id meanwhile.
+        lock(&self.unwritten_commit).value.take_if(|newest| *newest == commit);
     }
 }

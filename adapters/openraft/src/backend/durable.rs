@@ -3,7 +3,7 @@
 //! INVARIANT: successes are reported in the order of the writes, even if a later sync succeeds
 //! while an earlier caller still pauses.
 
-use std::{collections::VecDeque, fmt, sync::Arc, thread, time::Instant};
+use std::{collections::VecDeque, fmt, sync::Arc};
 
 use futures_channel::oneshot;
 use hardlog::Ticket;
@@ -21,6 +21,7 @@ pub(super) struct Waiters(VecDeque<(Ticket, Done)>);
 impl Backend {
     /// Waits until the write is durable. Concurrent waiters share one sync.
     pub(crate) async fn wait_durable(self: &Arc<Self>, ticket: Ticket) -> Result<(), Error> {
+        let _unfinished = self.unfinished_writes.begin();
         let (sender, durable) = oneshot::channel();
         let backend = Arc::clone(self);
         // The send fails only if the caller was cancelled.
@@ -43,13 +44,15 @@ impl Backend {
         waiters.0.insert(position, (ticket, Box::new(done)));
         drop(waiters);
         let backend = Arc::clone(self);
-        let sync = move || {
+        let sync = move |turn| {
             // DURABILITY: the write that `done` reports.
             let result = backend.syncer.wait(ticket);
-            backend.finish_sync(ticket, backend.runner.shortages.wait(), result);
+            // A callback causes the next write, whose worker would otherwise wake the log's thread.
+            drop(turn);
+            backend.finish_sync(ticket, backend.runner.shortages.write_wait(), result);
         };
         if !self.runner.sync_next(sync) {
-            self.request_sync(ticket, self.runner.shortages.wait());
+            self.request_sync(ticket, self.runner.shortages.write_wait());
         }
     }
 
@@ -78,22 +81,10 @@ impl Backend {
         }
     }
 
-    /// The thread that has synced has no access to the runtime's timer, so the pause takes a worker
-    /// instead. A failed sync stops the writes of all groups in any case.
-    fn retry_sync(self: &Arc<Self>, ticket: Ticket, mut wait: Wait, error: Error) {
-        if error.is_shortage()
-            && let Some(pause) = wait.pause_after(&error)
-        {
-            let backend = Arc::clone(self);
-            // With a deadline, the pauses of many groups do not add up.
-            let due = Instant::now() + pause;
-            let retry = move || {
-                thread::sleep(due.saturating_duration_since(Instant::now()));
-                backend.request_sync(ticket, wait);
-            };
-            if self.runner.spawn(Pool::Write, retry).is_ok() {
-                return;
-            }
+    fn retry_sync(self: &Arc<Self>, ticket: Ticket, wait: Wait, error: Error) {
+        let backend = Arc::clone(self);
+        if self.runner.retry_later(wait, &error, move |wait| backend.request_sync(ticket, wait)) {
+            return;
         }
         if let Some(done) = self.take_waiter(|other| other == ticket) {
             done(Err(error));

@@ -111,7 +111,7 @@ impl Backend {
         // With the purge read first, the result is the same before and after that write.
         let purge = self.deferred().purge;
         let log = self.state();
-        let last = log.last_id();
+        let last = self.reader.last_id();
         match purge {
             None => (log.prev_id(), last),
             deferred => {
@@ -129,6 +129,10 @@ impl Backend {
     /// DURABILITY: synced only if openraft would not repeat the purge after a crash. It follows the
     /// mark of the snapshot that covers it, so it cannot become durable without that.
     pub(crate) async fn purge(self: &Arc<Self>, id: EntryId) -> Result<(), Error> {
+        // A purge of written entries may free the space for which the queued ones wait.
+        if !self.state().id_at(id.index).is_ok_and(|found| found == id) {
+            self.wait_for_queue().await?;
+        }
         let must_sync = first_of_later_leader(self.state(), id).is_some();
         let ticket = self.purge_or_defer(id, false).await?;
         if must_sync {
@@ -161,6 +165,7 @@ impl Backend {
     /// As [`purge`](Self::purge), for a snapshot whose installation may still fail.
     #[cfg(feature = "v0_9-plain")]
     pub(crate) async fn purge_after_install(self: &Arc<Self>, id: EntryId) -> Result<(), Error> {
+        self.wait_for_queue().await?;
         self.finish_purge().await?;
         // The purge itself must wait, but these entries are useless even if the installation fails.
         let conflict = first_of_later_leader(self.state(), id);

@@ -1,21 +1,21 @@
 //! Reads the log from any task, on behalf of the `LogReader` of both openraft versions.
 //!
-//! Entries that the log still has in memory are read on the calling task, and the others on a
+//! Entries that are queued or still in memory are read on the calling task, and the others on a
 //! worker. A long range arrives in chunks, each of which is decoded and freed before the next.
 
 use std::{
     ops::{Bound, Range, RangeBounds},
     sync::{
-        Arc,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 use bytes::Bytes;
-use hardlog::{Entry, Error as LogError, Index, Log, LogReader, types::Entries};
+use hardlog::{Entry, EntryId, Error as LogError, Index, Log, LogReader, types::Entries};
 
-use super::VOTE;
+use super::{VOTE, lock, queue::AppendQueue};
 use crate::{
     codec::{self, Codec},
     error::{Error, ValueKind},
@@ -32,6 +32,7 @@ const CHUNK_LEN: usize = 4 << 20;
 pub(crate) struct Reader {
     pub(super) log: LogReader,
     runner: Arc<Runner>,
+    queue: Arc<Mutex<AppendQueue>>,
     /// The first index after a deferred purge. The log may still contain earlier entries.
     first: Arc<AtomicU64>,
     is_vote_confirmed: Arc<AtomicBool>,
@@ -42,9 +43,26 @@ impl Reader {
         Self {
             log: log.reader(),
             runner: Arc::clone(runner),
+            queue: Arc::default(),
             first: Arc::default(),
             is_vote_confirmed: Arc::default(),
         }
+    }
+
+    pub(super) fn queue(&self) -> MutexGuard<'_, AppendQueue> {
+        lock(&self.queue)
+    }
+
+    /// The id of the last entry that is queued or written.
+    pub(super) fn last_id(&self) -> Option<EntryId> {
+        let queued = self.queue().last_id();
+        queued.or_else(|| self.log.last_id())
+    }
+
+    /// Whether this entry is queued or written.
+    pub(super) fn contains(&self, id: EntryId) -> bool {
+        let queued = self.queue().entries(id.index..Index::MAX).first().map(|entry| entry.id);
+        queued == Some(id) || self.log.id_at(id.index).is_ok_and(|found| found == id)
     }
 
     /// Hides the entries through `index` from all readers.
@@ -53,7 +71,7 @@ impl Reader {
         self.first.fetch_max(index.saturating_add(1), Ordering::Relaxed);
     }
 
-    /// Returns the first unpurged index, and the index after the last entry.
+    /// Returns the first unpurged index, and the index after the last written entry.
     pub(super) fn index_range(&self) -> (Index, Index) {
         let first = self.log.first_log_index().max(self.first.load(Ordering::Relaxed));
         (first, self.log.next_log_index())
@@ -96,12 +114,9 @@ impl Reader {
         decode: fn(&Entry) -> Result<T, Error>,
     ) -> Result<Vec<T>, Error> {
         let mut start = range.start.max(self.first.load(Ordering::Relaxed));
-        if let Some(recent) = self.log.recent_entries(start..range.end, max) {
-            return recent.iter().map(decode).collect();
-        }
         let mut wait = self.runner.shortages.wait();
         loop {
-            match self.read_cold(start..range.end, max, decode).await {
+            match self.read_once(start..range.end, max, decode).await {
                 Ok(entries) => {
                     wait.succeed();
                     return Ok(entries);
@@ -115,24 +130,59 @@ impl Reader {
         }
     }
 
-    async fn read_cold<T>(
+    async fn read_once<T>(
         &self,
         range: Range<Index>,
         max: u64,
         decode: fn(&Entry) -> Result<T, Error>,
     ) -> Result<Vec<T>, Error> {
         let mut entries = Vec::new();
-        let mut rest = Some(self.log.entries(range, max));
-        while let Some(iterator) = rest {
-            let chunk;
-            (chunk, rest) =
-                self.runner.run_once(Pool::Read, move || read_chunk(iterator)).await??;
+        let mut next = range.start;
+        let mut len = 0;
+        let Sources { mut chunk, mut rest, queued } = self.sources(range, max);
+        loop {
             for entry in chunk {
+                next = entry.index() + 1;
+                len += entry.payload.len() as u64;
                 entries.push(decode(&entry)?);
             }
+            let Some(iterator) = rest else { break };
+            (chunk, rest) =
+                self.runner.run_once(Pool::Read, move || read_chunk(iterator)).await??;
+        }
+        for (entry, index) in queued.iter().zip(next..Index::MAX) {
+            len += entry.payload.len() as u64;
+            // The written entries may have ended early, at `max`.
+            if entry.index() != index || (len > max && !entries.is_empty()) {
+                break;
+            }
+            entries.push(decode(entry)?);
         }
         Ok(entries)
     }
+
+    fn sources(&self, range: Range<Index>, max: u64) -> Sources {
+        let queue = self.queue();
+        let queued = queue.entries(range.clone()).to_vec();
+        let written = range.start..range.end.min(queue.first_index().unwrap_or(Index::MAX));
+        // Only a read of both needs the lock to find them at the same moment.
+        let _locked = (!queued.is_empty()).then_some(queue);
+        match self.log.recent_entries(written.clone(), max) {
+            Some(chunk) => Sources { chunk, rest: None, queued },
+            None => {
+                Sources { chunk: Vec::new(), rest: Some(self.log.entries(written, max)), queued }
+            }
+        }
+    }
+}
+
+/// The consecutive parts of a range.
+struct Sources {
+    /// Written entries that are in memory.
+    chunk: Vec<Entry>,
+    /// Written entries that a worker must read.
+    rest: Option<Entries>,
+    queued: Vec<Entry>,
 }
 
 /// Returns the next entries, and the iterator unless it has ended. Dropping an iterator can close a

@@ -4,6 +4,8 @@
 //! carries the receiver's vote and last log id. Recovery therefore needs no new RPC, and works with
 //! peers on any log store.
 
+mod append;
+
 use std::{
     fmt,
     marker::PhantomData,

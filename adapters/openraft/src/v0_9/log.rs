@@ -301,7 +301,7 @@ fn read_vote<N: openraft09::NodeId>(error: Error) -> StorageError<N> {
     StorageIOError::read_vote(AnyError::new(&error)).into()
 }
 
-fn write_logs<N: openraft09::NodeId>(error: Error) -> StorageError<N> {
+pub(super) fn write_logs<N: openraft09::NodeId>(error: Error) -> StorageError<N> {
     StorageIOError::write_logs(AnyError::new(&error)).into()
 }
 

@@ -17,13 +17,13 @@ use openraft09::{
     AsyncRuntime, Instant, LogId, Raft, RaftNetwork, RaftNetworkFactory, RaftSnapshotBuilder, Vote,
     error::RaftError,
     network::RPCOption,
-    raft::{VoteRequest, VoteResponse},
+    raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse},
     storage::{RaftLogStorage, RaftStateMachine},
 };
 
 use super::{
     Codecs, Config, LogStore,
-    log::{entry_id, log_id},
+    log::{entry_id, log_id, write_logs},
 };
 use crate::{
     Codec, Error, MessagePack, RecoveryStatus,
@@ -115,6 +115,20 @@ impl<C: Config, K: Codecs<C>> Node<C, K> {
             drop(C::AsyncRuntime::spawn(recover(Arc::downgrade(&inner), probe_network, timing)));
         }
         Ok(Self { inner, _codec: PhantomData })
+    }
+
+    /// As `Raft::append_entries`, after [`StoreHandle::admit_append`](crate::StoreHandle::admit_append).
+    ///
+    /// # Errors
+    /// Those of `Raft::append_entries`. A refusal is a storage error, which openraft's type calls
+    /// `Fatal`, but the node keeps running.
+    pub async fn append_entries(
+        &self,
+        request: AppendEntriesRequest<C>,
+    ) -> Result<AppendEntriesResponse<C::NodeId>, RaftError<C::NodeId>> {
+        let admitted = self.inner.state.backend.admit_append().await;
+        admitted.map_err(|error| RaftError::Fatal(write_logs(error).into()))?;
+        self.inner.raft.append_entries(request).await
     }
 
     /// As `Raft::vote`. A recovering node rejects candidates that may lack what it has lost.

@@ -1,11 +1,13 @@
 //! Runs the cluster scenarios on openraft 0.10.
 
+#[path = "cluster/full_disk.rs"]
+mod full_disk;
 #[path = "cluster/scenarios.rs"]
 mod scenarios;
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use hardlog::{
     SnapshotReader,
     fs::sim::{Model, Rng, SimFs},
@@ -32,6 +34,12 @@ use crate::{
 
 type Node = v0_10::Node<C, StateMachine<C, Lines, MessagePack>>;
 type Raft = openraft::Raft<C, StateMachine<C, Lines, MessagePack>>;
+type Vote = VoteOf<C>;
+
+/// The settings of a node that starts no election.
+fn passive_config() -> Config {
+    Config { enable_elect: false, enable_leader_restore: Some(false), ..Config::default() }
+}
 
 fn down(error: impl std::error::Error + 'static) -> RPCError<C> {
     Unreachable::new(&error).into()
@@ -177,5 +185,19 @@ async fn a_follower_on_the_plain_store_honors_its_leaders_lease_after_a_restart(
         let request = VoteRequest::new(VoteOf::<C>::new(2, 3), Some(id(1, 2, 5)));
         assert_eq!(raft.vote(request).await.unwrap().vote_granted, is_lease_over);
         tokio::time::sleep(Duration::from_secs(10)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_of_appends_ends_while_the_disk_is_full() {
+    let (disk, node) = full_disk::filled().await;
+    for expected in [0, 1] {
+        let responses = node.stream_append(stream::iter([full_disk::heartbeat()]));
+        assert_eq!(
+            tokio::time::timeout(Duration::from_secs(1), responses.count()).await,
+            Ok(expected)
+        );
+        disk.set_capacity(None);
+        tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }

@@ -1,6 +1,9 @@
 //! Runs the cluster scenarios on openraft 0.9.
 
 #[expect(clippy::duplicate_mod, reason = "compiled against each version of openraft")]
+#[path = "cluster/full_disk.rs"]
+mod full_disk;
+#[expect(clippy::duplicate_mod, reason = "compiled against each version of openraft")]
 #[path = "cluster/scenarios.rs"]
 pub(crate) mod scenarios;
 
@@ -21,6 +24,12 @@ use crate::app::Config09 as C;
 type Node = v0_9::Node<C>;
 type Raft = openraft09::Raft<C>;
 type Failure<E = Infallible> = RPCError<u64, BasicNode, RaftError<u64, E>>;
+type Vote = openraft09::Vote<u64>;
+
+/// The settings of a node that starts no election.
+fn passive_config() -> Config {
+    Config { enable_elect: false, ..Config::default() }
+}
 
 fn down(error: impl std::error::Error + 'static) -> Failure {
     Unreachable::new(&error).into()

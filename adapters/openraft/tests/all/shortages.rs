@@ -15,8 +15,11 @@ use hardlog_openraft::{
 use openraft::{
     RaftLogReader, RaftSnapshotBuilder,
     entry::RaftEntry,
-    storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine},
-    type_config::alias::{EntryOf, VoteOf},
+    storage::{IOFlushed, RaftLogStorage, RaftLogStorageExt, RaftStateMachine},
+    type_config::{
+        TypeConfigExt,
+        alias::{EntryOf, VoteOf},
+    },
 };
 
 use crate::{
@@ -186,4 +189,54 @@ async fn the_check_rejects_a_command_that_does_not_fit_the_disk_until_there_is_s
         disk.set_capacity(None);
     };
     after_waiting(&handle, store.blocking_append(entry(1)), end).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_queued_append_waits_and_refuses_the_leader_but_a_snapshot_does_not_refuse() {
+    for gives_up in [false, true] {
+        let disk = SimFs::new(8);
+        let mut store = open(&disk);
+        let handle = store.handle();
+        store.blocking_append(lines().drain(..1)).await.unwrap();
+        let mut machine = StateMachine::open(&store, Lines::default()).unwrap();
+        let mut builder = machine.get_snapshot_builder().await;
+        fill(&disk);
+        let end = async || {
+            handle.admit_append().await.unwrap();
+            disk.set_capacity(None);
+        };
+        after_waiting(&handle, builder.build_snapshot(), end).await.unwrap();
+
+        fill(&disk);
+        let (synced, durable) = C::oneshot();
+        store.append(lines().split_off(1), IOFlushed::signal(synced)).await.unwrap();
+        store.save_committed(Some(id(1, 1, 39))).await.unwrap();
+        let mut reader = store.get_log_reader().await;
+        let end = async || {
+            let refusal = handle.admit_append().await.unwrap_err().to_string();
+            assert!(refusal.contains("out of space"), "{refusal}");
+            assert!(reader.try_get_log_entries(..).await.unwrap() == lines());
+            let committed = handle.with_log(|log| Ok(log.meta(2))).unwrap();
+            assert_eq!(committed, None, "the committed id has overtaken its entry");
+            if gives_up { handle.stop_waiting() } else { disk.set_capacity(None) }
+        };
+        assert_eq!(after_waiting(&handle, durable, end).await.unwrap().is_err(), gives_up);
+        assert!(reader.try_get_log_entries(..).await.unwrap() == lines());
+    }
+}
+
+#[tokio::test]
+async fn a_purge_frees_the_space_for_which_a_queued_append_waits() {
+    let disk = SimFs::new(9);
+    let mut store = open(&disk);
+    let handle = store.handle();
+    let line = |index| EntryOf::<C>::new_normal(id(1, 1, index), "x".repeat(9000));
+    store.blocking_append((0..200).map(line)).await.unwrap();
+    disk.set_capacity(Some(disk.used()));
+    let (synced, durable) = C::oneshot();
+    store.append((200..240).map(line), IOFlushed::signal(synced)).await.unwrap();
+    let purge = async || store.purge(id(1, 1, 199)).await.unwrap();
+    after_waiting(&handle, durable, purge).await.unwrap().unwrap();
+    let read = store.get_log_reader().await.try_get_log_entries(..).await.unwrap();
+    assert!(read.into_iter().eq((200..240).map(line)));
 }

@@ -15,8 +15,12 @@ use hardlog::{Class, Log, fs::sim::SimFs};
 use hardlog_openraft::{Error, v0_9, v0_10::message_pack::StateMachine};
 use openraft::{
     RaftLogReader, RaftSnapshotBuilder,
-    storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine},
-    type_config::alias::VoteOf,
+    entry::RaftEntry,
+    storage::{IOFlushed, RaftLogStorage, RaftLogStorageExt, RaftStateMachine},
+    type_config::{
+        TypeConfigExt,
+        alias::{EntryOf, VoteOf},
+    },
 };
 
 use crate::{
@@ -186,4 +190,82 @@ async fn a_handle_in_shared_state_writes_slots_and_closes_the_log() {
     assert!(matches!(other_task.with_log(save), Err(Error::Closed)));
     let saved = open(&disk).handle().with_log(|log| Ok(log.meta(3))).unwrap();
     assert_eq!(saved.unwrap(), b"own".as_slice());
+}
+
+#[tokio::test]
+async fn queued_entries_are_readable_and_precede_every_later_write() {
+    // After a restart, the written entries are read from the disk.
+    for is_cold in [false, true] {
+        let disk = SimFs::new(8);
+        let mut store = open(&disk);
+        store.blocking_append(lines()).await.unwrap();
+        if is_cold {
+            drop(store);
+            store = open(&disk);
+        }
+        let mut reader = store.get_log_reader().await;
+        let mut expected = lines();
+        let freeze = Freeze::of(&disk);
+        let (synced, mut durable) = C::oneshot();
+        store.append([entry(1, 1, 40)], IOFlushed::signal(synced)).await.unwrap();
+        store.append([entry(1, 1, 41), entry(1, 1, 42)], IOFlushed::noop()).await.unwrap();
+        expected.extend((40..43).map(|index| entry(1, 1, index)));
+        store.save_committed(Some(id(1, 1, 41))).await.unwrap();
+        assert_eq!(store.read_committed().await.unwrap(), Some(id(1, 1, 41)));
+        assert_eq!(store.get_log_state().await.unwrap().last_log_id, Some(id(1, 1, 42)));
+        for (start, end) in (38..44).flat_map(|start| (start..44).map(move |end| (start, end))) {
+            let read = reader.try_get_log_entries(start as u64..end as u64).await.unwrap();
+            assert!(read == expected[start..end], "{start}..{end}");
+        }
+        assert!(poll!(&mut durable).is_pending());
+        {
+            let mut truncation = pin!(store.truncate_after(Some(id(1, 1, 41))));
+            assert!(poll!(truncation.as_mut()).is_pending());
+            drop(freeze);
+            truncation.await.unwrap();
+        }
+        durable.await.unwrap().unwrap();
+        disk.clear_hook();
+        let mut restarted = open(&disk.kill_image());
+        assert_eq!(restarted.get_log_state().await.unwrap().last_log_id, Some(id(1, 1, 41)));
+        assert_eq!(restarted.read_committed().await.unwrap(), Some(id(1, 1, 41)));
+    }
+}
+
+#[tokio::test]
+async fn a_frozen_disk_limits_the_queue_and_refuses_the_leader() {
+    let disk = SimFs::new(9);
+    let mut store = open(&disk);
+    let handle = store.handle();
+    store.blocking_append([entry(1, 1, 0)]).await.unwrap();
+    let freeze = Freeze::of(&disk);
+    let is_queued = |index: &u64| {
+        let entry = EntryOf::<C>::new_normal(id(1, 1, *index), "x".repeat(50_000));
+        store.append([entry], IOFlushed::noop()).now_or_never().is_some()
+    };
+    assert!((1..=10).contains(&(1..100).take_while(is_queued).count()));
+    while handle.admit_append().await.is_ok() {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    drop(freeze);
+    while handle.admit_append().await.is_err() {}
+    disk.clear_hook();
+}
+
+#[tokio::test]
+async fn a_close_completes_a_queued_append_and_an_invalid_one_is_never_queued() {
+    let disk = SimFs::new(10);
+    for index in 0..20 {
+        let mut store = open(&disk);
+        let handle = store.handle();
+        let (synced, durable) = C::oneshot();
+        store.append([entry(2, 1, index)], IOFlushed::signal(synced)).await.unwrap();
+        if index % 2 == 0 {
+            store.append([entry(2, 1, index + 2)], IOFlushed::noop()).await.unwrap_err();
+            store.append([entry(1, 1, index + 1)], IOFlushed::noop()).await.unwrap_err();
+        }
+        drop(store);
+        handle.close().await.unwrap();
+        durable.await.unwrap().unwrap();
+    }
 }

@@ -26,6 +26,13 @@ mod v0_9 {
             raft.initialize(std::collections::BTreeSet::from([1])).await?;
             raft.wait(None).current_leader(1, "elected").await?;
             write(&raft, &handle, "name".to_owned()).await?;
+            let stale = AppendEntriesRequest {
+                vote: openraft::Vote::new_committed(0, 2),
+                prev_log_id: None,
+                entries: Vec::new(),
+                leader_commit: None,
+            };
+            assert!(!serve_append(&raft, &handle, stale).await?.is_success());
             stop(&raft, &handle).await?;
             assert_eq!(open_log(&dir, Options::new())?.0.last_log_index(), Some(2));
             Ok(())

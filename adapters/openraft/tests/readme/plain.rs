@@ -2,6 +2,7 @@ use std::{path::Path, sync::Arc};
 
 use hardlog_openraft::v0_9::message_pack::LogStore; // or v0_10
 use hardlog_openraft::{BoxError, StoreHandle, hardlog::Options, open_log};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{Config, Raft, RaftNetworkFactory, storage::RaftStateMachine};
 
 type Handle = StoreHandle<String>; // the type of your commands
@@ -23,6 +24,15 @@ async fn write(raft: &Raft<Types>, handle: &Handle, command: String) -> Result<(
     handle.check(&command)?; // openraft stops a node whose log rejects a command
     raft.client_write(command).await?;
     Ok(())
+}
+
+async fn serve_append(
+    raft: &Raft<Types>,
+    handle: &Handle,
+    request: AppendEntriesRequest<Types>,
+) -> Result<AppendEntriesResponse<u64>, BoxError> {
+    handle.admit_append().await?; // or the leader's retries fill the memory while the disk is full
+    Ok(raft.append_entries(request).await?)
 }
 
 async fn stop(raft: &Raft<Types>, handle: &Handle) -> Result<(), BoxError> {
