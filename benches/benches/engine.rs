@@ -8,6 +8,7 @@ use std::{hint::black_box, path::Path, time::Duration};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use hardlog::{Log, Options, ReadMode};
 use hardlog_benches::{
+    arrivals::Pace,
     contender::{Contender, TRIM_INTERVAL},
     data::{Content, PAYLOAD, Rng, entries, fill, link},
     raw::RawFile,
@@ -77,7 +78,9 @@ fn group_commit(c: &mut Criterion) {
         group.bench_function(format!("{threads} threads"), |b| {
             b.iter_custom(|iterations| {
                 let span = Duration::from_millis(50);
-                let trial = Trial::run_threads(dir.path(), span, threads, &|| log.commit(&payload));
+                let trial = Trial::run_threads(dir.path(), span, threads, Pace::FullSpeed, &|| {
+                    log.commit(&payload)
+                });
                 let trial = trial.expect("benchmark I/O should succeed");
                 Duration::from_secs_f64(1.0 / trial.rate()).mul_f64(iterations as f64)
             });

@@ -17,6 +17,7 @@
 #[cfg(not(unix))]
 compile_error!("the benchmarks require Unix, because the raw baseline uses Unix system calls");
 
+pub mod arrivals;
 pub mod contender;
 pub mod data;
 pub mod detail;

@@ -57,6 +57,8 @@ pub struct Plan {
     pub limit: Limit,
     /// The most disturbed rounds that are repeated, if not the default.
     pub repeats_max: Option<usize>,
+    /// See [`Schedule::load`].
+    pub load: Option<f64>,
     /// The parameters of the sustained Readys.
     pub sustained: Selection,
 }
@@ -93,6 +95,7 @@ impl Plan {
             prefill_bytes: DEFAULT_PREFILL,
             limit: Limit::default(),
             repeats_max: None,
+            load: None,
             sustained: Selection::default(),
         }
     }
@@ -128,8 +131,8 @@ impl Plan {
     /// Returns the schedule for a workload that has a raw baseline.
     #[must_use]
     pub fn schedule(&self) -> Schedule {
-        let Self { rounds, repeats_max, .. } = *self;
-        Schedule { rounds, repeats_max, span: self.span(), limit: self.limit.clone() }
+        let Self { rounds, repeats_max, load, .. } = *self;
+        Schedule { rounds, repeats_max, span: self.span(), limit: self.limit.clone(), load }
     }
 
     /// Creates a temporary directory that is removed on drop.

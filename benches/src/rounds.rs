@@ -15,7 +15,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{data::Rng, limit::Limit, process::CpuTimes, store::Result, trial::Trial};
+use crate::{
+    arrivals::Pace, data::Rng, limit::Limit, process::CpuTimes, store::Result, trial::Trial,
+};
 
 /// The position of the raw baseline among the contenders.
 pub const RAW: usize = 0;
@@ -38,6 +40,8 @@ pub struct Schedule {
     pub span: Duration,
     /// No round starts that would exceed this limit, except the first.
     pub limit: Limit,
+    /// The offered load, as a share of the slowest store's maximum rate. `None` means full speed.
+    pub load: Option<f64>,
 }
 
 /// The results of the rounds that were kept.
@@ -76,7 +80,7 @@ impl Schedule {
     /// Returns a schedule with the default number of repeats and no time limit.
     #[must_use]
     pub fn new(rounds: usize, span: Duration) -> Self {
-        Self { rounds, repeats_max: None, span, limit: Limit::default() }
+        Self { rounds, repeats_max: None, span, limit: Limit::default(), load: None }
     }
 
     /// Calls `trial` for each of the `contenders` in each round. The order is random, and reversed
@@ -106,6 +110,35 @@ impl Schedule {
             results.sort_by_key(|(contender, _)| *contender);
             Ok(results.into_iter().map(|(_, result)| result).collect())
         })
+    }
+
+    /// Like [`Schedule::run`], at the schedule's load. To find the rate for that, each store first
+    /// has one trial at full speed.
+    ///
+    /// # Errors
+    /// As [`Schedule::run`].
+    pub fn run_at_load<T: AsRef<Trial>>(
+        &self,
+        contenders: usize,
+        mut trial: impl FnMut(usize, Pace) -> Result<T>,
+    ) -> Result<Rounds<T>> {
+        let mut pace = Pace::FullSpeed;
+        if let Some(load) = self.load {
+            assert!(contenders > RAW + 1, "a load is relative to a store");
+            let mut slowest = f64::INFINITY;
+            for store in RAW + 1..contenders {
+                self.limit.check_interrupt()?;
+                slowest = slowest.min(trial(store, Pace::FullSpeed)?.as_ref().rate());
+            }
+            pace = Pace::Every(Duration::from_secs_f64((load * slowest).recip()));
+        }
+        self.run(contenders, |contender| trial(contender, pace))
+    }
+
+    /// Returns what a heading says about the load, which is nothing at full speed.
+    #[must_use]
+    pub fn load_suffix(&self) -> String {
+        self.load.map_or(String::new(), |load| format!(", load {load}"))
     }
 
     /// Like [`Schedule::run`], for contenders that alternate within a round. `round` receives the

@@ -28,6 +28,7 @@ use self::{
     turn::Turn,
 };
 use crate::{
+    arrivals::Pace,
     disk,
     rounds::{RAW, Rounds},
     store::{Result, Sync},
@@ -193,8 +194,8 @@ impl<'a> Run<'a> {
     /// Returns any store or I/O error.
     pub fn measure(&self, shape: Shape) -> Result<Rounds<Outcome>> {
         let schedule = &self.settings.schedule;
-        schedule.run(self.contenders.len(), |number| {
-            let turn = self.turn(&self.contenders[number], shape);
+        schedule.run_at_load(self.contenders.len(), |number, pace| {
+            let turn = Turn { pace, ..self.turn(&self.contenders[number], shape) };
             let batches = if number == RAW {
                 // The baseline has no periodic or background work, so a shorter turn is enough.
                 turn.run(schedule.span / 2, usize::MAX)?
@@ -241,6 +242,7 @@ impl<'a> Run<'a> {
             logs: &contender.logs,
             payloads: &self.payloads,
             shape,
+            pace: Pace::FullSpeed,
         }
     }
 

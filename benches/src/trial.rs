@@ -4,12 +4,13 @@
 use std::{
     panic::resume_unwind,
     path::Path,
-    sync::Barrier,
+    sync::{Barrier, OnceLock},
     thread,
     time::{Duration, Instant},
 };
 
 use crate::{
+    arrivals::{Arrivals, Pace},
     device::Counters,
     process::CpuTimes,
     stats::{Samples, median},
@@ -112,11 +113,26 @@ impl Trial {
         count_max: usize,
         write: impl FnMut() -> Result<(), E>,
     ) -> Result<Self, E> {
-        let start = Start::now(dir);
-        Ok(start.finish(repeat(span, count_max, write)?))
+        Self::run_paced(dir, span, count_max, Pace::FullSpeed, write)
     }
 
-    /// Like [`Trial::run`], but calls `write` from `threads` threads concurrently.
+    /// Like [`Trial::run_at_most`], for the requests that arrive at `pace` during `span`.
+    ///
+    /// # Errors
+    /// Returns the error of the first write that fails.
+    pub fn run_paced<E>(
+        dir: &Path,
+        span: Duration,
+        count_max: usize,
+        pace: Pace,
+        write: impl FnMut() -> Result<(), E>,
+    ) -> Result<Self, E> {
+        let start = Start::now(dir);
+        let arrivals = Arrivals::new(pace, start.time, 0, 1);
+        Ok(start.finish(repeat(arrivals, span, count_max, write)?))
+    }
+
+    /// Like [`Trial::run_paced`], but calls `write` from `threads` threads concurrently.
     ///
     /// # Errors
     /// Returns the error of a write that fails.
@@ -124,15 +140,20 @@ impl Trial {
         dir: &Path,
         span: Duration,
         threads: usize,
+        pace: Pace,
         write: &(dyn Fn() -> Result<(), E> + Sync),
     ) -> Result<Self, E> {
         let barrier = Barrier::new(threads + 1);
-        let writer = || {
+        let first_arrival = OnceLock::new();
+        let writer = &|thread| {
             barrier.wait();
-            repeat(span, usize::MAX, write)
+            let arrivals =
+                Arrivals::new(pace, *first_arrival.get_or_init(Instant::now), thread, threads);
+            repeat(arrivals, span, usize::MAX, write)
         };
         thread::scope(|scope| {
-            let writers: Vec<_> = (0..threads).map(|_| scope.spawn(writer)).collect();
+            let writers: Vec<_> =
+                (0..threads).map(|thread| scope.spawn(move || writer(thread))).collect();
             // Before the barrier, because the writers may all run before this thread does again.
             let start = Start::now(dir);
             barrier.wait();
@@ -179,17 +200,18 @@ impl Trial {
     }
 }
 
-/// Times calls of `write` until `span` has passed or it has run `count_max` times.
+/// Calls `write` for each request that arrives within `span`, but at most `count_max` times.
 fn repeat<E>(
+    mut arrivals: Arrivals,
     span: Duration,
     count_max: usize,
     mut write: impl FnMut() -> Result<(), E>,
 ) -> Result<Samples, E> {
-    let started = Instant::now();
+    let started = arrivals.next_at();
     let mut samples = Samples::default();
     loop {
-        samples.time(&mut write)?;
-        if started.elapsed() >= span || samples.len() >= count_max {
+        arrivals.serve(&mut samples, &mut write)?;
+        if arrivals.next_at() - started >= span || samples.len() >= count_max {
             return Ok(samples);
         }
     }
@@ -226,12 +248,23 @@ mod tests {
         let span = Duration::from_millis(50);
         let one = Trial::run(&dir, span, write).unwrap();
         assert!(one.samples.percentile(0.0) >= 1e6 && one.rate() <= 1000.0, "{}", one.rate());
-        let many = Trial::run_threads(&dir, span, 8, &write).unwrap();
+        let many = Trial::run_threads(&dir, span, 8, Pace::FullSpeed, &write).unwrap();
         assert!(many.samples.len() >= 8 && many.rate() <= 8000.0, "{}", many.rate());
         assert!(many.seconds >= span.as_secs_f64(), "{}", many.seconds);
         assert_eq!(one.samples.len() + many.samples.len(), calls.load(Ordering::Relaxed));
         assert!(Trial::run(&dir, span, || Err(7)).is_err());
-        assert_eq!(Trial::run_threads(&dir, span, 8, &|| Err(7)).unwrap_err(), 7);
+        assert_eq!(Trial::run_threads(&dir, span, 8, Pace::FullSpeed, &|| Err(7)).unwrap_err(), 7);
+    }
+
+    #[test]
+    fn a_store_that_falls_behind_still_serves_every_request() {
+        let ms = Duration::from_millis(1);
+        let write = || {
+            thread::sleep(3 * ms);
+            Ok::<_, ()>(())
+        };
+        let trial = Trial::run_threads(Path::new("."), 20 * ms, 2, Pace::Every(ms), &write);
+        assert_eq!(trial.unwrap().samples.len(), 20);
     }
 
     #[test]

@@ -13,7 +13,10 @@ use compare::{
     table::{ResultTable, summary},
     work::{Comparison, disturbed, sealed, writes},
 };
-use hardlog_benches::measure::{self, Plan};
+use hardlog_benches::{
+    arrivals::parse_load,
+    measure::{self, Plan},
+};
 
 const USAGE: &str = "\
 usage: compare DIR [OPTION]...
@@ -26,6 +29,8 @@ created in temporary directories inside it. The default of --prefill is 0.
                     rocksdb, redb, okaywal, raft-log, sqlite
   --quick           run a short smoke test; the results are not meaningful
   --threads 8,64    the numbers of threads in threads
+  --load SHARE      in growing, steady and threads, offer each store this share of the slowest
+                    one's maximum rate, such as 0.5 (default: full speed)
   --mib N           the MiB of data in disturbed and sealed (default: 1024)
   --plots DIR       write the latency plots of disturbed to DIR";
 
@@ -80,6 +85,7 @@ fn parse(words: &[&str]) -> Option<(Comparison, Vec<Work>)> {
                 of.plan.quick = true;
                 of.plan.span.get_or_insert(QUICK_SPAN);
             }
+            "--load" => of.plan.load = Some(parse_load(words.next()?)?),
             "--mib" => of.mib = Some(positive(words.next()?)? as u64),
             "--threads" => {
                 of.threads = words.next()?.split(',').map(positive).collect::<Option<_>>()?
@@ -127,6 +133,7 @@ mod tests {
             &["a", "--seconds", "-1"],
             &["a", "--mib", "0"],
             &["a", "--size", "5"],
+            &["a", "--load", "0"],
             &["-h"],
         ] {
             assert!(parse(words).is_none(), "{words:?}");

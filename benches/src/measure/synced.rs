@@ -7,6 +7,7 @@ use tempfile::TempDir;
 
 use super::{Plan, State};
 use crate::{
+    arrivals::Pace,
     contender::Contender,
     data::PAYLOAD,
     disk,
@@ -84,46 +85,46 @@ impl<'a> Stores<'a> {
         let Self { plan, kinds, .. } = *self;
         let raw_dir = tempfile::tempdir_in(self.scratch.path())?;
         let queue = Queue::new(plan.raw_file(raw_dir.path())?);
-        plan.schedule().run(1 + kinds.len(), |contender| {
+        plan.schedule().run_at_load(1 + kinds.len(), |contender, pace| {
             if contender == RAW {
-                return self.raw_trial(load, &queue, raw_dir.path());
+                return self.raw_trial(load, pace, &queue, raw_dir.path());
             }
             if let Some(log) = self.steady.get(contender - 1) {
-                return self.trial(load, log, usize::MAX);
+                return self.trial(load, pace, log, usize::MAX);
             }
             let dir = tempfile::tempdir_in(self.scratch.path())?;
             let log = Contender::growing(plan, &kinds[contender - 1], dir.path())?;
             let bytes_max = if plan.limit.is_set() { GROWTH_MAX } else { usize::MAX };
-            let trial = self.trial(load, &log, bytes_max / load.shape().bytes())?;
+            let trial = self.trial(load, pace, &log, bytes_max / load.shape().bytes())?;
             log.close()?;
             Ok(trial)
         })
     }
 
-    fn raw_trial(&self, load: Load, queue: &Queue, dir: &Path) -> Result<Trial> {
+    fn raw_trial(&self, load: Load, pace: Pace, queue: &Queue, dir: &Path) -> Result<Trial> {
         let span = self.plan.span();
         let joined = load.shape().payloads().concat();
         Ok(match load {
             Load::Writer(_) => {
                 let mut file = queue.file();
-                Trial::run(dir, span, || file.commit(&joined))?
+                Trial::run_paced(dir, span, usize::MAX, pace, || file.commit(&joined))?
             }
             Load::Threads(count) => {
-                Trial::run_threads(dir, span, count, &|| queue.commit(&joined))?
+                Trial::run_threads(dir, span, count, pace, &|| queue.commit(&joined))?
             }
         })
     }
 
     #[expect(clippy::cast_precision_loss, reason = "byte counts are far below 2^53")]
-    fn trial(&self, load: Load, log: &Contender, count_max: usize) -> Result<Trial> {
+    fn trial(&self, load: Load, pace: Pace, log: &Contender, count_max: usize) -> Result<Trial> {
         let span = self.plan.span();
         let payloads = load.shape().payloads();
         let trial = match load {
-            Load::Writer(_) => {
-                Trial::run_at_most(log.dir(), span, count_max, || log.append(&payloads, Sync::Yes))?
-            }
+            Load::Writer(_) => Trial::run_paced(log.dir(), span, count_max, pace, || {
+                log.append(&payloads, Sync::Yes)
+            })?,
             Load::Threads(count) => {
-                Trial::run_threads(log.dir(), span, count, &|| log.commit(&payloads[0]))?
+                Trial::run_threads(log.dir(), span, count, pace, &|| log.commit(&payloads[0]))?
             }
         };
         Ok(Trial { disk_bytes: disk::used(log.dir())? as f64, ..trial })

@@ -46,7 +46,7 @@ fn repeats_are_bounded_and_the_least_disturbed_rounds_remain() {
 
 /// Returns the contenders in the order in which they ran.
 fn order(limit: Limit) -> Result<Vec<usize>> {
-    let schedule = Schedule { rounds: 2, repeats_max: Some(0), span: Duration::ZERO, limit };
+    let schedule = Schedule { repeats_max: Some(0), limit, ..Schedule::new(2, Duration::ZERO) };
     let mut order = Vec::new();
     let rounds = schedule.run(3, |contender| {
         order.push(contender);

@@ -51,7 +51,11 @@ impl Settings {
     #[must_use]
     pub fn title(&self, shape: Shape) -> String {
         let compression = if self.has_compression { ", compression on" } else { "" };
-        format!("{} groups, sustained {shape}{compression}", self.groups)
+        format!(
+            "{} groups, sustained {shape}{compression}{}",
+            self.groups,
+            self.schedule.load_suffix()
+        )
     }
 
     pub(super) fn check(&self) -> Result<()> {

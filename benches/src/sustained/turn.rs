@@ -4,7 +4,7 @@ use std::{
     panic::resume_unwind,
     path::Path,
     sync::{
-        atomic::{AtomicBool, Ordering},
+        OnceLock,
         mpsc::{Receiver, RecvTimeoutError, channel},
     },
     thread,
@@ -17,6 +17,7 @@ use super::{
     shape::Shape,
 };
 use crate::{
+    arrivals::{Arrivals, Pace},
     data::Rng,
     stats::Samples,
     store::Result,
@@ -33,13 +34,16 @@ pub(super) struct Turn<'a> {
     pub(super) logs: &'a Logs,
     pub(super) payloads: &'a Payloads,
     pub(super) shape: Shape,
+    pub(super) pace: Pace,
 }
 
 impl Turn<'_> {
     /// Writes for `span`, or until each thread has written `batch_count_max` batches, and syncs.
     /// Each thread writes at least one batch.
     pub(super) fn run(&self, span: Duration, batch_count_max: usize) -> Result<Trial> {
-        let is_over = &AtomicBool::new(false);
+        let end = &OnceLock::new();
+        let first_arrival = &OnceLock::new();
+        let threads = self.shape.threads as usize;
         // Nothing is sent. The channel disconnects when the last writer has ended.
         let (running, ended) = channel::<()>();
         let start = Start::now(self.dir);
@@ -48,14 +52,16 @@ impl Turn<'_> {
                 let running = running.clone();
                 scope.spawn(move || {
                     let _running = running;
-                    self.write(thread, batch_count_max, is_over)
+                    let start = *first_arrival.get_or_init(Instant::now);
+                    let arrivals = Arrivals::new(self.pace, start, thread, threads);
+                    self.write(thread, arrivals, batch_count_max, end)
                 })
             };
-            let writers: Vec<_> = (0..self.shape.threads as usize).map(spawn).collect();
+            let writers: Vec<_> = (0..threads).map(spawn).collect();
             drop(running);
             // The writers continue during the last purge, so that no idle time counts against a store.
             let purged = self.purge(span, &ended);
-            is_over.store(true, Ordering::Relaxed);
+            end.get_or_init(Instant::now);
             let mut samples = Samples::default();
             for writer in writers {
                 samples.extend(writer.join().unwrap_or_else(|panic| resume_unwind(panic))?);
@@ -79,8 +85,15 @@ impl Turn<'_> {
         }
     }
 
-    /// Writes to the groups whose number is `thread` modulo the number of threads.
-    fn write(&self, thread: usize, count_max: usize, is_over: &AtomicBool) -> Result<Samples> {
+    /// Writes to the groups whose number is `thread` modulo the number of threads. Serves all
+    /// requests that arrive before `end`.
+    fn write(
+        &self,
+        thread: usize,
+        mut arrivals: Arrivals,
+        count_max: usize,
+        end: &OnceLock<Instant>,
+    ) -> Result<Samples> {
         let Shape { threads, readys: ready_count, payload, pause, sync } = self.shape;
         let threads = threads as usize;
         let own_count = self.logs.group_count() / threads;
@@ -94,11 +107,12 @@ impl Turn<'_> {
             let groups = drawn.iter().map(|own| own * threads + thread);
             readys.clear();
             readys.extend(groups.map(|group| self.logs.next_ready(group, self.payloads, payload)));
-            samples.time(|| self.store.write(&readys, sync))?;
-            if is_over.load(Ordering::Relaxed) || samples.len() >= count_max {
+            arrivals.serve(&mut samples, || self.store.write(&readys, sync))?;
+            if end.get().is_some_and(|end| arrivals.next_at() >= *end) || samples.len() >= count_max
+            {
                 return Ok(samples);
             }
-            if !pause.is_zero() {
+            if !pause.is_zero() && self.pace == Pace::FullSpeed {
                 // An exponential distribution with the mean `pause`.
                 thread::sleep(pause.mul_f64((1.0 - uniform(&mut rng)).ln().abs()));
             }

@@ -15,9 +15,12 @@ use compare::{
     store::Result,
     table::{ResultTable, summary},
 };
-use hardlog_benches::sustained::{
-    Kind,
-    settings::{self, Selection, parse_group_counts},
+use hardlog_benches::{
+    arrivals::parse_load,
+    sustained::{
+        Kind,
+        settings::{self, Selection, parse_group_counts},
+    },
 };
 
 const USAGE: &str = "\
@@ -30,6 +33,8 @@ exist and have 8 GiB free, or 16 GiB for --set many.
   --groups N,M           the group counts (default for scale: 10000,100000,1000000)
   --stores A,B           run only these stores in sustained: hardlog, raft-engine
   --seconds S            the duration of a turn in sustained
+  --load SHARE           in sustained, offer each store this share of the slowest one's maximum
+                         rate, such as 0.5, and omit the restart (default: full speed)
   --mib N                the payload of the further entries of scale (default: 256)
   --rounds 5             report medians over this many rounds
   --repeats N            repeat at most N disturbed rounds (default: half of the rounds)
@@ -54,6 +59,7 @@ struct Command<'a> {
     only: Vec<&'a str>,
     sustained: Selection,
     sustained_kinds: Vec<Kind>,
+    sustained_load: Option<f64>,
 }
 
 fn main() -> ExitCode {
@@ -81,6 +87,7 @@ fn parse<'a>(words: &[&'a str]) -> Option<Command<'a>> {
         only: Vec::new(),
         sustained: Selection::default(),
         sustained_kinds: sustained::ALL.to_vec(),
+        sustained_load: None,
     };
     if words.contains(&"--quick") {
         command.plan.mib = 1;
@@ -101,6 +108,7 @@ impl<'a> Command<'a> {
     fn set(&mut self, option: &str, value: &'a str) -> Option<()> {
         match option {
             "--groups" => self.group_counts = parse_group_counts(value)?,
+            "--load" => self.sustained_load = Some(parse_load(value)?),
             "--mib" => self.plan.mib = value.parse::<u32>().ok()?.into(),
             "--rounds" => self.plan.rounds = value.parse().ok().filter(|&n| n > 0)?,
             "--stores" => {
@@ -125,7 +133,8 @@ fn run(command: &Command<'_>) -> Result<()> {
         Ok(())
     };
     if is_selected(SUSTAINED) {
-        for settings in command.sustained.runs() {
+        for mut settings in command.sustained.runs() {
+            settings.schedule.load = command.sustained_load;
             sustained::run(plan.dir, &settings, &command.sustained_kinds, &mut print)?;
         }
     }

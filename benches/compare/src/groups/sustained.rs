@@ -43,6 +43,10 @@ pub fn run(
         let rounds = run.measure(shape)?;
         report(ResultTable::versus(&settings.title(shape), &run.names(), &rounds, &QUANTITIES))?;
     }
+    if settings.schedule.load.is_some() {
+        // The restart does not depend on the load, and takes minutes with many groups.
+        return Ok(());
+    }
     report(ResultTable {
         name: format!("{} groups, one verified restart, cold page cache", settings.groups),
         columns: &["disk usage", "live entries", "open, ms", "replay, ms"],

@@ -74,7 +74,7 @@ fn synced(
     let stores = Stores::new(&of.plan, &of.kinds, state)?;
     let mut tables = Vec::new();
     for load in loads {
-        let name = format!("{state}, {load}");
+        let name = format!("{state}, {load}{}", of.plan.schedule().load_suffix());
         note(&name);
         let rounds = stores.run(load)?;
         tables.push(table(&name, &names, &rounds, load));
