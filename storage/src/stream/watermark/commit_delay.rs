@@ -12,18 +12,23 @@ use super::has_passed;
 const DELAY_MIN: Duration = Duration::from_micros(50);
 /// Limits the backoff, so that one commit group in 64 is still delayed.
 const MISSES_MAX: u32 = 6;
+/// A miss outweighs this many hits, because unrelated arrivals often complete a group by chance.
+const MISS_WEIGHT: u32 = 2;
 
 /// Delays a commit group until the expected threads have joined: the members of the previous one,
 /// and those that were already waiting when it ended.
 ///
-/// The delay is at most a quarter of the previous commit group's duration, or [`DELAY_MIN`] if that
-/// is longer. It backs off exponentially if the threads do not return in time.
+/// A thread that misses a commit group waits for all of it, so any shorter delay that unites the
+/// threads is a gain. The delay is at most three quarters of a group's duration, or [`DELAY_MIN`] if
+/// that is longer. It backs off exponentially unless the threads usually return in time.
 pub(super) struct CommitDelay {
     expected: usize,
     deadline: Instant,
     /// How many of the expected threads were already waiting.
     already_waiting: usize,
-    /// Consecutive delays that too few threads joined.
+    /// The duration of the previous commit group.
+    took: Duration,
+    /// Rises with each delay that too few threads joined, and falls with any other.
     misses: u32,
     groups_since_delay: u32,
 }
@@ -31,7 +36,14 @@ pub(super) struct CommitDelay {
 impl Default for CommitDelay {
     fn default() -> Self {
         let deadline = Instant::now();
-        Self { expected: 0, deadline, already_waiting: 0, misses: 0, groups_since_delay: 0 }
+        Self {
+            expected: 0,
+            deadline,
+            already_waiting: 0,
+            took: Duration::MAX,
+            misses: 0,
+            groups_since_delay: 0,
+        }
     }
 }
 
@@ -48,12 +60,14 @@ impl CommitDelay {
     /// Records that a commit group of `size` members ended after `took`, with `waiting` threads in
     /// the next one.
     pub(super) fn record_end(&mut self, size: usize, waiting: usize, took: Duration) {
+        // One slow sync must not delay the next group too.
+        let took = std::mem::replace(&mut self.took, took).min(took);
         self.groups_since_delay += 1;
         if self.groups_since_delay >= 1 << self.misses {
             self.groups_since_delay = 0;
             self.expected = size + waiting;
             self.already_waiting = waiting;
-            self.deadline = Instant::now() + (took / 4).max(DELAY_MIN);
+            self.deadline = Instant::now() + (took / 4 * 3).max(DELAY_MIN);
         }
     }
 
@@ -63,11 +77,11 @@ impl CommitDelay {
         if expected == 0 {
             return;
         }
-        if (size - self.already_waiting) * 2 < expected - self.already_waiting {
-            self.misses = (self.misses + 1).min(MISSES_MAX);
+        if (size - self.already_waiting) * 4 < (expected - self.already_waiting) * 3 {
+            self.misses = (self.misses + MISS_WEIGHT).min(MISSES_MAX);
         } else if size > 1 {
             // A thread on its own does not show that a delay would have gained anything.
-            self.misses = 0;
+            self.misses = self.misses.saturating_sub(1);
         }
     }
 }
@@ -90,7 +104,29 @@ mod tests {
         };
         assert_eq!(delayed_groups(4), 640, "all threads return each time");
         assert!(delayed_groups(1) < 20);
-        assert!(delayed_groups(2) > 570, "half of them are enough");
+        assert!(delayed_groups(2) < 20);
+        assert!(delayed_groups(3) > 510, "three quarters of them are enough");
+    }
+
+    #[test]
+    fn the_commit_delay_backs_off_if_only_every_second_one_helps() {
+        let mut delay = CommitDelay::default();
+        let mut delayed = 0;
+        for _ in 0..640 {
+            delay.record_end(1, 1, Duration::from_millis(8));
+            delayed += usize::from(delay.expected > 0);
+            delay.record_start(1 + delayed % 2);
+        }
+        assert!(delayed < 30, "{delayed}");
+    }
+
+    #[test]
+    fn one_slow_sync_does_not_lengthen_the_delay() {
+        let mut delay = CommitDelay::default();
+        delay.record_end(4, 0, Duration::from_millis(8));
+        delay.record_start(4);
+        delay.record_end(4, 0, Duration::from_secs(3600));
+        assert!(delay.deadline() <= Instant::now() + Duration::from_millis(6));
     }
 
     #[test]
