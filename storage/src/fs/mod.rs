@@ -33,6 +33,7 @@ mod sync_point;
 mod uncached;
 #[cfg(windows)]
 mod windows;
+pub(crate) mod yielding;
 
 /// The operating system's file system, on Windows.
 #[cfg(windows)]

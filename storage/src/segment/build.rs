@@ -22,7 +22,11 @@ use crate::{
         marker_offset, pad_to_block,
     },
     error::{Error, Result},
-    fs::{Access, Dir, File, Fs, paced::write_in_steps, write_full},
+    fs::{
+        Access, Dir, File, Fs,
+        paced::{IO_STEP, write_in_steps},
+        write_full,
+    },
     segment::{
         fill,
         header::{BATCHES_OFFSET, SegmentHeader},
@@ -285,6 +289,20 @@ impl NewSegment {
     /// Like [`Self::write`], without filling the device's queue.
     pub(crate) fn write_paced(&self, batches: &[u8], offset: u64) -> Result<()> {
         write_in_steps(&*self.file, batches, offset).map_err(|e| self.io(e))
+    }
+
+    /// Zero-fills the space after the batches up to `end`, without filling the device's queue.
+    pub(crate) fn fill_paced(&mut self, end: u64) -> Result<()> {
+        let end = end.next_multiple_of(PAGE);
+        while self.len.max(self.end) < end {
+            let from = self.len.max(self.end);
+            let to = end.min(from + IO_STEP);
+            fill(&*self.file, from, to).map_err(|e| self.io(e))?;
+            // DURABILITY: none. The caller syncs the file when it is complete.
+            self.file.write_back_and_wait(from, to - from).map_err(|e| self.io(e))?;
+            self.len = to;
+        }
+        Ok(())
     }
 
     /// Writes the marker, the zero fill and both header copies. The callback maps the marker's end

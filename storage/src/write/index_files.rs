@@ -9,7 +9,7 @@ use crate::{
     batch::groups::GroupNumber,
     error::{Error, Result},
     failures::report,
-    fs::{Dir, paced::write_in_steps},
+    fs::{Dir, paced::write_in_steps, yielding::yield_if_due},
     group::index::{
         SegmentIndex,
         file::{SegmentIdentity, encode_file},
@@ -116,7 +116,11 @@ impl IndexWriter {
             }
             let encode = |identity: &_| Ok(Some(encode_file(&segment.header, identity, groups)));
             match self.update(wal, segment, encode) {
-                Ok(true) => continue,
+                Ok(true) => {
+                    // Freeing the indexes of many groups takes long.
+                    pending.groups.into_iter().for_each(|_| yield_if_due());
+                    continue;
+                }
                 Ok(false) => {}
                 Err(e) => result = Err(e),
             }

@@ -23,6 +23,7 @@ use crate::{
     },
     error::{Damage, Evidence, Reason},
     fs::Dir,
+    fs::yielding::yield_if_due,
     group::{Effect, GroupList, Version},
     layout::{SegmentId, SnapshotName, segment_name},
     read::published::{PublishedLog, ReadShared},
@@ -47,6 +48,7 @@ pub(super) fn prefetched(
     let mut rest = groups.into_iter();
     (0..rest.len()).map_while(move |at| {
         if at.is_multiple_of(RUN_LEN) {
+            yield_if_due();
             let run = rest.as_slice().iter().take(RUN_LEN);
             run.clone().for_each(|(log, _)| log.prefetch());
             Version::prefetch_for_rotation(run.map(|(_, version)| version));

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use crate::{
     batch::groups::GroupNumber,
     entry::Index,
+    fs::yielding::yield_if_due,
     group::{Version, index::Level},
     layout::SegmentId,
     read::{LogReader, published::PublishedLog},
@@ -121,6 +122,7 @@ impl Usage {
 
 /// Returns the versions of the logs, after it has started to load what a measurement reads.
 fn prefetched(logs: &[Arc<PublishedLog>]) -> Vec<Arc<Version>> {
+    yield_if_due();
     logs.iter().for_each(PublishedLog::prefetch);
     logs.iter().for_each(|log| log.prefetch_version());
     let all: Vec<_> = logs.iter().map(|log| log.version()).collect();

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use crate::{
     error::{Error, Result},
+    fs::yielding,
     write::{
         Wal, full::SpaceReserve, lock, preallocate::refill_active, reclaim::Pacer,
         tasks::Conditions,
@@ -47,6 +48,7 @@ pub(crate) struct Worker {
 
 /// The worker's thread.
 pub(crate) fn run(wal: &Wal) {
+    yielding::enable();
     let mut worker = Worker::new(Instant::now());
     while wal.worker_wake.wait(wal.options.idle_marker.min(SLEEP_MAX)) {
         worker.run_tasks(wal, Instant::now());

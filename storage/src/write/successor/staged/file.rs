@@ -6,7 +6,7 @@ use super::{replay::Replay, state::StateEncoder, tail::TailWrite};
 use crate::{
     batch::{BATCH_HEADER_LEN, groups::summary},
     error::{Error, Result},
-    fs::{Dir, Fs, paced::IO_STEP, read_full},
+    fs::{Dir, Fs, paced::IO_STEP, read_full, yielding::yield_if_due},
     read::batch_cache::DurablePoint,
     segment::{
         Segment,
@@ -21,9 +21,7 @@ use crate::{
     },
 };
 
-/// A step writes about this many bytes, or the length of a segment divided by
-/// [`STEPS_PER_SEGMENT_MIN`] if that is less.
-const STEP_LEN: u64 = 2 * IO_STEP;
+/// A step writes about [`IO_STEP`] bytes, or the length of a segment divided by this if that is less.
 const STEPS_PER_SEGMENT_MIN: u64 = 64;
 
 /// The successor so far.
@@ -39,7 +37,7 @@ pub(super) struct StagedFile {
     /// Bytes that end at the end of `new`, of which the first `buffer_written` are in the file.
     buffer: Vec<u8>,
     buffer_written: usize,
-    pub(super) step_len: usize,
+    step_len: usize,
     /// The groups whose rows have about that length.
     pub(super) rows_per_step: usize,
     /// Whether [`Self::sync_ahead`] has run.
@@ -60,7 +58,7 @@ impl StagedFile {
         let factory = SegmentFactory::of(wal);
         let header = factory.header(old.id + 1, old.format, predecessor, batch_max_min)?;
         let path = segment_path(&*wal.fs, header.id);
-        let step_len = STEP_LEN.min(stream.segment_len() / STEPS_PER_SEGMENT_MIN);
+        let step_len = IO_STEP.min(stream.segment_len() / STEPS_PER_SEGMENT_MIN);
         let rows_per_step =
             step_len * u64::from(groups.count()) / space.layout(stream).overhead() + 1;
         Ok(Self {
@@ -78,8 +76,10 @@ impl StagedFile {
         })
     }
 
-    pub(super) fn sync_ahead(&mut self) -> Result<()> {
+    /// Zero-fills the segment reserve and syncs, so that writers do not wait for either.
+    pub(super) fn sync_ahead(&mut self, segment_len: u64) -> Result<()> {
         self.is_synced = true;
+        self.new.fill_paced(usual_preallocation(self.new.end(), segment_len))?;
         // DURABILITY: for performance only. The sync of the commit then has little to do.
         self.blank.file.sync().map_err(|e| Error::io("sync", self.new.path(), e))
     }
@@ -124,6 +124,7 @@ impl StagedFile {
 
     /// Writes one step of the buffer.
     pub(super) fn write_step(&mut self) -> Result<()> {
+        yield_if_due();
         let (unwritten, offset) = self.unwritten();
         // A step's last batch usually crosses its length.
         let len = unwritten.len().min(2 * self.step_len);
@@ -144,6 +145,14 @@ impl StagedFile {
             len <= self.step_len
         };
         self.buffer.is_empty() && self.tail.iter().all(is_short)
+    }
+
+    /// Moves about one step of the tail to the buffer.
+    pub(super) fn copy_step(&mut self, replay: &mut Replay) {
+        while self.buffer.len() < self.step_len && !self.tail.is_empty() {
+            yield_if_due();
+            self.copy_tail(replay, self.buffer.len() + 1);
+        }
     }
 
     /// Moves writes from the tail to the buffer, until that has at least `len` bytes.

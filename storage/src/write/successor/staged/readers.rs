@@ -1,6 +1,9 @@
 //! Frees the tail of a committed rotation once no reader can look for it in the old segment.
 
-use crate::{group::index::IndexLifetime, layout::SegmentId, write::Wal, write::lock};
+use crate::{
+    fs::yielding::yield_if_due, group::index::IndexLifetime, layout::SegmentId, write::Wal,
+    write::lock,
+};
 
 /// For each old segment, the versions that may refer to its tail.
 pub(in crate::write) type TailReaders = Vec<(SegmentId, Vec<IndexLifetime>)>;
@@ -10,7 +13,9 @@ impl Wal {
     pub(in crate::write) fn release_staged_tails(&self) {
         lock(&self.tail_readers).retain_mut(|(segment, versions)| {
             // A version that is gone is visited only once.
-            while versions.pop_if(|version| !version.is_alive()).is_some() {}
+            while versions.pop_if(|version| !version.is_alive()).is_some() {
+                yield_if_due();
+            }
             if !versions.is_empty() {
                 return true;
             }

@@ -62,9 +62,9 @@ impl StagedRotation {
                     if file.is_synced {
                         return commit(wal, file, *replay).map(|()| None);
                     }
-                    file.sync_ahead()?;
+                    file.sync_ahead(wal.segment_len())?;
                 }
-                file.copy_tail(&mut replay, file.step_len);
+                file.copy_step(&mut replay);
                 Phase::Tail(replay)
             }
         };
