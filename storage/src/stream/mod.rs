@@ -17,6 +17,7 @@ mod primitives;
 mod room;
 pub(crate) mod stall;
 pub(crate) mod watermark;
+pub(crate) mod zeros;
 
 use std::{ops::Range, sync::Arc};
 
@@ -73,6 +74,8 @@ pub(crate) struct Stream {
     mean_sync_len: u64,
     /// The duration of a fast sync; see [`Self::record_sync_time`].
     fast_sync_micros: u64,
+    /// The zeros that the background worker has started to write since the last sync began.
+    claimed_zeros: u64,
     /// The last sync covered several batches.
     was_sync_shared: bool,
     /// Writeback has been started up to this offset.
@@ -120,6 +123,7 @@ impl Stream {
             buffer: WriteBuffer::default(),
             mean_sync_len: 0,
             fast_sync_micros: VOLUME_SYNC_MICROS,
+            claimed_zeros: 0,
             was_sync_shared: false,
             batch_max_min: 0,
             pending_io: Arc::new(PendingIo::new()),
@@ -168,11 +172,6 @@ impl Stream {
         let error = self.poison(format!("{}; report this bug", violation()));
         debug_assert!(holds, "{error}");
         Err(error)
-    }
-
-    /// A moving average of the bytes that a sync covers.
-    pub(crate) const fn mean_sync_len(&self) -> u64 {
-        self.mean_sync_len
     }
 
     /// Makes the next write wait for a sync, as if the write window were full.
@@ -382,6 +381,7 @@ impl Stream {
         self.mean_sync_len = (7 * self.mean_sync_len + len) / 8;
         self.was_sync_shared = self.offsets.seq() - self.offsets.durable() > 1;
         self.writeback_end = self.offsets.end();
+        self.claimed_zeros = 0;
         self.syncing = true;
         Ok(Some((Arc::clone(self.active()), self.offsets.sync_coverage())))
     }

@@ -6,47 +6,32 @@
 //! before it is written, unless syncs are so large that bandwidth matters more than round trips
 //! (`Stream::has_large_syncs` and `Stream::fills_active`).
 //!
-//! | File | What its zeros cost a sync of batches | Steps |
-//! |---|---|---|
-//! | The next segment | Only a place in the device's queue | Short, at the pace of the writer |
-//! | The active segment | The journal's round trips, whatever their length | Long and rare |
-//!
-//! The active segment needs zeros only if no file was ready for it, as in a new log.
+//! `stream::zeros` limits the zeros per sync to one step. The active segment gets whole steps,
+//! because zeros there cost a sync the journal's round trips whatever their length. It needs them only
+//! if no file was ready for it, as in a new log. The next file is filled at the pace of the writer. If
+//! it is not complete in time, it serves a later segment.
 
 use std::sync::Arc;
 
 use crate::{
     batch::end_mark::untouched_from,
     error::{Error, Result},
-    fs::{Dir, SyncPoint, paced::IO_STEP},
+    fs::{Dir, SyncPoint, paced::IO_STEP, yielding::yield_if_due},
     group::SpaceClass,
     layout::{PoolFile, SegmentId},
     segment::{FILL_STEP, build::BlankFile, fill, page_checksums::PageChecksums},
-    stream::file_pool::{FilePool, reuse},
+    stream::{
+        file_pool::{FilePool, reuse},
+        zeros::{FILL_RATE_MAX, ZERO_STEP_MAX},
+    },
     write::{Wal, Writer},
 };
 
-/// The limit on the pace for the next file. If that file is not complete in time, the next segment
-/// is zero-filled while it is active, and the file serves a later one.
-const FILL_RATE_MAX: u64 = 4;
-/// The most zeros that become due in one round of the worker, so that its other tasks get their turn
-/// even if the disk cannot keep up.
-const ROUND_LEN_MAX: u64 = 1 << 20;
-/// An idle log zero-fills the next file in steps of this length, and syncs after each. If writes
-/// resume, a sync of batches may have to wait for one of them.
-const SYNCED_STEP: u64 = 256 << 10;
 /// Work on the next file starts when this many eighths of the active segment's room are used. A
 /// smaller log thus has no second file, and a trim may still provide one that needs no zeros.
 const FILL_START_EIGHTHS: u64 = 3;
 /// The next file should be complete when this many sixteenths of the room are used.
 const FILL_DEADLINE_SIXTEENTHS: u64 = 15;
-
-/// A step of zeros in the active segment should last for this many syncs.
-const SYNCS_PER_ACTIVE_STEP: u64 = 256;
-/// The shortest such step. It covers the writes between several wake-ups of the worker.
-const ACTIVE_STEP_MIN: u64 = 256 << 10;
-/// The longest such step. A sync of batches may have to wait for all of it.
-const ACTIVE_STEP_MAX: u64 = 4 << 20;
 
 /// A long read checks on the active segment's zeros whenever it has read this many bytes.
 const READ_STRIDE: u64 = 1 << 20;
@@ -135,7 +120,7 @@ impl Preallocator {
     }
 
     /// Zero-fills the file for the next rotation as far as it is due. A sync of batches waits for
-    /// the device's queue, so only one short step is in it at a time.
+    /// the device's queue, so only one short piece is in it at a time.
     fn prepare_next_file(&mut self, wal: &Wal, idle: bool) -> Result<()> {
         let Some(target) = self.advance_due_len(wal, idle) else { return Ok(()) };
         let len = wal.segment_len();
@@ -150,14 +135,16 @@ impl Preallocator {
                 next
             }
         };
+        let writes = wal.writer().tasks.writes;
         let may_continue = || !wal.worker_wake.is_stopped() && !is_released(wal);
         while result.is_ok() && next.len < target.min(len) && may_continue() {
+            let Some(piece_len) = claim_piece(wal, idle.then_some(writes)) else { break };
             let from = next.len;
-            let to = len.min(from + if idle { SYNCED_STEP } else { IO_STEP });
+            let to = len.min(from + piece_len);
             result = fill(&*next.file, from, to).and_then(|()| {
                 if idle || to == len {
                     // DURABILITY: for performance only: the blocks are recorded as written before
-                    // batches replace the zeros.
+                    // batches replace the zeros, and a resumed writer finds at most one step.
                     return next.file.sync();
                 }
                 // DURABILITY: no sync, because nothing depends on the zeros. Each sync would commit
@@ -203,12 +190,13 @@ impl Preallocator {
         let deadline = room / 16 * FILL_DEADLINE_SIXTEENTHS;
         let from = if active == last_active { last_end.max(start) } else { start };
         if idle && end >= start {
-            self.due_len = size;
-        } else if end > from {
+            return Some(size);
+        }
+        if end > from {
             let written = end - from;
             let share =
                 (size - self.due_len) * written / deadline.saturating_sub(from).max(written);
-            self.due_len += share.min(FILL_RATE_MAX * written).min(ROUND_LEN_MAX);
+            self.due_len += share.min(FILL_RATE_MAX * written).min(ZERO_STEP_MAX);
         }
         // Round down, or the first step would complete the file of a small segment far too early.
         let due = if self.due_len >= size { size } else { self.due_len / IO_STEP * IO_STEP };
@@ -276,19 +264,29 @@ fn is_released(wal: &Wal) -> bool {
     !wal.writer().space.file_pool.partial.exists()
 }
 
-/// Zero-fills one step of the active segment, if less than a step of zeros is left for the writer.
+/// How many zeros may be written to the next file now, if any. A log that was idle after
+/// `idle_after` writes gets whole steps until writes resume.
+fn claim_piece(wal: &Wal, idle_after: Option<u64>) -> Option<u64> {
+    let Writer { stream, tasks, .. } = &mut *wal.writer();
+    match idle_after {
+        Some(writes) => (tasks.writes == writes).then(|| stream.zero_step()),
+        None => stream.claim_zeros(IO_STEP).then_some(IO_STEP),
+    }
+}
+
+/// Zero-fills one step of the active segment, if few zeros are left for the writer.
 fn fill_active(wal: &Wal) -> Result<()> {
     let mut writer = wal.writer();
     let Writer { stream, space, .. } = &mut *writer;
     let segment = Arc::clone(stream.active());
     let from = segment.preallocated_len();
     let end = stream.offsets().end();
-    let step =
-        (SYNCS_PER_ACTIVE_STEP * stream.mean_sync_len()).clamp(ACTIVE_STEP_MIN, ACTIVE_STEP_MAX);
-    // A step may lengthen the file, which a nearly empty log should not need.
-    let lead = step.min(end.saturating_sub(segment.header.initial_synced_len));
-    let due = stream.segment_len().min(end + stream.reserve() + lead);
+    let due = stream.segment_len().min(end + stream.reserve() + stream.zero_lead());
     if from >= due || !stream.fills_active(0) || space.is_full() || stream.health.is_halted() {
+        return Ok(());
+    }
+    let step = stream.zero_step();
+    if !stream.claim_zeros(step) {
         return Ok(());
     }
     let size = stream.file_len_for(due);
@@ -351,6 +349,7 @@ pub(super) fn refill_active(wal: &Wal) {
 fn keep_reading(wal: &Wal) -> impl FnMut(u64) -> bool {
     let mut due_at = 0;
     move |offset| {
+        yield_if_due();
         if offset >= due_at {
             due_at = offset + READ_STRIDE;
             refill_active(wal);

@@ -96,14 +96,53 @@ fn a_start_near_the_end_of_the_segment_causes_no_burst() {
 }
 
 #[test]
-fn an_idle_log_completes_the_next_file_and_syncs_after_every_256_kib() {
+fn an_idle_log_completes_the_next_file_and_syncs_after_every_step() {
     let (fs, mut log) = create();
+    log.wal().writer().stream.assume_sync_micros(256);
     fill_to(&mut log, 2 * MIB);
     fill_active(log.wal()).unwrap();
     let (writes, syncs) = (fs.count(Call::Write), fs.count(Call::Sync));
     Preallocator::default().prepare_next_file(log.wal(), true).unwrap();
     assert!(log.wal().writer().space.file_pool.is_ready());
     assert_eq!((fs.count(Call::Write) - writes, fs.count(Call::Sync) - syncs), (64, 16));
+}
+
+#[test]
+fn an_idle_log_gets_no_further_step_once_writes_resume() {
+    let (_fs, mut log) = create();
+    let writes = log.wal().writer().tasks.writes;
+    assert_eq!(claim_piece(log.wal(), Some(writes)), Some(896 << 10));
+    append_synced(&mut log, 100, 1);
+    assert_eq!(claim_piece(log.wal(), Some(writes)), None);
+}
+
+/// The worker runs several rounds per sync, and sometimes falls far behind.
+#[test]
+fn the_worker_writes_at_most_one_step_of_zeros_per_sync() {
+    for (micros, kib, step_kib) in [(90, 16, 128), (90, 72, 256), (700, 41, 640), (9000, 16, 1024)]
+    {
+        let fs = SimFs::new(3);
+        let options = Options::new().segment_size(8 * MIB).manual_worker(true);
+        let mut log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
+        log.wal().writer().stream.assume_sync_micros(micros);
+        let written = Arc::new(AtomicU64::new(0));
+        let counted = Arc::clone(&written);
+        fs.on_step(move |_, step| {
+            if step.call == Call::Write {
+                counted.fetch_add(step.len, Ordering::Relaxed);
+            }
+        });
+        let mut preallocator = Preallocator::default();
+        let mut most = 0;
+        while log.incarnation() < 3 {
+            let count = if log.next_log_index().is_multiple_of(64) { 24 } else { 1 };
+            append_synced(&mut log, kib << 10, count);
+            written.store(0, Ordering::Relaxed);
+            (0..3).for_each(|_| preallocator.run(log.wal(), None));
+            most = most.max(written.load(Ordering::Relaxed));
+        }
+        assert_eq!(most, step_kib << 10, "syncs of {kib} KiB in {micros} µs");
+    }
 }
 
 /// Appends and syncs `count` entries of `len` bytes.
@@ -196,11 +235,12 @@ fn count_allocating_syncs(len: usize, count: u64) -> u64 {
 }
 
 #[test]
-fn few_syncs_of_a_growing_log_allocate_and_none_after_its_first_segment() {
+fn one_sync_per_step_of_a_growing_log_allocates_and_none_after_its_first_segment() {
     assert!((1..=6).contains(&count_allocating_syncs(1 << 10, 1000)));
     for (len, per_segment) in [(16 << 10, 950), (64 << 10, 235)] {
         let first = count_allocating_syncs(len, per_segment);
-        assert!((1..=8).contains(&first), "{first} syncs of {len} bytes");
+        // One for each step of 896 KiB, and one for each time that the file grows.
+        assert!((1..=17 + 3).contains(&first), "{first} syncs of {len} bytes");
         assert_eq!(count_allocating_syncs(len, per_segment * 3 / 2), first, "{len} bytes");
     }
 }
