@@ -15,14 +15,19 @@ use std::{
 
 use hardlog_kv::{
     client::Client,
-    local::{LocalCluster, NodeOptions},
+    local::{
+        LocalCluster, NodeOptions,
+        proxy::{Proxy, Rule},
+    },
     resp::Reply,
 };
 
-use crate::harness::{PROGRAM, TIMEOUT, info, until};
+use crate::harness::{PROGRAM, TIMEOUT, info, until, write_with_retry};
 
 struct MixedCluster<'a> {
     nodes: LocalCluster,
+    /// It carries the traffic to the three founders.
+    proxy: Proxy,
     /// A symbolic link to the program with which the next node starts.
     program: &'a Path,
 }
@@ -91,8 +96,13 @@ fn run_under_load(steps: impl FnOnce(&mut MixedCluster<'_>, &Path)) {
     let program = dir.path().join("hardlog-kv");
     std::os::unix::fs::symlink(&earlier, &program).unwrap();
     let options = NodeOptions { program: program.clone(), arguments: Vec::new() };
-    let nodes = LocalCluster::open(&dir.path().join("cluster"), 3, options).unwrap();
-    let mut cluster = MixedCluster { nodes, program: &program };
+    let mut nodes = LocalCluster::open(&dir.path().join("cluster"), 3, options).unwrap();
+    let mut proxy = Proxy::default();
+    for (id, member) in nodes.members().iter() {
+        proxy.add_front(id, member.raft_port, 0).unwrap();
+    }
+    nodes.set_fronts(proxy.fronts());
+    let mut cluster = MixedCluster { nodes, proxy, program: &program };
     cluster.nodes.start_all().unwrap();
     let addresses = cluster.nodes.addresses();
     let finished = std::sync::Arc::new(AtomicBool::new(false));
@@ -129,6 +139,28 @@ fn a_rolling_upgrade_under_load_loses_no_write() {
         cluster.remove(3);
         cluster.restart(2, current);
         cluster.restart(old_joiner, current);
+    });
+}
+
+#[test]
+#[ignore = "needs HARDLOG_EARLIER_KV, the path of an earlier release's hardlog-kv"]
+fn a_rolling_upgrade_over_a_slow_link_keeps_committing() {
+    run_under_load(|cluster, _| {
+        let current = Path::new(PROGRAM);
+        // At most 1.3 MB/s, so the large value takes twice as long as a leader waits for progress.
+        cluster.proxy.set_around(3, false, true, Rule::Slow(Duration::from_millis(50)));
+        let large = "x".repeat(7 << 20);
+        cluster.lead(2);
+        cluster.restart(1, current);
+        // While the second node is down, each commit needs the earlier release on the slow link.
+        cluster.nodes.kill(2).unwrap();
+        let mut client = Client::new(cluster.nodes.addresses(), TIMEOUT);
+        write_with_retry(&mut client, &["SET", "large", &large]);
+        cluster.start(2, current);
+        cluster.lead(2);
+        cluster.restart(3, current);
+        let mut client = Client::new(cluster.nodes.addresses(), TIMEOUT);
+        assert!(client.call(&["GET", "large"]).unwrap() == Reply::Bulk(large.into()));
     });
 }
 
