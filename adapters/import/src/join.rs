@@ -22,7 +22,7 @@ use hardlog::{
     Batch, Entry, Groups, Log, Options, RecoveryReport, backup::backup, fs::disk::DiskFs,
 };
 use hardlog_adapter_core::loss::Loss;
-use hardlog_raft_engine::convert::view;
+use hardlog_raft_engine::convert::source::lock;
 
 use crate::{
     Error, Group, ImportOptions, Refusal, Result, entries, io_error, publish, with_partial_dir,
@@ -171,7 +171,7 @@ fn open_copy(
 
 /// The file names of a log that no process has open.
 fn idle_files(dir: &Path) -> Result<BTreeSet<String>> {
-    let _lock = view::lock(dir)?;
+    let _lock = lock(dir)?;
     // A log also locks its directory, in case its lock file is deleted.
     if let Ok(Err(TryLockError::WouldBlock)) = fs::File::open(dir).map(|dir| dir.try_lock_shared())
     {

@@ -5,12 +5,12 @@
 //!                   or ─▶ TO.partial/groups/ ── the same ──▶ TO, one directory for all groups
 //! ```
 //!
-//! The import reads through `raft-engine` and writes through `hardlog-raft-rs`, as a node would. It
+//! The import reads raft-engine's files and writes through `hardlog-raft-rs`, as a node would. It
 //! copies no snapshots and no state machine, because raft-engine stores neither. [`join_logs`]
 //! imports single hardlog logs in the same way. [`copy_regions`] and [`convert_in_place`] instead
 //! keep all entries and key-values as they are, for `hardlog-raft-engine`.
 //!
-//! INVARIANT: FROM is never written; see `convert::view` in `hardlog-raft-engine`.
+//! INVARIANT: FROM is never written; see `convert::source` in `hardlog-raft-engine`.
 //!
 //! INVARIANT: TO appears only after every new log has been closed, reopened and compared with the
 //! source. A failed run removes `TO.partial`; only a killed run leaves it.
@@ -31,10 +31,7 @@ use std::{
 
 use hardlog::{MasterKey, Options};
 use hardlog_adapter_core::migration::access;
-use hardlog_raft_engine::{
-    Config,
-    convert::{SourceError, view::View},
-};
+use hardlog_raft_engine::convert::SourceError;
 pub use join::{join_logs, join_logs_with};
 pub use regions::{convert_in_place, copy_regions};
 pub use source::{Group, StateKey};
@@ -333,7 +330,8 @@ fn import_into(
     options: &ImportOptions,
     skipped: &mut dyn FnMut(u64, &[u8]),
 ) -> Result<Vec<Group>> {
-    let source = Source::open(View::new(from, &partial.join("source"), &Config::default())?)?;
+    let source = Source::open(from)?;
+    fs::create_dir_all(partial).map_err(|e| io_error(partial, e))?;
     let (mut copies, mut refused) = (Vec::new(), Vec::new());
     for id in source.groups() {
         let found = source.group(id, &plan.state, &options.committed)?;
@@ -343,7 +341,7 @@ fn import_into(
             if found.is_none() || !is_raft_state {
                 skipped(id, key);
             }
-        })?;
+        });
         let found = match found {
             None => continue,
             Some(Err(why)) => {
@@ -366,7 +364,6 @@ fn import_into(
         target::copy_separately(&source, &copies, partial, &options.target())?;
         partial.to_owned()
     };
-    source.close()?;
     if should_publish {
         publish(&built, &plan.to)?;
     }

@@ -1,11 +1,12 @@
-//! Reads each group's entries, hard state and membership from raft-engine, through a `view` of the
-//! directory. Checks that the indexes and the commit index are consistent.
+//! Reads each group's entries, hard state and membership from raft-engine's files.
+//! Checks that the indexes and the commit index are consistent.
+
+use std::path::Path;
 
 use hardlog::EntryId;
-use hardlog_raft_engine::convert::view::View;
+use hardlog_raft_engine::{Config, convert};
 use hardlog_raft_rs::raft::eraftpb::{ConfState, Entry, HardState};
 use protobuf::{CodedInputStream, Message, rt::unexpected_wire_type, wire_format::WireType};
-use raft_engine::{Engine, MessageExt};
 
 use crate::{Committed, Error, Plan, Result};
 
@@ -48,43 +49,30 @@ pub(crate) struct SourceGroup {
     pub(crate) before: Option<EntryId>,
 }
 
-/// Describes raft-rs's entry type to raft-engine.
-struct Entries;
-
-impl MessageExt for Entries {
-    type Entry = Entry;
-
-    fn index(entry: &Entry) -> u64 {
-        entry.index
-    }
-}
-
 /// An open raft-engine directory.
 pub(crate) struct Source {
-    engine: Engine,
-    /// Declared after `engine`, so that the engine is dropped before its files are removed.
-    view: View,
+    files: convert::source::Source,
 }
 
 impl Source {
-    pub(crate) fn open(view: View) -> Result<Self> {
-        Ok(Self { engine: view.open()?, view })
-    }
-
-    /// Closes the engine and removes the view.
-    ///
-    /// # Errors
-    /// `Io` if the view cannot be removed.
-    pub(crate) fn close(self) -> Result<()> {
-        drop(self.engine);
-        Ok(self.view.remove()?)
+    pub(crate) fn open(from: &[&Path]) -> Result<Self> {
+        Ok(Self { files: convert::source::Source::open(from, &Config::default())? })
     }
 
     /// All groups, in order.
     pub(crate) fn groups(&self) -> Vec<u64> {
-        let mut groups = self.engine.raft_groups();
-        groups.sort_unstable();
-        groups
+        self.files.regions().collect()
+    }
+
+    fn entry(&self, group: u64, index: u64) -> Result<Entry> {
+        let mut entry = Entry::default();
+        let encoded = self.files.entry(group, index)?;
+        entry.merge_from_bytes(&encoded).map_err(raft_engine::Error::from)?;
+        if entry.index != index {
+            let why = format!("entry {index} is not one of raft-rs; convert it with --regions");
+            return Err(Error::Group { group, why });
+        }
+        Ok(entry)
     }
 
     /// Reads a group's Raft state. Returns `None` if it has none, and an inner `Err` with the
@@ -99,15 +87,15 @@ impl Source {
         known: &[Committed],
     ) -> Result<Option<Result<SourceGroup, String>>> {
         let bad = |why: &str| Error::Group { group: id, why: why.to_owned() };
-        let range = self.engine.first_index(id).zip(self.engine.last_index(id));
-        let state = match (range, self.engine.get(id, key.bytes())) {
+        let range = self.files.indexes(id).next().zip(self.files.indexes(id).next_back());
+        let state = match (range, self.files.get(id, key.bytes())) {
             (None, None) => return Ok(None),
             (Some(_), None) => {
                 return Err(bad("it has entries but no hard state under the given key"));
             }
             (_, Some(state)) => state,
         };
-        let (hard_state, recorded_last) = key.decode(&state).map_err(|e| {
+        let (hard_state, recorded_last) = key.decode(state).map_err(|e| {
             bad(&format!(
                 "cannot decode its hard state: {e}; pass the key of a RaftLocalState with \
                  --local-state, or that of a HardState with --hard-state"
@@ -128,7 +116,7 @@ impl Source {
                 "the entries end at {last}, but its state records {recorded_last}"
             )));
         }
-        if let Some(entry) = self.engine.get_entry::<Entries>(id, last)?
+        if let Some(entry) = range.map(|_| self.entry(id, last)).transpose()?
             && entry.term > hard_state.term
         {
             return Err(bad(&format!(
@@ -149,42 +137,34 @@ impl Source {
     }
 
     /// Calls `with` for each key of a group.
-    pub(crate) fn each_key(&self, id: u64, mut with: impl FnMut(&[u8])) -> Result<()> {
-        Ok(self.engine.scan_raw_messages(id, None, None, false, |key, _| {
-            with(key);
-            true
-        })?)
+    pub(crate) fn each_key(&self, id: u64, mut with: impl FnMut(&[u8])) {
+        self.files.values(id).for_each(|(key, _)| with(key));
     }
 
     /// Calls `with` for all entries of a group, in order and in chunks of bounded size.
     ///
     /// # Errors
-    /// Errors from raft-engine or from `with`; `Group` if an entry is missing.
+    /// Those of `with`; `Source` or `Group` if an entry is damaged; `Io`.
     pub(crate) fn each_chunk(
         &self,
         group: &Group,
         mut with: impl FnMut(&[Entry]) -> Result<()>,
     ) -> Result<()> {
-        let mut next = group.first;
         let mut chunk = Vec::new();
-        while next <= group.last {
-            chunk.clear();
-            let end = group.last + 1;
-            self.engine.fetch_entries_to::<Entries>(
-                group.id,
-                next,
-                end,
-                Some(CHUNK),
-                &mut chunk,
-            )?;
-            let expected = next..;
-            let in_order = chunk.iter().zip(expected).all(|(entry, index)| entry.index == index);
-            if chunk.is_empty() || !in_order {
-                let why = format!("entry {next} is missing");
-                return Err(Error::Group { group: group.id, why });
+        let mut len = 0;
+        for index in group.first..=group.last {
+            let entry = self.entry(group.id, index)?;
+            let entry_len = entry.compute_size() as usize;
+            if len + entry_len > CHUNK && !chunk.is_empty() {
+                with(&chunk)?;
+                chunk.clear();
+                len = 0;
             }
+            len += entry_len;
+            chunk.push(entry);
+        }
+        if !chunk.is_empty() {
             with(&chunk)?;
-            next += chunk.len() as u64;
         }
         Ok(())
     }
@@ -244,10 +224,10 @@ impl StateKey {
 
 /// Returns the membership stored under the plan's key, or else the plan's voters, if any.
 pub(crate) fn members_of(source: &Source, id: u64, plan: &Plan) -> Result<Option<ConfState>> {
-    let stored = plan.members_key.as_ref().and_then(|key| source.engine.get(id, key));
+    let stored = plan.members_key.as_ref().and_then(|key| source.files.get(id, key));
     if let Some(bytes) = stored {
         let mut members = ConfState::default();
-        members.merge_from_bytes(&bytes).map_err(|e| Error::Group {
+        members.merge_from_bytes(bytes).map_err(|e| Error::Group {
             group: id,
             why: format!("cannot decode its membership: {e}"),
         })?;

@@ -16,7 +16,7 @@ const BATCH_OVERHEAD: usize = 40;
 const ITEM_OVERHEAD: usize = 48;
 const ENTRY_OVERHEAD: usize = 8;
 /// raft-engine reserves this key, so no application has used it.
-const RESERVED_KEY: &[u8] = b"__\x01";
+pub(crate) const RESERVED_KEY: &[u8] = b"__\x01";
 
 /// An operation on a whole region.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -115,6 +115,24 @@ impl LogBatch {
             self.ends.truncate(start);
         }
         added
+    }
+
+    /// Appends an entry that is already encoded.
+    #[cfg(feature = "convert")]
+    pub(crate) fn add_encoded(&mut self, region: u64, index: u64, entry: &[u8]) -> Result<()> {
+        check_index(region, index, index)?;
+        let start = self.ends.len();
+        self.payloads.extend_from_slice(entry);
+        self.ends.push(self.payloads.len());
+        match self.items.last_mut() {
+            Some(Item { region: last, change: Change::Entries { first, ends } })
+                if *last == region && *first + ends.len() as u64 == index =>
+            {
+                ends.end += 1;
+            }
+            _ => self.push(region, Change::Entries { first: index, ends: start..start + 1 }),
+        }
+        Ok(())
     }
 
     /// Adds a command for a region.

@@ -1,28 +1,30 @@
 //! Converts the files of raft-engine 0.4, with all entries and key-values, whatever their types.
 //!
-//! raft-engine itself reads them, through a view that keeps it from changing them. The copy is
-//! closed, reopened and compared with what was read before it replaces anything.
+//! The files are read twice: once to find the live data, and once to copy it. The copy is closed,
+//! reopened and compared with what was read before it replaces anything.
 
 mod copy;
 mod error;
+#[expect(clippy::big_endian_bytes, reason = "the byte order of raft-engine")]
+mod file;
 mod gap;
 mod items;
-mod raw;
-#[expect(clippy::big_endian_bytes, reason = "the byte order of raft-engine")]
-mod tail;
+mod progress;
+mod replay;
 #[doc(hidden)]
-#[expect(clippy::big_endian_bytes, reason = "the byte order of raft-engine")]
-pub mod view;
+pub mod source;
+mod tail;
 
 use std::{
     fs::{self, OpenOptions},
-    io,
+    io, mem,
     path::Path,
 };
 
 use hardlog::Options;
 use hardlog_adapter_core::migration::access::create_log_dir;
 
+use self::{copy::copy_source, source::Source};
 pub use self::{
     copy::{Summary, copy},
     error::SourceError,
@@ -33,7 +35,8 @@ use crate::{
 };
 
 /// Converts raft-engine's files in the directories of `config` into a log in `config.dir`, which is
-/// created with `options`. The files move to the subdirectory `raft-engine-original`.
+/// created with `options`. The files that raft-engine needs move to the subdirectory
+/// `raft-engine-original`, and the others are deleted.
 ///
 /// Returns `None` if there was nothing to copy. After a crash or an error, call it again.
 ///
@@ -67,12 +70,19 @@ pub fn in_place_stepwise(
         return Ok(None);
     }
     let sources = directories.sources()?;
-    let _source_locks = sources.iter().map(|dir| take_over(dir)).collect::<Result<Vec<_>>>()?;
+    sources.iter().try_for_each(|dir| prepare(dir))?;
     let dir = &directories.main;
-    tracing::info!(dir = %dir.display(), "converting the files of raft-engine");
-    let staged = stage(dir, config, options, step);
-    // A partial copy is useless, and may be the reason why the disk is full.
-    let summary = staged.inspect_err(|_| drop(remove_tree(&dir.join(STAGING))))?;
+    let _span = tracing::info_span!("convert", dir = %dir.display()).entered();
+    let mut source = Source::open(&sources, config).map_err(SourceError::into_error)?;
+    let mut staged = stage(dir, &source, options, step);
+    if staged.as_ref().is_err_and(Error::is_disk_full) && !source.obsolete.is_empty() {
+        delete_obsolete(&mut source, step)?;
+        // Entries that both queues had must now be read from the rewrite queue.
+        source = Source::open(&sources, config).map_err(SourceError::into_error)?;
+        staged = stage(dir, &source, options, step);
+    }
+    let summary = staged?;
+    delete_obsolete(&mut source, step)?;
     let lock = dir.join(LOCK);
     step()?;
     fs::remove_file(&lock).map_err(Error::io("remove", &lock))?;
@@ -94,8 +104,8 @@ pub fn guard(dir: &Path) -> Result<()> {
     Directories::only(dir).guard()
 }
 
-/// Keeps raft-engine from starting in `dir`, and checks that its files can be kept there.
-fn take_over(dir: &Path) -> Result<Option<fs::File>> {
+/// Checks that raft-engine's files can be kept in `dir`, and creates the file that locks it out.
+fn prepare(dir: &Path) -> Result<()> {
     let original = dir.join(ORIGINAL);
     if !names(&original)?.is_empty() {
         return Err(Error::other(format!(
@@ -106,11 +116,21 @@ fn take_over(dir: &Path) -> Result<Option<fs::File>> {
     }
     let lock = dir.join(LOCK);
     OpenOptions::new().create(true).append(true).open(&lock).map_err(Error::io("create", &lock))?;
-    view::lock(dir).map_err(SourceError::into_error)
+    Ok(())
+}
+
+fn delete_obsolete(source: &mut Source, step: Step<'_>) -> Result<()> {
+    for file in mem::take(&mut source.obsolete) {
+        step()?;
+        fs::remove_file(&file).map_err(Error::io("remove", &file))?;
+        // DURABILITY: a crash must not keep a later deletion without this one, and so leave a gap.
+        file.parent().map_or(Ok(()), sync)?;
+    }
+    Ok(())
 }
 
 /// Builds and verifies the new log in the staging directory.
-fn stage(dir: &Path, config: &Config, options: &Options, step: Step<'_>) -> Result<Summary> {
+fn stage(dir: &Path, source: &Source, options: &Options, step: Step<'_>) -> Result<Summary> {
     let staging = dir.join(STAGING);
     let log = staging.join(STAGED_LOG);
     step()?;
@@ -120,7 +140,9 @@ fn stage(dir: &Path, config: &Config, options: &Options, step: Step<'_>) -> Resu
         create_log_dir(new, dir).map_err(Error::io("create", new))?;
     }
     step()?;
-    let summary = copy(config, &staging.join("source"), &log, options)?;
+    // A partial copy is useless, and may be the reason why the disk is full.
+    let summary =
+        copy_source(source, &log, options).inspect_err(|_| drop(remove_tree(&staging)))?;
     // DURABILITY: the commit must not outlast the copy. The log has synced its own directory and
     // the staging directory.
     sync(dir)?;

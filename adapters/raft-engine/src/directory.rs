@@ -17,7 +17,7 @@
 //!           LOCK is removed
 //! ```
 //!
-//! INVARIANT: before the commit, raft-engine's files are unchanged and authoritative, and
+//! INVARIANT: before the commit, the files that raft-engine needs are unchanged, and
 //! `converting/` can be deleted. From the commit on, raft-engine cannot open the directory.
 
 use std::{
@@ -43,6 +43,16 @@ pub(crate) const ORIGINAL: &str = "raft-engine-original";
 
 /// Called before each change that a conversion makes to a directory. Tests fail or copy it there.
 pub(crate) type Step<'a> = &'a mut dyn FnMut() -> io::Result<()>;
+
+/// A locked file or directory. Closing it would not release the lock while a child process that
+/// another thread is starting shares the descriptor.
+pub(crate) struct FileLock(pub(crate) File);
+
+impl Drop for FileLock {
+    fn drop(&mut self) {
+        let _ = self.0.unlock();
+    }
+}
 
 /// The directories of a configuration.
 pub(crate) struct Directories {
@@ -172,12 +182,12 @@ impl Directories {
     }
 
     /// Excludes other conversions and the log, which also locks the directory itself.
-    pub(crate) fn lock(&self) -> Result<File> {
+    pub(crate) fn lock(&self) -> Result<FileLock> {
         let dir = File::open(&self.main).map_err(Error::io("open", &self.main))?;
         match dir.try_lock() {
-            Ok(()) => Ok(dir),
+            Ok(()) => Ok(FileLock(dir)),
             Err(TryLockError::Error(e)) => Err(Error::io("lock", &self.main)(e)),
-            Err(TryLockError::WouldBlock) => Err(Error::other(format!(
+            Err(TryLockError::WouldBlock) => Err(Error::locked(format!(
                 "cannot convert {}: another process has locked it; wait for it, or stop it",
                 self.main.display()
             ))),

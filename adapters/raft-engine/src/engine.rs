@@ -361,7 +361,7 @@ impl<F: FileSystem> Engine<F> {
         store.groups.close().map_err(Error::from_log)
     }
 
-    fn store(&self) -> &Store {
+    pub(crate) fn store(&self) -> &Store {
         self.store.as_ref().expect("only closing takes the store")
     }
 

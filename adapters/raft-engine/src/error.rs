@@ -49,6 +49,11 @@ pub enum Error {
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {}
 
+/// A directory is in use. Applications match raft-engine's words for that.
+#[derive(Debug, thiserror::Error)]
+#[error("Failed to lock file: {0}")]
+struct Locked(#[source] Box<dyn std::error::Error + Send + Sync>);
+
 impl Error {
     /// Converts an error of the log. A `From` would make `?` ambiguous in some applications.
     pub(crate) fn from_log(error: hardlog::Error) -> Self {
@@ -67,12 +72,17 @@ impl Error {
                 Self::Full
             }
             Log::Invalid(_) | Log::Options { .. } => Self::InvalidArgument(error.to_string()),
+            Log::Locked { .. } => Self::locked(error),
             _ => Self::other(error),
         }
     }
 
     pub(crate) fn other(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
         Self::Other(error.into())
+    }
+
+    pub(crate) fn locked(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
+        Self::other(Locked(cause.into()))
     }
 
     /// Returns a function that adds the operation and the path to an error of the system.

@@ -54,7 +54,7 @@ fn write_source(home: &Path) -> Contents {
 }
 
 /// The contents of raft-engine's files in `dir`.
-fn files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
+pub(crate) fn files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     let entries = fs::read_dir(dir).unwrap().map(Result::unwrap);
     let named = entries.map(|entry| (entry.file_name().into_string().unwrap(), entry.path()));
     let data = named.filter(|(name, path)| name.contains(".r") && path.is_file());
@@ -81,9 +81,14 @@ fn an_open_converts_in_place_and_keeps_the_original() {
     let before = ["raft", "spill"].map(|dir| files(&home.join(dir)));
     assert!(ours::Subject::open(&settings(home)).unwrap().contents() == expected);
     assert_raft_engine_fails(home);
-    assert!(
-        ["raft", "spill"].map(|dir| files(&home.join(dir).join("raft-engine-original"))) == before
-    );
+    let way_back = home.join("back");
+    for (dir, before) in ["raft", "spill"].into_iter().zip(before) {
+        let original = home.join(dir).join("raft-engine-original");
+        let needed = before.into_iter().filter(|(name, _)| !name.ends_with(".reserved"));
+        assert!(files(&original).into_iter().eq(needed));
+        copy_tree(&original, &way_back.join(dir));
+    }
+    assert!(theirs::Subject::open(&settings(&way_back)).unwrap().contents() == expected);
     assert!(home.join("raft/snapshots/own").exists() && !home.join("raft/converting").exists());
     fs::remove_dir_all(home.join("raft/raft-engine-original")).unwrap();
     assert_raft_engine_fails(home);
@@ -156,7 +161,8 @@ fn a_running_or_damaged_source_and_a_mixed_directory_are_refused_unchanged() {
     };
     write_source(home);
     let running = theirs::Subject::open(&settings(home)).unwrap();
-    assert!(refusal().to_string().contains("is in use"));
+    let error = refusal().to_string();
+    assert!(error.contains("is in use") && error.contains("Failed to lock file"), "{error}");
     drop(running);
     let (name, intact) =
         files(&dir).into_iter().rfind(|(name, _)| name.ends_with(".raftlog")).unwrap();
@@ -252,65 +258,21 @@ fn a_purged_source_without_its_rewrite_queue_is_refused() {
 }
 
 #[test]
-fn a_gap_that_a_purge_and_a_kill_leave_converts_but_a_lost_file_does_not() {
+fn processes_that_another_thread_starts_keep_no_lock_of_a_conversion() {
     let root = temp_dir();
-    let [home, short, killed] = ["home", "short", "killed"].map(|name| root.path().join(name));
-    let settings =
-        |dir: &Path| json!({ "dir": dir, "target-file-size": "64KB", "purge-threshold": "256KB" });
-    let engine = theirs::Subject::open(&settings(&home)).unwrap();
-    // The purge rewrites the idle region. A later put replaces the vote of the other one.
-    let vote = |version| Op::Put(b"vote".to_vec(), vec![version]);
-    engine.write(&[(2, Op::Append(vec![entry(1, 1, 10)])), (2, vote(1)), (1, vote(1))], 0, false);
-    for index in 1..=200 {
-        engine.write(&[(1, Op::Append(vec![entry(index, 1, 4000)]))], 0, false);
-        if index == 80 {
-            copy_tree(&home, &short);
+    write_source(&root.path().join("source"));
+    let convert_all = || {
+        for home in (0..10).map(|number| root.path().join(number.to_string())) {
+            copy_tree(&root.path().join("source"), &home);
+            Engine::open(config(&home)).unwrap();
         }
-    }
-    engine.write(&[(1, vote(2)), (1, Op::Compact(195))], 0, false);
-    engine.0.purge_expired_files().unwrap();
-    copy_tree(&home, &killed);
-    let names = files(&killed);
-    assert!(names.contains_key("0000000000000001.raftlog"));
-    assert!(!names.contains_key("0000000000000008.raftlog"));
-    assert!(ours::Subject::open(&settings(&killed)).unwrap().contents() == engine.contents());
-    fs::remove_file(short.join("0000000000000003.raftlog")).unwrap();
-    assert!(matches!(ours::Subject::open(&settings(&short)), Err(Error::Corruption(_))));
-}
-
-#[test]
-fn lost_files_are_refused_however_large_the_source_is() {
-    let root = temp_dir();
-    let settings =
-        |dir: &Path| json!({ "dir": dir, "target-file-size": "64KB", "purge-threshold": "256KB" });
-    // What the second file holds that nothing later replaces. The fifth always holds a vote.
-    let cases = [
-        (None, 5..6),
-        (None, 5..7),
-        (None, 5..8),
-        // The last two files stay, so these leave as many as a purge keeps.
-        (Some(Op::Put(b"vote".to_vec(), vec![1])), 5..u64::MAX),
-        (Some(Op::Append(vec![entry(1, 1, 10)])), 5..u64::MAX),
-    ];
-    for (number, (live, lost)) in cases.into_iter().enumerate() {
-        let home = root.path().join(number.to_string());
-        let engine = theirs::Subject::open(&settings(&home)).unwrap();
-        for index in 1..=200 {
-            let ready = [(1, Op::Append(vec![entry(index, 1, 4000)])), (1, Op::Compact(index))];
-            engine.write(&ready, 0, false);
-            match (index, &live) {
-                (25, Some(live)) => engine.write(&[(2, live.clone())], 0, false),
-                (75, _) => engine.write(&[(3, Op::Put(b"vote".to_vec(), vec![1]))], 0, false),
-                _ => {}
-            }
+    };
+    std::thread::scope(|scope| {
+        let converter = scope.spawn(convert_all);
+        while !converter.is_finished() {
+            Command::new("true").status().unwrap();
         }
-        drop(engine);
-        let count = files(&home).keys().filter(|name| name.ends_with(".raftlog")).count() as u64;
-        let lost = lost.start..lost.end.min(count - 1);
-        lost.for_each(|it| fs::remove_file(home.join(format!("{it:016}.raftlog"))).unwrap());
-        let error = ours::Subject::open(&settings(&home)).err().expect("a refusal").to_string();
-        assert!(error.contains("does not follow"), "{error}");
-    }
+    });
 }
 
 #[test]

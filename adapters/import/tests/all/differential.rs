@@ -19,8 +19,8 @@ use hardlog_effort::setting;
 use serde_json::{Value, json};
 
 use crate::{
-    fixtures::{entry, hard_state},
-    subject::{Contents, Op, Query, copy_tree, ours, temp_dir, theirs},
+    fixtures::{hard_state, random_entry},
+    subject::{Contents, Op, Query, check_way_back, copy_tree, ours, temp_dir, theirs},
 };
 
 const REGIONS: [u64; 6] = [0, 1, 2, 3, 1 << 40, u64::MAX];
@@ -37,8 +37,10 @@ struct Counts {
     conversions: u64,
     /// The conversions that found entries or keys in raft-engine's rewrite queue.
     rewritten_conversions: u64,
-    /// The conversions that could not tell the gap of a purge from lost files.
-    refused_gaps: u64,
+    /// The conversions of files with a gap in their numbers.
+    gap_conversions: u64,
+    /// The reopens without a drop.
+    kills: u64,
     /// The reopens after which raft-engine differed from itself.
     unstable_reopens: u64,
 }
@@ -47,6 +49,8 @@ struct Pair<'a> {
     rng: Rng,
     home: &'a Path,
     settings: Value,
+    /// The purges per 300 steps. Rare ones delete files, and so leave gaps.
+    purge_rate: usize,
     theirs: theirs::Subject,
     ours: ours::Subject,
     counts: &'a mut Counts,
@@ -62,10 +66,11 @@ impl<'a> Pair<'a> {
     fn new(seed: u64, home: &'a Path, counts: &'a mut Counts) -> Self {
         let mut rng = Rng::new(seed);
         let version = 1 + seed % 2;
+        let purge_rate = if seed % 4 < 2 { 2 } else { 10 };
         let threshold = ["0KB", "1KB", "8KB"][rng.below(3)];
         let settings = json!({
             "format-version": version,
-            "enable-log-recycle": version == 2 && rng.below(2) == 0,
+            "enable-log-recycle": version == 2 && seed % 8 != 7,
             "batch-compression-threshold": threshold,
             // With more, raft-engine can panic at a reopen; see the tests of the conversion.
             "recovery-threads": 1,
@@ -74,14 +79,14 @@ impl<'a> Pair<'a> {
         });
         let theirs = theirs::Subject::open(&config(&settings, &home.join("theirs"))).unwrap();
         let ours = ours::Subject::open(&config(&settings, &home.join("ours"))).unwrap();
-        Self { rng, home, settings, theirs, ours, counts }
+        Self { rng, home, settings, purge_rate, theirs, ours, counts }
     }
 
     fn step(mut self) -> Self {
         match self.rng.below(300) {
             0 => return self.reopen(true),
             1..=2 => return self.reopen(false),
-            3..=12 => self.purge(),
+            draw if draw < 3 + self.purge_rate => self.purge(),
             _ => self.write(),
         }
         assert_eq!(self.theirs.regions(), self.ours.regions());
@@ -154,8 +159,12 @@ impl<'a> Pair<'a> {
                 if end > first {
                     *range = if range.is_empty() { first } else { range.start }..end;
                 }
-                let term = 1 + self.rng.next_u64() % 9;
-                Op::Append((first..end).map(|index| entry(index, term, self.len())).collect())
+                let compresses = self.rng.below(2) == 0;
+                let entry = |index| {
+                    let len = self.len();
+                    random_entry(&mut self.rng, index, len, compresses)
+                };
+                Op::Append((first..end).map(entry).collect())
             }
             90..=119 => Op::Delete(self.key(id)),
             120..=159 => {
@@ -217,18 +226,20 @@ impl<'a> Pair<'a> {
     /// After a purge, raft-engine may reopen with other contents than it had. Ours must not, and is
     /// then converted too, so that the comparison can continue.
     fn reopen(self, converts: bool) -> Self {
-        let Self { mut rng, home, settings, theirs, ours, counts } = self;
+        let Self { mut rng, home, settings, purge_rate, theirs, ours, counts } = self;
         let [their_dir, our_dir] = ["theirs", "ours"].map(|name| home.join(name));
         let before = theirs.contents();
         assert!(ours.contents() == before, "before the reopen");
-        // A copy of an open directory is what a kill leaves.
-        let killed = (rng.below(2) == 0).then(|| home.join("killed"));
-        killed.iter().for_each(|killed| copy_tree(&their_dir, killed));
-        drop((theirs, ours));
-        if let Some(killed) = killed {
-            fs::remove_dir_all(&their_dir).unwrap();
-            fs::rename(killed, &their_dir).unwrap();
+        if rng.below(2) == 0 {
+            kill(theirs, &their_dir);
+            kill(ours, &our_dir);
+            counts.kills += 1;
+        } else {
+            drop((theirs, ours));
         }
+        // raft-engine's open would cut the tails of the files, and delete the spare ones.
+        let stopped = home.join("stopped");
+        copy_tree(&their_dir, &stopped);
         let theirs = theirs::Subject::open(&config(&settings, &their_dir)).unwrap();
         let mut ours = ours::Subject::open(&config(&settings, &our_dir)).unwrap();
         assert!(ours.contents() == before, "after the reopen");
@@ -239,31 +250,45 @@ impl<'a> Pair<'a> {
         if converts || after != before {
             drop(ours);
             fs::remove_dir_all(&our_dir).unwrap();
-            copy_tree(&their_dir, &our_dir);
+            copy_tree(&stopped, &our_dir);
             counts.rewritten_conversions += u64::from(has_rewritten_data(&our_dir));
-            ours = convert(&config(&settings, &our_dir), &our_dir, counts);
+            counts.gap_conversions += u64::from(has_gap(&our_dir));
+            ours = ours::Subject::open(&config(&settings, &our_dir)).unwrap();
+            check_way_back(&config(&settings, &our_dir.join("raft-engine-original")), &after);
             assert!(ours.contents() == after, "after the conversion");
             counts.conversions += 1;
         }
-        Self { rng, home, settings, theirs, ours, counts }
+        fs::remove_dir_all(stopped).unwrap();
+        Self { rng, home, settings, purge_rate, theirs, ours, counts }
     }
 }
 
-/// Opens a copy of raft-engine's directory, and follows the advice if a gap is refused.
-fn convert(config: &Value, dir: &Path, counts: &mut Counts) -> ours::Subject {
-    let error = match ours::Subject::open(config) {
-        Ok(converted) => return converted,
-        Err(error) => error.to_string(),
+/// Leaves the files in `dir` as an exit without a drop of the engine would.
+fn kill<T>(engine: T, dir: &Path) {
+    let read = || -> std::io::Result<BTreeMap<_, _>> {
+        let paths = fs::read_dir(dir)?.map(|entry| entry.unwrap().path());
+        paths
+            .filter(|path| !path.is_dir())
+            .map(|path| Ok((path.clone(), fs::read(path)?)))
+            .collect()
     };
-    let (before, _) = error.split_once(" does not follow ").expect(&error);
-    let first_kept = Path::new(before.rsplit(' ').next().unwrap());
-    for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
-        if path.extension() == first_kept.extension() && path < first_kept {
-            fs::remove_file(path).unwrap();
+    // A background thread may be changing the files.
+    let image = loop {
+        if let (Ok(first), Ok(second)) = (read(), read())
+            && first == second
+        {
+            break first;
         }
-    }
-    counts.refused_gaps += 1;
-    ours::Subject::open(config).unwrap()
+    };
+    drop(engine);
+    read().unwrap().keys().for_each(|path| fs::remove_file(path).unwrap());
+    image.iter().for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
+}
+
+fn has_gap(dir: &Path) -> bool {
+    let names = crate::conversion::files(dir).into_keys();
+    let numbers = names.filter_map(|name| name.strip_suffix(".raftlog")?.parse::<u64>().ok());
+    !numbers.is_sorted_by(|a, b| a + 1 == *b)
 }
 
 /// Checks that raft-engine has kept every entry and value, even if it has brought back others.
@@ -298,6 +323,7 @@ fn random_calls_have_the_same_results() {
         thread::scope(|scope| scope.spawn(run).join().unwrap());
     }
     println!("{counts:?}");
+    assert!(counts.gap_conversions > 0 && counts.kills > 0);
     assert!(counts.rewritten_conversions > 0 && counts.unstable_reopens < counts.reopens);
 }
 

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use hardlog::fs::sim::Rng;
 use hardlog_import::{Plan, StateKey};
 use hardlog_raft_rs::raft::eraftpb::{Entry, EntryType, HardState};
 use protobuf::{CodedOutputStream, Message};
@@ -26,6 +27,20 @@ pub(crate) fn entry(index: u64, term: u64, len: usize) -> Entry {
         entry.context = format!("context {index}").into_bytes().into();
     }
     entry
+}
+
+/// An entry of about `len` bytes: rows of metrics, which LZ4 shrinks to a third, or else noise.
+pub(crate) fn random_entry(rng: &mut Rng, index: u64, len: usize, compresses: bool) -> Entry {
+    let mut data = Vec::new();
+    while data.len() < len {
+        if compresses {
+            let [host, load] = [100, 1000].map(|limit| rng.below(limit));
+            data.extend(format!("cpu,host=web-{host},zone=north load={load}\n").into_bytes());
+        } else {
+            data.extend(rng.next_u64().to_le_bytes());
+        }
+    }
+    Entry { data: data.into(), ..entry(index, 1, 0) }
 }
 
 pub(crate) fn hard_state(term: u64, vote: u64, commit: u64) -> HardState {

@@ -9,5 +9,6 @@ mod fixtures;
 mod import;
 mod join;
 mod keys;
+mod purged;
 mod source;
 mod subject;

@@ -61,6 +61,14 @@ pub(crate) fn copy_tree(from: &Path, to: &Path) {
     }
 }
 
+/// Checks that raft-engine finds all data in the originals of a conversion. As after a purge, it may
+/// lack empty regions.
+pub(crate) fn check_way_back(config: &serde_json::Value, expected: &Contents) {
+    let has_data = |(_, region): &(&u64, &Region)| **region != Region::default();
+    let found = theirs::Subject::read_directory(config);
+    assert!(found.iter().filter(has_data).eq(expected.iter().filter(has_data)), "the originals");
+}
+
 macro_rules! subject {
     ($name:ident, $library:ident) => {
         pub(crate) mod $name {
@@ -106,6 +114,12 @@ macro_rules! subject {
             impl Subject {
                 pub(crate) fn open(config: &serde_json::Value) -> Result<Self> {
                     Engine::open(serde_json::from_value(config.clone()).unwrap()).map(Self)
+                }
+
+                /// Uses a new thread, because raft-engine's cache of a block is per thread.
+                pub(crate) fn read_directory(config: &serde_json::Value) -> Contents {
+                    let read = || Self::open(config).unwrap().contents();
+                    std::thread::scope(|scope| scope.spawn(read).join().unwrap())
                 }
 
                 /// Writes `ops`, of which those from `split` on are merged from another batch.

@@ -10,7 +10,7 @@ use crate::Error;
 /// Why raft-engine's files cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
-    /// raft-engine has failed.
+    /// A batch or an entry is damaged, and raft-engine fails on it too.
     #[error("raft-engine: {0}")]
     Engine(#[from] raft_engine::Error),
     /// A file system operation has failed.
@@ -81,18 +81,22 @@ impl SourceError {
     pub(super) fn into_error(self) -> Error {
         let text = format!("cannot convert the files of raft-engine: {self}");
         match self {
-            Self::Io { source, .. } | Self::Engine(raft_engine::Error::Io(source)) => {
-                Error::Io(io::Error::new(source.kind(), text))
-            }
-            Self::NoSource(_) | Self::InUse(_) | Self::Engine(raft_engine::Error::Other(_)) => {
-                Error::other(text)
-            }
+            Self::Io { source, .. } => Error::Io(io::Error::new(source.kind(), text)),
+            Self::NoSource(_) => Error::other(text),
+            Self::InUse(_) => Error::locked(text),
             _ => Error::Corruption(text),
         }
     }
 }
 
 pub(super) type Result<T> = std::result::Result<T, SourceError>;
+
+pub(super) fn damaged(path: &Path, offset: u64, why: &str) -> SourceError {
+    SourceError::Engine(raft_engine::Error::Corruption(format!(
+        "cannot read {} at offset {offset}: {why}; restore the file, or replace the node",
+        path.display()
+    )))
+}
 
 pub(super) fn io_error(path: &Path, source: io::Error) -> SourceError {
     SourceError::Io { path: path.to_owned(), source }

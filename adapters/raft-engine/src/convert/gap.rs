@@ -1,14 +1,16 @@
 //! Decides whether a purge explains a gap in the numbers of raft-engine's `.raftlog` files.
 //!
 //! A purge keeps the oldest obsolete files for reuse, and deletes the next ones if the queue would
-//! otherwise exceed one and a half times the purge threshold. The kept files get other names at a
-//! clean stop, and are permanent after a kill. raft-engine therefore ignores all files before the
-//! last gap, also if a file was lost. Nothing records which of the two has happened.
+//! otherwise exceed its *capacity*, one and a half times the purge threshold. The kept files get
+//! other names at a clean stop, and are permanent after a kill. raft-engine therefore ignores all
+//! files before the last gap, also if a file was lost. Nothing records which of the two has happened.
 //!
-//! INVARIANT: a gap is accepted only if the number of files is the one that a purge leaves, and the
-//! later files compact, replace, delete or rewrite everything in those before the gap. The queue
-//! then starts after the gap, like any purged one. A gap of one file is never accepted, because
-//! that is what most faults leave.
+//! A gap is accepted if the later files compact, replace, delete or rewrite everything before it.
+//! But a purge may also have deleted the very record that made some data obsolete, such as the last
+//! compaction of an idle region. Such data counts as obsolete if the queue has exceeded its capacity,
+//! and the files show that the application purges.
+//!
+//! INVARIANT: the files before a gap are deleted only if all their data is known to be obsolete.
 
 use std::{
     collections::HashMap,
@@ -17,60 +19,34 @@ use std::{
 };
 
 use super::{
-    error::Result,
-    items::{self, Item},
-    tail,
-    view::QueueFile,
+    error::{Result, SourceError},
+    file::{QueueFile, Reader},
+    items::Item,
+    progress::Progress,
 };
 use crate::Config;
 
-/// Returns how many of the sorted `files` precede a gap that a purge explains. That is 0 if there is
-/// no such gap. `rewrites` are the files of the rewrite queue, and `reserved_count` files wait for
-/// reuse under other names.
-///
-/// # Errors
-/// `Io`.
-pub(super) fn purged_count(
-    files: &[QueueFile],
-    rewrites: &[QueueFile],
-    reserved_count: usize,
-    config: &Config,
-) -> Result<usize> {
-    let mut runs = files.chunk_by(|a, b| a.0.checked_add(1) == Some(b.0)).rev();
-    let (Some(live), Some(kept)) = (runs.next(), runs.next()) else { return Ok(0) };
-    let missing_count = (live[0].0 - kept[kept.len() - 1].0).saturating_sub(1);
-    let threshold = config.purge_threshold.0 / config.target_file_size.0.max(1);
-    // A purge deletes files only to reach this number, and their reuse keeps it while the gap lasts.
-    let is_at_capacity = (files.len() + reserved_count) as u64 == threshold.saturating_mul(3) / 2;
-    if !config.enable_log_recycle || missing_count < 2 || !is_at_capacity {
-        return Ok(0);
-    }
-    let earlier = &files[..files.len() - live.len()];
-    let mut remains = Remains::default();
-    if !replay(earlier, |region, item| remains.add(region, &item))? {
-        return Ok(0);
-    }
-    // A batch that cannot be read here explains nothing. The conversion judges it later.
-    replay(live, |region, item| remains.supersede(region, &item))?;
-    replay(rewrites, |region, item| remains.rewrite(region, &item))?;
-    Ok(if remains.is_empty() { earlier.len() } else { 0 })
+/// The position of the first file after the last gap, or 0 if there is none.
+pub(super) fn last_run_start(files: &[QueueFile]) -> usize {
+    let is_gap = |pair: &[QueueFile]| pair[0].number.checked_add(1) != Some(pair[1].number);
+    files.windows(2).rposition(is_gap).map_or(0, |before| before + 1)
 }
 
-/// Calls `each` for the items of the files, in order. Returns whether all of them were intact.
-fn replay(files: &[QueueFile], mut each: impl FnMut(u64, Item<'_>)) -> Result<bool> {
-    let mut is_intact = true;
-    for (number, path) in files {
-        let decode = |footer: &[u8]| items::decode(footer, &mut each).is_some();
-        is_intact &= tail::read_footers(path, *number, decode)?;
-    }
-    Ok(is_intact)
+/// The error for the gap before the file at position `next`.
+pub(super) fn refusal(files: &[QueueFile], next: usize) -> SourceError {
+    SourceError::NotInOrder { file: files[next - 1].path.clone(), next: files[next].path.clone() }
 }
 
 /// The data of the files before a gap that nothing has made obsolete so far.
 #[derive(Default)]
-struct Remains {
+pub(super) struct Remains {
     regions: HashMap<u64, RegionRemains>,
     hasher: RandomState,
+    /// Whether a part of those files is unreadable.
+    is_incomplete: bool,
+    /// Whether the later files have a compaction, and whether the rewrite queue has any item.
+    has_compacted: bool,
+    has_rewritten: bool,
 }
 
 #[derive(Default)]
@@ -78,16 +54,43 @@ struct RegionRemains {
     indexes: Range<u64>,
     /// The hash of each key's value.
     values: HashMap<Vec<u8>, u64>,
+    /// The end of the entries that the rewrite queue has.
+    rewritten_end: u64,
 }
 
 impl Remains {
-    /// Applies an item of a file before the gap.
+    /// Reads the files before a gap.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub(super) fn read(files: &[QueueFile], progress: &mut Progress) -> Result<Self> {
+        let mut remains = Self::default();
+        let mut footer = Vec::new();
+        for file in files {
+            progress.advance(1);
+            let mut reader = match Reader::open(file, false) {
+                Err(SourceError::Unreadable(_)) => {
+                    remains.is_incomplete = true;
+                    continue;
+                }
+                opened => opened?,
+            };
+            while let Some(batch) = reader.next_batch(&mut footer)? {
+                batch.items.iter().for_each(|(region, item)| remains.add(*region, item));
+            }
+            remains.is_incomplete |= !reader.is_at_end();
+        }
+        Ok(remains)
+    }
+
     fn add(&mut self, region: u64, item: &Item<'_>) {
-        self.supersede(region, item);
         let remains = self.regions.entry(region).or_default();
+        remains.supersede(item);
         match item {
-            Item::Entries(new) if remains.indexes.is_empty() => remains.indexes = new.clone(),
-            Item::Entries(new) => remains.indexes.end = new.end,
+            Item::Entries(new) if remains.indexes.is_empty() => {
+                remains.indexes = new.indexes.clone();
+            }
+            Item::Entries(new) => remains.indexes.end = new.indexes.end,
             Item::Put { key, value } => {
                 remains.values.insert(key.to_vec(), self.hasher.hash_one(value));
             }
@@ -95,25 +98,21 @@ impl Remains {
         }
     }
 
-    /// Drops what a later item of the same queue makes obsolete.
-    fn supersede(&mut self, region: u64, item: &Item<'_>) {
-        let Some(remains) = self.regions.get_mut(&region) else { return };
-        match item {
-            Item::Entries(new) => remains.indexes.end = remains.indexes.end.min(new.start),
-            Item::Compact(index) => remains.indexes.start = remains.indexes.start.max(*index),
-            Item::Clean => *remains = RegionRemains::default(),
-            Item::Put { key, .. } | Item::Delete { key } => {
-                remains.values.remove(*key);
-            }
+    /// Drops what an item after the gap makes obsolete.
+    pub(super) fn supersede(&mut self, region: u64, item: &Item<'_>) {
+        self.has_compacted |= matches!(item, Item::Compact(_));
+        if let Some(remains) = self.regions.get_mut(&region) {
+            remains.supersede(item);
         }
     }
 
     /// Drops what an item of the rewrite queue has copied. That item may be older than the files.
-    fn rewrite(&mut self, region: u64, item: &Item<'_>) {
+    pub(super) fn rewrite(&mut self, region: u64, item: &Item<'_>) {
+        self.has_rewritten = true;
         let Some(remains) = self.regions.get_mut(&region) else { return };
         match item {
             // A rewrite starts at a region's first entry, so it leaves no earlier one behind.
-            Item::Entries(copied) if copied.end >= remains.indexes.end => remains.indexes = 0..0,
+            Item::Entries(copied) => remains.rewritten_end = copied.indexes.end,
             Item::Put { key, value }
                 if remains.values.get(*key) == Some(&self.hasher.hash_one(value)) =>
             {
@@ -123,7 +122,59 @@ impl Remains {
         }
     }
 
+    /// Judges the last gap in `files`, if any, after all other items. Returns whether the data before
+    /// it is known to be obsolete.
+    ///
+    /// # Errors
+    /// `NotInOrder`.
+    pub(super) fn judge(mut self, files: &[QueueFile], config: &Config) -> Result<bool> {
+        let next = last_run_start(files);
+        if next == 0 {
+            return Ok(true);
+        }
+        // Two directories can have a file of the same number.
+        let missing_count = (files[next].number - files[next - 1].number).checked_sub(1);
+        let missing_count = missing_count.ok_or_else(|| refusal(files, next))?;
+        self.regions.retain(|_, remains| !remains.is_empty());
+        if self.regions.is_empty() && !self.is_incomplete {
+            return Ok(true);
+        }
+        let threshold = config.purge_threshold.0 / config.target_file_size.0.max(1);
+        let capacity = threshold.saturating_mul(3) / 2;
+        let kept = &files[last_run_start(&files[..next])..next];
+        let span = files[files.len() - 1].number - kept[0].number;
+        let has_overflowed = (kept.len() as u64) < capacity && span >= capacity;
+        let has_purged = self.has_rewritten || files[0].number > 1;
+        // A first purge that rewrites nothing leaves no trace. It is assumed only if no vote can be
+        // at stake, and if the loss of one file does not explain the gap.
+        let has_keys = self.is_incomplete || self.regions.values().any(|it| !it.values.is_empty());
+        let is_first_purge = self.has_compacted && !has_keys && missing_count > 1;
+        if !(config.enable_log_recycle && has_overflowed && (has_purged || is_first_purge)) {
+            return Err(refusal(files, next));
+        }
+        tracing::warn!(
+            first = %files[next].path.display(),
+            regions = ?self.regions.keys(),
+            "ignoring the purged files before this one, as raft-engine does; if a file was lost \
+             instead, these regions may lack data, so replace the node"
+        );
+        Ok(false)
+    }
+}
+
+impl RegionRemains {
+    fn supersede(&mut self, item: &Item<'_>) {
+        match item {
+            Item::Entries(new) => self.indexes.end = self.indexes.end.min(new.indexes.start),
+            Item::Compact(index) => self.indexes.start = self.indexes.start.max(*index),
+            Item::Clean => *self = Self::default(),
+            Item::Put { key, .. } | Item::Delete { key } => {
+                self.values.remove(*key);
+            }
+        }
+    }
+
     fn is_empty(&self) -> bool {
-        self.regions.values().all(|it| it.indexes.is_empty() && it.values.is_empty())
+        self.values.is_empty() && self.indexes.start.max(self.rewritten_end) >= self.indexes.end
     }
 }

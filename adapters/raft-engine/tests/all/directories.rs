@@ -22,7 +22,9 @@ fn a_directory_has_one_engine_and_is_not_restarted_empty() {
     let dir = home.path().join("a/raft");
     let engine = Engine::open(config(&dir)).unwrap();
     let second = Engine::open(config(&dir));
-    assert!(matches!(second, Err(Error::Other(why)) if why.to_string().contains("lock")));
+    assert!(
+        matches!(second, Err(Error::Other(why)) if why.to_string().contains("Failed to lock file"))
+    );
     drop(engine);
     // Some applications look for such a file before they open an existing store.
     assert!(files(&dir).iter().any(|file| file.extension().is_some_and(|it| it == "raftlog")));

@@ -1,0 +1,140 @@
+//! Converts what raft-engine's purges and kills leave behind: gaps, dead files and recycled files.
+
+use std::{fs, ops::Range, path::Path};
+
+use serde_json::{Value, json};
+
+use crate::{
+    conversion::files,
+    fixtures::entry,
+    subject::{Op, copy_tree, ours, temp_dir, theirs},
+};
+
+/// A file holds 17 entries of [`write`], and a purge keeps 6 files.
+fn settings(dir: &Path) -> Value {
+    json!({ "dir": dir, "target-file-size": "64KB", "purge-threshold": "256KB" })
+}
+
+fn vote() -> Op {
+    Op::Put(b"vote".to_vec(), vec![1])
+}
+
+fn one_entry() -> Op {
+    Op::Append(vec![entry(1, 1, 10)])
+}
+
+/// Appends to region 1 and compacts it. Each of `others` has an index to follow, and its region.
+fn write(engine: &theirs::Subject, indexes: Range<u64>, others: &[(u64, u64, Op)]) {
+    for index in indexes {
+        let mut ops = vec![(1, Op::Append(vec![entry(index, 1, 4000)])), (1, Op::Compact(index))];
+        ops.extend(others.iter().filter(|it| it.0 == index).map(|(_, id, op)| (*id, op.clone())));
+        engine.write(&ops, 0, false);
+    }
+}
+
+fn log_count(dir: &Path) -> usize {
+    files(dir).keys().filter(|name| name.contains(".raftlog")).count()
+}
+
+/// Converts a copy of `dir`, and compares it and its originals with what raft-engine finds in another
+/// copy. Returns the number of `.raftlog` files among the originals.
+fn convert(dir: &Path) -> usize {
+    let root = temp_dir();
+    let [old, new] = ["old", "new"].map(|name| root.path().join(name));
+    [&old, &new].into_iter().for_each(|copy| copy_tree(dir, copy));
+    let expected = theirs::Subject::read_directory(&settings(&old));
+    assert!(ours::Subject::read_directory(&settings(&new)) == expected);
+    let original = new.join("raft-engine-original");
+    let count = log_count(&original);
+    crate::subject::check_way_back(&settings(&original), &expected);
+    count
+}
+
+#[test]
+fn the_gap_of_a_purge_converts_even_if_it_held_what_made_older_data_obsolete() {
+    let deletion = Op::Delete(b"vote".to_vec());
+    // Entry 130 is in the gap. The five files before it are kept if their data may be live.
+    let cases = [
+        (vec![], 1),
+        (vec![(1, 2, vote()), (1, 2, one_entry())], 1),
+        (vec![(1, 2, one_entry()), (130, 2, Op::Compact(2))], 6),
+        (vec![(1, 2, vote()), (130, 2, Op::Clean)], 6),
+        (vec![(1, 2, vote()), (1, 3, vote()), (130, 2, deletion)], 6),
+    ];
+    for (others, kept_count) in cases {
+        let root = temp_dir();
+        let [home, killed] = ["home", "killed"].map(|name| root.path().join(name));
+        let engine = theirs::Subject::open(&settings(&home)).unwrap();
+        write(&engine, 1..200, &others);
+        engine.0.purge_expired_files().unwrap();
+        copy_tree(&home, &killed);
+        assert_eq!(log_count(&killed), 6);
+        assert_eq!(convert(&killed), kept_count, "{others:?}");
+        // The gap stays while the number of files changes.
+        write(&theirs::Subject::open(&settings(&killed)).unwrap(), 200..250, &[]);
+        assert_eq!(convert(&killed), kept_count, "{others:?}");
+    }
+}
+
+#[test]
+fn lost_files_are_refused_if_data_before_them_is_live() {
+    // The live data in the first file, the end of the log, and the lost files.
+    let cases = [
+        (vote(), 80, 3..4),
+        (one_entry(), 80, 2..4),
+        (vote(), 200, 5..6),
+        (one_entry(), 200, 5..6),
+        (one_entry(), 200, 8..11),
+        (vote(), 200, 5..11),
+    ];
+    for (live, end, lost) in cases {
+        let home = temp_dir();
+        let home = home.path();
+        write(&theirs::Subject::open(&settings(home)).unwrap(), 1..end, &[(1, 2, live)]);
+        lost.for_each(|it| fs::remove_file(home.join(format!("{it:016}.raftlog"))).unwrap());
+        let error = ours::Subject::open(&settings(home)).err().expect("a refusal").to_string();
+        assert!(error.contains("does not follow"), "{error}");
+    }
+}
+
+#[test]
+fn a_kill_at_any_batch_of_a_recycled_file_converts_and_keeps_no_dead_file() {
+    let home = temp_dir();
+    let engine = theirs::Subject::open(&settings(home.path())).unwrap();
+    engine.write(&[(2, vote()), (2, one_entry())], 0, false);
+    // All of these have one length, so the new batches end where old ones start.
+    let put = |version| engine.write(&[(1, Op::Put(vec![1], vec![version; 17_000]))], 0, false);
+    (0..20).for_each(put);
+    engine.0.purge_expired_files().unwrap();
+    for version in 20..29 {
+        put(version);
+        assert_eq!(convert(home.path()), 1);
+    }
+}
+
+#[test]
+fn a_rewrite_of_several_batches_counts_only_if_it_is_complete() {
+    let root = temp_dir();
+    let [home, killed] = ["home", "killed"].map(|name| root.path().join(name));
+    let mut settings = settings(&home);
+    settings["batch-compression-threshold"] = json!(0);
+    settings["purge-rewrite-garbage-ratio"] = json!(-1);
+    let engine = theirs::Subject::open(&settings).unwrap();
+    let entries = (1..21).map(|index| entry(index, 1, 20_000)).collect();
+    engine.write(&[(2, Op::Append(entries)), (2, vote())], 0, false);
+    write(&engine, 1..200, &[]);
+    engine.0.purge_expired_files().unwrap();
+    copy_tree(&home, &killed);
+    engine.0.purge_expired_files().unwrap();
+    convert(&home);
+    // Each batch of the second rewrite has a file of its own.
+    let mut newer = files(&home);
+    newer.retain(|name, _| name.ends_with(".rewrite") && !killed.join(name).exists());
+    assert!(newer.len() >= 3);
+    for (name, bytes) in newer {
+        // A rotation cuts the preallocated zeros from the previous file, as a restart does.
+        drop(theirs::Subject::open(&self::settings(&killed)).unwrap());
+        fs::write(killed.join(name), bytes).unwrap();
+        convert(&killed);
+    }
+}

@@ -1,0 +1,226 @@
+//! A raft-engine directory that is open for reading. `hardlog-import` uses it too.
+//!
+//! raft-engine itself cannot serve: it changes the files that it opens, reads a batch once for each
+//! region in it, and panics if another copy of it has registered its metrics in the process.
+//!
+//! INVARIANT: no file is opened for writing. What raft-engine would silently skip or truncate is
+//! refused, unless a crash (see `tail`) or a purge (see `gap`) explains it.
+
+use std::{
+    cell::Cell,
+    cmp::Reverse,
+    collections::BinaryHeap,
+    fs::{self, File, TryLockError},
+    io, iter,
+    ops::Range,
+    path::{Path, PathBuf},
+};
+
+use super::{
+    error::{Result, SourceError, damaged, io_error},
+    file::{Batch, QueueFile, Reader},
+    gap::{self, Remains},
+    progress::Progress,
+    replay::{Block, FilePosition, Region, Regions, Replay, payload},
+    tail,
+};
+use crate::{
+    Config,
+    directory::{FileLock, LOCK},
+};
+
+/// The file extensions of the two queues, and of the files that wait for reuse.
+const ENDINGS: [&str; 3] = ["raftlog", "rewrite", "raftlog.reserved"];
+
+/// The regions of a directory. Their key-values and the locations of their entries are in memory.
+pub struct Source {
+    /// Indexed by [`FilePosition`].
+    files: Vec<QueueFile>,
+    regions: Regions,
+    /// The files without which raft-engine finds the same data, oldest first.
+    pub(super) obsolete: Vec<PathBuf>,
+    /// The block that was read last, with its file and its bytes.
+    cached: Cell<Option<(Block, Reader, Vec<u8>)>>,
+    /// Prevents the node that owns the source from starting.
+    _locks: Vec<SourceLock>,
+}
+
+/// The result of [`lock`], which is released on drop.
+pub struct SourceLock {
+    _lock: FileLock,
+}
+
+impl Source {
+    /// Reads the directories `from`. `config` has the sizes with which raft-engine has written them.
+    ///
+    /// # Errors
+    /// Any [`SourceError`].
+    pub fn open(from: &[&Path], config: &Config) -> Result<Self> {
+        let locks = from.iter().filter_map(|dir| lock(dir).transpose()).collect::<Result<_>>()?;
+        let [all_appended, rewritten, reserved] = list(from)?;
+        let (stale, appended) = all_appended.split_at(gap::last_run_start(&all_appended));
+        if let next @ 1.. = gap::last_run_start(&rewritten) {
+            return Err(gap::refusal(&rewritten, next));
+        }
+        let count = all_appended.len() + rewritten.len();
+        let mut progress = Progress::start("reading raft-engine's files", count as u64);
+        let mut remains = Remains::read(stale, &mut progress)?;
+        let mut replay = Replay::default();
+        let next = scan(&rewritten, 0, &mut progress, |reader, block, batch| {
+            batch.items.iter().for_each(|(region, item)| remains.rewrite(*region, item));
+            replay.rewrite(reader, block, batch)
+        })?;
+        let end = scan(appended, next, &mut progress, |reader, block, batch| {
+            batch.items.iter().for_each(|(region, item)| remains.supersede(*region, item));
+            replay.append(reader, block, batch)
+        })?;
+        let stale = if remains.judge(&all_appended, config)? { stale } else { &[] };
+        // Every open of raft-engine creates a `.rewrite` file, and no purge deletes the last one.
+        if rewritten.is_empty() && appended[0].number > 1 {
+            return Err(SourceError::NoRewriteQueue(appended[0].path.clone()));
+        }
+        let (regions, needed) = replay.finish();
+        // The remaining files must still pass the check above.
+        let dead_count = if rewritten.is_empty() { 0 } else { needed.unwrap_or(end - 1) - next };
+        let obsolete = reserved.iter().chain(stale).chain(&appended[..dead_count as usize]);
+        let obsolete = obsolete.map(|file| file.path.clone()).collect();
+        let files = [&rewritten, appended].concat();
+        Ok(Self { files, regions, obsolete, cached: Cell::new(None), _locks: locks })
+    }
+
+    /// The ids of all regions, in ascending order.
+    pub fn regions(&self) -> impl Iterator<Item = u64> {
+        self.regions.keys().copied()
+    }
+
+    /// The indexes of a region's entries.
+    pub fn indexes(&self, region: u64) -> Range<u64> {
+        self.regions.get(&region).map(Region::indexes).unwrap_or_default()
+    }
+
+    /// The value of a key.
+    pub fn get(&self, region: u64, key: &[u8]) -> Option<&[u8]> {
+        Some(&self.regions.get(&region)?.values.get(key)?.0)
+    }
+
+    /// The keys of a region with their values, in ascending order.
+    pub fn values(&self, region: u64) -> impl Iterator<Item = (&[u8], &[u8])> {
+        let values = self.regions.get(&region).into_iter().flat_map(|region| &region.values);
+        values.map(|(key, (value, _))| (&key[..], &value[..]))
+    }
+
+    /// Reads an encoded entry.
+    ///
+    /// # Errors
+    /// `Engine` if it is damaged or does not exist; `Io`.
+    pub fn entry(&self, region: u64, index: u64) -> Result<Vec<u8>> {
+        let location = self.regions.get(&region).and_then(|region| region.entry(index));
+        let location = location.ok_or(raft_engine::Error::EntryNotFound)?;
+        let block = location.block;
+        let (mut reader, bytes) = match self.cached.take() {
+            Some((last, reader, bytes)) if last.file == block.file => {
+                (reader, (last == block).then_some(bytes))
+            }
+            _ => (Reader::open(&self.files[block.file as usize], false)?, None),
+        };
+        let bytes = if bytes.is_some() { bytes } else { reader.block(block.offset, block.len)? };
+        let Some(bytes) = bytes else {
+            let why = format!("entry {index} of region {region} is damaged");
+            return Err(damaged(&reader.path, block.offset, &why));
+        };
+        let entry = payload(&bytes, &location.place).to_vec();
+        self.cached.set(Some((block, reader, bytes)));
+        Ok(entry)
+    }
+
+    /// The region and the index of every entry, in an order that reads each block once. The entries
+    /// of a region are in ascending order.
+    pub(super) fn entries_by_block(&self) -> impl Iterator<Item = (u64, u64)> {
+        let next = |id, index| Some(Reverse((self.regions[&id].entry(index)?.block, id, index)));
+        let firsts = self.regions().filter_map(|id| next(id, self.indexes(id).start));
+        let mut waiting: BinaryHeap<_> = firsts.collect();
+        iter::from_fn(move || {
+            let Reverse((_, id, index)) = waiting.pop()?;
+            waiting.extend(next(id, index + 1));
+            Some((id, index))
+        })
+    }
+}
+
+/// Calls `each` for the batches of a queue that starts at `position`. Returns the position after it.
+fn scan(
+    files: &[QueueFile],
+    mut position: FilePosition,
+    progress: &mut Progress,
+    mut each: impl FnMut(&mut Reader, Block, &Batch<'_>) -> Result<()>,
+) -> Result<FilePosition> {
+    let mut footer = Vec::new();
+    for file in files {
+        let is_last = Some(file) == files.last();
+        let mut reader = Reader::open(file, is_last)?;
+        let mut last_block = None;
+        while let Some(batch) = reader.next_batch(&mut footer)? {
+            let block = Block { file: position, offset: batch.offset, len: batch.block_len() };
+            each(&mut reader, block, &batch)?;
+            last_block = Some(block);
+        }
+        let end = reader.end;
+        if is_last {
+            tail::check(&mut reader, end)?;
+            // A power cut can keep the footer of the last batch and lose its entries.
+            if let Some(Block { offset, len, .. }) = last_block
+                && reader.block(offset, len)?.is_none()
+            {
+                return Err(SourceError::LastBatchDamaged { file: reader.path, offset });
+            }
+        } else if !reader.is_at_end() {
+            return Err(damaged(&file.path, end, "a batch is damaged"));
+        }
+        position += 1;
+        progress.advance(1);
+    }
+    Ok(position)
+}
+
+/// The files with each of the [`ENDINGS`], in order.
+fn list(from: &[&Path]) -> Result<[Vec<QueueFile>; 3]> {
+    let mut queues = ENDINGS.map(|_| Vec::new());
+    for dir in from {
+        for entry in fs::read_dir(dir).map_err(|e| io_error(dir, e))? {
+            let entry = entry.map_err(|e| io_error(dir, e))?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let Some((number, ending)) = name.split_once('.') else { continue };
+            let queue = ENDINGS.iter().position(|queue| *queue == ending);
+            if let (Some(queue), Ok(number)) = (queue, number.parse())
+                && !entry.path().is_dir()
+            {
+                queues[queue].push(QueueFile { number, path: dir.join(name) });
+            }
+        }
+    }
+    if queues[0].is_empty() {
+        return Err(SourceError::NoSource(
+            from.first().map(|dir| dir.to_path_buf()).unwrap_or_default(),
+        ));
+    }
+    queues.iter_mut().for_each(|files| files.sort());
+    Ok(queues)
+}
+
+/// Takes a shared lock on the `LOCK` file of raft-engine or hardlog, without writing to it. Returns
+/// `None` if there is no such file, as in a copy.
+///
+/// # Errors
+/// `InUse`, `Io`.
+pub fn lock(dir: &Path) -> Result<Option<SourceLock>> {
+    let path = dir.join(LOCK);
+    let file = match File::open(&path) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
+        opened => opened.map_err(|e| io_error(&path, e))?,
+    };
+    match file.try_lock_shared() {
+        Ok(()) => Ok(Some(SourceLock { _lock: FileLock(file) })),
+        Err(TryLockError::WouldBlock) => Err(SourceError::InUse(dir.to_owned())),
+        Err(TryLockError::Error(e)) => Err(io_error(&path, e)),
+    }
+}
