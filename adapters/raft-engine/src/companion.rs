@@ -86,8 +86,8 @@ struct Totals {
 /// How much of the front of a log a write cleans.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cleaning {
-    /// None of it.
-    Skipped,
+    /// The obsolete entries before the first current put, which needs no append.
+    TrimOnly,
     /// Enough to keep up with the write.
     Proportional,
     /// One step towards this index, and at least one entry.
@@ -229,16 +229,12 @@ impl Companion {
         CompanionLink { key: self.key, digest: visible_digest(self.totals, map, head) }
     }
 
-    /// Like [`Self::link`], after a plan. There is none if that drops all entries.
-    pub(crate) fn planned_link(
-        &self,
-        plan: &CompanionPlan,
-        head: &[Record<'_>],
-    ) -> Option<CompanionLink> {
+    /// The reference after a plan that leaves the head no records, or none if it drops all entries.
+    pub(crate) fn planned_link(&self, plan: &CompanionPlan) -> Option<CompanionLink> {
         if plan.map.is_empty() {
             return None;
         }
-        Some(CompanionLink { key: self.key, digest: visible_digest(plan.totals, &plan.map, head) })
+        Some(CompanionLink { key: self.key, digest: plan.totals.digest })
     }
 
     /// Starts a plan from the current puts, or from none, which drops all entries.
@@ -276,7 +272,7 @@ impl Companion {
         while let Some(front) = self.entries.get(plan.trimmed_count) {
             let index = self.first + plan.trimmed_count as u64;
             let is_due = match cleaning {
-                Cleaning::Skipped => false,
+                Cleaning::TrimOnly => self.current(&plan.map, plan.trimmed_count).is_none(),
                 Cleaning::Proportional => plan.totals.len > 2 * plan.totals.live_len,
                 Cleaning::Through(last) => index <= last,
             };
@@ -296,22 +292,6 @@ impl Companion {
             plan.trimmed_count += 1;
         }
         entries
-    }
-
-    /// Trims the front of the log without appending, for a full disk. That drops obsolete entries,
-    /// and the puts that `head`, which is sorted, overrides.
-    pub(crate) fn plan_trim(&self, plan: &mut CompanionPlan, map: &Map, head: &[Record<'_>]) {
-        for (at, entry) in self.entries.iter().enumerate() {
-            if let Some(put) = self.current(map, at) {
-                if !put.is_in(head) {
-                    break;
-                }
-                plan.map.remove_mut(put.record().key);
-                plan.totals.forget(put);
-            }
-            plan.totals.len -= entry.len;
-            plan.trimmed_count += 1;
-        }
     }
 
     /// Adds the operations of a plan for the region `owner` to the companion's batch.
@@ -353,10 +333,6 @@ impl Totals {
 }
 
 impl CompanionPlan {
-    pub(crate) fn contains(&self, key: &[u8]) -> bool {
-        self.map.contains_key(key)
-    }
-
     fn end(&self) -> u64 {
         self.next + self.appended.len() as u64
     }

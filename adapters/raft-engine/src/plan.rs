@@ -27,7 +27,7 @@ use crate::{
 
 /// The usual limit for the records of a head. Every segment starts with a copy of all heads, and a
 /// companion would add about as much to that.
-pub(crate) const RECORDS_LEN_MAX: usize = 256;
+const RECORDS_LEN_MAX: usize = 256;
 /// A change that replaces a longer record goes to the companion at once, which frees that record.
 const HIDDEN_LEN_MAX: usize = 4096;
 
@@ -45,16 +45,7 @@ pub(crate) struct Form {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Overflow {
     Companion(Cleaning),
-    Head(HeadUse),
-}
-
-/// How much a head may take on a full disk. All heads grow into the same small reserve.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum HeadUse {
-    /// One slot, or a little more than it has, for a batch that frees no space.
-    Small,
-    /// All of the batch's changes.
-    Changes,
+    Head,
 }
 
 /// Builds one batch of the log.
@@ -201,33 +192,31 @@ impl<'a> Planner<'a> {
         let is_stored = |key: &[u8]| map.is_some_and(|map| has_skipped || map.contains_key(key));
         records.retain(|record| record.value.is_some() || is_stored(record.key));
         let is_long = |put: &Stored| put.encoded.len() > HIDDEN_LEN_MAX;
-        let is_due = records.iter().map(Record::encoded_len).sum::<usize>() > RECORDS_LEN_MAX
+        let overflows = records.iter().map(Record::encoded_len).sum::<usize>() > RECORDS_LEN_MAX
             || map.is_some_and(|map| overridden(map, &records).any(is_long))
             || self.is_cleaning_step();
-        if is_due && matches!(self.overflow, Overflow::Companion(_)) && state.companion.is_none() {
+        // If the records move to the companion, how that is cleaned.
+        let moves = match self.overflow {
+            Overflow::Companion(cleaning) if overflows => Some(cleaning),
+            _ => None,
+        };
+        if moves.is_some() && state.companion.is_none() {
             state.companion = Some(Box::new(self.store.create_companion(region.id, self.space)?));
         }
         let mut plan = None;
         let mut link = None;
         match (&state.companion, map) {
-            (Some(companion), Some(map)) if !is_due => link = Some(companion.link(map, &records)),
-            (Some(companion), _) if is_due || !companion.is_empty() => {
+            (Some(companion), Some(map)) if moves.is_none() => {
+                link = Some(companion.link(map, &records));
+            }
+            (Some(companion), _) if moves.is_some() || !companion.is_empty() => {
                 let mut planned = companion.plan(map);
                 let mut entries = Vec::new();
-                match (self.overflow, map) {
-                    (Overflow::Companion(cleaning), _) if is_due => {
-                        entries = companion.plan_records(&mut planned, &records, cleaning);
-                        records.clear();
-                    }
-                    (Overflow::Head(_), Some(map)) => {
-                        companion.plan_trim(&mut planned, map, &records);
-                        records.retain(|record| {
-                            record.value.is_some() || has_skipped || planned.contains(record.key)
-                        });
-                    }
-                    _ => {}
+                if let Some(cleaning) = moves {
+                    entries = companion.plan_records(&mut planned, &records, cleaning);
+                    records.clear();
                 }
-                link = companion.planned_link(&planned, &records);
+                link = companion.planned_link(&planned);
                 let mut ops = Batch::new();
                 companion.encode(&planned, entries, region.id, &mut ops);
                 plan = Some(Box::new(CompanionWrite { ops, plan: planned }));
@@ -236,11 +225,11 @@ impl<'a> Planner<'a> {
         }
         let id = if region.id == region.key { None } else { Some(region.id) };
         Header { id, companion: link }.encode(&mut self.head);
-        let len_max = match self.overflow {
-            Overflow::Head(HeadUse::Small) => {
-                (view.head.len() + RECORDS_LEN_MAX).clamp(META_LEN_MAX, HEAD_LEN_MAX)
-            }
-            _ => HEAD_LEN_MAX,
+        // All heads grow into the same small reserve, so a batch that frees nothing gets one slot, or
+        // a little more than the head has.
+        let len_max = match self.space {
+            Space::Free => (view.head.len() + RECORDS_LEN_MAX).clamp(META_LEN_MAX, HEAD_LEN_MAX),
+            Space::Borrowed => HEAD_LEN_MAX,
         };
         if self.head.len() + records.iter().map(Record::encoded_len).sum::<usize>() > len_max {
             return Err(Error::Full);

@@ -1,5 +1,13 @@
 //! Writes a batch: locks its regions, plans it, writes it to the log and makes it visible.
 //!
+//! A batch is tried in these forms, until one fits the log's limit and the disk:
+//!
+//! | Form | Keys that outgrow their head | Space | Batches |
+//! |---|---|---|---|
+//! | Usual | Go to the companion, which is cleaned | Free | All |
+//! | Lean | Go to the companion, which is only trimmed | Borrowed, if the batch frees some | All |
+//! | Long head | Stay in it | The reserve for slots | Those with a put and no entries |
+//!
 //! INVARIANT (lock order): regions in ascending order of their ids, then the store's `keys`, then
 //! its table. No region is locked while a write waits for its sync.
 
@@ -20,20 +28,13 @@ use crate::{
     batch::{Change, Item},
     companion::Cleaning,
     perf,
-    plan::{
-        Form, HeadUse, Overflow, Payloads, Planner, RECORDS_LEN_MAX, RegionPlan, ends_with_clean,
-    },
+    plan::{Form, Overflow, Payloads, Planner, RegionPlan, ends_with_clean},
     region::{Region, WriterState},
     store::{Space, Store},
 };
 
 const USUAL: Form =
     Form { overflow: Overflow::Companion(Cleaning::Proportional), space: Space::Free };
-const UNCLEANED: Form = Form { overflow: Overflow::Companion(Cleaning::Skipped), ..USUAL };
-const BORROWING: Form = Form { space: Space::Borrowed, ..USUAL };
-const BORROWING_UNCLEANED: Form = Form { space: Space::Borrowed, ..UNCLEANED };
-const SMALL_HEADS: Form = Form { overflow: Overflow::Head(HeadUse::Small), ..USUAL };
-const LONG_HEADS: Form = Form { overflow: Overflow::Head(HeadUse::Changes), ..USUAL };
 
 /// A locked region and its changes.
 struct Part<'a> {
@@ -66,7 +67,7 @@ fn write_items(store: &Store, items: &[Item], payloads: Payloads<'_>) -> Result<
     let mut changes = Vec::with_capacity(items.len());
     changes.extend(items.chunk_by(|a, b| a.region == b.region));
     changes.retain(|items| !ends_with_clean(items) || store.find(items[0].region).is_some());
-    let space = || if frees_space(items.iter().copied()) { Space::Borrowed } else { Space::Free };
+    let space = || space_for(items.iter().copied());
     loop {
         let regions = store.find_or_create(changes.iter().map(|items| items[0].region), space)?;
         let parts = regions.iter().zip(&changes);
@@ -95,12 +96,16 @@ fn write_parts(store: &Store, parts: &mut [Part<'_>], payloads: Payloads<'_>) ->
         Err(error) if error.is_too_large() => error,
         written => return written,
     };
-    let mut alternatives = &[UNCLEANED][..];
+    let items = parts.iter().flat_map(|part| part.items).copied();
+    let space = space_for(items.clone());
+    let mut forms = vec![Form { overflow: Overflow::Companion(Cleaning::TrimOnly), space }];
     if error.is_disk_full() {
         store.record_full_disk();
-        alternatives = forms_on_full_disk(parts.iter().flat_map(|part| part.items).copied());
+        if items.clone().any(is_put) && !items.clone().any(is_append) {
+            forms.push(Form { overflow: Overflow::Head, space });
+        }
     }
-    for &form in alternatives {
+    for form in forms {
         match attempt(store, parts, &mut Planner::new(store, payloads, form)) {
             Err(again) if again.is_too_large() => {}
             written => return written,
@@ -109,27 +114,13 @@ fn write_parts(store: &Store, parts: &mut [Part<'_>], payloads: Payloads<'_>) ->
     Err(error)
 }
 
-/// The forms in which to try a batch that a full disk has refused.
-fn forms_on_full_disk<'a>(mut items: impl Iterator<Item = &'a Item> + Clone) -> &'static [Form] {
-    let is_long_put = |item: &Item| match &item.change {
-        Change::Put { key, value } => key.len() + value.len() > RECORDS_LEN_MAX,
-        _ => false,
-    };
-    if items.clone().any(is_append) {
-        &[]
-    } else if !frees_space(items.clone()) {
-        &[SMALL_HEADS]
-    } else if items.any(is_long_put) {
-        // Long heads stay in every segment, and would leave no room for those of other regions.
-        &[BORROWING, BORROWING_UNCLEANED, LONG_HEADS]
-    } else {
-        &[LONG_HEADS, BORROWING, BORROWING_UNCLEANED]
-    }
+/// A batch may borrow space if it compacts, cleans or deletes, and has no entries.
+fn space_for<'a>(mut items: impl Iterator<Item = &'a Item> + Clone) -> Space {
+    if items.clone().any(is_append) || items.all(is_put) { Space::Free } else { Space::Borrowed }
 }
 
-/// Whether a batch compacts, cleans or deletes, and has no entries.
-fn frees_space<'a>(mut items: impl Iterator<Item = &'a Item> + Clone) -> bool {
-    !items.clone().any(is_append) && items.any(|item| !matches!(item.change, Change::Put { .. }))
+const fn is_put(item: &Item) -> bool {
+    matches!(item.change, Change::Put { .. })
 }
 
 const fn is_append(item: &Item) -> bool {
@@ -179,7 +170,8 @@ pub(crate) fn clean_step<'a>(
     last: u64,
 ) -> Result<()> {
     let payloads = Payloads { bytes: &Bytes::new(), ends: &[], values: &[] };
-    let form = Form { overflow: Overflow::Companion(Cleaning::Through(last)), ..BORROWING };
+    let form =
+        Form { overflow: Overflow::Companion(Cleaning::Through(last)), space: Space::Borrowed };
     let part = Part { region, state, items: &[] };
     attempt(store, &mut [part], &mut Planner::new(store, payloads, form)).map(drop)
 }
