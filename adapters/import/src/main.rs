@@ -28,7 +28,7 @@ becomes one directory for all groups, as with --together.
 With --regions, TO becomes a directory for hardlog-raft-engine, with every key-value and with
 entries of any type. --in-place does the same within DIR, and moves raft-engine's files to
 DIR/raft-engine-original; repeat it if it is interrupted. Both accept only --spill-dir, --key-file
-and --compression.
+and --compression, which is implied without a key.
 
   --together          write one directory TO for all groups, with the group numbers as keys
   --spill-dir DIR     raft-engine's second directory, if the node has one

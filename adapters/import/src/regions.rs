@@ -19,12 +19,7 @@ pub fn copy_regions(from: &Path, to: &Path, options: &ImportOptions) -> Result<S
     let sources: Vec<&Path> = [from].into_iter().chain(options.spill_dir.as_deref()).collect();
     with_partial_dir(to, &sources, |partial| {
         create_log_dir(partial, to)?;
-        let copied = convert::copy(
-            &config(from, options),
-            &partial.join("source"),
-            partial,
-            &target(options),
-        );
+        let copied = convert::copy(&config(from, options), partial, partial, &target(to, options));
         let summary = copied.map_err(Error::Conversion)?;
         convert::guard(partial).map_err(Error::Conversion)?;
         publish(partial, to).map(|()| summary)
@@ -37,8 +32,8 @@ pub fn copy_regions(from: &Path, to: &Path, options: &ImportOptions) -> Result<S
 /// # Errors
 /// `NoSource`; `Conversion`, after which the call can be repeated.
 pub fn convert_in_place(dir: &Path, options: &ImportOptions) -> Result<Option<Summary>> {
-    let summary =
-        convert::in_place(&config(dir, options), &target(options)).map_err(Error::Conversion)?;
+    let summary = convert::in_place(&config(dir, options), &target(dir, options))
+        .map_err(Error::Conversion)?;
     match inspect::list_files(&DiskFs::new(dir)) {
         Err(hardlog::Error::NotALog { .. }) => Err(Error::NoSource(dir.to_owned())),
         _ => Ok(summary),
@@ -54,6 +49,8 @@ fn config(dir: &Path, options: &ImportOptions) -> Config {
     }
 }
 
-fn target(options: &ImportOptions) -> Options {
-    Config::default().to_options().compression(options.compression).keys(options.key.clone())
+fn target(dir: &Path, options: &ImportOptions) -> Options {
+    // raft-engine compresses by default. With encryption, the lengths would reveal something.
+    let compresses = options.compression || options.key.is_none();
+    config(dir, options).to_options().compression(compresses).keys(options.key.clone())
 }

@@ -76,6 +76,22 @@ impl<T: Message> ValueCodec<T> for ProtobufCodec {
     }
 }
 
+/// The codec of prost's messages.
+#[cfg(feature = "prost-codec")]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ProstCodec;
+
+#[cfg(feature = "prost-codec")]
+impl<T: prost::Message + Default> ValueCodec<T> for ProstCodec {
+    fn encode_to(v: &T, buf: &mut Vec<u8>) -> Result<()> {
+        prost::Message::encode(v, buf).map_err(crate::Error::other)
+    }
+
+    fn decode(bytes: &[u8]) -> Result<T> {
+        prost::Message::decode(bytes).map_err(crate::Error::other)
+    }
+}
+
 /// Encodes serde types with the default options of bincode 1.
 #[cfg(feature = "serde-bincode")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

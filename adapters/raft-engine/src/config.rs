@@ -1,6 +1,6 @@
 //! raft-engine's configuration, and its translation into the options of the log.
 
-use std::fmt;
+use std::{fmt, path};
 
 use hardlog::{
     Options,
@@ -25,7 +25,7 @@ pub struct Config {
     pub recovery_read_block_size: ReadableSize,
     /// No effect.
     pub recovery_threads: usize,
-    /// No effect. To compress, set [`Options::compression`].
+    /// Any value but 0 turns on [`Options::compression`], for batches of all sizes.
     pub batch_compression_threshold: ReadableSize,
     /// No effect.
     pub compression_level: Option<usize>,
@@ -33,10 +33,11 @@ pub struct Config {
     pub bytes_per_sync: Option<ReadableSize>,
     /// No effect.
     pub format_version: Version,
-    /// The size of a segment; 128 MiB by default. It is raised to 32 KiB or lowered to 1 GiB.
+    /// The size of a segment; 128 MiB by default. It is raised to 32 KiB, and lowered to 1 GiB or
+    /// to suit a small `purge_threshold` or volume.
     pub target_file_size: ReadableSize,
-    /// The size above which [`Engine::purge_expired_files`](crate::Engine::purge_expired_files)
-    /// names regions; 10 GiB by default.
+    /// The size of the directory above which [a purge](crate::Engine::purge_expired_files) names
+    /// regions; 10 GiB by default.
     pub purge_threshold: ReadableSize,
     /// No effect.
     pub purge_rewrite_threshold: Option<ReadableSize>,
@@ -101,11 +102,15 @@ impl Config {
         Ok(())
     }
 
-    /// The log options that correspond to this configuration.
+    /// The log options that correspond to this configuration, and to the size of the volume that
+    /// holds `dir` or would hold it.
     #[must_use]
     pub fn to_options(&self) -> Options {
+        let dir = path::absolute(&self.dir).unwrap_or_default();
+        let volume_len = dir.ancestors().find_map(|dir| fs2::total_space(dir).ok());
         let options = Options::new()
-            .segment_size(self.target_file_size.0.clamp(SEGMENT_SIZE_MIN, SEGMENT_SIZE_MAX))
+            .segment_size(self.segment_size(volume_len.filter(|len| *len > 0)))
+            .compression(self.batch_compression_threshold.0 > 0)
             .batch_max(BATCH_LEN_MAX as u64)
             .unsynced_max(UNSYNCED_LEN_MAX)
             .recent_max(CACHE_LEN)
@@ -114,10 +119,13 @@ impl Config {
         if self.enable_log_recycle { options } else { options.reuse_files(0) }
     }
 
-    /// [`Options::large_segment_size`] for a volume with `volume_len` bytes in all. That does not
-    /// change while the disk fills, as its free space would.
-    pub(crate) fn large_segment_size(&self, volume_len: u64) -> u64 {
-        (self.purge_threshold.0 / SPARE_SEGMENTS).min(volume_len / SEGMENTS_PER_VOLUME_MIN)
+    /// The size of a segment on a volume with `volume_len` bytes in all. That does not change while
+    /// the disk fills, as its free space would.
+    fn segment_size(&self, volume_len: Option<u64>) -> u64 {
+        let by_volume = volume_len.unwrap_or(u64::MAX) / SEGMENTS_PER_VOLUME_MIN;
+        let affordable = (self.purge_threshold.0 / SEGMENTS_PER_THRESHOLD_MIN).min(by_volume);
+        let size_max = affordable.clamp(SHORTENED_SEGMENT_MIN, SEGMENT_SIZE_MAX);
+        self.target_file_size.0.clamp(SEGMENT_SIZE_MIN, size_max)
     }
 }
 
@@ -127,9 +135,11 @@ const UNSYNCED_LEN_MAX: u64 = 64 << 20;
 /// raft-engine has no cache of entries, so its applications have their own. With a small one, a
 /// background sync frees the old batches, and not the writers under their lock.
 const CACHE_LEN: u64 = 2 << 20;
-/// The log takes the space of about this many segments beside that for its live data. Together they
-/// may be as large as the purge threshold, which is what the operator allows for garbage.
-const SPARE_SEGMENTS: u64 = 5;
+/// The log's reserve, its spare files and its newest segment take about five segments. They count
+/// towards the purge threshold, and must leave room for the entries.
+const SEGMENTS_PER_THRESHOLD_MIN: u64 = 8;
+/// Shorter segments would have less room for votes on a full disk.
+const SHORTENED_SEGMENT_MIN: u64 = 8 << 20;
 /// The reserve for a full disk grows with the segments. On a small volume, speed is not worth that.
 const SEGMENTS_PER_VOLUME_MIN: u64 = 32;
 
@@ -161,6 +171,12 @@ pub enum Version {
 }
 
 impl Version {
+    /// The version with this number, if there is one.
+    #[must_use]
+    pub fn from_u64(number: u64) -> Option<Self> {
+        number.try_into().ok()
+    }
+
     /// Whether the checksums of this format depend on the file's number.
     #[must_use]
     pub fn has_log_signing(&self) -> bool {
@@ -197,9 +213,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_large_volume_gets_the_segments_that_the_purge_threshold_allows() {
-        let config = Config { purge_threshold: ReadableSize::gb(5), ..Config::default() };
-        let sizes = [0, 2 << 30, 100 << 30].map(|len| config.large_segment_size(len));
-        assert_eq!(sizes, [0, 64 << 20, 1 << 30]);
+    fn segments_suit_the_purge_threshold_and_the_volume() {
+        let size = |threshold, volume: Option<u64>| {
+            let config =
+                Config { purge_threshold: ReadableSize::mb(threshold), ..Config::default() };
+            config.segment_size(volume.map(|mib| mib << 20)) >> 20
+        };
+        let volumes = [None, Some(100_000), Some(2048), Some(128)];
+        assert_eq!(volumes.map(|volume| size(8192, volume)), [128, 128, 64, 8]);
+        assert_eq!(volumes.map(|volume| size(256, volume)), [32, 32, 32, 8]);
     }
 }

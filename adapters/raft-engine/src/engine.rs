@@ -2,22 +2,17 @@
 
 mod open;
 
-use std::{
-    fmt,
-    marker::PhantomData,
-    ops::Range,
-    sync::{Arc, Mutex},
-    time::Instant,
-};
+use std::{fmt, marker::PhantomData, ops::Range, sync::Arc, time::Instant};
 
-use hardlog::{Entry, Log, fs::Fs, inspect};
+use hardlog::Entry;
 use protobuf::Message;
 
 use crate::{
     Command, Config, Error, LogBatch, MessageExt, ProtobufCodec, Result, ValueCodec, clean,
     codec::CodecOf,
     env::{DefaultFileSystem, FileSystem},
-    perf, purge,
+    perf,
+    purge::Purger,
     region::{Region, Scan},
     store::Store,
     write,
@@ -31,11 +26,9 @@ const UNUSED_GROUPS_MAX: usize = 1024;
 /// All calls work on any thread. Dropping the engine syncs and closes the log.
 pub struct Engine<F: FileSystem = DefaultFileSystem> {
     config: Config,
-    fs: Arc<dyn Fs>,
     /// `None` only while the engine is closing.
     store: Option<Store>,
-    /// The log's handle for reclaiming space. It is locked during a purge.
-    purger: Mutex<Log>,
+    purger: Purger,
     file_system: PhantomData<F>,
 }
 
@@ -54,7 +47,10 @@ impl<F: FileSystem> Engine<F> {
             return if sync { self.sync().map(|()| 0) } else { Ok(0) };
         }
         let store = self.store();
-        let written = write::write(store, log_batch);
+        let mut written = write::write(store, log_batch);
+        if written.as_ref().is_err_and(Error::is_disk_full) {
+            written = self.purger.make_room_and_write(store, log_batch);
+        }
         clean::free_space_if_needed(store);
         let ticket = written?;
         if sync {
@@ -86,14 +82,25 @@ impl<F: FileSystem> Engine<F> {
     /// # Errors
     /// `Protobuf` if the value is not an `S`.
     pub fn get_message<S: Message>(&self, region_id: u64, key: &[u8]) -> Result<Option<S>> {
-        self.get_value::<ProtobufCodec, S>(region_id, key)
+        self.get(region_id, key).map(|value| ProtobufCodec::decode(&value)).transpose()
     }
 
     /// Like [`Self::get_message`], with the codec `C`.
     ///
     /// # Errors
     /// Those of the codec.
+    #[cfg(not(feature = "value-first"))]
     pub fn get_value<C: ValueCodec<S>, S>(&self, region_id: u64, key: &[u8]) -> Result<Option<S>> {
+        self.get(region_id, key).map(|value| C::decode(&value)).transpose()
+    }
+
+    /// Like [`Self::get_message`], with the codec `C`. Without the Cargo feature `value-first`, the
+    /// parameters are `<C, S>`.
+    ///
+    /// # Errors
+    /// Those of the codec.
+    #[cfg(feature = "value-first")]
+    pub fn get_value<S, C: ValueCodec<S>>(&self, region_id: u64, key: &[u8]) -> Result<Option<S>> {
         self.get(region_id, key).map(|value| C::decode(&value)).transpose()
     }
 
@@ -184,8 +191,10 @@ impl<F: FileSystem> Engine<F> {
             return Ok(None);
         }
         match region.reader.at(log_idx) {
-            // A concurrent write has shortened the log.
-            Err(hardlog::Error::Trimmed { .. } | hardlog::Error::BeyondEnd { .. }) => Ok(None),
+            Err(hardlog::Error::Trimmed { .. } | hardlog::Error::BeyondEnd { .. }) => {
+                region.await_removal(log_idx..log_idx + 1);
+                Ok(None)
+            }
             entry => decode::<M, C>(region_id, entry).map(Some),
         }
     }
@@ -232,20 +241,18 @@ impl<F: FileSystem> Engine<F> {
         if indexes.is_empty() || end > indexes.end {
             return Err(Error::EntryNotFound);
         }
-        let entries = region.reader.entries(begin..end, max_size.map_or(u64::MAX, |n| n as u64));
-        // A concurrent write may have shortened the log.
-        entries.id_at(end - 1).map_err(Error::from_log)?;
+        let mut entries =
+            region.reader.entries(begin..end, max_size.map_or(u64::MAX, |n| n as u64));
         let len_before = vec.len();
-        for entry in entries {
-            match decode::<M, C>(region_id, entry) {
-                Ok(entry) => vec.push(entry),
-                Err(error) => {
-                    vec.truncate(len_before);
-                    return Err(error);
-                }
-            }
+        // A concurrent write may have shortened the log.
+        let fetched = entries.id_at(end - 1).map_err(Error::from_log).and_then(|_| {
+            entries.try_for_each(|entry| decode::<M, C>(region_id, entry).map(|it| vec.push(it)))
+        });
+        if fetched.is_err() {
+            vec.truncate(len_before);
+            region.await_removal(begin..end);
         }
-        Ok(vec.len() - len_before)
+        fetched.map(|()| vec.len() - len_before)
     }
 
     /// Returns the index of a region's first entry, if it has entries.
@@ -272,8 +279,9 @@ impl<F: FileSystem> Engine<F> {
         self.first_index(region_id).unwrap_or(index).saturating_sub(first)
     }
 
-    /// If the log exceeds `purge_threshold`, deletes its obsolete files and returns the regions
-    /// whose entries hold back the most space, largest first. The application should compact them.
+    /// If the directory exceeds `purge_threshold`, or its volume is nearly full, deletes the obsolete
+    /// files and returns the regions whose entries hold back the most space, largest first. The
+    /// application should compact them.
     ///
     /// The log also frees space without this call. Call it regularly all the same, because it
     /// rewrites any key-values that the log has found damaged.
@@ -281,27 +289,7 @@ impl<F: FileSystem> Engine<F> {
     /// # Errors
     /// `Io`.
     pub fn purge_expired_files(&self) -> Result<Vec<u64>> {
-        let Ok(mut purger) = self.purger.try_lock() else { return Ok(Vec::new()) };
-        clean::replace_damaged(self.store());
-        self.store().remove_unused(1);
-        let exceeds_threshold = || {
-            let files = inspect::list_files(&*self.fs).map_err(Error::from_log)?;
-            Ok::<_, Error>(
-                files.segments.len() > 1 && files.bytes() > self.config.purge_threshold.0,
-            )
-        };
-        if purger.has_threads() && !exceeds_threshold()? {
-            return Ok(Vec::new());
-        }
-        match purger.reclaim() {
-            // A full disk is when the application most needs to learn what to compact.
-            Err(hardlog::Error::Full { .. }) => {}
-            reclaimed => reclaimed.map_err(Error::from_log)?,
-        }
-        if !exceeds_threshold()? {
-            return Ok(Vec::new());
-        }
-        Ok(purge::regions_to_compact(self.store(), &self.config))
+        self.purger.purge(self.store(), &self.config)
     }
 
     /// Returns the ids of all regions, in ascending order. A region exists from its first write
@@ -318,11 +306,11 @@ impl<F: FileSystem> Engine<F> {
         !self.store().table().values().any(|region| region.view().exists())
     }
 
-    /// Returns the bytes of the log's segments and index files. This excludes the files that wait
-    /// to be reused, and the reserve for a full disk. A failure is logged, and returns 0.
+    /// Returns the bytes of the log's files, including those that wait to be reused and the reserve
+    /// for a full disk. A failure is logged, and returns 0.
     pub fn get_used_size(&self) -> usize {
-        match inspect::list_files(&*self.fs) {
-            Ok(files) => usize::try_from(files.bytes()).unwrap_or(usize::MAX),
+        match self.store().groups.disk_usage() {
+            Ok(len) => usize::try_from(len).unwrap_or(usize::MAX),
             Err(error) => {
                 tracing::warn!(%error, "failed to measure the log");
                 0
@@ -346,9 +334,7 @@ impl<F: FileSystem> Engine<F> {
     /// Verifies the sealed segments on the calling thread. For tests.
     #[doc(hidden)]
     pub fn scrub_now(&self) {
-        if let Ok(log) = self.purger.lock() {
-            log.scrub_now();
-        }
+        self.purger.log().scrub_now();
     }
 
     fn shut_down(&mut self) -> Result<()> {

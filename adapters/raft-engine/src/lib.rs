@@ -57,6 +57,8 @@ pub use hardlog;
 pub use self::codec::BincodeCodec;
 #[cfg(feature = "serde-json")]
 pub use self::codec::JsonCodec;
+#[cfg(feature = "prost-codec")]
+pub use self::codec::ProstCodec;
 pub use self::{
     batch::{Command, LogBatch},
     codec::{EncodedBy, MessageExt, ProtobufCodec, ValueCodec},

@@ -1,32 +1,112 @@
-//! Chooses the regions that the application should compact.
+//! Frees space for a purge or a refused write, and chooses the regions that the application should compact.
 //!
 //! The log frees old segments by itself, and rewrites the live entries in them. Only live entries
 //! therefore hold back space, and the age of a region's segments says nothing about it.
 
-use std::collections::HashSet;
+use std::{
+    collections::HashSet,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
-use crate::{Config, region::Region, store::Store};
+use hardlog::{Log, Ticket, fs::Fs};
 
+use crate::{Config, Error, LogBatch, Result, clean, region::Region, store::Store, write};
+
+/// Space is short if the volume cannot take the directory's size divided by this number.
+const HEADROOM_DIVISOR: u64 = 4;
+/// Entries below the directory's size divided by this number are not the reason for that size.
+const SHARE_DIVISOR: u64 = 16;
 /// A region with fewer entries is not named unless they are large, because applications keep a few
 /// entries for slow followers.
 const ENTRY_COUNT_MIN: u64 = 32;
 /// Entries are large if they take a segment's size divided by this number.
 const LARGE_DIVISOR: u64 = 16;
 
+pub(crate) struct Purger {
+    fs: Arc<dyn Fs>,
+    /// The handle for reclaiming space.
+    log: Mutex<Log>,
+    /// Whether a write has failed for lack of space since the last purge.
+    has_refused: AtomicBool,
+}
+
+impl Purger {
+    pub(crate) fn new(fs: Arc<dyn Fs>, store: &Store) -> Result<Self> {
+        let log = Mutex::new(store.groups.default_log().map_err(Error::from_log)?);
+        Ok(Self { fs, log, has_refused: AtomicBool::new(false) })
+    }
+
+    pub(crate) fn log(&self) -> MutexGuard<'_, Log> {
+        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// See [`Engine::purge_expired_files`](crate::Engine::purge_expired_files).
+    pub(crate) fn purge(&self, store: &Store, config: &Config) -> Result<Vec<u64>> {
+        let mut log = self.log();
+        clean::replace_damaged(store);
+        store.remove_unused(1);
+        let used_if_too_much = || {
+            let used = store.groups.disk_usage().map_err(Error::from_log)?;
+            let is_short = self.fs.free_space().is_ok_and(|free| free < used / HEADROOM_DIVISOR);
+            Result::Ok((is_short || used > config.purge_threshold.0).then_some(used))
+        };
+        let has_refused = self.has_refused.swap(false, Ordering::Relaxed);
+        if log.has_threads() && !has_refused && used_if_too_much()?.is_none() {
+            return Ok(Vec::new());
+        }
+        reclaim(&mut log)?;
+        if has_refused {
+            // The application may be unable to compact the largest regions.
+            let all = ranked(store.regions(), |count, _| count > 0);
+            return Ok(all.into_iter().map(|(_, id)| id).collect());
+        }
+        Ok(used_if_too_much()?.map_or_else(Vec::new, |used| largest_regions(store, config, used)))
+    }
+
+    /// Repeats a write that has found the disk full, after freeing what can be freed. Many
+    /// applications stop at the first error, so the write waits for the log's reclamation.
+    pub(crate) fn make_room_and_write(
+        &self,
+        store: &Store,
+        batch: &mut LogBatch,
+    ) -> Result<Ticket> {
+        let mut log = self.log();
+        // Without threads, the log has reclaimed before it refused the write.
+        if store.take_has_written() && log.has_threads() {
+            reclaim(&mut log)?;
+        }
+        let written = write::write(store, batch);
+        if written.as_ref().is_err_and(Error::is_disk_full) {
+            self.has_refused.store(true, Ordering::Relaxed);
+        }
+        written
+    }
+}
+
+fn reclaim(log: &mut Log) -> Result<()> {
+    match log.reclaim() {
+        // A full disk is when the application most needs to learn what to compact.
+        Err(hardlog::Error::Full { .. }) => Ok(()),
+        reclaimed => reclaimed.map_err(Error::from_log),
+    }
+}
+
 /// Returns the largest regions with entries in sealed segments, largest first. They hold at least
 /// half of the entries of such regions, and leave at most half of the purge threshold.
-pub(crate) fn regions_to_compact(store: &Store, config: &Config) -> Vec<u64> {
+fn largest_regions(store: &Store, config: &Config, used: u64) -> Vec<u64> {
     let groups = store.groups.list().into_iter();
     let sealed: HashSet<u64> = groups.filter(|it| it.oldest.is_some()).map(|it| it.key).collect();
-    let mut candidates = Vec::new();
-    for region in store.regions().iter().filter(|region| sealed.contains(&region.key)) {
-        let (count, len) = measure(region);
-        if count >= ENTRY_COUNT_MIN || len > config.target_file_size.0 / LARGE_DIVISOR {
-            candidates.push((len, region.id));
-        }
-    }
-    candidates.sort_unstable_by(|a, b| b.cmp(a));
+    let regions = store.regions().into_iter().filter(|region| sealed.contains(&region.key));
+    let candidates = ranked(regions, |count, len| {
+        count >= ENTRY_COUNT_MIN || len > config.target_file_size.0 / LARGE_DIVISOR
+    });
     let mut left: u64 = candidates.iter().map(|(len, _)| len).sum();
+    if left < used / SHARE_DIVISOR {
+        return Vec::new();
+    }
     let left_max = left.min(config.purge_threshold.0) / 2;
     let mut named = Vec::new();
     for (len, id) in candidates {
@@ -37,6 +117,22 @@ pub(crate) fn regions_to_compact(store: &Store, config: &Config) -> Vec<u64> {
         left -= len;
     }
     named
+}
+
+/// The bytes and the id of each region whose [`measure`] is accepted, largest first.
+fn ranked(
+    regions: impl IntoIterator<Item = Arc<Region>>,
+    accepts: impl Fn(u64, u64) -> bool,
+) -> Vec<(u64, u64)> {
+    let mut ranks = Vec::new();
+    for region in regions {
+        let (count, len) = measure(&region);
+        if accepts(count, len) {
+            ranks.push((len, region.id));
+        }
+    }
+    ranks.sort_unstable_by(|a, b| b.cmp(a));
+    ranks
 }
 
 /// Returns the number of a region's entries, and about how many bytes they take. Only the first

@@ -6,7 +6,10 @@
 use std::{
     cmp::Ordering,
     ops::{Bound, Range},
-    sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
+    sync::{
+        Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError,
+    },
+    thread,
 };
 
 use hardlog::{Log, LogReader};
@@ -84,6 +87,19 @@ impl Region {
     /// Whether the region's own group or its companion stores nothing.
     pub(crate) fn has_unused_group(&self, state: &WriterState) -> bool {
         !self.view().exists() || state.companion.as_ref().is_some_and(|it| it.is_empty())
+    }
+
+    /// Waits until the view shows that a concurrent write has removed some of these entries. The log
+    /// shows that a moment earlier, and a reader that has seen it must not get the older range.
+    pub(crate) fn await_removal(&self, indexes: Range<u64>) {
+        let covers = |all: &Range<u64>| all.start <= indexes.start && indexes.end <= all.end;
+        // Waiting for the lock could mean waiting for the disk, during the next write.
+        while covers(&self.view().indexes)
+            && !covers(&(self.reader.first_log_index()..self.reader.next_log_index()))
+            && matches!(self.writer.try_lock(), Err(TryLockError::WouldBlock))
+        {
+            thread::yield_now();
+        }
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<Vec<u8>> {

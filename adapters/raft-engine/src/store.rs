@@ -41,6 +41,8 @@ pub(crate) struct Store {
     unused_count: AtomicUsize,
     /// Whether a write has found the disk full since the companions were last cleaned for that.
     needs_space: AtomicBool,
+    /// Whether a batch was written since a refused write last waited for reclamation.
+    has_written: AtomicBool,
     pub(crate) garbage: GarbageIndex,
 }
 
@@ -74,6 +76,7 @@ impl Store {
             garbage: GarbageIndex::new(keys.hidden.values().copied().collect()),
             keys: Mutex::new(keys),
             needs_space: AtomicBool::new(false),
+            has_written: AtomicBool::new(true),
         }
     }
 
@@ -105,7 +108,15 @@ impl Store {
             Space::Free => self.groups.write(parts),
             Space::Borrowed => self.groups.write_to_reclaim(parts),
         };
+        if written.is_ok() && !self.has_written.load(Ordering::Relaxed) {
+            self.has_written.store(true, Ordering::Relaxed);
+        }
         written.map_err(Error::from_log)
+    }
+
+    /// Returns whether a batch was written since the last call. If not, there is no new garbage.
+    pub(crate) fn take_has_written(&self) -> bool {
+        self.has_written.swap(false, Ordering::Relaxed)
     }
 
     pub(crate) fn record_full_disk(&self) {

@@ -2,14 +2,16 @@
 
 use std::{fs, path::Path};
 
-use hardlog_raft_engine::{Config, Engine, LogBatch};
+use hardlog_raft_engine::{Config, Engine, LogBatch, ReadableSize};
 use serde_json::json;
 
 use crate::{code, keys, text, tool};
 
 /// Region 1 fits its slot. Region 2 has a companion, and later changes in its slot.
 fn write(dir: &Path) -> Engine {
-    let config = Config { dir: dir.to_string_lossy().into_owned(), ..Config::default() };
+    let mut config = Config { dir: dir.to_string_lossy().into_owned(), ..Config::default() };
+    // Some tests look for a value in the files.
+    config.batch_compression_threshold = ReadableSize(0);
     let engine = Engine::open(config).expect("open the engine");
     let large = "0123456789".repeat(30);
     let batches = [

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fs, io, path::Path, process::Command};
 
 use hardlog::MasterKey;
-use hardlog_raft_engine::{Config, Engine, Error, convert};
+use hardlog_raft_engine::{Config, Engine, Error, LogBatch, ProstCodec, convert};
 use protobuf::well_known_types::StringValue;
 use serde_json::{Value, json};
 
@@ -224,6 +224,19 @@ fn the_program_copies_entries_of_any_type_and_every_key() {
         engine.fetch_entries_to::<Words>(7, 0, 4, None, &mut found).unwrap();
         assert_eq!((found, engine.get(0, b"\x04apply")), (words.to_vec(), Some(vec![1])));
     }
+}
+
+#[test]
+fn prost_reads_and_writes_the_values_of_protobuf() {
+    let home = temp_dir();
+    let vote = StringValue { value: "node 2".into(), ..Default::default() };
+    let engine = Engine::open(config(home.path())).unwrap();
+    let mut batch = LogBatch::default();
+    batch.put_message(1, vec![1], &vote).unwrap();
+    batch.put_value::<ProstCodec, _>(1, vec![2], &vote.value).unwrap();
+    engine.write(&mut batch, false).unwrap();
+    assert_eq!(engine.get_value::<String, ProstCodec>(1, &[1]).unwrap().unwrap(), vote.value);
+    assert_eq!(engine.get_message(1, &[2]).unwrap(), Some(vote));
 }
 
 #[test]

@@ -5,6 +5,9 @@
 //! sizes and in the result of a purge, which are not compared, and where
 //! raft-engine changes its own contents in [`Pair::purge`] or [`Pair::reopen`].
 
+#[cfg(target_os = "linux")]
+mod volumes;
+
 use std::{
     collections::BTreeMap,
     fs,

@@ -1,10 +1,6 @@
 //! The calls that open an engine. `directory` and `convert` deal with raft-engine's files first.
 
-use std::{
-    marker::PhantomData,
-    path::{self, Path},
-    sync::{Arc, Mutex},
-};
+use std::{marker::PhantomData, sync::Arc};
 
 use hardlog::{
     Groups, Options,
@@ -14,6 +10,7 @@ use hardlog::{
 use super::Engine;
 use crate::{
     Config, Error, Resolution, Result, clean, directory::Directories, env::FileSystem, load::load,
+    purge::Purger,
 };
 
 impl Engine {
@@ -74,9 +71,7 @@ impl<F: FileSystem> Engine<F> {
 
     fn open_directory(mut cfg: Config, adjust: impl FnOnce(Options) -> Options) -> Result<Self> {
         cfg.sanitize()?;
-        let volume_len = volume_len(Path::new(&cfg.dir)).unwrap_or(0);
-        let options = cfg.to_options().large_segment_size(cfg.large_segment_size(volume_len));
-        let options = adjust(options).create_if_missing(false);
+        let options = adjust(cfg.to_options()).create_if_missing(false);
         let directories = Directories::of(&cfg)?;
         directories.resume(&mut || Ok(()))?;
         #[cfg(feature = "convert")]
@@ -111,8 +106,8 @@ impl<F: FileSystem> Engine<F> {
         resolution: &Resolution,
     ) -> Result<Self> {
         let store = load(groups, &config, resolution)?;
-        let purger = Mutex::new(store.groups.default_log().map_err(Error::from_log)?);
-        let engine = Self { config, fs, store: Some(store), purger, file_system: PhantomData };
+        let purger = Purger::new(fs, &store)?;
+        let engine = Self { config, store: Some(store), purger, file_system: PhantomData };
         clean::replace_damaged(engine.store());
         engine.store().remove_unused(1);
         Ok(engine)
@@ -127,9 +122,4 @@ fn create(fs: Arc<dyn Fs>, options: Options) -> hardlog::Result<Groups> {
     // DURABILITY: no sync, because nothing needs the group.
     groups.add_unsynced([0])?;
     Ok(groups)
-}
-
-/// The size of the file system that holds `dir`, or would hold it.
-fn volume_len(dir: &Path) -> Option<u64> {
-    path::absolute(dir).ok()?.ancestors().find_map(|dir| fs2::total_space(dir).ok())
 }

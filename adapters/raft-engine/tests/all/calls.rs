@@ -116,10 +116,11 @@ fn a_purge_names_the_regions_that_hold_back_space() {
     drop(engine);
     let engine = open(&fs).unwrap();
     assert_eq!(engine.purge_expired_files().unwrap(), [4, 3]);
-    let before = engine.get_used_size();
+    let segments_len = || hardlog::inspect::list_files(&fs).unwrap().bytes();
+    let before = segments_len();
     assert_eq!([3, 4].map(|id| engine.compact_to(id, 195)), [194; 2]);
     assert!(engine.purge_expired_files().unwrap().is_empty());
-    assert!(engine.get_used_size() < before / 3);
+    assert!(segments_len() < before / 3);
 }
 
 #[test]
@@ -138,6 +139,35 @@ fn reads_do_not_wait_for_a_stalled_write() {
         let found = (engine.last_index(1), model::values(&engine, 1).len(), engine.raft_groups());
         drop(resume);
         assert_eq!(found, (Some(1), 1, vec![1]));
+    });
+}
+
+#[test]
+fn the_first_index_has_advanced_once_a_read_finds_its_entry_compacted() {
+    // The views of a batch's regions are updated in turn, so that of the last one lags longest.
+    const LAST: u64 = 200;
+    let fs = hardlog::fs::sim::SimFs::new(1);
+    let options = model::options().segment_size(8 << 20).create_if_missing(true);
+    let engine = model::open_with(&fs, options, &Resolution::default()).unwrap();
+    let write = |index| {
+        let ready = |id| [(id, append(index..index + 1, 1)), (id, Op::Compact(index))];
+        model::write(&engine, &(0..=LAST).flat_map(ready).collect::<Vec<_>>(), false).unwrap();
+    };
+    write(1);
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| (2..100).for_each(write));
+        while !writer.is_finished() {
+            let first = engine.first_index(LAST).unwrap();
+            let is_found = if first.is_multiple_of(2) {
+                engine.get_entry_with::<Raw, Raw>(LAST, first).unwrap().is_some()
+            } else {
+                let found = &mut Vec::new();
+                engine
+                    .fetch_entries_to_with::<Raw, Raw>(LAST, first, first + 1, None, found)
+                    .is_ok()
+            };
+            assert!(is_found || engine.first_index(LAST) > Some(first));
+        }
     });
 }
 

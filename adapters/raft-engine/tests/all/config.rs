@@ -20,6 +20,7 @@ fn a_file_of_raft_engine_parses_and_round_trips() {
     assert_eq!(config.target_file_size, ReadableSize::mb(1));
     assert_eq!(config.purge_threshold, ReadableSize::mb(1536));
     assert_eq!(config.format_version, Version::V1);
+    assert_eq!([2, 3].map(Version::from_u64), [Some(Version::V2), None]);
     assert_eq!(toml::from_str::<Config>(&toml::to_string(&config).unwrap()).unwrap(), config);
     assert!(Config { enable_log_recycle: true, ..config }.sanitize().is_err());
 }

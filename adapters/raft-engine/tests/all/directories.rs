@@ -3,7 +3,7 @@
 use std::{fs, path::Path, process::Command};
 
 use hardlog::{Groups, Log, MasterKey, Options, layout::RAFT_ENGINE_GUARD};
-use hardlog_raft_engine::{Config, Engine, Error};
+use hardlog_raft_engine::{Config, Engine, Error, ReadableSize};
 
 use crate::model::{self, Model, append, put};
 
@@ -33,6 +33,22 @@ fn a_directory_has_one_engine_and_is_not_restarted_empty() {
     assert!(error.contains("its log is missing"), "{error}");
     fs::remove_dir(dir.join(RAFT_ENGINE_GUARD)).unwrap();
     assert!(Engine::open(config(&dir)).unwrap().is_empty());
+}
+
+#[test]
+fn the_compression_threshold_applies_at_each_open() {
+    let home = tempfile::tempdir().unwrap();
+    let mut expected = Model::default();
+    for (index, threshold) in [(1u8, 0), (2, 8192), (3, 0)] {
+        let batch_compression_threshold = ReadableSize(threshold);
+        let engine = Engine::open(Config { batch_compression_threshold, ..config(home.path()) });
+        let engine = engine.unwrap();
+        expected.write(&engine, &[(1, append(index.into()..u64::from(index) + 1, 9000))]);
+        assert!(Model::read(&engine) == expected);
+        drop(engine);
+        let is_plain = |file| fs::read(file).unwrap().windows(9000).any(|it| it == [index; 9000]);
+        assert_eq!(files(home.path()).into_iter().any(is_plain), threshold == 0);
+    }
 }
 
 #[test]

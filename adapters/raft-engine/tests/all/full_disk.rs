@@ -1,10 +1,10 @@
 //! Key-values on a full disk.
 
-use std::sync::mpsc::channel;
+use std::sync::{Arc, mpsc::channel};
 
 use hardlog::fs::sim::{Model as Disk, Rng, SimFs};
 use hardlog_effort::budget;
-use hardlog_raft_engine::{Engine, Error, Resolution};
+use hardlog_raft_engine::{Config, Engine, Error, Resolution};
 
 use crate::model::{self, Model, Op, append, companions, create, open, put};
 
@@ -252,6 +252,63 @@ fn deletions_free_space_behind_any_amount_of_current_values() {
         engine.purge_expired_files().unwrap();
         expected.write(&engine, &[(0, put("large", 1, 1 << 20)), (1, append(1..2, 10))]);
         assert!(Model::read(&open_large(&fs.kill_image())) == expected);
+    }
+}
+
+#[test]
+fn single_deletions_in_any_order_lead_out_of_a_full_disk() {
+    let cases = [(1, 1000, 1), (1, 1000, 7919), (20, 1000, 7919), (1, 100, 7919)];
+    for (region_count, value_len, stride) in cases.into_iter().take(budget(2, 4)) {
+        let fs = SimFs::new(1);
+        let options = model::options().segment_size(512 << 10).create_if_missing(true);
+        let engine = model::open_with(&fs, options, &Resolution::default()).unwrap();
+        fs.set_capacity(Some(4 << 20));
+        let key = |number: u64| format!("{number:015}");
+        let write = |number, op| model::write(&engine, &[(number % region_count, op)], false);
+        let count = (0..).find(|&n| is_full(&write(n, put(&key(n), 1, value_len)))).unwrap();
+        take_free_space(&fs);
+        for step in 0..count / 2 {
+            let number = step * stride % count;
+            write(number, Op::Delete(key(number).into())).unwrap_or_else(|error| {
+                panic!("{region_count}, {value_len}, {stride}: {step} of {count}: {error}")
+            });
+        }
+        write(0, append(1..2, 20_000)).unwrap();
+        let found = Model::read(&open(&fs.kill_image()).unwrap());
+        let found_count: usize = found.0.values().map(|region| region.values.len()).sum();
+        assert_eq!(found_count as u64, count - count / 2);
+    }
+}
+
+#[test]
+fn a_purge_names_regions_on_a_volume_that_is_smaller_than_its_threshold() {
+    // With few entries in each region, only a refused write makes it name them.
+    for (region_count, refusals) in [(4, 0..1), (100, 1..20)] {
+        let fs = SimFs::new(1);
+        fs.set_capacity(Some(3 << 20));
+        let options = model::options().create_if_missing(true);
+        let disk = Arc::new(fs.clone());
+        let engine = Engine::open_on(disk, Config::default(), options, &Resolution::default());
+        let engine = engine.unwrap();
+        let compact = || {
+            for id in engine.purge_expired_files().unwrap() {
+                engine.compact_to(id, u64::MAX);
+            }
+        };
+        let mut refused_count = 0;
+        for number in 0..1500 {
+            let index = number / region_count;
+            let ops = [(number % region_count, append(index..index + 1, 4000))];
+            if is_full(&model::write(&engine, &ops, false)) {
+                refused_count += 1;
+                assert!(engine.get_used_size() as u64 > fs.used() / 10 * 9);
+                compact();
+                model::write(&engine, &ops, false).unwrap();
+            } else if number % 30 == 0 {
+                compact();
+            }
+        }
+        assert!(refusals.contains(&refused_count), "{region_count}: {refused_count}");
     }
 }
 

@@ -163,7 +163,8 @@ pub(crate) fn config() -> Config {
 }
 
 pub(crate) fn options() -> Options {
-    config().to_options().background(false)
+    // The tests fill files and disks with repeated bytes.
+    config().to_options().background(false).compression(false)
 }
 
 pub(crate) fn create(seed: u64) -> (SimFs, Engine) {

@@ -7,7 +7,7 @@ use std::{
 
 use hardlog::fs::sim::Rng;
 use hardlog_effort::budget;
-use hardlog_raft_engine::Engine;
+use hardlog_raft_engine::{Engine, Resolution};
 
 use crate::model::{self, Model, Op, append, companions, create, group_keys, open, put};
 
@@ -31,7 +31,11 @@ fn random_batches_and_scans_match_the_model() {
             let ops = expected.random_batch(&mut rng);
             expected.write(&engine, &ops);
             match rng.below(30) {
-                0 => engine = engine.close().and_then(|()| open(&fs)).unwrap(),
+                0 => {
+                    engine.close().unwrap();
+                    let options = model::options().compression(step % 3 > 0);
+                    engine = model::open_with(&fs, options, &Resolution::default()).unwrap();
+                }
                 1 => drop(engine.purge_expired_files().unwrap()),
                 _ => {}
             }
