@@ -29,6 +29,12 @@ END
     cp target/release/readys "$1"
 }
 
+# The MiB that the device below WORK has written.
+written() {
+    sync
+    awk '{ print int($7 / 2048) }' "/sys/dev/block/$(findmnt -nro MAJ:MIN -T .)/stat"
+}
+
 case $command in
 build)
     cp "$crate/examples/readys.rs" src/main.rs
@@ -39,8 +45,8 @@ build)
 switch)
     rm -rf data
     ./with-raft-engine data 1000 1 8 sync
-    ./with-hardlog data 1000 1 8 sync | tee /dev/stderr | grep -q "^found 65536 "
-    ./with-hardlog data 1000 1 8 sync | tee /dev/stderr | grep -q "^found 131072 "
+    ./with-hardlog data 1000 1 8 sync | tee /dev/stderr | grep "^found 65536 " >/dev/null
+    ./with-hardlog data 1000 1 8 sync | tee /dev/stderr | grep "^found 131072 " >/dev/null
     if ./with-raft-engine data 1000 1 8 sync; then
         echo "raft-engine has opened the converted directory" >&2
         exit 1
@@ -48,15 +54,17 @@ switch)
     echo "the application continued on its data, and raft-engine now refuses the directory"
     ;;
 bench)
-    for regions in ${REGIONS:-1000 100000}; do
+    for regions in ${REGIONS:-1000 30000}; do
         threads=$((regions > 1000 ? 2 : 1))
         for sync in ${SYNC:-sync nosync}; do
             for _ in $(seq "${4:-3}"); do
                 for program in with-raft-engine with-hardlog; do
                     rm -rf data
-                    sync
+                    before=$(written)
                     printf '%-16s %6s regions %-6s ' "$program" "$regions" "$sync"
-                    "./$program" data "$regions" "$threads" "${3:-700}" "$sync"
+                    "./$program" data "$regions" "$threads" "${3:-700}" "$sync" | tail -1 | tr '\n' ,
+                    printf ' written %s; ' $(($(written) - before))
+                    "./$program" data "$regions" 1 0 "$sync"
                 done
             done
         done

@@ -1,17 +1,22 @@
 //! An application of raft-engine that writes batched Readys, as a multi-Raft store does.
 //!
 //! `readys DIR REGIONS THREADS MIB sync|nosync` checks what earlier runs have left in `DIR`. It then
-//! appends `MIB` MiB of entries as a warm-up, appends as many again, and prints the rate of those.
+//! appends `MIB` MiB of entries as a warm-up, appends as many again, and exits without dropping the
+//! engine. It prints the time of the restart, the rate after the warm-up, and the peaks of disk usage
+//! and memory. It needs Linux.
 //!
 //! The workload is `sustained` of `docs/benchmarking.md`. Each batch has 64 Readys, each with an
-//! incompressible entry of 256 bytes and a put of 30. A region with 200 entries is compacted to 50,
+//! entry of 256 bytes of metrics rows and a put of 30. A region with 200 entries is compacted to 50,
 //! and another thread purges once a second.
 
 #![expect(clippy::print_stdout, reason = "it prints its result")]
 
 use std::{
     error::Error,
+    fs,
     num::NonZeroUsize,
+    os::unix::fs::MetadataExt,
+    path::Path,
     sync::mpsc::{self, Receiver, RecvTimeoutError},
     thread,
     time::{Duration, Instant},
@@ -54,16 +59,26 @@ fn main() -> Result<()> {
     };
     let region_count: u64 = region_count.parse()?;
     let thread_count: NonZeroUsize = thread_count.parse()?;
+    let started = Instant::now();
     let engine = Engine::open(Config {
         dir: dir.clone(),
         target_file_size: ReadableSize::mb(64),
         purge_threshold: ReadableSize::mb(256.max(region_count / 20)),
         ..Config::default()
     })?;
+    let opened = started.elapsed().as_millis();
     let mut regions: Vec<_> =
         (0..region_count).map(|id| check(&engine, id)).collect::<Result<_>>()?;
     let found: u64 = regions.iter().map(|region| region.next - 1).sum();
+    println!(
+        "found {found} Readys: open {opened} ms, read by {} ms",
+        started.elapsed().as_millis()
+    );
     let count = (mib.parse::<u64>()? << 20) / ENTRY_LEN as u64;
+    if count == 0 {
+        return Ok(());
+    }
+    let mut peak = 0;
     let mut run = || {
         let started = Instant::now();
         let regions_per_thread = regions.len().div_ceil(thread_count.get()).max(1);
@@ -71,7 +86,7 @@ fn main() -> Result<()> {
         thread::scope(|scope| {
             let engine = &engine;
             let (_running, stopped) = mpsc::channel();
-            scope.spawn(move || purge(engine, stopped));
+            scope.spawn(|| purge(engine, stopped, &mut peak));
             let spawn = |own| scope.spawn(move || write(engine, own, share, sync == "sync"));
             let writers: Vec<_> = regions.chunks_mut(regions_per_thread).map(spawn).collect();
             writers.into_iter().try_for_each(|writer| writer.join().expect("no writer panics"))
@@ -80,9 +95,20 @@ fn main() -> Result<()> {
     };
     run()?;
     let rate = count as f64 / run()?.as_secs_f64();
-    let used = engine.get_used_size() >> 20;
-    println!("found {found} Readys, wrote {}: {rate:.0}/s, {used} MiB used", 2 * count);
-    Ok(())
+    let memory = peak_memory_kib()? >> 10;
+    println!("{rate:.0}/s; MiB on disk {}, in memory {memory}", peak >> 20);
+    std::process::exit(0)
+}
+
+fn peak_memory_kib() -> Result<u64> {
+    let text = fs::read_to_string("/proc/self/status")?;
+    let value = text.split_whitespace().skip_while(|word| *word != "VmHWM:").nth(1);
+    Ok(value.ok_or("/proc/self/status has no VmHWM")?.parse()?)
+}
+
+fn disk_usage(path: &Path) -> u64 {
+    let inner = fs::read_dir(path).into_iter().flatten().flatten().map(|it| disk_usage(&it.path()));
+    fs::metadata(path).map_or(0, |it| it.blocks() * 512) + inner.sum::<u64>()
 }
 
 fn random(seed: u64) -> u64 {
@@ -91,11 +117,16 @@ fn random(seed: u64) -> u64 {
 }
 
 fn fill(entry: &mut BytesValue, id: u64, index: u64) {
-    entry.value.resize(ENTRY_LEN, 0);
-    entry.value[..8].copy_from_slice(&index.to_le_bytes());
-    for (word, number) in entry.value[8..].chunks_mut(8).zip(0..) {
-        word.copy_from_slice(&random(id << 40 | index << 5 | number).to_le_bytes());
+    entry.value.clear();
+    entry.value.extend(index.to_le_bytes());
+    while entry.value.len() < ENTRY_LEN {
+        let drawn = random(id << 40 | index << 8 | entry.value.len() as u64).to_le_bytes();
+        entry.value.extend_from_slice(b"cpu,stage=production,service=checkout,host=web-");
+        entry.value.push(b'a' + drawn[7] % 26);
+        entry.value.extend_from_slice(b" load=");
+        entry.value.extend(drawn);
     }
+    entry.value.truncate(ENTRY_LEN);
 }
 
 fn state(last_index: u64) -> Vec<u8> {
@@ -145,8 +176,14 @@ fn write(engine: &Engine, regions: &mut [Region], count: u64, sync: bool) -> Res
 }
 
 /// The regions that a purge names are not compacted, so that both crates get the same writes.
-fn purge(engine: &Engine, stopped: Receiver<()>) {
-    while stopped.recv_timeout(Duration::from_secs(1)) == Err(RecvTimeoutError::Timeout) {
-        engine.purge_expired_files().expect("the purge succeeds");
+fn purge(engine: &Engine, stopped: Receiver<()>, peak: &mut u64) {
+    let is_running = |_: &u64| {
+        stopped.recv_timeout(Duration::from_millis(100)) == Err(RecvTimeoutError::Timeout)
+    };
+    for tick in (1..).take_while(is_running) {
+        *peak = disk_usage(Path::new(engine.path())).max(*peak);
+        if tick % 10 == 0 {
+            engine.purge_expired_files().expect("the purge succeeds");
+        }
     }
 }
