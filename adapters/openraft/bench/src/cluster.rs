@@ -44,14 +44,16 @@ pub enum Store {
     RaftLog(Option<Duration>),
 }
 
-/// Measures `clients` clients that each write one command at a time for `span`. There is one node
-/// for each of `dirs`.
-pub async fn trial(
-    store: Store,
-    dirs: &[TempDir],
-    clients: usize,
-    span: Duration,
-) -> Result<Trial> {
+/// Clients that each write one command at a time.
+#[derive(Clone, Copy)]
+pub struct Load {
+    pub clients: usize,
+    /// The writes per second of all clients together. `None` means as many as possible.
+    pub rate: Option<usize>,
+}
+
+/// Measures `load` for `span`. There is one node for each of `dirs`.
+pub async fn trial(store: Store, dirs: &[TempDir], load: Load, span: Duration) -> Result<Trial> {
     let network = Network::default();
     for (id, dir) in (0..).zip(dirs) {
         let member = start(store, id, &dir.path().join("log"), network.clone()).await?;
@@ -64,9 +66,9 @@ pub async fn trial(
     // The second entry is the new leader's blank one.
     leader.wait(Some(TIMEOUT)).applied_index_at_least(Some(1), "the first election").await?;
 
-    let warm_up = write(&leader, clients, span / WARM_UP_DIVISOR).await?;
+    let warm_up = write(&leader, load, span / WARM_UP_DIVISOR).await?;
     let start = Start::now(dirs[0].path());
-    let trial = start.finish(write(&leader, clients, span).await?);
+    let trial = start.finish(write(&leader, load, span).await?);
 
     let last = leader.client_write(String::new()).await?;
     let acknowledged = warm_up.len() + trial.samples.len() + 1;
@@ -107,8 +109,10 @@ async fn start(store: Store, id: u64, dir: &Path, network: Network) -> Result<Me
 
 /// Returns the latency of every write. A rejected write is an error, because a result that
 /// includes an election would not be valid.
-async fn write(leader: &Raft<C, Counter>, clients: usize, span: Duration) -> Result<Samples> {
-    let end = Instant::now() + span;
+async fn write(leader: &Raft<C, Counter>, load: Load, span: Duration) -> Result<Samples> {
+    let Load { clients, rate } = load;
+    let begin = Instant::now();
+    let end = begin + span;
     let client = |seed: usize| {
         let leader = leader.clone();
         let letters = Rng(seed as u64).bytes(COMMAND_LEN);
@@ -116,6 +120,12 @@ async fn write(leader: &Raft<C, Counter>, clients: usize, span: Duration) -> Res
         tokio::spawn(async move {
             let mut samples = Samples::default();
             while samples.is_empty() || Instant::now() < end {
+                if let Some(rate) = rate {
+                    // The clients take turns. One that is late catches up, so the load stays equal.
+                    let turn = samples.len() * clients + seed;
+                    let due = begin + Duration::from_secs_f64(turn as f64 / rate as f64);
+                    tokio::time::sleep_until(due.into()).await;
+                }
                 let started = Instant::now();
                 leader.client_write(command.clone()).await?;
                 samples.push(started.elapsed());

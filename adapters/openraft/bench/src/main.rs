@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use cluster::{COMMAND_LEN, NODES, Store};
+use cluster::{COMMAND_LEN, Load, NODES, Store};
 use hardlog_benches::{
     data::Rng,
     raw::RawFile,
@@ -35,6 +35,7 @@ share one directory, or each has its own.
   --stores A,B       run only these stores: hardlog (with Node), plain, raft-log,
                      raft-log-eager (without its batching delay)
   --clients 1,256    the numbers of clients
+  --rate N           offer N writes per second in all, to compare latencies at equal load
   --seconds 3        the duration of each trial
   --rounds 5         report medians over this many rounds
   --repeats N        repeat at most N disturbed rounds (default: half of the rounds)";
@@ -61,6 +62,7 @@ struct Settings<'a> {
     dirs: [&'a Path; NODES],
     stores: Vec<(&'static str, Store)>,
     clients: Vec<usize>,
+    rate: Option<usize>,
     schedule: Schedule,
 }
 
@@ -89,6 +91,7 @@ fn parse(args: &[String]) -> Option<Settings<'_>> {
         dirs,
         stores: STORES.to_vec(),
         clients: vec![1, 256],
+        rate: None,
         schedule: Schedule::new(5, Duration::from_secs(3)),
     };
     let positive = |word: &str| word.parse().ok().filter(|&number| number > 0);
@@ -100,6 +103,7 @@ fn parse(args: &[String]) -> Option<Settings<'_>> {
             "--clients" => {
                 settings.clients = value.split(',').map(positive).collect::<Option<_>>()?
             }
+            "--rate" => settings.rate = Some(positive(value)?),
             "--seconds" => settings.schedule.span = parse_span(value)?,
             "--rounds" => settings.schedule.rounds = positive(value)?,
             "--repeats" => settings.schedule.repeats_max = Some(value.parse().ok()?),
@@ -124,7 +128,8 @@ fn run(settings: &Settings<'_>) -> Result<()> {
             // Dropping the runtime ends every task of this trial before its files are removed.
             let runtime = tokio::runtime::Builder::new_multi_thread().enable_time().build()?;
             let (_, store) = stores[contender - 1];
-            runtime.block_on(cluster::trial(store, &scratch, clients, schedule.span))
+            let load = Load { clients, rate: settings.rate };
+            runtime.block_on(cluster::trial(store, &scratch, load, schedule.span))
         })?;
         print(settings, clients, &rounds)?;
     }

@@ -70,7 +70,10 @@ impl RaftNetworkV2<C> for Peer {
         request: AppendEntriesRequest<C>,
         _: RPCOption,
     ) -> Result<AppendResult<C>, RPCError<C>> {
-        let response = self.member()?.raft().append_entries(request).await;
+        let response = match self.member()? {
+            Member::Hardlog(node) => node.append_entries(request).await,
+            other => other.raft().append_entries(request).await,
+        };
         Ok(response.map_err(|e| Unreachable::new(&e))?)
     }
 
