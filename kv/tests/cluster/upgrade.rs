@@ -155,7 +155,9 @@ fn a_rolling_upgrade_over_a_slow_link_keeps_committing() {
         // While the second node is down, each commit needs the earlier release on the slow link.
         cluster.nodes.kill(2).unwrap();
         let mut client = Client::new(cluster.nodes.addresses(), TIMEOUT);
+        let term = cluster.field(1, "term").unwrap();
         write_with_retry(&mut client, &["SET", "large", &large]);
+        assert_eq!(cluster.field(1, "term"), Some(term), "the only possible leader has yielded");
         cluster.start(2, current);
         cluster.lead(2);
         cluster.restart(3, current);
