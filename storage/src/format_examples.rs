@@ -135,7 +135,7 @@ fn an_index_file_is_as_documented() {
     let identity =
         SegmentIdentity { log_id: LOG_ID, id: 1, salt: PREDECESSOR_SALT, end: 12_288, last_seq: 7 };
     let index = SegmentIndex {
-        rows: vec![IndexRow { first: 1, offset: 8448, bytes: 300 }],
+        rows: vec![IndexRow { first: 1, offset: 8448, bytes: 300, lone: None }],
         runs: vec![TermRun { first: 1, term: 2, tag: 0 }],
         next: 5,
         lowest_truncation: None,

@@ -311,6 +311,6 @@ pub mod types {
             groups::{GroupInfo, Hold},
         },
         open::report::{GroupReport, MissingMarkers},
-        read::Entries,
+        read::{Entries, replay::Replay},
     };
 }

@@ -10,6 +10,7 @@ mod double_faults;
 mod edges;
 mod faults;
 mod history;
+mod interleaved;
 mod layouts;
 mod procedures;
 mod regressions;

@@ -86,7 +86,29 @@ fn views(
     let keys = groups.list().into_iter().map(|info| Some(info.key));
     let log = |key: Key| key.map_or_else(|| groups.default_log(), |key| groups.get(key));
     let view = |key| Ok((key, View::of(&log(key).map_err(|e| format!("{key:?}: {e}"))?)?));
+    check_replay(groups)?;
     [None].into_iter().chain(keys).filter(|key| !corrupt.contains(key)).map(view).collect()
+}
+
+/// Checks that a replay returns what reading each group does, up to its first error.
+///
+/// # Errors
+/// Names a group for which they differ.
+pub fn check_replay(groups: &Groups) -> std::result::Result<(), Violation> {
+    let mut replayed = BTreeMap::<u64, Vec<Option<Entry>>>::new();
+    for (key, entry) in groups.replay(groups.list().iter().map(|info| (info.key, None))) {
+        replayed.entry(key).or_default().push(entry.ok());
+    }
+    for info in groups.list() {
+        let read = match groups.writer().reader(info.key) {
+            Ok(log) => log.entries(info.window.0..Index::MAX, u64::MAX).map(Result::ok).collect(),
+            Err(_) => vec![None],
+        };
+        if read != replayed.remove(&info.key).unwrap_or_default() {
+            return Err(format!("the replay of group {} differs from its reads", info.key));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the sequence number of the last batch, which a removed group may have written.

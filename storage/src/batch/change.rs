@@ -6,7 +6,7 @@
 use std::convert::Infallible;
 
 use crate::{
-    batch::{Op, Slot, SnapshotMark, one_or_many::OneOrMany},
+    batch::{Op, Slot, SnapshotMark, lone::LoneEntry, one_or_many::OneOrMany},
     entry::{Entry, EntryId, Index},
     envelope::Mode,
     hard_state::HardState,
@@ -20,9 +20,14 @@ pub(crate) struct AppendedRun {
     /// The total length of the payloads as they are stored. Payloads that share a compressed block
     /// divide it in proportion to their lengths.
     pub(crate) bytes: u64,
+    pub(crate) lone: Option<LoneEntry>,
 }
 
 impl AppendedRun {
+    pub(crate) const fn new(first: EntryId, count: u64, bytes: u64) -> Self {
+        Self { first, count, bytes, lone: None }
+    }
+
     pub(crate) fn last(&self) -> EntryId {
         EntryId { index: self.first.index + (self.count - 1), ..self.first }
     }
@@ -104,6 +109,7 @@ fn runs(entries: &[Entry], overhead: u64) -> impl Iterator<Item = Change> {
             first: run[0].id,
             count: run.len() as u64,
             bytes: run.iter().map(|entry| entry.payload.len() as u64 + overhead).sum(),
+            lone: None,
         })
     })
 }

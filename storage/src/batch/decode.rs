@@ -186,7 +186,7 @@ impl EntryRun<'_> {
     /// Returns the first id, the entry count and the stored length of the payloads.
     pub(crate) fn appended(&self) -> AppendedRun {
         let bytes = self.share.unwrap_or_else(|| self.payloads_len()).into();
-        AppendedRun { first: self.first, count: self.count.into(), bytes }
+        AppendedRun::new(self.first, self.count.into(), bytes)
     }
 
     /// Returns the total length of the payloads, as if they were in no block.

@@ -36,6 +36,7 @@ mod format;
 pub(crate) mod groups;
 pub(crate) mod hard_state;
 pub(crate) mod lists;
+pub(crate) mod lone;
 pub(crate) mod one_or_many;
 mod pack;
 pub(crate) mod packed;
@@ -57,7 +58,9 @@ pub(crate) use encode::{
 };
 pub(crate) use format::decode_state_lossy;
 pub(crate) use packed::Payloads;
-pub(crate) use sections::{BadBodies, BadPayload, GroupSection, GroupSections, PlainAppend};
+pub(crate) use sections::{
+    BadBodies, BadPayload, GroupRun, GroupSection, GroupSections, PlainAppend,
+};
 #[cfg(test)]
 pub(crate) use tests::encode;
 pub(crate) use vectored::LARGE_BATCH_LEN;
@@ -74,6 +77,9 @@ use crate::{
 
 /// The length of a batch header.
 pub(crate) const BATCH_HEADER_LEN: usize = 40;
+/// A block holds whole payloads of at most this many bytes together, or one longer payload. A read
+/// decompresses up to a block. With half of this, LZ4 would store a tenth more of typical JSON.
+pub(crate) const BLOCK_LEN_MAX: usize = 8 << 10;
 /// The length of a section header.
 pub(crate) const SECTION_HEADER_LEN: usize = 16;
 /// State records a log's losses in the top byte of the word that also holds its corruption's cause.

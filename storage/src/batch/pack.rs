@@ -9,7 +9,7 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::Bytes;
 
 use super::{
-    BATCH_HEADER_LEN, SECTION_HEADER_LEN,
+    BATCH_HEADER_LEN, BLOCK_LEN_MAX, SECTION_HEADER_LEN,
     compact::compact,
     crc, header_field, kind,
     packed::{BLOCK_ROW_LEN, PACKED_PREFIX_LEN},
@@ -18,9 +18,6 @@ use super::{
 };
 use crate::envelope::{BlockCompressor, is_plausible_block};
 
-/// A block holds whole payloads of at most this many bytes together, or one longer payload. A read
-/// decompresses a whole block. With half of this, LZ4 would store a tenth more of typical JSON.
-pub(crate) const BLOCK_LEN_MAX: usize = 8 << 10;
 /// Shorter sections are not packed for their own sake, because that saves only a few bytes.
 const SECTIONS_LEN_MIN: usize = 256;
 

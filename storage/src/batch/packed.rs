@@ -18,8 +18,10 @@ use std::{fmt, ops::Range};
 use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::Bytes;
 
-use super::{BATCH_HEADER_LEN, SECTION_HEADER_LEN, crc, header_field, kind, section_field};
-use crate::envelope::{decompress_block, is_plausible_block};
+use super::{
+    BATCH_HEADER_LEN, BLOCK_LEN_MAX, SECTION_HEADER_LEN, crc, header_field, kind, section_field,
+};
+use crate::envelope::{decompress_block, decompress_start, is_plausible_block};
 
 /// The length of a Packed section up to its block table.
 pub(crate) const PACKED_PREFIX_LEN: usize = SECTION_HEADER_LEN + 8;
@@ -77,6 +79,17 @@ impl<'a> Blocks<'a> {
         Packed::of(batch).map(|packed| packed.blocks).unwrap_or_default()
     }
 
+    /// Returns as much of the block table as the first bytes of a packed batch contain.
+    pub(crate) fn of_prefix(prefix: &'a [u8]) -> Option<Self> {
+        let (fixed, table) = prefix.split_at_checked(BATCH_HEADER_LEN + PACKED_PREFIX_LEN)?;
+        let counts = &fixed[BATCH_HEADER_LEN + SECTION_HEADER_LEN..];
+        let start = (LE::read_u32(&fixed[header_field::SECTIONS_LEN]) as usize)
+            .checked_add(LE::read_u32(counts) as usize)?
+            .checked_add(BATCH_HEADER_LEN)?;
+        let rows = table.as_chunks().0;
+        Some(Self { rows: rows.get(..LE::read_u32(&counts[4..]) as usize).unwrap_or(rows), start })
+    }
+
     pub(crate) const fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
@@ -130,9 +143,9 @@ impl<'a> Blocks<'a> {
         let Some(Block { plain, stored, crc }) = block else {
             return Extent { stored: self.start..self.start, in_block: None };
         };
-        let from = payload.start - plain.start;
+        let from = payload.start.saturating_sub(plain.start);
         if plain.len() == stored.len() {
-            let start = stored.start + from;
+            let start = stored.start.saturating_add(from);
             return Extent { stored: start..start.saturating_add(payload.len()), in_block: None };
         }
         let narrow = |len: usize| u32::try_from(len).unwrap_or(u32::MAX);
@@ -182,6 +195,24 @@ impl InBlock {
     /// Like [`Blocks::share`], for this payload and a block of `stored_len` bytes.
     pub(crate) fn share_of(self, stored_len: u64) -> u64 {
         (u64::from(self.len) * stored_len).div_ceil(self.plain_len.into())
+    }
+
+    /// Returns the payload from its `stored` block, if both match their CRCs and the block is of the
+    /// usual size. This normally decompresses only the part of the block up to the payload.
+    pub(crate) fn extract(self, stored: &[u8], payload_crc: u32) -> Option<Bytes> {
+        /// The decoder stops before a match that does not fit. Few matches are longer than this.
+        const MARGIN: usize = 256;
+        if crc::hash(stored) != self.crc {
+            return None;
+        }
+        let mut buffer = [0; BLOCK_LEN_MAX];
+        let plain = buffer.get_mut(..self.plain_len as usize)?;
+        let range = self.from as usize..self.from.checked_add(self.len)? as usize;
+        [range.end.saturating_add(MARGIN), plain.len()].into_iter().find_map(|len| {
+            decompress_start(stored, plain.get_mut(..len)?);
+            let payload = plain.get(range.clone())?;
+            (crc::hash(payload) == payload_crc).then(|| Bytes::copy_from_slice(payload))
+        })
     }
 }
 

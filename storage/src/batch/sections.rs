@@ -12,7 +12,7 @@ use super::{
     change::AppendedRun,
     compact::{CompactSection, Owner},
     crc,
-    decode::{BatchHeader, DecodeError, Section, is_zero, parse, peek_body_len},
+    decode::{BatchHeader, DecodeError, EntryRun, Section, is_zero, parse, peek_body_len},
     groups::GroupNumber,
     kind,
     packed::{Blocks, Packed, Payloads},
@@ -156,6 +156,14 @@ pub(crate) struct GroupSection<'a> {
     pub(crate) body: Section<'a>,
 }
 
+/// An Entries or Rewrite section, and the group that it belongs to.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct GroupRun<'a> {
+    pub(crate) number: GroupNumber,
+    pub(crate) run: EntryRun<'a>,
+    pub(crate) is_rewritten: bool,
+}
+
 /// An iterator over the sections of a batch.
 ///
 /// If a section violates the format, it yields `Err(DecodeError::Malformed)` once and ends.
@@ -255,6 +263,37 @@ impl<'a> GroupSections<'a> {
             self.sections = section.rest;
             self.body = self.body.saturating_add(body_len);
         }
+    }
+
+    /// Returns the next Entries or Rewrite section. This is faster than the iterator,
+    /// because it only bounds-checks the hard states on the way.
+    #[inline]
+    pub(crate) fn next_run(&mut self) -> Result<Option<GroupRun<'a>>, DecodeError> {
+        loop {
+            while self.skip_hard_state().is_some() {}
+            let Some(GroupSection { number, body, .. }) = self.next().transpose()? else {
+                return Ok(None);
+            };
+            let is_rewritten = matches!(body, Section::Rewrite(_));
+            if let Section::Entries(run) | Section::Rewrite(run) = body {
+                return Ok(Some(GroupRun { number, run, is_rewritten }));
+            }
+        }
+    }
+
+    #[inline(always)]
+    fn skip_hard_state(&mut self) -> Option<()> {
+        let Some(packed) = &mut self.packed else {
+            let (header, rest) = self.sections.split_first_chunk::<SECTION_HEADER_LEN>()?;
+            let rest = header.starts_with(&kind::HARD_STATE.to_le_bytes()).then_some(rest)?;
+            self.sections = rest.get(LE::read_u32(&header[section_field::LEN]) as usize..)?;
+            return Some(());
+        };
+        CompactSection::peek_kind(self.sections).filter(|&it| it == kind::HARD_STATE)?;
+        let section = CompactSection::split(self.sections, packed.owner)?;
+        packed.owner = Some(section.owner);
+        self.sections = section.rest;
+        Some(())
     }
 
     /// Returns whether all sections have been yielded and account for all body bytes.

@@ -137,6 +137,11 @@ pub(crate) fn decompress_block(
     if lz4::decompress_into(block, out) == Some(len) { Ok(()) } else { Err(InvalidEnvelope) }
 }
 
+/// Decompresses `block` until `out` is about full. The caller must verify the bytes that it uses.
+pub(crate) fn decompress_start(block: &[u8], out: &mut [u8]) {
+    let _ = lz4::decompress_into(block, out);
+}
+
 #[cfg(feature = "compression")]
 mod lz4 {
     use lz4_flex::block;

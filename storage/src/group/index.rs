@@ -7,7 +7,8 @@
 //!   rows     first index → offset, at least 4 KiB apart; a truncation starts a new row
 //! ```
 //!
-//! A row points to one batch and covers the file up to the next row. Readers scan that range.
+//! A row points to one batch and covers the file up to the next row. Readers scan that range,
+//! unless the row locates a [lone entry](crate::batch::lone).
 //!
 //! The write path updates the index and `read` queries it. `file` encodes the `.idx` files, and
 //! `lazy_rows` loads the rows of sealed segments on first use. An [`EntryIndex`] is cheap to clone,
@@ -19,6 +20,7 @@
 
 mod active_rows;
 pub(crate) mod build;
+pub(crate) mod extent;
 pub(crate) mod file;
 pub(crate) mod lazy_rows;
 mod live_bytes;
@@ -223,7 +225,8 @@ impl EntryIndex {
         active: Arc<Segment>,
     ) -> Self {
         let spans = readable.into_iter().filter_map(|(segment, row, live_end)| {
-            Some(SealedSpan::new(segment, live_end, LazyRows::in_memory(vec![row], live_end)?))
+            let rows = LazyRows::in_memory(vec![row], live_end)?;
+            Some(SealedSpan::new(segment, live_end, rows, Some(0)))
         });
         Self {
             sealed: spans.collect(),
@@ -386,7 +389,7 @@ impl EntryIndex {
         let rows = self.active_rows.to_vec();
         self.active_rows.clear();
         if let Some(rows) = LazyRows::in_memory(rows, next) {
-            self.sealed.insert(SealedSpan::new(segment, next, rows));
+            self.sealed.insert(SealedSpan::new(segment, next, rows, self.lowest_truncation));
         }
         self.lowest_truncation = None;
         self.row_due = false;
@@ -396,7 +399,7 @@ impl EntryIndex {
 
     /// Records that the batch at `offset` of the active segment appended `entries`.
     pub(crate) fn append(&mut self, entries: &AppendedRun, offset: u64) {
-        let AppendedRun { first, bytes, .. } = *entries;
+        let AppendedRun { first, bytes, lone, .. } = *entries;
         let offset = narrow_offset(offset);
         // A batch that truncated some of its own entries stays in its current row.
         let is_same_batch =
@@ -409,6 +412,7 @@ impl EntryIndex {
             first: first.index,
             offset,
             bytes: bytes.try_into().unwrap_or(BYTES_UNKNOWN),
+            lone,
         };
         let started_row = self.active_rows.add(row, |last| {
             last.is_none_or(|row| {

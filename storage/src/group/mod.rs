@@ -19,7 +19,7 @@ use self::{
 pub(crate) use crate::space::SpaceClass;
 use crate::{
     batch::{
-        Format, Op,
+        BatchHeader, Format, GroupRun, GroupSections, Op,
         change::{AppendedRun, Change, Changes, changes_of_ops},
         groups::{
             GroupNumber,
@@ -27,7 +27,6 @@ use crate::{
             state_bytes_of,
             write::{GroupOps, encode_groups},
         },
-        packed::Blocks,
         slots::Slots,
         state::LogState,
         vectored::EncodedBatch,
@@ -195,29 +194,22 @@ impl PlannedBatch {
         Err(Error::Invalid(InvalidBatch::IndexSpace))
     }
 
-    /// Gives each appended run the length that a replay of the encoded batch will find.
+    /// Completes each appended run with what a replay of the encoded batch will find.
     #[inline(never)]
-    fn count_stored_bytes(&mut self, parts: &[GroupOps<'_>]) {
-        let blocks = Blocks::of(self.bytes.prefix_mut());
-        let Some(mut at) = blocks.iter().next().map(|block| block.plain.start) else { return };
-        let mut refill_lens = parts.iter().flat_map(|part| part.ops).filter_map(|op| match op {
-            Op::Refill(entry) => Some(entry.payload.len()),
-            _ => None,
-        });
+    fn locate_runs(&mut self) {
+        let bytes = &*self.bytes.prefix_mut();
+        let header = BatchHeader::peek_any(bytes).expect("a batch has a header");
+        let mut sections = GroupSections::of(&header, bytes);
         for effect in std::iter::once(&mut self.effect).chain(&mut self.others) {
             for change in effect.changes.iter_mut() {
-                match change {
-                    Change::Entries(run) => {
-                        let start = at;
-                        at += usize::try_from(run.bytes).expect("the payloads are in memory");
-                        run.bytes = blocks.share(start..at).into();
-                    }
-                    Change::Refill(_) => at += refill_lens.next().unwrap_or(0),
-                    _ => {}
-                }
+                let Change::Entries(planned) = change else { continue };
+                // `validate` rejects a batch that cannot be decoded.
+                let Ok(Some(GroupRun { number, run, .. })) = sections.next_run() else { return };
+                let is_same = (run.first, u64::from(run.count)) == (planned.first, planned.count);
+                assert!(is_same, "the batch was planned with {planned:?}, but has another run");
+                *planned = run.indexed(&header, number);
             }
         }
-        debug_assert_eq!(Some(at), blocks.iter().last().map(|block| block.plain.end));
     }
 
     /// Returns the effect on each group.
@@ -272,8 +264,8 @@ pub(crate) fn plan_batch(
     let marker = needs_marker.then(Vec::new);
     let effect = first.expect("a batch writes to at least one group");
     let mut batch = PlannedBatch { bytes, marker, space_class, effect, others, growth };
-    if compressor.is_some() {
-        batch.count_stored_bytes(&parts);
+    if compressor.is_some() || parts.len() > 1 {
+        batch.locate_runs();
     }
     Ok(batch)
 }
@@ -292,7 +284,7 @@ pub(crate) fn plan_relocation(part: &GroupOps<'_>, before: &Version) -> Result<P
     let space_class = SpaceClass::Rewrite;
     let mut batch =
         PlannedBatch { bytes, marker: None, space_class, effect, others: Vec::new(), growth: 0 };
-    batch.count_stored_bytes(&[*part]);
+    batch.locate_runs();
     Ok(batch)
 }
 

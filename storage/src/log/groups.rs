@@ -5,6 +5,7 @@
 
 pub(crate) mod batch;
 mod key_hash;
+mod replay;
 mod table;
 pub(crate) mod writer;
 

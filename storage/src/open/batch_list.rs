@@ -128,7 +128,7 @@ impl PackedBatch {
         let BatchPosition { offset, end, seq, marker, .. } = self.position(expected);
         let count = self.count.into();
         let bytes = self.bytes.into();
-        let run = Change::Entries(AppendedRun { first: expected.next, count, bytes });
+        let run = Change::Entries(AppendedRun::new(expected.next, count, bytes));
         let changes = Some(GroupChanges::for_group0(Changes::One(run)));
         BatchRecord { offset, end, seq, marker, changes }
     }
@@ -205,7 +205,7 @@ mod tests {
 
     fn run(offset: u64, seq: u64, (index, term): (u64, u64), count: u64) -> BatchRecord {
         let first = EntryId::new(index, term);
-        let run = Change::Entries(AppendedRun { first, count, bytes: 10 * count });
+        let run = Change::Entries(AppendedRun::new(first, count, 10 * count));
         let changes = Some(GroupChanges::for_group0(Changes::One(run)));
         BatchRecord { offset, end: offset + 100 * count, seq, marker: false, changes }
     }
@@ -217,7 +217,7 @@ mod tests {
 
     fn sample() -> Vec<BatchRecord> {
         let (first, hard) = (EntryId::new(90, 4), Change::HardState(HardState::default()));
-        let mixed = vec![hard, Change::Entries(AppendedRun { first, count: 2, bytes: 7 })];
+        let mixed = vec![hard, Change::Entries(AppendedRun::new(first, 2, 7))];
         vec![
             other(8192, 7, false, None),
             run(9000, 8, (1, 1), 3),

@@ -22,7 +22,7 @@ use crate::{
         IndexRow, SegmentIndex,
         file::{GroupListing, IndexFile, RowsInfo, SegmentIdentity},
         lazy_rows::{LazyRows, LoadRows},
-        load::read_rows,
+        load::RowPages,
     },
     layout::SegmentId,
     open::{
@@ -112,6 +112,7 @@ struct SealedSegment {
     link: Link,
     /// Groups whose corruption originates in this segment.
     corrupt_groups: CorruptGroups,
+    row_pages: Mutex<RowPages>,
     /// Set if the index file has become unusable since the open. One scan serves all groups.
     scanned_rows: Mutex<Option<ScannedRows>>,
 }
@@ -149,8 +150,14 @@ impl SealedSegment {
         }
         let here = corrupt_groups.iter().filter(|(_, corruption)| corruption.segment == id);
         let corrupt_groups = here.map(|(&number, &corruption)| (number, corruption)).collect();
-        let scanned_rows = Mutex::default();
-        Ok(Arc::new(Self { fs: Arc::clone(fs), file, link, corrupt_groups, scanned_rows }))
+        Ok(Arc::new(Self {
+            fs: Arc::clone(fs),
+            file,
+            link,
+            corrupt_groups,
+            row_pages: Mutex::default(),
+            scanned_rows: Mutex::default(),
+        }))
     }
 
     /// Reads the index file into `buf`. Scans the segment instead if that file is unusable, or if
@@ -213,6 +220,10 @@ impl SealedSegment {
         Ok((outline, replayed))
     }
 
+    fn read_rows(&self, rows: &RowsInfo) -> Result<Option<Vec<IndexRow>>> {
+        lock_unpoisoned(&self.row_pages).read(&*self.fs, self.link.record.id, rows)
+    }
+
     /// Returns the rows of one group from a scan of the segment.
     fn scan_rows(&self, number: GroupNumber) -> Result<Vec<IndexRow>> {
         let mut known = lock_unpoisoned(&self.scanned_rows);
@@ -247,7 +258,7 @@ impl LoadRows for SealedSegment {
     /// Scans the segment if the index file has been deleted or corrupted since the open, or cannot
     /// be read now.
     fn load(&self, number: GroupNumber, rows: &RowsInfo) -> Result<Vec<IndexRow>> {
-        match read_rows(&*self.fs, self.link.record.id, rows) {
+        match self.read_rows(rows) {
             Ok(Some(rows)) => Ok(rows),
             Ok(None) => self.scan_rows(number),
             // The index file may be intact, so damage that stops the scan is no loss.
@@ -256,6 +267,6 @@ impl LoadRows for SealedSegment {
     }
 
     fn load_indexed(&self, rows: &RowsInfo) -> Option<Vec<IndexRow>> {
-        read_rows(&*self.fs, self.link.record.id, rows).ok().flatten()
+        self.read_rows(rows).ok().flatten()
     }
 }

@@ -256,6 +256,6 @@ fn one_scan_serves_all_groups_whose_index_file_was_deleted_after_the_open() {
         }
         fs.count(Call::Read) - before
     };
-    // Each group reads an index file, whereas they share a scan.
-    assert!(count_reads(true) < count_reads(false));
+    // A scan for each group would add at least one read for each.
+    assert!(count_reads(true) < count_reads(false) + GROUP_COUNT - 1);
 }

@@ -333,18 +333,21 @@ impl PublishedLog {
         cached.or_else(|| cursor(segment.mapped().cloned().unwrap_or_default(), 0))
     }
 
-    /// Reads the live entry `index` if the header of its batch is cached. On any failure, the
-    /// caller falls back to [`Self::read`], which diagnoses it.
-    pub(super) fn read_with_cached_header(
+    /// Reads the live entry `index` if it is lone, or the header of its batch is cached. On any
+    /// failure, the caller falls back to [`Self::read`], which diagnoses it.
+    pub(super) fn read_without_header(
         &self,
         version: &Version,
         index: Index,
     ) -> Option<Result<Entry>> {
-        if !self.shared.headers.is_used() || self.needs_lookup(version, index) {
+        if self.number == 0 && !self.shared.headers.is_used() || self.needs_lookup(version, index) {
             return None;
         }
-        let cursor = self.cursor_with_cached_header(&self.locate(version, index).ok()?, index)?;
-        let stored = self.read_payload(&cursor.segment, cursor.payload(index, true)?).ok()?;
+        let location = self.locate(version, index).ok()?;
+        let stored = self.read_lone(version, &location).or_else(|| {
+            let cursor = self.cursor_with_cached_header(&location, index)?;
+            self.read_payload(&cursor.segment, cursor.payload(index, true)?).ok()
+        })?;
         Some(self.finish_read(version, stored))
     }
 }

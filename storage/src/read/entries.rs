@@ -35,6 +35,7 @@ pub struct Entries {
     pub(super) run: Option<RunCursor>,
     /// Created for the first envelope. It keeps the key that the entries of a batch share.
     pub(super) decoder: Option<Box<Decoder>>,
+    pub(super) reads_all_headers: bool,
 }
 
 impl Entries {
@@ -60,6 +61,12 @@ impl fmt::Debug for Entries {
 }
 
 impl Entries {
+    /// Reads lone entries through their batch headers too, and so notices damage to those.
+    pub(super) const fn with_all_headers(mut self) -> Self {
+        self.reads_all_headers = true;
+        self
+    }
+
     /// Slow path: locates and verifies the next entry when none has been verified ahead.
     fn step(&mut self) -> Result<Entry> {
         let entry = match self.published.mode {
@@ -84,8 +91,8 @@ impl Entries {
     /// Reads and verifies the stored form of the next entry.
     fn step_stored(&mut self) -> Result<StoredEntry> {
         let mut read = || match self.seek()? {
-            true => self.read_from_run(true),
-            false => self.published.try_read(&self.version, self.next),
+            Some(stored) => Ok(stored),
+            None => self.read_from_run(true),
         };
         read().or_else(|e| self.handle_error(e))
     }
@@ -100,17 +107,19 @@ impl Entries {
         self.published.handle_read_error(&self.version, self.next, e)
     }
 
-    /// Moves the cursor to the run with the next entry. Returns false instead if that entry must
-    /// be looked up on its own.
+    /// Moves the cursor to the run with the next entry. Returns that entry instead if it is read
+    /// on its own.
     #[inline(always)]
-    fn seek(&mut self) -> Result<bool> {
+    fn seek(&mut self) -> Result<Option<StoredEntry>> {
         let index = self.next;
         check_in_range(&self.version, index)?;
         if self.published.needs_lookup(&self.version, index) {
-            return Ok(false);
+            return self.published.try_read(&self.version, index).map(Some);
         }
-        if !self.run.as_mut().is_some_and(|run| run.seek(index)) {
-            self.locate()?;
+        if !self.run.as_mut().is_some_and(|run| run.seek(index))
+            && let Some(stored) = self.locate()?
+        {
+            return Ok(Some(stored));
         }
         let max = self.budget.min(if self.first { FIRST_STRIDE } else { STRIDE } as u64);
         if let Some(run) = &mut self.run
@@ -119,13 +128,13 @@ impl Entries {
             let len = usize::try_from(piece.end - piece.start).unwrap_or(usize::MAX);
             run.set_piece(self.published.read_region(&run.segment, piece.start, len)?);
         }
-        Ok(true)
+        Ok(None)
     }
 
     fn try_step(&mut self) -> Result<Entry> {
         let index = self.next;
-        if !self.seek()? {
-            return self.published.try_read(&self.version, index).map(|stored| stored.entry);
+        if let Some(stored) = self.seek()? {
+            return Ok(stored.entry);
         }
         let end = self.version.index.next_refill(index).min(self.end);
         // A faulty entry must take the slow path, which clears its record if it is readable.
@@ -200,17 +209,23 @@ impl Entries {
         Some(Err(e))
     }
 
-    /// Moves the cursor to the run that contains the next entry, in another index row or batch.
-    fn locate(&mut self) -> Result<()> {
+    /// Like [`Self::seek`], for an entry in another index row or batch.
+    fn locate(&mut self) -> Result<Option<StoredEntry>> {
         let index = self.next;
         let location = self.published.locate(&self.version, index)?;
+        if location.lone().is_some() && !self.reads_all_headers {
+            location.segment.record_scattered_read(location.row.offset.into());
+            if let Some(stored) = self.published.read_lone(&self.version, &location) {
+                return Ok(Some(stored));
+            }
+        }
         if self.run.as_mut().is_some_and(|run| run.seek_in_row(&location, index)) {
-            return Ok(());
+            return Ok(None);
         }
         let cursor = self.locate_in_memory(&location, index);
         let cursor = cursor.map_or_else(|| self.locate_on_disk(&location, index), Ok)?;
         self.run = Some(cursor);
-        Ok(())
+        Ok(None)
     }
 
     fn locate_in_memory(&self, location: &RowLocation<'_>, index: Index) -> Option<RunCursor> {

@@ -1,31 +1,20 @@
-//! Reads the live entries of a sealed segment in the order of the file, with the batches and blocks
-//! that they form there.
-//!
-//! It omits the entries that need more than their batch: those that are faulty or refilled, belong
-//! to a corrupt group, or follow an unreadable header. The caller reads those in the usual way.
-//!
-//! INVARIANT: an entry is returned only if a read would find it in the same section, and its
-//! payload matches its CRC.
+//! Collects the live entries that a [scan](super::runs) finds in a sealed segment, with the batches
+//! and blocks that they form there.
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use crate::{
     batch::{
-        EntryRun, GroupSection, GroupSections, PACKED_RUN_LEN, Payloads, Section, crc,
-        groups::GroupNumber,
+        PACKED_RUN_LEN, Payloads,
         stored::{StoredEntries, StoredEntry},
     },
-    entry::{Entry, EntryId, Index},
-    group::Version,
-    layout::SegmentId,
-    read::published::PublishedLog,
-    segment::{
-        Segment,
-        header::BATCHES_OFFSET,
-        scan::{Scan, ScanStep},
+    entry::Index,
+    error::Result,
+    read::{
+        published::PublishedLog,
+        runs::{RunScan, SectionRun, scanned_len},
     },
+    segment::Segment,
 };
 
 /// The most groups in a batch of rewritten entries. A later read of any of them reads the sections
@@ -53,110 +42,39 @@ pub(crate) struct LiveRun {
 /// The live entries of one batch, or of some of its blocks. It has at most one run of each group.
 pub(crate) type LiveBatch = Vec<LiveRun>;
 
-/// A position in a sealed segment. It keeps no file open.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum LiveBatches {
-    #[default]
-    Start,
-    /// At this offset, after the batch with this sequence number.
-    At(u64, u64),
-    End,
-}
-
-impl LiveBatches {
+impl RunScan {
     /// Reads the next window, and divides each batch whose live entries exceed `max` bytes on disk.
     /// It is empty only at the end, or once `keep_going` returns false. `logs` are in the order of
     /// their numbers.
-    pub(crate) fn read(
+    ///
+    /// # Errors
+    /// `Io` for a shortage. The caller must then start a new scan.
+    pub(crate) fn next_window(
         &mut self,
         segment: &Segment,
         logs: &[Arc<PublishedLog>],
         max: u64,
         keep_going: impl Fn() -> bool,
-    ) -> Window {
-        let (offset, seq) = match *self {
-            Self::Start => (BATCHES_OFFSET, segment.header.predecessor.map_or(0, |it| it.last_seq)),
-            Self::At(offset, seq) => (offset, seq),
-            Self::End => return Window::default(),
-        };
-        let context = segment.read_context(segment.sealed().map_or(0, |sealed| sealed.len));
-        let mut scan = Scan::new(&*segment.file, context, offset, seq);
+    ) -> Result<Window> {
         let mut found = Window { max, ..Window::default() };
-        while found.memory < WINDOW_MEMORY.max(context.end / 4) && keep_going() {
-            let Ok((ScanStep::Batch(at) | ScanStep::BadBody(at), bytes)) = scan.next() else {
-                *self = Self::End;
-                break;
-            };
-            let mut payloads = Payloads::of(bytes);
-            for run in runs_of(segment.header.format.sections(&at.header, bytes)) {
-                if let Ok(position) = logs.binary_search_by_key(&run.number, |log| log.number) {
-                    found.add_run(&logs[position], (segment.id(), at.offset), &run, &mut payloads);
-                }
-            }
+        while found.memory < WINDOW_MEMORY.max(scanned_len(segment) / 4) && keep_going() {
+            let mut added = Ok(());
+            let end = self.next_batch(segment, |runs, payloads| {
+                added = runs.iter().try_for_each(|run| found.add_run(logs, run, payloads));
+            })?;
+            added?;
             found.end_batch();
-            scan.skip_to(at.end(), at.header.seq);
-            *self = Self::At(scan.offset, scan.seq);
+            if end.is_none() {
+                break;
+            }
         }
-        found
+        Ok(found)
     }
 }
 
 impl LiveRun {
     fn is_followed_by(&self, index: Index) -> bool {
         self.entries.entries().last().is_some_and(|last| last.id.index + 1 == index)
-    }
-}
-
-/// An Entries or Rewrite section.
-struct SectionRun<'a> {
-    number: GroupNumber,
-    run: EntryRun<'a>,
-    is_rewritten: bool,
-    /// A later section of the batch replaces the entries from this index on.
-    replaced_from: Index,
-}
-
-/// Returns the runs of a batch, or none if it is malformed.
-fn runs_of(sections: GroupSections<'_>) -> Vec<SectionRun<'_>> {
-    let mut runs = Vec::new();
-    for section in sections {
-        let Ok(GroupSection { number, body, .. }) = section else { return Vec::new() };
-        let is_rewritten = matches!(body, Section::Rewrite(_));
-        if let Section::Entries(run) | Section::Rewrite(run) = body {
-            runs.push(SectionRun { number, run, is_rewritten, replaced_from: Index::MAX });
-        }
-    }
-    for own in runs.chunk_by_mut(|a, b| a.number == b.number) {
-        let mut lowest = Index::MAX;
-        for section in own.iter_mut().rev() {
-            section.replaced_from = lowest;
-            lowest = lowest.min(section.run.first.index);
-        }
-    }
-    runs
-}
-
-/// The segment and the offset of a batch.
-type BatchPosition = (SegmentId, u64);
-
-impl SectionRun<'_> {
-    /// Whether a read of `version` would take the entry `id` from this section.
-    fn serves(
-        &self,
-        log: &PublishedLog,
-        version: &Version,
-        at: BatchPosition,
-        id: EntryId,
-    ) -> bool {
-        let (segment, offset) = at;
-        (version.state.first..version.state.next.min(self.replaced_from)).contains(&id.index)
-            && version.index.id(id.index) == Some(id)
-            && !log.needs_lookup(version, id.index)
-            && log.locate(version, id.index).is_ok_and(|location| {
-                location.segment.id() == segment
-                    && location.is_rewritten == self.is_rewritten
-                    && (location.row.offset.into()..location.bounds().end).contains(&offset)
-            })
     }
 }
 
@@ -197,29 +115,32 @@ impl Window {
 
     fn add_run(
         &mut self,
-        log: &Arc<PublishedLog>,
-        at: BatchPosition,
+        logs: &[Arc<PublishedLog>],
         section: &SectionRun<'_>,
         payloads: &mut Payloads<'_>,
-    ) {
-        let run = &section.run;
-        if log.corruption.is_some() || run.mode != log.mode {
-            return;
-        }
+    ) -> Result<()> {
+        let Ok(position) = logs.binary_search_by_key(&section.number, |log| log.number) else {
+            return Ok(());
+        };
+        let log = &logs[position];
         let version = log.version();
-        for i in 0..run.count {
-            let id = run.id(run.first.index + Index::from(i));
-            let (range, stored_crc) = run.payload(i);
-            if section.serves(log, &version, at, id)
-                && let Some(payload) = payloads.get(range.clone())
-                && crc::hash(payload) == stored_crc
+        let first = section.indexes.start.max(version.state.first);
+        for index in first..section.indexes.end.min(version.state.next) {
+            let extent = match log.extent(&version, index) {
+                Ok(extent) => extent,
+                Err(e) if e.is_shortage() => return Err(e),
+                Err(_) => break,
+            };
+            if section.is_in(&extent)
+                && let Some(stored) = section.read(index, payloads)
+                && version.index.id(index) == Some(stored.entry.id)
             {
-                let entry = Entry { id, payload: Bytes::copy_from_slice(payload) };
+                let range = section.payload_range(index);
                 let block = payloads.block_of(&range).or(self.block);
-                let stored = StoredEntry { entry, checksum: run.checksum(i) };
                 self.push(log, stored, payloads.share(range), block);
             }
         }
+        Ok(())
     }
 
     /// Adds an entry whose payload takes `len` bytes on disk.

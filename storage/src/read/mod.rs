@@ -22,9 +22,12 @@ mod fetch;
 mod header_cache;
 pub(crate) mod live_batches;
 pub(crate) mod location_cache;
+mod lone;
 pub(crate) mod lookup;
 pub(crate) mod published;
 mod recent;
+pub(crate) mod replay;
+pub(crate) mod runs;
 pub(crate) mod scanned;
 
 use std::{ops::Range, sync::Arc};
@@ -187,7 +190,7 @@ impl LogReader {
         }
         let version = self.published.version();
         check_in_range(&version, index)?;
-        let entry = self.published.read_with_cached_header(&version, index);
+        let entry = self.published.read_without_header(&version, index);
         entry.unwrap_or_else(|| self.published.read(&version, index))
     }
 
@@ -250,6 +253,7 @@ impl LogReader {
             first: true,
             run: None,
             decoder: None,
+            reads_all_headers: false,
         }
     }
 
@@ -258,7 +262,7 @@ impl LogReader {
         &self,
         range: Range<Index>,
     ) -> impl Iterator<Item = Result<u64>> + use<> {
-        self.entries(range, u64::MAX).stored_lens()
+        self.entries(range, u64::MAX).with_all_headers().stored_lens()
     }
 
     /// Returns the total length of the sealed segments whose entries all lie in `range`, without

@@ -1,30 +1,27 @@
 //! Collects the scattered live entries of a sealed segment in one pass, for a rewrite.
 //!
-//! If every batch has an entry or two of many groups, reading the groups in turn reads and verifies
-//! each batch header once per group. A scan does so once. It only speeds up reads: an entry that it
-//! did not collect, for whatever reason, is read in the usual way.
+//! If every batch has an entry or two of many groups, reading the groups in turn takes a system
+//! call or two for each. A [scan](super::runs) only speeds that up: an entry that it did not
+//! collect, for whatever reason, is read in the usual way.
 //!
 //! INVARIANT: a collected entry is returned only if a read would find it in the same batch. That
-//! batch starts the entry's index row, and has no other run of the group.
+//! batch starts the entry's index row.
 
 use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
 
 use crate::{
-    batch::{
-        EntryRun, GroupSection, Payloads, Section, crc, groups::GroupNumber, stored::StoredEntry,
-    },
+    batch::{Payloads, groups::GroupNumber, stored::StoredEntry},
     entry::{Entry, EntryId, Index},
     envelope::PlainChecksum,
     group::Version,
     layout::SegmentId,
-    read::published::PublishedLog,
-    segment::{
-        Segment,
-        header::BATCHES_OFFSET,
-        scan::{Scan, ScanStep},
+    read::{
+        published::PublishedLog,
+        runs::{RunScan, SectionRun},
     },
+    segment::Segment,
 };
 
 /// A longer run is not collected, because its header is a small part of the cost of reading it.
@@ -45,8 +42,6 @@ struct ScannedGroup {
     number: GroupNumber,
     /// The indexes that were live in the segment before the scan.
     live: Range<Index>,
-    /// The offset of the last batch with a run of this group.
-    last_batch: u64,
     /// In the order of the file.
     records: Vec<Record>,
     payloads: Vec<u8>,
@@ -62,32 +57,22 @@ struct Record {
 
 impl ScannedEntries {
     /// Scans `segment` for the entries of `logs`, which are in the order of their numbers. The scan
-    /// ends at the first error or corruption, or when `keep_going` returns false for its offset.
+    /// ends at the first error or invalid header, or when `keep_going` returns false.
     /// The groups whose entries exceed `memory_max` bytes need another scan.
     pub(crate) fn scan(
         segment: &Segment,
         logs: &[Arc<PublishedLog>],
         memory_max: usize,
-        mut keep_going: impl FnMut(u64) -> bool,
+        keep_going: impl Fn() -> bool,
     ) -> Self {
         let groups = logs.iter().filter_map(|log| ScannedGroup::of(log, segment.id())).collect();
         let mut found = Self { segment: segment.id(), groups, first_omitted: None, memory_use: 0 };
-        let end = segment.sealed().map_or(0, |sealed| sealed.len);
-        let seq = segment.header.predecessor.map_or(0, |predecessor| predecessor.last_seq);
-        let mut scan = Scan::new(&*segment.file, segment.read_context(end), BATCHES_OFFSET, seq);
+        let mut scan = RunScan::Start;
         while found.memory_use <= memory_max
-            && keep_going(scan.offset)
-            && let Ok((ScanStep::Batch(batch), bytes)) = scan.next()
+            && keep_going()
+            && let Ok(Some(_)) =
+                scan.next_batch(segment, |runs, payloads| found.add(runs, payloads))
         {
-            let sections = segment.header.format.sections(&batch.header, bytes);
-            let mut payloads = Payloads::of(bytes);
-            for GroupSection { number, body, .. } in sections.map_while(Result::ok) {
-                if let Section::Entries(run) = body
-                    && let Some(at) = found.position(number)
-                {
-                    found.memory_use += found.groups[at].add(batch.offset, &run, &mut payloads);
-                }
-            }
             found.shrink_to(memory_max);
         }
         found
@@ -122,6 +107,14 @@ impl ScannedEntries {
         Some(StoredEntry { entry: Entry { id: *id, payload }, checksum: *checksum })
     }
 
+    fn add(&mut self, runs: &[SectionRun<'_>], payloads: &mut Payloads<'_>) {
+        for section in runs.iter().filter(|section| !section.is_rewritten) {
+            if let Some(at) = self.position(section.number) {
+                self.memory_use += self.groups[at].add(section, payloads);
+            }
+        }
+    }
+
     fn position(&self, number: GroupNumber) -> Option<usize> {
         self.groups.binary_search_by_key(&number, |group| group.number).ok()
     }
@@ -153,34 +146,26 @@ impl ScannedGroup {
         Some(Self {
             number: log.number,
             live: first..next,
-            last_batch: 0,
             records: Vec::new(),
             payloads: Vec::new(),
         })
     }
 
-    /// Collects the live entries of a run in the verified batch at offset `batch`. Returns
-    /// the additional memory.
-    fn add(&mut self, batch: u64, run: &EntryRun<'_>, payloads: &mut Payloads<'_>) -> usize {
+    /// Collects the live entries of a run. Returns the additional memory.
+    fn add(&mut self, section: &SectionRun<'_>, payloads: &mut Payloads<'_>) -> usize {
+        let SectionRun { run, indexes, offset, .. } = section;
+        if run.count > RUN_COUNT_MAX || u64::from(run.payloads_len()) > RUN_BYTES_MAX {
+            return 0;
+        }
         let before = self.memory_use();
-        if std::mem::replace(&mut self.last_batch, batch) == batch {
-            // This run may replace entries of the batch's earlier one.
-            self.records.truncate(self.records.partition_point(|record| record.batch < batch));
-        } else if run.count <= RUN_COUNT_MAX && u64::from(run.payloads_len()) <= RUN_BYTES_MAX {
-            for i in 0..run.count {
-                let id = run.id(run.first.index + Index::from(i));
-                let (range, stored_crc) = run.payload(i);
-                let is_verified = !payloads.has_blocks();
-                if self.live.contains(&id.index)
-                    && let Some(payload) = payloads.get(range)
-                    && (is_verified || crc::hash(payload) == stored_crc)
-                {
-                    let start = self.payloads.len();
-                    self.payloads.extend_from_slice(payload);
-                    let payload = start..self.payloads.len();
-                    self.records.push(Record { batch, id, checksum: run.checksum(i), payload });
-                }
-            }
+        let live = indexes.start.max(self.live.start)..indexes.end.min(self.live.end);
+        for StoredEntry { entry, checksum } in
+            live.filter_map(|index| section.read(index, payloads))
+        {
+            let start = self.payloads.len();
+            self.payloads.extend_from_slice(&entry.payload);
+            let payload = start..self.payloads.len();
+            self.records.push(Record { batch: *offset, id: entry.id, checksum, payload });
         }
         self.memory_use() - before
     }

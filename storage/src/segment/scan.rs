@@ -23,7 +23,7 @@ use crate::{
     },
     envelope::Mode,
     fs::{File, read_full},
-    segment::header::SegmentHeader,
+    segment::header::{BATCHES_OFFSET, SegmentHeader},
 };
 
 /// The number of bytes to read ahead.
@@ -75,7 +75,8 @@ impl<'a> BufferedReader<'a> {
         let left = usize::try_from(self.limit.saturating_sub(offset)).unwrap_or(usize::MAX);
         let len = len.min(left);
         if kept > 0 {
-            self.buf.drain(..self.buf.len() - kept);
+            let from = self.buf.len() - kept;
+            self.buf.copy_within(from.., 0);
             self.buf.resize(len, 0);
         } else if self.buf.len() < len {
             // A new allocation can use pre-zeroed pages; `resize` would write the zeros.
@@ -129,6 +130,8 @@ pub(crate) struct ReadContext {
     pub(crate) end: u64,
     pub(crate) format: Format,
     pub(crate) mode: Mode,
+    /// If false, all bodies count as valid, and the caller must verify those that it uses.
+    verifies_bodies: bool,
 }
 
 impl ReadContext {
@@ -141,7 +144,12 @@ impl ReadContext {
             end,
             format,
             mode: header.mode(),
+            verifies_bodies: true,
         }
+    }
+
+    pub(crate) const fn without_bodies(self) -> Self {
+        Self { verifies_bodies: false, ..self }
     }
 
     /// The length limit for a batch that starts with these `sections`. Two bytes of them suffice.
@@ -190,6 +198,39 @@ pub(crate) struct Scan<'a> {
     pub(crate) seq: u64,
     /// The last batch, if it is part of State.
     last_state: Option<FoundBatch>,
+}
+
+/// The position and the buffer of a [`Scan`], without its file.
+#[derive(Default)]
+pub(crate) struct SuspendedScan {
+    pub(crate) offset: u64,
+    seq: u64,
+    buf: Vec<u8>,
+    start: u64,
+}
+
+impl SuspendedScan {
+    /// Returns a scan from the first batch of a segment.
+    pub(crate) fn at_start(header: &SegmentHeader) -> Self {
+        let seq = header.predecessor.map_or(0, |predecessor| predecessor.last_seq);
+        Self { offset: BATCHES_OFFSET, seq, ..Self::default() }
+    }
+
+    /// Continues the scan for the duration of `read`.
+    pub(crate) fn resume<T>(
+        &mut self,
+        file: &dyn File,
+        context: ReadContext,
+        read: impl FnOnce(&mut Scan<'_>) -> T,
+    ) -> T {
+        let mut scan = Scan::new(file, context, self.offset, self.seq).in_steps(CHUNK as u64);
+        scan.reader.buf = std::mem::take(&mut self.buf);
+        scan.reader.start = self.start;
+        let result = read(&mut scan);
+        let Scan { reader: BufferedReader { buf, start, .. }, offset, seq, .. } = scan;
+        *self = Self { offset, seq, buf, start };
+        result
+    }
 }
 
 impl<'a> Scan<'a> {
@@ -289,7 +330,10 @@ pub(crate) fn batch_at(
     }
     let state = is_state(&sections[BATCH_HEADER_LEN..]);
     let bytes = reader.get(offset, header.len())?;
-    let bodies = context.format.verify_bodies(context.mode, &header, bytes);
+    let bodies = match context.verifies_bodies {
+        true => context.format.verify_bodies(context.mode, &header, bytes),
+        false => Ok(None),
+    };
     Ok(Some(FoundBatch { offset, header, state, bodies }))
 }
 

@@ -39,8 +39,9 @@ use crate::{
     read::{
         LogReader,
         faulty::{FaultCause, FaultRecord},
-        live_batches::{BATCH_GROUPS_MAX, LiveBatches},
+        live_batches::BATCH_GROUPS_MAX,
         published::PublishedLog,
+        runs::RunScan,
         scanned::ScannedEntries,
     },
     segment::Segment,
@@ -99,7 +100,7 @@ struct Progress {
     scanned: Option<ScannedEntries>,
     written: u64,
     /// The start of the next window, and the remaining batches of the last one.
-    position: LiveBatches,
+    position: RunScan,
     pending: VecDeque<RewriteBatch>,
     /// The segments in quarantine, if the next batch may abandon faulty entries.
     quarantined: Option<BTreeSet<SegmentId>>,
@@ -120,7 +121,7 @@ impl Progress {
         {
             self.scanned = None;
             let keep_going = || !wal.worker_wake.is_stopped();
-            let window = self.position.read(&segment, &wal.logs(), max, keep_going);
+            let window = self.position.next_window(&segment, &wal.logs(), max, keep_going)?;
             self.pending = RewriteBatch::shortest(wal, window)?;
         }
         if let Some(batch) = self.pending.pop_front() {
@@ -171,7 +172,7 @@ impl Progress {
         let remaining = &logs[logs.partition_point(|log| log.number < self.group)..];
         let memory_max = segment_len / SCAN_MEMORY_DIVISOR;
         let memory_max = usize::try_from(memory_max).unwrap_or(usize::MAX);
-        let keep_going = |_| !wal.worker_wake.is_stopped();
+        let keep_going = || !wal.worker_wake.is_stopped();
         Some(ScannedEntries::scan(&segment, remaining, memory_max, keep_going))
     }
 }

@@ -6,7 +6,7 @@ use crate::{fs::sim::Rng, hard_state::HardState};
 const APPENDED: EntryLocation = EntryLocation { segment: 1, offset: 8192, origin: Origin::Append };
 
 fn run(first: Index, count: u64, term: Term) -> Change {
-    Change::Entries(AppendedRun { first: EntryId::new(first, term), count, bytes: 0 })
+    Change::Entries(AppendedRun::new(EntryId::new(first, term), count, 0))
 }
 
 fn hard(term: Term, commit: Index) -> Change {
@@ -143,7 +143,7 @@ fn rewritten_entries_are_located_at_their_new_position() {
     assert!(ledger.reconcile(&recorded));
     assert!(ledger.replay(&[run(9, 4, 2)], 5, 8192));
     assert_eq!(ledger.first_unusable(), 1);
-    let rewritten = |first, count| AppendedRun { first: EntryId::new(first, 2), count, bytes: 0 };
+    let rewritten = |first, count| AppendedRun::new(EntryId::new(first, 2), count, 0);
     ledger.record_rewrite(&rewritten(5, 6), 6, 9000);
     ledger.record_rewrite(&rewritten(1, 4), 6, 9100);
     assert_eq!((ledger.first_unusable(), ledger.ranges.len()), (13, 3));
@@ -224,7 +224,7 @@ fn apply_arbitrary_record(ledger: &mut Ledger, rng: &mut Rng) {
     let term = rng.below(3) as u64;
     let count = 1 + rng.below(4) as u64;
     let id = EntryId::new(index, term);
-    let entries = AppendedRun { first: id, count, bytes: 0 };
+    let entries = AppendedRun::new(id, count, 0);
     let prev = index.checked_sub(1).filter(|_| term > 0).map(|index| EntryId::new(index, term));
     let change = match rng.below(13) {
         0 | 1 => return ledger.add_gap(),

@@ -59,7 +59,7 @@ impl RewriteRecord {
     pub(crate) const fn run(&self) -> AppendedRun {
         match *self {
             Self::Entries(_, run) => run,
-            Self::Lost(_, first, _) => AppendedRun { first, count: 1, bytes: 0 },
+            Self::Lost(_, first, _) => AppendedRun::new(first, 1, 0),
         }
     }
 }
@@ -134,7 +134,7 @@ pub(crate) fn decode_changes(
                     groups.push(GroupChange { number, link, ..GroupChange::default() });
                 }
                 let last = groups.last_mut().expect("pushed above if it was missing");
-                last.add(link, &body, bytes)?;
+                last.add(link, &body, header, bytes)?;
             }
         }
     }
@@ -156,7 +156,13 @@ fn are_distinct(groups: &[GroupChange]) -> bool {
 }
 
 impl GroupChange {
-    fn add(&mut self, link: u32, body: &Section<'_>, bytes: &[u8]) -> Result<(), DecodeError> {
+    fn add(
+        &mut self,
+        link: u32,
+        body: &Section<'_>,
+        header: &BatchHeader,
+        bytes: &[u8],
+    ) -> Result<(), DecodeError> {
         let is_first = self.created.is_none() && self.changes.is_empty();
         if self.is_destroyed || link != self.link {
             return Err(DecodeError::Malformed);
@@ -167,6 +173,9 @@ impl GroupChange {
                 self.created = Some(Box::new(*created));
             }
             Section::Destroy if self.number > 0 => self.is_destroyed = true,
+            Section::Entries(run) => {
+                self.changes.push(Change::Entries(run.indexed(header, self.number)));
+            }
             _ => self.changes.push(body.change(bytes)?.ok_or(DecodeError::Malformed)?),
         }
         Ok(())

@@ -86,7 +86,7 @@ fn multi_group_batch_round_trips() {
         GroupChange { is_destroyed: true, ..change(2, 20, &[]) },
     ];
     assert_eq!(
-        decode_changes(&header, &bytes),
+        decode_without_locations(&header, &bytes),
         Ok(GroupChanges::Writes(OneOrMany::Many(expected)))
     );
     // The single-log decoder rejects the batch.
@@ -114,7 +114,7 @@ fn verification_returns_a_plain_append_in_decoded_form() {
     let mut bytes = encode_groups(&[part(6, &ops)], MAX, None).unwrap().into_vec();
     relink(&mut bytes, |_| seq_distance(u64::MAX, 1));
     let header = checked(&mut bytes);
-    let run = AppendedRun { first: EntryId::new(3, 1), count: 2, bytes: 4 };
+    let run = AppendedRun::new(EntryId::new(3, 1), 2, 4);
     assert_eq!(
         Groups.verify_bodies(Mode::Plain, &header, &bytes),
         Ok(Some(PlainAppend { number: 6, link: u32::MAX, run }))
@@ -199,8 +199,7 @@ fn rewritten_and_lost_entries_round_trip() {
         Ok(None),
         "nothing was appended"
     );
-    let run =
-        |index, term, count, bytes| AppendedRun { first: EntryId::new(index, term), count, bytes };
+    let run = |index, term, count, bytes| AppendedRun::new(EntryId::new(index, term), count, bytes);
     let expected = vec![
         RewriteRecord::Entries(3, run(4, 1, 2, 8)),
         RewriteRecord::Entries(3, run(6, 2, 1, 3)),
@@ -380,6 +379,24 @@ fn no_marker_creates_or_destroys_group_0() {
     assert_eq!(summary::decode(&header, &bytes), Err(DecodeError::Malformed));
 }
 
+/// Decodes a batch, and checks and removes the locations of its lone entries, which ops do not have.
+fn decode_without_locations(
+    header: &BatchHeader,
+    bytes: &[u8],
+) -> Result<GroupChanges, DecodeError> {
+    let mut decoded = decode_changes(header, bytes)?;
+    let GroupChanges::Writes(groups) = &mut decoded else { return Ok(decoded) };
+    for change in groups.iter_mut().flat_map(|group| group.changes.iter_mut()) {
+        if let crate::batch::change::Change::Entries(run) = change
+            && let Some(lone) = run.lone.take()
+        {
+            let payload = &bytes[lone.plain()];
+            assert_eq!((payload.len() as u64, crc32fast::hash(payload)), (run.bytes, lone.crc));
+        }
+    }
+    Ok(decoded)
+}
+
 /// Overwrites the `u32` at offset `at`, recomputes the header CRC, and decodes the batch.
 fn decode_modified(bytes: &[u8], at: usize, value: u32) -> Result<GroupChanges, DecodeError> {
     let mut bytes = bytes.to_vec();
@@ -449,7 +466,7 @@ proptest! {
             changes: changes_of_ops(ops),
             is_destroyed: *is_destroyed,
         });
-        let decoded = decode_changes(&header, &bytes).unwrap();
+        let decoded = decode_without_locations(&header, &bytes).unwrap();
         prop_assert_eq!(decoded.per_group(), expected.collect::<Vec<_>>());
         let is_inline = matches!(decoded, GroupChanges::Writes(OneOrMany::One(_)));
         prop_assert_eq!(is_inline, parts.len() == 1);

@@ -58,7 +58,12 @@ impl EntryIndexBuilder {
             // These entries replaced any older ones. The truncation itself may have been lost in a
             // corrupt segment, and the spans must not overlap even then.
             self.truncated_from = rows.info.first;
-            self.spans.push(SealedSpan::new(Arc::clone(segment), live_end, rows));
+            self.spans.push(SealedSpan::new(
+                Arc::clone(segment),
+                live_end,
+                rows,
+                segment_index.lowest_truncation,
+            ));
         }
         self.truncated_from =
             self.truncated_from.min(segment_index.lowest_truncation.unwrap_or(Index::MAX));

@@ -2,7 +2,8 @@
 //!
 //! Every index file starts with a *prefix* that ends in a checksum and is verified on open. The
 //! rows of each group are read later, on first use. `v1` has the byte layout for segments of a
-//! single log, and `v2` for segments with groups. Both decode to the same [`IndexFile`].
+//! single log, and `v3` for segments with groups, for which releases up to 0.1.4 wrote `v2`. All
+//! decode to the same [`IndexFile`].
 //!
 //! An index file is only a cache. If it is missing, corrupt or belongs to another segment, the
 //! segment is scanned instead. It is used only if it matches the segment's header and the sealed
@@ -10,6 +11,7 @@
 
 mod v1;
 mod v2;
+mod v3;
 
 use std::ops::Range;
 
@@ -30,7 +32,7 @@ pub(crate) use self::v1::encode;
 const MAGIC: [u8; 8] = *b"hlindex\n";
 /// The position of the format version.
 const VERSION: Range<usize> = 8..12;
-/// The position of the [`SegmentIdentity`], which is the same in both versions.
+/// The position of the [`SegmentIdentity`], which is the same in all versions.
 const IDENTITY: Range<usize> = 16..64;
 /// The number of bytes that [`prefix_len`] needs from the start of a file.
 pub(super) const START_LEN: usize = v1::FIXED_LEN;
@@ -60,7 +62,9 @@ impl IndexFile {
         let identity = SegmentIdentity::decode(&content[IDENTITY])?;
         match LE::read_u32(&content[VERSION]) {
             v1::VERSION => v1::decode(identity, content, crc),
-            _ => v2::decode(identity, content, crc, len),
+            _ if crc32fast::hash(content) != crc => None,
+            v2::VERSION => v2::decode(identity, content, len),
+            _ => v3::decode(identity, content, len),
         }
     }
 
@@ -76,7 +80,7 @@ pub(crate) fn prefix_len(start: &[u8], len: u64) -> Option<usize> {
     let version = start.strip_prefix(&MAGIC)?.first_chunk()?;
     let prefix = match u32::from_le_bytes(*version) {
         v1::VERSION => v1::file_len(start).filter(|&expected| expected == len)?,
-        v2::VERSION => v2::prefix_len(start)?,
+        v2::VERSION | v3::VERSION => v2::prefix_len(start)?,
         _ => return None,
     };
     usize::try_from(prefix).ok().filter(|_| prefix <= len && len <= FILE_MAX)
@@ -91,7 +95,7 @@ pub(crate) fn encode_file(
 ) -> Vec<u8> {
     match groups {
         [(_, only), ..] if header.format == Format::SingleLog => v1::encode(identity, only),
-        _ => v2::encode(identity, groups),
+        _ => v3::encode(identity, groups),
     }
 }
 
@@ -162,7 +166,9 @@ pub(crate) struct RowsInfo {
     /// Total payload size of the rows that were not partly truncated.
     pub(crate) bytes: u64,
     at: u32,
-    count: u32,
+    /// The length of the encoded rows, and whether they are those of version 3.
+    len: u32,
+    is_compact: bool,
     /// The CRC before and after the encoded rows. Version 1 has no separate checksum for them, so
     /// these are two intermediate values of the file's checksum.
     crc_before: u32,
@@ -179,16 +185,22 @@ impl RowsInfo {
     }
 
     pub(crate) fn byte_range(&self) -> Range<u64> {
-        self.at.into()..u64::from(self.at) + ROW_LEN as u64 * u64::from(self.count)
+        self.at.into()..u64::from(self.at) + u64::from(self.len)
     }
 
     /// Decodes the rows from the bytes at [`Self::byte_range`]. Returns `None` if they are invalid.
     pub(crate) fn read(&self, bytes: &[u8]) -> Option<Vec<IndexRow>> {
-        let is_valid = bytes.len() == ROW_LEN * self.count as usize
-            && extend_crc(self.crc_before, bytes) == self.crc_after
-            && decode_rows(bytes).next().map_or(self.next, |row| row.first) == self.first
-            && are_ordered(bytes, self.next);
-        is_valid.then(|| decode_rows(bytes).collect())
+        if bytes.len() != self.len as usize || extend_crc(self.crc_before, bytes) != self.crc_after
+        {
+            return None;
+        }
+        let rows: Vec<_> = match self.is_compact {
+            true => v3::decode_rows(bytes, self.first)?,
+            false => decode_rows(bytes).collect(),
+        };
+        let is_valid = rows.first().map_or(self.next, |row| row.first) == self.first
+            && are_ordered(rows.iter().copied(), self.next);
+        is_valid.then_some(rows)
     }
 
     /// Like [`Self::read`], given the whole index file.
@@ -214,18 +226,19 @@ fn encode_rows(out: &mut Vec<u8>, rows: &[IndexRow]) {
     }
 }
 
-fn decode_rows(bytes: &[u8]) -> impl DoubleEndedIterator<Item = IndexRow> {
+fn decode_rows(bytes: &[u8]) -> impl DoubleEndedIterator<Item = IndexRow> + Clone {
     bytes.as_chunks::<ROW_LEN>().0.iter().map(|bytes| IndexRow {
         first: LE::read_u64(&bytes[..8]),
         offset: LE::read_u32(&bytes[8..12]),
         bytes: LE::read_u32(&bytes[12..]),
+        lone: None,
     })
 }
 
-/// Returns whether encoded rows increase strictly, as binary search requires, and precede `next`.
-fn are_ordered(rows: &[u8], next: Index) -> bool {
-    decode_rows(rows).is_sorted_by(|a, b| a.first < b.first && a.offset < b.offset)
-        && decode_rows(rows).next_back().is_none_or(|last| last.first < next)
+/// Returns whether `rows` increase strictly, as binary search requires, and precede `next`.
+fn are_ordered(mut rows: impl DoubleEndedIterator<Item = IndexRow> + Clone, next: Index) -> bool {
+    rows.clone().is_sorted_by(|a, b| a.first < b.first && a.offset < b.offset)
+        && rows.next_back().is_none_or(|last| last.first < next)
 }
 
 fn encode_runs_and_refills(out: &mut Vec<u8>, index: &SegmentIndex) {

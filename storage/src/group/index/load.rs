@@ -4,7 +4,12 @@
 //! sectors. They return `Io` for any other error, because the file may be the only complete
 //! description of a damaged segment.
 
-use std::{io, ops::Range, sync::Arc};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    io,
+    ops::Range,
+    sync::Arc,
+};
 
 use super::{
     IndexRow,
@@ -18,7 +23,7 @@ use crate::{
 };
 
 impl IndexFile {
-    /// Reads and verifies the index file of segment `id`, in either version.
+    /// Reads and verifies the index file of segment `id`, in any version.
     pub(crate) fn read(fs: &dyn Fs, id: SegmentId) -> Result<Option<Self>> {
         Self::read_into(fs, id, &mut Vec::new())
     }
@@ -49,6 +54,69 @@ pub(crate) fn read_rows(
         let mut bytes = Vec::new();
         Ok(file.read(rows.byte_range(), &mut bytes)?.then(|| rows.read(&bytes)).flatten())
     })
+}
+
+/// The pages of one index file from which some groups have loaded their rows, and others have not.
+///
+/// Opening the file takes far longer than reading one group's rows. Keeping it open instead would
+/// take descriptors from the segments. The pages need less memory than the rows that they encode.
+#[derive(Default)]
+pub(crate) struct RowPages(BTreeMap<u64, RowPage>);
+
+struct RowPage {
+    bytes: Vec<u8>,
+    used_len: usize,
+}
+
+impl RowPages {
+    const PAGE_LEN: u64 = 16 << 10;
+
+    /// Like [`read_rows`], which decides every failure.
+    pub(crate) fn read(
+        &mut self,
+        fs: &dyn Fs,
+        id: SegmentId,
+        rows: &RowsInfo,
+    ) -> Result<Option<Vec<IndexRow>>> {
+        let range = Some(rows.byte_range()).filter(|it| it.end - it.start < Self::PAGE_LEN);
+        match range.and_then(|range| rows.read(&self.take(fs, id, range)?)) {
+            Some(rows) => Ok(Some(rows)),
+            None => read_rows(fs, id, rows),
+        }
+    }
+
+    fn take(&mut self, fs: &dyn Fs, id: SegmentId, mut range: Range<u64>) -> Option<Vec<u8>> {
+        let mut bytes = Vec::new();
+        while !range.is_empty() {
+            let start = range.start - range.start % Self::PAGE_LEN;
+            let end = start + Self::PAGE_LEN;
+            let page = match self.0.entry(start) {
+                Entry::Occupied(page) => page.into_mut(),
+                Entry::Vacant(place) => place.insert(RowPage::read(fs, id, start..end)?),
+            };
+            let in_page = |offset: u64| usize::try_from(offset.min(end) - start).ok();
+            let part = page.bytes.get(in_page(range.start)?..in_page(range.end)?)?;
+            bytes.extend_from_slice(part);
+            page.used_len += part.len();
+            if page.used_len >= page.bytes.len() {
+                self.0.remove(&start);
+            }
+            range.start = end;
+        }
+        Some(bytes)
+    }
+}
+
+impl RowPage {
+    fn read(fs: &dyn Fs, id: SegmentId, range: Range<u64>) -> Option<Self> {
+        let mut bytes = Vec::new();
+        let read = |file: &IndexReader| {
+            let range = range.start.min(file.len)..range.end.min(file.len);
+            Ok(file.read(range, &mut bytes)?.then_some(()))
+        };
+        IndexReader::with(fs, id, read).ok()??;
+        Some(Self { bytes, used_len: 0 })
+    }
 }
 
 /// Returns the point at which a segment was sealed, according to its own index file. `last_seq` is

@@ -25,12 +25,20 @@ pub(super) struct SealedSpan {
     /// The entries before this index are known to be rewritten or trimmed, so a search for the
     /// others starts here.
     pub(super) rewritten_end: Index,
+    /// Whether the segment truncates the log, and so may append an index more than once.
+    pub(super) has_truncation: bool,
 }
 
 impl SealedSpan {
-    pub(super) fn new(segment: Arc<Segment>, live_end: Index, rows: Arc<LazyRows>) -> Self {
+    pub(super) fn new(
+        segment: Arc<Segment>,
+        live_end: Index,
+        rows: Arc<LazyRows>,
+        lowest_truncation: Option<Index>,
+    ) -> Self {
         let RowsInfo { first, next, bytes, .. } = rows.info;
-        Self { segment, first, next, bytes, live_end, rewritten_end: first, rows }
+        let has_truncation = lowest_truncation.is_some();
+        Self { segment, first, next, bytes, live_end, rewritten_end: first, rows, has_truncation }
     }
 }
 

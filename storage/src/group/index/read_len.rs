@@ -5,7 +5,7 @@
 //! read is cheapest. Otherwise the row's batches are read on their own. These sizes are only
 //! estimates: the reader continues if a read turns out too short.
 //!
-//! A read always needs the header and all sections of a batch. If many groups share one batch, each
+//! Such a read needs the header and all sections of a batch. If many groups share one batch, each
 //! of them therefore reads about 56 bytes for every other group in it.
 
 use super::{EntryIndex, IndexRow, ROW_BYTES, RowLocation, row_of};

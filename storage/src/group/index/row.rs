@@ -1,6 +1,6 @@
 //! The rows of the sparse index, and the search for the row that contains an entry.
 
-use crate::{entry::Index, group::index::table::Item};
+use crate::{batch::lone::LoneEntry, entry::Index, group::index::table::Item};
 
 /// Minimum distance between rows, in bytes of the segment.
 pub(crate) const ROW_BYTES: u32 = 4096;
@@ -16,12 +16,14 @@ pub(crate) struct IndexRow {
     pub(crate) offset: u32,
     /// Total payload size of the range, or [`BYTES_UNKNOWN`].
     pub(crate) bytes: u32,
+    /// Locates the first entry in that batch.
+    pub(crate) lone: Option<LoneEntry>,
 }
 
 impl IndexRow {
     /// Creates a row whose payload size is unknown.
     pub(crate) const fn truncated(first: Index, offset: u32) -> Self {
-        Self { first, offset, bytes: BYTES_UNKNOWN }
+        Self { first, offset, bytes: BYTES_UNKNOWN, lone: None }
     }
 
     /// Returns the payload size, or `None` if the row was partly truncated.

@@ -94,7 +94,7 @@ impl IndexModel {
                 }
                 self.written.entry(location).or_default().push(self.next..self.next + count);
                 self.next += count;
-                Change::Entries(AppendedRun { first, count, bytes: count * 10 })
+                Change::Entries(AppendedRun::new(first, count, count * 10))
             }
             Operation::Truncate(fraction) => {
                 let from = self.index_at(fraction);
@@ -324,7 +324,7 @@ fn rows_are_at_least_a_page_apart() {
     let mut entry_index = EntryIndex::new(segment(1));
     for i in 0..1000u64 {
         let first = EntryId::new(1 + i, 1);
-        entry_index.append(&AppendedRun { first, count: 1, bytes: 10 }, 8416 + i * 100);
+        entry_index.append(&AppendedRun::new(first, 1, 10), 8416 + i * 100);
     }
     let rows = entry_index.active_index(1001).rows;
     assert_eq!(rows.len(), 1000 / 41 + 1);
@@ -333,7 +333,7 @@ fn rows_are_at_least_a_page_apart() {
 }
 
 fn sample() -> (SegmentIdentity, SegmentIndex) {
-    let row = |first, offset| IndexRow { first, offset, bytes: 9 };
+    let row = |first, offset| IndexRow { first, offset, bytes: 9, lone: None };
     let run = |first, term| TermRun { first, term, tag: 3 };
     let segment_index = SegmentIndex {
         rows: vec![row(5, 8416), row(9, 16_000)],
@@ -435,7 +435,7 @@ fn row_search_works_for_unevenly_spaced_rows() {
                 Some(first)
             });
             let rows: Vec<IndexRow> =
-                firsts.map(|first| IndexRow { first, offset: 0, bytes: 0 }).collect();
+                firsts.map(|first| IndexRow { first, offset: 0, bytes: 0, lone: None }).collect();
             let end = rows.last().expect("at least one").first + 5;
             for index in 0..end {
                 let expected = rows.partition_point(|row| row.first <= index).checked_sub(1);
@@ -455,7 +455,7 @@ fn a_failed_row_load_is_retried() {
         if broken {
             Err(Error::io("read", "x", io))
         } else {
-            Ok(vec![IndexRow { first: 1, offset: 9000, bytes: 9 }])
+            Ok(vec![IndexRow { first: 1, offset: 9000, bytes: 9, lone: None }])
         }
     };
     let lazy_rows = Arc::new(LazyRows::new(
@@ -518,7 +518,7 @@ fn rewrites_that_fill_a_hole_keep_the_ids_of_later_entries() {
     builder.add(&segment(1), SegmentIndex { rewritten, ..SegmentIndex::default() }, None);
     let mut index = builder.build(segment(2));
     for first in [5, 7] {
-        index.record_rewrite(1..12, &AppendedRun { first: id(first, 7), count: 2, bytes: 1 }, 8192);
+        index.record_rewrite(1..12, &AppendedRun::new(id(first, 7), 2, 1), 8192);
     }
     let tags: Vec<u64> = (1..12).map(|at| index.id(at).unwrap().tag).collect();
     assert_eq!(tags, [0, 0, 0, 0, 7, 7, 7, 7, 0, 0, 0]);

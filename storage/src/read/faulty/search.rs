@@ -35,7 +35,7 @@ pub(crate) fn read_errors(
             if range.is_empty() || max_bytes == 0 {
                 return None;
             }
-            for entry in reader.entries(range.clone(), max_bytes) {
+            for entry in reader.entries(range.clone(), max_bytes).with_all_headers() {
                 range.start += 1;
                 match entry {
                     Ok(entry) => {

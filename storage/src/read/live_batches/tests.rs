@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+
 use super::*;
 use crate::{
-    GroupBatch, Groups, Options,
+    Entry, GroupBatch, Groups, Options,
     fs::{
         Dir,
-        sim::{Rng, SimFs},
+        sim::{Call, EMFILE, Effect, Fault, Rng, SimFs, When},
     },
     inspect::{self, Outcome, VerifyOptions},
     layout::segment_name,
@@ -82,7 +84,9 @@ fn assert_reopens(fs: Arc<SimFs>, groups: Groups, expected: &[Vec<Entry>]) {
 fn the_file_order_has_exactly_the_entries_that_reads_return() {
     for (seed, max) in [(1, 1), (2, 3000), (3, 1 << 20)] {
         let (_, groups, segment) = write_segment(seed);
-        let window = LiveBatches::Start.read(&segment, &groups.engine.wal().logs(), max, || true);
+        let window = RunScan::Start
+            .next_window(&segment, &groups.engine.wal().logs(), max, || true)
+            .unwrap();
         for batches in [&window.batches, &window.by_group()] {
             let mut found: BTreeMap<u64, Vec<Entry>> = BTreeMap::new();
             for run in batches.iter().flatten() {
@@ -96,11 +100,13 @@ fn the_file_order_has_exactly_the_entries_that_reads_return() {
 #[test]
 fn a_window_starts_where_the_last_one_ended() {
     let (_, groups, segment) = write_segment(6);
-    let mut position = LiveBatches::Start;
+    let mut position = RunScan::Start;
     let mut count = 0;
-    while position != LiveBatches::End {
+    while !matches!(position, RunScan::End) {
         let is_first = std::cell::Cell::new(true);
-        let window = position.read(&segment, &groups.engine.wal().logs(), 1, || is_first.take());
+        let window = position
+            .next_window(&segment, &groups.engine.wal().logs(), 1, || is_first.take())
+            .unwrap();
         count +=
             window.batches.iter().flatten().map(|run| run.entries.entries().len()).sum::<usize>();
     }
@@ -151,4 +157,31 @@ fn the_entries_of_a_damaged_block_stay_behind_until_they_are_refilled() {
     assert!((2..=2 * GROUP_COUNT).contains(&refill_count), "{refill_count} entries were faulty");
     rewrite(&groups, &segment);
     assert_reopens(fs, groups, &expected);
+}
+
+#[test]
+fn a_shortage_does_not_end_the_scan() {
+    let (fs, groups, segment) = write_segment(7);
+    // A failed read is repeated once, without reading ahead.
+    for later in 0..2 {
+        let when = When::Kind(Call::Read, fs.count(Call::Read) + later);
+        fs.inject(Fault::once(when, Effect::Fail(EMFILE)));
+    }
+    let window = RunScan::Start.next_window(&segment, &groups.engine.wal().logs(), 1, || true);
+    assert!(window.is_err_and(|e| e.is_shortage()));
+}
+
+#[test]
+fn a_window_of_entries_that_compress_well_has_bounded_memory() {
+    let groups = Groups::create_on(Arc::new(SimFs::new(1)), options()).unwrap();
+    let mut log = groups.add(1).unwrap();
+    for _ in 0..20 {
+        log.append_commands(1, [vec![0; 1 << 20]]).unwrap();
+    }
+    let segment = seal(&groups);
+    let mut scan = RunScan::Start;
+    for expected in [16, 4, 0] {
+        let window = scan.next_window(&segment, &groups.engine.wal().logs(), 1, || true).unwrap();
+        assert_eq!(window.plain_len, expected << 20);
+    }
 }

@@ -93,7 +93,7 @@ fn an_entry_that_was_replaced_in_the_same_term_is_never_returned() {
     });
     let wal = groups.engine.wal();
     let segment = wal.sealed_segments().into_iter().find(|segment| segment.id() == id).unwrap();
-    let scanned = ScannedEntries::scan(&segment, &wal.logs(), MEMORY_MAX, |_| true);
+    let scanned = ScannedEntries::scan(&segment, &wal.logs(), MEMORY_MAX, || true);
     // These replacements follow the scan.
     for log in &mut logs[..5] {
         let last = log.next_log_index() - 1;

@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::group::index::rewritten::RewrittenRun;
+use crate::{batch::lone::LoneEntry, group::index::rewritten::RewrittenRun};
 
 const SEGMENT: SegmentIdentity =
     SegmentIdentity { log_id: LogId([7; 16]), id: 1, salt: 2, end: 3, last_seq: 4 };
@@ -9,7 +9,13 @@ const SEGMENT: SegmentIdentity =
 /// Builds group indexes with the given numbers of rows, runs and refills.
 fn group_indexes(groups: &[(u32, [u8; 3], bool)]) -> Vec<(GroupNumber, SegmentIndex)> {
     let index = |&(number, [rows, runs, refills], is_truncated): &(u32, [u8; 3], bool)| {
-        let row = |i: u8| IndexRow { first: i.into(), offset: 9000 + u32::from(i), bytes: 5 };
+        let lone = |i: u8| Some(LoneEntry { position: u32::from(i % 3).try_into().ok()?, crc: 9 });
+        let row = |i: u8| IndexRow {
+            first: i.into(),
+            offset: 9000 + u32::from(i),
+            bytes: 5,
+            lone: lone(i),
+        };
         let run = |i: u8| TermRun { first: i.into(), term: number.into(), tag: 0 };
         let index = SegmentIndex {
             rows: (0..rows).map(row).collect(),
@@ -32,7 +38,7 @@ fn with_one_entry(rewritten_run: RewrittenRun) -> RewrittenRun {
 }
 
 fn bytes_of(groups: &[(GroupNumber, SegmentIndex)]) -> Vec<u8> {
-    v2::encode(&SEGMENT, groups)
+    v3::encode(&SEGMENT, groups)
 }
 
 /// The decoded index of each group, or `None` if its rows are invalid.
@@ -60,7 +66,8 @@ fn the_identity_of_an_encoded_file_can_be_replaced() {
 
 #[test]
 fn the_rows_of_a_single_log_are_verified_again_when_they_are_loaded() {
-    let (_, index) = group_indexes(&[(0, [3, 1, 0], true)]).remove(0);
+    let (_, mut index) = group_indexes(&[(0, [3, 1, 0], true)]).remove(0);
+    index.rows.iter_mut().for_each(|row| row.lone = None);
     let mut bytes = v1::encode(&SEGMENT, &index);
     let rows = IndexFile::decode(&bytes, bytes.len() as u64).unwrap().groups[0].rows;
     // The damage flag may be set between the open and the first use of the rows.
@@ -110,9 +117,11 @@ proptest! {
     #[test]
     fn arbitrary_bytes_with_a_valid_checksum_do_not_panic(
         words in prop::collection::vec(prop_oneof![Just(0), 0..4u32, any::<u32>()], 0..80),
+        version in 2..=3u8,
     ) {
         let mut bytes = bytes_of(&[]);
         bytes.truncate(v2::FIXED_LEN);
+        bytes[VERSION.start] = version;
         LE::write_u32(&mut bytes[12..16], u32::try_from(words.len() / 20).unwrap());
         u32s(&mut bytes, &words);
         let prefix = bytes.len() as u64 + 4;

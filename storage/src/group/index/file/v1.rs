@@ -42,7 +42,7 @@ pub(super) fn decode(identity: SegmentIdentity, content: &[u8], crc: u32) -> Opt
     let rows = take_table(&mut tables, count, ROW_LEN)?;
     let crc_before = crc32fast::hash(fixed);
     let crc_after = extend_crc(crc_before, rows);
-    if extend_crc(crc_after, tables) != crc || !are_ordered(rows, next) {
+    if extend_crc(crc_after, tables) != crc || !are_ordered(decode_rows(rows), next) {
         return None;
     }
     let index = decode_runs_and_refills(&mut tables, runs, refills)?;
@@ -50,8 +50,7 @@ pub(super) fn decode(identity: SegmentIdentity, content: &[u8], crc: u32) -> Opt
     let index = SegmentIndex { next, lowest_truncation, ..index };
     let last = decode_rows(rows).next_back().map_or(0, |row| row.offset.into());
     let at = FIXED_LEN.try_into().ok()?;
-    let count = count.try_into().ok()?;
-    let rows =
-        RowsInfo { at, count, crc_before, crc_after, ..RowsInfo::of(decode_rows(rows), next) };
+    let len = rows.len().try_into().ok()?;
+    let rows = RowsInfo { at, len, crc_before, crc_after, ..RowsInfo::of(decode_rows(rows), next) };
     Some(IndexFile { identity, last, groups: vec![GroupListing { number: 0, index, rows }] })
 }

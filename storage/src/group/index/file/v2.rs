@@ -1,4 +1,5 @@
-//! The byte layout of index files for segments with groups.
+//! Decodes the index files that releases up to 0.1.4 wrote for segments with groups. Version 3 has
+//! the same fixed part, and the same rules for its contents.
 //!
 //! ```text
 //!   identity │ group list │ term runs, refills, rewrites │ CRC │ rows of a group │ …
@@ -10,11 +11,10 @@ use std::ops::Range;
 use byteorder::{ByteOrder, LittleEndian as LE};
 
 use super::{
-    CRC_LEN, GroupListing, IDENTITY, IndexFile, ROW_LEN, RUN_LEN, RowsInfo, SegmentIdentity,
-    SegmentIndex, append_crc, decode_runs_and_refills, encode_rows, encode_runs_and_refills,
-    encode_start, read_u64s, take_table, u32s, u64s,
+    CRC_LEN, GroupListing, IDENTITY, IndexFile, ROW_LEN, RowsInfo, SegmentIdentity, SegmentIndex,
+    decode_runs_and_refills, read_u64s, take_table,
 };
-use crate::{batch::groups::GroupNumber, entry::EntryId, group::index::rewritten::RewrittenRun};
+use crate::{entry::EntryId, group::index::rewritten::RewrittenRun};
 
 pub(super) const VERSION: u32 = 2;
 /// Length of the fixed part that precedes the group list.
@@ -27,7 +27,7 @@ const REWRITTEN_RUN_LEN: usize = 40;
 /// The position of the number of groups in the fixed part.
 const GROUP_COUNT: Range<usize> = 12..16;
 /// The position of the prefix length in the fixed part.
-const PREFIX_LEN: Range<usize> = 72..FIXED_LEN;
+pub(super) const PREFIX_LEN: Range<usize> = 72..FIXED_LEN;
 
 /// The positions of the fields in an element of the group list.
 mod listing_field {
@@ -49,75 +49,48 @@ mod run_field {
     pub(super) const BYTES: Range<usize> = 36..40;
 }
 
-/// Encodes a complete version 2 file. `groups` must be sorted by group number.
-pub(super) fn encode(
-    identity: &SegmentIdentity,
-    groups: &[(GroupNumber, SegmentIndex)],
-) -> Vec<u8> {
-    let count = |len: usize| u32::try_from(len).expect("bounded by the size of a segment");
-    // An allocator may hold a lock while it moves a long vector, and stall the writers with it.
-    let total = |len: fn(&SegmentIndex) -> usize| groups.iter().map(|(_, index)| len(index)).sum();
-    let mut list = Vec::with_capacity(LISTING_LEN * groups.len());
-    let mut tables = Vec::with_capacity(total(|index| {
-        let SegmentIndex { runs, refills, rewritten, .. } = index;
-        RUN_LEN * runs.len() + ROW_LEN * refills.len() + REWRITTEN_RUN_LEN * rewritten.len()
-    }));
-    let mut all_rows = Vec::with_capacity(total(|index| ROW_LEN * index.rows.len()));
-    for (number, index) in groups {
-        let SegmentIndex { rows, runs, next, lowest_truncation, refills, rewritten } = index;
-        let RowsInfo { first, bytes, .. } = RowsInfo::of(rows.iter().copied(), *next);
-        let start = all_rows.len();
-        encode_rows(&mut all_rows, rows);
-        u32s(&mut list, &[*number, lowest_truncation.is_some().into()]);
-        u64s(&mut list, &[first, *next, lowest_truncation.unwrap_or(0), bytes]);
-        u32s(&mut list, &[rows.len(), runs.len(), refills.len(), rewritten.len()].map(count));
-        u32s(&mut list, &[crc32fast::hash(&all_rows[start..])]);
-        encode_runs_and_refills(&mut tables, index);
-        for RewrittenRun { first, next, offset, bytes } in rewritten {
-            u64s(&mut tables, &[first.index, first.term, first.tag, *next]);
-            u32s(&mut tables, &[*offset, *bytes]);
-        }
-    }
-    let last = groups.iter().filter_map(|(_, index)| index.rows.last()).map(|row| row.offset).max();
-    let prefix_len = FIXED_LEN + list.len() + tables.len() + CRC_LEN;
-    let mut out = encode_start(VERSION, count(groups.len()), identity);
-    out.reserve_exact(prefix_len + all_rows.len());
-    u64s(&mut out, &[last.unwrap_or(0).into(), prefix_len as u64]);
-    out.extend(list);
-    out.extend(tables);
-    append_crc(&mut out);
-    out.extend(all_rows);
-    out
-}
-
 /// Returns the prefix length that the fixed part records.
 pub(super) fn prefix_len(start: &[u8]) -> Option<u64> {
     Some(LE::read_u64(start.get(PREFIX_LEN)?)).filter(|&len| len >= (FIXED_LEN + CRC_LEN) as u64)
 }
 
-/// Verifies and decodes `content`, which is the prefix without its checksum `crc`. The rows must
-/// fill the rest of the file's `len` bytes exactly.
-pub(super) fn decode(
+/// Decodes `content`, the verified prefix of a file of `len` bytes without its checksum.
+pub(super) fn decode(identity: SegmentIdentity, content: &[u8], len: u64) -> Option<IndexFile> {
+    let (fixed, mut tables) = content.split_at_checked(FIXED_LEN)?;
+    let list = take_table(&mut tables, LE::read_u32(&fixed[GROUP_COUNT]).into(), LISTING_LEN)?;
+    let mut records = list.as_chunks().0.iter();
+    let next = |at| decode_listing(records.next()?, &mut tables, at);
+    collect_listings(identity, content, len, next).filter(|_| tables.is_empty())
+}
+
+/// Validates the listings that `next` decodes, given the file offset of the group's rows. The rows
+/// must fill the rest of the file exactly.
+pub(super) fn collect_listings(
     identity: SegmentIdentity,
     content: &[u8],
-    crc: u32,
     len: u64,
+    mut next: impl FnMut(u32) -> Option<GroupListing>,
 ) -> Option<IndexFile> {
-    let (fixed, mut tables) = content.split_at_checked(FIXED_LEN)?;
-    if crc32fast::hash(content) != crc {
-        return None;
-    }
-    let list = take_table(&mut tables, LE::read_u32(&fixed[GROUP_COUNT]).into(), LISTING_LEN)?;
+    /// No listing is shorter, in either version.
+    const LISTING_LEN_MIN: usize = 13;
+    let count = LE::read_u32(content.get(GROUP_COUNT)?) as usize;
+    let mut groups = Vec::with_capacity(count.min(content.len() / LISTING_LEN_MIN));
     let mut at = (content.len() + CRC_LEN) as u64;
-    let mut groups = Vec::with_capacity(list.len() / LISTING_LEN);
-    for record in list.as_chunks().0 {
-        let listing = decode_listing(record, &mut tables, at.try_into().ok()?)?;
+    for _ in 0..count {
+        let listing = next(at.try_into().ok()?).filter(is_valid)?;
         at = listing.rows.byte_range().end;
         groups.push(listing);
     }
     let is_ordered = groups.is_sorted_by(|a, b| a.number < b.number);
-    let last = LE::read_u64(&fixed[IDENTITY.end..]);
-    (is_ordered && tables.is_empty() && at == len).then_some(IndexFile { identity, last, groups })
+    let last = LE::read_u64(content.get(IDENTITY.end..PREFIX_LEN.start)?);
+    (is_ordered && at == len).then_some(IndexFile { identity, last, groups })
+}
+
+fn is_valid(GroupListing { index, rows, .. }: &GroupListing) -> bool {
+    rows.first <= rows.next
+        && (rows.len > 0) == (rows.first < rows.next)
+        && index.runs.is_sorted_by(|a, b| a.first < b.first)
+        && index.rewritten.iter().all(|run| run.first.index < run.next)
 }
 
 /// Decodes one element of the group list, and takes the group's term runs, refills and rewritten
@@ -132,13 +105,11 @@ fn decode_listing(record: &[u8; LISTING_LEN], tables: &mut &[u8], at: u32) -> Op
     let rewritten: Vec<_> = rewritten.as_chunks().0.iter().map(decode_rewritten_run).collect();
     let lowest_truncation =
         (LE::read_u32(&record[listing_field::HAS_TRUNCATION]) == 1).then_some(truncation);
-    let is_valid = first <= next
-        && (count > 0) == (first < next)
-        && rewritten.iter().all(|run| run.first.index < run.next);
-    is_valid.then(|| GroupListing {
+    let len = (count as usize).checked_mul(ROW_LEN)?.try_into().ok()?;
+    Some(GroupListing {
         number: LE::read_u32(&record[listing_field::NUMBER]),
         index: SegmentIndex { next, lowest_truncation, rewritten, ..index },
-        rows: RowsInfo { first, next, bytes, at, count, crc_before: 0, crc_after },
+        rows: RowsInfo { first, next, bytes, at, len, is_compact: false, crc_before: 0, crc_after },
     })
 }
 

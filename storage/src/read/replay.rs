@@ -1,0 +1,295 @@
+//! Replays the logs of many groups in one pass over the segments.
+//!
+//! ```text
+//!   file order   a3 b1 a4 b2 b3 │ a5 b4 │ a1 a2 (rewritten)
+//!   result       a1 a2 a3 b1 a4 b2 b3 a5 b4
+//!                ╰─┬─╯
+//!                  ╰ read by index when the scan meets a3
+//! ```
+//!
+//! There is one rule: whatever the [scan](super::runs) has not supplied by the time it meets a later
+//! entry of the group, or by its end, is read by index. That covers rewritten, refilled and damaged
+//! entries, batches that are still in memory, and segments that are not worth a scan. Only those
+//! reads report errors, so a replay needs no rules of its own for them.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    fmt,
+    ops::Range,
+    sync::Arc,
+};
+
+use crate::{
+    batch::{Payloads, groups::GroupNumber, stored::StoredEntry},
+    entry::{Entry, Index},
+    envelope::{Decoder, Mode},
+    error::{Error, Result},
+    fs::prefetch::prefetch_slice,
+    group::{Version, index::extent::LiveExtent},
+    layout::SegmentId,
+    read::{
+        Entries, LogReader,
+        published::PublishedLog,
+        runs::{RunScan, SectionRun, scanned_len},
+    },
+    segment::Segment,
+};
+
+/// A disk reads about this many consecutive bytes in the time of one scattered read. A segment with
+/// fewer wanted entries per byte is not scanned.
+const SCAN_BYTES_PER_ENTRY: u64 = 128 << 10;
+/// The disk is kept this far ahead of a scan, by requests of [`READ_AHEAD_STEP`] bytes.
+const READ_AHEAD_LEN: u64 = 4 << 20;
+const READ_AHEAD_STEP: u64 = 1 << 20;
+
+/// An iterator over the entries of many groups, created by [`Groups::replay`](crate::Groups::replay).
+///
+/// It yields each entry with the key of its group. An error is the last item of its group.
+pub struct Replay {
+    /// In ascending order.
+    numbers: Vec<GroupNumber>,
+    /// In the order of `numbers`.
+    groups: Vec<GroupCursor>,
+    /// The number of leading groups whose remaining entries were queued after the last scan.
+    finished_count: usize,
+    segments: VecDeque<SegmentCursor>,
+    /// The results of the last batch, each with the position of its group.
+    queue: VecDeque<(usize, Queued)>,
+    /// The read by index that precedes the queue.
+    reading: Option<(usize, Entries)>,
+    /// The errors of the groups that cannot be replayed at all.
+    refusals: Vec<(u64, Error)>,
+    decoder: Option<Box<Decoder>>,
+}
+
+struct GroupCursor {
+    key: u64,
+    mode: Mode,
+    /// The entries that have not been queued.
+    remaining: Range<Index>,
+    /// The last extent that was looked up. It normally serves for a whole segment.
+    extent: LiveExtent,
+    has_failed: bool,
+    log: Arc<PublishedLog>,
+    version: Arc<Version>,
+}
+
+struct SegmentCursor {
+    segment: Arc<Segment>,
+    scan: RunScan,
+    /// At most this many entries are still wanted from the segment.
+    wanted_count: u64,
+    read_ahead_end: u64,
+}
+
+enum Queued {
+    Scanned(StoredEntry),
+    ByIndex(Range<Index>),
+}
+
+impl Replay {
+    /// Starts to replay each log from the given index, or else from its first one.
+    pub(crate) fn new(
+        mut starts: Vec<(Arc<PublishedLog>, Option<Index>)>,
+        mut refusals: Vec<(u64, Error)>,
+    ) -> Self {
+        starts.sort_unstable_by_key(|(log, _)| log.number);
+        debug_assert!(starts.is_sorted_by(|a, b| a.0.number < b.0.number), "a log is repeated");
+        let mut segments = BTreeMap::<SegmentId, SegmentCursor>::new();
+        let mut numbers = Vec::with_capacity(starts.len());
+        let mut groups = Vec::with_capacity(starts.len());
+        for (log, start) in starts {
+            let group = GroupCursor::new(log, start);
+            let first = group.version.state.first;
+            if let Some(index) = start.filter(|&index| index < first) {
+                refusals.push((group.key, Error::Trimmed { index, first }));
+                continue;
+            }
+            numbers.push(group.log.number);
+            group.version.index.count_by_segment(group.remaining.clone(), |segment, count| {
+                let cursor = segments.entry(segment.id());
+                let cursor = cursor.or_insert_with(|| SegmentCursor::new(segment));
+                cursor.wanted_count = cursor.wanted_count.saturating_add(count);
+            });
+            groups.push(group);
+        }
+        Self {
+            numbers,
+            groups,
+            finished_count: 0,
+            segments: segments.into_values().filter(SegmentCursor::is_worth_a_scan).collect(),
+            queue: VecDeque::new(),
+            reading: None,
+            refusals,
+            decoder: None,
+        }
+    }
+
+    /// Queues the entries of the next batch, or else the rest of the next group. Returns `None` at
+    /// the end.
+    fn fill_queue(&mut self) -> Option<()> {
+        let Self { numbers, groups, queue, .. } = self;
+        let Some(cursor) = self.segments.front_mut() else {
+            let rest = std::mem::take(&mut groups.get_mut(self.finished_count)?.remaining);
+            if !rest.is_empty() {
+                queue.push_back((self.finished_count, Queued::ByIndex(rest)));
+            }
+            self.finished_count += 1;
+            return Some(());
+        };
+        let end = cursor.scan.next_batch(&cursor.segment, |runs, payloads| {
+            let wanted =
+                runs.iter().filter_map(|run| Some((position_of(numbers, run.number)?, run)));
+            for (at, _) in wanted.clone() {
+                prefetch_slice(&groups[at..=at]);
+            }
+            for (at, run) in wanted {
+                groups[at].take(run, payloads, |queued| queue.push_back((at, queued)));
+            }
+        });
+        let scanned = queue.iter().filter(|(_, queued)| matches!(queued, Queued::Scanned(_)));
+        cursor.wanted_count = cursor.wanted_count.saturating_sub(scanned.count() as u64);
+        match end {
+            Ok(Some(end)) if cursor.wanted_count > 0 => cursor.read_ahead(end),
+            _ => drop(self.segments.pop_front()),
+        }
+        Some(())
+    }
+
+    /// Returns the next entry, and the position of its group.
+    #[inline]
+    fn next_entry(&mut self) -> Option<(usize, Result<Entry>)> {
+        loop {
+            if let Some((at, entries)) = &mut self.reading {
+                match entries.next() {
+                    Some(entry) => return Some((*at, entry)),
+                    None => self.reading = None,
+                }
+            }
+            let Some((at, queued)) = self.queue.pop_front() else {
+                self.fill_queue()?;
+                continue;
+            };
+            let GroupCursor { mode, has_failed, log, version, .. } = &self.groups[at];
+            match queued {
+                _ if *has_failed => {}
+                Queued::Scanned(stored) if *mode == Mode::Plain => {
+                    return Some((at, Ok(stored.entry)));
+                }
+                Queued::Scanned(stored) => {
+                    let new = || Box::new(log.shared.codec.decoder());
+                    let decoder = self.decoder.get_or_insert_with(new);
+                    return Some((at, log.decode(version, stored, decoder)));
+                }
+                Queued::ByIndex(indexes) => {
+                    let reader = LogReader { published: Arc::clone(log) };
+                    let entries = reader.entries_of(Arc::clone(version), indexes, u64::MAX);
+                    self.reading = Some((at, entries));
+                }
+            }
+        }
+    }
+}
+
+impl Iterator for Replay {
+    type Item = (u64, Result<Entry>);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if let Some((key, e)) = self.refusals.pop() {
+            return Some((key, Err(e)));
+        }
+        let (at, entry) = self.next_entry()?;
+        let group = &mut self.groups[at];
+        if entry.is_err() {
+            group.has_failed = true;
+            group.remaining = 0..0;
+        }
+        Some((group.key, entry))
+    }
+}
+
+impl fmt::Debug for Replay {
+    /// Omits the buffers, which hold the application's data.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Replay")
+            .field("groups", &self.groups.len())
+            .field("segments_left", &self.segments.len())
+            .finish_non_exhaustive()
+    }
+}
+
+/// Finds `number` among distinct, ascending `numbers`. Without gaps in them, this takes one step.
+#[inline]
+fn position_of(numbers: &[GroupNumber], number: GroupNumber) -> Option<usize> {
+    let before_max = number.checked_sub(*numbers.first()?)? as usize;
+    let after_max = numbers.last()?.checked_sub(number)? as usize;
+    let last = numbers.len() - 1;
+    let start = last.saturating_sub(after_max);
+    Some(start + numbers[start..=last.min(before_max)].binary_search(&number).ok()?)
+}
+
+impl GroupCursor {
+    fn new(log: Arc<PublishedLog>, start: Option<Index>) -> Self {
+        let version = log.version();
+        Self {
+            key: log.key,
+            mode: log.mode,
+            remaining: start.unwrap_or(version.state.first)..version.state.next,
+            extent: LiveExtent::default(),
+            has_failed: false,
+            log,
+            version,
+        }
+    }
+
+    /// Queues the remaining entries up to the last one that `section` can supply.
+    #[inline]
+    fn take(
+        &mut self,
+        section: &SectionRun<'_>,
+        payloads: &mut Payloads<'_>,
+        mut queue: impl FnMut(Queued),
+    ) {
+        let first = section.indexes.start.max(self.remaining.start);
+        for index in first..section.indexes.end.min(self.remaining.end) {
+            if !self.extent.indexes.contains(&index) {
+                let rest = || LiveExtent { indexes: index..Index::MAX, ..LiveExtent::default() };
+                self.extent = self.log.extent(&self.version, index).unwrap_or_else(|_| rest());
+            }
+            if section.is_in(&self.extent)
+                && let Some(stored) = section.read(index, payloads)
+            {
+                debug_assert_eq!(Some(stored.entry.id), self.version.index.id(index));
+                if self.remaining.start < index {
+                    queue(Queued::ByIndex(self.remaining.start..index));
+                }
+                queue(Queued::Scanned(stored));
+                self.remaining.start = index + 1;
+            }
+        }
+    }
+}
+
+impl SegmentCursor {
+    fn new(segment: &Arc<Segment>) -> Self {
+        let segment = Arc::clone(segment);
+        Self { segment, scan: RunScan::Start, wanted_count: 0, read_ahead_end: 0 }
+    }
+
+    fn is_worth_a_scan(&self) -> bool {
+        self.wanted_count >= scanned_len(&self.segment) / SCAN_BYTES_PER_ENTRY
+    }
+
+    /// Keeps the disk busy while the application handles the entries before `offset`.
+    fn read_ahead(&mut self, offset: u64) {
+        let len = self.segment.sealed().map_or(0, |sealed| sealed.len);
+        while self.read_ahead_end < len.min(offset + READ_AHEAD_LEN) {
+            let step = READ_AHEAD_STEP.min(len - self.read_ahead_end);
+            self.segment.file.read_ahead(self.read_ahead_end, step);
+            self.read_ahead_end += step;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,317 @@
+//! Compares replays, iterators and single reads with a model, and counts their I/O.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use hardlog_effort::{budget, setting};
+
+use super::*;
+use crate::{
+    Batch, Class, GroupBatch, Groups, HardState, Options,
+    fs::{
+        Dir,
+        sim::{Call, EIO, EMFILE, Effect, Fault, Rng, SimFs, When},
+    },
+    layout::segment_name,
+};
+
+const GROUP_COUNT: u64 = 24;
+
+struct Store {
+    fs: SimFs,
+    groups: Groups,
+    rng: Rng,
+    model: BTreeMap<u64, Vec<Entry>>,
+}
+
+fn options(compresses: bool) -> Options {
+    let options = Options::new().segment_size(1 << 20).recent_max(32 << 10).background(false);
+    options.compression(compresses && cfg!(feature = "compression"))
+}
+
+/// Half of a payload is noise, so that a compressed batch is still longer than an index row.
+fn entry(index: Index, len: usize, rng: &mut Rng) -> Entry {
+    let mut payload: Vec<u8> = (0..len / 16).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
+    payload.resize(len, b'x');
+    Entry::new(index, 1, payload)
+}
+
+/// Returns the entries of each group that has any.
+fn collect(replay: impl Iterator<Item = (u64, Result<Entry>)>) -> BTreeMap<u64, Vec<Entry>> {
+    let mut found = BTreeMap::<_, Vec<_>>::new();
+    for (key, entry) in replay {
+        found.entry(key).or_default().push(entry.unwrap());
+    }
+    found
+}
+
+impl Store {
+    fn new(seed: u64, options: Options) -> Self {
+        let fs = SimFs::new(seed);
+        let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
+        drop(groups.add_all(0..GROUP_COUNT).unwrap());
+        Self { fs, groups, rng: Rng::new(seed), model: BTreeMap::new() }
+    }
+
+    /// Returns a reopened store with two sealed segments, each with 20 entries of every group.
+    fn interleaved(compresses: bool) -> Self {
+        let mut store = Self::new(1, options(compresses));
+        for _ in 0..2 {
+            (0..20).for_each(|_| store.write(|_| usize::MAX));
+            store.groups.default_log().unwrap().rotate_now().unwrap();
+        }
+        store.groups.default_log().unwrap().reclaim().unwrap();
+        store.reopen(compresses);
+        store
+    }
+
+    fn reopen(&mut self, compresses: bool) {
+        self.groups.writer().syncer().sync().unwrap();
+        self.fs = self.fs.kill_image();
+        self.groups = Groups::open_on(Arc::new(self.fs.clone()), options(compresses)).unwrap().0;
+    }
+
+    fn reader(&self, key: u64) -> LogReader {
+        self.groups.writer().reader(key).unwrap()
+    }
+
+    fn replay(&self) -> Replay {
+        self.groups.replay((0..GROUP_COUNT).map(|key| (key, None)))
+    }
+
+    /// Writes to all groups at once. A replacement has the id of the entry that it replaces, so only
+    /// its position identifies it.
+    fn write(&mut self, choose: fn(&mut Rng) -> usize) {
+        let mut all = GroupBatch::new();
+        for key in 0..GROUP_COUNT {
+            let mut first = self.reader(key).first_log_index();
+            let mut next = self.reader(key).next_log_index();
+            let batch = all.group(key);
+            let rng = &mut self.rng;
+            let mut lens = vec![400];
+            match choose(rng) {
+                0 => {
+                    next = next.saturating_sub(3).max(first);
+                    batch.trim_tail(next);
+                }
+                1 => _ = batch.append([entry(next, 400, rng)]).trim_tail(next),
+                2 => {
+                    first = (first + 4).min(next + 1);
+                    next = next.max(first);
+                    batch.trim_prefix(first);
+                }
+                3 => {
+                    next = first;
+                    batch.reset(first, None);
+                }
+                4 => _ = batch.save_meta(1, Class::Ordered, "between the payloads"),
+                5..8 => lens = (0..rng.below(4)).map(|_| [0, 30, 9000][rng.below(3)]).collect(),
+                _ => {}
+            }
+            let added: Vec<_> = (next..).zip(lens).map(|(at, len)| entry(at, len, rng)).collect();
+            batch.append(added.clone());
+            batch.save_hard_state(HardState { term: 1, vote: None, commit: 0 });
+            let entries = self.model.entry(key).or_default();
+            entries.retain(|entry| (first..next).contains(&entry.id.index));
+            entries.extend(added);
+        }
+        self.model.retain(|_, entries| !entries.is_empty());
+        self.groups.writer().write(&all).unwrap();
+    }
+
+    fn step(&mut self) {
+        let key = self.rng.next_u64() % GROUP_COUNT;
+        let mut log = self.groups.get(key).unwrap();
+        let wal = self.groups.engine.wal();
+        match self.rng.below(16) {
+            0 | 1 => log.rotate_now().unwrap(),
+            2 => self.groups.carry_now().unwrap(),
+            3 => {
+                if let Some(segment) = wal.sealed_segments().last() {
+                    wal.reclaimer().rewrite_readable(segment.id()).unwrap();
+                }
+            }
+            4 => _ = log.reclaim().unwrap(),
+            5 => {
+                if let Some(entries) = self.model.get(&key) {
+                    let entry = entries[self.rng.below(entries.len())].clone();
+                    log.write(Batch::new().refill(entry)).unwrap();
+                }
+            }
+            6 => {
+                let when = When::Kind(Call::Sync, self.fs.count(Call::Sync));
+                self.fs.inject(Fault::once(when, Effect::Fail(EIO)));
+                log.sync().unwrap();
+                self.fs.clear_faults();
+            }
+            7 => {
+                drop(log);
+                self.groups.remove(key).unwrap();
+                self.groups.add(key).unwrap();
+                self.model.remove(&key);
+            }
+            8 => self.reopen(key.is_multiple_of(2)),
+            _ => {
+                drop(log);
+                self.write(|rng| rng.below(40));
+            }
+        }
+    }
+
+    fn check_reads(&self) {
+        for (&key, entries) in &self.model {
+            let log = self.reader(key);
+            let read = log.entries(log.first_log_index()..Index::MAX, u64::MAX);
+            assert!(read.map(Result::unwrap).eq(entries.iter().cloned()), "group {key}");
+        }
+    }
+
+    fn count(&self, call: Call, work: impl FnOnce()) -> u64 {
+        let before = self.fs.count(call);
+        work();
+        self.fs.count(call) - before
+    }
+
+    /// Returns the file and the offset of the noise in a payload.
+    fn find(&self, payload: &Bytes) -> (String, u64) {
+        let segments = self.groups.engine.wal().sealed_segments();
+        let found = segments.iter().map(|it| segment_name(it.id())).find_map(|name| {
+            let bytes = self.fs.read_file(Dir::Root, &name)?;
+            Some((name, bytes.windows(16).position(|it| *it == payload[16..32])? as u64))
+        });
+        found.unwrap()
+    }
+}
+
+#[test]
+fn replays_and_reads_match_the_model_after_every_kind_of_operation() {
+    for seed in 0..setting("HARDLOG_REPLAY_SEEDS", budget(3, 40)) {
+        let mut store = Store::new(seed, options(seed % 2 == 0));
+        for step in 0..60 {
+            let before = store.model.clone();
+            let mut earlier = store.replay();
+            let start: Vec<_> = earlier.by_ref().take(store.rng.below(3)).collect();
+            store.step();
+            assert!(collect(start.into_iter().chain(earlier)) == before, "{seed}, step {step}");
+
+            let mut tails = store.model.clone();
+            for entries in tails.values_mut() {
+                entries.drain(..store.rng.below(entries.len()));
+            }
+            tails.retain(|_, _| store.rng.below(4) > 0);
+            let starts = tails.iter().map(|(&key, entries)| (key, entries[0].id.index));
+            assert!(collect(store.groups.replay(starts)) == tails, "{seed}, step {step}");
+            for (&key, entries) in &tails {
+                assert_eq!(store.reader(key).at(entries[0].id.index).unwrap(), entries[0]);
+            }
+            store.check_reads();
+        }
+    }
+}
+
+#[test]
+fn a_replay_matches_the_reads_of_its_versions_while_a_writer_runs() {
+    let options = options(true).segment_size(128 << 10).background(true);
+    let mut store = Store::new(7, options);
+    let logs: Vec<_> = (0..GROUP_COUNT).map(|key| (store.reader(key).published, None)).collect();
+    let is_done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                let replay = Replay::new(logs.clone(), Vec::new());
+                let read = |group: &GroupCursor| {
+                    let reader = LogReader { published: Arc::clone(&group.log) };
+                    let all = reader.entries_of(group.version.clone(), group.remaining.clone(), !0);
+                    std::iter::repeat(group.key).zip(all.with_all_headers())
+                };
+                assert!(collect(replay.groups.iter().flat_map(read)) == collect(replay));
+            }
+        });
+        let writer =
+            scope.spawn(|| (0..budget(150, 1000)).for_each(|_| store.write(|rng| rng.below(30))));
+        let written = writer.join();
+        is_done.store(true, Ordering::Relaxed);
+        written.unwrap();
+    });
+}
+
+#[test]
+fn a_replay_reads_in_large_steps_and_opens_no_index_file() {
+    for compresses in [false, true] {
+        let store = Store::interleaved(compresses);
+        let replay = || assert!(collect(store.replay()) == store.model);
+        assert_eq!(store.count(Call::Open, replay), 0);
+        assert_eq!(store.count(Call::Read, replay), 2);
+    }
+}
+
+#[test]
+fn a_lone_entry_takes_one_read_and_its_block_table_another() {
+    for compresses in [false, cfg!(feature = "compression")] {
+        let store = Store::interleaved(compresses);
+        assert_eq!(store.count(Call::Open, || store.check_reads()), 2);
+        let each = 1 + u64::from(compresses);
+        assert_eq!(store.count(Call::Read, || store.check_reads()), each * 40 * GROUP_COUNT);
+        assert_eq!(store.count(Call::Read, || _ = store.reader(9).at(30).unwrap()), each);
+    }
+}
+
+#[test]
+fn a_faulty_entry_ends_only_its_group() {
+    for compresses in [false, true] {
+        let store = Store::interleaved(compresses);
+        let (name, at) = store.find(&store.model[&22][9].payload);
+        store.fs.flip_bit(Dir::Root, &name, at, 0);
+        let (entries, errors): (Vec<_>, Vec<_>) = store.replay().partition(|(_, it)| it.is_ok());
+        let mut expected = store.model.clone();
+        // The last four groups share a block.
+        assert!((1..=4).contains(&errors.len()), "{errors:?}");
+        for (key, error) in errors {
+            assert!(matches!(error, Err(Error::Faulty { id }) if id.index == 10), "{error:?}");
+            expected.get_mut(&key).unwrap().truncate(9);
+            store.groups.get(key).unwrap().refill(&store.model[&key][9]).unwrap();
+        }
+        assert!(collect(entries.into_iter()) == expected);
+        assert!(collect(store.replay()) == store.model);
+    }
+}
+
+#[test]
+fn a_failed_read_of_the_scan_loses_nothing() {
+    let store = Store::interleaved(false);
+    for errno in [EIO, EMFILE] {
+        for later in 0..2 {
+            let when = When::Kind(Call::Read, store.fs.count(Call::Read) + later);
+            store.fs.inject(Fault::once(when, Effect::Fail(errno)));
+        }
+        assert!(collect(store.replay()) == store.model);
+    }
+}
+
+#[test]
+fn a_bad_start_is_an_error_of_its_group() {
+    let store = Store::interleaved(false);
+    store.groups.get(1).unwrap().trim_prefix(5).unwrap();
+    let starts = [(99, 1), (1, 4), (2, Index::MAX), (3, 40), (3, 39), (99, 2)];
+    let found: Vec<_> = store.groups.replay(starts).collect();
+    let is_expected = matches!(
+        found[..],
+        [
+            (1, Err(Error::Trimmed { index: 4, first: 5 })),
+            (99, Err(Error::Group { .. })),
+            (3, Ok(_)),
+            (3, Ok(_))
+        ]
+    );
+    assert!(is_expected, "{found:?}");
+}
+
+#[test]
+fn every_number_of_every_small_set_is_found() {
+    for set in 0..256 {
+        let numbers: Vec<_> = (0..8).filter(|bit| set >> bit & 1 == 1).collect();
+        for number in 0..9 {
+            assert_eq!(position_of(&numbers, number), numbers.binary_search(&number).ok());
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! Reads the runs of entries in a segment in the order of the file, for replays and rewrites.
+//!
+//! A scan only speeds up reads. It omits the entries that need more than their batch: those that are
+//! faulty or refilled, or follow an invalid header. The caller reads those in the usual way.
+//!
+//! INVARIANT: an entry is taken only from the section in which a read would find it, and only if its
+//! payload matches its CRC.
+
+use std::{fmt, ops::Range};
+
+use bytes::Bytes;
+
+use crate::{
+    batch::{EntryRun, GroupRun, Payloads, crc, groups::GroupNumber, stored::StoredEntry},
+    entry::{Entry, Index},
+    error::{Error, Result},
+    group::{Version, index::extent::LiveExtent},
+    layout::SegmentId,
+    read::published::PublishedLog,
+    segment::{
+        Segment,
+        scan::{FoundBatch, ScanStep, SuspendedScan},
+    },
+};
+
+/// A position in one segment. It keeps no file open.
+#[derive(Default)]
+pub(crate) enum RunScan {
+    #[default]
+    Start,
+    At(SuspendedScan),
+    End,
+}
+
+impl RunScan {
+    /// Passes the runs and the payloads of the next batch to `visit`. Returns the end of that batch,
+    /// or `None` once there is no further batch with a readable, valid header.
+    ///
+    /// # Errors
+    /// `Io` for a shortage. The position is then unchanged.
+    pub(super) fn next_batch(
+        &mut self,
+        segment: &Segment,
+        visit: impl FnOnce(&[SectionRun<'_>], &mut Payloads<'_>),
+    ) -> Result<Option<u64>> {
+        if matches!(self, Self::Start) {
+            *self = Self::At(SuspendedScan::at_start(&segment.header));
+        }
+        let Self::At(position) = self else { return Ok(None) };
+        let context = segment.read_context(scanned_len(segment)).without_bodies();
+        let end = position.resume(&*segment.file, context, |scan| {
+            let (ScanStep::Batch(at), bytes) = scan.next()? else { return Ok(None) };
+            let Some(runs) = runs_of(segment, &at, bytes) else { return Ok(None) };
+            visit(&runs, &mut Payloads::of(bytes));
+            Ok(Some(at.end()))
+        });
+        match end.map_err(|e| Error::io("read", &segment.path, e)) {
+            Ok(Some(end)) => Ok(Some(end)),
+            Err(e) if e.is_shortage() => Err(e),
+            Ok(None) | Err(_) => {
+                *self = Self::End;
+                Ok(None)
+            }
+        }
+    }
+}
+
+impl fmt::Debug for RunScan {
+    /// Omits the buffer, which holds the application's data.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Start => f.write_str("Start"),
+            Self::At(position) => write!(f, "At({})", position.offset),
+            Self::End => f.write_str("End"),
+        }
+    }
+}
+
+/// The most bytes that a scan of `segment` reads.
+pub(super) fn scanned_len(segment: &Segment) -> u64 {
+    segment.sealed().map_or_else(|| segment.preallocated_len(), |sealed| sealed.len)
+}
+
+/// An Entries or Rewrite section, and the position of its batch.
+pub(super) struct SectionRun<'a> {
+    pub(super) number: GroupNumber,
+    pub(super) run: EntryRun<'a>,
+    pub(super) is_rewritten: bool,
+    /// The entries that no later section of the batch replaces.
+    pub(super) indexes: Range<Index>,
+    segment: SegmentId,
+    pub(super) offset: u64,
+    seq: u64,
+}
+
+/// Returns the runs of a batch, or `None` if it is malformed.
+fn runs_of<'a>(segment: &Segment, at: &FoundBatch, bytes: &'a [u8]) -> Option<Vec<SectionRun<'a>>> {
+    let mut runs = Vec::new();
+    let mut sections = segment.header.format.sections(&at.header, bytes);
+    while !at.state
+        && let Some(GroupRun { number, run, is_rewritten }) = sections.next_run().ok()?
+    {
+        runs.push(SectionRun {
+            number,
+            run: Some(run).filter(|run| run.mode == segment.header.mode())?,
+            is_rewritten,
+            indexes: run.first.index..run.last() + 1,
+            segment: segment.id(),
+            offset: at.offset,
+            seq: at.header.seq,
+        });
+    }
+    for own in runs.chunk_by_mut(|a, b| a.number == b.number) {
+        let mut lowest = Index::MAX;
+        for SectionRun { indexes, .. } in own.iter_mut().rev() {
+            indexes.end = indexes.end.min(lowest);
+            lowest = lowest.min(indexes.start);
+        }
+    }
+    Some(runs)
+}
+
+impl SectionRun<'_> {
+    /// Whether this section has the live copies of those of its entries that are in `extent`.
+    #[inline]
+    pub(super) fn is_in(&self, extent: &LiveExtent) -> bool {
+        (self.segment, self.is_rewritten) == (extent.segment, extent.is_rewritten)
+            && extent.offsets.contains(&self.offset)
+            && self.seq <= extent.seq_max
+    }
+
+    /// Returns the plain range of the payload of `index`, which must be in this section.
+    pub(super) fn payload_range(&self, index: Index) -> Range<usize> {
+        self.run.payload(self.position(index)).0
+    }
+
+    /// Returns a copy of the entry `index`, which must be in this section, unless it is damaged.
+    #[inline]
+    pub(super) fn read(&self, index: Index, payloads: &mut Payloads<'_>) -> Option<StoredEntry> {
+        let position = self.position(index);
+        let (range, stored_crc) = self.run.payload(position);
+        let payload = payloads.get(range).filter(|payload| crc::hash(payload) == stored_crc)?;
+        let entry = Entry { id: self.run.id(index), payload: Bytes::copy_from_slice(payload) };
+        Some(StoredEntry { entry, checksum: self.run.checksum(position) })
+    }
+
+    fn position(&self, index: Index) -> u32 {
+        u32::try_from(index - self.run.first.index).expect("the index is in the run")
+    }
+}
+
+impl PublishedLog {
+    /// Returns the extent that starts with the live entry `index`. If no scan may supply that entry,
+    /// the extent has no batches.
+    ///
+    /// # Errors
+    /// `Io` or `Corrupt` if index rows are needed and cannot be loaded.
+    pub(super) fn extent(&self, version: &Version, index: Index) -> Result<LiveExtent> {
+        let end = version.index.next_refill(index).min(self.faulty.next_from(index));
+        let found = version.index.extent(index..version.state.next, version.seq)?;
+        Ok(match found.filter(|_| index < end && self.corruption.is_none()) {
+            Some(all) => LiveExtent { indexes: index..all.indexes.end.min(end), ..all },
+            None => LiveExtent { indexes: index..index + 1, ..LiveExtent::default() },
+        })
+    }
+}
