@@ -21,9 +21,9 @@ use std::{
 
 use crc32fast::Hasher;
 use hardlog::{
-    Class, Error, MasterKey, Options, SnapshotStore,
+    Class, EntryId, Error, MasterKey, Options, SnapshotStore,
     fs::{Fs, LockState, disk::DiskFs},
-    inspect::{Code, LiveEntries, LiveEntry, LiveItem, Outcome, Severity, Summary, VerifyReport},
+    inspect::{Code, LiveEntries, LogItem, Outcome, Severity, Summary, VerifyReport},
 };
 use serde_json::{Value, json};
 
@@ -33,7 +33,7 @@ use crate::{
     groups, json, keys, next, number,
     out::{Out, note},
     snapshot::store,
-    source::pin_briefly,
+    source::{Visitor, in_order, pin_briefly, read_log},
     staging::StagedFile,
 };
 
@@ -83,10 +83,11 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
         Some(file) => Box::new(file),
         None => Box::new(out.writer()),
     };
-    let mut exporter = Exporter { fs: &fs, options, lines: LineWriter::new(to), is_damaged: false };
+    let mut exporter =
+        Exporter { fs: &fs, report, options, lines: LineWriter::new(to), is_damaged: false };
     let written = match args.all_groups {
         true => exporter.all_groups(&window),
-        false => exporter.log(&window, args.selector),
+        false => exporter.one_log(&window, args.selector),
     };
     let is_damaged = exporter.is_damaged;
     drop(exporter);
@@ -151,6 +152,7 @@ fn has_lost_data(report: &VerifyReport, key: Option<u64>) -> bool {
 /// Writes the logs of one directory.
 struct Exporter<'a> {
     fs: &'a DiskFs,
+    report: &'a VerifyReport,
     options: Options,
     lines: LineWriter<'a>,
     /// Whether a log has lost data, or an entry or a snapshot could not be read.
@@ -159,49 +161,63 @@ struct Exporter<'a> {
 
 impl Exporter<'_> {
     fn all_groups(&mut self, default_log: &LiveEntries) -> Result<(), Failure> {
-        let keys: Vec<u64> = default_log.report().added().filter_map(|group| group.key).collect();
-        let first = json!({ "schema": GROUPS_SCHEMA, "row": "groups", "count": keys.len() });
-        self.lines.object(&first)?;
-        self.log(default_log, GroupSelector::default())?;
-        for key in keys {
-            let window = LiveEntries::with_keys(self.fs, Some(key), self.options.master_keys())?;
-            check_whole(self.fs, window.report())?;
-            check_header(&window.report().summary, self.fs.root())?;
-            self.lines.object(&json!({ "row": "group", "key": key }))?;
-            self.log(&window, GroupSelector { key: Some(key) })?;
+        let groups: Vec<_> = self.report.groups.iter().collect();
+        let count = self.report.added().count();
+        self.lines.object(&json!({ "schema": GROUPS_SCHEMA, "row": "groups", "count": count }))?;
+        if count == 0 {
+            return self.one_log(default_log, GroupSelector::default());
+        }
+        let all = default_log.all_logs(self.fs)?;
+        let mut logs = in_order(&all, &groups);
+        let snapshots = store(self.fs.root(), GroupSelector::default(), self.report, &self.options);
+        for group in groups {
+            if let Some(key) = group.key {
+                check_header(&group.log, self.fs.root())?;
+                self.lines.object(&json!({ "row": "group", "key": key }))?;
+            }
+            let snapshots = snapshots.as_ref().map(|store| store.of_group(group.number));
+            self.log(&group.log, snapshots, |each| logs.next_log(each))?;
         }
         Ok(())
     }
 
-    fn log(&mut self, window: &LiveEntries, selector: GroupSelector) -> Result<(), Failure> {
-        let Self { fs, options, lines, is_damaged } = self;
-        let report = window.report();
-        *is_damaged |= has_lost_data(report, selector.key);
-        lines.object(&header(&report.summary))?;
-        let store = store(fs.root(), selector, report, options);
-        *is_damaged |= !snapshot(store, &report.summary, lines)?;
+    fn one_log(&mut self, window: &LiveEntries, selector: GroupSelector) -> Result<(), Failure> {
+        let Self { fs, report, .. } = *self;
+        self.is_damaged = has_lost_data(report, selector.key);
+        if self.is_damaged {
+            report.check_unchanged(fs)?;
+        }
+        let snapshots = store(fs.root(), selector, report, &self.options);
+        self.log(&report.summary, snapshots, |each| read_log(fs, window, each))
+    }
+
+    fn log(
+        &mut self,
+        summary: &Summary,
+        snapshots: Option<SnapshotStore>,
+        read: impl FnOnce(Visitor<'_>) -> Result<(), Error>,
+    ) -> Result<(), Failure> {
+        let Self { fs, report, lines, is_damaged, .. } = self;
+        lines.object(&header(summary))?;
+        let mut is_complete = snapshot(snapshots, summary, lines)?;
         let mut entries = 0;
         let mut written = Ok(());
-        let read = window.entries(*fs, 0..=u64::MAX, &mut |row| {
-            written = match row {
-                LiveItem::Entry(entry) if entry.sound => {
+        let read = read(&mut |item| {
+            written = match item {
+                LogItem::Entry(id, payload) => {
                     entries += 1;
-                    lines.entry(&entry)
+                    lines.entry(id, payload)
                 }
-                LiveItem::Entry(LiveEntry { id, .. }) => {
-                    *is_damaged = true;
-                    lines.object(&missing(id.index, id.index))
-                }
-                LiveItem::Missing((first, last), _) => {
-                    *is_damaged = true;
+                LogItem::Missing(first, last) => {
+                    is_complete = false;
                     lines.object(&missing(first, last))
                 }
-                _ => Ok(()),
             };
             if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
+        *is_damaged |= !is_complete;
         written?;
-        if *is_damaged || read.is_err() {
+        if !is_complete || read.is_err() {
             report.check_unchanged(*fs)?;
         }
         read?;
@@ -299,10 +315,9 @@ impl<'a> LineWriter<'a> {
         self.flush_if_full(BUFFER)
     }
 
-    fn entry(&mut self, entry: &LiveEntry<'_>) -> io::Result<()> {
+    fn entry(&mut self, id: EntryId, payload: &[u8]) -> io::Result<()> {
         self.line.extend_from_slice(b"{\"base64\":\"");
-        number::base64_into(&mut self.line, entry.payload);
-        let id = entry.id;
+        number::base64_into(&mut self.line, payload);
         let (index, tag, term) = (id.index, id.tag, id.term);
         writeln!(
             self.line,

@@ -5,6 +5,7 @@
 
 use std::{
     fs,
+    ops::ControlFlow,
     path::{Path, PathBuf},
     thread,
     time::Duration,
@@ -12,7 +13,9 @@ use std::{
 
 use hardlog::{
     fs::{Fs, disk::DiskFs},
-    inspect::SingleSegmentFs,
+    inspect::{
+        AllLogs, GroupSummary, LiveEntries, LiveItem, LogItem, OrderedLogs, SingleSegmentFs,
+    },
 };
 
 use crate::exit::Failure;
@@ -72,3 +75,24 @@ pub(crate) fn title(dir: &Path) -> String {
     let name = dir.file_name().map(|name| name.to_string_lossy().into_owned());
     name.unwrap_or_else(|| dir.display().to_string())
 }
+
+/// Prepares to read `groups` in turn, with a scratch file in the system's temporary directory. The
+/// file has no name, so not even SIGKILL leaves entries there.
+pub(crate) fn in_order<'a>(all: &'a AllLogs<'_>, groups: &[&GroupSummary]) -> OrderedLogs<'a> {
+    let dir = tempfile::tempdir().ok();
+    let scratch = dir.as_ref().map(|dir| DiskFs::new(dir.path()));
+    all.in_order(groups, scratch.as_ref().map(|fs| fs as &dyn Fs))
+}
+
+/// Reads one log, with the items of [`OrderedLogs::next_log`].
+pub(crate) fn read_log(fs: &dyn Fs, view: &LiveEntries, each: Visitor<'_>) -> hardlog::Result<()> {
+    view.entries(fs, 0..=u64::MAX, &mut |item| match item {
+        LiveItem::Entry(entry) if entry.sound => each(LogItem::Entry(entry.id, entry.payload)),
+        LiveItem::Entry(entry) => each(LogItem::Missing(entry.id.index, entry.id.index)),
+        LiveItem::Missing((first, last), _) => each(LogItem::Missing(first, last)),
+        _ => ControlFlow::Continue(()),
+    })
+}
+
+/// Receives the entries of a log, and returns whether to continue.
+pub(crate) type Visitor<'a> = &'a mut dyn FnMut(LogItem<'_>) -> ControlFlow<()>;

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, io, ops::ControlFlow, path::PathBuf};
 use hardlog::{
     DataLoss, Error, MasterKey,
     fs::Fs,
-    inspect::{Condition, GroupSummary, LiveEntries, LiveItem, Outcome},
+    inspect::{Condition, GroupSummary, LiveEntries, LogItem, Outcome},
 };
 use hardlog_adapter_core::key_values::{Header, OWNER_SLOT, Record, digest, join_head};
 use serde_json::{Value as Json, json};
@@ -19,7 +19,7 @@ use crate::{
     exit::{self, CLEAN, CommandResult, DAMAGED, Failure},
     next, number,
     out::Out,
-    source::{Source, pin_briefly},
+    source::{Source, in_order, pin_briefly, read_log},
 };
 
 /// Arguments of `values`.
@@ -67,8 +67,29 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
         return Err(Failure::Usage(format!("{dir} has no region {id}; omit --region to list all")));
     }
     let mut listing = Listing::default();
+    let by_key: BTreeMap<_, _> = view.report().added().map(|group| (group.key, group)).collect();
+    let companion_of = |group| by_key.get(&Some(companion_key(group)?)).copied();
+    let companions: Vec<_> = regions.iter().filter_map(|&(_, group)| companion_of(group)).collect();
+    // The companions are read together. If that fails, as it may on a running node, `read` tries
+    // again for each affected region, and reports the error.
+    let all = if companions.len() > 1 { view.all_logs(source.fs()).ok() } else { None };
+    let mut logs = all.as_ref().map(|all| in_order(all, &companions));
     for (id, group) in regions {
-        match read(source.fs(), group, keys)? {
+        let mut values = None;
+        if let Some(logs) = &mut logs
+            && companion_of(group).is_some()
+        {
+            let mut map = Map::new();
+            if logs.next_log(&mut |item| replay(&mut map, item)).is_ok() {
+                values = combine(&head_of(group), Some(map));
+            }
+        }
+        if is_damaged(group) {
+            values = None;
+        } else if values.is_none() {
+            values = read(source.fs(), group, keys)?;
+        }
+        match values {
             Some(map) => listing.add(id, &map, args, out)?,
             None => listing.damaged.push(id),
         }
@@ -95,23 +116,30 @@ fn is_damaged(group: &GroupSummary) -> bool {
     group.condition == Condition::Corrupt || group.log.data_loss() > Some(DataLoss::UnprovenTail)
 }
 
+fn companion_key(group: &GroupSummary) -> Option<u64> {
+    let (header, _) = Header::decode(&head_of(group))?;
+    Some(header.companion?.key)
+}
+
 /// Returns a region's key-values, or `None` if damage hides any of them.
 fn read(fs: &dyn Fs, group: &GroupSummary, keys: &[MasterKey]) -> Result<Option<Map>, Error> {
-    let mut head = head_of(group);
+    let Some(key) = companion_key(group) else { return Ok(combine(&head_of(group), None)) };
+    let view = match LiveEntries::with_keys(fs, Some(key), keys) {
+        Err(Error::Group { .. }) => return Ok(None),
+        view => view?,
+    };
     let mut map = Map::new();
-    let mut has_companion = false;
-    if let Some(link) = Header::decode(&head).and_then(|(header, _)| header.companion) {
-        let view = match LiveEntries::with_keys(fs, Some(link.key), keys) {
-            Err(Error::Group { .. }) => return Ok(None),
-            view => view?,
-        };
-        // On a running node, only the head of the same moment matches the companion.
-        let same = view.report().added().find(|other| other.key == group.key);
-        head = same.map(head_of).unwrap_or_default();
-        replay(fs, &view, &mut map)?;
-        has_companion = true;
-    }
-    let Some((header, records)) = Header::decode(&head) else { return Ok(None) };
+    read_log(fs, &view, &mut |item| replay(&mut map, item))?;
+    // On a running node, only the head of the same moment matches the companion.
+    let same = view.report().added().find(|other| other.key == group.key);
+    Ok(combine(&same.map(head_of).unwrap_or_default(), Some(map)))
+}
+
+/// Adds the records of a head to its companion's values, or returns `None` if the two do not match.
+fn combine(head: &[u8], companion: Option<Map>) -> Option<Map> {
+    let (header, records) = Header::decode(head)?;
+    let has_companion = companion.is_some();
+    let mut map = companion.unwrap_or_default();
     for record in records.clone() {
         map.remove(record.key);
     }
@@ -119,25 +147,18 @@ fn read(fs: &dyn Fs, group: &GroupSummary, keys: &[MasterKey]) -> Result<Option<
         Some(link) => has_companion && link.digest == digest_of(&map),
         None => !has_companion,
     };
-    if !is_current || is_damaged(group) {
-        return Ok(None);
-    }
     records.for_each(|record| apply(&mut map, record));
-    Ok(Some(map))
+    is_current.then_some(map)
 }
 
-/// Applies the readable entries of a companion.
-fn replay(fs: &dyn Fs, view: &LiveEntries, map: &mut Map) -> Result<(), Error> {
-    view.entries(fs, 0..=u64::MAX, &mut |item| {
-        if let LiveItem::Entry(entry) = item
-            && entry.sound
-            && let Some(record) = Record::decode(entry.payload)
-        {
-            apply(map, record);
-        }
-        ControlFlow::Continue(())
-    })?;
-    Ok(())
+/// Applies an entry of a companion, if it is readable.
+fn replay(map: &mut Map, item: LogItem<'_>) -> ControlFlow<()> {
+    if let LogItem::Entry(_, payload) = item
+        && let Some(record) = Record::decode(payload)
+    {
+        apply(map, record);
+    }
+    ControlFlow::Continue(())
 }
 
 fn digest_of(map: &Map) -> u64 {

@@ -27,7 +27,7 @@ use crate::{
     fs::overlay::RootFiles,
     hard_state::data_loss::DataLoss,
     layout::SegmentId,
-    segment::{appends::AppendCache, header::BATCHES_OFFSET, walk::Gap},
+    segment::{header::BATCHES_OFFSET, walk::Gap},
 };
 
 /// The assessed log of one group.
@@ -75,7 +75,6 @@ pub(crate) struct AssessedLog {
 pub(crate) struct PreservedFiles {
     pub(crate) files: RootFiles,
     pub(crate) sealed_lens: BTreeMap<SegmentId, u64>,
-    pub(crate) appends: AppendCache,
 }
 
 /// A place at which batches are lost.

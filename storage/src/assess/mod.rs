@@ -24,6 +24,7 @@ pub(crate) mod contents;
 pub(crate) mod defect;
 mod discover;
 pub(crate) mod effect;
+pub(crate) mod entries;
 pub(crate) mod finding;
 pub(crate) mod group;
 pub(crate) mod headers;
@@ -61,7 +62,6 @@ use crate::{
     fs::Fs,
     layout::SegmentId,
     segment::{
-        appends::AppendCache,
         header::{Predecessor, SegmentHeader},
         walk::WalkEnd,
     },
@@ -132,8 +132,6 @@ pub(crate) struct Assessment {
     /// The other groups that cannot be opened, each with its first cause.
     pub(crate) newly_corrupt: CorruptGroups,
     pub(crate) troubles: Troubles,
-    /// Filled by those who read the entries.
-    pub(crate) appends: AppendCache,
 }
 
 /// A segment of the chain.

@@ -62,7 +62,7 @@ pub use crate::assess::{
 };
 pub use crate::directory::{Inventory, list_files};
 
-// The parts of wal-tool's `diff`, `dump`, `hex` and `stats` that need the engine's internals.
+// The parts of wal-tool's `diff`, `dump`, `export`, `hex` and `stats` that need engine internals.
 #[doc(hidden)]
 pub use self::{
     diff::{
@@ -72,6 +72,7 @@ pub use self::{
     dump::{BatchKind, BatchRow, ChangeRow, DumpOptions, DumpRow, EntryRow, dump, follow},
     envelopes::check_keys,
     hex::{Field, FieldValidity, hex},
+    live_entries::all_logs::{AllLogs, LogItem, OrderedLogs},
     single_file::SingleSegmentFs,
     stats::{Count, Stats, stats, stats_of_group},
 };

@@ -13,6 +13,10 @@ use std::{
 };
 
 use crate::{
+    assess::entries::{
+        Wanted,
+        sorter::{Scratch, Sorter},
+    },
     batch::{Op, state::LogState, stored::StoredEntry},
     directory::{self, Inventory, list_files},
     entry::{Entry, Index},
@@ -29,7 +33,6 @@ use crate::{
         build::SegmentWriter,
         check::Check,
         copy::copy_groups,
-        cursor,
         opened::open_once,
         plan::{LogPlan, PlanMode, RepairWork, SegmentSpec, findings_by_file},
         salvage::LogSource,
@@ -301,6 +304,7 @@ impl Rebuild<'_> {
             if !spec.copied.is_empty() {
                 copy_groups(self.from, local, &spec.copied, &mut writer)?;
             }
+            let mut sorter = self.sorter(&spec);
             for log in &mut spec.logs {
                 if let Some(from) = log.truncation() {
                     writer.write(log.new_number, Op::TruncateFrom(from))?;
@@ -312,7 +316,7 @@ impl Rebuild<'_> {
                         writer.write(log.new_number, Op::HardState(hard_state))?;
                     }
                 }
-                self.write_entries(&mut writer, log, size)?;
+                self.write_entries(&mut writer, log, size, sorter.as_mut())?;
             }
             names.push(segment_name(spec.header.id));
             spec.header.predecessor = Some(writer.finish()?);
@@ -324,7 +328,28 @@ impl Rebuild<'_> {
 
     fn in_replica(&self, log: &LogPlan) -> Option<LogSource<'_>> {
         let store = self.work.replica.as_ref()?;
-        Some(LogSource { fs: self.replica?, store, log: store.logs.get(&log.replica_number?)? })
+        Some(LogSource::new(self.replica?, store, store.logs.get(&log.replica_number?)?))
+    }
+
+    /// Returns the entries of each source of `log`.
+    fn wanted(&self, log: &LogPlan) -> Vec<Wanted<'_>> {
+        let store = &self.work.local;
+        let ours = LogSource::new(self.from, store, &store.logs[&log.number]);
+        let mut wanted = Vec::new();
+        for source in &log.sources {
+            let from = self.in_replica(log).filter(|_| source.theirs).unwrap_or(ours);
+            wanted.push(from.entries(source.first..=source.last));
+        }
+        wanted
+    }
+
+    /// Returns a reader of all sources, unless reading them in turn already makes a single pass.
+    fn sorter(&self, spec: &SegmentSpec) -> Option<Sorter<'_>> {
+        let wanted: Vec<_> = spec.logs.iter().flat_map(|log| self.wanted(log)).collect();
+        if !spec.header.confines_damage() || wanted.len() < 2 {
+            return None;
+        }
+        Some(Sorter::new(wanted, Scratch::create(&**self.to, Dir::Tmp, self.plan.bytes)))
     }
 
     /// Copies the contents of a lost snapshot from the replica into a new file, and makes the new
@@ -353,14 +378,22 @@ impl Rebuild<'_> {
         writer: &mut SegmentWriter,
         log: &mut LogPlan,
         size: u64,
+        mut sorter: Option<&mut Sorter<'_>>,
     ) -> Result<()> {
         let store = &self.work.local;
-        let ours = LogSource { fs: self.from, store, log: &store.logs[&log.number] };
-        let theirs = self.in_replica(log);
+        let log_id = store.log_id.of_group(log.number);
+        let wanted = self.wanted(log);
         let state = &mut log.state;
         state.next = log.write_from;
-        for source in &log.sources {
-            let mut append = |stored: StoredEntry| {
+        for (source, entries) in log.sources.iter().zip(wanted) {
+            let mut decoder = entries.source.store.codec.decoder();
+            let mut append = |mut stored: StoredEntry| {
+                if source.theirs {
+                    // The replica may have another mode, and has another key.
+                    let entry = entries.source.decode(&mut decoder, stored)?;
+                    let Stored { envelope, checksum } = store.codec.encode_entry(log_id, &entry)?;
+                    stored = StoredEntry { entry: Entry { payload: envelope, ..entry }, checksum };
+                }
                 let id = stored.entry.id;
                 state.next = id.index + 1;
                 state.last = Some(id);
@@ -368,15 +401,9 @@ impl Rebuild<'_> {
                 let is_full = writer.len() > size;
                 Ok(if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
             };
-            let indexes = source.first..=source.last;
-            let replica = if source.theirs { theirs } else { None };
-            match replica {
-                None => cursor::read_stored(ours, indexes, &mut append)?,
-                Some(theirs) => cursor::read(theirs, indexes, &mut |entry| {
-                    let Stored { envelope, checksum } =
-                        store.codec.encode_entry(ours.log_id(), &entry)?;
-                    append(StoredEntry { entry: Entry { payload: envelope, ..entry }, checksum })
-                })?,
+            match &mut sorter {
+                Some(sorter) => sorter.read_next(&mut append)?,
+                None => entries.read_stored(&mut append)?,
             }
             if writer.len() > size {
                 break;

@@ -13,11 +13,15 @@
 
 use std::{
     borrow::Cow,
-    ops::{ControlFlow, Range, RangeInclusive},
+    hash::{DefaultHasher, Hash, Hasher},
+    ops::Range,
 };
 
 use crate::{
-    assess::ledger::Ledger,
+    assess::{
+        entries::{Wanted, read_unordered},
+        ledger::Ledger,
+    },
     directory::list,
     entry::Index,
     error::Result,
@@ -27,7 +31,7 @@ use crate::{
     },
     layout::{Classified, classify},
     repair::{
-        Plan, Refusal, RepairError, Step, cursor,
+        Plan, Refusal, RepairError, Step,
         plan::{LogPlan, RepairWork},
         salvage::{LogSource, read_store},
     },
@@ -41,6 +45,9 @@ pub(super) struct Check<'a> {
     pub(super) to: &'a dyn Fs,
 }
 
+/// Committed entries that the repair has written again, in the old and in the new log.
+type Moved<'a> = Vec<[Wanted<'a>; 2]>;
+
 impl Check<'_> {
     /// Checks the directory that results if the segments `staged` are moved out of `tmp/`.
     ///
@@ -52,22 +59,18 @@ impl Check<'_> {
         let store = &read_store(fs, &local.codec)?;
         let rebuilt = spec.logs.iter().map(|log| (log.number, log.new_number, Some(log)));
         let copied = spec.copied.iter().map(|&number| (number, number, None));
+        let mut moved = Moved::new();
         for (number, new_number, planned) in rebuilt.chain(copied) {
-            let old = LogSource { fs: self.from, store: local, log: &local.logs[&number] };
+            let old = LogSource::new(self.from, local, &local.logs[&number]);
             let violation = match store.logs.get(&new_number) {
-                Some(log) => self.compare(old, LogSource { fs, store, log }, planned)?,
+                Some(log) => self.compare(old, LogSource::new(fs, store, log), planned, &mut moved),
                 None => Some("be missing".to_owned()),
             };
             if let Some(violation) = violation {
-                let name = old.log.key.map_or("the log".to_owned(), |key| format!("group {key}"));
-                let why = format!(
-                    "the repair failed its check and replaced no segment: {name} would \
-                     {violation}; check the disk, or replace the node"
-                );
-                return Err(Refusal::Hopeless(why).into());
+                return Err(refusal(old, &violation));
             }
         }
-        Ok(())
+        compare_moved(&moved)
     }
 
     fn files_after(&self, staged: &[String]) -> Result<RootFiles> {
@@ -87,31 +90,32 @@ impl Check<'_> {
     }
 
     /// Returns what is wrong with the log `new`. `planned` is set if it was rebuilt.
-    fn compare(
+    fn compare<'a>(
         &self,
-        old: LogSource<'_>,
-        new: LogSource<'_>,
+        old: LogSource<'a>,
+        new: LogSource<'a>,
         planned: Option<&LogPlan>,
-    ) -> Result<Option<String>> {
+        moved: &mut Moved<'a>,
+    ) -> Option<String> {
         let before = old.log.ledger.state.hard_state;
         let after = new.log.ledger.state.hard_state;
         let is_later = after.term > before.term && after.vote.is_none();
         if !(after.same_promise(&before) || is_later) {
-            return Ok(Some(format!("lose its vote of term {}", before.term)));
+            return Some(format!("lose its vote of term {}", before.term));
         }
         let Some(planned) = planned else {
             return match (old.log.corruption(), new.log.corruption()) {
-                (None, None) => first_changed(old, new, 0..Index::MAX),
-                (Some(_), Some(_)) => Ok(None),
-                (None, Some(_)) => Ok(Some("become corrupt".to_owned())),
-                (Some(_), None) => Ok(Some("open although it is corrupt".to_owned())),
+                (None, None) => first_lost(old, new, 0..Index::MAX, moved),
+                (Some(_), Some(_)) => None,
+                (None, Some(_)) => Some("become corrupt".to_owned()),
+                (Some(_), None) => Some("open although it is corrupt".to_owned()),
             };
         };
         let ledger = &new.log.ledger;
         let first = planned.state.first;
         let next = planned.end();
         if (ledger.state.first, ledger.state.next, ledger.first_unusable()) != (first, next, next) {
-            return Ok(Some(format!("not hold the planned entries from {first} to before {next}")));
+            return Some(format!("not hold the planned entries from {first} to before {next}"));
         }
         let theirs = self.work.replica.as_ref().zip(planned.replica_number);
         let replica = theirs.map(|(store, number)| &store.logs[&number].ledger);
@@ -120,13 +124,13 @@ impl Check<'_> {
             ours.to_mut().confirm_through(id);
         }
         if let Some(index) = first_unfounded(ledger, &ours, replica) {
-            return Ok(Some(format!("commit entry {index}, which is in doubt")));
+            return Some(format!("commit entry {index}, which is in doubt"));
         }
         // A snapshot from a peer replaces the entries that it covers without an announcement.
         let is_covered =
             ledger.state.mark.is_some_and(|mark| mark.id.index >= first.saturating_sub(1));
         let start = if is_covered || planned.trimmed.is_some() { first } else { 0 };
-        first_changed(old, new, start..planned.loss.map_or(Index::MAX, |loss| loss.first))
+        first_lost(old, new, start..planned.loss.map_or(Index::MAX, |loss| loss.first), moved)
     }
 }
 
@@ -143,50 +147,56 @@ fn first_unfounded(new: &Ledger, old: &Ledger, replica: Option<&Ledger>) -> Opti
     None
 }
 
-/// Describes the first usable committed entries of `old` within `kept` that `new` lacks.
-fn first_changed(
-    old: LogSource<'_>,
-    new: LogSource<'_>,
+/// Describes the first usable committed entries of `old` within `kept` that `new` lacks. Adds those
+/// that have another location to `moved`.
+fn first_lost<'a>(
+    old: LogSource<'a>,
+    new: LogSource<'a>,
     kept: Range<Index>,
-) -> Result<Option<String>> {
+    moved: &mut Moved<'a>,
+) -> Option<String> {
     let before = &old.log.ledger;
     let after = &new.log.ledger;
     let end = kept.end.min(before.state.first_uncommitted());
     let ranges = before.certain_ranges(kept.start).take_while(|range| range.first < end);
     let ranges = ranges.filter(|range| range.is_intact());
-    // Adjacent ranges are joined, so that each new batch is read once.
-    let mut moved: Vec<RangeInclusive<Index>> = Vec::new();
     for range in ranges {
         let last = range.last.min(end - 1);
         if !after.are_usable(range.first, last) {
-            return Ok(Some(format!("lose committed entries among {}..{last}", range.first)));
+            return Some(format!("lose committed entries among {}..{last}", range.first));
         }
         let now = after.range_at(range.first);
         if now.is_none_or(|now| now.status != range.status || now.last < last) {
-            let before = moved.pop_if(|before| before.end() + 1 == range.first);
-            moved.push(before.map_or(range.first, |before| *before.start())..=last);
+            moved.push([old, new].map(|log| log.entries(range.first..=last)));
         }
     }
-    for indexes in moved {
-        if checksum(old, indexes.clone())? != checksum(new, indexes.clone())? {
-            let (first, last) = indexes.into_inner();
-            return Ok(Some(format!("change committed entries among {first}..{last}")));
-        }
-    }
-    Ok(None)
+    None
 }
 
-/// Returns a checksum of the ids and the payloads of usable entries.
-fn checksum(log: LogSource<'_>, indexes: RangeInclusive<Index>) -> Result<u32> {
-    let mut hasher = crc32fast::Hasher::new();
-    cursor::read(log, indexes, &mut |entry| {
-        for word in [entry.id.index, entry.id.term, entry.id.tag, entry.payload.len() as u64] {
-            hasher.update(&word.to_le_bytes());
-        }
-        hasher.update(&entry.payload);
-        Ok(ControlFlow::Continue(()))
+/// Checks that the ids and the payloads of the moved entries have not changed.
+fn compare_moved(moved: &Moved<'_>) -> Result<(), RepairError> {
+    // A sum of hashes does not depend on the order in which the entries are stored.
+    let mut digests = vec![[0_u64; 2]; moved.len()];
+    read_unordered(moved.as_flattened(), |request, entry| {
+        let mut hasher = DefaultHasher::new();
+        (entry.id, entry.payload.len(), crc32fast::hash(&entry.payload)).hash(&mut hasher);
+        let digest = &mut digests.as_flattened_mut()[request];
+        *digest = digest.wrapping_add(hasher.finish());
+        Ok(())
     })?;
-    Ok(hasher.finalize())
+    let Some(at) = digests.iter().position(|[old, new]| old != new) else { return Ok(()) };
+    let [old, _] = &moved[at];
+    let (first, last) = old.indexes.clone().into_inner();
+    Err(refusal(old.source, &format!("change committed entries among {first}..{last}")))
+}
+
+fn refusal(old: LogSource<'_>, violation: &str) -> RepairError {
+    let name = old.log.key.map_or("the log".to_owned(), |key| format!("group {key}"));
+    let why = format!(
+        "the repair failed its check and replaced no segment: {name} would {violation}; check the \
+         disk, or replace the node"
+    );
+    Refusal::Hopeless(why).into()
 }
 
 #[cfg(test)]

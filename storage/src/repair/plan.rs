@@ -30,7 +30,7 @@ use bytes::Bytes;
 use self::{diagnosis::Diagnosis, log::LogPlanner};
 pub(crate) use self::{log::LogPlan, segment::SegmentSpec};
 use crate::{
-    assess::{AssessedLog, Assessment},
+    assess::{Assessment, entries::Checksums},
     batch::Slot,
     envelope::Mode,
     error::{Error, GroupError, Result},
@@ -45,6 +45,7 @@ use crate::{
     repair::{
         GroupOutcome, Loss, Plan, Refusal, RepairError, RepairOptions, RepairRequest, Step,
         build::SEGMENT_MAX,
+        checksums::{self, Pair},
         format::write_step,
         salvage::{self, LogSource, salvage},
     },
@@ -219,7 +220,8 @@ impl Planner<'_> {
         let mut logs = Vec::new();
         if rebuilds_selected {
             let theirs = source.and_then(|(fs, store)| store.find(fs, log.key));
-            let planner = self.log_planner(log, theirs);
+            let checksums = checksums::read_ahead(&[(self.selected, theirs)])?;
+            let planner = self.log_planner((self.selected, theirs), &checksums[0]);
             let rebuilt = planner.plan_selected()?;
             plan.loss = rebuilt.loss;
             plan.trimmed = rebuilt.trimmed;
@@ -236,7 +238,7 @@ impl Planner<'_> {
             plan.after = Some((rebuilt.state.first, rebuilt.state.next));
             plan.maybe_lost = rebuilt.state.maybe_lost;
             plan.data_loss = rebuilt.state.data_loss();
-            plan.bytes = planner.estimate_len(&rebuilt)?;
+            plan.bytes = LogPlanner::estimate_lens(&[(&planner, &rebuilt)])?[0];
             plan.record_group(log.key, Ok(&rebuilt));
             logs.push(rebuilt);
         }
@@ -289,12 +291,12 @@ impl Planner<'_> {
 
     fn log_planner<'r>(
         &'r self,
-        log: &'r AssessedLog,
-        theirs: Option<LogSource<'r>>,
+        (ours, theirs): Pair<'r>,
+        [own, other]: &'r [Checksums; 2],
     ) -> LogPlanner<'r> {
         LogPlanner {
-            ours: LogSource { log, ..self.selected },
-            theirs,
+            ours: LogSource { checksums: Some(own), ..ours },
+            theirs: theirs.map(|theirs| LogSource { checksums: Some(other), ..theirs }),
             repair_options: self.repair_options,
             report: self.report,
             is_truncated: self.is_truncated,

@@ -16,10 +16,7 @@
 //! INVARIANT: a copied entry is placed next to a local one only if both are shown to belong to one
 //! history. A leader checks only a follower's last entry, so Raft would never correct the join.
 
-use std::{
-    collections::BTreeMap,
-    ops::{ControlFlow, RangeInclusive},
-};
+use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use crate::{
     assess::{
@@ -34,7 +31,7 @@ use crate::{
     entry::{EntryId, Index},
     envelope::Mode,
     error::Result,
-    repair::{Refusal, RepairError, cursor, salvage::LogSource},
+    repair::{Refusal, RepairError, checksums::checksums, salvage::LogSource},
 };
 
 /// How many entries before the first unusable one are also compared by checksum.
@@ -397,14 +394,4 @@ fn id_decides(local: LogSource<'_>, replica: LogSource<'_>, id: EntryId) -> bool
     // The damage may include the slot of the vote, by which such a log is recognized.
     let is_same_kind = own.is_some() || local.log.hidden.vote;
     is_same_kind && other.is_some_and(|slots| slots.id_decides(id))
-}
-
-/// Computes the payload checksums of the entries in the inclusive `range`.
-fn checksums(log: LogSource<'_>, range: RangeInclusive<Index>) -> Result<Vec<u32>> {
-    let mut crcs = Vec::new();
-    cursor::read(log, range, &mut |entry| {
-        crcs.push(crc32fast::hash(&entry.payload));
-        Ok(ControlFlow::Continue(()))
-    })?;
-    Ok(crcs)
 }

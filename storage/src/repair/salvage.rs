@@ -6,6 +6,7 @@
 
 mod waiting;
 
+pub(crate) use crate::assess::entries::LogSource;
 use crate::{
     assess::{
         AssessedLog, Assessment, Depth, Request, headers::SegmentHeaders,
@@ -17,21 +18,13 @@ use crate::{
     entry::{EntryId, LogId},
     envelope::{Codec, Mode},
     error::{Error, Evidence, Reason, Result, unless_lost},
-    fs::{Fs, overlay::Overlay},
+    fs::Fs,
     inspect::envelopes::unlock,
     layout::{SegmentId, SnapshotName},
     options::Options,
-    segment::{file::SegmentFile, header::BATCHES_OFFSET, segment_path},
+    segment::{header::BATCHES_OFFSET, segment_path},
     snapshot::SnapshotReader,
 };
-
-/// One group's log in a salvaged directory, with everything that is needed to read it.
-#[derive(Clone, Copy)]
-pub(crate) struct LogSource<'a> {
-    pub(crate) fs: &'a dyn Fs,
-    pub(crate) store: &'a Assessment,
-    pub(crate) log: &'a AssessedLog,
-}
 
 /// Reads the directory `fs`. Returns `Ok(None)` if no segment has a readable header.
 ///
@@ -130,7 +123,7 @@ impl Assessment {
     /// Returns the log of the group with this key, or that of group 0 for `None`.
     pub(crate) fn find<'a>(&'a self, fs: &'a dyn Fs, key: Option<u64>) -> Option<LogSource<'a>> {
         let log = self.logs.values().find(|log| log.key == key)?;
-        Some(LogSource { fs, store: self, log })
+        Some(LogSource::new(fs, self, log))
     }
 
     /// If the State that named the snapshot of a single log is lost, marks the newest intact
@@ -147,7 +140,7 @@ impl Assessment {
         if !log.is_stateless() || is_mark_known || state.first <= 1 {
             return Ok(());
         }
-        let source = LogSource { fs, store: self, log };
+        let source = LogSource::new(fs, self, log);
         for (&(index, term), _) in names.snapshots.range((state.first - 1, 0)..).rev() {
             let mark = source.intact_snapshot(EntryId::new(index, term))?.map(|it| it.mark());
             if let Some(mark) = mark.filter(|mark| log.ledger.may_have_held(mark.id)) {
@@ -227,26 +220,6 @@ impl AssessedLog {
 }
 
 impl LogSource<'_> {
-    /// Returns the id that the group's snapshot files carry.
-    pub(crate) fn log_id(&self) -> LogId {
-        self.store.log_id.of_group(self.log.number)
-    }
-
-    /// Opens a segment in which the ledger locates entries. Also returns its sealed length.
-    pub(crate) fn open_segment(&self, id: SegmentId) -> Result<(SegmentFile, Option<u64>)> {
-        let (file, sealed_len) = match &self.log.preserved {
-            None => {
-                let sealed_len = self.store.segment(id).and_then(|segment| segment.sealed_len);
-                (SegmentFile::open(self.fs, id)?, sealed_len)
-            }
-            Some(preserved) => {
-                let fs = Overlay { fs: self.fs, files: &preserved.files };
-                (SegmentFile::open(&fs, id)?, preserved.sealed_lens.get(&id).copied())
-            }
-        };
-        Ok((file.zero_extended(sealed_len), sealed_len))
-    }
-
     pub(crate) fn snapshot_name(&self, id: EntryId) -> String {
         SnapshotName::new(self.log.number, id).file_name()
     }

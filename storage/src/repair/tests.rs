@@ -8,6 +8,7 @@ mod joins;
 mod losses;
 mod many_groups;
 mod marked_groups;
+mod passes;
 mod promises;
 mod replicas;
 mod space;

@@ -15,7 +15,6 @@
 //!
 //! INVARIANT: a segment is mapped only after it is sealed and this process has read all of it.
 
-pub(crate) mod appends;
 pub(crate) mod build;
 mod cut_short;
 pub(crate) mod evidence;

@@ -337,6 +337,27 @@ pub(crate) fn batch_at(
     Ok(Some(FoundBatch { offset, header, state, bodies }))
 }
 
+/// Returns the first batch with a valid header at or after `offset`, whatever its sequence number.
+pub(crate) fn next_batch(
+    reader: &mut BufferedReader<'_>,
+    context: &ReadContext,
+    mut offset: u64,
+) -> io::Result<Option<FoundBatch>> {
+    loop {
+        if let Some(at) = batch_at(reader, context, offset)? {
+            return Ok(Some(at));
+        }
+        offset += 8;
+        // Usually only the padding before a marker has to be skipped.
+        let chunk = reader.get(offset, 4 << 10)?;
+        if chunk.len() < END_MARK_LEN {
+            return Ok(None);
+        }
+        let last = (chunk.len() - END_MARK_LEN) & !7;
+        offset += candidate(chunk, context.salt, offset).unwrap_or(last) as u64;
+    }
+}
+
 /// A record that [`search`] found.
 pub(crate) enum SearchHit<'a> {
     /// A batch with a valid header, and its bytes.

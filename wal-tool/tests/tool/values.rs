@@ -114,3 +114,26 @@ fn the_advice_after_a_loss_names_the_program_that_lets_the_node_start() {
     let verified = text(&tool(home, "verify n1").stdout);
     assert!(verified.contains("hardlog-resolve"), "{verified}");
 }
+
+#[test]
+fn damage_to_one_of_many_companions_hides_only_its_region() {
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    let dir = home.path().join("n1");
+    let engine = write(&dir);
+    let value = |region: u64| format!("region {region};").repeat(40);
+    for region in [6, 4, 5] {
+        let mut batch = LogBatch::default();
+        batch.put(region, b"large".to_vec(), value(region).into()).expect("add the put");
+        engine.write(&mut batch, true).expect("write the batch");
+    }
+    let found = keys::json(home.path(), "values n1 --value utf8");
+    for (row, region) in (3..).zip(4..=6) {
+        assert_eq!(found["values"][row]["utf8"], value(region));
+    }
+    drop(engine);
+    corrupt(&dir, b"region 5;");
+    let listed = text(&tool(home.path(), "values n1").stdout);
+    for expected in ["region 4: 1 key", "region 5: damaged", "region 6: 1 key"] {
+        assert!(listed.contains(expected), "{listed}");
+    }
+}

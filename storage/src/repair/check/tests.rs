@@ -66,3 +66,19 @@ fn no_other_process_can_open_the_log_before_it_is_compared_with_the_plan() {
     crate::repair::opened::open_once(&fs, plan.work.as_ref().unwrap(), &options, lock).unwrap();
     assert_eq!(open().unwrap().0.next_log_index(), 5);
 }
+
+#[test]
+fn moved_entries_whose_payloads_are_swapped_are_refused() {
+    let disks = [["a", "b", "c"], ["a", "c", "b"]].map(|commands| {
+        let fs = SimFs::new(1);
+        let options = Options::new().segment_size(64 << 10).background(false);
+        let mut log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
+        log.append_commands(1, commands).unwrap();
+        log.close().unwrap();
+        (read_store(&fs, &Default::default()).unwrap(), fs)
+    });
+    let logs = disks.each_ref().map(|(store, fs)| store.find(fs, None).unwrap());
+    let moved = [1..=1, 2..=3].map(|indexes| logs.map(|log| log.entries(indexes.clone())));
+    let why = compare_moved(&moved.into()).unwrap_err().to_string();
+    assert!(why.contains("change committed entries among 2..3"), "{why}");
+}

@@ -14,7 +14,6 @@ use crate::{
     log::Log,
     options::{OnDamage, Options},
     repair::{
-        cursor,
         peer_entries::accept,
         salvage::{LogSource, salvage},
     },
@@ -104,12 +103,11 @@ impl DamagedLog {
     /// Copies intact entries from the damaged log until the staging log's next index is `to`.
     pub(super) fn stage_local_entries(&mut self, to: Index) -> Result<()> {
         let Some(log) = &mut self.staged else { return Ok(()) };
-        let source =
-            LogSource { fs: &*self.fs, store: &self.salvaged, log: self.salvaged.group0() };
+        let source = LogSource::new(&*self.fs, &self.salvaged, self.salvaged.group0());
         while log.next_log_index() < to {
             let mut entries = Vec::new();
             let mut bytes = 0;
-            cursor::read(source, log.next_log_index()..=to - 1, &mut |entry| {
+            source.entries(log.next_log_index()..=to - 1).read(&mut |entry| {
                 bytes += entry.payload.len() as u64;
                 entries.push(entry);
                 Ok(if bytes < COPY_LEN {

@@ -11,7 +11,10 @@ use crate::{
     assess::Assessment,
     fs::Fs,
     repair::{
-        GroupOutcome, Obstacle, Plan, Refusal, RepairError, build::SEGMENT_MAX, salvage::LogSource,
+        GroupOutcome, Obstacle, Plan, Refusal, RepairError,
+        build::SEGMENT_MAX,
+        checksums::{self, CHECKSUMS_MAX, Pair},
+        salvage::LogSource,
     },
 };
 
@@ -28,18 +31,48 @@ impl Planner<'_> {
         let damaged = &self.diagnosis.groups;
         let by_key: BTreeMap<_, _> = replica.logs.values().map(|log| (log.key, log)).collect();
         let mut restored = Vec::new();
+        let mut pairs = Vec::new();
+        let mut count = 0_u64;
         for log in store.logs.values().filter(|log| log.number != 0 && damaged.contains(log)) {
-            let theirs = by_key.get(&log.key).map(|&log| LogSource { fs, store: replica, log });
-            let planner = self.log_planner(log, theirs);
-            let mut result = plan_without_loss(&planner)?;
-            let len = result.as_ref().map_or(Ok(0), |rebuilt| planner.estimate_len(rebuilt))?;
-            if plan.bytes + store.newest().end + len > SEGMENT_MAX {
-                result = result.and(Err(Obstacle::SegmentFull));
+            let theirs = by_key.get(&log.key).map(|&log| LogSource::new(fs, replica, log));
+            let pair = (LogSource { log, ..self.selected }, theirs);
+            count = count.saturating_add(checksums::count(pair));
+            if count > CHECKSUMS_MAX {
+                restored.extend(self.restore_together(plan, &std::mem::take(&mut pairs))?);
+                count = checksums::count(pair);
+            }
+            pairs.push(pair);
+        }
+        restored.extend(self.restore_together(plan, &pairs)?);
+        Ok(restored)
+    }
+
+    /// Plans groups with one pass that compares their entries, and one that measures them.
+    fn restore_together(
+        &self,
+        plan: &mut Plan,
+        pairs: &[Pair<'_>],
+    ) -> Result<Vec<LogPlan>, RepairError> {
+        let checksums = checksums::read_ahead(pairs)?;
+        let mut planned = Vec::new();
+        for (&pair, checksums) in pairs.iter().zip(&checksums) {
+            let planner = self.log_planner(pair, checksums);
+            match plan_without_loss(&planner)? {
+                Ok(rebuilt) => planned.push((planner, rebuilt)),
+                Err(obstacle) => plan.record_group(planner.ours.log.key, Err(obstacle)),
+            }
+        }
+        let logs: Vec<_> = planned.iter().map(|(planner, rebuilt)| (planner, rebuilt)).collect();
+        let lens = LogPlanner::estimate_lens(&logs)?;
+        let mut restored = Vec::new();
+        for ((_, rebuilt), len) in planned.into_iter().zip(lens) {
+            if plan.bytes + self.selected.store.newest().end + len > SEGMENT_MAX {
+                plan.record_group(rebuilt.key, Err(Obstacle::SegmentFull));
             } else {
                 plan.bytes += len;
+                plan.record_group(rebuilt.key, Ok(&rebuilt));
+                restored.push(rebuilt);
             }
-            plan.record_group(log.key, result.as_ref().map_err(|obstacle| *obstacle));
-            restored.extend(result);
         }
         Ok(restored)
     }

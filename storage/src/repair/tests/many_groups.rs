@@ -97,27 +97,3 @@ fn one_repair_restores_the_groups_that_the_replica_has_trimmed_or_overtaken() {
         }
     }
 }
-
-/// Otherwise a repair would read each shared batch once for every group in it.
-#[test]
-fn the_entries_of_a_group_are_read_without_the_rest_of_a_shared_batch() {
-    let (fs, file) = node(1, 1000, |_, _| {});
-    let store = salvage::read_store(&fs, &Default::default()).unwrap();
-    let read = |key| {
-        let mut payloads = Vec::new();
-        let source = store.find(&fs, Some(key)).unwrap();
-        let mut each = |entry: Entry| {
-            payloads.push(entry.payload);
-            Ok(std::ops::ControlFlow::Continue(()))
-        };
-        cursor::read(source, 5..=8, &mut each).unwrap();
-        assert_eq!(payloads, [5, 6, 7, 8].map(|index| payload(key, index)));
-    };
-    read(0);
-    let bytes = fs.read_file(Dir::Root, &file).unwrap();
-    let other = payload(500, 6);
-    let offset = bytes.windows(other.len()).position(|it| it == other.as_bytes()).unwrap();
-    fs.make_unreadable(Dir::Root, &file, offset as u64 / 512);
-    read(1);
-    read(999);
-}

@@ -1,58 +1,87 @@
 //! Estimates the space that a rebuilt log takes in the new segment.
 
-use std::ops::ControlFlow;
-
 use super::{LogPlan, LogPlanner};
 use crate::{
+    assess::entries::read_unordered,
     batch::{
         Op,
         groups::write::{GroupOps, encode_groups},
     },
     entry::Entry,
     error::Result,
-    repair::{build::BATCH_BYTES, cursor, replica::Source},
+    repair::build::BATCH_BYTES,
 };
 
 /// The estimated length of an entry in a segment, apart from its payload.
 const ENTRY_OVERHEAD: u64 = 64;
+/// The most bytes of entries that wait to be measured, over all logs. Measuring them early can only
+/// overestimate, because short batches compress less.
+const PENDING_MAX: u64 = 32 << 20;
+
+/// Entries of one source that would share a batch.
+#[derive(Default)]
+struct Pending {
+    /// The position of their log.
+    log: usize,
+    entries: Vec<Entry>,
+    plain_len: u64,
+}
 
 impl LogPlanner<'_> {
-    /// Estimates the bytes that `plan` adds to the new segment, beyond those of the replaced ones.
-    pub(in crate::repair::plan) fn estimate_len(&self, plan: &LogPlan) -> Result<u64> {
-        let mut len = 0;
-        for source in &plan.sources {
-            if self.ours.store.newest().header.confines_damage() {
-                // Only the newest segment is replaced, so its length does not bound the entries'.
-                len += self.measure(source)?;
-            } else if source.theirs {
-                len += (source.last - source.first + 1).saturating_mul(self.entry_overhead());
+    /// Estimates the bytes that each plan adds to the new segment, beyond those of the replaced ones.
+    pub(in crate::repair::plan) fn estimate_lens(logs: &[(&Self, &LogPlan)]) -> Result<Vec<u64>> {
+        let mut lens = vec![0; logs.len()];
+        let mut wanted = Vec::new();
+        let mut pending = Vec::new();
+        for (log, (planner, plan)) in logs.iter().enumerate() {
+            for source in &plan.sources {
+                if planner.ours.store.newest().header.confines_damage() {
+                    // Only the newest segment is replaced, so its length does not bound the entries'.
+                    let from = planner.log_of(source).unwrap_or(planner.ours);
+                    wanted.push(from.entries(source.first..=source.last));
+                    pending.push(Pending { log, ..Pending::default() });
+                } else if source.theirs {
+                    let count = source.last - source.first + 1;
+                    lens[log] += count.saturating_mul(planner.entry_overhead());
+                }
             }
         }
-        Ok(len)
+        let mut measure = |batch: &mut Pending| {
+            lens[batch.log] += logs[batch.log].0.measure(batch)?;
+            Result::<()>::Ok(())
+        };
+        let mut pending_len = 0;
+        read_unordered(&wanted, |request, entry| {
+            let batch = &mut pending[request];
+            let len = entry.payload.len() as u64 + logs[batch.log].0.entry_overhead();
+            batch.entries.push(entry);
+            batch.plain_len += len;
+            pending_len += len;
+            if batch.plain_len >= BATCH_BYTES {
+                pending_len -= batch.plain_len;
+                measure(batch)?;
+            } else if pending_len >= PENDING_MAX {
+                pending_len = 0;
+                pending.iter_mut().try_for_each(&mut measure)?;
+            }
+            Ok(())
+        })?;
+        pending.iter_mut().try_for_each(measure).map(|()| lens)
     }
 
     fn entry_overhead(&self) -> u64 {
         ENTRY_OVERHEAD + self.ours.store.codec.mode().entry_overhead()
     }
 
-    /// Reads the entries of `source`, and returns their length in batches of the new segment.
-    fn measure(&self, source: &Source) -> Result<u64> {
-        let log = self.log_of(source).unwrap_or(self.ours);
-        let mut len = 0;
-        let mut batch = Vec::new();
-        let mut plain_len = 0;
-        cursor::read(log, source.first..=source.last, &mut |entry| {
-            let is_last = entry.id.index == source.last;
-            plain_len += entry.payload.len() as u64 + self.entry_overhead();
-            batch.push(entry);
-            if is_last || plain_len >= BATCH_BYTES {
-                len += self.packed_len(&batch)?.unwrap_or(plain_len);
-                batch.clear();
-                plain_len = 0;
-            }
-            Ok(ControlFlow::Continue(()))
-        })?;
-        Ok(len)
+    /// Empties `batch`, and returns its length in the new segment.
+    fn measure(&self, batch: &mut Pending) -> Result<u64> {
+        let mut entries = std::mem::take(&mut batch.entries);
+        let plain_len = std::mem::take(&mut batch.plain_len);
+        // Rewritten entries arrive after later ones.
+        entries.sort_unstable_by_key(|entry| entry.id.index);
+        let runs = entries.chunk_by(|a, b| a.id.index + 1 == b.id.index);
+        let packed: Result<Option<u64>> = runs.map(|run| self.packed_len(run)).sum();
+        Ok(packed?.unwrap_or(plain_len))
     }
 
     /// Returns the length of a batch with `entries`, if the directory packs its batches.

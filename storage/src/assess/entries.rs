@@ -1,0 +1,144 @@
+//! Reads the entries that the ledgers of a full assessment locate, and verifies their checksums.
+//!
+//! Groups share segments, batches and compressed blocks. Reading one group after another would read
+//! those once per group, so a caller with several groups asks for all of their entries at once:
+//!
+//! | Entries of | In | Use |
+//! |---|---|---|
+//! | One log | Index order | [`Wanted::read`] |
+//! | Many logs | File order | [`read_unordered`] |
+//! | Many logs | Index order, log after log | [`sorter::Sorter`] |
+
+mod pass;
+pub(crate) mod sorter;
+
+use std::{
+    collections::BTreeMap,
+    ops::{ControlFlow, RangeInclusive},
+};
+
+use super::{AssessedLog, Assessment, ledger::EntryRange};
+use crate::{
+    batch::stored::StoredEntry,
+    entry::{Entry, Index, LogId},
+    envelope::Decoder,
+    error::{Error, Evidence, Reason, Result},
+    fs::{Fs, overlay::Overlay},
+    layout::SegmentId,
+    segment::file::SegmentFile,
+};
+
+/// A callback that receives each entry and returns whether to continue.
+pub(crate) type EntryVisitor<'a, T> = &'a mut dyn FnMut(T) -> Result<ControlFlow<()>>;
+
+/// The CRCs of the plaintexts of consecutive entries, by the index of the first.
+pub(crate) type Checksums = BTreeMap<Index, Vec<u32>>;
+
+/// One group's log in an assessed directory, with everything that is needed to read it.
+#[derive(Clone, Copy)]
+pub(crate) struct LogSource<'a> {
+    pub(crate) fs: &'a dyn Fs,
+    pub(crate) store: &'a Assessment,
+    pub(crate) log: &'a AssessedLog,
+    /// Those that were read in advance, together with other logs'.
+    pub(crate) checksums: Option<&'a Checksums>,
+}
+
+/// Entries to read. The ledger must list them as intact.
+#[derive(Clone)]
+pub(crate) struct Wanted<'a> {
+    pub(crate) source: LogSource<'a>,
+    pub(crate) indexes: RangeInclusive<Index>,
+}
+
+impl<'a> LogSource<'a> {
+    pub(crate) const fn new(fs: &'a dyn Fs, store: &'a Assessment, log: &'a AssessedLog) -> Self {
+        Self { fs, store, log, checksums: None }
+    }
+
+    pub(crate) const fn entries(self, indexes: RangeInclusive<Index>) -> Wanted<'a> {
+        Wanted { source: self, indexes }
+    }
+
+    /// Decrypts or decompresses an entry of this log.
+    pub(crate) fn decode(&self, decoder: &mut Decoder, stored: StoredEntry) -> Result<Entry> {
+        let StoredEntry { entry: Entry { id, payload }, checksum } = stored;
+        let payload = decoder.entry(self.log_id(), id, &payload, Some(checksum));
+        Ok(Entry { id, payload: payload.map_err(|_| self.corrupt(Reason::Envelope))? })
+    }
+
+    fn corrupt(&self, reason: Reason) -> Error {
+        Error::corrupt(self.fs.root(), 0, reason, Evidence::Chain)
+    }
+
+    /// Returns the id that the group's snapshot files carry.
+    pub(crate) fn log_id(&self) -> LogId {
+        self.store.log_id.of_group(self.log.number)
+    }
+
+    /// Opens a segment in which the ledger locates entries. Also returns its sealed length.
+    fn open_segment(&self, id: SegmentId) -> Result<(SegmentFile, Option<u64>)> {
+        let (file, sealed_len) = match &self.log.preserved {
+            None => {
+                let sealed_len = self.store.segment(id).and_then(|segment| segment.sealed_len);
+                (SegmentFile::open(self.fs, id)?, sealed_len)
+            }
+            Some(preserved) => {
+                let fs = Overlay { fs: self.fs, files: &preserved.files };
+                (SegmentFile::open(&fs, id)?, preserved.sealed_lens.get(&id).copied())
+            }
+        };
+        Ok((file.zero_extended(sealed_len), sealed_len))
+    }
+}
+
+impl Wanted<'_> {
+    /// Calls `each` for the stored entries, in index order, until it breaks.
+    ///
+    /// # Errors
+    /// `Io`; `Corrupt` if an entry is not intact or can no longer be read; any error from `each`.
+    pub(crate) fn read_stored(&self, each: EntryVisitor<'_, StoredEntry>) -> Result<()> {
+        for range in self.ranges() {
+            let wanted = [self.source.entries(range.first..=range.last)];
+            if pass::read(&wanted, &mut |(_, stored)| each(stored))?.is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::read_stored`], but decodes the entries.
+    pub(crate) fn read(&self, each: EntryVisitor<'_, Entry>) -> Result<()> {
+        let mut decoder = self.source.store.codec.decoder();
+        self.read_stored(&mut |stored| each(self.source.decode(&mut decoder, stored)?))
+    }
+
+    /// Returns the wanted part of each range of the ledger.
+    pub(crate) fn ranges(&self) -> impl Iterator<Item = EntryRange> {
+        let (first, last) = self.indexes.clone().into_inner();
+        let ranges = &self.source.log.ledger.ranges;
+        let from = ranges.partition_point(|range| range.last < first);
+        let parts =
+            ranges[from..].iter().map(move |it| it.part(it.first.max(first), it.last.min(last)));
+        parts.take_while(|part| part.first <= part.last)
+    }
+}
+
+/// Calls `each` with every wanted entry and the position of its request, and reads each segment at
+/// most once. Only the entries within one range of a ledger are certain to arrive in index order.
+///
+/// # Errors
+/// As [`Wanted::read_stored`].
+pub(crate) fn read_unordered(
+    wanted: &[Wanted<'_>],
+    mut each: impl FnMut(usize, Entry) -> Result<()>,
+) -> Result<()> {
+    let mut decoders = BTreeMap::new();
+    let flow = pass::read(wanted, &mut |(request, stored)| {
+        let source = wanted[request].source;
+        let decoder = decoders.entry(std::ptr::from_ref(source.store));
+        let decoder = decoder.or_insert_with(|| source.store.codec.decoder());
+        each(request, source.decode(decoder, stored)?).map(ControlFlow::Continue)
+    });
+    flow.map(drop)
+}

@@ -1,0 +1,222 @@
+//! Reads the wanted entries of any number of logs in one forward pass over their segments.
+//!
+//! INVARIANT: memory use is one batch, one read buffer and the wanted ranges of the ledgers.
+
+use std::{
+    collections::BTreeMap,
+    ops::{ControlFlow, Range, RangeInclusive},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+
+use super::{EntryVisitor, LogSource, Wanted};
+use crate::{
+    assess::ledger::{EntryLocation, EntryRange, EntryStatus, Origin},
+    batch::{
+        BATCH_HEADER_LEN, BatchHeader, GroupSection, GroupSections, Payloads, Section,
+        groups::GroupNumber, stored::StoredEntry,
+    },
+    entry::{Entry, EntryId, Index},
+    envelope::PlainChecksum,
+    error::{Error, Evidence, Reason, Result},
+    fs::read_full,
+    layout::SegmentId,
+    segment::{
+        file::SegmentFile,
+        scan::{BufferedReader, FoundBatch, next_batch},
+    },
+};
+
+/// The unread entries of one intact range.
+struct Cursor {
+    /// The position of its request.
+    request: usize,
+    number: GroupNumber,
+    range: EntryRange,
+    location: EntryLocation,
+}
+
+/// Calls `each` with the position of the request and the entry, in file order, until it breaks.
+pub(super) fn read(
+    wanted: &[Wanted<'_>],
+    each: EntryVisitor<'_, (usize, StoredEntry)>,
+) -> Result<ControlFlow<()>> {
+    // A replica, and the files that were preserved for a corrupt group, have their own segment ids.
+    // The first request that reads a set of files stands for that set.
+    let mut file_sets = BTreeMap::new();
+    let mut segments: BTreeMap<(usize, SegmentId), Vec<Cursor>> = BTreeMap::new();
+    for (request, entries) in wanted.iter().enumerate() {
+        let LogSource { store, log, .. } = entries.source;
+        let identity = (std::ptr::from_ref(store), log.preserved.as_ref().map(Arc::as_ptr));
+        let files = *file_sets.entry(identity).or_insert(request);
+        for range in entries.ranges() {
+            let EntryStatus::Intact { location, .. } = range.status else {
+                return Err(entries.source.corrupt(Reason::Payload));
+            };
+            let cursor = Cursor { request, number: log.number, range, location };
+            segments.entry((files, location.segment)).or_default().push(cursor);
+        }
+    }
+    for ((files, id), mut cursors) in segments {
+        let source = wanted[files].source;
+        let (segment, sealed_len) = source.open_segment(id)?;
+        let mut pass = SegmentPass { segment: &segment, started: BTreeMap::new(), each };
+        if segment.header.mode() != source.store.codec.mode() {
+            return Err(pass.corrupt(0, Reason::MixedModes));
+        }
+        cursors.sort_by_key(|cursor| cursor.location.offset);
+        if pass.run(sealed_len, cursors)?.is_break() {
+            return Ok(ControlFlow::Break(()));
+        }
+    }
+    Ok(ControlFlow::Continue(()))
+}
+
+struct SegmentPass<'a> {
+    segment: &'a SegmentFile,
+    /// The cursors whose location the pass has reached, by group, next index and request.
+    started: BTreeMap<(GroupNumber, Index, usize), Cursor>,
+    each: EntryVisitor<'a, (usize, StoredEntry)>,
+}
+
+impl SegmentPass<'_> {
+    /// `cursors` is sorted by offset.
+    fn run(&mut self, sealed_len: Option<u64>, cursors: Vec<Cursor>) -> Result<ControlFlow<()>> {
+        let segment = self.segment;
+        let mut context = segment.read_context(sealed_len);
+        context.end = context.end.min(self.known_end(&cursors)?.unwrap_or(u64::MAX));
+        let mut reader = BufferedReader::new(&*segment.file, context.end);
+        let mut waiting = cursors.into_iter().peekable();
+        let mut offset = 0;
+        while let Some(unfinished) = self.started.values().next().or(waiting.peek()) {
+            let start = unfinished.location.offset;
+            // This skips the gaps in which only other groups have lost batches.
+            let found = next_batch(&mut reader, &context, offset.max(start));
+            let Some(at) = found.map_err(|e| segment.io(e))? else {
+                return Err(self.corrupt(start, Reason::BatchHead));
+            };
+            while let Some(cursor) = waiting.next_if(|it| it.location.offset <= at.offset) {
+                self.keep(cursor);
+            }
+            let bytes = reader.get(at.offset, at.header.len()).map_err(|e| segment.io(e))?;
+            if self.visit(&at, bytes)?.is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+            offset = at.end();
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    /// Returns where reading ahead can stop, if each range is a refill or a rewrite, and so lies in
+    /// one batch.
+    fn known_end(&self, cursors: &[Cursor]) -> Result<Option<u64>> {
+        let are_copies = cursors.iter().all(|cursor| cursor.location.origin != Origin::Append);
+        let Some(last) = cursors.last().filter(|_| are_copies) else { return Ok(None) };
+        let offset = last.location.offset;
+        let mut bytes = [0; BATCH_HEADER_LEN];
+        read_full(&*self.segment.file, &mut bytes, offset).map_err(|e| self.segment.io(e))?;
+        let header = BatchHeader::peek(&bytes, self.segment.header.salt, offset);
+        Ok(header.map(|header| offset + header.len() as u64))
+    }
+
+    fn keep(&mut self, cursor: Cursor) {
+        self.started.insert((cursor.number, cursor.range.first, cursor.request), cursor);
+    }
+
+    /// Passes on the entries of a batch. It follows the order of the sections, so that each block
+    /// is decompressed once.
+    fn visit(&mut self, at: &FoundBatch, bytes: &[u8]) -> Result<ControlFlow<()>> {
+        let mut by_group: BTreeMap<GroupNumber, Vec<Section<'_>>> = BTreeMap::new();
+        let mut in_order = Vec::new();
+        // The multi-group decoder also reads single-log batches, as sections of group 0.
+        for section in GroupSections::of(&at.header, bytes) {
+            let Ok(GroupSection { number, body, .. }) = section else {
+                // The assessment has treated a malformed batch as a gap.
+                return Ok(ControlFlow::Continue(()));
+            };
+            if let Some((first, last)) = indexes_in(&body).map(RangeInclusive::into_inner) {
+                in_order.push((number, first, 0)..=(number, last, usize::MAX));
+                by_group.entry(number).or_default().push(body);
+            }
+        }
+        let mut payloads = Payloads::of(bytes);
+        for keys in in_order {
+            let due: Vec<_> = self.started.range(keys).map(|(key, _)| *key).collect();
+            for key in due {
+                let cursor = self.started.remove(&key).expect("only its own step moves a cursor");
+                let sections = &by_group[&cursor.number];
+                if self.advance(cursor, at, sections, &mut payloads)?.is_break() {
+                    return Ok(ControlFlow::Break(()));
+                }
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    /// Passes on the next entries of `cursor`, as far as its group's `sections` hold them.
+    fn advance(
+        &mut self,
+        mut cursor: Cursor,
+        at: &FoundBatch,
+        sections: &[Section<'_>],
+        payloads: &mut Payloads<'_>,
+    ) -> Result<ControlFlow<()>> {
+        let origin = cursor.location.origin;
+        while let Some(id) = cursor.range.status.id(cursor.range.first)
+            && let Some(Payload { body, crc, checksum }) = find_payload(sections, id, origin)
+        {
+            let payload = payloads.get(body).filter(|payload| crc32fast::hash(payload) == crc);
+            let Some(payload) = payload.map(Bytes::copy_from_slice) else {
+                return Err(self.corrupt(at.offset, Reason::Payload));
+            };
+            let stored = StoredEntry { entry: Entry { id, payload }, checksum };
+            let flow = (self.each)((cursor.request, stored))?;
+            if flow.is_break() || id.index == cursor.range.last {
+                return Ok(flow);
+            }
+            cursor.range.first += 1;
+        }
+        self.keep(cursor);
+        Ok(ControlFlow::Continue(()))
+    }
+
+    fn corrupt(&self, offset: u64, reason: Reason) -> Error {
+        Error::corrupt(&self.segment.path, offset, reason, Evidence::Chain)
+    }
+}
+
+/// The position of a stored payload in its batch, and its checksums.
+struct Payload {
+    body: Range<usize>,
+    /// The CRC of the stored bytes.
+    crc: u32,
+    checksum: PlainChecksum,
+}
+
+/// Returns the entries whose payloads a section holds.
+fn indexes_in(section: &Section<'_>) -> Option<RangeInclusive<Index>> {
+    let indexes = match section {
+        Section::Entries(run) | Section::Rewrite(run) => run.first.index..=run.last(),
+        Section::Refill { id, .. } => id.index..=id.index,
+        _ => return None,
+    };
+    (!indexes.is_empty()).then_some(indexes)
+}
+
+/// Finds the payload of `wanted`. If several sections of the batch hold it, the last one wins.
+fn find_payload(sections: &[Section<'_>], wanted: EntryId, origin: Origin) -> Option<Payload> {
+    sections.iter().rev().find_map(|section| match (section, origin) {
+        (Section::Entries(run), Origin::Append) | (Section::Rewrite(run), Origin::Rewrite) => {
+            let i = u32::try_from(wanted.index.checked_sub(run.first.index)?).ok()?;
+            (i < run.count && run.id(wanted.index) == wanted).then(|| {
+                let (body, crc) = run.payload(i);
+                Payload { body, crc, checksum: run.checksum(i) }
+            })
+        }
+        (Section::Refill { id, crc, body, checksum, .. }, Origin::Refill) if *id == wanted => {
+            Some(Payload { body: body.clone(), crc: *crc, checksum: *checksum })
+        }
+        _ => None,
+    })
+}

@@ -1,0 +1,222 @@
+//! Returns the entries of interleaved logs one log after another, from one pass over the segments.
+//!
+//! This is an external sort. Entries that do not fit in memory go to a scratch file in sorted
+//! *runs*, and stay encrypted there. The file only saves time: if it is missing, full or damaged,
+//! each further pass keeps as many of the next entries as fit in memory. So a repair needs no space
+//! beyond what its plan states.
+//!
+//! INVARIANT: memory use is [`MEMORY_MAX`], one entry, and a buffer of a thousandth of each run.
+
+use std::{
+    collections::BTreeMap,
+    io::{self, BufReader, BufWriter, Read, Write},
+    ops::ControlFlow,
+    sync::Arc,
+};
+
+use byteorder::{LittleEndian as LE, ReadBytesExt, WriteBytesExt};
+
+use super::{EntryVisitor, Wanted, pass};
+use crate::{
+    batch::stored::StoredEntry,
+    entry::{Entry, EntryId, Index},
+    envelope::PlainChecksum,
+    error::{Reason, Result},
+    fs::{Dir, File, Fs},
+    layout::segment_name,
+};
+
+/// As much as one segment of the default size. Unit tests exceed it with small logs.
+const MEMORY_MAX: usize = if cfg!(test) { 128 << 10 } else { 64 << 20 };
+/// The memory that an entry takes in a half-full B-tree node, apart from its payload.
+const ENTRY_OVERHEAD: usize = 2 * size_of::<(Key, StoredEntry)>();
+/// Long enough that reading many runs in turn is not limited by seeks.
+const BUFFER_LEN: usize = 64 << 10;
+
+/// The position of an entry's request, and its index.
+type Key = (u64, Index);
+
+/// The bytes from `offset` to `end` of a file without a name.
+#[derive(Clone)]
+pub(crate) struct Scratch {
+    file: Arc<dyn File>,
+    offset: u64,
+    end: u64,
+}
+
+impl Scratch {
+    /// Creates a file that may take half of the free space beyond `reserved` bytes.
+    pub(crate) fn create(fs: &dyn Fs, dir: Dir, reserved: u64) -> Option<Self> {
+        let end = fs.free_space().ok()?.saturating_sub(reserved) / 2;
+        // No segment has this id. An open deletes the file from `tmp/`, should a crash leave it.
+        let name = segment_name(0);
+        // DURABILITY: no sync, because no later process reads the file.
+        let _ = fs.unlink(dir, &name);
+        let file = fs.create(dir, &name).ok()?;
+        fs.unlink(dir, &name).ok()?;
+        Some(Self { file, offset: 0, end })
+    }
+
+    fn clamp(&self, len: usize) -> usize {
+        usize::try_from(self.end - self.offset).map_or(len, |left| left.min(len))
+    }
+
+    fn write_run(&mut self, entries: &BTreeMap<Key, StoredEntry>) -> io::Result<Run> {
+        let start = self.clone();
+        let mut writer = BufWriter::with_capacity(BUFFER_LEN, &mut *self);
+        for (&key, stored) in entries {
+            fields(key, stored).into_iter().try_for_each(|it| writer.write_u64::<LE>(it))?;
+            writer.write_all(&stored.checksum.0)?;
+            writer.write_all(&stored.entry.payload)?;
+            writer.write_u32::<LE>(record_crc(key, stored))?;
+        }
+        let end = writer.into_inner()?.offset;
+        Ok(Run(BufReader::with_capacity(BUFFER_LEN, Self { end, ..start })))
+    }
+}
+
+impl Read for Scratch {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        let len = self.clamp(buf.len());
+        let read = self.file.read_at(&mut buf[..len], self.offset)?;
+        self.offset += read as u64;
+        Ok(read)
+    }
+}
+
+impl Write for Scratch {
+    fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
+        if self.clamp(buf.len()) < buf.len() {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        let written = self.file.write_at(buf, self.offset)?;
+        self.offset += written as u64;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Returns the numbers that start a record.
+fn fields((request, index): Key, stored: &StoredEntry) -> [u64; 5] {
+    let Entry { id, payload } = &stored.entry;
+    [request, index, id.term, id.tag, payload.len() as u64]
+}
+
+fn record_crc(key: Key, stored: &StoredEntry) -> u32 {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(fields(key, stored).map(u64::to_le_bytes).as_flattened());
+    hasher.update(&stored.checksum.0);
+    hasher.update(&stored.entry.payload);
+    hasher.finalize()
+}
+
+/// Reads records in the order of their keys. Any failure ends the run.
+struct Run(BufReader<Scratch>);
+
+impl Run {
+    fn number(&mut self) -> Option<u64> {
+        self.0.read_u64::<LE>().ok()
+    }
+
+    fn next_key(mut self) -> Option<(Key, Self)> {
+        Some(((self.number()?, self.number()?), self))
+    }
+
+    /// Reads the rest of the record that starts with `key`.
+    fn entry(&mut self, key: Key) -> Option<StoredEntry> {
+        let id = EntryId { index: key.1, term: self.number()?, tag: self.number()? };
+        let len = self.number()?;
+        let mut checksum = PlainChecksum::default();
+        self.0.read_exact(&mut checksum.0).ok()?;
+        // A damaged length can claim at most the rest of the run.
+        let mut payload = Vec::with_capacity(usize::try_from(len).ok()?.min(BUFFER_LEN));
+        self.0.by_ref().take(len).read_to_end(&mut payload).ok()?;
+        let stored = StoredEntry { entry: Entry { id, payload: payload.into() }, checksum };
+        (self.0.read_u32::<LE>().ok()? == record_crc(key, &stored)).then_some(stored)
+    }
+}
+
+/// Returns the entries of one request after another.
+pub(crate) struct Sorter<'a> {
+    wanted: Vec<Wanted<'a>>,
+    next_request: usize,
+    /// Only the first pass uses it, because a second one means that it has failed.
+    scratch: Option<Scratch>,
+    memory: BTreeMap<Key, StoredEntry>,
+    /// By the key of their next record.
+    runs: BTreeMap<Key, Run>,
+}
+
+impl<'a> Sorter<'a> {
+    pub(crate) const fn new(wanted: Vec<Wanted<'a>>, scratch: Option<Scratch>) -> Self {
+        Self { wanted, next_request: 0, scratch, memory: BTreeMap::new(), runs: BTreeMap::new() }
+    }
+
+    /// Like [`Wanted::read_stored`], for the next request.
+    pub(crate) fn read_next(&mut self, each: EntryVisitor<'_, StoredEntry>) -> Result<()> {
+        let request = self.next_request;
+        self.next_request += 1;
+        for index in self.wanted[request].indexes.clone() {
+            if each(self.entry(request, index)?)?.is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn entry(&mut self, request: usize, index: Index) -> Result<StoredEntry> {
+        let mut has_read_into_memory = false;
+        loop {
+            if let Some(stored) = self.take((request as u64, index)) {
+                return Ok(stored);
+            }
+            if has_read_into_memory {
+                // The ledger does not cover the request.
+                return Err(self.wanted[request].source.corrupt(Reason::Entries));
+            }
+            has_read_into_memory = self.scratch.is_none();
+            self.read_from(request, index)?;
+        }
+    }
+
+    fn take(&mut self, key: Key) -> Option<StoredEntry> {
+        let Some(mut run) = self.runs.remove(&key) else { return self.memory.remove(&key) };
+        let stored = run.entry(key)?;
+        self.runs.extend(run.next_key());
+        Some(stored)
+    }
+
+    /// Makes a pass for the entry `index` of the request `first`, and for all that follow it.
+    fn read_from(&mut self, first: usize, index: Index) -> Result<()> {
+        let Self { wanted, memory, runs, .. } = self;
+        let mut scratch = self.scratch.take();
+        wanted[first].indexes = index..=*wanted[first].indexes.end();
+        memory.clear();
+        runs.clear();
+        let size = |stored: &StoredEntry| stored.entry.payload.len() + ENTRY_OVERHEAD;
+        let mut used = 0;
+        let flow = pass::read(&wanted[first..], &mut |(request, stored)| {
+            used += size(&stored);
+            memory.insert(((first + request) as u64, stored.entry.id.index), stored);
+            while used > MEMORY_MAX && memory.len() > 1 {
+                match scratch.as_mut().map(|scratch| scratch.write_run(memory)) {
+                    Some(Ok(run)) => {
+                        runs.extend(run.next_key());
+                        memory.clear();
+                        used = 0;
+                    }
+                    Some(Err(error)) => {
+                        tracing::warn!(%error, "cannot write a scratch file; using more passes");
+                        scratch = None;
+                    }
+                    None => used -= memory.pop_last().map_or(0, |(_, last)| size(&last)),
+                }
+            }
+            Ok(ControlFlow::Continue(()))
+        });
+        flow.map(drop)
+    }
+}
