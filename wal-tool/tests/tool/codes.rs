@@ -219,12 +219,6 @@ fn output_for_each_code_matches_its_golden_file() {
     assert_eq!(covered, known, "every code needs a test directory");
 }
 
-/// Returns the first sentence of `cause`, made safe for a Markdown table.
-fn first_sentence(cause: &str) -> String {
-    let end = cause.find(". ").unwrap_or(cause.trim_end_matches('.').len());
-    cause[..end].replace('|', "/")
-}
-
 /// Returns the highest severity of a code in the JSON output of its golden file.
 fn severity(name: &str) -> String {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/codes/{name}.txt"));
@@ -257,9 +251,8 @@ fn the_documented_table_of_codes_is_up_to_date() {
         let mut pages = pages["pages"].as_array().expect("`pages` is an array").iter();
         let page = pages.find(|page| page["code"] == name).expect(name);
         assert_eq!(page["title"], code.title());
-        let message = first_sentence(page["cause"].as_str().expect("the JSON value is a string"));
         table.push_str(&format!(
-            "| [{name}](../wal-tool/tests/codes/{name}.txt) | **{}**: {message} | {} | {} |\n",
+            "| [{name}](../wal-tool/tests/codes/{name}.txt) | {} | {} | {} |\n",
             code.title(),
             severity(name),
             exits[name]
