@@ -7,6 +7,7 @@
 mod hardlog;
 mod logs;
 mod raw;
+mod restart;
 pub mod settings;
 pub mod shape;
 mod turn;
@@ -15,14 +16,15 @@ use std::{
     fs,
     path::{Path, PathBuf},
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::Bytes;
 
-pub use self::hardlog::HARDLOG;
+pub use self::{hardlog::HARDLOG, restart::Restart};
 use self::{
     logs::{Logs, Payloads},
+    restart::Closed,
     settings::Settings,
     shape::Shape,
     turn::Turn,
@@ -72,6 +74,12 @@ pub trait Store: std::marker::Sync {
     /// commit index, or 0 if it has none.
     fn replay(&self, group: u64, entries: &mut Vec<(u64, Bytes)>) -> Result<u64>;
 
+    /// Reads all entries of that many groups in one call, and returns their number. Only a store
+    /// with [`Kind::has_single_pass`] can do that.
+    fn replay_all(&self, _group_count: u64) -> Result<usize> {
+        Err("the store cannot replay all groups in one call".into())
+    }
+
     /// Closes the store cleanly.
     fn close(self: Box<Self>) -> Result<()>;
 }
@@ -81,6 +89,8 @@ pub trait Store: std::marker::Sync {
 pub struct Kind {
     /// The name shown in result tables.
     pub name: &'static str,
+    /// Whether the store implements [`Store::replay_all`].
+    pub has_single_pass: bool,
     /// Opens the store in a directory, or creates it if the directory is empty.
     pub open: fn(&Path, &Settings) -> Result<Box<dyn Store>>,
 }
@@ -120,21 +130,6 @@ pub const QUANTITIES: [Quantity<Outcome>; 7] = [
         decimal,
     ),
 ];
-
-/// One store's restart at the end of a run, with a cold page cache.
-#[derive(Clone, Copy, Debug)]
-pub struct Restart {
-    /// The name of the store.
-    pub name: &'static str,
-    /// The disk usage before the close.
-    pub disk_bytes: u64,
-    /// The entries that were read and verified. Turns have a fixed duration, so stores differ here.
-    pub entry_count: usize,
-    /// The duration of the open.
-    pub open: Duration,
-    /// The duration of the reads, without their verification.
-    pub replay: Duration,
-}
 
 /// The raw baseline and the stores of one run, after their warm-up.
 pub struct Run<'a> {
@@ -209,30 +204,24 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// Closes all stores, and then restarts and verifies each of them.
+    /// Closes all stores, and then restarts and verifies each of them in each round.
     ///
     /// # Errors
     /// Returns any store or I/O error. Fails if a store does not return what was written.
-    pub fn finish(mut self) -> Result<Vec<Restart>> {
+    pub fn finish(mut self) -> Result<Vec<Vec<Restart>>> {
         let mut closed = Vec::new();
         for Contender { kind, dir, store, logs } in self.contenders.split_off(RAW + 1) {
             let disk_bytes = disk::used(&dir)?;
             store.close()?;
-            closed.push((kind, dir, logs, disk_bytes));
+            closed.push(Closed { kind, dir, logs, disk_bytes });
         }
-        let mut restarts = Vec::new();
-        for (Kind { name, open }, dir, logs, disk_bytes) in closed {
-            disk::evict(&dir)?;
-            let started = Instant::now();
-            let store = open(&dir, self.settings)?;
-            let open = started.elapsed();
-            let (entry_count, replay) = logs
-                .replay(&*store, &self.payloads)
-                .map_err(|why| format!("cannot verify {name} after a restart: {why}"))?;
-            store.close()?;
-            restarts.push(Restart { name, disk_bytes, entry_count, open, replay });
+        let mut by_store = vec![Vec::new(); closed.len()];
+        for _ in 0..self.settings.schedule.rounds {
+            for (store, restarts) in closed.iter().zip(&mut by_store) {
+                restarts.push(store.restart(self.settings, &self.payloads)?);
+            }
         }
-        Ok(restarts)
+        Ok(by_store)
     }
 
     fn turn<'b>(&'b self, contender: &'b Contender, shape: Shape) -> Turn<'b> {
@@ -280,7 +269,7 @@ mod tests {
             assert_eq!(run.measure(shape).unwrap().by_contender.len(), 2);
         }
         // The warm-up alone writes 4,096 entries, so this also shows that groups were trimmed.
-        let entry_count = run.finish().unwrap()[0].entry_count;
+        let entry_count = run.finish().unwrap()[0][0].entry_count;
         assert!((13 * 50..13 * 200).contains(&entry_count), "{entry_count}");
     }
 

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// hardlog with default options, unless the settings turn compression on.
-pub const HARDLOG: Kind = Kind { name: "hardlog", open };
+pub const HARDLOG: Kind = Kind { name: "hardlog", has_single_pass: true, open };
 
 struct Hardlog {
     groups: Groups,
@@ -63,6 +63,11 @@ impl Store for Hardlog {
             entries.push((entry.id.index, entry.payload));
         }
         Ok(log.hard_state().commit)
+    }
+
+    fn replay_all(&self, group_count: u64) -> Result<usize> {
+        let mut entries = self.groups.replay((0..group_count).map(|group| (group, None)));
+        Ok(entries.try_fold(0, |count, (_, entry)| entry.map(|_| count + 1))?)
     }
 
     fn close(self: Box<Self>) -> Result<()> {

@@ -11,7 +11,7 @@ use crate::{
     store::{Result, Sync},
 };
 
-pub(super) const BASELINE: Kind = Kind { name: "raw", open };
+pub(super) const BASELINE: Kind = Kind { name: "raw", has_single_pass: false, open };
 
 struct Raw(Queue);
 

@@ -1,9 +1,10 @@
 //! Runs the workload of `hardlog_benches::sustained` on hardlog and raft-engine.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
 use bytes::Bytes;
 use hardlog_benches::{
+    stats::median,
     sustained::{HARDLOG, Kind, QUANTITIES, Ready, Restart, Run, Store, settings::Settings},
     table::mebibytes,
 };
@@ -19,7 +20,7 @@ use crate::{
 };
 
 /// The stores that can run the workload.
-pub const ALL: [Kind; 2] = [HARDLOG, Kind { name: "raft-engine", open }];
+pub const ALL: [Kind; 2] = [HARDLOG, Kind { name: "raft-engine", has_single_pass: false, open }];
 
 /// The key of a region's state: its last index and its commit index. TiKV's `RaftLocalState` has
 /// about the same size.
@@ -48,24 +49,38 @@ pub fn run(
         return Ok(());
     }
     report(ResultTable {
-        name: format!("{} groups, one verified restart, cold page cache", settings.groups),
-        columns: &["disk usage", "live entries", "open, ms", "replay, ms"],
+        name: format!("{} groups, verified restarts, cold page cache", settings.groups),
+        columns: &[
+            "disk usage",
+            "live entries",
+            "open, ms",
+            "replay, ms",
+            "single pass, ms",
+            "raw read, ms",
+        ],
         ratio: "open and replay, µs per entry",
-        rows: run.finish()?.iter().map(row).collect(),
+        rows: run.finish()?.iter().map(|rounds| row(rounds)).collect(),
     })
 }
 
-fn row(restart: &Restart) -> Row {
-    let Restart { name, disk_bytes, entry_count, open, replay } = *restart;
+fn row(rounds: &[Restart]) -> Row {
+    let Restart { name, disk_bytes, entry_count, .. } = rounds[0];
+    let millis = |of: fn(&Restart) -> Option<Duration>| {
+        let all: Option<_> = rounds.iter().map(|it| Some(of(it)?.as_secs_f64() * 1e3)).collect();
+        all.map_or("–".into(), |all| format!("{:.0}", median(all)))
+    };
+    let per_entry = |it: &Restart| (it.open + it.replay).as_secs_f64() * 1e6 / entry_count as f64;
     Row {
         name,
         cells: vec![
             mebibytes(disk_bytes as f64),
             entry_count.to_string(),
-            open.as_millis().to_string(),
-            replay.as_millis().to_string(),
+            millis(|it| Some(it.open)),
+            millis(|it| Some(it.replay)),
+            millis(|it| it.single_pass),
+            millis(|it| it.raw_read),
         ],
-        ratios: vec![(open + replay).as_secs_f64() * 1e6 / entry_count as f64],
+        ratios: rounds.iter().map(per_entry).collect(),
     }
 }
 
