@@ -169,7 +169,7 @@ impl Groups {
     pub fn add_all(&self, keys: impl IntoIterator<Item = u64>) -> Result<Vec<Log>> {
         let _changing = self.begin_change()?;
         let keys: Vec<u64> = keys.into_iter().collect();
-        if let Some(seq) = self.write_creation(&keys, Space::Free)? {
+        if let Some(seq) = self.write_creation(&keys, |wal, write| Space::Free.write(wal, write))? {
             self.wait(seq)?;
         }
         keys.into_iter().map(|key| self.get(key)).collect()
@@ -178,12 +178,13 @@ impl Groups {
     /// Creates groups atomically, as [`Groups::add_all`] does, but does not wait for a sync. They
     /// can be written at once, and are durable after the next sync.
     ///
-    /// A crash before that sync may keep the groups, empty, even if it loses earlier writes.
+    /// A crash before that sync may keep the groups, empty, even if it loses earlier writes. If it
+    /// directly follows this call, the open reports an [unproven tail](crate::DataLoss::UnprovenTail).
     ///
     /// # Errors
     /// As [`Groups::add_all`].
     pub fn add_unsynced(&self, keys: impl IntoIterator<Item = u64>) -> Result<()> {
-        self.add_without_sync(keys, Space::Free)
+        self.add_without_sync(keys, Wal::create_unmarked)
     }
 
     /// Like [`Groups::add_unsynced`], for the groups that [`Groups::write_to_reclaim`] needs.
@@ -192,19 +193,26 @@ impl Groups {
     /// # Errors
     /// As [`Groups::add_all`].
     pub fn add_to_reclaim(&self, keys: impl IntoIterator<Item = u64>) -> Result<()> {
-        self.add_without_sync(keys, Space::FreeOrBorrowed)
+        self.add_without_sync(keys, |wal, write| match wal.create_unmarked(write) {
+            Err(full @ Error::Full { .. }) => wal.write_borrowing(write, full),
+            written => written,
+        })
     }
 
-    fn add_without_sync(&self, keys: impl IntoIterator<Item = u64>, space: Space) -> Result<()> {
+    fn add_without_sync(
+        &self,
+        keys: impl IntoIterator<Item = u64>,
+        write: CreationWrite,
+    ) -> Result<()> {
         let _changing = self.begin_change()?;
         // DURABILITY: no sync. The one that makes a write to these groups durable also covers this
         // earlier batch.
-        self.write_creation(&keys.into_iter().collect::<Vec<_>>(), space).map(drop)
+        self.write_creation(&keys.into_iter().collect::<Vec<_>>(), write).map(drop)
     }
 
     /// Writes the batch that creates groups, if there are any, and returns its sequence number. The
     /// caller holds `changing`.
-    fn write_creation(&self, keys: &[u64], space: Space) -> Result<Option<u64>> {
+    fn write_creation(&self, keys: &[u64], write: CreationWrite) -> Result<Option<u64>> {
         let mut sorted = keys.to_vec();
         sorted.sort_unstable();
         let duplicate = sorted.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0]);
@@ -243,7 +251,7 @@ impl Groups {
             ..group_ops(log, &[])
         };
         let parts: Vec<_> = logs.iter().map(created).collect();
-        let written = space.write(wal, BatchWrite { logs: &logs, parts: &parts });
+        let written = write(wal, BatchWrite { logs: &logs, parts: &parts });
         self.table.refresh(keys);
         written.map(Some)
     }
@@ -520,6 +528,9 @@ fn write_parts<'a>(
     let seq = space.write(wal, BatchWrite { logs: &logs, parts: &parts })?;
     Ok(Ticket::new(wal, seq))
 }
+
+/// Writes a batch that creates groups, and returns its sequence number.
+type CreationWrite = fn(&Wal, BatchWrite<'_>) -> Result<u64>;
 
 /// The disk space that a write may use.
 #[derive(Clone, Copy)]

@@ -80,6 +80,15 @@ impl Wal {
         })
     }
 
+    /// Like [`Self::write_groups`], for a batch that only creates groups. A marker takes a page, so
+    /// they may share a later one, at the latest that of the next sync.
+    pub(crate) fn create_unmarked(&self, write: BatchWrite<'_>) -> Result<u64> {
+        debug_assert!(write.parts.iter().all(|part| part.created.is_some() && part.ops.is_empty()));
+        self.write_planned(write, Wait::Yes, None, || {
+            Ok(PlannedBatch { marker: None, ..self.plan(write, self.options.batch_max)? })
+        })
+    }
+
     /// Plans a batch whose operations are in their stored form, from the groups' current versions.
     #[inline(always)]
     pub(super) fn plan(&self, write: BatchWrite<'_>, max: u64) -> Result<PlannedBatch> {
@@ -477,9 +486,15 @@ impl Writer {
             self.space.reserve_state(&mut self.stream, batch, adds_groups)?;
         }
         let offsets = self.stream.offsets();
-        if batch.marker.is_some()
-            || format.records_writers() && self.groups.is_marker_due(batch.effects(), offsets)
-        {
+        let needs_marker = if batch.marker.is_some() {
+            true
+        } else if write.parts[0].created.is_some() {
+            // On a full disk, the space for the marker must be granted now.
+            self.space.is_full() || !self.groups.can_defer_marker(write.parts.len())
+        } else {
+            format.records_writers() && self.groups.is_marker_due(batch.effects(), offsets)
+        };
+        if needs_marker {
             let changes: Vec<_> = write.parts.iter().zip(batch.effects()).collect();
             let seq = offsets.seq() + 1;
             let oldest = self.retention.oldest();
@@ -519,8 +534,8 @@ impl Writer {
         }
         self.groups.record_write(log, seq);
         log.update(|version| version.apply(effect, seq, offset));
-        if part.created.is_some() {
-            self.groups.add(log);
+        if let Some(created) = part.created {
+            self.groups.add(log, created);
         }
         if part.is_destroyed {
             // A reader of the group must not keep its segments open.

@@ -17,8 +17,8 @@ use crate::{
     batch::{
         Format,
         groups::{
-            GroupNumber, IDLE_SEQS, SharedState, corruption::GroupCorruption, seq_distance,
-            summary::MarkerSummary, write::GroupOps,
+            GroupNumber, IDLE_SEQS, NewGroup, SharedState, corruption::GroupCorruption,
+            seq_distance, summary::MarkerSummary, write::GroupOps,
         },
     },
     error::{Damage, Evidence, Reason},
@@ -30,6 +30,9 @@ use crate::{
     segment::Segment,
     stream::offsets::WriteOffsets,
 };
+
+/// The most creations that wait for a marker. They fit in its page.
+const UNMARKED_CREATIONS_MAX: usize = 64;
 
 /// Held by a log's handle. No second handle can be acquired while it exists.
 pub(crate) type HandleToken = Arc<()>;
@@ -82,6 +85,8 @@ pub(crate) struct GroupRegistry {
     marker: u64,
     /// The groups that have written since that marker, each with the number of its last batch.
     writers: Vec<(GroupNumber, u64)>,
+    /// The groups that were created since that marker.
+    created: Vec<(GroupNumber, NewGroup)>,
     /// The offset of the first batch after that marker.
     marked_at: Option<u64>,
 }
@@ -206,11 +211,12 @@ impl GroupRegistry {
         let parts = || batch.iter().map(|(part, _)| *part);
         let hard_states =
             batch.iter().filter(|(part, effect)| effect.changes_hard_state && !part.is_destroyed);
+        let created = parts().filter_map(|part| Some((part.number, part.created?)));
         let summary = MarkerSummary {
             since: Some(self.marker),
             shared: self.shared_state(oldest),
             writers: before.chain(now.iter().map(|&number| (number, 0))).collect(),
-            created: parts().filter_map(|part| Some((part.number, part.created?))).collect(),
+            created: self.created.iter().copied().chain(created).collect(),
             destroyed: parts().filter(|part| part.is_destroyed).map(|part| part.number).collect(),
             hard_states: hard_states.map(|(part, effect)| (part.number, &effect.after)).collect(),
         };
@@ -224,7 +230,17 @@ impl GroupRegistry {
         debug_assert!(seq >= self.marker, "marker {seq} follows marker {}", self.marker);
         self.marker = seq;
         self.writers.clear();
+        self.created = Vec::new();
         self.marked_at = None;
+    }
+
+    /// Whether `count` more creations can wait for a later marker.
+    pub(super) const fn can_defer_marker(&self, count: usize) -> bool {
+        self.created.len() + count <= UNMARKED_CREATIONS_MAX
+    }
+
+    pub(super) const fn has_unmarked_creations(&self) -> bool {
+        !self.created.is_empty()
     }
 
     /// Whether the next batch, which has these `effects`, needs a marker because one of its groups
@@ -257,12 +273,13 @@ impl GroupRegistry {
     }
 
     /// Registers a new group.
-    pub(super) fn add(&mut self, log: &Arc<PublishedLog>) {
+    pub(super) fn add(&mut self, log: &Arc<PublishedLog>, created: NewGroup) {
         let number = log.number;
         debug_assert!(self.log(number).is_none(), "group number {number} is assigned twice");
         let at = self.position_of(number);
         Arc::make_mut(&mut self.logs).insert(at, Arc::clone(log));
         self.keys.insert(log.key, number);
+        self.created.push((number, created));
     }
 
     /// Unregisters removed groups. A marker follows their removal, and clears the list of writers.

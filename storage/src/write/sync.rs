@@ -22,6 +22,11 @@ impl Wal {
         let begun = {
             let mut writer = self.writer();
             writer.stream.health.check_poison()?;
+            if writer.groups.has_unmarked_creations() {
+                // DURABILITY: this sync covers the marker. If that does not fit, or has made the
+                // segment unwritable, the successor's State records the groups again.
+                let _ = writer.write_marker();
+            }
             writer.stream.begin_sync()
         };
         let (segment, covered) = match begun {

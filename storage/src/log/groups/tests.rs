@@ -1,3 +1,4 @@
+mod creations;
 mod damage;
 mod ids;
 mod readable;
