@@ -1,7 +1,8 @@
 //! Converts what raft-engine's purges and kills leave behind: gaps, dead files and recycled files.
 
-use std::{fs, ops::Range, path::Path};
+use std::{fs, io, ops::Range, path::Path};
 
+use hardlog_raft_engine::convert::in_place_stepwise;
 use serde_json::{Value, json};
 
 use crate::{
@@ -110,6 +111,25 @@ fn a_kill_at_any_batch_of_a_recycled_file_converts_and_keeps_no_dead_file() {
         put(version);
         assert_eq!(convert(home.path()), 1);
     }
+}
+
+#[test]
+fn a_conversion_that_lacks_space_deletes_the_dead_files_and_starts_again() {
+    let root = temp_dir();
+    let [home, killed] = ["home", "killed"].map(|name| root.path().join(name));
+    let engine = theirs::Subject::open(&settings(&home)).unwrap();
+    write(&engine, 1..90, &[(1, 2, vote()), (1, 2, one_entry())]);
+    engine.0.purge_expired_files().unwrap();
+    copy_tree(&home, &killed);
+    let config: hardlog_raft_engine::Config = serde_json::from_value(settings(&killed)).unwrap();
+    let mut counts = Vec::new();
+    let mut step = || {
+        counts.extend(killed.join("converting").exists().then(|| log_count(&killed)));
+        if counts == [6] { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+    };
+    in_place_stepwise(&config, &config.to_options(), &mut step).unwrap();
+    assert_eq!(counts[0], 6);
+    assert!(ours::Subject::read_directory(&settings(&killed)) == engine.contents());
 }
 
 #[test]

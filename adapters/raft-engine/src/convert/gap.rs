@@ -136,7 +136,9 @@ impl Remains {
         let missing_count = (files[next].number - files[next - 1].number).checked_sub(1);
         let missing_count = missing_count.ok_or_else(|| refusal(files, next))?;
         self.regions.retain(|_, remains| !remains.is_empty());
+        let first = files[next].path.display();
         if self.regions.is_empty() && !self.is_incomplete {
+            tracing::warn!(%first, "ignoring the obsolete files before this one, which follows a gap");
             return Ok(true);
         }
         let threshold = config.purge_threshold.0 / config.target_file_size.0.max(1);
@@ -153,7 +155,7 @@ impl Remains {
             return Err(refusal(files, next));
         }
         tracing::warn!(
-            first = %files[next].path.display(),
+            %first,
             regions = ?self.regions.keys(),
             "ignoring the purged files before this one, as raft-engine does; if a file was lost \
              instead, these regions may lack data, so replace the node"
