@@ -6,7 +6,10 @@
 //!
 //! INVARIANT: planning changes nothing, so a failed write needs no undo.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use hardlog::{Batch, Class, Entry, Groups, Log};
@@ -95,6 +98,7 @@ pub(crate) enum Cleaning {
 }
 
 /// A companion's state after a planned write.
+#[derive(Default)]
 pub(crate) struct CompanionPlan {
     map: Map,
     totals: Totals,
@@ -121,8 +125,28 @@ impl Companion {
         }
     }
 
-    /// Replays a companion. Returns `None` if its readable entries are not what `link` describes.
-    /// Damage to a put that a later entry or `head` overrides is therefore harmless.
+    /// Replays the companions with these keys in one pass over the files, each up to its first entry
+    /// that is not a readable record.
+    pub(crate) fn replay_all(
+        groups: &Groups,
+        keys: impl ExactSizeIterator<Item = u64>,
+    ) -> HashMap<u64, CompanionPlan> {
+        let mut plans = HashMap::with_capacity(keys.len());
+        for (key, entry) in groups.replay(keys.map(|key| (key, None))) {
+            // `load` reads the entry again, and decides about the error.
+            let Ok(entry) = entry else { continue };
+            let start = || CompanionPlan { next: entry.index(), ..CompanionPlan::default() };
+            let plan = plans.entry(key).or_insert_with(start);
+            if plan.end() == entry.index() && Record::decode(&entry.payload).is_some() {
+                plan.append(entry.detach().payload);
+            }
+        }
+        plans
+    }
+
+    /// Finishes the replay that [`Self::replay_all`] has `started`. Returns `None` if the readable
+    /// entries are not what `link` describes. Damage to a put that a later entry or `head` overrides
+    /// is therefore harmless.
     ///
     /// # Errors
     /// `Io`.
@@ -130,14 +154,15 @@ impl Companion {
         groups: &Groups,
         link: CompanionLink,
         head: &[Record<'_>],
+        started: Option<CompanionPlan>,
     ) -> Result<Option<(Self, Map)>> {
         let log = groups.get(link.key).map_err(Error::from_log)?;
         let mut companion = Self::empty(link.key, log);
         let mut read_error = None;
-        let mut replayed = companion.replay(&mut read_error)?;
+        let mut replayed = companion.replay(started, &mut read_error)?;
         if read_error.take().is_some() {
             groups.retry_failed_reads(link.key).map_err(Error::from_log)?;
-            replayed = companion.replay(&mut read_error)?;
+            replayed = companion.replay(None, &mut read_error)?;
         }
         let Some(plan) = replayed else { return Ok(None) };
         if visible_digest(plan.totals, &plan.map, head) != link.digest {
@@ -147,11 +172,15 @@ impl Companion {
         Ok(companion.apply(plan).map(|map| (companion, map)))
     }
 
-    /// Reads all entries, and skips the damaged or unreadable ones. `read_error` gets an error that
+    /// Reads the other entries, and skips the unreadable ones. `read_error` gets an error that
     /// the log does not count as damage yet. Returns `None` if an entry is not a record.
-    fn replay(&self, read_error: &mut Option<hardlog::Error>) -> Result<Option<CompanionPlan>> {
+    fn replay(
+        &self,
+        started: Option<CompanionPlan>,
+        read_error: &mut Option<hardlog::Error>,
+    ) -> Result<Option<CompanionPlan>> {
         let end = self.log.next_log_index();
-        let mut plan = self.plan(None);
+        let mut plan = started.unwrap_or_else(|| self.plan(None));
         while plan.end() < end {
             for entry in self.log.entries(plan.end()..end, u64::MAX) {
                 match entry {

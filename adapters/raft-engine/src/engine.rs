@@ -28,7 +28,7 @@ pub struct Engine<F: FileSystem = DefaultFileSystem> {
     config: Config,
     /// `None` only while the engine is closing.
     store: Option<Store>,
-    purger: Purger,
+    pub(crate) purger: Purger,
     file_system: PhantomData<F>,
 }
 

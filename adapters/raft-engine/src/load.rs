@@ -15,7 +15,7 @@ use hardlog_adapter_core::key_values::{CompanionLink, Header, OWNER_SLOT, join_h
 
 use crate::{
     Config, Error, RecoveryMode, Result,
-    companion::Companion,
+    companion::{Companion, CompanionPlan},
     region::{Region, records_of},
     store::{Keys, Store, Table},
 };
@@ -103,8 +103,9 @@ impl Loader<'_> {
                 links.push(link);
             }
         }
+        let mut started = Companion::replay_all(self.groups, links.iter().map(|(_, it)| it.key));
         for (id, link) in links {
-            self.attach_companion(id, link)?;
+            self.attach_companion(id, link, started.remove(&link.key))?;
         }
         for (key, damage) in std::mem::take(&mut self.corrupt) {
             self.add_damage(key, key, format!("its log is corrupt: {damage}"));
@@ -158,7 +159,12 @@ impl Loader<'_> {
         header.companion.map(|link| (id, link))
     }
 
-    fn attach_companion(&mut self, id: u64, link: CompanionLink) -> Result<()> {
+    fn attach_companion(
+        &mut self,
+        id: u64,
+        link: CompanionLink,
+        started: Option<CompanionPlan>,
+    ) -> Result<()> {
         if let Some(damage) = self.corrupt.remove(&link.key) {
             self.add_damage(id, link.key, format!("its key-values are corrupt: {damage}"));
             return Ok(());
@@ -171,7 +177,7 @@ impl Loader<'_> {
         let region = Arc::clone(&self.table[&id]);
         let head = region.view().head.clone();
         let head: Vec<_> = records_of(&head).collect();
-        let Some((companion, map)) = Companion::load(self.groups, link, &head)? else {
+        let Some((companion, map)) = Companion::load(self.groups, link, &head, started)? else {
             self.add_damage(id, link.key, why);
             return Ok(());
         };

@@ -240,6 +240,31 @@ fn prost_reads_and_writes_the_values_of_protobuf() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn a_conversion_reads_at_most_five_times_its_source() {
+    let home = temp_dir();
+    let engine = theirs::Subject::open(&json!({ "dir": home.path() })).unwrap();
+    let mut rng = hardlog::fs::sim::Rng::new(1);
+    let region_count: u64 = hardlog_effort::setting("HARDLOG_REGIONS", 1000);
+    for number in (0..20 * region_count).step_by(100) {
+        let ready = |number| {
+            let entry = crate::fixtures::random_entry(&mut rng, number / region_count, 1000, true);
+            (number % region_count, Op::Append(vec![entry]))
+        };
+        engine.write(&(number..number + 100).map(ready).collect::<Vec<_>>(), 0, false);
+    }
+    drop(engine);
+    let len: usize = files(home.path()).values().map(Vec::len).sum();
+    // The counters of the shell include those of its finished children.
+    let script = r#""$0" --in-place . >&2 && read -r _ len </proc/$$/io && echo "$len""#;
+    let args = ["-c", script, env!("CARGO_BIN_EXE_hardlog-import")];
+    let output = Command::new("sh").args(args).current_dir(home.path()).output().unwrap();
+    let read_len: usize = String::from_utf8(output.stdout).unwrap().trim().parse().unwrap();
+    println!("read {read_len} bytes for a source of {len}");
+    assert!((len..5 * len).contains(&read_len));
+}
+
+#[test]
 fn a_directory_that_is_not_mounted_stops_the_conversion() {
     for name in ["spill", "raft"] {
         let home = temp_dir();

@@ -103,6 +103,11 @@ fn write(source: &Source, engine: Engine, mut progress: Progress) -> Result<Dige
     }
     // DURABILITY: closing syncs the log, and proves its last batch durable.
     engine.write(&mut batch, false)?;
+    // An open scans the newest segment, but reads only the index of a sealed one.
+    match engine.purger.log().rotate_now() {
+        Err(hardlog::Error::Full { .. }) => {}
+        rotated => rotated.map_err(Error::from_log)?,
+    }
     engine.close().map(|()| digests)
 }
 
@@ -116,13 +121,12 @@ fn read(engine: &Engine, mut progress: Progress) -> Result<Digests> {
             true
         })?;
     }
-    for region in engine.store().regions() {
-        let indexes = region.view().indexes.clone();
-        for entry in region.reader.entries(indexes, u64::MAX) {
-            let entry = entry.map_err(Error::from_log)?;
-            (entry.index(), &entry.payload[..]).hash(digests.entry(region.id).or_default());
-            progress.advance(1);
-        }
+    let store = engine.store();
+    let ids: BTreeMap<_, _> = store.regions().iter().map(|it| (it.key, it.id)).collect();
+    for (key, entry) in store.groups.replay(ids.keys().map(|&key| (key, None))) {
+        let entry = entry.map_err(Error::from_log)?;
+        (entry.index(), &entry.payload[..]).hash(digests.entry(ids[&key]).or_default());
+        progress.advance(1);
     }
     Ok(digests)
 }
