@@ -1,4 +1,4 @@
-//! Frees space for a purge or a refused write, and chooses the regions that the application should compact.
+//! Frees space for a purge or a refused write, and chooses the regions to compact.
 //!
 //! The log frees old segments by itself, and rewrites the live entries in them. Only live entries
 //! therefore hold back space, and the age of a region's segments says nothing about it.
