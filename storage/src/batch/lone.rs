@@ -5,11 +5,8 @@
 
 use std::{num::NonZeroU32, ops::Range};
 
-use super::{BatchHeader, EntryRun, change::AppendedRun, groups::GroupNumber};
-use crate::envelope::Mode;
+use super::packed::{Blocks, Extent};
 
-/// With shorter sections, one read returns both the header and the payload.
-const SECTIONS_LEN_MIN: u32 = 256;
 /// The widths of the fields of [`LoneEntry::position`]. Beside a longer payload, the header costs
 /// little.
 const LEN_BITS: u32 = 13;
@@ -21,11 +18,25 @@ pub(crate) struct LoneEntry {
     /// From the lowest bit: the length, the [plain offset](super::packed), and whether the batch has
     /// blocks.
     pub(crate) position: NonZeroU32,
+    /// With blocks, this is mixed with a [digest](Extent::digest). A damaged block table could
+    /// otherwise lead to a neighbor with the same CRC, which records that end in their own CRC have.
     pub(crate) crc: u32,
 }
 
 impl LoneEntry {
     /// Returns `None` if the payload is too long, or too far from the start of its batch.
+    #[inline]
+    pub(super) fn of((plain, crc): (Range<usize>, u32), blocks: Blocks<'_>) -> Option<Self> {
+        let lone = Self::new((plain.clone(), crc), !blocks.is_empty())?;
+        Some(Self { crc: lone.crc_at(&blocks.locate(plain)), ..lone })
+    }
+
+    /// Returns the CRC of the payload, if `extent` is where it was stored.
+    #[inline]
+    pub(crate) fn crc_at(self, extent: &Extent) -> u32 {
+        if self.has_blocks() { self.crc ^ extent.digest() } else { self.crc }
+    }
+
     fn new((plain, crc): (Range<usize>, u32), has_blocks: bool) -> Option<Self> {
         let field = |value, bits: u32| u32::try_from(value).ok().filter(|it| it >> bits == 0);
         let position = field(plain.len(), LEN_BITS)?
@@ -43,22 +54,6 @@ impl LoneEntry {
 
     pub(crate) const fn has_blocks(self) -> bool {
         self.position.get() >> (LEN_BITS + START_BITS) == 1
-    }
-}
-
-impl EntryRun<'_> {
-    /// Returns what the index records about this Entries section of the group `number`.
-    ///
-    /// Group 0 has the location cache instead of lone entries. An envelope is not lone either,
-    /// because decoding it needs a second checksum.
-    #[inline]
-    pub(crate) fn indexed(&self, header: &BatchHeader, number: GroupNumber) -> AppendedRun {
-        let is_lone = self.count == 1
-            && self.mode == Mode::Plain
-            && number != 0
-            && header.sections_len >= SECTIONS_LEN_MIN;
-        let lone = is_lone.then(|| LoneEntry::new(self.payload(0), self.share.is_some()));
-        AppendedRun { lone: lone.flatten(), ..self.appended() }
     }
 }
 

@@ -182,6 +182,14 @@ pub(crate) struct Extent {
     pub(crate) in_block: Option<InBlock>,
 }
 
+impl Extent {
+    /// Returns a value that differs for the payloads of a batch that can be [lone](super::lone).
+    pub(super) fn digest(&self) -> u32 {
+        let start = u32::try_from(self.stored.start).unwrap_or(u32::MAX);
+        start.rotate_left(13) ^ self.in_block.map_or(0, |block| block.crc ^ block.from)
+    }
+}
+
 /// The position of a payload in a compressed block.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct InBlock {

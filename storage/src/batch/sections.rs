@@ -15,6 +15,7 @@ use super::{
     decode::{BatchHeader, DecodeError, EntryRun, Section, is_zero, parse, peek_body_len},
     groups::GroupNumber,
     kind,
+    lone::LoneEntry,
     packed::{Blocks, Packed, Payloads},
     pad8, section_field,
 };
@@ -162,6 +163,29 @@ pub(crate) struct GroupRun<'a> {
     pub(crate) number: GroupNumber,
     pub(crate) run: EntryRun<'a>,
     pub(crate) is_rewritten: bool,
+}
+
+impl EntryRun<'_> {
+    /// Returns what the index records about this Entries section of the group `number`.
+    ///
+    /// Group 0 has the location cache instead of lone entries. An envelope is not lone either,
+    /// because decoding it needs a second checksum.
+    #[inline]
+    pub(crate) fn indexed(
+        &self,
+        header: &BatchHeader,
+        blocks: Blocks<'_>,
+        number: GroupNumber,
+    ) -> AppendedRun {
+        /// With shorter sections, one read returns both the header and the payload.
+        const SECTIONS_LEN_MIN: u32 = 256;
+        let is_lone = self.count == 1
+            && self.mode == Mode::Plain
+            && number != 0
+            && header.sections_len >= SECTIONS_LEN_MIN;
+        let lone = is_lone.then(|| LoneEntry::of(self.payload(0), blocks));
+        AppendedRun { lone: lone.flatten(), ..self.appended() }
+    }
 }
 
 /// An iterator over the sections of a batch.

@@ -207,7 +207,7 @@ impl PlannedBatch {
                 let Ok(Some(GroupRun { number, run, .. })) = sections.next_run() else { return };
                 let is_same = (run.first, u64::from(run.count)) == (planned.first, planned.count);
                 assert!(is_same, "the batch was planned with {planned:?}, but has another run");
-                *planned = run.indexed(&header, number);
+                *planned = run.indexed(&header, sections.blocks(), number);
             }
         }
     }

@@ -47,15 +47,17 @@ impl PublishedLog {
             .recent()
             .find(segment.id(), offset..offset + 1, u64::MAX, |it| Some(it.bytes.clone()));
         let batch = BatchBytes { segment, offset, cached };
-        let Extent { stored, in_block } = batch.locate(lone)?;
+        let extent = batch.locate(lone)?;
+        let payload_crc = lone.crc_at(&extent);
+        let Extent { stored, in_block } = extent;
         let stored = batch.get(stored)?;
         let payload = match in_block {
-            Some(in_block) => in_block.extract(&stored, lone.crc)?,
-            None if crc::hash(&stored) == lone.crc => stored.into_owned().into(),
+            Some(in_block) => in_block.extract(&stored, payload_crc)?,
+            None if crc::hash(&stored) == payload_crc => stored.into_owned().into(),
             None => return None,
         };
         let entry = Entry { id: version.index.id(location.row.first)?, payload };
-        let stored = StoredEntry { entry, checksum: plain_checksum(lone.crc, &[]) };
+        let stored = StoredEntry { entry, checksum: plain_checksum(payload_crc, &[]) };
         (stored.entry.payload.len() == lone.plain().len()).then_some(stored)
     }
 }

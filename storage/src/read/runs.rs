@@ -1,7 +1,7 @@
 //! Reads the runs of entries in a segment in the order of the file, for replays and rewrites.
 //!
 //! A scan only speeds up reads. It omits the entries that need more than their batch: those that are
-//! faulty or refilled, or follow an invalid header. The caller reads those in the usual way.
+//! faulty or refilled, or have a damaged header. The caller reads those in the usual way.
 //!
 //! INVARIANT: an entry is taken only from the section in which a read would find it, and only if its
 //! payload matches its CRC.
@@ -14,6 +14,7 @@ use crate::{
     batch::{EntryRun, GroupRun, Payloads, crc, groups::GroupNumber, stored::StoredEntry},
     entry::{Entry, Index},
     error::{Error, Result},
+    fs::is_shortage,
     group::{Version, index::extent::LiveExtent},
     layout::SegmentId,
     read::published::PublishedLog,
@@ -37,7 +38,7 @@ impl RunScan {
     /// or `None` once there is no further batch with a readable, valid header.
     ///
     /// # Errors
-    /// `Io` for a shortage. The position is then unchanged.
+    /// `Io` for a shortage.
     pub(super) fn next_batch(
         &mut self,
         segment: &Segment,
@@ -49,19 +50,25 @@ impl RunScan {
         let Self::At(position) = self else { return Ok(None) };
         let context = segment.read_context(scanned_len(segment)).without_bodies();
         let end = position.resume(&*segment.file, context, |scan| {
-            let (ScanStep::Batch(at), bytes) = scan.next()? else { return Ok(None) };
-            let Some(runs) = runs_of(segment, &at, bytes) else { return Ok(None) };
-            visit(&runs, &mut Payloads::of(bytes));
-            Ok(Some(at.end()))
-        });
-        match end.map_err(|e| Error::io("read", &segment.path, e)) {
-            Ok(Some(end)) => Ok(Some(end)),
-            Err(e) if e.is_shortage() => Err(e),
-            Ok(None) | Err(_) => {
-                *self = Self::End;
-                Ok(None)
+            loop {
+                match scan.next() {
+                    Ok((ScanStep::Batch(at), bytes)) => {
+                        let runs = runs_of(segment, &at, bytes).unwrap_or_default();
+                        visit(&runs, &mut Payloads::of(bytes));
+                        return Ok(Some(at.end()));
+                    }
+                    Err(e) if is_shortage(&e) => return Err(e),
+                    _ => {}
+                }
+                if segment.sealed().is_none() || !scan.skip_damage()? {
+                    return Ok(None);
+                }
             }
+        });
+        if matches!(end, Ok(None)) {
+            *self = Self::End;
         }
+        end.map_err(|e| Error::io("read", &segment.path, e))
     }
 }
 

@@ -57,7 +57,7 @@ struct Record {
 
 impl ScannedEntries {
     /// Scans `segment` for the entries of `logs`, which are in the order of their numbers. The scan
-    /// ends at the first error or invalid header, or when `keep_going` returns false.
+    /// ends at a shortage, or when `keep_going` returns false.
     /// The groups whose entries exceed `memory_max` bytes need another scan.
     pub(crate) fn scan(
         segment: &Segment,

@@ -22,7 +22,7 @@ use crate::{
         is_rewrite, is_state, is_zero, magic_at, marker_offset,
     },
     envelope::Mode,
-    fs::{File, read_full},
+    fs::{File, SECTOR, is_shortage, read_full},
     segment::header::{BATCHES_OFFSET, SegmentHeader},
 };
 
@@ -271,6 +271,27 @@ impl<'a> Scan<'a> {
     pub(crate) fn skip_to(&mut self, offset: u64, seq: u64) {
         self.offset = offset;
         self.seq = seq;
+    }
+
+    /// Moves the cursor to a later batch with a readable, valid header. Returns false if there is
+    /// none. The steps over unreadable bytes double, so a few batches after those may be skipped.
+    ///
+    /// # Errors
+    /// A shortage.
+    pub(crate) fn skip_damage(&mut self) -> io::Result<bool> {
+        let mut distance = 8;
+        while self.offset + distance < self.context.end {
+            match next_batch(&mut self.reader, &self.context, self.offset + distance) {
+                Ok(Some(at)) => {
+                    self.skip_to(at.offset, at.prev_seq());
+                    return Ok(true);
+                }
+                Ok(None) => break,
+                Err(e) if is_shortage(&e) => return Err(e),
+                Err(_) => distance = SECTOR.max(2 * distance),
+            }
+        }
+        Ok(false)
     }
 
     /// Discards the buffered bytes, so that the next step reads the file again.

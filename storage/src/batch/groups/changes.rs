@@ -13,6 +13,7 @@ use crate::{
         change::{AppendedRun, Change, Changes},
         hard_state::GroupHardState,
         one_or_many::OneOrMany,
+        packed::Blocks,
         stored::Lost,
     },
     entry::EntryId,
@@ -174,7 +175,11 @@ impl GroupChange {
             }
             Section::Destroy if self.number > 0 => self.is_destroyed = true,
             Section::Entries(run) => {
-                self.changes.push(Change::Entries(run.indexed(header, self.number)));
+                self.changes.push(Change::Entries(run.indexed(
+                    header,
+                    Blocks::of(bytes),
+                    self.number,
+                )));
             }
             _ => self.changes.push(body.change(bytes)?.ok_or(DecodeError::Malformed)?),
         }

@@ -185,3 +185,24 @@ fn a_window_of_entries_that_compress_well_has_bounded_memory() {
         assert_eq!(window.plain_len, expected << 20);
     }
 }
+
+#[test]
+fn the_scan_continues_after_a_corrupt_or_unreadable_header() {
+    for is_unreadable in [false, true] {
+        let (fs, groups, segment) = write_segment(8);
+        let count = || {
+            let window =
+                RunScan::Start.next_window(&segment, &groups.engine.wal().logs(), 1, || true);
+            window.unwrap().plain_len
+        };
+        let before = count();
+        let name = segment_name(segment.id());
+        let at = crate::segment::header::BATCHES_OFFSET;
+        if is_unreadable {
+            fs.make_unreadable(Dir::Root, &name, at / crate::fs::SECTOR);
+        } else {
+            fs.flip_bit(Dir::Root, &name, at, 0);
+        }
+        assert!(before > 0 && count() == before);
+    }
+}

@@ -315,3 +315,31 @@ fn every_number_of_every_small_set_is_found() {
         }
     }
 }
+
+#[test]
+#[cfg(feature = "compression")]
+fn a_damaged_block_table_does_not_lead_to_a_neighbor_with_the_same_crc() {
+    let mut store = Store::new(1, options(true));
+    let mut batch = GroupBatch::new();
+    for key in 0..GROUP_COUNT {
+        let mut record = entry(1, 508, &mut store.rng).payload.to_vec();
+        record.extend(crc32fast::hash(&record).to_le_bytes());
+        store.model.insert(key, vec![Entry::new(1, 1, record)]);
+        batch.replace_tail(key, store.model[&key].clone());
+    }
+    store.groups.writer().write(&batch).unwrap();
+    store.groups.default_log().unwrap().rotate_now().unwrap();
+    store.groups.engine.wal().read_shared.clear_caches();
+    let log = store.reader(20).published;
+    let version = log.version();
+    let location = log.locate(&version, 1).unwrap();
+    let name = segment_name(location.segment.id());
+    assert!(log.read_lone(&version, &location).is_some());
+    for bit in 0..8 * 100 {
+        let at = u64::from(location.row.offset + bit / 8);
+        store.fs.flip_bit(Dir::Root, &name, at, bit % 8);
+        let found = log.read_lone(&version, &location);
+        assert!(found.is_none_or(|it| it.entry == store.model[&20][0]), "bit {bit}");
+        store.fs.flip_bit(Dir::Root, &name, at, bit % 8);
+    }
+}
