@@ -326,7 +326,8 @@ fn random_calls_have_the_same_results() {
         thread::scope(|scope| scope.spawn(run).join().unwrap());
     }
     println!("{counts:?}");
-    assert!(counts.gap_conversions > 0 && counts.kills > 0);
+    // Gaps depend on the timing of purges, so a short run may have none. `purged` scripts them.
+    assert!(counts.kills > 0 && (counts.gap_conversions > 0 || counts.conversions < 250));
     assert!(counts.rewritten_conversions > 0 && counts.unstable_reopens < counts.reopens);
 }
 
