@@ -20,7 +20,7 @@ use crate::{
     batch::{Op, state::LogState, stored::StoredEntry},
     directory::{self, Inventory, list_files},
     entry::{Entry, Index},
-    envelope::Stored,
+    envelope::{Mode, Stored},
     error::{Error, Result},
     fs::{Dir, Fs, uncached},
     inspect::{VerifyOptions, VerifyReport, verify_with_keys},
@@ -348,6 +348,11 @@ impl Rebuild<'_> {
         let wanted: Vec<_> = spec.logs.iter().flat_map(|log| self.wanted(log)).collect();
         if !spec.header.confines_damage() || wanted.len() < 2 {
             return None;
+        }
+        // The scratch file holds entries as their source stores them.
+        let has_plaintext = wanted.iter().any(|it| it.source.store.codec.mode() != Mode::Encrypted);
+        if has_plaintext && self.work.local.codec.mode() == Mode::Encrypted {
+            return Some(Sorter::new(wanted, None));
         }
         Some(Sorter::new(wanted, Scratch::create(&**self.to, Dir::Tmp, self.plan.bytes)))
     }

@@ -185,3 +185,22 @@ fn reading_all_groups_reports_exactly_the_damaged_entries() {
     fs.remove_file(Dir::Root, &middle);
     assert_eq!(read_all(&fs, options, Some(&scratch())), ENTRIES / 3);
 }
+
+#[cfg(feature = "encryption")]
+#[test]
+fn an_encrypted_directory_gets_no_scratch_file_for_an_unencrypted_replica() {
+    let plain = modes().pop().unwrap();
+    let encrypted = plain.clone().keys([crate::MasterKey::generate().unwrap()]);
+    let files_created = |theirs: &Options| {
+        let (replica, _) = node(2, 4, theirs);
+        let (fs, lost) = node(1, 4, &encrypted);
+        fs.remove_file(Dir::Root, &lost);
+        let request = RepairOptions { replica: Some(&replica), ..RepairOptions::default() };
+        let how = ApplyOptions { options: encrypted.clone(), ..ApplyOptions::default() };
+        let shared: Arc<dyn Fs> = Arc::new(fs.clone());
+        apply(&shared, &request, &how).unwrap();
+        assert_eq!(read_all(&fs, &encrypted, None), 0);
+        fs.count(Call::Create)
+    };
+    assert_eq!(files_created(&plain) + 1, files_created(&encrypted));
+}
