@@ -358,8 +358,18 @@ fn missing_groups(plan: &Plan, out: &mut Out) -> io::Result<()> {
     Ok(())
 }
 
-/// Prints the entries that the plan drops at either end of the selected log.
+/// Prints any doubt about the replica, and the entries dropped at either end of the selected log.
 pub(crate) fn dropped(plan: &Plan, out: &mut Out) -> io::Result<()> {
+    if plan.differing_entries > 0 {
+        let word = out.styled(Style::Bad, "WARNING");
+        let text = format!(
+            "the replica has other checksums for {} of the compared entries. This is expected if \
+             commands contain a HashMap, or during an upgrade. Otherwise the replica belongs to \
+             another cluster: do not use it",
+            number::grouped(plan.differing_entries)
+        );
+        paragraph(&format!("  {word}  "), &text, out)?;
+    }
     for (loss, word) in [(&plan.loss, "LOST"), (&plan.trimmed, "DROPPED")] {
         let Some(loss) = loss else { continue };
         let word = out.styled(Style::Bad, word);
@@ -551,6 +561,9 @@ fn object(plan: &Plan, dir: &Path) -> Value {
     if !plan.groups.is_empty() {
         object["groups"] = plan.groups.iter().map(group).collect();
         object["group"] = json!(plan.group);
+    }
+    if plan.differing_entries > 0 {
+        object["differing_entries"] = json!(plan.differing_entries);
     }
     if !plan.replica_only_groups.is_empty() {
         object["replica_only_groups"] = json!(plan.replica_only_groups);

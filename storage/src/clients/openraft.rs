@@ -49,8 +49,10 @@ impl OpenraftSlots {
     ///
     /// Each node encodes an entry itself, so the order of a map or the node's release can change the
     /// payload. An entry of term 0 has no leader, and holds the members that its node was given.
+    ///
+    /// Any application may have a `Promise` slot 1, so the log must also hold a committed id.
     pub(crate) const fn id_decides(self, id: EntryId) -> bool {
-        id.term > 0
+        self.committed.is_some() && id.term > 0
     }
 
     /// Removes the checksum from `faulty` if a peer's copy need not have it.

@@ -385,6 +385,9 @@ pub struct Plan {
     /// The keys of the groups that only the replica has, if the damage may have destroyed the
     /// record that added them to this directory. The repair does not restore them.
     pub replica_only_groups: Vec<u64>,
+    /// How many compared entries of openraft logs have the replica's id, but another checksum.
+    /// Unless a `HashMap` or an upgrade explains that, the replica belongs to another cluster.
+    pub differing_entries: u64,
     /// The steps in execution order. Empty if there is nothing to do.
     pub steps: Vec<Step>,
     /// The reason why the log cannot be repaired, if it cannot.

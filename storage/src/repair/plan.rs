@@ -306,6 +306,7 @@ impl Planner<'_> {
 
     fn plan_segment(&self, plan: &mut Plan, mut logs: Vec<LogPlan>) -> SegmentSpec {
         let store = self.selected.store;
+        plan.differing_entries = logs.iter().map(|log| log.differing_entries).sum();
         let names = self.inventory.segments.keys().chain(self.inventory.indexes.keys());
         // Skip the id that a lost newest segment may have had.
         let step = 1 + u64::from(plan.vows_doubtful || store.is_newest_lost);
@@ -432,6 +433,7 @@ impl Plan {
             slots_doubtful: false,
             groups: Vec::new(),
             replica_only_groups: Vec::new(),
+            differing_entries: 0,
             steps: Vec::new(),
             hopeless: report.troubles.first().map(|e| format!("cannot read the whole log: {e}")),
             bytes: 0,

@@ -70,6 +70,8 @@ pub(crate) struct MergedEntries {
     /// A suspect local entry that equals a confirmed one of the replica, if `sources` ends before
     /// it. By Log Matching, it confirms the suspect entries that the replica has trimmed.
     pub(crate) confirmed_suspect: Option<EntryId>,
+    /// See [`Plan::differing_entries`](super::Plan::differing_entries).
+    pub(crate) differing_entries: u64,
 }
 
 /// What the payload checksums show about the entries that have the same id in both logs.
@@ -81,6 +83,8 @@ struct Agreement {
     first_equal_suspect: Option<Index>,
     /// The first suspect entry without a term that is not shown to equal the replica's.
     first_different: Option<Index>,
+    /// The number of entries that count as equal by their ids, although their checksums differ.
+    differing_entries: u64,
 }
 
 /// Chooses the ranges of `replica` that replace the unusable ranges of `local`, up to but excluding
@@ -122,6 +126,7 @@ pub(crate) fn merge(
         at = last + 1;
     }
     merged.end = at;
+    merged.differing_entries = agreement.differing_entries;
     check_term_order(ours, theirs, &merged.sources)?;
     merged.replica_end = first_later;
     if first_later.is_none() && !theirs.is_end_lost {
@@ -362,6 +367,10 @@ impl Agreement {
         let other = checksums(replica, indexes.clone())?;
         let id_decides = ours.id(first).is_some_and(|id| id_decides(local, replica, id));
         let pairs = own.iter().zip(&other);
+        if id_decides {
+            let differing = pairs.clone().filter(|(own, other)| own != other);
+            self.differing_entries += differing.count() as u64;
+        }
         let equal_count = pairs.take_while(|(own, other)| id_decides || own == other).count();
         let end = first + equal_count as u64;
         if let Some((&own, &other)) = own.get(equal_count).zip(other.get(equal_count))
@@ -391,7 +400,7 @@ impl Agreement {
 fn id_decides(local: LogSource<'_>, replica: LogSource<'_>, id: EntryId) -> bool {
     let [own, other] = [local, replica]
         .map(|source| source.log.openraft_slots(&source.store.codec, source.store.log_id));
-    // The damage may include the slot of the vote, by which such a log is recognized.
+    // The damage may include either slot, so only the replica must have both.
     let is_same_kind = own.is_some() || local.log.hidden.vote;
     is_same_kind && other.is_some_and(|slots| slots.id_decides(id))
 }

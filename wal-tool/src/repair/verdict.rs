@@ -40,6 +40,8 @@ fn judge(plan: &Plan) -> (Style, String) {
             true => (Style::Bad, "nothing to apply, but damage remains".to_owned()),
             false => (Style::Good, "nothing to apply".to_owned()),
         }
+    } else if plan.differing_entries > 0 {
+        review("the replica may belong to another cluster")
     } else if is_used && plan.vows_doubtful || recorded == Some(DataLoss::Vote) {
         review("a vote may be lost")
     } else if plan.to_accept().is_some() {

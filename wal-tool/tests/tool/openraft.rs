@@ -24,3 +24,45 @@ fn status_and_verify_do_not_show_the_unused_hard_state() {
     assert_eq!(status["adapter"]["name"], "openraft");
     assert_eq!(status["log"]["commit"], 190);
 }
+
+/// Writes two logs with equal ids and different payloads, and damages an entry of `n1`.
+fn differing_logs(committed: Option<&[u8]>) -> tempfile::TempDir {
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    for name in ["n1", "n2"] {
+        let options = Options::new().segment_size(64 << 10);
+        let mut log = Log::create(home.path().join(name), options).expect("create the log");
+        log.save_meta(1, Class::Promise, &[7, 1, 1]).expect("save the slot");
+        let commands = ["equal".to_owned(), format!("{name} second"), format!("{name} third")];
+        log.append_commands(7, commands).expect("append the entries");
+        log.sync().expect("sync the entries");
+        if let Some(id) = committed {
+            log.save_meta(2, Class::Ordered, id).expect("save the slot");
+        }
+        log.close().expect("close cleanly");
+    }
+    let path = home.path().join("n1").join(hardlog::layout::segment_name(1));
+    let mut bytes = std::fs::read(&path).expect("read the segment");
+    let at = bytes.windows(6).position(|it| it == b"second").expect("find the payload");
+    bytes[at] ^= 1;
+    std::fs::write(path, bytes).expect("write the segment");
+    home
+}
+
+#[test]
+fn a_plan_warns_of_a_replica_with_other_checksums() {
+    let home = differing_logs(Some(&[3, 7, 0].map(u64::to_le_bytes).concat()));
+    let plan = text(&tool(home.path(), "repair n1 --from-replica n2").stdout);
+    assert!(plan.contains("WARNING  the replica has other checksums for 2 of"), "{plan}");
+    assert!(plan.contains("review first: the replica may belong to another cluster"), "{plan}");
+    let json = text(&tool(home.path(), "repair n1 --from-replica n2 --json").stdout);
+    assert!(json.contains("differing_entries"), "{json}");
+}
+
+#[test]
+fn checksums_decide_in_a_log_without_a_committed_id() {
+    for committed in [None, Some(&[][..]), Some(&[1; 8][..])] {
+        let home = differing_logs(committed);
+        let error = text(&tool(home.path(), "repair n1 --from-replica n2").stderr);
+        assert!(error.contains("the replica conflicts"), "{error}");
+    }
+}

@@ -57,6 +57,7 @@ pub(crate) struct LogPlan {
     pub(crate) loss: Option<Loss>,
     pub(crate) trimmed: Option<Loss>,
     pub(crate) unproven: Option<Index>,
+    pub(crate) differing_entries: u64,
     pub(crate) vows_doubtful: bool,
     pub(crate) slots_doubtful: bool,
     /// See [`GroupPlan::replaced_from`](crate::repair::GroupPlan::replaced_from).
@@ -302,6 +303,7 @@ impl LogPlanner<'_> {
         // As in the lost batch, the installation commits the entries that it covers.
         plan.commit_through(installed.map_or(0, |mark| mark.id.index));
         let marking = installed.map(|mark| Step::FallBack(Some(mark.id)));
+        plan.differing_entries = plan.differing_entries.max(untrimmed.differing_entries);
         plan.snapshot_step = plan.snapshot_step.or(marking).or(untrimmed.snapshot_step);
         Ok(plan)
     }
@@ -395,6 +397,7 @@ impl LogPlanner<'_> {
         if first > ledger.state.first {
             plan.trimmed = Some(self.loss(ledger.state.first, Some(first - 1)));
         }
+        plan.differing_entries = merged.differing_entries;
         plan.unproven = log.unproven.into_iter().chain(merged.unproven).min();
         let intact =
             first_unusable.checked_sub(1).map(|last| Source { first, last, theirs: false });
