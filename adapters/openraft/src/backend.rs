@@ -76,6 +76,8 @@ pub(crate) struct Backend {
     pub(crate) incarnation: u64,
     closing: Mutex<Closing>,
     unfinished_writes: UnfinishedWrites,
+    /// The bytes of the entries that were admitted since a write became stuck.
+    backlog_len: Mutex<usize>,
     waiters: Mutex<Waiters>,
     /// Held while waiters are told of a sync, which a worker and the log's thread may do at once.
     reporting: Mutex<()>,
@@ -105,6 +107,7 @@ impl Backend {
             incarnation: log.incarnation(),
             closing: Mutex::default(),
             unfinished_writes: UnfinishedWrites::default(),
+            backlog_len: Mutex::default(),
             waiters: Mutex::default(),
             reporting: Mutex::default(),
             unwritten_commit: Mutex::default(),

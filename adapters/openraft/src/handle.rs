@@ -42,15 +42,16 @@ impl<D, K> StoreHandle<D, K> {
         self.closer.backend.check_len(codec::command_len::<D, K>(command)?)
     }
 
-    /// Checks that the store can take a leader's request. Call it before you pass one to
+    /// Checks that the store can take a leader's entries. Call it before you pass a request to
     /// `Raft::append_entries` or `Raft::stream_append`, and fail the RPC on an error. openraft would
     /// otherwise keep every repetition of the request in memory while it waits for the store.
     ///
     /// # Errors
-    /// `Busy` if a write waits for a shortage to end, or has waited a second for the disk. The error
-    /// is delayed by 100 ms, which paces the leader.
-    pub async fn admit_append(&self) -> Result<(), Error> {
-        self.closer.backend.admit_append().await
+    /// `Busy` if a write waits for a shortage to end, or has waited a second for the disk, and 16 MiB
+    /// of entries have arrived since. The error is delayed by 100 ms, which paces the leader. A
+    /// request without entries is always admitted.
+    pub async fn admit_append<E: Serialize>(&self, entries: &[E]) -> Result<(), Error> {
+        self.closer.backend.admit_append(entries).await
     }
 
     /// The cause, while a call of the store waits for disk space, descriptors, memory or a thread.

@@ -131,6 +131,9 @@ impl Backend {
     pub(crate) async fn purge(self: &Arc<Self>, id: EntryId) -> Result<(), Error> {
         // A purge of written entries may free the space for which the queued ones wait.
         if !self.state().id_at(id.index).is_ok_and(|found| found == id) {
+            if let Some(written) = self.last_written_before_queued(id) {
+                self.purge_or_defer(written, false).await?;
+            }
             self.wait_for_queue().await?;
         }
         let must_sync = first_of_later_leader(self.state(), id).is_some();
@@ -139,6 +142,13 @@ impl Backend {
             self.wait_durable(ticket).await?;
         }
         Ok(())
+    }
+
+    /// Returns the last written id if the entry `id` is queued, which shows that both are committed.
+    fn last_written_before_queued(&self, id: EntryId) -> Option<EntryId> {
+        let indexes = id.index..id.index.saturating_add(1);
+        let is_queued = self.reader.queue().entries(indexes).iter().any(|entry| entry.id == id);
+        self.state().last_id().filter(|last| is_queued && last.index < id.index)
     }
 
     /// At the start of a state machine, repeats the purge for its snapshot `id` if openraft would not.

@@ -126,7 +126,7 @@ impl<C: Config, K: Codecs<C>> Node<C, K> {
         &self,
         request: AppendEntriesRequest<C>,
     ) -> Result<AppendEntriesResponse<C::NodeId>, RaftError<C::NodeId>> {
-        let admitted = self.inner.state.backend.admit_append().await;
+        let admitted = self.inner.state.backend.admit_append(&request.entries).await;
         admitted.map_err(|error| RaftError::Fatal(write_logs(error).into()))?;
         self.inner.raft.append_entries(request).await
     }

@@ -191,8 +191,9 @@ async fn a_follower_on_the_plain_store_honors_its_leaders_lease_after_a_restart(
 #[tokio::test(start_paused = true)]
 async fn a_stream_of_appends_ends_while_the_disk_is_full() {
     let (disk, node) = full_disk::filled().await;
+    full_disk::fill_backlog(&node).await;
     for expected in [0, 1] {
-        let responses = node.stream_append(stream::iter([full_disk::heartbeat()]));
+        let responses = node.stream_append(stream::iter([full_disk::request(1)]));
         assert_eq!(
             tokio::time::timeout(Duration::from_secs(1), responses.count()).await,
             Ok(expected)
@@ -200,4 +201,8 @@ async fn a_stream_of_appends_ends_while_the_disk_is_full() {
         disk.set_capacity(None);
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
+}
+
+fn first_command(command: String) -> openraft::type_config::alias::EntryOf<C> {
+    openraft::entry::RaftEntry::new_normal(id(0, 2, 0), command)
 }

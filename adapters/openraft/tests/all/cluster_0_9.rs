@@ -60,3 +60,8 @@ impl RaftNetwork<C> for Link {
         panic!("these scenarios purge nothing")
     }
 }
+
+fn first_command(command: String) -> openraft09::Entry<C> {
+    let payload = openraft09::EntryPayload::Normal(command);
+    openraft09::Entry { log_id: openraft09::LogId::default(), payload }
+}

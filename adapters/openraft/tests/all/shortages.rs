@@ -41,6 +41,11 @@ pub(crate) fn lines() -> Vec<EntryOf<C>> {
     (0..40).map(|index| EntryOf::<C>::new_normal(id(1, 1, index), "x".repeat(9000))).collect()
 }
 
+/// As much as a stuck store admits.
+pub(crate) fn backlog() -> [String; 1] {
+    ["x".repeat(16 << 20)]
+}
+
 fn fill(disk: &SimFs) {
     disk.set_capacity(Some(1));
 }
@@ -202,7 +207,8 @@ async fn a_queued_append_waits_and_refuses_the_leader_but_a_snapshot_does_not_re
         let mut builder = machine.get_snapshot_builder().await;
         fill(&disk);
         let end = async || {
-            handle.admit_append().await.unwrap();
+            handle.admit_append(&backlog()).await.unwrap();
+            handle.admit_append(&lines()).await.unwrap();
             disk.set_capacity(None);
         };
         after_waiting(&handle, builder.build_snapshot(), end).await.unwrap();
@@ -213,7 +219,9 @@ async fn a_queued_append_waits_and_refuses_the_leader_but_a_snapshot_does_not_re
         store.save_committed(Some(id(1, 1, 39))).await.unwrap();
         let mut reader = store.get_log_reader().await;
         let end = async || {
-            let refusal = handle.admit_append().await.unwrap_err().to_string();
+            handle.admit_append(&backlog()).await.unwrap();
+            handle.admit_append(&lines()[..0]).await.unwrap();
+            let refusal = handle.admit_append(&lines()).await.unwrap_err().to_string();
             assert!(refusal.contains("out of space"), "{refusal}");
             assert!(reader.try_get_log_entries(..).await.unwrap() == lines());
             let committed = handle.with_log(|log| Ok(log.meta(2))).unwrap();
@@ -227,16 +235,18 @@ async fn a_queued_append_waits_and_refuses_the_leader_but_a_snapshot_does_not_re
 
 #[tokio::test]
 async fn a_purge_frees_the_space_for_which_a_queued_append_waits() {
-    let disk = SimFs::new(9);
-    let mut store = open(&disk);
-    let handle = store.handle();
-    let line = |index| EntryOf::<C>::new_normal(id(1, 1, index), "x".repeat(9000));
-    store.blocking_append((0..200).map(line)).await.unwrap();
-    disk.set_capacity(Some(disk.used()));
-    let (synced, durable) = C::oneshot();
-    store.append((200..240).map(line), IOFlushed::signal(synced)).await.unwrap();
-    let purge = async || store.purge(id(1, 1, 199)).await.unwrap();
-    after_waiting(&handle, durable, purge).await.unwrap().unwrap();
-    let read = store.get_log_reader().await.try_get_log_entries(..).await.unwrap();
-    assert!(read.into_iter().eq((200..240).map(line)));
+    for purged in [199, 200, 220, 239] {
+        let disk = SimFs::new(9);
+        let mut store = open(&disk);
+        let handle = store.handle();
+        let line = |index| EntryOf::<C>::new_normal(id(1, 1, index), "x".repeat(9000));
+        store.blocking_append((0..200).map(line)).await.unwrap();
+        disk.set_capacity(Some(disk.used()));
+        let (synced, durable) = C::oneshot();
+        store.append((200..240).map(line), IOFlushed::signal(synced)).await.unwrap();
+        let purge = async || store.purge(id(1, 1, purged)).await.unwrap();
+        after_waiting(&handle, durable, purge).await.unwrap().unwrap();
+        let read = store.get_log_reader().await.try_get_log_entries(..).await.unwrap();
+        assert!(read.into_iter().eq((purged + 1..240).map(line)));
+    }
 }

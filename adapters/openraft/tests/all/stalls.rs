@@ -244,11 +244,13 @@ async fn a_frozen_disk_limits_the_queue_and_refuses_the_leader() {
         store.append([entry], IOFlushed::noop()).now_or_never().is_some()
     };
     assert!((1..=10).contains(&(1..100).take_while(is_queued).count()));
-    while handle.admit_append().await.is_ok() {
+    let backlog = crate::shortages::backlog();
+    while handle.admit_append(&backlog).await.is_ok() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
+    handle.admit_append(&backlog[..0]).await.unwrap();
     drop(freeze);
-    while handle.admit_append().await.is_err() {}
+    while handle.admit_append(&backlog).await.is_err() {}
     disk.clear_hook();
 }
 

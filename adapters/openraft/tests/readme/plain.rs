@@ -31,7 +31,7 @@ async fn serve_append(
     handle: &Handle,
     request: AppendEntriesRequest<Types>,
 ) -> Result<AppendEntriesResponse<u64>, BoxError> {
-    handle.admit_append().await?; // or the leader's retries fill the memory while the disk is full
+    handle.admit_append(&request.entries).await?; // bounds the memory while the disk is full
     Ok(raft.append_entries(request).await?)
 }
 

@@ -4,7 +4,7 @@
 //! alphas. Each block below imports the alpha's type under the stable name. The glob import of the
 //! inner block then hides it, if openraft has that name.
 
-use std::sync::Arc;
+use std::{future::ready, sync::Arc};
 
 use futures_util::{Stream, StreamExt};
 use openraft::{
@@ -34,7 +34,7 @@ const _: () = {
                 &self,
                 request: AppendEntriesRequest<C>,
             ) -> Result<AppendResult<C>, RaftError<C>> {
-                if let Err(error) = self.inner.state.backend.admit_append().await {
+                if let Err(error) = self.inner.state.backend.admit_append(&request.entries).await {
                     let error = StorageError::write_logs(C::err_from_error(&error));
                     return Err(RaftError::Fatal(error.into()));
                 }
@@ -61,10 +61,12 @@ const _: () = {
                 S: Stream<Item = AppendEntriesRequest<C>> + OptionalSend + 'static,
             {
                 let backend = Arc::clone(&self.inner.state.backend);
-                self.inner.raft.stream_append(requests.take_while(move |_| {
+                let checked = requests.then(move |request| {
                     let backend = Arc::clone(&backend);
-                    async move { backend.admit_append().await.is_ok() }
-                }))
+                    async move { (backend.admit_append(&request.entries).await.is_ok(), request) }
+                });
+                let admitted = checked.take_while(|(is_admitted, _)| ready(*is_admitted));
+                self.inner.raft.stream_append(admitted.map(|(_, request)| request))
             }
         }
     }

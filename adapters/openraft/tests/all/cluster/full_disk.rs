@@ -42,20 +42,35 @@ pub(super) async fn filled() -> (SimFs, Node) {
     (disk, node)
 }
 
-pub(super) fn heartbeat() -> AppendEntriesRequest<super::C> {
+fn heartbeat() -> AppendEntriesRequest<super::C> {
     let vote = Vote::new_committed(9, 2);
     AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None }
+}
+
+/// A request with a command of `len` bytes. Its vote is outdated, so openraft stores nothing.
+pub(super) fn request(len: usize) -> AppendEntriesRequest<super::C> {
+    let entries = vec![super::first_command("x".repeat(len))];
+    AppendEntriesRequest { vote: Vote::new_committed(0, 2), entries, ..heartbeat() }
+}
+
+/// Requires that the node queues requests up to its limit, and then still a heartbeat.
+pub(super) async fn fill_backlog(node: &Node) {
+    for request in [request(8 << 20), request(8 << 20), heartbeat()] {
+        let answer = timeout(Duration::from_secs(1), node.append_entries(request)).await;
+        assert!(answer.is_err(), "{answer:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_refuses_a_leader_until_it_has_space() {
     let (disk, node) = filled().await;
-    let answer = timeout(Duration::from_secs(1), node.append_entries(heartbeat())).await;
+    fill_backlog(&node).await;
+    let answer = timeout(Duration::from_secs(1), node.append_entries(request(1))).await;
     let refusal = answer.expect("the request is not queued").unwrap_err().to_string();
     assert!(refusal.contains("out of space"), "{refusal}");
     disk.set_capacity(None);
     sleep(Duration::from_secs(1)).await;
-    assert!(node.append_entries(heartbeat()).await.is_ok());
+    assert!(node.append_entries(request(1)).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
