@@ -39,17 +39,11 @@ pub(crate) struct CompactSection<'a> {
 }
 
 impl<'a> CompactSection<'a> {
-    /// Returns the kind of the first of `sections`.
-    #[inline(always)]
-    pub(super) fn peek_kind(sections: &[u8]) -> Option<u16> {
-        sections.first().map(|tag| u16::from(tag >> 1))
-    }
-
     /// Splits off the first of `sections`. `previous` is the owner of the section before it.
     #[inline(always)]
     pub(crate) fn split(sections: &'a [u8], previous: Option<Owner>) -> Option<Self> {
         let (&tag, mut rest) = sections.split_first()?;
-        let kind = Self::peek_kind(sections)?;
+        let kind = u16::from(tag >> 1);
         let mut link_at = None;
         let mut owner = previous;
         if tag & 1 == 1 {

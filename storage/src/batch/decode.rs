@@ -156,6 +156,7 @@ impl EntryRun<'_> {
     }
 
     /// Returns the byte range of the `i`th payload within the batch, and its stored CRC.
+    #[inline(always)]
     pub(crate) fn payload(&self, i: u32) -> (std::ops::Range<usize>, u32) {
         let (end, crc) = self.table_entry(i);
         let start = if i == 0 { 0 } else { self.table_entry(i - 1).0 };
@@ -170,6 +171,7 @@ impl EntryRun<'_> {
     }
 
     /// Returns the end offset of the `i`th payload relative to `body`, and its stored CRC.
+    #[inline(always)]
     pub(crate) fn table_entry(&self, i: u32) -> (u32, u32) {
         let at = i as usize * 8;
         (LE::read_u32(&self.table[at..at + 4]), LE::read_u32(&self.table[at + 4..at + 8]))
@@ -184,12 +186,14 @@ impl EntryRun<'_> {
     }
 
     /// Returns the first id, the entry count and the stored length of the payloads.
+    #[inline(always)]
     pub(crate) fn appended(&self) -> AppendedRun {
         let bytes = self.share.unwrap_or_else(|| self.payloads_len()).into();
         AppendedRun::new(self.first, self.count.into(), bytes)
     }
 
     /// Returns the total length of the payloads, as if they were in no block.
+    #[inline(always)]
     pub(crate) fn payloads_len(&self) -> u32 {
         // `bodies_len` checked that the end offsets never decrease, so the last one is the total.
         self.table_entry(self.count - 1).0
@@ -365,6 +369,17 @@ pub(super) fn parse<const IS_COMPACT: bool>(
     at.content.is_empty().then_some(section)
 }
 
+/// Like [`parse`], for an Entries or Rewrite section. It also validates the entry table.
+#[inline(always)]
+pub(super) fn parse_run<const IS_COMPACT: bool>(
+    content: &[u8],
+    body: usize,
+) -> Option<EntryRun<'_>> {
+    let mut at = FieldReader::<IS_COMPACT> { content };
+    let run = at.run(body)?;
+    (at.content.is_empty() && (run.count == 1 || run.bodies_len().is_some())).then_some(run)
+}
+
 /// Returns the total length of a section's bodies without validating the section, or `None` if it
 /// has to be parsed for that.
 #[inline]
@@ -401,6 +416,7 @@ impl<'a, const IS_COMPACT: bool> FieldReader<'a, IS_COMPACT> {
     }
 
     /// Reads a word that holds two fields of 32 bits.
+    #[inline(always)]
     fn pair(&mut self) -> Option<(u32, u32)> {
         let word = self.u64()?.to_le_bytes();
         Some((LE::read_u32(&word), LE::read_u32(&word[4..])))
@@ -414,10 +430,12 @@ impl<'a, const IS_COMPACT: bool> FieldReader<'a, IS_COMPACT> {
         self.u64().filter(|&flag| flag <= 1).map(|flag| flag == 1)
     }
 
+    #[inline(always)]
     fn id(&mut self) -> Option<EntryId> {
         Some(EntryId { index: self.index()?, term: self.u64()?, tag: self.u64()? })
     }
 
+    #[inline(always)]
     fn run(&mut self, body: usize) -> Option<EntryRun<'a>> {
         let first = self.id()?;
         let (count, codec) = self.pair()?;

@@ -25,9 +25,12 @@ pub(crate) struct LoneEntry {
 
 impl LoneEntry {
     /// Returns `None` if the payload is too long, or too far from the start of its batch.
-    #[inline]
+    #[inline(always)]
     pub(super) fn of((plain, crc): (Range<usize>, u32), blocks: Blocks<'_>) -> Option<Self> {
         let lone = Self::new((plain.clone(), crc), !blocks.is_empty())?;
+        if blocks.is_empty() {
+            return Some(lone);
+        }
         Some(Self { crc: lone.crc_at(&blocks.locate(plain)), ..lone })
     }
 

@@ -12,7 +12,9 @@ use super::{
     change::AppendedRun,
     compact::{CompactSection, Owner},
     crc,
-    decode::{BatchHeader, DecodeError, EntryRun, Section, is_zero, parse, peek_body_len},
+    decode::{
+        BatchHeader, DecodeError, EntryRun, Section, is_zero, parse, parse_run, peek_body_len,
+    },
     groups::GroupNumber,
     kind,
     lone::LoneEntry,
@@ -170,7 +172,7 @@ impl EntryRun<'_> {
     ///
     /// Group 0 has the location cache instead of lone entries. An envelope is not lone either,
     /// because decoding it needs a second checksum.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn indexed(
         &self,
         header: &BatchHeader,
@@ -183,8 +185,8 @@ impl EntryRun<'_> {
             && self.mode == Mode::Plain
             && number != 0
             && header.sections_len >= SECTIONS_LEN_MIN;
-        let lone = is_lone.then(|| LoneEntry::of(self.payload(0), blocks));
-        AppendedRun { lone: lone.flatten(), ..self.appended() }
+        let lone = if is_lone { LoneEntry::of(self.payload(0), blocks) } else { None };
+        AppendedRun { lone, ..self.appended() }
     }
 }
 
@@ -289,35 +291,60 @@ impl<'a> GroupSections<'a> {
         }
     }
 
-    /// Returns the next Entries or Rewrite section. This is faster than the iterator,
-    /// because it only bounds-checks the hard states on the way.
-    #[inline]
+    /// Returns the next Entries or Rewrite section. This is faster than the iterator, because it only
+    /// bounds-checks the section headers and the hard states on the way.
+    #[inline(always)]
     pub(crate) fn next_run(&mut self) -> Result<Option<GroupRun<'a>>, DecodeError> {
         loop {
-            while self.skip_hard_state().is_some() {}
-            let Some(GroupSection { number, body, .. }) = self.next().transpose()? else {
-                return Ok(None);
-            };
-            let is_rewritten = matches!(body, Section::Rewrite(_));
-            if let Section::Entries(run) | Section::Rewrite(run) = body {
-                return Ok(Some(GroupRun { number, run, is_rewritten }));
+            match self.peek() {
+                Some((kind::HARD_STATE, owner, _, rest)) => self.advance(owner, rest),
+                Some((kind @ (kind::ENTRIES | kind::REWRITE), owner, content, rest)) => {
+                    self.advance(owner, rest);
+                    let run = self.take_run(content).ok_or(DecodeError::Malformed)?;
+                    let is_rewritten = kind == kind::REWRITE;
+                    return Ok(Some(GroupRun { number: owner.number, run, is_rewritten }));
+                }
+                _ if self.next().transpose()?.is_some() => {}
+                _ => return Ok(None),
             }
         }
     }
 
+    /// Returns the kind, the owner and the content of the next section, and the sections after it.
     #[inline(always)]
-    fn skip_hard_state(&mut self) -> Option<()> {
-        let Some(packed) = &mut self.packed else {
-            let (header, rest) = self.sections.split_first_chunk::<SECTION_HEADER_LEN>()?;
-            let rest = header.starts_with(&kind::HARD_STATE.to_le_bytes()).then_some(rest)?;
-            self.sections = rest.get(LE::read_u32(&header[section_field::LEN]) as usize..)?;
-            return Some(());
+    fn peek(&self) -> Option<(u16, Owner, &'a [u8], &'a [u8])> {
+        if let Some(packed) = &self.packed {
+            let section = CompactSection::split(self.sections, packed.owner)?;
+            return Some((section.kind, section.owner, section.content, section.rest));
+        }
+        let (header, rest) = self.sections.split_first_chunk::<SECTION_HEADER_LEN>()?;
+        let field = |range: Range<usize>| LE::read_u32(&header[range]);
+        let (content, rest) = rest.split_at_checked(field(section_field::LEN) as usize)?;
+        let owner = Owner { number: field(section_field::GROUP), link: field(section_field::LINK) };
+        Some((LE::read_u16(&header[section_field::KIND]), owner, content, rest))
+    }
+
+    #[inline(always)]
+    const fn advance(&mut self, owner: Owner, rest: &'a [u8]) {
+        self.sections = rest;
+        if let Some(packed) = &mut self.packed {
+            packed.owner = Some(owner);
+        }
+    }
+
+    /// Parses the content of the section whose payloads are the next bodies.
+    #[inline(always)]
+    fn take_run(&mut self, content: &'a [u8]) -> Option<EntryRun<'a>> {
+        let start = self.body;
+        let mut run = match self.packed {
+            Some(_) => parse_run::<true>(content, start)?,
+            None => parse_run::<false>(content, start)?,
         };
-        CompactSection::peek_kind(self.sections).filter(|&it| it == kind::HARD_STATE)?;
-        let section = CompactSection::split(self.sections, packed.owner)?;
-        packed.owner = Some(section.owner);
-        self.sections = section.rest;
-        Some(())
+        self.body = start.checked_add(run.payloads_len() as usize).filter(|&it| it <= self.end)?;
+        if let Some(packed) = self.packed.as_ref().filter(|it| !it.blocks.is_empty()) {
+            run.share = Some(packed.blocks.share(start..self.body));
+        }
+        Some(run)
     }
 
     /// Returns whether all sections have been yielded and account for all body bytes.

@@ -200,6 +200,7 @@ impl PlannedBatch {
         let bytes = &*self.bytes.prefix_mut();
         let header = BatchHeader::peek_any(bytes).expect("a batch has a header");
         let mut sections = GroupSections::of(&header, bytes);
+        let blocks = sections.blocks();
         for effect in std::iter::once(&mut self.effect).chain(&mut self.others) {
             for change in effect.changes.iter_mut() {
                 let Change::Entries(planned) = change else { continue };
@@ -207,7 +208,7 @@ impl PlannedBatch {
                 let Ok(Some(GroupRun { number, run, .. })) = sections.next_run() else { return };
                 let is_same = (run.first, u64::from(run.count)) == (planned.first, planned.count);
                 assert!(is_same, "the batch was planned with {planned:?}, but has another run");
-                *planned = run.indexed(&header, sections.blocks(), number);
+                *planned = run.indexed(&header, blocks, number);
             }
         }
     }

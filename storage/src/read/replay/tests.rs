@@ -131,7 +131,7 @@ impl Store {
                     wal.reclaimer().rewrite_readable(segment.id()).unwrap();
                 }
             }
-            4 => _ = log.reclaim().unwrap(),
+            4 => log.reclaim().unwrap(),
             5 => {
                 if let Some(entries) = self.model.get(&key) {
                     let entry = entries[self.rng.below(entries.len())].clone();
