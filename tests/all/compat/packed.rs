@@ -16,8 +16,12 @@ use super::{
     make_missing, read_by_python, store,
 };
 
-const BUILDERS: [FixtureBuilder; 3] =
-    [("switched-on", switched_on), ("all-kinds", all_kinds), ("damaged-block", damaged_block)];
+const BUILDERS: [FixtureBuilder; 4] = [
+    ("switched-on", switched_on),
+    ("all-kinds", all_kinds),
+    ("damaged-block", damaged_block),
+    ("lone-entries", lone_entries),
+];
 
 /// The incompatible feature bits.
 const GROUPS: u64 = 1;
@@ -60,6 +64,21 @@ fn the_second_reader_reads_what_the_engine_writes_today() {
         store(&sim, dir.path());
         let Some(read) = read_by_python("groups.py", dir.path()) else { return };
         assert_eq!(read, dump(&sim));
+    }
+}
+
+#[test]
+fn an_index_file_of_version_3_locates_entries_without_their_batch_header() {
+    let mut fixtures = list_fixtures("packed", &BUILDERS).into_iter();
+    let sim = load(&fixtures.find(|(name, _)| *name == "lone-entries").unwrap().1.join("data"));
+    let (groups, _) = Groups::open_on(Arc::new(sim.clone()), options()).unwrap();
+    for segment in hardlog_tests::evidence::segments(&sim) {
+        for header in &segment.headers {
+            sim.flip_bit(Dir::Root, &segment.name, header.at as u64, 0);
+        }
+    }
+    for (key, index) in (1..=12).flat_map(|key| [(key, 1), (key, 2)]) {
+        assert_eq!(groups.get(key).unwrap().at(index).unwrap(), lone_entry(key, index));
     }
 }
 
@@ -154,5 +173,26 @@ fn damaged_block() -> SimFs {
     groups.close().unwrap();
     let (name, at) = find(&sim, &literal);
     sim.flip_bit(Dir::Root, &name, at + 7, 2);
+    sim
+}
+
+/// Only the entries with index 2 compress.
+fn lone_entry(key: u64, index: u64) -> Entry {
+    Entry::new(index, 1, noise(key, 400).repeat(usize::try_from(index).unwrap()))
+}
+
+/// A sealed segment whose index locates the entries of a batch without blocks and of one with them.
+fn lone_entries() -> SimFs {
+    let (sim, groups) = created(44);
+    for index in 1..=2 {
+        let mut batch = GroupBatch::new();
+        for key in 1..=12 {
+            batch.replace_tail(key, [lone_entry(key, index)]);
+            batch.group(key).save_hard_state(HardState { term: 1, vote: None, commit: index });
+        }
+        groups.writer().write(&batch).unwrap();
+    }
+    groups.default_log().unwrap().rotate_now().unwrap();
+    groups.close().unwrap();
     sim
 }
