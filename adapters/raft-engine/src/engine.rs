@@ -48,10 +48,10 @@ impl<F: FileSystem> Engine<F> {
         }
         let store = self.store();
         let mut written = write::write(store, log_batch);
+        clean::free_space_if_needed(store);
         if written.as_ref().is_err_and(Error::is_disk_full) {
             written = self.purger.make_room_and_write(store, log_batch);
         }
-        clean::free_space_if_needed(store);
         let ticket = written?;
         if sync {
             let started = Instant::now();

@@ -46,6 +46,8 @@ pub(crate) struct Form {
 pub(crate) enum Overflow {
     Companion(Cleaning),
     Head,
+    /// In the head, unless that makes it longer.
+    HeadWithoutGrowth,
 }
 
 /// Builds one batch of the log.
@@ -228,6 +230,7 @@ impl<'a> Planner<'a> {
         // All heads grow into the same small reserve, so a batch that frees nothing gets one slot, or
         // a little more than the head has.
         let len_max = match self.space {
+            _ if self.overflow == Overflow::HeadWithoutGrowth => view.head.len(),
             Space::Free => (view.head.len() + RECORDS_LEN_MAX).clamp(META_LEN_MAX, HEAD_LEN_MAX),
             Space::Borrowed => HEAD_LEN_MAX,
         };

@@ -6,7 +6,7 @@
 //! |---|---|---|---|
 //! | Usual | Go to the companion, which is cleaned | Free | All |
 //! | Lean | Go to the companion, which is only trimmed | Borrowed, if the batch frees some | All |
-//! | Long head | Stay in it | The reserve for slots | Those with a put and no entries |
+//! | Long head | Stay in it | The reserve for slots | Those without entries. Only one with a put may lengthen a head |
 //!
 //! INVARIANT (lock order): regions in ascending order of their ids, then the store's `keys`, then
 //! its table. No region is locked while a write waits for its sync.
@@ -101,8 +101,10 @@ fn write_parts(store: &Store, parts: &mut [Part<'_>], payloads: Payloads<'_>) ->
     let mut forms = vec![Form { overflow: Overflow::Companion(Cleaning::TrimOnly), space }];
     if error.is_disk_full() {
         store.record_full_disk();
-        if items.clone().any(is_put) && !items.clone().any(is_append) {
-            forms.push(Form { overflow: Overflow::Head, space });
+        if !items.clone().any(is_append) {
+            let has_put = items.clone().any(is_put);
+            let overflow = if has_put { Overflow::Head } else { Overflow::HeadWithoutGrowth };
+            forms.push(Form { overflow, space });
         }
     }
     for form in forms {

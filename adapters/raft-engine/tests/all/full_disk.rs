@@ -158,6 +158,27 @@ fn a_deletion_leaves_room_in_the_head_for_votes_and_compactions() {
     }
 }
 
+#[test]
+fn a_deletion_shortens_a_head_that_is_too_long_to_borrow_for() {
+    let (fs, engine) = create(1);
+    let mut expected = Model::default();
+    expected.write(&engine, &[(2, put("old", 1, 10))]);
+    fill(&fs, &engine, &mut expected);
+    take_free_space(&fs);
+    expected.write(&engine, &[(2, put("a", 1, 3500))]);
+    // These batches use up the space that can be borrowed.
+    for number in 0.. {
+        let key = number.to_string();
+        let ops = [(1, Op::Delete("none".into())), (1, put(&key, 1, 3000))];
+        match model::write(&engine, &ops, false) {
+            written if is_full(&written) => break,
+            written => written.map(|_| expected.apply(&ops)).unwrap(),
+        }
+    }
+    expected.write(&engine, &[(2, Op::Delete("old".into()))]);
+    assert!(Model::read(&open(&fs.kill_image()).unwrap()) == expected);
+}
+
 /// Writes the batches that `ops` returns for 1, 2, and so on, until the disk is full.
 fn fill_with(fs: &SimFs, engine: &Engine, ops: impl Fn(u64) -> Vec<(u64, Op)>) -> Model {
     let mut expected = Model::default();
