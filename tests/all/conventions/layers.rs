@@ -6,8 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Source, assert_none, sources};
 
 const ENGINE: &str = "storage/src/";
-const ADAPTERS: [&str; 3] =
-    ["adapters/core/src/", "adapters/openraft/src/", "adapters/raft-rs/src/"];
+const ADAPTERS: [&str; 4] = [
+    "adapters/core/src/",
+    "adapters/openraft/src/",
+    "adapters/raft-engine/src/",
+    "adapters/raft-rs/src/",
+];
 
 /// All layers, lowest first.
 const LAYERS: [&str; 27] = [
@@ -87,7 +91,7 @@ impl Imports {
                     let (_, last) = export.rsplit_once("::").unwrap_or_default();
                     name.split("::").next() == Some(last)
                 });
-                let mut module = export.unwrap_or(&name).as_str();
+                let mut module = export.unwrap_or(&name).trim_start_matches("self::");
                 if export.is_some() && !files.contains_key(layer(module)) {
                     // It is an item of another crate.
                     return None;
