@@ -16,7 +16,7 @@ pub mod source;
 mod tail;
 
 use std::{
-    fs::{self, OpenOptions},
+    fs::{self, File, OpenOptions},
     io, mem,
     path::Path,
 };
@@ -74,6 +74,10 @@ pub fn in_place_stepwise(
     let dir = &directories.main;
     let _span = tracing::info_span!("convert", dir = %dir.display()).entered();
     let mut source = Source::open(&sources, config).map_err(SourceError::into_error)?;
+    // DURABILITY: a killed raft-engine may have left the batches that make a file obsolete only in
+    // the page cache. They and the names of their files must be durable before it is deleted.
+    source.paths().try_for_each(sync_file)?;
+    sources.iter().try_for_each(|dir| sync(dir))?;
     let mut staged = stage(dir, &source, options, step);
     if staged.as_ref().is_err_and(Error::is_disk_full) && !source.obsolete.is_empty() {
         delete_obsolete(&mut source, step)?;
@@ -117,6 +121,11 @@ fn prepare(dir: &Path) -> Result<()> {
     let lock = dir.join(LOCK);
     OpenOptions::new().create(true).append(true).open(&lock).map_err(Error::io("create", &lock))?;
     Ok(())
+}
+
+fn sync_file(path: &Path) -> Result<()> {
+    // DURABILITY: the caller says what depends on the contents.
+    File::open(path).and_then(|file| file.sync_all()).map_err(Error::io("sync", path))
 }
 
 fn delete_obsolete(source: &mut Source, step: Step<'_>) -> Result<()> {

@@ -73,8 +73,67 @@ fn the_gap_of_a_purge_converts_even_if_it_held_what_made_older_data_obsolete() {
         assert_eq!(convert(&killed), kept_count, "{others:?}");
         // The gap stays while the number of files changes.
         write(&theirs::Subject::open(&settings(&killed)).unwrap(), 200..250, &[]);
+        // After a purge that rewrote nothing, the dead files are the evidence for the gap.
+        let keeps_all = matches!(others.last(), Some((_, _, Op::Compact(_))));
+        let kept_count = if keeps_all { log_count(&killed) } else { kept_count };
         assert_eq!(convert(&killed), kept_count, "{others:?}");
     }
+}
+
+/// Leaves in `killed` the files of an engine that has written up to `end` and purged.
+fn purge_and_kill(killed: &Path, end: u64, others: &[(u64, u64, Op)]) {
+    let home = temp_dir();
+    let engine = theirs::Subject::open(&settings(home.path())).unwrap();
+    write(&engine, 1..end, others);
+    engine.0.purge_expired_files().unwrap();
+    copy_tree(home.path(), killed);
+}
+
+fn remove_log(dir: &Path, number: u64) {
+    fs::remove_file(dir.join(format!("{number:016}.raftlog"))).unwrap();
+}
+
+fn assert_gap_is_refused(settings: &Value) {
+    let error = ours::Subject::open(settings).err().expect("a refusal").to_string();
+    assert!(error.contains("move away the files before it"), "{error}");
+}
+
+#[test]
+fn a_rewritten_value_explains_a_gap_with_any_sizes_only_if_it_is_newer() {
+    let root = temp_dir();
+    let [newer, older] = ["newer", "older"].map(|name| root.path().join(name));
+    let votes = [(1, 2, vote()), (100, 2, Op::Put(b"vote".to_vec(), vec![2]))];
+    purge_and_kill(&newer, 200, &votes);
+    let found = ours::Subject::read_directory(&json!({ "dir": newer }));
+    crate::subject::check_way_back(&settings(&newer.join("raft-engine-original")), &found);
+    purge_and_kill(&older, 90, &votes);
+    write(&theirs::Subject::open(&settings(&older)).unwrap(), 90..200, &votes);
+    remove_log(&older, 9);
+    assert_gap_is_refused(&json!({ "dir": older }));
+}
+
+#[test]
+fn a_purge_that_looks_like_a_loss_converts_without_the_files_before_its_gap() {
+    let cases = [(200, vote(), Op::Delete(b"vote".to_vec())), (110, one_entry(), Op::Compact(2))];
+    for (end, first, last) in cases {
+        let root = temp_dir();
+        let killed = root.path().join("killed");
+        purge_and_kill(&killed, end, &[(1, 2, first), (95, 2, last)]);
+        assert_gap_is_refused(&settings(&killed));
+        (1..6).for_each(|number| remove_log(&killed, number));
+        assert_eq!(convert(&killed), 1);
+    }
+}
+
+#[test]
+fn any_gap_in_format_1_is_refused() {
+    let home = temp_dir();
+    let mut settings = settings(home.path());
+    settings["format-version"] = json!(1);
+    settings["enable-log-recycle"] = json!(false);
+    write(&theirs::Subject::open(&settings).unwrap(), 1..80, &[(25, 2, vote())]);
+    remove_log(home.path(), 2);
+    assert_gap_is_refused(&settings);
 }
 
 #[test]
@@ -92,7 +151,7 @@ fn lost_files_are_refused_if_data_before_them_is_live() {
         let home = temp_dir();
         let home = home.path();
         write(&theirs::Subject::open(&settings(home)).unwrap(), 1..end, &[(1, 2, live)]);
-        lost.for_each(|it| fs::remove_file(home.join(format!("{it:016}.raftlog"))).unwrap());
+        lost.for_each(|it| remove_log(home, it));
         let error = ours::Subject::open(&settings(home)).err().expect("a refusal").to_string();
         assert!(error.contains("does not follow"), "{error}");
     }

@@ -11,6 +11,7 @@
 //! and the files show that the application purges.
 //!
 //! INVARIANT: the files before a gap are deleted only if all their data is known to be obsolete.
+//! No deletion makes a later attempt refuse a gap that was accepted.
 
 use std::{
     collections::HashMap,
@@ -37,6 +38,15 @@ pub(super) fn refusal(files: &[QueueFile], next: usize) -> SourceError {
     SourceError::NotInOrder { file: files[next - 1].path.clone(), next: files[next].path.clone() }
 }
 
+/// The unneeded files that a conversion may delete.
+pub(super) enum Deletable {
+    All,
+    /// The files before the gap may hold live data.
+    AfterGap,
+    /// The next attempt needs the files on both sides to accept the gap.
+    Nothing,
+}
+
 /// The data of the files before a gap that nothing has made obsolete so far.
 #[derive(Default)]
 pub(super) struct Remains {
@@ -44,6 +54,8 @@ pub(super) struct Remains {
     hasher: RandomState,
     /// Whether a part of those files is unreadable.
     is_incomplete: bool,
+    /// Whether the last of them has format 1, which a purge never keeps for reuse.
+    ends_in_format_1: bool,
     /// Whether the later files have a compaction, and whether the rewrite queue has any item.
     has_compacted: bool,
     has_rewritten: bool,
@@ -54,6 +66,8 @@ struct RegionRemains {
     indexes: Range<u64>,
     /// The hash of each key's value.
     values: HashMap<Vec<u8>, u64>,
+    /// The hashes of the differing values that the rewrite queue has for those keys.
+    rewritten_values: HashMap<Vec<u8>, u64>,
     /// The end of the entries that the rewrite queue has.
     rewritten_end: u64,
 }
@@ -79,6 +93,7 @@ impl Remains {
                 batch.items.iter().for_each(|(region, item)| remains.add(*region, item));
             }
             remains.is_incomplete |= !reader.is_at_end();
+            remains.ends_in_format_1 = reader.signature == 0;
         }
         Ok(remains)
     }
@@ -118,28 +133,40 @@ impl Remains {
             {
                 remains.values.remove(*key);
             }
+            Item::Put { key, value } if remains.values.contains_key(*key) => {
+                remains.rewritten_values.insert(key.to_vec(), self.hasher.hash_one(value));
+            }
             _ => {}
         }
     }
 
-    /// Judges the last gap in `files`, if any, after all other items. Returns whether the data before
-    /// it is known to be obsolete.
+    /// Judges the last gap in `files`, if any, after all other items.
     ///
     /// # Errors
-    /// `NotInOrder`.
-    pub(super) fn judge(mut self, files: &[QueueFile], config: &Config) -> Result<bool> {
+    /// `NotInOrder`, `Io`.
+    pub(super) fn judge(mut self, files: &[QueueFile], config: &Config) -> Result<Deletable> {
         let next = last_run_start(files);
         if next == 0 {
-            return Ok(true);
+            return Ok(Deletable::All);
+        }
+        if self.ends_in_format_1 {
+            return Err(refusal(files, next));
         }
         // Two directories can have a file of the same number.
         let missing_count = (files[next].number - files[next - 1].number).checked_sub(1);
         let missing_count = missing_count.ok_or_else(|| refusal(files, next))?;
         self.regions.retain(|_, remains| !remains.is_empty());
         let first = files[next].path.display();
+        let missing = files[next - 1].number + 1..=files[next].number - 1;
         if self.regions.is_empty() && !self.is_incomplete {
-            tracing::warn!(%first, "ignoring the obsolete files before this one, which follows a gap");
-            return Ok(true);
+            tracing::warn!(
+                %first,
+                ?missing,
+                "ignoring the obsolete files before a gap, as raft-engine does; if the missing \
+                 files were not purged, but lost or left in a spill-dir, any region may lack \
+                 entries or votes, so replace the node"
+            );
+            return Ok(Deletable::All);
         }
         let threshold = config.purge_threshold.0 / config.target_file_size.0.max(1);
         let capacity = threshold.saturating_mul(3) / 2;
@@ -151,16 +178,52 @@ impl Remains {
         // at stake, and if the loss of one file does not explain the gap.
         let has_keys = self.is_incomplete || self.regions.values().any(|it| !it.values.is_empty());
         let is_first_purge = self.has_compacted && !has_keys && missing_count > 1;
-        if !(config.enable_log_recycle && has_overflowed && (has_purged || is_first_purge)) {
+        let fits_config = config.enable_log_recycle && has_overflowed;
+        let deletable = if fits_config && has_purged {
+            Deletable::AfterGap
+        } else if fits_config && is_first_purge || self.is_replaced_by_rewrites(&files[..next])? {
+            Deletable::Nothing
+        } else {
             return Err(refusal(files, next));
-        }
+        };
         tracing::warn!(
             %first,
+            ?missing,
             regions = ?self.regions.keys(),
             "ignoring the purged files before this one, as raft-engine does; if a file was lost \
-             instead, these regions may lack data, so replace the node"
+             or left in a spill-dir instead, these and other regions may lack data, so replace the \
+             node"
         );
-        Ok(false)
+        Ok(deletable)
+    }
+
+    /// Whether only keys remain, and the rewrite queue has newer values for all. A value is known to
+    /// be newer if the `stale` files are the whole history up to the gap, and have never held it.
+    fn is_replaced_by_rewrites(&self, stale: &[QueueFile]) -> Result<bool> {
+        let is_whole = stale[0].number == 1 && last_run_start(stale) == 0 && !self.is_incomplete;
+        let is_rewritten = |it: &RegionRemains| {
+            !it.has_entries() && it.values.keys().all(|key| it.rewritten_values.contains_key(key))
+        };
+        if !is_whole || !self.regions.values().all(is_rewritten) {
+            return Ok(false);
+        }
+        let is_original = |(region, item): &(u64, Item<'_>)| match (self.regions.get(region), item)
+        {
+            (Some(remains), Item::Put { key, value }) if remains.values.contains_key(*key) => {
+                remains.rewritten_values[*key] == self.hasher.hash_one(value)
+            }
+            _ => false,
+        };
+        let mut footer = Vec::new();
+        for file in stale {
+            let mut reader = Reader::open(file, false)?;
+            while let Some(batch) = reader.next_batch(&mut footer)? {
+                if batch.items.iter().any(is_original) {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
     }
 }
 
@@ -177,6 +240,10 @@ impl RegionRemains {
     }
 
     fn is_empty(&self) -> bool {
-        self.values.is_empty() && self.indexes.start.max(self.rewritten_end) >= self.indexes.end
+        self.values.is_empty() && !self.has_entries()
+    }
+
+    fn has_entries(&self) -> bool {
+        self.indexes.start.max(self.rewritten_end) < self.indexes.end
     }
 }

@@ -19,7 +19,7 @@ use std::{
 use super::{
     error::{Result, SourceError, damaged, io_error},
     file::{Batch, QueueFile, Reader},
-    gap::{self, Remains},
+    gap::{self, Deletable, Remains},
     progress::Progress,
     replay::{Block, FilePosition, Region, Regions, Replay, payload},
     tail,
@@ -74,7 +74,7 @@ impl Source {
             batch.items.iter().for_each(|(region, item)| remains.supersede(*region, item));
             replay.append(reader, block, batch)
         })?;
-        let stale = if remains.judge(&all_appended, config)? { stale } else { &[] };
+        let deletable = remains.judge(&all_appended, config)?;
         // Every open of raft-engine creates a `.rewrite` file, and no purge deletes the last one.
         if rewritten.is_empty() && appended[0].number > 1 {
             return Err(SourceError::NoRewriteQueue(appended[0].path.clone()));
@@ -82,10 +82,20 @@ impl Source {
         let (regions, needed) = replay.finish();
         // The remaining files must still pass the check above.
         let dead_count = if rewritten.is_empty() { 0 } else { needed.unwrap_or(end - 1) - next };
-        let obsolete = reserved.iter().chain(stale).chain(&appended[..dead_count as usize]);
-        let obsolete = obsolete.map(|file| file.path.clone()).collect();
+        let dead = &appended[..dead_count as usize];
+        let obsolete = match deletable {
+            Deletable::All => [&reserved, stale, dead].concat(),
+            Deletable::AfterGap => [&reserved, dead].concat(),
+            Deletable::Nothing => Vec::new(),
+        };
+        let obsolete = obsolete.into_iter().map(|file| file.path).collect();
         let files = [&rewritten, appended].concat();
         Ok(Self { files, regions, obsolete, cached: Cell::new(None), _locks: locks })
+    }
+
+    /// The files that raft-engine would replay.
+    pub(super) fn paths(&self) -> impl Iterator<Item = &Path> {
+        self.files.iter().map(|file| file.path.as_path())
     }
 
     /// The ids of all regions, in ascending order.
