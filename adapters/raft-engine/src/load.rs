@@ -87,7 +87,8 @@ pub(crate) fn load(groups: Groups, config: &Config, resolution: &Resolution) -> 
             acknowledged => acknowledged.map_err(Error::from_log)?,
         }
     }
-    Ok(Store::new(groups, table, keys))
+    let shares_markers = config.recovery_mode != RecoveryMode::AbsoluteConsistency;
+    Ok(Store::new(groups, table, keys, shares_markers))
 }
 
 impl Loader<'_> {

@@ -43,6 +43,8 @@ pub(crate) struct Store {
     needs_space: AtomicBool,
     /// Whether a batch was written since a refused write last waited for reclamation.
     has_written: AtomicBool,
+    /// Whether creations may share a marker. A kill can then look like an incomplete write.
+    shares_markers: bool,
     pub(crate) garbage: GarbageIndex,
 }
 
@@ -64,7 +66,7 @@ pub(crate) struct Keys {
 }
 
 impl Store {
-    pub(crate) fn new(groups: Groups, table: Table, keys: Keys) -> Self {
+    pub(crate) fn new(groups: Groups, table: Table, keys: Keys, shares_markers: bool) -> Self {
         // This also starts the thread that flushes unsynced writes ahead of the write window.
         let writer = groups.writer();
         Self {
@@ -77,6 +79,7 @@ impl Store {
             keys: Mutex::new(keys),
             needs_space: AtomicBool::new(false),
             has_written: AtomicBool::new(true),
+            shares_markers,
         }
     }
 
@@ -184,6 +187,7 @@ impl Store {
     fn add_groups(&self, keys: impl IntoIterator<Item = u64>, space: Space) -> Result<()> {
         // DURABILITY: no sync. That of the first write to a group covers its creation.
         let added = match space {
+            Space::Free if self.shares_markers => self.groups.add_unmarked(keys),
             Space::Free => self.groups.add_unsynced(keys),
             Space::Borrowed => self.groups.add_to_reclaim(keys),
         };

@@ -178,12 +178,21 @@ impl Groups {
     /// Creates groups atomically, as [`Groups::add_all`] does, but does not wait for a sync. They
     /// can be written at once, and are durable after the next sync.
     ///
-    /// A crash before that sync may keep the groups, empty, even if it loses earlier writes. If it
-    /// directly follows this call, the open reports an [unproven tail](crate::DataLoss::UnprovenTail).
+    /// A crash before that sync may keep the groups, empty, even if it loses earlier writes.
     ///
     /// # Errors
     /// As [`Groups::add_all`].
     pub fn add_unsynced(&self, keys: impl IntoIterator<Item = u64>) -> Result<()> {
+        self.add_without_sync(keys, |wal, write| Space::Free.write(wal, write))
+    }
+
+    /// Like [`Groups::add_unsynced`], but saves a page, because creations share a marker. After a
+    /// crash directly after this call, the open reports an unproven tail. For the adapters.
+    ///
+    /// # Errors
+    /// As [`Groups::add_all`].
+    #[doc(hidden)]
+    pub fn add_unmarked(&self, keys: impl IntoIterator<Item = u64>) -> Result<()> {
         self.add_without_sync(keys, Wal::create_unmarked)
     }
 
@@ -193,10 +202,7 @@ impl Groups {
     /// # Errors
     /// As [`Groups::add_all`].
     pub fn add_to_reclaim(&self, keys: impl IntoIterator<Item = u64>) -> Result<()> {
-        self.add_without_sync(keys, |wal, write| match wal.create_unmarked(write) {
-            Err(full @ Error::Full { .. }) => wal.write_borrowing(write, full),
-            written => written,
-        })
+        self.add_without_sync(keys, |wal, write| Space::FreeOrBorrowed.write(wal, write))
     }
 
     fn add_without_sync(

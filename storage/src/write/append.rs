@@ -81,7 +81,7 @@ impl Wal {
     }
 
     /// Like [`Self::write_groups`], for a batch that only creates groups. A marker takes a page, so
-    /// they may share a later one, at the latest that of the next sync.
+    /// they may share a later one, normally that of the next sync.
     pub(crate) fn create_unmarked(&self, write: BatchWrite<'_>) -> Result<u64> {
         debug_assert!(write.parts.iter().all(|part| part.created.is_some() && part.ops.is_empty()));
         self.write_planned(write, Wait::Yes, None, || {

@@ -23,8 +23,8 @@ impl Wal {
             let mut writer = self.writer();
             writer.stream.health.check_poison()?;
             if writer.groups.has_unmarked_creations() {
-                // DURABILITY: this sync covers the marker. If that does not fit, or has made the
-                // segment unwritable, the successor's State records the groups again.
+                // DURABILITY: this sync covers the marker. If that cannot be written, the creations
+                // are durable like entries, in one copy, until the next marker or State.
                 let _ = writer.write_marker();
             }
             writer.stream.begin_sync()

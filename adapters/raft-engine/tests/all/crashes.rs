@@ -144,6 +144,13 @@ fn absolute_consistency_accepts_a_kill_but_no_torn_write() {
         Engine::open_on(Arc::new(fs.clone()), config, model::options(), &Resolution::default())
     };
     assert_eq!(open_strictly(&fs.kill_image()).unwrap().last_index(1), Some(1));
+    let strict = fs.kill_image();
+    let reopened = open_strictly(&strict).unwrap();
+    let (sender, kills) = channel();
+    strict.on_step(move |fs, _| drop(sender.send(fs.kill_image())));
+    model::write(&reopened, &[(2, put("a new region", 1, 20))], false).unwrap();
+    strict.clear_hook();
+    assert!(kills.try_iter().inspect(|fs| drop(open_strictly(fs).unwrap())).count() >= 2);
     let mut images = fs.crash_images(Disk::Strict, 64, &mut Rng::new(1)).map(|image| image.fs);
     let torn = images.find(|fs| open_strictly(fs).is_err()).unwrap();
     assert!(open_strictly(&torn).unwrap_err().to_string().contains("recovery-mode"));

@@ -14,7 +14,7 @@ fn create_one_by_one() -> (SimFs, Groups, String) {
     let fs = SimFs::new(1);
     let groups = Groups::create_on(Arc::new(fs.clone()), options()).unwrap();
     for key in 0..COUNT {
-        groups.add_unsynced([key]).unwrap();
+        groups.add_unmarked([key]).unwrap();
         groups.get(key).unwrap().append_commands(1, [key.to_string()]).unwrap();
     }
     let name = segment_name(groups.default_log().unwrap().incarnation());
@@ -29,7 +29,7 @@ fn end(groups: &Groups) -> u64 {
 fn a_creation_takes_far_less_than_a_page_and_a_sync_marks_it() {
     let (fs, groups, _) = create_one_by_one();
     assert!(end(&groups) < COUNT * PAGE / 8, "{}", end(&groups));
-    groups.add_unsynced([COUNT]).unwrap();
+    groups.add_unmarked([COUNT]).unwrap();
     groups.engine.wal().sync().unwrap();
     let (groups, report) = Groups::open_on(Arc::new(fs.kill_image()), options()).unwrap();
     assert!(report.is_clean(), "{report}");
