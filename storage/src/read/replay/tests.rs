@@ -211,7 +211,7 @@ fn replays_and_reads_match_the_model_after_every_kind_of_operation() {
 
 #[test]
 fn a_replay_matches_the_reads_of_its_versions_while_a_writer_runs() {
-    let options = options(true).segment_size(128 << 10).background(true);
+    let options = options(true).segment_size(128 << 10).batch_max(1 << 20).background(true);
     let mut store = Store::new(7, options);
     let logs: Vec<_> = (0..GROUP_COUNT).map(|key| (store.reader(key).published, None)).collect();
     let is_done = AtomicBool::new(false);
