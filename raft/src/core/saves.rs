@@ -149,7 +149,10 @@ impl Saves {
         if number > self.durable_number {
             let ticks = std::mem::take(&mut self.stalled_ticks);
             self.last_spanned_tick = ticks > 0;
-            self.sync_ticks = if ticks < SLOW_TICKS { 0 } else { ticks.max(self.sync_ticks / 2) };
+            // A short sync may only have had a small batch, so it lowers the maximum by no more than
+            // its own duration. Otherwise the next large batch would look like a stalled disk.
+            let decayed = self.sync_ticks.saturating_sub(ticks);
+            self.sync_ticks = if ticks < SLOW_TICKS { 0 } else { ticks.max(decayed) };
         }
         self.durable_number = self.durable_number.max(number);
     }
@@ -289,6 +292,17 @@ mod tests {
         saves.accepted(HardState::default(), 4);
         saves.durable(number);
         assert_eq!(saves.durable_index(), 3);
+    }
+
+    #[test]
+    fn a_short_sync_lowers_the_sync_time_by_at_most_its_duration() {
+        let mut saves = saves();
+        for (number, (ticks, expected)) in (1..).zip([(61, 61), (8, 53), (40, 40), (1, 0)]) {
+            saves.accepted(HardState::default(), 3);
+            (0..ticks).for_each(|_| saves.tick(false));
+            saves.durable(number);
+            assert_eq!(saves.sync_ticks(), expected);
+        }
     }
 
     #[test]

@@ -7,7 +7,10 @@ use super::{Bottleneck, LOAD_SECONDS, Load, Run, SECOND};
 use crate::{
     config::{Config, Mutation},
     message::NodeId,
-    sim::plan::{Incident, Plan},
+    sim::{
+        plan::{Incident, Plan},
+        play::{RunOptions, run},
+    },
 };
 
 const CAPACITY: u64 = 50;
@@ -64,6 +67,12 @@ fn a_leader_that_was_late_assumes_less_room_while_the_overload_lasts() {
     let load = load(Bottleneck::Machines, 10);
     assert!(run.offer(leader, load).unknown > 0);
     assert_eq!(run.outlast(leader, load), Ok(()));
+}
+
+/// Regression seed: the leader synced 77, 10 and 154 entries, and took the last sync for a stall.
+#[test]
+fn a_large_batch_after_a_small_one_does_not_end_leadership() {
+    assert_eq!(run(9_510_649, &RunOptions::default()).breach, None);
 }
 
 #[test]
