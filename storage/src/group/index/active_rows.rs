@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The most rows that a version holds itself.
-const RECENT_MAX: usize = 6;
+const RECENT_MAX: usize = 4;
 /// The most rows for which the shared vector keeps its space in the next segment.
 const RESERVED_MAX: usize = 256;
 

@@ -91,7 +91,7 @@ fn span_payload(span: &SealedSpan, live: Range<Index>, measure: MeasurePartialRo
             let rows = &rows[row_of(rows, live.start).unwrap_or(0)..];
             RowSum::of(rows.iter(), span.next, &live).total(&live, measure)
         }
-        None => row_payload(all, Some(span.bytes), &live, measure),
+        None => row_payload(all, Some(span.bytes.into()), &live, measure),
     }
 }
 

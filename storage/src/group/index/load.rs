@@ -61,7 +61,10 @@ pub(crate) fn read_rows(
 /// Opening the file takes far longer than reading one group's rows. Keeping it open instead would
 /// take descriptors from the segments. The pages need less memory than the rows that they encode.
 #[derive(Default)]
-pub(crate) struct RowPages(BTreeMap<u64, RowPage>);
+pub(crate) struct RowPages {
+    pages: BTreeMap<u64, RowPage>,
+    read_count: u32,
+}
 
 struct RowPage {
     bytes: Vec<u8>,
@@ -70,6 +73,8 @@ struct RowPage {
 
 impl RowPages {
     const PAGE_LEN: u64 = 16 << 10;
+    /// The first groups read only their own rows, because no others may follow.
+    const EXACT_READS: u32 = 8;
 
     /// Like [`read_rows`], which decides every failure.
     pub(crate) fn read(
@@ -78,7 +83,9 @@ impl RowPages {
         id: SegmentId,
         rows: &RowsInfo,
     ) -> Result<Option<Vec<IndexRow>>> {
-        let range = Some(rows.byte_range()).filter(|it| it.end - it.start < Self::PAGE_LEN);
+        self.read_count = self.read_count.saturating_add(1);
+        let range = (self.read_count > Self::EXACT_READS).then(|| rows.byte_range());
+        let range = range.filter(|it| it.end - it.start < Self::PAGE_LEN);
         match range.and_then(|range| rows.read(&self.take(fs, id, range)?)) {
             Some(rows) => Ok(Some(rows)),
             None => read_rows(fs, id, rows),
@@ -90,7 +97,7 @@ impl RowPages {
         while !range.is_empty() {
             let start = range.start - range.start % Self::PAGE_LEN;
             let end = start + Self::PAGE_LEN;
-            let page = match self.0.entry(start) {
+            let page = match self.pages.entry(start) {
                 Entry::Occupied(page) => page.into_mut(),
                 Entry::Vacant(place) => place.insert(RowPage::read(fs, id, start..end)?),
             };
@@ -99,7 +106,7 @@ impl RowPages {
             bytes.extend_from_slice(part);
             page.used_len += part.len();
             if page.used_len >= page.bytes.len() {
-                self.0.remove(&start);
+                self.pages.remove(&start);
             }
             range.start = end;
         }

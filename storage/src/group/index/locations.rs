@@ -17,7 +17,7 @@ pub(super) struct SealedSpan {
     /// One past the last index of the last row.
     pub(super) next: Index,
     /// The payload size of the rows.
-    pub(super) bytes: u64,
+    pub(super) bytes: u32,
     /// One past the last live index in this segment.
     pub(super) live_end: Index,
     /// May include rows that a newer segment has truncated.
@@ -37,6 +37,7 @@ impl SealedSpan {
         lowest_truncation: Option<Index>,
     ) -> Self {
         let RowsInfo { first, next, bytes, .. } = rows.info;
+        let bytes = bytes.try_into().unwrap_or(u32::MAX);
         let has_truncation = lowest_truncation.is_some();
         Self { segment, first, next, bytes, live_end, rewritten_end: first, rows, has_truncation }
     }

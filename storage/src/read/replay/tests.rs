@@ -249,7 +249,8 @@ fn a_replay_reads_in_large_steps_and_opens_no_index_file() {
 fn a_lone_entry_takes_one_read_and_its_block_table_another() {
     for compresses in [false, cfg!(feature = "compression")] {
         let store = Store::interleaved(compresses);
-        assert_eq!(store.count(Call::Open, || store.check_reads()), 2);
+        // After the first eight groups, the others share a page of each index file.
+        assert_eq!(store.count(Call::Open, || store.check_reads()), 2 * 9);
         let each = 1 + u64::from(compresses);
         assert_eq!(store.count(Call::Read, || store.check_reads()), each * 40 * GROUP_COUNT);
         assert_eq!(store.count(Call::Read, || _ = store.reader(9).at(30).unwrap()), each);
