@@ -22,6 +22,10 @@ use crate::{
     segment::Segment,
 };
 
+/// The CRC of every record that ends in its own CRC-32. After a lost write to a recycled file, only
+/// the salted header can tell such a record from the one that was there before.
+const CRC_RESIDUE: u32 = 0x2144_DF1C;
+
 impl RowLocation<'_> {
     /// Returns the row's lone entry, if the row has no other entry that needs the header anyway.
     #[inline]
@@ -50,6 +54,9 @@ impl PublishedLog {
         let extent = batch.locate(lone)?;
         let payload_crc = lone.crc_at(&extent);
         let Extent { stored, in_block } = extent;
+        if in_block.is_none() && payload_crc == CRC_RESIDUE {
+            return None;
+        }
         let stored = batch.get(stored)?;
         let payload = match in_block {
             Some(in_block) => in_block.extract(&stored, payload_crc)?,

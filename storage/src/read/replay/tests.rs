@@ -344,3 +344,20 @@ fn a_damaged_block_table_does_not_lead_to_a_neighbor_with_the_same_crc() {
         store.fs.flip_bit(Dir::Root, &name, at, bit % 8);
     }
 }
+
+#[test]
+fn an_uncompressed_record_that_ends_in_its_crc_is_read_through_its_header() {
+    let store = Store::new(1, options(false));
+    let record = [&b"record"[..], &crc32fast::hash(b"record").to_le_bytes()].concat();
+    let mut batch = GroupBatch::new();
+    for key in 0..GROUP_COUNT {
+        batch.replace_tail(key, [Entry::new(1, 1, record[usize::from(key > 0)..].to_vec())]);
+    }
+    store.groups.writer().write(&batch).unwrap();
+    for key in 0..2 {
+        let log = store.reader(key).published;
+        let version = log.version();
+        assert_eq!(log.read_lone(&version, &log.locate(&version, 1).unwrap()).is_some(), key > 0);
+    }
+    assert_eq!(store.reader(0).at(1).unwrap().payload, record);
+}
