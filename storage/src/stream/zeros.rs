@@ -32,7 +32,7 @@ impl Stream {
         (LEAD_SYNCS * self.mean_sync_len).clamp(2 * IO_STEP, ZERO_STEP_MAX).min(self.written_len())
     }
 
-    /// Stands in for the timing of syncs, which a log without threads omits.
+    /// Sets the duration of a sync, which a log without threads does not measure.
     #[cfg(test)]
     pub(crate) const fn assume_sync_micros(&mut self, micros: u64) {
         self.fast_sync_micros = micros;

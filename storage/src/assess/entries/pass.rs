@@ -43,7 +43,7 @@ pub(super) fn read(
     each: EntryVisitor<'_, (usize, StoredEntry)>,
 ) -> Result<ControlFlow<()>> {
     // A replica, and the files that were preserved for a corrupt group, have their own segment ids.
-    // The first request that reads a set of files stands for that set.
+    // A set of files is identified by the number of the first request that reads it.
     let mut file_sets = BTreeMap::new();
     let mut segments: BTreeMap<(usize, SegmentId), Vec<Cursor>> = BTreeMap::new();
     for (request, entries) in wanted.iter().enumerate() {
