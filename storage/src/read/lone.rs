@@ -10,7 +10,7 @@ use std::{borrow::Cow, ops::Range};
 
 use crate::{
     batch::{
-        BATCH_HEADER_LEN, BLOCK_LEN_MAX, crc,
+        BATCH_HEADER_LEN, BLOCK_LEN_MAX, BatchHeader, crc,
         lone::LoneEntry,
         packed::{BLOCK_ROW_LEN, Blocks, Extent, PACKED_PREFIX_LEN},
         stored::{StoredEntry, plain_checksum},
@@ -21,10 +21,6 @@ use crate::{
     read::published::PublishedLog,
     segment::Segment,
 };
-
-/// The CRC of every record that ends in its own CRC-32. After a lost write to a recycled file, only
-/// the salted header can tell such a record from the one that was there before.
-const CRC_RESIDUE: u32 = 0x2144_DF1C;
 
 impl RowLocation<'_> {
     /// Returns the row's lone entry, if the row has no other entry that needs the header anyway.
@@ -54,9 +50,6 @@ impl PublishedLog {
         let extent = batch.locate(lone)?;
         let payload_crc = lone.crc_at(&extent);
         let Extent { stored, in_block } = extent;
-        if in_block.is_none() && payload_crc == CRC_RESIDUE {
-            return None;
-        }
         let stored = batch.get(stored)?;
         let payload = match in_block {
             Some(in_block) => in_block.extract(&stored, payload_crc)?,
@@ -80,13 +73,25 @@ impl BatchBytes<'_> {
     fn locate(&self, lone: LoneEntry) -> Option<Extent> {
         let plain = lone.plain();
         if !lone.has_blocks() {
+            if self.segment.header.recycled {
+                self.prefix(BATCH_HEADER_LEN)?;
+            }
             return Some(Extent { stored: plain, in_block: None });
         }
         // Any two adjacent blocks together exceed the limit of one.
         let row_count = 2 * (plain.start / BLOCK_LEN_MAX + 1);
         let prefix =
-            self.get(0..BATCH_HEADER_LEN + PACKED_PREFIX_LEN + row_count * BLOCK_ROW_LEN)?;
+            self.prefix(BATCH_HEADER_LEN + PACKED_PREFIX_LEN + row_count * BLOCK_ROW_LEN)?;
         Some(Blocks::of_prefix(&prefix)?.locate(plain))
+    }
+
+    /// Returns the first `len` bytes of the batch, if they have this segment's salted magic.
+    ///
+    /// A lost write leaves an older batch in a recycled file. A payload's CRC may not reveal that,
+    /// because records that contain their own CRC can all have the same one.
+    fn prefix(&self, len: usize) -> Option<Cow<'_, [u8]>> {
+        let salt = self.segment.header.salt;
+        self.get(0..len).filter(|bytes| BatchHeader::peek(bytes, salt, self.offset).is_some())
     }
 
     /// Returns a `range` of the batch that is no longer than a block.

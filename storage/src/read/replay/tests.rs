@@ -11,6 +11,7 @@ use crate::{
     fs::{
         Dir,
         sim::{Call, EIO, EMFILE, Effect, Fault, Rng, SimFs, When},
+        write_full,
     },
     layout::segment_name,
 };
@@ -346,18 +347,48 @@ fn a_damaged_block_table_does_not_lead_to_a_neighbor_with_the_same_crc() {
 }
 
 #[test]
-fn an_uncompressed_record_that_ends_in_its_crc_is_read_through_its_header() {
-    let store = Store::new(1, options(false));
-    let record = [&b"record"[..], &crc32fast::hash(b"record").to_le_bytes()].concat();
-    let mut batch = GroupBatch::new();
-    for key in 0..GROUP_COUNT {
-        batch.replace_tail(key, [Entry::new(1, 1, record[usize::from(key > 0)..].to_vec())]);
+fn a_lost_write_does_not_yield_an_old_record_with_the_same_crc() {
+    // All of these have one CRC, and differ in their first 400 bytes.
+    let record = |index, rng: &mut Rng| {
+        let body: Vec<u8> = (0..50).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
+        Entry::new(index, 1, [&body, &crc32fast::hash(&body).to_le_bytes()[..], b"\n"].concat())
+    };
+    for compresses in [false, true] {
+        let mut store = Store::new(1, options(compresses));
+        let mut older: Option<Vec<u8>> = None;
+        let mut lost_count = 0;
+        for index in 1..8 {
+            let mut batch = GroupBatch::new();
+            for key in 0..GROUP_COUNT {
+                batch.group(key).trim_prefix(index).append([record(index, &mut store.rng)]);
+            }
+            store.groups.writer().write(&batch).unwrap();
+            store.groups.default_log().unwrap().rotate_now().unwrap();
+            store.groups.default_log().unwrap().reclaim().unwrap();
+            store.groups.engine.wal().read_shared.clear_caches();
+            let log = store.reader(20).published;
+            let version = log.version();
+            let location = log.locate(&version, index).unwrap();
+            assert!(log.read_lone(&version, &location).is_some());
+            let name = segment_name(location.segment.id());
+            let written = store.fs.read_file(Dir::Root, &name).unwrap();
+            if let Some(older) = older.filter(|_| location.segment.header.recycled) {
+                write_full(&*location.segment.file, &older, 0).unwrap();
+                assert!(log.read_lone(&version, &location).is_none());
+                write_full(&*location.segment.file, &written, 0).unwrap();
+                lost_count += 1;
+            }
+            older = Some(written);
+        }
+        assert!(lost_count > 0);
     }
-    store.groups.writer().write(&batch).unwrap();
-    for key in 0..2 {
-        let log = store.reader(key).published;
-        let version = log.version();
-        assert_eq!(log.read_lone(&version, &log.locate(&version, 1).unwrap()).is_some(), key > 0);
-    }
-    assert_eq!(store.reader(0).at(1).unwrap().payload, record);
+}
+
+#[test]
+fn a_replay_outlasts_the_close_of_its_store() {
+    let store = Store::interleaved(false);
+    let mut replay = store.replay();
+    let first: Vec<_> = replay.by_ref().take(30).collect();
+    store.groups.close().unwrap();
+    assert_eq!(collect(first.into_iter().chain(replay)), store.model);
 }
