@@ -119,6 +119,20 @@ impl Ballast {
         self.fail_only_if_full(grown)
     }
 
+    /// Makes the space of new or longer standby files durable. Otherwise another program could take
+    /// it after a power cut, and the log would open read-only. A failure is only logged.
+    ///
+    /// DURABILITY: the pool is not synced, because it grows with the log while writers wait. An open
+    /// and its votes do not depend on that growth.
+    pub(crate) fn sync_standby(&mut self) {
+        let has_grown = self.standby.iter_mut().try_fold(false, |any, it| Ok(it.sync()? || any));
+        // DURABILITY: the names of new files.
+        let synced = has_grown.and_then(|it| if it { self.fs.sync_dir(Dir::Tmp) } else { Ok(()) });
+        if let Err(e) = synced {
+            report(&*self.fs, "restock the ballast", &e);
+        }
+    }
+
     pub(crate) fn pool_len(&self) -> u64 {
         self.pool.len()
     }

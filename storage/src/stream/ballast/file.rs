@@ -1,7 +1,7 @@
 //! One ballast file. It stays open, so its space remains reserved even if its name is deleted.
 //!
-//! DURABILITY: neither names nor lengths are synced. Space that a power cut takes from a ballast
-//! file is free afterwards, and the next open reserves it again.
+//! DURABILITY: only [`BallastFile::sync`] makes a length durable. Space that a power cut takes from
+//! a ballast file is free afterwards, and the next open reserves it again.
 
 use std::{
     io,
@@ -27,6 +27,8 @@ pub(super) struct BallastFile {
     /// an open discards, and not a segment, so overwriting the file is safe.
     file: Option<Arc<dyn File>>,
     len: u64,
+    /// The file was created or extended since its last sync.
+    has_grown: bool,
     /// The file exists, but a shortage has kept it from being opened.
     awaits_adoption: bool,
     /// Set if the file was a segment. Its readers must finish before it is overwritten.
@@ -45,6 +47,7 @@ impl BallastFile {
             name,
             file: None,
             len: 0,
+            has_grown: false,
             awaits_adoption: false,
             former_segment: None,
             counts_links: true,
@@ -112,7 +115,16 @@ impl BallastFile {
             self.file = Some(file);
         }
         self.len = len;
+        self.has_grown = true;
         Ok(())
+    }
+
+    /// Syncs the file if it has grown, and returns whether it had. A failure is not retried.
+    pub(super) fn sync(&mut self) -> io::Result<bool> {
+        let has_grown = std::mem::take(&mut self.has_grown);
+        let Some(file) = self.file.as_ref().filter(|_| has_grown) else { return Ok(false) };
+        // DURABILITY: the length and the blocks, so that a power cut does not free them.
+        file.sync().map(|()| true)
     }
 
     /// Extends an existing file as close to `len` bytes as the free space allows.

@@ -175,6 +175,8 @@ impl SpaceReserve {
         if self.has_both_standby_files() {
             self.set_standby_used(stream, None);
         }
+        let _io = stream.pending_io.begin(IoSlot::Writer);
+        self.ballast.sync_standby();
         restocked
     }
 

@@ -187,8 +187,6 @@ fn refused_batches_do_not_let_votes_use_up_the_pool() {
 #[test]
 fn a_batch_may_borrow_what_it_drops_from_the_oldest_segment_and_is_atomic() {
     let (fs, groups) = fill();
-    // The ballast is never synced. If the power cut emptied it, `open` would give its space away.
-    fs.settle();
     groups.add_to_reclaim([RECORDS]).unwrap();
     let mut batch = append(&groups, RECORDS, 900_000);
     assert!(matches!(borrow(&groups, batch.clone()), Err(Error::Full { .. })));
