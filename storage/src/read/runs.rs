@@ -165,7 +165,12 @@ impl PublishedLog {
     pub(super) fn extent(&self, version: &Version, index: Index) -> Result<LiveExtent> {
         let end = version.index.next_refill(index).min(self.faulty.next_from(index));
         let found = version.index.extent(index..version.state.next, version.seq)?;
-        Ok(match found.filter(|_| index < end && self.corruption.is_none()) {
+        Ok(match found.filter(|_| index < end) {
+            // The index of a corrupt group omits batches, so only the row identifies the live copy.
+            Some(all) if self.corruption.is_some() && !all.is_rewritten => {
+                let offset = u64::from(self.locate(version, index)?.row.offset);
+                LiveExtent { indexes: index..index + 1, offsets: offset..offset + 1, ..all }
+            }
             Some(all) => LiveExtent { indexes: index..all.indexes.end.min(end), ..all },
             None => LiveExtent { indexes: index..index + 1, ..LiveExtent::default() },
         })

@@ -206,3 +206,30 @@ fn the_scan_continues_after_a_corrupt_or_unreadable_header() {
         assert!(before > 0 && count() == before);
     }
 }
+
+#[test]
+fn the_entries_of_corrupt_groups_keep_their_blocks() {
+    let (fs, groups, _) = write_segment(8);
+    let expected = contents(&groups);
+    let offset = groups.engine.wal().writer().stream.offsets().end();
+    let name = segment_name(groups.engine.wal().writer().stream.active().id());
+    let mut batch = GroupBatch::new();
+    for (key, entries) in (0..).zip(&expected) {
+        batch.group(key).append([Entry::new(entries.last().unwrap().id.index + 1, 1, "lost")]);
+    }
+    groups.writer().write(&batch).unwrap();
+    groups.close().unwrap();
+    fs.flip_bit(Dir::Root, &name, offset, 0);
+
+    let groups = Groups::open_on(fs, options()).unwrap().0;
+    let wal = groups.engine.wal();
+    assert!(wal.logs()[1..].iter().all(|log| log.corruption.is_some()));
+    let mut found = BTreeMap::<_, Vec<_>>::new();
+    for segment in wal.sealed_segments() {
+        let window = RunScan::Start.next_window(&segment, &wal.logs(), 1, || true).unwrap();
+        for run in window.batches.iter().flatten() {
+            found.entry(run.log.key).or_default().extend_from_slice(run.entries.entries());
+        }
+    }
+    assert!(found.into_values().eq(expected));
+}
