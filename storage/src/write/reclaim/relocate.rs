@@ -28,11 +28,13 @@ pub(super) struct SealedEntries {
 }
 
 impl SealedEntries {
-    /// Reads them without the writer lock. Returns `None` if one is unreadable.
+    /// Reads them without the writer lock. Returns `None` if the log cannot be moved.
     pub(super) fn read(wal: &Wal) -> Option<Self> {
         let version = wal.group0.version();
         let indexes = version.state.first..sealed_end(&version);
         let stored = read_all(wal, &version, indexes.clone())?;
+        // A failure to read the newer entries under the lock counts as a race, and is retried.
+        read_all(wal, &version, indexes.end..version.state.next)?;
         let active = version.index.active_header().id;
         wal.group0.faulty_entries().is_empty().then_some(Self { active, indexes, stored })
     }
@@ -82,8 +84,8 @@ impl SealedEntries {
     }
 }
 
-/// Reads entries of a single log. Returns `None` if one is unreadable, or if the estimate of the
-/// live bytes was far too low.
+/// Reads entries of a single log. Returns `None` if one is unreadable, or if they take far more
+/// memory than a small log takes space, as compressed ones can.
 fn read_all(wal: &Wal, version: &Arc<Version>, indexes: Range<Index>) -> Option<StoredEntries> {
     let len_max = 2 * small_len_max(&wal.options);
     let stored = read_stored(&wal.group0, version, indexes.clone(), len_max, None);

@@ -298,3 +298,19 @@ fn entries_that_take_far_more_than_their_estimate_are_not_moved_again_and_again(
         assert_eq!(log.incarnation(), segment, "{key:?}");
     }
 }
+
+#[test]
+#[cfg(feature = "compression")]
+fn an_idle_log_whose_entries_are_too_long_to_move_comes_to_rest() {
+    let (fs, mut log) = create(tiny().compression(true).recent_max(0), None);
+    append(&mut log, 400, 2 * KIB);
+    log.rotate_now().unwrap();
+    append(&mut log, 50, 8 * KIB);
+    keep_last(&mut log, 52);
+    let expected = entries(&log);
+    idle(&log, 200);
+    let reads = fs.count(Call::Read);
+    idle(&log, 10);
+    assert_eq!(fs.count(Call::Read), reads);
+    assert_eq!(entries(&log), expected);
+}
