@@ -14,7 +14,7 @@ use crate::{
     error::{Error, Result},
     fs::{Access, Dir, DirEntry, Fs, Kind, SyncPoint},
     group::retention::Release,
-    layout::{Classified, SegmentId, classify, index_name, segment_name},
+    layout::{BACKUP_MARKER, Classified, SegmentId, classify, index_name, segment_name},
     open::{
         Diagnosis,
         faulty::read_uncommitted,
@@ -188,7 +188,8 @@ impl<'a> Committer<'a> {
             if is_preallocated {
                 preallocated.push(name.to_owned());
             }
-            is_ballast || is_preallocated
+            let is_kept_marker = name == BACKUP_MARKER && self.wal.options.keeps_backup_marker;
+            is_ballast || is_preallocated || is_kept_marker
         };
         self.removed.extend(clean_tmp(&*self.wal.fs, keep)?);
         self.removed.extend(self.wal.snapshots.remove_unfinished());

@@ -42,6 +42,8 @@ pub struct Options {
     pub(crate) gather_always: bool,
     pub(crate) sum_files: bool,
     pub(crate) carry: bool,
+    /// Set by a repair, whose open does not mean that a node has run on a backup copy.
+    pub(crate) keeps_backup_marker: bool,
     pub(crate) shrink_slack: u64,
     /// Whether an open fails if the marked snapshot is missing.
     pub(crate) needs_snapshot: bool,
@@ -80,6 +82,7 @@ impl Default for Options {
             gather_always: false,
             sum_files: true,
             carry: true,
+            keeps_backup_marker: false,
             shrink_slack: 1 << 20,
             needs_snapshot: true,
             inherited_losses: BTreeMap::new(),

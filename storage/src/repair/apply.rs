@@ -118,13 +118,9 @@ impl RepairRequest<'_> {
         let device = uncached(Arc::clone(fs));
         let mut plan = self.plan_with(&*device, options, PlanMode::default())?;
         check_preconditions(&plan, how)?;
-        let is_backup_copy = list_files(&**fs)?.is_backup_copy;
         let lock = execute(&device, &self.repair_options, &plan, how)?;
-        let opened = plan.work.as_ref().map(|work| open_once(fs, work, options, lock)).transpose();
-        // The open has deleted the marker, although no node has run.
-        let marked = if is_backup_copy { crate::backup::mark_as_copy(&**fs) } else { Ok(()) };
-        let opened = opened?;
-        marked?;
+        let opened =
+            plan.work.as_ref().map(|work| open_once(fs, work, options, lock)).transpose()?;
         // No later open repeats this report.
         plan.vows_doubtful |= opened.as_ref().is_some_and(RecoveryReport::vote_maybe_lost);
         let report =

@@ -79,7 +79,8 @@ pub(super) fn open_log(
 }
 
 fn offline_options(work: &RepairWork, options: &Options) -> Options {
-    let options = options_for(&work.local.codec.encoding(), options).background(false);
+    let mut options = options_for(&work.local.codec.encoding(), options).background(false);
+    options.keeps_backup_marker = true;
     // Only the application knows how many snapshots it keeps, and no plan lists their deletion.
     options.snapshots_kept(usize::MAX)
 }

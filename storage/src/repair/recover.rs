@@ -109,12 +109,12 @@ impl RepairRequest<'_> {
             // DURABILITY: snapshots must be durable before the segments that need them are visible.
             to.sync_dir(dir).map_err(|e| Error::io("sync", to.dir_path(dir), e))?;
         }
-        let rebuild = Rebuild { plan: &plan, work, from, replica: self.repair_options.replica, to };
-        rebuild.run(write.clone(), options, options.segment_size)?;
-        open_once(to, work, options, lock)?;
         if directory::list_files(from)?.is_backup_copy {
             mark_as_copy(&**to)?;
         }
+        let rebuild = Rebuild { plan: &plan, work, from, replica: self.repair_options.replica, to };
+        rebuild.run(write.clone(), options, options.segment_size)?;
+        open_once(to, work, options, lock)?;
         let report =
             verify_with_keys(&**to, VerifyOptions::new(), options.master_keys(), &mut |_| {})?;
         Ok(Recovered { plan, report, quarantined })

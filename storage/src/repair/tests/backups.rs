@@ -47,3 +47,19 @@ fn an_interrupted_repair_is_finished_with_its_own_backup_which_keeps_the_old_log
         assert_eq!(log.last_log_index(), Some(4), "cut at {cut}");
     }
 }
+
+#[test]
+fn a_backup_copy_stays_marked_wherever_its_repair_is_interrupted() {
+    let original = log(1);
+    crate::backup::mark_as_copy(&original).unwrap();
+    for cut in 0.. {
+        let fs = original.kill_image();
+        fs.cut_at(cut);
+        let is_done = truncate(&fs, 2, &SimFs::new(2)).is_ok();
+        let found = crate::directory::list_files(&fs.kill_image()).unwrap();
+        assert!(found.is_backup_copy, "cut at {cut}");
+        if is_done {
+            break;
+        }
+    }
+}
