@@ -149,6 +149,11 @@ fn step_without_log(
         }
         Some(marker) => Ok(Step::Copy(Migration::begin(dir, options.clone())?, marker)),
         None if options.creates_if_missing() => {
+            tracing::warn!(
+                dir = %dir.display(),
+                "found no old store to migrate, so the log starts empty; unless this node is a \
+                 new member, stop it and check the old store's path and mount"
+            );
             // A new log is published like a copy. The leftovers of an interrupted `Log::create`
             // would keep a later start from migrating into the directory.
             let mut migration = Migration::begin(dir, options.clone())?;
