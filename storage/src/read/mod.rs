@@ -13,6 +13,7 @@
 //! files stay readable.
 
 pub(crate) mod batch_cache;
+pub(crate) mod block_shares;
 mod cached_copy;
 mod cursor;
 mod decode;

@@ -127,7 +127,8 @@ impl<'a> Reclaimer<'a> {
     pub(crate) fn resume_pass(mut self, now: Instant) {
         let wal = self.wal;
         let pool_len = wal.writer().space.ballast.pool_len();
-        if wal.is_full() && pool_len < Usage::measure(wal).pool_len_after(0, false) {
+        if wal.is_full() && pool_len < Usage::measure(wal).worst_case(wal).pool_len_after(0, false)
+        {
             wal.report("reclaim space", self.run_full_disk_pass(now));
         }
     }
@@ -375,7 +376,8 @@ impl<'a> Reclaimer<'a> {
             (Action::Done | Action::Refuse(Refusal::TooLittleGarbage), true) => {
                 // An estimate that is too high must not keep the disk full, or the pool long.
                 let usage = Usage::measure_exactly(self.wal);
-                self.wal.writer().space.limit_entries(usage.live());
+                let live_max = usage.clone().worst_case(self.wal).live();
+                self.wal.writer().space.limit_entries(live_max);
                 plan(usage).0
             }
             (action, _) => action,

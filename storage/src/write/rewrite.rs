@@ -86,7 +86,7 @@ pub(super) struct Rewriter {
     pub(super) is_behind: bool,
     /// The segment that the planner has chosen, until it is empty.
     pub(super) source: Option<SegmentUsage>,
-    /// The last exact measurement for a batch that borrows space.
+    /// The worst case of the last measurement for a batch that borrows space.
     pub(super) borrowing_usage: Option<Usage>,
 }
 

@@ -5,10 +5,12 @@ use std::{collections::BTreeMap, sync::Arc};
 use crate::{
     batch::groups::GroupNumber,
     entry::Index,
+    envelope::Encoding,
     fs::yielding::yield_if_due,
     group::{Version, index::Level},
     layout::SegmentId,
-    read::{LogReader, published::PublishedLog},
+    read::{LogReader, block_shares::excess_len_max, published::PublishedLog},
+    segment::Segment,
     space::{SegmentUsage, Usage},
     write::{Wal, Writer},
 };
@@ -64,6 +66,38 @@ impl Usage {
         let active = usage.segments.last_mut()?;
         active.live += active.len.checked_sub(self.segments.last()?.len)?;
         Some(usage)
+    }
+
+    /// Raises the live bytes to what a rewrite can take at most, for a decision that gives up space
+    /// of the rewrite pool. A packed segment with any live entry counts in full, because its
+    /// [shares of blocks](crate::read::block_shares) may be too low.
+    pub(super) fn worst_case(self, wal: &Wal) -> Self {
+        self.with_excess(wal, |_| None)
+    }
+
+    /// Like [`Self::worst_case`] for a measurement after `trims`, but scans the oldest segment with
+    /// live entries. The space that is freed there serves all later rewrites.
+    pub(super) fn scanned_worst_case(self, wal: &Wal, trims: &Trims) -> Self {
+        let oldest = self.segments.iter().find(|it| it.live > 0).map(|it| it.id);
+        let first_of = |log: &PublishedLog| trims.get(&log.number).copied().unwrap_or(0);
+        self.with_excess(wal, |segment| {
+            segment.sealed().filter(|_| Some(segment.id()) == oldest)?;
+            excess_len_max(segment, &wal.logs(), first_of).ok()
+        })
+    }
+
+    fn with_excess(mut self, wal: &Wal, excess_of: impl Fn(&Segment) -> Option<u64>) -> Self {
+        let chain: Vec<_> = wal.writer().stream.chain().iter().cloned().collect();
+        for segment in chain.iter().filter(|it| it.header.encoding == Encoding::Packed) {
+            if let Ok(at) = self.segments.binary_search_by_key(&segment.id(), |it| it.id)
+                && let SegmentUsage { end, live: live @ 1.., .. } = self.segments[at]
+            {
+                let overhead = segment.header.initial_synced_len.min(self.layout.overhead());
+                let rest = end.saturating_sub(overhead + live);
+                self.segments[at].live += excess_of(segment).map_or(rest, |len| len.min(rest));
+            }
+        }
+        self
     }
 
     fn with_exact_entries(mut self, logs: &[Arc<PublishedLog>], trims: &Trims) -> Self {

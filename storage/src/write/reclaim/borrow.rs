@@ -88,8 +88,11 @@ impl Reclaimer<'_> {
     /// Frees segments until the pool can spare the space for a batch. Returns whether it can.
     fn free_segments_for(&mut self, request: &Request) -> Result<bool> {
         let stop = self.run(&mut Budget::unlimited(Runner::Pass), Instant::now(), |it| {
-            let usage = it.rewriter.borrowing_usage.insert(Usage::measure_exactly(it.wal)).clone();
+            let usage = Usage::measure_exactly(it.wal);
+            let untrimmed = usage.clone().scanned_worst_case(it.wal, &Trims::new());
+            it.rewriter.borrowing_usage = Some(untrimmed);
             let trimmed = Usage::measure_after_trims(it.wal, &request.firsts);
+            let trimmed = trimmed.scanned_worst_case(it.wal, &request.firsts);
             let shortfall = it.shortfall(request, &trimmed);
             usage.plan(Goal::Borrow(it.full_disk(Free::TooLittle), shortfall))
         })?;

@@ -215,3 +215,37 @@ fn a_batch_may_borrow_what_it_drops_from_the_oldest_segment_and_is_atomic() {
     assert_eq!(next_index(&groups, RECORDS), 2);
     assert_recovers(&groups);
 }
+
+#[test]
+#[cfg(feature = "compression")]
+fn a_batch_borrows_only_what_its_trim_frees_of_shared_blocks() {
+    let rng = &mut Rng::new(1);
+    let mut noise =
+        |len: usize| (0..len / 8).flat_map(|_| rng.next_u64().to_le_bytes()).collect::<Vec<_>>();
+    let fs = SimFs::new(1);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options().compression(true)).unwrap();
+    groups.add_unsynced([0, 1, 2, RECORDS]).unwrap();
+    // Group 0 has most of the plain bytes of each block, and the others nearly all stored ones.
+    for index in 1.. {
+        if fs.used() > 3 * SEGMENT_LEN {
+            take_free_space(&fs);
+        }
+        let mut batch = append(&groups, 0, 3000);
+        batch.group(1).append([Entry::new(index, 0, noise(400))]);
+        batch.group(2).append([Entry::new(index, 0, noise(600))]);
+        match groups.writer().write(&batch) {
+            Err(Error::Full { .. }) => break,
+            written => drop(written.unwrap()),
+        }
+    }
+    take_free_space(&fs);
+    let mut batch = GroupBatch::new();
+    batch.group(RECORDS).append([Entry::new(1, 0, noise(900_000))]);
+    batch.group(0).trim_prefix(next_index(&groups, 0));
+    assert!(matches!(borrow(&groups, batch.clone()), Err(Error::Full { .. })));
+    batch.group(2).trim_prefix(next_index(&groups, 2));
+    borrow(&groups, batch).unwrap();
+    groups.get(RECORDS).unwrap().trim_prefix(2).unwrap();
+    groups.default_log().unwrap().reclaim().unwrap();
+    groups.writer().write(&append(&groups, 0, 8000)).unwrap();
+}

@@ -1,0 +1,62 @@
+//! Measures how far the index may understate the live bytes of a segment with compressed blocks.
+//!
+//! The index divides a block among its payloads by their plain lengths. If the dead ones compressed
+//! better than the live ones, a rewrite takes more than that share: up to the plain length of the
+//! live payloads, but no more than the block.
+
+use std::sync::Arc;
+
+use crate::{
+    entry::Index,
+    error::Result,
+    read::{published::PublishedLog, runs::RunScan},
+    segment::Segment,
+};
+
+/// Returns the most bytes by which the live payloads of the sealed `segment` exceed their shares.
+/// `logs` are in the order of their numbers, and each counts as trimmed before `first_of` it.
+///
+/// # Errors
+/// `Io` for a shortage.
+pub(crate) fn excess_len_max(
+    segment: &Segment,
+    logs: &[Arc<PublishedLog>],
+    first_of: impl Fn(&PublishedLog) -> Index,
+) -> Result<u64> {
+    let mut scan = RunScan::Start;
+    let mut len_max = 0_u64;
+    let mut shares = 0;
+    loop {
+        let end = scan.next_batch(segment, |runs, payloads| {
+            // The stored bytes of the current block that no live payload has claimed.
+            let mut unclaimed = 0..0;
+            for run in runs {
+                let Ok(at) = logs.binary_search_by_key(&run.number, |log| log.number) else {
+                    continue;
+                };
+                let log = &logs[at];
+                let version = log.version();
+                let first = run.indexes.start.max(version.state.first).max(first_of(log));
+                for index in first..run.indexes.end.min(version.state.next) {
+                    let plain = run.payload_range(index);
+                    if plain.is_empty()
+                        || log.extent(&version, index).is_ok_and(|it| !run.is_in(&it))
+                    {
+                        continue;
+                    }
+                    let stored = payloads.stored_range(plain.clone());
+                    if stored.end != unclaimed.end {
+                        unclaimed = stored;
+                    }
+                    let len = plain.len().min(unclaimed.len());
+                    unclaimed.start += len;
+                    len_max += len as u64;
+                    shares += payloads.share(plain);
+                }
+            }
+        })?;
+        if end.is_none() {
+            return Ok(len_max.saturating_sub(shares));
+        }
+    }
+}
