@@ -166,10 +166,9 @@ impl PublishedLog {
         let end = version.index.next_refill(index).min(self.faulty.next_from(index));
         let found = version.index.extent(index..version.state.next, version.seq)?;
         Ok(match found.filter(|_| index < end) {
-            // The index of a corrupt group omits batches, so only the row identifies the live copy.
+            // The index of a corrupt group omits the batches after the damage.
             Some(all) if self.corruption.is_some() && !all.is_rewritten => {
-                let offset = u64::from(self.locate(version, index)?.row.offset);
-                LiveExtent { indexes: index..index + 1, offsets: offset..offset + 1, ..all }
+                LiveExtent { indexes: index..index + 1, seq_max: version.seq, ..all }
             }
             Some(all) => LiveExtent { indexes: index..all.indexes.end.min(end), ..all },
             None => LiveExtent { indexes: index..index + 1, ..LiveExtent::default() },

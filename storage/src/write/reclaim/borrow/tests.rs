@@ -240,7 +240,7 @@ fn a_batch_borrows_only_what_its_trim_frees_of_shared_blocks() {
     }
     take_free_space(&fs);
     let mut batch = GroupBatch::new();
-    batch.group(RECORDS).append([Entry::new(1, 0, noise(900_000))]);
+    batch.group(RECORDS).append([Entry::new(1, 0, noise(700_000))]);
     batch.group(0).trim_prefix(next_index(&groups, 0));
     assert!(matches!(borrow(&groups, batch.clone()), Err(Error::Full { .. })));
     batch.group(2).trim_prefix(next_index(&groups, 2));
