@@ -13,21 +13,25 @@ use crate::{
     segment::Segment,
 };
 
-/// Returns the most bytes by which the live payloads of the sealed `segment` exceed their shares.
+/// Returns the most bytes by which the live payloads of `segment` exceed their shares. Bytes before
+/// `end` that the scan does not reach count in full.
+///
 /// `logs` are in the order of their numbers, and each counts as trimmed before `first_of` it.
 ///
 /// # Errors
 /// `Io` for a shortage.
 pub(crate) fn excess_len_max(
     segment: &Segment,
+    end: u64,
     logs: &[Arc<PublishedLog>],
     first_of: impl Fn(&PublishedLog) -> Index,
 ) -> Result<u64> {
     let mut scan = RunScan::Start;
     let mut len_max = 0_u64;
     let mut shares = 0;
-    loop {
-        let end = scan.next_batch(segment, |runs, payloads| {
+    let mut scanned_end = 0;
+    while scanned_end < end {
+        let batch_end = scan.next_batch(segment, |runs, payloads| {
             // The stored bytes of the current block that no live payload has claimed.
             let mut unclaimed = 0..0;
             for run in runs {
@@ -55,8 +59,8 @@ pub(crate) fn excess_len_max(
                 }
             }
         })?;
-        if end.is_none() {
-            return Ok(len_max.saturating_sub(shares));
-        }
+        let Some(batch_end) = batch_end else { break };
+        scanned_end = batch_end;
     }
+    Ok(len_max.saturating_sub(shares) + end.saturating_sub(scanned_end))
 }

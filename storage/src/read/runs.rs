@@ -167,7 +167,10 @@ impl PublishedLog {
         let found = version.index.extent(index..version.state.next, version.seq)?;
         Ok(match found.filter(|_| index < end) {
             // The index of a corrupt group omits the batches after the damage.
-            Some(all) if self.corruption.is_some() && !all.is_rewritten => {
+            Some(all)
+                if !all.is_rewritten
+                    && self.corruption.is_some_and(|it| it.segment <= all.segment) =>
+            {
                 LiveExtent { indexes: index..index + 1, seq_max: version.seq, ..all }
             }
             Some(all) => LiveExtent { indexes: index..all.indexes.end.min(end), ..all },

@@ -136,6 +136,11 @@ impl Layout {
         (self.segment_len / 2).max(8 * self.overhead())
     }
 
+    /// A pass frees its first segments within about this many bytes, so those decide what it needs.
+    pub(crate) fn first_release_len(&self) -> u64 {
+        self.release_len() + self.segment_len
+    }
+
     /// Whether a pass releases `dead_len` bytes of dead segments before it rewrites a segment that
     /// takes the active one to the offset `end`. Rotating only between two rewritten segments lets
     /// each new State replace an old one.

@@ -54,6 +54,7 @@ use crate::{
         old_snapshots::ALL_GROUPS,
         rewrite::{Rewriter, describe_blocking_entry},
         throttle::{Backlog, COST_FACTOR},
+        usage::Trims,
     },
 };
 
@@ -127,8 +128,8 @@ impl<'a> Reclaimer<'a> {
     pub(crate) fn resume_pass(mut self, now: Instant) {
         let wal = self.wal;
         let pool_len = wal.writer().space.ballast.pool_len();
-        if wal.is_full() && pool_len < Usage::measure(wal).worst_case(wal).pool_len_after(0, false)
-        {
+        let usage = || Usage::measure(wal).worst_case(wal, &Trims::new(), 0);
+        if wal.is_full() && pool_len < usage().pool_len_after(0, false) {
             wal.report("reclaim space", self.run_full_disk_pass(now));
         }
     }
@@ -376,7 +377,10 @@ impl<'a> Reclaimer<'a> {
             (Action::Done | Action::Refuse(Refusal::TooLittleGarbage), true) => {
                 // An estimate that is too high must not keep the disk full, or the pool long.
                 let usage = Usage::measure_exactly(self.wal);
-                let live_max = usage.clone().worst_case(self.wal).live();
+                // More live entries than this hardly limit the pool, so they are not worth a scan.
+                let len = usage.layout.first_release_len();
+                let scan_len = if usage.live() <= len { 2 * len } else { 0 };
+                let live_max = usage.clone().worst_case(self.wal, &Trims::new(), scan_len).live();
                 self.wal.writer().space.limit_entries(live_max);
                 plan(usage).0
             }

@@ -10,7 +10,6 @@ use crate::{
     group::{Version, index::Level},
     layout::SegmentId,
     read::{LogReader, block_shares::excess_len_max, published::PublishedLog},
-    segment::Segment,
     space::{SegmentUsage, Usage},
     write::{Wal, Writer},
 };
@@ -68,33 +67,26 @@ impl Usage {
         Some(usage)
     }
 
-    /// Raises the live bytes to what a rewrite can take at most, for a decision that gives up space
-    /// of the rewrite pool. A packed segment with any live entry counts in full, because its
-    /// [shares of blocks](crate::read::block_shares) may be too low.
-    pub(super) fn worst_case(self, wal: &Wal) -> Self {
-        self.with_excess(wal, |_| None)
-    }
-
-    /// Like [`Self::worst_case`] for a measurement after `trims`, but scans the oldest segment with
-    /// live entries. The space that is freed there serves all later rewrites.
-    pub(super) fn scanned_worst_case(self, wal: &Wal, trims: &Trims) -> Self {
-        let oldest = self.segments.iter().find(|it| it.live > 0).map(|it| it.id);
+    /// Raises the live bytes after `trims` to what a rewrite can take at most, for a decision that
+    /// gives up space of the rewrite pool. The [shares of blocks](crate::read::block_shares) may be
+    /// too low, so this scans the oldest packed segments with live entries, for about `scan_len`
+    /// bytes. The others count in full.
+    pub(super) fn worst_case(mut self, wal: &Wal, trims: &Trims, mut scan_len: u64) -> Self {
         let first_of = |log: &PublishedLog| trims.get(&log.number).copied().unwrap_or(0);
-        self.with_excess(wal, |segment| {
-            segment.sealed().filter(|_| Some(segment.id()) == oldest)?;
-            excess_len_max(segment, &wal.logs(), first_of).ok()
-        })
-    }
-
-    fn with_excess(mut self, wal: &Wal, excess_of: impl Fn(&Segment) -> Option<u64>) -> Self {
         let chain: Vec<_> = wal.writer().stream.chain().iter().cloned().collect();
         for segment in chain.iter().filter(|it| it.header.encoding == Encoding::Packed) {
             if let Ok(at) = self.segments.binary_search_by_key(&segment.id(), |it| it.id)
                 && let SegmentUsage { end, live: live @ 1.., .. } = self.segments[at]
             {
                 let overhead = segment.header.initial_synced_len.min(self.layout.overhead());
-                let rest = end.saturating_sub(overhead + live);
-                self.segments[at].live += excess_of(segment).map_or(rest, |len| len.min(rest));
+                let mut excess = end.saturating_sub(overhead + live);
+                if scan_len > 0
+                    && let Ok(len) = excess_len_max(segment, end, &wal.logs(), first_of)
+                {
+                    excess = excess.min(len);
+                }
+                scan_len = scan_len.saturating_sub(end);
+                self.segments[at].live += excess;
             }
         }
         self

@@ -13,6 +13,7 @@ use crate::{
     },
     inspect::{self, Outcome, VerifyOptions},
     layout::segment_name,
+    segment::header::BATCHES_OFFSET,
 };
 
 const GROUP_COUNT: u64 = 8;
@@ -209,6 +210,11 @@ fn the_scan_continues_after_a_corrupt_or_unreadable_header() {
 
 #[test]
 fn the_entries_of_corrupt_groups_keep_their_blocks() {
+    [false, true].into_iter().for_each(check_corrupt_groups);
+}
+
+/// Damages the newest State, or else a batch of all groups after it.
+fn check_corrupt_groups(loses_state: bool) {
     let (fs, groups, _) = write_segment(8);
     let expected = contents(&groups);
     let offset = groups.engine.wal().writer().stream.offsets().end();
@@ -219,7 +225,7 @@ fn the_entries_of_corrupt_groups_keep_their_blocks() {
     }
     groups.writer().write(&batch).unwrap();
     groups.close().unwrap();
-    fs.flip_bit(Dir::Root, &name, offset, 0);
+    fs.flip_bit(Dir::Root, &name, if loses_state { BATCHES_OFFSET + 20 } else { offset }, 0);
 
     let groups = Groups::open_on(fs, options()).unwrap().0;
     let wal = groups.engine.wal();
@@ -231,5 +237,7 @@ fn the_entries_of_corrupt_groups_keep_their_blocks() {
             found.entry(run.log.key).or_default().extend_from_slice(run.entries.entries());
         }
     }
-    assert!(found.into_values().eq(expected));
+    assert_eq!(found.len(), expected.len());
+    // Without its row, a group also keeps the entries that it had trimmed.
+    assert!(found.values().zip(&expected).all(|(found, live)| found.ends_with(live)));
 }

@@ -89,10 +89,11 @@ impl Reclaimer<'_> {
     fn free_segments_for(&mut self, request: &Request) -> Result<bool> {
         let stop = self.run(&mut Budget::unlimited(Runner::Pass), Instant::now(), |it| {
             let usage = Usage::measure_exactly(it.wal);
-            let untrimmed = usage.clone().scanned_worst_case(it.wal, &Trims::new());
+            let scan_len = usage.layout.first_release_len();
+            let untrimmed = usage.clone().worst_case(it.wal, &Trims::new(), scan_len);
             it.rewriter.borrowing_usage = Some(untrimmed);
             let trimmed = Usage::measure_after_trims(it.wal, &request.firsts);
-            let trimmed = trimmed.scanned_worst_case(it.wal, &request.firsts);
+            let trimmed = trimmed.worst_case(it.wal, &request.firsts, scan_len);
             let shortfall = it.shortfall(request, &trimmed);
             usage.plan(Goal::Borrow(it.full_disk(Free::TooLittle), shortfall))
         })?;

@@ -224,7 +224,10 @@ fn a_batch_borrows_only_what_its_trim_frees_of_shared_blocks() {
         |len: usize| (0..len / 8).flat_map(|_| rng.next_u64().to_le_bytes()).collect::<Vec<_>>();
     let fs = SimFs::new(1);
     let groups = Groups::create_on(Arc::new(fs.clone()), options().compression(true)).unwrap();
-    groups.add_unsynced([0, 1, 2, RECORDS]).unwrap();
+    groups.add_unsynced([0, 1, 2, 3, RECORDS]).unwrap();
+    // The oldest segment is short, and has nothing to trim.
+    groups.writer().write(&append(&groups, 3, 100)).unwrap();
+    groups.default_log().unwrap().rotate_now().unwrap();
     // Group 0 has most of the plain bytes of each block, and the others nearly all stored ones.
     for index in 1.. {
         if fs.used() > 3 * SEGMENT_LEN {
@@ -248,4 +251,20 @@ fn a_batch_borrows_only_what_its_trim_frees_of_shared_blocks() {
     groups.get(RECORDS).unwrap().trim_prefix(2).unwrap();
     groups.default_log().unwrap().reclaim().unwrap();
     groups.writer().write(&append(&groups, 0, 8000)).unwrap();
+}
+
+#[test]
+#[cfg(feature = "compression")]
+fn a_trim_that_is_not_worth_a_pass_shortens_the_pool_also_with_compression() {
+    let rng = &mut Rng::new(1);
+    let fs = SimFs::new(1);
+    let options = options().segment_size(8 * SEGMENT_LEN).compression(true);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
+    let mut log = groups.add(0).unwrap();
+    fs.set_capacity(Some(14 * SEGMENT_LEN));
+    let noise: Vec<_> = (0..8000).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
+    while log.append_commands(1, [noise.clone()]).is_ok() {}
+    log.trim_prefix(log.next_log_index() / 6).unwrap();
+    log.reclaim().unwrap();
+    log.append_commands(1, [noise]).unwrap();
 }
