@@ -74,7 +74,8 @@ fn an_index_file_of_version_3_locates_entries_without_their_batch_header() {
     let (groups, _) = Groups::open_on(Arc::new(sim.clone()), options()).unwrap();
     for segment in hardlog_tests::evidence::segments(&sim) {
         for header in &segment.headers {
-            sim.flip_bit(Dir::Root, &segment.name, header.at as u64, 0);
+            // This is the CRC of the header. A read may check the magic before it.
+            sim.flip_bit(Dir::Root, &segment.name, header.at as u64 + 4, 0);
         }
     }
     for (key, index) in (1..=12).flat_map(|key| [(key, 1), (key, 2)]) {
