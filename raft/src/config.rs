@@ -36,7 +36,8 @@ pub struct Config {
     pub leader_no_op: bool,
     /// Ticks without a completed sync after which the disk counts as stalled: a leader steps down,
     /// and a follower does not campaign. On a disk that is steadily slow, the limit rises to four
-    /// times the recent sync time. 60 by default; 0 for never.
+    /// times the recent sync time, or four times what it has recently needed for as many bytes as it
+    /// is syncing. 60 by default; 0 for never.
     pub disk_ticks_max: u32,
     /// Largest command that this node proposes, in bytes. 8 MiB by default, and at most 256 MiB.
     /// Must fit one batch of the log. Nodes may have different settings.

@@ -272,7 +272,7 @@ impl<L: LogView> Core<L> {
     /// Advances time by one tick.
     pub fn tick(&mut self) {
         self.ticks += 1;
-        self.saves.tick(self.is_dirty() && !self.waits_for_space());
+        self.tick_saves();
         self.tick_peer_states();
         if matches!(self.role, Role::Leader(_)) {
             self.tick_leader();
@@ -431,10 +431,11 @@ impl<L: LogView> Core<L> {
     pub fn saved(&mut self, number: SaveNumber) {
         assert!(number == self.saves.next_number(), "save {number} is not the one that is due");
         let hard_state = self.hard_state();
+        let bytes = self.unsaved_bytes();
         self.log.written();
         self.configurations.accepted();
         self.faulty.saved(number);
-        self.saves.accepted(hard_state, self.log.last_index());
+        self.saves.accepted(hard_state, self.log.last_index(), bytes);
     }
 
     /// Reports that a commit index was written outside a save, together with a snapshot mark.

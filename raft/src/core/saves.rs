@@ -35,6 +35,26 @@ pub(super) struct Saves {
     sync_ticks: u32,
     /// Whether a tick passed during the last completed sync.
     last_spanned_tick: bool,
+    throughput: Throughput,
+    /// The time that the running sync should take for its size. It is set in the sync's first tick,
+    /// so that the saves which pile up behind a stalled disk do not raise it.
+    expected_ticks: u32,
+}
+
+/// Decaying sums of the size and the duration of completed syncs.
+#[derive(Clone, Copy, Debug, Default)]
+struct Throughput {
+    bytes: u64,
+    ticks: u32,
+}
+
+impl Throughput {
+    /// The time that the disk has recently needed for `bytes`. It does not extrapolate beyond the
+    /// measured bytes, because a few small syncs say nothing about bandwidth.
+    fn ticks_for(self, bytes: u64) -> u32 {
+        let ticks = u64::from(self.ticks).saturating_mul(bytes) / self.bytes.max(1);
+        u32::try_from(ticks).unwrap_or(u32::MAX).min(self.ticks)
+    }
 }
 
 /// A save that is written but not yet durable.
@@ -44,6 +64,7 @@ struct Pending {
     /// The log's last index after this save, lowered by any later truncation.
     last: Index,
     term: Term,
+    bytes: u64,
     /// Ticks since the save's oldest change was made.
     ticks: u32,
 }
@@ -62,6 +83,8 @@ impl Saves {
             stalled_ticks: 0,
             sync_ticks: 0,
             last_spanned_tick: false,
+            throughput: Throughput::default(),
+            expected_ticks: 0,
         }
     }
 
@@ -69,7 +92,7 @@ impl Saves {
     pub(super) fn mark_log_unsynced(&mut self) -> SaveNumber {
         let (number, last) = (self.next, std::mem::take(&mut self.durable_index));
         let term = std::mem::take(&mut self.durable_term);
-        self.pending.push_back(Pending { number, last, term, ticks: 0 });
+        self.pending.push_back(Pending { number, last, term, bytes: 0, ticks: 0 });
         self.next += 1;
         number
     }
@@ -103,16 +126,20 @@ impl Saves {
         self.sync_ticks
     }
 
+    pub(super) fn expected_ticks(&self) -> u32 {
+        self.expected_ticks
+    }
+
     /// Whether a tick passed during the running sync or the one before it.
     pub(super) fn spans_tick(&self) -> bool {
         self.stalled_ticks > 0 || self.last_spanned_tick
     }
 
-    /// Records that the next save was written.
-    pub(super) fn accepted(&mut self, hard_state: HardState, last: Index) {
+    /// Records that the next save was written, with `bytes` of entries.
+    pub(super) fn accepted(&mut self, hard_state: HardState, last: Index, bytes: u64) {
         self.hard_state = hard_state;
         let (term, ticks) = (hard_state.term, self.dirty_ticks);
-        self.pending.push_back(Pending { number: self.next, last, term, ticks });
+        self.pending.push_back(Pending { number: self.next, last, term, bytes, ticks });
         self.next += 1;
         self.dirty_ticks = 0;
     }
@@ -144,13 +171,15 @@ impl Saves {
             }
             self.durable_index = self.durable_index.max(pending.last);
             self.durable_term = pending.term;
+            self.throughput.bytes = self.throughput.bytes.saturating_add(pending.bytes);
             self.pending.pop_front();
         }
         if number > self.durable_number {
             let ticks = std::mem::take(&mut self.stalled_ticks);
             self.last_spanned_tick = ticks > 0;
+            self.throughput.ticks = self.throughput.ticks.saturating_add(ticks);
             // A short sync may only have had a small batch, so it lowers the maximum by no more than
-            // its own duration. Otherwise the next large batch would look like a stalled disk.
+            // its own duration. Otherwise the timeouts would be too short for the next large batch.
             let decayed = self.sync_ticks.saturating_sub(ticks);
             self.sync_ticks = if ticks < SLOW_TICKS { 0 } else { ticks.max(decayed) };
         }
@@ -158,7 +187,11 @@ impl Saves {
     }
 
     /// Advances by one tick. `dirty` is whether the core has changes that are not written yet.
-    pub(super) fn tick(&mut self, dirty: bool) {
+    fn tick(&mut self, dirty: bool, unsaved_bytes: u64) {
+        if self.stalled_ticks == 0 {
+            let written: u64 = self.pending.iter().map(|pending| pending.bytes).sum();
+            self.expected_ticks = self.throughput.ticks_for(written + unsaved_bytes);
+        }
         let waits = dirty || !self.pending.is_empty();
         self.stalled_ticks = if waits { self.stalled_ticks.saturating_add(1) } else { 0 };
         self.dirty_ticks = if dirty { self.dirty_ticks.saturating_add(1) } else { 0 };
@@ -174,6 +207,14 @@ impl Saves {
 }
 
 impl<L: LogView> Core<L> {
+    pub(super) fn tick_saves(&mut self) {
+        self.saves.tick(self.is_dirty() && !self.waits_for_space(), self.unsaved_bytes());
+        if self.ticks.is_multiple_of(self.config.disk_ticks_max.into()) {
+            self.saves.throughput.bytes /= 2;
+            self.saves.throughput.ticks /= 2;
+        }
+    }
+
     /// Whether there are changes that must be made durable. A new commit index alone waits for the
     /// next batch, unless it commits this node's removal, after which there may be no next batch.
     pub(super) fn is_dirty(&self) -> bool {
@@ -261,9 +302,9 @@ mod tests {
     #[test]
     fn a_truncation_lowers_the_durable_index_of_pending_saves() {
         let mut saves = saves();
-        saves.accepted(HardState::default(), 9);
+        saves.accepted(HardState::default(), 9, 0);
         saves.truncated(6);
-        saves.accepted(HardState::default(), 7);
+        saves.accepted(HardState::default(), 7, 0);
         saves.durable(1);
         assert_eq!(saves.durable_index(), 5, "entries 6 to 9 of save 1 are no longer the log's");
         saves.durable(2);
@@ -273,9 +314,9 @@ mod tests {
     #[test]
     fn after_a_reset_no_entry_is_durable_until_the_reset_is() {
         let mut saves = saves();
-        saves.accepted(HardState::default(), 9);
+        saves.accepted(HardState::default(), 9, 0);
         saves.reset();
-        saves.accepted(HardState::default(), 50);
+        saves.accepted(HardState::default(), 50, 0);
         saves.durable(1);
         assert_eq!(saves.durable_index(), 0);
         saves.durable(2);
@@ -287,9 +328,9 @@ mod tests {
         let mut saves = saves();
         let number = saves.mark_log_unsynced();
         assert_eq!((saves.durable_index(), saves.oldest_age()), (0, 0));
-        saves.tick(false);
+        saves.tick(false, 0);
         assert_eq!(saves.oldest_age(), 1, "a full disk counts as stalled");
-        saves.accepted(HardState::default(), 4);
+        saves.accepted(HardState::default(), 4, 0);
         saves.durable(number);
         assert_eq!(saves.durable_index(), 3);
     }
@@ -298,23 +339,40 @@ mod tests {
     fn a_short_sync_lowers_the_sync_time_by_at_most_its_duration() {
         let mut saves = saves();
         for (number, (ticks, expected)) in (1..).zip([(61, 61), (8, 53), (40, 40), (1, 0)]) {
-            saves.accepted(HardState::default(), 3);
-            (0..ticks).for_each(|_| saves.tick(false));
+            saves.accepted(HardState::default(), 3, 0);
+            (0..ticks).for_each(|_| saves.tick(false, 0));
             saves.durable(number);
             assert_eq!(saves.sync_ticks(), expected);
         }
     }
 
     #[test]
+    fn the_expected_time_of_a_sync_follows_its_size_and_ignores_later_saves() {
+        for (bytes, expected) in [(100, 1), (3000, 30), (1 << 20, 50)] {
+            let mut saves = saves();
+            for number in 1..=50 {
+                saves.accepted(HardState::default(), 3, 100);
+                saves.tick(false, 0);
+                saves.durable(number);
+            }
+            for _ in 0..3 {
+                saves.accepted(HardState::default(), 3, bytes);
+                saves.tick(false, 0);
+                assert_eq!(saves.expected_ticks(), expected);
+            }
+        }
+    }
+
+    #[test]
     fn the_age_of_a_save_includes_the_ticks_before_it_was_written() {
         let mut saves = saves();
-        saves.tick(false);
+        saves.tick(false, 0);
         assert_eq!(saves.oldest_age(), 0);
-        saves.tick(true);
-        saves.tick(true);
+        saves.tick(true, 0);
+        saves.tick(true, 0);
         assert_eq!(saves.oldest_age(), 2);
-        saves.accepted(HardState::default(), 4);
-        saves.tick(false);
+        saves.accepted(HardState::default(), 4, 0);
+        saves.tick(false, 0);
         assert_eq!(saves.oldest_age(), 3);
         saves.durable(1);
         assert_eq!(saves.oldest_age(), 0);

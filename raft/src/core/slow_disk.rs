@@ -86,13 +86,19 @@ impl SlowDisk {
 impl<L: LogView> Core<L> {
     /// Ticks to add to a timeout that spans one save. Zero on a fast disk.
     pub(crate) fn sync_allowance(&self) -> u32 {
-        let limit = self.config.election_ticks_max.saturating_mul(SYNC_TIMEOUTS_MAX);
-        self.saves.sync_ticks().min(limit).saturating_mul(SYNCS_PER_SAVE)
+        self.allowance_for(self.saves.sync_ticks())
     }
 
-    /// Ticks without a completed sync after which the disk counts as stalled.
+    fn allowance_for(&self, sync_ticks: u32) -> u32 {
+        let limit = self.config.election_ticks_max.saturating_mul(SYNC_TIMEOUTS_MAX);
+        sync_ticks.min(limit).saturating_mul(SYNCS_PER_SAVE)
+    }
+
+    /// Ticks without a completed sync after which the disk counts as stalled. Recent sync times are
+    /// not enough to tell, because a leader may admit the work of many syncs at once.
     pub(crate) fn stall_ticks_max(&self) -> u32 {
-        self.config.disk_ticks_max.max(self.sync_allowance())
+        let sync_ticks = self.saves.sync_ticks().max(self.saves.expected_ticks());
+        self.config.disk_ticks_max.max(self.allowance_for(sync_ticks))
     }
 
     /// The duration of recent syncs or of the running one, whichever is longer.

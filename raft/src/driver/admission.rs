@@ -175,8 +175,7 @@ impl Driver {
         let wait = own_wait.max(self.backlog.wait_ticks(now));
         // A slow disk extends the deadline. It must not extend the window, which lengthens its syncs.
         admission.record_wait(wait, now, timeout.saturating_add(self.core.sync_allowance().into()));
-        // Commands that are appended between two syncs make batches of even size. After a tiny one,
-        // the next long sync would look like a stalled disk.
+        // Commands that are appended between two syncs make batches of even size.
         let is_writing = !admission.queue.is_empty() && self.is_writing();
         while let Some(next) = self.admission.queue.front() {
             let has_room = !is_writing && self.admission.has_room();

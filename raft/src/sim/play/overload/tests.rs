@@ -69,10 +69,24 @@ fn a_leader_that_was_late_assumes_less_room_while_the_overload_lasts() {
     assert_eq!(run.outlast(leader, load), Ok(()));
 }
 
-/// Regression seed: the leader synced 77, 10 and 154 entries, and took the last sync for a stall.
+/// Regression seeds: the leader took the sync of a whole admission window for a stall.
 #[test]
 fn a_large_batch_after_a_small_one_does_not_end_leadership() {
-    assert_eq!(run(9_510_649, &RunOptions::default()).breach, None);
+    for seed in [9_510_649, 9_608_168] {
+        assert_eq!(run(seed, &RunOptions::default()).breach, None, "seed {seed}");
+    }
+}
+
+/// A load just below the capacity opens the window while every sync is short.
+#[test]
+fn a_burst_after_a_steady_load_does_not_end_leadership() {
+    for seed in 0..budget(1, 10) {
+        let (mut run, leader) = start(Incident::Overload, seed, |_| {});
+        let overload = load(Bottleneck::Disks, 2);
+        run.offer(leader, Load { rate: CAPACITY * (90 - 3 * seed) / 100, ..overload });
+        let burst = Load { burst: LOAD_SECONDS * CAPACITY, ..overload };
+        assert_eq!(run.outlast(leader, burst), Ok(()), "seed {seed}");
+    }
 }
 
 #[test]
