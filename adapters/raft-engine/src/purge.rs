@@ -19,11 +19,18 @@ use crate::{Config, Error, LogBatch, Result, clean, region::Region, store::Store
 const HEADROOM_DIVISOR: u64 = 4;
 /// Entries below the directory's size divided by this number are not the reason for that size.
 const SHARE_DIVISOR: u64 = 16;
-/// A region with fewer entries is not named unless they are large, because applications keep a few
-/// entries for slow followers.
+/// A region with fewer entries is not named unless they are large or space is short, because
+/// applications keep a few entries for slow followers.
 const ENTRY_COUNT_MIN: u64 = 32;
 /// Entries are large if they take a segment's size divided by this number.
 const LARGE_DIVISOR: u64 = 16;
+
+/// A directory that is too large for the purge threshold or for its volume.
+#[derive(Clone, Copy)]
+struct Excess {
+    used: u64,
+    is_short: bool,
+}
 
 pub(crate) struct Purger {
     fs: Arc<dyn Fs>,
@@ -48,22 +55,22 @@ impl Purger {
         let mut log = self.log();
         clean::replace_damaged(store);
         store.remove_unused(1);
-        let used_if_too_much = || {
+        let excess = || {
             let used = store.groups.disk_usage().map_err(Error::from_log)?;
             let is_short = self.fs.free_space().is_ok_and(|free| free < used / HEADROOM_DIVISOR);
-            Result::Ok((is_short || used > config.purge_threshold.0).then_some(used))
+            let is_too_much = is_short || used > config.purge_threshold.0;
+            Result::Ok(is_too_much.then_some(Excess { used, is_short }))
         };
         let has_refused = self.has_refused.swap(false, Ordering::Relaxed);
-        if log.has_threads() && !has_refused && used_if_too_much()?.is_none() {
+        if log.has_threads() && !has_refused && excess()?.is_none() {
             return Ok(Vec::new());
         }
         reclaim(&mut log)?;
         if has_refused {
             // The application may be unable to compact the largest regions.
-            let all = ranked(store.regions(), |count, _| count > 0);
-            return Ok(all.into_iter().map(|(_, id)| id).collect());
+            return Ok(with_entries(store).into_iter().map(|(_, id)| id).collect());
         }
-        Ok(used_if_too_much()?.map_or_else(Vec::new, |used| largest_regions(store, config, used)))
+        Ok(excess()?.map_or_else(Vec::new, |excess| largest_regions(store, config, excess)))
     }
 
     /// Repeats a write that has found the disk full, after freeing what can be freed. Many
@@ -94,17 +101,17 @@ fn reclaim(log: &mut Log) -> Result<()> {
     }
 }
 
-/// Returns the largest regions with entries in sealed segments, largest first. They hold at least
-/// half of the entries of such regions, and leave at most half of the purge threshold.
-fn largest_regions(store: &Store, config: &Config, used: u64) -> Vec<u64> {
-    let groups = store.groups.list().into_iter();
-    let sealed: HashSet<u64> = groups.filter(|it| it.oldest.is_some()).map(|it| it.key).collect();
-    let regions = store.regions().into_iter().filter(|region| sealed.contains(&region.key));
-    let candidates = ranked(regions, |count, len| {
-        count >= ENTRY_COUNT_MIN || len > config.target_file_size.0 / LARGE_DIVISOR
-    });
+/// Returns the largest regions, largest first. They hold at least half of the candidates' entries,
+/// and leave at most half of the purge threshold.
+fn largest_regions(store: &Store, config: &Config, excess: Excess) -> Vec<u64> {
+    let candidates = if excess.is_short {
+        // Many regions can fill a volume with a few entries each, and within one long segment.
+        with_entries(store)
+    } else {
+        with_long_logs(store, config)
+    };
     let mut left: u64 = candidates.iter().map(|(len, _)| len).sum();
-    if left < used / SHARE_DIVISOR {
+    if left < excess.used / SHARE_DIVISOR {
         return Vec::new();
     }
     let left_max = left.min(config.purge_threshold.0) / 2;
@@ -117,6 +124,20 @@ fn largest_regions(store: &Store, config: &Config, used: u64) -> Vec<u64> {
         left -= len;
     }
     named
+}
+
+fn with_entries(store: &Store) -> Vec<(u64, u64)> {
+    ranked(store.regions(), |count, _| count > 0)
+}
+
+/// The regions with many or large entries, of which some are in sealed segments.
+fn with_long_logs(store: &Store, config: &Config) -> Vec<(u64, u64)> {
+    let groups = store.groups.list().into_iter();
+    let sealed: HashSet<u64> = groups.filter(|it| it.oldest.is_some()).map(|it| it.key).collect();
+    let regions = store.regions().into_iter().filter(|region| sealed.contains(&region.key));
+    ranked(regions, |count, len| {
+        count >= ENTRY_COUNT_MIN || len > config.target_file_size.0 / LARGE_DIVISOR
+    })
 }
 
 /// The bytes and the id of each region whose [`measure`] is accepted, largest first.

@@ -303,8 +303,8 @@ fn single_deletions_in_any_order_lead_out_of_a_full_disk() {
 
 #[test]
 fn a_purge_names_regions_on_a_volume_that_is_smaller_than_its_threshold() {
-    // With few entries in each region, only a refused write makes it name them.
-    for (region_count, refusals) in [(4, 0..1), (100, 1..20)] {
+    // The last application purges only after a refused write.
+    for (region_count, interval, refusals) in [(4, 30, 0..1), (100, 30, 0..1), (100, 1500, 1..20)] {
         let fs = SimFs::new(1);
         fs.set_capacity(Some(3 << 20));
         let options = model::options().create_if_missing(true);
@@ -325,7 +325,7 @@ fn a_purge_names_regions_on_a_volume_that_is_smaller_than_its_threshold() {
                 assert!(engine.get_used_size() as u64 > fs.used() / 10 * 9);
                 compact();
                 model::write(&engine, &ops, false).unwrap();
-            } else if number % 30 == 0 {
+            } else if number % interval == 0 {
                 compact();
             }
         }
