@@ -80,7 +80,12 @@ pub(crate) fn load(groups: Groups, config: &Config, resolution: &Resolution) -> 
         tracing::error!(dir = config.dir, regions = ?damaged.keys(), "discarded damaged regions");
     }
     if let Some(loss) = loss {
-        tracing::warn!(dir = config.dir, ?loss, "continuing without writes that the log has lost");
+        let message = match loss {
+            // A kill between a region's creation and its first batch leaves this too.
+            DataLoss::UnprovenTail => "the last write is incomplete, as is usual after a crash",
+            _ => "continuing without writes that the log has lost",
+        };
+        tracing::warn!(dir = config.dir, ?loss, "{message}");
         match groups.acknowledge_loss() {
             // The next open accepts the torn tail again.
             Err(error) if error.is_shortage() && loss == DataLoss::UnprovenTail => {}
