@@ -94,6 +94,12 @@ impl Error {
         matches!(self, Self::Io(e) if e.kind() == io::ErrorKind::StorageFull)
     }
 
+    /// Whether the log has refused entries without looking for room, because it is reclaiming space.
+    /// Only the message tells that from a full disk.
+    pub(crate) fn is_reclaiming(&self) -> bool {
+        self.is_disk_full() && self.to_string().contains("space is being reclaimed")
+    }
+
     /// Whether a write was too large for a batch, a head or the disk.
     pub(crate) fn is_too_large(&self) -> bool {
         matches!(self, Self::Full) || self.is_disk_full()
