@@ -62,6 +62,11 @@ pub struct Plan {
 pub struct ImportOptions {
     /// raft-engine's second directory (`spill-dir` in its configuration), if the node has one.
     pub spill_dir: Option<PathBuf>,
+    /// The node's `target-file-size` in bytes, unless it is raft-engine's default.
+    pub target_file_size: Option<u64>,
+    /// The node's `purge-threshold`, likewise. Both sizes decide whether a purge explains a gap in
+    /// the file numbers.
+    pub purge_threshold: Option<u64>,
     /// The last committed entries of groups that have compacted all committed entries.
     pub committed: Vec<Committed>,
     /// Writes one [`hardlog::Groups`] directory instead of one directory per group. A group's
@@ -330,7 +335,7 @@ fn import_into(
     options: &ImportOptions,
     skipped: &mut dyn FnMut(u64, &[u8]),
 ) -> Result<Vec<Group>> {
-    let source = Source::open(from)?;
+    let source = Source::open(from, &regions::config(&plan.from, options))?;
     fs::create_dir_all(partial).map_err(|e| io_error(partial, e))?;
     let (mut copies, mut refused) = (Vec::new(), Vec::new());
     for id in source.groups() {

@@ -11,7 +11,7 @@ use hardlog_import::{
     Committed, Error, Group, ImportOptions, Plan, Refusal, StateKey, convert_in_place,
     copy_regions, import_reporting, join_logs_with,
 };
-use hardlog_raft_engine::convert::Summary;
+use hardlog_raft_engine::{ReadableSize, convert::Summary};
 
 const USAGE: &str = "\
 usage: hardlog-import FROM TO [options]
@@ -27,11 +27,14 @@ becomes one directory for all groups, as with --together.
 
 With --regions, TO becomes a directory for hardlog-raft-engine, with every key-value and with
 entries of any type. --in-place does the same within DIR, and moves raft-engine's files to
-DIR/raft-engine-original; repeat it if it is interrupted. Both accept only --spill-dir, --key-file
-and --compression, which is implied without a key.
+DIR/raft-engine-original; repeat it if it is interrupted. Both accept only --spill-dir, the two
+sizes, --key-file and --compression, which is implied without a key.
 
   --together          write one directory TO for all groups, with the group numbers as keys
   --spill-dir DIR     raft-engine's second directory, if the node has one
+  --target-file-size SIZE, --purge-threshold SIZE
+                      the node's settings (default: 128MB and 10GB), which decide whether a purge
+                      explains a gap in the file numbers
   --local-state KEY   key of TiKV's RaftLocalState of each group (default: R)
   --hard-state KEY    key of raft-rs's HardState of each group; replaces --local-state
   --members KEY       key of the encoded ConfState of each group, if it is in raft-engine
@@ -161,6 +164,8 @@ fn parse(args: impl Iterator<Item = String>) -> Option<Command> {
             "--source-key-file" if logs => source_key_files.push(args.next()?),
             "--plaintext" if logs => options.plaintext = true,
             "--spill-dir" if !logs => options.spill_dir = Some(args.next()?.into()),
+            "--target-file-size" if !logs => options.target_file_size = Some(size(&args.next()?)?),
+            "--purge-threshold" if !logs => options.purge_threshold = Some(size(&args.next()?)?),
             _ if form != Form::Groups && arg.starts_with("--") => return None,
             "--local-state" => plan.state = StateKey::Local(args.next()?.into_bytes()),
             "--hard-state" => plan.state = StateKey::Bare(args.next()?.into_bytes()),
@@ -186,6 +191,11 @@ fn parse(args: impl Iterator<Item = String>) -> Option<Command> {
     let [from, to] = <[String; 2]>::try_from(dirs).ok()?;
     (plan.from, plan.to) = (from.into(), to.into());
     Some(Command { form, plan, options, key_file, source_key_files })
+}
+
+/// Parses a positive size in the notation of raft-engine's configuration.
+fn size(value: &str) -> Option<u64> {
+    value.parse().ok().map(|ReadableSize(len)| len).filter(|len| *len > 0)
 }
 
 /// Parses `INDEX:TERM` or `GROUP:INDEX:TERM`.

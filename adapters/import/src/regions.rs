@@ -4,7 +4,7 @@ use std::path::Path;
 
 use hardlog::{Options, fs::DiskFs, inspect};
 use hardlog_raft_engine::{
-    Config,
+    Config, ReadableSize,
     convert::{self, Summary},
 };
 
@@ -40,12 +40,16 @@ pub fn convert_in_place(dir: &Path, options: &ImportOptions) -> Result<Option<Su
     }
 }
 
-fn config(dir: &Path, options: &ImportOptions) -> Config {
+/// The configuration with which raft-engine has written `dir`.
+pub(crate) fn config(dir: &Path, options: &ImportOptions) -> Config {
     let text = |path: &Path| path.to_string_lossy().into_owned();
+    let default = Config::default();
     Config {
         dir: text(dir),
         spill_dir: options.spill_dir.as_deref().map(text),
-        ..Config::default()
+        target_file_size: options.target_file_size.map_or(default.target_file_size, ReadableSize),
+        purge_threshold: options.purge_threshold.map_or(default.purge_threshold, ReadableSize),
+        ..default
     }
 }
 

@@ -55,8 +55,8 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    pub(crate) fn open(from: &[&Path]) -> Result<Self> {
-        Ok(Self { files: convert::source::Source::open(from, &Config::default())? })
+    pub(crate) fn open(from: &[&Path], config: &Config) -> Result<Self> {
+        Ok(Self { files: convert::source::Source::open(from, config)? })
     }
 
     /// All groups, in order.

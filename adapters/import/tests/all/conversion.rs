@@ -328,3 +328,22 @@ fn entries_that_were_replaced_in_a_later_file_stay_replaced() {
     assert_eq!(theirs::Subject::open(&settings(&copy)).unwrap().0.last_index(1), Some(20));
     assert!(ours::Subject::open(&settings(&home)).unwrap().contents() == expected);
 }
+
+/// raft-engine panics if another copy of it has registered the same metrics. The other tests
+/// register them, so this one converts in a process of its own.
+#[test]
+fn a_conversion_registers_no_metrics() {
+    const HOME: &str = "HARDLOG_CONVERTED_HOME";
+    if let Some(home) = std::env::var_os(HOME) {
+        Engine::open(config(home.as_ref())).unwrap();
+        return assert_eq!(prometheus::gather(), []);
+    }
+    let home = temp_dir();
+    write_source(home.path());
+    assert!(!prometheus::gather().is_empty(), "raft-engine uses another registry");
+    let mut child = Command::new(std::env::current_exe().unwrap());
+    child.arg("a_conversion_registers_no_metrics").env(HOME, home.path());
+    let output = child.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert!(home.path().join("raft/raft-engine-original").exists());
+}

@@ -1,6 +1,6 @@
 //! Converts what raft-engine's purges and kills leave behind: gaps, dead files and recycled files.
 
-use std::{fs, io, ops::Range, path::Path};
+use std::{fs, io, ops::Range, path::Path, process::Command};
 
 use hardlog_raft_engine::convert::in_place_stepwise;
 use serde_json::{Value, json};
@@ -118,7 +118,13 @@ fn a_purge_that_looks_like_a_loss_converts_without_the_files_before_its_gap() {
     for (end, first, last) in cases {
         let root = temp_dir();
         let killed = root.path().join("killed");
-        purge_and_kill(&killed, end, &[(1, 2, first), (95, 2, last)]);
+        purge_and_kill(&killed, end, &[(1, 2, first.clone()), (95, 2, last)]);
+        // An engine in which that data is live has the same files, once it has lost the others.
+        let live = root.path().join("live");
+        let engine = theirs::Subject::open(&settings(&live)).unwrap();
+        write(&engine, 1..end, &[(1, 2, first)]);
+        let all = files(&live);
+        assert!(files(&killed).iter().all(|(name, bytes)| all[name] == *bytes));
         assert_gap_is_refused(&settings(&killed));
         (1..6).for_each(|number| remove_log(&killed, number));
         assert_eq!(convert(&killed), 1);
@@ -215,5 +221,46 @@ fn a_rewrite_of_several_batches_counts_only_if_it_is_complete() {
         drop(theirs::Subject::open(&self::settings(&killed)).unwrap());
         fs::write(killed.join(name), bytes).unwrap();
         convert(&killed);
+    }
+}
+
+#[test]
+fn the_program_judges_a_gap_by_the_sizes_that_it_is_given() {
+    let root = temp_dir();
+    purge_and_kill(&root.path().join("from"), 200, &[(1, 2, vote()), (130, 2, Op::Clean)]);
+    let run = |form: &str, sizes: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_hardlog-import"));
+        command.args(form.split(' ')).args(sizes.split_whitespace());
+        let output = command.current_dir(root.path()).output().unwrap();
+        let has_gap = String::from_utf8(output.stderr).unwrap().contains("does not follow");
+        (output.status.code().unwrap(), has_gap)
+    };
+    let sizes = "--target-file-size 64KB --purge-threshold 256KB";
+    // The source has no hard state, which this form needs.
+    assert!(run("from groups", "").1 && !run("from groups", sizes).1);
+    for form in ["--regions from regions", "--in-place from"] {
+        assert_eq!(run(form, ""), (1, true));
+        assert_eq!(run(form, "--target-file-size 0"), (2, false));
+        assert_eq!(run(form, sizes), (0, false));
+    }
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn no_file_is_deleted_until_both_queues_are_synced() {
+    for queue in [".raftlog", ".rewrite"] {
+        let home = temp_dir();
+        let home = home.path();
+        write(&theirs::Subject::open(&settings(home)).unwrap(), 1..80, &[]);
+        let before = files(home);
+        let next = 1 + before.keys().filter(|name| name.ends_with(queue)).count();
+        // It reads like the empty file of an interrupted rotation, but its sync fails.
+        let newest = home.join(format!("{next:016}{queue}"));
+        std::os::unix::fs::symlink("/dev/null", &newest).unwrap();
+        let error = ours::Subject::open(&settings(home)).err().expect("a failure").to_string();
+        assert!(error.contains(&format!("sync {}", newest.display())), "{error}");
+        assert!(files(home) == before);
+        fs::remove_file(newest).unwrap();
+        assert!(convert(home) < log_count(home));
     }
 }
