@@ -12,6 +12,10 @@ use hardlog_import::{
     copy_regions, import_reporting, join_logs_with,
 };
 use hardlog_raft_engine::{ReadableSize, convert::Summary};
+use tracing_subscriber::{
+    filter::{LevelFilter, Targets},
+    prelude::*,
+};
 
 const USAGE: &str = "\
 usage: hardlog-import FROM TO [options]
@@ -67,6 +71,7 @@ fn main() -> ExitCode {
         return fail(&error);
     }
     let Command { form, plan, options, .. } = command;
+    log_conversion(if form == Form::Groups { LevelFilter::WARN } else { LevelFilter::INFO });
     let result = match form {
         Form::Groups => import_reporting(&plan, &options, &mut warn_skipped),
         Form::Logs => join_logs_with(&plan.from, &plan.to, &options),
@@ -86,6 +91,14 @@ fn main() -> ExitCode {
         }
         Err(error) => fail(&error),
     }
+}
+
+/// Prints the progress of reading raft-engine's files, and the warning about a gap among them.
+fn log_conversion(level: LevelFilter) {
+    let targets = Targets::new().with_target("hardlog_raft_engine::convert", level);
+    let output = tracing_subscriber::fmt::layer().with_writer(io::stderr).with_target(false);
+    let output = output.without_time().log_internal_errors(false);
+    tracing_subscriber::registry().with(output).with(targets).init();
 }
 
 /// Prints the result of a conversion for `hardlog-raft-engine`.

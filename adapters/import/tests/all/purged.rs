@@ -264,3 +264,20 @@ fn no_file_is_deleted_until_both_queues_are_synced() {
         assert!(convert(home) < log_count(home));
     }
 }
+
+#[test]
+fn a_gap_that_no_purge_explains_is_reported_and_keeps_the_way_back() {
+    let root = temp_dir();
+    let [home, spilled] = ["home", "spilled"].map(|name| root.path().join(name));
+    write(&theirs::Subject::open(&settings(&home)).unwrap(), 1..130, &[(40, 2, vote())]);
+    let expected = theirs::Subject::read_directory(&settings(&home));
+    let name = format!("{:016}.raftlog", 3);
+    fs::rename(home.join(&name), &spilled).unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_hardlog-import"));
+    let output = command.arg("--in-place").arg(&home).output().unwrap();
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.success() && stderr.contains("left in a spill-dir"), "{stderr}");
+    let original = home.join("raft-engine-original");
+    fs::rename(&spilled, original.join(name)).unwrap();
+    crate::subject::check_way_back(&settings(&original), &expected);
+}

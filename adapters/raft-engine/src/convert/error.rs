@@ -54,7 +54,8 @@ pub enum SourceError {
     /// A batch is damaged, and raft-engine would silently drop the intact batches after it.
     #[error(
         "{} is corrupt at offset {offset}, and intact batches follow; raft-engine would drop them \
-         with their entries and votes, so do not start this node: replace it with a new member",
+         with their entries and votes; if the node lost power before it had synced them, start it \
+         once with raft-engine and retry; otherwise replace it with a new member",
         file.display()
     )]
     Corrupt {

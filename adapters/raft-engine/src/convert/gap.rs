@@ -38,12 +38,13 @@ pub(super) fn refusal(files: &[QueueFile], next: usize) -> SourceError {
     SourceError::NotInOrder { file: files[next - 1].path.clone(), next: files[next].path.clone() }
 }
 
-/// The unneeded files that a conversion may delete.
+/// The unneeded `.raftlog` files that a conversion may delete.
 pub(super) enum Deletable {
     All,
     /// The files before the gap may hold live data.
     AfterGap,
-    /// The next attempt needs the files on both sides to accept the gap.
+    /// The next attempt needs the files on both sides to accept the gap. Or no purge explains it,
+    /// and the missing files may return, for example from a `spill-dir`.
     Nothing,
 }
 
@@ -158,6 +159,12 @@ impl Remains {
         self.regions.retain(|_, remains| !remains.is_empty());
         let first = files[next].path.display();
         let missing = files[next - 1].number + 1..=files[next].number - 1;
+        let threshold = config.purge_threshold.0 / config.target_file_size.0.max(1);
+        let capacity = threshold.saturating_mul(3) / 2;
+        let kept = &files[last_run_start(&files[..next])..next];
+        let span = files[files.len() - 1].number - kept[0].number;
+        let has_overflowed = (kept.len() as u64) < capacity && span >= capacity;
+        let fits_config = config.enable_log_recycle && has_overflowed;
         if self.regions.is_empty() && !self.is_incomplete {
             tracing::warn!(
                 %first,
@@ -166,19 +173,13 @@ impl Remains {
                  files were not purged, but lost or left in a spill-dir, any region may lack \
                  entries or votes, so replace the node"
             );
-            return Ok(Deletable::All);
+            return Ok(if fits_config { Deletable::All } else { Deletable::Nothing });
         }
-        let threshold = config.purge_threshold.0 / config.target_file_size.0.max(1);
-        let capacity = threshold.saturating_mul(3) / 2;
-        let kept = &files[last_run_start(&files[..next])..next];
-        let span = files[files.len() - 1].number - kept[0].number;
-        let has_overflowed = (kept.len() as u64) < capacity && span >= capacity;
         let has_purged = self.has_rewritten || files[0].number > 1;
         // A first purge that rewrites nothing leaves no trace. It is assumed only if no vote can be
         // at stake, and if the loss of one file does not explain the gap.
         let has_keys = self.is_incomplete || self.regions.values().any(|it| !it.values.is_empty());
         let is_first_purge = self.has_compacted && !has_keys && missing_count > 1;
-        let fits_config = config.enable_log_recycle && has_overflowed;
         let deletable = if fits_config && has_purged {
             Deletable::AfterGap
         } else if fits_config && is_first_purge || self.is_replaced_by_rewrites(&files[..next])? {

@@ -86,7 +86,7 @@ impl Source {
         let obsolete = match deletable {
             Deletable::All => [&reserved, stale, dead].concat(),
             Deletable::AfterGap => [&reserved, dead].concat(),
-            Deletable::Nothing => Vec::new(),
+            Deletable::Nothing => reserved,
         };
         let obsolete = obsolete.into_iter().map(|file| file.path).collect();
         let files = [&rewritten, appended].concat();
