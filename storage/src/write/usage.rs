@@ -73,7 +73,7 @@ impl Usage {
     /// bytes. The others count in full.
     pub(super) fn worst_case(mut self, wal: &Wal, trims: &Trims, mut scan_len: u64) -> Self {
         let first_of = |log: &PublishedLog| trims.get(&log.number).copied().unwrap_or(0);
-        let chain: Vec<_> = wal.writer().stream.chain().iter().cloned().collect();
+        let chain = wal.writer().stream.chain().to_vec();
         for segment in chain.iter().filter(|it| it.header.encoding == Encoding::Packed) {
             if let Ok(at) = self.segments.binary_search_by_key(&segment.id(), |it| it.id)
                 && let SegmentUsage { end, live: live @ 1.., .. } = self.segments[at]
