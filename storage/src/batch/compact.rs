@@ -172,6 +172,13 @@ fn write_varint(mut value: u64, mut put: impl FnMut(u8)) {
     put(value.to_le_bytes()[0]);
 }
 
+/// Returns the last of several variable-length integers, without decoding the others.
+#[inline(always)]
+pub(super) fn last_varint(bytes: &[u8]) -> Option<u64> {
+    let previous_end = bytes.split_last()?.1.iter().rposition(|byte| *byte < 0x80)?;
+    read_varint(&mut &bytes[previous_end + 1..])
+}
+
 /// Takes a variable-length integer from the front of `bytes`. Returns `None` if it is cut off or
 /// exceeds 64 bits.
 #[inline(always)]
@@ -201,6 +208,7 @@ mod tests {
             let mut rest = &bytes[..];
             assert_eq!((read_varint(&mut rest), rest), (Some(value), &[][..]));
             assert_eq!(read_varint(&mut &bytes[..bytes.len() - 1]), None);
+            assert_eq!(last_varint(&bytes.repeat(2)), Some(value));
         }
         let with_last = |last: &[u8]| read_varint(&mut &[&[0xFF; 9], last].concat()[..]);
         assert_eq!(with_last(&[1]), Some(u64::MAX));

@@ -144,8 +144,9 @@ fn pack(
     bodies: &[impl Bodies],
     compressor: &BlockCompressor,
 ) -> Option<EncodedBatch> {
-    let payloads = Vec::with_capacity(bodies.len());
-    let mut unpacked = Unpacked { sections, payloads, ..Unpacked::default() };
+    let mut unpacked = Unpacked { sections, ..Unpacked::default() };
+    unpacked.payloads.reserve(2 * bodies.len());
+    unpacked.slot_values.reserve(bodies.len());
     bodies.for_each_body(&mut |body| match body {
         Body::Payload(payload) => unpacked.payloads.push(payload),
         Body::Short(value) => unpacked.slot_values.push(value),

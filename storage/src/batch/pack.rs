@@ -76,15 +76,18 @@ impl Unpacked<'_> {
         let copied_len = compressed.len() + copied.map(|payload| payload.len()).sum::<usize>();
         let table = if compressed.is_empty() { &[][..] } else { &blocks[..] };
 
-        // Compact sections take about a third of the ordinary ones.
-        let metadata_len = table.len() * BLOCK_ROW_LEN + self.sections.len() / 3;
-        let len = BATCH_HEADER_LEN + PACKED_PREFIX_LEN + metadata_len + values_len + copied_len;
+        // The batch cache keeps the buffer of the batch, so that gets its exact length.
+        let mut sections = Vec::with_capacity(self.sections.len());
+        compact(self.sections, &mut sections)?;
+        let metadata_len = table.len() * BLOCK_ROW_LEN + sections.len();
+        let len =
+            pad8(BATCH_HEADER_LEN + PACKED_PREFIX_LEN + metadata_len + values_len + copied_len);
         let mut metadata = Vec::with_capacity(len + spare_capacity(len));
         metadata.resize(BATCH_HEADER_LEN + SECTION_HEADER_LEN, 0);
         metadata.extend_from_slice(&narrow(values_len).to_le_bytes());
         metadata.extend_from_slice(&narrow(table.len()).to_le_bytes());
         write_table(table, &compressed, &mut metadata);
-        compact(self.sections, &mut metadata)?;
+        metadata.extend_from_slice(&sections);
         let sections_len = metadata.len() - BATCH_HEADER_LEN;
 
         let mut out = EncodedBatch::from(metadata);

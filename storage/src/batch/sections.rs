@@ -10,7 +10,7 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 use super::{
     BATCH_HEADER_LEN, Format, SECTION_HEADER_LEN,
     change::AppendedRun,
-    compact::{CompactSection, Owner},
+    compact::{CompactSection, Owner, last_varint},
     crc,
     decode::{
         BatchHeader, DecodeError, EntryRun, Section, is_zero, parse, parse_run, peek_body_len,
@@ -292,12 +292,16 @@ impl<'a> GroupSections<'a> {
     }
 
     /// Returns the next Entries or Rewrite section. This is faster than the iterator, because it only
-    /// bounds-checks the section headers and the hard states on the way.
+    /// bounds-checks the section headers, the hard states and the packed slots on the way.
     #[inline(always)]
     pub(crate) fn next_run(&mut self) -> Result<Option<GroupRun<'a>>, DecodeError> {
         loop {
             match self.peek() {
                 Some((kind::HARD_STATE, owner, _, rest)) => self.advance(owner, rest),
+                Some((kind::META, owner, content, rest)) if self.packed.is_some() => {
+                    self.advance(owner, rest);
+                    self.skip_slot_value(content).ok_or(DecodeError::Malformed)?;
+                }
                 Some((kind @ (kind::ENTRIES | kind::REWRITE), owner, content, rest)) => {
                     self.advance(owner, rest);
                     let run = self.take_run(content).ok_or(DecodeError::Malformed)?;
@@ -330,6 +334,14 @@ impl<'a> GroupSections<'a> {
         if let Some(packed) = &mut self.packed {
             packed.owner = Some(owner);
         }
+    }
+
+    /// Skips the value of a compact Meta section, whose last word is the value's length.
+    #[inline(always)]
+    fn skip_slot_value(&mut self, content: &[u8]) -> Option<()> {
+        let next = &mut self.packed.as_mut()?.slot_value;
+        *next = next.checked_add(usize::try_from(last_varint(content)?).ok()?)?;
+        Some(())
     }
 
     /// Parses the content of the section whose payloads are the next bodies.
