@@ -95,9 +95,10 @@ impl Error {
     }
 
     /// Whether the log has refused entries without looking for room, because it is reclaiming space.
-    /// Only the message tells that from a full disk.
     pub(crate) fn is_reclaiming(&self) -> bool {
-        self.is_disk_full() && self.to_string().contains("space is being reclaimed")
+        let Self::Io(error) = self else { return false };
+        let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+        cause.is_some_and(hardlog::Error::is_reclaiming)
     }
 
     /// Whether a write was too large for a batch, a head or the disk.

@@ -212,7 +212,7 @@ mod tests {
             }
             writer.join().unwrap()
         });
-        assert!(refusal.is_some(), "the log's message has changed");
+        assert!(refusal.is_some(), "no write has met a reclamation");
         fs.set_capacity(None);
         write_between_passes(&mut log, || refusal.take().map_or_else(&mut append, Err)).unwrap();
     }

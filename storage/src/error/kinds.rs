@@ -188,7 +188,20 @@ fn first_names(names: &[String]) -> String {
     }
 }
 
+/// The cause of an [`Error::Full`] for entries that arrive during a pass.
+#[derive(Debug, thiserror::Error)]
+#[error("space is being reclaimed; retry")]
+pub(crate) struct Reclaiming;
+
 impl Error {
+    /// For adapters: whether entries were refused only because another thread is reclaiming space.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_reclaiming(&self) -> bool {
+        let Self::Full { source, .. } = self else { return false };
+        source.get_ref().is_some_and(|cause| cause.is::<Reclaiming>())
+    }
+
     /// Returns whether the cause is a lack of disk space, file descriptors or memory. The log is
     /// intact, and the call can be repeated without a reopen.
     #[must_use]

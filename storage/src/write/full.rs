@@ -26,7 +26,7 @@ use std::{
 use crate::{
     batch::{PAGE, groups::GroupNumber},
     directory::lacks_space,
-    error::{Error, Result},
+    error::{Error, Result, kinds::Reclaiming},
     fs::{Fs, OUT_OF_INODES},
     group::{PlannedBatch, SpaceClass},
     options::Options,
@@ -236,7 +236,8 @@ impl SpaceReserve {
                 self.admit_rewrite(stream, request.len, keep_free(stream, request))
             }
             SpaceClass::Entries if is_in_pass => {
-                Err(self.no_room("space is being reclaimed; retry"))
+                let cause = io::Error::new(ErrorKind::StorageFull, Reclaiming);
+                Err(Error::io("write to", self.fs.root(), cause))
             }
             SpaceClass::Rewrite | SpaceClass::Entries => self.admit_entries(stream, request.len),
         }
@@ -244,7 +245,8 @@ impl SpaceReserve {
 
     /// Adds the reason why reclamation cannot make room, if it is known, to an error of a full disk.
     pub(super) fn with_refusal(&self, error: Error) -> Error {
-        match (error, &self.refusal) {
+        let refusal = self.refusal.as_ref().filter(|_| !error.is_reclaiming());
+        match (error, refusal) {
             (Error::Full { op, path, source }, Some(refusal)) => {
                 let source = io::Error::new(source.kind(), format!("{source}; {refusal}"));
                 Error::Full { op, path, source }
