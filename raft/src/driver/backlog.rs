@@ -101,17 +101,18 @@ impl Driver {
         backlog.idle_ticks = if backlog.progress == before { backlog.idle_ticks + 1 } else { 0 };
         backlog.record_dispatch(self.dispatched, now);
         let wait_ticks = backlog.wait_ticks(now);
-        let is_slow = wait_ticks > timeout / BEHIND_DIVISOR;
+        let stall_ticks = STALL_TIMEOUTS * u64::from(self.core.config().election_ticks_max);
+        let is_stalled = backlog.idle_ticks >= stall_ticks;
+        let is_slow = is_stalled || wait_ticks > timeout / BEHIND_DIVISOR;
         backlog.behind_ticks = if is_slow { wait_ticks.max(backlog.behind_ticks + 1) } else { 0 };
         let is_replaying = applied < self.dispatched && applied + 1 < backlog.start_index;
         let first = (applied + 1).max(backlog.start_index).max(self.log.first_log_index());
         let bytes = self.sizes.bytes_in(first..self.dispatched + 1, self.log.next_log_index());
         let snapshot_bytes = self.log.snapshot_mark().map_or(0, |mark| mark.size);
         let bytes_max = snapshot_bytes.saturating_mul(SNAPSHOT_FACTOR).max(backlog.bytes_min);
-        let stall_ticks = STALL_TIMEOUTS * u64::from(self.core.config().election_ticks_max);
         let lag = ApplyLag {
             backlog_is_full: bytes >= bytes_max,
-            is_stalled: backlog.idle_ticks >= stall_ticks,
+            is_stalled,
             is_behind: is_slow || is_replaying,
         };
         self.core.set_apply_lag(lag);

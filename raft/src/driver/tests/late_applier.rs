@@ -242,6 +242,18 @@ fn a_leader_that_is_blocked_with_no_entry_to_apply_is_replaced_and_redirects_its
 }
 
 #[test]
+fn a_long_request_timeout_does_not_delay_the_replacement_of_a_stalled_leader() {
+    let (mut cluster, follower) = with_late_follower();
+    cluster.machine(follower).applier_is_late = false;
+    let old = cluster.leader().unwrap();
+    cluster.machine(old).driver.policy.request_timeout = Some(std::time::Duration::from_secs(3600));
+    cluster.machine(old).applier_is_late = true;
+    cluster.propose(old, "blocks".to_owned());
+    cluster.rounds(2 * STALL_ROUNDS + 20);
+    assert!(cluster.leader().is_some_and(|leader| leader != old));
+}
+
+#[test]
 fn a_late_state_machine_does_all_the_work_that_it_missed_in_one_pass() {
     let (mut cluster, late) = with_late_follower();
     for number in 0..20 {
