@@ -278,6 +278,7 @@ fn a_gap_that_no_purge_explains_is_reported_and_keeps_the_way_back() {
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.success() && stderr.contains("left in a spill-dir"), "{stderr}");
     let original = home.join("raft-engine-original");
+    assert!(!original.join(format!("{:016}.raftlog", 1)).exists());
     fs::rename(&spilled, original.join(name)).unwrap();
     crate::subject::check_way_back(&settings(&original), &expected);
 }

@@ -41,10 +41,12 @@ pub(super) fn refusal(files: &[QueueFile], next: usize) -> SourceError {
 /// The unneeded `.raftlog` files that a conversion may delete.
 pub(super) enum Deletable {
     All,
+    /// No purge explains the gap. If the missing files return, for example from a `spill-dir`, all
+    /// later ones are needed.
+    BeforeGap,
     /// The files before the gap may hold live data.
     AfterGap,
-    /// The next attempt needs the files on both sides to accept the gap. Or no purge explains it,
-    /// and the missing files may return, for example from a `spill-dir`.
+    /// The next attempt needs the files on both sides to accept the gap.
     Nothing,
 }
 
@@ -173,7 +175,7 @@ impl Remains {
                  files were not purged, but lost or left in a spill-dir, any region may lack \
                  entries or votes, so replace the node"
             );
-            return Ok(if fits_config { Deletable::All } else { Deletable::Nothing });
+            return Ok(if fits_config { Deletable::All } else { Deletable::BeforeGap });
         }
         let has_purged = self.has_rewritten || files[0].number > 1;
         // A first purge that rewrites nothing leaves no trace. It is assumed only if no vote can be
