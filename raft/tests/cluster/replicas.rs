@@ -19,7 +19,8 @@ fn disks(seed: u64) -> Vec<SimFs> {
     let lay = |(id, files): (u64, Vec<(String, Vec<u8>)>)| {
         let fs = SimFs::new(id);
         fs.make_dirs().expect("the directories should be created");
-        for (path, bytes) in files.into_iter().filter(|(path, _)| path != "LOCK") {
+        let is_of_log = |path: &str| path != "LOCK" && !path.starts_with("healing/");
+        for (path, bytes) in files.into_iter().filter(|(path, _)| is_of_log(path)) {
             let (dir, name) = path.split_once('/').unwrap_or(("", &path));
             let dir = Dir::ALL
                 .into_iter()

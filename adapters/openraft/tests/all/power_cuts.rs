@@ -113,7 +113,7 @@ impl PowerCuts {
     pub(crate) fn arm(&mut self) {
         let (images, mut rng) = (Arc::clone(&self.images), Rng::new(self.rng.next_u64()));
         self.disk.on_step(move |disk, _| {
-            let cut = disk.crash_images(Model::Strict, 2, &mut rng);
+            let cut = disk.crash_images(Model::Strict, 3, &mut rng);
             let cut = cut.filter(|image| image.harmed.is_none()).map(|image| image.fs);
             images.lock().unwrap().extend(cut);
         });
