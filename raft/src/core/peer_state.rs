@@ -86,8 +86,10 @@ impl<L: LogView> Core<L> {
         } else if self.is_leaderless() {
             // The sender needs a report from its own term, even if no candidate asks this node.
             let is_ahead = state.wants_reply && state.durable_term > self.term;
-            // It may be a voter although this node's configuration is too old to show that.
-            let was_removed = !self.membership().contains(from) && self.has_been_member(from);
+            // It may be a voter although this node's configuration is too old to show that, or is
+            // uncommitted and has been lost by the others.
+            let is_member = self.configurations().iter().any(|c| c.membership.contains(from));
+            let was_removed = !is_member && self.has_been_member(from);
             if is_ahead && !was_removed {
                 self.become_follower(state.durable_term, None, "a later term");
             }

@@ -4,7 +4,8 @@ use hardlog::{EntryId, HardState};
 
 use super::net::{Net, memory, message_from};
 use crate::{
-    VotingRestriction, config::Config, core::PeerState, message::Body, restriction::Restriction,
+    Member, Membership, VotingRestriction, config::Config, core::PeerState,
+    membership::Configuration, message::Body, restriction::Restriction,
 };
 
 /// Node 1 restarted in term 2 with two entries, and may have lost later ones.
@@ -42,6 +43,23 @@ fn a_log_report_permits_a_vote_only_if_it_is_no_newer_and_from_a_later_term() {
         net.core(1).on_peer_state(2, state.clone());
         assert_eq!(votes_for_node_3(&mut net), counts, "{state:?}");
         assert_eq!(net.core(1).risky_vote(), None);
+    }
+}
+
+#[test]
+fn a_node_adopts_the_term_for_its_report_unless_the_requester_is_removed_for_good() {
+    let configuration = |index, last| Configuration {
+        index,
+        membership: Membership::of((1..=last).map(|id| (id, Member::default()))),
+    };
+    for (commit, term) in [(1, 5), (2, 1)] {
+        let mut net = Net::new(3, Config::production(), 1);
+        let mut disk = memory(&[1, 1]);
+        disk.hard_state.commit = commit;
+        disk.configurations = vec![configuration(0, 3), configuration(2, 2)];
+        net.start(1, disk);
+        net.core(1).on_peer_state(3, PeerState { wants_reply: true, ..report(5, 1) });
+        assert_eq!(net.core(1).term(), term, "commit {commit}");
     }
 }
 
