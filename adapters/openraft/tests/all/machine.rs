@@ -303,11 +303,7 @@ fn a_log_that_ends_in_a_later_term_continues_after_an_installed_snapshot() {
         assert!(image.harmed.is_some() || last_id(&mut store) == Some(last));
     }
     for image in images {
-        // A power cut may tear the write of the mark, which `started` does not expect.
-        let options = crate::power_cuts::options();
-        let (mut log, _) = hardlog::Log::open_on(Arc::new(image.clone()), options).unwrap();
-        log.acknowledge_loss().unwrap();
-        log.close().unwrap();
+        crate::power_cuts::open_torn(&image).close().unwrap();
         let (mut store, mut machine) = started(&image);
         let expected = if applied(&mut machine).0.is_some() { last } else { id(3, 3, 1) };
         assert_eq!(last_id(&mut store), Some(expected));

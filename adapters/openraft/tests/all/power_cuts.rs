@@ -79,6 +79,15 @@ pub(crate) fn open(disk: &SimFs) -> Log {
     log
 }
 
+/// Opens a log whose last write a power cut may have torn.
+pub(crate) fn open_torn(disk: &SimFs) -> Log {
+    let (mut log, _) =
+        Log::open_on(Arc::new(disk.clone()), options()).expect("the log should open");
+    assert!(log.data_loss() <= Some(hardlog::DataLoss::UnprovenTail), "{:?}", log.data_loss());
+    log.acknowledge_loss().unwrap();
+    log
+}
+
 /// The state that a restart finds after the process is killed.
 pub(crate) fn after_kill(disk: &SimFs) -> View {
     View::of(&open(&disk.kill_image()))
@@ -153,7 +162,7 @@ impl PowerCuts {
 
     /// Opens the log in `image`, and asserts that its state is one of those in `history`.
     fn compare(&mut self, image: &SimFs, call_name: &str) {
-        let found = View::of(&open(&image.kill_image()));
+        let found = View::of(&open_torn(&image.kill_image()));
         let contents = self.history.iter().position(|state| state.contents == found.contents);
         let contents = contents.or_else(|| {
             // An append that spans several batches may survive as a prefix.
