@@ -239,6 +239,7 @@ impl Ballast {
     /// Repairs files that another program has deleted, replaced, linked, truncated or made sparse.
     pub(crate) fn audit(&mut self) {
         self.standby.iter_mut().chain([&mut self.pool]).for_each(BallastFile::audit);
+        self.sync_standby();
     }
 
     /// Returns the error if it means that the disk is full, and only logs any other.

@@ -410,7 +410,7 @@ impl SpaceReserve {
     /// `Full` if it needs a standby file.
     pub(super) fn admit_new_file(&mut self, stream: &mut Stream, class: SpaceClass) -> Result<()> {
         if !stream.options.background {
-            self.ballast.audit();
+            self.audit_files(stream);
         }
         // The ballast has the first claim on any free space. Only longer standby files can wait.
         let standby = self.restock_standby(stream, self.state_len);

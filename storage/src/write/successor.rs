@@ -13,11 +13,11 @@
 //! If the old segment is nearly empty, an open copies all of it and deletes it, so that restarts do
 //! not accumulate files. On a full disk, `standby` provides the file.
 //!
-//! Writes wait for a rotation, which takes at most three syncs. If they were buffered instead, a
-//! failed rotation would require encoding all of them again. To keep that pause short, a rotation
-//! updates only the groups that wrote in the tail. Any other group moves to the new segment on its
-//! next write, or when the background worker reaches it. If State is large, `staged` writes it while
-//! the writes continue.
+//! Writes wait for a rotation, which takes at most three syncs unless the standby files grow. If they
+//! were buffered instead, a failed rotation would require encoding all of them again. To keep that
+//! pause short, a rotation updates only the groups that wrote in the tail. Any other group moves to
+//! the new segment on its next write, or when the background worker reaches it. If State is large,
+//! `staged` writes it while the writes continue.
 //!
 //! INVARIANT: a failure before the rename, or a rename that had no effect, leaves the old segment
 //! unchanged. Once a rename may have taken effect, the old segment is never written again.

@@ -27,7 +27,7 @@ pub(super) struct BallastFile {
     /// an open discards, and not a segment, so overwriting the file is safe.
     file: Option<Arc<dyn File>>,
     len: u64,
-    /// The file was created or extended since its last sync.
+    /// Space was allocated for the file since its last sync.
     has_grown: bool,
     /// The file exists, but a shortage has kept it from being opened.
     awaits_adoption: bool,
@@ -241,6 +241,7 @@ impl BallastFile {
             let renamed = self.fs.rename((Dir::Tmp, SCRATCH), (Dir::Tmp, self.name));
             renamed.inspect_err(|_| new.delete())?;
             self.file = new.file;
+            self.has_grown = true;
             self.former_segment = None;
             self.counts_links = self.file.as_ref().map_or(Ok(true), |file| file.is_sole())?;
         } else if file.allocated()?.min(file.len()?) < self.len {
@@ -252,6 +253,7 @@ impl BallastFile {
     /// Reserves the first `len` bytes of a sparse file, without changing its contents.
     fn fill_holes(&mut self, file: &dyn File, len: u64) -> io::Result<()> {
         file.allocate(len)?;
+        self.has_grown |= self.stores_zeros;
         // Without preallocation, `allocate` reserves only the space by which the file grows.
         if !self.stores_zeros || file.allocated()? >= len {
             return Ok(());

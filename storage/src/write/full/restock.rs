@@ -41,12 +41,17 @@ impl SpaceReserve {
     /// Repairs ballast files that another program has changed, and restocks the ballast. On a full
     /// disk, leaves the full-disk state if enough space has been freed.
     pub(in crate::write) fn audit(&mut self, stream: &mut Stream) -> Result<()> {
-        self.ballast.audit();
+        self.audit_files(stream);
         if !self.is_full() {
             return self.restock(stream);
         }
         self.resume_if_room(stream);
         Ok(())
+    }
+
+    pub(super) fn audit_files(&mut self, stream: &Stream) {
+        let _io = stream.pending_io.begin(IoSlot::Writer);
+        self.ballast.audit();
     }
 
     /// Asks the kernel how much space there is beside the complete ballast.
@@ -218,6 +223,8 @@ impl SpaceReserve {
     pub(in crate::write) fn complete_standby(&mut self, stream: &mut Stream) -> bool {
         if !self.has_both_standby_files() && self.restock_standby(stream, self.state_len).is_err() {
             self.ballast.pay_from_pool(|ballast| ballast.create_standby(0).is_ok());
+            let _io = stream.pending_io.begin(IoSlot::Writer);
+            self.ballast.sync_standby();
         }
         if self.has_both_standby_files() {
             self.set_standby_used(stream, None);

@@ -5,7 +5,11 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use bytes::Bytes;
 
 use super::*;
-use crate::fs::sim::SimFs;
+use crate::{
+    fs::sim::{Model, Rng, SimFs},
+    space::reserve::STANDBY_LEN_MIN,
+    stream::ballast::Ballast,
+};
 
 const NAME: &str = "spare-ballast-1";
 const LEN: u64 = 16 * PAGE;
@@ -27,7 +31,7 @@ impl File for SparseFile {
         self.file.write_at(buf, offset)
     }
     fn sync(&self) -> io::Result<()> {
-        panic!("ballast files are not synced")
+        panic!("the owner of a ballast file syncs it")
     }
     fn len(&self) -> io::Result<u64> {
         self.file.len()
@@ -64,5 +68,27 @@ fn an_audit_writes_zeros_into_the_holes_once_and_keeps_the_contents() {
         ballast.audit();
         assert_eq!(file.written.load(Relaxed), LEN - PAGE);
         assert!(sim.read_file(Dir::Tmp, NAME) == contents);
+    }
+}
+
+#[test]
+fn a_standby_file_that_an_audit_has_repaired_survives_a_power_cut() {
+    let changes: [fn(&SimFs); 3] = [
+        |sim| sim.unlink(Dir::Tmp, NAME).unwrap(),
+        |sim| sim.truncate_file(Dir::Tmp, NAME, PAGE),
+        |sim| sim.link((Dir::Tmp, NAME), (Dir::Root, "copy")).unwrap(),
+    ];
+    for change in changes {
+        let sim = SimFs::new(1);
+        sim.make_dirs().unwrap();
+        let mut ballast = Ballast::new(&(Arc::new(sim.clone()) as Arc<dyn Fs>), STANDBY_LEN_MIN);
+        ballast.create_standby(0).unwrap();
+        ballast.sync_standby();
+        change(&sim);
+        sim.settle();
+        ballast.audit();
+        for image in sim.crash_images(Model::Strict, 100, &mut Rng::new(1)) {
+            assert_eq!(Ballast::standby_len_in(&image.fs), Some(STANDBY_LEN_MIN));
+        }
     }
 }
