@@ -279,6 +279,8 @@ fn a_gap_that_no_purge_explains_is_reported_and_keeps_the_way_back() {
     assert!(output.status.success() && stderr.contains("left in a spill-dir"), "{stderr}");
     let original = home.join("raft-engine-original");
     assert!(!original.join(format!("{:016}.raftlog", 1)).exists());
+    // An interrupted conversion would find the gap again.
+    assert!(original.join(format!("{:016}.raftlog", 2)).exists());
     fs::rename(&spilled, original.join(name)).unwrap();
     crate::subject::check_way_back(&settings(&original), &expected);
 }

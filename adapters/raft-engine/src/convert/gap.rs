@@ -42,7 +42,7 @@ pub(super) fn refusal(files: &[QueueFile], next: usize) -> SourceError {
 pub(super) enum Deletable {
     All,
     /// No purge explains the gap. If the missing files return, for example from a `spill-dir`, all
-    /// later ones are needed.
+    /// later ones are needed. The last file before the gap stays too, so that the next attempt sees it.
     BeforeGap,
     /// The files before the gap may hold live data.
     AfterGap,
