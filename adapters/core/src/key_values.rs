@@ -84,6 +84,7 @@ impl Header {
     /// Splits a head into its header and its records, which are not validated. Returns `None` if
     /// it is empty, malformed or from a later release.
     #[must_use]
+    #[inline]
     pub fn split(head: &[u8]) -> Option<(Self, Records<'_>)> {
         let (&flags, mut rest) = head.split_first()?;
         if flags & !(HAS_ID | HAS_COMPANION) != EXISTS {
@@ -137,18 +138,20 @@ impl<'a> Record<'a> {
 
     /// Replaces a value in a valid `head`, if this is a put and the head has one with the same key
     /// and the same length. Returns whether it has.
-    #[inline]
     pub fn overwrite_in(&self, head: &mut [u8]) -> bool {
-        let Some((_, mut records)) = Header::split(head) else { return false };
-        let old = records.find(|record| record.key == self.key).and_then(|record| record.value);
+        let Some((range, new)) = self.replaced_in(head).zip(self.value) else { return false };
+        head[range].copy_from_slice(new);
+        true
+    }
+
+    /// Returns the place in `head` of the value that this put replaces, if it has the same length.
+    #[inline]
+    #[must_use]
+    pub fn replaced_in(&self, head: &[u8]) -> Option<std::ops::Range<usize>> {
+        let (_, mut records) = Header::split(head)?;
+        let old = records.find(|record| record.key == self.key)?.value?;
         let end = head.len() - records.0.len();
-        match (old, self.value) {
-            (Some(old), Some(new)) if old.len() == new.len() => {
-                head[end - new.len()..end].copy_from_slice(new);
-                true
-            }
-            _ => false,
-        }
+        (old.len() == self.value?.len()).then(|| end - old.len()..end)
     }
 
     /// Decodes the payload of a companion's entry.
@@ -167,6 +170,7 @@ pub struct Records<'a>(&'a [u8]);
 impl<'a> Iterator for Records<'a> {
     type Item = Record<'a>;
 
+    #[inline]
     fn next(&mut self) -> Option<Record<'a>> {
         let mut rest = self.0;
         let key_len = take_length(&mut rest)?;
@@ -199,6 +203,7 @@ fn put_length(out: &mut Vec<u8>, mut len: usize) {
 }
 
 /// Five bytes are enough for any length within a batch.
+#[inline]
 fn take_length(rest: &mut &[u8]) -> Option<usize> {
     let mut len = 0;
     for shift in [0, 7, 14, 21, 28] {

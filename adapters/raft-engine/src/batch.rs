@@ -245,6 +245,7 @@ impl LogBatch {
         start..self.values.len()
     }
 
+    #[inline]
     fn push(&mut self, region: u64, change: Change) {
         self.items.push(Item { region, change });
     }

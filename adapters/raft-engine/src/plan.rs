@@ -13,7 +13,11 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use hardlog::{Batch, Class, Entry, Log, types::META_LEN_MAX};
+use hardlog::{
+    Batch, Class, Entry, Log,
+    fs::scratch::{Scratch, Spare},
+    types::META_LEN_MAX,
+};
 use hardlog_adapter_core::key_values::{HEAD_LEN_MAX, HEAD_SLOT, Header, Record};
 use smallvec::SmallVec;
 
@@ -21,7 +25,7 @@ use crate::{
     Command, Error, Result,
     batch::{Change, Item},
     companion::{Cleaning, CompanionPlan, Stored, overridden},
-    region::{Head, Region, View, WriterState, records_of},
+    region::{Region, View, WriterState, records_of},
     store::{Space, Store},
 };
 
@@ -30,6 +34,8 @@ use crate::{
 const RECORDS_LEN_MAX: usize = 256;
 /// A change that replaces a longer record goes to the companion at once, which frees that record.
 const HIDDEN_LEN_MAX: usize = 4096;
+
+thread_local!(static HEADS: Spare<u8> = Spare::default());
 
 /// The changed keys of a region. The usual number of them needs no allocation.
 type RecordList<'a> = SmallVec<[Record<'a>; 8]>;
@@ -58,7 +64,7 @@ pub(crate) struct Planner<'a> {
     pub(crate) space: Space,
     /// The buffer in which a head is encoded, and the one that all finished heads share.
     head: Vec<u8>,
-    pub(crate) heads: Vec<u8>,
+    pub(crate) heads: Scratch<u8>,
 }
 
 /// The encoded entries of a `LogBatch`, and its keys and values.
@@ -97,13 +103,8 @@ struct KeyChanges<'a> {
 impl<'a> Planner<'a> {
     pub(crate) fn new(store: &'a Store, payloads: Payloads<'a>, form: Form) -> Self {
         let Form { overflow, space } = form;
-        let heads = Vec::new();
+        let heads = Scratch::new(&HEADS, RECORDS_LEN_MAX);
         Self { store, payloads, overflow, space, head: Vec::new(), heads }
-    }
-
-    /// Makes room for the usual changes of `count` regions. Call it first.
-    pub(crate) fn reserve(&mut self, count: usize) {
-        self.heads.reserve(count * Head::new().inline_size());
     }
 
     /// Plans a region's changes in an empty `plan`, which is too large to be returned by value.
@@ -147,12 +148,16 @@ impl<'a> Planner<'a> {
         {
             return Ok(());
         }
-        if keys.is_cleaned || state.companion.is_some() || !self.overwrite(&view, &keys.records) {
+        if !keys.is_cleaned
+            && state.companion.is_none()
+            && self.overwrite(&view, &keys.records, plan)
+        {
+            return Ok(());
+        }
+        self.head.clear();
+        plan.companion = self.add_keys(region, &view, state, &keys)?;
+        if ends_with_clean(items) {
             self.head.clear();
-            plan.companion = self.add_keys(region, &view, state, &keys)?;
-            if ends_with_clean(items) {
-                self.head.clear();
-            }
         }
         plan.head = self.save_head(&view.head, &mut plan.ops);
         Ok(())
@@ -160,13 +165,26 @@ impl<'a> Planner<'a> {
 
     /// A shortcut for [`Self::add_keys`], for a region without a companion. Most writes replace
     /// values of a short head with others of the same lengths. Returns false for any other write.
-    fn overwrite(&mut self, view: &View, changes: &[Record<'_>]) -> bool {
+    fn overwrite(&mut self, view: &View, changes: &[Record<'_>], plan: &mut RegionPlan) -> bool {
         if !view.exists() || view.head.len() > RECORDS_LEN_MAX {
             return false;
         }
-        self.head.clear();
-        self.head.extend_from_slice(&view.head);
-        changes.iter().all(|change| change.overwrite_in(&mut self.head))
+        let start = self.heads.len();
+        self.heads.extend_from_slice(&view.head);
+        let head = &mut self.heads[start..];
+        let mut has_changed = false;
+        for change in changes {
+            let Some((range, value)) = change.replaced_in(&view.head).zip(change.value) else {
+                return false;
+            };
+            has_changed |= view.head[range.clone()] != *value;
+            head[range].copy_from_slice(value);
+        }
+        if has_changed {
+            plan.ops.save_meta_from_slice(HEAD_SLOT, Class::Ordered, head);
+            plan.head = Some(start..self.heads.len());
+        }
+        true
     }
 
     fn is_cleaning_step(&self) -> bool {
@@ -326,16 +344,17 @@ impl RegionPlan {
         }
     }
 
-    /// Makes a written plan visible. `heads` is that of its planner.
+    /// Makes a written plan visible, and empties it. `heads` is that of its planner.
     pub(crate) fn apply(&mut self, region: &Region, state: &mut WriterState, heads: &[u8]) {
+        self.ops.clear();
         let companion = state.companion.as_mut().zip(self.companion.take());
         let mut map = companion.map(|(companion, write)| companion.apply(write.plan));
         let mut view = region.view_mut();
         view.indexes = self.indexes.clone();
         view.entries_len = self.entries_len;
         if let Some(head) = self.head.take() {
-            view.head.clear();
-            view.head.extend_from_slice(&heads[head]);
+            view.head.resize(head.len(), 0);
+            view.head.copy_from_slice(&heads[head]);
             if view.head.capacity() > 2 * RECORDS_LEN_MAX {
                 view.head.shrink_to_fit();
             }

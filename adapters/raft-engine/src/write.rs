@@ -20,7 +20,10 @@ use std::{
 use bytes::Bytes;
 use hardlog::{
     Ticket,
-    fs::prefetch::{PREFETCH_DISTANCE, prefetch_shared},
+    fs::{
+        prefetch::{PREFETCH_DISTANCE, prefetch_shared},
+        scratch::{Scratch, Spare},
+    },
 };
 
 use crate::{
@@ -35,6 +38,15 @@ use crate::{
 
 const USUAL: Form =
     Form { overflow: Overflow::Companion(Cleaning::Proportional), space: Space::Free };
+
+/// A thread keeps no more plans for its next batch.
+const SPARE_PLANS_MAX: usize = 256;
+
+thread_local! {
+    static RUNS: Spare<u128> = Spare::default();
+    /// Empty plans. To clear one costs much less than to create it.
+    static PLANS: Spare<RegionPlan> = Spare::default();
+}
 
 /// A locked region and its changes.
 struct Part<'a> {
@@ -62,9 +74,8 @@ pub(crate) fn write(store: &Store, batch: &mut LogBatch) -> Result<Ticket> {
 
 fn write_items(store: &Store, items: &[Item], payloads: Payloads<'_>) -> Result<Ticket> {
     let started = Instant::now();
-    let mut items: Vec<&Item> = items.iter().collect();
-    items.sort_by_key(|item| item.region);
-    let mut changes = Vec::with_capacity(items.len());
+    let (items, region_count_max) = sort_by_region(items);
+    let mut changes = Vec::with_capacity(region_count_max);
     changes.extend(items.chunk_by(|a, b| a.region == b.region));
     changes.retain(|items| !ends_with_clean(items) || store.find(items[0].region).is_some());
     let space = || space_for(items.iter().copied());
@@ -88,6 +99,24 @@ fn write_items(store: &Store, items: &[Item], payloads: Payloads<'_>) -> Result<
         store.count_unused(parts.iter().filter(may_be_unused).filter(is_unused).count());
         return written;
     }
+}
+
+/// Sorts the items, but keeps those of a region in order. Also returns the number of their runs.
+fn sort_by_region(items: &[Item]) -> (Vec<&Item>, usize) {
+    // A region and a position in one integer compare without a branch.
+    let mut runs = Scratch::new(&RUNS, items.len());
+    let mut start = 0;
+    for run in items.chunk_by(|a, b| a.region == b.region) {
+        runs.push(u128::from(run[0].region) << u64::BITS | start);
+        start += run.len() as u128;
+    }
+    runs.sort_unstable();
+    let mut sorted = Vec::with_capacity(items.len());
+    for &run in runs.iter() {
+        let rest = &items[run as usize..];
+        sorted.extend(rest.iter().take_while(|item| item.region == rest[0].region));
+    }
+    (sorted, runs.len())
 }
 
 /// Writes the parts, in another form if the usual one does not fit the batch or the disk.
@@ -131,9 +160,9 @@ const fn is_append(item: &Item) -> bool {
 
 fn attempt(store: &Store, parts: &mut [Part<'_>], planner: &mut Planner<'_>) -> Result<Ticket> {
     let started = Instant::now();
-    let mut plans: Vec<_> = parts.iter().map(|_| RegionPlan::default()).collect();
-    planner.reserve(parts.len());
-    for (at, plan) in plans.iter_mut().enumerate() {
+    let mut plans = PLANS.try_with(Spare::take).unwrap_or_default();
+    plans.resize_with(parts.len().max(plans.len()), RegionPlan::default);
+    for (at, plan) in plans[..parts.len()].iter_mut().enumerate() {
         if let Some(later) = parts.get(at + PREFETCH_DISTANCE) {
             prefetch_shared(later.region);
         }
@@ -152,6 +181,9 @@ fn attempt(store: &Store, parts: &mut [Part<'_>], planner: &mut Planner<'_>) -> 
         if let Some(companion) = &mut part.state.companion {
             store.garbage.record_change(part.region.id, companion);
         }
+    }
+    if plans.len() <= SPARE_PLANS_MAX {
+        let _ = PLANS.try_with(|spare| spare.set(plans));
     }
     perf::record(|totals| {
         totals.log_populating_duration += planned - started;

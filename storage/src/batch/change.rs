@@ -70,7 +70,9 @@ pub(crate) fn try_for_each_change<E>(
     for op in ops {
         let change = match op {
             Op::Entries(entries) => {
-                runs(entries, 0).try_for_each(&mut visit)?;
+                for run in runs(entries, 0) {
+                    visit(run)?;
+                }
                 continue;
             }
             Op::Stored(stored) => {
@@ -82,9 +84,14 @@ pub(crate) fn try_for_each_change<E>(
                 runs(entries, overhead).try_for_each(&mut visit)?;
                 continue;
             }
-            Op::HardState(hs) => Change::HardState(*hs),
+            // The changes of a usual Ready get their own calls, which are inlined for that kind.
+            Op::HardState(hs) => {
+                visit(Change::HardState(*hs))?;
+                continue;
+            }
             Op::Meta { key, class, value } => {
-                Change::Meta(*key, Slot { class: *class, value: value.clone() })
+                visit(Change::Meta(*key, Slot { class: *class, value: value.clone() }))?;
+                continue;
             }
             Op::TruncateFrom(from) => Change::Truncate(*from),
             Op::TrimBefore { first, prev } => Change::Trim(*first, *prev),

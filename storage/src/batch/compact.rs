@@ -11,7 +11,7 @@
 
 use byteorder::{ByteOrder, LittleEndian as LE};
 
-use super::{SECTION_HEADER_LEN, kind, section_field};
+use super::{SECTION_HEADER_LEN, kind, section_field, slot_patch::SlotPatch};
 
 /// The bytes of an Entries or Rewrite section before its entry table.
 const RUN_FIELDS_LEN: usize = 32;
@@ -19,6 +19,8 @@ const RUN_FIELDS_LEN: usize = 32;
 const VARINT_LEN_MAX: usize = 10;
 /// No section of a packed batch has more words.
 const WORDS_MAX: usize = 5;
+/// The most bytes of a compact section, apart from an entry table.
+const FIELDS_LEN_MAX: usize = SECTION_HEADER_LEN + WORDS_MAX * VARINT_LEN_MAX;
 
 /// The group and the link of a section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,59 +57,113 @@ impl<'a> CompactSection<'a> {
         }
         let len = usize::try_from(read_varint(&mut rest)?).ok()?;
         let (content, rest) = rest.split_at_checked(len)?;
-        is_packable(kind).then_some(Self { kind, owner: owner?, content, rest, link_at })
+        (is_packable(kind) || kind == kind::SLOT_PATCH).then_some(Self {
+            kind,
+            owner: owner?,
+            content,
+            rest,
+            link_at,
+        })
     }
 
     /// Appends the section in its ordinary form. Returns `None` if its content is malformed.
     pub(super) fn expand(&self, out: &mut Vec<u8>) -> Option<()> {
-        let start = out.len();
-        out.resize(start + SECTION_HEADER_LEN, 0);
-        let mut rest = self.content;
-        let fields_end = out.len().saturating_add(fields_len_max(self.kind));
-        while !rest.is_empty() && out.len() < fields_end {
-            out.extend_from_slice(&read_varint(&mut rest)?.to_le_bytes());
-        }
-        out.extend_from_slice(rest);
-        let len = u32::try_from(out.len() - start - SECTION_HEADER_LEN).ok()?;
-        let header = &mut out[start..];
-        LE::write_u16(&mut header[section_field::KIND], self.kind);
-        LE::write_u32(&mut header[section_field::LEN], len);
-        LE::write_u32(&mut header[section_field::GROUP], self.owner.number);
-        LE::write_u32(&mut header[section_field::LINK], self.owner.link);
-        Some(())
+        push_ordinary(out, self.kind, self.owner, |out| {
+            let mut rest = self.content;
+            let fields_end = out.len().saturating_add(fields_len_max(self.kind));
+            while !rest.is_empty() && out.len() < fields_end {
+                out.extend_from_slice(&read_varint(&mut rest)?.to_le_bytes());
+            }
+            out.extend_from_slice(rest);
+            Some(())
+        })
     }
+}
+
+/// Appends an ordinary section with the content that `write` appends.
+pub(super) fn push_ordinary(
+    out: &mut Vec<u8>,
+    kind: u16,
+    owner: Owner,
+    write: impl FnOnce(&mut Vec<u8>) -> Option<()>,
+) -> Option<()> {
+    let start = out.len();
+    out.resize(start + SECTION_HEADER_LEN, 0);
+    write(out)?;
+    let len = u32::try_from(out.len() - start - SECTION_HEADER_LEN).ok()?;
+    let header = &mut out[start..];
+    LE::write_u16(&mut header[section_field::KIND], kind);
+    LE::write_u32(&mut header[section_field::LEN], len);
+    LE::write_u32(&mut header[section_field::GROUP], owner.number);
+    LE::write_u32(&mut header[section_field::LINK], owner.link);
+    Some(())
 }
 
 /// Appends the compact form of `sections`, which are valid and have no plaintext checksums. Returns
 /// `None` if one of them is of a kind that cannot be packed.
-pub(super) fn compact(mut sections: &[u8], out: &mut Vec<u8>) -> Option<()> {
+///
+/// `patch_of` gets the key of each Meta section, or `None` for a promise slot, and whether entries
+/// of its group precede it.
+pub(super) fn compact<'a>(
+    mut sections: &[u8],
+    out: &mut Vec<u8>,
+    mut patch_of: impl FnMut(Option<u64>, bool) -> Option<SlotPatch<'a>>,
+) -> Option<()> {
     let mut previous = None;
+    let mut has_entries = false;
     while let Some((header, rest)) = sections.split_first_chunk::<SECTION_HEADER_LEN>() {
-        let kind = LE::read_u16(&header[section_field::KIND]);
-        let tag = u8::try_from(kind).ok().filter(|_| is_packable(kind))? << 1;
+        let kind =
+            Some(LE::read_u16(&header[section_field::KIND])).filter(|it| is_packable(*it))?;
         let number = LE::read_u32(&header[section_field::GROUP]);
         let link = LE::read_u32(&header[section_field::LINK]);
         let (content, rest) = rest.split_at(LE::read_u32(&header[section_field::LEN]) as usize);
         let (fields, table) = content.split_at(content.len().min(fields_len_max(kind)));
         let (words, []) = fields.as_chunks::<8>() else { return None };
-
-        let mut encoded = Varints::new();
-        for word in words {
-            encoded.push(u64::from_le_bytes(*word));
-        }
-        if previous.replace(Owner { number, link }) == previous {
-            out.push(tag);
-        } else {
-            out.push(tag | 1);
-            push_varint(out, number.into());
-            out.extend_from_slice(&link.to_le_bytes());
-        }
-        push_varint(out, (encoded.len + table.len()) as u64);
-        out.extend_from_slice(&encoded.bytes[..encoded.len]);
-        out.extend_from_slice(table);
         sections = rest;
+
+        let owner = Some(Owner { number, link }).filter(|&it| previous.replace(it) != Some(it));
+        has_entries = kind == kind::ENTRIES || has_entries && owner.is_none();
+        if kind == kind::META
+            && let [key, class_and_crc, _] = words
+            && let Some(patch) =
+                patch_of((LE::read_u32(class_and_crc) == 0).then(|| LE::read_u64(key)), has_entries)
+        {
+            push_fields(out, |fields| {
+                fields.header(kind::SLOT_PATCH, owner, patch.shared.len() + patch.new.len());
+                fields.bytes(&patch.shared);
+                fields.bytes(patch.new);
+            });
+            continue;
+        }
+        match *words {
+            // With a known number of words, the loops are unrolled for the most frequent sections.
+            [a, b, c, d] => push_words(out, (kind, owner), &[a, b, c, d], table.len()),
+            _ => push_words(out, (kind, owner), words, table.len()),
+        }
+        table.as_chunks::<8>().0.iter().for_each(|row| out.extend_from_slice(row));
+        debug_assert!(table.len().is_multiple_of(8), "an entry table has {} bytes", table.len());
     }
     Some(())
+}
+
+/// Appends a compact section up to its entry table.
+#[inline(always)]
+fn push_words(
+    out: &mut Vec<u8>,
+    (kind, owner): (u16, Option<Owner>),
+    words: &[[u8; 8]],
+    table_len: usize,
+) {
+    let words = words.iter().map(|word| u64::from_le_bytes(*word));
+    let len = words.clone().map(varint_len).sum::<usize>() + table_len;
+    push_fields(
+        out,
+        #[inline(always)]
+        |fields| {
+            fields.header(kind, owner, len);
+            words.for_each(|word| fields.varint(word));
+        },
+    );
 }
 
 /// Sets the links in valid compact `sections`.
@@ -138,24 +194,55 @@ const fn fields_len_max(kind: u16) -> usize {
     }
 }
 
-/// The encoded words of one section.
-struct Varints {
-    bytes: [u8; WORDS_MAX * VARINT_LEN_MAX],
+/// The fields of one compact section. To write them in place is faster than to push each byte.
+struct Fields<'a> {
+    bytes: &'a mut [u8],
     len: usize,
 }
 
-impl Varints {
-    const fn new() -> Self {
-        Self { bytes: [0; WORDS_MAX * VARINT_LEN_MAX], len: 0 }
+#[inline(always)]
+fn push_fields(out: &mut Vec<u8>, write: impl FnOnce(&mut Fields<'_>)) {
+    let start = out.len();
+    out.extend_from_slice(&[0; FIELDS_LEN_MAX]);
+    let mut fields = Fields { bytes: &mut out[start..][..FIELDS_LEN_MAX], len: 0 };
+    write(&mut fields);
+    let end = start + fields.len;
+    out.truncate(end);
+}
+
+impl Fields<'_> {
+    /// Starts a section with `len` bytes of content. Without an `owner`, it has the previous one.
+    #[inline(always)]
+    fn header(&mut self, kind: u16, owner: Option<Owner>, len: usize) {
+        self.byte(kind.to_le_bytes()[0] << 1 | u8::from(owner.is_some()));
+        if let Some(Owner { number, link }) = owner {
+            self.varint(number.into());
+            self.bytes(&link.to_le_bytes());
+        }
+        self.varint(len as u64);
     }
 
     #[inline(always)]
-    fn push(&mut self, value: u64) {
-        write_varint(value, |byte| {
-            self.bytes[self.len] = byte;
-            self.len += 1;
-        });
+    fn varint(&mut self, value: u64) {
+        write_varint(value, |byte| self.byte(byte));
     }
+
+    #[inline(always)]
+    fn bytes(&mut self, bytes: &[u8]) {
+        self.bytes[self.len..][..bytes.len()].copy_from_slice(bytes);
+        self.len += bytes.len();
+    }
+
+    #[inline(always)]
+    fn byte(&mut self, byte: u8) {
+        self.bytes[self.len] = byte;
+        self.len += 1;
+    }
+}
+
+#[inline(always)]
+const fn varint_len(value: u64) -> usize {
+    if value < 0x80 { 1 } else { value.ilog2() as usize / 7 + 1 }
 }
 
 #[inline(always)]
@@ -183,13 +270,24 @@ pub(super) fn last_varint(bytes: &[u8]) -> Option<u64> {
 /// exceeds 64 bits.
 #[inline(always)]
 pub(crate) fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
+    let (value, rest) = match **bytes {
+        [low @ ..0x80, ref rest @ ..] => (low.into(), rest),
+        [low, high @ ..0x80, ref rest @ ..] => (u64::from(low & 0x7F) | u64::from(high) << 7, rest),
+        _ => split_long_varint(bytes)?,
+    };
+    *bytes = rest;
+    Some(value)
+}
+
+#[inline(never)]
+fn split_long_varint(mut bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut value = 0;
     for shift in (0..u64::BITS).step_by(7) {
         let byte = *bytes.split_off_first()?;
         let bits = u64::from(byte & 0x7F);
         value |= bits << shift;
         if byte < 0x80 {
-            return (bits << shift >> shift == bits).then_some(value);
+            return (bits << shift >> shift == bits).then_some((value, bytes));
         }
     }
     None

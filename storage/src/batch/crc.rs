@@ -21,9 +21,18 @@ fn new_hasher() -> Hasher {
 /// Returns the CRC-32 of `bytes`.
 #[inline]
 pub(crate) fn hash(bytes: &[u8]) -> u32 {
-    let mut sum = new_hasher();
-    sum.update(bytes);
-    sum.finalize()
+    hasher()(bytes)
+}
+
+/// Like [`hash`], for a loop over many short inputs.
+#[inline(always)]
+pub(crate) fn hasher() -> impl Fn(&[u8]) -> u32 {
+    let fresh = &*FRESH;
+    |bytes| {
+        let mut sum = fresh.clone();
+        sum.update(bytes);
+        sum.finalize()
+    }
 }
 
 /// Returns the CRC-32 of consecutive `pieces`.

@@ -13,6 +13,7 @@ use crate::{
     batch::{
         change::{AppendedRun, Change},
         groups::NewGroup,
+        slot_patch::SlotPatch,
         slot_value::SlotValue,
         state::LogState,
         stored::{Lost, plain_checksum},
@@ -213,18 +214,26 @@ impl EntryRun<'_> {
 
 /// The description of a metadata slot and the byte range of its value within a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SlotLocation {
+pub(crate) struct SlotLocation<'a> {
     pub(crate) key: u64,
     pub(crate) class: Class,
     pub(crate) crc: u32,
     pub(crate) body: std::ops::Range<usize>,
+    /// If this is set, `crc` and `body` are those of the base.
+    pub(super) patch: Option<SlotPatch<'a>>,
 }
 
-impl SlotLocation {
+impl SlotLocation<'_> {
+    /// The length of the value.
+    pub(crate) fn len(&self) -> usize {
+        self.patch.map_or(self.body.len(), SlotPatch::len)
+    }
+
     /// Copies the slot out of the complete batch `bytes`, without checking its CRC.
     pub(crate) fn value(&self, bytes: &[u8]) -> Result<Slot, DecodeError> {
         let value = bytes.get(self.body.clone()).ok_or(DecodeError::Malformed)?;
-        Ok(Slot { class: self.class, value: SlotValue::copy_of(value) })
+        let value = self.patch.map_or_else(|| SlotValue::copy_of(value), |it| it.apply(value));
+        Ok(Slot { class: self.class, value })
     }
 
     /// Returns whether the value in the complete batch `bytes` matches its CRC.
@@ -238,7 +247,7 @@ impl SlotLocation {
 pub(crate) struct StateSection {
     /// The log state without its metadata slots.
     pub(super) state: LogState,
-    pub(super) slots: Vec<SlotLocation>,
+    pub(super) slots: Vec<SlotLocation<'static>>,
     /// The words that only the multi-group format uses.
     pub(super) extra: [u64; 4],
 }
@@ -258,7 +267,7 @@ impl StateSection {
 pub(crate) enum Section<'a> {
     Entries(EntryRun<'a>),
     HardState(HardState),
-    Meta(SlotLocation),
+    Meta(SlotLocation<'a>),
     TruncateFrom(Index),
     TrimBefore(Index, Option<EntryId>),
     Reset(Index, Option<EntryId>),
@@ -288,7 +297,7 @@ impl Section<'_> {
     pub(super) fn body_len(&self) -> Option<usize> {
         Some(match self {
             Self::Entries(run) | Self::Rewrite(run) => run.bodies_len()? as usize,
-            Self::Meta(slot) => slot.body.len(),
+            Self::Meta(slot) if slot.patch.is_none() => slot.body.len(),
             Self::Refill { body, .. } => body.len(),
             Self::State(state) => state.slots.iter().map(|slot| slot.body.len()).sum(),
             _ => 0,
@@ -297,7 +306,7 @@ impl Section<'_> {
 
     /// Returns whether a directory in the given mode may contain this section.
     pub(super) fn suits(&self, mode: Mode) -> bool {
-        let fits = |slot: &SlotLocation| slot.body.len() <= META_LEN_MAX + mode.slot_overhead();
+        let fits = |slot: &SlotLocation<'_>| slot.len() <= META_LEN_MAX + mode.slot_overhead();
         match self {
             Self::Entries(run) | Self::Rewrite(run) => run.mode == mode,
             Self::Refill { mode: own, .. } => *own == mode,
@@ -369,6 +378,14 @@ pub(super) fn parse<const IS_COMPACT: bool>(
     at.content.is_empty().then_some(section)
 }
 
+/// Parses a slot patch. `base` is the content of a compact Meta section whose value ends at `end`.
+pub(super) fn parse_patch<'a>(content: &'a [u8], base: &[u8], end: usize) -> Option<Section<'a>> {
+    let base = FieldReader::<true> { content: base }.slot(0)?;
+    let patch = Some(SlotPatch::parse(content, base.len())?);
+    let body = end.checked_sub(base.len())?..end;
+    (base.class == Class::Ordered).then_some(Section::Meta(SlotLocation { body, patch, ..base }))
+}
+
 /// Like [`parse`], for an Entries or Rewrite section. It also validates the entry table.
 #[inline(always)]
 pub(super) fn parse_run<const IS_COMPACT: bool>(
@@ -393,6 +410,7 @@ pub(super) fn peek_body_len<const IS_COMPACT: bool>(kind: u16, content: &[u8]) -
             Some(LE::read_u32(at.take(4)?) as usize)
         }
         kind::HARD_STATE | kind::TRIM_BEFORE => Some(0),
+        kind::SLOT_PATCH if IS_COMPACT => Some(0),
         _ => None,
     }
 }
@@ -405,12 +423,14 @@ struct FieldReader<'a, const IS_COMPACT: bool> {
 }
 
 impl<'a, const IS_COMPACT: bool> FieldReader<'a, IS_COMPACT> {
+    #[inline(always)]
     fn take(&mut self, len: usize) -> Option<&'a [u8]> {
         let (front, rest) = self.content.split_at_checked(len)?;
         self.content = rest;
         Some(front)
     }
 
+    #[inline(always)]
     fn u64(&mut self) -> Option<u64> {
         if IS_COMPACT { read_varint(&mut self.content) } else { self.take(8).map(LE::read_u64) }
     }
@@ -422,6 +442,7 @@ impl<'a, const IS_COMPACT: bool> FieldReader<'a, IS_COMPACT> {
         Some((LE::read_u32(&word), LE::read_u32(&word[4..])))
     }
 
+    #[inline(always)]
     fn index(&mut self) -> Option<Index> {
         self.u64().filter(|&index| index <= INDEX_MAX)
     }
@@ -486,7 +507,7 @@ impl<'a, const IS_COMPACT: bool> FieldReader<'a, IS_COMPACT> {
         (reserved == 0).then_some(SnapshotMark { id, size, crc })
     }
 
-    fn slot(&mut self, body: usize) -> Option<SlotLocation> {
+    fn slot(&mut self, body: usize) -> Option<SlotLocation<'static>> {
         let key = self.u64()?;
         let (class, crc) = self.pair()?;
         let (len, reserved) = self.pair()?;
@@ -497,7 +518,8 @@ impl<'a, const IS_COMPACT: bool> FieldReader<'a, IS_COMPACT> {
             _ => return None,
         };
         let is_valid = reserved == 0 && len <= META_LEN_MAX + Mode::Encrypted.slot_overhead();
-        is_valid.then_some(SlotLocation { key, class, crc, body: body..body.checked_add(len)? })
+        let body = body..body.checked_add(len)?;
+        is_valid.then_some(SlotLocation { key, class, crc, body, patch: None })
     }
 
     fn state(&mut self, body: usize) -> Option<StateSection> {

@@ -1,5 +1,7 @@
 //! Encodes batches. The caller passes the same size limit that readers enforce.
 
+use std::mem;
+
 use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::Bytes;
 
@@ -19,6 +21,7 @@ use crate::{
     entry::{Entry, EntryId},
     envelope::{BlockCompressor, Mode},
     error::{Error, Result},
+    fs::scratch::{Scratch, Spare},
     hard_state::{HardState, data_loss::DataLoss},
 };
 
@@ -35,6 +38,8 @@ const WITHIN_LIMIT: &str = "the length of a batch is limited to less than 4 GiB"
 
 /// The envelope of an uncompressed payload in a compressed directory starts with this.
 const UNCOMPRESSED_PREFIX: &[u8] = &[0];
+
+thread_local!(static SECTIONS: Spare<u8> = Spare::default());
 
 #[derive(Clone, Copy)]
 pub(super) enum Body<'a> {
@@ -120,12 +125,21 @@ pub(super) fn encode_with(
             }
         });
     }
-    let mut out = Encoder::with_capacity(len - referenced_len + spare_capacity(len));
+    let capacity = len - referenced_len + spare_capacity(len);
+    let buf = match compressor {
+        Some(_) => mem::take(&mut *Scratch::new(&SECTIONS, BATCH_HEADER_LEN)),
+        None => Vec::with_capacity(capacity),
+    };
+    let mut out = Encoder::new(buf);
     write(&mut out);
-    if let Some(compressor) = compressor
-        && let Some(packed) = pack(&out.buf[BATCH_HEADER_LEN..], bodies, compressor)
-    {
-        return Ok(packed);
+    if let Some(compressor) = compressor {
+        let mut sections = Scratch::new(&SECTIONS, 0);
+        mem::swap(&mut *sections, &mut out.buf);
+        if let Some(packed) = pack(&sections[BATCH_HEADER_LEN..], bodies, compressor) {
+            return Ok(packed);
+        }
+        out.buf.reserve_exact(capacity);
+        out.buf.extend_from_slice(&sections);
     }
     let batch = out.finish_with(|out| {
         bodies.for_each_body(&mut |body| match body {
@@ -213,6 +227,7 @@ pub(crate) fn complete_header(buf: &mut [u8], params: HeaderParams) {
 }
 
 /// Returns the number of bytes that an op adds to a batch.
+#[inline]
 pub(super) fn op_len(op: &Op<'_>) -> u64 {
     let content = match op {
         Op::Entries(entries) => return entry_lens(entries).sum(),
@@ -271,7 +286,7 @@ pub(crate) fn split_to_fit(entries: &[Entry], max: u64) -> Result<impl Iterator<
     let mut rest = entries;
     Ok(std::iter::from_fn(move || {
         if total <= max {
-            return Some(std::mem::take(&mut rest)).filter(|all| !all.is_empty());
+            return Some(mem::take(&mut rest)).filter(|all| !all.is_empty());
         }
         let mut len = BATCH_OVERHEAD_MAX;
         let fits = |entry: &u64| {
@@ -290,6 +305,11 @@ fn runs(entries: &[Entry]) -> impl Iterator<Item = &[Entry]> {
     entries.chunk_by(|a, b| (a.id.term, a.id.tag) == (b.id.term, b.id.tag))
 }
 
+/// Returns the word that holds two fields of 32 bits.
+pub(super) const fn pair(first: u32, second: u32) -> u64 {
+    first as u64 | (second as u64) << 32
+}
+
 /// Appends sections to a buffer that starts with a zeroed batch header.
 pub(super) struct Encoder {
     buf: Vec<u8>,
@@ -300,7 +320,11 @@ pub(super) struct Encoder {
 impl Encoder {
     #[inline]
     pub(super) fn with_capacity(len: usize) -> Self {
-        let mut buf = Vec::with_capacity(len);
+        Self::new(Vec::with_capacity(len))
+    }
+
+    #[inline(always)]
+    fn new(mut buf: Vec<u8>) -> Self {
         buf.resize(BATCH_HEADER_LEN, 0);
         Self { buf, group: 0 }
     }
@@ -363,9 +387,9 @@ impl Encoder {
 
     #[inline]
     pub(super) fn section(&mut self, kind: u16, len: usize) {
-        self.u32(kind.into()); // The upper half is the flags, which are 0.
-        self.len(len);
-        self.u64s([self.group.into()]); // The upper half is the link, which is set later.
+        // The flags are 0, and the link is set later.
+        let len = u32::try_from(len).expect(WITHIN_LIMIT);
+        self.u64s([pair(kind.into(), len), self.group.into()]);
     }
 
     // Inlined because it is on the path of every append.
@@ -457,19 +481,19 @@ impl Encoder {
     ) {
         let first = run[0].id;
         self.section(kind, 32 + (8 + mode.checksum_len()) * run.len());
-        self.id(&first);
-        self.len(run.len());
-        self.u32(match mode {
+        let count = u32::try_from(run.len()).expect(WITHIN_LIMIT);
+        let codec = match mode {
             Mode::Plain => 0,
             Mode::Compressed => 1,
             Mode::Encrypted => 2,
-        });
+        };
+        self.u64s([first.index, first.term, first.tag, pair(count, codec)]);
         let mut end = 0;
         for entry in run {
             let (len, crc) = stored(&entry.payload);
             end += len;
             let end = u32::try_from(end).expect(WITHIN_LIMIT);
-            self.u64s([u64::from(end) | u64::from(crc) << 32]);
+            self.u64s([pair(end, crc)]);
         }
     }
 
@@ -518,11 +542,8 @@ impl Encoder {
     }
 
     fn slot(&mut self, key: u64, class: Class, value: &[u8]) {
-        self.u64s([key]);
-        self.u32(u32::from(class == Class::Promise));
-        self.u32(crc::hash(value));
-        self.len(value.len());
-        self.u32(0);
+        let class_and_crc = pair((class == Class::Promise).into(), crc::hash(value));
+        self.u64s([key, class_and_crc, value.len() as u64]);
     }
 
     /// Writes a State section. `extra` fills the 32 bytes that only the multi-group format uses.

@@ -14,6 +14,7 @@ use super::{
     packed::Payloads,
     pad8,
     sections::{GroupSection, GroupSections},
+    slot_value::SlotValue,
 };
 use crate::envelope::BlockCompressor;
 
@@ -21,7 +22,10 @@ use crate::envelope::BlockCompressor;
 enum Body {
     Payload(Bytes),
     Corrupt(Bytes),
-    SlotValue(Range<usize>),
+    SlotValue {
+        value: SlotValue,
+        is_corrupt: bool,
+    },
     /// The next payload is from another block.
     BlockStart,
 }
@@ -54,18 +58,22 @@ pub(crate) fn filter_sections(
     };
     let mut all = GroupSections::of(&header, bytes);
     loop {
-        let before = all.clone();
-        let Some(Ok(GroupSection { number, body: content, .. })) = all.next() else { break };
+        let start = batch.len();
+        let Some(section) = all.copy_next(bytes, &mut batch) else { break };
+        let GroupSection { number, body: content, .. } = section;
         if !wanted(number, &content) {
+            batch.truncate(start);
             continue;
         }
-        before.copy_next(&mut batch)?;
         match &content {
             Section::Entries(run) | Section::Rewrite(run) => {
                 (0..run.count).for_each(|i| add_payload(&mut bodies, run.payload(i)));
             }
             Section::Refill { body, crc, .. } => add_payload(&mut bodies, (body.clone(), *crc)),
-            Section::Meta(slot) => bodies.push(Body::SlotValue(slot.body.clone())),
+            Section::Meta(slot) => {
+                let value = slot.value(bytes).ok()?.value;
+                bodies.push(Body::SlotValue { value, is_corrupt: !slot.is_valid(bytes) });
+            }
             _ => {}
         }
         // A rewrite only moves existing entries, so it does not count as a write by the group, and
@@ -78,17 +86,18 @@ pub(crate) fn filter_sections(
     if batch.len() == BATCH_HEADER_LEN {
         return None;
     }
-    let packed = compressor.and_then(|it| pack(&batch[BATCH_HEADER_LEN..], &bodies, bytes, it));
-    Some((packed.unwrap_or_else(|| with_bodies(batch, &bodies, bytes)), groups))
+    let packed =
+        compressor.and_then(|it| pack(&batch[BATCH_HEADER_LEN..], &bodies, all.is_packed(), it));
+    Some((packed.unwrap_or_else(|| with_bodies(batch, &bodies)), groups))
 }
 
 fn pack(
     sections: &[u8],
     bodies: &[Body],
-    original: &[u8],
+    was_packed: bool,
     compressor: &BlockCompressor,
 ) -> Option<Vec<u8>> {
-    let mut unpacked = Unpacked { sections, ..Unpacked::default() };
+    let mut unpacked = Unpacked { sections, was_packed, ..Unpacked::default() };
     for body in bodies {
         match body {
             Body::Payload(payload) => unpacked.payloads.push(payload),
@@ -98,7 +107,10 @@ fn pack(
                 unpacked.corrupt.push(at);
                 unpacked.payloads.push(payload);
             }
-            Body::SlotValue(range) => unpacked.slot_values.push(&original[range.clone()]),
+            Body::SlotValue { value, is_corrupt } => {
+                unpacked.corrupt_values.extend(is_corrupt.then_some(unpacked.slot_values.len()));
+                unpacked.slot_values.push(value);
+            }
             Body::BlockStart => unpacked.block_starts.push(unpacked.payloads.len()),
         }
     }
@@ -106,12 +118,12 @@ fn pack(
 }
 
 /// Completes an ordinary batch that ends with its sections.
-fn with_bodies(mut batch: Vec<u8>, bodies: &[Body], original: &[u8]) -> Vec<u8> {
+fn with_bodies(mut batch: Vec<u8>, bodies: &[Body]) -> Vec<u8> {
     let metadata_len = batch.len();
     for body in bodies {
         batch.extend_from_slice(match body {
             Body::Payload(payload) | Body::Corrupt(payload) => payload,
-            Body::SlotValue(range) => &original[range.clone()],
+            Body::SlotValue { value, .. } => value,
             Body::BlockStart => continue,
         });
     }

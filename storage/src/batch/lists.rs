@@ -18,11 +18,12 @@ pub(crate) enum OpList {
 }
 
 impl OpList {
-    #[inline]
+    #[inline(always)]
     pub(crate) fn push(&mut self, op: Op<'static>) {
         match self {
             Self::Inline(len, ops) if usize::from(*len) < INLINE_LEN => {
-                ops[usize::from(*len)] = op;
+                // An unused place owns nothing.
+                std::mem::forget(std::mem::replace(&mut ops[usize::from(*len)], op));
                 *len += 1;
             }
             _ => self.push_to_heap(op),
@@ -42,6 +43,14 @@ impl OpList {
         *self = Self::Heap(ops);
     }
 
+    #[inline]
+    pub(crate) fn clear(&mut self) {
+        match self {
+            Self::Inline(len, ops) => ops[..usize::from(std::mem::take(len))].fill_with(|| UNUSED),
+            Self::Heap(_) => *self = Self::default(),
+        }
+    }
+
     /// Moves the operations of `other` to the end.
     pub(crate) fn append(&mut self, other: Self) {
         match other {
@@ -52,6 +61,7 @@ impl OpList {
 }
 
 impl Default for OpList {
+    #[inline]
     fn default() -> Self {
         Self::Inline(0, [UNUSED; INLINE_LEN])
     }

@@ -41,6 +41,7 @@ pub(crate) mod one_or_many;
 mod pack;
 pub(crate) mod packed;
 mod sections;
+mod slot_patch;
 pub(crate) mod slot_value;
 pub(crate) mod slots;
 pub(crate) mod state;
@@ -140,6 +141,8 @@ pub(crate) mod kind {
     pub(crate) const SUMMARY: u16 = 15;
     /// The only section of a packed batch, which contains the others.
     pub(crate) const PACKED: u16 = 16;
+    /// Only within a Packed section, in place of a Meta section.
+    pub(crate) const SLOT_PATCH: u16 = 17;
     pub(crate) const SKIPPABLE: u16 = 1 << 15;
     /// Zeros that extend a marker to a block boundary.
     pub(crate) const FILLER: u16 = SKIPPABLE | 1;
@@ -252,11 +255,18 @@ impl Batch {
         self.ops.is_empty()
     }
 
+    /// Removes all changes.
+    #[inline]
+    pub fn clear(&mut self) {
+        self.ops.clear();
+    }
+
     /// Appends entries. The first must directly follow the log's last entry, after the earlier
     /// changes in this batch have been applied.
     ///
     /// Writing the batch fails with `TooLarge` if it exceeds the log's `batch_max`, whereas
     /// [`Log::append`](crate::Log::append) splits the entries and is then not atomic.
+    #[inline]
     pub fn append(&mut self, entries: impl IntoIterator<Item = Entry>) -> &mut Self {
         let entries = EntryList::Owned(entries.into_iter().collect());
         if !entries.is_empty() {

@@ -5,8 +5,9 @@ use std::{
     slice,
 };
 
-/// The room for items in the first allocation.
-const FIRST_CAPACITY: usize = 4;
+/// The room for items in the first allocation. An open holds the two changes of each Ready in the
+/// newest segment.
+const FIRST_CAPACITY: usize = 2;
 
 /// A list that usually has exactly one item, such as the changes of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,9 +23,16 @@ impl<T> Default for OneOrMany<T> {
 }
 
 impl<T> OneOrMany<T> {
+    #[inline(always)]
     pub(crate) fn push(&mut self, item: T) {
         match self {
             Self::Many(items) if items.is_empty() => *self = Self::One(item),
+            _ => self.push_another(item),
+        }
+    }
+
+    fn push_another(&mut self, item: T) {
+        match self {
             Self::Many(items) => items.push(item),
             Self::One(_) => {
                 let mut items = Vec::with_capacity(FIRST_CAPACITY);

@@ -14,12 +14,22 @@ use super::{
     crc, header_field, kind,
     packed::{BLOCK_ROW_LEN, PACKED_PREFIX_LEN},
     pad8, section_field,
+    slot_patch::SlotPatch,
     vectored::{EncodedBatch, is_large_payload, spare_capacity},
 };
-use crate::envelope::{BlockCompressor, is_plausible_block};
+use crate::{
+    envelope::{BlockCompressor, is_plausible_block},
+    fs::scratch::{Scratch, Spare},
+};
 
 /// Shorter sections are not packed for their own sake, because that saves only a few bytes.
 const SECTIONS_LEN_MIN: usize = 256;
+
+thread_local! {
+    static JOINED: Spare<u8> = Spare::default();
+    static COMPRESSED: Spare<u8> = Spare::default();
+    static COMPACT: Spare<u8> = Spare::default();
+}
 
 /// The contents of an ordinary batch.
 #[derive(Default)]
@@ -34,6 +44,10 @@ pub(super) struct Unpacked<'a> {
     /// The positions of the corrupt payloads, in order. Each is alone in its block, which gets a
     /// wrong CRC, because a valid block would hide it from a scan.
     pub(super) corrupt: Vec<usize>,
+    /// The same for `slot_values`. A patch would hide their damage, or spread it to other groups.
+    pub(super) corrupt_values: Vec<usize>,
+    /// Set for a part of a packed batch, which could outgrow that unless it is packed too.
+    pub(super) was_packed: bool,
 }
 
 /// Consecutive payloads that are stored together.
@@ -49,7 +63,7 @@ impl Unpacked<'_> {
     /// Returns the packed batch, or `None` if that would not be worthwhile. Only the lengths in
     /// its header are set.
     pub(super) fn pack(&self, compressor: &BlockCompressor) -> Option<EncodedBatch> {
-        let mut compressed = Vec::new();
+        let mut compressed = Scratch::new(&COMPRESSED, 4 * BLOCK_LEN_MAX);
         let mut blocks = Vec::new();
         let mut start = 0;
         let is_copy = !self.block_starts.is_empty();
@@ -62,10 +76,10 @@ impl Unpacked<'_> {
             }
             start = end;
         }
-        if compressed.is_empty() && self.sections.len() < SECTIONS_LEN_MIN && !is_copy {
+        let saves_little = compressed.is_empty() && self.sections.len() < SECTIONS_LEN_MIN;
+        if saves_little && !is_copy && !self.was_packed {
             return None;
         }
-        let values_len: usize = self.slot_values.iter().map(|value| value.len()).sum();
         let plain_len: usize = blocks.iter().map(|block| block.plain_len).sum();
         if !compressed.is_empty() && !is_plausible_block(plain_len, plain_len) {
             // Only a repair's copy of an oversized rewrite of an earlier release is this long.
@@ -77,8 +91,9 @@ impl Unpacked<'_> {
         let table = if compressed.is_empty() { &[][..] } else { &blocks[..] };
 
         // The batch cache keeps the buffer of the batch, so that gets its exact length.
-        let mut sections = Vec::with_capacity(self.sections.len());
-        compact(self.sections, &mut sections)?;
+        let mut sections = Scratch::new(&COMPACT, self.sections.len());
+        let values = self.compact(&mut sections)?;
+        let values_len = total_len(&values);
         let metadata_len = table.len() * BLOCK_ROW_LEN + sections.len();
         let len =
             pad8(BATCH_HEADER_LEN + PACKED_PREFIX_LEN + metadata_len + values_len + copied_len);
@@ -91,7 +106,7 @@ impl Unpacked<'_> {
         let sections_len = metadata.len() - BATCH_HEADER_LEN;
 
         let mut out = EncodedBatch::from(metadata);
-        self.slot_values.iter().for_each(|value| out.extend(value));
+        values.iter().for_each(|value| out.extend(value));
         for block in blocks {
             match block.compressed {
                 Some(range) => out.extend(&compressed[range]),
@@ -101,8 +116,33 @@ impl Unpacked<'_> {
         let body_len = out.len() - BATCH_HEADER_LEN - sections_len;
         set_lengths(out.prefix_mut(), sections_len, body_len);
         out.fill_to(pad8(out.len()));
-        (sections_len + body_len < self.sections.len() + values_len + plain_len).then_some(out)
+        let ordinary_len = self.sections.len() + total_len(&self.slot_values) + plain_len;
+        (sections_len + body_len < ordinary_len).then_some(out)
     }
+
+    /// Appends the compact sections to `out`. Returns the slot values that no patch replaces.
+    fn compact(&self, out: &mut Vec<u8>) -> Option<Vec<&[u8]>> {
+        let mut complete: Vec<&[u8]> = Vec::new();
+        let mut base_key = None;
+        let mut values = self.slot_values.iter().enumerate();
+        compact(self.sections, out, |key, has_entries| {
+            let (at, value) = values.next().expect("each Meta section has a value");
+            let key = key.filter(|_| self.corrupt_values.binary_search(&at).is_err());
+            // A segment of nothing but patches would need ten times its size in memory to open.
+            let base = complete.last().filter(|_| has_entries && key.is_some() && key == base_key);
+            let patch = base.and_then(|base| SlotPatch::between(base, value));
+            if patch.is_none() {
+                complete.push(value);
+                base_key = key;
+            }
+            patch
+        })?;
+        Some(complete)
+    }
+}
+
+fn total_len(values: &[&[u8]]) -> usize {
+    values.iter().map(|value| value.len()).sum()
 }
 
 /// Divides `payloads` into `blocks`, and appends those that shrink to `compressed`.
@@ -112,7 +152,6 @@ fn plan_blocks<'a>(
     compressed: &mut Vec<u8>,
     blocks: &mut Vec<PlannedBlock<'a>>,
 ) {
-    let mut joined = Vec::new();
     while !payloads.is_empty() {
         let mut plain_len = 0;
         let fits = |payload: &&&Bytes| {
@@ -124,12 +163,10 @@ fn plan_blocks<'a>(
         payloads = rest;
         let start = compressed.len();
         if compressor.should_try(plain_len) {
-            if start == 0 && !rest.is_empty() {
-                // Growing the buffer for each block would copy it several times.
-                compressed.reserve(4 * BLOCK_LEN_MAX);
+            match own {
+                [only] => compressor.compress(only, compressed),
+                _ => compressor.compress(&join(own), compressed),
             }
-            let plain = if let [only] = own { &only[..] } else { join(own, &mut joined) };
-            compressor.compress(plain, compressed);
         }
         let range = Some(start..compressed.len()).filter(|range| !range.is_empty());
         // Only empty payloads at the end can form an empty block.
@@ -144,9 +181,8 @@ fn plan_blocks<'a>(
     }
 }
 
-fn join<'a>(payloads: &[&Bytes], joined: &'a mut Vec<u8>) -> &'a [u8] {
-    joined.clear();
-    joined.reserve(BLOCK_LEN_MAX);
+fn join(payloads: &[&Bytes]) -> Scratch<u8> {
+    let mut joined = Scratch::new(&JOINED, BLOCK_LEN_MAX);
     payloads.iter().for_each(|payload| joined.extend_from_slice(payload));
     joined
 }

@@ -10,11 +10,13 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 use super::{
     BATCH_HEADER_LEN, Format, SECTION_HEADER_LEN,
     change::AppendedRun,
-    compact::{CompactSection, Owner, last_varint},
+    compact::{CompactSection, Owner, last_varint, push_ordinary},
     crc,
     decode::{
-        BatchHeader, DecodeError, EntryRun, Section, is_zero, parse, parse_run, peek_body_len,
+        BatchHeader, DecodeError, EntryRun, Section, is_zero, parse, parse_patch, parse_run,
+        peek_body_len,
     },
+    encode::pair,
     groups::GroupNumber,
     kind,
     lone::LoneEntry,
@@ -75,10 +77,15 @@ impl Format {
             return header.len();
         }
         let mut len = BATCH_HEADER_LEN + all.end - header.metadata_len();
-        let mut section = Vec::new();
-        while all.clone().copy_next(&mut section).is_some() && all.next().is_some() {
-            len += section.len();
-            section.clear();
+        let mut copy = Vec::new();
+        while let Some(section) = all.copy_next(bytes, &mut copy) {
+            len += copy.len();
+            if let Section::Meta(slot) = section.body
+                && slot.patch.is_some()
+            {
+                len += slot.len();
+            }
+            copy.clear();
         }
         pad8(len)
     }
@@ -211,6 +218,8 @@ struct PackedPosition<'a> {
     blocks: Blocks<'a>,
     /// The offset of the next slot value.
     slot_value: usize,
+    /// The content of the last Meta section, which is the base of the slot patches after it.
+    last_meta: &'a [u8],
     /// That of the previous section.
     owner: Option<Owner>,
 }
@@ -227,7 +236,8 @@ impl<'a> GroupSections<'a> {
     fn into_packed(self, batch: &'a [u8]) -> Self {
         let Some(Packed { blocks, sections }) = Packed::of(batch) else { return self };
         let Some(end) = blocks.plain_end(self.end) else { return self };
-        let packed = Some(PackedPosition { blocks, slot_value: self.body, owner: None });
+        let packed =
+            Some(PackedPosition { blocks, slot_value: self.body, last_meta: &[], owner: None });
         Self { sections, body: blocks.start, end, packed, ..self }
     }
 
@@ -241,15 +251,31 @@ impl<'a> GroupSections<'a> {
         self.packed.map(|packed| packed.blocks).unwrap_or_default()
     }
 
-    /// Appends the next section to `out` in its ordinary form, unless it is malformed.
-    pub(super) fn copy_next(mut self, out: &mut Vec<u8>) -> Option<()> {
-        let sections = self.sections;
-        if let Some(packed) = self.packed {
-            return CompactSection::split(sections, packed.owner)?.expand(out);
+    /// Returns the next section of `batch` unless it is malformed, and appends its ordinary form to
+    /// `out`.
+    pub(super) fn copy_next(
+        &mut self,
+        batch: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Option<GroupSection<'a>> {
+        let Self { sections, packed, .. } = *self;
+        let section = self.next()?.ok()?;
+        match (&section.body, packed) {
+            (Section::Meta(slot), _) if slot.patch.is_some() => {
+                // A value whose base is damaged must fail its own CRC too.
+                let crc = slot.value(batch).map_or(0, |slot| crc::hash(&slot.value));
+                let crc = if slot.is_valid(batch) { crc } else { !crc };
+                let owner = Owner { number: section.number, link: section.link };
+                push_ordinary(out, kind::META, owner, |out| {
+                    let words = [slot.key, pair(0, crc), slot.len() as u64];
+                    out.extend_from_slice(words.map(u64::to_le_bytes).as_flattened());
+                    Some(())
+                })?;
+            }
+            (_, Some(packed)) => CompactSection::split(sections, packed.owner)?.expand(out)?,
+            (_, None) => out.extend_from_slice(&sections[..sections.len() - self.sections.len()]),
         }
-        self.step()?;
-        out.extend_from_slice(&sections[..sections.len() - self.sections.len()]);
-        Some(())
+        Some(section)
     }
 
     /// Returns the length of the sections that have not been yielded.
@@ -280,13 +306,11 @@ impl<'a> GroupSections<'a> {
 
     #[inline(never)]
     fn skip_packed(&mut self, group: GroupNumber) {
-        while let Some(packed) = &mut self.packed
-            && let Some(section) = CompactSection::split(self.sections, packed.owner)
-            && section.owner.number != group
-            && let Some(body_len) = peek_body_len::<true>(section.kind, section.content)
+        while let Some((kind, owner, content, rest)) = self.peek()
+            && owner.number != group
+            && let Some(body_len) = peek_body_len::<true>(kind, content)
         {
-            packed.owner = Some(section.owner);
-            self.sections = section.rest;
+            self.advance(owner, rest);
             self.body = self.body.saturating_add(body_len);
         }
     }
@@ -298,6 +322,9 @@ impl<'a> GroupSections<'a> {
         loop {
             match self.peek() {
                 Some((kind::HARD_STATE, owner, _, rest)) => self.advance(owner, rest),
+                Some((kind::SLOT_PATCH, owner, _, rest)) if self.packed.is_some() => {
+                    self.advance(owner, rest);
+                }
                 Some((kind::META, owner, content, rest)) if self.packed.is_some() => {
                     self.advance(owner, rest);
                     self.skip_slot_value(content).ok_or(DecodeError::Malformed)?;
@@ -338,8 +365,9 @@ impl<'a> GroupSections<'a> {
 
     /// Skips the value of a compact Meta section, whose last word is the value's length.
     #[inline(always)]
-    fn skip_slot_value(&mut self, content: &[u8]) -> Option<()> {
-        let next = &mut self.packed.as_mut()?.slot_value;
+    fn skip_slot_value(&mut self, content: &'a [u8]) -> Option<()> {
+        let PackedPosition { slot_value: next, last_meta, .. } = self.packed.as_mut()?;
+        *last_meta = content;
         *next = next.checked_add(usize::try_from(last_varint(content)?).ok()?)?;
         Some(())
     }
@@ -390,10 +418,18 @@ impl<'a> GroupSections<'a> {
             return None;
         }
         let packed = self.packed.as_mut()?;
-        let next = if kind == kind::META { &mut packed.slot_value } else { &mut self.body };
-        let start = *next;
-        let mut body = parse::<true>(kind, content, start)?;
-        *next = start.checked_add(body.body_len()?)?;
+        let start = self.body;
+        let (mut body, next) = match kind {
+            kind::META => {
+                packed.last_meta = content;
+                (parse::<true>(kind, content, packed.slot_value)?, &mut packed.slot_value)
+            }
+            kind::SLOT_PATCH => {
+                (parse_patch(content, packed.last_meta, packed.slot_value)?, &mut packed.slot_value)
+            }
+            _ => (parse::<true>(kind, content, start)?, &mut self.body),
+        };
+        *next = next.checked_add(body.body_len()?)?;
         let values_left = packed.blocks.start.checked_sub(packed.slot_value)?;
         if self.body > self.end || rest.is_empty() && values_left > 0 {
             return None;

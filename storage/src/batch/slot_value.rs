@@ -7,25 +7,32 @@ use std::{fmt, ops::Deref};
 
 use bytes::Bytes;
 
-/// With its length and the variant, an inline value takes 48 bytes.
-const INLINE_LEN_MAX: u8 = 46;
+const INLINE_LEN_MAX: usize = 47;
 
 #[derive(Clone, Eq)]
 pub(crate) enum SlotValue {
-    Inline(u8, [u8; INLINE_LEN_MAX as usize]),
+    Inline(InlineValue),
     Shared(Bytes),
 }
 
+/// The value, zeros, and the length in the last byte. The processor copies this in aligned words,
+/// which is several times faster than with a separate length.
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[repr(align(8))]
+pub(crate) struct InlineValue([u8; INLINE_LEN_MAX + 1]);
+
 impl SlotValue {
+    #[inline]
     pub(crate) fn copy_of(value: &[u8]) -> Self {
         Self::inline(value).unwrap_or_else(|| Self::Shared(Bytes::copy_from_slice(value)))
     }
 
+    #[inline]
     fn inline(value: &[u8]) -> Option<Self> {
-        let len = u8::try_from(value.len()).ok()?;
-        let mut bytes = [0; INLINE_LEN_MAX as usize];
-        bytes.get_mut(..value.len())?.copy_from_slice(value);
-        Some(Self::Inline(len, bytes))
+        let mut bytes = [0; INLINE_LEN_MAX + 1];
+        bytes[..INLINE_LEN_MAX].get_mut(..value.len())?.copy_from_slice(value);
+        bytes[INLINE_LEN_MAX] = u8::try_from(value.len()).ok()?;
+        Some(Self::Inline(InlineValue(bytes)))
     }
 
     pub(crate) fn to_bytes(&self) -> Bytes {
@@ -48,13 +55,14 @@ impl Deref for SlotValue {
     #[inline]
     fn deref(&self) -> &[u8] {
         match self {
-            Self::Inline(len, bytes) => &bytes[..usize::from(*len)],
+            Self::Inline(InlineValue([bytes @ .., len])) => &bytes[..usize::from(*len)],
             Self::Shared(bytes) => bytes,
         }
     }
 }
 
 impl PartialEq for SlotValue {
+    #[inline]
     fn eq(&self, other: &Self) -> bool {
         **self == **other
     }
@@ -76,7 +84,7 @@ mod tests {
             let bytes: Bytes = (0..=u8::MAX).cycle().skip(1).take(len).collect();
             for value in [SlotValue::copy_of(&bytes), bytes.clone().into()] {
                 assert_eq!((&*value, value.to_bytes()), (&*bytes, bytes.clone()));
-                assert_eq!(matches!(value, SlotValue::Inline(..)), len <= 46);
+                assert_eq!(matches!(value, SlotValue::Inline(..)), len <= 47);
             }
         }
     }

@@ -2,17 +2,17 @@
 
 use std::{fmt, sync::Arc};
 
-use super::{Slot, slot_value::SlotValue};
+use super::{Class, Slot, slot_value::SlotValue};
 use crate::fs::prefetch::prefetch_shared_at;
 
 /// At most a few slots, sorted by key.
 ///
 /// Each group has such a list and every write clones it. Some applications also replace one short
 /// slot in every write. Neither case needs an allocation or a reference count.
-#[derive(Clone, Default, Eq)]
+#[derive(Default, Eq)]
 pub(crate) struct Slots(List);
 
-#[derive(Clone, Default, PartialEq, Eq)]
+#[derive(Default, PartialEq, Eq)]
 enum List {
     #[default]
     Empty,
@@ -23,6 +23,8 @@ enum List {
 }
 
 impl Slots {
+    pub(crate) const EMPTY: Self = Self(List::Empty);
+
     #[inline]
     fn as_slice(&self) -> &[(u64, Slot)] {
         match &self.0 {
@@ -69,15 +71,34 @@ impl Slots {
         self.0 = List::Shared(slots.collect());
     }
 
+    /// Like [`Self::insert`], but faster for a short value that replaces the only slot.
+    #[inline(always)]
+    pub(crate) fn insert_copy(&mut self, key: u64, slot: &Slot) {
+        if let List::Short((only, Slot { class, value: SlotValue::Inline(old) })) = &mut self.0
+            && let SlotValue::Inline(new) = &slot.value
+            && (*only, *class) == (key, slot.class)
+        {
+            *old = *new;
+        } else {
+            self.insert(key, slot.clone());
+        }
+    }
+
     pub(crate) fn remove(&mut self, key: &u64) {
         *self = self.as_slice().iter().filter(|(other, _)| other != key).cloned().collect();
     }
 
-    /// Starts to load the first slot and the reference count into the processor's cache.
+    /// Returns the address of the first slot if the list is shared, and otherwise 0.
     #[inline(always)]
-    pub(crate) fn prefetch(&self) {
-        if let List::Shared(slots) = &self.0 {
-            prefetch_shared_at(slots.as_ptr().addr(), size_of::<(u64, Slot)>());
+    pub(crate) fn shared_address(&self) -> usize {
+        if let List::Shared(slots) = &self.0 { slots.as_ptr().addr() } else { 0 }
+    }
+
+    /// Starts to load the first slot and the reference count at a [`Self::shared_address`].
+    #[inline(always)]
+    pub(crate) fn prefetch(address: usize) {
+        if address != 0 {
+            prefetch_shared_at(address, size_of::<(u64, Slot)>());
         }
     }
 
@@ -89,6 +110,17 @@ impl Slots {
             (List::Short(own), List::Short(other)) => own == other,
             (List::Shared(own), List::Shared(other)) => Arc::ptr_eq(own, other),
             _ => false,
+        }
+    }
+
+    /// A quick test that the lists take the same space in State, and have the same promise slots.
+    #[inline(always)]
+    pub(crate) fn has_shape_of(&self, other: &Self) -> bool {
+        match (&self.0, &other.0) {
+            (List::Short((_, own)), List::Short((_, other))) if own.class == Class::Ordered => {
+                (own.class, own.value.len()) == (other.class, other.value.len())
+            }
+            _ => self.is_clone_of(other),
         }
     }
 
@@ -107,6 +139,20 @@ impl Slots {
         let replaced = allocated.filter(|(key, slot)| !is_shared(key, slot));
         let values: usize = replaced.map(|(_, slot)| OVERHEAD + slot.value.len()).sum();
         OVERHEAD + size_of_val(self.as_slice()) + values
+    }
+}
+
+impl Clone for Slots {
+    #[inline(always)]
+    fn clone(&self) -> Self {
+        Self(match self.0 {
+            List::Empty => List::Empty,
+            List::Short((key, Slot { class, value: SlotValue::Inline(value) })) => {
+                List::Short((key, Slot { class, value: SlotValue::Inline(value) }))
+            }
+            List::Short(_) => unreachable!("a short slot has an inline value"),
+            List::Shared(ref slots) => List::Shared(Arc::clone(slots)),
+        })
     }
 }
 

@@ -34,16 +34,31 @@ pub(crate) struct LogState {
 
 impl LogState {
     /// Returns the state of a new log that starts at index `first`.
-    pub(crate) fn new(first: Index) -> Self {
-        Self { first, next: first, ..Self::default() }
+    pub(crate) const fn new(first: Index) -> Self {
+        Self {
+            first,
+            next: first,
+            prev: None,
+            last: None,
+            hard_state: HardState { term: 0, vote: None, commit: 0 },
+            slots: Slots::EMPTY,
+            mark: None,
+            maybe_lost: None,
+            loss: None,
+        }
     }
 
     /// Replaces this state with `newer`, which gets the old slots. It copies less than a swap.
     #[inline(always)]
     pub(crate) fn take_from(&mut self, newer: &mut Self) {
-        let Self { first, next, prev, last, hard_state, ref mut slots, mark, maybe_lost, loss } =
-            *newer;
-        std::mem::swap(&mut self.slots, slots);
+        self.copy_without_slots(newer);
+        std::mem::swap(&mut self.slots, &mut newer.slots);
+    }
+
+    /// Replaces everything but the slots.
+    #[inline(always)]
+    pub(crate) const fn copy_without_slots(&mut self, other: &Self) {
+        let Self { first, next, prev, last, hard_state, slots: _, mark, maybe_lost, loss } = *other;
         self.first = first;
         self.next = next;
         self.prev = prev;
@@ -108,6 +123,7 @@ impl LogState {
     ///
     /// For a truncation or trim, `before` is the id of the entry before the given index, if known.
     /// Other changes ignore it.
+    #[inline(always)]
     pub(crate) fn apply(&mut self, change: &Change, before: Option<EntryId>) {
         match change {
             Change::Entries(run) => {
@@ -132,7 +148,7 @@ impl LogState {
                 self.hard_state.commit = self.hard_state.commit.max(covered);
             }
             Change::HardState(hard_state) => self.hard_state = *hard_state,
-            Change::Meta(key, slot) => self.set_slot(*key, slot.clone()),
+            Change::Meta(key, slot) => self.slots.insert_copy(*key, slot),
             Change::Mark(mark) => self.mark = Some(*mark),
             Change::AcknowledgeLoss => {
                 self.maybe_lost = None;
@@ -173,7 +189,7 @@ impl LogState {
     #[inline(always)]
     pub(crate) fn has_same_hard_state(&self, other: &Self) -> bool {
         self.hard_state.same_promise(&other.hard_state)
-            && (self.slots.is_clone_of(&other.slots)
+            && (self.slots.has_shape_of(&other.slots)
                 || self.promise_slots().eq(other.promise_slots()))
     }
 }

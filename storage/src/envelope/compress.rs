@@ -144,13 +144,26 @@ pub(crate) fn decompress_start(block: &[u8], out: &mut [u8]) {
 
 #[cfg(feature = "compression")]
 mod lz4 {
-    use lz4_flex::block;
+    use std::cell::RefCell;
+
+    use lz4_flex::block::{self, CompressTable};
+
+    thread_local!(static TABLE: RefCell<CompressTable> = RefCell::default());
 
     /// Appends the LZ4 block for `input` and some unused bytes. Returns the length of the block.
     pub(super) fn append(input: &[u8], out: &mut Vec<u8>) -> Option<usize> {
         let start = out.len();
         out.resize(start + block::get_maximum_output_size(input.len()), 0);
-        block::compress_into(input, &mut out[start..]).ok()
+        let out = &mut out[start..];
+        // A longer input would replace the table, and so change the result for later ones.
+        if input.len() < u16::MAX.into()
+            && let Ok(len) = TABLE.try_with(|table| {
+                block::compress_into_with_table(input, out, &mut table.borrow_mut())
+            })
+        {
+            return len.ok();
+        }
+        block::compress_into(input, out).ok()
     }
 
     pub(super) fn decompress_into(input: &[u8], out: &mut [u8]) -> Option<usize> {

@@ -25,6 +25,8 @@ pub(crate) mod paced;
 pub mod prefetch;
 mod process;
 pub(crate) mod reread;
+#[doc(hidden)]
+pub mod scratch;
 pub(crate) mod sectors;
 mod shortage;
 #[cfg(feature = "sim")]

@@ -24,9 +24,14 @@ pub fn prefetch_shared<T>(shared: &Arc<T>) {
 /// Like [`prefetch_shared`], for the first `len` bytes of a value that may no longer exist.
 #[inline(always)]
 pub(crate) fn prefetch_shared_at(address: usize, len: usize) {
-    let start = address.wrapping_sub(COUNTS_LEN);
-    for line in 0..(COUNTS_LEN + len).div_ceil(LINE_LEN) {
-        prefetch_line(ptr::without_provenance(start.wrapping_add(line * LINE_LEN)));
+    prefetch_at(address.wrapping_sub(COUNTS_LEN), COUNTS_LEN + len);
+}
+
+/// Starts to load `len` bytes at any address.
+#[inline(always)]
+pub(crate) fn prefetch_at(address: usize, len: usize) {
+    for line in 0..len.div_ceil(LINE_LEN) {
+        prefetch_line(ptr::without_provenance(address.wrapping_add(line * LINE_LEN)));
     }
     prefetch_line(ptr::without_provenance(address.wrapping_add(len - 1)));
 }
@@ -37,6 +42,20 @@ pub(crate) fn prefetch_slice<T>(items: &[T]) {
     for offset in (0..size_of_val(items)).step_by(LINE_LEN) {
         prefetch_line(items.as_ptr().cast::<u8>().wrapping_add(offset));
     }
+}
+
+/// Collects items whose making takes a lock, which would wait for the previous item's cache misses.
+#[inline(always)]
+pub(crate) fn collect_prefetched<T>(items: impl ExactSizeIterator<Item = T>) -> Vec<T> {
+    let mut all = Vec::<T>::with_capacity(items.len());
+    let mut ahead = all.as_ptr().wrapping_add(PREFETCH_DISTANCE);
+    #[expect(clippy::manual_inspect, reason = "only `map` lets `extend` build the items in place")]
+    all.extend(items.map(|item| {
+        prefetch_at(ahead.addr(), size_of::<T>());
+        ahead = ahead.wrapping_add(1);
+        item
+    }));
+    all
 }
 
 #[cfg(target_arch = "x86_64")]

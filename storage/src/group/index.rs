@@ -295,6 +295,7 @@ impl EntryIndex {
 
     /// Returns the segment of the live entry `index`, if that segment is sealed and the entry was
     /// not rewritten.
+    #[inline(always)]
     pub(crate) fn sealed_at(&self, index: Index) -> Option<&Arc<Segment>> {
         // One segment can contain an index twice: rewritten, and appended after a truncation.
         if self.in_active(index) || self.rewritten.at(index).is_some() {
@@ -307,6 +308,7 @@ impl EntryIndex {
         self.active_rows.first.is_some_and(|first| first <= index)
     }
 
+    #[inline(always)]
     fn sealed_span(&self, index: Index) -> Option<&SealedSpan> {
         self.sealed.at_or_before(index).filter(|span| index < span.live_end)
     }

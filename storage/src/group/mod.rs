@@ -34,9 +34,14 @@ use crate::{
     entry::{INDEX_MAX, Index},
     envelope::{BlockCompressor, Mode},
     error::{Error, InvalidBatch, Result},
-    fs::prefetch::prefetch_shared,
+    fs::{
+        prefetch::prefetch_shared,
+        scratch::{Scratch, Spare},
+    },
     segment::{Segment, header::BATCH_LEN_MAX},
 };
+
+thread_local!(static EFFECTS: Spare<Effect> = Spare::default());
 
 /// A view of a group's log, as readers see it. It does not change while anyone holds a reference.
 #[derive(Clone, Debug)]
@@ -87,7 +92,7 @@ pub(crate) struct PlannedBatch {
     pub(crate) space_class: SpaceClass,
     pub(crate) effect: Effect,
     /// The effects on further groups, if the batch writes to several.
-    pub(crate) others: Vec<Effect>,
+    pub(crate) others: Scratch<Effect>,
     /// Bytes by which State and its marker grow or shrink.
     pub(crate) growth: i64,
 }
@@ -105,6 +110,22 @@ pub(crate) struct Effect {
 }
 
 impl Effect {
+    const EMPTY: Self = Self {
+        before: 0,
+        changes: Changes::Many(Vec::new()),
+        after: LogState::new(0),
+        changes_hard_state: false,
+    };
+
+    /// Turns [`Self::EMPTY`] into [`Self::none`].
+    #[inline(always)]
+    fn start_from(&mut self, before: &Version) -> &mut Self {
+        self.before = before.seq;
+        self.after.copy_without_slots(&before.state);
+        self.after.slots = before.state.slots.clone();
+        self
+    }
+
     /// The effect of no operations.
     #[inline(always)]
     fn none(before: &Version) -> Self {
@@ -201,7 +222,7 @@ impl PlannedBatch {
         let header = BatchHeader::peek_any(bytes).expect("a batch has a header");
         let mut sections = GroupSections::of(&header, bytes);
         let blocks = sections.blocks();
-        for effect in std::iter::once(&mut self.effect).chain(&mut self.others) {
+        for effect in std::iter::once(&mut self.effect).chain(&mut *self.others) {
             for change in effect.changes.iter_mut() {
                 let Change::Entries(planned) = change else { continue };
                 // `validate` rejects a batch that cannot be decoded.
@@ -215,7 +236,7 @@ impl PlannedBatch {
 
     /// Returns the effect on each group.
     pub(crate) fn effects(&self) -> impl Iterator<Item = &Effect> {
-        std::iter::once(&self.effect).chain(&self.others)
+        std::iter::once(&self.effect).chain(&*self.others)
     }
 }
 
@@ -233,7 +254,7 @@ pub(crate) fn plan_batch(
     compressor: Option<&BlockCompressor>,
 ) -> Result<PlannedBatch> {
     let mut first = None;
-    let mut others = Vec::with_capacity(parts.len().saturating_sub(1));
+    let mut others = Scratch::new(&EFFECTS, parts.len().saturating_sub(1));
     let mut with_trims = Vec::new();
     let mut space_class = SpaceClass::Vote;
     let mut needs_marker = false;
@@ -243,8 +264,9 @@ pub(crate) fn plan_batch(
         let effect = if at == 0 {
             first.insert(Effect::none(&before))
         } else {
-            others.push(Effect::none(&before));
-            &mut others[at - 1]
+            // To fill in an empty effect copies less than to push a complete one.
+            others.push(Effect::EMPTY);
+            others[at - 1].start_from(&before)
         };
         let class = effect.plan(&before, &ops)?;
         if parts.len() > 1 {
@@ -283,8 +305,14 @@ pub(crate) fn plan_relocation(part: &GroupOps<'_>, before: &Version) -> Result<P
     let compressor = before.index.active_header().encoding.compressor_for_copies();
     let bytes = encode_groups(std::slice::from_ref(part), BATCH_LEN_MAX, compressor.as_ref())?;
     let space_class = SpaceClass::Rewrite;
-    let mut batch =
-        PlannedBatch { bytes, marker: None, space_class, effect, others: Vec::new(), growth: 0 };
+    let mut batch = PlannedBatch {
+        bytes,
+        marker: None,
+        space_class,
+        effect,
+        others: Scratch::new(&EFFECTS, 0),
+        growth: 0,
+    };
     batch.locate_runs();
     Ok(batch)
 }
@@ -292,7 +320,7 @@ pub(crate) fn plan_relocation(part: &GroupOps<'_>, before: &Version) -> Result<P
 /// The bytes by which `part` makes State and its marker grow.
 #[inline(always)]
 fn state_growth(part: &GroupOps<'_>, before: &LogState, after: &LogState) -> i64 {
-    if part.created.is_none() && !part.is_destroyed && before.slots.is_clone_of(&after.slots) {
+    if part.created.is_none() && !part.is_destroyed && before.slots.has_shape_of(&after.slots) {
         return 0;
     }
     let before = if part.created.is_some() { 0 } else { state_bytes_of(before) };

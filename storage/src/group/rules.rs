@@ -47,13 +47,17 @@ pub(super) fn plan(before: &Version, changes: &[Change]) -> Result<LogState> {
 #[inline(always)]
 pub(super) fn plan_ops(before: &Version, ops: &[Op<'_>], effect: &mut Effect) -> Result<()> {
     let mut planner = Planner::new(&mut effect.after, before, Source::Caller);
-    try_for_each_change(ops, |change| {
-        planner.change(&change)?;
-        if !matches!(change, Change::HardState(_) | Change::Meta(..)) {
-            effect.changes.push(change);
-        }
-        Ok(())
-    })
+    try_for_each_change(
+        ops,
+        #[inline(always)]
+        |change| {
+            planner.change(&change)?;
+            if !matches!(change, Change::HardState(_) | Change::Meta(..)) {
+                effect.changes.push(change);
+            }
+            Ok(())
+        },
+    )
 }
 
 struct Planner<'a> {
@@ -75,6 +79,7 @@ impl<'a> Planner<'a> {
         self.source == Source::Caller
     }
 
+    #[inline(always)]
     fn change(&mut self, change: &Change) -> Result<()> {
         let mut before = None;
         match change {
@@ -107,6 +112,7 @@ impl<'a> Planner<'a> {
         self.entry_index.id(index)
     }
 
+    #[inline(always)]
     fn entries(&mut self, run: &AppendedRun) -> Result<()> {
         can_follow(self.state, run)?;
         let before = self.state.last_term();

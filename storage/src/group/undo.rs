@@ -16,6 +16,7 @@ use crate::{
 
 /// What one batch replaced in one group.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "the large variant is the usual one")]
 pub(crate) enum Undo {
     /// The whole version. For a group that the batch creates, it is an empty log.
     Version(Arc<Version>),

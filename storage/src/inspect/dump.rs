@@ -492,9 +492,7 @@ impl ChangeRow {
             Section::Rewrite(run) => Self::Carried(run.first.index, run.last()),
             Section::RewriteLost(id, _) => Self::Carried(id.index, id.index),
             Section::HardState(hard_state) => Self::HardState(hard_state),
-            Section::Meta(slot) => {
-                Self::Meta(slot.key, slot.class == Class::Promise, slot.body.len())
-            }
+            Section::Meta(slot) => Self::Meta(slot.key, slot.class == Class::Promise, slot.len()),
             Section::TruncateFrom(from) => Self::TruncateFrom(from),
             Section::TrimBefore(first, _) => Self::TrimBefore(first),
             Section::Reset(first, _) => Self::Reset(first),

@@ -373,18 +373,15 @@ impl Groups {
         space: Space,
     ) -> Result<Ticket> {
         self.engine.wal().check_process()?;
-        let changes = parts.into_iter().map(|(log, batch)| (&*log, &*batch.ops));
-        let changes: Vec<_> = changes.collect();
+        let changes: Vec<_> = parts.into_iter().collect();
         for (log, _) in &changes {
             log.reader.published.prefetch();
         }
         for (log, _) in &changes {
             log.reader.published.prefetch_version();
         }
-        for (log, _) in &changes {
-            log.reader.published.newest().state.slots.prefetch();
-        }
-        write_parts(&self.engine, changes.into_iter(), space)
+        let changes = changes.into_iter().map(|(log, batch)| (&*log, &*batch.ops));
+        write_parts(&self.engine, changes, space)
     }
 
     /// Durably clears [`Log::data_loss`] and [`Log::maybe_lost`] in all groups, normally with one

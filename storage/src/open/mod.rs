@@ -435,7 +435,15 @@ fn replay_all(
         let bytes =
             source.get(offset, len).map_err(|e| Error::io("read", &newest_segment.path, e))?;
         let bytes = CachedBytes::Contiguous(Bytes::copy_from_slice(bytes));
-        tail.push(CachedBatch { segment: newest_segment.id(), offset, end, seq, bytes, undo });
+        tail.push(CachedBatch {
+            segment: newest_segment.id(),
+            offset,
+            end,
+            seq,
+            bytes,
+            undo,
+            counted: 0,
+        });
     }
     for version in replayed.versions() {
         let first = version.state.first;

@@ -44,6 +44,17 @@ pub(crate) struct CachedBatch {
     /// The whole batch, padding included.
     pub(crate) bytes: CachedBytes,
     pub(crate) undo: UndoRecords,
+    /// The memory that the cache has counted for the batch. An eviction runs under the writer lock,
+    /// and so must not visit every undo record again.
+    pub(crate) counted: u64,
+}
+
+impl CachedBatch {
+    /// Updates and returns [`Self::counted`].
+    fn recount(&mut self) -> u64 {
+        self.counted = memory_use(self);
+        self.counted
+    }
 }
 
 /// What a batch replaced in each of its groups, with their numbers. Most batches have one group.
@@ -91,10 +102,10 @@ impl BatchCache {
     pub(crate) fn new(
         active: SegmentId,
         base: DurablePoint,
-        batches: Vec<CachedBatch>,
+        mut batches: Vec<CachedBatch>,
         is_complete: bool,
     ) -> Self {
-        let bytes = batches.iter().map(memory_use).sum();
+        let bytes = batches.iter_mut().map(CachedBatch::recount).sum();
         let batches = batches.into();
         let copied_tails = Vec::new();
         Self {
@@ -116,7 +127,7 @@ impl BatchCache {
         self.was_used.take()
     }
 
-    pub(crate) fn push(&mut self, batch: CachedBatch) {
+    pub(crate) fn push(&mut self, mut batch: CachedBatch) {
         debug_assert_eq!(batch.segment, self.active, "batch {} is in another segment", batch.seq);
         let last = || self.batches.back().filter(|last| last.segment == batch.segment);
         debug_assert!(
@@ -127,7 +138,7 @@ impl BatchCache {
             last().map(|last| (last.seq, last.end))
         );
         self.was_used.set(true);
-        self.bytes += memory_use(&batch);
+        self.bytes += batch.recount();
         self.batches.push_back(batch);
     }
 
@@ -179,7 +190,7 @@ impl BatchCache {
             self.base = DurablePoint { end: oldest.end, seq: oldest.seq };
             self.is_complete = false;
         }
-        self.bytes -= memory_use(oldest);
+        self.bytes -= oldest.counted;
         self.batches.pop_front()
     }
 
@@ -191,7 +202,7 @@ impl BatchCache {
         let start = self.batches.partition_point(|batch| batch.segment < segment);
         let end = self.batches.partition_point(|batch| batch.segment <= segment);
         let evicted: Vec<_> = self.batches.drain(start..end).collect();
-        self.bytes -= evicted.iter().map(memory_use).sum::<u64>();
+        self.bytes -= evicted.iter().map(|batch| batch.counted).sum::<u64>();
         evicted
     }
 
@@ -206,9 +217,9 @@ impl BatchCache {
         let mut evicted = Vec::new();
         let old = self.batches.iter_mut().take_while(|batch| batch.segment < self.active);
         for batch in old.filter(|batch| !batch.undo.is_empty()) {
-            self.bytes -= memory_use(batch);
+            self.bytes -= batch.counted;
             evicted.push(std::mem::take(&mut batch.undo));
-            self.bytes += memory_use(batch);
+            self.bytes += batch.recount();
         }
         evicted
     }
@@ -229,9 +240,9 @@ impl BatchCache {
             if self.is_complete || batch.undo.len() == 1 {
                 continue;
             }
-            self.bytes -= memory_use(batch);
+            self.bytes -= batch.counted;
             taken.push(std::mem::take(&mut batch.undo));
-            self.bytes += memory_use(batch);
+            self.bytes += batch.recount();
         }
         self.stable_seq = last;
         taken
@@ -243,14 +254,16 @@ impl BatchCache {
     pub(crate) fn release_before(&mut self, oldest: SegmentId) {
         let active = self.batches.iter_mut().rev().take_while(|batch| batch.segment >= self.active);
         let mut release = SegmentRelease::before(oldest);
-        for (_, undo) in active.flat_map(|batch| batch.undo.iter_mut()) {
-            if let Undo::Version(before) = undo
-                && before.index.oldest().is_some_and(|referenced| referenced < oldest)
-            {
-                self.bytes -= before.memory_use() as u64;
-                Arc::make_mut(before).index.release_before(&mut release);
-                self.bytes += before.memory_use() as u64;
+        for batch in active {
+            for (_, undo) in batch.undo.iter_mut() {
+                if let Undo::Version(before) = undo
+                    && before.index.oldest().is_some_and(|referenced| referenced < oldest)
+                {
+                    Arc::make_mut(before).index.release_before(&mut release);
+                }
             }
+            self.bytes -= batch.counted;
+            self.bytes += batch.recount();
         }
     }
 
@@ -318,7 +331,7 @@ impl BatchCache {
         );
         let mut versions: Vec<_> = newest.map(|version| version.index.lifetime()).collect();
         for batch in &mut batches {
-            self.bytes -= memory_use(batch);
+            self.bytes -= batch.counted;
             // The version before an `Undo::End` shares its lifetime with the one after it.
             let undo = std::mem::take(&mut batch.undo);
             let replaced = undo.iter().filter_map(|(_, undo)| undo.version());

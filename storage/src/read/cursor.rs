@@ -223,12 +223,13 @@ impl RunCursor {
         let Some(start) = self.start_of(index) else { return };
         self.start = start;
         let end = end.min(self.position.next).min(index.saturating_add(VERIFY_AHEAD));
+        let hash = crc::hasher();
         let mut from = start;
         while self.verified < end && from - start <= VERIFY_AHEAD_BYTES {
             let Some((to, stored_crc)) = self.table_entry(self.verified) else { return };
             let range = self.in_payloads(from)..self.in_payloads(to);
             let Some(payload) = self.payloads.bytes.get(range) else { return };
-            if crc::hash(payload) != stored_crc {
+            if hash(payload) != stored_crc {
                 return;
             }
             from = to;

@@ -87,7 +87,7 @@ impl PublishedLog {
                 .index
                 .sealed_at(index)
                 .filter(|_| version.index.refill_location(index).is_none())?;
-            let cached = self.locations.get(segment.id(), index)?;
+            let cached = self.locations()?.get(segment.id(), index)?;
             let range = cached.start as usize..cached.start as usize + cached.len as usize;
             let mapped = segment.mapped().filter(|map| range.end <= map.len());
             let found = mapped.map(|map| map.slice(range)).ok_or_else(|| Arc::clone(segment));
@@ -294,7 +294,7 @@ impl PublishedLog {
         index: Index,
     ) {
         self.shared.headers.remember(location, region, run);
-        if !location.sealed || location.is_rewritten || self.mode != Mode::Plain {
+        if !location.sealed || location.is_rewritten || self.locations().is_none() {
             return;
         }
         if location.span() > PROBE_LEN {
@@ -333,7 +333,9 @@ impl PublishedLog {
             let len = u32::try_from(range.end - range.start).ok()?;
             Some((index, CachedLocation { start: u32::try_from(range.start).ok()?, len, crc }))
         });
-        self.locations.put(location.segment.id(), locations);
+        if let Some(cache) = self.locations() {
+            cache.put(location.segment.id(), locations);
+        }
     }
 
     /// Wraps the `bytes` at offset `base` of a segment, for a search for this group's entries.

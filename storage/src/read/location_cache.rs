@@ -84,6 +84,7 @@ impl LocationCache {
     }
 
     /// Returns the cached location of the payload of `index` in `segment`.
+    #[inline(always)]
     pub(crate) fn get(&self, segment: SegmentId, index: Index) -> Option<CachedLocation> {
         let key = index / ENTRIES_PER_LINE;
         let at = self.line_of(key)?;

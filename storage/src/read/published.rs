@@ -1,5 +1,5 @@
-//! The state that the writer publishes to readers. Each group has its own current version and
-//! location cache. All groups in a directory share one batch cache.
+//! The state that the writer publishes to readers. Each group has its own current version. All
+//! groups in a directory share the caches.
 //!
 //! INVARIANT (lock order): the writer lock first, then either the batch cache or a version lock.
 //! The last two are never held together.
@@ -18,7 +18,10 @@ use std::{
 };
 
 use crate::{
-    batch::groups::{GroupNumber, corruption::GroupCorruption},
+    batch::{
+        groups::{GroupNumber, corruption::GroupCorruption},
+        slots::Slots,
+    },
     entry::LogId,
     envelope::{Codec, Mode},
     fs::prefetch::prefetch_shared_at,
@@ -50,6 +53,7 @@ pub(crate) struct ReadShared {
     recent_max: u64,
     unsynced_memory_max: u64,
     recent: Mutex<BatchCache>,
+    locations: LocationCache,
     pub(super) headers: HeaderCache,
     pub(crate) pending_io: Arc<PendingIo>,
     pub(crate) codec: Codec,
@@ -71,6 +75,7 @@ impl ReadShared {
             recent_max,
             unsynced_memory_max: options.unsynced_memory_max(),
             recent,
+            locations: LocationCache::new(usize::try_from(recent_max / 2).unwrap_or(usize::MAX)),
             headers: HeaderCache::new(recent_max / HEADER_CACHE_DIVISOR),
             pending_io,
             codec,
@@ -95,7 +100,7 @@ impl ReadShared {
         self.headers.clear();
     }
 
-    /// Empties the caches of batches and headers, so that reads go to disk.
+    /// Empties the caches, so that reads go to disk.
     #[cfg(test)]
     pub(crate) fn clear_caches(&self) {
         self.recent().clear();
@@ -163,6 +168,8 @@ pub(crate) struct PublishedLog {
     seq: AtomicU64,
     /// The address of that version, so that it can be prefetched without the lock.
     address: AtomicUsize,
+    /// The same for its slots, or 0 if they are part of it.
+    slots_address: AtomicUsize,
     /// Where the group was last put in the list of writers of `write::registry`.
     pub(crate) writer_position: AtomicUsize,
     pub(crate) number: GroupNumber,
@@ -175,8 +182,6 @@ pub(crate) struct PublishedLog {
     /// The id of this group, to which its envelopes are bound.
     pub(crate) log_id: LogId,
     pub(super) shared: Arc<ReadShared>,
-    /// Locations of previously read entries in sealed segments.
-    pub(super) locations: LocationCache,
     /// Entries known to be corrupt or unreadable.
     pub(crate) faulty: FaultyEntries,
 }
@@ -186,11 +191,6 @@ impl PublishedLog {
         let GroupEntry { number, key, corruption, version: newest } = group;
         let log_id = newest.index.active_header().log_id.of_group(number);
         let mode = shared.codec.mode();
-        // Only group 0 gets a location cache, so that there is one per directory. Other groups
-        // always use the index, and so do other modes, because the cache has no room for plaintext
-        // checksums.
-        let max = if number == 0 && mode == Mode::Plain { shared.recent_max / 2 } else { 0 };
-        let locations = LocationCache::new(usize::try_from(max).unwrap_or(usize::MAX));
         Self {
             number,
             key,
@@ -200,11 +200,17 @@ impl PublishedLog {
             shared,
             seq: AtomicU64::new(newest.seq),
             address: AtomicUsize::new(Arc::as_ptr(&newest).addr()),
+            slots_address: AtomicUsize::new(newest.state.slots.shared_address()),
             newest: RwLock::new(newest),
             writer_position: AtomicUsize::new(0),
-            locations,
             faulty: FaultyEntries::default(),
         }
+    }
+
+    /// Returns the locations of previously read entries in sealed segments. Only group 0 caches them,
+    /// and only without envelopes, because the cache has no room for plaintext checksums.
+    pub(super) fn locations(&self) -> Option<&LocationCache> {
+        (self.number == 0 && self.mode == Mode::Plain).then_some(&self.shared.locations)
     }
 
     /// Returns the current version.
@@ -239,6 +245,7 @@ impl PublishedLog {
     #[inline(always)]
     fn record_address(&self, newest: &Arc<Version>) {
         self.address.store(Arc::as_ptr(newest).addr(), Ordering::Relaxed);
+        self.slots_address.store(newest.state.slots.shared_address(), Ordering::Relaxed);
     }
 
     /// Starts to load the fields that a write needs into the processor's cache.
@@ -251,6 +258,7 @@ impl PublishedLog {
     #[inline(always)]
     pub(crate) fn prefetch_version(&self) {
         prefetch_shared_at(self.address.load(Ordering::Relaxed), size_of::<Version>());
+        Slots::prefetch(self.slots_address.load(Ordering::Relaxed));
     }
 
     /// Borrows the current version, after making `active` its active segment if that is older.

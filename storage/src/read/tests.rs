@@ -65,7 +65,7 @@ fn a_read_with_a_cached_location_still_verifies_the_checksum() {
         let log = sealed_log(dir.path(), OnDamage::Faulty);
         assert_eq!(log.at(index).unwrap().payload, payload(index));
         assert!(
-            log.reader().published.locations.get(1, index).is_some(),
+            log.reader().published.locations().unwrap().get(1, index).is_some(),
             "cached by the first read"
         );
         assert_eq!(log.at(index).unwrap().id, EntryId::new(index, 1));
@@ -82,7 +82,8 @@ fn locations_are_cached_per_row_and_only_for_sealed_segments() {
     log.append(&[Entry::new(COUNT + 1, 2, "new")]).unwrap();
     assert_eq!(log.at(COUNT + 1).unwrap().payload, "new");
     log.at(1).unwrap();
-    let locations = &log.reader().published.locations;
+    let reader = log.reader();
+    let locations = reader.published.locations().unwrap();
     assert!(locations.get(1, 5).is_some(), "in the row that was read");
     assert!(locations.get(1, 95).is_none(), "in another row");
     assert!((1..3).all(|segment| locations.get(segment, COUNT + 1).is_none()), "not sealed");

@@ -206,6 +206,7 @@ impl Segment {
     }
 
     /// Returns the memory map, if reads may use one. The first such call maps the file.
+    #[inline(always)]
     pub(crate) fn mapped(&self) -> Option<&Bytes> {
         if !self.is_mappable.load(Ordering::Acquire) || self.bypasses_cache.load(Ordering::Relaxed)
         {

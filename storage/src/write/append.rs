@@ -23,12 +23,15 @@ use crate::{
     entry::{EntryId, Index, Term},
     envelope::Mode,
     error::{Error, InvalidBatch, Result},
-    fs::prefetch::PREFETCH_DISTANCE,
+    fs::prefetch::{PREFETCH_DISTANCE, collect_prefetched},
     group::{
         Effect, PlannedBatch, SpaceClass, Version, plan_batch, retention::Release, undo::Undo,
     },
     metrics,
-    read::{batch_cache::CachedBatch, published::PublishedLog},
+    read::{
+        batch_cache::{CachedBatch, UndoRecords},
+        published::PublishedLog,
+    },
     segment::Segment,
     stream::{Room, WriteLen, WrittenBatch},
     write::{
@@ -385,14 +388,19 @@ impl Wal {
         writer.space.record_state_growth(&mut writer.stream, growth);
         let active = writer.stream.active();
         let undo = |at: usize| (write.parts[at].number, write.undo(at, active, effect_at(at)));
-        let undo = (0..write.logs.len()).map(undo).collect();
-        let cached = CachedBatch { segment, offset, end, seq, bytes, undo };
+        let undo = if others.is_empty() {
+            UndoRecords::One(undo(0))
+        } else {
+            UndoRecords::Many(collect_prefetched((0..write.logs.len()).map(undo)))
+        };
+        let cached = CachedBatch { segment, offset, end, seq, bytes, undo, counted: 0 };
         if let Some(tail) = &mut writer.staging.tail {
             tail.record(Some(&cached), marker_copy);
         }
         let evicted = self.read_shared.cache_batch(cached, &mut writer.stream);
+        write.logs[1..].iter().for_each(|log| writer.groups.prefetch_writer(log));
         writer.publish(write, 0, &mut effect, offset);
-        for (at, effect) in (1..).zip(&mut others) {
+        for (at, effect) in (1..).zip(&mut *others) {
             writer.publish(write, at, effect, offset);
         }
         let Writer { stream, groups, retention, space, tasks, last_written, .. } = writer;

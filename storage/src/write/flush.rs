@@ -48,14 +48,14 @@ impl Wal {
         segment.file.write_back(range.start, range.end - range.start);
     }
 
-    /// Whether unsynced batches fill half of the write window or of the batch cache, and the active
+    /// Whether unsynced batches fill half of the write window or all of the batch cache, and the active
     /// segment can still be synced. The limit falls toward the end of the segment, because writes
     /// wait for the sync that seals it.
     fn is_sync_due(&self, writer: &Writer) -> bool {
         let stream = &writer.stream;
         let window = self.options.write_window.min(self.options.unsynced_memory_max());
         let room = stream.segment_len().saturating_sub(stream.offsets().end() + stream.reserve());
-        let limit = (window / 2).min(room.max(EARLY_SYNC_LEN_MIN));
+        let limit = (window / 2).min(room.min(self.options.recent_max).max(EARLY_SYNC_LEN_MIN));
         stream.offsets().unsynced() > limit && !stream.health.is_halted()
     }
 }

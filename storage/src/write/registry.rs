@@ -22,8 +22,8 @@ use crate::{
         },
     },
     error::{Damage, Evidence, Reason},
-    fs::Dir,
     fs::yielding::yield_if_due,
+    fs::{Dir, prefetch::prefetch_at},
     group::{Effect, GroupList, Version},
     layout::{SegmentId, SnapshotName, segment_name},
     read::published::{PublishedLog, ReadShared},
@@ -257,6 +257,13 @@ impl GroupRegistry {
         // because a new segment starts with a marker.
         offsets.end().saturating_sub(from) >= MARKER_INTERVAL
             || effects.any(|effect| seq_distance(offsets.seq() + 1, effect.before) >= IDLE_SEQS)
+    }
+
+    /// Starts to load what [`Self::record_write`] needs.
+    #[inline(always)]
+    pub(super) fn prefetch_writer(&self, log: &PublishedLog) {
+        let at = log.writer_position.load(Ordering::Relaxed);
+        prefetch_at(self.writers.as_ptr().wrapping_add(at).addr(), 1);
     }
 
     /// Records that a group wrote the batch `seq`.

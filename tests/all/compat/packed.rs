@@ -16,11 +16,12 @@ use super::{
     make_missing, read_by_python, store,
 };
 
-const BUILDERS: [FixtureBuilder; 4] = [
+const BUILDERS: [FixtureBuilder; 5] = [
     ("switched-on", switched_on),
     ("all-kinds", all_kinds),
     ("damaged-block", damaged_block),
     ("lone-entries", lone_entries),
+    ("slot-patches", slot_patches),
 ];
 
 /// The incompatible feature bits.
@@ -59,7 +60,7 @@ fn the_fixtures_with_groups_have_the_bit_for_sound_rows() {
 
 #[test]
 fn the_second_reader_reads_what_the_engine_writes_today() {
-    for sim in [all_kinds(), damaged_block()] {
+    for sim in [all_kinds(), damaged_block(), slot_patches()] {
         let dir = tempfile::tempdir().unwrap();
         store(&sim, dir.path());
         let Some(read) = read_by_python("groups.py", dir.path()) else { return };
@@ -194,6 +195,23 @@ fn lone_entries() -> SimFs {
         groups.writer().write(&batch).unwrap();
     }
     groups.default_log().unwrap().rotate_now().unwrap();
+    groups.close().unwrap();
+    sim
+}
+
+/// Slot values that are as long as their base, longer, shorter or empty. That of group 7 is a new base.
+fn slot_patches() -> SimFs {
+    let (sim, groups) = created(45);
+    let mut batch = GroupBatch::new();
+    for key in 1..=12 {
+        let value = match key {
+            3 => String::new(),
+            ..7 => format!("term 5, commit {}, voted for node 2", 10_000 / key / key),
+            _ => format!("a value of another kind, for the group {key}"),
+        };
+        batch.group(key).append([entry(1, 1, 100)]).save_meta(9, Class::Ordered, value);
+    }
+    groups.writer().write(&batch).unwrap();
     groups.close().unwrap();
     sim
 }

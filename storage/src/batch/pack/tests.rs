@@ -31,7 +31,7 @@ fn random_op(rng: &mut Rng, lens: &[usize]) -> Op<'static> {
         let payload = if rng.below(4) == 0 { noise(rng, len) } else { text(n, len) };
         Entry::with_id(EntryId { index: id.index + n, ..id }, payload)
     };
-    match rng.below(12) {
+    match rng.below(16) {
         0 => Op::HardState(HardState { term: id.term, vote: Some(u64::MAX), commit: id.index }),
         1 => {
             let value = SlotValue::copy_of(&text(id.index, rng.below(100)));
@@ -42,6 +42,12 @@ fn random_op(rng: &mut Rng, lens: &[usize]) -> Op<'static> {
         4 => Op::Reset { first: id.index, prev: None },
         5 => Op::SnapshotMark(SnapshotMark { id, size: id.tag, crc: u32::MAX }),
         6 => Op::Refill(entry(rng, 0)),
+        8..12 => {
+            let value =
+                [text(1, rng.below(3) * 20), noise(rng, (id.index % 30) as usize), text(2, 9)];
+            let class = if rng.below(8) == 0 { Class::Promise } else { Class::Ordered };
+            Op::Meta { key: id.term % 8 / 7, class, value: SlotValue::copy_of(&value.concat()) }
+        }
         7 => Op::AcknowledgeLoss,
         _ => {
             let count = 1 + rng.below(5) as u64;
@@ -97,6 +103,7 @@ fn a_packed_batch_is_shorter_and_expands_to_the_ordinary_one() {
         let [ordinary, packed] = random_batches(seed, lens);
         assert_eq!(verify(&packed), Ok(()), "seed {seed}");
         assert!(packed.len() <= ordinary.len(), "seed {seed}");
+        assert_eq!(Format::Groups.unpacked_len(&header(&packed), &packed), ordinary.len());
         let copy = |compressor| filter_sections(&packed, compressor, |_, _| true).unwrap().0;
         assert!(copy(None) == ordinary, "seed {seed}");
         let repacked = copy(Some(&BlockCompressor::default()));
@@ -105,6 +112,9 @@ fn a_packed_batch_is_shorter_and_expands_to_the_ordinary_one() {
             filter_sections(&repacked, None, |_, _| true).unwrap().0 == ordinary,
             "seed {seed}"
         );
+        let compressor = BlockCompressor::default();
+        let part = filter_sections(&packed, Some(&compressor), |number, _| number != 1);
+        assert!(part.is_none_or(|(part, _)| part.len() <= packed.len()), "seed {seed}");
         let blocks = Blocks::of(&packed);
         for (payload, _) in payloads(&packed).into_iter().filter(|_| !blocks.is_empty()) {
             let block = blocks.iter().find(|block| block.plain.contains(&payload.start));
@@ -159,6 +169,61 @@ fn a_damaged_byte_costs_the_entries_of_its_compressed_block_and_nothing_else() {
 }
 
 #[test]
+fn every_short_value_is_restored_from_its_patch_of_every_other() {
+    let of_len = |len| (0..1_u8 << len).map(move |bits: u8| (0..len).map(move |at| bits >> at & 1));
+    for width in [1, 3, 4] {
+        let widen = |byte| [byte].repeat(width);
+        let all: Vec<Vec<u8>> =
+            (0..=6_u8).flat_map(of_len).map(|it| it.flat_map(widen).collect()).collect();
+        for (base, value) in all.iter().flat_map(|base| all.iter().map(move |it| (base, it))) {
+            let patch = SlotPatch::between(base, value).unwrap();
+            assert_eq!(*patch.apply(base), **value);
+            assert!(patch.new.is_empty() || !base.starts_with(value) && !base.ends_with(value));
+        }
+    }
+}
+
+#[test]
+fn a_damaged_slot_value_costs_its_patches_and_no_promise_also_in_a_copy() {
+    // The group of each slot, and its value if that is intact.
+    let slots = |bytes: &[u8]| -> Vec<_> {
+        let sections = GroupSections::of(&header(bytes), bytes).map(Result::unwrap);
+        let slots = sections.filter_map(|section| match section.body {
+            Section::Meta(slot) => {
+                let value = slot.is_valid(bytes).then(|| slot.value(bytes).unwrap());
+                Some((section.number, value, slot.body))
+            }
+            _ => None,
+        });
+        slots.collect()
+    };
+    let mut shared_count = 0;
+    for seed in 0..600 {
+        let [_, packed] = random_batches(seed, &[0, 300]);
+        let all = slots(&packed);
+        for (owner, hit, base) in all.iter().filter(|(.., body)| !body.is_empty()) {
+            let mut damaged = packed.clone();
+            damaged[base.start] ^= 1;
+            let lost: Vec<_> = all.iter().filter(|it| it.2 == *base).map(|it| it.0).collect();
+            let bad = Format::Groups.bad_bodies(Mode::Plain, &header(&damaged), &damaged).unwrap();
+            assert_eq!(bad.slots, lost, "seed {seed}");
+            assert!(lost.len() == 1 || hit.as_ref().unwrap().class == Class::Ordered);
+            shared_count += usize::from(lost.len() > 1);
+            for (compressor, omitted) in [(None, 0), (Some(&BlockCompressor::default()), *owner)] {
+                let copy = filter_sections(&damaged, compressor, |number, _| number != omitted);
+                let found = copy.iter().flat_map(|(copy, _)| slots(copy)).map(|it| it.1);
+                let kept = all.iter().filter(|it| it.0 != omitted);
+                assert!(
+                    found.eq(kept.map(|it| it.1.clone().filter(|_| it.2 != *base))),
+                    "seed {seed}"
+                );
+            }
+        }
+    }
+    assert!(shared_count > 50, "{shared_count}");
+}
+
+#[test]
 fn forged_metadata_is_rejected_or_yields_no_wrong_payload() {
     let mut rejected = 0;
     for seed in 0..6 {
@@ -173,6 +238,7 @@ fn forged_metadata_is_rejected_or_yields_no_wrong_payload() {
                 rejected += 1;
                 continue;
             }
+            assert!(filter_sections(&forged, None, |_, _| true).is_some(), "bit {bit}");
             let mut found = Payloads::of(&forged);
             for (range, stored) in payloads(&forged) {
                 let payload =

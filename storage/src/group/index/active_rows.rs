@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     entry::Index,
-    fs::prefetch::{prefetch_shared, prefetch_slice},
+    fs::prefetch::{prefetch_at, prefetch_shared, prefetch_slice},
 };
 
 /// The most rows that a version holds itself.
@@ -37,6 +37,8 @@ pub(super) struct ActiveRows {
     /// The later rows, of which this version sees the first `shared_len`.
     shared: Arc<RwLock<Vec<IndexRow>>>,
     shared_len: u32,
+    /// Where `shared` will probably store its next rows, for a prefetch without the lock.
+    next_address: usize,
     /// The rows after those. There is at least one if `shared_len` is not 0.
     recent: [IndexRow; RECENT_MAX],
     recent_len: u32,
@@ -67,6 +69,7 @@ impl Default for ActiveRows {
             settled: Table::default(),
             shared: Arc::default(),
             shared_len: 0,
+            next_address: 0,
             recent: [IndexRow::truncated(0, 0); RECENT_MAX],
             recent_len: 0,
         }
@@ -135,6 +138,7 @@ impl ActiveRows {
     pub(super) fn prefetch_for_append(&self) {
         if self.recent().len() == RECENT_MAX {
             prefetch_shared(&self.shared);
+            prefetch_at(self.next_address, size_of_val(&self.recent));
         }
     }
 
@@ -146,10 +150,12 @@ impl ActiveRows {
         }
     }
 
+    /// Moves the recent rows, of which there are [`RECENT_MAX`], to the shared vector.
     fn share_recent(&mut self) {
         let mut rows = self.shared.write().unwrap_or_else(PoisonError::into_inner);
         debug_assert_eq!(rows.len(), self.shared_len as usize, "only the newest version adds rows");
-        rows.extend_from_slice(self.recent());
+        rows.extend_from_slice(&self.recent);
+        self.next_address = rows.as_ptr_range().end.addr();
         self.shared_len += std::mem::take(&mut self.recent_len);
     }
 

@@ -145,6 +145,7 @@ fn kind_name(kind: u16) -> &'static str {
         kind::REWRITE_LOST => "carry lost",
         kind::SUMMARY => "summary",
         kind::PACKED => "packed",
+        kind::SLOT_PATCH => "slot patch",
         _ => "unknown",
     }
 }

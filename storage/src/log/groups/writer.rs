@@ -77,7 +77,6 @@ impl GroupWriter {
         for (group, (_, batch)) in locked.iter().zip(batch.parts()) {
             let log = group.log();
             let version = log.reader.published.newest();
-            version.state.slots.prefetch();
             changes.push((log, without_empty_truncations(&batch.ops, version.state.next)));
         }
         write_parts(&table.engine, changes.iter().map(|(log, ops)| (*log, &**ops)), Space::Free)

@@ -159,7 +159,7 @@ impl RewriteBatch {
         };
         let WrittenBatch { segment, offset, end, seq, bytes } =
             writer.stream.append(bytes, None)?;
-        let cached = CachedBatch { segment, offset, end, seq, bytes, undo };
+        let cached = CachedBatch { segment, offset, end, seq, bytes, undo, counted: 0 };
         if let Some(tail) = &mut writer.staging.tail {
             tail.record(Some(&cached), None);
         }

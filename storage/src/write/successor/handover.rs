@@ -118,7 +118,7 @@ pub(super) fn replay_tail<'a>(
                 undo.push((number, Undo::Version(Arc::new(before))));
             }
         });
-        tail.push(CachedBatch { segment, offset, end, seq, bytes, undo });
+        tail.push(CachedBatch { segment, offset, end, seq, bytes, undo, counted: 0 });
     }
     // Only the entries' locations change, so keep the newest state.
     let versions = replayed.into_values().map(|(group, mut version)| {

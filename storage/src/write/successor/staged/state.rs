@@ -8,7 +8,10 @@ use std::{collections::HashMap, sync::Arc};
 
 use super::tail::TailWrite;
 use crate::{
-    batch::groups::{GroupNumber, SharedState, first_marker::FirstMarker, rows},
+    batch::{
+        groups::{GroupNumber, SharedState, first_marker::FirstMarker, rows},
+        slots::Slots,
+    },
     group::{index::Level, undo::Undo},
     layout::SegmentId,
     read::published::PublishedLog,
@@ -79,7 +82,7 @@ impl StateEncoder {
     pub(super) fn encode(&mut self) -> Vec<Vec<u8>> {
         for (_, version) in &self.groups[self.encoded..] {
             version.index.prefetch_spans(Level::Root);
-            version.state.slots.prefetch();
+            Slots::prefetch(version.state.slots.shared_address());
         }
         for (log, version) in &mut self.groups[self.encoded..] {
             // A version from before the first record may still be in an older segment, where that
