@@ -8,7 +8,7 @@
 //! The sections describe the payloads as if they followed the slot values uncompressed, so an
 //! entry has the same length and CRC in every batch. [`Blocks`] maps those *plain* offsets to the
 //! *stored* ones. Without blocks the two are equal, as in an ordinary batch. Slot values are never
-//! in a block, so a vote does not depend on other data. See "Packed batches" in `docs/format.md`.
+//! in a block, so they do not depend on any payload. See "Packed batches" in `docs/format.md`.
 //!
 //! INVARIANT: a compressed block that fails its CRC yields no payload. Scans and reads therefore
 //! agree on which entries are faulty.
@@ -67,10 +67,32 @@ pub(crate) struct Blocks<'a> {
 }
 
 /// One row of [`Blocks`]. The block is compressed if its two ranges differ in length.
+#[derive(Clone)]
 pub(crate) struct Block {
     pub(crate) plain: Range<usize>,
     pub(crate) stored: Range<usize>,
     pub(crate) crc: u32,
+}
+
+impl Block {
+    /// Like [`Blocks::locate`], for a payload of this block.
+    #[inline(always)]
+    pub(crate) fn locate(&self, payload: Range<usize>) -> Extent {
+        let Self { plain, stored, crc } = self.clone();
+        let from = payload.start.saturating_sub(plain.start);
+        if plain.len() == stored.len() {
+            let start = stored.start.saturating_add(from);
+            return Extent { stored: start..start.saturating_add(payload.len()), in_block: None };
+        }
+        let narrow = |len: usize| u32::try_from(len).unwrap_or(u32::MAX);
+        let in_block = InBlock {
+            crc,
+            plain_len: narrow(plain.len()),
+            from: narrow(from),
+            len: narrow(payload.len()),
+        };
+        Extent { stored, in_block: Some(in_block) }
+    }
 }
 
 impl<'a> Blocks<'a> {
@@ -98,6 +120,7 @@ impl<'a> Blocks<'a> {
         (0..self.rows.len()).filter_map(move |at| self.get(at))
     }
 
+    #[inline(always)]
     fn get(&self, at: usize) -> Option<Block> {
         let row = self.rows.get(at)?;
         let before = at.checked_sub(1).map_or(&[0; BLOCK_ROW_LEN], |at| &self.rows[at]);
@@ -110,9 +133,15 @@ impl<'a> Blocks<'a> {
     }
 
     /// Returns the block that contains the plain offset `at`.
-    fn containing(&self, at: usize) -> Option<Block> {
+    #[inline(always)]
+    pub(crate) fn containing(&self, at: usize) -> Option<Block> {
         let at = at.checked_sub(self.start)?;
-        self.get(self.rows.partition_point(|row| LE::read_u32(row) as usize <= at))
+        let is_before = |row: &[u8; BLOCK_ROW_LEN]| LE::read_u32(row) as usize <= at;
+        // In a short table, predictable branches are faster than a binary search.
+        self.get(match self.rows.len() {
+            ..=4 => self.rows.iter().position(|row| !is_before(row))?,
+            _ => self.rows.partition_point(is_before),
+        })
     }
 
     /// Returns the plain offset at which the payloads end, or `None` unless the blocks are well
@@ -135,31 +164,20 @@ impl<'a> Blocks<'a> {
     }
 
     /// Returns where the payload with these plain offsets is stored.
+    #[inline(always)]
     pub(crate) fn locate(&self, payload: Range<usize>) -> Extent {
         if self.is_empty() {
             return Extent { stored: payload, in_block: None };
         }
-        let block = self.containing(payload.start).filter(|_| !payload.is_empty());
-        let Some(Block { plain, stored, crc }) = block else {
-            return Extent { stored: self.start..self.start, in_block: None };
-        };
-        let from = payload.start.saturating_sub(plain.start);
-        if plain.len() == stored.len() {
-            let start = stored.start.saturating_add(from);
-            return Extent { stored: start..start.saturating_add(payload.len()), in_block: None };
+        match self.containing(payload.start).filter(|_| !payload.is_empty()) {
+            Some(block) => block.locate(payload),
+            None => Extent { stored: self.start..self.start, in_block: None },
         }
-        let narrow = |len: usize| u32::try_from(len).unwrap_or(u32::MAX);
-        let in_block = InBlock {
-            crc,
-            plain_len: narrow(plain.len()),
-            from: narrow(from),
-            len: narrow(payload.len()),
-        };
-        Extent { stored, in_block: Some(in_block) }
     }
 
     /// Returns the stored bytes that the consecutive payloads `plain` account for. Each block is
     /// divided in proportion to the plain lengths. The result is 0 only for empty payloads.
+    #[inline(always)]
     pub(crate) fn share(&self, plain: Range<usize>) -> u32 {
         let mut share = 0;
         let mut at = plain.start;
@@ -207,7 +225,14 @@ impl InBlock {
 
     /// Returns the payload from its `stored` block, if both match their CRCs and the block is of the
     /// usual size. This normally decompresses only the part of the block up to the payload.
-    pub(crate) fn extract(self, stored: &[u8], payload_crc: u32) -> Option<Bytes> {
+    ///
+    /// Also returns up to `more` of the following bytes, which the caller must verify.
+    pub(crate) fn extract(
+        self,
+        stored: &[u8],
+        payload_crc: u32,
+        more: usize,
+    ) -> Option<(Bytes, Box<[u8]>)> {
         /// The decoder stops before a match that does not fit. Few matches are longer than this.
         const MARGIN: usize = 256;
         if crc::hash(stored) != self.crc {
@@ -216,10 +241,12 @@ impl InBlock {
         let mut buffer = [0; BLOCK_LEN_MAX];
         let plain = buffer.get_mut(..self.plain_len as usize)?;
         let range = self.from as usize..self.from.checked_add(self.len)? as usize;
-        [range.end.saturating_add(MARGIN), plain.len()].into_iter().find_map(|len| {
+        let end = range.end.saturating_add(more).min(plain.len());
+        [end + MARGIN, plain.len()].into_iter().find_map(|len| {
             decompress_start(stored, plain.get_mut(..len)?);
             let payload = plain.get(range.clone())?;
-            (crc::hash(payload) == payload_crc).then(|| Bytes::copy_from_slice(payload))
+            (crc::hash(payload) == payload_crc)
+                .then(|| (Bytes::copy_from_slice(payload), plain[range.end..end].into()))
         })
     }
 }

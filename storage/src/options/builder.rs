@@ -132,7 +132,8 @@ impl Options {
         recent_max: u64,
         /// The memory that unsynced batches may use even if [`Options::recent_max`] is lower; 1 MiB
         /// by default. Raise it for many writes without syncs. Unlike a larger cache, that costs
-        /// nothing while the application syncs often.
+        /// nothing while the application syncs often, except that reads of compressed groups may
+        /// briefly cache up to half as much.
         unsynced_max: u64,
         /// The first index of a new log; 1 by default, and 0 is valid. Used only at creation.
         first_index: u64,

@@ -8,17 +8,19 @@
 
 use std::{borrow::Cow, ops::Range};
 
+use bytes::Bytes;
+
 use crate::{
     batch::{
         BATCH_HEADER_LEN, BLOCK_LEN_MAX, BatchHeader, crc,
         lone::LoneEntry,
-        packed::{BLOCK_ROW_LEN, Blocks, Extent, PACKED_PREFIX_LEN},
+        packed::{BLOCK_ROW_LEN, Block, Blocks, PACKED_PREFIX_LEN},
         stored::{StoredEntry, plain_checksum},
         vectored::CachedBytes,
     },
     entry::Entry,
     group::{Version, index::RowLocation},
-    read::published::PublishedLog,
+    read::{neighbor_cache::Neighbors, published::PublishedLog},
     segment::Segment,
 };
 
@@ -39,6 +41,45 @@ impl PublishedLog {
         location: &RowLocation<'_>,
     ) -> Option<StoredEntry> {
         let lone = location.lone()?;
+        let (payload, payload_crc) = if lone.plain().is_empty() {
+            (Bytes::new(), crc::hash(&[]))
+        } else if lone.has_blocks() {
+            self.read_from_block(location, lone)?
+        } else {
+            let batch = self.batch_at(location);
+            if location.segment.header.recycled {
+                batch.prefix(BATCH_HEADER_LEN)?;
+            }
+            (batch.verified(lone.plain(), lone.crc)?, lone.crc)
+        };
+        let entry = Entry { id: version.index.id(location.row.first)?, payload };
+        let stored = StoredEntry { entry, checksum: plain_checksum(payload_crc, &[]) };
+        (stored.entry.payload.len() == lone.plain().len()).then_some(stored)
+    }
+
+    /// Returns the verified payload of an entry in a batch with blocks, and its CRC.
+    fn read_from_block(&self, location: &RowLocation<'_>, lone: LoneEntry) -> Option<(Bytes, u32)> {
+        let cache = &self.shared.neighbors;
+        let key = (location.segment.id(), location.row.offset);
+        if let Some(found) = cache.get(key, lone) {
+            return Some(found);
+        }
+        let batch = self.batch_at(location);
+        let plain = lone.plain();
+        let block = batch.block_at(plain.start)?;
+        let extent = block.locate(plain.clone());
+        let payload_crc = lone.crc_at(&extent);
+        let Some(in_block) = extent.in_block else {
+            return Some((batch.verified(extent.stored, payload_crc)?, payload_crc));
+        };
+        let stored = batch.get(extent.stored)?;
+        let (payload, bytes) =
+            in_block.extract(&stored, payload_crc, cache.wanted_len(plain.len()))?;
+        cache.insert(key, Neighbors { block, start: plain.end, bytes });
+        Some((payload, payload_crc))
+    }
+
+    fn batch_at<'a>(&self, location: &RowLocation<'a>) -> BatchBytes<'a> {
         let segment = location.segment;
         let offset = u64::from(location.row.offset);
         // The file may not contain a batch that is in the batch cache.
@@ -46,19 +87,7 @@ impl PublishedLog {
             .shared
             .recent()
             .find(segment.id(), offset..offset + 1, u64::MAX, |it| Some(it.bytes.clone()));
-        let batch = BatchBytes { segment, offset, cached };
-        let extent = batch.locate(lone)?;
-        let payload_crc = lone.crc_at(&extent);
-        let Extent { stored, in_block } = extent;
-        let stored = batch.get(stored)?;
-        let payload = match in_block {
-            Some(in_block) => in_block.extract(&stored, payload_crc)?,
-            None if crc::hash(&stored) == payload_crc => stored.into_owned().into(),
-            None => return None,
-        };
-        let entry = Entry { id: version.index.id(location.row.first)?, payload };
-        let stored = StoredEntry { entry, checksum: plain_checksum(payload_crc, &[]) };
-        (stored.entry.payload.len() == lone.plain().len()).then_some(stored)
+        BatchBytes { segment, offset, cached }
     }
 }
 
@@ -70,19 +99,18 @@ struct BatchBytes<'a> {
 }
 
 impl BatchBytes<'_> {
-    fn locate(&self, lone: LoneEntry) -> Option<Extent> {
-        let plain = lone.plain();
-        if !lone.has_blocks() {
-            if self.segment.header.recycled {
-                self.prefix(BATCH_HEADER_LEN)?;
-            }
-            return Some(Extent { stored: plain, in_block: None });
-        }
+    /// Returns the bytes in `range` if they match their CRC.
+    fn verified(&self, range: Range<usize>, stored_crc: u32) -> Option<Bytes> {
+        Some(self.get(range).filter(|bytes| crc::hash(bytes) == stored_crc)?.into_owned().into())
+    }
+
+    /// Returns the block that contains the plain offset `at`.
+    fn block_at(&self, at: usize) -> Option<Block> {
         // Any two adjacent blocks together exceed the limit of one.
-        let row_count = 2 * (plain.start / BLOCK_LEN_MAX + 1);
+        let row_count = 2 * (at / BLOCK_LEN_MAX + 1);
         let prefix =
             self.prefix(BATCH_HEADER_LEN + PACKED_PREFIX_LEN + row_count * BLOCK_ROW_LEN)?;
-        Some(Blocks::of_prefix(&prefix)?.locate(plain))
+        Blocks::of_prefix(&prefix)?.containing(at)
     }
 
     /// Returns the first `len` bytes of the batch, if they have this segment's salted magic.

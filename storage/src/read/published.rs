@@ -32,6 +32,7 @@ use crate::{
         faulty::{FaultyEntries, segments::DamagedSegments},
         header_cache::HeaderCache,
         location_cache::LocationCache,
+        neighbor_cache::NeighborCache,
     },
     segment::Segment,
     stream::{Stream, stall::PendingIo},
@@ -43,6 +44,9 @@ pub(crate) const CACHE_EXCESS_DIVISOR: u64 = 16;
 const IDLE_CACHE_MAX: u64 = 256 << 10;
 /// The header cache is limited to `recent_max` divided by this number.
 const HEADER_CACHE_DIVISOR: u64 = 4;
+/// The neighbor cache is limited to the memory for unsynced batches divided by this number. It fills
+/// during a restart, when there are few of those.
+const NEIGHBOR_CACHE_DIVISOR: u64 = 2;
 
 /// The read state shared by all logs in a directory.
 #[derive(Debug)]
@@ -55,6 +59,7 @@ pub(crate) struct ReadShared {
     recent: Mutex<BatchCache>,
     locations: LocationCache,
     pub(super) headers: HeaderCache,
+    pub(crate) neighbors: NeighborCache,
     pub(crate) pending_io: Arc<PendingIo>,
     pub(crate) codec: Codec,
     /// The groups in which a read has ever failed. The scrubber polls only these for work.
@@ -77,6 +82,7 @@ impl ReadShared {
             recent,
             locations: LocationCache::new(usize::try_from(recent_max / 2).unwrap_or(usize::MAX)),
             headers: HeaderCache::new(recent_max / HEADER_CACHE_DIVISOR),
+            neighbors: NeighborCache::new(options.unsynced_memory_max() / NEIGHBOR_CACHE_DIVISOR),
             pending_io,
             codec,
             failed_groups,
@@ -98,6 +104,7 @@ impl ReadShared {
         let evicted = self.recent().evict_sealed(segment.id());
         drop(evicted);
         self.headers.clear();
+        self.neighbors.clear();
     }
 
     /// Empties the caches, so that reads go to disk.
@@ -105,6 +112,7 @@ impl ReadShared {
     pub(crate) fn clear_caches(&self) {
         self.recent().clear();
         self.headers.clear();
+        self.neighbors.clear();
     }
 
     /// Makes the last batch of `stream` readable. The caller publishes the new versions afterwards.

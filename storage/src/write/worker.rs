@@ -108,6 +108,7 @@ impl Worker {
             wal.shorten_segments();
             wal.report("restock the ballast", wal.with_space(SpaceReserve::audit));
             retry_failed_requests(wal);
+            wal.read_shared.neighbors.release_if_unused();
         }
         lock(&wal.preallocator).run(wal, is_idle.then_some(self.writes));
         if audits || !wal.indexes.has_failed() {
