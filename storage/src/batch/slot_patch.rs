@@ -8,8 +8,8 @@
 //! Some applications put a similar value in the same slot of every group. The patch is a section, so
 //! the header's CRC covers it, and the value is intact exactly if its base is.
 //!
-//! INVARIANT: a patch is shorter than an ordinary Meta section, so patches do not add to the bytes
-//! whose damage affects every group of a batch. A promise slot is never patched.
+//! INVARIANT: a patch is shorter than an ordinary Meta section. A promise slot is never patched,
+//! because damage to a base affects every group that patches it.
 
 use super::slot_value::SlotValue;
 

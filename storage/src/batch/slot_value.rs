@@ -16,7 +16,7 @@ pub(crate) enum SlotValue {
 }
 
 /// The value, zeros, and the length in the last byte. The processor copies this in aligned words,
-/// which is several times faster than with a separate length.
+/// which is faster than with a separate length.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(align(8))]
 pub(crate) struct InlineValue([u8; INLINE_LEN_MAX + 1]);
