@@ -13,6 +13,9 @@
 //!   is *late* while its oldest uncommitted or unapplied entry has waited for half the timeout. It
 //!   then refuses all commands, and assumes room for only one afterwards. That doubles again with
 //!   each half timeout in which no entry has waited for longer than a fifth.
+//! - A distant follower or a slow sync can cause such a wait in the smallest window too. While the
+//!   assumed room is reduced, the leader therefore sometimes lets one command run alone. A wait of up
+//!   to twice its latency does not stop the doubling, because an entry can just miss a sync.
 
 use std::collections::VecDeque;
 
@@ -35,6 +38,8 @@ const LATE_DIVISOR: u64 = 2;
 const ASSUMED_MAX: Work = Work { count: 1024, bytes: 1 << 20 };
 /// The halvings that reduce [`ASSUMED_MAX`] to one command.
 const HALVINGS_MAX: u32 = ASSUMED_MAX.count.ilog2();
+/// The request timeouts between two commands that run alone. Each leaves the cluster briefly idle.
+const PROBE_TIMEOUTS: u64 = 3;
 
 /// An amount of commands. Either their number or their size may be what takes the time.
 #[derive(Clone, Copy, Debug, Default)]
@@ -71,6 +76,35 @@ struct Queued {
     tick: u64,
 }
 
+/// Measures the latency of a command that has the window to itself.
+#[derive(Default)]
+struct Probe {
+    /// The tick at which the last measurement began.
+    start_tick: Option<u64>,
+    /// If so, commands are appended only to an empty window.
+    is_running: bool,
+    /// The last result, in ticks.
+    latency: u64,
+}
+
+impl Probe {
+    fn start_if_due(&mut self, now: u64, timeout: u64) {
+        let period = timeout.saturating_mul(PROBE_TIMEOUTS);
+        if self.start_tick.is_none_or(|start| now - start > period) {
+            self.start_tick = Some(now);
+            self.is_running = true;
+        }
+    }
+
+    /// Records that a command which was appended at `tick` is applied.
+    fn record_applied(&mut self, tick: u64, now: u64) {
+        if self.is_running && Some(tick) > self.start_tick {
+            self.latency = now - tick;
+            self.is_running = false;
+        }
+    }
+}
+
 /// The state of one term as leader.
 #[derive(Default)]
 pub(super) struct Admission {
@@ -90,6 +124,7 @@ pub(super) struct Admission {
     halvings: u32,
     /// The last tick at which an entry had waited for long, or a halving was undone.
     halvings_tick: u64,
+    probe: Probe,
     /// Before this tick, the leader is reported as overloaded.
     overloaded_until: u64,
 }
@@ -98,7 +133,8 @@ impl Admission {
     /// Records that the entries up to `index` are applied, and forgets work before tick `since`.
     fn advance(&mut self, index: Index, now: u64, since: u64) {
         let count = self.appended.partition_point(|entry| entry.index <= index);
-        for Appended { work, .. } in self.appended.drain(..count) {
+        for Appended { tick, work, .. } in self.appended.drain(..count) {
+            self.probe.record_applied(tick, now);
             self.appended_work.remove(work);
             self.applied_work.add(work);
             match self.applied.back_mut() {
@@ -116,8 +152,11 @@ impl Admission {
         if self.is_late {
             self.halvings = HALVINGS_MAX;
         }
-        if wait > timeout / WINDOW_DIVISOR {
+        if self.is_late || wait > (timeout / WINDOW_DIVISOR).max(2 * self.probe.latency) {
             self.halvings_tick = now;
+            if self.halvings > 0 {
+                self.probe.start_if_due(now, timeout);
+            }
         } else if now - self.halvings_tick > timeout / LATE_DIVISOR {
             self.halvings = self.halvings.saturating_sub(1);
             self.halvings_tick = now;
@@ -129,7 +168,8 @@ impl Admission {
         let count_max = self.applied_work.count.max(self.assumed.count >> self.halvings);
         let bytes_max = self.applied_work.bytes.max(self.assumed.bytes >> self.halvings);
         let Work { count, bytes } = self.appended_work;
-        !self.is_late && (count == 0 || count < count_max && bytes < bytes_max)
+        let fits = count < count_max && bytes < bytes_max && !self.probe.is_running;
+        !self.is_late && (count == 0 || fits)
     }
 
     fn dequeue(&mut self) -> Option<Queued> {

@@ -1,15 +1,20 @@
 //! Each overload and slow link in turn, where a seed would select only one.
 
+use std::time::Duration;
+
 use hardlog::fs::sim::Rng;
 use hardlog_effort::budget;
 
-use super::{Bottleneck, LOAD_SECONDS, Load, Run, SECOND};
+use super::{Bottleneck, LOAD_SECONDS, Load, Run, SECOND, SharedResults};
 use crate::{
     config::{Config, Mutation},
     message::NodeId,
     sim::{
+        cluster::Setting,
+        lock,
         plan::{Incident, Plan},
         play::{RunOptions, run},
+        register_machine::filler,
     },
 };
 
@@ -17,11 +22,15 @@ const CAPACITY: u64 = 50;
 
 /// A cluster that serves writes, and its leader.
 fn start(incident: Incident, seed: u64, change: impl FnOnce(&mut Config)) -> (Run, NodeId) {
+    start_with(incident, seed, |setting| change(&mut setting.config))
+}
+
+fn start_with(incident: Incident, seed: u64, change: impl FnOnce(&mut Setting)) -> (Run, NodeId) {
     let mut rng = Rng::new(seed);
     let mut plan = Plan::draw(&mut rng, None);
     plan.script(incident, &mut rng);
     plan.setting.size = 3;
-    change(&mut plan.setting.config);
+    change(&mut plan.setting);
     let mut run = Run::new(plan, seed, rng.next_u64());
     assert_eq!(run.serves_within(5 * SECOND, "after the start"), Ok(()));
     run.idle_for(SECOND / 2);
@@ -67,6 +76,35 @@ fn a_leader_that_was_late_assumes_less_room_while_the_overload_lasts() {
     let load = load(Bottleneck::Machines, 10);
     assert!(run.offer(leader, load).unknown > 0);
     assert_eq!(run.outlast(leader, load), Ok(()));
+}
+
+/// Each round trip takes over a fifth of the request timeout here, however few commands there are.
+#[test]
+fn a_distant_leader_regains_its_throughput_after_it_was_late() {
+    let cases = [(110, 1), (180, 1), (110, 3), (180, 3)];
+    for (delay_millis, late_count) in cases.into_iter().take(budget(1, 4)) {
+        let (mut run, leader) = start_with(Incident::Overload, 0, |setting| {
+            setting.config.append_bytes_max = Config::default().append_bytes_max;
+            setting.policy.request_timeout = Some(Duration::from_secs(1));
+        });
+        let delay = delay_millis * SECOND / 1000;
+        run.cluster.network.conditions.delay = (delay, delay + SECOND / 1000);
+        run.cluster.hosts.values_mut().for_each(|host| host.apply_cost = SECOND * 8 / 10);
+        let terms = run.cluster.checks.terms_led();
+        let results = SharedResults::default();
+        // The first command keeps the state machines busy while the others wait.
+        run.propose_counted(leader, &filler(1), 1, &results);
+        run.idle_for(2 * delay + SECOND / 20);
+        run.cluster.hosts.values_mut().for_each(|host| host.apply_cost = 0);
+        run.propose_counted(leader, &filler(1), late_count, &results);
+        run.idle_for(SECOND * 6 / 10);
+        run.observe_leader(leader, &results);
+        assert!(lock(&results).reported_overload, "the leader is not late");
+        let load = Load { capacity: SECOND, ..load(Bottleneck::Machines, 1) };
+        let found = run.offer(leader, load);
+        assert!(found.acknowledged * 10 >= load.rate * LOAD_SECONDS * 8, "{found:?}");
+        assert_eq!((run.cluster.checks.terms_led(), &run.cluster.violation), (terms, &None));
+    }
 }
 
 /// Regression seeds: the leader took the sync of a whole admission window for a stall.
