@@ -209,6 +209,8 @@ impl Saves {
 impl<L: LogView> Core<L> {
     pub(super) fn tick_saves(&mut self) {
         self.saves.tick(self.is_dirty() && !self.waits_for_space(), self.unsaved_bytes());
+        // The maximum would otherwise take as long to decay as the disk was frozen.
+        self.saves.sync_ticks = self.saves.sync_ticks.min(self.sync_ticks_max());
         if self.ticks.is_multiple_of(self.config.disk_ticks_max.into()) {
             self.saves.throughput.bytes /= 2;
             self.saves.throughput.ticks /= 2;

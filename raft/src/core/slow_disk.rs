@@ -90,8 +90,12 @@ impl<L: LogView> Core<L> {
     }
 
     fn allowance_for(&self, sync_ticks: u32) -> u32 {
-        let limit = self.config.election_ticks_max.saturating_mul(SYNC_TIMEOUTS_MAX);
-        sync_ticks.min(limit).saturating_mul(SYNCS_PER_SAVE)
+        sync_ticks.min(self.sync_ticks_max()).saturating_mul(SYNCS_PER_SAVE)
+    }
+
+    /// The longest sync time that timeouts allow for.
+    pub(super) fn sync_ticks_max(&self) -> u32 {
+        self.config.election_ticks_max.saturating_mul(SYNC_TIMEOUTS_MAX)
     }
 
     /// Ticks without a completed sync after which the disk counts as stalled. Recent sync times are

@@ -404,6 +404,23 @@ fn a_leader_with_a_stalled_disk_loses_its_leadership() {
 }
 
 #[test]
+fn a_long_freeze_of_the_disk_extends_timeouts_no_longer_than_a_short_one() {
+    let allowance_after = |frozen_ticks| {
+        let mut net = Net::new(1, Config::production(), 1);
+        net.elect(1);
+        let core = net.core(1);
+        for ticks in [frozen_ticks].into_iter().chain([2; 200]) {
+            let number = core.saves.next_number();
+            core.saves.accepted(core.saves.hard_state(), core.log.last_index(), 0);
+            (0..ticks).for_each(|_| core.tick_saves());
+            core.saves.durable(number);
+        }
+        core.sync_allowance()
+    };
+    assert_eq!(allowance_after(30_000), allowance_after(100));
+}
+
+#[test]
 fn two_leaders_of_one_term_stop_the_node_that_sees_them() {
     let mut net = Net::new(3, classic(), 1);
     net.elect(1);
