@@ -149,11 +149,7 @@ fn step_without_log(
         }
         Some(marker) => Ok(Step::Copy(Migration::begin(dir, options.clone())?, marker)),
         None if options.creates_if_missing() => {
-            tracing::warn!(
-                dir = %dir.display(),
-                "found no old store to migrate, so the log starts empty; unless this node is a \
-                 new member, stop it and check the old store's path and mount"
-            );
+            warn_of_empty_start(dir);
             // A new log is published like a copy. The leftovers of an interrupted `Log::create`
             // would keep a later start from migrating into the directory.
             let mut migration = Migration::begin(dir, options.clone())?;
@@ -167,11 +163,22 @@ fn step_without_log(
 
 fn publish(migration: Migration, marker: &Marker) -> Result<()> {
     check_single_log(&migration)?;
-    if !migration.options.creates_if_missing() {
-        migration.check_not_empty()?;
+    match migration.check_not_empty() {
+        Err(_) if migration.options.creates_if_missing() => warn_of_empty_start(&migration.target),
+        checked => checked?,
     }
     marker.set_pending(&migration.groups.default_log()?)?;
     migration.finish()
+}
+
+/// A missing or empty old store may be a volume that is not mounted. Later starts ignore it.
+fn warn_of_empty_start(dir: &Path) {
+    tracing::warn!(
+        dir = %dir.display(),
+        "found no old data to migrate, so the log starts empty; unless this node is a new member, \
+         stop it, check the old store's path and mount, and move this log away before the restart; \
+         if the node has reached its peers meanwhile, replace it with a new member"
+    );
 }
 
 fn check_single_log(migration: &Migration) -> Result<()> {

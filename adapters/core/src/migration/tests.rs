@@ -233,6 +233,27 @@ fn a_log_beside_an_unmarked_store_opens_only_if_that_is_empty() {
     }
 }
 
+/// These are the steps that the warning about an empty start gives.
+#[test]
+fn an_old_store_that_is_mounted_late_migrates_once_the_empty_log_is_moved_away() {
+    for has_mount_point in [false, true] {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, old) = (root.path().join("log"), root.path().join("old"));
+        let options = || options().create_if_missing(true);
+        if has_mount_point {
+            fs::create_dir(&old).unwrap();
+        }
+        start(&dir, options(), &old, false).unwrap();
+        if has_mount_point {
+            fs::rename(&old, root.path().join("hidden")).unwrap();
+        }
+        fs::create_dir(&old).unwrap();
+        fs::rename(&dir, root.path().join("empty")).unwrap();
+        let (log, _) = start(&dir, options(), &old, true).unwrap();
+        assert_eq!(log.at(1).unwrap().payload, "copied");
+    }
+}
+
 /// The state machine may share the old store's directory. Its files then look like old data.
 #[test]
 fn a_log_that_has_replaced_the_store_at_a_path_never_reads_that_path_again() {
