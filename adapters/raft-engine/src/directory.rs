@@ -96,7 +96,8 @@ impl Directories {
             Err(error) => Err(Error::from_log(error)),
             Ok(_) => Err(Error::other(format!(
                 "cannot open {}: there are files of both hardlog and raft-engine, such as {}; move \
-                 away those of the library that the node did not use last",
+                 away those of the library that the node did not use last; if the directory was \
+                 converted without its spill-dir, neither is complete, so replace the node",
                 self.main.display(),
                 file.display()
             ))),
@@ -107,11 +108,12 @@ impl Directories {
     ///
     /// # Errors
     /// `Other` if raft-engine has left no trace in one of them, although each of its opens creates
-    /// `LOCK` in both. Some of its files may be on a volume that is not mounted.
+    /// `LOCK` in both. Some of its files may be on a volume that is not mounted. A conversion that
+    /// was killed during its commit has left the staging directory instead of `LOCK`.
     #[cfg(feature = "convert")]
     pub(crate) fn sources(&self) -> Result<Vec<&Path>> {
         for dir in self.all() {
-            if !names(dir)?.iter().any(|name| name == LOCK || is_data(name)) {
+            if !names(dir)?.iter().any(|name| name == LOCK || name == STAGING || is_data(name)) {
                 return Err(Error::other(format!(
                     "cannot convert {}: {} has no files of raft-engine; mount it, or correct `dir` \
                      and `spill-dir` if raft-engine has never run with it",

@@ -149,6 +149,21 @@ fn a_conversion_can_be_repeated_after_a_kill_or_a_full_disk_at_any_step() {
 }
 
 #[test]
+fn a_kill_during_the_commit_is_harmless_if_all_files_are_in_the_spill_dir() {
+    let home = temp_dir();
+    let home = home.path();
+    let expected = write_source(home);
+    let [dir, spill] = ["raft", "spill"].map(|name| home.join(name));
+    for name in files(&dir).keys() {
+        fs::rename(dir.join(name), spill.join(name)).unwrap();
+    }
+    let config = config(home);
+    let mut step = || fs::metadata(dir.join("LOCK")).map(drop);
+    convert::in_place_stepwise(&config, &config.to_options(), &mut step).unwrap_err();
+    assert!(ours::Subject::open(&settings(home)).unwrap().contents() == expected);
+}
+
+#[test]
 fn a_running_or_damaged_source_and_a_mixed_directory_are_refused_unchanged() {
     let home = temp_dir();
     let home = home.path();

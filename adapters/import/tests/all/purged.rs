@@ -278,9 +278,32 @@ fn a_gap_that_no_purge_explains_is_reported_and_keeps_the_way_back() {
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.success() && stderr.contains("left in a spill-dir"), "{stderr}");
     let original = home.join("raft-engine-original");
-    assert!(!original.join(format!("{:016}.raftlog", 1)).exists());
-    // An interrupted conversion would find the gap again.
-    assert!(original.join(format!("{:016}.raftlog", 2)).exists());
     fs::rename(&spilled, original.join(name)).unwrap();
     crate::subject::check_way_back(&settings(&original), &expected);
+}
+
+/// More files precede this gap than a purge keeps. With fewer of them, a purge would explain it.
+#[test]
+fn an_interrupted_conversion_does_not_take_an_unexplained_gap_for_a_purge() {
+    let root = temp_dir();
+    let [source, spilled] = ["source", "spilled"].map(|name| root.path().join(name));
+    write(&theirs::Subject::open(&settings(&source)).unwrap(), 1..270, &[(125, 2, vote())]);
+    let expected = theirs::Subject::read_directory(&settings(&source));
+    let name = format!("{:016}.raftlog", 8);
+    fs::rename(source.join(&name), &spilled).unwrap();
+    for failing in 0..12 {
+        let home = root.path().join(failing.to_string());
+        copy_tree(&source, &home);
+        let config: hardlog_raft_engine::Config = serde_json::from_value(settings(&home)).unwrap();
+        let mut numbers = 0..;
+        let mut step = || match numbers.next() == Some(failing) {
+            true => Err(io::ErrorKind::Interrupted.into()),
+            false => Ok(()),
+        };
+        in_place_stepwise(&config, &config.to_options(), &mut step).unwrap_err();
+        drop(ours::Subject::open(&settings(&home)).unwrap());
+        let original = home.join("raft-engine-original");
+        fs::copy(&spilled, original.join(&name)).unwrap();
+        crate::subject::check_way_back(&settings(&original), &expected);
+    }
 }

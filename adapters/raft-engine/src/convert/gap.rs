@@ -11,7 +11,7 @@
 //! and the files show that the application purges.
 //!
 //! INVARIANT: the files before a gap are deleted only if all their data is known to be obsolete.
-//! No deletion makes a later attempt refuse a gap that was accepted.
+//! No deletion makes a later attempt refuse a gap that was accepted, or delete more.
 
 use std::{
     collections::HashMap,
@@ -41,12 +41,10 @@ pub(super) fn refusal(files: &[QueueFile], next: usize) -> SourceError {
 /// The unneeded `.raftlog` files that a conversion may delete.
 pub(super) enum Deletable {
     All,
-    /// No purge explains the gap. If the missing files return, for example from a `spill-dir`, all
-    /// later ones are needed. The last file before the gap stays too, so that the next attempt sees it.
-    BeforeGap,
     /// The files before the gap may hold live data.
     AfterGap,
-    /// The next attempt needs the files on both sides to accept the gap.
+    /// The next attempt needs the files on both sides to judge the gap in the same way. If the
+    /// missing files return, for example from a `spill-dir`, raft-engine needs the later ones too.
     Nothing,
 }
 
@@ -175,7 +173,7 @@ impl Remains {
                  files were not purged, but lost or left in a spill-dir, any region may lack \
                  entries or votes, so replace the node"
             );
-            return Ok(if fits_config { Deletable::All } else { Deletable::BeforeGap });
+            return Ok(if fits_config { Deletable::All } else { Deletable::Nothing });
         }
         let has_purged = self.has_rewritten || files[0].number > 1;
         // A first purge that rewrites nothing leaves no trace. It is assumed only if no vote can be

@@ -85,7 +85,6 @@ impl Source {
         let dead = &appended[..dead_count as usize];
         let obsolete = match deletable {
             Deletable::All => [&reserved, stale, dead].concat(),
-            Deletable::BeforeGap => [&reserved, &stale[..stale.len() - 1]].concat(),
             Deletable::AfterGap => [&reserved, dead].concat(),
             Deletable::Nothing => reserved,
         };
