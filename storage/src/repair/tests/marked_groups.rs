@@ -77,6 +77,30 @@ fn a_group_that_is_known_to_have_been_healthy_is_restored_without_its_row() {
     }
 }
 
+/// The group's first segment is gone because it was rewritten. Only the replica has trimmed.
+#[test]
+fn a_lost_rewrite_is_not_taken_for_a_lost_trim() {
+    let (replica, groups) = store(2);
+    groups.get(7).unwrap().trim_prefix(2).unwrap();
+    groups.close().unwrap();
+    let (fs, groups) = store(1);
+    let mut log = groups.get(7).unwrap();
+    let (file, start) = losses::position(&log);
+    log.save_meta(1, crate::Class::Ordered, b"lost with the rewrite").unwrap();
+    groups.carry_now().unwrap();
+    log.sync().unwrap();
+    let end = losses::position(&log).1;
+    log.rotate_now().unwrap();
+    log.reclaim().unwrap();
+    drop(log);
+    groups.close().unwrap();
+    fs.zero(Dir::Root, &file, start..end);
+    open(&fs).close().unwrap();
+    fs.names(Dir::Quarantine).iter().for_each(|name| fs.remove_file(Dir::Quarantine, name));
+    let request = RepairOptions { replica: Some(&replica), ..RepairOptions::default() };
+    assert_eq!(plan(&fs, &request).unwrap().groups[0].obstacle, Some(Obstacle::EntriesLost(1)));
+}
+
 #[test]
 fn a_store_with_a_corrupt_group_is_not_clean() {
     let (fs, groups) = store(1);
