@@ -322,13 +322,15 @@ impl Reader<'_, '_> {
                 .emit(Record::DamagedState(at.offset, numbers.iter().filter_map(row).collect()));
         }
         let mut faulty = Vec::new();
-        for BadPayload { number, id, stored, computed, checksum } in payloads {
+        for BadPayload { number, id, stored, computed, checksum, is_replaced } in payloads {
             let origin = origin_of(&changes, number, id);
             let suffix = if origin == Origin::Refill { ", in the refilled payload" } else { "" };
             let detail = format!("stored {stored:08x} computed {computed:08x}{suffix}");
             self.report_payload(number, id, finding(Code::W202).with_detail(detail));
-            let checksum = Some(checksum);
-            faulty.push(FaultyPayload { number, id, offset: at.offset, origin, checksum });
+            if !is_replaced {
+                let checksum = Some(checksum);
+                faulty.push(FaultyPayload { number, id, offset: at.offset, origin, checksum });
+            }
         }
         let batch = self.count(at, changes);
         self.emit(Record::DamagedBatch(Box::new(batch), slots));

@@ -114,12 +114,20 @@ impl Format {
             if !body.suits(mode) {
                 return Err(DecodeError::Malformed);
             }
+            if let Section::Entries(run) = &body {
+                for earlier in bad.payloads.iter_mut().rev().take_while(|it| it.number == number) {
+                    earlier.is_replaced |= earlier.id.index >= run.first.index;
+                }
+            }
             let mut check = |id, range: Range<usize>, stored, checksum: &dyn Fn() -> _| {
                 let computed = payloads.get(range).map(crc::hash);
                 if computed != Some(stored) {
                     let computed = computed.unwrap_or(0);
                     let checksum = checksum();
-                    bad.payloads.push(BadPayload { number, id, stored, computed, checksum });
+                    let is_replaced = false;
+                    let payload =
+                        BadPayload { number, id, stored, computed, checksum, is_replaced };
+                    bad.payloads.push(payload);
                 }
             };
             match body {
@@ -494,4 +502,6 @@ pub(crate) struct BadPayload {
     pub(crate) stored: u32,
     pub(crate) computed: u32,
     pub(crate) checksum: PlainChecksum,
+    /// Whether a later run of the batch replaces the entry. Without terms, that has the same id.
+    pub(crate) is_replaced: bool,
 }

@@ -10,6 +10,7 @@ mod many_groups;
 mod marked_groups;
 mod passes;
 mod promises;
+mod replaced_runs;
 mod replicas;
 mod space;
 mod termless;

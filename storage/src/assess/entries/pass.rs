@@ -206,7 +206,11 @@ fn indexes_in(section: &Section<'_>) -> Option<RangeInclusive<Index>> {
 
 /// Finds the payload of `wanted`. If several sections of the batch hold it, the last one wins.
 fn find_payload(sections: &[Section<'_>], wanted: EntryId, origin: Origin) -> Option<Payload> {
-    sections.iter().rev().find_map(|section| match (section, origin) {
+    // An append replaces everything from its first index on, even the entries after its own end.
+    // Without terms, those have the same ids as their replacements in a later batch.
+    let replaces = |section: &Section<'_>| matches!(section, Section::Entries(run) if run.first.index <= wanted.index);
+    let current = &sections[sections.iter().rposition(replaces).unwrap_or(0)..];
+    current.iter().rev().find_map(|section| match (section, origin) {
         (Section::Entries(run), Origin::Append) | (Section::Rewrite(run), Origin::Rewrite) => {
             let i = u32::try_from(wanted.index.checked_sub(run.first.index)?).ok()?;
             (i < run.count && run.id(wanted.index) == wanted).then(|| {
