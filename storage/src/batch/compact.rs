@@ -11,7 +11,14 @@
 
 use byteorder::{ByteOrder, LittleEndian as LE};
 
-use super::{SECTION_HEADER_LEN, kind, section_field, slot_patch::SlotPatch};
+use super::{
+    Class, SECTION_HEADER_LEN,
+    groups::GroupNumber,
+    kind, section_field,
+    section_writer::{SectionWriter, slot_words},
+    slot_patch::SlotPatch,
+};
+use crate::fs::scratch::{Scratch, Spare};
 
 /// The bytes of an Entries or Rewrite section before its entry table.
 const RUN_FIELDS_LEN: usize = 32;
@@ -21,6 +28,11 @@ const VARINT_LEN_MAX: usize = 10;
 const WORDS_MAX: usize = 5;
 /// The most bytes of a compact section, apart from an entry table.
 const FIELDS_LEN_MAX: usize = SECTION_HEADER_LEN + WORDS_MAX * VARINT_LEN_MAX;
+
+thread_local! {
+    static SECTIONS: Spare<u8> = Spare::default();
+    static VALUES: Spare<u8> = Spare::default();
+}
 
 /// The group and the link of a section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,71 +111,133 @@ pub(super) fn push_ordinary(
     Some(())
 }
 
-/// Appends the compact form of `sections`, which are valid and have no plaintext checksums. Returns
-/// `None` if one of them is of a kind that cannot be packed.
-///
-/// `patch_of` gets the key of each Meta section, or `None` for a promise slot, and whether entries
-/// of its group precede it.
-pub(super) fn compact<'a>(
-    mut sections: &[u8],
-    out: &mut Vec<u8>,
-    mut patch_of: impl FnMut(Option<u64>, bool) -> Option<SlotPatch<'a>>,
-) -> Option<()> {
-    let mut previous = None;
-    let mut has_entries = false;
-    while let Some((header, rest)) = sections.split_first_chunk::<SECTION_HEADER_LEN>() {
-        let kind =
-            Some(LE::read_u16(&header[section_field::KIND])).filter(|it| is_packable(*it))?;
-        let number = LE::read_u32(&header[section_field::GROUP]);
-        let link = LE::read_u32(&header[section_field::LINK]);
-        let (content, rest) = rest.split_at(LE::read_u32(&header[section_field::LEN]) as usize);
-        let (fields, table) = content.split_at(content.len().min(fields_len_max(kind)));
-        let (words, []) = fields.as_chunks::<8>() else { return None };
-        sections = rest;
-
-        let owner = Some(Owner { number, link }).filter(|&it| previous.replace(it) != Some(it));
-        has_entries = kind == kind::ENTRIES || has_entries && owner.is_none();
-        if kind == kind::META
-            && let [key, class_and_crc, _] = words
-            && let Some(patch) =
-                patch_of((LE::read_u32(class_and_crc) == 0).then(|| LE::read_u64(key)), has_entries)
-        {
-            push_fields(out, |fields| {
-                fields.header(kind::SLOT_PATCH, owner, patch.shared.len() + patch.new.len());
-                fields.bytes(&patch.shared);
-                fields.bytes(patch.new);
-            });
-            continue;
-        }
-        match *words {
-            // With a known number of words, the loops are unrolled for the most frequent sections.
-            [a, b, c, d] => push_words(out, (kind, owner), &[a, b, c, d], table.len()),
-            _ => push_words(out, (kind, owner), words, table.len()),
-        }
-        table.as_chunks::<8>().0.iter().for_each(|row| out.extend_from_slice(row));
-        debug_assert!(table.len().is_multiple_of(8), "an entry table has {} bytes", table.len());
-    }
-    Some(())
+/// Writes compact sections, and collects the slot values that no patch replaces.
+pub(super) struct CompactWriter {
+    pub(super) sections: Scratch<u8>,
+    pub(super) values: Scratch<u8>,
+    /// That of the next section, and that of the last one.
+    owner: Owner,
+    previous: Option<Owner>,
+    /// Whether entries of its group precede the next section.
+    has_entries: bool,
+    /// The key of the last of `values` and its offset, if it may be the base of a patch.
+    base: Option<(u64, usize)>,
 }
 
-/// Appends a compact section up to its entry table.
-#[inline(always)]
-fn push_words(
-    out: &mut Vec<u8>,
-    (kind, owner): (u16, Option<Owner>),
-    words: &[[u8; 8]],
-    table_len: usize,
-) {
-    let words = words.iter().map(|word| u64::from_le_bytes(*word));
-    let len = words.clone().map(varint_len).sum::<usize>() + table_len;
-    push_fields(
-        out,
-        #[inline(always)]
-        |fields| {
-            fields.header(kind, owner, len);
-            words.for_each(|word| fields.varint(word));
-        },
-    );
+impl CompactWriter {
+    /// The lengths are those of the ordinary sections, and of all slot values.
+    pub(super) fn new(sections_len: usize, values_len: usize) -> Self {
+        Self {
+            sections: Scratch::new(&SECTIONS, sections_len + FIELDS_LEN_MAX),
+            values: Scratch::new(&VALUES, values_len),
+            owner: Owner { number: 0, link: 0 },
+            previous: None,
+            has_entries: false,
+            base: None,
+        }
+    }
+
+    /// Appends ordinary `sections`, which are valid and have no plaintext checksums. `values` has
+    /// the value of each Meta section, and whether it is corrupt. Returns `None` if a section is of
+    /// a kind that cannot be packed.
+    pub(super) fn copy<'a>(
+        &mut self,
+        mut sections: &[u8],
+        mut values: impl Iterator<Item = (&'a [u8], bool)>,
+    ) -> Option<()> {
+        while let Some((header, rest)) = sections.split_first_chunk::<SECTION_HEADER_LEN>() {
+            let kind =
+                Some(LE::read_u16(&header[section_field::KIND])).filter(|it| is_packable(*it))?;
+            let number = LE::read_u32(&header[section_field::GROUP]);
+            self.set_owner(Owner { number, link: LE::read_u32(&header[section_field::LINK]) });
+            let (content, rest) = rest.split_at(LE::read_u32(&header[section_field::LEN]) as usize);
+            let (fields, table) = content.split_at(content.len().min(fields_len_max(kind)));
+            let (words, []) = fields.as_chunks::<8>() else { return None };
+            sections = rest;
+            if let (kind::META, [key, class_and_crc, _]) = (kind, words) {
+                let (value, is_corrupt) = values.next().expect("each Meta section has a value");
+                // A patch would hide the damage of a value, or spread it to other groups.
+                let may_patch = LE::read_u32(class_and_crc) == 0 && !is_corrupt;
+                if self.patch(may_patch.then(|| LE::read_u64(key)), value) {
+                    continue;
+                }
+            }
+            self.push(kind, words.iter().map(|word| u64::from_le_bytes(*word)), table.len());
+            self.sections.extend_from_slice(table);
+        }
+        Some(())
+    }
+
+    #[inline(always)]
+    fn set_owner(&mut self, owner: Owner) {
+        self.has_entries &= self.owner == owner;
+        self.owner = owner;
+    }
+
+    /// Appends a section up to its entry table.
+    #[inline(always)]
+    fn push(&mut self, kind: u16, words: impl Iterator<Item = u64> + Clone, table_len: usize) {
+        debug_assert!(is_packable(kind), "a section of kind {kind} has no compact form");
+        let owner = Some(self.owner).filter(|&it| self.previous.replace(it) != Some(it));
+        self.has_entries |= kind == kind::ENTRIES;
+        let len = words.clone().map(varint_len).sum::<usize>() + table_len;
+        push_fields(
+            &mut self.sections,
+            #[inline(always)]
+            |fields| {
+                fields.header(kind, owner, len);
+                for word in words {
+                    fields.varint(word);
+                }
+            },
+        );
+    }
+
+    /// Appends the patch for a slot value and returns true. Otherwise it appends the value, and the
+    /// caller its Meta section. `key` is `None` if the value may neither be a patch nor a base.
+    #[inline(always)]
+    fn patch(&mut self, key: Option<u64>, value: &[u8]) -> bool {
+        // A segment of nothing but patches would need ten times its size in memory to open.
+        let base = self.base.filter(|(base_key, _)| self.has_entries && key == Some(*base_key));
+        let Some(patch) = base.and_then(|(_, at)| SlotPatch::between(&self.values[at..], value))
+        else {
+            self.base = key.map(|key| (key, self.values.len()));
+            self.values.extend_from_slice(value);
+            return false;
+        };
+        push_fields(&mut self.sections, |fields| {
+            // The group's entries have given the owner.
+            fields.header(kind::SLOT_PATCH, None, patch.shared.len() + patch.new.len());
+            fields.bytes(&patch.shared);
+            patch.new.iter().for_each(|byte| fields.byte(*byte));
+        });
+        true
+    }
+}
+
+/// Only payloads without envelopes are packed, so only entry tables follow the words.
+impl SectionWriter for CompactWriter {
+    #[inline(always)]
+    fn set_group(&mut self, number: GroupNumber) {
+        self.set_owner(Owner { number, link: 0 });
+    }
+
+    #[inline(always)]
+    fn words<const N: usize>(&mut self, kind: u16, words: [u64; N], tail_len: usize) {
+        self.push(kind, words.iter().copied(), tail_len);
+    }
+
+    #[inline(always)]
+    fn meta(&mut self, key: u64, class: Class, value: &[u8]) {
+        if !self.patch((class == Class::Ordered).then_some(key), value) {
+            self.words(kind::META, slot_words(key, class, value), 0);
+        }
+    }
+
+    #[inline(always)]
+    fn buf(&mut self) -> &mut Vec<u8> {
+        &mut self.sections
+    }
 }
 
 /// Sets the links in valid compact `sections`.

@@ -6,22 +6,20 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::Bytes;
 
 use super::{
-    BATCH_HEADER_LEN, Class, HeaderParams, MARKER, Op, SECTION_HEADER_LEN, STATE_LOSS_SHIFT,
-    SnapshotMark, crc, header_field, kind, magic_at,
+    BATCH_HEADER_LEN, Class, HeaderParams, MARKER, Op, SECTION_HEADER_LEN, STATE_LOSS_SHIFT, crc,
+    header_field, kind, magic_at,
     pack::Unpacked,
     pad8, padded_end, section_field,
+    section_writer::{
+        SectionWriter, UNCOMPRESSED_PREFIX, WITHIN_LIMIT, mark_words, pair, slot_words,
+    },
     vectored::{EncodedBatch, LARGE_BATCH_LEN, is_large_payload, spare_capacity},
 };
 use crate::{
-    batch::{
-        groups::NewGroup,
-        state::LogState,
-        stored::{Lost, StoredEntries},
-    },
-    entry::{Entry, EntryId},
+    batch::{groups::GroupNumber, state::LogState, stored::StoredEntries},
+    entry::Entry,
     envelope::{BlockCompressor, Mode},
     error::{Error, Result},
-    fs::scratch::{Scratch, Spare},
     hard_state::{HardState, data_loss::DataLoss},
 };
 
@@ -33,13 +31,6 @@ pub(crate) const PACKED_RUN_LEN: u64 = 24;
 const BATCH_OVERHEAD_MAX: u64 = BATCH_HEADER_LEN as u64 + 8;
 /// The maximum overhead of a batch that holds one run of entries, in addition to [`entry_len`].
 pub(crate) const RUN_OVERHEAD_MAX: u64 = BATCH_OVERHEAD_MAX + RUN_LEN;
-/// The reason that a length within a batch fits in 32 bits.
-const WITHIN_LIMIT: &str = "the length of a batch is limited to less than 4 GiB";
-
-/// The envelope of an uncompressed payload in a compressed directory starts with this.
-const UNCOMPRESSED_PREFIX: &[u8] = &[0];
-
-thread_local!(static SECTIONS: Spare<u8> = Spare::default());
 
 #[derive(Clone, Copy)]
 pub(super) enum Body<'a> {
@@ -96,28 +87,35 @@ impl Bodies for Op<'_> {
     }
 }
 
-/// Builds a batch from the sections that `write` emits and from `bodies`, `len` bytes in total.
+/// The part of a batch that belongs to one group.
+pub(super) trait Part: Bodies {
+    fn write_sections(&self, out: &mut impl SectionWriter);
+}
+
+/// Builds a batch from `parts`, whose ordinary sections and bodies take `len` bytes in total.
 ///
 /// Large payloads are referenced instead of copied, and the buffer has [`spare_capacity`]. With a
 /// `compressor`, which requires payloads without envelopes, the batch is packed if that pays.
 ///
 /// # Errors
 /// `TooLarge` if the batch would be longer than `max` bytes without packing.
-pub(super) fn encode_with(
+pub(super) fn encode_parts(
     len: u64,
     max: u64,
     compressor: Option<&BlockCompressor>,
-    bodies: &[impl Bodies],
-    write: impl FnOnce(&mut Encoder),
+    parts: &[impl Part],
 ) -> Result<EncodedBatch> {
-    let len = batch_len(len);
-    if len > max {
-        return Err(Error::TooLarge { len, max });
+    if batch_len(len) > max {
+        return Err(Error::TooLarge { len: batch_len(len), max });
     }
-    let len = usize::try_from(len).expect("a batch within the limit fits in memory");
+    let content_len = usize::try_from(len).expect("a batch within the limit fits in memory");
+    if let Some(packed) = compressor.and_then(|it| pack(parts, content_len, it)) {
+        return Ok(packed);
+    }
+    let len = pad8(BATCH_HEADER_LEN + content_len);
     let mut referenced_len = 0;
     if len >= LARGE_BATCH_LEN {
-        bodies.for_each_body(&mut |body| {
+        parts.for_each_body(&mut |body| {
             if let Body::Payload(payload) = body
                 && is_large_payload(payload)
             {
@@ -125,24 +123,12 @@ pub(super) fn encode_with(
             }
         });
     }
-    let capacity = len - referenced_len + spare_capacity(len);
-    let buf = match compressor {
-        Some(_) => mem::take(&mut *Scratch::new(&SECTIONS, BATCH_HEADER_LEN)),
-        None => Vec::with_capacity(capacity),
-    };
-    let mut out = Encoder::new(buf);
-    write(&mut out);
-    if let Some(compressor) = compressor {
-        let mut sections = Scratch::new(&SECTIONS, 0);
-        mem::swap(&mut *sections, &mut out.buf);
-        if let Some(packed) = pack(&sections[BATCH_HEADER_LEN..], bodies, compressor) {
-            return Ok(packed);
-        }
-        out.buf.reserve_exact(capacity);
-        out.buf.extend_from_slice(&sections);
+    let mut out = Encoder::with_capacity(len - referenced_len + spare_capacity(len));
+    for part in parts {
+        part.write_sections(&mut out);
     }
     let batch = out.finish_with(|out| {
-        bodies.for_each_body(&mut |body| match body {
+        parts.for_each_body(&mut |body| match body {
             Body::Payload(payload) => out.payload(payload),
             Body::Short(bytes) => out.extend(bytes),
             Body::BlockStart => {}
@@ -153,20 +139,24 @@ pub(super) fn encode_with(
 }
 
 #[inline(never)]
-fn pack(
-    sections: &[u8],
-    bodies: &[impl Bodies],
-    compressor: &BlockCompressor,
-) -> Option<EncodedBatch> {
-    let mut unpacked = Unpacked { sections, ..Unpacked::default() };
-    unpacked.payloads.reserve(2 * bodies.len());
-    unpacked.slot_values.reserve(bodies.len());
-    bodies.for_each_body(&mut |body| match body {
-        Body::Payload(payload) => unpacked.payloads.push(payload),
-        Body::Short(value) => unpacked.slot_values.push(value),
+fn pack(parts: &[impl Part], len: usize, compressor: &BlockCompressor) -> Option<EncodedBatch> {
+    let mut unpacked = Unpacked { sections_len: len, ..Unpacked::default() };
+    unpacked.payloads.reserve(2 * parts.len());
+    parts.for_each_body(&mut |body| match body {
+        Body::Payload(payload) => {
+            unpacked.payloads.push(payload);
+            unpacked.sections_len -= payload.len();
+        }
+        Body::Short(value) => {
+            unpacked.values_len += value.len();
+            unpacked.sections_len -= value.len();
+        }
         Body::BlockStart => unpacked.block_starts.push(unpacked.payloads.len()),
     });
-    unpacked.pack(compressor)
+    unpacked.pack(compressor, |out| {
+        parts.iter().for_each(|part| part.write_sections(out));
+        Some(())
+    })
 }
 
 /// Returns the length of a batch whose sections and bodies take `len` bytes.
@@ -299,17 +289,6 @@ pub(crate) fn split_to_fit(entries: &[Entry], max: u64) -> Result<impl Iterator<
     }))
 }
 
-/// Splits entries into runs with the same term and tag.
-#[inline(always)]
-fn runs(entries: &[Entry]) -> impl Iterator<Item = &[Entry]> {
-    entries.chunk_by(|a, b| (a.id.term, a.id.tag) == (b.id.term, b.id.tag))
-}
-
-/// Returns the word that holds two fields of 32 bits.
-pub(super) const fn pair(first: u32, second: u32) -> u64 {
-    first as u64 | (second as u64) << 32
-}
-
 /// Appends sections to a buffer that starts with a zeroed batch header.
 pub(super) struct Encoder {
     buf: Vec<u8>,
@@ -318,13 +297,9 @@ pub(super) struct Encoder {
 }
 
 impl Encoder {
-    #[inline]
-    pub(super) fn with_capacity(len: usize) -> Self {
-        Self::new(Vec::with_capacity(len))
-    }
-
     #[inline(always)]
-    fn new(mut buf: Vec<u8>) -> Self {
+    pub(super) fn with_capacity(len: usize) -> Self {
+        let mut buf = Vec::with_capacity(len);
         buf.resize(BATCH_HEADER_LEN, 0);
         Self { buf, group: 0 }
     }
@@ -392,158 +367,12 @@ impl Encoder {
         self.u64s([pair(kind.into(), len), self.group.into()]);
     }
 
-    // Inlined because it is on the path of every append.
-    #[inline(always)]
-    pub(super) fn op(&mut self, op: &Op<'_>) {
-        match op {
-            Op::Entries(entries) => {
-                for run in runs(entries) {
-                    self.run(kind::ENTRIES, Mode::Plain, run);
-                }
-            }
-            Op::Stored(stored) => self.stored(kind::ENTRIES, stored),
-            Op::Uncompressed(entries) => self.uncompressed(entries),
-            Op::HardState(hs) => self.hard_state(hs),
-            Op::Meta { key, class, value } => self.meta(*key, *class, value),
-            Op::TruncateFrom(from) => {
-                self.section(kind::TRUNCATE_FROM, 8);
-                self.u64s([*from]);
-            }
-            Op::TrimBefore { first, prev } => self.log_start(kind::TRIM_BEFORE, *first, *prev),
-            Op::Reset { first, prev } => self.log_start(kind::RESET, *first, *prev),
-            Op::SnapshotMark(mark) => {
-                self.section(kind::SNAPSHOT_MARK, 40);
-                self.mark(mark);
-            }
-            Op::Refill(entry) => self.refill(entry, &[]),
-            Op::StoredRefill(one) => self.refill(&one.entries[0], &one.checksums),
-            Op::AcknowledgeLoss => self.section(kind::ACKNOWLEDGE_LOSS, 0),
-        }
-    }
-
-    pub(super) fn create(&mut self, NewGroup { key, first }: NewGroup) {
-        self.section(kind::CREATE, 16);
-        self.u64s([key, first]);
-    }
-
     /// Writes a marker's sections for one log: the hard state and all promise slots.
     pub(super) fn hard_state_sections(&mut self, state: &LogState) {
         self.hard_state(&state.hard_state);
         for (key, slot) in state.promise_slots() {
             self.meta(key, slot.class, &slot.value);
         }
-    }
-
-    /// Writes one section for each run of entries with the same term and tag.
-    #[inline(never)]
-    pub(super) fn stored(&mut self, kind: u16, stored: &StoredEntries) {
-        let mut checksums = &stored.checksums[..];
-        for run in runs(&stored.entries) {
-            self.run(kind, stored.mode, run);
-            let (own, rest) = checksums.split_at(run.len() * stored.mode.checksum_len());
-            self.buf.extend_from_slice(own);
-            checksums = rest;
-        }
-        debug_assert_eq!(checksums.len(), 0, "there are more checksums than entries");
-    }
-
-    /// Like [`Self::stored`], for payloads that get only the [`UNCOMPRESSED_PREFIX`].
-    #[inline(never)]
-    fn uncompressed(&mut self, entries: &[Entry]) {
-        for run in runs(entries) {
-            self.run_with(kind::ENTRIES, Mode::Compressed, run, |payload| {
-                let len = payload.len();
-                (UNCOMPRESSED_PREFIX.len() + len, crc::after_zero(crc::hash(payload), len))
-            });
-            // The conversion is its own inverse, so no payload is read twice.
-            let table = self.buf.len() - 8 * run.len();
-            for (entry, row) in run.iter().zip((table..).step_by(8)) {
-                let stored_crc = LE::read_u32(&self.buf[row + 4..]);
-                self.u32(crc::after_zero(stored_crc, entry.payload.len()));
-            }
-        }
-    }
-
-    /// Writes the section for one run, up to its plaintext checksums.
-    #[inline(always)]
-    fn run(&mut self, kind: u16, mode: Mode, run: &[Entry]) {
-        self.run_with(kind, mode, run, |payload| (payload.len(), crc::hash(payload)));
-    }
-
-    /// Like [`Self::run`]. `stored` returns the length and the CRC of a payload's stored form.
-    #[inline(always)]
-    fn run_with(
-        &mut self,
-        kind: u16,
-        mode: Mode,
-        run: &[Entry],
-        stored: impl Fn(&[u8]) -> (usize, u32),
-    ) {
-        let first = run[0].id;
-        self.section(kind, 32 + (8 + mode.checksum_len()) * run.len());
-        let count = u32::try_from(run.len()).expect(WITHIN_LIMIT);
-        let codec = match mode {
-            Mode::Plain => 0,
-            Mode::Compressed => 1,
-            Mode::Encrypted => 2,
-        };
-        self.u64s([first.index, first.term, first.tag, pair(count, codec)]);
-        let mut end = 0;
-        for entry in run {
-            let (len, crc) = stored(&entry.payload);
-            end += len;
-            let end = u32::try_from(end).expect(WITHIN_LIMIT);
-            self.u64s([pair(end, crc)]);
-        }
-    }
-
-    fn refill(&mut self, entry: &Entry, checksum: &[u8]) {
-        self.section(kind::REFILL, 32 + checksum.len());
-        self.id(&entry.id);
-        self.u32(crc::hash(&entry.payload));
-        self.len(entry.payload.len());
-        self.buf.extend_from_slice(checksum);
-    }
-
-    pub(super) fn rewrite_lost(&mut self, id: &EntryId, lost: Lost) {
-        let len = lost.mode.checksum_len();
-        self.section(kind::REWRITE_LOST, 32 + len);
-        self.id(id);
-        self.u32(lost.crc().unwrap_or(0));
-        self.u32(lost.checksum.is_some().into());
-        self.buf.extend_from_slice(&lost.checksum.unwrap_or_default().0[..len]);
-    }
-
-    fn hard_state(&mut self, hs: &HardState) {
-        self.section(kind::HARD_STATE, 32);
-        self.u64s([hs.term, hs.vote.unwrap_or(0), hs.commit, hs.vote.is_some().into()]);
-    }
-
-    fn meta(&mut self, key: u64, class: Class, value: &[u8]) {
-        self.section(kind::META, 24);
-        self.slot(key, class, value);
-    }
-
-    fn log_start(&mut self, kind: u16, first: u64, prev: Option<EntryId>) {
-        self.section(kind, 32);
-        let EntryId { term, tag, .. } = prev.unwrap_or_default();
-        self.u64s([first, prev.is_some().into(), term, tag]);
-    }
-
-    fn mark(&mut self, mark: &SnapshotMark) {
-        self.id(&mark.id);
-        self.u64s([mark.size]);
-        self.u32(mark.crc);
-        self.u32(0);
-    }
-
-    fn id(&mut self, id: &EntryId) {
-        self.u64s([id.index, id.term, id.tag]);
-    }
-
-    fn slot(&mut self, key: u64, class: Class, value: &[u8]) {
-        let class_and_crc = pair((class == Class::Promise).into(), crc::hash(value));
-        self.u64s([key, class_and_crc, value.len() as u64]);
     }
 
     /// Writes a State section. `extra` fills the 32 bytes that only the multi-group format uses.
@@ -559,19 +388,37 @@ impl Encoder {
         let HardState { term, vote, commit } = state.hard_state;
         self.u64s([present, state.first, state.next, prev.term, prev.tag, last.term, last.tag]);
         self.u64s([term, vote.unwrap_or(0), commit]);
-        self.mark(&state.mark.unwrap_or_default());
+        self.u64s(mark_words(&state.mark.unwrap_or_default()));
         self.u64s([state.maybe_lost.unwrap_or(0)]);
         let [key, last_write_seq, segment, cause] = extra;
         let loss = u64::from(DataLoss::encode(state.loss)) << STATE_LOSS_SHIFT;
         self.u64s([key, last_write_seq, segment, cause | loss]);
-        self.len(state.slots.len());
+        self.u32(u32::try_from(state.slots.len()).expect(WITHIN_LIMIT));
         self.u32(0);
         for (&key, slot) in state.slots.iter() {
-            self.slot(key, slot.class, &slot.value);
+            self.u64s(slot_words(key, slot.class, &slot.value));
         }
     }
+}
 
-    fn len(&mut self, len: usize) {
-        self.u32(u32::try_from(len).expect(WITHIN_LIMIT));
+impl SectionWriter for Encoder {
+    #[inline(always)]
+    fn set_group(&mut self, number: GroupNumber) {
+        self.group = number;
+    }
+
+    #[inline(always)]
+    fn words<const N: usize>(&mut self, kind: u16, words: [u64; N], tail_len: usize) {
+        self.section(kind, 8 * N + tail_len);
+        self.u64s(words);
+    }
+
+    fn meta(&mut self, key: u64, class: Class, value: &[u8]) {
+        self.words(kind::META, slot_words(key, class, value), 0);
+    }
+
+    #[inline(always)]
+    fn buf(&mut self) -> &mut Vec<u8> {
+        &mut self.buf
     }
 }

@@ -97,7 +97,8 @@ fn pack(
     was_packed: bool,
     compressor: &BlockCompressor,
 ) -> Option<Vec<u8>> {
-    let mut unpacked = Unpacked { sections, was_packed, ..Unpacked::default() };
+    let mut unpacked = Unpacked { sections_len: sections.len(), was_packed, ..Unpacked::default() };
+    let mut values = Vec::new();
     for body in bodies {
         match body {
             Body::Payload(payload) => unpacked.payloads.push(payload),
@@ -108,13 +109,13 @@ fn pack(
                 unpacked.payloads.push(payload);
             }
             Body::SlotValue { value, is_corrupt } => {
-                unpacked.corrupt_values.extend(is_corrupt.then_some(unpacked.slot_values.len()));
-                unpacked.slot_values.push(value);
+                unpacked.values_len += value.len();
+                values.push((&value[..], *is_corrupt));
             }
             Body::BlockStart => unpacked.block_starts.push(unpacked.payloads.len()),
         }
     }
-    Some(unpacked.pack(compressor)?.into_vec())
+    Some(unpacked.pack(compressor, |out| out.copy(sections, values.into_iter()))?.into_vec())
 }
 
 /// Completes an ordinary batch that ends with its sections.

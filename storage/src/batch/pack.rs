@@ -1,4 +1,4 @@
-//! Builds a [packed](super::packed) batch from the sections and bodies of an ordinary one.
+//! Builds a [packed](super::packed) batch with the contents of an ordinary one.
 //!
 //! INVARIANT: a packed batch is shorter than the ordinary one, so every limit and every estimate
 //! that holds for that one still holds.
@@ -10,11 +10,10 @@ use bytes::Bytes;
 
 use super::{
     BATCH_HEADER_LEN, BLOCK_LEN_MAX, SECTION_HEADER_LEN,
-    compact::compact,
+    compact::CompactWriter,
     crc, header_field, kind,
     packed::{BLOCK_ROW_LEN, PACKED_PREFIX_LEN},
     pad8, section_field,
-    slot_patch::SlotPatch,
     vectored::{EncodedBatch, is_large_payload, spare_capacity},
 };
 use crate::{
@@ -28,14 +27,14 @@ const SECTIONS_LEN_MIN: usize = 256;
 thread_local! {
     static JOINED: Spare<u8> = Spare::default();
     static COMPRESSED: Spare<u8> = Spare::default();
-    static COMPACT: Spare<u8> = Spare::default();
 }
 
 /// The contents of an ordinary batch.
 #[derive(Default)]
 pub(super) struct Unpacked<'a> {
-    pub(super) sections: &'a [u8],
-    pub(super) slot_values: Vec<&'a [u8]>,
+    /// The length of its sections, and of its slot values.
+    pub(super) sections_len: usize,
+    pub(super) values_len: usize,
     pub(super) payloads: Vec<&'a Bytes>,
     /// The positions in `payloads` at which a block must start, in order. A copy of stored payloads
     /// keeps their blocks in this way, so that it does not outgrow the original. For the same
@@ -44,8 +43,6 @@ pub(super) struct Unpacked<'a> {
     /// The positions of the corrupt payloads, in order. Each is alone in its block, which gets a
     /// wrong CRC, because a valid block would hide it from a scan.
     pub(super) corrupt: Vec<usize>,
-    /// The same for `slot_values`. A patch would hide their damage, or spread it to other groups.
-    pub(super) corrupt_values: Vec<usize>,
     /// Set for a part of a packed batch, which could outgrow that unless it is packed too.
     pub(super) was_packed: bool,
 }
@@ -61,8 +58,12 @@ struct PlannedBlock<'a> {
 
 impl Unpacked<'_> {
     /// Returns the packed batch, or `None` if that would not be worthwhile. Only the lengths in
-    /// its header are set.
-    pub(super) fn pack(&self, compressor: &BlockCompressor) -> Option<EncodedBatch> {
+    /// its header are set. `write` emits the sections, or returns `None` if they cannot be packed.
+    pub(super) fn pack(
+        &self,
+        compressor: &BlockCompressor,
+        write: impl FnOnce(&mut CompactWriter) -> Option<()>,
+    ) -> Option<EncodedBatch> {
         let mut compressed = Scratch::new(&COMPRESSED, 4 * BLOCK_LEN_MAX);
         let mut blocks = Vec::new();
         let mut start = 0;
@@ -76,7 +77,7 @@ impl Unpacked<'_> {
             }
             start = end;
         }
-        let saves_little = compressed.is_empty() && self.sections.len() < SECTIONS_LEN_MIN;
+        let saves_little = compressed.is_empty() && self.sections_len < SECTIONS_LEN_MIN;
         if saves_little && !is_copy && !self.was_packed {
             return None;
         }
@@ -90,10 +91,11 @@ impl Unpacked<'_> {
         let copied_len = compressed.len() + copied.map(|payload| payload.len()).sum::<usize>();
         let table = if compressed.is_empty() { &[][..] } else { &blocks[..] };
 
+        let mut compact = CompactWriter::new(self.sections_len, self.values_len);
+        write(&mut compact)?;
+        let CompactWriter { sections, values, .. } = &compact;
+        let values_len = values.len();
         // The batch cache keeps the buffer of the batch, so that gets its exact length.
-        let mut sections = Scratch::new(&COMPACT, self.sections.len());
-        let values = self.compact(&mut sections)?;
-        let values_len = total_len(&values);
         let metadata_len = table.len() * BLOCK_ROW_LEN + sections.len();
         let len =
             pad8(BATCH_HEADER_LEN + PACKED_PREFIX_LEN + metadata_len + values_len + copied_len);
@@ -102,11 +104,11 @@ impl Unpacked<'_> {
         metadata.extend_from_slice(&narrow(values_len).to_le_bytes());
         metadata.extend_from_slice(&narrow(table.len()).to_le_bytes());
         write_table(table, &compressed, &mut metadata);
-        metadata.extend_from_slice(&sections);
+        metadata.extend_from_slice(sections);
         let sections_len = metadata.len() - BATCH_HEADER_LEN;
 
         let mut out = EncodedBatch::from(metadata);
-        values.iter().for_each(|value| out.extend(value));
+        out.extend(values);
         for block in blocks {
             match block.compressed {
                 Some(range) => out.extend(&compressed[range]),
@@ -116,33 +118,9 @@ impl Unpacked<'_> {
         let body_len = out.len() - BATCH_HEADER_LEN - sections_len;
         set_lengths(out.prefix_mut(), sections_len, body_len);
         out.fill_to(pad8(out.len()));
-        let ordinary_len = self.sections.len() + total_len(&self.slot_values) + plain_len;
+        let ordinary_len = self.sections_len + self.values_len + plain_len;
         (sections_len + body_len < ordinary_len).then_some(out)
     }
-
-    /// Appends the compact sections to `out`. Returns the slot values that no patch replaces.
-    fn compact(&self, out: &mut Vec<u8>) -> Option<Vec<&[u8]>> {
-        let mut complete: Vec<&[u8]> = Vec::new();
-        let mut base_key = None;
-        let mut values = self.slot_values.iter().enumerate();
-        compact(self.sections, out, |key, has_entries| {
-            let (at, value) = values.next().expect("each Meta section has a value");
-            let key = key.filter(|_| self.corrupt_values.binary_search(&at).is_err());
-            // A segment of nothing but patches would need ten times its size in memory to open.
-            let base = complete.last().filter(|_| has_entries && key.is_some() && key == base_key);
-            let patch = base.and_then(|base| SlotPatch::between(base, value));
-            if patch.is_none() {
-                complete.push(value);
-                base_key = key;
-            }
-            patch
-        })?;
-        Some(complete)
-    }
-}
-
-fn total_len(values: &[&[u8]]) -> usize {
-    values.iter().map(|value| value.len()).sum()
 }
 
 /// Divides `payloads` into `blocks`, and appends those that shrink to `compressed`.

@@ -139,7 +139,7 @@ impl<'a> Blocks<'a> {
         let is_before = |row: &[u8; BLOCK_ROW_LEN]| LE::read_u32(row) as usize <= at;
         // In a short table, predictable branches are faster than a binary search.
         self.get(match self.rows.len() {
-            ..=4 => self.rows.iter().position(|row| !is_before(row))?,
+            ..=8 => self.rows.iter().position(|row| !is_before(row))?,
             _ => self.rows.partition_point(is_before),
         })
     }

@@ -16,12 +16,12 @@ use super::{
         BatchHeader, DecodeError, EntryRun, Section, is_zero, parse, parse_patch, parse_run,
         peek_body_len,
     },
-    encode::pair,
     groups::GroupNumber,
     kind,
     lone::LoneEntry,
     packed::{Blocks, Packed, Payloads},
     pad8, section_field,
+    section_writer::pair,
 };
 use crate::{
     entry::{EntryId, Index},

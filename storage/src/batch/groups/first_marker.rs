@@ -11,7 +11,7 @@ use super::{
 use crate::{
     batch::{
         BATCH_HEADER_LEN, Format, SECTION_HEADER_LEN, encode::Encoder, hard_state::GroupHardState,
-        pad8, state::LogState,
+        pad8, section_writer::SectionWriter, state::LogState,
     },
     layout::SegmentId,
 };

@@ -14,7 +14,7 @@ use crate::{
     batch::{
         BATCH_HEADER_LEN, BatchHeader, DecodeError, GroupSection, GroupSections,
         SECTION_HEADER_LEN, Section, encode::Encoder, hard_state::GroupHardState, kind,
-        state::LogState,
+        section_writer::SectionWriter, state::LogState,
     },
     layout::SegmentId,
 };

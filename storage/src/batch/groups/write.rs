@@ -6,10 +6,11 @@ use super::{GroupNumber, NewGroup};
 use crate::{
     batch::{
         BATCH_HEADER_LEN, Op, SECTION_HEADER_LEN, compact,
-        encode::{Bodies, Body, batch_len, encode_with, op_len, stored_len},
+        encode::{Bodies, Body, Part, batch_len, encode_parts, op_len, stored_len},
         header_field, kind,
         packed::Packed,
         section_field,
+        section_writer::SectionWriter,
         stored::{Lost, StoredEntries},
         vectored::EncodedBatch,
     },
@@ -55,6 +56,33 @@ impl Bodies for RewriteOp<'_> {
     }
 }
 
+impl Part for GroupOps<'_> {
+    #[inline(always)]
+    fn write_sections(&self, out: &mut impl SectionWriter) {
+        out.set_group(self.number);
+        if let Some(created) = self.created {
+            out.create(created);
+        }
+        for op in self.ops {
+            out.op(op);
+        }
+        if self.is_destroyed {
+            out.words(kind::DESTROY, [], 0);
+        }
+    }
+}
+
+impl Part for RewriteOp<'_> {
+    fn write_sections(&self, out: &mut impl SectionWriter) {
+        let (Self::Entries(number, ..) | Self::Lost(number, ..)) = *self;
+        out.set_group(number);
+        match *self {
+            Self::Entries(_, stored, _) => out.stored(kind::REWRITE, stored),
+            Self::Lost(_, id, lost) => out.rewrite_lost(&id, lost),
+        }
+    }
+}
+
 /// Encodes a batch that applies atomically to several groups. [`relink`] fills in the links later.
 ///
 /// # Errors
@@ -64,20 +92,7 @@ pub(crate) fn encode_groups(
     max: u64,
     compressor: Option<&BlockCompressor>,
 ) -> Result<EncodedBatch> {
-    encode_with(parts.iter().map(part_len).sum(), max, compressor, parts, |out| {
-        for part in parts {
-            out.group = part.number;
-            if let Some(created) = part.created {
-                out.create(created);
-            }
-            for op in part.ops {
-                out.op(op);
-            }
-            if part.is_destroyed {
-                out.section(kind::DESTROY, 0);
-            }
-        }
-    })
+    encode_parts(parts.iter().map(part_len).sum(), max, compressor, parts)
 }
 
 /// Returns the length of the batch that [`encode_groups`] builds without a compressor.
@@ -106,20 +121,7 @@ pub(crate) fn encode_rewrite(
         RewriteOp::Entries(_, stored, _) => stored_len(stored),
         RewriteOp::Lost(_, _, lost) => (SECTION_HEADER_LEN + 32 + lost.mode.checksum_len()) as u64,
     };
-    encode_with(items.iter().map(len).sum(), max, compressor, items, |out| {
-        for item in items {
-            match *item {
-                RewriteOp::Entries(number, stored, _) => {
-                    out.group = number;
-                    out.stored(kind::REWRITE, stored);
-                }
-                RewriteOp::Lost(number, id, lost) => {
-                    out.group = number;
-                    out.rewrite_lost(&id, lost);
-                }
-            }
-        }
-    })
+    encode_parts(items.iter().map(len).sum(), max, compressor, items)
 }
 
 /// Sets each section's link to the [distance](super::seq_distance) to its group's previous write.

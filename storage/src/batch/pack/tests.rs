@@ -9,6 +9,7 @@ use crate::{
             write::{GroupOps, encode_groups, relink},
         },
         packed::Blocks,
+        slot_patch::SlotPatch,
         slot_value::SlotValue,
     },
     fs::sim::Rng,

@@ -1,0 +1,175 @@
+//! Translates operations into sections, in the ordinary or the [compact](super::compact) form.
+
+use byteorder::{ByteOrder, LittleEndian as LE};
+
+use super::{
+    Class, Op, SnapshotMark, crc,
+    groups::{GroupNumber, NewGroup},
+    kind,
+    stored::{Lost, StoredEntries},
+};
+use crate::{
+    entry::{Entry, EntryId},
+    envelope::Mode,
+    hard_state::HardState,
+};
+
+/// The reason that a length within a batch fits in 32 bits.
+pub(super) const WITHIN_LIMIT: &str = "the length of a batch is limited to less than 4 GiB";
+
+/// The envelope of an uncompressed payload in a compressed directory starts with this.
+pub(super) const UNCOMPRESSED_PREFIX: &[u8] = &[0];
+
+/// Returns the word that holds two fields of 32 bits.
+pub(super) const fn pair(first: u32, second: u32) -> u64 {
+    first as u64 | (second as u64) << 32
+}
+
+/// Returns the words that describe a slot value.
+pub(super) fn slot_words(key: u64, class: Class, value: &[u8]) -> [u64; 3] {
+    [key, pair((class == Class::Promise).into(), crc::hash(value)), value.len() as u64]
+}
+
+#[inline(always)]
+fn narrow(len: usize) -> u32 {
+    u32::try_from(len).expect(WITHIN_LIMIT)
+}
+
+/// Splits entries into runs with the same term and tag.
+#[inline(always)]
+fn runs(entries: &[Entry]) -> impl Iterator<Item = &[Entry]> {
+    entries.chunk_by(|a, b| (a.id.term, a.id.tag) == (b.id.term, b.id.tag))
+}
+
+/// One form of sections. The required methods define the form, and the others the contents.
+pub(super) trait SectionWriter {
+    /// Sets the group of the following sections. Their links are set later.
+    fn set_group(&mut self, number: GroupNumber);
+
+    /// Starts a section. The caller appends its last `tail_len` bytes to [`Self::buf`].
+    fn words<const N: usize>(&mut self, kind: u16, words: [u64; N], tail_len: usize);
+
+    fn meta(&mut self, key: u64, class: Class, value: &[u8]);
+
+    /// The sections so far.
+    fn buf(&mut self) -> &mut Vec<u8>;
+
+    // Inlined because it is on the path of every append.
+    #[inline(always)]
+    fn op(&mut self, op: &Op<'_>) {
+        match op {
+            Op::Entries(entries) => {
+                for run in runs(entries) {
+                    self.run(kind::ENTRIES, Mode::Plain, run);
+                }
+            }
+            Op::Stored(stored) => self.stored(kind::ENTRIES, stored),
+            Op::Uncompressed(entries) => self.uncompressed(entries),
+            Op::HardState(hs) => self.hard_state(hs),
+            Op::Meta { key, class, value } => self.meta(*key, *class, value),
+            Op::TruncateFrom(from) => self.words(kind::TRUNCATE_FROM, [*from], 0),
+            Op::TrimBefore { first, prev } => self.log_start(kind::TRIM_BEFORE, *first, *prev),
+            Op::Reset { first, prev } => self.log_start(kind::RESET, *first, *prev),
+            Op::SnapshotMark(mark) => self.words(kind::SNAPSHOT_MARK, mark_words(mark), 0),
+            Op::Refill(entry) => self.refill(entry, &[]),
+            Op::StoredRefill(one) => self.refill(&one.entries[0], &one.checksums),
+            Op::AcknowledgeLoss => self.words(kind::ACKNOWLEDGE_LOSS, [], 0),
+        }
+    }
+
+    fn create(&mut self, NewGroup { key, first }: NewGroup) {
+        self.words(kind::CREATE, [key, first], 0);
+    }
+
+    /// Writes one section for each run of entries with the same term and tag.
+    #[inline(never)]
+    fn stored(&mut self, kind: u16, stored: &StoredEntries) {
+        let mut checksums = &stored.checksums[..];
+        for run in runs(&stored.entries) {
+            self.run(kind, stored.mode, run);
+            let (own, rest) = checksums.split_at(run.len() * stored.mode.checksum_len());
+            self.buf().extend_from_slice(own);
+            checksums = rest;
+        }
+        debug_assert_eq!(checksums.len(), 0, "there are more checksums than entries");
+    }
+
+    /// Like [`Self::stored`], for payloads that get only the [`UNCOMPRESSED_PREFIX`].
+    #[inline(never)]
+    fn uncompressed(&mut self, entries: &[Entry]) {
+        for run in runs(entries) {
+            self.run_with(kind::ENTRIES, Mode::Compressed, run, |payload| {
+                let len = payload.len();
+                (UNCOMPRESSED_PREFIX.len() + len, crc::after_zero(crc::hash(payload), len))
+            });
+            // The conversion is its own inverse, so no payload is read twice.
+            let buf = self.buf();
+            let table = buf.len() - 8 * run.len();
+            for (entry, row) in run.iter().zip((table..).step_by(8)) {
+                let plain_crc = crc::after_zero(LE::read_u32(&buf[row + 4..]), entry.payload.len());
+                buf.extend_from_slice(&plain_crc.to_le_bytes());
+            }
+        }
+    }
+
+    /// Writes the section for one run, up to its plaintext checksums.
+    #[inline(always)]
+    fn run(&mut self, kind: u16, mode: Mode, run: &[Entry]) {
+        self.run_with(kind, mode, run, |payload| (payload.len(), crc::hash(payload)));
+    }
+
+    /// Like [`Self::run`]. `stored` returns the length and the CRC of a payload's stored form.
+    #[inline(always)]
+    fn run_with(
+        &mut self,
+        kind: u16,
+        mode: Mode,
+        run: &[Entry],
+        stored: impl Fn(&[u8]) -> (usize, u32),
+    ) {
+        let first = run[0].id;
+        let codec = match mode {
+            Mode::Plain => 0,
+            Mode::Compressed => 1,
+            Mode::Encrypted => 2,
+        };
+        let words = [first.index, first.term, first.tag, pair(narrow(run.len()), codec)];
+        self.words(kind, words, (8 + mode.checksum_len()) * run.len());
+        let mut end = 0;
+        for entry in run {
+            let (len, crc) = stored(&entry.payload);
+            end += len;
+            self.buf().extend_from_slice(&pair(narrow(end), crc).to_le_bytes());
+        }
+    }
+
+    fn refill(&mut self, entry: &Entry, checksum: &[u8]) {
+        let EntryId { index, term, tag } = entry.id;
+        let payload = pair(crc::hash(&entry.payload), narrow(entry.payload.len()));
+        self.words(kind::REFILL, [index, term, tag, payload], checksum.len());
+        self.buf().extend_from_slice(checksum);
+    }
+
+    fn rewrite_lost(&mut self, id: &EntryId, lost: Lost) {
+        let len = lost.mode.checksum_len();
+        let payload = pair(lost.crc().unwrap_or(0), lost.checksum.is_some().into());
+        self.words(kind::REWRITE_LOST, [id.index, id.term, id.tag, payload], len);
+        self.buf().extend_from_slice(&lost.checksum.unwrap_or_default().0[..len]);
+    }
+
+    #[inline(always)]
+    fn hard_state(&mut self, hs: &HardState) {
+        let words = [hs.term, hs.vote.unwrap_or(0), hs.commit, hs.vote.is_some().into()];
+        self.words(kind::HARD_STATE, words, 0);
+    }
+
+    fn log_start(&mut self, kind: u16, first: u64, prev: Option<EntryId>) {
+        let EntryId { term, tag, .. } = prev.unwrap_or_default();
+        self.words(kind, [first, prev.is_some().into(), term, tag], 0);
+    }
+}
+
+/// Returns the words that describe a snapshot mark.
+pub(super) fn mark_words(mark: &SnapshotMark) -> [u64; 5] {
+    [mark.id.index, mark.id.term, mark.id.tag, mark.size, mark.crc.into()]
+}
