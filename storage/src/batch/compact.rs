@@ -13,6 +13,7 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 
 use super::{
     Class, SECTION_HEADER_LEN,
+    decode::EntryRun,
     groups::GroupNumber,
     kind, section_field,
     section_writer::{SectionWriter, slot_words},
@@ -253,6 +254,16 @@ pub(super) fn relink(mut sections: &mut [u8], mut link_of: impl FnMut(u32) -> u3
         sections = &mut sections[len..];
     }
     debug_assert!(sections.is_empty(), "{} bytes of sections are malformed", sections.len());
+}
+
+/// The most bytes of a compact section with some entries of `run`, without its entry table.
+pub(crate) fn compact_run_len(number: GroupNumber, run: &EntryRun<'_>) -> u64 {
+    /// The kind and the link.
+    const FIXED_LEN: usize = 5;
+    let count = u64::from(run.count);
+    let content_len = (FIELDS_LEN_MAX as u64) + 8 * count;
+    let integers = [number.into(), content_len, run.last(), run.first.term, run.first.tag, count];
+    (FIXED_LEN + integers.into_iter().map(varint_len).sum::<usize>()) as u64
 }
 
 /// State and markers are never packed: their length must be known in advance for a full disk.

@@ -9,6 +9,7 @@ use super::{
     BATCH_HEADER_LEN, Class, HeaderParams, MARKER, Op, SECTION_HEADER_LEN, STATE_LOSS_SHIFT, crc,
     header_field, kind, magic_at,
     pack::Unpacked,
+    packed::PACKED_PREFIX_LEN,
     pad8, padded_end, section_field,
     section_writer::{
         SectionWriter, UNCOMPRESSED_PREFIX, WITHIN_LIMIT, mark_words, pair, slot_words,
@@ -29,6 +30,8 @@ pub(crate) const RUN_LEN: u64 = SECTION_HEADER_LEN as u64 + 32;
 pub(crate) const PACKED_RUN_LEN: u64 = 24;
 /// An upper bound for the length of a batch's header and padding.
 const BATCH_OVERHEAD_MAX: u64 = BATCH_HEADER_LEN as u64 + 8;
+/// The same for a packed batch, up to its block table.
+pub(crate) const PACKED_BATCH_OVERHEAD_MAX: u64 = BATCH_OVERHEAD_MAX + PACKED_PREFIX_LEN as u64;
 /// The maximum overhead of a batch that holds one run of entries, in addition to [`entry_len`].
 pub(crate) const RUN_OVERHEAD_MAX: u64 = BATCH_OVERHEAD_MAX + RUN_LEN;
 

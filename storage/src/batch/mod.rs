@@ -55,8 +55,8 @@ pub(crate) use decode::{
     BatchHeader, DecodeError, EntryRun, Section, is_rewrite, is_state, is_zero,
 };
 pub(crate) use encode::{
-    PACKED_RUN_LEN, RUN_LEN, RUN_OVERHEAD_MAX, complete_header, encode_marker, encode_state,
-    entry_len, pad_to_block, split_to_fit,
+    PACKED_BATCH_OVERHEAD_MAX, PACKED_RUN_LEN, RUN_LEN, RUN_OVERHEAD_MAX, complete_header,
+    encode_marker, encode_state, entry_len, pad_to_block, split_to_fit,
 };
 pub(crate) use format::decode_state_lossy;
 pub(crate) use packed::Payloads;

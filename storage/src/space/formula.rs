@@ -24,7 +24,8 @@ pub struct StoreSize {
     /// each change of term or tag.
     ///
     /// With compression, an entry can need up to its uncompressed length once the other entries of
-    /// its block are dropped. If thousands of groups write in turn, count the 48 bytes for each entry.
+    /// its block are dropped or rewritten elsewhere. If thousands of groups write in turn, count the
+    /// 48 bytes for each entry.
     ///
     /// A directory without groups does not move its entries. Count everything that it has written
     /// since its first live entry, including about 120 bytes for each batch, and 4 KiB for each vote

@@ -392,3 +392,40 @@ fn the_size_of_rewritten_entries_is_known_without_reading_them() {
     assert_eq!(log.live_bytes(), expected);
     assert_eq!(fs.count(Call::Read), reads);
 }
+
+/// Similar payloads shrink only in their old blocks, so a rewrite keeps a section for each entry.
+#[test]
+#[cfg(feature = "compression")]
+fn the_worst_case_of_a_pass_includes_the_headers_that_it_keeps() {
+    use super::{BATCH, RunScan, Usage};
+    use crate::{EntryId, GroupBatch, fs::sim::Rng, write::usage::Trims};
+
+    let rng = &mut Rng::new(1);
+    let mut noise =
+        |len: usize| (0..len / 8).flat_map(|_| rng.next_u64().to_le_bytes()).collect::<Vec<_>>();
+    let shapes = [1, 3, 100].into_iter().flat_map(|count| [0, 16].map(|own_len| (count, own_len)));
+    for ((count, own_len), tag) in shapes.flat_map(|shape| [(shape, 0), (shape, u64::MAX - 1)]) {
+        let options = Options::new().segment_size(2 << 20).background(false).compression(true);
+        let groups = Groups::create_on(Arc::new(SimFs::new(1)), options).unwrap();
+        groups.add_unsynced(0..count).unwrap();
+        for index in 1..=40 {
+            let shared = noise(200);
+            let mut batch = GroupBatch::new();
+            for key in 0..count {
+                let payload = [&shared[..], &noise(own_len)].concat();
+                batch.group(key).append([Entry::with_id(EntryId { index, term: 1, tag }, payload)]);
+            }
+            groups.writer().write(&batch).unwrap();
+        }
+        let mut log = groups.default_log().unwrap();
+        let segment = Arc::clone(log.wal().writer().stream.active());
+        log.rotate_now().unwrap();
+        let wal = log.wal();
+        let worst = Usage::measure_exactly(wal).worst_case(wal, &Trims::new(), u64::MAX).live();
+        let window = RunScan::Start.next_window(&segment, &wal.logs(), BATCH, || true).unwrap();
+        let batches = RewriteBatch::shortest(wal, window).unwrap();
+        let written: u64 = batches.into_iter().map(|it| it.write(wal, segment.id()).unwrap()).sum();
+        assert!(!has_live_entries(wal, segment.id()));
+        assert!(written <= worst, "{written} > {worst} with {count} groups, {own_len}, {tag}");
+    }
+}
