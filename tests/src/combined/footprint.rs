@@ -30,8 +30,8 @@ const RESERVE_MAX: u64 = 1024 * KIB;
 const STANDBY_METADATA_FACTOR: u64 = 7;
 /// The two copies of a segment's header, and the blocks of its first marker.
 const SEGMENT_OVERHEAD: u64 = 4 * PAGE;
-/// The rewrite pool has room for this many more headers, for restarts during a rewrite.
-const POOL_SPARE_HEADERS: u64 = 5;
+/// The room for votes after the entries that a restart has copied.
+const RESTART_RESERVE: u64 = 8 * PAGE;
 
 /// The memory of an empty store, and of each group, segment and entry in it. An entry may change
 /// the tag, and the tables of the index may be half empty.
@@ -134,7 +134,9 @@ impl World {
         let standby = 2 * (self.reserve().max(STANDBY_MIN) + STANDBY_METADATA_FACTOR * metadata);
         // The pool keeps its largest size, and each segment may have added its header to that.
         let header = SEGMENT_OVERHEAD + metadata;
-        let pool = size + size / 4 + standby + (newest_segment + POOL_SPARE_HEADERS) * header;
+        // A restart during a rewrite either copies the rewritten entries, or adds a header.
+        let restarts = size.min(2 * (newest_segment * size * header).isqrt()) + RESTART_RESERVE;
+        let pool = size + size / 4 + standby + newest_segment * header + restarts;
         // Unless a header fits in the segment reserve, a rewrite can need several times more space.
         let is_pool_bounded = header <= self.features.segment_size_min() / 8;
         let mut future_segments = Vec::new();
