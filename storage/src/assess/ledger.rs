@@ -78,6 +78,8 @@ pub(crate) struct Ledger {
     pub(super) last_gap: Site,
     /// The last entry before the oldest State that was read.
     last_before_chain: Option<EntryId>,
+    /// The length of the longest gap, if the gaps are in the single-log format.
+    lost_len_max: Option<u64>,
     /// The number of ranges that [`Self::summarize`] last left.
     summarized_len: usize,
 }

@@ -207,7 +207,7 @@ impl<'a> SegmentReplay<'a> {
                 && scan.len >= sealed.sealed_len
         });
         if !is_complete {
-            self.lose_batches(scan.as_ref().map_or(0, |scan| scan.ending.valid_end));
+            self.lose_batches(scan.as_ref().map_or(0, |scan| scan.ending.valid_end)..u64::MAX);
         }
         self.apply_indexed_losses();
         self.locate_lost_rewrites();
@@ -242,7 +242,7 @@ impl<'a> SegmentReplay<'a> {
             self.store.recorded_corrupt.clone_from(&scan.recorded_corrupt);
         }
         if self.store.is_newest_lost || scan.ending.verdict == Verdict::Corrupt {
-            self.lose_batches(scan.ending.valid_end);
+            self.lose_batches(scan.ending.valid_end..u64::MAX);
         }
         self.infer_unmarked_groups();
         let keyless = self.store.logs.values().filter(|log| log.key.is_none());

@@ -3,7 +3,7 @@
 
 use super::{EntryStatus, Ledger, accept::anchor, have_same_leader};
 use crate::{
-    batch::change::Change,
+    batch::{change::Change, entry_len},
     entry::{EntryId, Index},
     layout::SegmentId,
 };
@@ -28,14 +28,22 @@ impl Ledger {
         self.truncate(from);
     }
 
+    /// Records that a single log has lost batches of at most `len` bytes in all.
+    pub(crate) fn record_lost_len(&mut self, len: u64) {
+        self.lost_len_max = self.lost_len_max.max(Some(len));
+    }
+
     /// Returns an entry through which a lost batch has trimmed the log, given that a batch is lost
     /// and that a replica has trimmed through `theirs`. `oldest` is the oldest segment that exists.
     ///
     /// The evidence is that the segments with the first entries are gone, although no leader can
-    /// have replaced those entries. The trim may have gone further, but nothing shows how far.
+    /// have replaced those entries, and no lost batch can have moved them. The trim may have gone
+    /// further, but nothing shows how far.
     pub(crate) fn find_lost_trim(&self, oldest: SegmentId, theirs: EntryId) -> Option<EntryId> {
         let gone = self.ranges.first()?;
-        if gone.status != EntryStatus::Missing || gone.home.segment >= oldest {
+        // A single log moves all of its entries in one batch. With groups, any batch may be a rewrite.
+        let may_be_moved = self.lost_len_max.is_none_or(|len| len / entry_len(0) >= gone.count());
+        if gone.status != EntryStatus::Missing || gone.home.segment >= oldest || may_be_moved {
             return None;
         }
         let last_gone = self.last_before_chain.filter(|id| id.index == gone.last);

@@ -1,5 +1,7 @@
 //! Applies the records of one segment to the logs of their groups. Does no I/O.
 
+use std::ops::Range;
+
 use super::SegmentReplay;
 use crate::{
     assess::{
@@ -336,7 +338,7 @@ impl SegmentReplay<'_> {
             self.handle_missing_state();
         }
         if gap.lost != Some(0) {
-            self.lose_batches(gap.from);
+            self.lose_batches(gap.from..gap.to);
         }
     }
 
@@ -353,14 +355,16 @@ impl SegmentReplay<'_> {
         GapSite { site, is_indexed: self.segment.follows_index }
     }
 
-    /// Records that batches were lost at the current position, which is `offset`.
-    pub(super) fn lose_batches(&mut self, offset: u64) {
-        let gap = Some(self.gap_at(offset));
+    /// Records that batches were lost at the current position, within `offsets`.
+    pub(super) fn lose_batches(&mut self, offsets: Range<u64>) {
+        let gap = Some(self.gap_at(offsets.start));
         self.is_intact = false;
         self.last_gap = gap;
         // Otherwise the links in later records show which groups lost a batch.
         if !self.header.format.records_writers() {
-            self.log(0).add_gap(gap);
+            let log = self.log(0);
+            log.add_gap(gap);
+            log.ledger.record_lost_len(offsets.end.saturating_sub(offsets.start));
         }
     }
 

@@ -30,17 +30,13 @@ impl LogPlanner<'_> {
             log.ledger.confirm_through(id);
         }
         let mut trimmed = None;
-        let segments = &self.ours.store.segments;
-        let oldest = segments.first().map_or(0, |oldest| oldest.header.id);
-        // A rewrite deletes segments too, so their absence is then no evidence of a trim.
-        let can_rewrite = segments.iter().any(|segment| segment.header.format.can_rewrite());
+        let oldest = self.ours.store.segments.first().map_or(0, |oldest| oldest.header.id);
         if own.trimmed.is_some() && !log.has_state() && replica.first <= own.state.first {
             // The start is only inferred. Lost batches may have held entries before the replica's.
             trimmed = log.lost_in.map(|_| self.loss(1, Some(prev.index)));
             log.ledger.lower_start_to(replica.first);
             log.ledger.state.prev = Some(prev);
-        } else if !can_rewrite
-            && may_lack_trim(&log)
+        } else if may_lack_trim(&log)
             && let Some(last) = log.ledger.find_lost_trim(oldest, prev)
         {
             log.ledger.repeat_trim(last);

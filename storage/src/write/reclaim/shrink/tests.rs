@@ -314,3 +314,28 @@ fn an_idle_log_whose_entries_are_too_long_to_move_comes_to_rest() {
     assert_eq!(fs.count(Call::Read), reads);
     assert_eq!(entries(&log), expected);
 }
+
+/// A move deletes segments as a trim does. Only the replica has trimmed these entries.
+#[test]
+#[cfg(feature = "tools")]
+fn a_repair_names_the_entries_of_a_lost_move() {
+    let (fs, mut log) = create(tiny(), None);
+    append(&mut log, 100, KIB);
+    keep_last(&mut log, 5);
+    let first = log.at(log.first_log_index()).unwrap();
+    let replica = fs.kill_image();
+    let mut ahead = open(&replica, tiny(), None);
+    keep_last(&mut ahead, 3);
+    ahead.close().unwrap();
+    idle(&log, 60);
+    log.close().unwrap();
+    let mut segments = fs.names(Dir::Root);
+    segments.retain(|name| name.ends_with(".wal"));
+    let [segment] = &segments[..] else { panic!("the log has not shrunk: {segments:?}") };
+    let bytes = fs.read_file(Dir::Root, segment).unwrap();
+    let bodies = bytes.windows(KIB).position(|it| it == first.payload).unwrap();
+    fs.flip_bit(Dir::Root, segment, bodies as u64 - 1, 0);
+    let options = crate::repair::RepairOptions { replica: Some(&replica), ..Default::default() };
+    let plan = crate::repair::plan(&fs, &options).unwrap();
+    assert_eq!(plan.to_accept().map(|loss| loss.first), Some(first.id.index), "{plan:?}");
+}
