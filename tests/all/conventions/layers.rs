@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Source, assert_none, sources};
 
 const ENGINE: &str = "storage/src/";
-const ADAPTERS: [&str; 4] = [
+const ADAPTERS: [&str; 5] = [
     "adapters/core/src/",
+    "adapters/import/src/",
     "adapters/openraft/src/",
     "adapters/raft-engine/src/",
     "adapters/raft-rs/src/",
@@ -92,8 +93,14 @@ impl Imports {
                     name.split("::").next() == Some(last)
                 });
                 let mut module = export.unwrap_or(&name).trim_start_matches("self::");
-                if export.is_some() && !files.contains_key(layer(module)) {
-                    // It is an item of another crate.
+                let is_defined = |lib: &Source| {
+                    let defines = |kind| lib.text.contains(&format!("{kind} {}", layer(module)));
+                    ["const", "enum", "fn", "struct", "type"].into_iter().any(defines)
+                };
+                if !files.contains_key(layer(module))
+                    && (export.is_some() || lib.is_some_and(is_defined))
+                {
+                    // It is an item of another crate, or of the parent of all modules.
                     return None;
                 }
                 while !files.contains_key(module) {
