@@ -68,7 +68,8 @@ pub(crate) fn state_bytes_of(state: &LogState) -> u64 {
 /// Returns the distance between two sequence numbers as links and markers store it, saturating at
 /// `u32::MAX`. The link of a group's first batch is 0 instead.
 pub(crate) fn seq_distance(now: u64, last_write: u64) -> u32 {
-    u32::try_from(now - last_write).unwrap_or(u32::MAX)
+    // A State row with a valid checksum can still claim a later write.
+    u32::try_from(now.saturating_sub(last_write)).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]
