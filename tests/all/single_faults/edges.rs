@@ -124,27 +124,44 @@ fn a_twin_repairs_a_lost_batch_that_replaced_entries_with_fewer() {
 }
 
 /// The trim is the last batch, and has released the segment with the first 8 entries.
-fn with_trim(key: Key, kept: u64) -> History {
-    History::write(Mode::Plain, &[key], |logs| {
+fn with_trim(kept: u64, appended: u64) -> History {
+    History::write(Mode::Plain, &[None], |logs| {
         logs[0].append(8);
         logs[0].log.rotate_now().unwrap();
         logs[0].append(1);
         logs[0].log.rotate_now().unwrap();
         logs[0].append(5);
         logs[0].commit();
-        logs[0].trim_applied(kept);
+        logs[0].log.trim_prefix(15 - kept).unwrap();
+        logs[0].model.applied_index = 14;
+        (0..appended).for_each(|_| logs[0].append(1));
+        logs[0].log.reclaim().unwrap();
     })
 }
 
 /// The replica may have trimmed entries that the local state machine has not applied.
 #[test]
 fn a_lost_trim_is_repeated_only_as_far_as_segments_are_gone() {
-    for kept in [6, 5, 2] {
-        let history = with_trim(None, kept);
-        let fault = fault_in(&history.fs, |it| !it.marker, |start| Kind::FlippedBit(start + 4));
+    for (kept, appended) in [6, 5, 2].into_iter().flat_map(|kept| [(kept, 1), (kept, 0)]) {
+        let history = with_trim(kept, appended);
+        let newest = evidence::segments(&history.fs).pop().unwrap();
+        let mut batches = newest.headers.iter().filter(|it| !it.marker);
+        let trim = batches.nth_back(appended.try_into().unwrap()).unwrap().at;
+        let kind = Kind::FlippedBit(trim as u64 + 4);
+        let fault = Fault { dir: hardlog::fs::Dir::Root, name: newest.name, kind };
         let trial = check_twin(&history, &fault);
         let fs = trial.damaged();
-        let ends = trial.repair(&fs, Some(&with_trim(None, 0).fs)).unwrap();
+        let replica = with_trim(0, appended);
+        let options = RepairOptions { replica: Some(&replica.fs), ..RepairOptions::default() };
+        let plan = options.for_group(None).plan(&fs).unwrap();
+        let dropped = plan.to_accept().map(|loss| (loss.first, loss.last));
+        if appended == 0 {
+            // The gap extends to the next marker, and so could have held a move of those entries.
+            assert_eq!(dropped, Some((1, Some(14))));
+            continue;
+        }
+        assert_eq!(dropped, None);
+        let ends = trial.repair(&fs, Some(&replica.fs)).unwrap();
         trial.ensure_complete(&ends).unwrap();
         let (log, _) = Log::open_on(Arc::new(fs), history.options.clone()).unwrap();
         assert_eq!(log.first_log_index(), if kept == 6 { 9 } else { 10 });

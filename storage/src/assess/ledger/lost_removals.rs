@@ -3,7 +3,7 @@
 
 use super::{EntryStatus, Ledger, accept::anchor, have_same_leader};
 use crate::{
-    batch::{change::Change, entry_len},
+    batch::{BATCH_HEADER_LEN, change::Change, entry_len},
     entry::{EntryId, Index},
     layout::SegmentId,
 };
@@ -42,7 +42,9 @@ impl Ledger {
     pub(crate) fn find_lost_trim(&self, oldest: SegmentId, theirs: EntryId) -> Option<EntryId> {
         let gone = self.ranges.first()?;
         // A single log moves all of its entries in one batch. With groups, any batch may be a rewrite.
-        let may_be_moved = self.lost_len_max.is_none_or(|len| len / entry_len(0) >= gone.count());
+        let holds_all =
+            |len: u64| len.saturating_sub(BATCH_HEADER_LEN as u64) / entry_len(0) >= gone.count();
+        let may_be_moved = self.lost_len_max.is_none_or(holds_all);
         if gone.status != EntryStatus::Missing || gone.home.segment >= oldest || may_be_moved {
             return None;
         }
