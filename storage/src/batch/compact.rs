@@ -13,13 +13,15 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 
 use super::{
     Class, SECTION_HEADER_LEN,
-    decode::EntryRun,
     groups::GroupNumber,
     kind, section_field,
     section_writer::{SectionWriter, slot_words},
     slot_patch::SlotPatch,
 };
-use crate::fs::scratch::{Scratch, Spare};
+use crate::{
+    entry::EntryId,
+    fs::scratch::{Scratch, Spare},
+};
 
 /// The bytes of an Entries or Rewrite section before its entry table.
 const RUN_FIELDS_LEN: usize = 32;
@@ -256,13 +258,13 @@ pub(super) fn relink(mut sections: &mut [u8], mut link_of: impl FnMut(u32) -> u3
     debug_assert!(sections.is_empty(), "{} bytes of sections are malformed", sections.len());
 }
 
-/// The most bytes of a compact section with some entries of `run`, without its entry table.
-pub(crate) fn compact_run_len(number: GroupNumber, run: &EntryRun<'_>) -> u64 {
+/// The most bytes of a compact section with up to `count` entries up to `last`, without their table.
+pub(crate) fn compact_run_len(number: GroupNumber, last: EntryId, count: u32) -> u64 {
     /// The kind and the link.
     const FIXED_LEN: usize = 5;
-    let count = u64::from(run.count);
+    let count = u64::from(count);
     let content_len = (FIELDS_LEN_MAX as u64) + 8 * count;
-    let integers = [number.into(), content_len, run.last(), run.first.term, run.first.tag, count];
+    let integers = [number.into(), content_len, last.index, last.term, last.tag, count];
     (FIXED_LEN + integers.into_iter().map(varint_len).sum::<usize>()) as u64
 }
 

@@ -45,7 +45,8 @@ pub(crate) fn excess_len_max(
                 let log = &logs[at];
                 let version = log.version();
                 let first = run.indexes.start.max(version.state.first).max(first_of(log));
-                let mut section_header = compact_run_len(run.number, &run.run);
+                let last = run.run.id(run.run.last());
+                let mut section_header = compact_run_len(run.number, last, run.run.count);
                 for index in first..run.indexes.end.min(version.state.next) {
                     if log.extent(&version, index).is_ok_and(|it| !run.is_in(&it)) {
                         continue;
