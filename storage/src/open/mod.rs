@@ -329,8 +329,7 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
         newly_corrupt: newest.newly_corrupt(&outline),
         newest,
         next_group: header.recorded(outline.hard_states.shared).map(|shared| shared.next_group),
-        offsets: WriteOffsets::new(fs.block(), durable.seq, durable.end)
-            .with_unsynced(outline.ending.seq, outline.ending.valid_end),
+        offsets: write_offsets(fs, header.id, &outline, durable)?,
         cache: BatchCache::new(header.id, base, tail, is_loaded),
         replaces_tail,
         seals_all,
@@ -339,6 +338,23 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
         quarantined,
         report,
     })
+}
+
+/// Returns the writer's position in the newest segment, `id`.
+fn write_offsets(
+    fs: &dyn Fs,
+    id: SegmentId,
+    outline: &SegmentOutline,
+    durable: DurablePoint,
+) -> Result<WriteOffsets> {
+    let ending = &outline.ending;
+    if durable.seq > ending.seq {
+        // The sequence numbers go back after a gap, which no writer and no disk fault can cause.
+        let path = segment_path(fs, id);
+        return Err(Error::corrupt(path, durable.end, Reason::Meaning, Evidence::Chain));
+    }
+    let synced = WriteOffsets::new(fs.block(), durable.seq, durable.end);
+    Ok(synced.with_unsynced(ending.seq, ending.valid_end))
 }
 
 /// Applies the newest hard states, and records what the end of the newest segment may have lost.
