@@ -203,6 +203,10 @@ impl Rewriter {
 
     /// Rewrites one batch, and keeps the `progress` for the next one.
     fn advance(&mut self, wal: &Wal, mut progress: Progress) -> Result<u64> {
+        if !wal.writer().format().can_rewrite() {
+            // No open could read the batch.
+            return Ok(0);
+        }
         let Some(batch) = progress.next_batch(wal, self.batch_len(wal))? else { return Ok(0) };
         let len = batch.write(wal, progress.segment)?;
         progress.written += len;

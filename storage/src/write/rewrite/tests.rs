@@ -429,3 +429,22 @@ fn the_worst_case_of_a_pass_includes_the_headers_that_it_keeps() {
         assert!(written <= worst, "{written} > {worst} with {count} groups, {own_len}, {tag}");
     }
 }
+
+#[test]
+#[cfg(feature = "compression")]
+fn a_compressed_single_log_is_not_rewritten_on_a_full_disk() {
+    let fs = SimFs::new(1);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options().compression(true)).unwrap();
+    let mut log = groups.default_log().unwrap();
+    append(&mut log, 3, 1000);
+    log.rotate_now().unwrap();
+    fs.set_capacity(Some(fs.used()));
+    while log.append_commands(1, [[7; 400].to_vec()]).is_ok() {}
+    log.sync().unwrap();
+    let end = || log.wal().writer().stream.offsets().end();
+    let before = end();
+    groups.carry_now().unwrap();
+    assert_eq!(end(), before);
+    let (reopened, _) = Log::open_on(Arc::new(fs.kill_image()), options()).unwrap();
+    assert_eq!(reopened.next_log_index(), log.next_log_index());
+}
