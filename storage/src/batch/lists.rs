@@ -43,6 +43,14 @@ impl OpList {
         *self = Self::Heap(ops);
     }
 
+    #[inline(always)]
+    pub(crate) fn last_mut(&mut self) -> Option<&mut Op<'static>> {
+        match self {
+            Self::Inline(len, ops) => ops[..usize::from(*len)].last_mut(),
+            Self::Heap(ops) => ops.last_mut(),
+        }
+    }
+
     #[inline]
     pub(crate) fn clear(&mut self) {
         match self {

@@ -331,7 +331,12 @@ impl Batch {
     /// Like [`Self::save_meta`], for a borrowed value. A short one needs no allocation.
     #[inline]
     pub fn save_meta_from_slice(&mut self, key: u64, class: Class, value: &[u8]) -> &mut Self {
-        self.push(Op::Meta { key, class, value: SlotValue::copy_of(value) })
+        // To move a value that was just copied would stall the processor, so it is set in place.
+        self.ops.push(Op::Meta { key, class, value: SlotValue::EMPTY });
+        if let Some(Op::Meta { value: saved, .. }) = self.ops.last_mut() {
+            saved.fill(value);
+        }
+        self
     }
 
     /// Records a snapshot as the current one. Its file must already be committed. Writing the batch

@@ -22,17 +22,28 @@ pub(crate) enum SlotValue {
 pub(crate) struct InlineValue([u8; INLINE_LEN_MAX + 1]);
 
 impl SlotValue {
-    #[inline]
-    pub(crate) fn copy_of(value: &[u8]) -> Self {
-        Self::inline(value).unwrap_or_else(|| Self::Shared(Bytes::copy_from_slice(value)))
-    }
+    pub(crate) const EMPTY: Self = Self::Inline(InlineValue([0; INLINE_LEN_MAX + 1]));
 
     #[inline]
-    fn inline(value: &[u8]) -> Option<Self> {
-        let mut bytes = [0; INLINE_LEN_MAX + 1];
-        bytes[..INLINE_LEN_MAX].get_mut(..value.len())?.copy_from_slice(value);
-        bytes[INLINE_LEN_MAX] = u8::try_from(value.len()).ok()?;
-        Some(Self::Inline(InlineValue(bytes)))
+    pub(crate) fn copy_of(value: &[u8]) -> Self {
+        let mut copy = Self::EMPTY;
+        copy.fill(value);
+        copy
+    }
+
+    /// Turns [`Self::EMPTY`] into a copy of `value`.
+    #[inline(always)]
+    pub(crate) fn fill(&mut self, value: &[u8]) {
+        debug_assert!(self.is_empty(), "the bytes after an inline value must be zeros");
+        if let Self::Inline(InlineValue([bytes @ .., len])) = self
+            && let Some(used) = bytes.get_mut(..value.len())
+            && let Ok(used_len) = u8::try_from(value.len())
+        {
+            used.copy_from_slice(value);
+            *len = used_len;
+        } else {
+            *self = Self::Shared(Bytes::copy_from_slice(value));
+        }
     }
 
     pub(crate) fn to_bytes(&self) -> Bytes {
@@ -45,7 +56,7 @@ impl SlotValue {
 
 impl From<Bytes> for SlotValue {
     fn from(value: Bytes) -> Self {
-        Self::inline(&value).unwrap_or(Self::Shared(value))
+        if value.len() <= INLINE_LEN_MAX { Self::copy_of(&value) } else { Self::Shared(value) }
     }
 }
 

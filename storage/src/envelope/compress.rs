@@ -148,13 +148,31 @@ mod lz4 {
 
     use lz4_flex::block::{self, CompressTable};
 
-    thread_local!(static TABLE: RefCell<CompressTable> = RefCell::default());
+    /// Inputs up to this length are compressed into a buffer that needs no zeroing.
+    const SHORT_LEN_MAX: usize = 4 << 10;
 
-    /// Appends the LZ4 block for `input` and some unused bytes. Returns the length of the block.
+    thread_local! {
+        static TABLE: RefCell<CompressTable> = RefCell::default();
+        static OUTPUT: RefCell<Vec<u8>> =
+            RefCell::new(vec![0; block::get_maximum_output_size(SHORT_LEN_MAX)]);
+    }
+
+    /// Appends the LZ4 block for `input` and any unused bytes. Returns the length of the block.
     pub(super) fn append(input: &[u8], out: &mut Vec<u8>) -> Option<usize> {
+        if input.len() <= SHORT_LEN_MAX
+            && let Ok(len) = OUTPUT.try_with(|output| {
+                let output = &mut *output.borrow_mut();
+                compress_into(input, output).inspect(|len| out.extend_from_slice(&output[..*len]))
+            })
+        {
+            return len;
+        }
         let start = out.len();
         out.resize(start + block::get_maximum_output_size(input.len()), 0);
-        let out = &mut out[start..];
+        compress_into(input, &mut out[start..])
+    }
+
+    fn compress_into(input: &[u8], out: &mut [u8]) -> Option<usize> {
         // A longer input would replace the table, and so change the result for later ones.
         if input.len() < u16::MAX.into()
             && let Ok(len) = TABLE.try_with(|table| {

@@ -16,17 +16,14 @@ use crate::{
     batch::{
         Op, SnapshotMark,
         groups::{
-            GroupNumber, NewGroup, seq_distance,
+            NewGroup, seq_distance,
             write::{GroupOps, relink},
         },
     },
     entry::{EntryId, Index, Term},
     envelope::Mode,
     error::{Error, InvalidBatch, Result},
-    fs::{
-        prefetch::PREFETCH_DISTANCE,
-        scratch::{Scratch, Spare},
-    },
+    fs::prefetch::{PREFETCH_DISTANCE, collect_prefetched},
     group::{
         Effect, PlannedBatch, SpaceClass, Version, plan_batch, retention::Release, undo::Undo,
     },
@@ -48,8 +45,6 @@ const OVERLAP_GROUPS_MIN: usize = 16;
 /// The steps that a write takes to make room before it keeps other writers out. On its own, it needs
 /// at most a sync, a rotation and an extension.
 const SHARED_STEPS_MAX: u32 = 3;
-
-thread_local!(static UNDO: Spare<(GroupNumber, Undo)> = Spare::default());
 
 /// The groups that one batch writes to.
 #[derive(Clone, Copy)]
@@ -396,12 +391,7 @@ impl Wal {
         let undo = if others.is_empty() {
             UndoRecords::One(undo(0))
         } else {
-            // Each record takes a lock, which would wait for the cache misses of a new vector.
-            let mut records = Scratch::new(&UNDO, write.logs.len());
-            records.extend((0..write.logs.len()).map(undo));
-            let mut kept = Vec::with_capacity(records.len());
-            kept.append(&mut records);
-            UndoRecords::Many(kept)
+            UndoRecords::Many(collect_prefetched((0..write.logs.len()).map(undo)))
         };
         let cached = CachedBatch { segment, offset, end, seq, bytes, undo, counted: 0 };
         if let Some(tail) = &mut writer.staging.tail {
