@@ -43,7 +43,7 @@ const USUAL: Form =
 const SPARE_PLANS_MAX: usize = 256;
 
 thread_local! {
-    static RUNS: Spare<u128> = Spare::default();
+    static RUNS: Spare<u64> = Spare::default();
     /// Empty plans. To clear one costs much less than to create it.
     static PLANS: Spare<RegionPlan> = Spare::default();
 }
@@ -103,17 +103,28 @@ fn write_items(store: &Store, items: &[Item], payloads: Payloads<'_>) -> Result<
 
 /// Sorts the items, but keeps those of a region in order. Also returns the number of their runs.
 fn sort_by_region(items: &[Item]) -> (Vec<&Item>, usize) {
-    // A region and a position in one integer compare without a branch.
+    // A region and a position in one word compare without a branch.
+    let position_bits = usize::BITS - items.len().leading_zeros();
     let mut runs = Scratch::new(&RUNS, items.len());
     let mut start = 0;
+    let mut all_regions = 0;
     for run in items.chunk_by(|a, b| a.region == b.region) {
-        runs.push(u128::from(run[0].region) << u64::BITS | start);
-        start += run.len() as u128;
+        runs.push(run[0].region << position_bits | start);
+        all_regions |= run[0].region;
+        start += run.len() as u64;
     }
-    runs.sort_unstable();
+    let rest_of = |run: u64| {
+        let position = usize::try_from(run & ((1 << position_bits) - 1));
+        &items[position.expect("it is below the number of items")..]
+    };
+    if all_regions.leading_zeros() >= position_bits {
+        runs.sort_unstable();
+    } else {
+        // The words lack the highest bits of some regions.
+        runs.sort_by_key(|run| rest_of(*run)[0].region);
+    }
     let mut sorted = Vec::with_capacity(items.len());
-    for &run in runs.iter() {
-        let rest = &items[run as usize..];
+    for rest in runs.iter().map(|run| rest_of(*run)) {
         sorted.extend(rest.iter().take_while(|item| item.region == rest[0].region));
     }
     (sorted, runs.len())
@@ -208,4 +219,23 @@ pub(crate) fn clean_step<'a>(
         Form { overflow: Overflow::Companion(Cleaning::Through(last)), space: Space::Borrowed };
     let part = Part { region, state, items: &[] };
     attempt(store, &mut [part], &mut Planner::new(store, payloads, form)).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn items_are_sorted_stably_for_ids_of_every_width() {
+        for (shift, count) in (0..62).flat_map(|shift| [0, 1, 7, 8, 40].map(|it| (shift, it))) {
+            let item = |at: usize| Item {
+                region: [5, 2, 2, 7, 0][at % 5] << shift,
+                change: Change::Delete { key: at..at },
+            };
+            let items: Vec<_> = (0..count).map(item).collect();
+            let mut expected: Vec<_> = items.iter().collect();
+            expected.sort_by_key(|item| item.region);
+            assert_eq!(sort_by_region(&items).0, expected, "{shift} {count}");
+        }
+    }
 }
