@@ -8,15 +8,15 @@
 //! them off the old file, so the number counts only if the scan cannot have missed such batches.
 //! Neither check depends on the pin.
 
-use super::copy::{FileLocation, changed, open, read};
+use super::copy::{FileLocation, changed, open, read, read_prefix};
 use crate::{
-    batch::{BATCH_HEADER_LEN, BatchHeader, marker_offset},
+    batch::{BATCH_HEADER_LEN, BatchHeader, PAGE, marker_offset},
     directory::Inventory,
     error::Result,
-    fs::{Dir, Fs},
+    fs::{Dir, File, Fs},
     inspect::{Role, VerifyReport},
-    layout::segment_name,
-    segment::header::{BATCHES_OFFSET, SegmentHeader},
+    layout::{SegmentId, segment_name},
+    segment::header::SegmentHeader,
 };
 
 /// Checks that the scan which produced `source` has seen the end of the log.
@@ -35,18 +35,31 @@ pub(super) fn check_scan(from: &dyn Fs, source: &VerifyReport) -> Result<()> {
     if next - newest.id > 1 {
         return Err(changed(at, "its successor was deleted"));
     }
-    if may_continue_past_file(at, newest.end)? {
+    if may_continue_past_file(at, newest.end)? && may_be_shortened(at, newest.id, next)? {
         return Err(changed(at, "it was sealed and shortened"));
     }
     Ok(())
 }
 
+/// Returns whether the segment `id` has a length to which the writer can have shortened it. That
+/// keeps a page after the sealed length, which a segment that was filled to its end lacks.
+fn may_be_shortened(at: FileLocation<'_>, id: SegmentId, successor: SegmentId) -> Result<bool> {
+    let name = segment_name(successor);
+    let successor = FileLocation { name: &name, ..at };
+    let header = read_header(successor, &*open(successor)?.0)?;
+    let sealed = header.and_then(|header| header.predecessor).filter(|sealed| sealed.id == id);
+    let (_, len) = open(at)?;
+    Ok(sealed.is_none_or(|sealed| len >= sealed.sealed_len.saturating_add(PAGE)))
+}
+
+fn read_header(at: FileLocation<'_>, file: &dyn File) -> Result<Option<SegmentHeader>> {
+    Ok(SegmentHeader::decode(&read_prefix(file, at)?).ok())
+}
+
 /// Returns whether a batch or a marker at the end of valid data would not fit in the file.
 fn may_continue_past_file(at: FileLocation<'_>, valid_end: u64) -> Result<bool> {
     let (file, len) = open(at)?;
-    let mut headers = vec![0; usize::try_from(BATCHES_OFFSET).expect("8192 fits")];
-    read(at, &*file, &mut headers, 0)?;
-    let Ok(segment) = SegmentHeader::decode(&headers) else { return Ok(true) };
+    let Some(segment) = read_header(at, &*file)? else { return Ok(true) };
     for offset in [valid_end, marker_offset(valid_end)] {
         let mut bytes = [0; BATCH_HEADER_LEN];
         if read(at, &*file, &mut bytes, offset)? < bytes.len() {

@@ -12,6 +12,7 @@ use crate::{
     error::{Error, Result},
     fs::{Access, Dir, File, Fs, read_full, write_full},
     layout::unfinished_name,
+    segment::header::BATCHES_OFFSET,
 };
 
 /// The maximum size of the copy buffer.
@@ -62,6 +63,14 @@ pub(super) fn read(
     offset: u64,
 ) -> Result<usize> {
     read_full(file, buf, offset).map_err(|e| Error::io("read", path(at), e))
+}
+
+/// Reads the headers of a segment, or as many bytes from the start of another file.
+pub(super) fn read_prefix(file: &dyn File, at: FileLocation<'_>) -> Result<Vec<u8>> {
+    let mut prefix = vec![0; usize::try_from(BATCHES_OFFSET).expect("8192 fits")];
+    let len = read(at, file, &mut prefix, 0)?;
+    prefix.truncate(len);
+    Ok(prefix)
 }
 
 /// Copies a file, skipping all-zero chunks so that the copy stays sparse. If `end` is given, only

@@ -15,18 +15,18 @@ use std::{
 use super::{
     BaseBackup, CopiedFile,
     completeness::check_scan,
-    copy::{FileLocation, changed, checksum, copy, open, path, read},
+    copy::{FileLocation, changed, checksum, copy, open, path, read_prefix},
     sync_all_names, sync_newest_name,
 };
 use crate::{
     directory::Inventory,
     error::{Error, Evidence, Result},
-    fs::{Dir, File, Fs, Uncached, disk::is_unreadable},
+    fs::{Dir, Fs, Uncached, disk::is_unreadable},
     inspect::{Code, Condition, Role, SegmentReport, VerifyOptions, VerifyReport, verify},
     layout::{
         Classified, RAFT_ENGINE_MARKER, SegmentId, SnapshotName, classify, index_name, segment_name,
     },
-    segment::header::{BATCHES_OFFSET, SegmentHeader},
+    segment::header::SegmentHeader,
     snapshot::is_past_log,
 };
 
@@ -286,12 +286,4 @@ impl<'a> LinkableFiles<'a> {
         }
         (self.earlier.link)(dir, name).ok().map(|()| recorded.clone())
     }
-}
-
-/// Reads the headers of a segment, or as many bytes from the start of another file.
-fn read_prefix(file: &dyn File, at: FileLocation<'_>) -> Result<Vec<u8>> {
-    let mut prefix = vec![0; usize::try_from(BATCHES_OFFSET).expect("8192 fits")];
-    let len = read(at, file, &mut prefix, 0)?;
-    prefix.truncate(len);
-    Ok(prefix)
 }

@@ -6,7 +6,7 @@ use std::{any::Any, fmt, sync::Mutex};
 
 use super::*;
 use crate::{
-    Batch,
+    Batch, Class,
     fs::{Access, DirEntry, File},
 };
 
@@ -144,6 +144,28 @@ fn a_backup_succeeds_while_the_writer_obsoletes_every_file_before_every_call() {
         store.logs[0].reclaim().unwrap();
         assert_eq!(disk.names(Dir::Snapshots).len(), store.logs.len());
         assert!(list_files(&disk).unwrap().segments.len() <= 4, "{:?}", disk.names(Dir::Root));
+    }
+}
+
+#[test]
+fn a_backup_succeeds_while_the_writer_fills_a_segment_to_its_last_page_before_every_call() {
+    for many in [false, true] {
+        let (disk, to) = (SimFs::new(1), SimFs::new(2));
+        let mut store = Store::new(&disk, many);
+        let mut hook = || {
+            // Unlike entries, votes use the segment reserve.
+            let log = &mut store.logs[0];
+            let active = log.incarnation();
+            while log.incarnation() == active {
+                log.save_meta(0, Class::Promise, b"vote").unwrap();
+                log.sync().unwrap();
+            }
+            store.step();
+            // Each further attempt would have several times as many files to open.
+            assert!(store.step < 500, "the backup keeps starting over");
+        };
+        let source = Source { disk: &disk, pins: true, hook: Mutex::new(&mut hook) };
+        assert_restores(&to, &backup(&source, &to, &mut |_| {}).unwrap());
     }
 }
 
