@@ -264,6 +264,24 @@ fn io_errors_during_a_hold_never_use_up_the_last_standby_file() {
     }
 }
 
+/// On a full disk, the standby files can be shorter than new ones would be.
+#[test]
+fn a_standby_file_whose_sync_fails_is_recreated_in_its_own_space() {
+    for (count, factor) in [(SINGLE, 1), (SINGLE, 4), (20, 1), (20, 4)] {
+        let mut store = Store::create(count).fill(4);
+        store.options.segment_size *= factor;
+        let mut store = store.restart();
+        let when = When::Kind(Call::Sync, store.fs.count(Call::Sync));
+        store.fs.inject(Fault::from_then_on(when, Effect::Fail(EIO)));
+        vote(&mut store.logs[0]).unwrap_err();
+        let names = store.fs.names(Dir::Tmp);
+        assert!(names.iter().any(|name| BALLAST[..2].contains(&name.as_str())), "{names:?}");
+        let mut store = store.restart();
+        vote(&mut store.logs[0]).unwrap();
+        store.restart().assert_intact();
+    }
+}
+
 #[test]
 fn a_failed_write_during_a_hold_needs_no_restart() {
     let mut store = Store::create(SINGLE).fill(4).restart();

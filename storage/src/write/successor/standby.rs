@@ -55,11 +55,15 @@ impl Rotator<'_> {
                 && (replaces || space.complete_standby(stream) || class == SpaceClass::Reclaim);
             if may_take { space.ballast.take_standby() } else { None }
         });
+        let has_standby = blank.is_some();
         // Without a standby file, a minimal segment may still fit in the remaining free space.
         let room = Some(TRIM_BLOCKS * self.wal.fs.block());
         let successor = self.create(handover, blank, room).inspect_err(|_| {
             // The failed attempt may have deleted its file. Recreate the ballast before another
-            // process takes that space.
+            // process takes that space. Restocking alone could ask for a file that does not fit.
+            if has_standby {
+                let _ = self.writer.space.ballast.create_standby(0);
+            }
             let _ = self.writer.restock();
         })?;
         if is_first {
