@@ -8,7 +8,7 @@ use hardlog::{
         Dir,
         sim::{Call, EIO, Effect, Fault, SimFs, When},
     },
-    layout::{segment_name, snapshot_name},
+    layout::{index_name, segment_name, snapshot_name},
     repair::{GroupOutcome, RepairOptions},
 };
 use hardlog_tests::{evidence, repair::repair, view::View};
@@ -434,4 +434,38 @@ fn try_write_waits_for_a_deletion_only_while_the_disk_has_no_room() {
         }
     });
     answer.expect("the write does not wait for the worker").unwrap();
+}
+
+/// The refused batch stays in the old segment, after its sealed length.
+#[test]
+fn a_repair_does_not_take_a_refused_entry_for_the_lost_one_with_its_id() {
+    for (has_groups, has_index) in [(false, false), (false, true), (true, false), (true, true)] {
+        let fs = if has_groups { store_with_one_group() } else { create().0 };
+        let mut log = open(&fs);
+        let failed = log.incarnation();
+        log.save_term(1).unwrap();
+        // Only the batches in the last page are copied after the failure.
+        for _ in 0..20 {
+            log.append_commands(1, ["kept".repeat(100)]).unwrap();
+            log.sync().unwrap();
+        }
+        let index = log.next_log_index();
+        let when = When::Kind(Call::Write, fs.count(Call::Write));
+        fs.inject(Fault { when, effect: Effect::DoneButFail(EIO), lasting: false });
+        log.append_commands(1, ["refused"]).unwrap_err();
+        log.append_commands(1, ["accepted"]).unwrap();
+        let lost = log.incarnation();
+        log.rotate_now().unwrap();
+        log.append_commands(1, ["later"]).unwrap();
+        log.close().unwrap();
+        fs.remove_file(Dir::Root, &segment_name(lost));
+        if !has_index {
+            fs.remove_file(Dir::Root, &index_name(failed));
+        }
+        let (plan, _) = repair(&fs, &RepairOptions::default()).unwrap();
+        let log = open(&fs);
+        assert_eq!(log.at(index).ok().map(|entry| entry.payload), None);
+        let loss = plan.to_accept().unwrap();
+        assert_eq!(loss.first, log.next_log_index());
+    }
 }

@@ -104,11 +104,6 @@ impl<'a> ChainWalk<'a> {
         Self { fs, files, log_id: newest.log_id, mode: newest.mode(), oldest, first }
     }
 
-    /// Returns whether the groups that need no lost segment can be opened.
-    pub(crate) const fn confines_damage(&self) -> bool {
-        self.oldest.is_some()
-    }
-
     /// Returns the link to follow from a segment, or `None` if the log needs no older one. `older`
     /// is `None` if damage made that information unreadable.
     pub(crate) fn next(&self, header: &SegmentHeader, older: Option<OlderEntries>) -> Option<Link> {
@@ -189,6 +184,34 @@ impl<'a> ChainWalk<'a> {
         let scanned = unless_lost(SegmentFile::open(self.fs, sealed.id).and_then(scan))?;
         let end = scanned.map(|(end, _)| end).filter(|end| end.valid_end == sealed.sealed_len);
         Ok(end.map(|end| Predecessor { last_seq: end.seq, ..sealed }))
+    }
+
+    /// Returns a link that ends the segment `older` before its last batch, unless that is proven
+    /// durable. Its sealed length is lost, and the batch may be a failed write after that length.
+    /// The application may then have reused the ids of the refused entries.
+    pub(crate) fn before_unproven(
+        &self,
+        lost: &Link,
+        older: &SegmentHeader,
+    ) -> Result<Option<Link>> {
+        let SegmentHeader { id, salt, initial_synced_len, .. } = *older;
+        let mut record = None;
+        let file = SegmentFile::open(self.fs, id)?;
+        file.walk(None, WalkChecks::Basic, |event| {
+            match event {
+                WalkEvent::Batch(at, ..) if at.header.is_marker() => {
+                    record.take_if(|it: &mut Predecessor| at.header.durable > it.last_seq);
+                }
+                WalkEvent::Batch(at, ..) if at.offset >= initial_synced_len => {
+                    let last_seq = at.header.seq.saturating_sub(1);
+                    record = Some(Predecessor { id, salt, sealed_len: at.offset, last_seq });
+                }
+                WalkEvent::BadBody(_) | WalkEvent::Gap(_) => record = None,
+                _ => {}
+            }
+            ControlFlow::Continue(())
+        })?;
+        Ok(record.map(|record| Link { successor: lost.lost_id(), record }))
     }
 
     /// Returns the newest of `headers` that may precede the lost segment, whether or not its sealed

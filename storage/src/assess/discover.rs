@@ -223,13 +223,10 @@ impl Discovery<'_, '_> {
         let valid = &self.store.headers.valid;
         let older = walk.newest_before(&link, valid.values().map(|(header, _)| header))?;
         let &(header, len) = valid.get(&older)?;
-        // Read the segment as an open does. A single log does not open, and its repair can also use
-        // the batches after the sealed length, whose copies are lost.
-        let is_resumed = |link: &Link| {
-            walk.confines_damage() && link.record.id == older && walk.check(link, &header).is_ok()
-        };
-        let segment = AssessedSegment::new(header, len, resumed.filter(is_resumed));
-        Some(AssessedSegment { has_successor: false, ..segment })
+        let is_resumed = |link: &Link| link.record.id == older && walk.check(link, &header).is_ok();
+        let resumed = resumed.filter(is_resumed);
+        let link = resumed.or_else(|| self.value(walk.before_unproven(&link, &header)).flatten());
+        Some(AssessedSegment { has_successor: false, ..AssessedSegment::new(header, len, link) })
     }
 
     /// Determines what an open does with the index file of a sealed segment, and reports one that
