@@ -166,7 +166,10 @@ impl World {
             Target::BatchHeader => {
                 self.flip_bit(Dir::Root, &name, offset..offset + BATCH_HEADER_LEN)
             }
-            Target::SealedSegment => fs.remove_file(Dir::Root, &name),
+            Target::SealedSegment => {
+                fs.remove_file(Dir::Root, &name);
+                self.disk.has_lost_segment = true;
+            }
             // An interrupted copy. A cut at a page boundary can be indistinguishable from a crash.
             Target::NewestSegmentLength => {
                 fs.truncate_file(Dir::Root, &name, (offset + self.random.below(len)) | 1);

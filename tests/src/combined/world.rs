@@ -57,6 +57,8 @@ pub(super) struct Disk {
     pub(super) loss: Tolerance,
     /// The segments in which something was corrupted.
     pub(super) corrupted: BTreeSet<u64>,
+    /// A sealed segment was deleted, so any further damage is a second fault.
+    pub(super) has_lost_segment: bool,
     /// A group became usable although its `add` failed, so a crash may have undone its creation.
     pub(super) has_undurable_add: bool,
 }
@@ -97,6 +99,7 @@ impl World {
             fs,
             capacity: None,
             is_faulty: false,
+            has_lost_segment: false,
             has_undurable_add: false,
             crash_at: None,
             loss: Tolerance::Nothing,
