@@ -232,7 +232,7 @@ impl AssessedLog {
     /// has the sequence number `seq - distance`. If the last batch read for this group is another
     /// one, the group lost a batch, and the loss is attributed to `gap`.
     pub(super) fn check_link(&mut self, seq: u64, distance: u32, gap: Option<GapSite>) {
-        if self.last_write_seq.is_some_and(|known| seq_distance(seq, known.min(seq)) == distance) {
+        if self.last_write_seq.is_some_and(|known| seq_distance(seq, known) == distance) {
             return;
         }
         if self.last_write_seq.replace(seq.saturating_sub(distance.into())).is_some() {

@@ -195,7 +195,7 @@ impl SegmentWriter {
         let rows = &self.rows;
         // The segment can replace the batch that a rebuilt group wrote last.
         let seq = self.new.seq();
-        let distance = |last: Option<u64>| seq_distance(seq, last.unwrap_or(0).min(seq));
+        let distance = |last: Option<u64>| seq_distance(seq, last.unwrap_or(0));
         let created = |row: &StateRow<LogState>| NewGroup { key: row.key, first: row.state.first };
         let summary = MarkerSummary {
             since: None,

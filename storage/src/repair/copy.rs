@@ -55,7 +55,7 @@ pub(super) fn copy_groups(
             for GroupChange { number, link, .. } in changes.per_group() {
                 let Some(last) = last_writes.get_mut(number) else { continue };
                 let seq = at.header.seq;
-                let is_link_intact = *link == 0 || *link == seq_distance(seq, seq.min(*last));
+                let is_link_intact = *link == 0 || *link == seq_distance(seq, *last);
                 if (!is_link_intact || bad_slots.contains(number))
                     && store.logs[number].corruption().is_some()
                 {

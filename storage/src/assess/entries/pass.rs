@@ -208,7 +208,10 @@ fn indexes_in(section: &Section<'_>) -> Option<RangeInclusive<Index>> {
 fn find_payload(sections: &[Section<'_>], wanted: EntryId, origin: Origin) -> Option<Payload> {
     // An append replaces everything from its first index on, even the entries after its own end.
     // Without terms, those have the same ids as their replacements in a later batch.
-    let replaces = |section: &Section<'_>| matches!(section, Section::Entries(run) if run.first.index <= wanted.index);
+    let replaces = |section: &Section<'_>| match section {
+        Section::Entries(run) => run.first.index <= wanted.index,
+        _ => false,
+    };
     let current = &sections[sections.iter().rposition(replaces).unwrap_or(0)..];
     current.iter().rev().find_map(|section| match (section, origin) {
         (Section::Entries(run), Origin::Append) | (Section::Rewrite(run), Origin::Rewrite) => {

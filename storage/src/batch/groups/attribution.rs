@@ -133,7 +133,7 @@ impl GapAttribution {
                 }
                 // This is the group's first batch.
                 Some(_) if link == 0 => {}
-                Some(known) if clamped_distance(seq, known) == link => {
+                Some(known) if seq_distance(seq, known) == link => {
                     self.unaffected.insert(number);
                 }
                 Some(known) => self.mark_affected(number, known),
@@ -156,7 +156,7 @@ impl GapAttribution {
                 self.affected.entry(number).or_insert(gap);
             }
             match self.last_write.get(&number).copied() {
-                Some(known) if clamped_distance(seq, known) == distance => {
+                Some(known) if seq_distance(seq, known) == distance => {
                     self.unaffected.insert(number);
                     continue;
                 }
@@ -244,11 +244,6 @@ impl GapAttribution {
             _ => GapImpact::Unaffected,
         }
     }
-}
-
-/// Like [`seq_distance`], but tolerates untrusted input in which the write is later than `now`.
-fn clamped_distance(now: u64, last_write: u64) -> u32 {
-    seq_distance(now, last_write.min(now))
 }
 
 #[cfg(test)]
