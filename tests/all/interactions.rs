@@ -3,7 +3,7 @@
 use std::{io::Write, sync::Arc, time::Duration};
 
 use hardlog::{
-    Batch, Entry, EntryId, Error, Groups, Log, Options,
+    Batch, Entry, EntryId, Error, Groups, HardState, Log, Options,
     fs::{
         Dir,
         sim::{Call, EIO, Effect, Fault, SimFs, When},
@@ -439,7 +439,8 @@ fn try_write_waits_for_a_deletion_only_while_the_disk_has_no_room() {
 /// The refused batch stays in the old segment, after its sealed length.
 #[test]
 fn a_repair_does_not_take_a_refused_entry_for_the_lost_one_with_its_id() {
-    for (has_groups, has_index) in [(false, false), (false, true), (true, false), (true, true)] {
+    for case in 0..8 {
+        let [has_groups, has_index, is_newest] = [1, 2, 4].map(|bit| case & bit != 0);
         let fs = if has_groups { store_with_one_group() } else { create().0 };
         let mut log = open(&fs);
         let failed = log.incarnation();
@@ -452,20 +453,28 @@ fn a_repair_does_not_take_a_refused_entry_for_the_lost_one_with_its_id() {
         let index = log.next_log_index();
         let when = When::Kind(Call::Write, fs.count(Call::Write));
         fs.inject(Fault { when, effect: Effect::DoneButFail(EIO), lasting: false });
-        log.append_commands(1, ["refused"]).unwrap_err();
+        let mut refused = Batch::new();
+        refused.append([Entry::new(index, 1, "refused")]);
+        refused.save_hard_state(HardState { commit: index, ..log.hard_state() });
+        log.write(&refused).unwrap_err();
         log.append_commands(1, ["accepted"]).unwrap();
-        let lost = log.incarnation();
-        log.rotate_now().unwrap();
+        let lost = segment_name(log.incarnation());
+        if !is_newest {
+            log.rotate_now().unwrap();
+        }
         log.append_commands(1, ["later"]).unwrap();
         log.close().unwrap();
-        fs.remove_file(Dir::Root, &segment_name(lost));
+        if is_newest {
+            fs.truncate_file(Dir::Root, &lost, 0);
+        } else {
+            fs.remove_file(Dir::Root, &lost);
+        }
         if !has_index {
             fs.remove_file(Dir::Root, &index_name(failed));
         }
         let (plan, _) = repair(&fs, &RepairOptions::default()).unwrap();
         let log = open(&fs);
-        assert_eq!(log.at(index).ok().map(|entry| entry.payload), None);
-        let loss = plan.to_accept().unwrap();
-        assert_eq!(loss.first, log.next_log_index());
+        assert_eq!(log.at(index).ok().map(|entry| entry.payload), None, "case {case}");
+        assert_eq!(plan.to_accept().unwrap().first, log.next_log_index(), "case {case}");
     }
 }

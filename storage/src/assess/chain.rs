@@ -186,34 +186,6 @@ impl<'a> ChainWalk<'a> {
         Ok(end.map(|end| Predecessor { last_seq: end.seq, ..sealed }))
     }
 
-    /// Returns a link that ends the segment `older` before its last batch, unless that is proven
-    /// durable. Its sealed length is lost, and the batch may be a failed write after that length.
-    /// The application may then have reused the ids of the refused entries.
-    pub(crate) fn before_unproven(
-        &self,
-        lost: &Link,
-        older: &SegmentHeader,
-    ) -> Result<Option<Link>> {
-        let SegmentHeader { id, salt, initial_synced_len, .. } = *older;
-        let mut record = None;
-        let file = SegmentFile::open(self.fs, id)?;
-        file.walk(None, WalkChecks::Basic, |event| {
-            match event {
-                WalkEvent::Batch(at, ..) if at.header.is_marker() => {
-                    record.take_if(|it: &mut Predecessor| at.header.durable > it.last_seq);
-                }
-                WalkEvent::Batch(at, ..) if at.offset >= initial_synced_len => {
-                    let last_seq = at.header.seq.saturating_sub(1);
-                    record = Some(Predecessor { id, salt, sealed_len: at.offset, last_seq });
-                }
-                WalkEvent::BadBody(_) | WalkEvent::Gap(_) => record = None,
-                _ => {}
-            }
-            ControlFlow::Continue(())
-        })?;
-        Ok(record.map(|record| Link { successor: lost.lost_id(), record }))
-    }
-
     /// Returns the newest of `headers` that may precede the lost segment, whether or not its sealed
     /// length is known. Returns `None` if the log needs no older segment.
     pub(crate) fn newest_before<'h>(
@@ -251,7 +223,7 @@ impl<'a> ChainWalk<'a> {
 
 impl Link {
     /// Returns the id below which a walk continues if the predecessor is lost.
-    fn lost_id(&self) -> SegmentId {
+    pub(super) fn lost_id(&self) -> SegmentId {
         self.record.id.min(self.successor)
     }
 }
@@ -287,6 +259,36 @@ impl Writers {
     pub(crate) fn may_include(&self, number: GroupNumber) -> bool {
         self.0.as_ref().is_none_or(|writers| writers.contains(&number))
     }
+}
+
+/// Returns where to stop reading a segment whose successor is lost, or `None` for its last batch.
+///
+/// A failed write can be complete after the sealed length, and the application may have reused its
+/// ids. If no index file has that length, a last batch counts only if a marker proves it durable.
+pub(super) fn end_without_successor(
+    fs: &dyn Fs,
+    header: &SegmentHeader,
+) -> Result<Option<Predecessor>> {
+    if let Some(sealed) = read_sealed_end(fs, header)? {
+        return Ok(Some(sealed));
+    }
+    let SegmentHeader { id, salt, initial_synced_len, .. } = *header;
+    let mut end = None;
+    SegmentFile::open(fs, id)?.walk(None, WalkChecks::Basic, |event| {
+        match event {
+            WalkEvent::Batch(at, ..) if at.header.is_marker() => {
+                end.take_if(|it: &mut Predecessor| at.header.durable > it.last_seq);
+            }
+            WalkEvent::Batch(at, ..) if at.offset >= initial_synced_len => {
+                let last_seq = at.header.seq.saturating_sub(1);
+                end = Some(Predecessor { id, salt, sealed_len: at.offset, last_seq });
+            }
+            WalkEvent::BadBody(_) | WalkEvent::Gap(_) => end = None,
+            _ => {}
+        }
+        ControlFlow::Continue(())
+    })?;
+    Ok(end)
 }
 
 /// Passes the State of `successor` to the attribution of the segment before it. That State shows

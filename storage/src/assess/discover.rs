@@ -10,7 +10,7 @@ use std::ops::ControlFlow;
 
 use super::{
     AssessedSegment, Assessment, Depth, IndexUse, Request,
-    chain::{ChainBreak, ChainWalk, Link, Mismatch, OlderEntries, Writers},
+    chain::{ChainBreak, ChainWalk, Link, Mismatch, OlderEntries, Writers, end_without_successor},
     contents::GroupContents,
     defect::{Defect, Scope},
     finding::{Code, Finding},
@@ -46,7 +46,7 @@ pub(super) struct NewestSegment {
     pub(super) records: Vec<Record>,
     /// `None` after a read error.
     pub(super) scan: Option<SegmentScan>,
-    /// Where its index file says that it was sealed. If so, its successor is lost.
+    /// Where it ends, if its successor is lost.
     pub(super) sealed: Option<Predecessor>,
 }
 
@@ -99,7 +99,11 @@ impl Discovery<'_, '_> {
     fn read_newest(&mut self, header: &SegmentHeader) -> NewestSegment {
         let fs = self.request.fs;
         let is_newest_file = header.id == self.store.headers.newest;
-        let sealed = if is_newest_file { self.check_unsealed(header) } else { None };
+        let sealed = if is_newest_file {
+            self.check_unsealed(header)
+        } else {
+            self.value(end_without_successor(fs, header)).flatten()
+        };
         let mut records = Vec::new();
         let scan = SegmentFile::open(fs, header.id).and_then(|file| {
             records::read(file, sealed, &self.request.entry_codec(), &mut |record| {
@@ -224,8 +228,10 @@ impl Discovery<'_, '_> {
         let older = walk.newest_before(&link, valid.values().map(|(header, _)| header))?;
         let &(header, len) = valid.get(&older)?;
         let is_resumed = |link: &Link| link.record.id == older && walk.check(link, &header).is_ok();
-        let resumed = resumed.filter(is_resumed);
-        let link = resumed.or_else(|| self.value(walk.before_unproven(&link, &header)).flatten());
+        let link = resumed.filter(is_resumed).or_else(|| {
+            let record = self.value(end_without_successor(fs, &header))??;
+            Some(Link { successor: link.lost_id(), record })
+        });
         Some(AssessedSegment { has_successor: false, ..AssessedSegment::new(header, len, link) })
     }
 

@@ -29,7 +29,8 @@
 //! INVARIANT: planning takes no lock and writes nothing. The same directory yields the same plan.
 //!
 //! INVARIANT: an entry that is corrupt, or that a lost batch may have replaced, is never treated as
-//! intact. It is either fetched from a replica or dropped and reported.
+//! intact. It is either fetched from a replica or dropped and reported. The exception is a group
+//! whose vote is lost too, which keeps an earlier state of its log and reports `maybe_lost`.
 //!
 //! INVARIANT: a readable entry is dropped only if the caller accepts the exact range. A group that
 //! is not selected may also drop those that its snapshot covers, and uncommitted ones in whose place
