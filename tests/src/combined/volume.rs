@@ -79,7 +79,8 @@ pub fn run(seed: u64, volume: &mut dyn Volume) -> Check<Coverage> {
     created.and_then(|groups| groups.add_all(keys.clone())).map_err(|e| e.to_string())?;
     let history = |key| (key, History::new([(key, Arc::new(View::new(1)))].into()));
     let histories = keys.into_iter().map(Some).chain([None]).map(history).collect();
-    let mut test = Test { volume, options, histories, random, coverage: Coverage::new() };
+    let mut test =
+        Test { volume, options, histories, random, is_filled: false, coverage: Coverage::new() };
     for session in 0..SESSIONS {
         test.options = test.options.compression(mode.compresses() && session.is_multiple_of(2));
         test.run_session()?;
@@ -93,6 +94,8 @@ struct Test<'a> {
     options: Options,
     histories: BTreeMap<Key, History>,
     random: Random,
+    /// Another file has taken the free space, possibly in the previous session.
+    is_filled: bool,
     coverage: Coverage,
 }
 
@@ -117,9 +120,9 @@ impl Test<'_> {
     fn run_session(&mut self) -> Check {
         let mut store = self.open()?;
         for _ in 0..self.random.below(3) {
-            self.write_during_backup(&mut store, false)?;
+            self.write_during_backup(&mut store)?;
             self.fill()?;
-            self.write_during_backup(&mut store, true)?;
+            self.write_during_backup(&mut store)?;
             self.check_resumption(&mut store)?;
         }
         self.check_resumption(&mut store)?;
@@ -140,6 +143,7 @@ impl Test<'_> {
 
     fn fill(&mut self) -> Check {
         self.count("full disks", 1);
+        self.is_filled = true;
         self.volume.fill()
     }
 
@@ -147,7 +151,7 @@ impl Test<'_> {
         *self.coverage.entry(event).or_default() += count;
     }
 
-    fn write_during_backup(&mut self, store: &mut Store, is_full: bool) -> Check {
+    fn write_during_backup(&mut self, store: &mut Store) -> Check {
         let from: Vec<_> = self.histories.values().map(History::durable).collect();
         let source = self.volume.fs();
         let target = SimFs::new(0);
@@ -158,7 +162,7 @@ impl Test<'_> {
         let made = match made {
             Ok(made) => made,
             // The writer ignores the pin on a full disk.
-            Err(e) if is_full && e.to_string().contains("gave up") => return Ok(()),
+            Err(e) if self.is_filled && e.to_string().contains("gave up") => return Ok(()),
             Err(e) => return Err(format!("the backup failed: {e}")),
         };
         ensure!(is_usable(&made), "the backup reports damage: {}", made.report);
@@ -169,7 +173,7 @@ impl Test<'_> {
             compared.map_err(|why| format!("the restored backup is wrong: {why}"))?;
         }
         self.count("concurrent backups complete", 1);
-        self.count("concurrent backups complete on a full disk", u64::from(is_full));
+        self.count("concurrent backups complete on a full disk", u64::from(self.is_filled));
         Ok(())
     }
 
@@ -201,6 +205,7 @@ impl Test<'_> {
     /// Frees the disk, and then appends and trims until the active segment has been deleted.
     fn check_resumption(&mut self, store: &mut Store) -> Check {
         self.volume.free()?;
+        self.is_filled = false;
         let name = segment_name(store.default_log().incarnation());
         let fs = self.volume.fs();
         let is_off = &AtomicBool::new(false);
