@@ -192,6 +192,8 @@ impl World {
         }
         let file = self.random.pick(&files);
         self.trace(format_args!("  damaging {}", file.name));
+        let segment = file.name.strip_suffix(".idx").and_then(|id| id.parse::<u64>().ok());
+        self.disk.corrupted_indexes.extend(segment);
         match self.random.below(3) {
             0 => self.disk.fs.remove_file(dir, &file.name),
             1 => self.disk.fs.truncate_file(dir, &file.name, self.random.below(file.len)),

@@ -102,7 +102,12 @@ impl World {
         };
         let listed = store.listed_as_faulty();
         let forgotten: Vec<_> = (&(&before & &store.unreadable()) - &listed).into_iter().collect();
-        ensure!(forgotten.is_empty(), "the restart forgot the faulty entries {forgotten:?}");
+        // If both a segment and its index file are corrupt, only a read lists its entries again.
+        let has_two_faults = !self.disk.corrupted.is_disjoint(&self.disk.corrupted_indexes);
+        ensure!(
+            forgotten.is_empty() || has_two_faults,
+            "the restart forgot the faulty entries {forgotten:?}"
+        );
         self.count("faulty entries remembered");
         self.resume(store, self.disk.loss)
     }

@@ -57,6 +57,8 @@ pub(super) struct Disk {
     pub(super) loss: Tolerance,
     /// The segments in which something was corrupted.
     pub(super) corrupted: BTreeSet<u64>,
+    /// The segments whose index file was corrupted.
+    pub(super) corrupted_indexes: BTreeSet<u64>,
     /// A sealed segment was deleted, so any further damage is a second fault.
     pub(super) has_lost_segment: bool,
     /// A group became usable although its `add` failed, so a crash may have undone its creation.
@@ -104,6 +106,7 @@ impl World {
             crash_at: None,
             loss: Tolerance::Nothing,
             corrupted: BTreeSet::new(),
+            corrupted_indexes: BTreeSet::new(),
         };
         let history = History::new([(None, Arc::new(View::new(1)))].into());
         let (session, coverage) = (Some(Session::new(store)), Coverage::new());
