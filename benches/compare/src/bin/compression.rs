@@ -3,7 +3,7 @@
 //! `cargo run --release --bin compression -- [--quick] DIR`
 //!
 //! One writer syncs every batch, and trims the log so that it stays in steady state. hardlog
-//! compresses each entry of at least 512 bytes, and raft-engine each batch of at least 8 KiB.
+//! compresses each batch in blocks, and raft-engine as a whole if it has at least 8 KiB.
 
 use std::{
     io::{self, Write},
