@@ -21,7 +21,7 @@ use bytes::Bytes;
 use super::{
     BATCH_HEADER_LEN, BLOCK_LEN_MAX, SECTION_HEADER_LEN, crc, header_field, kind, section_field,
 };
-use crate::envelope::{decompress_block, decompress_start, is_plausible_block};
+use crate::envelope::{decompress_block, decompress_exact, is_plausible_block};
 
 /// The length of a Packed section up to its block table.
 pub(crate) const PACKED_PREFIX_LEN: usize = SECTION_HEADER_LEN + 8;
@@ -224,7 +224,7 @@ impl InBlock {
     }
 
     /// Returns the payload from its `stored` block, if both match their CRCs and the block is of the
-    /// usual size. This normally decompresses only the part of the block up to the payload.
+    /// usual size.
     ///
     /// Also returns up to `more` of the following bytes, which the caller must verify.
     pub(crate) fn extract(
@@ -233,8 +233,6 @@ impl InBlock {
         payload_crc: u32,
         more: usize,
     ) -> Option<(Bytes, Box<[u8]>)> {
-        /// The decoder stops before a match that does not fit. Few matches are longer than this.
-        const MARGIN: usize = 256;
         if crc::hash(stored) != self.crc {
             return None;
         }
@@ -242,12 +240,10 @@ impl InBlock {
         let plain = buffer.get_mut(..self.plain_len as usize)?;
         let range = self.from as usize..self.from.checked_add(self.len)? as usize;
         let end = range.end.saturating_add(more).min(plain.len());
-        [end + MARGIN, plain.len()].into_iter().find_map(|len| {
-            decompress_start(stored, plain.get_mut(..len)?);
-            let payload = plain.get(range.clone())?;
-            (crc::hash(payload) == payload_crc)
-                .then(|| (Bytes::copy_from_slice(payload), plain[range.end..end].into()))
-        })
+        decompress_exact(stored, plain).ok()?;
+        let payload = plain.get(range.clone())?;
+        (crc::hash(payload) == payload_crc)
+            .then(|| (Bytes::copy_from_slice(payload), plain[range.end..end].into()))
     }
 }
 

@@ -134,12 +134,15 @@ pub(crate) fn decompress_block(
         *out = vec![0; len];
     }
     out.resize(len, 0);
-    if lz4::decompress_into(block, out) == Some(len) { Ok(()) } else { Err(InvalidEnvelope) }
+    decompress_exact(block, out)
 }
 
-/// Decompresses `block` until `out` is about full. The caller must verify the bytes that it uses.
-pub(crate) fn decompress_start(block: &[u8], out: &mut [u8]) {
-    let _ = lz4::decompress_into(block, out);
+/// Fills `out` with the whole LZ4 `block`.
+///
+/// After an error, no part of `out` may be used, even if it matches a CRC. The decoder copies more
+/// than it needs and corrects that later, so it can leave one record in the place of another.
+pub(crate) fn decompress_exact(block: &[u8], out: &mut [u8]) -> Result<(), InvalidEnvelope> {
+    if lz4::decompress_into(block, out) == Some(out.len()) { Ok(()) } else { Err(InvalidEnvelope) }
 }
 
 #[cfg(feature = "compression")]

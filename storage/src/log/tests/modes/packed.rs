@@ -89,6 +89,40 @@ fn interleaved_groups_read_back_through_truncations_rewrites_and_reopens() {
     }
 }
 
+/// A read decompressed only the start of a block, ignored the decoder's error, and trusted the CRC.
+/// Records that end in their own CRC all have the same one, so it could return a neighbor.
+#[test]
+fn records_with_equal_crcs_in_a_shared_block_are_not_confused() {
+    let rng = &mut Rng::new(1);
+    let mut record = |index: u64| {
+        let len = 200 + rng.below(800);
+        let mut bytes = match rng.below(3) {
+            0 => [&b"lease:"[..], &rng.next_u64().to_le_bytes()[..3]].concat(),
+            1 => (0..len).map(|_| rng.next_u64().to_le_bytes()[0]).collect(),
+            _ => vec![b'x'; len],
+        };
+        bytes.extend(crc::hash(&bytes).to_le_bytes());
+        Entry::new(index, 1, bytes)
+    };
+    let model: Vec<Vec<_>> = (0..64).map(|_| (1..=40).map(&mut record).collect()).collect();
+    let options = plain().segment_size(2 << 20).compression(true);
+    let groups = Groups::create_on(Arc::new(SimFs::new(1)), options).unwrap();
+    drop(groups.add_all(0..64).unwrap());
+    for at in 0..40 {
+        let mut batch = GroupBatch::new();
+        for (key, entries) in (0..).zip(&model) {
+            batch.replace_tail(key, [entries[at].clone()]);
+        }
+        groups.writer().write(&batch).unwrap();
+    }
+    for (key, entries) in (0..).zip(&model) {
+        let log = groups.get(key).unwrap();
+        for entry in entries {
+            assert_eq!(log.at(entry.index()).unwrap(), *entry, "group {key}");
+        }
+    }
+}
+
 #[test]
 fn a_large_batch_is_read_once_whether_in_pages_or_at_once() {
     let options = plain().segment_size(4 << 20).compression(true);
