@@ -4,6 +4,7 @@
 //! Only the number of seeds, crash states, damaged bits or seconds may depend on the effort. A
 //! regression test must detect its fault at both levels.
 
+pub mod payloads;
 mod temp_dir;
 
 use std::{env, fmt::Debug, str::FromStr};
