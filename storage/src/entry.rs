@@ -105,7 +105,7 @@ impl FaultyEntry {
     }
 
     /// Whether `entry` has this id and, if the checksum is known, this checksum. In a log without
-    /// terms, the id alone [proves nothing](crate::Log::refill).
+    /// terms, that [does not prove](crate::Log::refill) that it is the lost entry.
     #[must_use]
     pub fn matches(&self, entry: &Entry) -> bool {
         let is_same = |checksum| crc32fast::hash(&entry.payload) == checksum;

@@ -14,7 +14,9 @@ pub(crate) mod sorter;
 
 use std::{
     collections::BTreeMap,
+    hash::{BuildHasher, RandomState},
     ops::{ControlFlow, RangeInclusive},
+    sync::LazyLock,
 };
 
 use super::{AssessedLog, Assessment, ledger::EntryRange};
@@ -31,8 +33,26 @@ use crate::{
 /// A callback that receives each entry and returns whether to continue.
 pub(crate) type EntryVisitor<'a, T> = &'a mut dyn FnMut(T) -> Result<ControlFlow<()>>;
 
-/// The CRCs of the plaintexts of consecutive entries, by the index of the first.
-pub(crate) type Checksums = BTreeMap<Index, Vec<u32>>;
+/// The fingerprints of consecutive entries, by the index of the first.
+pub(crate) type Fingerprints = BTreeMap<Index, Vec<Fingerprint>>;
+
+/// Stands for the bytes of a plaintext in comparisons within one process.
+///
+/// A CRC alone cannot do that, because records that end in their own CRC all have the same one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Fingerprint {
+    /// Its key is random, so no choice of payloads makes a collision likely.
+    hash: [u8; 8],
+    /// For comparison with a damaged payload, of which only the CRC is known.
+    pub(crate) crc: u32,
+}
+
+impl Fingerprint {
+    pub(crate) fn of(payload: &[u8]) -> Self {
+        static KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+        Self { hash: KEY.hash_one(payload).to_le_bytes(), crc: crc32fast::hash(payload) }
+    }
+}
 
 /// One group's log in an assessed directory, with everything that is needed to read it.
 #[derive(Clone, Copy)]
@@ -41,7 +61,7 @@ pub(crate) struct LogSource<'a> {
     pub(crate) store: &'a Assessment,
     pub(crate) log: &'a AssessedLog,
     /// Those that were read in advance, together with other logs'.
-    pub(crate) checksums: Option<&'a Checksums>,
+    pub(crate) fingerprints: Option<&'a Fingerprints>,
 }
 
 /// Entries to read. The ledger must list them as intact.
@@ -53,7 +73,7 @@ pub(crate) struct Wanted<'a> {
 
 impl<'a> LogSource<'a> {
     pub(crate) const fn new(fs: &'a dyn Fs, store: &'a Assessment, log: &'a AssessedLog) -> Self {
-        Self { fs, store, log, checksums: None }
+        Self { fs, store, log, fingerprints: None }
     }
 
     pub(crate) const fn entries(self, indexes: RangeInclusive<Index>) -> Wanted<'a> {

@@ -179,7 +179,7 @@ fn compare_moved(moved: &Moved<'_>) -> Result<(), RepairError> {
     let mut digests = vec![[0_u64; 2]; moved.len()];
     read_unordered(moved.as_flattened(), |request, entry| {
         let mut hasher = DefaultHasher::new();
-        (entry.id, entry.payload.len(), crc32fast::hash(&entry.payload)).hash(&mut hasher);
+        (entry.id, &entry.payload).hash(&mut hasher);
         let digest = &mut digests.as_flattened_mut()[request];
         *digest = digest.wrapping_add(hasher.finish());
         Ok(())

@@ -104,7 +104,7 @@ impl Log {
     /// It has the log's mode and master keys.
     ///
     /// A multi-group directory that fails to open cannot be repaired this way, and neither can
-    /// missing entries of term 0, because their ids identify no leader. Repair those from a
+    /// lost entries of term 0, because their ids identify no leader. Repair those from a
     /// peer's directory with `wal-tool repair DIR --from-replica OTHER`, or call
     /// [`repair::apply`](crate::repair::apply()) with [`RepairOptions::replica`].
     ///

@@ -61,13 +61,11 @@ pub(crate) fn next_want(
 }
 
 /// Returns whether a request for `ours` would identify an entry only by an id with term 0. A
-/// deposed leader has the same ids, so its reply could not be told from the right one.
+/// deposed leader has the same ids, and may have the same CRCs, so its reply could not be told from
+/// the right one.
 pub(crate) fn depends_on_termless_id(ours: &Ledger) -> bool {
-    ours.certain_ranges(0).any(|range| {
-        let has_checksum = matches!(range.status, EntryStatus::BadPayload { crc: Some(_), .. });
-        let needs_id = !range.is_intact() && !has_checksum;
-        needs_id && anchor(ours, range.first).is_some_and(|id| id.term == 0)
-    })
+    let mut unusable = ours.certain_ranges(0).filter(|range| !range.is_intact());
+    unusable.any(|range| anchor(ours, range.first).is_some_and(|id| id.term == 0))
 }
 
 /// Applies the snapshot and the entries of the staging log `theirs` to `ours`.

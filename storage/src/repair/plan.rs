@@ -30,7 +30,7 @@ use bytes::Bytes;
 use self::{diagnosis::Diagnosis, log::LogPlanner};
 pub(crate) use self::{log::LogPlan, segment::SegmentSpec};
 use crate::{
-    assess::{Assessment, entries::Checksums},
+    assess::{Assessment, entries::Fingerprints},
     batch::Slot,
     envelope::Mode,
     error::{Error, GroupError, Result},
@@ -45,7 +45,7 @@ use crate::{
     repair::{
         GroupOutcome, Loss, Plan, Refusal, RepairError, RepairOptions, RepairRequest, Step,
         build::SEGMENT_MAX,
-        checksums::{self, Pair},
+        fingerprints::{self, Pair},
         format::write_step,
         salvage::{self, LogSource, salvage},
     },
@@ -220,8 +220,8 @@ impl Planner<'_> {
         let mut logs = Vec::new();
         if rebuilds_selected {
             let theirs = source.and_then(|(fs, store)| store.find(fs, log.key));
-            let checksums = checksums::read_ahead(&[(self.selected, theirs)])?;
-            let planner = self.log_planner((self.selected, theirs), &checksums[0]);
+            let fingerprints = fingerprints::read_ahead(&[(self.selected, theirs)])?;
+            let planner = self.log_planner((self.selected, theirs), &fingerprints[0]);
             let rebuilt = planner.plan_selected()?;
             plan.loss = rebuilt.loss;
             plan.trimmed = rebuilt.trimmed;
@@ -292,11 +292,11 @@ impl Planner<'_> {
     fn log_planner<'r>(
         &'r self,
         (ours, theirs): Pair<'r>,
-        [own, other]: &'r [Checksums; 2],
+        [own, other]: &'r [Fingerprints; 2],
     ) -> LogPlanner<'r> {
         LogPlanner {
-            ours: LogSource { checksums: Some(own), ..ours },
-            theirs: theirs.map(|theirs| LogSource { checksums: Some(other), ..theirs }),
+            ours: LogSource { fingerprints: Some(own), ..ours },
+            theirs: theirs.map(|theirs| LogSource { fingerprints: Some(other), ..theirs }),
             repair_options: self.repair_options,
             report: self.report,
             is_truncated: self.is_truncated,

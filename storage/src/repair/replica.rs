@@ -2,16 +2,17 @@
 //!
 //! The replica is rejected unless the logs agree on every entry that both hold. All such entries
 //! are compared by index, term and tag. Those in and just before the range to be rewritten are also
-//! compared by the checksum of their plaintext, so the two logs may have different modes and keys.
+//! compared by a fingerprint of their plaintext, so the two logs may have different modes and keys.
+//! Of a corrupt local payload, only the CRC is known. It can reject a copy, but never confirms one.
 //!
-//! An entry with a corrupt local payload is copied only if its index, term and checksum match the
-//! local batch header. A copy of a missing entry is *confirmed* if the replica has committed it, or
-//! if both logs hold an entry of one leader at or after its index (Raft's Log Matching property).
-//! Other copies are reported as unproven, and may only end the log: see [`first_doubtful`].
+//! A copy is *confirmed* if the replica has committed it, or if both logs hold an entry of one
+//! leader at or after its index (Raft's Log Matching property). Other copies are reported as
+//! unproven, and may only end the log: see [`first_doubtful`].
 //!
 //! An application without terms stores every entry with term 0, and keeps the real term in the
-//! payload. Equal ids then prove nothing, and only equal checksums show that both logs hold an entry.
-//! With the openraft adapter, different checksums prove nothing, and the ids decide.
+//! payload. Equal ids then prove nothing. Both logs hold an entry only if its payloads are equal, or
+//! if the replica is a backup that includes its batch. With the openraft adapter, different payloads
+//! prove nothing, and the ids decide.
 //!
 //! INVARIANT: a copied entry is placed next to a local one only if both are shown to belong to one
 //! history. A leader checks only a follower's last entry, so Raft would never correct the join.
@@ -22,7 +23,7 @@ use crate::{
     assess::{
         AssessedLog,
         ledger::{
-            EntryStatus, Ledger,
+            EntryLocation, EntryStatus, Ledger,
             accept::{anchor, missing_last_id},
             have_same_leader,
         },
@@ -31,12 +32,12 @@ use crate::{
     entry::{EntryId, Index},
     envelope::Mode,
     error::Result,
-    repair::{Refusal, RepairError, checksums::checksums, salvage::LogSource},
+    repair::{Refusal, RepairError, fingerprints::fingerprints, salvage::LogSource},
 };
 
-/// How many entries before the first unusable one are also compared by checksum.
+/// How many entries before the first unusable one are also compared by payload.
 const COMPARED_BEFORE_DAMAGE: u64 = 64;
-/// How many checksums are compared in one step, to bound memory use.
+/// How many payloads are compared in one step, to bound memory use.
 const COMPARE_STEP: u64 = 1 << 16;
 
 /// An inclusive range of entries and the log to copy them from.
@@ -61,8 +62,8 @@ pub(crate) struct MergedEntries {
     pub(crate) unproven: Option<Index>,
     /// Copies up to this index are confirmed.
     pub(crate) confirmed: Index,
-    /// The first copied entry that may belong to another history than the local log's. The repaired
-    /// log must end before this index.
+    /// The first entry that may belong to another history than its neighbors. The repaired log must
+    /// end before this index.
     pub(crate) maybe_stale: Option<Index>,
     /// One past the replica's last entry that the local log may have held, unless the replica has
     /// lost its end too.
@@ -74,7 +75,7 @@ pub(crate) struct MergedEntries {
     pub(crate) differing_entries: u64,
 }
 
-/// What the payload checksums show about the entries that have the same id in both logs.
+/// What the payloads show about the entries that have the same id in both logs.
 #[derive(Clone, Copy, Debug, Default)]
 struct Agreement {
     /// The last equal entry that no lost batch can have replaced.
@@ -83,7 +84,7 @@ struct Agreement {
     first_equal_suspect: Option<Index>,
     /// The first suspect entry without a term that is not shown to equal the replica's.
     first_different: Option<Index>,
-    /// The number of entries that count as equal by their ids, although their checksums differ.
+    /// The number of entries that count as equal by their ids, although their payloads differ.
     differing_entries: u64,
 }
 
@@ -159,7 +160,7 @@ pub(super) fn is_in_replica(
         return Ok(has_same_id);
     }
     let are_readable = local.log.ledger.is_usable(at) && theirs.is_usable(at);
-    Ok(are_readable && checksums(local, at..=at)? == checksums(replica, at..=at)?)
+    Ok(are_readable && fingerprints(local, at..=at)? == fingerprints(replica, at..=at)?)
 }
 
 /// Checks that the logs agree on the entry just before the first one of each.
@@ -243,7 +244,17 @@ fn first_doubtful(
         let mut copies = unconfirmed_sources(merged);
         copies.find(|source| source.last >= from).map(|source| source.first.max(from))
     });
-    [unjoined, unshared.or(unconfirmed), replacing].into_iter().flatten().min()
+    let stranded = first_stranded(local, &merged.sources, agreement);
+    [unjoined, unshared.or(unconfirmed), replacing, stranded].into_iter().flatten().min()
+}
+
+/// Returns the first local entry after a corrupt, uncommitted payload without a term, if no later
+/// entry shows that the copy is that payload. The replica may have committed another leader's.
+fn first_stranded(local: &AssessedLog, sources: &[Source], agreement: Agreement) -> Option<Index> {
+    let joins = sources.windows(2).filter(|pair| pair[0].theirs && !pair[1].theirs);
+    let mut corrupt = joins.filter_map(|pair| local.ledger.certain_id(pair[0].last));
+    let is_shared = |index| local.has_committed(index) || agreement.last_equal >= Some(index);
+    corrupt.find(|id| id.term == 0 && !is_shared(id.index)).map(|id| id.index + 1)
 }
 
 /// Returns whether the replica's last entry is from the local node's current term or a later one.
@@ -320,9 +331,8 @@ fn unproven(ours: &Ledger, merged: &MergedEntries) -> Option<Index> {
     unconfirmed_starts(merged).chain(in_tail).min()
 }
 
-/// Checks that the logs agree on the id of every entry that both know, and on payload checksums
-/// from shortly before the first unusable entry. For a corrupt local payload, the checksum in its
-/// batch header is compared.
+/// Checks that the logs agree on the id of every entry that both know, and on the payloads from
+/// shortly before the first unusable entry.
 fn check_agreement(local: LogSource<'_>, replica: LogSource<'_>) -> Result<Agreement, RepairError> {
     let ours = &local.log.ledger;
     let theirs = &replica.log.ledger;
@@ -348,7 +358,7 @@ fn check_agreement(local: LogSource<'_>, replica: LogSource<'_>) -> Result<Agree
 }
 
 impl Agreement {
-    /// Compares the checksums of `indexes`, which have one status and the same ids in both logs.
+    /// Compares the payloads of `indexes`, which have one status and the same ids in both logs.
     fn compare(
         &mut self,
         local: LogSource<'_>,
@@ -360,27 +370,26 @@ impl Agreement {
         let is_suspect = ours.certain_id(first).is_none();
         // A lost batch can have replaced an entry with one of the same id only if it has no term.
         let may_differ = is_suspect && ours.id(first).is_some_and(|id| id.term == 0);
-        let own = match ours.range_at(first).map(|range| range.status) {
-            Some(EntryStatus::BadPayload { crc, .. }) => Vec::from_iter(crc),
-            _ => checksums(local, indexes.clone())?,
-        };
-        let other = checksums(replica, indexes.clone())?;
+        let compared = compare_payloads(local, replica, indexes.clone())?;
         let id_decides = ours.id(first).is_some_and(|id| id_decides(local, replica, id));
-        let pairs = own.iter().zip(&other);
         if id_decides {
-            let differing = pairs.clone().filter(|(own, other)| own != other);
+            let differing = compared.iter().filter(|it| matches!(it, Comparison::Different(_)));
             self.differing_entries += differing.count() as u64;
         }
-        let equal_count = pairs.take_while(|(own, other)| id_decides || own == other).count();
+        let is_equal = |it: &&Comparison| id_decides || matches!(it, Comparison::Equal);
+        let equal_count = compared.iter().take_while(is_equal).count();
         let end = first + equal_count as u64;
-        if let Some((&own, &other)) = own.get(equal_count).zip(other.get(equal_count))
+        if let Some(&Comparison::Different(crcs)) = compared.get(equal_count)
             && !may_differ
         {
             // A checksum would reveal a short payload of an encrypted log.
             let modes = [local, replica].map(|log| log.store.codec.mode());
             let [ours, theirs] = match modes.contains(&Mode::Encrypted) {
+                _ if crcs[0] == crcs[1] => {
+                    ["of another content", "of one content"].map(str::to_owned)
+                }
                 true => ["of another checksum", "of one checksum"].map(str::to_owned),
-                false => [own, other].map(|crc| format!("of checksum {crc:08x}")),
+                false => crcs.map(|crc| format!("of checksum {crc:08x}")),
             };
             return Err(Refusal::ReplicaConflicts { index: end, ours, theirs }.into());
         }
@@ -394,6 +403,54 @@ impl Agreement {
         }
         Ok(())
     }
+}
+
+/// How the two payloads of one id are shown to relate.
+enum Comparison {
+    Equal,
+    /// With the local CRC and the replica's, which may be the same.
+    Different([u32; 2]),
+}
+
+/// Compares the payloads of `indexes`. Returns nothing for a corrupt one that cannot be decided.
+fn compare_payloads(
+    local: LogSource<'_>,
+    replica: LogSource<'_>,
+    indexes: RangeInclusive<Index>,
+) -> Result<Vec<Comparison>> {
+    let first = *indexes.start();
+    let copies = fingerprints(replica, indexes.clone())?;
+    let status = local.log.ledger.range_at(first).map(|range| range.status);
+    if let Some(EntryStatus::BadPayload { term, crc, location, .. }) = status {
+        let is_identified = term > 0 || has_from_same_batch(local, replica, first, location);
+        return Ok(match crc.zip(copies.first()) {
+            Some((crc, copy)) if crc != copy.crc => vec![Comparison::Different([crc, copy.crc])],
+            Some(_) if is_identified => vec![Comparison::Equal],
+            _ => Vec::new(),
+        });
+    }
+    let pairs = fingerprints(local, indexes)?.into_iter().zip(copies);
+    let compared = pairs.map(|(own, copy)| match own == copy {
+        true => Comparison::Equal,
+        false => Comparison::Different([own.crc, copy.crc]),
+    });
+    Ok(compared.collect())
+}
+
+/// Returns whether the replica has a copy of the local segment that includes the batch at `own`, and
+/// no later batch of the replica has replaced the entry `index`.
+fn has_from_same_batch(
+    local: LogSource<'_>,
+    replica: LogSource<'_>,
+    index: Index,
+    own: EntryLocation,
+) -> bool {
+    let segments = local.store.segment(own.segment).zip(replica.store.segment(own.segment));
+    let start = replica.log.ledger.range_at(index).and_then(|range| range.status.location());
+    // A header has the log's id and a random salt.
+    segments.is_some_and(|(ours, theirs)| ours.header == theirs.header && own.offset < theirs.end)
+        && local.log.number == replica.log.number
+        && start.is_some_and(|start| start.segment == own.segment && start.offset <= own.offset)
 }
 
 /// Returns whether the two logs may store the entry `id` with different bytes.

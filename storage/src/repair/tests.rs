@@ -3,6 +3,7 @@
 mod backups;
 mod deposed;
 mod dropped;
+mod equal_crcs;
 mod fallback;
 mod joins;
 mod losses;

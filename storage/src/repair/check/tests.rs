@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use hardlog_effort::payloads::Payloads;
+
 use super::*;
 use crate::{
     Entry, Log, Options,
@@ -69,7 +71,8 @@ fn no_other_process_can_open_the_log_before_it_is_compared_with_the_plan() {
 
 #[test]
 fn moved_entries_whose_payloads_are_swapped_are_refused() {
-    let disks = [["a", "b", "c"], ["a", "c", "b"]].map(|commands| {
+    let disks = [[1, 2, 3], [1, 3, 2]].map(|ids| {
+        let commands = ids.map(|id| Payloads::colliding(1).distinct(id, 40));
         let fs = SimFs::new(1);
         let options = Options::new().segment_size(64 << 10).background(false);
         let mut log = Log::create_on(Arc::new(fs.clone()), options).unwrap();

@@ -13,7 +13,7 @@ use crate::{
     repair::{
         GroupOutcome, Obstacle, Plan, Refusal, RepairError,
         build::SEGMENT_MAX,
-        checksums::{self, CHECKSUMS_MAX, Pair},
+        fingerprints::{self, FINGERPRINTS_MAX, Pair},
         salvage::LogSource,
     },
 };
@@ -36,10 +36,10 @@ impl Planner<'_> {
         for log in store.logs.values().filter(|log| log.number != 0 && damaged.contains(log)) {
             let theirs = by_key.get(&log.key).map(|&log| LogSource::new(fs, replica, log));
             let pair = (LogSource { log, ..self.selected }, theirs);
-            count = count.saturating_add(checksums::count(pair));
-            if count > CHECKSUMS_MAX {
+            count = count.saturating_add(fingerprints::count(pair));
+            if count > FINGERPRINTS_MAX {
                 restored.extend(self.restore_together(plan, &std::mem::take(&mut pairs))?);
-                count = checksums::count(pair);
+                count = fingerprints::count(pair);
             }
             pairs.push(pair);
         }
@@ -53,10 +53,10 @@ impl Planner<'_> {
         plan: &mut Plan,
         pairs: &[Pair<'_>],
     ) -> Result<Vec<LogPlan>, RepairError> {
-        let checksums = checksums::read_ahead(pairs)?;
+        let fingerprints = fingerprints::read_ahead(pairs)?;
         let mut planned = Vec::new();
-        for (&pair, checksums) in pairs.iter().zip(&checksums) {
-            let planner = self.log_planner(pair, checksums);
+        for (&pair, fingerprints) in pairs.iter().zip(&fingerprints) {
+            let planner = self.log_planner(pair, fingerprints);
             match plan_without_loss(&planner)? {
                 Ok(rebuilt) => planned.push((planner, rebuilt)),
                 Err(obstacle) => plan.record_group(planner.ours.log.key, Err(obstacle)),

@@ -214,7 +214,7 @@ fn diverges_at(ours: LogSource<'_>, theirs: LogSource<'_>, index: Index) -> Resu
 }
 
 /// Returns whether one leader wrote the entry at `index` of both logs. If they conflict there, the
-/// replica belongs to another cluster. Without terms, the checksums of two leaders' entries differ.
+/// replica belongs to another cluster. Without terms, the payloads of two leaders' entries differ.
 fn is_same_write(ours: &Ledger, theirs: &Ledger, index: Index) -> bool {
     let ids = ours.id(index).zip(known_id(theirs, index));
     ids.is_some_and(|(own, other)| have_same_leader(own, other))
@@ -264,7 +264,7 @@ pub(super) fn is_shown_to_continue(
     if next.term == 0
         && let Some(later) = anchor(ledger, id.index.saturating_add(1))
     {
-        // The replica may have trimmed the snapshot's last entry, and then has no checksum for it.
+        // The replica may have trimmed the snapshot's last entry, and then has no payload for it.
         return is_in_replica(ours, theirs, later);
     }
     is_in_replica(ours, theirs, next)
