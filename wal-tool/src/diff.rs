@@ -84,7 +84,7 @@ fn replicas(report: &DiffReport, dirs: &[PathBuf]) -> Value {
         json!({
             "dir": dir.display().to_string(),
             "log": replica.report.summary.log_id.map(|id| id.to_string()),
-            "verdict": replica.report.outcome().name().to_lowercase(),
+            "verdict": replica.outcome().name().to_lowercase(),
             "indexes": replica.span,
             "term": hs.term,
             "vote": hs.vote,
@@ -144,7 +144,7 @@ fn human(report: &DiffReport, args: &Args, out: &mut Out) -> io::Result<()> {
     ]);
     for (replica, dir) in report.replicas.iter().zip(dirs) {
         let hs = replica.report.summary.hard_state;
-        let quick = replica.report.outcome();
+        let outcome = replica.outcome();
         table.row(vec![
             title(dir),
             replica.span.map_or("empty".to_owned(), |(first, last)| number::span(first, last)),
@@ -152,7 +152,7 @@ fn human(report: &DiffReport, args: &Args, out: &mut Out) -> io::Result<()> {
             hs.vote.map_or("none".to_owned(), |vote| format!("n{vote}")),
             number::grouped(hs.commit),
             number::grouped(lag(replica, report)),
-            if quick.code() == 0 { String::new() } else { quick.name().to_lowercase() },
+            if outcome.code() == 0 { String::new() } else { outcome.name().to_lowercase() },
         ]);
     }
     crate::ls::print(&table, out)?;
@@ -211,7 +211,7 @@ fn next(report: &DiffReport, args: &Args, out: &mut Out) -> io::Result<()> {
     }
     if report.outcome().code() >= DAMAGED {
         let bad = report.replicas.iter().zip(dirs);
-        let bad = bad.filter(|(replica, _)| replica.report.outcome().code() >= DAMAGED);
+        let bad = bad.filter(|(replica, _)| replica.outcome().code() >= DAMAGED);
         let dirs: Vec<&Path> = bad.map(|(_, dir)| dir.as_path()).collect();
         if let Some(dir) = dirs.first() {
             return out.line(&format!("  next: {}", next::verify(dir)));

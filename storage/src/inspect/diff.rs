@@ -8,11 +8,12 @@
 //! A damaged log proves less, because a gap may have held the batch that replaced earlier entries.
 //! If either log is damaged, only different payloads under the same id count as a violation.
 //!
-//! One thread per replica reads a [`LiveEntries`]. Payloads are compared by the length and checksum
-//! of their plaintext, so the replicas may have different modes and keys. The nodes of the openraft
-//! adapter each encode an entry themselves, so only their ids are compared.
+//! One thread per replica reads a [`LiveEntries`]. The bytes of the plaintexts are compared, so the
+//! replicas may have different modes and keys. The recorded length and CRC of a damaged payload can
+//! show that it was different, but never that it was the same. The nodes of the openraft adapter
+//! each encode an entry themselves, so only their ids are compared.
 //!
-//! INVARIANT: memory use is one `LiveEntries` and a few thousand entry ids per replica.
+//! INVARIANT: memory use is one `LiveEntries` and four chunks of entries per replica.
 
 use std::{
     collections::BTreeMap,
@@ -39,7 +40,9 @@ use crate::{
 pub const REPLICAS_MAX: usize = 16;
 /// The number of entries per channel message, and the capacity of each channel in messages.
 const CHUNK_LEN: usize = 1024;
-const CHUNKS_MAX: usize = 4;
+const CHUNKS_MAX: usize = 2;
+/// A message also ends once its payloads have this many bytes.
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// One replica in a comparison.
 #[derive(Clone, Debug)]
@@ -51,6 +54,20 @@ pub struct Replica {
     pub span: Option<(Index, Index)>,
     /// The number of its entries that could not be read.
     pub missing: u64,
+    /// The comparison has met damage, which a quick verification may not find.
+    has_damaged_entries: bool,
+}
+
+impl Replica {
+    /// Returns the result of its quick verification and of reading its entries.
+    #[must_use]
+    pub fn outcome(&self) -> Outcome {
+        with_damage(self.report.outcome(), self.has_damaged_entries)
+    }
+}
+
+fn with_damage(outcome: Outcome, is_damaged: bool) -> Outcome {
+    if is_damaged && outcome.code() <= Outcome::Damaged.code() { Outcome::Damaged } else { outcome }
 }
 
 /// A difference between the logs of two replicas.
@@ -89,8 +106,8 @@ pub enum Conflict {
 pub struct DiffReport {
     /// The replicas, in the order given.
     pub replicas: Vec<Replica>,
-    /// The first and last index of the range on which the replicas agree. `None` if their logs do
-    /// not overlap, or differ at the first shared index.
+    /// The first and last index of the range on which the replicas agree. It ends before the first
+    /// entry that differs or cannot be read. `None` if it is empty, or the logs do not overlap.
     pub common: Option<(Index, Index)>,
     /// The number of indexes that at least two replicas hold.
     pub compared: u64,
@@ -110,13 +127,9 @@ impl DiffReport {
     /// Returns the overall result, which also reflects damage to individual replicas.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
-        let outcomes = self.replicas.iter().map(|replica| replica.report.outcome());
+        let outcomes = self.replicas.iter().map(Replica::outcome);
         let worst = outcomes.max_by_key(|outcome| outcome.code()).unwrap_or(Outcome::Clean);
-        if self.is_consistent() || worst.code() > Outcome::Damaged.code() {
-            worst
-        } else {
-            Outcome::Damaged
-        }
+        with_damage(worst, !self.is_consistent())
     }
 }
 
@@ -163,9 +176,9 @@ pub fn diff_with_keys(
         }
         comparison.run(&mut streams);
         drop(streams);
-        for (reader, replica) in readers.into_iter().zip(&mut comparison.replicas) {
+        for (at, reader) in readers.into_iter().enumerate() {
             match reader.join() {
-                Ok(missing) => replica.missing = missing?,
+                Ok(unreadable) => comparison.add_unreadable(at, &unreadable?),
                 Err(panic) => std::panic::resume_unwind(panic),
             }
         }
@@ -174,16 +187,52 @@ pub fn diff_with_keys(
 }
 
 /// The parts of an entry that are compared.
-#[derive(Clone, Copy, Debug)]
 struct ComparedEntry {
     id: EntryId,
-    payload: Plaintext,
+    recorded: Plaintext,
+    payload: Option<Box<[u8]>>,
 }
 
-/// Sends the entries of `window` to the comparison. Returns the number of unreadable entries.
-fn read(fs: &dyn Fs, window: &LiveEntries, to: &SyncSender<Vec<ComparedEntry>>) -> Result<u64> {
+impl ComparedEntry {
+    fn without_payload(id: EntryId) -> Self {
+        Self { id, recorded: Plaintext::default(), payload: None }
+    }
+
+    fn has_other_payload(&self, other: &Self) -> bool {
+        self.recorded.len.zip(other.recorded.len).is_some_and(|(a, b)| a != b)
+            || self.recorded.crc.zip(other.recorded.crc).is_some_and(|(a, b)| a != b)
+            || self.payload.as_ref().zip(other.payload.as_ref()).is_some_and(|(a, b)| a != b)
+    }
+}
+
+/// The entries of one replica that could not be read.
+#[derive(Default)]
+struct Unreadable {
+    /// The first and last index of each range, in order.
+    ranges: Vec<(Index, Index)>,
+    /// False if a running node may only have deleted them.
+    is_damage: bool,
+}
+
+impl Unreadable {
+    fn add(&mut self, (first, last): (Index, Index), is_damage: bool) {
+        self.is_damage |= is_damage;
+        match self.ranges.last_mut() {
+            Some((_, end)) if *end + 1 == first => *end = last,
+            _ => self.ranges.push((first, last)),
+        }
+    }
+}
+
+/// Sends the entries of `window` to the comparison.
+fn read(
+    fs: &dyn Fs,
+    window: &LiveEntries,
+    to: &SyncSender<Vec<ComparedEntry>>,
+) -> Result<Unreadable> {
     let mut chunk = Vec::with_capacity(CHUNK_LEN);
-    let mut missing = 0_u64;
+    let mut chunk_bytes = 0;
+    let mut unreadable = Unreadable::default();
     let summary = &window.report().summary;
     let slots = OpenraftSlots::detect(summary.hard_state, |wanted| {
         let (_, class, value) = summary.meta.iter().find(|(key, ..)| *key == wanted)?;
@@ -192,17 +241,24 @@ fn read(fs: &dyn Fs, window: &LiveEntries, to: &SyncSender<Vec<ComparedEntry>>) 
     window.entries(fs, 0..=Index::MAX, &mut |row| {
         match row {
             LiveItem::Entry(entry) => {
-                missing += u64::from(entry.plaintext.crc.is_none());
-                let id_decides = slots.is_some_and(|slots| slots.id_decides(entry.id));
-                let payload = if id_decides { Plaintext::default() } else { entry.plaintext };
-                chunk.push(ComparedEntry { id: entry.id, payload });
+                if !entry.sound {
+                    unreadable.add((entry.id.index, entry.id.index), true);
+                }
+                let mut compared = ComparedEntry::without_payload(entry.id);
+                if !slots.is_some_and(|slots| slots.id_decides(entry.id)) {
+                    compared.recorded = entry.plaintext;
+                    compared.payload = entry.sound.then(|| entry.payload.into());
+                    chunk_bytes += entry.payload.len();
+                }
+                chunk.push(compared);
             }
-            LiveItem::Missing((first, last), _) => missing += last - first + 1,
+            LiveItem::Missing(range, cause) => unreadable.add(range, cause.is_some()),
         }
         debug_assert!(chunk.len() <= CHUNK_LEN, "a chunk has {} entries", chunk.len());
-        if chunk.len() < CHUNK_LEN {
+        if chunk.len() < CHUNK_LEN && chunk_bytes < CHUNK_BYTES {
             return ControlFlow::Continue(());
         }
+        chunk_bytes = 0;
         match to.send(std::mem::replace(&mut chunk, Vec::with_capacity(CHUNK_LEN))) {
             Ok(()) => ControlFlow::Continue(()),
             Err(_) => ControlFlow::Break(()),
@@ -210,7 +266,7 @@ fn read(fs: &dyn Fs, window: &LiveEntries, to: &SyncSender<Vec<ComparedEntry>>) 
     })?;
     // Sending fails only if the comparison has already ended.
     let _ = to.send(chunk);
-    Ok(missing)
+    Ok(unreadable)
 }
 
 /// The entries of one replica, as received from its reader thread.
@@ -226,6 +282,8 @@ struct Comparison {
     compared: u64,
     /// The lowest index that at least two replicas hold.
     lowest: Option<Index>,
+    /// The start of the first unreadable range that does not end before `lowest`.
+    first_unreadable: Option<Index>,
 }
 
 impl Comparison {
@@ -234,13 +292,12 @@ impl Comparison {
             report: window.report().clone(),
             span: window.span(),
             missing: 0,
+            has_damaged_entries: false,
         };
         let ids_only = windows.iter().map(|window| {
             let summary = &window.report().summary;
             let known = summary.prev.into_iter().chain(summary.mark.map(|mark| mark.id));
-            known
-                .map(|id| (id.index, ComparedEntry { id, payload: Plaintext::default() }))
-                .collect()
+            known.map(|id| (id.index, ComparedEntry::without_payload(id))).collect()
         });
         let is_undamaged =
             |window: &LiveEntries| window.report().outcome().code() <= Outcome::Heals.code();
@@ -251,6 +308,7 @@ impl Comparison {
             differences: BTreeMap::new(),
             compared: 0,
             lowest: None,
+            first_unreadable: None,
         }
     }
 
@@ -303,12 +361,8 @@ impl Comparison {
         let replicas = (left_replica, right_replica);
         let index = left.id.index;
         let same_id = (left.id.term, left.id.tag) == (right.id.term, right.id.tag);
-        let a = left.payload;
-        let b = right.payload;
-        let payloads_differ = a.len.zip(b.len).is_some_and(|(a, b)| a != b)
-            || a.crc.zip(b.crc).is_some_and(|(a, b)| a != b);
         let are_undamaged = self.undamaged[left_replica] && self.undamaged[right_replica];
-        if same_id && !payloads_differ {
+        if same_id && !left.has_other_payload(right) {
             if let Some(difference) = self.differences.get_mut(&replicas).filter(|_| are_undamaged)
             {
                 difference.breaks.get_or_insert(Conflict::Behind(index));
@@ -333,15 +387,22 @@ impl Comparison {
         }
     }
 
+    fn add_unreadable(&mut self, replica: usize, Unreadable { ranges, is_damage }: &Unreadable) {
+        self.replicas[replica].missing = ranges.iter().map(|(first, last)| last - first + 1).sum();
+        self.replicas[replica].has_damaged_entries = *is_damage;
+        let shared = ranges.iter().filter(|(_, last)| Some(*last) >= self.lowest);
+        self.first_unreadable = shared.map(|(first, _)| *first).chain(self.first_unreadable).min();
+    }
+
     fn report(self) -> DiffReport {
         let findings = self.differences.values().map(|it| self.finding(it)).collect();
-        let Self { replicas, differences, compared, lowest, .. } = self;
+        let Self { replicas, differences, compared, lowest, first_unreadable, .. } = self;
         let differences: Vec<Difference> = differences.into_values().collect();
-        // The common range ends with the shortest log, or before the first difference.
+        // The common range ends with the shortest log, or before the first entry that may differ.
         let mut end =
             replicas.iter().filter_map(|replica| replica.span).map(|(_, last)| last).min();
-        for difference in &differences {
-            end = end.min(difference.index.checked_sub(1));
+        for index in differences.iter().map(|it| it.index).chain(first_unreadable) {
+            end = end.min(index.checked_sub(1));
         }
         let common = lowest.zip(end).filter(|(first, last)| first <= last);
         DiffReport { replicas, common, compared, differences, findings }

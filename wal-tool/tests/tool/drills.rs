@@ -3,10 +3,11 @@
 use std::{fs, path::Path, sync::Arc};
 
 use hardlog::{
-    Groups, HardState, Log,
+    Entry, Groups, HardState, Log,
     fs::{Dir, sim::SimFs},
     layout::segment_name,
 };
+use hardlog_effort::payloads::Payloads;
 
 use crate::{
     code, directories as logs,
@@ -30,7 +31,7 @@ fn output_of(home: &Path, arguments: &str) -> String {
 }
 
 /// Applies the plan of `command`, and returns the output of that.
-fn apply(home: &Path, command: &str) -> String {
+pub(crate) fn apply(home: &Path, command: &str) -> String {
     let plan = tool(home, &format!("{command} --json")).stdout;
     let plan: serde_json::Value = serde_json::from_slice(&plan).expect("parse the JSON");
     let digest = plan["digest"].as_str().expect("a string");
@@ -173,4 +174,49 @@ fn an_unused_default_log_causes_no_warning() {
         }
     }
     assert!(doubtful_count > 0, "no damage has put the default log's metadata in doubt");
+}
+
+/// Returns a compressed directory whose groups 1 and 2 have five committed entries, which a rewrite
+/// has moved. `command` is called with the group and the index.
+fn rewritten(seed: u64, command: impl Fn(u64, u64) -> Vec<u8>) -> SimFs {
+    let disk = SimFs::new(seed);
+    let options = logs::options().compression(true);
+    let groups = Groups::create_on(Arc::new(disk.clone()), options).expect("create the log");
+    for key in [1, 2] {
+        let mut log = groups.add(key).expect("add the group");
+        log.append_commands(1, (1..=5).map(|index| command(key, index))).expect("append");
+        log.save_hard_state(HardState { term: 1, vote: Some(seed), commit: 5 }).expect("commit");
+    }
+    groups.default_log().expect("get the log").rotate_now().expect("rotate");
+    groups.carry_now().expect("rewrite");
+    groups.close().expect("close cleanly");
+    disk
+}
+
+#[test]
+fn an_entry_that_holds_the_command_of_another_group_is_found_and_replaced() {
+    let command = |key, index| Payloads::colliding(1).distinct(100 * key + index, 16);
+    let misread = |key, index| command(if index == 3 { 1 } else { key }, index);
+    let home = set_up(&[("n1", rewritten(1, misread)), ("n2", rewritten(2, command))]);
+    let home = home.path();
+    succeed(home, "verify n1");
+    succeed(home, "diff n1 n2 --group 1");
+    let found = tool(home, "diff n1 n2 --group 2");
+    assert_eq!(code(&found), 3);
+    assert!(text(&found.stdout).contains("W601 entry 3 of"), "{}", text(&found.stdout));
+    apply(home, "truncate n1 --group 2 --after 2");
+
+    // The leader sends the dropped entries again.
+    let open = |name| Groups::open(home.join(name), logs::options()).expect("open the log").0;
+    let [mut follower, leader] = ["n1", "n2"].map(|name| open(name).get(2).expect("get the group"));
+    assert_eq!((follower.maybe_lost(), follower.hard_state().vote), (Some(3), Some(1)));
+    let entries: Result<Vec<Entry>, _> = leader.entries(3..6, u64::MAX).collect();
+    follower.append(&entries.expect("read the entries")).expect("append");
+    follower.acknowledge_loss().expect("acknowledge the loss");
+    follower.sync().expect("sync");
+    drop((follower, leader));
+    for key in [1, 2] {
+        let compared = json(home, &format!("diff n1 n2 --group {key}"));
+        assert_eq!(compared["common"], serde_json::json!([1, 5]));
+    }
 }

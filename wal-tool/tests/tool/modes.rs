@@ -281,7 +281,7 @@ fn a_modified_entry_with_a_valid_crc_is_found_with_the_key_and_repaired() {
         assert_eq!(run(home, &format!("get log 36 {select}"), 3)["sound"], false);
         assert_eq!(run(home, &format!("dump log 36 {select}"), 3)["rows"][1]["code"], "W206");
         assert_eq!(
-            run(home, &format!("diff log replica {select}"), 0)["replicas"][0]["missing"],
+            run(home, &format!("diff log replica {select}"), 3)["replicas"][0]["missing"],
             1
         );
         assert_eq!(code(&tool(home, &format!("export log --plaintext {KEYS} {select}"))), 3);

@@ -1,5 +1,7 @@
 //! Comparison of replicas: harmless differences and violations of Raft's safety properties.
 
+use hardlog_effort::payloads::Payloads;
+
 use super::*;
 use crate::EntryId;
 
@@ -8,7 +10,12 @@ fn replica(seed: u64, terms: &[u64], commit: u64) -> SimFs {
     written(seed, terms, commit, |index, term| format!("{index} of term {term}"))
 }
 
-fn written(seed: u64, terms: &[u64], commit: u64, bytes: impl Fn(u64, u64) -> String) -> SimFs {
+fn written<B: Into<bytes::Bytes>>(
+    seed: u64,
+    terms: &[u64],
+    commit: u64,
+    bytes: impl Fn(u64, u64) -> B,
+) -> SimFs {
     let fs = SimFs::new(seed);
     let mut log = Log::create_on(Arc::new(fs.clone()), options()).expect("create the log");
     for (at, &term) in (1..).zip(terms) {
@@ -107,7 +114,39 @@ fn damaged_entries_are_skipped_and_counted_as_missing() {
     let report = compare(&[&a, &b]);
     assert!(report.is_consistent(), "{report:#?}");
     assert!(report.replicas[1].missing > 0 && report.replicas[0].missing == 0);
+    assert!(report.common.is_none_or(|(_, last)| last < 400), "{:?}", report.common);
+    assert_eq!(report.outcome(), Outcome::Damaged);
     assert!(diff(&[&a as &dyn Fs]).is_err());
+}
+
+#[test]
+fn payloads_with_the_same_crc_are_compared_by_their_bytes() {
+    for seed in 0..8 {
+        let payloads = Payloads::colliding(seed);
+        let terms = [seed % 2; 5];
+        let a = written(1, &terms, 5, |index, _| payloads.distinct(index, 80));
+        let b = written(2, &terms, 5, |index, _| payloads.distinct(index.min(4), 80));
+        let report = compare(&[&a, &b]);
+        assert_eq!(report.common, Some((1, 4)), "{payloads:?}");
+        assert_eq!(report.differences[0].breaks, Some(Conflict::Bytes(5)));
+    }
+}
+
+#[test]
+fn a_damaged_payload_is_identical_to_no_other() {
+    let intact = healthy(13);
+    let damaged = intact.kill_image();
+    // A quick verification does not read this segment.
+    let file = segment_name(1);
+    let bytes = damaged.read_file(Dir::Root, &file).expect("read the segment");
+    let payload = &entries(7..8, 1)[0].payload;
+    let at = bytes.windows(payload.len()).position(|it| it == payload).expect("find the entry");
+    damaged.flip_bit(Dir::Root, &file, at as u64, 1);
+    for other in [&intact, &damaged] {
+        let report = compare(&[other, &damaged]);
+        assert_eq!((report.common, report.replicas[1].missing), (Some((1, 6)), 1));
+        assert!(report.is_consistent() && report.outcome() == Outcome::Damaged, "{report:#?}");
+    }
 }
 
 fn fs_garble(fs: &SimFs) {
