@@ -68,6 +68,7 @@ pub mod error;
 #[doc(hidden)]
 pub mod identity;
 mod inbox;
+mod incoming_snapshot;
 #[doc(hidden)]
 pub mod member;
 pub mod membership;

@@ -19,7 +19,7 @@ mod server;
 
 pub(crate) use self::{
     client::{RepairClient, RepairGoal, RepairRate},
-    log_repair::{LogRepair, store_chunk},
+    log_repair::LogRepair,
     message::{
         ENTRIES_MAX, REQUEST_BYTES_MAX, RepairData, RepairRequest, RepairResponse, Unavailable,
     },

@@ -4,8 +4,8 @@
 //! It uses only the snapshot store, not the network or the log. The driver decides which snapshot
 //! to send to whom, and whether to install a received one.
 //!
-//! A transfer resumes if the offer has the same entry id, length, checksum and metadata. Only one
-//! snapshot is received at a time, so the driver must not run two downloads at once.
+//! A transfer resumes if the same node repeats its offer. Only one snapshot is received at a time,
+//! so the driver must not run two downloads at once.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -17,13 +17,13 @@ use std::{
 
 use bytes::Bytes;
 use hardlog::{
-    EntryId, Error as LogError, SnapshotMark, SnapshotOffer, SnapshotReader, SnapshotReceiver,
-    SnapshotStore,
+    EntryId, Error as LogError, SnapshotMark, SnapshotOffer, SnapshotReader, SnapshotStore,
 };
 
 use crate::{
     boot::configuration_of,
     inbox::Inbox,
+    incoming_snapshot::IncomingSnapshot,
     message::{NodeId, SnapshotChunk},
     tasks::{Report, TransferTask},
 };
@@ -72,7 +72,7 @@ pub(crate) struct SnapshotTransferWorker {
     inbox: Arc<Inbox>,
     chunk_bytes: usize,
     sending: BTreeMap<NodeId, SnapshotReader>,
-    receiving: Option<SnapshotReceiver>,
+    receiving: IncomingSnapshot,
     /// The last snapshot that was received completely, in case its sender offers it again.
     complete: Option<(SnapshotOffer, SnapshotMark)>,
 }
@@ -85,7 +85,7 @@ impl SnapshotTransferWorker {
             inbox,
             chunk_bytes,
             sending: BTreeMap::new(),
-            receiving: None,
+            receiving: IncomingSnapshot::default(),
             complete: None,
         }
     }
@@ -159,19 +159,18 @@ impl SnapshotTransferWorker {
             self.inbox.report(Report::SnapshotReceived { from, mark: *mark, configuration });
             return;
         }
-        match self.store_chunk(chunk) {
+        match self.store_chunk(from, chunk) {
             Ok(Some(mark)) => {
                 self.inbox.report(Report::SnapshotReceived { from, mark, configuration })
             }
             Ok(None) => {
-                let offset = self.receiving.as_ref().map_or(0, SnapshotReceiver::accepted);
+                let offset = self.receiving.offset();
                 let id = chunk.offer.id;
                 self.inbox.report(Report::ChunkStored { from, id, offset });
             }
             Err(error) => {
                 // The leader will offer the snapshot again, which restarts the transfer.
                 tracing::error!(from, %error, "cannot store a received snapshot");
-                self.receiving = None;
                 if matches!(error, LogError::Full { .. }) {
                     self.inbox.report(Report::NoSpaceForSnapshot);
                 }
@@ -180,20 +179,13 @@ impl SnapshotTransferWorker {
     }
 
     /// Stores a chunk. Returns the snapshot's mark once it is complete.
-    fn store_chunk(&mut self, chunk: &SnapshotChunk) -> Result<Option<SnapshotMark>, LogError> {
-        let mut receiver = match self.receiving.take() {
-            Some(receiver) if *receiver.offer() == chunk.offer => receiver,
-            _ => self.store.receive(chunk.offer.clone())?,
-        };
-        match receiver.write_chunk(chunk.offset, &chunk.data) {
-            // The chunk is out of order or too long. The reply gives the offset to continue from.
-            Ok(_) | Err(LogError::Invalid(_)) => {}
-            Err(error) => return Err(error),
-        }
-        if !receiver.is_complete() {
-            self.receiving = Some(receiver);
-            return Ok(None);
-        }
+    fn store_chunk(
+        &mut self,
+        from: NodeId,
+        chunk: &SnapshotChunk,
+    ) -> Result<Option<SnapshotMark>, LogError> {
+        let begin = |offer| self.store.receive(offer);
+        let Some(receiver) = self.receiving.store(from, chunk, begin)? else { return Ok(None) };
         // DURABILITY: the file is synced and renamed before the log records its mark.
         let mark = receiver.commit()?;
         self.complete = Some((chunk.offer.clone(), mark));

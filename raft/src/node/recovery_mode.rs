@@ -132,7 +132,7 @@ impl RecoveryMode {
                 }
             });
             let Some((from, _, response)) = answer? else { return Ok(false) };
-            match fetch.on_response(log, response) {
+            match fetch.on_response(log, from, response) {
                 Ok(false) => {}
                 Ok(true) => {
                     let sources = BTreeSet::from([from]);

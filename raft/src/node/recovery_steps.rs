@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use hardlog::{
-    Index, Log, LogId, LogReader, RecoveryReport, SnapshotReceiver, SnapshotStore,
+    Index, Log, LogId, LogReader, RecoveryReport, SnapshotStore,
     repair::{DamagedLog, RepairError},
 };
 
@@ -11,10 +11,11 @@ use crate::{
     config::Config,
     error::Error,
     identity,
+    incoming_snapshot::IncomingSnapshot,
     membership::Membership,
     message::NodeId,
     origin::{self, Origin},
-    repair::{LogRepair, RepairData, RepairRequest, RepairResponse, RepairServer, store_chunk},
+    repair::{LogRepair, RepairData, RepairRequest, RepairResponse, RepairServer},
     restriction,
     rollback::{self, CounterConfig, RollbackCounters},
     status::VotingRestriction,
@@ -116,34 +117,40 @@ impl LogInfo {
 pub(crate) struct SnapshotFetch {
     /// The snapshot must cover at least the index just before the log's first entry.
     pub(super) min_index: Index,
-    open: Option<SnapshotReceiver>,
+    open: IncomingSnapshot,
 }
 
 impl SnapshotFetch {
     pub(crate) fn new(log: &Log) -> Self {
-        Self { min_index: log.first_log_index().saturating_sub(1), open: None }
+        Self {
+            min_index: log.first_log_index().saturating_sub(1),
+            open: IncomingSnapshot::default(),
+        }
     }
 
     pub(crate) fn next_request(&self) -> RepairRequest {
-        let (id, offset) =
-            self.open.as_ref().map(|open| (open.offer().id, open.accepted())).unzip();
-        RepairRequest::Snapshot { min_index: self.min_index, id, offset: offset.unwrap_or(0) }
+        RepairRequest::Snapshot {
+            min_index: self.min_index,
+            id: self.open.id(),
+            offset: self.open.offset(),
+        }
     }
 
     /// Stores a chunk. Returns true once the snapshot is complete and the log continues from it.
     pub(crate) fn on_response(
         &mut self,
         log: &mut Log,
+        from: NodeId,
         response: RepairResponse,
     ) -> Result<bool, Error> {
         let RepairData::Snapshot(chunk) = response.data else {
-            self.open = None; // Peers may have a newer snapshot by now.
+            self.open.abandon(); // Peers may have a newer snapshot by now.
             return Ok(false);
         };
         // Check this before storing anything: a snapshot without a configuration is unusable.
         configuration_of(&chunk.offer.meta, chunk.offer.id.index)?;
         let begin = |offer| log.snapshots().receive(offer);
-        let complete = store_chunk(&mut self.open, &chunk, begin).map_err(Error::Log)?;
+        let complete = self.open.store(from, &chunk, begin).map_err(Error::Log)?;
         let Some(complete) = complete else { return Ok(false) };
         // DURABILITY: the file is synced and renamed before the log records its mark.
         let mark = complete.commit().map_err(Error::Log)?;

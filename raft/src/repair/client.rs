@@ -4,9 +4,8 @@
 //!   request is also sent to the next peer.
 //! - A peer that does not have the data is asked again after a second, because it may have been
 //!   repaired since.
-//! - The chunks of a snapshot come from one peer. If it is late, another may continue with the
-//!   identical snapshot. Only the first peer's failure abandons the download, because peers usually
-//!   hold different snapshots, even of the same entry.
+//! - The chunks of a snapshot come from one peer. A change of peer restarts the download, so it
+//!   happens only if that peer fails, or is silent for a minute while another makes the same offer.
 //! - The rate is limited, to protect client traffic.
 //!
 //! The client is deterministic and measures time in ticks. The caller passes the missing data on
@@ -22,6 +21,8 @@ use crate::message::NodeId;
 /// An unanswered request is abandoned after this many seconds, and its peer can then be sent
 /// another. Other peers are asked for the same data earlier, after one second.
 const TIMEOUT_SECS: u64 = 10;
+/// After this many seconds without a chunk, another peer may take over a download.
+const TAKEOVER_SECS: u64 = 60;
 
 /// The rate limit for repairs.
 #[derive(Clone, Copy, Debug, Default)]
@@ -62,6 +63,8 @@ struct Download {
     /// The peer that supplied the last chunk.
     source: NodeId,
     offer: SnapshotOffer,
+    /// The tick from which another peer may take over.
+    deadline: u64,
 }
 
 #[derive(Debug, Default)]
@@ -216,12 +219,15 @@ impl RepairClient {
                 RepairData::Snapshot(chunk) => Some(&chunk.offer),
                 _ => None,
             };
-            let disrupts = |open: &Download| open.source != from && offer != Some(&open.offer);
+            let takes_over =
+                |open: &Download| offer == Some(&open.offer) && self.now >= open.deadline;
+            let disrupts = |open: &Download| open.source != from && !takes_over(open);
             if self.download.as_ref().is_some_and(disrupts) {
                 peer.refused.insert(Subject::Snapshot, until);
                 return None;
             }
-            self.download = offer.map(|offer| Download { source: from, offer: offer.clone() });
+            let deadline = self.now + TAKEOVER_SECS * self.rate.ticks_per_second;
+            self.download = offer.cloned().map(|offer| Download { source: from, offer, deadline });
         }
         Some((request, response))
     }
@@ -397,14 +403,14 @@ mod tests {
         let peers = BTreeSet::from([2, 3]);
         let offer_of = |peer: NodeId| {
             let id = EntryId::new(if peer == 2 { 9 } else { other_index }, 1);
-            SnapshotOffer { id, meta: Bytes::new(), len: 20, crc: u32::try_from(peer).ok() }
+            SnapshotOffer { id, meta: Bytes::new(), len: 20, crc: Some(7) }
         };
         let mut client = client();
         let mut responses: Vec<(u64, NodeId, RepairData)> = Vec::new();
-        let mut open: Option<SnapshotOffer> = None;
+        let mut open: Option<(NodeId, SnapshotOffer)> = None;
         let mut offset = 0;
         for now in 0..100 * delay {
-            let id = open.as_ref().map(|offer| offer.id);
+            let id = open.as_ref().map(|(_, offer)| offer.id);
             let request = RepairRequest::Snapshot { min_index: 1, id, offset };
             for (peer, _) in
                 client.next_requests(&peers, &[], &[RepairGoal { request, only_peer: None }])
@@ -425,7 +431,7 @@ mod tests {
                 let response = client.on_response(from, RepairResponse { commit: 9, data });
                 match response.map(|(_, response)| response.data) {
                     Some(RepairData::Snapshot(chunk)) => {
-                        if open.replace(chunk.offer.clone()) != Some(chunk.offer) {
+                        if open.replace((from, chunk.offer.clone())) != Some((from, chunk.offer)) {
                             offset = 0;
                         }
                         offset += u64::from(chunk.offset == offset);

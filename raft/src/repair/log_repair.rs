@@ -7,15 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use hardlog::{
-    EntryId, Error as LogError, Index, Log, SnapshotOffer, SnapshotReceiver,
+    EntryId, Error as LogError, Index, Log,
     repair::{DamagedLog, MissingData},
 };
 
 use super::{RepairData, RepairRequest, RepairResponse, Unavailable, message::rules_out};
-use crate::{
-    error::Error,
-    message::{NodeId, SnapshotChunk},
-};
+use crate::{error::Error, incoming_snapshot::IncomingSnapshot, message::NodeId};
 
 /// The progress of one repair.
 #[derive(Debug, Default)]
@@ -36,7 +33,7 @@ pub(crate) struct LogRepair {
     /// with any snapshot that ends at or before that index.
     anchor_commits: BTreeMap<EntryId, Index>,
     /// The snapshot that is being downloaded.
-    snapshot: Option<SnapshotReceiver>,
+    snapshot: IncomingSnapshot,
 }
 
 impl LogRepair {
@@ -45,10 +42,10 @@ impl LogRepair {
         if let Some((from, anchor)) = self.unconfirmed {
             return Ok(RepairRequest::Between { from, anchor });
         }
-        let next_chunk_request = |min_index| {
-            let (id, offset) =
-                self.snapshot.as_ref().map(|open| (open.offer().id, open.accepted())).unzip();
-            RepairRequest::Snapshot { min_index, id, offset: offset.unwrap_or(0) }
+        let next_chunk_request = |min_index| RepairRequest::Snapshot {
+            min_index,
+            id: self.snapshot.id(),
+            offset: self.snapshot.offset(),
         };
         let snapshot_needed_for =
             |index| self.trimmed.filter(|(from, _)| *from == index).map(|(_, to)| to);
@@ -111,8 +108,7 @@ impl LogRepair {
             }
             RepairData::Snapshot(chunk) => {
                 let end = chunk.offer.id.index;
-                let resumes =
-                    self.snapshot.as_ref().map(SnapshotReceiver::offer) == Some(&chunk.offer);
+                let resumes = self.snapshot.is_continued_by(from, &chunk);
                 // The anchor was confirmed before the download began.
                 let anchor = if resumes { None } else { damaged.entry_after_gap(end) };
                 self.unconfirmed = anchor
@@ -122,7 +118,7 @@ impl LogRepair {
                     return Ok(());
                 }
                 let begin = |offer| damaged.receive(offer);
-                if let Some(complete) = store_chunk(&mut self.snapshot, &chunk, begin)? {
+                if let Some(complete) = self.snapshot.store(from, &chunk, begin)? {
                     damaged.install(complete)?;
                     self.trimmed = None;
                     self.sources.insert(from);
@@ -130,7 +126,8 @@ impl LogRepair {
             }
             // Start over: peers may have a newer snapshot by now, or have the entries after all.
             RepairData::Nothing | RepairData::End { .. } => {
-                (self.snapshot, self.trimmed) = (None, None)
+                self.snapshot.abandon();
+                self.trimmed = None;
             }
         }
         Ok(())
@@ -197,7 +194,8 @@ impl LogRepair {
                 {
                     damaged.replace(id)?;
                     self.runs.clear();
-                    (self.snapshot, self.trimmed) = (None, None);
+                    self.snapshot.abandon();
+                    self.trimmed = None;
                 }
                 Unavailable::Trimmed(Some(_)) => self.trimmed = Some((from, *index)),
                 _ => {}
@@ -207,42 +205,20 @@ impl LogRepair {
     }
 }
 
-/// Stores a snapshot chunk. `open` is the download in progress; if there is none, or it is of
-/// another snapshot, `begin` starts a new one. Returns the receiver once the snapshot is complete.
-pub(crate) fn store_chunk(
-    open: &mut Option<SnapshotReceiver>,
-    chunk: &SnapshotChunk,
-    begin: impl FnOnce(SnapshotOffer) -> hardlog::Result<SnapshotReceiver>,
-) -> hardlog::Result<Option<SnapshotReceiver>> {
-    let mut receiver = match open.take() {
-        Some(receiver) if *receiver.offer() == chunk.offer => receiver,
-        _ => begin(chunk.offer.clone())?,
-    };
-    match receiver.write_chunk(chunk.offset, &chunk.data) {
-        // The chunk belongs to a different snapshot of the same entry, so the transfer restarts.
-        Ok(_) | Err(LogError::Invalid(_)) => {}
-        Err(error) => return Err(error),
-    }
-    if receiver.is_complete() {
-        return Ok(Some(receiver));
-    }
-    *open = Some(receiver);
-    Ok(None)
-}
-
 #[cfg(test)]
 mod tests {
     use std::{fs, ops::ControlFlow};
 
     use bytes::Bytes;
     use hardlog::{
-        Entry, HardState, Options,
+        Entry, HardState, Options, SnapshotOffer,
         fs::disk::DiskFs,
         inspect::{self, DumpOptions, Row},
         repair::Examined,
     };
 
     use super::*;
+    use crate::message::SnapshotChunk;
 
     const COMMIT: Index = 20;
 
@@ -381,5 +357,19 @@ mod tests {
         );
         assert_eq!((fixture.repair.entries, fixture.request()), (2, between(9, 11)));
         assert!(!fixture.repair.follows_snapshot(9, EntryId::new(11, 1)));
+    }
+
+    #[test]
+    fn the_snapshots_of_two_peers_are_not_spliced_although_their_offers_are_equal() {
+        let dir = tempfile::tempdir().unwrap();
+        let Fixture { mut damaged, mut repair } = Fixture::offered(&dir, 12);
+        let request = repair.next_request(&damaged.missing().unwrap()).unwrap();
+        assert!(matches!(request, RepairRequest::Snapshot { offset: 4, .. }), "{request:?}");
+        let RepairData::Snapshot(first) = chunk_of(12) else { unreachable!() };
+        let data = RepairData::Snapshot(SnapshotChunk { offset: 4, ..first });
+        let response = RepairResponse { commit: COMMIT, data };
+        repair.on_response(&mut damaged, 9, &request, response).unwrap();
+        let request = damaged.missing().map(|want| repair.next_request(&want).unwrap());
+        assert!(matches!(request, Some(RepairRequest::Snapshot { offset: 0, .. })), "{request:?}");
     }
 }

@@ -92,7 +92,7 @@ impl Recovery {
                 repair.on_response(damaged, from, request, response).map_err(Error::Log)
             }
             Goal::Snapshot { log, fetch, is_complete } => {
-                *is_complete = fetch.on_response(log, response)?;
+                *is_complete = fetch.on_response(log, from, response)?;
                 Ok(())
             }
         }

@@ -67,7 +67,8 @@ impl SnapshotReceiver {
     /// Writes payload bytes that start at `offset`, and returns [`SnapshotReceiver::accepted`].
     ///
     /// Bytes that were already accepted are skipped without comparison, so pieces may repeat or
-    /// overlap.
+    /// overlap. All pieces must come from one file. Equal offers do not show that, because payloads
+    /// that contain their own CRC-32 can all have the same one.
     ///
     /// # Errors
     /// `Invalid` if the piece would start after the accepted bytes or extend past the offered
