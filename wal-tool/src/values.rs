@@ -8,9 +8,11 @@ use std::{collections::BTreeMap, io, ops::ControlFlow, path::PathBuf};
 use hardlog::{
     DataLoss, Error, MasterKey,
     fs::Fs,
-    inspect::{Condition, GroupSummary, LiveEntries, LogItem, Outcome},
+    inspect::{Condition, GroupSummary, LiveEntries, LiveItem, LogItem, Outcome},
 };
-use hardlog_adapter_core::key_values::{Header, OWNER_SLOT, Record, digest, join_head};
+use hardlog_adapter_core::key_values::{
+    Header, OWNER_SLOT, Record, UnreadableEntries, digest, join_head,
+};
 use serde_json::{Value as Json, json};
 
 use crate::{
@@ -19,7 +21,7 @@ use crate::{
     exit::{self, CLEAN, CommandResult, DAMAGED, Failure},
     next, number,
     out::Out,
-    source::{Source, in_order, pin_briefly, read_log},
+    source::{Source, in_order, pin_briefly},
 };
 
 /// Arguments of `values`.
@@ -79,12 +81,12 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
         if let Some(logs) = &mut logs
             && companion_of(group).is_some()
         {
-            let mut map = Map::new();
-            if logs.next_log(&mut |item| replay(&mut map, item)).is_ok() {
-                values = combine(&head_of(group), Some(map));
+            let mut companion = Companion::default();
+            if logs.next_log(&mut |item| companion.replay(item)).is_ok() {
+                values = combine(&head_of(group), Some(companion));
             }
         }
-        if is_damaged(group) {
+        if is_damaged(group) || companion_of(group).is_some_and(is_damaged) {
             values = None;
         } else if values.is_none() {
             values = read(source.fs(), group, keys)?;
@@ -128,53 +130,71 @@ fn read(fs: &dyn Fs, group: &GroupSummary, keys: &[MasterKey]) -> Result<Option<
         Err(Error::Group { .. }) => return Ok(None),
         view => view?,
     };
-    let mut map = Map::new();
-    read_log(fs, &view, &mut |item| replay(&mut map, item))?;
+    let mut companion = Companion::default();
+    view.entries(fs, 0..=u64::MAX, &mut |item| match item {
+        LiveItem::Entry(it) if it.sound => companion.replay(LogItem::Entry(it.id, it.payload)),
+        LiveItem::Entry(it) => {
+            companion.unreadable.push(it.id.index, it.plaintext_crc());
+            ControlFlow::Continue(())
+        }
+        LiveItem::Missing((first, last), _) => companion.replay(LogItem::Missing(first, last)),
+        _ => ControlFlow::Continue(()),
+    })?;
     // On a running node, only the head of the same moment matches the companion.
     let same = view.report().added().find(|other| other.key == group.key);
-    Ok(combine(&same.map(head_of).unwrap_or_default(), Some(map)))
+    Ok(combine(&same.map(head_of).unwrap_or_default(), Some(companion)))
 }
 
 /// Adds the records of a head to its companion's values, or returns `None` if the two do not match.
-fn combine(head: &[u8], companion: Option<Map>) -> Option<Map> {
+fn combine(head: &[u8], companion: Option<Companion>) -> Option<Map> {
     let (header, records) = Header::decode(head)?;
     let has_companion = companion.is_some();
-    let mut map = companion.unwrap_or_default();
+    let mut companion = companion.unwrap_or_default();
     for record in records.clone() {
-        map.remove(record.key);
+        companion.puts.remove(record.key);
     }
     let is_current = match header.companion {
-        Some(link) => has_companion && link.digest == digest_of(&map),
+        Some(link) => has_companion && companion.digest() == Some(link.digest),
         None => !has_companion,
     };
-    records.for_each(|record| apply(&mut map, record));
-    is_current.then_some(map)
+    let older = companion.puts.into_iter().map(|(key, (_, value))| (key, value));
+    let newer = records.filter_map(|record| Some((record.key.to_vec(), record.value?.to_vec())));
+    is_current.then(|| older.chain(newer).collect())
 }
 
-/// Applies an entry of a companion, if it is readable.
-fn replay(map: &mut Map, item: LogItem<'_>) -> ControlFlow<()> {
-    if let LogItem::Entry(_, payload) = item
-        && let Some(record) = Record::decode(payload)
-    {
-        apply(map, record);
+/// The replay of a companion.
+#[derive(Default)]
+struct Companion {
+    /// The index and the value of each key's last readable put.
+    puts: BTreeMap<Vec<u8>, (u64, Vec<u8>)>,
+    unreadable: UnreadableEntries,
+}
+
+impl Companion {
+    fn replay(&mut self, item: LogItem<'_>) -> ControlFlow<()> {
+        match item {
+            LogItem::Entry(id, payload) => match Record::decode(payload) {
+                Some(Record { key, value: Some(value) }) => {
+                    self.puts.insert(key.to_vec(), (id.index, value.to_vec()));
+                }
+                Some(Record { key, value: None }) => _ = self.puts.remove(key),
+                None => self.unreadable.push(id.index, None),
+            },
+            LogItem::Missing(_, last) => self.unreadable.push(last, None),
+        }
+        ControlFlow::Continue(())
     }
-    ControlFlow::Continue(())
-}
 
-fn digest_of(map: &Map) -> u64 {
-    let mut encoded = Vec::new();
-    map.iter().fold(0, |sum: u64, (key, value)| {
-        encoded.clear();
-        Record { key, value: Some(value) }.encode(&mut encoded);
-        sum.wrapping_add(digest(&encoded))
-    })
-}
-
-fn apply(map: &mut Map, record: Record<'_>) {
-    match record.value {
-        Some(value) => map.insert(record.key.to_vec(), value.to_vec()),
-        None => map.remove(record.key),
-    };
+    /// Returns the digest of the puts, unless it could be that of newer ones too.
+    fn digest(&self) -> Option<u64> {
+        let mut encoded = Vec::new();
+        self.puts.iter().try_fold(0, |sum: u64, (key, (index, value))| {
+            encoded.clear();
+            Record { key, value: Some(value) }.encode(&mut encoded);
+            let is_certain = !self.unreadable.may_replace(*index, &encoded);
+            is_certain.then(|| sum.wrapping_add(digest(&encoded)))
+        })
+    }
 }
 
 impl Listing {

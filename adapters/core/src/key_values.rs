@@ -15,8 +15,12 @@
 //! the companion. A group whose head is empty is not a region.
 //!
 //! INVARIANT: the digest is the sum of [`digest`] over the companion's current puts, except those
-//! whose keys have a record in the head. A replay that misses a current record, or finds that of
-//! another node, therefore does not match it, and damage to any other put does not matter.
+//! whose keys have a record in the head. A replay that does not match it has missed a current record,
+//! or found that of another node. A match alone proves little, because values that end in their own
+//! CRC-32 have the same digest. The companion must also have lost no synced data, and none of its
+//! [`UnreadableEntries`] may hide a newer value.
+
+use std::collections::BTreeMap;
 
 use hardlog::types::{META_LEN_MAX, META_SLOTS_MAX};
 
@@ -47,6 +51,27 @@ pub fn join_head<V: AsRef<[u8]>>(slot: impl Fn(u64) -> Option<V>) -> Vec<u8> {
 #[must_use]
 pub fn digest(record: &[u8]) -> u64 {
     (1 << 32) | u64::from(crc32fast::hash(record))
+}
+
+/// The entries that the replay of a companion has skipped.
+#[derive(Debug, Default)]
+pub struct UnreadableEntries {
+    /// The last index with each recorded CRC, or without one.
+    last_by_crc: BTreeMap<Option<u32>, u64>,
+}
+
+impl UnreadableEntries {
+    /// Adds an entry after all others, with the CRC of its payload if the log still knows that.
+    pub fn push(&mut self, index: u64, crc: Option<u32>) {
+        self.last_by_crc.insert(crc, index);
+    }
+
+    /// Whether one of them may have replaced `put`, the entry `index`, without changing the digest.
+    #[must_use]
+    pub fn may_replace(&self, index: u64, put: &[u8]) -> bool {
+        let is_later = |crc| self.last_by_crc.get(&crc).is_some_and(|last| *last > index);
+        is_later(None) || is_later(Some(crc32fast::hash(put)))
+    }
 }
 
 /// The fields that precede the records of a head.

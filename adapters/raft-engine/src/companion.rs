@@ -13,7 +13,9 @@ use std::{
 
 use bytes::Bytes;
 use hardlog::{Batch, Class, Entry, Groups, Log};
-use hardlog_adapter_core::key_values::{CompanionLink, OWNER_SLOT, Record, digest};
+use hardlog_adapter_core::key_values::{
+    CompanionLink, OWNER_SLOT, Record, UnreadableEntries, digest,
+};
 
 use crate::{Error, Result};
 
@@ -106,7 +108,8 @@ pub(crate) struct CompanionPlan {
     next: u64,
     trimmed_count: usize,
     appended: Vec<EntrySummary>,
-    last_skipped: Option<u64>,
+    /// The entries that the replay could not read.
+    skipped: Vec<u64>,
 }
 
 impl Companion {
@@ -145,8 +148,8 @@ impl Companion {
     }
 
     /// Finishes the replay that [`Self::replay_all`] has `started`. Returns `None` if the readable
-    /// entries are not what `link` describes. Damage to a put that a later entry or `head` overrides
-    /// is therefore harmless.
+    /// entries are not shown to be what `link` describes. Damage to the payload of a put that a later
+    /// entry or `head` overrides is normally harmless.
     ///
     /// # Errors
     /// `Io`.
@@ -165,11 +168,28 @@ impl Companion {
             replayed = companion.replay(None, &mut read_error)?;
         }
         let Some(plan) = replayed else { return Ok(None) };
-        if visible_digest(plan.totals, &plan.map, head) != link.digest {
+        if visible_digest(plan.totals, &plan.map, head) != link.digest
+            || companion.may_hide_value(&plan, head)
+        {
             return read_error.map_or(Ok(None), |error| Err(Error::from_log(error)));
         }
-        companion.last_skipped = plan.last_skipped;
+        companion.last_skipped = plan.skipped.last().copied();
         Ok(companion.apply(plan).map(|map| (companion, map)))
+    }
+
+    /// Whether a skipped entry may be a newer value of a visible key, with the same digest.
+    fn may_hide_value(&self, plan: &CompanionPlan, head: &[Record<'_>]) -> bool {
+        if plan.skipped.is_empty() {
+            return false;
+        }
+        let faulty = self.log.faulty_entries().into_iter();
+        let crcs: HashMap<_, _> = faulty.map(|it| (it.id.index, it.checksum)).collect();
+        let mut unreadable = UnreadableEntries::default();
+        for index in &plan.skipped {
+            unreadable.push(*index, crcs.get(index).copied().flatten());
+        }
+        let mut visible = plan.map.values().filter(|put| !put.is_in(head));
+        visible.any(|put| unreadable.may_replace(put.index, &put.encoded))
     }
 
     /// Reads the other entries, and skips the unreadable ones. `read_error` gets an error that
@@ -274,7 +294,7 @@ impl Companion {
             next: self.first + self.entries.len() as u64,
             trimmed_count: if map.is_some() { 0 } else { self.entries.len() },
             appended: Vec::new(),
-            last_skipped: None,
+            skipped: Vec::new(),
         }
     }
 
@@ -395,7 +415,7 @@ impl CompanionPlan {
 
     /// Records an entry that cannot be read.
     fn skip(&mut self) {
-        self.last_skipped = Some(self.end());
+        self.skipped.push(self.end());
         self.push(None, ENTRY_OVERHEAD);
     }
 

@@ -135,7 +135,7 @@ impl Loader<'_> {
         let reader = log.reader();
         let loss = reader.data_loss();
         self.loss = self.loss.max(loss);
-        // A companion's losses do not matter if it still matches the digest in its region's head.
+        // `attach_companion` decides about a companion's losses.
         if let Some(owner) = reader.meta(OWNER_SLOT).and_then(|id| id[..].try_into().ok()) {
             self.companions.insert(key, u64::from_le_bytes(owner));
             return None;
@@ -187,6 +187,10 @@ impl Loader<'_> {
             self.add_damage(id, link.key, why);
             return Ok(());
         };
+        // An older value, or another node's, can have the same digest as the lost one.
+        if self.is_unaccepted(companion.log.data_loss()) {
+            self.add_damage(id, link.key, LOST_WRITES.to_owned());
+        }
         region.lock().companion = Some(Box::new(companion));
         region.view_mut().map = Some(map);
         self.keys.hidden.insert(link.key, id);

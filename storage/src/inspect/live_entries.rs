@@ -73,6 +73,13 @@ impl<'a> LiveEntry<'a> {
         let plaintext = Plaintext { len: Some(len), crc: Some(crc) };
         Self { id, segment, offset, sequence, crc, payload, sound, refilled: false, plaintext }
     }
+
+    /// Returns the CRC of the payload that the application wrote, even if that is unreadable now.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn plaintext_crc(&self) -> Option<u32> {
+        self.plaintext.crc
+    }
 }
 
 /// What is known about the payload that the application wrote, even if it is unreadable now.

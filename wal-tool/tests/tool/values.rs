@@ -2,10 +2,11 @@
 
 use std::{fs, path::Path};
 
+use hardlog_effort::payloads::Payloads;
 use hardlog_raft_engine::{Config, Engine, LogBatch, ReadableSize};
 use serde_json::json;
 
-use crate::{code, keys, text, tool};
+use crate::{code, drills, keys, text, tool};
 
 /// Region 1 fits its slot. Region 2 has a companion, and later changes in its slot.
 fn write(dir: &Path) -> Engine {
@@ -136,4 +137,39 @@ fn damage_to_one_of_many_companions_hides_only_its_region() {
     for expected in ["region 4: 1 key", "region 5: damaged", "region 6: 1 key"] {
         assert!(listed.contains(expected), "{listed}");
     }
+}
+
+#[test]
+fn an_older_value_with_the_same_crc_does_not_pass_for_a_damaged_one() {
+    let values = [1, 2].map(|id| Payloads::colliding(1).distinct(id, 400));
+    for (damaged, is_current) in values.iter().zip([false, true]) {
+        let home = tempfile::tempdir().expect("create a temporary directory");
+        let dir = home.path().join("n1");
+        let engine = write(&dir);
+        // The first value is large enough to keep the others from being cleaned.
+        for (key, value) in [("cold", &vec![1; 5000]), ("k", &values[0]), ("k", &values[1])] {
+            let mut batch = LogBatch::default();
+            batch.put(3, key.into(), value.clone()).expect("add the put");
+            engine.write(&mut batch, true).expect("write the batch");
+        }
+        drop(engine);
+        corrupt(&dir, damaged);
+        let expected = (!is_current).then(|| values[1].clone());
+        assert_eq!(value_of_k(home.path()), expected);
+        // This repair drops the damaged put, and all later ones.
+        let found = hardlog::inspect::LiveEntries::new(&hardlog::fs::disk::DiskFs::new(&dir));
+        for group in found.expect("read the log").report().added() {
+            drills::apply(home.path(), &format!("repair n1 --group {}", group.key.expect("a key")));
+        }
+        assert_ne!(value_of_k(home.path()), Some(values[0].clone()));
+    }
+}
+
+/// Returns the value of `k` in region 3, unless both the tool and the engine find it damaged.
+fn value_of_k(home: &Path) -> Option<Vec<u8>> {
+    let listed = text(&tool(home, "values n1 --value none").stdout);
+    let config = Config { dir: home.join("n1").to_string_lossy().into(), ..Config::default() };
+    let value = Engine::open(config).ok().map(|engine| engine.get(3, b"k").expect("a value"));
+    assert_eq!(listed.contains("region 3: damaged"), value.is_none(), "{listed}");
+    value
 }

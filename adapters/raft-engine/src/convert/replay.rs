@@ -9,6 +9,8 @@
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
+    hash::{DefaultHasher, Hasher},
+    num::NonZeroU64,
     ops::Range,
 };
 
@@ -35,8 +37,8 @@ pub(super) struct Block {
 pub(super) struct Location {
     pub(super) block: Block,
     pub(super) place: Range<u32>,
-    /// The entry's checksum, if it is readable and both queues may have it.
-    checksum: Option<u32>,
+    /// The entry's [`fingerprint`], if it is readable and both queues may have it.
+    fingerprint: Option<NonZeroU64>,
 }
 
 /// The contents of a region.
@@ -203,8 +205,8 @@ impl Region {
     fn oldest_needed(&self, rewritten: &Self) -> Option<FilePosition> {
         let truncates = self.indexes().end < rewritten.indexes().end;
         let lacks_copy = |(index, entry): &(u64, &Location)| {
-            let copy = rewritten.entry(*index).and_then(|copy| copy.checksum);
-            truncates || copy.is_none() || copy != entry.checksum
+            let copy = rewritten.entry(*index).and_then(|copy| copy.fingerprint);
+            truncates || copy.is_none() || copy != entry.fingerprint
         };
         let entry = self.indexes().zip(&self.entries).find(lacks_copy);
         let values = self.values.iter().filter(|(key, (value, _))| {
@@ -226,15 +228,15 @@ fn apply(regions: &mut Regions, id: u64, change: Change) {
     }
 }
 
-/// The changes of a batch. The entries get checksums if there are the `bytes` of the block.
+/// The changes of a batch. The entries get fingerprints if there are the `bytes` of the block.
 fn changes_of(
     batch: &Batch<'_>,
     block: Block,
     bytes: Option<&[u8]>,
 ) -> impl Iterator<Item = (u64, Change)> {
     let locate = move |place: Range<u32>| {
-        let checksum = bytes.map(|bytes| crc32fast::hash(payload(bytes, &place)));
-        Location { block, place, checksum }
+        let fingerprint = bytes.and_then(|bytes| fingerprint(payload(bytes, &place)));
+        Location { block, place, fingerprint }
     };
     let locate_all = move |entries: &Entries<'_>| entries.places().map(locate).collect();
     batch.items.iter().filter_map(move |(id, item)| {
@@ -255,4 +257,30 @@ fn changes_of(
 /// An entry of a block, whose length `Reader::block` has checked.
 pub(super) fn payload<'a>(block: &'a [u8], place: &Range<u32>) -> &'a [u8] {
     &block[place.start as usize..place.end as usize]
+}
+
+/// Stands for the bytes of an entry. A CRC would be the same for all that end in their own CRC.
+fn fingerprint(entry: &[u8]) -> Option<NonZeroU64> {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(entry);
+    NonZeroU64::new(hasher.finish())
+}
+
+#[cfg(test)]
+mod tests {
+    use hardlog_effort::payloads::Payloads;
+
+    use super::*;
+
+    #[test]
+    fn an_append_file_is_needed_if_the_rewritten_entry_only_has_the_same_crc() {
+        let region = |file, id| {
+            let fingerprint = fingerprint(&Payloads::colliding(1).distinct(id, 40));
+            let block = Block { file, offset: 0, len: 40 };
+            let entries = [Location { block, place: 0..40, fingerprint }].into();
+            Region { first: 1, entries, ..Region::default() }
+        };
+        assert_eq!(region(5, 1).oldest_needed(&region(0, 1)), None);
+        assert_eq!(region(5, 2).oldest_needed(&region(0, 1)), Some(5));
+    }
 }
