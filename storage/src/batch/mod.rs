@@ -40,6 +40,7 @@ pub(crate) mod lone;
 pub(crate) mod one_or_many;
 mod pack;
 pub(crate) mod packed;
+pub(crate) mod replaced;
 mod section_writer;
 mod sections;
 mod slot_patch;

@@ -20,7 +20,9 @@ use super::{
     kind,
     lone::LoneEntry,
     packed::{Blocks, Packed, Payloads},
-    pad8, section_field,
+    pad8,
+    replaced::is_replaced_by,
+    section_field,
     section_writer::pair,
 };
 use crate::{
@@ -116,7 +118,7 @@ impl Format {
             }
             if let Section::Entries(run) = &body {
                 for earlier in bad.payloads.iter_mut().rev().take_while(|it| it.number == number) {
-                    earlier.is_replaced |= earlier.id.index >= run.first.index;
+                    earlier.is_replaced |= is_replaced_by(earlier.id.index, run);
                 }
             }
             let mut check = |id, range: Range<usize>, stored, checksum: &dyn Fn() -> _| {

@@ -22,7 +22,7 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    batch::groups::GroupNumber,
+    batch::{groups::GroupNumber, replaced::exclude_replaced},
     entry::{EntryId, Index},
     group::index::{RowLocation, read_len::footprint},
     layout::SegmentId,
@@ -94,15 +94,12 @@ impl ParsedHeader {
         let mut runs: Vec<RunPosition> = Vec::new();
         let mut total = 0_usize;
         for run in region.runs_beside(found) {
-            let first = run.run.first.index;
-            runs.truncate(runs.partition_point(|earlier| earlier.first.index < first));
-            if let Some(earlier) = runs.last_mut() {
-                earlier.next = earlier.next.min(first);
-            }
             runs.push(RunPosition::of(&run, found.batch));
             let appended = run.run.appended();
             total = total.saturating_add(footprint(appended.count, appended.bytes));
         }
+        exclude_replaced(runs.iter_mut().map(|run| (run.first.index, &mut run.next)));
+        runs.retain(|run| run.first.index < run.next);
         // The copy does not keep the payloads around it alive.
         let range = found.batch..found.batch + found.header_len as u64;
         let bytes = Bytes::copy_from_slice(region.get(&range).unwrap_or_default());

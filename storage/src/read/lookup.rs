@@ -15,6 +15,7 @@ use crate::{
         groups::GroupNumber,
         is_zero, marker_offset,
         packed::{Blocks, Extent, InBlock},
+        replaced::RunSearch,
         stored::Lost,
     },
     entry::{EntryId, Index},
@@ -101,13 +102,11 @@ impl Region {
     /// Searches the batch at `offset`, whose sections are in the region. Returns `None` if it does
     /// not contain `index`.
     ///
-    /// The last matching run wins, because the batch may have truncated earlier ones. A rewritten
-    /// copy of the entry is accepted too. Only a truncation can make such a copy stale, and a
-    /// truncation starts a new index row, so the search would have started after that copy.
+    /// A rewritten copy of the entry is accepted too. Only a truncation can make such a copy stale,
+    /// and a truncation starts a new index row, so the search would have started after that copy.
     fn find_in_batch(&self, header: &BatchHeader, offset: u64, index: Index) -> Option<Lookup<'_>> {
         let bytes = self.tail(offset);
-        let mut found = None;
-        let mut next = 0;
+        let mut search = RunSearch::new(index);
         let mut runs = 0;
         let mut sections = self.format.sections(header, bytes);
         loop {
@@ -118,12 +117,7 @@ impl Region {
                 _ if number != self.group => {}
                 Section::Entries(run) | Section::Rewrite(run) => {
                     runs += 1;
-                    if run.first.index <= index && index <= run.last() {
-                        found = Some((run, sections.remaining_len()));
-                        next = run.last() + 1;
-                    } else if index < run.first.index {
-                        next = next.min(run.first.index);
-                    }
+                    search.push(&run, || (run, sections.remaining_len()));
                 }
                 // The entry was rewritten into this batch without its payload.
                 Section::RewriteLost(id, _) if id.index == index => {
@@ -132,7 +126,7 @@ impl Region {
                 _ => {}
             }
         }
-        let (run, remaining) = found?;
+        let ((run, remaining), next) = search.finish()?;
         if run.mode != self.mode || !header.is_crc_valid(bytes, self.salt, offset) {
             return Some(Lookup::BadHeader { offset });
         }

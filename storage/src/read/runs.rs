@@ -11,7 +11,10 @@ use std::{fmt, ops::Range};
 use bytes::Bytes;
 
 use crate::{
-    batch::{EntryRun, GroupRun, Payloads, crc, groups::GroupNumber, stored::StoredEntry},
+    batch::{
+        EntryRun, GroupRun, Payloads, crc, groups::GroupNumber, replaced::exclude_replaced,
+        stored::StoredEntry,
+    },
     entry::{Entry, Index},
     error::{Error, Result},
     fs::is_shortage,
@@ -118,11 +121,7 @@ fn runs_of<'a>(segment: &Segment, at: &FoundBatch, bytes: &'a [u8]) -> Option<Ve
         });
     }
     for own in runs.chunk_by_mut(|a, b| a.number == b.number) {
-        let mut lowest = Index::MAX;
-        for SectionRun { indexes, .. } in own.iter_mut().rev() {
-            indexes.end = indexes.end.min(lowest);
-            lowest = lowest.min(indexes.start);
-        }
+        exclude_replaced(own.iter_mut().map(|it| (it.indexes.start, &mut it.indexes.end)));
     }
     Some(runs)
 }

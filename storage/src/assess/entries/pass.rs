@@ -15,7 +15,7 @@ use crate::{
     assess::ledger::{EntryLocation, EntryRange, EntryStatus, Origin},
     batch::{
         BATCH_HEADER_LEN, BatchHeader, GroupSection, GroupSections, Payloads, Section,
-        groups::GroupNumber, stored::StoredEntry,
+        groups::GroupNumber, replaced::RunSearch, stored::StoredEntry,
     },
     entry::{Entry, EntryId, Index},
     envelope::PlainChecksum,
@@ -204,26 +204,25 @@ fn indexes_in(section: &Section<'_>) -> Option<RangeInclusive<Index>> {
     (!indexes.is_empty()).then_some(indexes)
 }
 
-/// Finds the payload of `wanted`. If several sections of the batch hold it, the last one wins.
+/// Finds the payload of `wanted` among one group's sections of a batch.
 fn find_payload(sections: &[Section<'_>], wanted: EntryId, origin: Origin) -> Option<Payload> {
-    // An append replaces everything from its first index on, even the entries after its own end.
-    // Without terms, those have the same ids as their replacements in a later batch.
-    let replaces = |section: &Section<'_>| match section {
-        Section::Entries(run) => run.first.index <= wanted.index,
-        _ => false,
-    };
-    let current = &sections[sections.iter().rposition(replaces).unwrap_or(0)..];
-    current.iter().rev().find_map(|section| match (section, origin) {
-        (Section::Entries(run), Origin::Append) | (Section::Rewrite(run), Origin::Rewrite) => {
-            let i = u32::try_from(wanted.index.checked_sub(run.first.index)?).ok()?;
-            (i < run.count && run.id(wanted.index) == wanted).then(|| {
-                let (body, crc) = run.payload(i);
-                Payload { body, crc, checksum: run.checksum(i) }
-            })
+    let mut search = RunSearch::new(wanted.index);
+    let mut last_refill = None;
+    for section in sections {
+        match (section, origin) {
+            (Section::Entries(run), Origin::Append) | (Section::Rewrite(run), Origin::Rewrite) => {
+                search.push(run, || run);
+            }
+            (Section::Refill { id, crc, body, checksum, .. }, Origin::Refill) if *id == wanted => {
+                last_refill = Some(Payload { body: body.clone(), crc: *crc, checksum: *checksum });
+            }
+            _ => {}
         }
-        (Section::Refill { id, crc, body, checksum, .. }, Origin::Refill) if *id == wanted => {
-            Some(Payload { body: body.clone(), crc: *crc, checksum: *checksum })
-        }
-        _ => None,
+    }
+    last_refill.or_else(|| {
+        let (run, _) = search.finish().filter(|(run, _)| run.id(wanted.index) == wanted)?;
+        let i = u32::try_from(wanted.index - run.first.index).ok()?;
+        let (body, crc) = run.payload(i);
+        Some(Payload { body, crc, checksum: run.checksum(i) })
     })
 }

@@ -9,7 +9,7 @@ use crate::{
         ledger::{EntryLocation, EntryRange, Origin},
         stored_entry::StoredEntry,
     },
-    batch::{EntryRun, Payloads, Section},
+    batch::{EntryRun, Payloads, Section, replaced::exclude_replaced},
     entry::Index,
     error::{Error, Result, unless_lost},
     fs::Fs,
@@ -117,16 +117,11 @@ impl<'a, 'e> EntryEmitter<'a, 'e> {
         let segment = file.header.id;
         let runs =
             file.sections_of(self.view.group, at, bytes).filter_map(|section| match section {
-                Section::Entries(run) => Some((run, self.end)),
+                Section::Entries(run) => Some((run, self.end.min(run.last().saturating_add(1)))),
                 _ => None,
             });
-        // A later run of the batch replaces the entries from its first index on.
         let mut runs: Vec<(EntryRun<'_>, Index)> = runs.collect();
-        let mut replaced = self.end;
-        for (run, end) in runs.iter_mut().rev() {
-            *end = replaced.min(run.last().saturating_add(1));
-            replaced = replaced.min(run.first.index);
-        }
+        exclude_replaced(runs.iter_mut().map(|(run, end)| (run.first.index, end)));
         let mut payloads = Payloads::of(bytes);
         for (run, end) in runs {
             for index in run.first.index.max(self.next)..end {
