@@ -121,8 +121,12 @@ impl Inventory {
     fn add(&mut self, dir: Dir, found: DirEntry) {
         let DirEntry { name, kind, len } = found;
         match (classify(dir, &name), kind) {
-            (Classified::Segment(id), Kind::File) => drop(self.segments.insert(id, len)),
-            (Classified::Index(id), Kind::File) => drop(self.indexes.insert(id, len)),
+            (Classified::Segment(id), Kind::File) => {
+                self.segments.insert(id, len);
+            }
+            (Classified::Index(id), Kind::File) => {
+                self.indexes.insert(id, len);
+            }
             (Classified::Snapshot { index, term }, Kind::File) => {
                 match SnapshotName::parse(&name).map_or(0, |name| name.group) {
                     0 => self.snapshots.insert((index, term), len),
@@ -171,6 +175,7 @@ pub(crate) fn lacks_space(fs: &dyn Fs, len: u64) -> bool {
     // DURABILITY: no sync: the next open deletes leftovers in tmp/.
     let _ = fs.unlink(Dir::Tmp, BALLAST_SCRATCH);
     let allocated = fs.create(Dir::Tmp, BALLAST_SCRATCH).and_then(|file| file.allocate(len));
+    // If the file stays, the next probe or open deletes it.
     let _ = fs.unlink(Dir::Tmp, BALLAST_SCRATCH);
     allocated.is_err_and(|e| is_shortage(&e))
 }

@@ -178,6 +178,7 @@ impl AssessedLog {
     pub(super) fn create(&mut self, created: NewGroup) {
         self.identify(created);
         if self.ledger.start_unknown {
+            // The ledger has no known start that the empty log could contradict.
             let _ = self.ledger.reconcile(&self.initial);
             self.last_write_seq = Some(0);
             self.start = Start::Recorded;

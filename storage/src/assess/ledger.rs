@@ -249,6 +249,7 @@ impl Ledger {
         crc: Option<u32>,
         location: EntryLocation,
     ) {
+        // If the entry was trimmed or replaced, the damage does not matter.
         let _ =
             self.replace(id, EntryStatus::BadPayload { term: id.term, tag: id.tag, crc, location });
     }

@@ -99,6 +99,7 @@ pub(super) fn invalid_entries(
     let mut payloads = Payloads::of(&copy);
     let mut decoder = codec.decoder();
     let mut invalid = Vec::new();
+    // The walk reports a malformed batch as a gap instead.
     for section in header.format.sections(&at.header, bytes).map_while(Result::ok) {
         let number = section.number;
         let log_id = header.log_id.of_group(section.number);

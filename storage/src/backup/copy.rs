@@ -173,6 +173,7 @@ pub(crate) fn write_atomically(
         fs.rename((in_dir, &unfinished), (dir, name)).map_err(wrap)
     });
     if written.is_err() {
+        // The first error is reported, and the next attempt removes a leftover.
         let _ = fs.unlink(in_dir, &unfinished);
     }
     written

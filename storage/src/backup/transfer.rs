@@ -140,6 +140,7 @@ impl BackupAttempt<'_> {
         let (file, _) = open(at)?;
         let headers = read_prefix(&*file, at)?;
         let assessed = file.lost_ranges();
+        // A segment without a valid header is copied whole.
         let is_recycled = SegmentHeader::decode(&headers).is_ok_and(|header| header.recycled);
         let is_torn = || source.findings.iter().any(|finding| finding.code == Code::W101);
         let omit_tail = match segment.role {
@@ -270,6 +271,7 @@ impl<'a> LinkableFiles<'a> {
     fn link(&self, source: FileLocation<'_>) -> Option<CopiedFile> {
         let FileLocation { dir, name, .. } = source;
         let recorded = *self.files.get(&(dir, name))?;
+        // After any error here, the caller copies the file instead.
         let old = FileLocation::new(self.earlier.fs, dir, name);
         // Segments and snapshots start with a random salt, which identifies the file.
         let prefix = |at| read_prefix(&*open(at).ok()?.0, at).ok();

@@ -187,6 +187,7 @@ fn group_summary(store: &Assessment, log: &AssessedLog, state: &LogState) -> Gro
         if store.codec.mode() == store.newest().header.mode() {
             for (&key, slot) in state.slots.iter() {
                 let value = slot.decode(&store.codec, store.log_id.of_group(number), key);
+                // The assessment reports a slot that cannot be decrypted.
                 summary.meta.extend(value.ok().map(|value| (key, slot.class, value)));
             }
         }

@@ -42,7 +42,7 @@ impl Syncer {
         if !self.wal.options.has_threads() {
             self.wal.watermark.run_callbacks();
             // A syncer can outlive the directory lock, so it modifies files only while the permit
-            // is valid.
+            // is valid. A revoked permit is the only error.
             let _ = self.wal.snapshots.permit().run(|| {
                 self.wal.mark_damaged();
                 Ok(())

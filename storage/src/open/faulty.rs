@@ -49,6 +49,7 @@ impl Suspects {
         }
         for (number, id) in &self.entries {
             if let Ok(at) = logs.binary_search_by_key(number, |log| log.number) {
+                // A read that finds damage records the entry as faulty.
                 let _ = logs[at].read(&logs[at].version(), id.index);
             }
         }
@@ -88,6 +89,7 @@ fn read_abandoned(logs: &[Arc<PublishedLog>]) {
             let batch = batches.entry((segment.id(), run.offset));
             let is_suspect = *batch.or_insert_with(|| log.may_hold_abandoned(segment, run.offset));
             if is_suspect && run.first.index >= version.state.first {
+                // The read of an abandoned entry fails, which records it as faulty.
                 let _ = log.read(&version, run.first.index);
             }
         }

@@ -267,6 +267,7 @@ impl LoadRows for SealedSegment {
     }
 
     fn load_indexed(&self, rows: &RowsInfo) -> Option<Vec<IndexRow>> {
+        // The rows are optional here. A read uses `load`, which reports the error.
         self.read_rows(rows).ok().flatten()
     }
 }

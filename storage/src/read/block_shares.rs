@@ -48,6 +48,8 @@ pub(crate) fn excess_len_max(
                 let last = run.run.id(run.run.last());
                 let mut section_header = compact_run_len(run.number, last, run.run.count);
                 for index in first..run.indexes.end.min(version.state.next) {
+                    // After an error, the entry counts as live, because the result is an upper
+                    // bound.
                     if log.extent(&version, index).is_ok_and(|it| !run.is_in(&it)) {
                         continue;
                     }

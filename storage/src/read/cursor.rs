@@ -344,6 +344,7 @@ impl PublishedLog {
         if self.number == 0 && !self.shared.headers.is_used() || self.needs_lookup(version, index) {
             return None;
         }
+        // After any error here, the caller's ordinary read decides what to report.
         let location = self.locate(version, index).ok()?;
         let stored = self.read_lone(version, &location).or_else(|| {
             let cursor = self.cursor_with_cached_header(&location, index)?;

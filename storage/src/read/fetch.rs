@@ -203,6 +203,7 @@ impl PublishedLog {
         while at < end {
             let next = (at + 1).next_multiple_of(SECTOR).min(end);
             let len = usize::try_from(next - at).ok()?;
+            // An unreadable sector counts as zeros, which are no valid header.
             if let Ok(sector) = self.read_region(location.segment, at, len) {
                 bytes.extend_from_slice(&sector.bytes);
             }

@@ -129,6 +129,7 @@ impl Window {
             let extent = match log.extent(&version, index) {
                 Ok(extent) => extent,
                 Err(e) if e.is_shortage() => return Err(e),
+                // The entries stay live, and an ordinary read reports the error.
                 Err(_) => break,
             };
             if section.is_in(&extent)

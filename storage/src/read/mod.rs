@@ -299,6 +299,7 @@ impl LogReader {
                 // The row's total includes entries before `at`.
                 None
             };
+            // This is an estimate, so an unreadable entry counts as empty.
             let measure = || self.stored_lens(at..location.next).filter_map(Result::ok).sum();
             let stored = known.unwrap_or_else(measure);
             bytes += stored.saturating_sub((location.next - at).saturating_mul(overhead));

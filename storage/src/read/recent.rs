@@ -35,6 +35,7 @@ impl LogReader {
             }
             let run = cursor.as_mut()?;
             let payload = run.payload(index, true).filter(|payload| payload.bytes.is_some())?;
+            // After an error, the caller falls back to an ordinary read, which reports it.
             let stored = run.read(log, payload).ok()?;
             let entry = match &mut decoder {
                 Some(decoder) => log.decode(&version, stored, decoder).ok()?,

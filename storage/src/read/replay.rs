@@ -151,7 +151,9 @@ impl Replay {
         cursor.wanted_count = cursor.wanted_count.saturating_sub(scanned.count() as u64);
         match end {
             Ok(Some(end)) if cursor.wanted_count > 0 => cursor.read_ahead(end),
-            _ => drop(self.segments.pop_front()),
+            _ => {
+                self.segments.pop_front();
+            }
         }
         Some(())
     }
@@ -253,6 +255,7 @@ impl GroupCursor {
         let first = section.indexes.start.max(self.remaining.start);
         for index in first..section.indexes.end.min(self.remaining.end) {
             if !self.extent.indexes.contains(&index) {
+                // After an error, the remaining entries get ordinary reads, which report it.
                 let rest = || LiveExtent { indexes: index..Index::MAX, ..LiveExtent::default() };
                 self.extent = self.log.extent(&self.version, index).unwrap_or_else(|_| rest());
             }

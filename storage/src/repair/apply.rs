@@ -171,7 +171,8 @@ pub(crate) fn execute(
     preserve(&**fs, &found, &newly_corrupt.collect());
     let rebuild = Rebuild { plan, work, from: &**fs, replica: repair_options.replica, to: fs };
     if let Err(error) = rebuild.run(write.clone(), &how.options, u64::MAX) {
-        // DURABILITY: no directory sync, because nothing depends on a name in `tmp/`.
+        // DURABILITY: no directory sync, because nothing depends on a name in `tmp/`. If the file
+        // stays, the next open deletes it.
         let _ = fs.unlink(Dir::Tmp, &segment_name(write.header.id));
         return Err(error);
     }

@@ -57,6 +57,7 @@ impl Destination {
         {
             return Ok(Self::Resumable);
         }
+        // An unreadable file shows nothing, so the directory counts as taken.
         let is_of_log = |&id: &SegmentId| {
             SegmentFile::open(to, id).is_ok_and(|file| file.header.log_id == log_id)
         };

@@ -214,7 +214,7 @@ impl AssessedLog {
         } else if mark.id.index >= first
             && let Some(id) = self.ledger.certain_id(first)
         {
-            let _ = self.ledger.replay(&[Change::Trim(first + 1, Some(id))], 0, 0);
+            self.ledger.edit(&[Change::Trim(first + 1, Some(id))]);
         }
     }
 }

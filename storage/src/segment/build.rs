@@ -78,6 +78,7 @@ impl BlankFile {
         };
         // A rename that reports an error may have taken effect.
         let _ = fs.unlink(Dir::Tmp, &self.name);
+        // One of the two names is missing, and the next open deletes a leftover.
         let _ = fs.unlink(Dir::Tmp, &name);
         Err(Error::io("rename", fs.file_path(Dir::Tmp, &self.name), e))
     }

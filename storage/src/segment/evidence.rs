@@ -270,6 +270,7 @@ impl TailScan {
             SearchHit::Batch(at, bytes) => {
                 self.highest_seq = self.highest_seq.max(Some(at.header.seq));
                 self.observe_header(suspect.valid_end, at);
+                // Of a malformed batch, only the header is evidence.
                 let changes = context.format.changes(&at.header, bytes).ok();
                 self.groups.extend(changes.iter().flat_map(GroupChanges::writers));
                 self.hard_state_changes.extend(

@@ -190,6 +190,7 @@ impl Segment {
         debug_assert!(is_first, "segment {} is sealed again, at {len}", self.id());
         // A recycled file can be longer than the part that this process has prepared.
         if self.created_by_process && self.header.recycled {
+            // After an error, the usage is only underestimated.
             self.allocated.fetch_max(self.file.len().unwrap_or(0), Ordering::Relaxed);
         }
         self.mark_read_only();

@@ -58,6 +58,7 @@ impl Ballast {
     /// The length of the standby files in a closed directory, if it has both. If not, one may be the
     /// newest segment.
     pub(crate) fn standby_len_in(fs: &dyn Fs) -> Option<u64> {
+        // A file that cannot be examined counts as missing, which is the cautious answer.
         let len_of = |name| {
             let file = fs.open(Dir::Tmp, name, Access::Read).ok()?;
             file.len().ok().filter(|len| *len >= LEN_MIN && file.is_sole().unwrap_or(false))

@@ -324,6 +324,7 @@ impl Wal {
             Room::AfterReclaim if wait == Wait::No => return Err(Error::WouldBlock),
             Room::AfterReclaim => {
                 drop(writer);
+                // Taking the lock waits for the running reclamation.
                 drop(self.reclaimer());
                 return Ok(());
             }
@@ -342,9 +343,9 @@ impl Wal {
     fn reclaim_for_write(&self) {
         if self.options.background {
             // The worker deletes at a limited rate, so delete the obsolete segments here, and a
-            // partial file that it has just allocated. This also waits for a running deletion. An
-            // appender can outlive the directory lock, and its retry then fails.
+            // partial file that it has just allocated. This also waits for a running deletion.
             let mut preallocator = super::lock(&self.preallocator);
+            // An appender can outlive the directory lock, and its retry then fails too.
             let _ = self.snapshots.permit().run(move || {
                 preallocator.release(self);
                 drop(preallocator);

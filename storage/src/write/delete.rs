@@ -108,6 +108,7 @@ impl Deleter {
         if !has_obsolete(&writer) || self.is_deferred(wal, writer.space.is_full()) {
             return None;
         }
+        // A failed check has poisoned the log, which reports it.
         self.check_oldest(&writer).ok()?;
         let Writer { stream, retention, tasks, .. } = &mut *writer;
         // Space is freed only when a file is closed, so drop the versions that refer to the file.
@@ -180,6 +181,7 @@ impl Deleter {
         {
             return Err(Error::io("delete", &segment.path, e));
         }
+        // The index file may be missing, and the next open deletes one that stays.
         let _ = wal.fs.unlink(Dir::Root, &index_name(segment.id()));
         Ok(())
     }

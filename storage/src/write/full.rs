@@ -199,6 +199,7 @@ impl SpaceReserve {
             return Ok(());
         }
         match self.try_extend_for(stream, request) {
+            // Admission refuses the write that needs the space.
             Err(Error::Full { .. }) => _ = self.set_full(stream),
             result => _ = result?,
         }
@@ -291,7 +292,8 @@ impl SpaceReserve {
             if drawn == 0 {
                 return room;
             }
-            // Take all of it, before another process does.
+            // Take all of it, before another process does. After a failure, the next attempt
+            // reserves what it needs, or reports the error.
             let _ = stream.active().reserve(stream.active().disk_len() + drawn, 0);
         }
     }
@@ -304,7 +306,7 @@ impl SpaceReserve {
         let share = layout.standby_share(class);
         if self.standby_used().is_some_and(|used| used + len.batch as u64 > share) {
             // This class has used up its share. Try to recreate the missing standby file, because
-            // space may have been freed meanwhile.
+            // space may have been freed meanwhile. The test below shows whether that has worked.
             let _ = self.restock_standby(stream, self.state_len);
             if class == SpaceClass::Reclaim {
                 self.complete_standby(stream);

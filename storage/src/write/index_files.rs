@@ -196,6 +196,7 @@ impl IndexWriter {
 
     fn write(&self, wal: &Wal, segment: &Segment, bytes: &[u8]) -> io::Result<()> {
         let name = index_name(segment.id());
+        // There is rarely a leftover. If one stays, the creation fails.
         let _ = wal.fs.unlink(Dir::Tmp, &name);
         let written = wal.fs.create(Dir::Tmp, &name).and_then(|file| {
             if self.has_failed() {
@@ -209,9 +210,11 @@ impl IndexWriter {
             wal.fs.rename((Dir::Tmp, &name), (Dir::Root, &name))
         });
         if written.is_err() {
+            // The first error is reported, and the next attempt removes a leftover.
             let _ = wal.fs.unlink(Dir::Tmp, &name);
         } else if segment.is_unlinked() {
-            // The segment was deleted before its index file existed.
+            // The segment was deleted before its index file existed. If the file stays, the next
+            // open deletes it.
             let _ = wal.fs.unlink(Dir::Root, &name);
         }
         written

@@ -322,7 +322,9 @@ fn checksum_active(wal: &Wal) -> Result<()> {
     let read = |len| PageChecksums::read(file, from, len, keep_reading(wal));
     match file.len().and_then(read) {
         Ok(sums) => {
-            sums.and_then(|sums| segment.page_checksums.set(Arc::new(sums)).err());
+            if let Some(sums) = sums {
+                segment.page_checksums.get_or_init(|| Arc::new(sums));
+            }
             Ok(())
         }
         Err(e) => {

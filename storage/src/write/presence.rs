@@ -89,6 +89,7 @@ fn required_len(segment: &Segment) -> u64 {
 }
 
 fn is_removed_or_shorter(fs: &dyn Fs, id: SegmentId, len: u64) -> bool {
+    // Any error but `NotFound` proves nothing, and the next check tries again.
     match fs.open(Dir::Root, &segment_name(id), Access::Read) {
         Ok(file) => file.len().is_ok_and(|found| found < len),
         Err(e) => e.kind() == ErrorKind::NotFound,
@@ -98,6 +99,7 @@ fn is_removed_or_shorter(fs: &dyn Fs, id: SegmentId, len: u64) -> bool {
 /// Whether an open would miss data of the active segment, which is durable up to `durable_end`,
 /// because it was truncated, or its name was removed or now belongs to another file.
 pub(super) fn is_detached(fs: &dyn Fs, active: &Segment, durable_end: u64) -> bool {
+    // Any error but `NotFound` proves nothing, and the next check tries again.
     match fs.open(Dir::Root, &segment_name(active.id()), Access::Read) {
         Ok(named) => {
             // An open has already judged the length of a segment that it found.

@@ -102,6 +102,7 @@ pub(crate) fn copy(fs: &dyn Fs, from: &dyn File, target: &str) -> io::Result<()>
     });
     copied
         .and_then(|()| fs.rename((Dir::Quarantine, &part), (Dir::Quarantine, target)))
+        // The first error is reported, and a leftover only takes space.
         .inspect_err(|_| drop(fs.unlink(Dir::Quarantine, &part)))
 }
 

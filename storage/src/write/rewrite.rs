@@ -317,6 +317,7 @@ fn read_items(wal: &Wal, progress: &Progress, max: u64) -> Vec<RewriteItem> {
         let mut stored = read_stored(&log, &version, start..end, left, progress.scanned.as_ref());
         let cached_copy = |index| log.read_cached_copy(&*wal.fs, &version, index);
         if stored.entries().is_empty() {
+            // After an error, the entry stays where it is, and is not abandoned below.
             let copies = (start..end).map_while(|index| cached_copy(index).ok()?);
             stored = take_within(&log, copies, left, ENTRY_COST);
         }

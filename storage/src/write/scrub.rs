@@ -258,6 +258,7 @@ impl<'a> Scrubber<'a> {
             let ids = bad.iter().filter(|bad| bad.number == log.number).map(|bad| bad.id);
             for id in ids.filter(|id| live.contains(&id.index)) {
                 if version.index.id(id.index) == Some(id) {
+                    // The read is expected to fail, and only its record of the fault matters.
                     let _ = log.read(&version, id.index);
                 }
             }

@@ -266,6 +266,7 @@ impl<'a> Rotator<'a> {
             // of a pass would waste the rest of a standby file.
             let sealed = stream.chain().iter().nth_back(1);
             wal.deleter.shorten(wal, sealed.map(|sealed| (Arc::clone(sealed), 0)));
+            // `restock` records a lack of ballast, and is tried again later.
             let _ = space.restock(stream);
         }
         // Do not wait for the worker, because a series of I/O errors could fill the disk first.

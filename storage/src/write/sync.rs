@@ -54,6 +54,7 @@ impl Wal {
             // next sync.
             tracing::warn!(error = %e, "failed to write buffered batches; rotating");
             drop(writer);
+            // After a failure, the segment stays unwritable, and that sync reports the error.
             let _ = Rotator::new(self, sync_guard).replace_failed_segment();
             return Ok(());
         }

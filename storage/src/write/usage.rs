@@ -80,6 +80,7 @@ impl Usage {
             {
                 let overhead = segment.header.initial_synced_len.min(self.layout.overhead());
                 let mut excess = end.saturating_sub(overhead + live);
+                // The scan can only tighten this bound, so it may fail.
                 if scan_len > 0
                     && let Ok(len) = excess_len_max(segment, end, &wal.logs(), first_of)
                 {

@@ -50,7 +50,8 @@ impl Scratch {
         let end = fs.free_space().ok()?.saturating_sub(reserved) / 2;
         // No segment has this id. An open deletes the file from `tmp/`, should a crash leave it.
         let name = segment_name(0);
-        // DURABILITY: no sync, because no later process reads the file.
+        // DURABILITY: no sync, because no later process reads the file. There is rarely a leftover.
+        // If one stays, the creation fails.
         let _ = fs.unlink(dir, &name);
         let file = fs.create(dir, &name).ok()?;
         fs.unlink(dir, &name).ok()?;

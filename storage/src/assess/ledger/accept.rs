@@ -6,6 +6,14 @@ use crate::{
     entry::{EntryId, Index},
 };
 
+impl Ledger {
+    /// Applies changes that no batch holds. They must not append or refill entries.
+    pub(crate) fn edit(&mut self, changes: &[Change]) {
+        let is_consistent = self.replay(changes, 0, 0);
+        debug_assert!(is_consistent, "only an append or a refill can contradict a ledger");
+    }
+}
+
 /// Returns the first entry at or after `from` whose id is known and cannot have been replaced.
 pub(crate) fn anchor(ours: &Ledger, from: Index) -> Option<EntryId> {
     ours.certain_ranges(from).find_map(|range| range.status.id(range.first))
@@ -22,7 +30,7 @@ pub(crate) fn missing_last_id(ours: &Ledger) -> Option<EntryId> {
 pub(crate) fn accept_snapshot(ours: &mut Ledger, mark: SnapshotMark) {
     accept_entry(ours, mark.id);
     let trim = Change::Trim(mark.id.index.saturating_add(1), Some(mark.id));
-    let _ = ours.replay(&[trim, Change::Mark(mark)], 0, 0);
+    ours.edit(&[trim, Change::Mark(mark)]);
 }
 
 /// Truncates `ours` at `id.index` if it holds a different entry there, or one of an earlier term
@@ -37,5 +45,5 @@ pub(crate) fn accept_entry(ours: &mut Ledger, id: EntryId) {
 
 /// Drops all entries from `from` on. This is not a loss: the cluster committed other entries there.
 pub(crate) fn truncate(ours: &mut Ledger, from: Index) {
-    let _ = ours.replay(&[Change::Truncate(from.max(ours.state.first))], 0, 0);
+    ours.edit(&[Change::Truncate(from.max(ours.state.first))]);
 }

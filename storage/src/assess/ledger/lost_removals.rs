@@ -60,7 +60,7 @@ impl Ledger {
     /// Repeats a lost trim through `last`. Unlike the application's, it keeps the record of losses.
     pub(crate) fn repeat_trim(&mut self, last: EntryId) {
         let before = self.state.clone();
-        let _ = self.replay(&[Change::Trim(last.index + 1, Some(last))], 0, 0);
+        self.edit(&[Change::Trim(last.index + 1, Some(last))]);
         self.state.copy_losses_from(&before);
     }
 }

@@ -141,6 +141,7 @@ impl SegmentReplay<'_> {
                 if !log.has_state() {
                     log.ledger.lower_start_to(state.first);
                 }
+                // This State is already reported as damaged, so a difference adds nothing.
                 let _ = log.ledger.reconcile(&state);
             }
             log.initial = state;

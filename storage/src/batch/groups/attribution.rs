@@ -137,7 +137,9 @@ impl GapAttribution {
                     self.unaffected.insert(number);
                 }
                 Some(known) => self.mark_affected(number, known),
-                None if group.created.is_some() => drop(self.unaffected.insert(number)),
+                None if group.created.is_some() => {
+                    self.unaffected.insert(number);
+                }
                 // The group was destroyed, or its Create is lost and the next marker will name it.
                 None => continue,
             }

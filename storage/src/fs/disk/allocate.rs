@@ -58,6 +58,7 @@ impl Allocator {
             // XFS needs free space for the whole range, even for the blocks that the file has.
             let start = if allocated < before { 0 } else { before };
             let requested = len.saturating_sub(allocated);
+            // This is only a forecast. The reservation reports the real error.
             let free = system::free_space(file).unwrap_or(0);
             self.check_room(file, requested, free)?;
             system::reserve(file, start..len).inspect_err(|error| {
@@ -112,6 +113,7 @@ pub(super) fn allocate(
     };
     // Release any space that was reserved past the old end.
     reserved.inspect_err(|_| {
+        // If that fails too, the file only stays longer.
         let _ = file.set_len(before);
     })
 }

@@ -115,7 +115,8 @@ impl Dirs {
         let wanted = self.ownership.for_file(self.root()?)?;
         let file = create_file(dir, name)?;
         self.ownership.apply(&wanted, dir, name, &file).inspect_err(|_| {
-            // DURABILITY: no sync. The file is empty, and nothing refers to it.
+            // DURABILITY: no sync. The file is empty, and nothing refers to it. If it stays, the
+            // first error is still the one to report.
             let _ = rustix::fs::unlinkat(dir, name, AtFlags::empty());
         })?;
         Ok(file)
@@ -168,7 +169,8 @@ impl Dirs {
         let new = new.map(File::from).map_err(io::Error::from);
         new.and_then(|new| self.ownership.apply(&wanted, &root, dir.name(), &new)).inspect_err(
             |_| {
-                // DURABILITY: no sync. The directory is empty.
+                // DURABILITY: no sync. The directory is empty. If it stays, the first error is
+                // still the one to report.
                 let _ = rustix::fs::unlinkat(&root, dir.name(), AtFlags::REMOVEDIR);
             },
         )?;

@@ -103,6 +103,7 @@ extern "C" fn before_fork() {
 }
 
 extern "C" fn in_parent() {
+    // If this fails, so did `before_fork`, and no lock is held.
     drop(FORKING.try_with(RefCell::take));
 }
 

@@ -118,6 +118,7 @@ pub(super) fn read_ahead(file: &fs::File, offset: u64, len: u64) {
     for range in read_ahead_requests(offset..offset.saturating_add(len)) {
         // No length would mean the rest of the file.
         if let Some(len) = NonZeroU64::new(range.end - range.start) {
+            // This is only a hint, and the read reports any error.
             let _ = fadvise(file, range.start, Some(len), Advice::WillNeed);
         }
     }
@@ -125,6 +126,7 @@ pub(super) fn read_ahead(file: &fs::File, offset: u64, len: u64) {
 
 /// See [`File::evict`](crate::fs::File::evict).
 pub(super) fn evict(file: &fs::File) {
+    // After a failure, the pages only stay cached.
     let _ = fadvise(file, 0, None, Advice::DontNeed);
 }
 
@@ -304,6 +306,7 @@ pub(super) fn disable_copy_on_write(tmp: &fs::File) {
     if file_system_type(tmp) == Some(BTRFS)
         && let Ok(flags) = ioctl_getflags(tmp)
     {
+        // After a failure, the log works as on any other copy-on-write file system.
         let _ = ioctl_setflags(tmp, flags | IFlags::NOCOW);
     }
 }

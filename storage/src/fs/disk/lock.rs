@@ -87,11 +87,14 @@ impl Drop for DirLock {
             return;
         }
         if let Some(file) = &self.file {
-            // Clear the text before unlocking, so that a clean exit leaves no stale holder.
+            // Clear the text before unlocking, so that a clean exit leaves no stale holder. The
+            // text is only informational, so a failure is harmless.
             let _ = file.set_len(0);
             record::release(file);
+            // After a failure, closing the file releases the lock.
             let _ = Flock::unlock(&**file);
         }
+        // After a failure, closing the directory releases the lock.
         let _ = Flock::unlock(&**self.root);
         let was_taken = self.taken.swap(false, Ordering::Release);
         debug_assert!(was_taken, "process {} released a lock that it did not hold", self.process);

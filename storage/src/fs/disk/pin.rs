@@ -16,7 +16,8 @@ pub(super) struct PinGuard(Unshared);
 
 impl Drop for PinGuard {
     fn drop(&mut self) {
-        // Closing is not enough: a child process shares the descriptor until it calls exec.
+        // Closing is not enough: a child process shares the descriptor until it calls exec. After a
+        // failure, the pin only lasts until then.
         let _ = Flock::unlock(&*self.0);
     }
 }
@@ -36,6 +37,7 @@ pub(super) fn take(dirs: &Dirs) -> io::Result<PinGuard> {
 pub(super) fn is_taken(dirs: &Dirs) -> bool {
     let _probing = lock_unpoisoned(&dirs.pin_probe);
     let Ok(dir) = open(dirs) else { return false };
+    // Dropping the guard releases the lock again.
     let probe = Flock::try_lock_exclusive(&*dir).map(|()| drop(PinGuard(dir)));
     probe.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
 }

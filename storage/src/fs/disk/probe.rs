@@ -44,12 +44,14 @@ fn check_new_file(
 ) -> io::Result<()> {
     // DURABILITY: nothing is synced. The next probe deletes a file that a crash leaves.
     let delete = || RENAME_PROBE.map(|name| rustix::fs::unlinkat(tmp, name, AtFlags::empty()));
+    // The files rarely exist.
     let _ = delete();
     let Ok(file) = create_file(tmp, RENAME_PROBE[0]) else { return Ok(()) };
     let refusal = adopt(&file).err().filter(|error| error.kind() == ErrorKind::PermissionDenied);
     let is_lost = rustix::fs::renameat(tmp, RENAME_PROBE[0], tmp, RENAME_PROBE[1]).is_ok()
         && matches!(stat(&file), Err(Errno::NOENT | Errno::STALE));
     drop(file);
+    // One of the names is missing, and the next probe deletes a leftover.
     let _ = delete();
     refusal.map_or(Ok(()), Err)?;
     if is_lost { Err(io::Error::new(ErrorKind::Unsupported, LOSES_RENAMED_FILES)) } else { Ok(()) }

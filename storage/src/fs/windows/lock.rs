@@ -73,7 +73,8 @@ impl DirLock {
 
 impl Drop for DirLock {
     fn drop(&mut self) {
-        // Clear the text before unlocking, so that a clean exit leaves no stale holder.
+        // Clear the text before unlocking, so that a clean exit leaves no stale holder. The text is
+        // only informational, so a failure is harmless.
         let _ = self.file.set_len(0);
         // Closing the file also unlocks it, but only after an unspecified delay.
         let _ = unlock(&self.file, LockByte::Writer);
@@ -122,6 +123,7 @@ pub(super) fn state(root: &Path) -> LockState {
         Ok(true) => {
             // No writer can acquire the lock now, and a clean release clears the text first.
             let text = read(&file);
+            // After a failure, closing the file releases the lock.
             let _ = unlock(&file, LockByte::Writer);
             text.map_or(LockState::Free, LockState::Stale)
         }

@@ -69,7 +69,7 @@ impl LazyRows {
         };
         if let (None, Some(loader)) = (self.rows.get(), &self.load) {
             let rows = loader.load(self.number, &self.info)?;
-            let _ = self.rows.set(rows.into());
+            self.rows.get_or_init(|| rows.into());
         }
         Ok(self.rows.get().expect("rows without a loader are set from the start"))
     }
@@ -77,7 +77,8 @@ impl LazyRows {
     /// Returns the rows if they are in memory or can be read from the index file.
     pub(crate) fn indexed_rows(&self) -> Option<&[IndexRow]> {
         if self.rows.get().is_none() {
-            let _ = self.rows.set(self.load.as_ref()?.load_indexed(&self.info)?.into());
+            let rows = self.load.as_ref()?.load_indexed(&self.info)?;
+            self.rows.get_or_init(|| rows.into());
         }
         self.rows.get().map(|rows| &**rows)
     }

@@ -78,6 +78,7 @@ impl EntryIndex {
         let dense = if location.is_rewritten {
             None
         } else if location.sealed {
+            // Without the rows, the read only gets the default length.
             self.sealed_span(index)
                 .and_then(|span| plan(span.rows.rows().ok()?, end.min(span.live_end)))
         } else {

@@ -76,6 +76,7 @@ fn poll(
             let changes = context.format.changes(&batch.header, bytes);
             changes.map(|changes| WalkEvent::Batch(&batch, bytes, changes))
         };
+        // A malformed batch has no rows to show. A verification reports it.
         if event.is_ok_and(|event| emitter.on_event(&file, event).is_break()) {
             return Ok(ControlFlow::Break(()));
         }

@@ -171,7 +171,9 @@ fn contents(at: &mut FieldCollector<'_>, kind: u16, bodies: &mut Vec<DeclaredBod
             }
         }
         kind::META => slot(at, bodies),
-        kind::TRUNCATE_FROM => drop(at.number(8, "first index dropped")),
+        kind::TRUNCATE_FROM => {
+            at.number(8, "first index dropped");
+        }
         kind::TRIM_BEFORE | kind::RESET => {
             for name in ["new first index", "id before it is known", "its term", "its tag"] {
                 at.number(8, name);

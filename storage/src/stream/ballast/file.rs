@@ -176,6 +176,7 @@ impl BallastFile {
         self.len = 0;
         self.awaits_adoption = false;
         self.former_segment = None;
+        // The file may be missing. One that stays only takes space.
         let _ = self.fs.unlink(Dir::Tmp, self.name);
     }
 

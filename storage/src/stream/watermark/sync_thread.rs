@@ -102,6 +102,7 @@ impl Watermark {
                 return;
             } else {
                 queue.thread = ThreadState::Idle;
+                // The loop takes the lock again.
                 drop(self.thread_wake.wait(queue).unwrap_or_else(PoisonError::into_inner));
             }
         }
@@ -148,6 +149,7 @@ impl Watermark {
         let queue = self.lock();
         let is_first = queue.callbacks.front().is_some_and(|first| first.ticket == ticket);
         if is_first && !queue.is_in_callback && self.outcome(ticket).is_none() {
+            // The call returns the lock, which is no longer needed.
             drop(self.run_first_callback(queue, Err(error)));
         }
     }

@@ -163,6 +163,7 @@ impl RewriteBatch {
         if let Some(tail) = &mut writer.staging.tail {
             tail.record(Some(&cached), None);
         }
+        // The call returns the batches that it has evicted.
         drop(wal.read_shared.cache_batch(cached, &mut writer.stream));
         for (item, records) in items.iter().zip(records.chunk_by(|a, b| a.number() == b.number())) {
             debug_assert_eq!(item.log.number, records[0].number(), "each item is another group");

@@ -128,6 +128,7 @@ impl Wal {
                 step(self, &mut stager);
                 self.worker_wake.now();
             }
+            // The loop checks again, also after a timeout.
             None => drop(self.step_ended.wait_timeout(writer, WAIT_MAX)),
         }
         Ok(())

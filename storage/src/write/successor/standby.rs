@@ -62,8 +62,10 @@ impl Rotator<'_> {
             // The failed attempt may have deleted its file. Recreate the ballast before another
             // process takes that space. Restocking alone could ask for a file that does not fit.
             if has_standby {
+                // After a failure, restocking tries again.
                 let _ = self.writer.space.ballast.create_standby(0);
             }
+            // `restock` records a lack of ballast, and is tried again later.
             let _ = self.writer.restock();
         })?;
         if is_first {

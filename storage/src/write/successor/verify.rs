@@ -49,6 +49,7 @@ pub(super) fn verify_in_place(
         }
         Ok(true)
     };
+    // A tail that cannot be read from the device is written again.
     if !is_on_device(&mut tail).unwrap_or(false) {
         // The batch cache does not hold the markers between the batches, so read them from the page
         // cache. Recovery tolerates their loss, so a read error is ignored.
