@@ -455,4 +455,21 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn a_peer_with_an_equal_offer_takes_over_only_from_a_silent_one() {
+        let id = EntryId::new(9, 1);
+        let offer = SnapshotOffer { id, meta: Bytes::new(), len: 20, crc: Some(7) };
+        let data = RepairData::Snapshot(SnapshotChunk { offer, offset: 0, data: vec![0].into() });
+        let mut client = client();
+        let steps = [(0, 2, true), (TAKEOVER_SECS - 2, 3, false), (2, 3, true)];
+        for (seconds, peer, is_accepted) in steps {
+            wait(&mut client, seconds * SECOND);
+            let request = RepairRequest::Snapshot { min_index: 1, id: Some(id), offset: 0 };
+            let goals = [RepairGoal { request, only_peer: Some(peer) }];
+            assert_eq!(client.next_requests(&BTreeSet::from([2, 3]), &[], &goals).len(), 1);
+            let response = RepairResponse { commit: 9, data: data.clone() };
+            assert_eq!(client.on_response(peer, response).is_some(), is_accepted, "{seconds}");
+        }
+    }
 }
