@@ -15,10 +15,10 @@
 //! the companion. A group whose head is empty is not a region.
 //!
 //! INVARIANT: the digest is the sum of [`digest`] over the companion's current puts, except those
-//! whose keys have a record in the head. A replay that does not match it has missed a current record,
-//! or found that of another node. A match alone proves little, because values that end in their own
-//! CRC-32 have the same digest. The companion must also have lost no synced data, and none of its
-//! [`UnreadableEntries`] may hide a newer value.
+//! whose keys have a record in the head. A replay that does not match it has missed a current
+//! record, or found that of another node. A match alone proves little, because values that end in
+//! their own CRC-32 have the same digest. The companion must also have lost no synced data, and
+//! none of its [`UnreadableEntries`] may hide a newer value.
 
 use std::collections::BTreeMap;
 

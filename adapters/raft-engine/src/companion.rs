@@ -148,8 +148,8 @@ impl Companion {
     }
 
     /// Finishes the replay that [`Self::replay_all`] has `started`. Returns `None` if the readable
-    /// entries are not shown to be what `link` describes. Damage to the payload of a put that a later
-    /// entry or `head` overrides is normally harmless.
+    /// entries are not shown to be what `link` describes. Damage to the payload of a put that a
+    /// later entry or `head` overrides is normally harmless.
     ///
     /// # Errors
     /// `Io`.

@@ -1,16 +1,16 @@
 //! Decides which entries of a batch the same batch replaces.
 //!
 //! A run replaces all entries of its group's earlier runs from its first index on, even those after
-//! its own end. Without terms, a replaced entry has the same id as the live one, and it may have the
-//! same CRC, so only this rule tells them apart.
+//! its own end. Without terms, a replaced entry has the same id as the live one, and it may have
+//! the same CRC, so only this rule tells them apart.
 //!
 //! ```text
 //!   first run    2 3 4 5     live: 2
 //!   second run     3 4       live: 3 4
 //! ```
 //!
-//! Each function takes the runs of one group in one batch, in the order of their sections. Rewritten
-//! runs are in index order, and so replace nothing.
+//! Each function takes the runs of one group in one batch, in the order of their sections.
+//! Rewritten runs are in index order, and so replace nothing.
 
 use crate::{batch::EntryRun, entry::Index};
 

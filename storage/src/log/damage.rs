@@ -50,9 +50,10 @@ impl Log {
     /// If the log has no [checksum](FaultyEntry::checksum) for the entry, only the id is compared.
     /// That is enough in Raft, where a leader writes one entry for each index.
     ///
-    /// **If the ids do not identify the leader, as when all terms are 0, the caller must ensure that
-    /// the copy is the lost entry,** for example by refilling only entries that both nodes know to be
-    /// committed. The checksum does not: payloads that end in their own CRC-32 all have the same one.
+    /// **If the ids do not identify the leader, as when all terms are 0, the caller must ensure
+    /// that the copy is the lost entry,** for example by refilling only entries that both nodes
+    /// know to be committed. The checksum does not: payloads that end in their own CRC-32 all have
+    /// the same one.
     ///
     /// ```
     /// # use hardlog::{Entry, Log, LogReader};

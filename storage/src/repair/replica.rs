@@ -10,9 +10,9 @@
 //! unproven, and may only end the log: see [`first_doubtful`].
 //!
 //! An application without terms stores every entry with term 0, and keeps the real term in the
-//! payload. Equal ids then prove nothing. Both logs hold an entry only if its payloads are equal, or
-//! if the replica is a backup that includes its batch. With the openraft adapter, different payloads
-//! prove nothing, and the ids decide.
+//! payload. Equal ids then prove nothing. Both logs hold an entry only if its payloads are equal,
+//! or if the replica is a backup that includes its batch. With the openraft adapter, different
+//! payloads prove nothing, and the ids decide.
 //!
 //! INVARIANT: a copied entry is placed next to a local one only if both are shown to belong to one
 //! history. A leader checks only a follower's last entry, so Raft would never correct the join.
@@ -437,8 +437,8 @@ fn compare_payloads(
     Ok(compared.collect())
 }
 
-/// Returns whether the replica has a copy of the local segment that includes the batch at `own`, and
-/// no later batch of the replica has replaced the entry `index`.
+/// Returns whether the replica has a copy of the local segment that includes the batch at `own`,
+/// and no later batch of the replica has replaced the entry `index`.
 fn has_from_same_batch(
     local: LogSource<'_>,
     replica: LogSource<'_>,
