@@ -307,7 +307,11 @@ impl Damage {
         let name = self.file.file_name().unwrap_or_default().to_string_lossy();
         let (stem, extension) = name.split_once('.').unwrap_or_default();
         let is_numbered = stem.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
+        // Only a recorded corruption outlives its segment, which may then be in `quarantine/`.
+        let is_quarantined = self.evidence == Evidence::Noted
+            && self.file.parent().is_some_and(|dir| dir.ends_with("quarantine"));
         let depth = match extension {
+            "wal" if is_numbered && is_quarantined => 2,
             "wal" | "idx" if is_numbered => 1,
             "snap" if is_numbered => 2,
             _ => 0,
