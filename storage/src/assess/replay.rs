@@ -329,15 +329,20 @@ impl<'a> SegmentReplay<'a> {
     /// replaces a segment. If no id is skipped before this segment, a lost row therefore recorded
     /// one only if the predecessor's row did.
     fn infer_unmarked_groups(&mut self) {
-        let SegmentHeader { id, predecessor, has_sound_rows, .. } = self.header;
-        let adjacent =
-            predecessor.map(|named| named.id).filter(|&it| Some(it) == id.checked_sub(1));
+        let SegmentHeader { id, has_sound_rows, .. } = self.header;
+        let adjacent = self.adjacent_predecessor();
         for log in self.store.logs.values_mut().filter(|log| log.corruption().is_none()) {
             let follows_unmarked = adjacent.is_some() && log.unmarked_in == adjacent;
             if self.state_gap.is_none() || has_sound_rows || follows_unmarked {
                 log.unmarked_in = Some(id);
             }
         }
+    }
+
+    /// Returns the predecessor if no id is skipped, which shows that no repair came in between.
+    fn adjacent_predecessor(&self) -> Option<SegmentId> {
+        let SegmentHeader { id, predecessor, .. } = self.header;
+        predecessor.map(|named| named.id).filter(|&it| Some(it) == id.checked_sub(1))
     }
 
     fn log(&mut self, number: GroupNumber) -> &mut AssessedLog {

@@ -378,7 +378,9 @@ impl SegmentReplay<'_> {
         self.has_state = Some(false);
         if !self.store.segments.is_empty() || self.header.predecessor.is_some() {
             self.hidden = HiddenHardState::ALL;
-            self.log(0).slots_doubtful |= !self.is_predecessor_complete;
+            // A repair moves the slots of the segments that it replaces into State.
+            let is_adjacent = self.adjacent_predecessor().is_some();
+            self.log(0).slots_doubtful |= !(self.is_predecessor_complete && is_adjacent);
         }
     }
 }
