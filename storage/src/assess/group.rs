@@ -66,6 +66,8 @@ pub(crate) struct AssessedLog {
     pub(crate) lost_in: Option<SegmentId>,
     /// The group may have lost a batch that an index file describes.
     pub(crate) has_indexed_loss: bool,
+    /// A synced batch of the newest segment is lost, and nothing shows whether it was this group's.
+    pub(crate) may_be_in_gap: bool,
     /// Set if the ledger locates the entries in preserved files instead of the current segments.
     pub(crate) preserved: Option<Arc<PreservedFiles>>,
 }
@@ -372,6 +374,16 @@ impl AssessedLog {
         self.ledger.add_gap();
         self.slots_doubtful = true;
         self.lost_in = self.lost_in.max(gap.map(|gap| gap.site.segment));
+    }
+
+    /// Prepares the repair of a group that [may have lost a batch](Self::may_be_in_gap). With a
+    /// replica it counts as damaged, so that it gets its entries back. Without one it stays usable.
+    pub(crate) fn assume_loss_in_gap(&mut self, has_replica: bool) {
+        self.ledger.state.record_loss(DataLoss::SyncedData);
+        if has_replica {
+            self.add_gap(None);
+            self.ledger.confirm_term(self.ledger.state.hard_state.term);
+        }
     }
 
     /// Marks the entries that the lost batches of `segment` appended as missing, after its replay.

@@ -297,7 +297,7 @@ pub struct GroupPlan {
     pub trimmed: Option<Loss>,
     /// The loss that its log records after the repair.
     pub data_loss: Option<crate::DataLoss>,
-    /// The group is rebuilt, and a newer value of one of its metadata slots may have been lost.
+    /// A newer value of one of its metadata slots may have been lost.
     pub slots_doubtful: bool,
     /// The index from which the replica's committed entries, or its snapshot, replace uncommitted
     /// local ones, because the log ends with entries of a deposed leader.
@@ -371,8 +371,8 @@ pub struct Plan {
     /// The lowest index that the repaired log will report as possibly lost, until the application
     /// acknowledges the loss.
     pub maybe_lost: Option<Index>,
-    /// The loss that the rebuilt log will record, even if no entry is dropped. `None` if it will
-    /// record none, or if the plan does not rebuild it.
+    /// The loss that the repaired log will record, even if no entry is dropped. `None` if it will
+    /// record none, or if the plan leaves it as it is.
     pub data_loss: Option<crate::DataLoss>,
     /// A newer term, vote or `Class::Promise` slot may have been lost, so the node could vote twice
     /// in one term. The repaired log records this as [`DataLoss::Vote`](crate::DataLoss::Vote).

@@ -118,7 +118,10 @@ impl RepairRequest<'_> {
             Some(local) => {
                 // A node that repairs itself needs the error, to retry after a shortage.
                 let reports_troubles = plan.hopeless.is_some() && mode.peer_slots.is_none();
-                let local = if reports_troubles { local } else { local.readable()? };
+                let mut local = if reports_troubles { local } else { local.readable()? };
+                for log in local.logs.values_mut().filter(|log| log.may_be_in_gap) {
+                    log.assume_loss_in_gap(self.repair_options.replica.is_some());
+                }
                 let unknown =
                     Error::Group { key: self.group.unwrap_or(0), why: GroupError::Unknown };
                 let selected = local.find(fs, self.group).ok_or(unknown)?;
@@ -184,17 +187,8 @@ impl Planner<'_> {
     /// `newest`.
     fn run(&self, plan: &mut Plan) -> Result<Option<RepairWork>, RepairError> {
         let LogSource { store, log, .. } = self.selected;
-        let state = &log.ledger.state;
         let diagnosis = &self.diagnosis;
-        plan.log_id = Some(store.log_id);
-        plan.commit = log.commit_seen;
-        plan.before = Some((state.first, state.next));
-        plan.maybe_lost = state.maybe_lost;
-        plan.after = plan.before;
-        plan.unproven = diagnosis.unproven;
-        plan.groups =
-            store.logs.values().filter_map(|log| diagnosis.groups.unchanged(log)).collect();
-        plan.groups.sort_unstable_by_key(|group| group.key);
+        self.describe_unchanged(plan);
         if diagnosis.foreign.contains(&store.newest().header.id) {
             let why = "the newest segment belongs to another log than most others: move the files \
                        of the other log out of the directory";
@@ -255,6 +249,23 @@ impl Planner<'_> {
         let write = self.plan_segment(plan, logs);
         self.plan_steps(plan, &write);
         Ok(Some(RepairWork { replica, write: Some(write), ..RepairWork::default() }))
+    }
+
+    /// Describes each log as it will be if the repair does not rebuild it.
+    fn describe_unchanged(&self, plan: &mut Plan) {
+        let LogSource { store, log, .. } = self.selected;
+        let state = &log.ledger.state;
+        plan.log_id = Some(store.log_id);
+        plan.commit = log.commit_seen;
+        plan.before = Some((state.first, state.next));
+        plan.maybe_lost = state.maybe_lost;
+        plan.after = plan.before;
+        plan.unproven = self.diagnosis.unproven;
+        plan.data_loss = state.data_loss().filter(|_| log.may_be_in_gap);
+        plan.slots_doubtful = log.may_be_in_gap;
+        plan.groups =
+            store.logs.values().filter_map(|log| self.diagnosis.groups.unchanged(log)).collect();
+        plan.groups.sort_unstable_by_key(|group| group.key);
     }
 
     /// Returns the keys of the groups that `replica` has, and that the damage may hide locally.

@@ -110,6 +110,7 @@ impl SegmentReplay<'_> {
             let may_have_written = self.attribute_damage(log, attribution, chain);
             if may_have_written {
                 tail = tail.max(Some(DataLoss::UnprovenTail));
+                log.may_be_in_gap = log.corruption().is_none();
             }
             if !log.hidden.vote {
                 // No newer term is lost, so no leader has replaced the entries of this one.

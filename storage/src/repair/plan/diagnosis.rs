@@ -144,7 +144,7 @@ impl DamagedGroups {
             obstacle,
             trimmed: None,
             data_loss,
-            slots_doubtful: false,
+            slots_doubtful: log.may_be_in_gap,
             replaced_from: None,
         })
     }
