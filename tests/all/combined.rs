@@ -10,6 +10,7 @@ use hardlog_effort::{budget, is_full};
 use hardlog_tests::{
     combined::{
         Coverage, add_coverage, run_shared_writer, run_threads, simulate, simulate_backups,
+        simulate_damage, tolerance::Tolerance,
     },
     mode::Mode,
 };
@@ -24,6 +25,11 @@ fn assert_reached(coverage: &Coverage, events: &[&str]) {
     for event in events {
         assert!(coverage.get(event).is_some_and(|count| *count > 0), "no {event}: {coverage:?}");
     }
+}
+
+/// Checks that an operation that may be refused has usually succeeded.
+fn assert_usual(coverage: &Coverage, success: &str, refusal: &str) {
+    assert!(coverage.get(success) > coverage.get(refusal), "too few {success}: {coverage:?}");
 }
 
 /// Runs each range of seeds in its mode, checks that together they reach the events that all modes
@@ -44,11 +50,18 @@ fn run(runs: &[(Range<u64>, Mode)]) -> Coverage {
         "redundant data corrupted",
         "corrupt groups removed",
         "entries refilled",
-        "repairs",
+        "repairs from a replica",
+        "entries committed by an appender",
+        "batches for many groups",
+        "groups added without a sync",
+        "groups inspected",
+        "kills with write_through",
+        "writes to reclaim on a full disk",
         "disk usage checked",
         "waits checked",
     ];
     assert_reached(&coverage, &events);
+    assert_usual(&coverage, "batches written", "calls found no space");
     coverage
 }
 
@@ -77,6 +90,29 @@ fn concurrent_backups_are_complete() {
         add_coverage(&mut coverage, simulate_backups(seed, Mode::of_seed(seed), false).unwrap());
     }
     assert_reached(&coverage, &["concurrent backups complete on a full disk"]);
+    let restored = ["backups restored", "incremental backups restored"];
+    let restored: u64 = restored.iter().filter_map(|event| coverage.get(event)).sum();
+    assert!(2 * restored > coverage["backups started"], "{coverage:?}");
+}
+
+#[test]
+fn damage_costs_only_what_it_has_touched() {
+    let mut coverage = Coverage::new();
+    for seed in 0..budget(2, 100) {
+        add_coverage(&mut coverage, simulate_damage(seed, Mode::of_seed(seed), false).unwrap());
+    }
+    assert_reached(&coverage, &["groups that a replica restored"]);
+    assert_usual(&coverage, "repairs", "repairs refused");
+}
+
+#[test]
+fn the_manual_states_the_limit_behind_each_tolerance() {
+    for tolerance in Tolerance::ALL {
+        let limit = tolerance.limit();
+        let path = hardlog_tests::repository().join("docs").join(limit.page);
+        let page = std::fs::read_to_string(path).unwrap();
+        assert!(page.contains(limit.quote), "{tolerance:?} relies on {limit:?}");
+    }
 }
 
 /// Only the program counts allocations.

@@ -7,6 +7,9 @@
 //! restores. `footprint` checks the limits on disk usage and memory, and `waits` the limit on the
 //! I/O for which a write waits.
 //!
+//! Whatever the faults, everything that a read returns must have been written. [`tolerance`] lists
+//! the errors and losses that the test accepts.
+//!
 //! A seed can run in any [`Mode`]. The choices that only some modes need, such as key rotations,
 //! have their own generator, so that they do not change the seed's history in plain mode.
 //!
@@ -30,17 +33,26 @@ macro_rules! ensure {
 mod backup;
 mod config;
 mod corruption;
+mod damage;
 mod faulty;
 mod footprint;
+mod group_writes;
 mod heap;
 mod history;
 mod keys;
+mod losses;
+mod read_steps;
+mod reads;
+mod recovery;
+mod repair;
 mod restart;
+mod scope;
 mod shared_writer;
 pub mod shortage;
 mod space;
 mod store;
 mod threads;
+pub mod tolerance;
 pub mod volume;
 mod waits;
 mod workload;
@@ -82,6 +94,14 @@ pub fn simulate(seed: u64, mode: Mode, verbose: bool) -> Check<Coverage> {
 /// As [`simulate`].
 pub fn simulate_backups(seed: u64, mode: Mode, verbose: bool) -> Check<Coverage> {
     simulate_with(seed, mode, verbose, World::with_frequent_backups)
+}
+
+/// Like [`simulate`], but with many more corruptions and repairs.
+///
+/// # Errors
+/// As [`simulate`].
+pub fn simulate_damage(seed: u64, mode: Mode, verbose: bool) -> Check<Coverage> {
+    simulate_with(seed, mode, verbose, World::with_frequent_damage)
 }
 
 fn simulate_with(

@@ -76,6 +76,14 @@ pub fn is_recycled(bytes: &[u8]) -> bool {
     header(bytes).and_then(|header| u64_at(header, 16)).is_some_and(|features| features & 1 == 1)
 }
 
+/// Whether the State of a multi-group segment records a corrupt group or lost synced data.
+#[must_use]
+pub fn records_damage(bytes: &[u8]) -> bool {
+    let has_groups = incompatible_features(bytes).is_some_and(|features| features & 1 == 1);
+    let compatible = header(bytes).and_then(|header| u64_at(header, 16));
+    has_groups && compatible.is_some_and(|features| features & 2 == 0)
+}
+
 /// The segments of a disk, oldest first; those without a valid header are left out.
 #[must_use]
 pub fn segments(fs: &SimFs) -> Vec<Segment> {

@@ -124,6 +124,12 @@ impl View {
         }
     }
 
+    /// The entry at `index`.
+    #[must_use]
+    pub fn entry(&self, index: Index) -> Option<&(EntryId, Option<Bytes>)> {
+        self.entries.get(usize::try_from(index.checked_sub(self.first)?).ok()?)
+    }
+
     /// Term, vote and commit.
     #[must_use]
     pub fn hard_state(&self) -> HardState {
@@ -195,9 +201,23 @@ impl View {
                 Err(e) => return Err(format!("at({index}): {e}")),
             });
         }
+        Ok(Self::with_entries(log, entries))
+    }
+
+    /// Reads everything except the payloads.
+    ///
+    /// # Errors
+    /// If the log does not know the id of one of its entries.
+    pub fn without_payloads(log: &Log) -> Result<Self, String> {
+        let ids = (log.first_log_index()..log.next_log_index()).map(|index| log.id_at(index));
+        let entries = ids.map(|id| Ok((id?, None))).collect::<Result<_, Error>>();
+        Ok(Self::with_entries(log, entries.map_err(|e| format!("id_at: {e}"))?))
+    }
+
+    fn with_entries(log: &Log, entries: Vec<(EntryId, Option<Bytes>)>) -> Self {
         let hs = log.hard_state();
-        Ok(Self {
-            first,
+        Self {
+            first: log.first_log_index(),
             prev: log.prev_id(),
             entries,
             commit: hs.commit,
@@ -205,7 +225,7 @@ impl View {
             mark: log.snapshot_mark(),
             hard_state: HardStateView { hard: (hs.term, hs.vote), slot: log.meta(PROMISE_SLOT) },
             lost: log.maybe_lost(),
-        })
+        }
     }
 
     /// Whether `self` matches `model`, ignoring the hard state and `maybe_lost`. An unreadable

@@ -7,7 +7,7 @@ use std::{
 };
 
 use hardlog::{
-    Class, EntryId, Groups, HardState, Log, Options,
+    Class, DataLoss, EntryId, Groups, HardState, Log, Options,
     backup::backup,
     fs::{Dir, sim::SimFs},
     layout::{index_name, segment_name},
@@ -119,4 +119,74 @@ fn a_repair_does_not_raise_the_commit_index_to_the_trimmed_entries() {
     repair(&disk, &RepairOptions { keep_to: Some(2), ..RepairOptions::default() }).unwrap();
     let (log, _) = Log::open_on(Arc::new(disk), options()).unwrap();
     assert_eq!((log.next_log_index(), log.hard_state().commit), (3, 1));
+}
+
+/// Flips a bit in the last batch header of the newest segment for which `is_chosen` is true.
+fn damage_header(disk: &SimFs, is_chosen: impl Fn(&evidence::BatchHeader) -> bool) {
+    let newest = evidence::segments(disk).pop().unwrap();
+    let header = newest.headers.iter().rfind(|header| is_chosen(header)).unwrap();
+    disk.flip_bit(Dir::Root, &newest.name, header.at as u64 + 16, 0);
+}
+
+/// After a kill, no marker says which group wrote a damaged batch. A repair took the loss for a torn
+/// tail, although the next batch proves it synced, and did not ask the replica for the entry.
+#[test]
+fn a_synced_batch_of_an_unknown_group_is_restored_or_recorded_as_lost() {
+    for (key, has_replica) in [(None, false), (None, true), (Some(1), false), (Some(1), true)] {
+        let log_of =
+            |groups: &Groups| key.map_or_else(|| groups.default_log(), |it| groups.get(it));
+        let disk = SimFs::new(1);
+        let groups = Groups::create_on(Arc::new(disk.clone()), options()).unwrap();
+        drop(groups.add_all([1, 2]).unwrap());
+        let mut log = log_of(&groups).unwrap();
+        let mut other = groups.get(2).unwrap();
+        for _ in 0..2 {
+            for log in [&mut log, &mut other] {
+                log.append_commands(1, ["entry"]).unwrap();
+                log.sync().unwrap();
+            }
+        }
+        let [damaged, twin] = [(); 2].map(|()| disk.kill_image());
+        damage_header(&damaged, |header| header.seq == log.written().sequence());
+        let replica = has_replica.then_some(&twin as _);
+        let (plan, _) = repair(&damaged, &RepairOptions { replica, ..Default::default() }).unwrap();
+        let planned = key.map_or(plan.data_loss, |_| plan.groups[0].data_loss);
+        let (repaired, _) = Groups::open_on(Arc::new(damaged), options()).unwrap();
+        let log = log_of(&repaired).unwrap();
+        assert_eq!(log.last_log_index(), Some(if has_replica { 2 } else { 1 }), "{plan:?}");
+        assert_eq!([planned, log.data_loss()], [Some(DataLoss::SyncedData); 2]);
+        assert_eq!(repaired.get(2).unwrap().data_loss(), None);
+    }
+}
+
+/// A repair or a truncation keeps the slots of the segments that it replaces only in State.
+#[test]
+fn a_lost_state_after_a_repair_puts_the_slots_in_doubt() {
+    let disk = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(disk.clone()), options()).unwrap();
+    log.append_commands(1, ["entry"]).unwrap();
+    log.rotate_now().unwrap();
+    log.save_meta(100, Class::Ordered, b"slot").unwrap();
+    log.append_commands(1, ["entry"]).unwrap();
+    log.close().unwrap();
+    repair(&disk, &RepairOptions { keep_to: Some(1), ..RepairOptions::default() }).unwrap();
+    damage_header(&disk, |header| header.state);
+    let (plan, _) = repair(&disk, &RepairOptions::default()).unwrap();
+    let (log, _) = Log::open_on(Arc::new(disk), options()).unwrap();
+    assert_eq!((log.meta(100), plan.slots_doubtful), (None, true));
+}
+
+#[test]
+fn the_advice_for_a_quarantined_segment_names_the_directory_of_the_log() {
+    let disk = SimFs::new(1);
+    let groups = Groups::create_on(Arc::new(disk.clone()), options()).unwrap();
+    groups.add(1).unwrap().append_commands(1, ["entry"]).unwrap();
+    groups.close().unwrap();
+    damage_header(&disk, |header| !header.marker);
+    let (groups, _) = Groups::open_on(Arc::new(disk), options()).unwrap();
+    groups.default_log().unwrap().rotate_now().unwrap();
+    groups.default_log().unwrap().reclaim().unwrap();
+    let error = groups.get(1).unwrap_err().to_string();
+    assert!(error.contains("quarantine"), "{error}");
+    assert!(error.ends_with("wal-tool repair sim --from-replica OTHER"), "{error}");
 }

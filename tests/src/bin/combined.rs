@@ -9,7 +9,7 @@ use std::{
 use hardlog_tests::{
     combined::{
         Check, CountingAllocator, Coverage, add_coverage, run_shared_writer, run_threads, simulate,
-        simulate_backups,
+        simulate_backups, simulate_damage, tolerance::Tolerance,
     },
     mode::Mode,
 };
@@ -19,7 +19,7 @@ static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 const USAGE: &str = "\
 usage: combined [--from SEED] [--count N] [--seconds N] [--mode MODE] [--threads-every N]
-                [--backups] [--verbose]
+                [--backups | --damage] [--verbose]
   --from SEED        the first seed (default 0)
   --count N          stop after N seeds (default 1000, or no limit with --seconds)
   --seconds N        stop after N seconds
@@ -27,7 +27,10 @@ usage: combined [--from SEED] [--count N] [--seconds N] [--mode MODE] [--threads
                      (default: each seed uses the next of these)
   --threads-every N  also run each Nth seed with real threads in a temporary directory
   --backups          make about every tenth simulated step a concurrent backup
+  --damage           make about every eighth simulated step a corruption
   --verbose          print each simulated step";
+
+type Simulation = fn(u64, Mode, bool) -> Check<Coverage>;
 
 #[derive(Default)]
 struct Args {
@@ -36,7 +39,7 @@ struct Args {
     seconds: Option<u64>,
     mode: Option<Mode>,
     threads_every: Option<u64>,
-    backups: bool,
+    simulate: Option<Simulation>,
     verbose: bool,
 }
 
@@ -50,7 +53,8 @@ fn parse() -> Option<Args> {
             "--seconds" => args.seconds = Some(number()?),
             "--threads-every" => args.threads_every = Some(number()?),
             "--mode" => args.mode = Some(words.next()?.parse().ok()?),
-            "--backups" => args.backups = true,
+            "--backups" => args.simulate = Some(simulate_backups),
+            "--damage" => args.simulate = Some(simulate_damage),
             "--verbose" => args.verbose = true,
             _ => return None,
         }
@@ -71,8 +75,9 @@ fn main() -> io::Result<ExitCode> {
     let count = args.count.unwrap_or(if args.seconds.is_some() { u64::MAX } else { 1000 });
     let (started, limit) =
         (Instant::now(), args.seconds.map_or(Duration::MAX, Duration::from_secs));
-    let simulate = if args.backups { simulate_backups } else { simulate };
+    let simulate = args.simulate.unwrap_or(simulate);
     let (mut out, mut coverage) = (io::stdout(), Coverage::new());
+    coverage.extend(Tolerance::ALL.iter().map(|tolerance| (tolerance.event(), 0)));
     let (mut passed, mut failed, mut end) = (0, 0, args.from);
     for seed in
         (args.from..args.from.saturating_add(count)).take_while(|_| started.elapsed() < limit)

@@ -17,14 +17,16 @@ use hardlog::{
         Dir, Fs,
         sim::{Model, SimFs},
     },
-    inspect::{Code, Outcome},
+    inspect::{Code, Finding, Outcome, Severity},
 };
 
 use super::{
     Check,
     config::{Features, Step},
-    history::{Recovered, Tolerance},
+    damage::Damage,
+    history::Recovered,
     store::Store,
+    tolerance::Tolerance,
     workload,
     world::World,
 };
@@ -56,7 +58,7 @@ impl World {
     /// Makes the run short, and about every tenth step of it a backup.
     pub(super) fn with_frequent_backups(mut self) -> Self {
         let Features { steps, step_count, .. } = &mut self.features;
-        // After corruption, a backup cannot be shown to be complete.
+        // Few backups of a damaged log can be restored.
         steps.retain(|step| !matches!(step, Step::Corrupt | Step::CorruptAndRefill));
         steps.extend(vec![Step::Backup; steps.len() / 10]);
         *step_count /= 3;
@@ -76,49 +78,72 @@ impl World {
         }
         let is_staging = !self.random.one_in(4) && self.write_staged_tail()?;
         let from = self.history.durable();
+        let damage = self.disk.damage.clone();
         let target = SimFs::new(self.random.rng.next_u64());
         let lacks_pin = self.random.one_in(if is_staging { 2 } else { 4 });
         let mut during = Concurrency { lacks_pin, is_staging, ..Concurrency::default() };
         let result = self.interleave_backup(&target, earlier.as_ref(), &mut during)?;
-        let loss = self.disk.loss;
-        let may_be_damaged = self.disk.is_faulty || loss > Tolerance::Nothing;
-        let may_lose_files = self.disk.capacity.is_some() || during.lacks_pin;
+        self.count("backups started");
+        let is_pin_ignored = self.disk.capacity.is_some() || during.lacks_pin;
+        let gave_up = is_pin_ignored.then_some(Tolerance::BackupGaveUp);
         let backup = match result {
-            Ok(backup) if is_usable(&backup) => backup,
-            _ if may_be_damaged => return Ok(()),
-            // `recover_space` trims without a snapshot, because that would not fit on a full disk.
-            Ok(backup) if backup.report.findings.iter().any(|f| f.code == Code::W504) => {
-                return Ok(());
-            }
             // On a full disk, a few writes can suffice for another rotation.
-            Ok(backup) if self.disk.capacity.is_some() && was_outrun(&backup) => {
-                self.count("backups that gave up because the writer ignored the pin");
-                return Ok(());
+            Ok(backup) if !backup.report.troubles.is_empty() => {
+                let is_outrun = self.disk.capacity.is_some() && was_outrun(&backup);
+                let excuse = gave_up.filter(|_| is_outrun).or(self.disk.failing());
+                return self.require(excuse, || format!("the backup failed: {}", backup.report));
             }
-            Ok(backup) => return Err(format!("the backup reports damage: {}", backup.report)),
+            Ok(backup) => backup,
             Err(e) => {
-                ensure!(may_lose_files, "the backup failed: {e}");
-                self.count("backups that gave up because the writer ignored the pin");
-                return Ok(());
+                let excuse = gave_up.filter(|_| e.to_string().contains("gave up"));
+                let excuse = excuse.or(self.disk.failing());
+                return self.require(excuse, || format!("the backup failed: {e}"));
             }
         };
+        if !is_usable(&backup) {
+            let findings = backup.report.findings.iter();
+            let mut errors = findings.filter(|finding| finding.severity == Severity::Error);
+            return errors.try_for_each(|finding| self.accept_finding(finding, from, &damage));
+        }
         // A reported backup must survive a power cut of the target disk.
         let mut images = target.crash_images(Model::Strict, 1, &mut self.random.rng);
         let fs = images.next().map_or(target, |image| image.fs);
-        let found = restore_and_read(&fs, &self.mode, self.as_groups, loss)?;
-        let compared = self.history.check(from, &found, loss);
+        let store = restore_and_open(&fs, &self.mode, self.as_groups)?;
+        let found = self.read_store(&store, &damage);
+        let compared = found.and_then(|found| self.history.check(from, &found));
         compared.map_err(|why| format!("the restored backup is wrong: {why}"))?;
         self.count(if backup.shared > 0 {
             "incremental backups restored"
         } else {
             "backups restored"
         });
-        // After corruption, the comparison accepts missing entries.
-        if during.step_count > 0 && loss == Tolerance::Nothing {
+        if during.step_count > 0 {
             self.count_complete(&during);
         }
         self.earlier_backup = Some(EarlierBackup { fs, files: backup.files });
         Ok(())
+    }
+
+    /// Checks that an error in a backup describes the log as it was at position `from` or later.
+    fn accept_finding(&mut self, finding: &Finding, from: usize, damage: &Damage) -> Check {
+        let keys = if finding.groups.is_empty() { &[None][..] } else { &finding.groups };
+        if finding.code == Code::W504 {
+            // `recover_space` trims without a snapshot, because that would not fit on a full disk.
+            let states = self.history.states()[from..].iter();
+            let mut views = states.filter_map(|state| state.get(&keys[0]));
+            let is_true = views.any(|view| workload::is_trimmed_past_snapshot(view));
+            ensure!(is_true, "the backup reports a gap that the log never had: {finding}");
+            return Ok(());
+        }
+        // A rewrite carries a faulty entry to another file.
+        let is_carried = finding.code.is_faulty_entry()
+            && keys.iter().any(|key| damage.first_entry(*key).is_some());
+        let fault = damage.faults.iter().find(|fault| finding.file.ends_with(&fault.file));
+        let excuse =
+            fault.map(|it| it.tolerance()).or(is_carried.then_some(Tolerance::FaultyEntry));
+        self.require(excuse.or(self.disk.failing()), || {
+            format!("the backup reports damage: {finding}")
+        })
     }
 
     fn count_complete(&mut self, during: &Concurrency) {
@@ -241,7 +266,7 @@ fn copy(source: &dyn Fs, target: &SimFs, earlier: Option<&EarlierBackup>) -> Res
 /// Whether the backup says only that it must be repeated, because the log kept rotating.
 fn was_outrun(backup: &Backup) -> bool {
     let report = &backup.report;
-    report.count(hardlog::inspect::Severity::Error) == 0
+    report.count(Severity::Error) == 0
         && report.to_string().contains("the log started a new segment whenever it was read")
 }
 
@@ -255,8 +280,12 @@ pub(super) fn restore_and_read(
     backup: &dyn Fs,
     mode: &ModeOptions,
     as_groups: bool,
-    loss: Tolerance,
 ) -> Check<Recovered> {
+    let store = restore_and_open(backup, mode, as_groups)?;
+    store.read_all().map_err(|why| format!("in the restored backup, {why}"))
+}
+
+fn restore_and_open(backup: &dyn Fs, mode: &ModeOptions, as_groups: bool) -> Check<Store> {
     let fs = SimFs::new(0);
     restore(backup, &fs, &mut |_| {}).map_err(|e| format!("the restore failed: {e}"))?;
     let options = mode.apply(Options::new().segment_size(1 << 20).background(false));
@@ -264,5 +293,5 @@ pub(super) fn restore_and_read(
     let store = store.map_err(|e| format!("the restored backup does not open: {e}"))?;
     let may_lack_votes = store.report.vote_maybe_lost();
     ensure!(!may_lack_votes, "the restored backup looks truncated: {}", store.report);
-    store.read_all(loss).map_err(|why| format!("in the restored backup, {why}"))
+    Ok(store)
 }

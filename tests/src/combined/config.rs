@@ -1,22 +1,22 @@
 //! The random choices of a seed: which steps it takes, and the options of each open.
 
 use hardlog::{OnDamage, Options, ReadMode, fs::sim::Rng};
+use hardlog_effort::payloads::Payloads;
 
-use crate::mode::Mode;
-
-/// A seeded source of random choices, and the mode for which it generates payloads.
+/// A seeded source of random choices and payloads.
 pub(super) struct Random {
     pub(super) rng: Rng,
-    pub(super) mode: Mode,
+    pub(super) payloads: Payloads,
 }
 
 impl Random {
     pub(super) fn new(seed: u64) -> Self {
-        Self::for_mode(seed, Mode::Plain)
+        Self { rng: Rng::new(seed), payloads: Payloads::new(seed) }
     }
 
-    pub(super) fn for_mode(seed: u64, mode: Mode) -> Self {
-        Self { rng: Rng::new(seed), mode }
+    /// A source for another thread of the same application.
+    pub(super) fn fork(&mut self) -> Self {
+        Self { rng: Rng::new(self.rng.next_u64()), payloads: self.payloads.clone() }
     }
 
     /// A number in `0..limit`, or 0 if `limit` is 0.
@@ -38,6 +38,7 @@ impl Random {
 pub(super) enum Step {
     Append,
     AppendAtLimit,
+    Appender,
     FillSegment,
     Vote,
     Elections,
@@ -49,11 +50,14 @@ pub(super) enum Step {
     InstallSnapshot,
     AcknowledgeLoss,
     WriteTogether,
+    WriteToMany,
+    WriteToReclaim,
     Add,
     Remove,
     Sync,
     Notify,
     Read,
+    Inspect,
     Iterate,
     Refill,
     Hold,
@@ -71,6 +75,7 @@ pub(super) enum Step {
     Backup,
     Corrupt,
     CorruptAndRefill,
+    Repair,
     ExhaustDescriptors,
     Measure,
 }
@@ -88,6 +93,7 @@ impl Step {
                 | Self::Backup
                 | Self::Corrupt
                 | Self::CorruptAndRefill
+                | Self::Repair
                 | Self::ExhaustDescriptors
                 | Self::Measure
         )
@@ -95,9 +101,10 @@ impl Step {
 }
 
 /// Each step with its weight, and the percentage of seeds that enable it.
-const STEPS: [(Step, usize, u64); 37] = [
+const STEPS: [(Step, usize, u64); 42] = [
     (Step::Append, 24, 100),
     (Step::AppendAtLimit, 4, 50),
+    (Step::Appender, 3, 40),
     (Step::FillSegment, 4, 80),
     (Step::Vote, 6, 80),
     (Step::Elections, 2, 40),
@@ -109,11 +116,14 @@ const STEPS: [(Step, usize, u64); 37] = [
     (Step::InstallSnapshot, 1, 50),
     (Step::AcknowledgeLoss, 1, 60),
     (Step::WriteTogether, 4, 50),
+    (Step::WriteToMany, 4, 60),
+    (Step::WriteToReclaim, 2, 40),
     (Step::Add, 3, 90),
     (Step::Remove, 2, 70),
     (Step::Sync, 8, 90),
     (Step::Notify, 2, 50),
     (Step::Read, 2, 100),
+    (Step::Inspect, 1, 40),
     (Step::Iterate, 1, 40),
     (Step::Refill, 2, 70),
     (Step::Hold, 1, 30),
@@ -131,6 +141,7 @@ const STEPS: [(Step, usize, u64); 37] = [
     (Step::Backup, 1, 35),
     (Step::Corrupt, 2, 40),
     (Step::CorruptAndRefill, 2, 20),
+    (Step::Repair, 2, 60),
     (Step::ExhaustDescriptors, 1, 20),
     (Step::Measure, 1, 50),
 ];
@@ -198,6 +209,7 @@ pub(super) struct Config {
     pub(super) read_mode: ReadMode,
     pub(super) snapshots_kept: usize,
     pub(super) has_worker: bool,
+    pub(super) write_through: bool,
 }
 
 impl Config {
@@ -209,6 +221,7 @@ impl Config {
         let read_mode = random.pick(&[ReadMode::Positioned, ReadMode::Mapped]);
         let half = segment_size.next_multiple_of(4096) / 2;
         let batch_max = random.pick(&[8 << 10, half / 2, half, half, features.batch_len_max()]);
+        let write_through = random.one_in(3);
         let options = Options::new()
             .segment_size(segment_size)
             .batch_max(batch_max)
@@ -221,6 +234,7 @@ impl Config {
             .snapshot_chunk(random.pick(&[4096, 1 << 20]))
             .snapshots_kept(snapshots_kept)
             .gather_always(random.one_in(4))
+            .write_through(write_through)
             .scrub_rate(u64::MAX)
             .background(has_worker)
             .manual_worker(true);
@@ -232,6 +246,7 @@ impl Config {
             read_mode,
             snapshots_kept,
             has_worker,
+            write_through,
         }
     }
 }

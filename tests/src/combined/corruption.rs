@@ -1,20 +1,22 @@
-//! The step that corrupts one on-disk structure of a stopped store, and the repair that may follow.
+//! The step that corrupts one on-disk structure of a stopped store.
 
 use std::{ops::Range, sync::Arc};
 
 use hardlog::{
-    Error,
     fs::{Dir, Fs},
     layout::{index_name, segment_name},
-    repair::{ApplyOptions, RepairOptions, apply},
 };
 
-use super::{Check, history::Tolerance, restart::Stop, world::World};
-use crate::{
-    evidence,
-    repair::{accepting, plan_with},
-    view::Op,
+use super::{
+    Check,
+    config::{Features, Step},
+    damage::MediaFault,
+    restart::Stop,
+    store::Store,
+    tolerance::Tolerance,
+    world::World,
 };
+use crate::evidence;
 
 /// The offsets and the length of a segment's two headers.
 const HEADER_OFFSETS: [u64; 2] = [0, 4096];
@@ -58,6 +60,17 @@ struct BatchPosition {
 }
 
 impl World {
+    /// Makes the run short, and about every eighth step of it a corruption.
+    pub(super) fn with_frequent_damage(mut self) -> Self {
+        let Features { steps, step_count, corrupts_only_redundant, .. } = &mut self.features;
+        steps.extend(
+            [Step::Corrupt, Step::Corrupt, Step::CorruptAndRefill].repeat(steps.len() / 24),
+        );
+        *corrupts_only_redundant = false;
+        *step_count /= 3;
+        self
+    }
+
     pub(super) fn corrupt(&mut self) -> Check {
         let is_redundant = self.features.corrupts_only_redundant || self.random.one_in(2);
         self.corrupt_one_of(if is_redundant { &REDUNDANT } else { &ESSENTIAL })
@@ -75,8 +88,8 @@ impl World {
         }
         // Clear the flags of earlier power cuts, so that they cannot excuse a new loss.
         for key in self.keys() {
-            if self.store().log(key).maybe_lost().is_some() {
-                self.write(key, vec![Op::Acknowledge])?;
+            if self.store().log(key).data_loss().is_some() {
+                self.acknowledge_loss(key)?;
             }
         }
         self.sync()?;
@@ -87,26 +100,19 @@ impl World {
         let is_redundant = REDUNDANT.contains(&target);
         if self.damage(target)? {
             self.count(if is_redundant { "redundant data corrupted" } else { "data corrupted" });
-            if !is_redundant {
-                self.disk.loss = Tolerance::Entries;
-            }
         }
         self.check_without_key()?;
-        match self.try_open() {
-            Ok(store) if store.report.vote_maybe_lost() || self.random.one_in(2) => {
-                self.resume(store, self.disk.loss)
-            }
-            Ok(store) => {
-                // Nothing has read the damaged data, so the next open must succeed too.
-                drop(store);
-                let fs = Arc::new(self.disk.fs.clone());
-                let store = super::store::Store::open(fs, self.options(), self.as_groups);
-                let store = store.map_err(|e| format!("the second open failed: {e}"))?;
-                self.resume(store, self.disk.loss)
-            }
-            Err(Error::Corrupt(_)) if self.disk.loss > Tolerance::Nothing => self.repair(),
-            Err(e) => Err(format!("the store does not open with a corrupt {target:?}: {e}")),
+        if !is_redundant && self.random.one_in(6) {
+            return self.repair();
         }
+        let mut opened = self.try_open();
+        if opened.is_ok() && self.random.one_in(2) {
+            // Nothing has read the damaged data, so the next open must succeed too.
+            drop(opened);
+            let store = Store::open(Arc::new(self.disk.fs.clone()), self.options(), self.as_groups);
+            opened = Ok(store.map_err(|e| format!("the second open failed: {e}"))?);
+        }
+        self.resume_or_repair(opened)
     }
 
     /// Corrupts a random structure of this kind. Returns false if there is none.
@@ -122,7 +128,9 @@ impl World {
         }
         let mut batches = self.batches()?;
         let newest = batches.iter().map(|batch| batch.segment).max();
-        let proven = batches.iter().map(|batch| batch.header.durable).max().unwrap_or(0);
+        // A repair renumbers the batches, so older segments prove nothing.
+        let in_newest = batches.iter().filter(|batch| Some(batch.segment) == newest);
+        let proven = in_newest.map(|batch| batch.header.durable).max().unwrap_or(0);
         let last_offset = batches.last().map_or(0, |batch| batch.header.at);
         let only_newest = target == Target::NewestSegmentLength || self.random.one_in(3);
         // Two faults in one segment could destroy both copies of a redundant structure.
@@ -148,36 +156,62 @@ impl World {
         let Some(last) = batches.last().cloned() else { return Ok(false) };
         let batch = if self.random.one_in(4) { last } else { self.random.pick(&batches) };
         self.disk.corrupted.insert(batch.segment);
-        self.damage_segment(target, &batch);
+        let bytes = self.choose_bytes(target, &batch.header);
+        let is_newest = Some(batch.segment) == newest;
+        self.disk.may_be_torn |= is_newest;
+        if !REDUNDANT.contains(&target) {
+            let mut fault = self.scope_in_segment(batch.segment, bytes.clone())?;
+            let tolerance = match target {
+                Target::NewestSegmentLength => Some(Tolerance::TruncatedSegment),
+                _ => (is_newest && batch.header.seq > proven).then_some(Tolerance::UnprovenTail),
+            };
+            let before = self.disk.positions.range(..batch.header.seq).next_back();
+            fault.rollback = tolerance.map(|it| (it, before.map_or(0, |(_, position)| *position)));
+            fault.is_in_chain = !fault.groups.is_empty() && fault.rollback.is_none();
+            fault.lacks_index = self.disk.corrupted_indexes.contains(&batch.segment);
+            let file = self.disk.fs.read_file(Dir::Root, &fault.file).unwrap_or_default();
+            fault.may_hide_votes |=
+                is_newest && batch.header.state && evidence::records_damage(&file);
+            self.record_fault(fault);
+        }
+        self.damage_segment(target, batch.segment, bytes);
         Ok(true)
     }
 
-    fn damage_segment(&mut self, target: Target, batch: &BatchPosition) {
-        let (fs, name) = (self.disk.fs.clone(), segment_name(batch.segment));
-        let (offset, len) = (batch.header.at as u64, (batch.header.end - batch.header.at) as u64);
-        self.trace(format_args!("  {target:?} in {name}, near {offset:#x}"));
-        match target {
+    fn record_fault(&mut self, fault: MediaFault) {
+        self.trace(format_args!("  {fault:?}"));
+        self.disk.damage.faults.push(fault);
+    }
+
+    fn choose_bytes(&mut self, target: Target, batch: &evidence::BatchHeader) -> Range<u64> {
+        let start = batch.at as u64;
+        let inside = start + self.random.below(batch.end as u64 - start);
+        let offset = match target {
+            Target::SealedSegment => return 0..u64::MAX,
+            // An interrupted copy. A cut at a page boundary can be indistinguishable from a crash.
+            Target::NewestSegmentLength => return inside | 1..u64::MAX,
             Target::HeaderCopy => {
-                let start = self.random.pick(&HEADER_OFFSETS);
                 let is_encrypted = self.mode.mode.is_encrypted();
                 let len = if is_encrypted { ENCRYPTED_HEADER_LEN } else { HEADER_LEN };
-                self.flip_bit(Dir::Root, &name, start..start + len);
+                self.random.pick(&HEADER_OFFSETS) + self.random.below(len)
             }
-            Target::BatchHeader => {
-                self.flip_bit(Dir::Root, &name, offset..offset + BATCH_HEADER_LEN)
-            }
-            Target::SealedSegment => {
-                fs.remove_file(Dir::Root, &name);
-                self.disk.has_lost_segment = true;
-            }
-            // An interrupted copy. A cut at a page boundary can be indistinguishable from a crash.
-            Target::NewestSegmentLength => {
-                fs.truncate_file(Dir::Root, &name, (offset + self.random.below(len)) | 1);
-            }
-            _ => self.flip_bit(Dir::Root, &name, offset..offset + len),
+            Target::BatchHeader => start + self.random.below(BATCH_HEADER_LEN),
+            _ => inside,
+        };
+        offset..offset + 1
+    }
+
+    fn damage_segment(&mut self, target: Target, segment: u64, bytes: Range<u64>) {
+        let fs = self.disk.fs.clone();
+        let name = segment_name(segment);
+        self.trace(format_args!("  {target:?} in {name}, at {:#x}", bytes.start));
+        match target {
+            Target::SealedSegment => fs.remove_file(Dir::Root, &name),
+            Target::NewestSegmentLength => fs.truncate_file(Dir::Root, &name, bytes.start),
+            _ => self.flip_bit(Dir::Root, &name, bytes),
         }
         // Without the index file, the open has to scan the segment.
-        let index = index_name(batch.segment);
+        let index = index_name(segment);
         if self.random.one_in(2) && fs.names(Dir::Root).contains(&index) {
             self.trace(format_args!("  deleted {index}"));
             fs.remove_file(Dir::Root, &index);
@@ -194,6 +228,17 @@ impl World {
         self.trace(format_args!("  damaging {}", file.name));
         let segment = file.name.strip_suffix(".idx").and_then(|id| id.parse::<u64>().ok());
         self.disk.corrupted_indexes.extend(segment);
+        let names = self.disk.fs.names(Dir::Root);
+        for fault in &mut self.disk.damage.faults {
+            // Only its index file tells where the predecessor of a lost segment ends.
+            let is_lost = fault.is_in_chain && !names.contains(&fault.file);
+            fault.lacks_index |= segment
+                .map(segment_name)
+                .is_some_and(|name| name == fault.file || is_lost && name < fault.file);
+        }
+        if dir == Dir::Snapshots {
+            self.record_fault(self.scope_of_snapshot(&file.name));
+        }
         match self.random.below(3) {
             0 => self.disk.fs.remove_file(dir, &file.name),
             1 => self.disk.fs.truncate_file(dir, &file.name, self.random.below(file.len)),
@@ -221,30 +266,5 @@ impl World {
             whole.map(move |header| BatchPosition { segment: id, header })
         };
         Ok(segments.flat_map(of_segment).collect())
-    }
-
-    /// Repairs a store that does not open, and accepts the loss that the plan names. The run ends
-    /// here if the plan says that only a replica can help.
-    pub(super) fn repair(&mut self) -> Check {
-        self.set_capacity(None);
-        let fs: Arc<dyn Fs> = Arc::new(self.disk.fs.clone());
-        let repair_options = RepairOptions::default();
-        let plan = plan_with(&*fs, &repair_options, &self.options());
-        let plan = plan.map_err(|e| format!("failed to plan a repair: {e}"))?;
-        self.trace(format_args!("  repair: {:?} {:?} {:?}", plan.steps, plan.loss, plan.hopeless));
-        for finding in &plan.findings {
-            self.trace(format_args!("  {finding}"));
-        }
-        if plan.hopeless.is_some() {
-            self.count("repairs that need a replica");
-            return Ok(());
-        }
-        let how = ApplyOptions { options: self.options(), ..accepting(&plan) };
-        apply(&fs, &repair_options, &how).map_err(|e| format!("the repair failed: {e}"))?;
-        self.count("repairs");
-        let store =
-            self.try_open().map_err(|e| format!("the repaired store does not open: {e}"))?;
-        let is_doubtful = plan.vows_doubtful || plan.slots_doubtful;
-        self.resume(store, if is_doubtful { Tolerance::Votes } else { Tolerance::Entries })
     }
 }

@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 
 use hardlog::{
-    Error, Index,
+    Index,
     fs::sim::{Call, EMFILE, Effect, Fault, When},
 };
 
-use super::{Check, history::Key, restart::Stop, store::Store, world::World};
+use super::{Check, history::Key, losses::Losses, restart::Stop, store::Store, world::World};
 
 /// More calls to `reclaim` than the engine makes attempts before it abandons an entry.
 const RECLAIM_COUNT: usize = 12;
@@ -96,20 +96,19 @@ impl World {
         self.stop(Stop::Close)?;
         let store = match self.try_open() {
             Ok(store) => store,
-            // `OnDamage::Refuse` rejects a log with a corrupt payload.
-            Err(Error::Corrupt(_)) => return self.repair(),
-            Err(e) => return Err(format!("the store does not open: {e}")),
+            refused => return self.resume_or_repair(refused),
         };
         let listed = store.listed_as_faulty();
         let forgotten: Vec<_> = (&(&before & &store.unreadable()) - &listed).into_iter().collect();
-        // If both a segment and its index file are corrupt, only a read lists its entries again.
-        let has_two_faults = !self.disk.corrupted.is_disjoint(&self.disk.corrupted_indexes);
-        ensure!(
-            forgotten.is_empty() || has_two_faults,
-            "the restart forgot the faulty entries {forgotten:?}"
-        );
+        for entry in forgotten {
+            // If both a segment and its index file are corrupt, only a read lists its entries again.
+            let mut faults = self.disk.damage.faults.iter();
+            let lacks_index = faults.any(|it| it.lacks_index && it.entries.contains_key(&entry));
+            let excuse = self.disk.damage.several().filter(|_| lacks_index);
+            self.require(excuse, || format!("the restart forgot the faulty entry {entry:?}"))?;
+        }
         self.count("faulty entries remembered");
-        self.resume(store, self.disk.loss)
+        self.resume(store, Losses::default())
     }
 
     fn restart_after_refills(&mut self) -> Check {
@@ -122,10 +121,11 @@ impl World {
             let unreadable = store.unreadable();
             ensure!(unreadable.is_empty(), "restart {restart} lost the refills of {unreadable:?}");
             // With two gaps, an open may not know which one held an entry, and refuses its group.
-            let lost = keys.iter().find(|key| !store.logs.contains_key(key));
-            let lost = lost.filter(|_| !self.disk.has_lost_segment);
-            ensure!(lost.is_none(), "restart {restart} after the refills lost group {lost:?}");
-            self.resume(store, self.disk.loss)?;
+            if let Some(lost) = keys.iter().find(|key| !store.logs.contains_key(key)) {
+                let failure = || format!("restart {restart} after the refills lost group {lost:?}");
+                self.require(self.disk.damage.several(), failure)?;
+            }
+            self.resume(store, Losses::default())?;
         }
         self.count("refills checked after restarts");
         Ok(())

@@ -9,11 +9,7 @@ use hardlog::{
 };
 
 use super::{
-    Check,
-    heap::freed_by,
-    history::{State, Tolerance},
-    restart::Stop,
-    workload,
+    Check, heap::freed_by, history::State, restart::Stop, tolerance::Tolerance, workload,
     world::World,
 };
 use crate::{evidence, view::Op};
@@ -56,8 +52,7 @@ fn copied_end(sealed: &evidence::Segment, successor: &evidence::Segment) -> u64 
 impl World {
     /// Checks the store's footprint if the disk is healthy, and restarts the store in any case.
     pub(super) fn measure(&mut self) -> Check {
-        let disk = &self.disk;
-        if !disk.is_faulty && disk.capacity.is_none() && disk.loss == Tolerance::Nothing {
+        if self.checks_bounds() {
             if self.random.one_in(12) {
                 self.alternate_tags()?;
             }
@@ -112,7 +107,7 @@ impl World {
 
     /// At most a quarter of a sealed segment is unused. The newest one also keeps room for the
     /// batches that its successor has copied, and the segment reserve.
-    fn check_segments(&self, segments: &[evidence::Segment]) -> Check {
+    fn check_segments(&mut self, segments: &[evidence::Segment]) -> Check {
         let Some((active, sealed)) = segments.split_last() else { return Ok(()) };
         let files = self.files(Dir::Root)?;
         for (age, segment) in sealed.iter().rev().enumerate() {
@@ -121,7 +116,12 @@ impl World {
             let limit = (data + kept + 2 * PAGE) * 4 / 3;
             let file = files.iter().find(|file| file.name == segment.name);
             let len = file.map_or(0, |file| file.len);
-            ensure!(len <= limit, "{} takes {len} bytes for {data} bytes of data", segment.name);
+            if len > limit {
+                let name = &segment.name;
+                let links = self.disk.fs.names(Dir::Quarantine);
+                let excuse = links.iter().any(|it| it.starts_with(name)).then_some(Tolerance::Hold);
+                self.require(excuse, || format!("{name} takes {len} bytes for {data} of data"))?;
+            }
         }
         Ok(())
     }
@@ -137,15 +137,15 @@ impl World {
         // A restart during a rewrite either copies the rewritten entries, or adds a header.
         let restarts = size.min(2 * (newest_segment * size * header).isqrt()) + RESTART_RESERVE;
         let pool = size + size / 4 + standby + newest_segment * header + restarts;
-        // Unless a header fits in the segment reserve, a rewrite can need several times more space.
-        let is_pool_bounded = header <= self.features.segment_size_min() / 8;
+        // Unless a header fits in the segment reserve, a pass may rewrite a second segment before it
+        // frees the first.
+        let pool = if header <= self.features.segment_size_min() / 8 { pool } else { pool + size };
         let mut future_segments = Vec::new();
         for DirEntry { name, len, .. } in self.files(Dir::Tmp)? {
             let limit = match name.as_str() {
                 "spare-ballast-1" | "spare-ballast-2" => standby,
                 "spare-ballast-3" if !self.as_groups => 0,
-                "spare-ballast-3" if is_pool_bounded => pool,
-                "spare-ballast-3" => continue,
+                "spare-ballast-3" => pool,
                 _ => {
                     future_segments.push(name.clone());
                     size

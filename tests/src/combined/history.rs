@@ -6,29 +6,20 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::Check;
+use bytes::Bytes;
+use hardlog::EntryId;
+
+use super::{Check, losses::Losses};
 use crate::view::{Op, View};
 
 /// The key of a group. `None` is the log that every directory has.
 pub(super) type Key = Option<u64>;
 
-/// The contents of all groups.
+/// The contents of all groups, including corrupt ones. Every payload is known.
 pub(super) type State = BTreeMap<Key, Arc<View>>;
 
 /// What an open shows. A group that is reported as corrupt has no view.
 pub(super) type Recovered = BTreeMap<Key, Option<View>>;
-
-/// The kinds of loss that a check accepts, provided that the store reports them.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Tolerance {
-    /// Nothing durable may be lost.
-    #[default]
-    Nothing,
-    /// The test has corrupted data: entries may be unreadable or lost, and groups may be corrupt.
-    Entries,
-    /// The store has also reported that it may have lost votes.
-    Votes,
-}
 
 #[derive(Debug)]
 pub(super) struct History {
@@ -88,61 +79,95 @@ impl History {
         self.durable = self.durable.max(position);
     }
 
-    /// Whether `view` shows a group that had this key before the key was last removed.
-    fn is_removed_group(&self, key: Key, view: Option<&View>) -> bool {
-        let removed_at = self.states.iter().rposition(|state| !state.contains_key(&key));
-        let earlier = &self.states[..removed_at.unwrap_or(0)];
-        let mut models = earlier.iter().filter_map(|state| state.get(&key));
-        view.is_some_and(|view| models.any(|model| reports_its_losses(view, model)))
+    /// Every version of a group, newest first.
+    fn versions(&self, key: Key) -> impl Iterator<Item = &View> {
+        self.states.iter().rev().filter_map(move |state| state.get(&key)).map(Arc::as_ref)
     }
 
-    /// Checks `found` against the states from position `from` on. Returns the recovered state
-    /// without the corrupt groups, with the model's payloads in place of unreadable ones.
-    pub(super) fn check(&self, from: usize, found: &Recovered, loss: Tolerance) -> Check<State> {
-        // A truncation that may have lost votes can also bring back a removed group, in place of
-        // the one that has its key now.
-        let mut compared = found.clone();
-        compared.retain(|key, view| {
-            loss < Tolerance::Votes || !self.is_removed_group(*key, view.as_ref())
-        });
+    /// Every payload that was written under this group and id, newest first.
+    fn payloads(&self, key: Key, id: EntryId) -> impl Iterator<Item = &Bytes> {
+        self.versions(key).filter_map(move |view| payload_of(view, id))
+    }
+
+    /// Checks that everything in `found` was once written to its group. No fault excuses a failure.
+    pub(super) fn check_written(&self, found: &Recovered) -> Check {
+        for (&key, view) in found.iter().filter_map(|(key, view)| Some((key, view.as_ref()?))) {
+            for (id, payload) in &view.entries {
+                let is_same = |written| payload.as_ref().is_none_or(|payload| payload == written);
+                let is_written = self.payloads(key, *id).any(is_same);
+                ensure!(is_written, "wrong data: group {key:?} never wrote this {id:?}");
+            }
+            let once = |is_same: &dyn Fn(&View) -> bool| self.versions(key).any(is_same);
+            ensure!(
+                once(&|it| it.slot == view.slot)
+                    && once(&|it| it.hard_state.slot == view.hard_state.slot)
+                    && (view.hard_state.hard.1.is_none()
+                        || once(&|it| it.hard_state.hard == view.hard_state.hard)),
+                "wrong data: group {key:?} never wrote a slot or the vote of {}",
+                summary(view)
+            );
+        }
+        Ok(())
+    }
+
+    /// Checks `found` against the states from position `from` on. Returns the recovered state, with
+    /// the model's data in place of what the store has refused.
+    pub(super) fn check(&self, from: usize, found: &Recovered) -> Check<State> {
+        self.check_with(from, found, &Losses::default())
+    }
+
+    /// Like [`Self::check`], but accepts `losses`.
+    pub(super) fn check_with(
+        &self,
+        from: usize,
+        found: &Recovered,
+        losses: &Losses,
+    ) -> Check<State> {
+        self.check_written(found)?;
+        let oldest = losses.rollback.unwrap_or(from).min(from);
         let mut mismatch = None;
-        for at in (from..self.states.len()).rev() {
-            match compare(&self.states[at..], &compared, loss) {
-                Ok(()) => return Ok(restore_payloads(found, &self.states[at])),
+        for at in (oldest..self.states.len()).rev() {
+            let votes_at = if losses.votes { at } else { at.max(from) };
+            match compare(&self.states[at..], &self.states[votes_at..], found, losses) {
+                Ok(()) => return Ok(self.complete(found, at)),
                 Err(why) => mismatch = mismatch.or(Some(why)),
             }
         }
-        let (count, why) = (self.states.len() - from, mismatch.unwrap_or_default());
+        let count = self.states.len() - oldest;
+        let why = mismatch.unwrap_or_default();
         Err(format!("the store matches none of {count} allowed states; against the newest, {why}"))
+    }
+
+    /// Fills in the corrupt groups and unreadable payloads, preferably from the state `at`.
+    fn complete(&self, found: &Recovered, at: usize) -> State {
+        let complete = |(&key, view): (&Key, &Option<View>)| {
+            let model = self.states[at..].iter().find_map(|state| state.get(&key));
+            let model = model.expect("`compare` has found every group");
+            let Some(mut view) = view.clone() else { return (key, Arc::clone(model)) };
+            for (id, payload) in view.entries.iter_mut().filter(|(_, payload)| payload.is_none()) {
+                *payload = payload_of(model, *id).or(self.payloads(key, *id).next()).cloned();
+            }
+            (key, Arc::new(view))
+        };
+        found.iter().map(complete).collect()
     }
 }
 
-/// Compares `found` with `states[0]`, allowing votes and groups from any of `states`.
-fn compare(states: &[State], found: &Recovered, loss: Tolerance) -> Check {
-    for key in states[0].keys().filter(|key| !found.contains_key(key)) {
-        let was_removed = states.iter().any(|state| !state.contains_key(key));
-        ensure!(was_removed || loss == Tolerance::Votes, "group {key:?} is missing");
+/// Compares `found` with `states[0]`, allowing votes and groups from any of `newer`.
+fn compare(states: &[State], newer: &[State], found: &Recovered, losses: &Losses) -> Check {
+    for key in newer[0].keys().filter(|key| !found.contains_key(key)) {
+        ensure!(newer.iter().any(|state| !state.contains_key(key)), "group {key:?} is missing");
     }
     for (key, view) in found {
-        let mut versions = states.iter().filter_map(|state| state.get(key)).peekable();
-        let Some(&model) = versions.peek() else {
-            // The model forgets a group once it is corrupt.
-            let is_corrupt = view.is_none() && loss > Tolerance::Nothing;
-            ensure!(is_corrupt || loss == Tolerance::Votes, "the removed group {key:?} exists");
-            continue;
-        };
-        let Some(view) = view else {
-            ensure!(loss > Tolerance::Nothing, "group {key:?} is corrupt");
-            continue;
-        };
-        let has_votes = versions.clone().any(|model| model.hard_state.hard == view.hard_state.hard)
-            && versions.any(|model| model.hard_state.slot == view.hard_state.slot);
-        let has_entries = match loss {
-            Tolerance::Nothing => view.matches(model) && view.refused() == 0,
-            Tolerance::Entries | Tolerance::Votes => reports_its_losses(view, model),
-        };
+        let versions = || newer.iter().filter_map(|state| state.get(key));
+        let model = versions().next().and(states.iter().find_map(|state| state.get(key)));
+        let model = model.ok_or_else(|| format!("the removed group {key:?} exists"))?;
+        let Some(view) = view else { continue };
+        let loss = losses.logs.get(key).copied().unwrap_or_default();
+        let has_votes = versions().any(|model| loss.keeps_vote(view, model))
+            && versions().any(|model| model.hard_state.slot == view.hard_state.slot);
         ensure!(
-            has_entries && (has_votes || loss == Tolerance::Votes),
+            loss.explains(view, model) && (has_votes || loss.vote),
             "group {key:?} has {} instead of {}",
             summary(view),
             summary(model)
@@ -151,46 +176,13 @@ fn compare(states: &[State], found: &Recovered, loss: Tolerance) -> Check {
     Ok(())
 }
 
-/// Whether `found` has all of the model's entries below the index that it reports as lost.
-fn reports_its_losses(found: &View, model: &View) -> bool {
-    let marked = model.mark.map(|mark| mark.id.index);
-    // A repair may fall back to an older snapshot, and may trim entries that the snapshot covers.
-    let mut model = View { mark: found.mark, ..model.clone() };
-    if found.first > model.first && found.mark.is_some_and(|m| found.first <= m.id.index + 1) {
-        model.apply(&Op::Trim(found.first));
-        // It may also install a snapshot that a crash left unmarked, which commits its entries.
-        let installed = found.mark.map(|mark| mark.id.index);
-        if installed > marked && installed == Some(found.commit) {
-            model.commit = model.commit.max(found.commit);
-        }
-    }
-    let Some(lost) = found.lost else { return found.matches(&model) };
-    model.entries.iter().take_while(|(id, _)| id.index < lost).all(|(id, payload)| {
-        entry(found, id.index).is_some_and(|(found_id, found)| {
-            found_id == id && (found.is_none() || payload.is_none() || found == payload)
-        })
-    })
-}
-
-fn entry(view: &View, index: u64) -> Option<&(hardlog::EntryId, Option<bytes::Bytes>)> {
-    view.entries.get(usize::try_from(index.checked_sub(view.first)?).ok()?)
-}
-
-fn restore_payloads(found: &Recovered, model: &State) -> State {
-    let restore = |(key, view): (&Key, &Option<View>)| {
-        let mut view = view.clone()?;
-        for (id, payload) in view.entries.iter_mut().filter(|(_, payload)| payload.is_none()) {
-            let known = model.get(key).and_then(|model| entry(model, id.index));
-            *payload = known.filter(|known| known.0 == *id).and_then(|known| known.1.clone());
-        }
-        Some((*key, Arc::new(view)))
-    };
-    found.iter().filter_map(restore).collect()
+fn payload_of(view: &View, id: EntryId) -> Option<&Bytes> {
+    view.entry(id.index).filter(|entry| entry.0 == id)?.1.as_ref()
 }
 
 /// A one-line description of a log.
 pub(super) fn summary(view: &View) -> String {
-    let len = |slot: &Option<bytes::Bytes>| slot.as_ref().map(bytes::Bytes::len);
+    let len = |slot: &Option<Bytes>| slot.as_ref().map(Bytes::len);
     format!(
         "[{}..{} ({} unreadable), prev {:?}, {:?}, slots {:?}, mark {:?}, maybe lost {:?}]",
         view.first,

@@ -4,8 +4,9 @@
 use std::sync::Arc;
 
 use hardlog::{Error, Options};
+use hardlog_effort::payloads::CANARY;
 
-use super::{Check, store::Store, workload::CANARY, world::World};
+use super::{Check, store::Store, world::World};
 use crate::{files, mode::key};
 
 impl World {

@@ -2,13 +2,19 @@
 
 use std::sync::{Arc, mpsc};
 
-use hardlog::{Error, fs::sim::Model};
+use hardlog::{
+    Error,
+    fs::{
+        Dir,
+        sim::{Call, EIO, Effect, Fault, Model, When},
+    },
+};
 
 use super::{
     Check,
     config::Config,
-    history::Tolerance,
     store::Store,
+    tolerance::Tolerance,
     workload,
     world::{Session, World},
 };
@@ -22,11 +28,23 @@ pub(super) enum Stop {
     PowerCut,
 }
 
+const fn is_lasting_read_error(Fault { when, effect, lasting }: Fault) -> bool {
+    let is_eio = matches!(effect, Effect::Fail(EIO) | Effect::DoneButFail(EIO) | Effect::Torn(..));
+    lasting && is_eio && matches!(when, When::Kind(Call::Read, _))
+}
+
 impl World {
     pub(super) fn restart(&mut self) -> Check {
         let stop = self.random.pick(&[Stop::Close, Stop::Drop, Stop::Kill, Stop::PowerCut]);
+        let interruptions = self.random.pick(&[0, 0, 0, 1, 2]);
+        let is_killed_once = stop == Stop::Kill && interruptions == 0;
+        if is_killed_once && self.config.write_through && self.checks_bounds() {
+            // The kernel has every write, and the next open makes it durable.
+            self.history.acknowledge(self.history.current());
+            self.count("kills with write_through");
+        }
         self.stop(stop)?;
-        for _ in 0..self.random.pick(&[0, 0, 0, 1, 2]) {
+        for _ in 0..interruptions {
             self.interrupt_open()?;
         }
         self.open()
@@ -51,6 +69,7 @@ impl World {
     pub(super) fn stop(&mut self, stop: Stop) -> Check {
         self.trace(format_args!("  {stop:?}"));
         self.collect_acknowledgements();
+        self.disk.may_be_torn |= stop == Stop::PowerCut || self.disk.is_faulty;
         if matches!(stop, Stop::Close | Stop::Drop) {
             self.end_session(stop)?;
         }
@@ -72,7 +91,19 @@ impl World {
             image.evict_clean();
         }
         (self.disk.fs, self.disk.crash_at, self.disk.is_faulty) = (image, None, false);
+        self.embed_newest_segment();
         self.check_without_key()
+    }
+
+    /// Lets later payloads contain batches of this very log.
+    fn embed_newest_segment(&mut self) {
+        let fs = &self.disk.fs;
+        let name = fs.names(Dir::Root).into_iter().rfind(|name| name.ends_with(".wal"));
+        // Ciphertext differs in each run, and a seed must be repeatable.
+        let name = name.filter(|_| !self.mode.mode.is_encrypted());
+        if let Some(segment) = name.and_then(|name| fs.read_file(Dir::Root, &name)) {
+            self.random.payloads.copy_batches_from(&segment[..segment.len().min(64 << 10)]);
+        }
     }
 
     /// Closes or drops the store, and checks that every callback runs.
@@ -96,12 +127,17 @@ impl World {
 
     /// Runs an open during which a call fails or the process dies.
     fn interrupt_open(&mut self) -> Check {
-        if self.random.one_in(2) {
+        let fault = self.random.one_in(2).then(|| self.inject_fault());
+        if fault.is_none() {
             self.arm_crash();
-        } else {
-            self.inject_fault();
         }
-        drop(self.try_open());
+        // A sector that stays unreadable counts as corrupt.
+        let is_unreadable = fault.is_some_and(is_lasting_read_error);
+        match self.try_open() {
+            Err(Error::Corrupt(_)) if is_unreadable => self.tolerate(Tolerance::FailingDisk),
+            Err(error @ Error::Corrupt(_)) => self.accept_refused_open(&error)?,
+            opened => drop(self.accept("open", opened)?),
+        }
         let stop = self.random.pick(&[Stop::Kill, Stop::PowerCut]);
         self.stop(stop)
     }
@@ -123,38 +159,8 @@ impl World {
 
     /// Opens the store and compares it with the history. Repairs it if the test has corrupted it.
     pub(super) fn open(&mut self) -> Check {
-        match self.try_open() {
-            Ok(store) => self.resume(store, self.disk.loss),
-            Err(Error::Corrupt(_)) if self.disk.loss > Tolerance::Nothing => self.repair(),
-            Err(e) => Err(format!("the store does not open: {e}")),
-        }
-    }
-
-    /// Checks a store that was just opened, and continues the history from its state.
-    pub(super) fn resume(&mut self, store: Store, loss: Tolerance) -> Check {
-        self.count("recoveries checked");
-        if self.mode.confirm(&store.report)? {
-            self.count("master keys rotated");
-        }
-        let may_lack_votes = store.report.vote_maybe_lost();
-        ensure!(!may_lack_votes || loss > Tolerance::Nothing, "false alarm: {}", store.report);
-        let loss = if may_lack_votes { Tolerance::Votes } else { loss };
-        let found = store.read_all(loss)?;
-        let state = self.history.check(self.history.durable(), &found, loss)?;
-        self.history.push(state);
-        if store.report.read_only.is_none() {
-            self.history.acknowledge(self.history.current());
-        } else {
-            ensure!(self.disk.capacity.is_some(), "the store is read-only: {}", store.report);
-            self.count("read-only opens");
-        }
-        self.session = Some(Session::new(store));
-        for key in found.iter().filter(|(_, view)| view.is_none()).filter_map(|(key, _)| *key) {
-            if self.random.one_in(2) && self.remove_group(key)? {
-                self.count("corrupt groups removed");
-            }
-        }
-        Ok(())
+        let opened = self.try_open();
+        self.resume_or_repair(opened)
     }
 
     /// Removes all faults and the limit on space. The store must then accept writes again, after

@@ -26,7 +26,7 @@ use hardlog::{
 use super::{
     Check, Coverage, add_coverage,
     config::Random,
-    history::{History, Recovered, Tolerance},
+    history::{History, Recovered},
     store::Store,
     threads::join,
     workload,
@@ -46,7 +46,7 @@ const CONTENDED: [u64; 2] = [0, 100];
 const TRANSIENT: [u64; 2] = [50, 51];
 
 pub(super) fn run(seed: u64, mode: Mode) -> Check<Coverage> {
-    let mut random = Random::for_mode(seed, mode);
+    let mut random = Random::new(seed);
     let options = ModeOptions::new(mode, 0).apply(Options::new().segment_size(64 << 10));
     let mut fs = SimFs::new(seed);
     let keys = (0..THREADS).flat_map(own_keys).chain(CONTENDED);
@@ -58,7 +58,7 @@ pub(super) fn run(seed: u64, mode: Mode) -> Check<Coverage> {
     for session in 0..=SESSIONS {
         let store = Store::open(Arc::new(fs.clone()), options.clone(), true);
         let mut store = store.map_err(|e| format!("the store does not open: {e}"))?;
-        check_recovered(&store.read_all(Tolerance::Nothing)?, &mut histories)?;
+        check_recovered(&store.read_all()?, &mut histories)?;
         store.logs.clear();
         if let Some(groups) = store.groups.as_ref().filter(|_| session < SESSIONS) {
             let power = PowerCut::schedule(&fs, &mut random);
@@ -83,7 +83,7 @@ fn check_recovered(found: &Recovered, histories: &mut [History]) -> Check {
     for history in histories {
         let mut own = found.clone();
         own.retain(|key, _| history.state().contains_key(key));
-        *history = History::new(history.check(history.durable(), &own, Tolerance::Nothing)?);
+        *history = History::new(history.check(history.durable(), &own)?);
     }
     Ok(())
 }
@@ -135,7 +135,7 @@ impl Session<'_> {
         let results: Vec<_> = thread::scope(|scope| {
             let disturber = scope.spawn(|| self.disturb(&is_done).map(|()| Coverage::new()));
             let writers = (0..).zip(histories).map(|(thread, history)| {
-                let random = Random::for_mode(random.rng.next_u64(), random.mode);
+                let random = random.fork();
                 let writer = self.groups.writer();
                 let power = self.power;
                 scope.spawn(move || WritingThread { thread, writer, history, random, power }.run())
@@ -201,7 +201,7 @@ impl WritingThread<'_> {
             batch.merge(batch_of(key, &ops));
             changes.push((Some(key), ops));
         }
-        let value = Entry::new(1, 1, self.random.rng.next_u64().to_le_bytes().to_vec());
+        let value = Entry::new(1, 1, self.random.payloads.distinct(self.random.rng.next_u64(), 16));
         let shared: &[u64] = self.random.pick(&[&[], &CONTENDED, &CONTENDED, &TRANSIENT]);
         for &key in shared {
             batch.replace_tail(key, [value.clone()]);

@@ -16,7 +16,7 @@ use hardlog::{
 use super::{
     Check,
     config::Random,
-    history::{History, Key, Tolerance},
+    history::{History, Key},
     store::{Store, write_snapshot},
     workload,
 };
@@ -186,8 +186,8 @@ impl Run {
             }
         }
         ensure!(remaining.is_empty(), "{remaining:?} are never deleted");
-        let found = self.store().read_all(Tolerance::Nothing)?;
-        self.history.check(self.history.current(), &found, Tolerance::Nothing).map(drop)
+        let found = self.store().read_all()?;
+        self.history.check(self.history.current(), &found).map(drop)
     }
 
     /// The files of the store, except those that it always has.
@@ -227,9 +227,9 @@ impl Run {
         ensure!(store.report.read_only == log.halted(), "the report contradicts `halted`");
         log.syncer().check_usable().map_err(|e| format!("an open has succeeded, but {e}"))?;
         let shortage = SHORTAGE.take();
-        let found = store.read_all(Tolerance::Nothing);
+        let found = store.read_all();
         SHORTAGE.set(shortage);
-        let state = self.history.check(self.history.durable(), &found?, Tolerance::Nothing)?;
+        let state = self.history.check(self.history.durable(), &found?)?;
         self.history = History::new(state);
         Ok(Ok(()))
     }

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use hardlog::fs::{Dir, Fs, sim::SimFs};
+use hardlog::{
+    fs::{Dir, Fs, sim::SimFs},
+    inspect::{self, VerifyOptions},
+};
 
 use super::{
-    Check,
-    history::{Key, Tolerance},
-    restart::Stop,
-    workload,
-    world::World,
+    Check, history::Key, reads::Part, restart::Stop, scope::parse_snapshot_name,
+    tolerance::Tolerance, workload, world::World,
 };
 use crate::{evidence, view::Op};
 
@@ -25,7 +25,7 @@ impl World {
         if self.disk.capacity.is_none() && !self.disk.is_faulty {
             let free = self.random.pick(&[0, 0, 4096, 20 << 10, 3 * self.config.segment_size]);
             // The restart ends holds and iterators, which limit the use of the ballast.
-            let checks_votes = self.random.one_in(4) && self.disk.loss == Tolerance::Nothing;
+            let checks_votes = self.random.one_in(4) && self.disk.damage.faults.is_empty();
             if checks_votes {
                 self.restart()?;
             }
@@ -74,7 +74,8 @@ impl World {
         }
         self.history.acknowledge(self.history.current());
         let is_deferred = self.session().hold.is_some() || self.disk.fs.is_pinned();
-        if is_deferred || self.disk.is_faulty { Ok(()) } else { self.check_snapshots_deleted() }
+        let excuse = self.disk.failing().or(is_deferred.then_some(Tolerance::Hold));
+        self.check_snapshots_deleted().or_else(|why| self.require(excuse, || why))
     }
 
     fn check_snapshots_deleted(&mut self) -> Check {
@@ -86,22 +87,32 @@ impl World {
             if older >= self.config.snapshots_kept {
                 // An open deletes none while the marked one is corrupt.
                 let mark = self.view(key).mark;
-                let snapshots = self.store().log(key).snapshots();
-                let is_corrupt = mark.is_some_and(|mark| snapshots.verify(mark.id).is_err());
-                ensure!(is_corrupt, "group {key:?} has {older} old snapshots");
+                let excuse =
+                    mark.and_then(|it| self.disk.damage.excuse(key, Part::Snapshot(it.id)));
+                self.require(excuse, || format!("group {key:?} has {older} old snapshots"))?;
             }
             listed += files.len();
         }
         let names = self.disk.fs.names(Dir::Snapshots);
         let count = names.iter().filter(|name| name.ends_with(".snap")).count();
-        // A truncated segment, or a crash after a failed `add`, can lose a group without a removal
-        // that deletes its snapshots.
-        let may_have_orphans = self.disk.loss > Tolerance::Nothing || self.disk.has_undurable_add;
-        ensure!(
-            count == listed || may_have_orphans,
-            "snapshots of removed groups remain among {names:?}"
-        );
+        if count != listed {
+            for name in self.snapshots_without_group()? {
+                let excuse =
+                    self.disk.orphans.contains(&name).then_some(Tolerance::OrphanedSnapshot);
+                self.require(excuse, || format!("{name} of a removed group remains"))?;
+            }
+        }
         Ok(())
+    }
+
+    pub(super) fn snapshots_without_group(&self) -> Check<Vec<String>> {
+        let report = inspect::verify(&self.disk.fs, VerifyOptions::new().quick(true), &mut |_| {});
+        let groups = report.map_err(|e| e.to_string())?.groups;
+        let numbers: Vec<_> =
+            groups.iter().map(|group| u64::from(group.number)).chain([0]).collect();
+        let mut names = self.disk.fs.names(Dir::Snapshots);
+        names.retain(|it| it.ends_with(".snap") && !numbers.contains(&parse_snapshot_name(it)[0]));
+        Ok(names)
     }
 
     /// Trims or removes all groups except for a tenth of the data. That must work on a full disk,
@@ -109,7 +120,7 @@ impl World {
     pub(super) fn recover_space(&mut self) -> Check {
         (self.session().hold, self.session().iterator) = (None, None);
         self.end_faults()?;
-        if self.disk.loss > Tolerance::Nothing {
+        if self.session.is_none() {
             return Ok(());
         }
         // Only groups can keep old entries, because a single log cannot rewrite them.
@@ -121,7 +132,13 @@ impl World {
         ensure!(segments <= limit, "{segments} bytes remain: {:?}", self.disk.fs.names(Dir::Root));
         let Some(capacity) = self.disk.capacity else { return Ok(()) };
         // The ballast, the remaining segments, and the new segment.
-        if capacity >= others + self.bytes_in(Dir::Tmp)? + segments + 5 * size {
+        if capacity
+            >= others
+                + self.bytes_in(Dir::Tmp)?
+                + self.bytes_in(Dir::Quarantine)?
+                + segments
+                + 5 * size
+        {
             ensure!(self.fill_segment()?, "appends did not resume after the space was freed");
             self.count("recoveries from a full disk");
         }
@@ -157,7 +174,7 @@ impl World {
     /// Runs the worker until it has nothing left to do. An idle store must not write forever.
     pub(super) fn idle(&mut self) -> Check {
         // On a full disk the worker keeps probing for free space.
-        if !self.config.has_worker || self.disk.is_faulty || self.disk.capacity.is_some() {
+        if !self.config.has_worker || !self.checks_bounds() {
             return Ok(());
         }
         for _ in 0..300 {
@@ -175,7 +192,9 @@ impl World {
         for key in self.keys() {
             let view = self.view(key);
             let live = self.live_bytes(key);
-            if live == 0 || key.is_some() && live <= budget {
+            // An unreadable entry cannot be rewritten.
+            let is_movable = key.is_some() && self.disk.damage.first_entry(key).is_none();
+            if live == 0 || is_movable && live <= budget {
                 budget -= live;
                 continue;
             }

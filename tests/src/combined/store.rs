@@ -1,18 +1,11 @@
 //! An open directory with the handles of all its logs, opened as a single log or as groups.
 
-use std::{
-    collections::BTreeMap,
-    io::{Read, Write},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, io::Write, sync::Arc};
 
 use hardlog::{EntryId, Error, Groups, Log, Options, RecoveryReport, SnapshotMark, fs::Fs};
+use hardlog_effort::payloads::Payloads;
 
-use super::{
-    Check,
-    history::{Key, Recovered, Tolerance},
-};
-use crate::view::View;
+use super::history::Key;
 
 pub(super) struct Store {
     /// The logs that are not corrupt. It includes the key `None`.
@@ -43,18 +36,12 @@ impl Store {
         self.logs.get_mut(&key).expect("the model has only groups with a handle")
     }
 
-    /// The keys of all added groups, including corrupt ones.
-    pub(super) fn keys(&self) -> Vec<u64> {
-        self.groups.iter().flat_map(Groups::list).map(|info| info.key).collect()
-    }
-
-    /// Reads every entry and every marked snapshot.
-    pub(super) fn read_all(&self, loss: Tolerance) -> Check<Recovered> {
-        let mut found: Recovered = self.keys().into_iter().map(|key| (Some(key), None)).collect();
-        for (key, log) in &self.logs {
-            found.insert(*key, Some(read_log(*key, log, loss)?));
-        }
-        Ok(found)
+    /// The keys of all groups in ascending order, including corrupt ones.
+    pub(super) fn keys(&self) -> Vec<Key> {
+        let added = self.groups.iter().flat_map(Groups::list).map(|info| Some(info.key));
+        let mut keys: Vec<_> = added.chain([None]).collect();
+        keys.sort_unstable();
+        keys
     }
 
     pub(super) fn close(mut self) -> Result<(), Error> {
@@ -65,29 +52,19 @@ impl Store {
     }
 }
 
-/// Reads a log's entries, and checks its marked snapshot.
-pub(super) fn read_log(key: Key, log: &Log, loss: Tolerance) -> Check<View> {
-    // In a corrupt segment, an iterator and single reads may stop at different entries.
-    let view = if loss == Tolerance::Nothing { View::of(log) } else { View::single(log) };
-    let view = view.map_err(|why| format!("group {key:?}: {why}"))?;
-    let Some(SnapshotMark { id, .. }) = view.mark else { return Ok(view) };
-    let mut payload = Vec::new();
-    let read = log.snapshots().open(id).and_then(|mut file| Ok(file.read_to_end(&mut payload)?));
-    match read {
-        Ok(_) => ensure!(payload == snapshot_payload(key, id), "group {key:?}: wrong snapshot"),
-        Err(e) => ensure!(loss > Tolerance::Nothing, "group {key:?} lost its snapshot: {e}"),
-    }
-    Ok(view)
-}
-
 pub(super) fn write_snapshot(key: Key, log: &Log, id: EntryId) -> Result<SnapshotMark, Error> {
-    let mut file = log.snapshots().begin(id, b"configuration")?;
+    let mut file = log.snapshots().begin(id, &snapshot_meta(key))?;
     file.write_all(&snapshot_payload(key, id))?;
     file.commit()
 }
 
 /// Depends only on the group and the entry, as a real snapshot does. Some span several chunks.
-fn snapshot_payload(key: Key, id: EntryId) -> Vec<u8> {
-    let pattern = [key.unwrap_or(u64::MAX), id.index, id.term, 0].map(u64::to_le_bytes).concat();
-    pattern.repeat([0, 1, 20, 128, 129, 300][usize::try_from(id.index % 6).unwrap_or(0)])
+pub(super) fn snapshot_payload(key: Key, id: EntryId) -> Vec<u8> {
+    let len = [0, 32, 640, 4096, 4128, 9600][usize::try_from(id.index % 6).unwrap_or(0)];
+    let group = key.map_or(0, |key| key + 1);
+    Payloads::colliding(id.index).distinct(group << 32 | id.term, len)
+}
+
+pub(super) fn snapshot_meta(key: Key) -> Vec<u8> {
+    format!("the configuration of {key:?}").into_bytes()
 }

@@ -28,7 +28,7 @@ use super::{
     Check, Coverage, add_coverage,
     backup::{is_usable, restore_and_read},
     config::Random,
-    history::{History, Key, Recovered, Tolerance},
+    history::{History, Key, Recovered},
     store::{Store, write_snapshot},
     workload,
 };
@@ -81,7 +81,7 @@ impl Interference {
 }
 
 pub(super) fn run(seed: u64, mode: Mode, dir: &Path) -> Check<Coverage> {
-    let (mut random, mut mode) = (Random::for_mode(seed, mode), ModeOptions::new(mode, 0));
+    let (mut random, mut mode) = (Random::new(seed), ModeOptions::new(mode, 0));
     let keys: Vec<u64> = (0..random.pick(&[0, 2, 5])).collect();
     let as_groups = !keys.is_empty();
     let created = Groups::create(dir, mode.apply(Options::new().segment_size(64 << 10)));
@@ -100,20 +100,17 @@ pub(super) fn run(seed: u64, mode: Mode, dir: &Path) -> Check<Coverage> {
             .write_window(random.pick(&[16 << 10, 32 << 20]))
             .recent_max(random.pick(&[0, 16 << 20]))
             .reuse_files(random.pick(&[0, 2]))
+            .write_through(random.one_in(3))
             .idle_marker(Duration::from_millis(random.pick(&[1, 200])));
         mode.rotate();
         mode.set_compression(session != 1);
         let store = Store::open(Arc::new(fs), mode.apply(options), as_groups);
         let store = store.map_err(|e| format!("the store does not open: {e}"))?;
         mode.confirm(&store.report)?;
-        let found = store.read_all(Tolerance::Nothing)?;
+        let found = store.read_all()?;
         for (key, history) in &histories {
             let mut history = lock(history);
-            *history = History::new(history.check(
-                history.durable(),
-                &only(&found, *key),
-                Tolerance::Nothing,
-            )?);
+            *history = History::new(history.check(history.durable(), &only(&found, *key))?);
         }
         if session < SESSIONS {
             let session =
@@ -146,7 +143,7 @@ impl Session<'_> {
                 store.groups.as_ref().map(|groups| scope.spawn(|| self.churn(groups, is_done)));
             let spawn = |(&key, log)| {
                 let history = &self.histories[&key];
-                let random = Random::for_mode(random.rng.next_u64(), self.mode.mode);
+                let random = random.fork();
                 let (callbacks, registered) = (callbacks.clone(), &registered);
                 let writer =
                     Writer { session: self, key, log, history, random, callbacks, registered };
@@ -249,9 +246,9 @@ impl Session<'_> {
             let made = backup(&DiskFs::new(self.dir), &target, &mut |_| {});
             let made = made.map_err(|e| format!("the backup failed: {e}"))?;
             ensure!(is_usable(&made), "the backup reports damage: {}", made.report);
-            let found = restore_and_read(&target, self.mode, as_groups, Tolerance::Nothing)?;
+            let found = restore_and_read(&target, self.mode, as_groups)?;
             for ((key, history), from) in self.histories.iter().zip(from) {
-                let compared = lock(history).check(from, &only(&found, *key), Tolerance::Nothing);
+                let compared = lock(history).check(from, &only(&found, *key));
                 compared.map_err(|why| format!("the restored backup is wrong: {why}"))?;
             }
             count += 1;

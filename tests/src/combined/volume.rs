@@ -29,7 +29,7 @@ use super::{
     Check, Coverage,
     backup::{is_usable, restore_and_read},
     config::Random,
-    history::{History, Key, Tolerance},
+    history::{History, Key},
     store::{Store, write_snapshot},
     threads::{join, only},
     workload,
@@ -72,7 +72,7 @@ pub trait Volume {
 /// The first violated guarantee.
 pub fn run(seed: u64, volume: &mut dyn Volume) -> Check<Coverage> {
     let mode = if seed.is_multiple_of(2) { Mode::Plain } else { Mode::Compressed };
-    let mut random = Random::for_mode(seed, mode);
+    let mut random = Random::new(seed);
     let keys: Vec<u64> = (0..random.pick(&[0, 2, 5])).collect();
     let options = Options::new().segment_size(random.pick(&[64 << 10, 256 << 10, 1 << 20]));
     let created = Groups::create_on(volume.fs(), options.clone());
@@ -109,9 +109,9 @@ impl Test<'_> {
         let store = store.map_err(|e| format!("the store does not open: {e}"))?;
         ensure!(!store.report.vote_maybe_lost(), "{DATA_LOST}: {}", store.report);
         let lost = |why| format!("{DATA_LOST}: {why}");
-        let found = store.read_all(Tolerance::Nothing).map_err(lost)?;
+        let found = store.read_all().map_err(lost)?;
         for (key, history) in &mut self.histories {
-            let state = history.check(history.durable(), &only(&found, *key), Tolerance::Nothing);
+            let state = history.check(history.durable(), &only(&found, *key));
             *history = History::new(state.map_err(lost)?);
         }
         Ok(store)
@@ -167,9 +167,9 @@ impl Test<'_> {
         };
         ensure!(is_usable(&made), "the backup reports damage: {}", made.report);
         let mode = ModeOptions::new(Mode::Plain, 0);
-        let found = restore_and_read(&target, &mode, store.groups.is_some(), Tolerance::Nothing)?;
+        let found = restore_and_read(&target, &mode, store.groups.is_some())?;
         for ((key, history), from) in self.histories.iter().zip(from) {
-            let compared = history.check(from, &only(&found, *key), Tolerance::Nothing);
+            let compared = history.check(from, &only(&found, *key));
             compared.map_err(|why| format!("the restored backup is wrong: {why}"))?;
         }
         self.count("concurrent backups complete", 1);
@@ -183,7 +183,7 @@ impl Test<'_> {
         let refused = thread::scope(|scope| {
             let mut threads = Vec::new();
             for ((&key, log), history) in store.logs.iter_mut().zip(self.histories.values_mut()) {
-                let random = Random::for_mode(self.random.rng.next_u64(), self.random.mode);
+                let random = self.random.fork();
                 let writer = Writer { key, log, history, random, is_off };
                 let count = if cuts_power { 10 * WRITES_PER_PHASE } else { WRITES_PER_PHASE };
                 threads.push(scope.spawn(move || writer.run(count)));
@@ -213,7 +213,7 @@ impl Test<'_> {
         loop {
             let mut is_writable = true;
             for ((&key, log), history) in store.logs.iter_mut().zip(self.histories.values_mut()) {
-                let random = Random::for_mode(self.random.rng.next_u64(), self.random.mode);
+                let random = self.random.fork();
                 is_writable &= Writer { key, log, history, random, is_off }.compact()?;
             }
             let files = fs.list(Dir::Root).map_err(|e| e.to_string())?;

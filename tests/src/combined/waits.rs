@@ -11,7 +11,7 @@ use std::sync::{
 
 use hardlog::{Batch, Error, GroupBatch, Ticket, fs::sim::Call};
 
-use super::{Check, history::Key, world::World};
+use super::{Check, history::Key, tolerance::Tolerance, world::World};
 
 /// A write waits for at most this multiple of its own length, plus [`SEGMENTS_MAX`] segments.
 const LEN_FACTOR: u64 = 8;
@@ -31,7 +31,7 @@ impl World {
         batches: &[Batch],
         write: impl FnOnce(&mut Self) -> Result<Ticket, Error>,
     ) -> Check<Result<Ticket, Error>> {
-        if !self.bounds_waits() {
+        if !self.config.has_worker || !self.checks_bounds() {
             return Ok(write(self));
         }
         let total = Arc::new(AtomicU64::new(0));
@@ -70,6 +70,9 @@ impl World {
             if result.is_ok() || !may_retry && !matches!(result, Err(Error::WouldBlock)) {
                 break;
             }
+            if !matches!(result, Err(Error::WouldBlock)) {
+                self.tolerate(Tolerance::EarlierError);
+            }
             if self.bounds_waits() {
                 self.store().log(key).serve_requests();
             } else {
@@ -80,7 +83,7 @@ impl World {
     }
 }
 
-fn encoded_len(batch: &Batch) -> u64 {
+pub(super) fn encoded_len(batch: &Batch) -> u64 {
     let mut all = GroupBatch::new();
     *all.group(0) = batch.clone();
     all.size()

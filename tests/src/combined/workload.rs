@@ -4,13 +4,7 @@ use bytes::Bytes;
 use hardlog::{Class, Entry, EntryId, HardState, SnapshotMark, batch::META_LEN_MAX};
 
 use super::config::Random;
-use crate::{
-    mode::{Mode, noise},
-    view::{Op, View},
-};
-
-/// Outside plain mode, most payloads start with these bytes. LZ4 stores them literally.
-pub(super) const CANARY: &[u8] = b"plaintext";
+use crate::view::{Op, View};
 
 /// The term of new entries.
 pub(super) fn term(view: &View) -> u64 {
@@ -18,23 +12,15 @@ pub(super) fn term(view: &View) -> u64 {
     view.hard_state().term.max(last)
 }
 
-/// A payload that differs from all others, or sometimes one of zeros, like unwritten space.
-///
-/// Outside plain mode, an incompressible prefix covers none, half, seven eighths or all of it. With
-/// seven eighths, compression saves just too little to be used.
-fn payload(random: &mut Random, len: u64) -> Bytes {
+pub(super) fn payload(random: &mut Random, len: u64) -> Bytes {
     let len = usize::try_from(len).expect("payloads are a few MiB at most");
-    let pattern = if random.one_in(16) { 0 } else { random.rng.next_u64() };
-    let mut bytes = pattern.to_le_bytes().repeat(len.div_ceil(8));
-    bytes.truncate(len);
-    if random.mode != Mode::Plain && pattern != 0 {
-        let noisy = [0, len / 2, len / 8 * 7, len][(pattern % 4) as usize];
-        bytes[..noisy].copy_from_slice(&noise(pattern, noisy));
-        if len >= 2 * CANARY.len() {
-            bytes[..CANARY.len()].copy_from_slice(CANARY);
-        }
-    }
-    bytes.into()
+    random.payloads.of_len(random.rng.next_u64(), len).into()
+}
+
+/// One entry of any length up to `len_max`.
+pub(super) fn command(random: &mut Random, view: &View, len_max: usize) -> Op {
+    let payload = random.payloads.up_to(random.rng.next_u64(), len_max);
+    Op::Entries(vec![Entry::new(view.next(), term(view), payload)])
 }
 
 pub(super) fn entries(random: &mut Random, view: &View, count: u64, len: u64) -> Op {
@@ -59,6 +45,10 @@ pub(super) fn append(random: &mut Random, view: &View) -> Vec<Op> {
 pub(super) fn vote(random: &mut Random, view: &View) -> Op {
     let vote = (!random.one_in(4)).then(|| random.below(5));
     Op::Hard(HardState { term: term(view) + 1, vote, commit: view.commit })
+}
+
+pub(super) fn enter_term(view: &View, term: u64) -> Op {
+    Op::Hard(HardState { term, vote: None, commit: view.commit })
 }
 
 pub(super) fn meta(random: &mut Random) -> Vec<Op> {
@@ -87,12 +77,25 @@ pub(super) fn truncate(random: &mut Random, view: &View) -> Vec<Op> {
     ops
 }
 
+/// Appends entries, and then replaces some of the uncommitted ones in the same batch.
+pub(super) fn append_and_truncate(random: &mut Random, view: &View) -> Vec<Op> {
+    let mut ops = vec![entries(random, view, 3, 40)];
+    let mut after = view.clone();
+    after.apply(&ops[0]);
+    ops.extend(truncate(random, &after));
+    ops
+}
+
 pub(super) fn trim(random: &mut Random, view: &View) -> Vec<Op> {
     let count = view.next() - view.first;
     let kept = if random.one_in(2) { random.below(3).min(count) } else { random.below(count) };
     // Entries after the marked snapshot must stay. A log without snapshots may trim anything.
     let limit = view.mark.map_or(u64::MAX, |mark| view.first.max(mark.id.index + 1));
     vec![Op::Trim(limit.min(view.next() - kept))]
+}
+
+pub(super) fn is_trimmed_past_snapshot(view: &View) -> bool {
+    view.mark.is_some_and(|mark| mark.id.index + 1 < view.first)
 }
 
 /// An entry that is newer than the marked snapshot, if there is one.

@@ -1,7 +1,7 @@
 //! The state of one simulated run, and the loop that takes its steps.
 
 use std::{
-    collections::{BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     fmt::Display,
     io::Write,
     sync::{Arc, mpsc},
@@ -9,7 +9,7 @@ use std::{
 };
 
 use hardlog::{
-    Entries, Error, Hold, Log, Ticket,
+    Error, Hold, Index, Log, Ticket,
     fs::{
         Dir,
         sim::{Call, EIO, EMFILE, ENOSPC, Effect, Fault, SimFs, When},
@@ -20,8 +20,12 @@ use super::{
     Check, Coverage,
     backup::EarlierBackup,
     config::{Config, Features, Random, Step},
-    history::{History, Key, Tolerance, summary},
-    store::{Store, read_log},
+    damage::Damage,
+    history::{History, Key},
+    losses::LossRecord,
+    read_steps::OpenIterator,
+    store::Store,
+    tolerance::Tolerance,
 };
 use crate::{
     mode::{Mode, ModeOptions},
@@ -39,6 +43,9 @@ pub(super) struct World {
     /// None only during a restart, and after corruption that cannot be repaired.
     pub(super) session: Option<Session>,
     pub(super) history: History,
+    /// The groups that the last open reported as corrupt.
+    pub(super) corrupt: BTreeSet<Key>,
+    pub(super) loss_records: BTreeMap<Key, LossRecord>,
     pub(super) earlier_backup: Option<EarlierBackup>,
     /// Whether the directory has been opened with `Groups`.
     pub(super) as_groups: bool,
@@ -54,15 +61,34 @@ pub(super) struct Disk {
     pub(super) is_faulty: bool,
     /// The process dies at the mutating call with this number.
     pub(super) crash_at: Option<u64>,
-    pub(super) loss: Tolerance,
+    /// Since the last open, the power or a call has failed, or the newest segment was damaged.
+    pub(super) may_be_torn: bool,
+    pub(super) damage: Damage,
+    /// The position in the history after each batch, by sequence number.
+    pub(super) positions: BTreeMap<u64, usize>,
+    /// The snapshot files of groups whose creation a recovery has undone.
+    pub(super) orphans: BTreeSet<String>,
     /// The segments in which something was corrupted.
     pub(super) corrupted: BTreeSet<u64>,
     /// The segments whose index file was corrupted.
     pub(super) corrupted_indexes: BTreeSet<u64>,
-    /// A sealed segment was deleted, so any further damage is a second fault.
-    pub(super) has_lost_segment: bool,
-    /// A group became usable although its `add` failed, so a crash may have undone its creation.
-    pub(super) has_undurable_add: bool,
+}
+
+impl Disk {
+    pub(super) fn failing(&self) -> Option<Tolerance> {
+        self.is_faulty.then_some(Tolerance::FailingDisk)
+    }
+
+    pub(super) fn full(&self) -> Option<Tolerance> {
+        self.capacity.map(|_| Tolerance::FullDisk)
+    }
+}
+
+/// A write that ends a tolerance once it is durable.
+#[derive(Clone, Copy)]
+pub(super) enum Remedy {
+    Refill(Key, Index),
+    Acknowledgement(Key),
 }
 
 /// Everything that a restart ends.
@@ -70,8 +96,8 @@ pub(super) struct Session {
     pub(super) store: Store,
     /// Writes that are not durable yet, with their positions in the history.
     pub(super) unsynced: VecDeque<(Ticket, usize)>,
-    /// An iterator, and the log as of its creation.
-    pub(super) iterator: Option<(Entries, Arc<View>)>,
+    pub(super) remedies: Vec<(Ticket, Remedy)>,
+    pub(super) iterator: Option<OpenIterator>,
     /// A hold, and the snapshots that it must keep.
     pub(super) hold: Option<(Hold, Vec<String>)>,
     /// Callbacks that have not run, each with the position that it waits for.
@@ -80,13 +106,20 @@ pub(super) struct Session {
 
 impl Session {
     pub(super) const fn new(store: Store) -> Self {
-        Self { store, unsynced: VecDeque::new(), iterator: None, hold: None, callbacks: Vec::new() }
+        Self {
+            store,
+            unsynced: VecDeque::new(),
+            remedies: Vec::new(),
+            iterator: None,
+            hold: None,
+            callbacks: Vec::new(),
+        }
     }
 }
 
 impl World {
     pub(super) fn create(seed: u64, mode: Mode, verbose: bool) -> Check<Self> {
-        let mut random = Random::for_mode(seed, mode);
+        let mut random = Random::new(seed);
         let (mut mode, mode_dice) = (ModeOptions::new(mode, 0), Random::new(!seed));
         // Some directories are plain until a later open turns compression on.
         mode.set_compression(seed % 4 != 3);
@@ -101,10 +134,12 @@ impl World {
             fs,
             capacity: None,
             is_faulty: false,
-            has_lost_segment: false,
-            has_undurable_add: false,
             crash_at: None,
-            loss: Tolerance::Nothing,
+            may_be_torn: false,
+            damage: Damage::default(),
+
+            positions: BTreeMap::new(),
+            orphans: BTreeSet::new(),
             corrupted: BTreeSet::new(),
             corrupted_indexes: BTreeSet::new(),
         };
@@ -120,6 +155,8 @@ impl World {
             disk,
             session,
             history,
+            corrupt: BTreeSet::new(),
+            loss_records: BTreeMap::new(),
             earlier_backup,
             as_groups,
             coverage,
@@ -128,7 +165,7 @@ impl World {
     }
 
     pub(super) fn run(mut self) -> Check<Coverage> {
-        self.trace(format_args!("{:?}", self.config.options));
+        self.trace(format_args!("{:?}\n{:?}", self.config.options, self.random.payloads));
         let count = self.features.step_count;
         let steps = (0..count).map(|_| self.random.pick(&self.features.steps)).collect::<Vec<_>>();
         let last = [Step::Restart, Step::RecoverSpace, Step::ClearFaults, Step::Measure];
@@ -149,6 +186,7 @@ impl World {
             Step::Sync => self.sync().map(drop)?,
             Step::Notify => self.notify(key),
             Step::Read => self.read(key)?,
+            Step::Inspect => self.inspect(key)?,
             Step::Iterate => self.iterate(key)?,
             Step::Refill => self.refill()?,
             Step::Hold => self.toggle_hold()?,
@@ -157,7 +195,7 @@ impl World {
             Step::Worker => self.run_worker(),
             Step::Idle => self.idle()?,
             Step::Scrub => self.store().default_log().scrub_now(),
-            Step::Fail => self.inject_fault(),
+            Step::Fail => _ = self.inject_fault(),
             Step::FillDisk => self.fill_disk()?,
             Step::ClearFaults => self.clear_faults()?,
             Step::RecoverSpace => self.recover_space()?,
@@ -166,6 +204,7 @@ impl World {
             Step::Backup => self.back_up()?,
             Step::Corrupt => self.corrupt()?,
             Step::CorruptAndRefill => self.corrupt_and_refill()?,
+            Step::Repair => self.stop_and_repair()?,
             Step::ExhaustDescriptors => self.exhaust_descriptors()?,
             Step::Measure => self.measure()?,
             write => self.take_write_step(write, key)?,
@@ -182,8 +221,9 @@ impl World {
         &mut self.session().store
     }
 
+    /// The groups that are not corrupt.
     pub(super) fn keys(&self) -> Vec<Key> {
-        self.history.state().keys().copied().collect()
+        self.history.state().keys().copied().filter(|key| !self.corrupt.contains(key)).collect()
     }
 
     /// Prefers a few groups, so that the others lag and their entries have to be rewritten.
@@ -201,6 +241,25 @@ impl World {
         *self.coverage.entry(event).or_default() += 1;
     }
 
+    pub(super) fn tolerate(&mut self, tolerance: Tolerance) {
+        self.count(tolerance.event());
+    }
+
+    /// Counts the tolerance that applies, or fails if there is none.
+    pub(super) fn require(
+        &mut self,
+        excuse: Option<Tolerance>,
+        failure: impl FnOnce() -> String,
+    ) -> Check {
+        excuse.map(|tolerance| self.tolerate(tolerance)).ok_or_else(failure)
+    }
+
+    /// Whether the bounds on time and space apply. They need a disk that works and has room.
+    pub(super) fn checks_bounds(&mut self) -> bool {
+        let excuse = self.disk.failing().or(self.disk.full());
+        excuse.inspect(|tolerance| self.tolerate(*tolerance)).is_none()
+    }
+
     pub(super) fn trace(&self, line: impl Display) {
         if self.verbose {
             let _ = writeln!(std::io::stderr(), "{line}");
@@ -214,14 +273,13 @@ impl World {
             Err(error) => error,
         };
         self.trace(format_args!("  {call}: {error}"));
-        let Disk { is_faulty, capacity, .. } = self.disk;
-        let is_explained = match error {
-            Error::Full { .. } => is_faulty || capacity.is_some(),
-            Error::Io { .. } | Error::Poisoned { .. } => is_faulty,
-            _ => false,
+        let excuse = match error {
+            Error::Full { .. } => self.disk.full().or(self.disk.failing()),
+            Error::Io { .. } | Error::Poisoned { .. } => self.disk.failing(),
+            _ => None,
         };
-        ensure!(is_explained, "{call} failed: {error}");
-        self.count(if is_faulty {
+        self.require(excuse, || format!("{call} failed: {error}"))?;
+        self.count(if self.disk.is_faulty {
             "calls failed on a faulty disk"
         } else {
             "calls found no space"
@@ -231,11 +289,21 @@ impl World {
 
     /// Records in the history what the store has reported as durable.
     pub(super) fn collect_acknowledgements(&mut self) {
-        let Some(Session { store, unsynced, callbacks, .. }) = &mut self.session else { return };
+        let Some(Session { store, unsynced, remedies, callbacks, .. }) = &mut self.session else {
+            return;
+        };
         let durable = store.default_log().durable();
         while let Some(&(_, position)) = unsynced.front().filter(|(ticket, _)| *ticket <= durable) {
             self.history.acknowledge(position);
             unsynced.pop_front();
+        }
+        for (_, remedy) in remedies.extract_if(.., |(ticket, _)| *ticket <= durable) {
+            match remedy {
+                Remedy::Refill(key, index) => self.disk.damage.end_for_entry(key, index),
+                Remedy::Acknowledgement(key) => {
+                    self.loss_records.entry(key).or_default().max = None
+                }
+            }
         }
         callbacks.retain(|(receiver, position)| {
             let result = receiver.try_recv();
@@ -268,44 +336,6 @@ impl World {
         self.session().callbacks.push((receiver, position));
     }
 
-    fn read(&mut self, key: Key) -> Check {
-        let (model, is_faulty, loss) = (self.view(key), self.disk.is_faulty, self.disk.loss);
-        let loss = if is_faulty { loss.max(Tolerance::Entries) } else { loss };
-        let found = read_log(key, self.store().log(key), loss)?;
-        ensure!(
-            found.matches(&model)
-                && found.hard_state == model.hard_state
-                && (found.refused() == 0 || loss > Tolerance::Nothing),
-            "group {key:?} has {} instead of {}",
-            summary(&found),
-            summary(&model)
-        );
-        Ok(())
-    }
-
-    /// Creates an iterator, or checks that the earlier one still shows the log as it was then.
-    fn iterate(&mut self, key: Key) -> Check {
-        let Some((iterator, model)) = self.session().iterator.take() else {
-            let view = self.view(key);
-            let iterator = self.store().log(key).entries(view.first..view.next(), u64::MAX);
-            self.session().iterator = Some((iterator, view));
-            return Ok(());
-        };
-        let mut error = None;
-        let entries: Vec<_> =
-            iterator.map_while(|entry| entry.map_err(|e| error = Some(e)).ok()).collect();
-        for (entry, (id, payload)) in entries.iter().zip(&model.entries) {
-            let is_same = entry.id == *id && payload.as_ref().is_none_or(|p| *p == entry.payload);
-            ensure!(is_same, "an iterator returned the wrong entry for {id:?}");
-        }
-        let is_io_error = matches!(error, Some(Error::Io { .. } | Error::Full { .. }));
-        let is_injected = self.disk.is_faulty && is_io_error;
-        let may_fail = is_injected || self.disk.loss > Tolerance::Nothing;
-        let (count, all) = (entries.len(), model.entries.len());
-        ensure!(may_fail || count == all, "an iterator ended after {count} of {all}: {error:?}");
-        Ok(())
-    }
-
     fn toggle_hold(&mut self) -> Check {
         let snapshots = self.disk.fs.names(Dir::Snapshots);
         let session = self.session();
@@ -332,7 +362,7 @@ impl World {
     }
 
     /// Makes one of the next few calls fail, or all calls of one kind from then on.
-    pub(super) fn inject_fault(&mut self) {
+    pub(super) fn inject_fault(&mut self) -> Fault {
         let Self { random, disk, .. } = self;
         let call = random.pick(&[Call::Sync, Call::Write, Call::SyncDir, Call::Rename]);
         let call = if random.one_in(2) { call } else { random.pick(&Call::ALL) };
@@ -351,5 +381,6 @@ impl World {
         disk.fs.inject(fault);
         disk.is_faulty = true;
         self.trace(format_args!("  {fault:?}"));
+        fault
     }
 }

@@ -1,21 +1,18 @@
-//! The steps that write batches or change the set of groups.
-
-use std::{
-    collections::{BTreeMap, btree_map},
-    sync::Arc,
-};
+//! The steps that write to one log.
 
 use hardlog::{Entry, Error, Ticket};
 
 use super::{
     Check,
     config::Step,
-    history::{Key, State},
+    history::Key,
     store::write_snapshot,
+    tolerance::Tolerance,
+    waits::encoded_len,
     workload,
-    world::World,
+    world::{Remedy, World},
 };
-use crate::view::{Op, View, batch_of};
+use crate::view::{Op, batch_of};
 
 /// A batch needs at most this many bytes beside the payload of its only entry.
 const BATCH_OVERHEAD_MAX: u64 = 160;
@@ -28,14 +25,18 @@ impl World {
             Step::Vote => vec![workload::vote(random, &view)],
             Step::Meta => workload::meta(random),
             Step::Commit => workload::commit(random, &view),
+            Step::Truncate if random.one_in(4) => workload::append_and_truncate(random, &view),
             Step::Truncate => workload::truncate(random, &view),
             Step::Trim => workload::trim(random, &view),
-            Step::AcknowledgeLoss => vec![Op::Acknowledge],
+            Step::AcknowledgeLoss => return self.acknowledge_loss(key),
+            Step::Appender => return self.commit_with_appender(key),
             Step::AppendAtLimit => return self.append_at_limit(key),
             Step::FillSegment => return self.fill_segment().map(drop),
             Step::Elections => return self.hold_elections(),
             Step::Snapshot | Step::InstallSnapshot => return self.snapshot(step, key),
             Step::WriteTogether => return self.write_together(),
+            Step::WriteToMany => return self.write_to_many(),
+            Step::WriteToReclaim => return self.write_to_reclaim(key),
             Step::Add => return self.add_groups(),
             Step::Remove => return key.map_or(Ok(()), |key| self.remove_group(key).map(drop)),
             other => unreachable!("{other:?} does not write"),
@@ -55,12 +56,11 @@ impl World {
     }
 
     /// Adds a write to the history according to its result.
-    fn record(&mut self, batch: &[(Key, Vec<Op>)], result: Result<Ticket, Error>) -> Check<bool> {
-        let sets_slot = batch.iter().flat_map(|(_, ops)| ops).any(|op| matches!(op, Op::Meta(..)));
-        if sets_slot && matches!(result, Err(Error::Options { .. })) {
-            // The metadata of all groups has reached its limit.
-            return Ok(false);
-        }
+    pub(super) fn record(
+        &mut self,
+        batch: &[(Key, Vec<Op>)],
+        result: Result<Ticket, Error>,
+    ) -> Check<bool> {
         let after = self.history.after(batch);
         let Some(ticket) = self.accept("write", result)? else {
             if self.disk.is_faulty {
@@ -71,8 +71,43 @@ impl World {
         self.history.push(after);
         let position = self.history.current();
         self.session().unsynced.push_back((ticket, position));
+        self.disk.positions.insert(ticket.sequence(), position);
         self.count("batches written");
         Ok(true)
+    }
+
+    pub(super) fn acknowledge_loss(&mut self, key: Key) -> Check {
+        self.loss_records.entry(key).or_default().min = None;
+        if self.write(key, vec![Op::Acknowledge])? {
+            let log = self.store().log(key);
+            ensure!(log.data_loss().is_none(), "an acknowledged loss is still recorded");
+            let ticket = log.written();
+            self.session().remedies.push((ticket, Remedy::Acknowledgement(key)));
+        }
+        Ok(())
+    }
+
+    fn commit_with_appender(&mut self, key: Key) -> Check {
+        let view = self.view(key);
+        let len = self.random.below(1500);
+        let payload = workload::payload(&mut self.random, len);
+        let entry = Entry::new(view.next(), workload::term(&view), payload);
+        let log = self.store().log(key);
+        let result = log.appender().commit(entry.payload.clone());
+        let ticket = log.written();
+        let batch = [(key, vec![Op::Entries(vec![entry.clone()])])];
+        if log.next_log_index() == view.next() {
+            let error = result.err().ok_or("a committed entry is not in the log")?;
+            return self.record(&batch, Err(error)).map(drop);
+        }
+        // The entry is in the log even if its sync has failed.
+        self.record(&batch, Ok(ticket))?;
+        if let Some(id) = self.accept("commit", result)? {
+            ensure!(id == entry.id, "an appender returned {id:?} instead of {:?}", entry.id);
+            self.history.acknowledge(self.history.current());
+            self.count("entries committed by an appender");
+        }
+        Ok(())
     }
 
     /// Appends an entry whose batch is within a few bytes of the limit, on either side.
@@ -82,7 +117,7 @@ impl World {
         let ops = vec![workload::entries(&mut self.random, &view, 1, len)];
         let batch = [batch_of(&ops)];
         match self.with_bounded_wait(&batch, |world| world.store().log(key).write(&batch[0]))? {
-            Err(Error::TooLarge { .. }) if len + BATCH_OVERHEAD_MAX > max => Ok(()),
+            Err(Error::TooLarge { .. }) if encoded_len(&batch[0]) > max => Ok(()),
             result => self.record(&[(key, ops)], result).map(drop),
         }
     }
@@ -113,7 +148,7 @@ impl World {
         Ok(())
     }
 
-    fn snapshot(&mut self, step: Step, key: Key) -> Check {
+    pub(super) fn snapshot(&mut self, step: Step, key: Key) -> Check {
         let view = self.view(key);
         let id = match step {
             Step::InstallSnapshot => Some(workload::remote_snapshot_point(&mut self.random, &view)),
@@ -132,111 +167,33 @@ impl World {
         self.write(key, ops).map(drop)
     }
 
-    /// Writes one atomic batch for up to four groups.
-    fn write_together(&mut self) -> Check {
-        let mut parts = BTreeMap::new();
-        for _ in 0..=self.random.below(4) {
-            let key = self.random_key();
-            let (view, random) = (self.view(key), &mut self.random);
-            let ops = match random.below(4) {
-                0 => vec![workload::vote(random, &view)],
-                1 => workload::trim(random, &view),
-                _ => vec![workload::entries(random, &view, 2, 200)],
-            };
-            parts.insert(key, ops);
-        }
-        let batches: Vec<_> = parts.values().map(|ops| batch_of(ops)).collect();
-        if self.store().groups.is_none() {
-            return Ok(());
-        }
-        let result = self.with_bounded_wait(&batches, |world| {
-            let store = world.store();
-            let logs = store.logs.iter_mut().filter(|(key, _)| parts.contains_key(key));
-            let groups = store.groups.as_ref().expect("checked above");
-            groups.write(logs.map(|(_, log)| log).zip(&batches))
-        })?;
-        self.record(&Vec::from_iter(parts), result).map(drop)
-    }
-
-    /// Adds groups. Their keys come from a small range, so that removed keys are used again.
-    fn add_groups(&mut self) -> Check {
-        let (limit, existing) = (self.features.groups_max, self.store().keys());
-        let mut keys: Vec<u64> = (0..limit).filter(|key| !existing.contains(key)).collect();
-        self.random.rng.shuffle(&mut keys);
-        keys.truncate(self.random.pick(&[1, 1, 2, 100]));
-        if keys.is_empty() {
-            return Ok(());
-        }
-        let Some(groups) = self.store().groups.as_ref() else { return Ok(()) };
-        let result = groups.add_all(keys.iter().copied()).map(drop);
-        if matches!(result, Err(Error::Options { .. })) {
-            // The metadata of all groups has reached its limit.
-            return Ok(());
-        }
-        let mut after = self.history.state().clone();
-        after.extend(keys.iter().map(|key| (Some(*key), Arc::new(View::new(1)))));
-        let is_durable = self.record_groups(after, result)?;
-        if self.history.state().contains_key(&Some(keys[0])) {
-            self.disk.has_undurable_add |= !is_durable;
-            self.count("groups added");
-            // Use a new group at once, before the next sync.
-            if self.random.one_in(3) {
-                self.snapshot(Step::InstallSnapshot, Some(keys[0]))?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Removes a group, which may be corrupt. Returns whether that is durable.
-    pub(super) fn remove_group(&mut self, key: u64) -> Check<bool> {
-        let store = self.store();
-        store.logs.remove(&Some(key));
-        let result = store.groups.as_ref().map_or(Ok(()), |groups| groups.remove(key));
-        let mut after = self.history.state().clone();
-        after.remove(&Some(key));
-        self.record_groups(after, result)
-    }
-
-    /// Records an `add` or a `remove`. If it failed, the list of groups shows whether it applied.
-    fn record_groups(&mut self, after: State, result: Result<(), Error>) -> Check<bool> {
-        let is_durable = self.accept("add or remove", result)?.is_some();
-        let store = self.store();
-        let Some(groups) = &store.groups else { return Ok(false) };
-        for info in groups.list().into_iter().filter(|info| info.damage.is_none()) {
-            if let btree_map::Entry::Vacant(slot) = store.logs.entry(Some(info.key)) {
-                slot.insert(groups.get(info.key).map_err(|e| e.to_string())?);
-            }
-        }
-        if store.logs.keys().eq(after.keys()) {
-            self.history.push(after);
-        } else {
-            ensure!(!is_durable, "the groups are {:?} after a successful change", groups.list());
-            self.history.push_unknown(after);
-        }
-        if is_durable {
-            self.history.acknowledge(self.history.current());
-        }
-        Ok(is_durable)
-    }
-
     /// Refills faulty entries from the model, as a peer would.
     pub(super) fn refill(&mut self) -> Check {
         for key in self.keys() {
             let view = self.view(key);
             for fault in self.store().log(key).faulty_entries() {
-                let known = view.entries.iter().find(|(id, _)| *id == fault.id);
-                let Some((id, Some(payload))) = known else { continue };
-                let result = self.store().log(key).refill(&Entry::with_id(*id, payload.clone()));
-                // A lower `batch_max` than at the time of the append may exclude the entry.
-                if !matches!(result, Err(Error::TooLarge { .. }))
-                    && self.accept("refill", result)?.is_some()
-                {
-                    self.count("entries refilled");
-                    let read = self.store().log(key).at(id.index);
-                    let read = self.accept("read a refilled entry", read)?;
-                    ensure!(read.is_none_or(|entry| entry.payload == payload), "wrong refill");
-                }
+                let known = view.entry(fault.id.index).filter(|(id, _)| *id == fault.id);
+                let Some((id, Some(payload))) = known else {
+                    return Err(format!("{fault:?} is not an entry of group {key:?}"));
+                };
+                self.refill_entry(key, &Entry::with_id(*id, payload.clone()))?;
             }
+        }
+        Ok(())
+    }
+
+    fn refill_entry(&mut self, key: Key, entry: &Entry) -> Check {
+        let log = self.store().log(key);
+        let result = log.refill(entry);
+        let is_oversized = entry.payload.len() as u64 + BATCH_OVERHEAD_MAX > log.batch_max();
+        if is_oversized && matches!(result, Err(Error::TooLarge { .. })) {
+            self.tolerate(Tolerance::OversizedRefill);
+        } else if let Some(ticket) = self.accept("refill", result)? {
+            self.count("entries refilled");
+            self.session().remedies.push((ticket, Remedy::Refill(key, entry.index())));
+            let read = self.store().log(key).at(entry.index());
+            let read = self.accept("read a refilled entry", read)?;
+            ensure!(read.is_none_or(|read| read == *entry), "wrong data after a refill");
         }
         Ok(())
     }

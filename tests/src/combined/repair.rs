@@ -1,0 +1,238 @@
+//! Repairs a damaged store, with or without a replica, and holds the repair to its plan.
+
+use std::sync::Arc;
+
+use hardlog::{
+    DataLoss, Entry, Error, Groups, Options,
+    fs::{Fs, sim::SimFs},
+    repair::{
+        ApplyOptions, GroupOutcome, Obstacle, Plan, Refusal, RepairError, RepairOptions, Step,
+        apply,
+    },
+};
+
+use super::{
+    Check,
+    history::{Key, State, summary},
+    losses::{LogLoss, Losses},
+    reads::Part,
+    restart::Stop,
+    store::{Store, write_snapshot},
+    tolerance::Tolerance,
+    workload,
+    world::World,
+};
+use crate::{
+    repair::{accepting, plan_with},
+    view::{Op, batch_of},
+};
+
+impl World {
+    /// Stops a store that runs despite its damage, and repairs it.
+    pub(super) fn stop_and_repair(&mut self) -> Check {
+        if self.disk.damage.faults.is_empty() {
+            return Ok(());
+        }
+        self.clear_faults()?;
+        if self.session.is_none() {
+            return Ok(());
+        }
+        self.stop(Stop::Close)?;
+        self.repair()
+    }
+
+    /// Repairs the stopped store, and accepts the loss that the plan names. The run ends here if
+    /// several faults leave no way to repair it.
+    pub(super) fn repair(&mut self) -> Check {
+        self.set_capacity(None);
+        if self.random.one_in(2) && self.repair_alone()? {
+            return Ok(());
+        }
+        let model = &self.history.states()[self.history.durable()];
+        let replica = replica_of(model, self.mode.apply(Options::new()));
+        let replica = replica.map_err(|e| format!("failed to write a replica: {e}"))?;
+        let request = RepairOptions { replica: Some(&replica), ..RepairOptions::default() };
+        let plan = match self.plan(&request) {
+            // Without the dropped tail, the log may end with a deposed leader's entries again.
+            Err(conflict @ RepairError::Refused(Refusal::ReplicaConflicts { .. })) => {
+                let rollback = self.disk.damage.rollback().map(|(tolerance, _)| tolerance);
+                self.require(rollback.or(self.several_faults(None)), || conflict.to_string())?;
+                return self.repair_alone().map(drop);
+            }
+            plan => plan.map_err(|e| format!("failed to plan a repair: {e}"))?,
+        };
+        if let Some(why) = &plan.hopeless {
+            self.count("repairs refused");
+            let excuse = self.several_faults(None);
+            return self.require(excuse, || format!("the repair from a replica is refused: {why}"));
+        }
+        self.count("repairs from a replica");
+        self.apply(&request, &plan)
+    }
+
+    /// Returns false if only a replica can help.
+    fn repair_alone(&mut self) -> Check<bool> {
+        let request = RepairOptions::default();
+        let plan = self.plan(&request).map_err(|e| format!("failed to plan a repair: {e}"))?;
+        let Some(why) = &plan.hopeless else { return self.apply(&request, &plan).map(|()| true) };
+        let mark = self.view(None).mark;
+        let excuse = mark.and_then(|it| self.disk.damage.excuse(None, Part::Snapshot(it.id)));
+        // The lost batches may have marked a newer snapshot, and released this one.
+        let rollback = self.disk.damage.rollback().map(|(tolerance, _)| tolerance);
+        self.require(excuse.or(rollback).or(self.several_faults(None)), || {
+            format!("the repair is refused: {why}")
+        })?;
+        Ok(false)
+    }
+
+    /// A trim past the marked snapshot is an operator's mistake, and so counts as a further fault.
+    fn several_faults(&self, key: Key) -> Option<Tolerance> {
+        let view = self.history.state().get(&key);
+        let has_gap = view.is_some_and(|view| workload::is_trimmed_past_snapshot(view));
+        self.disk.damage.several().or(has_gap.then_some(Tolerance::SeveralFaults))
+    }
+
+    /// Whether a group has entries for which neither a term nor the commit index confirms a copy.
+    fn lacks_terms(&self, key: Key) -> bool {
+        let view = self.history.state().get(&key);
+        view.is_some_and(|it| it.entries.iter().any(|(id, _)| id.term == 0 && id.index > it.commit))
+    }
+
+    fn plan(&self, request: &RepairOptions<'_>) -> Result<Plan, RepairError> {
+        let plan = plan_with(&self.disk.fs, request, &self.options())?;
+        let has_replica = request.replica.is_some();
+        self.trace(format_args!("  repair, with a replica: {has_replica}: {:?}", plan.steps));
+        self.trace(format_args!("  {:?} {:?} {:?}", plan.after, plan.loss, plan.groups));
+        for finding in &plan.findings {
+            self.trace(format_args!("  {finding}"));
+        }
+        Ok(plan)
+    }
+
+    fn apply(&mut self, request: &RepairOptions<'_>, plan: &Plan) -> Check {
+        let fs: Arc<dyn Fs> = Arc::new(self.disk.fs.clone());
+        let how = ApplyOptions { options: self.options(), ..accepting(plan) };
+        apply(&fs, request, &how).map_err(|e| format!("the repair failed: {e}"))?;
+        self.count("repairs");
+        let store = self.try_open();
+        let store = store.map_err(|e| format!("the repaired store does not open: {e}"))?;
+        let log = store.default_log();
+        let window = Some((log.first_log_index(), log.next_log_index()));
+        ensure!(window == plan.after, "the log has {window:?}, but the plan had {:?}", plan.after);
+        let mut losses = named_losses(plan);
+        for (key, loss) in &mut losses.logs {
+            if key.is_some() {
+                // A plan gives no index for an added group, but the group's log does.
+                loss.from = loss.from.and(store.logs.get(key).and_then(|log| log.maybe_lost()));
+            }
+            self.confine(*key, loss, request.replica.is_some());
+        }
+        self.trace(format_args!("  {losses:?}"));
+        if request.replica.is_some() {
+            self.check_replica_was_used(plan, &store)?;
+        }
+        let repaired = plan.groups.iter().filter(|group| group.obstacle.is_none());
+        let repaired = repaired.filter(|group| group.fate != GroupOutcome::Corrupt);
+        for key in repaired.map(|group| Some(group.key)).chain([None]) {
+            self.disk.damage.end_for_group(key);
+        }
+        for step in &plan.steps {
+            if let Step::Remove(file) = step {
+                self.disk.damage.end_for_file(file);
+            }
+        }
+        self.resume(store, losses)
+    }
+
+    /// Reduces a named loss to what the damage can explain.
+    fn confine(&self, key: Key, loss: &mut LogLoss, has_replica: bool) {
+        let damage = &self.disk.damage;
+        if damage.excuse(key, Part::Group).is_some() {
+            loss.batches = true;
+            loss.vote &= damage.may_hide_vote(key).is_some();
+            return;
+        }
+        let record = loss.record;
+        *loss = match damage.first_entry(key).filter(|_| !has_replica || self.lacks_terms(key)) {
+            Some(first) => {
+                let from = loss.from.map(|from| from.max(first));
+                LogLoss { from, slot: false, vote: false, ..*loss }
+            }
+            None => LogLoss { record, ..LogLoss::default() },
+        };
+    }
+
+    /// The replica has every durable entry, so after one fault the repaired store must have them too.
+    fn check_replica_was_used(&mut self, plan: &Plan, store: &Store) -> Check {
+        for (key, model) in self.history.state().clone() {
+            let obstacle =
+                plan.groups.iter().find(|it| Some(it.key) == key).and_then(|it| it.obstacle);
+            let next = store.logs.get(&key).map(|log| log.next_log_index());
+            let is_durable = self.history.durable() + 1 == self.history.states().len();
+            if obstacle.is_some() || is_durable && next < Some(model.next()) {
+                let rollback = self.disk.damage.rollback().map(|(tolerance, _)| tolerance);
+                let vote = self.disk.damage.may_hide_vote(key);
+                let vote = vote.filter(|_| obstacle == Some(Obstacle::VoteMayBeLost));
+                let is_unconfirmed = self.lacks_terms(key)
+                    && matches!(obstacle, None | Some(Obstacle::EntriesLost(_)));
+                let unconfirmed = is_unconfirmed.then_some(Tolerance::PlannedLoss);
+                let excuse = rollback.or(vote).or(unconfirmed).or(self.several_faults(key));
+                self.require(excuse, || {
+                    let model = summary(&model);
+                    format!("a replica leaves group {key:?} at {next:?} of {model}: {obstacle:?}")
+                })?;
+            }
+        }
+        for _ in plan.groups.iter().filter(|group| group.rebuilt) {
+            self.count("groups that a replica restored");
+        }
+        Ok(())
+    }
+}
+
+fn named_losses(plan: &Plan) -> Losses {
+    let default_log = LogLoss {
+        from: plan.loss.map(|loss| loss.first).into_iter().chain(plan.unproven).min(),
+        before: plan.trimmed.and(plan.after).map(|(first, _)| first),
+        batches: false,
+        mark: plan.steps.iter().any(|step| matches!(step, Step::FallBack(_))),
+        slot: plan.slots_doubtful,
+        vote: plan.vows_doubtful,
+        record: plan.data_loss,
+    };
+    let groups = plan.groups.iter().map(|group| {
+        let loss = LogLoss {
+            from: (group.fate == GroupOutcome::Doubtful).then_some(group.window.0),
+            before: group.trimmed.map(|_| group.window.0),
+            batches: false,
+            mark: group.trimmed.is_some(),
+            slot: group.slots_doubtful,
+            vote: group.data_loss == Some(DataLoss::Vote),
+            record: group.data_loss,
+        };
+        (Some(group.key), loss)
+    });
+    Losses { logs: groups.chain([(None, default_log)]).collect(), ..Losses::default() }
+}
+
+/// Writes the directory of a peer that has the entries and snapshots of `model`, in other batches.
+fn replica_of(model: &State, options: Options) -> Result<SimFs, Error> {
+    let fs = SimFs::new(0);
+    let options = options.segment_size(1 << 20).batch_max(32 << 20).background(false);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options)?;
+    let mut logs = vec![groups.default_log()?];
+    logs.extend(groups.add_all(model.keys().flatten().copied())?);
+    for ((key, view), mut log) in model.iter().zip(logs) {
+        let entries = view.entries.iter().cloned();
+        let entries = entries.filter_map(|(id, payload)| Some(Entry::with_id(id, payload?)));
+        log.write(&batch_of(&[Op::Reset(view.first, view.prev)]))?;
+        log.append(&entries.collect::<Vec<_>>())?;
+        let mut hard_state = view.hard_state();
+        hard_state.commit = hard_state.commit.max(log.hard_state().commit);
+        log.save_hard_state(hard_state)?;
+        if let Some(mark) = view.mark {
+            log.mark_snapshot(write_snapshot(*key, &log, mark.id)?)?;
+        }
+    }
+    groups.close().map(|()| fs)
+}
