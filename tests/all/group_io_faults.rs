@@ -7,7 +7,7 @@ use hardlog::{
     Entry, Error, Groups, HardState, Log, Result,
     fs::sim::{EIO, ENOSPC, Effect, Fault, SimFs, When},
 };
-use hardlog_effort::budget;
+use hardlog_effort::{budget, payloads::Payloads};
 use hardlog_tests::{
     crash::world::options,
     view::{Op, View, batch_of},
@@ -194,7 +194,7 @@ impl Harness {
 
 fn more(view: &View, key: u64, count: u64, len: usize) -> Vec<Entry> {
     let (next, term) = (view.next(), view.hard_state.hard.0);
-    let payload = |index| format!("{key} {index} ").repeat(1 + len / 4);
+    let payload = |index: u64| Payloads::colliding(0).distinct(key << 32 | index, len);
     (next..next + count).map(|index| Entry::new(index, term, payload(index))).collect()
 }
 

@@ -99,7 +99,7 @@ fn an_interrupted_recovery_is_rejected_or_complete() {
 
 fn corrupted(sample: &SampleLog) -> Damage {
     let segment = sample.files().iter().position(|(_, name)| name.ends_with(".wal")).unwrap();
-    Damage::Bit(segment, sample.find(segment, &[13; 300]).unwrap(), 3)
+    Damage::Bit(segment, sample.find_payload(segment, 12).unwrap(), 3)
 }
 
 /// Corrupts the newest snapshot, which is not marked yet.

@@ -15,6 +15,7 @@ use hardlog::{
     Batch, DataLoss, Entry, EntryId, Error, Options, Result,
     fs::sim::{Model, Rng, SimFs},
 };
+use hardlog_effort::payloads::Payloads;
 
 include!("persister/page.rs");
 
@@ -107,9 +108,8 @@ fn a_cluster_elects_a_leader_after_every_power_cut_of_all_nodes() {
     let mut state = Vec::new();
     let mut committed = 0;
     let mut total_tear_count = 0;
-    for term in 1..=12_u8 {
-        let command = vec![term; COMMAND_LEN];
-        let term = u64::from(term);
+    for term in 1..=12 {
+        let command = Payloads::colliding(0).incompressible(term, COMMAND_LEN);
         elect(&mut nodes, term);
         let ((_, leader), followers) = nodes.split_first_mut().unwrap();
         leader.append_commands(term, [command.clone()]).unwrap();

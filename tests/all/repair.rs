@@ -111,11 +111,11 @@ fn damage_kinds(sample: &SampleLog) -> Vec<(&'static str, Damage)> {
         fitting.nth(nth).map(|(at, _)| at).unwrap()
     };
     let (first, second, top) = (file(".wal", 0), file(".wal", 1), file(".wal", 2));
-    let at = |file, needle: &[u8]| sample.find(file, needle).unwrap();
+    let at = |file, index| sample.find_payload(file, index).unwrap();
     vec![
-        ("a payload of a sealed segment", Damage::Bit(first, at(first, &[13; 300]), 3)),
-        ("a payload of the active segment", Damage::Bit(top, at(top, &[19; 20]), 0)),
-        ("a batch header of a sealed segment", Damage::Bit(second, at(second, &[15; 100]) - 60, 1)),
+        ("a payload of a sealed segment", Damage::Bit(first, at(first, 12), 3)),
+        ("a payload of the active segment", Damage::Bit(top, at(top, 18), 0)),
+        ("a batch header of a sealed segment", Damage::Bit(second, at(second, 14) - 60, 1)),
         ("State of a sealed segment", Damage::Zero(second, 16)),
         ("one copy of a header", Damage::Zero(first, 0)),
         ("a sealed segment", Damage::Missing(second)),
@@ -123,7 +123,7 @@ fn damage_kinds(sample: &SampleLog) -> Vec<(&'static str, Damage)> {
         ("both headers of a sealed segment", Damage::BothHeaders(first)),
         ("both headers of the newest segment", Damage::BothHeaders(top)),
         ("an index file", Damage::Missing(file(".idx", 0))),
-        ("the end of the last batch", Damage::Cut(top, at(top, &[23; 900]) + 70)),
+        ("the end of the last batch", Damage::Cut(top, at(top, 22) + 70)),
     ]
 }
 

@@ -18,8 +18,7 @@ use hardlog::{
     },
     layout::{index_name, segment_name},
 };
-use hardlog_effort::{budget, setting};
-use hardlog_tests::mode::noise;
+use hardlog_effort::{budget, payloads::Payloads, setting};
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
@@ -127,8 +126,10 @@ impl Scenario {
     fn entry(&self, key: u64, index: u64) -> Entry {
         let len = usize::try_from(self.entry_len / 16 * 16).unwrap();
         let own = key << 32 | index;
+        let payloads = Payloads::new(self.seed);
+        let noise = |id, len| payloads.incompressible(id, len);
         let payload = match self.data {
-            Data::Plain => [key, index].map(u64::to_le_bytes).concat().repeat(len / 16),
+            Data::Plain => payloads.distinct(own, len),
             Data::BroadcastBesideZeros if key.is_multiple_of(3) => vec![0; len],
             Data::Broadcast | Data::BroadcastBesideZeros => noise(index, len),
             Data::Repeated => noise(key << 32 | index.div_ceil(3), len),

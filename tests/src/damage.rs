@@ -24,6 +24,7 @@ use hardlog::{
     Verdict,
     fs::{Dir, sim::SimFs},
 };
+use hardlog_effort::payloads::Payloads;
 
 use crate::{
     crash::{explore::message, world::options},
@@ -169,11 +170,14 @@ impl SampleWriter {
         Ok(())
     }
 
+    /// The payloads do not depend on the seed, because a peer must have the same ones.
+    fn entry(&self, index: u64, term: u64, len: usize) -> Entry {
+        let payload = self.mode.spanning(&Payloads::colliding(0), term << 32 | index, len);
+        Entry::new(index, term, payload)
+    }
+
     fn append(&mut self, first: u64, term: u64, lens: &[usize]) -> hardlog::Result<()> {
-        let entries = (first..).zip(lens).map(|(index, len)| {
-            let fill = u8::try_from(index % 250).unwrap_or(1) + 1;
-            Entry::new(index, term, self.mode.spanning(vec![fill; *len]))
-        });
+        let entries = (first..).zip(lens).map(|(index, len)| self.entry(index, term, *len));
         self.write(&[Op::Entries(entries.collect())])
     }
 
@@ -236,7 +240,7 @@ impl SampleLog {
         s.append(16, 2, &[8])?;
         let mark = s.snapshot(EntryId::new(10, 1))?;
         s.write(&[Op::Mark(mark), Op::Trim(11)])?;
-        let other = Entry::new(16, 3, vec![0xAB; 300]);
+        let other = s.entry(16, 3, 300);
         s.write(&[hard(3, None, 12), Op::Truncate(16), Op::Entries(vec![other])])?;
         s.write(&[Op::Acknowledge])?;
         s.log.marker_now()?;
@@ -291,11 +295,12 @@ impl SampleLog {
         [0; BLOCK].starts_with(&rest[..rest.len().min(BLOCK)])
     }
 
-    /// The offset of `needle` in a file.
+    /// The offset of the payload of entry `index` in a file of a plain log.
     #[must_use]
-    pub fn find(&self, file: usize, needle: &[u8]) -> Option<u64> {
-        let bytes = &self.contents[file];
-        crate::files::find_all(bytes, needle).next().map(|at| at as u64)
+    pub fn find_payload(&self, file: usize, index: u64) -> Option<u64> {
+        let (_, payload) =
+            self.undamaged_view().entries.iter().find(|(id, _)| id.index == index)?;
+        crate::files::find_all(&self.contents[file], payload.as_ref()?).next().map(|at| at as u64)
     }
 
     fn bytes(&self, file: usize) -> Vec<u8> {

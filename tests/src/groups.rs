@@ -17,6 +17,7 @@ use hardlog::{
         sim::{Call, EIO, Effect, Fault, Model, Rng, SimFs, When},
     },
 };
+use hardlog_effort::payloads::Payloads;
 
 use crate::{
     crash::world::options,
@@ -72,6 +73,7 @@ pub struct Store {
     /// The expected states.
     pub oracle: Arc<Mutex<Oracle>>,
     rng: Rng,
+    payloads: Payloads,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
@@ -151,7 +153,8 @@ impl Store {
         let states = vec![State { seq, logs: found, touched: BTreeMap::new() }];
         let oracle = Oracle { states, syncer: Some(syncer), mode, ..Oracle::default() };
         let rng = Rng::new(seed ^ 0x9E37);
-        Ok(Self { fs, groups, logs, oracle: Arc::new(Mutex::new(oracle)), rng })
+        let payloads = Payloads::colliding(seed);
+        Ok(Self { fs, groups, logs, oracle: Arc::new(Mutex::new(oracle)), rng, payloads })
     }
 
     /// After each later call that modifies the disk, checks up to `limit` power-cut states and the
@@ -189,7 +192,8 @@ impl Store {
         let (groups, report) = Groups::open_on(Arc::new(disk.clone()), mode.apply(options()))?;
         mode.confirm(&report).map_err(std::io::Error::other)?;
         let checked = lock(&self.oracle).checked;
-        let store = Self::of(disk, groups, self.rng.next_u64(), mode)?;
+        let mut store = Self::of(disk, groups, self.rng.next_u64(), mode)?;
+        store.payloads = self.payloads;
         lock(&store.oracle).checked = checked;
         Ok(store)
     }
@@ -296,8 +300,10 @@ impl Store {
             4 => ops.push(Op::Meta(Class::Ordered, format!("{key:?} {next}").into())),
             _ => {}
         }
-        let payload = format!("{key:?} {next} {} ", self.rng.next_u64()).repeat(30);
-        let payload = lock(&self.oracle).mode.mode.spanning(payload.into_bytes());
+        let mode = lock(&self.oracle).mode.mode;
+        let id = self.rng.next_u64();
+        let len = [810, 900, 930][(id % 3) as usize];
+        let payload = mode.spanning(&self.payloads, id, len);
         ops.push(Op::Entries(vec![Entry::new(next, term, payload)]));
         ops
     }

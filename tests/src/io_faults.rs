@@ -20,6 +20,7 @@ use hardlog::{
         sim::{ENOSPC, Effect, Fault, Model, Rng, SimFs, When},
     },
 };
+use hardlog_effort::payloads::Payloads;
 
 use crate::{
     crash::{
@@ -216,8 +217,8 @@ impl Harness {
             if index != self.view.next() {
                 break; // an earlier append failed
             }
-            let fill = u8::try_from(index % 251).unwrap_or(0);
-            self.write(&[Op::Entries(vec![Entry::new(index, term, vec![fill; len])])])?;
+            let payload = Payloads::colliding(0).distinct(term << 32 | index, len);
+            self.write(&[Op::Entries(vec![Entry::new(index, term, payload)])])?;
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 use std::{fmt, str::FromStr};
 
 use hardlog::{MasterKey, Options, RecoveryReport, fs::sim::Rng};
+use hardlog_effort::payloads::Payloads;
 
 /// A directory mode of the engine, combined with whether the test uses compression.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,17 +54,16 @@ impl Mode {
         matches!(self, Self::Compressed | Self::EncryptedCompressed)
     }
 
-    /// Returns a payload that occupies at least as many bytes on disk as `payload` does in a plain
-    /// log. Tests that rely on a batch spanning sectors use it.
+    /// Returns a distinct payload for a test that relies on a batch spanning sectors.
     ///
-    /// Outside plain mode, a payload that is long enough to be compressed gets an incompressible
-    /// prefix of its own length. The result is the same in all those modes.
+    /// Outside plain mode, one of a sector or more is twice as long, and compression shortens it to
+    /// no fewer than `len` bytes. The result is the same in all those modes.
     #[must_use]
-    pub fn spanning(self, payload: Vec<u8>) -> Vec<u8> {
-        if self == Self::Plain || payload.len() < 512 {
-            return payload;
+    pub fn spanning(self, payloads: &Payloads, id: u64, len: usize) -> Vec<u8> {
+        if self == Self::Plain || len < 512 {
+            return payloads.distinct(id, len);
         }
-        [noise(crc32fast::hash(&payload).into(), payload.len()), payload].concat()
+        payloads.incompressible(id, len).repeat(2)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{ops::ControlFlow, sync::Arc};
 
-use hardlog_effort::budget;
+use hardlog_effort::{budget, payloads::Payloads};
 
 use super::{
     ledger::{EntryRange, Ledger},
@@ -34,12 +34,13 @@ fn assess(fs: &SimFs, change: impl FnOnce(&mut Request<'_>)) -> Assessment {
 }
 
 /// Makes a random change. Terms change rarely, so a replaced entry often has the id of the old one.
-fn change(log: &mut Log, rng: &mut Rng, round: u64) {
+fn change(log: &mut Log, payloads: &Payloads, rng: &mut Rng, round: u64) {
     let first = log.first_log_index();
     let next = log.next_log_index();
     let inside = first + rng.next_u64() % (next - first + 1);
     let entries = |from: u64, count: u64| {
-        let entry = |index| Entry::new(index, 1 + round / 150, format!("{round:0>200} {index}"));
+        let payload = |index: u64| payloads.distinct(round << 32 | from << 16 | index, 204);
+        let entry = |index| Entry::new(index, 1 + round / 150, payload(index));
         (from..from + count).map(entry).collect::<Vec<_>>()
     };
     let mut batch = Batch::new();
@@ -66,7 +67,7 @@ fn history(seed: u64) -> (SimFs, Vec<ExpectedLog>) {
             logs.push((Some(round), groups.add(round).expect("add a group")));
         }
         let at = rng.below(logs.len());
-        change(&mut logs[at].1, &mut rng, round);
+        change(&mut logs[at].1, &Payloads::colliding(seed), &mut rng, round);
         match rng.below(50) {
             0 if logs.len() > 1 => groups.carry_now().expect("rewrite the live entries"),
             1 => logs[0].1.reclaim().expect("reclaim space"),

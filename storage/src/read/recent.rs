@@ -76,6 +76,8 @@ impl PublishedLog {
 mod tests {
     use std::sync::Arc;
 
+    use hardlog_effort::payloads::Payloads;
+
     use crate::{
         Groups, Options,
         error::Result,
@@ -97,7 +99,7 @@ mod tests {
             }
             let appended = log.next_log_index();
             let (count, len) = [(1, 0), (1, 70_000), (3, 100), (600, 10)][rng.below(4)];
-            let payloads = (0..count).map(|_| vec![rng.next_u64().to_le_bytes()[0]; len]);
+            let payloads = (0..count).map(|_| Payloads::colliding(0).of_len(rng.next_u64(), len));
             log.append_commands(term, payloads).unwrap();
             assert!(log.reader().recent_entries(appended..u64::MAX, u64::MAX).is_some());
             log.sync().unwrap();

@@ -8,7 +8,8 @@ use hardlog::{
     fs::sim::{Rng, SimFs},
     inspect::OpenraftSlots,
 };
-use hardlog_tests::mode::{Mode, ModeOptions, noise};
+use hardlog_effort::payloads::Payloads;
+use hardlog_tests::mode::{Mode, ModeOptions};
 
 /// The key of a group, or `None` for the default log.
 pub(super) type Key = Option<u64>;
@@ -57,6 +58,8 @@ pub(super) struct Model {
     pub(super) style: Style,
     /// The directory packs its batches, so most payloads are made compressible.
     is_packed: bool,
+    /// Selects the contents and the framing of the payloads.
+    payload_seed: u64,
     /// The term of each entry, including the trimmed ones.
     pub(super) terms: BTreeMap<u64, u64>,
     pub(super) hard_state: HardState,
@@ -76,8 +79,17 @@ impl Model {
         let term = *self.terms.get(&index)?;
         let seed = key.unwrap_or(0) << 48 | term << 32 | index;
         let len = 40 + Rng::new(seed).below(if index.is_multiple_of(16) { 5000 } else { 900 });
-        let copies = if self.is_packed && !index.is_multiple_of(5) { 2 } else { 1 };
-        Some(Entry::with_id(self.id(index, term), noise(seed, len).repeat(copies)))
+        let payloads = self.payloads();
+        let payload = if self.is_packed && index % 5 > 1 {
+            payloads.incompressible(seed, len).repeat(2)
+        } else {
+            payloads.distinct(seed, len)
+        };
+        Some(Entry::with_id(self.id(index, term), payload))
+    }
+
+    pub(super) fn payloads(&self) -> Payloads {
+        Payloads::colliding(self.payload_seed)
     }
 
     const fn id(&self, index: u64, term: u64) -> EntryId {
@@ -105,7 +117,12 @@ pub(super) fn options(mode: Mode, segment_size: u64) -> Options {
 }
 
 pub(super) fn snapshot_contents(index: u64) -> Vec<u8> {
-    noise(index, 300)
+    Payloads::colliding(0).incompressible(index, 300)
+}
+
+/// Selects the payloads of a history. The members must have no entries yet.
+pub(super) fn seed_payloads(members: &mut [Member], seed: u64) {
+    members.iter_mut().for_each(|member| member.model.payload_seed = seed);
 }
 
 /// A log that keeps its model up to date. Every write is synced.
@@ -367,6 +384,7 @@ impl History {
     pub(super) fn generate_with(options: Options, style: Style, seed: u64, keys: &[Key]) -> Self {
         let mut rng = Rng::new(seed);
         Self::write_with(options, style, keys, |members| {
+            seed_payloads(members, seed);
             for _ in 0..60 + rng.below(60) {
                 act(members, &mut rng);
             }
@@ -379,6 +397,7 @@ impl History {
         let with_worker = options.clone().background(true).manual_worker(true);
         let mut rng = Rng::new(seed);
         let history = Self::write_with(with_worker, Style::of_seed(seed), keys, |members| {
+            seed_payloads(members, seed);
             for _ in 0..30 {
                 act(members, &mut rng);
             }
@@ -412,7 +431,7 @@ fn act(members: &mut [Member], rng: &mut Rng) {
         4..6 => member.compact(0),
         6 => member.compact(12),
         7 => member.install(),
-        8..11 => member.set_slot(noise(rng.next_u64(), 30)),
+        8..11 => member.set_slot(member.model.payloads().distinct(rng.next_u64(), 30)),
         11 => member.log.rotate_now().unwrap(),
         12..22 => member.commit(),
         _ => member.append(1 + rng.next_u64() % 4),

@@ -8,8 +8,7 @@ use hardlog::{
     fs::{Dir, sim::SimFs},
     repair::{ApplyOptions, RepairOptions, retry_reads},
 };
-use hardlog_effort::budget;
-use hardlog_tests::mode::noise;
+use hardlog_effort::{budget, payloads::Payloads};
 
 use super::faults::{Fault, Kind};
 
@@ -21,7 +20,7 @@ fn options() -> Options {
 }
 
 fn entry(key: u64, index: u64) -> Entry {
-    Entry::new(index, 1, noise(key * 100 + index, 300).repeat(2))
+    Entry::new(index, 1, Payloads::colliding(0).incompressible(key * 100 + index, 300).repeat(2))
 }
 
 /// Writes two sealed segments. The second one also has stale entries with the ids of live ones.

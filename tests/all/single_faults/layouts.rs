@@ -6,10 +6,7 @@ use hardlog::{
     Class,
     fs::sim::{Rng, SimFs},
 };
-use hardlog_tests::{
-    evidence,
-    mode::{Mode, noise},
-};
+use hardlog_tests::{evidence, mode::Mode};
 
 use super::history::{self, History, Key, Member, Style};
 
@@ -59,8 +56,9 @@ impl Layout {
         };
         let options = history::options(Mode::of_seed(seed / 4), 64 << 10);
         History::write_with(options, Style::of_seed(seed), &keys, |members| {
+            history::seed_payloads(members, seed);
             for member in members.iter_mut().filter(|_| self.promise_len > 0) {
-                member.set_promise(noise(seed, self.promise_len));
+                member.set_promise(member.model.payloads().incompressible(seed, self.promise_len));
             }
             rotate(members);
             for member in members.iter_mut().rev().step_by(12) {
@@ -88,7 +86,7 @@ impl Layout {
                 }
                 3..6 if self.is_state_on_disk => member.trim_applied(kept),
                 3..5 => member.compact(kept),
-                5 | 6 => member.set_slot(noise(rng.next_u64(), 30)),
+                5 | 6 => member.set_slot(member.model.payloads().distinct(rng.next_u64(), 30)),
                 7 if rng.below(2) == 0 => member.install(),
                 8 => rotate(members),
                 9..14 => member.commit(),
@@ -118,7 +116,7 @@ pub(super) fn align_state(fs: &SimFs, members: &mut [Member]) {
         let key = before.groups.values().last().unwrap().unwrap();
         let member = &mut members[usize::try_from(key).unwrap() - 1];
         let len = member.model.promise.as_ref().map_or(0, |value| value.len());
-        member.set_promise(noise(key, len + missing));
+        member.set_promise(member.model.payloads().incompressible(key, len + missing));
     }
     panic!("the last State batch does not start on a sector boundary");
 }
@@ -128,7 +126,7 @@ fn align_end(fs: &SimFs, member: &mut Member) {
     let envelope_len = if member.log.mode() == hardlog::Mode::Encrypted { 41 } else { 0 };
     // The batch header, the section header and the section precede the value.
     let end = evidence::end_of_log(fs) + 40 + 16 + 24 + envelope_len;
-    let value = noise(0, end.next_multiple_of(SECTOR) - end);
+    let value = member.model.payloads().incompressible(0, end.next_multiple_of(SECTOR) - end);
     member.log.save_meta(PADDING_SLOT, Class::Ordered, &value).unwrap();
     member.log.sync().unwrap();
 }

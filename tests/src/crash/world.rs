@@ -98,6 +98,7 @@ pub struct World {
     /// The checker shares these settings, because it needs the keys to open the crash states.
     pub(super) mode: Arc<Mutex<ModeOptions>>,
     buffers: bool,
+    recycles: bool,
     replaces_tail: bool,
     oracle: Arc<Mutex<Oracle>>,
     hook: Hook,
@@ -128,6 +129,7 @@ impl World {
             options: options(),
             mode: Arc::default(),
             buffers: false,
+            recycles: false,
             replaces_tail: false,
             oracle,
             hook,
@@ -143,6 +145,7 @@ impl World {
     /// are recycled, and whether an open replaces a nearly empty last segment.
     pub fn configure(&mut self, buffer: bool, recycle: bool, replace_tail: bool) {
         (self.buffers, self.replaces_tail) = (buffer, replace_tail);
+        self.recycles = recycle;
         let reuse_files = usize::from(recycle) * 2;
         let options = options().gather_always(buffer).reuse_files(reuse_files);
         // Both cases occur in production, since the background worker computes the checksums late.

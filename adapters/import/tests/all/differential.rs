@@ -18,11 +18,12 @@ use std::{
 };
 
 use hardlog::fs::sim::Rng;
-use hardlog_effort::setting;
+use hardlog_effort::{payloads::Payloads, setting};
+use hardlog_raft_rs::raft::eraftpb::Entry;
 use serde_json::{Value, json};
 
 use crate::{
-    fixtures::{hard_state, random_entry},
+    fixtures::{entry, hard_state},
     subject::{Contents, Op, Query, check_way_back, copy_tree, ours, temp_dir, theirs},
 };
 
@@ -50,6 +51,7 @@ struct Counts {
 
 struct Pair<'a> {
     rng: Rng,
+    payloads: Payloads,
     home: &'a Path,
     settings: Value,
     /// The purges per 300 steps. Rare ones delete files, and so leave gaps.
@@ -68,6 +70,7 @@ fn config(settings: &Value, dir: &Path) -> Value {
 impl<'a> Pair<'a> {
     fn new(seed: u64, home: &'a Path, counts: &'a mut Counts) -> Self {
         let mut rng = Rng::new(seed);
+        let payloads = Payloads::colliding(seed);
         let version = 1 + seed % 2;
         let purge_rate = if seed % 4 < 2 { 2 } else { 10 };
         let threshold = ["0KB", "1KB", "8KB"][rng.below(3)];
@@ -82,7 +85,7 @@ impl<'a> Pair<'a> {
         });
         let theirs = theirs::Subject::open(&config(&settings, &home.join("theirs"))).unwrap();
         let ours = ours::Subject::open(&config(&settings, &home.join("ours"))).unwrap();
-        Self { rng, home, settings, purge_rate, theirs, ours, counts }
+        Self { rng, payloads, home, settings, purge_rate, theirs, ours, counts }
     }
 
     fn step(mut self) -> Self {
@@ -124,6 +127,26 @@ impl<'a> Pair<'a> {
         self.rng.below(max)
     }
 
+    fn payload(&mut self) -> Vec<u8> {
+        let len = self.len();
+        let id = self.rng.next_u64();
+        match self.rng.below(4) {
+            0 => self.payloads.up_to(id, len),
+            1 => self.payloads.incompressible(id, len),
+            _ => self.payloads.of_len(id, len),
+        }
+    }
+
+    /// No value starts a group, whose nesting could overflow protobuf's stack.
+    fn value(&mut self) -> Vec<u8> {
+        const INVALID_TAG: u8 = 7;
+        let mut value = self.payload();
+        if !value.is_empty() {
+            value.insert(0, INVALID_TAG);
+        }
+        value
+    }
+
     fn write(&mut self) {
         let mut ranges: BTreeMap<_, _> = REGIONS.iter().map(|&id| (id, self.indexes(id))).collect();
         let mut ops = Vec::new();
@@ -162,19 +185,14 @@ impl<'a> Pair<'a> {
                 if end > first {
                     *range = if range.is_empty() { first } else { range.start }..end;
                 }
-                let compresses = self.rng.below(2) == 0;
-                let entry = |index| {
-                    let len = self.len();
-                    random_entry(&mut self.rng, index, len, compresses)
-                };
+                let entry = |index| Entry { data: self.payload().into(), ..entry(index, 1, 0) };
                 Op::Append((first..end).map(entry).collect())
             }
             90..=119 => Op::Delete(self.key(id)),
             120..=159 => {
                 Op::PutMessage(self.key(id), hard_state(self.rng.next_u64(), 1, range.end))
             }
-            // No such value starts a group, whose nesting could overflow protobuf's stack.
-            _ => Op::Put(self.key(id), vec![self.rng.next_u64().to_le_bytes()[0] | 7; self.len()]),
+            _ => Op::Put(self.key(id), self.value()),
         }
     }
 
@@ -229,7 +247,7 @@ impl<'a> Pair<'a> {
     /// After a purge, raft-engine may reopen with other contents than it had. Ours must not, and is
     /// then converted too, so that the comparison can continue.
     fn reopen(self, converts: bool) -> Self {
-        let Self { mut rng, home, settings, purge_rate, theirs, ours, counts } = self;
+        let Self { mut rng, payloads, home, settings, purge_rate, theirs, ours, counts } = self;
         let [their_dir, our_dir] = ["theirs", "ours"].map(|name| home.join(name));
         let before = theirs.contents();
         assert!(ours.contents() == before, "before the reopen");
@@ -262,7 +280,7 @@ impl<'a> Pair<'a> {
             counts.conversions += 1;
         }
         fs::remove_dir_all(stopped).unwrap();
-        Self { rng, home, settings, purge_rate, theirs, ours, counts }
+        Self { rng, payloads, home, settings, purge_rate, theirs, ours, counts }
     }
 }
 

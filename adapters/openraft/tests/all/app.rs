@@ -31,6 +31,13 @@ openraft09::declare_raft_types!(
         R = usize,
 );
 
+/// Turns a generated payload into a command of the same length. Zeros and JSON stay as they are,
+/// but an embedded CRC does not.
+pub(crate) fn to_ascii(mut payload: Vec<u8>) -> String {
+    payload.iter_mut().for_each(|byte| *byte &= 0x7F);
+    String::from_utf8(payload).unwrap()
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Lines(pub(crate) Vec<String>);
 

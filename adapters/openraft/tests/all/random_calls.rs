@@ -1,5 +1,6 @@
 //! Random sequences of log store calls, with a power cut at every mutating disk operation.
 
+use hardlog_effort::payloads::Payloads;
 use hardlog_openraft::v0_10::LogStore;
 use openraft::{
     entry::RaftEntry,
@@ -7,7 +8,12 @@ use openraft::{
     type_config::alias::{EntryOf, VoteOf},
 };
 
-use crate::{app::Advanced, log::id, now, power_cuts::PowerCuts};
+use crate::{
+    app::{Advanced, to_ascii},
+    log::id,
+    now,
+    power_cuts::PowerCuts,
+};
 
 type C = Advanced;
 
@@ -17,20 +23,22 @@ fn run_random_calls(seed: u64, calls: u64) -> usize {
     let (mut cuts, log) = PowerCuts::new(seed);
     let mut store = LogStore::<C>::inline(log);
     let mut term = 1;
-    for _ in 0..calls {
+    let payloads = Payloads::new(seed);
+    for call in 0..calls {
         let state = now(store.get_log_state()).unwrap();
         let next = state.last_log_id.map_or(0, |last| last.index + 1);
         let first = state.last_purged_log_id.map_or(0, |id| id.index + 1);
         term += u64::from(cuts.below(4) == 0);
         let count = 1 + cuts.below(4) as u64;
         let choice = cuts.below(10);
-        let line = "x".repeat([3, 40, 3000, 12_000][cuts.below(4)]);
+        let len = [3, 40, 3000, 12_000][cuts.below(4)];
+        let line = |index: u64| to_ascii(payloads.of_len(call << 32 | index, len));
         let entry_count = usize::try_from(next - first).unwrap();
         let random_index = first + cuts.below(entry_count + 1) as u64;
         cuts.arm();
         let (must_be_durable, call_name) = match choice {
             0..=3 => {
-                let entry_at = |index| EntryOf::<C>::new_normal(id(term, 1, index), line.clone());
+                let entry_at = |index| EntryOf::<C>::new_normal(id(term, 1, index), line(index));
                 let entries: Vec<_> = (next..next + count).map(entry_at).collect();
                 now(store.append(entries, IOFlushed::noop())).unwrap();
                 (true, "append")

@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use hardlog::fs::sim::{Call, Model as Disk, Rng, SimFs};
-use hardlog_effort::{budget, setting};
+use hardlog_effort::{budget, payloads::Payloads, setting};
 use hardlog_raft_engine::{Config, Engine, RecoveryMode, Resolution};
 
 use crate::model::{self, Model, Op, append, companions, create, open, put};
@@ -120,13 +120,15 @@ fn a_map_that_moves_to_a_companion_and_back_is_atomic_with_its_entries() {
 fn random_histories_recover_a_state_between_the_last_sync_and_the_last_write() {
     let first = setting("HARDLOG_SEED", 0);
     for seed in first..first + setting("HARDLOG_ROUNDS", budget(1, 4)) {
+        let payloads = Payloads::colliding(seed);
         let mut rng = Rng::new(seed);
         let mut history = History::new(seed);
         for _ in 0..budget(40, 70) {
             match rng.below(20) {
                 0 => history.reopen(),
                 1..=2 => history.purge(),
-                _ => history.write(&history.last().random_batch(&mut rng), rng.below(3) == 0),
+                _ => history
+                    .write(&history.last().random_batch(&payloads, &mut rng), rng.below(3) == 0),
             }
         }
         println!("seed {seed}");

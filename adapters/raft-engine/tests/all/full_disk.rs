@@ -3,7 +3,7 @@
 use std::sync::{Arc, mpsc::channel};
 
 use hardlog::fs::sim::{Model as Disk, Rng, SimFs};
-use hardlog_effort::budget;
+use hardlog_effort::{budget, payloads::Payloads};
 use hardlog_raft_engine::{Config, Engine, Error, Resolution};
 
 use crate::model::{self, Model, Op, append, companions, create, open, put};
@@ -87,6 +87,7 @@ fn a_refused_batch_changes_nothing_and_can_be_written_again() {
 #[test]
 fn random_batches_on_a_full_disk_are_applied_whole_or_not_at_all() {
     for seed in 0..budget(3, 30) {
+        let payloads = Payloads::colliding(seed);
         let mut rng = Rng::new(seed);
         let (mut fs, mut engine) = create(seed);
         let mut expected = Model::default();
@@ -94,7 +95,7 @@ fn random_batches_on_a_full_disk_are_applied_whole_or_not_at_all() {
         let mut refused_count = 0;
         for step in 0..60 {
             take_free_space(&fs);
-            let ops = expected.random_batch(&mut rng);
+            let ops = expected.random_batch(&payloads, &mut rng);
             match model::write(&engine, &ops, true) {
                 written if is_full(&written) => refused_count += 1,
                 written => written.map(|_| expected.apply(&ops)).unwrap(),

@@ -12,5 +12,6 @@ mod directories;
 #[expect(dead_code, reason = "the engine's own matrix uses the rest")]
 mod faults;
 mod full_disk;
+mod many_regions;
 mod model;
 mod values;

@@ -7,6 +7,7 @@ use hardlog::{
     fs::sim::{Rng, SimFs},
 };
 use hardlog_adapter_core::key_values::OWNER_SLOT;
+use hardlog_effort::payloads::Payloads;
 use hardlog_raft_engine::{
     Command, Config, Engine, LogBatch, MessageExt, ReadableSize, Resolution, Result, ValueCodec,
 };
@@ -95,7 +96,7 @@ impl Model {
     }
 
     /// Returns a valid batch for three regions, whose maps often cross the limit of a slot.
-    pub(crate) fn random_batch(&self, rng: &mut Rng) -> Vec<(u64, Op)> {
+    pub(crate) fn random_batch(&self, payloads: &Payloads, rng: &mut Rng) -> Vec<(u64, Op)> {
         let mut after = self.clone();
         let mut ops = Vec::new();
         for _ in 0..=rng.below(4) {
@@ -110,9 +111,18 @@ impl Model {
             let op = match rng.below(20) {
                 0 => Op::Clean,
                 1..=2 => Op::Compact(index),
-                3..=7 => append(index..index + 1 + rng.below(3) as u64, rng.below(900)),
+                3..=7 => {
+                    let indexes = index..index + 1 + rng.below(3) as u64;
+                    let len = rng.below(900);
+                    Op::Append(
+                        indexes.map(|at| (at, payloads.of_len(rng.next_u64(), len))).collect(),
+                    )
+                }
                 8..=10 => Op::Delete(key.into()),
-                _ => put(&key, rng.next_u64().to_le_bytes()[0], [0, 20, 90, 700][rng.below(4)]),
+                _ => {
+                    let len = [0, 20, 90, 700][rng.below(4)];
+                    Op::Put(key.into(), payloads.of_len(rng.next_u64(), len))
+                }
             };
             ops.push((id, op));
             after.apply(&ops[ops.len() - 1..]);

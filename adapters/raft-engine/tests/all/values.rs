@@ -6,7 +6,7 @@ use std::{
 };
 
 use hardlog::fs::sim::Rng;
-use hardlog_effort::budget;
+use hardlog_effort::{budget, payloads::Payloads};
 use hardlog_raft_engine::{Engine, Resolution};
 
 use crate::model::{self, Model, Op, append, companions, create, group_keys, open, put};
@@ -24,11 +24,12 @@ fn scan(engine: &Engine, id: u64, range: [Option<&[u8]>; 2], reverse: bool) -> V
 #[test]
 fn random_batches_and_scans_match_the_model() {
     for seed in 0..budget(3, 30) {
+        let payloads = Payloads::colliding(seed);
         let mut rng = Rng::new(seed);
         let (fs, mut engine) = create(seed);
         let mut expected = Model::default();
         for step in 0..300 {
-            let ops = expected.random_batch(&mut rng);
+            let ops = expected.random_batch(&payloads, &mut rng);
             expected.write(&engine, &ops);
             match rng.below(30) {
                 0 => {

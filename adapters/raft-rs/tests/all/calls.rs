@@ -10,7 +10,7 @@ use hardlog::{
     Log,
     fs::sim::{self, EMFILE, Effect, Fault, Model, Rng, SimFs, When},
 };
-use hardlog_effort::budget;
+use hardlog_effort::{budget, payloads::Payloads};
 use hardlog_raft_rs::{
     CONF_STATE_SLOT, Error, RECOVERY_SLOT, SharedStorage, Update,
     raft::{
@@ -61,8 +61,8 @@ fn view(storage: &impl Storage) -> (Contents, (u64, u64)) {
 }
 
 /// Draws a call that raft-rs could cause, and makes it on the model.
-fn next_call(model: &MemStorage, rng: &mut Rng) -> Call {
-    let data = "x".repeat(rng.below(2500));
+fn next_call(model: &MemStorage, payloads: &Payloads, rng: &mut Rng) -> Call {
+    let len = rng.below(2500);
     let mut below = |end: u64| rng.next_u64() % end;
     let HardState { mut term, mut vote, mut commit, .. } = model.rl().hard_state().clone();
     let last = model.last_index().unwrap();
@@ -94,7 +94,8 @@ fn next_call(model: &MemStorage, rng: &mut Rng) -> Call {
         _ => {}
     }
     let end = from + 1 + below(3);
-    let entries: Vec<_> = (from..end).map(|index| with_data(index, term, &data)).collect();
+    let entry = |index| with_data(index, term, &payloads.of_len(term << 32 | index, len));
+    let entries: Vec<_> = (from..end).map(entry).collect();
     let state = hard_state(term, vote, commit + below(end - commit));
     model.wl().append(&entries).unwrap();
     model.wl().set_hardstate(state.clone());
@@ -122,7 +123,7 @@ fn compare<S: Storage>(open: fn(&SimFs) -> S, make: fn(&mut S, &Call)) {
         // The states since the last call that must be durable.
         let mut allowed = vec![view(&model)];
         for _ in 0..CALL_COUNT {
-            let call = next_call(&model, &mut rng);
+            let call = next_call(&model, &Payloads::colliding(seed), &mut rng);
             make(&mut storage, &call);
             assert_eq!(view(&storage), view(&model), "seed {seed}");
             allowed.push(view(&model));

@@ -16,6 +16,7 @@ use hardlog::fs::{
     Fs,
     sim::{Model, Rng, SimFs, is_power_off},
 };
+use hardlog_effort::payloads::Payloads;
 use hardlog_raft_rs::{
     Error, LogStorage,
     raft::{
@@ -42,6 +43,7 @@ struct Node {
 
 struct Cluster {
     rng: Rng,
+    payloads: Payloads,
     disks: BTreeMap<u64, SimFs>,
     nodes: BTreeMap<u64, Node>,
     wire: Vec<Message>,
@@ -199,7 +201,8 @@ impl Cluster {
         });
         let nodes = nodes.collect();
         let (wire, committed) = (Vec::new(), BTreeMap::new());
-        Self { rng, disks, nodes, wire, committed, proposed: 0, crashes: 0, snapshots: 0 }
+        let payloads = Payloads::new(seed);
+        Self { rng, payloads, disks, nodes, wire, committed, proposed: 0, crashes: 0, snapshots: 0 }
     }
 
     /// Runs an action on a node, and crashes the node if its disk lost power meanwhile.
@@ -266,7 +269,7 @@ impl Cluster {
 
     fn propose(&mut self, id: u64) {
         self.proposed += 1;
-        let number = self.proposed;
+        let data = self.payloads.distinct(self.proposed, 304);
         let change = self.rng.below(20);
         self.with(id, |node, _| {
             // Rejected proposals (no leader, or a pending membership change) are expected.
@@ -278,8 +281,7 @@ impl Cluster {
                 });
                 node.raft.propose_conf_change(vec![], toggled)
             } else {
-                let data = format!("{number}-{}", "x".repeat(300));
-                node.raft.propose(vec![], data.into_bytes())
+                node.raft.propose(vec![], data)
             };
             Ok(())
         });

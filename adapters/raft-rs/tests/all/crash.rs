@@ -21,6 +21,7 @@ use hardlog::{
         sim::{Model, Rng, SimFs},
     },
 };
+use hardlog_effort::payloads::Payloads;
 use hardlog_raft_rs::{
     LogStorage, Update,
     raft::{
@@ -60,26 +61,31 @@ fn below(rng: &mut Rng, n: u64) -> u64 {
 
 /// Generates a follower's Ready, which may change the term, replace the tail and advance the commit
 /// index.
-pub(crate) fn ready(storage: &LogStorage, rng: &mut Rng) -> (Vec<Entry>, HardState) {
+pub(crate) fn ready(
+    storage: &LogStorage,
+    payloads: &Payloads,
+    rng: &mut Rng,
+) -> (Vec<Entry>, HardState) {
     let now = storage.initial_state().unwrap().hard_state;
-    let (last, data) = (storage.last_index().unwrap(), "x".repeat(rng.below(1500)));
+    let last = storage.last_index().unwrap();
+    let len = rng.below(1500);
     let term = now.term + below(rng, 2);
     let from = (now.commit + 1).max(last + 1 - below(rng, 3).min(last));
-    let entries: Vec<_> =
-        (from..from + below(rng, 4)).map(|index| with_data(index, term, &data)).collect();
+    let entry = |index| with_data(index, term, &payloads.of_len(term << 32 | index, len));
+    let entries: Vec<_> = (from..from + below(rng, 4)).map(entry).collect();
     let end = entries.last().map_or(last, |entry| entry.index);
     let vote = if term == now.term { now.vote } else { 1 + below(rng, 3) };
     (entries, hard_state(term, vote, now.commit + below(rng, end - now.commit + 1)))
 }
 
 /// Performs one random operation. Returns true if it ended with a sync.
-fn step(storage: &mut LogStorage, rng: &mut Rng) -> bool {
+fn step(storage: &mut LogStorage, payloads: &Payloads, rng: &mut Rng) -> bool {
     let now = storage.initial_state().unwrap().hard_state;
     let (first, last) = (storage.first_index().unwrap(), storage.last_index().unwrap());
-    let data = "x".repeat(rng.below(1500));
+    let data = payloads.of_len(last, rng.below(1500));
     match below(rng, 12) {
         0..=5 => {
-            let (entries, hs) = ready(storage, rng);
+            let (entries, hs) = ready(storage, payloads, rng);
             let update = Update { entries: &entries, hard_state: Some(&hs), ..Update::default() };
             storage.write(update).unwrap();
         }
@@ -94,7 +100,7 @@ fn step(storage: &mut LogStorage, rng: &mut Rng) -> bool {
             let at = now.commit.max(first - 1);
             let (_, members) = storage.conf_state().unwrap();
             let mut file = storage.begin_snapshot(at, &members).unwrap();
-            file.write_all(data.as_bytes()).unwrap();
+            file.write_all(&data).unwrap();
             let mark = file.commit().unwrap();
             storage.mark_snapshot(mark).unwrap();
         }
@@ -154,11 +160,12 @@ fn check(image: &SimFs, history: &[LogState], acked: usize, started: usize) {
 
 /// Runs one seed with a power cut after every call. Returns the number of images checked.
 fn campaign(seed: u64, options: &Options) -> usize {
+    let payloads = Payloads::colliding(seed);
     let mut rng = Rng::new(seed);
     let mut storage = start(&SimFs::new(seed), options.clone());
     let mut history = vec![log_state(&storage)];
     for _ in 0..STEPS {
-        step(&mut storage, &mut rng);
+        step(&mut storage, &payloads, &mut rng);
         history.push(log_state(&storage));
     }
     drop(storage);
@@ -184,7 +191,7 @@ fn campaign(seed: u64, options: &Options) -> usize {
     });
     for (number, expected) in history.iter().enumerate().skip(1) {
         started.store(number, Ordering::SeqCst);
-        if step(&mut storage, &mut rng) {
+        if step(&mut storage, &payloads, &mut rng) {
             acked.store(number, Ordering::SeqCst);
         }
         assert_eq!(log_state(&storage), *expected, "seed {seed}: the second run differs");

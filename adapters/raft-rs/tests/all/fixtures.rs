@@ -78,9 +78,9 @@ pub(crate) fn entry(index: u64, term: u64) -> Entry {
     entry
 }
 
-pub(crate) fn with_data(index: u64, term: u64, data: &str) -> Entry {
+pub(crate) fn with_data(index: u64, term: u64, data: &(impl AsRef<[u8]> + ?Sized)) -> Entry {
     let mut entry = entry(index, term);
-    entry.data = data.as_bytes().to_vec().into();
+    entry.data = data.as_ref().to_vec().into();
     entry
 }
 
@@ -94,12 +94,17 @@ pub(crate) fn voters(voters: &[u64]) -> ConfState {
     ConfState::from((voters.to_vec(), vec![]))
 }
 
-pub(crate) fn snapshot(index: u64, term: u64, members: &[u64], data: &str) -> Snapshot {
+pub(crate) fn snapshot(
+    index: u64,
+    term: u64,
+    members: &[u64],
+    data: &(impl AsRef<[u8]> + ?Sized),
+) -> Snapshot {
     let mut snapshot = Snapshot::default();
     let meta = snapshot.mut_metadata();
     (meta.index, meta.term) = (index, term);
     meta.set_conf_state(voters(members));
-    snapshot.data = data.as_bytes().to_vec().into();
+    snapshot.data = data.as_ref().to_vec().into();
     snapshot
 }
 

@@ -16,6 +16,7 @@ use hardlog::{
         sim::{EIO, Effect, Fault, Model, Rng, SimFs, When},
     },
 };
+use hardlog_effort::payloads::Payloads;
 use hardlog_raft_rs::{
     LogStorage, Result, Update,
     raft::{
@@ -37,6 +38,7 @@ struct Node {
     groups: Groups,
     storages: Vec<LogStorage>,
     rng: Rng,
+    payloads: Payloads,
 }
 
 impl Node {
@@ -47,7 +49,7 @@ impl Node {
         let mut storages: Vec<_> =
             logs.into_iter().map(|log| LogStorage::new(log).unwrap()).collect();
         storages.iter_mut().for_each(|storage| storage.bootstrap(voters(&[1, 2, 3])).unwrap());
-        Self { groups, storages, rng: Rng::new(seed) }
+        Self { groups, storages, rng: Rng::new(seed), payloads: Payloads::colliding(seed) }
     }
 
     /// Saves a Ready for a random subset of the groups. Returns true if it ended with a sync.
@@ -60,7 +62,7 @@ impl Node {
                 let installed = (self.rng.below(8) == 0).then(|| install(storage));
                 let (snapshot, (entries, hard_state)) = match installed {
                     Some((snapshot, hard_state)) => (Some(snapshot), (vec![], hard_state)),
-                    None => (None, ready(storage, &mut self.rng)),
+                    None => (None, ready(storage, &self.payloads, &mut self.rng)),
                 };
                 drawn.push((storage, snapshot, entries, hard_state));
             }

@@ -23,7 +23,7 @@ use hardlog::fs::{
     Fs,
     sim::{Call, EMFILE, Effect, Fault, Model, Rng, SimFs, When},
 };
-use hardlog_effort::{budget, setting};
+use hardlog_effort::{budget, payloads::Payloads, setting};
 use hardlog_raft_rs::raft::{
     Config, SnapshotStatus, StateRole,
     eraftpb::{
@@ -114,6 +114,7 @@ impl Machine for Database {
 
 #[derive(Default)]
 struct Cluster {
+    seed: u64,
     rng: Rng,
     config: Config,
     kept_count: u64,
@@ -138,7 +139,8 @@ impl Cluster {
             max_size_per_msg: 1 << 20,
             ..Config::default()
         };
-        Self { config, kept_count: [0, 5, u64::MAX][rng.below(3)], disks, rng, ..Self::default() }
+        let kept_count = [0, 5, u64::MAX][rng.below(3)];
+        Self { seed, config, kept_count, disks, rng, ..Self::default() }
     }
 
     /// Runs a step that yields node `id`. Only an injected fault may make it fail.
@@ -226,7 +228,7 @@ impl Cluster {
     }
 
     fn request(&mut self, leader: u64) {
-        let command = self.rng.next_u64().to_le_bytes().repeat(400);
+        let command = Payloads::new(self.seed).distinct(self.rng.next_u64(), 3200);
         match self.rng.below(60) as u64 {
             node_id @ 2..=5 => {
                 let addition = ConfChange { node_id, ..ConfChange::default() };

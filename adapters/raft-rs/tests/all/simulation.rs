@@ -27,7 +27,7 @@ use hardlog::fs::{
     Fs,
     sim::{Model, Rng, SimFs, is_power_off},
 };
-use hardlog_effort::{budget, setting};
+use hardlog_effort::{budget, payloads::Payloads, setting};
 use hardlog_raft_rs::raft::{
     Config, INVALID_ID, SnapshotStatus,
     eraftpb::{Message, MessageType},
@@ -56,6 +56,7 @@ const COMMAND_LEN: usize = 1500;
 
 struct Cluster {
     rng: Rng,
+    payloads: Payloads,
     config: Config,
     driver: Driver,
     grace_period: Option<Duration>,
@@ -106,6 +107,7 @@ impl Cluster {
             // Without real data loss, even a node that never waits must be safe.
             grace_period: (rng.below(2) == 0).then_some(Duration::ZERO),
             rng,
+            payloads: Payloads::new(seed),
             config,
             driver,
             disks,
@@ -262,7 +264,7 @@ impl Cluster {
     }
 
     fn write(&mut self, leader: u64) {
-        let command = self.rng.next_u64().to_le_bytes().repeat(COMMAND_LEN / 8);
+        let command = self.payloads.distinct(self.rng.next_u64(), COMMAND_LEN);
         self.call(leader, |node| node.propose(Vec::new(), command));
     }
 

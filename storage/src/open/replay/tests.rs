@@ -4,6 +4,8 @@ use std::{collections::BTreeMap, ops::ControlFlow};
 
 use proptest::prelude::*;
 
+use hardlog_effort::payloads::Payloads;
+
 use crate::{
     Options,
     batch::{
@@ -196,7 +198,8 @@ impl ModelStore {
             ops.push(match step {
                 GroupStep::Append(count) => {
                     let entry = |index| {
-                        let payload = format!("{number}:{index}:{}", self.segment.seq).repeat(9);
+                        let id = u64::from(number) << 48 | self.segment.seq << 32 | index;
+                        let payload = Payloads::colliding(0).distinct(id, 54);
                         Entry::new(index, log.hard.term, payload)
                     };
                     let entries: Vec<Entry> = (next..next + u64::from(count)).map(entry).collect();

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use hardlog_effort::payloads::Payloads;
 
 use super::*;
 use crate::{
@@ -22,9 +23,9 @@ fn options() -> Options {
     Options::new().background(false).compression(true)
 }
 
-fn command(rng: &mut Rng) -> Bytes {
+fn command(seed: u64, rng: &mut Rng) -> Bytes {
     let len = [0, 30, 400, 900, 900][rng.below(5)];
-    (0..len).map(|_| rng.next_u64().to_le_bytes()[0]).collect()
+    Payloads::colliding(seed).incompressible(rng.next_u64(), len).into()
 }
 
 /// A replacement has the id of the entry that it replaces, so only its position identifies it.
@@ -34,7 +35,7 @@ fn write_segment(seed: u64) -> (Arc<SimFs>, Groups, Arc<Segment>) {
     let groups = Groups::create_on(fs.clone(), options()).unwrap();
     drop(groups.add_all(0..GROUP_COUNT).unwrap());
     for _ in 0..80 {
-        let commands = [command(rng), command(rng)];
+        let commands = [command(seed, rng), command(seed, rng)];
         let entries =
             |first| (first..).zip(&commands).map(|(at, it)| Entry::new(at, 1, it.clone()));
         let mut batch = GroupBatch::new();

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use hardlog_effort::{budget, setting};
+use hardlog_effort::{budget, payloads::Payloads, setting};
 
 use super::*;
 use crate::{
@@ -22,6 +22,7 @@ struct Store {
     fs: SimFs,
     groups: Groups,
     rng: Rng,
+    payloads: Payloads,
     model: BTreeMap<u64, Vec<Entry>>,
 }
 
@@ -30,11 +31,19 @@ fn options(compresses: bool) -> Options {
     options.compression(compresses && cfg!(feature = "compression"))
 }
 
+/// Generates the payload with an id and a nominal length.
+type Draw = fn(&Payloads, u64, usize) -> Vec<u8>;
+
 /// Half of a payload is noise, so that a compressed batch is still longer than an index row.
-fn entry(index: Index, len: usize, rng: &mut Rng) -> Entry {
-    let mut payload: Vec<u8> = (0..len / 16).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
+fn half_noise(payloads: &Payloads, id: u64, len: usize) -> Vec<u8> {
+    let mut payload = payloads.incompressible(id, len / 2);
     payload.resize(len, b'x');
-    Entry::new(index, 1, payload)
+    payload
+}
+
+/// Payloads of all kinds, which have `len` bytes on average or a little less.
+fn mixed(payloads: &Payloads, id: u64, len: usize) -> Vec<u8> {
+    payloads.up_to(id, 3 * len)
 }
 
 /// Returns the entries of each group that has any.
@@ -51,14 +60,15 @@ impl Store {
         let fs = SimFs::new(seed);
         let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
         drop(groups.add_all(0..GROUP_COUNT).unwrap());
-        Self { fs, groups, rng: Rng::new(seed), model: BTreeMap::new() }
+        let payloads = Payloads::colliding(seed);
+        Self { fs, groups, rng: Rng::new(seed), payloads, model: BTreeMap::new() }
     }
 
     /// Returns a reopened store with two sealed segments, each with 20 entries of every group.
     fn interleaved(compresses: bool) -> Self {
         let mut store = Self::new(1, options(compresses));
         for _ in 0..2 {
-            (0..20).for_each(|_| store.write(|_| usize::MAX));
+            (0..20).for_each(|_| store.write(half_noise, |_| usize::MAX));
             store.groups.default_log().unwrap().rotate_now().unwrap();
         }
         store.groups.default_log().unwrap().reclaim().unwrap();
@@ -82,7 +92,10 @@ impl Store {
 
     /// Writes to all groups at once. A replacement has the id of the entry that it replaces, so only
     /// its position identifies it.
-    fn write(&mut self, choose: fn(&mut Rng) -> usize) {
+    fn write(&mut self, draw: Draw, choose: fn(&mut Rng) -> usize) {
+        let entry = |index, len, rng: &mut Rng| {
+            Entry::new(index, 1, draw(&self.payloads, rng.next_u64(), len))
+        };
         let mut all = GroupBatch::new();
         for key in 0..GROUP_COUNT {
             let mut first = self.reader(key).first_log_index();
@@ -154,7 +167,7 @@ impl Store {
             8 => self.reopen(key.is_multiple_of(2)),
             _ => {
                 drop(log);
-                self.write(|rng| rng.below(40));
+                self.write(mixed, |rng| rng.below(40));
             }
         }
     }
@@ -228,8 +241,9 @@ fn a_replay_matches_the_reads_of_its_versions_while_a_writer_runs() {
                 assert!(collect(replay.groups.iter().flat_map(read)) == collect(replay));
             }
         });
-        let writer =
-            scope.spawn(|| (0..budget(150, 1000)).for_each(|_| store.write(|rng| rng.below(30))));
+        let writer = scope.spawn(|| {
+            (0..budget(150, 1000)).for_each(|_| store.write(half_noise, |rng| rng.below(30)))
+        });
         let written = writer.join();
         is_done.store(true, Ordering::Relaxed);
         written.unwrap();
@@ -355,7 +369,7 @@ fn a_damaged_block_table_does_not_lead_to_a_neighbor_with_the_same_crc() {
     let mut store = Store::new(1, options(true));
     let mut batch = GroupBatch::new();
     for key in 0..GROUP_COUNT {
-        let mut record = entry(1, 508, &mut store.rng).payload.to_vec();
+        let mut record = half_noise(&store.payloads, store.rng.next_u64(), 508);
         record.extend(crc32fast::hash(&record).to_le_bytes());
         store.model.insert(key, vec![Entry::new(1, 1, record)]);
         batch.replace_tail(key, store.model[&key].clone());

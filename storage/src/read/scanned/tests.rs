@@ -1,5 +1,7 @@
 use std::sync::Arc;
 
+use hardlog_effort::payloads::Payloads;
+
 use super::ScannedEntries;
 use crate::{
     Batch, Entry, Groups, Log, Options,
@@ -23,7 +25,7 @@ fn create() -> (SimFs, Groups, Vec<Log>) {
 }
 
 fn entry(index: u64, rng: &mut Rng) -> Entry {
-    Entry::new(index, 1, rng.below(usize::MAX).to_le_bytes().repeat(12))
+    Entry::new(index, 1, Payloads::colliding(0).distinct(rng.next_u64(), 96))
 }
 
 /// Writes `count` batches, each with the changes that `build` adds for every group, and rotates.

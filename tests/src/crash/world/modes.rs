@@ -20,7 +20,8 @@ impl World {
 
     /// Appends an entry that compression shortens, but not to fewer than `len` bytes.
     pub(super) fn append_compressible(&mut self, len: usize) -> Result<StepResult, Violation> {
-        let payload = self.mode().spanning(self.repetitive_payload(len));
-        self.write(&[self.entry_of(payload.into())])
+        let mode = self.mode();
+        let payload = self.draw(|payloads, id| mode.spanning(payloads, id, len));
+        self.write(&[self.entry_of(payload)])
     }
 }

@@ -2,28 +2,31 @@
 
 use bytes::Bytes;
 use hardlog::Entry;
+use hardlog_effort::payloads::Payloads;
 
 use super::World;
-use crate::{
-    evidence,
-    mode::{Mode, noise},
-    view::Op,
-};
+use crate::{evidence, mode::Mode, view::Op};
 
 impl World {
     /// A unique payload. It is incompressible outside plain mode, so that its stored length is
     /// predictable.
     pub(super) fn payload(&mut self, len: usize) -> Bytes {
-        let bytes = self.repetitive_payload(len);
-        if self.mode() == Mode::Plain { bytes } else { noise(self.payloads, len) }.into()
+        match self.mode() {
+            Mode::Plain => self.draw(|payloads, id| payloads.distinct(id, len)),
+            _ => self.draw(|payloads, id| payloads.incompressible(id, len)),
+        }
     }
 
-    pub(super) fn repetitive_payload(&mut self, len: usize) -> Vec<u8> {
+    /// Returns what `generate` makes of a new payload id.
+    pub(super) fn draw(&mut self, generate: impl FnOnce(&Payloads, u64) -> Vec<u8>) -> Bytes {
         self.payloads += 1;
-        let mut bytes = vec![b'p'; len];
-        let number = self.payloads.to_le_bytes();
-        bytes.iter_mut().zip(number).for_each(|(to, from)| *to = from);
-        bytes
+        let mut bytes = generate(&Payloads::colliding(self.seed), self.payloads);
+        if self.recycles {
+            // A lost sector of a recycled file can leave old records with the CRC of the new ones.
+            // `docs/durability.md` lists that as undetectable. Reversal makes the CRCs differ.
+            bytes.reverse();
+        }
+        bytes.into()
     }
 
     pub(super) fn entry_of(&self, payload: Bytes) -> Op {

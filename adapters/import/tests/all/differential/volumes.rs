@@ -2,9 +2,8 @@
 
 use std::{os::unix::fs::MetadataExt, process::Command};
 
-use hardlog_raft_rs::raft::eraftpb::Entry;
-
 use super::*;
+use crate::fixtures::random_entry;
 
 /// An application that compacts what a purge names, and stops at the first error.
 #[derive(Debug)]

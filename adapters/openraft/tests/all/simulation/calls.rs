@@ -7,10 +7,10 @@ use hardlog::{
     Log,
     fs::sim::{Model, SimFs},
 };
-use hardlog_effort::budget;
+use hardlog_effort::{budget, payloads::Payloads};
 
 use super::*;
-use crate::power_cuts::options;
+use crate::{app::to_ascii, power_cuts::options};
 
 const CALL_COUNT: usize = 50;
 
@@ -28,7 +28,7 @@ fn open(disk: &SimFs) -> LogStore<C> {
 }
 
 /// Draws a call that openraft could make.
-fn draw(model: &MemoryLog, rng: &mut Rng) -> Call {
+fn draw(model: &MemoryLog, payloads: &Payloads, rng: &mut Rng) -> Call {
     let model = model.lock();
     let term = model.vote.map_or(0, |vote| vote.leader_id.term);
     let next = model.last_id().map_or(0, |id| id.index + 1);
@@ -48,10 +48,10 @@ fn draw(model: &MemoryLog, rng: &mut Rng) -> Call {
             Call::Purge(LogId { index: next + 2, ..id })
         }
         _ => {
-            let command = "x".repeat(rng.below(3000));
+            let len = rng.below(3000);
             let entry = |index| Entry {
                 log_id: log_id(term, index),
-                payload: EntryPayload::Normal(command.clone()),
+                payload: EntryPayload::Normal(to_ascii(payloads.of_len(term << 32 | index, len))),
             };
             Call::Append((next..=next + rng.below(3) as u64).map(entry).collect())
         }
@@ -95,7 +95,7 @@ async fn compare(seed: u64) {
     // The contents since the last call that makes them durable.
     let mut allowed = vec![contents(&mut model).await];
     for _ in 0..CALL_COUNT {
-        let call = draw(&model, &mut rng);
+        let call = draw(&model, &Payloads::new(seed), &mut rng);
         let old_vote = model.lock().vote;
         let old_last = model.lock().last_id();
         make(&mut model, call.clone()).await;

@@ -6,18 +6,32 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
+use hardlog_effort::payloads::Payloads;
 use hardlog_openraft::App;
 
 use super::{
     BasicNode, Counts, Entry, EntryPayload, REMOVED_LEADER_PANICS, Server, ensure_linearizable,
     storage::SEGMENT_LEN,
 };
+use crate::app::to_ascii;
 
 /// Long enough to span several sectors, so that a power cut can tear it.
 pub(super) const COMMAND_LEN: usize = 1100;
 
 /// Fits a batch. A few such commands fill a segment, and make the state larger than one.
 pub(super) const LARGE_COMMAND_LEN: usize = SEGMENT_LEN / 4;
+
+/// Replaces the number of a write whose body has changed, so that the history's checks fail.
+const WRONG_BODY: u64 = u64::MAX;
+
+/// The part of a command after its number. A body beyond the size of a segment repeats itself,
+/// which is faster.
+fn body(number: u64, len: usize) -> String {
+    let start = to_ascii(Payloads::new(number).of_len(number, len.min(SEGMENT_LEN)));
+    let mut body = start.repeat(len.div_ceil(SEGMENT_LEN));
+    body.truncate(len);
+    body
+}
 
 /// The replicated state. The response to a write is the number of writes so far.
 #[derive(Clone, Default)]
@@ -32,7 +46,10 @@ pub(crate) struct Writes {
 impl App<Entry, usize> for Writes {
     fn apply(&mut self, entry: &Entry) -> usize {
         if let EntryPayload::Normal(command) = &entry.payload {
-            self.numbers.push(command.split_once(' ').unwrap().0.parse().unwrap());
+            let (number, found) = command.split_once(' ').unwrap();
+            let number = number.parse().unwrap();
+            let is_intact = found == body(number, found.len());
+            self.numbers.push(if is_intact { number } else { WRONG_BODY });
             if (LARGE_COMMAND_LEN..SEGMENT_LEN).contains(&command.len()) {
                 self.padding_len += command.len();
             }
@@ -97,7 +114,7 @@ impl Client {
         let earlier_len = self.history().acknowledged_len;
         self.history().started_count += 1;
         let number = self.history().started_count;
-        let command = format!("{number} {}", "x".repeat(command_len));
+        let command = format!("{number} {}", body(number, command_len));
         let Ok(response) = self.server.raft.client_write(command).await else { return };
         let len = response.data;
         let mut history = self.history();

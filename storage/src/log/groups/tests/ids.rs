@@ -1,6 +1,8 @@
 //! Random histories keep their entry IDs and payloads across a reopen. After the loss of a sealed
 //! segment, each group is either corrupt or unchanged.
 
+use hardlog_effort::payloads::Payloads;
+
 use super::*;
 use crate::{
     EntryId,
@@ -46,7 +48,7 @@ impl Model {
         for _ in 0..=rng.below(4) {
             let id = EntryId { index: self.next(), term: self.term, tag };
             // Two of the large payloads fill a rewrite batch.
-            let payload = rng.next_u64().to_le_bytes().repeat([1, 250][rng.below(2)]);
+            let payload = Payloads::colliding(0).distinct(rng.next_u64(), [13, 2000][rng.below(2)]);
             self.entries.push(Entry::with_id(id, payload));
         }
         log.append(&self.entries[start..]).unwrap();

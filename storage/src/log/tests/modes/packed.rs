@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use hardlog_effort::payloads::Payloads;
+
 use super::{assert_entries, create, entry, plain};
 use crate::{
     Batch, Entry, Error, GroupBatch, Groups, HardState, Log, Mode, ReadMode,
@@ -19,12 +21,9 @@ use crate::{
 };
 
 /// Returns an entry of any length that may or may not compress.
-fn random_entry(rng: &mut Rng, index: u64, term: u64) -> Entry {
+fn random_entry(payloads: &Payloads, rng: &mut Rng, index: u64, term: u64) -> Entry {
     let len = [0, 20, 300, 300, 300, 2500, 9000, 20_000][rng.below(8)];
-    if rng.below(4) > 0 {
-        return entry(index, term, len);
-    }
-    Entry::new(index, term, (0..len).map(|_| rng.next_u64().to_le_bytes()[0]).collect::<Vec<_>>())
+    Entry::new(index, term, payloads.of_len(rng.next_u64(), len))
 }
 
 /// Returns the offset and the bytes of the first batch of a segment that has blocks.
@@ -48,6 +47,7 @@ fn interleaved_groups_read_back_through_truncations_rewrites_and_reopens() {
     for (seed, read_mode) in (0..6).zip([ReadMode::default(), ReadMode::Mapped].into_iter().cycle())
     {
         let rng = &mut Rng::new(seed);
+        let payloads = Payloads::colliding(seed);
         let fs = Arc::new(SimFs::new(seed));
         let options = plain().segment_size(256 << 10).recent_max(64 << 10).read_mode(read_mode);
         let mut groups = Groups::create_on(fs.clone(), options.clone()).unwrap();
@@ -60,7 +60,8 @@ fn interleaved_groups_read_back_through_truncations_rewrites_and_reopens() {
                 let first = entries.len();
                 let count = 1 + rng.below(4);
                 entries.extend(
-                    (first..first + count).map(|at| random_entry(rng, at as u64 + 1, term)),
+                    (first..first + count)
+                        .map(|at| random_entry(&payloads, rng, at as u64 + 1, term)),
                 );
                 batch.replace_tail(key, entries[first..].to_vec());
             }
