@@ -388,14 +388,18 @@ fn lost_vote() -> SimFs {
 
 #[test]
 fn only_the_fixture_with_a_record_of_lost_data_reports_one() {
+    let mut refused = Vec::new();
     for (name, path) in list_fixtures("v1", &BUILDERS) {
         let Ok((log, _)) = Log::open_on(Arc::new(load(&path.join("data"))), options()) else {
+            refused.push(name);
             continue;
         };
         let tail = log.maybe_lost().map(|_| hardlog::DataLoss::UnprovenTail);
         let expected = if name == "lost-vote" { Some(hardlog::DataLoss::Vote) } else { tail };
         assert_eq!(log.data_loss(), expected, "{name}");
     }
+    assert!(2 * refused.len() < BUILDERS.len(), "{refused:?} do not open");
+    assert!(refused.iter().all(|name| *name != "lost-vote"));
 }
 
 /// The torn log after two opens: unproven batches were copied, and `maybe_lost` is still set.

@@ -15,6 +15,7 @@ mod layouts;
 mod procedures;
 mod regressions;
 mod sectors;
+mod successes;
 mod twin;
 
 use hardlog::OnDamage;
@@ -25,6 +26,7 @@ use self::{
     faults::Fault,
     history::{History, Key, Style},
     procedures::{Procedure, Trial},
+    successes::Successes,
 };
 
 const GROUPS: [Key; 3] = [Some(1), Some(2), Some(3)];
@@ -119,6 +121,7 @@ fn seeds(default_count: u64) -> std::ops::Range<u64> {
 struct Results {
     trial_count: usize,
     repair_count: usize,
+    successes: Successes,
     wrong: Vec<String>,
 }
 
@@ -136,12 +139,16 @@ impl Results {
                 self.wrong.push(format!("history {seed}, {fault:?}, {on_damage:?}, {name}: {why}"));
             }
         }
+        for (operation, has_succeeded) in trial.attempts.take() {
+            self.successes.record(operation, has_succeeded);
+        }
     }
 
     fn check(&self) {
-        let Self { trial_count, repair_count, wrong } = self;
+        let Self { trial_count, repair_count, successes, wrong } = self;
         println!("tried {trial_count} faults, of which {repair_count} needed a repair");
         assert!(wrong.is_empty(), "{} results are wrong:\n{}", wrong.len(), wrong.join("\n"));
         assert!(*repair_count > 0, "no fault needed a repair");
+        successes.assert_usual();
     }
 }

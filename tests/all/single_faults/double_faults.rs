@@ -17,6 +17,7 @@ use hardlog_effort::{budget, setting};
 use super::{
     faults::Fault,
     history::{History, Key, Style, snapshot_contents},
+    successes::Successes,
 };
 
 const PAIRS_PER_HISTORY: u64 = 100;
@@ -25,7 +26,7 @@ const PAIRS_PER_HISTORY: u64 = 100;
 fn no_two_faults_yield_wrong_data() {
     let count: u64 = setting("HARDLOG_FAULT_PAIRS", budget(10, 300));
     let mut wrong = Vec::new();
-    let mut opened_count = 0;
+    let mut successes = Successes::default();
     for seed in 0..count.div_ceil(PAIRS_PER_HISTORY) {
         let keys: &[Key] = if seed % 3 == 1 { &[None] } else { &[Some(1), Some(2), Some(3)] };
         // `check_log` finds the committed entries by the hard state.
@@ -43,21 +44,23 @@ fn no_two_faults_yield_wrong_data() {
             {
                 let fs = second.apply(&once);
                 if let Some(replica) = replica {
-                    repair(&history, &fs, replica);
+                    successes.record("apply a plan", repair(&history, &fs, replica));
                 }
                 match check(&history, &fs) {
-                    Ok(count) => opened_count += count,
+                    Ok(count) => successes.record(name, count > 0),
                     Err(why) => wrong.push(format!("{seed}, {first:?}, {second:?}, {name}: {why}")),
                 }
             }
         }
     }
     assert!(wrong.is_empty(), "{} results are wrong:\n{}", wrong.len(), wrong.join("\n"));
-    assert!(opened_count > 0, "no log opened");
+    successes.assert_usual();
 }
 
-/// Repairs each log and accepts every loss. A refusal leaves the log as it is.
-fn repair(history: &History, fs: &SimFs, replica: Option<&dyn Fs>) {
+/// Repairs each log and accepts every loss. A refusal leaves the log as it is. Returns whether
+/// any plan was applied.
+fn repair(history: &History, fs: &SimFs, replica: Option<&dyn Fs>) -> bool {
+    let mut is_applied = false;
     let disk = retry_reads(Arc::new(fs.clone()));
     let options = &history.options;
     for key in [None].into_iter().chain(history.models.keys().copied().filter(Option::is_some)) {
@@ -66,8 +69,9 @@ fn repair(history: &History, fs: &SimFs, replica: Option<&dyn Fs>) {
         let Ok(plan) = request.plan(&*disk) else { continue };
         let accept = plan.to_accept().map(|loss| loss.first..=loss.last.unwrap_or(u64::MAX));
         let how = ApplyOptions { accept, options: options.clone(), ..ApplyOptions::default() };
-        let _ = request.apply(&disk, &how);
+        is_applied |= request.apply(&disk, &how).is_ok();
     }
+    is_applied
 }
 
 /// Checks the logs that open, and returns their number.

@@ -10,10 +10,15 @@ use hardlog::{
 };
 use hardlog_effort::{budget, payloads::Payloads};
 
-use super::faults::{Fault, Kind};
+use super::{
+    faults::{Fault, Kind},
+    successes::Successes,
+};
 
 const GROUP_COUNT: u64 = 16;
 const LAST: u64 = 6;
+/// Each entry is read in three ways.
+const READ_COUNT: u64 = 3 * GROUP_COUNT * LAST;
 
 fn options() -> Options {
     Options::new().segment_size(128 << 10).background(false).carry(false)
@@ -73,10 +78,16 @@ fn no_fault_yields_a_wrong_entry_and_one_of_an_index_file_loses_none() {
         let len = fs.read_file(Dir::Root, &name).unwrap().len() as u64;
         let flip = |at| Fault { dir: Dir::Root, name: name.clone(), kind: Kind::FlippedBit(at) };
         faults.extend((0..len).map(flip));
+        let mut successes = Successes::default();
         for fault in faults.iter().step_by(budget(23, 1)) {
             let count = count_correct_reads(fault.apply(&fs), fault);
-            assert!(count == 3 * GROUP_COUNT * LAST || !fault.name.ends_with(".idx"), "{fault:?}");
+            if fault.name.ends_with(".idx") {
+                assert_eq!(count, READ_COUNT, "{fault:?}");
+            } else {
+                successes.record("most reads", count > READ_COUNT / 2);
+            }
         }
+        successes.assert_usual();
     }
 }
 

@@ -1,6 +1,6 @@
 //! Runs the documented procedures on a damaged directory, and compares the results with the model.
 
-use std::{collections::BTreeMap, error::Error, ops::ControlFlow, sync::Arc};
+use std::{cell::RefCell, collections::BTreeMap, error::Error, ops::ControlFlow, sync::Arc};
 
 use hardlog::{
     Batch, DataLoss, Entry, Groups, Log, OnDamage, Options, backup,
@@ -51,6 +51,8 @@ pub(super) struct Trial<'a> {
     pub(super) options: Options,
     /// Verification rejects the directory.
     pub(super) needs_repair: bool,
+    /// The operations that were allowed to fail, and whether each succeeded.
+    pub(super) attempts: RefCell<Vec<(&'static str, bool)>>,
 }
 
 impl<'a> Trial<'a> {
@@ -61,7 +63,11 @@ impl<'a> Trial<'a> {
     pub(super) fn with_policy(history: &'a History, fault: &'a Fault, on_damage: OnDamage) -> Self {
         let options = history.options.clone().on_damage(on_damage);
         let needs_repair = !verifies(&fault.apply(&history.fs));
-        Self { history, fault, on_damage, options, needs_repair }
+        Self { history, fault, on_damage, options, needs_repair, attempts: RefCell::default() }
+    }
+
+    fn record(&self, operation: &'static str, has_succeeded: bool) {
+        self.attempts.borrow_mut().push((operation, has_succeeded));
     }
 
     pub(super) fn damaged(&self) -> SimFs {
@@ -218,8 +224,14 @@ fn status(trial: &Trial<'_>) -> Checked {
     let fs = trial.damaged();
     let keys = trial.history.options.master_keys();
     let quick = VerifyOptions::new().quick(true);
-    let Ok(report) = inspect::verify_with_keys(&fs, quick, keys, &mut |_| {}) else {
-        return Ok(());
+    let report = inspect::verify_with_keys(&fs, quick, keys, &mut |_| {});
+    trial.record("quick verification", report.is_ok());
+    let Ok(report) = report else { return Ok(()) };
+    let record_listing = |has_succeeded| {
+        // A listing fails at a folio that cannot be read.
+        if !matches!(trial.fault.kind, Kind::UnreadableFolio { .. }) {
+            trial.record("list entries", has_succeeded);
+        }
     };
     let ends = trial.served(&trial.damaged())?;
     for (&key, model) in &trial.history.models {
@@ -230,10 +242,13 @@ fn status(trial: &Trial<'_>) -> Checked {
         if !is_sampled(key) {
             continue;
         }
-        let Ok(view) = LiveEntries::with_keys(&fs, key, keys) else { continue };
+        let Ok(view) = LiveEntries::with_keys(&fs, key, keys) else {
+            record_listing(false);
+            continue;
+        };
         let is_reported = |index| view.report().summary.maybe_lost.is_some_and(|it| it <= index);
         let mut wrong = None;
-        let _ = view.entries(&fs, 0..=u64::MAX, &mut |item| {
+        let listed = view.entries(&fs, 0..=u64::MAX, &mut |item| {
             if let LiveItem::Entry(entry) = item
                 && entry.sound
                 && let Some(own) = model.entry(key, entry.id.index)
@@ -243,6 +258,7 @@ fn status(trial: &Trial<'_>) -> Checked {
             }
             ControlFlow::Continue(())
         });
+        record_listing(listed.is_ok());
         let is_excused = trial.may_lose_votes() || wrong.is_none_or(is_reported);
         ensure!(is_excused, "{key:?} yields the replaced entry {wrong:?}");
     }
@@ -323,7 +339,11 @@ fn back_up(trial: &Trial<'_>) -> Checked {
         }
     };
     let fs = trial.damaged();
-    if !is_good_backup(&fs)? && matches!(trial.fault.kind, Kind::UnreadableFolio { .. }) {
+    let is_backed_up = is_good_backup(&fs)?;
+    if !trial.needs_repair {
+        trial.record("backup of a log that verifies", is_backed_up);
+    }
+    if !is_backed_up && matches!(trial.fault.kind, Kind::UnreadableFolio { .. }) {
         trial.served(&fs)?;
         ensure!(!verifies(&fs) || is_good_backup(&fs)?, "no good backup, even after a start");
     }
@@ -393,6 +413,12 @@ fn repair_from_peers(trial: &Trial<'_>) -> Checked {
     let Some(model) = trial.history.models.get(&None) else { return Ok(()) };
     let options = trial.options.clone();
     let examined = Log::examine_on(Arc::new(trial.damaged()), Arc::new(SimFs::new(3)), options);
+    let refused = || {
+        if !trial.may_lose_votes() {
+            trial.record("repair from peers", false);
+        }
+        Ok(())
+    };
     let mut log = match examined {
         Ok(Examined::Open(log, _)) => log,
         Ok(Examined::Patient(mut damaged)) if !damaged.vote_maybe_lost() => {
@@ -400,14 +426,15 @@ fn repair_from_peers(trial: &Trial<'_>) -> Checked {
                 let index = match missing {
                     MissingData::Between { from, .. } => from,
                     MissingData::Entry(faulty) => faulty.id.index,
-                    _ => return Ok(()),
+                    _ => return refused(),
                 };
                 damaged.stage(model.entry(None, index).as_slice())?;
             }
             damaged.repair(&[])?.0
         }
-        _ => return Ok(()),
+        _ => return refused(),
     };
+    trial.record("repair from peers", true);
     trial.judge(None, &log)?;
     for faulty in log.faulty_entries() {
         log.refill(&model.entry(None, faulty.id.index).ok_or("an unknown entry is faulty")?)?;

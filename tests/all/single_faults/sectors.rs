@@ -152,6 +152,8 @@ fn a_bad_sector_in_the_last_batch_of_a_killed_process_is_no_torn_write() {
 #[test]
 fn no_bad_sector_at_the_end_of_a_log_is_reported_as_a_power_failure() {
     let mut unproven_count = 0;
+    let mut tried_count = 0;
+    let mut opened_count = 0;
     for (count, exit) in [(5, Exit::Killed), (170, Exit::Killed), (170, Exit::Closed)] {
         let written = Written::new(64 << 10, count, exit);
         let end = written.last_payload().end;
@@ -164,7 +166,9 @@ fn no_bad_sector_at_the_end_of_a_log_is_reported_as_a_power_failure() {
                 !matches!(verified, Outcome::Clean | Outcome::Heals),
                 "{offset}"
             );
+            tried_count += 1;
             let Ok((log, report)) = written.open(&fs, OnDamage::Faulty) else { continue };
+            opened_count += 1;
             assert_eq!(log.hard_state().vote, Some(3), "{offset}");
             if log.maybe_lost().is_none() {
                 written.assert_nothing_dropped(&log);
@@ -174,12 +178,14 @@ fn no_bad_sector_at_the_end_of_a_log_is_reported_as_a_power_failure() {
             }
         }
     }
+    assert!(2 * opened_count > tried_count, "only {opened_count} of {tried_count} logs opened");
     assert!(unproven_count > 0, "no sector hid the last write");
 }
 
 /// The lengths move the last batch across a sector, so that in some cases no other batch is damaged.
 #[test]
 fn a_good_backup_is_complete_wherever_the_end_of_the_log_has_a_bad_sector() {
+    let mut good_count = 0;
     for len in (0..512).step_by(32) {
         let mut written = Written::new(64 << 10, 5, Exit::Closed);
         let (mut log, _) = written.open(&written.fs, OnDamage::Refuse).unwrap();
@@ -190,16 +196,33 @@ fn a_good_backup_is_complete_wherever_the_end_of_the_log_has_a_bad_sector() {
         }
         written.newest = format!("{:020}.wal", log.incarnation());
         written.fs = written.fs.kill_image();
-        let start = written.last_payload().start;
+        let Range { start, end } = written.last_payload();
         for (offset, is_live) in [(start - SECTOR, true), (start, true), (start, false)] {
-            let fs = written.with_bad_sector(offset, PAGE, Reads::CachedOrDirect);
-            let _lock = is_live.then(|| fs.lock().unwrap());
-            let copy = SimFs::new(2);
-            let Ok(made) = backup::backup(&fs, &copy, &mut |_| {}) else { continue };
-            if matches!(made.report.outcome_as_copy(), Outcome::Clean | Outcome::Heals) {
-                let (log, _) = written.open(&copy, OnDamage::Refuse).unwrap();
-                assert_eq!(log.last_id(), Some(written.last.id), "{len} {offset} {is_live}");
-            }
+            good_count += usize::from(has_good_backup(&written, offset, is_live));
+        }
+        for is_live in [false, true] {
+            let unused = end + 3 * PAGE;
+            assert!(has_good_backup(&written, unused, is_live), "{len} {is_live}");
         }
     }
+    // For half of the lengths, the earlier sector holds only padding. All others hold synced data.
+    assert!(good_count >= 8, "only {good_count} backups were good");
+}
+
+/// Backs up a log with a bad sector. A good backup must be complete, and a refusal must say why.
+fn has_good_backup(written: &Written, offset: u64, is_live: bool) -> bool {
+    let fs = written.with_bad_sector(offset, PAGE, Reads::CachedOrDirect);
+    let _lock = is_live.then(|| fs.lock().unwrap());
+    let copy = SimFs::new(2);
+    match backup::backup(&fs, &copy, &mut |_| {}).map(|made| made.report.outcome_as_copy()) {
+        Ok(Outcome::Clean | Outcome::Heals) => {
+            let (log, _) = written.open(&copy, OnDamage::Refuse).unwrap();
+            assert_eq!(log.at(written.last.id.index).unwrap(), written.last, "{offset} {is_live}");
+            assert_eq!(log.last_id(), Some(written.last.id), "{offset} {is_live}");
+            return true;
+        }
+        Ok(outcome) => assert_eq!(outcome, Outcome::Damaged, "{offset} {is_live}"),
+        Err(error) => assert!(error.to_string().contains("cannot be read"), "{error}"),
+    }
+    false
 }

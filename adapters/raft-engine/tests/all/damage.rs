@@ -96,6 +96,7 @@ fn no_single_fault_or_repair_gives_an_older_value_or_that_of_a_peer() {
     let groups = model::group_keys(&intact);
     assert_eq!(groups.len(), 4);
     let [mut opened, mut refused, mut repaired, mut discarded] = [0; 4];
+    let [mut applied, mut refused_plans] = [0; 2];
     let mut faults = Fault::all(&intact);
     faults.retain(|fault| !fault.may_destroy_votes(&intact));
     for fault in faults.into_iter().step_by(budget(7, 1)) {
@@ -112,7 +113,9 @@ fn no_single_fault_or_repair_gives_an_older_value_or_that_of_a_peer() {
                 drop(open(&fs));
             }
             for group in [None].into_iter().chain(groups.iter().copied().map(Some)) {
-                if repair(&fs, replica, group) {
+                let is_applied = repair(&fs, replica, group);
+                *if is_applied { &mut applied } else { &mut refused_plans } += 1;
+                if is_applied {
                     let what = format!("{what}, repair of {group:?} from {name}");
                     let opens = check(&fs.kill_image(), &expected, &what).is_none();
                     repaired += usize::from(opens && error.is_some());
@@ -125,6 +128,7 @@ fn no_single_fault_or_repair_gives_an_older_value_or_that_of_a_peer() {
     }
     println!("{opened} opened, {refused} refused, {repaired} repaired, {discarded} discarded");
     assert!(opened > 0 && refused > 0 && discarded > 0);
+    assert!(applied > refused_plans, "{applied} repairs were applied, and {refused_plans} refused");
 }
 
 /// Returns the file and offset of the first stored copy of a value of `len` bytes `version`.

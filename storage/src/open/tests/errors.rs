@@ -138,6 +138,7 @@ fn assert_fails_or_agrees<T: Debug + PartialEq>(examine: impl Fn(&SimFs) -> Opti
         let fs = damaged(damage);
         let before = fs.calls();
         let expected = examine(&fs);
+        assert!(expected.is_some(), "{damage:?}: it fails even without an error");
         with_each_call_failing(&fs, fs.calls() - before, |fs, call| {
             let found = examine(fs);
             assert!(
