@@ -3,6 +3,7 @@
 use std::{ops::Range, sync::Arc};
 
 use hardlog::{
+    DataLoss,
     fs::{Dir, Fs},
     layout::{index_name, segment_name},
 };
@@ -172,6 +173,9 @@ impl World {
             let file = self.disk.fs.read_file(Dir::Root, &fault.file).unwrap_or_default();
             fault.may_hide_votes |=
                 is_newest && batch.header.state && evidence::records_damage(&file);
+            // The damage may also take the acknowledgement of an earlier lost vote.
+            let mut records = fault.groups.iter().filter_map(|key| self.loss_records.get(key));
+            fault.may_hide_votes |= records.any(|record| record.peak == Some(DataLoss::Vote));
             self.record_fault(fault);
         }
         self.damage_segment(target, batch.segment, bytes);

@@ -137,15 +137,16 @@ impl World {
         // A restart during a rewrite either copies the rewritten entries, or adds a header.
         let restarts = size.min(2 * (newest_segment * size * header).isqrt()) + RESTART_RESERVE;
         let pool = size + size / 4 + standby + newest_segment * header + restarts;
-        // Unless a header fits in the segment reserve, a pass may rewrite a second segment before it
-        // frees the first.
-        let pool = if header <= self.features.segment_size_min() / 8 { pool } else { pool + size };
+        let is_header_small = header <= self.features.segment_size_min() / 8;
         let mut future_segments = Vec::new();
         for DirEntry { name, len, .. } in self.files(Dir::Tmp)? {
             let limit = match name.as_str() {
                 "spare-ballast-1" | "spare-ballast-2" => standby,
                 "spare-ballast-3" if !self.as_groups => 0,
-                "spare-ballast-3" => pool,
+                "spare-ballast-3" if is_header_small || len <= pool => pool,
+                // A pass may then rewrite a second segment before it frees the first, and the headers
+                // of its new segments may take twice as much space as the data.
+                "spare-ballast-3" => pool + size + 2 * self.live_peak(),
                 _ => {
                     future_segments.push(name.clone());
                     size
@@ -212,6 +213,15 @@ impl World {
     /// The most metadata that the store has had. The ballast need not shrink with it.
     fn metadata_peak(&self) -> u64 {
         self.history.states().iter().map(metadata_len).max().unwrap_or(0)
+    }
+
+    /// The most payload bytes that the store has had.
+    fn live_peak(&self) -> u64 {
+        let live_len = |state: &State| {
+            let entries = state.values().flat_map(|view| &view.entries);
+            entries.flat_map(|(_, payload)| payload).map(|payload| payload.len() as u64).sum()
+        };
+        self.history.states().iter().map(live_len).max().unwrap_or(0)
     }
 
     pub(super) fn files(&self, dir: Dir) -> Check<Vec<DirEntry>> {

@@ -85,7 +85,11 @@ impl World {
 
     /// Reads a group from the files of the running store, as an export does.
     pub(super) fn inspect(&mut self, key: Key) -> Check {
-        if self.disk.is_faulty || !self.sync()? {
+        if self.disk.is_faulty {
+            self.tolerate(Tolerance::FailingDisk);
+            return Ok(());
+        }
+        if !self.sync()? {
             return Ok(());
         }
         let model = self.view(key);

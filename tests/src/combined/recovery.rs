@@ -37,6 +37,7 @@ impl World {
     /// `losses` are those that a repair has named.
     pub(super) fn resume(&mut self, store: Store, mut losses: Losses) -> Check {
         self.count("recoveries checked");
+        ensure!(store.report.read_only.is_none(), "the store is read-only: {}", store.report);
         if self.mode.confirm(&store.report)? {
             self.count("master keys rotated");
         }
@@ -58,15 +59,10 @@ impl World {
         // The next batches reuse the numbers of the dropped ones, and a repair renumbers them all.
         let next = store.default_log().durable().sequence() + 1;
         self.disk.positions.retain(|seq, _| *seq < next);
-        if store.report.read_only.is_none() {
-            self.history.acknowledge(self.history.current());
-            self.disk.may_be_torn = false;
-            let files = [Dir::Root, Dir::Snapshots].map(|dir| self.disk.fs.names(dir)).concat();
-            self.disk.damage.end_for_dropped(&found, &files);
-        } else {
-            let excuse = self.disk.capacity.map(|_| Tolerance::ReadOnlyOpen);
-            self.require(excuse, || format!("the store is read-only: {}", store.report))?;
-        }
+        self.history.acknowledge(self.history.current());
+        self.disk.may_be_torn = false;
+        let files = [Dir::Root, Dir::Snapshots].map(|dir| self.disk.fs.names(dir)).concat();
+        self.disk.damage.end_for_dropped(&found, &files);
         self.session = Some(Session::new(store));
         if has_lost_data {
             self.raise_terms()?;
@@ -119,12 +115,8 @@ impl World {
                 "group {key:?} records the loss {found:?} instead of {min:?} to {max:?}"
             );
             record.peak = record.peak.max(found);
-            if store.report.read_only.is_none() {
-                record.min = found;
-                record.max = found;
-            } else {
-                record.max = max;
-            }
+            record.min = found;
+            record.max = found;
         }
         Ok(())
     }

@@ -173,8 +173,14 @@ impl World {
                 let rollback = self.disk.damage.rollback().map(|(tolerance, _)| tolerance);
                 let vote = self.disk.damage.may_hide_vote(key);
                 let vote = vote.filter(|_| obstacle == Some(Obstacle::VoteMayBeLost));
-                let is_unconfirmed = self.lacks_terms(key)
-                    && matches!(obstacle, None | Some(Obstacle::EntriesLost(_)));
+                let is_unconfirmed = match obstacle {
+                    // Only the operator can confirm a lost trim that no snapshot covers.
+                    Some(Obstacle::EntriesLost(index)) if index < model.first => {
+                        model.mark.is_none()
+                    }
+                    None | Some(Obstacle::EntriesLost(_)) => self.lacks_terms(key),
+                    Some(_) => false,
+                };
                 let unconfirmed = is_unconfirmed.then_some(Tolerance::PlannedLoss);
                 let excuse = rollback.or(vote).or(unconfirmed).or(self.several_faults(key));
                 self.require(excuse, || {

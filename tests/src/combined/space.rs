@@ -141,6 +141,8 @@ impl World {
         {
             ensure!(self.fill_segment()?, "appends did not resume after the space was freed");
             self.count("recoveries from a full disk");
+        } else {
+            self.tolerate(Tolerance::FullDisk);
         }
         Ok(())
     }
@@ -189,6 +191,9 @@ impl World {
 
     /// Trims or removes groups until at most `budget` bytes are live.
     fn release_most(&mut self, mut budget: u64) -> Check {
+        for key in self.corrupt.clone().into_iter().flatten() {
+            ensure!(self.remove_group(key)?, "the corrupt group {key} could not be removed");
+        }
         for key in self.keys() {
             let view = self.view(key);
             let live = self.live_bytes(key);

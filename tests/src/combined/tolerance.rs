@@ -3,6 +3,10 @@
 //! No tolerance covers wrong data; see `History::check_written`. Those for damage apply only to
 //! what `damage` has recorded, and end with its repair. A search counts each use, and one that is
 //! never used must be deleted.
+//!
+//! The test also avoids some situations. It does not fill a failing disk, corrupt a segment twice, or
+//! let a failed writeback destroy a sector. It counts the votes that fit on a full disk only in an
+//! undamaged store, and measures memory only without memory maps.
 
 /// The statement in the manual that justifies a [`Tolerance`].
 #[derive(Clone, Copy, Debug)]
@@ -49,8 +53,6 @@ tolerances! {
     FailingDisk: "durability.md", "Unsynced writes, including the failed one, may or may not";
     /// While the test limits the disk, calls may return `Full`, and the same bounds are off.
     FullDisk: "disk-space.md", "On a full disk, appends and refills fail with `Full`";
-    /// An open on a full disk may be read-only.
-    ReadOnlyOpen: "disk-space.md", "the log may open read-only";
     /// `try_write` may return the error of an earlier attempt, once.
     EarlierError: "library.md", "Its API reference describes errors";
     /// A hold or a backup keeps obsolete snapshots, and a link in `quarantine/` a segment's length.
@@ -72,7 +74,7 @@ tolerances! {
     /// The batches after the cut are lost, with their votes and their changes to the set of groups.
     TruncatedSegment: "durability.md", "If the newest segment is cut short";
     /// A repair may lose what its plan names, in the groups that the damage has touched. With a
-    /// replica, it may lose entries only if a vote may be hidden, or if they have no term.
+    /// replica, it may lose entries only beside a hidden vote, a lost trim or a term of 0.
     PlannedLoss: "recovery.md", "the plan has to drop the damaged entry and all later ones";
     /// With several unrepaired faults, an open or a repair may refuse any group.
     SeveralFaults: "durability.md", "It may refuse to open or to be repaired";
