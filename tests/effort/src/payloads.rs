@@ -114,7 +114,12 @@ impl Payloads {
         let mut random = self.random(!id);
         match random.below(12) {
             0 => Vec::new(),
-            1..=4 => self.distinct(id, SHORT_LEN.min(len_max)),
+            1..=4 => {
+                // With a common start, the compressor stores one as a match of another.
+                let mut bytes = [&b"lease"[..], &random.next().to_le_bytes()].concat();
+                bytes.truncate(SHORT_LEN.min(len_max));
+                self.framing.apply(bytes)
+            }
             _ => self.of_len(id, random.below(len_max + 1)),
         }
     }
