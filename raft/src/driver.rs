@@ -536,8 +536,11 @@ impl Driver {
             self.monitor.receives_snapshot(chunk.offer.id.index);
             self.yield_to_leader_snapshot(chunk.offer.id.index);
         }
-        let received =
-            chunks.into_iter().map(|(from, chunk)| TransferTask::Received { from, chunk });
+        let received = chunks.into_iter().map(|(from, chunk)| TransferTask::Received {
+            from,
+            chunk,
+            is_repair: false,
+        });
         out.transfer_tasks.extend(received);
     }
 

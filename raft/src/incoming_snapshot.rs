@@ -3,6 +3,9 @@
 //! INVARIANT: all chunks of a snapshot come from one node. Two nodes can write the same state in
 //! different orders, and their offers are still equal if each record ends in its own CRC-32. A
 //! mixture of their files could then match that CRC too.
+//!
+//! A first chunk always starts a new transfer, because that node may have replaced its file. The
+//! module `outgoing_snapshots` takes the later chunks from the same file as the first.
 
 use hardlog::{EntryId, Error as LogError, SnapshotOffer, SnapshotReceiver};
 
@@ -23,9 +26,11 @@ impl IncomingSnapshot {
     }
 
     pub(crate) fn is_continued_by(&self, from: NodeId, chunk: &SnapshotChunk) -> bool {
-        self.0
-            .as_ref()
-            .is_some_and(|(sender, open)| (*sender, open.offer()) == (from, &chunk.offer))
+        let is_first = chunk.offset == 0 && !chunk.data.is_empty();
+        self.0.as_ref().is_some_and(|(sender, open)| {
+            let starts_over = is_first && open.accepted() > 0;
+            (*sender, open.offer()) == (from, &chunk.offer) && !starts_over
+        })
     }
 
     /// Stores a chunk. Unless it continues the transfer, `begin` starts a new one. Returns the
@@ -36,10 +41,12 @@ impl IncomingSnapshot {
         chunk: &SnapshotChunk,
         begin: impl FnOnce(SnapshotOffer) -> hardlog::Result<SnapshotReceiver>,
     ) -> hardlog::Result<Option<SnapshotReceiver>> {
-        let is_continued = self.is_continued_by(from, chunk);
+        if !self.is_continued_by(from, chunk) {
+            self.abandon();
+        }
         let mut receiver = match self.0.take() {
-            Some((_, receiver)) if is_continued => receiver,
-            _ => begin(chunk.offer.clone())?,
+            Some((_, receiver)) => receiver,
+            None => begin(chunk.offer.clone())?,
         };
         match receiver.write_chunk(chunk.offset, &chunk.data) {
             // After a chunk that is out of order or too long, the sender continues at `offset`.

@@ -78,6 +78,7 @@ pub mod metrics;
 #[doc(hidden)]
 pub mod node;
 mod origin;
+mod outgoing_snapshots;
 #[doc(hidden)]
 pub mod payload;
 #[doc(hidden)]

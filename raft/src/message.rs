@@ -118,7 +118,7 @@ pub enum AppendReply {
 /// An empty chunk at offset 0 offers the snapshot. The reply gives the offset to continue from,
 /// which resumes an interrupted transfer. Every chunk repeats the offer, including the length and
 /// checksum, because two leaders may hold different snapshots of the same entry and their chunks
-/// must not be mixed.
+/// must not be mixed. An empty chunk without the checksum makes the receiver start over.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotChunk {
     /// Identifies the snapshot.

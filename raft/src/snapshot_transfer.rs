@@ -4,8 +4,8 @@
 //! It uses only the snapshot store, not the network or the log. The driver decides which snapshot
 //! to send to whom, and whether to install a received one.
 //!
-//! A transfer resumes if the same node repeats its offer. Only one snapshot is received at a time,
-//! so the driver must not run two downloads at once.
+//! A transfer resumes if the same process offers the same file again. Only one snapshot is received
+//! at a time, so the driver must not run two downloads at once.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -25,6 +25,7 @@ use crate::{
     inbox::Inbox,
     incoming_snapshot::IncomingSnapshot,
     message::{NodeId, SnapshotChunk},
+    outgoing_snapshots::OutgoingSnapshots,
     tasks::{Report, TransferTask},
 };
 
@@ -70,22 +71,24 @@ impl TransferReceiver {
 pub(crate) struct SnapshotTransferWorker {
     store: SnapshotStore,
     inbox: Arc<Inbox>,
-    chunk_bytes: usize,
+    outgoing: OutgoingSnapshots,
     sending: BTreeMap<NodeId, SnapshotReader>,
     receiving: IncomingSnapshot,
+    /// Whether a repair fetched the last received chunk.
+    is_repair: bool,
     /// The last snapshot that was received completely, in case its sender offers it again.
     complete: Option<(SnapshotOffer, SnapshotMark)>,
 }
 
 impl SnapshotTransferWorker {
     pub(crate) fn new(store: SnapshotStore, inbox: Arc<Inbox>, chunk_bytes: u64) -> Self {
-        let chunk_bytes = usize::try_from(chunk_bytes).unwrap_or(usize::MAX);
         Self {
             store,
             inbox,
-            chunk_bytes,
+            outgoing: OutgoingSnapshots::new(chunk_bytes),
             sending: BTreeMap::new(),
             receiving: IncomingSnapshot::default(),
+            is_repair: false,
             complete: None,
         }
     }
@@ -103,7 +106,13 @@ impl SnapshotTransferWorker {
             TransferTask::Offer { to, id } => self.offer(to, id),
             TransferTask::SendChunk { to, id, offset } => self.read_chunk(to, id, offset),
             TransferTask::Close { to } => drop(self.sending.remove(&to)),
-            TransferTask::Received { from, chunk } => self.received(from, &chunk),
+            TransferTask::Received { from, chunk, is_repair } => {
+                // A leader's transfer and its repair server can have different files open.
+                if std::mem::replace(&mut self.is_repair, is_repair) != is_repair {
+                    self.receiving.abandon();
+                }
+                self.received(from, &chunk);
+            }
         }
     }
 
@@ -127,14 +136,8 @@ impl SnapshotTransferWorker {
         if offset >= snapshot.len() {
             return; // The follower has every chunk, and acknowledges after installing.
         }
-        let mut data = vec![0; self.chunk_bytes];
-        match snapshot.read_at(&mut data, offset) {
-            Ok(read) => {
-                data.truncate(read);
-                let offer = snapshot.offer();
-                let chunk = SnapshotChunk { offer, offset, data: data.into() };
-                self.inbox.report(Report::ChunkRead { to, chunk });
-            }
+        match self.outgoing.read_chunk(to, snapshot, offset) {
+            Ok(chunk) => self.inbox.report(Report::ChunkRead { to, chunk }),
             Err(error) => self.unreadable(to, &error),
         }
     }
@@ -194,6 +197,9 @@ impl SnapshotTransferWorker {
 }
 
 #[cfg(test)]
+mod replacement_tests;
+
+#[cfg(test)]
 mod tests {
     use super::*;
 
@@ -223,7 +229,7 @@ mod tests {
         let mut queue = VecDeque::new();
         for data in ["chunk", "", ""] {
             let chunk = SnapshotChunk { offer: offer.clone(), offset: 0, data: data.into() };
-            TransferTask::Received { from: 1, chunk }.enqueue(&mut queue);
+            TransferTask::Received { from: 1, chunk, is_repair: false }.enqueue(&mut queue);
         }
         assert_eq!(queue.len(), 2);
         assert!(matches!(&queue[0], TransferTask::Received { chunk, .. } if chunk.data == "chunk"));

@@ -26,8 +26,8 @@ pub(crate) enum TransferTask {
     SendChunk { to: NodeId, id: EntryId, offset: u64 },
     /// Close the snapshot, because the transfer has finished or was abandoned.
     Close { to: NodeId },
-    /// Store a chunk from the leader.
-    Received { from: NodeId, chunk: SnapshotChunk },
+    /// Store a chunk that the leader sent, or that a repair fetched.
+    Received { from: NodeId, chunk: SnapshotChunk, is_repair: bool },
 }
 
 impl TransferTask {

@@ -327,7 +327,7 @@ impl Driver {
         }
         if let Some(fetch) = &mut state.fetch {
             (fetch.first_peer, fetch.id) = (None, Some(id));
-            out.transfer_tasks.push(TransferTask::Received { from, chunk });
+            out.transfer_tasks.push(TransferTask::Received { from, chunk, is_repair: true });
         }
     }
 

@@ -5,7 +5,7 @@
 //! - A peer that does not have the data is asked again after a second, because it may have been
 //!   repaired since.
 //! - The chunks of a snapshot come from one peer. A change of peer restarts the download, so it
-//!   happens only if that peer fails, or is silent for a minute while another makes the same offer.
+//!   happens only if that peer fails, or is silent for a minute while another has that snapshot.
 //! - The rate is limited, to protect client traffic.
 //!
 //! The client is deterministic and measures time in ticks. The caller passes the missing data on
@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hardlog::{EntryId, SnapshotOffer, types::FaultyEntry};
+use hardlog::{EntryId, types::FaultyEntry};
 
 use super::{ENTRIES_MAX, RepairData, RepairRequest, RepairResponse};
 use crate::message::NodeId;
@@ -62,7 +62,6 @@ pub(crate) struct RepairClient {
 struct Download {
     /// The peer that supplied the last chunk.
     source: NodeId,
-    offer: SnapshotOffer,
     /// The tick from which another peer may take over.
     deadline: u64,
 }
@@ -215,19 +214,14 @@ impl RepairClient {
         let until = self.now + self.rate.ticks_per_second;
         peer.refused.extend(refused.into_iter().map(|subject| (subject, until)));
         if matches!(request, RepairRequest::Snapshot { .. }) {
-            let offer = match &response.data {
-                RepairData::Snapshot(chunk) => Some(&chunk.offer),
-                _ => None,
-            };
-            let takes_over =
-                |open: &Download| offer == Some(&open.offer) && self.now >= open.deadline;
+            let takes_over = |open: &Download| is_chunk && self.now >= open.deadline;
             let disrupts = |open: &Download| open.source != from && !takes_over(open);
             if self.download.as_ref().is_some_and(disrupts) {
                 peer.refused.insert(Subject::Snapshot, until);
                 return None;
             }
             let deadline = self.now + TAKEOVER_SECS * self.rate.ticks_per_second;
-            self.download = offer.cloned().map(|offer| Download { source: from, offer, deadline });
+            self.download = is_chunk.then_some(Download { source: from, deadline });
         }
         Some((request, response))
     }
@@ -252,7 +246,7 @@ fn subjects(request: &RepairRequest) -> Vec<Subject> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use hardlog::{Entry, Index};
+    use hardlog::{Entry, Index, SnapshotOffer};
 
     use super::{super::Unavailable, *};
     use crate::message::SnapshotChunk;
@@ -457,10 +451,8 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_with_an_equal_offer_takes_over_only_from_a_silent_one() {
+    fn another_peer_takes_over_a_download_only_from_a_silent_one() {
         let id = EntryId::new(9, 1);
-        let offer = SnapshotOffer { id, meta: Bytes::new(), len: 20, crc: Some(7) };
-        let data = RepairData::Snapshot(SnapshotChunk { offer, offset: 0, data: vec![0].into() });
         let mut client = client();
         let steps = [(0, 2, true), (TAKEOVER_SECS - 2, 3, false), (2, 3, true)];
         for (seconds, peer, is_accepted) in steps {
@@ -468,7 +460,11 @@ mod tests {
             let request = RepairRequest::Snapshot { min_index: 1, id: Some(id), offset: 0 };
             let goals = [RepairGoal { request, only_peer: Some(peer) }];
             assert_eq!(client.next_requests(&BTreeSet::from([2, 3]), &[], &goals).len(), 1);
-            let response = RepairResponse { commit: 9, data: data.clone() };
+            // A peer that did not send the first chunk omits the CRC.
+            let crc = (peer == 2).then_some(7);
+            let offer = SnapshotOffer { id, meta: Bytes::new(), len: 20, crc };
+            let data = RepairData::Snapshot(SnapshotChunk { offer, offset: 0, data: Bytes::new() });
+            let response = RepairResponse { commit: 9, data };
             assert_eq!(client.on_response(peer, response).is_some(), is_accepted, "{seconds}");
         }
     }

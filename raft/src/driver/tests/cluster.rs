@@ -93,6 +93,7 @@ pub(super) struct Machine {
     pub(super) driver: Driver,
     pub(super) applier: Applier<CheckingMachine>,
     transfer_worker: SnapshotTransferWorker,
+    repair_server: RepairServer,
     inbox: Arc<Inbox>,
     snapshot_jobs: SnapshotJobs,
     busy: Arc<AtomicBool>,
@@ -215,13 +216,12 @@ impl TestCluster {
             is_partly_restored: false,
         };
         let chunk = self.config.snapshot_chunk_bytes;
-        let transfer_worker =
-            SnapshotTransferWorker::new(log.snapshots(), Arc::clone(&inbox), chunk);
+        let repair_server = RepairServer::new(log.reader(), log.snapshots(), 1 << 20, 64);
+        let worker = SnapshotTransferWorker::new(log.snapshots(), Arc::clone(&inbox), chunk);
         let seed = self.boots * 1000 + id;
         let identity = Identity { id, voters: (1..=self.size).collect(), seed };
         let core = boot.core(&log, identity, self.config.clone());
-        let counters = RollbackCounters::of(&log, CounterConfig::default());
-        let counters = Arc::new(counters.expect("the rollback counters should load"));
+        let counters = Arc::new(RollbackCounters::of(&log, CounterConfig::default()).unwrap());
         if self.peers_answer {
             (1..=self.size).for_each(|peer| counters.mark_answered(peer));
         }
@@ -247,7 +247,8 @@ impl TestCluster {
             disk,
             driver,
             applier,
-            transfer_worker,
+            transfer_worker: worker,
+            repair_server,
             inbox,
             snapshot_jobs,
             busy,
@@ -514,9 +515,7 @@ impl Machine {
 
     fn answer(&mut self, from: NodeId, request: &RepairRequest) -> RepairResponse {
         if !matches!(request, RepairRequest::End { .. }) {
-            let log = self.driver.log();
-            return RepairServer::new(log.reader(), log.snapshots(), 1 << 20, 64)
-                .answer(request, 0);
+            return self.repair_server.answer(from, request, 0);
         }
         let (mut out, request) = (Output::default(), request.clone());
         self.driver
