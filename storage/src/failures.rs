@@ -61,6 +61,9 @@ impl FailingTasks {
 }
 
 #[cfg(test)]
+pub(crate) mod event_counter;
+
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -406,3 +406,44 @@ proptest! {
         prop_assert!(count <= bytes.len() / SECTION_HEADER_LEN + 1);
     }
 }
+
+#[test]
+fn batches_are_equal_only_if_their_entries_are() {
+    let batch = |payload: &'static str| Batch::new().append([Entry::new(1, 1, payload)]).clone();
+    assert_eq!(batch("a"), batch("a"));
+    assert_ne!(batch("a"), batch("b"));
+}
+
+/// A state with `count` equal slots.
+fn with_slots(count: usize, class: Class, value: &[u8]) -> LogState {
+    let slot = Slot { class, value: slot_value::SlotValue::copy_of(value) };
+    let slots = (0..count as u64).map(|key| (key, slot.clone())).collect();
+    LogState { slots, ..LogState::new(1) }
+}
+
+#[test]
+fn a_new_value_of_the_same_length_changes_the_hard_state_only_in_a_promise_slot() {
+    for count in [1, 2] {
+        for class in [Class::Ordered, Class::Promise] {
+            let old = with_slots(count, class, b"old");
+            let new = with_slots(count, class, b"new");
+            assert!(old.has_same_hard_state(&with_slots(count, class, b"old")));
+            assert_eq!(old.has_same_hard_state(&new), class == Class::Ordered, "{count} slots");
+        }
+    }
+}
+
+#[test]
+fn state_with_too_many_slots_or_nonzero_padding_is_malformed() {
+    let error_of = |mut bytes: Vec<u8>| {
+        complete_header(&mut bytes, PARAMS);
+        SingleLog.verify_bodies(Mode::Plain, &read(&bytes).unwrap(), &bytes).err()
+    };
+    let encoded = |count| encode_state(&with_slots(count, Class::Ordered, b"value"));
+    assert_eq!(error_of(encoded(META_SLOTS_MAX)), None);
+    assert_eq!(error_of(encoded(META_SLOTS_MAX + 1)), Some(DecodeError::Malformed));
+    // Without slots, State ends with their count and the padding.
+    let mut padded = encoded(0);
+    *padded.last_mut().unwrap() = 1;
+    assert_eq!(error_of(padded), Some(DecodeError::Malformed));
+}

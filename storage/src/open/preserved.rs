@@ -166,3 +166,22 @@ fn unlink_all(fs: &dyn Fs, files: &BTreeMap<String, String>) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{directory::list_files, error::Reason, fs::sim::SimFs};
+
+    #[test]
+    fn segments_are_preserved_only_if_twice_their_length_is_free() {
+        for (free, state_count) in [(124 << 10, 0), (128 << 10, 1)] {
+            let fs = SimFs::new(1);
+            fs.make_dirs().unwrap();
+            fs.write_file(Dir::Root, &segment_name(1), &vec![1; 64 << 10]);
+            fs.set_capacity(Some(fs.used() + free));
+            let cause = GroupCorruption { segment: 1, offset: 0, reason: Reason::Entries };
+            preserve(&fs, &list_files(&fs).unwrap(), &CorruptGroups::from([(1, cause)]));
+            assert_eq!(Preserved::all(&fs).unwrap().len(), state_count, "{free} bytes are free");
+        }
+    }
+}

@@ -55,3 +55,23 @@ impl UnreadableTail {
         self.ranges.iter().any(|range| range.start < other.end && other.start < range.end)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sector_hides_the_next_write_only_at_its_header_end_mark_or_marker() {
+        let hides = |valid_end, start: u64| {
+            let sector = start..start + 512;
+            UnreadableTail::new(vec![sector], valid_end).hides_next_write()
+        };
+        let trailer_len = (BATCH_HEADER_LEN + END_MARK_LEN) as u64;
+        let sector = 3 * PAGE + 512;
+        let valid_end = sector - trailer_len;
+        assert!(!hides(valid_end, sector));
+        assert!(hides(valid_end + 8, sector));
+        assert!(hides(valid_end, 4 * PAGE));
+        assert!(!hides(valid_end, 4 * PAGE + 512));
+    }
+}

@@ -121,3 +121,45 @@ impl Fs for Leftovers {
         fn wait(&self, pause: Duration);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        failures::event_counter::EventCounter,
+        fs::sim::{Call, EMFILE, Effect, Fault, SimFs, When},
+    };
+
+    fn with_queued_file() -> (SimFs, Leftovers) {
+        let fs = SimFs::new(1);
+        fs.make_dirs().unwrap();
+        fs.create(Dir::Tmp, "old").unwrap();
+        let leftovers = Leftovers::new(Arc::new(fs.clone()));
+        leftovers.add(Dir::Tmp, "old");
+        (fs, leftovers)
+    }
+
+    #[test]
+    fn a_file_stays_queued_if_its_name_could_not_be_reused() {
+        for has_shortage in [false, true] {
+            let (fs, leftovers) = with_queued_file();
+            if has_shortage {
+                let next = When::Kind(Call::Create, fs.count(Call::Create));
+                fs.inject(Fault::once(next, Effect::Fail(EMFILE)));
+            }
+            assert!(leftovers.create(Dir::Tmp, "old").is_err());
+            leftovers.delete(false);
+            assert!(fs.names(Dir::Tmp).is_empty(), "has_shortage {has_shortage}");
+        }
+    }
+
+    #[test]
+    fn a_file_that_is_already_gone_is_forgotten_without_a_warning() {
+        let (fs, leftovers) = with_queued_file();
+        fs.unlink(Dir::Tmp, "old").unwrap();
+        let warnings = EventCounter::new(tracing::Level::WARN);
+        warnings.observe(|| leftovers.delete(false));
+        assert_eq!(warnings.take(), 0);
+        assert!(leftovers.is_empty());
+    }
+}

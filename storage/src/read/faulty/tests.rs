@@ -4,6 +4,7 @@ use super::*;
 use crate::{
     Entry, EntryId, Log, OnDamage, Options,
     error::InvalidBatch,
+    failures::event_counter::EventCounter,
     fs::{
         Dir,
         sim::{Model, Rng, SimFs},
@@ -309,54 +310,55 @@ fn a_corrupt_header_whose_entries_were_refilled_needs_no_manual_repair() {
     assert!((1..=COUNT).all(|index| log.at(index).unwrap() == entry(index)));
 }
 
-/// Counts the errors that are logged.
-#[derive(Clone, Default)]
-struct ErrorCounter(Arc<std::sync::atomic::AtomicU64>);
-
-impl tracing::Subscriber for ErrorCounter {
-    fn enabled(&self, _: &tracing::Metadata<'_>) -> bool {
-        true
-    }
-
-    fn new_span(&self, _: &tracing::span::Attributes<'_>) -> tracing::span::Id {
-        tracing::span::Id::from_u64(1)
-    }
-
-    fn record(&self, _: &tracing::span::Id, _: &tracing::span::Record<'_>) {}
-
-    fn record_follows_from(&self, _: &tracing::span::Id, _: &tracing::span::Id) {}
-
-    fn event(&self, event: &tracing::Event<'_>) {
-        let is_error = *event.metadata().level() == tracing::Level::ERROR;
-        self.0.fetch_add(u64::from(is_error), Ordering::Relaxed);
-    }
-
-    fn enter(&self, _: &tracing::span::Id) {}
-
-    fn exit(&self, _: &tracing::span::Id) {}
-}
-
 #[test]
 fn many_faulty_entries_are_logged_in_one_message() {
-    let errors = ErrorCounter::default();
-    // With only one dispatcher, `tracing` would decide whether a callsite is enabled on the first
-    // thread that reaches it, which may belong to another test.
-    let _another = tracing::Dispatch::new(ErrorCounter::default());
-    let take_count = || errors.0.swap(0, Ordering::Relaxed);
-    tracing::subscriber::with_default(errors.clone(), || {
+    let errors = EventCounter::new(tracing::Level::ERROR);
+    errors.observe(|| {
         let fs = sealed_log();
         let (log, _) = open(&fs);
         (1..=COUNT).for_each(|index| corrupt(&fs, index));
         (1..=COUNT).for_each(|index| assert!(log.at(index).is_err()));
         assert_eq!(
-            (take_count(), log.faulty_entries().len() as u64),
+            (errors.take(), log.faulty_entries().len() as u64),
             (1, COUNT),
             "the findings of reads"
         );
         log.reader().published.faulty.warn_pending();
-        assert_eq!(take_count(), 1, "the deferred findings");
+        assert_eq!(errors.take(), 1, "the deferred findings");
         log.close().unwrap();
         let (_, faulty) = open(&fs);
-        assert_eq!((take_count(), faulty.len() as u64), (1, COUNT), "the findings of an open");
+        assert_eq!((errors.take(), faulty.len() as u64), (1, COUNT), "the findings of an open");
     });
+}
+
+#[test]
+fn a_refill_is_readable_before_it_reaches_the_file() {
+    let fs = sealed_log();
+    corrupt(&fs, 7);
+    let (mut log, _) = Log::open_on(Arc::new(fs), options().gather_always(true)).unwrap();
+    log.at(7).unwrap_err();
+    log.refill(&entry(7)).unwrap();
+    assert_eq!(log.at(7).unwrap(), entry(7));
+}
+
+#[test]
+fn an_open_refuses_a_corrupt_payload_only_if_its_entry_is_live() {
+    let options = options().on_damage(OnDamage::Refuse);
+    for first in [2, 3] {
+        let fs = SimFs::new(1);
+        let mut log = Log::create_on(Arc::new(fs.clone()), options.clone()).unwrap();
+        log.append(&[1, 2, 3].map(entry)).unwrap();
+        log.sync().unwrap();
+        log.trim_prefix(first).unwrap();
+        log.close().unwrap();
+        corrupt(&fs, 2);
+        let opened = Log::open_on(Arc::new(fs), options.clone());
+        if first == 2 {
+            assert!(matches!(opened, Err(Error::Corrupt(_))));
+        } else {
+            let (log, report) = opened.unwrap();
+            assert_eq!(report.harmless_damage, 1, "{report}");
+            assert_eq!(log.at(3).unwrap(), entry(3));
+        }
+    }
 }

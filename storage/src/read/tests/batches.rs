@@ -2,7 +2,10 @@
 
 use super::*;
 use crate::{
-    fs::{Dir, sim::SimFs},
+    fs::{
+        Dir,
+        sim::{Call, SimFs},
+    },
     layout::segment_name,
 };
 
@@ -186,4 +189,52 @@ fn the_search_for_an_evicted_batch_does_not_visit_the_rest_of_the_cache() {
         drop(cache);
         assert_eq!(quiet.at(index).unwrap().payload, "x");
     }
+}
+
+#[test]
+fn a_search_continues_at_the_first_batch_that_its_read_did_not_cover() {
+    let (fs, mut log) = create(options().read_mode(ReadMode::Positioned));
+    log.append(&entries(1..2, 1, 400)).unwrap();
+    log.append(&entries(2..3, 1, 400)).unwrap();
+    move_to_disk(&mut log);
+    let published = log.reader().published;
+    let version = published.version();
+    let location = published.locate(&version, 2).unwrap();
+    assert_eq!(location.row.first, 1, "the batches share a row");
+    let lens = fetch::ReadLens { first: 200, later: 1000 };
+    let before = fs.count(Call::Read);
+    let found = published.on_disk(&location, lens, 2, |_, run| run.run.first.index);
+    assert_eq!(found.unwrap(), 2);
+    assert_eq!(fs.count(Call::Read) - before, 2);
+}
+
+#[test]
+fn the_runs_of_a_large_rewritten_batch_share_their_reads() {
+    let fs = Arc::new(SimFs::new(1));
+    let groups = Groups::create_on(fs.clone(), options().read_mode(ReadMode::Positioned)).unwrap();
+    let mut log = groups.add(1).unwrap();
+    let expected: Vec<_> =
+        (1..=300).map(|index| Entry::new(index, index, payload(index))).collect();
+    log.append(&expected).unwrap();
+    let old = log.incarnation();
+    log.rotate_now().unwrap();
+    assert!(log.wal().reclaimer().rewrite_readable(old).unwrap() > 0);
+    move_to_disk(&mut log);
+    let before = fs.count(Call::Read);
+    assert!(log.entries(1..u64::MAX, u64::MAX).map(Result::unwrap).eq(expected));
+    let reads = fs.count(Call::Read) - before;
+    assert!((1..10).contains(&reads), "{reads} reads");
+}
+
+#[test]
+#[cfg(feature = "compression")]
+fn bytes_that_the_scan_of_block_shares_does_not_reach_count_in_full() {
+    let (_, mut log) = create(options().compression(true));
+    log.append(&entries(1..10, 1, 400)).unwrap();
+    log.sync().unwrap();
+    let wal = log.wal();
+    let segment = Arc::clone(wal.writer().stream.active());
+    let end = wal.writer().stream.offsets().end();
+    let excess = |end| block_shares::excess_len_max(&segment, end, &wal.logs(), |_| 0).unwrap();
+    assert_eq!(excess(end + 8), excess(end) + 8);
 }

@@ -97,3 +97,19 @@ fn a_copied_batch_does_not_replace_the_vote_in_state() {
     check();
     with_groups(&[check]);
 }
+
+#[test]
+fn a_file_that_ends_inside_a_batch_is_truncated_only_with_durable_entries_in_its_last_eighth() {
+    const LEN: usize = 64 << 10;
+    for (left, expected) in
+        [(LEN / 7, LengthVerdict::Suspicious), (LEN / 9, LengthVerdict::Truncated)]
+    {
+        let mut segment = TestSegment::new(2 * LEN, LogState::new(1), 0);
+        segment.entry(1, LEN - left - usize::try_from(segment.at).expect("small"));
+        segment.durable = segment.seq;
+        segment.entry(2, 10);
+        segment.entry(3, LEN / 4);
+        segment.bytes.truncate(LEN);
+        assert_eq!(walk(&segment, None).1.length, expected, "about {left} bytes are left");
+    }
+}

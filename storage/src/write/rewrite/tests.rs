@@ -448,3 +448,29 @@ fn a_compressed_single_log_is_not_rewritten_on_a_full_disk() {
     let (reopened, _) = Log::open_on(Arc::new(fs.kill_image()), options()).unwrap();
     assert_eq!(reopened.next_log_index(), log.next_log_index());
 }
+
+#[test]
+fn an_entry_that_is_refilled_during_its_rewrite_is_not_abandoned() {
+    use super::{RewriteContent, RewriteItem};
+
+    let (fs, groups, [mut log, _]) = create_two_groups();
+    let wal = groups.engine.wal();
+    let entry = Entry::new(1, 1, "refilled");
+    log.append(std::slice::from_ref(&entry)).unwrap();
+    let old = log.incarnation();
+    log.rotate_now().unwrap();
+    let name = segment_name(old);
+    let bytes = fs.read_file(Dir::Root, &name).unwrap();
+    let at = bytes.windows(entry.payload.len()).position(|bytes| bytes == entry.payload).unwrap();
+    fs.flip_bit(Dir::Root, &name, at as u64, 0);
+    wal.read_shared.clear_caches();
+    log.at(1).unwrap_err();
+
+    let published = log.reader().published;
+    let version = published.version();
+    let content = RewriteContent::Abandoned(vec![published.read_fault(1).unwrap()]);
+    let batch = RewriteBatch::new(wal, vec![RewriteItem::new(published, &version, content)]);
+    log.refill(&entry).unwrap();
+    batch.unwrap().write(wal, old).unwrap();
+    assert_eq!(log.at(1).unwrap(), entry);
+}

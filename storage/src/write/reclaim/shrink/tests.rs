@@ -339,3 +339,22 @@ fn a_repair_names_the_entries_of_a_lost_move() {
     let plan = crate::repair::plan(&fs, &options).unwrap();
     assert_eq!(plan.to_accept().map(|loss| loss.first), Some(first.id.index), "{plan:?}");
 }
+
+#[test]
+fn a_log_starts_to_shrink_up_to_exactly_the_small_length() {
+    let with_entry = |len: u64| {
+        let (_, mut log) = create(tiny(), None);
+        append(&mut log, 8, 20 * KIB);
+        append(&mut log, 1, usize::try_from(len).unwrap());
+        keep_last(&mut log, 1);
+        log
+    };
+    let live = |log: &Log| super::Usage::measure(log.wal()).live();
+    let max = super::small_len_max(&tiny());
+    let larger = with_entry(max);
+    let overhead = live(&larger) - max;
+    assert!(!larger.wal().reclaimer().starts_shrinking(0));
+    let small = with_entry(max - overhead);
+    assert_eq!(live(&small), max);
+    assert!(small.wal().reclaimer().starts_shrinking(0));
+}
