@@ -146,7 +146,7 @@ fn human(report: &DiffReport, args: &Args, out: &mut Out) -> io::Result<()> {
         let hs = replica.report.summary.hard_state;
         let outcome = replica.outcome();
         table.row(vec![
-            title(dir),
+            name_among(dirs, dir),
             replica.span.map_or("empty".to_owned(), |(first, last)| number::span(first, last)),
             number::grouped(hs.term),
             hs.vote.map_or("none".to_owned(), |vote| format!("n{vote}")),
@@ -163,7 +163,10 @@ fn human(report: &DiffReport, args: &Args, out: &mut Out) -> io::Result<()> {
     }
     for (replica, dir) in report.replicas.iter().zip(dirs).filter(|(r, _)| r.missing > 0) {
         let missing = number::count_of(replica.missing, "entry", "entries");
-        out.line(&format!("  ? {missing} of {} could not be read or compared", title(dir)))?;
+        out.line(&format!(
+            "  ? {missing} of {} could not be read or compared",
+            name_among(dirs, dir)
+        ))?;
     }
     let (style, word) = match report.is_consistent() {
         true => (Style::Good, "CONSISTENT"),
@@ -188,7 +191,7 @@ fn print_difference(difference: &Difference, dirs: &[PathBuf], out: &mut Out) ->
     };
     let code = if difference.committed { "W601" } else { "W602" };
     let (sign, code) = (out.styled(style, sign), out.styled(Style::Strong, code));
-    let (a, b) = (title(&dirs[a]), title(&dirs[b]));
+    let (a, b) = (name_among(dirs, &dirs[a]), name_among(dirs, &dirs[b]));
     let span = number::span(difference.index, difference.last);
     let noun = if difference.index == difference.last { "entry" } else { "entries" };
     out.line(&format!("  {sign} {code} {noun} {span} of {a} and {b} differ"))?;
@@ -218,4 +221,21 @@ fn next(report: &DiffReport, args: &Args, out: &mut Out) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Returns the name of `dir`, or its path if names repeat, as they do among backups.
+fn name_among(dirs: &[PathBuf], dir: &Path) -> String {
+    let is_unique = dirs.iter().filter(|other| title(other) == title(dir)).count() == 1;
+    if is_unique { title(dir) } else { dir.display().to_string() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directories_with_one_name_are_shown_by_their_paths() {
+        let dirs = ["n1/log", "n2/log", "nodes/n3"].map(PathBuf::from);
+        assert_eq!(dirs.each_ref().map(|dir| name_among(&dirs, dir)), ["n1/log", "n2/log", "n3"]);
+    }
 }
