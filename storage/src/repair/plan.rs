@@ -295,6 +295,15 @@ impl Planner<'_> {
         if self.repair_options.is_manual_edit() && self.diagnosis.is_damaged {
             return refuse("the log is damaged: repair it first, then trim or truncate it");
         }
+        // The new segment no longer shows the gap, so no later repair would restore those groups.
+        let skips_writers = log.number != 0
+            && store.logs.values().any(|other| other.may_be_in_gap && other.number != log.number);
+        if skips_writers && self.repair_options.replica.is_some() && !self.mode.rewrite_all {
+            return refuse(
+                "cannot repair only one group: a lost batch may belong to others, which no later \
+                 repair could restore; repair the directory without --group first",
+            );
+        }
         Ok(self.diagnosis.needs_rebuild
             || self.repair_options.is_manual_edit()
             || self.mode.rewrite_all)

@@ -149,6 +149,8 @@ fn a_synced_batch_of_an_unknown_group_is_restored_or_recorded_as_lost() {
         let [damaged, twin] = [(); 2].map(|()| disk.kill_image());
         damage_header(&damaged, |header| header.seq == log.written().sequence());
         let replica = has_replica.then_some(&twin as _);
+        let one_group = RepairOptions { replica, ..Default::default() }.for_group(Some(2));
+        assert_eq!(one_group.plan(&damaged).is_err(), has_replica, "it would hide the gap");
         let (plan, _) = repair(&damaged, &RepairOptions { replica, ..Default::default() }).unwrap();
         let planned = key.map_or(plan.data_loss, |_| plan.groups[0].data_loss);
         let (repaired, _) = Groups::open_on(Arc::new(damaged), options()).unwrap();
