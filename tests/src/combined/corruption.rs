@@ -168,6 +168,7 @@ impl World {
             };
             let before = self.disk.positions.range(..batch.header.seq).next_back();
             fault.rollback = tolerance.map(|it| (it, before.map_or(0, |(_, position)| *position)));
+            fault.is_in_state = batch.header.state;
             fault.is_in_chain = !fault.groups.is_empty() && fault.rollback.is_none();
             fault.lacks_index = self.disk.corrupted_indexes.contains(&batch.segment);
             let file = self.disk.fs.read_file(Dir::Root, &fault.file).unwrap_or_default();

@@ -29,6 +29,7 @@ pub(super) struct MediaFault {
     /// Set if the next open may take the damage for the end of the log. It has the position in the
     /// history of the last state before the damage.
     pub(super) rollback: Option<(Tolerance, usize)>,
+    pub(super) is_in_state: bool,
     /// No later marker or State repeats the votes.
     pub(super) may_hide_votes: bool,
     /// The chain of segments still has this gap. A refill or a repair of groups leaves it in place.

@@ -89,8 +89,8 @@ impl LogLoss {
 
 /// The lowest index of `model` that `found` lacks, and has not trimmed.
 pub(super) fn first_missing(found: &View, model: &View) -> Option<Index> {
-    let ids = model.entries.iter().map(|(id, _)| *id).filter(|id| id.index >= found.first);
-    ids.filter(|id| found.id(id.index) != Some(*id)).map(|id| id.index).min()
+    let mut entries = model.entries.iter().filter(|(id, _)| id.index >= found.first);
+    entries.find(|entry| found.entry(entry.0.index) != Some(entry)).map(|(id, _)| id.index)
 }
 
 /// The values that `Log::data_loss` may have after the next open, unless that finds a new loss.

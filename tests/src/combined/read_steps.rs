@@ -64,8 +64,12 @@ impl World {
         let mut reading = self.store().read(&keys, &paths)?;
         let listed = self.store().log(key).snapshots().list();
         for file in self.accept("list snapshots", listed)?.into_iter().flatten() {
-            if file.damage.is_none() {
-                reading.snapshot(key, self.store().log(key), file.id)?;
+            match file.damage {
+                None => reading.snapshot(key, self.store().log(key), file.id)?,
+                Some(error) => {
+                    let excuse = self.disk.damage.excuse(key, Part::Snapshot(file.id));
+                    self.require(excuse.or(self.disk.failing()), || error.to_string())?;
+                }
             }
         }
         self.history.check_written(&reading.found)?;

@@ -148,7 +148,7 @@ impl World {
     fn confine(&self, key: Key, loss: &mut LogLoss, has_replica: bool) {
         let damage = &self.disk.damage;
         if damage.excuse(key, Part::Group).is_some() {
-            loss.batches = true;
+            loss.batches = damage.faults.iter().any(|fault| fault.snapshot.is_none());
             loss.vote &= damage.may_hide_vote(key).is_some();
             return;
         }
@@ -168,8 +168,10 @@ impl World {
             let obstacle =
                 plan.groups.iter().find(|it| Some(it.key) == key).and_then(|it| it.obstacle);
             let next = store.logs.get(&key).map(|log| log.next_log_index());
-            let is_durable = self.history.durable() + 1 == self.history.states().len();
-            if obstacle.is_some() || is_durable && next < Some(model.next()) {
+            // After a crash, any state since the durable one may be the right one.
+            let states = self.history.states()[self.history.durable()..].iter();
+            let next_min = states.map(|state| state.get(&key).map(|view| view.next())).min();
+            if obstacle.is_some() || next < next_min.flatten() {
                 let rollback = self.disk.damage.rollback().map(|(tolerance, _)| tolerance);
                 let vote = self.disk.damage.may_hide_vote(key);
                 let vote = vote.filter(|_| obstacle == Some(Obstacle::VoteMayBeLost));
@@ -179,6 +181,10 @@ impl World {
                         model.mark.is_none()
                     }
                     None | Some(Obstacle::EntriesLost(_)) => self.lacks_terms(key),
+                    // A replica never supplies metadata.
+                    Some(Obstacle::StateLost) => {
+                        self.disk.damage.faults.iter().any(|it| it.is_in_state)
+                    }
                     Some(_) => false,
                 };
                 let unconfirmed = is_unconfirmed.then_some(Tolerance::PlannedLoss);

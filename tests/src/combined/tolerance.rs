@@ -73,8 +73,9 @@ tolerances! {
     UnprovenTail: "durability.md", "The last acknowledged batches are corrupted";
     /// The batches after the cut are lost, with their votes and their changes to the set of groups.
     TruncatedSegment: "durability.md", "If the newest segment is cut short";
-    /// A repair may lose what its plan names, in the groups that the damage has touched. With a
-    /// replica, it may lose entries only beside a hidden vote, a lost trim or a term of 0.
+    /// A repair may lose what its plan names, in the groups that the damage has touched, and the trim,
+    /// commit index and snapshot mark of a lost batch. With a replica, it may lose entries only beside
+    /// a hidden vote, a lost trim, a lost State or a term of 0.
     PlannedLoss: "recovery.md", "the plan has to drop the damaged entry and all later ones";
     /// With several unrepaired faults, an open or a repair may refuse any group.
     SeveralFaults: "durability.md", "It may refuse to open or to be repaired";

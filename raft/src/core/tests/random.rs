@@ -52,6 +52,7 @@ struct Run {
     committed: BTreeMap<Index, Entry>,
     proposed: u64,
     reads: BTreeMap<u64, Index>,
+    served_reads: usize,
 }
 
 impl Run {
@@ -84,6 +85,7 @@ impl Run {
             committed: BTreeMap::new(),
             proposed: 0,
             reads: BTreeMap::new(),
+            served_reads: 0,
         }
     }
 
@@ -244,6 +246,7 @@ impl Run {
                 assert_eq!(*committed, entry, "node {id} applied another entry");
             }
             for read in std::mem::take(&mut node.reads) {
+                self.served_reads += 1;
                 let began = self.reads[&read.token];
                 assert!(read.index >= began, "a read at {} misses {began}", read.index);
             }
@@ -350,6 +353,7 @@ fn overlap(a: &Membership, b: &Membership) -> bool {
 fn random_runs_preserve_the_properties_of_figure_3() {
     let mut commands = 0;
     let mut terms = 0;
+    let mut reads = 0;
     let (mut changed, mut transferred) = (0, 0);
     for seed in 0..budget(8, 400) {
         println!("seed {seed}");
@@ -364,6 +368,7 @@ fn random_runs_preserve_the_properties_of_figure_3() {
         run.finish();
         let command = |e: &&Entry| matches!(Payload::of(e), Ok(Payload::Command(_)));
         commands += run.committed.values().filter(command).count();
+        reads += run.served_reads;
         terms += run.leaders.len();
         changed += run.changed;
         transferred += run.transferred;
@@ -372,6 +377,7 @@ fn random_runs_preserve_the_properties_of_figure_3() {
     // A run in which nothing happens proves nothing.
     assert!(commands > budget(50, 5000), "{commands} commands");
     assert!(terms > budget(8, 450), "{terms} terms");
+    assert!(reads > budget(8, 400), "{reads} reads");
     assert!(changed > budget(0, 150), "{changed} changes");
     assert!(transferred > 40 || !is_full(), "{transferred} transfers");
 }
