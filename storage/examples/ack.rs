@@ -56,7 +56,7 @@ fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let result = match Command::parse(&args) {
         Some(Command::Run { dir, steps, segment_size, seed, threads, groups }) => {
-            let options = Options::new().segment_size(segment_size);
+            let options = Options::new().reuse_files(2).segment_size(segment_size);
             match (groups, threads) {
                 (0, 0) => run(&dir, steps, seed, options),
                 (0, _) => open_or_create(&dir, options)

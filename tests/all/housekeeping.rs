@@ -31,7 +31,7 @@ const MARKED: &str = "snapshots/00000000000000000060-0000000001.snap";
 const KEPT: &str = "snapshots/00000000000000000030-0000000001.snap";
 
 fn options() -> Options {
-    Options::new().segment_size(32 << 10).background(false).snapshot_chunk(4096)
+    Options::new().reuse_files(2).segment_size(32 << 10).background(false).snapshot_chunk(4096)
 }
 
 fn payload(index: u64) -> Vec<u8> {

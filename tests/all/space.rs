@@ -112,7 +112,8 @@ impl Scenario {
     }
 
     fn options(&self) -> Options {
-        let options = Options::new().segment_size(self.segment_size).manual_worker(true);
+        let options =
+            Options::new().reuse_files(2).segment_size(self.segment_size).manual_worker(true);
         options.compression(self.data != Data::Plain)
     }
 

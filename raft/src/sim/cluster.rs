@@ -148,7 +148,11 @@ impl Setting {
             size,
             config: Config::production(),
             policy: Policy::default(),
-            options: Options::new().background(false).segment_size(256 << 10).snapshot_chunk(4096),
+            options: Options::new()
+                .reuse_files(2)
+                .background(false)
+                .segment_size(256 << 10)
+                .snapshot_chunk(4096),
             snapshot_every_bytes: 1 << 30,
             keep_behind: 0,
             snapshots_kept: None,

@@ -425,6 +425,7 @@ fn limits(rng: &mut Rng) -> Limits {
 fn setting(rng: &mut Rng, bug: Option<Bug>) -> Setting {
     let size = [3, 3, 3, 3, 5, 5, 2, 4, 1][rng.below(9)];
     let mut options = Options::new()
+        .reuse_files(2)
         .background(false)
         .segment_size(if chance(rng, 700) { 32 << 10 } else { 128 << 10 })
         .snapshot_chunk(4096);

@@ -36,6 +36,7 @@ pub struct Options {
     pub(crate) snapshot_chunk: u32,
     pub(crate) create_if_missing: bool,
     pub(crate) reuse_files: usize,
+    pub(crate) is_reuse_files_set: bool,
     pub(crate) weak_sync: bool,
     pub(crate) write_through: bool,
     pub(crate) omitted_sync: OmittedSync,
@@ -75,7 +76,8 @@ impl Default for Options {
             snapshots_kept: 2,
             snapshot_chunk: 1 << 20,
             create_if_missing: false,
-            reuse_files: 2,
+            reuse_files: 0,
+            is_reuse_files_set: false,
             weak_sync: false,
             write_through: false,
             omitted_sync: OmittedSync(None),
@@ -165,17 +167,6 @@ impl Options {
         /// It fails with [`Error::OtherStore`] if the directory holds files of a known store, such
         /// as raft-engine or RocksDB.
         create_if_missing: bool,
-        /// The number of files that may wait in `tmp/` to become segments, including the next one;
-        /// at most 64, and 2 by default.
-        ///
-        /// Syncs in a new file are slower or, if it is zero-filled first, every byte is written
-        /// twice. Recycling the file of a trimmed segment avoids both. 2 files are enough if about
-        /// one segment is trimmed at a time.
-        ///
-        /// Waiting files occupy space that a trim would otherwise free, and trimmed payloads remain
-        /// in recycled files until they are overwritten. Set this to 0 to delete each trimmed file.
-        /// The file for the next segment is then still preallocated.
-        reuse_files: usize,
         /// Whether to accept a file system that cannot flush the drive's cache; false by default,
         /// so that an open fails there with an error of kind `Unsupported`. This affects only
         /// macOS, mainly network drives.
@@ -198,6 +189,27 @@ impl Options {
     pub fn batch_max(mut self, batch_max: u64) -> Self {
         self.batch_max = batch_max;
         self.is_batch_max_set = true;
+        self
+    }
+
+    /// The number of files that may wait in `tmp/` to become segments, including the next one; at
+    /// most 64. The default is 2 with [keys](Self::keys), and otherwise 0, which deletes each trimmed
+    /// file. The file for the next segment is then still preallocated.
+    ///
+    /// Syncs in a new file are slower or, if it is zero-filled first, every byte is written twice.
+    /// Recycling the file of a trimmed segment avoids both. 2 files are enough if about one segment
+    /// is trimmed at a time.
+    ///
+    /// **Without encryption, recycle files only if no payload or slot value contains a CRC-32 of its
+    /// own bytes.** Such records all have the same CRC, so a power cut can leave an old one in place
+    /// of a new one, and the log then returns it.
+    ///
+    /// Waiting files occupy space that a trim would otherwise free, and trimmed payloads remain in
+    /// recycled files until they are overwritten.
+    #[must_use]
+    pub fn reuse_files(mut self, reuse_files: usize) -> Self {
+        self.reuse_files = reuse_files;
+        self.is_reuse_files_set = true;
         self
     }
 
@@ -337,6 +349,10 @@ impl Options {
         }
         if !(4096..=16 << 20).contains(&self.snapshot_chunk) {
             return bad("snapshot_chunk must be between 4 KiB and 16 MiB");
+        }
+        if !self.is_reuse_files_set {
+            // Stale ciphertext matches a new payload's CRC only by chance.
+            self.reuse_files = if self.master_keys().is_empty() { 0 } else { 2 };
         }
         if self.reuse_files > 64 {
             return bad("reuse_files must be at most 64");

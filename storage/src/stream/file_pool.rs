@@ -8,7 +8,8 @@
 //! Every block of a recycled file has been written before, so it needs no zero-filling, which
 //! halves the bytes written. Old batches cannot pass for new ones, because each batch header's
 //! checksum includes the segment's salt. An end mark identifies the end of the valid data (see
-//! docs/format.md).
+//! docs/format.md). Old payloads can, if they have the same CRC, so only an encrypted log recycles
+//! files by default.
 //!
 //! INVARIANT: a file is overwritten only after the removal of its old name is durable. Otherwise a
 //! crash could leave a segment's name on another segment's data.

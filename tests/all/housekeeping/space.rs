@@ -22,7 +22,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// The default options, except that the test runs the background worker.
 fn defaults() -> Options {
-    Options::new().manual_worker(true)
+    Options::new().reuse_files(2).manual_worker(true)
 }
 
 fn small() -> Options {

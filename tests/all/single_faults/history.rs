@@ -113,7 +113,8 @@ impl Model {
 }
 
 pub(super) fn options(mode: Mode, segment_size: u64) -> Options {
-    ModeOptions::new(mode, 1).apply(Options::new().segment_size(segment_size).background(false))
+    ModeOptions::new(mode, 1)
+        .apply(Options::new().reuse_files(2).segment_size(segment_size).background(false))
 }
 
 pub(super) fn snapshot_contents(index: u64) -> Vec<u8> {

@@ -34,7 +34,7 @@ impl Written {
     /// Writes `count` entries before the vote, and trims all but the newest of them.
     fn new(segment_size: u64, count: u64, exit: Exit) -> Self {
         let fs = SimFs::new(1);
-        let options = Options::new().segment_size(segment_size).background(false);
+        let options = Options::new().reuse_files(2).segment_size(segment_size).background(false);
         let mut log = Log::create_on(Arc::new(fs.clone()), options.clone()).unwrap();
         log.save_vote(1, 1).unwrap();
         for index in 1..=count {

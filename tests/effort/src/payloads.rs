@@ -103,6 +103,12 @@ impl Payloads {
         }
     }
 
+    /// Whether the payloads contain their own CRC-32, so that a plain log must not recycle files.
+    #[must_use]
+    pub fn are_framed(&self) -> bool {
+        self.framing != Framing::None
+    }
+
     /// Takes the copies of batches from `segment`, a file of the log under test.
     pub fn copy_batches_from(&mut self, segment: &[u8]) {
         self.segment = Some(segment.into()).filter(|_| !segment.is_empty());

@@ -216,6 +216,7 @@ impl Run {
         let options = Options::new()
             .segment_size(32 << 10)
             .recent_max(0)
+            .reuse_files(2)
             .create_if_missing(true)
             .background(self.setup.has_worker)
             .manual_worker(true);

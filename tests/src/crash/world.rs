@@ -114,7 +114,7 @@ pub struct World {
 /// The options that most tests use: small segments and no background threads.
 #[must_use]
 pub fn options() -> Options {
-    Options::new().segment_size(32 << 10).background(false).snapshot_chunk(4096)
+    Options::new().reuse_files(2).segment_size(32 << 10).background(false).snapshot_chunk(4096)
 }
 
 impl World {
