@@ -207,7 +207,7 @@ fn named_losses(plan: &Plan) -> Losses {
         from: plan.loss.map(|loss| loss.first).into_iter().chain(plan.unproven).min(),
         before: plan.trimmed.and(plan.after).map(|(first, _)| first),
         batches: false,
-        mark: plan.steps.iter().any(|step| matches!(step, Step::FallBack(_))),
+        mark: changes_snapshot(plan, None),
         slot: plan.slots_doubtful,
         vote: plan.vows_doubtful,
         record: plan.data_loss,
@@ -217,7 +217,7 @@ fn named_losses(plan: &Plan) -> Losses {
             from: (group.fate == GroupOutcome::Doubtful).then_some(group.window.0),
             before: group.trimmed.map(|_| group.window.0),
             batches: false,
-            mark: group.trimmed.is_some(),
+            mark: changes_snapshot(plan, Some(group.key)),
             slot: group.slots_doubtful,
             vote: group.data_loss == Some(DataLoss::Vote),
             record: group.data_loss,
@@ -225,6 +225,17 @@ fn named_losses(plan: &Plan) -> Losses {
         (Some(group.key), loss)
     });
     Losses { logs: groups.chain([(None, default_log)]).collect(), ..Losses::default() }
+}
+
+/// Whether a step marks another snapshot file in this group. A fetched copy has a new mark too.
+fn changes_snapshot(plan: &Plan, key: Key) -> bool {
+    let mut group = None;
+    plan.steps.iter().any(|step| {
+        if let Step::RebuildGroup(rebuilt) = step {
+            group = Some(*rebuilt);
+        }
+        group == key && matches!(step, Step::FallBack(_) | Step::FetchSnapshot(..))
+    })
 }
 
 /// Writes the directory of a peer that has the entries and snapshots of `model`, in other batches.

@@ -120,6 +120,9 @@ impl World {
     pub(super) fn recover_space(&mut self) -> Check {
         (self.session().hold, self.session().iterator) = (None, None);
         self.end_faults()?;
+        if self.session.is_some() {
+            self.remove_corrupt_groups()?;
+        }
         if self.session.is_none() {
             return Ok(());
         }
@@ -143,6 +146,21 @@ impl World {
             self.count("recoveries from a full disk");
         } else {
             self.tolerate(Tolerance::FullDisk);
+        }
+        Ok(())
+    }
+
+    /// Deleting a segment that is preserved for a corrupt group frees nothing, and only an open
+    /// removes those links.
+    fn remove_corrupt_groups(&mut self) -> Check {
+        for key in self.corrupt.clone().into_iter().flatten() {
+            ensure!(self.remove_group(key)?, "the corrupt group {key} could not be removed");
+        }
+        let has_links = self.disk.fs.names(Dir::Quarantine).iter().any(|it| it.contains(".at-"));
+        if has_links && self.disk.capacity.is_some() {
+            self.tolerate(Tolerance::Hold);
+            self.stop(Stop::Close)?;
+            self.open()?;
         }
         Ok(())
     }
@@ -191,9 +209,6 @@ impl World {
 
     /// Trims or removes groups until at most `budget` bytes are live.
     fn release_most(&mut self, mut budget: u64) -> Check {
-        for key in self.corrupt.clone().into_iter().flatten() {
-            ensure!(self.remove_group(key)?, "the corrupt group {key} could not be removed");
-        }
         for key in self.keys() {
             let view = self.view(key);
             let live = self.live_bytes(key);

@@ -55,7 +55,7 @@ tolerances! {
     FullDisk: "disk-space.md", "On a full disk, appends and refills fail with `Full`";
     /// `try_write` may return the error of an earlier attempt, once.
     EarlierError: "library.md", "Its API reference describes errors";
-    /// A hold or a backup keeps obsolete snapshots, and a link in `quarantine/` a segment's length.
+    /// A hold or a backup keeps obsolete snapshots, and a link in `quarantine/` a segment's space.
     Hold: "disk-space.md", "or a second hard link to the file, delays this";
     /// The snapshots of a group whose creation was lost may stay.
     OrphanedSnapshot: "disk-space.md", "Snapshots of a group whose creation a crash has undone";

@@ -399,7 +399,7 @@ fn a_lost_write_does_not_yield_an_old_record_with_the_same_crc() {
         Entry::new(index, 1, [&body, &crc32fast::hash(&body).to_le_bytes()[..], b"\n"].concat())
     };
     for compresses in [false, true] {
-        let mut store = Store::new(1, options(compresses));
+        let mut store = Store::new(1, options(compresses).reuse_files(2));
         let mut older: Option<Vec<u8>> = None;
         let mut lost_count = 0;
         for index in 1..8 {

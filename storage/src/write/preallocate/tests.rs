@@ -156,7 +156,7 @@ fn append_synced(log: &mut Log, len: usize, count: u64) {
 /// A log whose worker is run by the test, and a counter of the bytes of zero-fill writes.
 fn create_counting_zeros() -> (Log, Arc<AtomicU64>) {
     let (fs, zeros) = (SimFs::new(3), Arc::new(AtomicU64::new(0)));
-    let options = Options::new().segment_size(MIB).manual_worker(true);
+    let options = Options::new().segment_size(MIB).manual_worker(true).reuse_files(2);
     let log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
     let counted = Arc::clone(&zeros);
     fs.on_step(move |_, step| {
@@ -290,7 +290,7 @@ fn an_idle_store_does_not_fill_the_next_file_again_and_again() {
 #[test]
 fn a_partial_file_counts_against_the_limit_of_the_pool() {
     let fs = SimFs::new(3);
-    let options = Options::new().segment_size(4 * MIB).manual_worker(true);
+    let options = Options::new().segment_size(4 * MIB).manual_worker(true).reuse_files(2);
     let mut log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
     // Only a large log recycles files.
     append_synced(&mut log, LARGE, 8);
