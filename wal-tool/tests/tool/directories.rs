@@ -10,7 +10,7 @@ use hardlog::{
 };
 
 pub(crate) fn options() -> Options {
-    Options::new().segment_size(64 << 10).background(false)
+    Options::new().segment_size(64 << 10).background(false).reuse_files(2)
 }
 
 /// Entries of the form `set key-7 …`, padded to about 300 bytes so that small segments fill

@@ -351,7 +351,7 @@ fn read_only_commands_work_on_a_read_only_mount() {
         ("get n1 300", 0),
         ("hex n1 2", 0),
         ("export n1", 3),
-        ("diff n1 n1", 0),
+        ("diff n1 n1", 3),
         ("repair n1", 3),
         ("snapshot verify n1", 0),
         ("bundle n1", 3),
