@@ -25,6 +25,7 @@ use super::{
     config::{Features, Step},
     damage::Damage,
     history::Recovered,
+    reads::Part,
     store::Store,
     tolerance::Tolerance,
     workload,
@@ -133,6 +134,13 @@ impl World {
             let mut views = states.filter_map(|state| state.get(&keys[0]));
             let is_true = views.any(|view| workload::is_trimmed_past_snapshot(view));
             ensure!(is_true, "the backup reports a gap that the log never had: {finding}");
+            return Ok(());
+        }
+        // A corrupt group stops at the damage, where it may mark a snapshot that was deleted since.
+        if finding.code == Code::W502
+            && let Some(excuse) = damage.excuse(keys[0], Part::Group)
+        {
+            self.tolerate(excuse);
             return Ok(());
         }
         // A rewrite carries a faulty entry to another file.

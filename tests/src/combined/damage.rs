@@ -45,6 +45,10 @@ impl MediaFault {
             Part::Entry(id) if self.entries.get(&(key, id.index)) == Some(&id) => {
                 Some(Tolerance::FaultyEntry)
             }
+            // Without the index, a scan cannot tell which entries the lost batch has replaced.
+            Part::Entry(_) if self.lacks_index && self.groups.contains(&key) => {
+                Some(Tolerance::SeveralFaults)
+            }
             Part::Snapshot(id) if snapshot == Some((key, id.index, id.term)) => {
                 Some(Tolerance::DamagedSnapshot)
             }
@@ -73,6 +77,8 @@ impl MediaFault {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Damage {
     pub(super) faults: Vec<MediaFault>,
+    /// Damaged snapshots that the store has deleted, and that a power cut can bring back.
+    deleted: Vec<MediaFault>,
 }
 
 impl Damage {
@@ -127,13 +133,26 @@ impl Damage {
         });
     }
 
+    /// Records that a repair has replaced or removed the snapshot in `file`.
+    pub(super) fn end_for_snapshot(&mut self, file: &str) {
+        self.faults.retain(|fault| fault.snapshot.is_none() || fault.file != file);
+    }
+
     /// Records that a repair has removed `file`.
     pub(super) fn end_for_file(&mut self, file: &str) {
         self.update(|fault| fault.is_in_chain &= fault.file != file);
     }
 
+    /// Records the damaged snapshots that are among `files` again.
+    pub(super) fn restore_undeleted(&mut self, files: &[String]) {
+        self.faults.extend(self.deleted.drain(..).filter(|fault| files.contains(&fault.file)));
+    }
+
     /// Forgets what an open has shown to be dropped. `files` are the names that still exist.
     pub(super) fn end_for_dropped(&mut self, found: &Recovered, files: &[String]) {
+        let deleted =
+            self.faults.iter().filter(|it| it.snapshot.is_some() && !files.contains(&it.file));
+        self.deleted.extend(deleted.map(|it| MediaFault { groups: BTreeSet::new(), ..it.clone() }));
         let is_corrupt = |key: &Key| matches!(found.get(key), Some(None));
         self.update(|fault| {
             let exists = files.contains(&fault.file);

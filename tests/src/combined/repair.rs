@@ -137,8 +137,10 @@ impl World {
             self.disk.damage.end_for_group(key);
         }
         for step in &plan.steps {
-            if let Step::Remove(file) = step {
-                self.disk.damage.end_for_file(file);
+            match step {
+                Step::Remove(file) => self.disk.damage.end_for_file(file),
+                Step::Quarantine(file) => self.disk.damage.end_for_snapshot(file),
+                _ => {}
             }
         }
         self.resume(store, losses)

@@ -81,6 +81,7 @@ impl World {
             let images = images.filter(|image| image.harmed.is_none()).map(|image| image.fs);
             let image = self.random.pick(&images.collect::<Vec<_>>());
             self.make_room_for_undeleted_files(&image);
+            self.disk.damage.restore_undeleted(&image.names(Dir::Snapshots));
             image
         } else {
             self.disk.fs.kill_image()
