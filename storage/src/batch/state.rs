@@ -79,9 +79,16 @@ impl LogState {
         if self.is_empty() { 0 } else { self.next }
     }
 
+    /// Returns the id of the entry before `first`. If the log was trimmed past its end, only the
+    /// snapshot has that id.
+    pub(crate) fn prev_id(&self) -> Option<EntryId> {
+        let is_prev = |id: &EntryId| id.term > 0 && id.index.checked_add(1) == Some(self.first);
+        self.prev.or_else(|| self.mark.map(|mark| mark.id).filter(is_prev))
+    }
+
     /// Returns the id of the last entry or, if the log is empty, of the entry before `first`.
     pub(crate) fn last_id(&self) -> Option<EntryId> {
-        if self.is_empty() { self.prev } else { self.last }
+        if self.is_empty() { self.prev_id() } else { self.last }
     }
 
     /// Returns the term of [`Self::last_id`], or 0 if there is none.

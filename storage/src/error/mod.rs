@@ -121,6 +121,25 @@ pub enum InvalidBatch {
     /// The log uses this term and tag for entries whose ids are unknown.
     #[error("an entry cannot have both the term and the tag u64::MAX; use another tag")]
     ReservedId,
+    /// The snapshot is older than the current one, and the entries after it have been trimmed.
+    #[error(
+        "cannot mark the snapshot of entry {index}: the log starts at {first}, and has the newer \
+         snapshot of entry {current}; discard the older one"
+    )]
+    OutdatedSnapshot {
+        /// The last entry that the snapshot covers.
+        index: Index,
+        /// The last entry that the current snapshot covers.
+        current: Index,
+        /// The log's first index.
+        first: Index,
+    },
+    /// The log has another entry than the snapshot at this index, so a trim cannot install that.
+    #[error(
+        "cannot trim the log to its snapshot: they have different terms for entry {0}; install the \
+         snapshot with `reset`"
+    )]
+    ConflictingSnapshot(Index),
 }
 
 /// The location, kind and evidence of corruption.
@@ -255,7 +274,11 @@ impl std::fmt::Display for Damage {
         if let Some(key) = group {
             write!(f, "group {key}: ")?;
         }
-        write!(f, "{} is corrupt at offset {offset:#x}: {reason}", self.file.display())?;
+        let file = self.file.display();
+        match reason {
+            Reason::MissingSegment | Reason::MissingSnapshot => write!(f, "{file}: {reason}")?,
+            _ => write!(f, "{file} is corrupt at offset {offset:#x}: {reason}")?,
+        }
         if let Some((first, last)) = self.indexes {
             write!(f, ", entries {first}..={last}")?;
         }
@@ -341,6 +364,7 @@ mod tests {
             let message = damage.to_string();
             let dir = if file == "data/n.1" { file } else { "data/n1" };
             assert!(message.ends_with(&format!("next: wal-tool verify {dir}")), "{message}");
+            assert!(message.starts_with(&format!("{file}: a segment is missing")), "{message}");
             // The alternate format omits the advice.
             let fact = format!("{damage:#}");
             assert!(message.starts_with(&fact) && !fact.contains("next:"), "{fact}");

@@ -93,6 +93,7 @@ impl<'a> Planner<'a> {
             }
             Change::Meta(key, slot) => self.meta(*key, slot)?,
             Change::Refill(id) => self.refill(id)?,
+            Change::Mark(mark) if self.is_strict() => self.mark(mark.id)?,
             Change::HardState(_) | Change::Mark(_) | Change::AcknowledgeLoss => {}
         }
         self.state.apply(change, before);
@@ -156,7 +157,25 @@ impl<'a> Planner<'a> {
         if self.is_strict() && prev.is_some_and(|id| !follows(id) || contradicts(id)) {
             return invalid(InvalidBatch::BadPrevious);
         }
+        if let Some(mark) = self.state.mark.filter(|_| self.is_strict() && to > first) {
+            check_same_entry(mark.id, held)?;
+        }
         Ok(prev.or(held))
+    }
+
+    /// Checks that the log can be replayed on top of the snapshot `id`. An application may trim past
+    /// its snapshots, so a gap is refused only if the current snapshot is newer.
+    #[cold]
+    fn mark(&self, id: EntryId) -> Result<()> {
+        let LogState { first, mark, .. } = *self.state;
+        let index = id.index;
+        let newer = mark.map(|mark| mark.id.index).filter(|current| index < *current);
+        match newer {
+            Some(current) if index + 1 < first => {
+                invalid(InvalidBatch::OutdatedSnapshot { index, current, first })
+            }
+            _ => Ok(()),
+        }
     }
 
     fn reset(&mut self, first: Index, prev: Option<EntryId>) -> Result<()> {
@@ -210,6 +229,16 @@ pub(super) fn can_follow(state: &LogState, run: &AppendedRun) -> Result<()> {
     }
     if INDEX_MAX.checked_sub(found).is_none_or(|remaining| remaining < run.count - 1) {
         return invalid(InvalidBatch::IndexSpace);
+    }
+    Ok(())
+}
+
+/// Checks that a log which starts after the entry `prev` does not contradict the snapshot `id`.
+fn check_same_entry(id: EntryId, prev: Option<EntryId>) -> Result<()> {
+    // Term 0 shows nothing, and the id of a snapshot may lack the entry's tag.
+    let is_other = |prev: EntryId| prev.term != id.term && prev.term.min(id.term) > 0;
+    if prev.is_some_and(|prev| prev.index == id.index && is_other(prev)) {
+        return invalid(InvalidBatch::ConflictingSnapshot(id.index));
     }
     Ok(())
 }

@@ -172,7 +172,7 @@ fn group_summary(store: &Assessment, log: &AssessedLog, state: &LogState) -> Gro
         summary = Summary {
             log_id,
             window: log.is_current().then_some((state.first, state.next)),
-            prev: state.prev,
+            prev: state.prev_id(),
             last: state.last_id(),
             hard_state: state.hard_state,
             slots: state.slots.len(),

@@ -24,8 +24,9 @@ impl Log {
     /// this record durable.
     ///
     /// # Errors
-    /// `Full`, `Io`, `Poisoned`. For a snapshot that is older than the current one, and that the log
-    /// may therefore have deleted, also the errors of [`SnapshotStore::open`].
+    /// `Full`, `Io`, `Poisoned`. For a snapshot that is older than the current one: `Invalid` if the
+    /// entries after it have been trimmed, and the errors of [`SnapshotStore::open`], because the
+    /// log may have deleted it.
     pub fn mark_snapshot(&mut self, mark: SnapshotMark) -> Result<Ticket> {
         self.put(&[Op::SnapshotMark(mark)])
     }

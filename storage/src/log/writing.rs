@@ -141,7 +141,8 @@ impl Log {
     /// and fails for an index before the first one.
     ///
     /// # Errors
-    /// `Full`, `Io`, `Poisoned`.
+    /// `Invalid` if the snapshot ends before `first` with an entry of another term; `Full`, `Io`,
+    /// `Poisoned`.
     #[doc(alias = "trim_before")]
     pub fn trim_prefix(&mut self, first: Index) -> Result<Ticket> {
         if first <= self.first_log_index() {

@@ -127,7 +127,7 @@ impl LogReader {
     /// Returns the ID of the entry just before the first index, if it is known.
     #[must_use]
     pub fn prev_id(&self) -> Option<EntryId> {
-        self.published.version().state.prev
+        self.published.version().state.prev_id()
     }
 
     /// Returns the most recently written term, vote and commit index.
@@ -326,7 +326,7 @@ fn check_in_range(version: &Version, index: Index) -> Result<()> {
 /// # Errors
 /// `Trimmed`, `BeyondEnd`.
 fn id_in(published: &PublishedLog, version: &Version, index: Index) -> Result<EntryId> {
-    if let Some(prev) = version.state.prev.filter(|prev| prev.index == index) {
+    if let Some(prev) = version.state.prev_id().filter(|prev| prev.index == index) {
         return Ok(prev);
     }
     check_in_range(version, index)?;
