@@ -14,6 +14,7 @@ use crate::{
     error::{Error, Result},
     fs::{Access, Dir, DirEntry, Fs, Kind, SyncPoint},
     group::retention::Release,
+    hard_state::data_loss::DataLoss,
     layout::{BACKUP_MARKER, Classified, SegmentId, classify, index_name, segment_name},
     open::{
         Diagnosis,
@@ -113,6 +114,7 @@ pub(super) fn commit(
         report.group_count = Some(logs.len() - 1);
         report.groups = unhealthy_groups(&wal);
     }
+    report.losses = logs.iter().filter_map(|log| restricting_loss(log)).collect();
     let mut corrupt = report.groups.iter().filter_map(|group| group.damage.as_ref());
     if let Some(first) = corrupt.next() {
         tracing::error!(count = corrupt.count() + 1, %first, "groups are corrupt");
@@ -124,6 +126,12 @@ pub(super) fn commit(
     report.key_id = key_id;
     report.mode = active.encoding.directory_mode();
     Ok((wal, report))
+}
+
+/// Returns the key and the recorded loss of a log that has lost more than an unproven tail.
+fn restricting_loss(log: &PublishedLog) -> Option<(Option<u64>, DataLoss)> {
+    let loss = log.version().state.loss.filter(|loss| *loss > DataLoss::UnprovenTail)?;
+    Some(((log.number != 0).then_some(log.key), loss))
 }
 
 /// Reports the groups that are corrupt, have faulty entries or may have lost their tail.

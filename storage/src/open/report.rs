@@ -1,16 +1,24 @@
 //! The report that recovery returns.
 
-use std::{fmt, path::PathBuf, time::Duration};
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use crate::{
     entry::{EntryId, Index, LogId},
     envelope::{KeyId, Mode},
-    error::{Damage, Evidence},
+    error::{Damage, Evidence, shell_quote},
+    hard_state::data_loss::DataLoss,
     segment::{
         length::LengthVerdict,
         verdict::{Row, Verdict},
     },
 };
+
+/// The number of groups that a report names in one list.
+const LISTED_MAX: usize = 20;
 
 /// A corrupt range of a segment that contained only markers. No batch was lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,7 +70,8 @@ pub struct RecoveryReport {
     /// follow the end, and `dropped_bytes` counts only bytes that a valid batch header attributes
     /// to this segment.
     pub reused_file: bool,
-    /// Number of bytes after the end that recovery ignored. They are not erased.
+    /// Number of bytes after the end that recovery ignored, including any unused space between
+    /// them. They are not erased.
     pub dropped_bytes: u64,
     /// Number of valid batches after the end. They are out of sequence and were not applied.
     pub batches_beyond: u64,
@@ -108,6 +117,8 @@ pub struct RecoveryReport {
     pub(crate) length: LengthVerdict,
     /// The offset of an unreadable sector among the dropped bytes.
     pub(crate) unreadable: Option<u64>,
+    /// The key of each log that has lost more than an unproven tail, and that loss.
+    pub(crate) losses: Vec<(Option<u64>, DataLoss)>,
 }
 
 impl RecoveryReport {
@@ -127,6 +138,7 @@ impl RecoveryReport {
     pub fn is_clean(&self) -> bool {
         !matches!(self.verdict, Some(Verdict::Unproven | Verdict::Corrupt))
             && self.maybe_lost.is_none()
+            && self.losses.is_empty()
             && self.faulty.is_empty()
             && self.lost_snapshot.is_none()
             && self.groups.is_empty()
@@ -148,7 +160,7 @@ impl RecoveryReport {
     fn fmt_tail(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let (Some((path, offset)), Some(verdict)) = (&self.end, self.verdict) {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
-            let dropped = self.dropped_bytes;
+            let end = offset.saturating_add(self.dropped_bytes);
             match verdict {
                 Verdict::CleanEnd => write!(f, "\n  {name} ends cleanly at {offset:#x}")?,
                 Verdict::Unproven if self.vote_maybe_lost() => {
@@ -167,8 +179,8 @@ impl RecoveryReport {
                 )?,
                 Verdict::Unproven => write!(
                     f,
-                    "\n  {name}: unproven tail at {offset:#x}: {dropped} bytes dropped; they \
-                     were not proven durable (normal after a power failure)"
+                    "\n  {name}: unproven tail at {offset:#x}: ignored what lies between there and \
+                     {end:#x}, which was not proven durable (normal after a power failure)"
                 )?,
                 Verdict::MarkersMissing => write!(f, "\n  {name}: only markers are missing")?,
                 Verdict::Corrupt => write!(f, "\n  {name}: damaged at {offset:#x}")?,
@@ -180,9 +192,50 @@ impl RecoveryReport {
         Ok(())
     }
 
+    /// Describes `maybe_lost`, which can be the index of an entry that the log has.
+    fn fmt_maybe_lost(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Some(index) = self.maybe_lost else { return Ok(()) };
+        let (_, next) = self.window;
+        write!(f, "\n  maybe lost: ")?;
+        if index < next {
+            let last = next - 1;
+            write!(f, "writes that followed or replaced {index}..={last}, which the log has")?;
+        } else {
+            write!(f, "entries from index {index} on")?;
+        }
+        // After a worse loss, that call would end the protection.
+        if self.losses.is_empty() { write!(f, " (until acknowledge_loss)") } else { Ok(()) }
+    }
+
+    /// Describes the recorded losses that restrict voting.
+    fn fmt_losses(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (loss, what, rule) in [
+            (DataLoss::Vote, "a vote may be lost", "under the old id"),
+            (DataLoss::SyncedData, "synced data was lost", "before catching up"),
+        ] {
+            let logs = || self.losses.iter().filter(|(_, found)| *found == loss);
+            if logs().next().is_none() {
+                continue;
+            }
+            write!(f, "\n  {what}")?;
+            if self.group_count.is_some() {
+                let name = |key: Option<u64>| key.map_or("default".to_owned(), |it| it.to_string());
+                let names: Vec<_> = logs().take(LISTED_MAX).map(|(key, _)| name(*key)).collect();
+                let count = logs().count();
+                let more = if count > LISTED_MAX { ", …" } else { "" };
+                write!(f, " in {count} of the logs ({}{more})", names.join(", "))?;
+            }
+            write!(f, ": in a cluster, do not call acknowledge_loss or vote {rule}")?;
+        }
+        if let Some((path, _)) = self.end.as_ref().filter(|_| !self.losses.is_empty()) {
+            let dir = shell_quote(path.parent().unwrap_or(Path::new(".")));
+            write!(f, "\n  next, also for the only copy: wal-tool verify {dir}")?;
+        }
+        Ok(())
+    }
+
     /// Describes the unhealthy groups, up to a limit.
     fn fmt_groups(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const LISTED_MAX: usize = 20;
         for GroupReport { key, damage, maybe_lost, faulty } in self.groups.iter().take(LISTED_MAX) {
             let name = key.map_or_else(|| "default log".to_owned(), |key| format!("group {key}"));
             match damage {
@@ -195,7 +248,7 @@ impl RecoveryReport {
                 continue;
             }
             if let Some(index) = maybe_lost {
-                write!(f, "\n  {name}: maybe lost from index {index} on (until acknowledge_loss)")?;
+                write!(f, "\n  {name}: maybe lost: the last writes from index {index} on")?;
             }
             if let Some(first) = faulty.first() {
                 let count = faulty.len();
@@ -233,9 +286,7 @@ impl fmt::Display for RecoveryReport {
             let count = self.batches_again;
             write!(f, "\n  {count} valid batches were not proven durable and were copied")?;
         }
-        if let Some(index) = self.maybe_lost {
-            write!(f, "\n  maybe lost: entries from index {index} on (until acknowledge_loss)")?;
-        }
+        self.fmt_maybe_lost(f)?;
         if let [first, ..] = *self.faulty {
             let count = self.faulty.len();
             write!(f, "\n  {count} entries are faulty, the first is {}", first.index)?;
@@ -244,6 +295,7 @@ impl fmt::Display for RecoveryReport {
             write!(f, "\n  the snapshot of entry {} (term {}) is missing", id.index, id.term)?;
         }
         self.fmt_groups(f)?;
+        self.fmt_losses(f)?;
         if self.harmless_damage > 0 {
             write!(f, "\n  {} damaged batches contain no live data", self.harmless_damage)?;
         }
