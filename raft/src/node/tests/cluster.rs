@@ -274,7 +274,22 @@ impl Cluster {
 
 /// A directory for running nodes. A slow sync would make their leader step down.
 pub(super) fn temp_dir() -> TempDir {
+    #[cfg(unix)]
+    raise_descriptor_limit();
     tempfile::tempdir_in(hardlog_effort::low_latency_temp_dir()).unwrap()
+}
+
+/// The clusters of concurrent tests need more than the 256 descriptors of a shell on macOS.
+#[cfg(unix)]
+fn raise_descriptor_limit() {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+    const WANTED: u64 = 4096;
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    if current.is_some_and(|current| current < WANTED) {
+        let current = Some(maximum.map_or(WANTED, |maximum| maximum.min(WANTED)));
+        setrlimit(Resource::Nofile, Rlimit { current, maximum }).unwrap();
+    }
 }
 
 pub(super) fn until(what: &str, mut holds: impl FnMut() -> bool) {

@@ -54,19 +54,31 @@ fn all_channels_reconnect_if_the_peer_stops_answering_probes() {
     deliver(&one, &at_two, &heartbeat(1, 2, 5));
 }
 
+/// Drops the packets whose TTL is below the maximum. Unlike a filter, this needs no privilege.
+#[cfg(target_os = "linux")]
+#[expect(unsafe_code, reason = "neither socket2 nor rustix has this option")]
+fn drop_incoming_packets(stream: &TcpStream) {
+    let ttl: libc::c_int = 255;
+    let len = size_of_val(&ttl).try_into().unwrap();
+    let fd = std::os::fd::AsRawFd::as_raw_fd(stream);
+    let value = (&raw const ttl).cast();
+    // SAFETY: the socket is open, and `value` points to `len` bytes that outlive the call.
+    let result = unsafe { libc::setsockopt(fd, libc::IPPROTO_IP, libc::IP_MINTTL, value, len) };
+    assert_eq!(result, 0, "{}", io::Error::last_os_error());
+}
+
 #[cfg(target_os = "linux")]
 #[test]
 fn a_connection_whose_packets_are_dropped_ends_without_probes() {
-    const BPF_RET: u16 = 0x06;
     let server = listener();
     let stream = TcpStream::connect(server.local_addr().unwrap()).unwrap();
+    stream.set_ttl(1).unwrap();
     let mut socket = Socket::new(stream, WAIT).unwrap();
     socket.finish_handshake(WAIT).unwrap();
     let peer = server.accept().unwrap().0;
-    let drop_all = [socket2::SockFilter::new(BPF_RET, 0, 0, 0)];
-    socket2::SockRef::from(&peer).attach_filter(&drop_all).unwrap();
+    drop_incoming_packets(&peer);
     socket.write_all(b"lost").unwrap();
     socket.set_response_timeout(3 * WAIT).unwrap();
     // The read timeout would give `WouldBlock` instead.
-    assert_eq!(socket.read(&mut [0]).unwrap_err().kind(), io::ErrorKind::TimedOut);
+    assert_eq!(socket.read_exact(&mut [0]).unwrap_err().kind(), io::ErrorKind::TimedOut);
 }
