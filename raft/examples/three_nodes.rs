@@ -55,7 +55,14 @@ impl FrozenSnapshot for Frozen {
     }
 }
 
-fn main() -> Result<(), Box<dyn Error>> {
+fn main() {
+    if let Err(error) = run() {
+        eprintln!("{error}");
+        std::process::exit(1);
+    }
+}
+
+fn run() -> Result<(), Box<dyn Error>> {
     let mut args = std::env::args().skip(1);
     let mut number = |or: u64| args.next().map_or(Ok(or), |arg| arg.parse());
     let (callers, seconds, bytes) = (number(50)?, number(5)?, number(100)?);

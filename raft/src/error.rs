@@ -75,11 +75,11 @@ pub enum Error {
         /// The peer.
         peer: NodeId,
     },
-    /// A repair could not recover data that may have held this node's vote. The node could vote
+    /// Damage has destroyed data that may have held this node's vote. The node could vote
     /// twice in one term, so it must be replaced.
     #[error(
-        "the log may have lost a vote when it was repaired; join under a new id, with an \
-         empty directory"
+        "the log may have lost a vote, because it was truncated or damaged; join under a new id, \
+         with an empty directory, or use `rescue::Rescue` if no majority of the nodes is left"
     )]
     VoteInDoubt,
     /// The log lost data that only another leader could restore, but this node is the only voter.

@@ -34,7 +34,14 @@ use self::counter::Counter;
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-fn main() -> Result<()> {
+fn main() {
+    if let Err(error) = run() {
+        eprintln!("{error}");
+        std::process::exit(1);
+    }
+}
+
+fn run() -> Result<()> {
     let args: Vec<_> = std::env::args().skip(1).collect();
     serve(config(&args)?, io::stdin().lock(), io::stdout())
 }
