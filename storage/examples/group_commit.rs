@@ -15,7 +15,14 @@ use hardlog::{Log, Options, Result, types::Appender};
 
 const WRITES: u32 = 200;
 
-fn main() -> Result<()> {
+fn main() {
+    if let Err(error) = run() {
+        eprintln!("{error}");
+        std::process::exit(1);
+    }
+}
+
+fn run() -> Result<()> {
     let dir = std::env::args().nth(1).expect("usage: group_commit DIR");
     // For demos only. A real node calls `create` on its first start and `open` afterwards.
     let (log, _report) = Log::open(&dir, Options::new().create_if_missing(true))?;

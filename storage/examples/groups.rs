@@ -12,7 +12,14 @@ use hardlog::{Batch, Entry, Error, Groups, Options, Result, error::GroupError};
 const LEFT: u64 = 7;
 const RIGHT: u64 = 8;
 
-fn main() -> Result<()> {
+fn main() {
+    if let Err(error) = run() {
+        eprintln!("{error}");
+        std::process::exit(1);
+    }
+}
+
+fn run() -> Result<()> {
     let dir = std::env::args().nth(1).expect("usage: groups DIR");
 
     // All groups write to the same file, so one sync serves all of them. `create_if_missing` is for

@@ -27,7 +27,7 @@ impl Persister {
             // A power cut has torn the last write. If the disk can be trusted, it was never synced.
             Some(DataLoss::UnprovenTail) => drop(log.acknowledge_loss()?),
             Some(_) => {
-                let advice = "the log has lost synced data, so this node must not vote; replace it";
+                let advice = "the log has lost synced data, so this node must not vote";
                 return Err(std::io::Error::other(advice).into());
             }
         }
@@ -54,7 +54,14 @@ impl Persister {
     }
 }
 
-fn main() -> Result<()> {
+fn main() {
+    if let Err(error) = run() {
+        eprintln!("{error}");
+        std::process::exit(1);
+    }
+}
+
+fn run() -> Result<()> {
     let dir = std::env::args().nth(1).expect("usage: persister DIR");
     let mut node = Persister::open(&dir)?;
     for entry in node.log.entries(node.log.first_log_index()..node.log.next_log_index(), u64::MAX) {

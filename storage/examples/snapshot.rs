@@ -56,7 +56,14 @@ impl Sum {
     }
 }
 
-fn main() -> Result<()> {
+fn main() {
+    if let Err(error) = run() {
+        eprintln!("{error}");
+        std::process::exit(1);
+    }
+}
+
+fn run() -> Result<()> {
     let dir = std::env::args().nth(1).expect("usage: snapshot DIR");
     // For demos only. A real node calls `create` on its first start and `open` afterwards.
     let (mut log, _report) = Log::open(&dir, Options::new().create_if_missing(true))?;

@@ -35,7 +35,14 @@ impl Shared {
 }
 
 #[tokio::main]
-async fn main() -> Result<()> {
+async fn main() {
+    if let Err(error) = run().await {
+        eprintln!("{error}");
+        std::process::exit(1);
+    }
+}
+
+async fn run() -> Result<()> {
     let dir = std::env::args().nth(1).expect("usage: tokio DIR");
     // For demos only. A real node calls `create` on its first start and `open` afterwards.
     let open = move || Log::open(&dir, Options::new().create_if_missing(true));

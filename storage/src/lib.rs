@@ -165,7 +165,8 @@
 //! | [`Error::Corrupt`] | Durable data is damaged. Nothing was changed | Do not start with an empty log. Run `wal-tool verify DIR`, which names the next step, or repair the log from its peers |
 //!
 //! The log keeps the record of a loss until it is acknowledged, also if `wal-tool` found the loss.
-//! [`Log::maybe_lost`] gives the lowest index that it may affect.
+//! [`Log::maybe_lost`] gives the lowest index that it may affect. If the log has no replica, an
+//! operator puts it back into service with `wal-tool acknowledge-loss DIR`.
 //!
 //! An open does not read the payloads of older segments. A read of a damaged one fails with
 //! [`Error::Corrupt`] or [`Error::Faulty`], and never returns wrong bytes.

@@ -26,7 +26,9 @@
 //! | `released` | A program written for the first release still compiles and runs |
 //! | `repair` | A repair drops exactly what its plan names, and can be interrupted |
 //! | `single_faults` | No procedure returns wrong data or hides a loss after one fault |
+//! | `snapshot_marks` | No order of marks and trims, and no lost snapshot, needlessly costs the state |
 //! | `space` | Appends resume on a volume that has the space which the formula asks for |
+//! | `truncated_files` | Real files that are cut at any offset of their last writes lose only what they report |
 //!
 //! Shared code is in the `hardlog_tests` library.
 
@@ -77,4 +79,8 @@ mod repair;
 #[cfg(test)]
 mod single_faults;
 #[cfg(test)]
+mod snapshot_marks;
+#[cfg(test)]
 mod space;
+#[cfg(test)]
+mod truncated_files;

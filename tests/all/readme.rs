@@ -36,6 +36,20 @@ fn the_example_of_the_readme_can_be_run_again() {
 }
 
 #[test]
+fn the_example_of_the_readme_prints_the_text_of_an_error() {
+    let temp_dir = tempfile::tempdir().expect("a temporary directory should be created");
+    let example = Command::new(env!("CARGO_BIN_EXE_first")).current_dir(&temp_dir).output();
+    assert_eq!(example.expect("the example should start").stderr, b"data/log holds no log\n");
+}
+
+#[test]
+fn the_example_of_a_torn_write_passes_its_checks() {
+    let example = Command::new(env!("CARGO_BIN_EXE_torn_write")).output();
+    let example = example.expect("the example should start");
+    assert!(example.status.success(), "{example:?}");
+}
+
+#[test]
 fn the_library_page_lists_every_metric_of_the_engine() {
     let root = hardlog_tests::repository();
     let source = text(&root, Path::new("storage/src/metrics.rs"));

@@ -6,6 +6,7 @@
 //! of their own, over every sector, size of folio and `OnDamage`, with `HARDLOG_SECTOR_STRIDE`.
 //! So do the edges of batches, in the histories of `layouts`, with `HARDLOG_EDGE_STRIDE`.
 
+mod advice;
 mod double_faults;
 mod edges;
 mod faults;
@@ -56,6 +57,21 @@ fn no_single_fault_at_the_edge_of_a_batch_is_mishandled() {
             let trial = Trial::new(&history, fault);
             results.add(seed, &trial);
             results.run(seed, &trial, &[("repair from a twin", twin::repair_from_twin)]);
+        }
+    }
+    results.check();
+}
+
+#[test]
+fn no_partly_truncated_newest_segment_is_mishandled() {
+    let stride: usize = setting("HARDLOG_FAULT_STRIDE", budget(13, 3));
+    let mut results = Results::default();
+    for seed in seeds(2) {
+        for keys in [&[None][..], &GROUPS] {
+            let history = History::generate(seed, keys);
+            for fault in Fault::cuts_of_newest(&history.fs).iter().rev().step_by(stride) {
+                results.add(seed, &Trial::new(&history, fault));
+            }
         }
     }
     results.check();
@@ -130,6 +146,7 @@ impl Results {
         self.trial_count += 1;
         self.repair_count += usize::from(trial.needs_repair);
         self.run(seed, trial, &procedures::ALL);
+        self.run(seed, trial, &advice::ALL);
     }
 
     fn run(&mut self, seed: u64, trial: &Trial<'_>, procedures: &[(&str, Procedure)]) {

@@ -8,11 +8,12 @@ use std::{io, path::Path};
 use hardlog::{
     DataLoss,
     fs::LockState,
-    inspect::{Advice, Code, Finding, Outcome, Severity, VerifyReport},
+    inspect::{Advice, Code, Finding, OnlyCopyStep, Outcome, Severity, Summary, VerifyReport},
     layout::RAFT_ENGINE_MARKER,
 };
 
 use crate::{
+    args::GroupSelector,
     groups, next, number,
     out::{Out, Style},
 };
@@ -21,13 +22,20 @@ use crate::{
 pub(crate) const VOTE_WARNING: &str =
     "  A vote may be lost: do not let this node vote under its old id.";
 
+const WITH_LOSS: &str = "OPENS WITH A LOSS";
+
 const BACKUP_WARNING: &str = "It comes from a backup, and lacks all later votes and entries. If \
     other nodes survive, add a node with a new id instead. Start it only if the log has no \
     replicas, or as the first node of a new cluster.";
 
 /// hardlog-raft-engine cannot keep a region from voting, so it refuses the whole directory.
-const RESOLVE_FIRST: &str = "hardlog-raft-engine does not start while a region is corrupt or has \
+pub(crate) const RESOLVE_FIRST: &str = "hardlog-raft-engine does not start while a region is corrupt or has \
     lost writes. Run hardlog-resolve DIR, which names those regions and the choices.";
+
+/// hardlog-raft keeps its own record of a loss, and knows its voters.
+pub(crate) const RESCUE: &str = "A node that is its cluster's only voter can start as it is. If the \
+    other voters are gone for good, run hardlog-kv rescue --dir DIR, or use \
+    hardlog_raft::rescue::Rescue in your own service.";
 
 /// The values of the JSON field `advice`.
 pub(crate) const NAMES: [&str; 9] = [
@@ -62,10 +70,25 @@ pub(crate) fn is_group_warning(finding: &Finding) -> bool {
     finding.code == Code::W106 && finding.severity == Severity::Warning
 }
 
-/// Returns the verdict in text output. A directory with corrupt groups opens, but does not heal.
-pub(crate) fn verdict(outcome: Outcome, findings: &[Finding]) -> &'static str {
+/// Returns the verdict in text output.
+pub(crate) fn verdict(report: &VerifyReport) -> &'static str {
+    match report.outcome() {
+        Outcome::Heals if has_only_recorded_loss(report) => WITH_LOSS,
+        outcome => verdict_on(outcome, &report.findings),
+    }
+}
+
+/// Returns whether the log needs no repair, but has lost synced data.
+pub(crate) fn has_only_recorded_loss(report: &VerifyReport) -> bool {
+    matches!(report.only_copy_step(), Some(OnlyCopyStep::Acknowledge | OnlyCopyStep::Rescue))
+}
+
+/// Like [`verdict`], without the record of earlier losses. A directory with corrupt groups or a
+/// truncated segment opens, but does not heal.
+pub(crate) fn verdict_on(outcome: Outcome, findings: &[Finding]) -> &'static str {
     match outcome {
         Outcome::Heals if findings.iter().any(is_group_warning) => "CORRUPT GROUPS",
+        Outcome::Heals if findings.iter().any(|finding| finding.code == Code::W107) => WITH_LOSS,
         _ => outcome.name(),
     }
 }
@@ -117,7 +140,27 @@ pub(crate) fn print(
                     of a healthy node's log.";
         out.paragraph("  ", text)?;
     }
-    Ok(())
+    print_for_only_copy(report, dir, out)
+}
+
+/// Prints the way on for a log that has no replica.
+fn print_for_only_copy(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
+    let (text, command) = match report.only_copy_step() {
+        None => return Ok(()),
+        Some(OnlyCopyStep::Rescue) => return out.paragraph("  ", RESCUE),
+        Some(OnlyCopyStep::Acknowledge) if has_regions(dir) => {
+            return out.paragraph("  ", "If this is the only copy, run hardlog-resolve DIR.");
+        }
+        Some(OnlyCopyStep::Acknowledge) => (
+            "acknowledge the loss to use what is left",
+            next::with_key("acknowledge-loss", dir, GroupSelector::default()),
+        ),
+        Some(OnlyCopyStep::Repair(key)) => {
+            ("this shows what can be saved", next::with_key("repair", dir, GroupSelector { key }))
+        }
+    };
+    out.paragraph("  ", &format!("If this is the only copy, {text}:"))?;
+    out.line(&format!("    {command}"))
 }
 
 /// Prints [`Advice::Repair`] after a repair whose replica could not restore some groups.
@@ -139,7 +182,7 @@ pub(crate) fn print_for_remaining_groups(
 }
 
 /// Whether hardlog-raft-engine uses the directory.
-fn has_regions(dir: &Path) -> bool {
+pub(crate) fn has_regions(dir: &Path) -> bool {
     dir.join(RAFT_ENGINE_MARKER).is_file()
 }
 
@@ -160,7 +203,9 @@ fn reasons(advice: Advice, report: &VerifyReport) -> Vec<String> {
         reasons.push(BACKUP_WARNING.to_owned());
     }
     if advice == Advice::StartAndFetch {
-        reasons.push("If repair from peers is turned off, repair it from a replica.".to_owned());
+        let text = "That holds for hardlog-kv and Node::builder, unless repair from peers is turned \
+                    off. It is off with Node::start: repair such a node from a replica.";
+        reasons.push(text.to_owned());
     }
     let corrupt_count = report.findings.iter().filter(|finding| is_group_warning(finding)).count();
     if corrupt_count > 0 {
@@ -184,12 +229,9 @@ fn reasons(advice: Advice, report: &VerifyReport) -> Vec<String> {
         reasons.push(format!("maybe lost: the last entries of {groups}"));
     }
     if !groups::is_unused(report)
-        && let Some(index) = report.summary.maybe_lost
+        && let Some(lost) = describe_maybe_lost(&report.summary)
     {
-        let index = number::grouped(index);
-        reasons.push(format!(
-            "maybe lost: entries from {index} on; only the other replicas can confirm"
-        ));
+        reasons.push(format!("maybe lost: {lost}"));
     }
     if advice == Advice::StartWithoutVoting {
         reasons.push("Synced data was lost. For hardlog-kv, pass --abstain.".to_owned());
@@ -198,6 +240,18 @@ fn reasons(advice: Advice, report: &VerifyReport) -> Vec<String> {
             .push("Synced data was lost: do not let this node vote until it has caught up.".into());
     }
     reasons
+}
+
+/// Describes `maybe_lost`, which can be the index of an entry that the log has.
+pub(crate) fn describe_maybe_lost(log: &Summary) -> Option<String> {
+    let index = log.maybe_lost?;
+    Some(match log.window {
+        Some((_, next)) if index < next => {
+            let span = number::span(index, next - 1);
+            format!("writes that followed or replaced {span}, which the log has")
+        }
+        _ => format!("entries from {index} on"),
+    })
 }
 
 /// Describes the first damaged entries that were committed.
@@ -209,10 +263,10 @@ fn acknowledged(report: &VerifyReport) -> Option<String> {
     let of = groups::describe_affected(&finding.groups)
         .map_or(String::new(), |group| format!(" of {group}"));
     let span = number::span(first, last);
-    let commit = number::grouped(report.commit_of(finding));
+    let commit = report.commit_of(finding);
     Some(format!(
         "{noun} {span}{of} {is} at or below commit index {commit}: {was} acknowledged. Do not \
-         truncate here."
+         truncate here if another copy exists."
     ))
 }
 

@@ -6,20 +6,14 @@ use std::{ops::RangeInclusive, path::PathBuf};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::{
-    backup, bench_disk, bundle, corrupt, diff, dump, exit, explain, export, get, groups, hex,
-    import, keys::KeyFiles, ls, meta, recover, repair, schema, snapshot, stats, status, trim,
-    truncate, values, verify,
+    acknowledge, backup, bench_disk, bundle, corrupt, diff, dump, exit, explain, export, get,
+    groups, hex, import, keys::KeyFiles, ls, meta, recover, repair, schema, snapshot, stats,
+    status, trim, truncate, values, verify,
 };
 
 /// Inspect, verify, back up and repair a hardlog directory.
 #[derive(Debug, Parser)]
-#[command(
-    name = "wal-tool",
-    version,
-    after_help = exit::CODES,
-    arg_required_else_help = true,
-    max_term_width = 100
-)]
+#[command(name = "wal-tool", version, arg_required_else_help = true, max_term_width = 100)]
 pub(crate) struct Arguments {
     /// Directory of the log; the same as `wal-tool status DIR`.
     #[arg(value_parser = crate::backup::log_dir())]
@@ -116,6 +110,9 @@ pub(crate) enum Command {
     /// Copy the entries before the first damaged one to a new directory, leaving the source
     /// unchanged.
     Recover(recover::Args),
+    /// Put the only copy of a log back into service after a loss. UNSAFE in a cluster. Shows a plan;
+    /// writes only with --apply.
+    AcknowledgeLoss(acknowledge::Args),
     /// Drop the entries after an index. Shows a plan; writes only with --apply.
     Truncate(truncate::Args),
     /// Drop the entries before an index. Shows a plan; writes only with --apply.
@@ -129,7 +126,7 @@ pub(crate) enum Command {
     /// Print completions for a shell.
     Completions(meta::CompletionsArgs),
     /// Print the manual page.
-    #[command(after_help = exit::CODES)]
+    #[command(after_long_help = exit::CODES)]
     Man,
     /// Print the JSON Schema of the machine-readable output.
     Schema(schema::Args),
@@ -186,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_parsed_in_the_printed_format() {
+    fn ranges_are_parsed() {
         assert_eq!(indexes("7"), Ok(7..=7));
         assert_eq!(indexes("40 001..48 230"), Ok(40_001..=48_230));
         assert_eq!(indexes("40..=60"), Ok(40..=60));

@@ -41,7 +41,7 @@ const MANIFEST_MAX: u64 = 256 << 20;
 
 /// Arguments of `backup`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = exit::CODES)]
+#[command(after_long_help = exit::CODES)]
 pub(crate) struct BackupArgs {
     /// The log's directory; a process may have it open.
     #[arg(value_parser = log_dir())]
@@ -56,7 +56,7 @@ pub(crate) struct BackupArgs {
 
 /// Arguments of `restore`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = exit::CODES)]
+#[command(after_long_help = exit::CODES)]
 pub(crate) struct RestoreArgs {
     /// A directory created by `wal-tool backup`.
     #[arg(value_parser = backup_dir())]
@@ -92,6 +92,7 @@ fn is_backup(dir: &Path) -> bool {
 
 /// Runs `backup`.
 pub(crate) fn run_backup(args: &BackupArgs, out: &mut Out) -> CommandResult {
+    crate::staging::outside_snapshots(&args.dir, &args.to)?;
     let staged = StagedDir::new(&args.to)?;
     let to = staged.make_subdir(FILES)?;
     let (from, target) = (DiskFs::new(&args.dir), DiskFs::new(&to));

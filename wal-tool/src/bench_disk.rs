@@ -37,7 +37,7 @@ const HALF_ROTATION: Duration = Duration::from_millis(2);
 
 /// Arguments of `bench-disk`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = exit::CODES)]
+#[command(after_long_help = exit::CODES)]
 pub(crate) struct Args {
     /// A directory on the disk to measure. It may be a log directory, even one that is in use.
     pub(crate) dir: PathBuf,
@@ -255,8 +255,8 @@ fn format_duration(time: Duration) -> String {
     match us {
         0..1000 => format!("{us} us"),
         1000..100_000 => format!("{}.{} ms", us / 1000, us % 1000 / 100),
-        100_000..10_000_000 => format!("{} ms", number::grouped(us / 1000)),
-        _ => format!("{} s", number::grouped(us / 1_000_000)),
+        100_000..10_000_000 => format!("{} ms", us / 1000),
+        _ => format!("{} s", us / 1_000_000),
     }
 }
 
@@ -283,7 +283,7 @@ fn human(
             next *= 2;
         }
         let row = format_duration(Duration::from_micros(below));
-        table.row(vec![row, number::grouped(count), bar(count, largest_count, 40)]);
+        table.row(vec![row, count.to_string(), bar(count, largest_count, 40)]);
         next = below.saturating_mul(2);
     }
     crate::ls::print(&table, out)?;

@@ -50,7 +50,7 @@ const CHUNK_LEN: usize = 1 << 20;
 
 /// Arguments of `bundle`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = exit::CODES)]
+#[command(after_long_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory; a process may have it open.
     #[arg(value_parser = crate::backup::log_dir())]
@@ -81,6 +81,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     out.clear_progress();
     let name = name(&args.dir);
     let output = args.output.clone().unwrap_or_else(|| format!("{name}.bundle.tar").into());
+    crate::staging::outside_snapshots(&args.dir, &output)?;
     let mut file = StagedFile::new(&output)?;
     // With the log's own name, an archive that is unpacked beside the log would end up inside it.
     let root = format!("bundle-{name}");

@@ -14,7 +14,7 @@ use std::{
 use hardlog::{
     Error,
     fs::{Dir, Fs, disk::DiskFs},
-    inspect::{self, DumpOptions, DumpRow, Inventory},
+    inspect::{self, DumpOptions, DumpRow, Inventory, VerifyOptions},
     layout::{index_name, segment_name, snapshot_name},
 };
 use serde_json::json;
@@ -33,7 +33,7 @@ const BLOCK: u64 = 512;
 
 /// Arguments of `corrupt`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = exit::CODES)]
+#[command(after_long_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory; it must contain a file named `.lab`.
     pub(crate) dir: PathBuf,
@@ -57,7 +57,7 @@ pub(crate) enum DamageKind {
     Payload,
     /// Zero both copies of a segment header.
     Header,
-    /// Truncate a segment.
+    /// Shorten a segment, as an interrupted copy does, but no crash.
     Cut,
     /// Delete a segment.
     Missing,
@@ -65,6 +65,8 @@ pub(crate) enum DamageKind {
     Index,
     /// Flip one bit in a snapshot file.
     Snapshot,
+    /// Leave an unfinished write after the last batch, as a power cut does.
+    Torn,
 }
 
 /// The location and description of the injected damage. `what` is also a JSON value.
@@ -168,6 +170,7 @@ fn damage(args: &Args, disk: &DiskFs, found: &Inventory) -> Result<InjectedDamag
             let len = length(&file)?;
             flip(file, random.below(len), "one bit of a snapshot is flipped")
         }
+        DamageKind::Torn => tear(disk, &mut random)?.ok_or_else(no_target),
         DamageKind::Head => {
             let places = batches(disk)?;
             let (segment, offset) = random.pick(&places).ok_or_else(no_target)?;
@@ -182,6 +185,18 @@ fn damage(args: &Args, disk: &DiskFs, found: &Inventory) -> Result<InjectedDamag
             flip(root.join(segment_name(segment)), at, "one bit of a payload is flipped")
         }
     }
+}
+
+/// Writes bytes that are no batch after the valid data, unless the newest segment is full. To tear
+/// an existing batch would destroy synced data, which a power cut does not.
+fn tear(disk: &DiskFs, random: &mut SplitMix64) -> Result<Option<InjectedDamage>, Failure> {
+    let mut report = inspect::verify(disk, VerifyOptions::new().quick(true), &mut |_| {})?;
+    let Some(newest) = report.segments.pop().filter(|it| it.end < it.len) else { return Ok(None) };
+    let offset = newest.end;
+    let len = (BLOCK + random.below(BLOCK)).min(newest.len - offset);
+    let bytes: Vec<u8> = (0..len).map(|_| random.below(256).to_le_bytes()[0] | 1).collect();
+    write(&newest.file, offset, &bytes)?;
+    Ok(Some(InjectedDamage { file: newest.file, offset, len, what: "a write is torn" }))
 }
 
 /// Injects the kinds of damage that do not require parsing the segment.

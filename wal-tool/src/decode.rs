@@ -1,15 +1,24 @@
-//! `--decode`: displays the application commands stored in entry payloads.
+//! `--decode` and `--decoder`: display the application commands stored in entry payloads.
 //!
 //! hardlog-kv stores a command in one of two forms: wrapped in a session request, which identifies
 //! the client for exactly-once execution, or bare, if the node does not use sessions.
+
+mod external;
+
+use std::path::PathBuf;
 
 use bytes::Bytes;
 use clap::ValueEnum;
 use hardlog::Entry;
 use hardlog_kv_op::op::{Op, Step};
-use hardlog_raft::{payload::Payload, sessions::Request};
+use hardlog_raft::{
+    membership::Membership,
+    payload::{Payload, UnknownKind},
+    sessions::Request,
+};
 
-use crate::number;
+use self::external::Program;
+use crate::{exit::Failure, number};
 
 /// Maximum number of bytes shown of a key or value.
 const DISPLAY_MAX: usize = 60;
@@ -21,26 +30,86 @@ const LIST_MAX: usize = 4;
 pub(crate) enum Decode {
     /// The key-value server, hardlog-kv.
     RaftKv,
+    /// Any service on hardlog-raft: no-ops, membership changes, and commands as text.
+    Raft,
+}
+
+/// The options that select how payloads are decoded.
+#[derive(Debug, Default, clap::Args)]
+pub(crate) struct DecodeArgs {
+    /// Show decoded entries instead of raw payloads.
+    #[arg(long, value_enum)]
+    decode: Option<Decode>,
+    /// Decode your own commands with this program. It is started once, reads each payload as a line
+    /// of hex, and must print and flush one line for it. With --decode, it gets only the commands.
+    #[arg(long, value_name = "PROGRAM")]
+    decoder: Option<PathBuf>,
+}
+
+/// Decodes payloads as [`DecodeArgs`] ask.
+pub(crate) struct Decoder {
+    built_in: Option<Decode>,
+    program: Option<Program>,
+}
+
+impl Decoder {
+    pub(crate) fn start(args: &DecodeArgs) -> Result<Self, Failure> {
+        let program = args.decoder.as_deref().map(Program::start).transpose()?;
+        Ok(Self { built_in: args.decode, program })
+    }
+
+    /// Describes a payload, or returns `None` if it is to be shown as it is. A damaged one never
+    /// reaches the user's program.
+    pub(crate) fn decode(
+        &mut self,
+        payload: &[u8],
+        is_sound: bool,
+    ) -> Result<Option<String>, Failure> {
+        let Some(program) = self.program.as_mut().filter(|_| is_sound) else {
+            return Ok(self.built_in.map(|decode| decode.of(payload)));
+        };
+        let Some(decode) = self.built_in else { return program.decode(payload).map(Some) };
+        match raft_payload(payload) {
+            Ok(Payload::Command(command)) => program.decode(&command).map(Some),
+            _ => Ok(Some(decode.of(payload))),
+        }
+    }
+
+    /// Fails if the user's program has printed more lines than it was given.
+    pub(crate) fn finish(&mut self) -> Result<(), Failure> {
+        self.program.take().map_or(Ok(()), Program::finish)
+    }
 }
 
 impl Decode {
     /// Describes a payload in one line, or explains why it cannot be decoded.
-    pub(crate) fn of(self, payload: &[u8]) -> String {
-        match self {
-            Self::RaftKv => raft_kv(payload),
+    fn of(self, payload: &[u8]) -> String {
+        match (raft_payload(payload), self) {
+            (Ok(Payload::NoOp), _) => "no-op: begins a leader's term".to_owned(),
+            (Ok(Payload::Membership(membership)), _) => describe_membership(&membership),
+            (Ok(Payload::Command(command)), Self::RaftKv) => describe_command(&command),
+            (Ok(Payload::Command(command)), Self::Raft) => format!("command {}", text(&command)),
+            (Err(e), _) => format!("not a hardlog-raft entry: kind {:?}", e.kind),
         }
     }
 }
 
-fn raft_kv(payload: &[u8]) -> String {
-    let entry = Entry::new(0, 0, Bytes::copy_from_slice(payload));
-    match Payload::of(&entry) {
-        Ok(Payload::NoOp) => "no-op: begins a leader's term".to_owned(),
-        Ok(Payload::Command(command)) => describe_command(&command),
-        // Fall back to `Debug` for Raft's internal entry kinds, including future ones.
-        Ok(other) => shortened(&format!("{other:?}")),
-        Err(e) => format!("not a hardlog-raft entry: kind {:?}", e.kind),
-    }
+fn raft_payload(payload: &[u8]) -> Result<Payload, UnknownKind> {
+    Payload::of(&Entry::new(0, 0, Bytes::copy_from_slice(payload)))
+}
+
+fn describe_membership(membership: &Membership) -> String {
+    let members = membership.members().iter().map(|(&id, member)| {
+        let role = match (membership.is_learner(id), membership.voters().contains(id)) {
+            (_, true) => "voter",
+            (true, false) => "learner",
+            (false, false) => "outgoing voter",
+        };
+        let address = member.address.map_or(String::new(), |address| format!(" at {address}"));
+        format!("{role} {id}{address}")
+    });
+    let kind = if membership.is_joint() { "joint membership" } else { "membership" };
+    format!("{kind}: {}", members.collect::<Vec<_>>().join(", "))
 }
 
 /// Describes a command and its session, if it has one.

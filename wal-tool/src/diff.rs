@@ -23,7 +23,7 @@ use crate::{
 
 /// Arguments of `diff`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = exit::CODES)]
+#[command(after_long_help = exit::CODES)]
 pub(crate) struct Args {
     /// The directories of two to sixteen replicas.
     #[arg(required = true, num_args = 2..=inspect::REPLICAS_MAX, value_name = "DIR")]
@@ -148,10 +148,10 @@ fn human(report: &DiffReport, args: &Args, out: &mut Out) -> io::Result<()> {
         table.row(vec![
             name_among(dirs, dir),
             replica.span.map_or("empty".to_owned(), |(first, last)| number::span(first, last)),
-            number::grouped(hs.term),
+            hs.term.to_string(),
             hs.vote.map_or("none".to_owned(), |vote| format!("n{vote}")),
-            number::grouped(hs.commit),
-            number::grouped(lag(replica, report)),
+            hs.commit.to_string(),
+            lag(replica, report).to_string(),
             if outcome.code() == 0 { String::new() } else { outcome.name().to_lowercase() },
         ]);
     }
@@ -195,8 +195,8 @@ fn print_difference(difference: &Difference, dirs: &[PathBuf], out: &mut Out) ->
     let span = number::span(difference.index, difference.last);
     let noun = if difference.index == difference.last { "entry" } else { "entries" };
     out.line(&format!("  {sign} {code} {noun} {span} of {a} and {b} differ"))?;
-    let (left, right) = (number::grouped(left.term), number::grouped(right.term));
-    let index = number::grouped(difference.index);
+    let (left, right) = (left.term.to_string(), right.term.to_string());
+    let index = difference.index;
     out.line(&format!("      entry {index} has term {left} in {a} and term {right} in {b}"))?;
     match difference.breaks {
         None => out.line("      not committed on both: the next leader will resolve this"),

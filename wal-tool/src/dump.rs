@@ -1,6 +1,8 @@
 //! `dump`: prints the log's contents in the order in which they were written. Rows are streamed, so
 //! memory use does not depend on the size of the log.
 
+mod changes;
+
 use std::{
     cell::RefCell,
     io::{self, Write},
@@ -13,15 +15,16 @@ use clap::ValueEnum;
 use hardlog::{
     MasterKey,
     fs::Fs,
-    inspect::{self, BatchKind, BatchRow, ChangeRow, DumpOptions, DumpRow, EntryRow},
+    inspect::{self, BatchKind, BatchRow, ChangeRow, DumpOptions, DumpRow, EntryRow, Liveness},
 };
-use serde_json::{Value as Json, json};
+use serde_json::json;
 
+use self::changes::{as_json, describe_change};
 use crate::{
     args::{Format, GroupSelector, indexes},
-    decode::Decode,
+    decode::{DecodeArgs, Decoder},
     exit::{self, CommandResult, Failure},
-    groups, json, next, number,
+    groups, next, number,
     out::{Out, Style, note},
     source::{Source, pin_briefly},
     verify,
@@ -31,7 +34,7 @@ use crate::{
 const PREVIEW_LEN: usize = 28;
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = exit::CODES)]
+#[command(after_long_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory.
     #[arg(value_parser = crate::backup::log_dir())]
@@ -45,18 +48,23 @@ pub(crate) struct Args {
     /// Only this segment, even if the log no longer needs it.
     #[arg(long)]
     pub(crate) segment: Option<u64>,
-    /// Only the last N entries.
+    /// Only the last N entries that the log has.
     #[arg(long, value_name = "N")]
     pub(crate) tail: Option<u64>,
+    /// Only the entries that the log has, by index, without truncated and trimmed ones.
+    #[arg(long, conflicts_with_all = ["stored", "follow", "batches"])]
+    pub(crate) live: bool,
+    /// Stop after N entries.
+    #[arg(long, value_name = "N")]
+    pub(crate) limit: Option<u64>,
     /// Only rows of these kinds.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "KIND")]
     pub(crate) kind: Vec<RowKind>,
     /// Show new entries as they are written, until Ctrl-C. Not with --format json.
     #[arg(long)]
     pub(crate) follow: bool,
-    /// Show decoded commands instead of raw payloads.
-    #[arg(long, value_enum)]
-    pub(crate) decode: Option<Decode>,
+    #[command(flatten)]
+    pub(crate) decode: DecodeArgs,
     /// Show each batch before its entries.
     #[arg(long)]
     pub(crate) batches: bool,
@@ -64,7 +72,7 @@ pub(crate) struct Args {
     #[arg(long, value_enum)]
     pub(crate) value: Option<Value>,
     /// Show payloads as they are stored, without decrypting or decompressing them. Needs no key.
-    #[arg(long, conflicts_with = "decode")]
+    #[arg(long, conflicts_with_all = ["decode", "decoder"])]
     pub(crate) stored: bool,
     #[command(flatten)]
     pub(crate) selector: GroupSelector,
@@ -81,7 +89,9 @@ impl Args {
             tail: Some(tail),
             kind: Vec::new(),
             follow: false,
-            decode: None,
+            live: false,
+            limit: None,
+            decode: DecodeArgs::default(),
             batches: false,
             value: (!payloads).then_some(Value::None),
             stored: false,
@@ -161,22 +171,21 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
         kind: BatchKind::Batch,
         rows: 0,
         entries: 0,
+        awaits_damage: false,
         failed: None,
+        decoder: Decoder::start(&args.decode)?,
         line: Vec::new(),
     };
     if args.follow {
         return printer.follow(source.fs(), &options);
     }
     printer.out.spinner_if_redirected("reading");
-    let report = inspect::dump(source.fs(), &options, &mut |row| printer.row(&row));
-    let Printer { rows, entries, failed, .. } = printer;
-    if let Some(e) = failed {
-        return Err(Failure::Output(e));
-    }
+    let dump = if args.live { inspect::dump_live } else { inspect::dump };
+    let report = dump(source.fs(), &options, &mut |row| printer.row(&row));
+    let report = printer.finish().and(report.map_err(Failure::Log));
+    let Printer { rows, entries, .. } = printer;
     let report = match report {
-        Err(e) if rows > 0 && out.format == Format::Json => {
-            return close_with_error(out, rows, &Failure::Log(e));
-        }
+        Err(e) if rows > 0 && out.format == Format::Json => return close_with_error(out, rows, &e),
         other => other?,
     };
     let code = report.outcome().code();
@@ -208,7 +217,7 @@ fn no_rows_message(args: &Args, window: Option<(u64, u64)>) -> String {
             format!("the log holds {}", number::span(first, next - 1))
         }
         Some((first, _)) => {
-            format!("the log is empty, the next entry is {}", number::grouped(first))
+            format!("the log is empty, the next entry is {}", first)
         }
         None => "the log's index range is unknown".to_owned(),
     };
@@ -216,10 +225,10 @@ fn no_rows_message(args: &Args, window: Option<(u64, u64)>) -> String {
     let requested = match &args.indexes {
         _ if filtered => "no rows match the filters".to_owned(),
         Some(requested) if requested.start() == requested.end() => {
-            format!("no entry {}", number::grouped(*requested.start()))
+            format!("no entry {}", *requested.start())
         }
         Some(requested) if *requested.end() == u64::MAX => {
-            format!("no entry from {} on", number::grouped(*requested.start()))
+            format!("no entry from {} on", *requested.start())
         }
         Some(requested) => {
             format!("no entry in {}", number::span(*requested.start(), *requested.end()))
@@ -277,8 +286,11 @@ struct Printer<'a> {
     rows: u64,
     /// Number of printed rows that are entries.
     entries: u64,
-    /// The output error that stopped the dump, if any.
-    failed: Option<io::Error>,
+    /// A damaged entry was read. Its finding, which decides the exit code, follows its batch.
+    awaits_damage: bool,
+    /// The error that stopped the dump, if any.
+    failed: Option<Failure>,
+    decoder: Decoder,
     /// Reusable buffer for formatting a line.
     line: Vec<u8>,
 }
@@ -293,23 +305,38 @@ impl Printer<'_> {
         inspect::follow(fs, options, each, &mut || {
             let mut printer = printer.borrow_mut();
             if let Err(e) = printer.out.finish() {
-                printer.failed = Some(e);
+                printer.failed = Some(e.into());
                 return ControlFlow::Break(());
             }
-            if printer.out.is_closed() {
+            if printer.out.is_closed() || printer.is_at_limit() {
                 return ControlFlow::Break(());
             }
             std::thread::sleep(PAUSE);
             ControlFlow::Continue(())
         })?;
-        self.failed.map_or(Ok(exit::CLEAN), |e| Err(Failure::Output(e)))
+        self.finish().map(|()| exit::CLEAN)
+    }
+
+    fn finish(&mut self) -> Result<(), Failure> {
+        self.failed.take().map_or_else(|| self.decoder.finish(), Err)
+    }
+
+    fn is_at_limit(&self) -> bool {
+        self.args.limit.is_some_and(|limit| self.entries >= limit)
     }
 
     fn row(&mut self, row: &DumpRow<'_>) -> ControlFlow<()> {
+        match row {
+            DumpRow::Damage(_) => self.awaits_damage = false,
+            _ if self.is_at_limit() && self.awaits_damage => return ControlFlow::Continue(()),
+            _ if self.is_at_limit() => return ControlFlow::Break(()),
+            DumpRow::Entry(entry) => self.awaits_damage |= !entry.sound,
+            _ => {}
+        }
         match self.print(row) {
             // After a closed pipe, the verdict covers only what was read until then.
             Ok(()) if self.out.is_closed() => ControlFlow::Break(()),
-            Err(e) if e.kind() == io::ErrorKind::BrokenPipe => ControlFlow::Break(()),
+            Err(e) if e.is_closed_pipe() => ControlFlow::Break(()),
             Ok(()) => ControlFlow::Continue(()),
             Err(e) => {
                 self.failed = Some(e);
@@ -318,7 +345,7 @@ impl Printer<'_> {
         }
     }
 
-    fn print(&mut self, row: &DumpRow<'_>) -> io::Result<()> {
+    fn print(&mut self, row: &DumpRow<'_>) -> Result<(), Failure> {
         if let DumpRow::Batch(batch) = row {
             self.kind = batch.kind;
         }
@@ -335,16 +362,24 @@ impl Printer<'_> {
         if hidden || is_filtered_out {
             return Ok(());
         }
+        let decoded = match row {
+            DumpRow::Entry(entry) => self.decoder.decode(entry.payload, entry.sound)?,
+            _ => None,
+        };
+        Ok(self.write(row, decoded.as_deref())?)
+    }
+
+    fn write(&mut self, row: &DumpRow<'_>, decoded: Option<&str>) -> io::Result<()> {
         self.rows += 1;
         self.entries += u64::from(matches!(row, DumpRow::Entry(_)));
         if self.rows == 1 && self.out.format == Format::Json {
             open(self.args, self.out)?;
         }
         if let (DumpRow::Entry(entry), Format::Json | Format::Ndjson) = (row, self.out.format) {
-            return self.entry_json(entry);
+            return self.entry_json(entry, decoded);
         }
         match self.out.format {
-            Format::Human => self.human(row),
+            Format::Human => self.human(row, decoded),
             Format::Ndjson => {
                 let object = as_json(row, &self.args.dir);
                 self.out.object(&object)
@@ -357,7 +392,7 @@ impl Printer<'_> {
         }
     }
 
-    fn human(&mut self, row: &DumpRow<'_>) -> io::Result<()> {
+    fn human(&mut self, row: &DumpRow<'_>, decoded: Option<&str>) -> io::Result<()> {
         match row {
             DumpRow::Batch(batch) => {
                 let BatchRow { kind, segment, offset, len, sequence, durable, sound, .. } = *batch;
@@ -365,9 +400,9 @@ impl Printer<'_> {
                 let text = format!(
                     "── {} {segment}@{offset:#08x}  sequence {}  durable {}  {} bytes{bad}",
                     kind.name(),
-                    number::grouped(sequence),
-                    number::grouped(durable),
-                    number::grouped(len)
+                    sequence,
+                    durable,
+                    len
                 );
                 let text = self.out.styled(Style::Quiet, &text);
                 self.out.line(&text)
@@ -377,15 +412,15 @@ impl Printer<'_> {
                     format!("{:>12}  {segment}@{offset:#08x}  {}", "·", describe_change(change));
                 self.out.line(&text)
             }
-            DumpRow::Entry(entry) => self.entry(entry),
+            DumpRow::Entry(entry) => self.entry(entry, decoded),
             DumpRow::Damage(finding) => verify::print(finding, &self.args.dir, self.out),
             _ => Ok(()),
         }
     }
 
     /// Prints an entry as JSON. This is the hot path, so it avoids building a `serde_json::Value`.
-    fn entry_json(&mut self, entry: &EntryRow<'_>) -> io::Result<()> {
-        let EntryRow { id, segment, offset, payload, sound, .. } = *entry;
+    fn entry_json(&mut self, entry: &EntryRow<'_>, decoded: Option<&str>) -> io::Result<()> {
+        let EntryRow { id, segment, offset, payload, sound, liveness, .. } = *entry;
         let mut line = std::mem::take(&mut self.line);
         line.clear();
         if self.out.format == Format::Json {
@@ -393,8 +428,8 @@ impl Printer<'_> {
         }
         line.push(b'{');
         let value = self.args.value.unwrap_or(Value::Base64);
-        match (self.args.decode, value) {
-            (Some(decode), _) => write!(line, "\"decoded\":{},", json!(decode.of(payload)))?,
+        match (decoded, value) {
+            (Some(decoded), _) => write!(line, "\"decoded\":{},", json!(decoded))?,
             (None, Value::None) => {}
             (None, Value::Base64) => {
                 line.extend_from_slice(b"\"base64\":\"");
@@ -414,7 +449,11 @@ impl Printer<'_> {
             "\"index\":{index},\"len\":{len},\"offset\":{offset},\"row\":\"entry\",\
              \"segment\":{segment},\"sound\":{sound},\"tag\":{tag},\"term\":{term}"
         )?;
-        if self.args.decode.is_none() && value == Value::Utf8 {
+        match liveness {
+            Liveness::Live => line.extend_from_slice(b",\"live\":true"),
+            _ => write!(line, ",\"live\":false,\"removed\":\"{}\"", liveness.name())?,
+        }
+        if decoded.is_none() && value == Value::Utf8 {
             write!(line, ",\"utf8\":{}", json!(String::from_utf8_lossy(payload)))?;
         }
         line.push(b'}');
@@ -427,27 +466,25 @@ impl Printer<'_> {
     }
 
     /// Prints an entry as text. This is the hot path, so it avoids allocating a `String`.
-    fn entry(&mut self, entry: &EntryRow<'_>) -> io::Result<()> {
+    fn entry(&mut self, entry: &EntryRow<'_>, decoded: Option<&str>) -> io::Result<()> {
         /// Width of the index column.
         const WIDTH: usize = 12;
-        let EntryRow { id, segment, offset, payload, sound, .. } = *entry;
+        let EntryRow { id, segment, offset, payload, sound, liveness, .. } = *entry;
         let mut line = std::mem::take(&mut self.line);
         line.clear();
-        line.resize(WIDTH, b' ');
-        let columns = number::grouped_into(&mut line, id.index);
-        line.drain(..columns.min(WIDTH));
-        write!(line, "  {segment}@{offset:#08x}  term {}", id.term)?;
+        write!(line, "{:>WIDTH$}  {segment}@{offset:#08x}  term {}", id.index, id.term)?;
         if id.tag != 0 {
             write!(line, " tag {}", id.tag)?;
         }
-        line.extend_from_slice(b"  ");
-        number::grouped_into(&mut line, payload.len() as u64);
-        line.extend_from_slice(b" bytes  ");
+        write!(line, "  {} bytes  ", payload.len())?;
+        if liveness != Liveness::Live {
+            write!(line, "{}  ", self.out.styled(Style::Warn, &liveness.name().to_uppercase()))?;
+        }
         if !sound {
             line.extend_from_slice(self.out.styled(Style::Bad, "BAD  ").as_bytes());
         }
-        match (self.args.decode, self.args.value) {
-            (Some(decode), _) => line.extend_from_slice(decode.of(payload).as_bytes()),
+        match (decoded, self.args.value) {
+            (Some(decoded), _) => line.extend_from_slice(decoded.as_bytes()),
             (None, Some(requested)) => value_into(&mut line, requested, payload),
             (None, None) => {
                 let front = payload.get(..PREVIEW_LEN).unwrap_or(payload);
@@ -494,98 +531,5 @@ pub(crate) fn value_json(value: Option<Value>, payload: &[u8]) -> Option<(&'stat
         Value::Utf8 => Some(("utf8", String::from_utf8_lossy(payload).into_owned())),
         Value::Hex => Some(("hex", number::hex(payload))),
         Value::Base64 => Some(("base64", number::base64(payload))),
-    }
-}
-
-fn describe_change(change: &ChangeRow) -> String {
-    match change {
-        ChangeRow::HardState(hs) => format!(
-            "hard state: term {}, vote {}, commit {}",
-            number::grouped(hs.term),
-            hs.vote.map_or("none".to_owned(), |vote| format!("n{vote}")),
-            number::grouped(hs.commit)
-        ),
-        ChangeRow::Meta(key, promise, len) => {
-            let class = if *promise { "promise" } else { "ordered" };
-            format!("metadata slot {key} ({class}): {len} bytes")
-        }
-        ChangeRow::TruncateFrom(from) => format!("truncate from {}", number::grouped(*from)),
-        ChangeRow::TrimBefore(first) => format!("trim before {}", number::grouped(*first)),
-        ChangeRow::Reset(first) => format!("reset: next index {}", number::grouped(*first)),
-        ChangeRow::SnapshotMark(mark) => format!(
-            "snapshot of entry {} (term {}), {}",
-            number::grouped(mark.id.index),
-            mark.id.term,
-            number::size(mark.size)
-        ),
-        ChangeRow::Refill(id) => {
-            format!("refill of entry {} (term {})", number::grouped(id.index), id.term)
-        }
-        ChangeRow::AcknowledgeLoss => "loss acknowledged".to_owned(),
-        ChangeRow::Created(first) => {
-            format!("group created, first index {}", number::grouped(*first))
-        }
-        ChangeRow::Destroyed => "group removed".to_owned(),
-        ChangeRow::Carried(first, last) => {
-            format!("entries {} rewritten from an older segment", number::span(*first, *last))
-        }
-        _ => "unknown optional section".to_owned(),
-    }
-}
-
-fn as_json(row: &DumpRow<'_>, dir: &Path) -> Json {
-    match row {
-        DumpRow::Batch(batch) => json!({
-            "row": batch.kind.name(),
-            "segment": batch.segment,
-            "offset": batch.offset,
-            "len": batch.len,
-            "sequence": batch.sequence,
-            "durable": batch.durable,
-            "sound": batch.sound,
-        }),
-        DumpRow::Change(segment, offset, change) => {
-            let mut object = change_json(change);
-            if let Some(fields) = object.as_object_mut() {
-                fields.insert("segment".to_owned(), json!(segment));
-                fields.insert("offset".to_owned(), json!(offset));
-            }
-            object
-        }
-        // Entries are formatted by `Printer::entry_json`.
-        DumpRow::Damage(finding) => {
-            let mut object = json::finding(finding, dir);
-            if let Some(fields) = object.as_object_mut() {
-                fields.insert("row".to_owned(), json!("damage"));
-            }
-            object
-        }
-        _ => json!({ "row": "unknown" }),
-    }
-}
-
-fn change_json(change: &ChangeRow) -> Json {
-    match change {
-        ChangeRow::HardState(hs) => {
-            json!({ "row": "hard state", "term": hs.term, "vote": hs.vote, "commit": hs.commit })
-        }
-        ChangeRow::Meta(key, promise, len) => {
-            json!({ "row": "meta", "key": key, "promise": promise, "len": len })
-        }
-        ChangeRow::TruncateFrom(from) => json!({ "row": "truncate", "from": from }),
-        ChangeRow::TrimBefore(first) => json!({ "row": "trim", "first": first }),
-        ChangeRow::Reset(first) => json!({ "row": "reset", "first": first }),
-        ChangeRow::SnapshotMark(mark) => json!({
-            "row": "snapshot mark",
-            "id": json::id(&mark.id),
-            "size": mark.size,
-            "crc": format!("{:08x}", mark.crc),
-        }),
-        ChangeRow::Refill(id) => json!({ "row": "refill", "id": json::id(id) }),
-        ChangeRow::AcknowledgeLoss => json!({ "row": "loss acknowledged" }),
-        ChangeRow::Created(first) => json!({ "row": "created", "first": first }),
-        ChangeRow::Destroyed => json!({ "row": "destroyed" }),
-        ChangeRow::Carried(first, last) => json!({ "row": "carried", "indexes": [first, last] }),
-        _ => json!({ "row": "unknown" }),
     }
 }

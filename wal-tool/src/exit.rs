@@ -31,11 +31,11 @@ pub(crate) const KEY: u8 = 8;
 /// The command was interrupted by a signal.
 pub(crate) const INTERRUPTED: u8 = 130;
 
-/// Printed after the help of every command.
+/// Printed after the long help of every command.
 pub(crate) const CODES: &str = "\
 Exit codes:
   0    clean
-  1    the next open recovers automatically (torn tail), or groups are corrupt
+  1    the log opens: after a torn write, with a loss, or with corrupt groups
   2    invalid arguments
   3    damage that needs peers or a repair, or replicas conflict
   4    I/O error, or not a log

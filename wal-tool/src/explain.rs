@@ -30,7 +30,7 @@ const REMEDIES: &str = "A node of hardlog-raft or hardlog-kv may repair itself f
 
 /// Arguments of `explain`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = exit::CODES)]
+#[command(after_long_help = exit::CODES)]
 pub(crate) struct Args {
     /// A code such as W202, or `all`.
     pub(crate) code: String,
@@ -119,11 +119,13 @@ fn recoverable(code: Code) -> Explanation {
         ),
         Code::W107 => page(
             "The newest segment is shorter than any crash can leave it. An interrupted copy is the \
-             usual cause.",
+             usual cause. A crash does not shorten a preallocated file, so to imitate one, zero the \
+             end of the last write and keep the length, or run wal-tool corrupt --kind torn.",
             "Synced entries, terms and votes may be lost. A node that uses the log may vote twice \
              in one term. If a trim was lost, the segments that it deleted are reported as missing.",
             "Copy the directory again. If the original is gone, remove the node from its cluster \
-             and add a new one under a new id.",
+             and add a new one under a new id. If this is the only copy, run wal-tool \
+             acknowledge-loss DIR.",
         ),
         Code::W102 => page(
             "A marker is missing, but the batches after it are in sequence. A marker only repeats \
@@ -307,7 +309,8 @@ fn snapshots(code: Code) -> Explanation {
              with an empty state machine would silently lose them, so the engine refuses.",
             "Start the node first: it may fetch a snapshot from its peers. If it does not, \
              restore the file from a backup, copy it from a replica (wal-tool repair DIR \
-             --from-replica PEER), or replace the node.",
+             --from-replica PEER), or replace the node. For the only copy, wal-tool repair DIR \
+             shows whether an older state can take its place.",
         ),
         Code::W503 => page(
             "A snapshot file has no valid trailer. Snapshots are renamed into place only when \
@@ -318,7 +321,8 @@ fn snapshots(code: Code) -> Explanation {
         Code::W504 => page(
             "The entries between the newest marked snapshot and the start of the log are missing.",
             "The state machine cannot be brought up to date from this disk.",
-            "Let the leader send a newer snapshot, or replace the node.",
+            "Run wal-tool repair DIR, which uses a newer snapshot file if there is one. Otherwise \
+             let the leader send a snapshot, or replace the node.",
         ),
         _ => page(
             "A snapshot file does not match its checksums.",
@@ -327,7 +331,7 @@ fn snapshots(code: Code) -> Explanation {
              to any other snapshot does not affect the log.",
             "Start the node first: it may fetch a snapshot from its peers. If it does not, copy \
              the snapshot from a replica (wal-tool repair DIR --from-replica PEER), or replace \
-             the node.",
+             the node. For the only copy, proceed as for W502.",
         ),
     }
 }

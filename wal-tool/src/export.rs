@@ -46,7 +46,7 @@ const BUFFER: usize = 256 << 10;
 
 /// Arguments of `export`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = exit::CODES)]
+#[command(after_long_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory.
     #[arg(value_parser = crate::backup::log_dir())]
@@ -78,6 +78,7 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     if args.all_groups {
         check_whole(&fs, report)?;
     }
+    args.output.iter().try_for_each(|to| crate::staging::outside_snapshots(&args.dir, to))?;
     let mut file = args.output.as_deref().map(StagedFile::new).transpose()?;
     let to: Box<dyn Write + '_> = match &mut file {
         Some(file) => Box::new(file),

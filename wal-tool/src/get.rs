@@ -10,7 +10,7 @@ use serde_json::{Value as Json, json};
 
 use crate::{
     args::{Format, GroupSelector},
-    decode::Decode,
+    decode::{DecodeArgs, Decoder},
     dump::{self, Value},
     exit::{self, CLEAN, CommandResult, DAMAGED, Failure},
     groups, json, next, number,
@@ -21,7 +21,7 @@ use crate::{
 
 /// Arguments of `get`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = exit::CODES)]
+#[command(after_long_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory, or a single segment file.
     #[arg(value_parser = crate::backup::log_dir())]
@@ -32,9 +32,8 @@ pub(crate) struct Args {
     /// Payload encoding. Defaults to text, or to base64 in JSON.
     #[arg(long, value_enum)]
     pub(crate) value: Option<Value>,
-    /// Decode the payload.
-    #[arg(long, value_enum)]
-    pub(crate) decode: Option<Decode>,
+    #[command(flatten)]
+    pub(crate) decode: DecodeArgs,
     #[command(flatten)]
     pub(crate) selector: GroupSelector,
 }
@@ -62,10 +61,11 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
         }
         result = match row {
             LiveItem::Entry(entry) => entry_found(args, &window, entry, out),
-            LiveItem::Missing(_, why) => missing(args, why, out).map(|()| DAMAGED),
+            LiveItem::Missing(_, why) => {
+                missing(args, why, out).map(|()| DAMAGED).map_err(Failure::Output)
+            }
             _ => Ok(DAMAGED),
-        }
-        .map_err(Failure::Output);
+        };
         ControlFlow::Break(())
     })?;
     result
@@ -73,13 +73,9 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
 
 /// Describes an index that is outside the log's range.
 fn out_of_range_message(index: u64, window: &LiveEntries) -> String {
-    let index = number::grouped(index);
     match window.report().summary.window {
         Some((first, next)) if first == next => {
-            format!(
-                "no entry {index}: the log is empty, the next entry is {}",
-                number::grouped(next)
-            )
+            format!("no entry {index}: the log is empty, the next entry is {}", next)
         }
         Some((first, next)) => {
             format!("no entry {index}: the log holds {}", number::span(first, next - 1))
@@ -93,11 +89,13 @@ fn entry_found(
     window: &LiveEntries,
     entry: LiveEntry<'_>,
     out: &mut Out,
-) -> io::Result<u8> {
+) -> CommandResult {
     let code = if entry.sound { CLEAN } else { DAMAGED };
     let commit = crate::hard_state::commit(&window.report().summary);
     let committed = entry.id.index <= commit;
-    let decoded = args.decode.map(|decode| decode.of(entry.payload));
+    let mut decoder = Decoder::start(&args.decode)?;
+    let decoded = decoder.decode(entry.payload, entry.sound)?;
+    decoder.finish()?;
     if out.format != Format::Human {
         let mut object = json!({
             "schema": "wal-tool.get/1",
@@ -119,18 +117,18 @@ fn entry_found(
         if let Some(decoded) = decoded {
             object["decoded"] = Json::String(decoded);
         }
-        return out.object(&object).map(|()| code);
+        out.object(&object)?;
+        return Ok(code);
     }
     let mut row = |name: &str, text: String| out.line(&format!("  {name:<10} {text}"));
     let tag = if entry.id.tag == 0 { String::new() } else { format!(", tag {}", entry.id.tag) };
-    row("entry", format!("{}, term {}{tag}", number::grouped(entry.id.index), entry.id.term))?;
+    row("entry", format!("{}, term {}{tag}", entry.id.index, entry.id.term))?;
     let refilled = if entry.refilled { " (refilled)" } else { "" };
     let (segment, offset, sequence) = (entry.segment, entry.offset, entry.sequence);
-    let sequence = number::grouped(sequence);
     row("location", format!("batch {segment}@{offset:#08x}, sequence {sequence}{refilled}"))?;
     let relation = if committed { "at or below" } else { "above" };
-    row("commit", format!("{relation} the commit index {}", number::grouped(commit)))?;
-    row("length", format!("{} bytes", number::grouped(entry.payload.len() as u64)))?;
+    row("commit", format!("{relation} the commit index {}", commit))?;
+    row("length", format!("{} bytes", entry.payload.len()))?;
     let computed = hex(crc32fast::hash(entry.payload));
     row("CRC", format!("stored {} computed {computed}", hex(entry.crc)))?;
     match decoded {
@@ -175,7 +173,7 @@ fn missing(args: &Args, why: Option<Finding>, out: &mut Out) -> io::Result<()> {
             "finding": why.map(|why| json::finding(&why, &args.dir)),
         }));
     }
-    out.line(&format!("  entry {} cannot be read", number::grouped(args.index)))?;
+    out.line(&format!("  entry {} cannot be read", args.index))?;
     if let Some(why) = why {
         verify::print(&why, &args.dir, out)?;
     }

@@ -30,7 +30,7 @@ const LISTED_MAX: usize = 6;
 
 /// Arguments of `groups`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = exit::CODES)]
+#[command(after_long_help = exit::CODES)]
 pub(crate) struct Args {
     /// The directory; a process may have it open.
     #[arg(value_parser = crate::backup::log_dir())]
@@ -108,10 +108,10 @@ fn human(
             group.number.to_string(),
             match log.window {
                 Some((first, next)) if first < next => number::span(first, next - 1),
-                Some((_, next)) => format!("empty, next {}", number::grouped(next)),
+                Some((_, next)) => format!("empty, next {}", next),
                 None => "?".to_owned(),
             },
-            log.last.map_or("-".to_owned(), |last| number::grouped(last.term)),
+            log.last.map_or("-".to_owned(), |last| last.term.to_string()),
             number::size(group.bytes),
             group.oldest.map_or("-".to_owned(), |id| id.to_string()),
             health(group).to_owned(),
@@ -158,7 +158,7 @@ pub(crate) fn counted(report: &VerifyReport) -> String {
         let damaged = report.groups.iter().filter(|group| health(group) == word);
         let keys: Vec<Option<u64>> = damaged.map(|group| group.key).collect();
         if !keys.is_empty() {
-            let count = number::grouped(keys.len() as u64);
+            let count = keys.len();
             text.push_str(&format!("; {count} {word}: {}", names(&keys)));
         }
     }
@@ -180,7 +180,7 @@ pub(crate) fn describe_affected(keys: &[Option<u64>]) -> Option<String> {
         [] => None,
         [None] => Some(named),
         [_] => Some(format!("group {named}")),
-        _ => Some(format!("{} groups: {named}", number::grouped(keys.len() as u64))),
+        _ => Some(format!("{} groups: {named}", keys.len())),
     }
 }
 

@@ -10,8 +10,6 @@ use hardlog::{
 };
 use serde_json::{Value, json};
 
-use crate::number;
-
 const VOTE_SLOT: u64 = OpenraftSlots::VOTE;
 
 /// Returns `None` unless the log has the openraft adapter's layout.
@@ -28,14 +26,14 @@ pub(crate) fn phrases(log: &Summary) -> Vec<String> {
         let commit = committed.map(|id| id.index);
         return vec![
             format!("term and vote stored by the openraft adapter (slot {VOTE_SLOT})"),
-            format!("commit {}", commit.map_or("not saved".to_owned(), number::grouped)),
+            format!("commit {}", commit.map_or("not saved".to_owned(), |it| it.to_string())),
         ];
     }
     let HardState { term, vote, commit } = log.hard_state;
     vec![
-        format!("term {}", number::grouped(term)),
+        format!("term {}", term),
         format!("vote {}", vote.map_or("none".to_owned(), |vote| format!("n{vote}"))),
-        format!("commit {}", number::grouped(commit)),
+        format!("commit {}", commit),
     ]
 }
 

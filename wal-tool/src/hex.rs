@@ -15,7 +15,7 @@ use crate::{
 
 /// Arguments of `hex`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = exit::CODES)]
+#[command(after_long_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory, or a single segment file.
     #[arg(value_parser = crate::backup::log_dir())]
@@ -133,7 +133,7 @@ fn human(fields: &[Field], out: &mut Out) -> io::Result<()> {
             out.line(&format!("          {row}"))?;
         }
         if field.len > field.bytes.len() as u64 && !field.bytes.is_empty() {
-            let more = number::grouped(field.len - field.bytes.len() as u64);
+            let more = field.len - field.bytes.len() as u64;
             out.line(&format!("          … {more} more bytes"))?;
         }
     }

@@ -37,7 +37,7 @@ type Losses = BTreeMap<Option<u64>, InheritedLoss>;
 
 /// Arguments of `import`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = exit::CODES)]
+#[command(after_long_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log directory to create; it must be missing or empty.
     pub(crate) dir: PathBuf,

@@ -24,7 +24,7 @@ const WITHOUT_SEGMENTS: &str = "not checked; snapshot export can read it";
 
 /// Arguments of `ls`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = exit::CODES)]
+#[command(after_long_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory, or a single segment file.
     #[arg(value_parser = crate::backup::log_dir())]
@@ -124,7 +124,7 @@ fn segments(report: &VerifyReport, args: &Args, out: &mut Out) -> io::Result<()>
         number::count(report.segments.len() as u64, "segment"),
         number::size(report.segments.iter().map(|segment| segment.len).sum()),
         live,
-        crate::advice::verdict(report.outcome(), &report.findings).to_lowercase(),
+        crate::advice::verdict(report).to_lowercase(),
         if args.quick { " (quick check)" } else { "" },
     ))
 }
@@ -150,7 +150,7 @@ fn next_command(report: &VerifyReport, args: &Args, out: &mut Out) -> io::Result
 fn row(segment: &SegmentReport, all_groups: bool) -> Vec<String> {
     let contents = segment.contents;
     let unknown = || "?".to_owned();
-    let number = |value: Option<u64>| value.map_or_else(unknown, number::grouped);
+    let number = |value: Option<u64>| value.map_or_else(unknown, |it| it.to_string());
     let live = live_count(segment, all_groups);
     let live_percent = contents.map_or_else(unknown, |contents| match contents.entries {
         0 => "-".to_owned(),
@@ -162,7 +162,7 @@ fn row(segment: &SegmentReport, all_groups: bool) -> Vec<String> {
     });
     let mut cells = vec![segment.id.to_string(), segment.role.name().to_owned()];
     if all_groups {
-        cells.push(number::grouped(segment.needed.0 as u64));
+        cells.push(segment.needed.0.to_string());
     } else {
         cells.push(crate::verify::describe_entries(segment));
         cells.push(contents.map_or_else(unknown, |c| {
@@ -197,8 +197,8 @@ fn snapshots(report: &VerifyReport, args: &Args, out: &mut Out) -> io::Result<()
     for snapshot in listed(report, args) {
         let mut cells = if all_groups { vec![groups::name(snapshot.group)] } else { Vec::new() };
         cells.extend([
-            number::grouped(snapshot.id.index),
-            number::grouped(snapshot.id.term),
+            snapshot.id.index.to_string(),
+            snapshot.id.term.to_string(),
             number::size(snapshot.file_len),
             snapshot.len.map_or("?".to_owned(), number::size),
             if is_checked { about(snapshot) } else { WITHOUT_SEGMENTS }.to_owned(),

@@ -6,6 +6,7 @@
 //! Read-only commands take no lock and write nothing to the log, so they are safe on a running
 //! node, a read-only mount or a damaged log. Commands that write say so in their help.
 
+mod acknowledge;
 mod advice;
 mod archive;
 mod args;
@@ -23,6 +24,7 @@ mod export_reader;
 mod get;
 mod groups;
 mod hard_state;
+mod help;
 mod hex;
 mod import;
 mod interrupt;
@@ -51,7 +53,6 @@ mod verify;
 
 use std::{io::Write, process::ExitCode};
 
-use clap::Parser;
 use hardlog::Error;
 
 use crate::{
@@ -61,7 +62,7 @@ use crate::{
 };
 
 fn main() -> ExitCode {
-    let arguments = match Arguments::try_parse() {
+    let arguments = match help::parse() {
         Ok(arguments) => arguments,
         Err(e) => return usage_error(&e),
     };
@@ -130,8 +131,14 @@ fn run(arguments: Arguments, out: &mut Out) -> CommandResult {
             )))
         }
         (Some(Command::Status(args)), _) => nearby::status(&args.dir, args.selector, &keys()?, out),
-        (None, Some(dir)) => nearby::status(&dir, GroupSelector::default(), &keys()?, out),
+        (None, Some(dir)) => match help::similar_commands(&dir) {
+            Some(hint) => Err(Failure::Io(format!("{}; {hint}", Error::NotALog { path: dir }))),
+            None => nearby::status(&dir, GroupSelector::default(), &keys()?, out),
+        },
         (Some(Command::Groups(args)), _) => groups::run(&args, &keys()?, out),
+        (Some(Command::Verify(args)), _) if snapshot::is_file(&args.dir) => {
+            snapshot::verify_file(&args.dir, &keys()?, out)
+        }
         (Some(Command::Verify(args)), _) => verify::run(&args, &keys()?, out),
         (Some(Command::Ls(args)), _) => ls::run(&args, &keys()?, out),
         (Some(Command::Get(args)), _) => get::run(&args, &keys()?, out),
@@ -149,6 +156,7 @@ fn run(arguments: Arguments, out: &mut Out) -> CommandResult {
         (Some(Command::Restore(args)), _) => backup::run_restore(&args, &arguments.keys, out),
         (Some(Command::Repair(args)), _) => repair::run(&args, &keys()?, out),
         (Some(Command::Recover(args)), _) => recover::run(&args, &keys()?, out),
+        (Some(Command::AcknowledgeLoss(args)), _) => acknowledge::run(&args, &keys()?, out),
         (Some(Command::Truncate(args)), _) => truncate::run(&args, &keys()?, out),
         (Some(Command::Trim(args)), _) => trim::run(&args, &keys()?, out),
         (Some(Command::Corrupt(args)), _) => corrupt::run(&args, out),

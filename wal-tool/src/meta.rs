@@ -13,7 +13,7 @@ use crate::{
 
 /// Arguments of `completions`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = exit::CODES)]
+#[command(after_long_help = exit::CODES)]
 pub(crate) struct CompletionsArgs {
     /// The shell.
     #[arg(value_enum)]

@@ -71,7 +71,7 @@ fn list(dir: &Path, logs: &[PathBuf], out: &mut Out) -> io::Result<()> {
 
 fn summary(report: &VerifyReport) -> String {
     if !report.groups.is_empty() {
-        let verdict = crate::advice::verdict(report.outcome(), &report.findings);
+        let verdict = crate::advice::verdict(report);
         return format!("{}  {verdict}", groups::counted(report));
     }
     let window = match report.summary.window {

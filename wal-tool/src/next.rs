@@ -59,6 +59,11 @@ pub(crate) fn command(name: &str, dir: &Path, selector: GroupSelector) -> String
     format!("{} {name} {}{group}", program(), log_arguments(dir))
 }
 
+/// Like [`command`], for a command that needs the key of an encrypted log.
+pub(crate) fn with_key(name: &str, dir: &Path, selector: GroupSelector) -> String {
+    command(name, dir, selector) + missing_key_option(dir)
+}
+
 /// `wal-tool explain CODE`.
 pub(crate) fn explain(code: impl std::fmt::Display) -> String {
     format!("{} explain {code}", program())
@@ -93,7 +98,7 @@ pub(crate) fn repair(dir: &Path) -> Option<String> {
     if dir.is_file() {
         return None;
     }
-    Some(format!("{} repair {}{}", program(), log_arguments(dir), missing_key_option(dir)))
+    Some(with_key("repair", dir, GroupSelector::default()))
 }
 
 /// Like [`repair`], with a note for human readers. Empty for a single file.

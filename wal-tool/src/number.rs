@@ -5,32 +5,6 @@ use base64::{
     engine::{GeneralPurpose, general_purpose::PAD},
 };
 
-/// Formats `48213` as `48 213`.
-pub(crate) fn grouped(number: u64) -> String {
-    let mut out = Vec::with_capacity(DECIMALS_MAX);
-    grouped_into(&mut out, number);
-    String::from_utf8(out).expect("digits and spaces are ASCII")
-}
-
-/// Length of `u64::MAX` when formatted with separators.
-const DECIMALS_MAX: usize = 26;
-
-/// Like [`grouped`], but appends to `out`. Returns the number of characters appended.
-pub(crate) fn grouped_into(out: &mut Vec<u8>, number: u64) -> usize {
-    let (mut text, mut at, mut rest) = ([b' '; DECIMALS_MAX], DECIMALS_MAX, number);
-    loop {
-        // Fill from the right, skipping every fourth position to leave a space.
-        at -= 1 + usize::from((DECIMALS_MAX - at) % 4 == 3);
-        text[at] = b'0' + u8::try_from(rest % 10).unwrap_or(0);
-        rest /= 10;
-        if rest == 0 {
-            break;
-        }
-    }
-    out.extend_from_slice(&text[at..]);
-    DECIMALS_MAX - at
-}
-
 /// Formats a byte count with one decimal place, such as `212.4 MiB`.
 pub(crate) fn size(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
@@ -43,23 +17,23 @@ pub(crate) fn size(bytes: u64) -> String {
         unit += 1;
     }
     let tenths = whole.saturating_mul(10) / 1024;
-    format!("{}.{} {}", grouped(tenths / 10), tenths % 10, UNITS[unit])
+    format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[unit])
 }
 
 /// `1 error`, `2 errors`.
 pub(crate) fn count(number: u64, one: &str) -> String {
     let plural = if number == 1 { "" } else { "s" };
-    format!("{} {one}{plural}", grouped(number))
+    format!("{number} {one}{plural}")
 }
 
 /// `1 entry`, `2 entries`.
 pub(crate) fn count_of(number: u64, one: &str, many: &str) -> String {
-    format!("{} {}", grouped(number), if number == 1 { one } else { many })
+    format!("{} {}", number, if number == 1 { one } else { many })
 }
 
-/// Formats an inclusive range, such as `40 001..48 230`.
+/// Formats an inclusive range, such as `40001..48230`.
 pub(crate) fn span(first: u64, last: u64) -> String {
-    if first == last { grouped(first) } else { format!("{}..{}", grouped(first), grouped(last)) }
+    if first == last { first.to_string() } else { format!("{first}..{last}") }
 }
 
 /// Padded base64 (RFC 4648). Decoding ignores the unused bits of the last digit.
@@ -151,13 +125,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_grouped_by_three() {
-        let cases = [(0, "0"), (999, "999"), (1000, "1 000"), (48_213, "48 213")];
-        for (number, text) in cases {
-            assert_eq!(grouped(number), text);
-        }
-        assert_eq!(grouped(u64::MAX), "18 446 744 073 709 551 615");
-        assert_eq!((span(7, 7), span(1, 2000)), ("7".to_owned(), "1..2 000".to_owned()));
+    fn numbers_have_no_separators() {
+        assert_eq!((span(7, 7), span(1, 2000)), ("7".to_owned(), "1..2000".to_owned()));
         assert_eq!((count(1, "error"), count(0, "error")), ("1 error".into(), "0 errors".into()));
     }
 
@@ -168,8 +137,8 @@ mod tests {
             assert_eq!(size(bytes), text);
         }
         assert_eq!(size(1 << 20), "1.0 MiB");
-        assert_eq!(size((1 << 20) - 1), "1 023.9 KiB");
-        assert_eq!(size(u64::MAX), "16 383.9 PiB");
+        assert_eq!(size((1 << 20) - 1), "1023.9 KiB");
+        assert_eq!(size(u64::MAX), "16383.9 PiB");
     }
 
     #[test]

@@ -70,7 +70,7 @@ impl Write for OutputTarget {
         match self {
             Self::Stdout(to) => to.write(bytes),
             Self::Memory(captured, max) if captured.len() + bytes.len() > *max => {
-                Err(io::Error::other(format!("more than {} bytes", number::grouped(*max as u64))))
+                Err(io::Error::other(format!("more than {} bytes", *max)))
             }
             Self::Memory(captured, _) => captured.write(bytes),
         }

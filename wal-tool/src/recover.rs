@@ -8,11 +8,12 @@ use hardlog::{
     MasterKey, Options,
     fs::{Fs, disk::DiskFs},
     inspect,
-    repair::{self, Loss, Recovered, RepairOptions},
+    repair::{self, Loss, Recovered, RepairOptions, Step},
 };
 use serde_json::json;
 
 use crate::{
+    advice,
     args::{Format, GroupSelector},
     exit::{self, CommandResult},
     number,
@@ -22,7 +23,7 @@ use crate::{
 
 /// Arguments of `recover`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = exit::CODES)]
+#[command(after_long_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory, which is not modified.
     #[arg(value_parser = crate::backup::log_dir())]
@@ -43,6 +44,7 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
     let from = repair::retry_reads(Arc::new(DiskFs::new(&args.dir)));
     inspect::check_keys(&*from, keys)?;
+    crate::staging::outside_snapshots(&args.dir, &args.output)?;
     let staged = StagedDir::new(&args.output)?;
     let to: Arc<dyn Fs> = Arc::new(DiskFs::new(staged.path()));
     let peer =
@@ -93,9 +95,12 @@ fn print_result(
         Some((first, next)) if first < next => number::span(first, next - 1),
         _ => "no entries".to_owned(),
     };
-    out.line(&format!("{title}  {window}  {}", report.outcome().name()))?;
+    out.line(&format!("{title}  {window}  {}", advice::verdict(report)))?;
     for name in quarantined {
         out.line(&format!("  {name}: copied unchanged to quarantine/"))?;
+    }
+    for step in plan.steps.iter().filter(|step| matches!(step, Step::FallBack(_))) {
+        out.line(&format!("  {step}"))?;
     }
     crate::repair::dropped(plan, out)?;
     crate::repair::warnings(plan, out)?;
@@ -103,8 +108,10 @@ fn print_result(
         let which = if plan.unproven.is_some() { "all readable" } else { "all" };
         out.line(&format!("  {which} entries were recovered"))?;
     }
-    if plan.vows_doubtful {
-        out.line(crate::advice::VOTE_WARNING)?;
+    if args.selector.key.is_none() {
+        let old = args.dir.display();
+        let new = args.output.display();
+        out.paragraph("  ", &format!("to use it, move {old} away, and move {new} to its place"))?;
     }
-    Ok(())
+    crate::repair::print_advice(plan, report, &args.output, out)
 }

@@ -7,6 +7,7 @@
 //! digest of a previously shown plan. The directory is always an explicit argument and never comes
 //! from the environment.
 
+mod object;
 mod summary;
 mod verdict;
 
@@ -21,23 +22,20 @@ use std::{
 use hardlog::{
     DataLoss, MasterKey, Options,
     fs::{Dir, Fs, LockState, disk::DiskFs},
-    inspect::{self, Advice, Severity, VerifyReport},
-    repair::{
-        self, Applied, ApplyOptions, GroupOutcome, GroupPlan, Loss, Plan, RepairOptions,
-        RepairRequest,
-    },
+    inspect::{self, Advice, Severity, VerifyOptions, VerifyReport},
+    repair::{self, Applied, ApplyOptions, Loss, Plan, RepairOptions, RepairRequest},
 };
 use serde_json::{Value, json};
 
-use self::summary::groups;
+use self::{object::object, summary::groups};
 use crate::{
     advice,
     args::{Format, GroupSelector, indexes},
     backup::log_dir,
     exit::{self, CommandResult, Failure},
-    interrupt, json, next, number,
+    interrupt, keys, next, number,
     out::{COLUMNS, Out, Style},
-    staging::outside,
+    staging::{outside, outside_snapshots},
     verify,
 };
 
@@ -48,7 +46,7 @@ const SLOTS_WARNING: &str = "newer metadata may have been lost";
 
 /// Arguments of `repair`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = exit::CODES)]
+#[command(after_long_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory.
     pub(crate) dir: PathBuf,
@@ -132,10 +130,13 @@ impl<'a> PlanCommand<'a> {
         let disk = repair::retry_reads(Arc::new(DiskFs::new(dir)));
         inspect::check_keys(&*disk, keys)?;
         // Validate the backup path before prompting.
-        apply_options.backup.as_deref().map_or(Ok(()), outside)?;
+        if let Some(backup) = &apply_options.backup {
+            outside(backup)?;
+            outside_snapshots(dir, backup)?;
+        }
         if !apply_options.apply {
             let plan = planned(&*disk, request, out)?;
-            show(&plan, self, &*disk, out)?;
+            show(&plan, self, (&*disk, keys), out)?;
             return Ok(plan.outcome.code());
         }
         let digest = match &apply_options.plan_digest {
@@ -143,12 +144,8 @@ impl<'a> PlanCommand<'a> {
             None => {
                 require_terminal(out)?;
                 let plan = planned(&*disk, request, out)?;
-                show(&plan, self, &*disk, out)?;
-                out.finish()?;
-                if out.is_closed() {
-                    let why = "the plan could not be shown, because the output is closed";
-                    return Err(Failure::Refused(why.to_owned()));
-                }
+                show(&plan, self, (&*disk, keys), out)?;
+                require_shown(out)?;
                 confirm(&plan, apply_options)?;
                 plan.digest
             }
@@ -194,13 +191,23 @@ fn default_backup_path(dir: &Path, digest: &str) -> PathBuf {
 }
 
 /// Fails unless a user can review and confirm the plan on a terminal.
-fn require_terminal(out: &Out) -> Result<(), Failure> {
+pub(crate) fn require_terminal(out: &Out) -> Result<(), Failure> {
     let why = match (out.human(), io::stdin().is_terminal() && io::stderr().is_terminal()) {
         (true, true) => return Ok(()),
         (true, false) => "--apply needs --plan-digest without a terminal; review the plan first",
         (false, _) => "--apply needs --plan-digest with JSON output; review the plan first",
     };
     Err(Failure::Refused(why.to_owned()))
+}
+
+/// Fails unless the plan has reached the reader of the output.
+pub(crate) fn require_shown(out: &mut Out) -> Result<(), Failure> {
+    out.finish()?;
+    if out.is_closed() {
+        let why = "the plan could not be shown, because the output is closed";
+        return Err(Failure::Refused(why.to_owned()));
+    }
+    Ok(())
 }
 
 /// Prompts for confirmation of the plan that was just shown.
@@ -216,6 +223,11 @@ fn confirm(plan: &Plan, apply_options: &Apply) -> Result<(), Failure> {
     if apply_options.yes || plan.is_empty() || plan.hopeless.is_some() || !accepts {
         return Ok(());
     }
+    ask()
+}
+
+/// Fails unless the user confirms the plan that was just shown.
+pub(crate) fn ask() -> Result<(), Failure> {
     io::stderr().write_all(b"Apply this plan? Type yes: ")?;
     let mut answer = String::new();
     io::stdin().lock().read_line(&mut answer)?;
@@ -225,11 +237,31 @@ fn confirm(plan: &Plan, apply_options: &Apply) -> Result<(), Failure> {
     Err(Failure::Refused("cancelled; nothing was changed".to_owned()))
 }
 
-fn show(plan: &Plan, command: &PlanCommand<'_>, disk: &dyn Fs, out: &mut Out) -> io::Result<()> {
-    match out.format {
-        Format::Human => human(plan, command, out).and_then(|()| verdict::print(plan, disk, out)),
-        Format::Json | Format::Ndjson => out.object(&object(plan, command.dir)),
+fn show(
+    plan: &Plan,
+    command: &PlanCommand<'_>,
+    (disk, keys): (&dyn Fs, &[MasterKey]),
+    out: &mut Out,
+) -> Result<(), Failure> {
+    if !out.human() {
+        return Ok(out.object(&object(plan, command.dir))?);
     }
+    human(plan, command, out)?;
+    let mut has_recorded_loss = false;
+    if plan.is_empty() {
+        let report = keys::verify(disk, VerifyOptions::new().quick(true), keys, &mut |_| {})?;
+        has_recorded_loss = print_recorded_loss(&report, command.dir, out)?;
+    }
+    Ok(verdict::print(plan, has_recorded_loss, disk, out)?)
+}
+
+/// Prints the advice if only the record of a loss, which no repair clears, keeps the node from
+/// working. Returns whether it did.
+fn print_recorded_loss(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<bool> {
+    if !advice::has_only_recorded_loss(report) {
+        return Ok(false);
+    }
+    advice::print(report.advice(), report, dir, out).map(|()| true)
 }
 
 fn human(plan: &Plan, command: &PlanCommand<'_>, out: &mut Out) -> io::Result<()> {
@@ -238,7 +270,7 @@ fn human(plan: &Plan, command: &PlanCommand<'_>, out: &mut Out) -> io::Result<()
         .file_name()
         .map_or_else(|| dir.display().to_string(), |name| name.to_string_lossy().into_owned());
     let title = out.styled(Style::Strong, &title);
-    let verdict = advice::verdict(plan.outcome, &plan.findings);
+    let verdict = advice::verdict_on(plan.outcome, &plan.findings);
     out.line(&format!("{title}  plan {}  found {verdict}", plan.digest))?;
     let notable = verify::merged(plan.findings.iter().filter(|f| f.severity > Severity::Note));
     for finding in notable.iter().take(FINDINGS_MAX) {
@@ -282,6 +314,12 @@ fn human(plan: &Plan, command: &PlanCommand<'_>, out: &mut Out) -> io::Result<()
         for line in next::broken(&next, COLUMNS - 4) {
             out.line(&format!("    {line}"))?;
         }
+    } else if plan.needs_recover() {
+        let recover = next::command("recover", dir, GroupSelector { key: plan.group });
+        out.line("  without a replica, rebuild the log in a new directory:")?;
+        out.line(&format!("    {recover} --output NEW"))?;
+    } else {
+        out.line("  `dump` and `snapshot export` may still read what is left")?;
     }
     Ok(())
 }
@@ -290,7 +328,9 @@ fn human(plan: &Plan, command: &PlanCommand<'_>, out: &mut Out) -> io::Result<()
 fn describe_empty(plan: &Plan) -> String {
     let damaged = plan.groups.iter().filter(|group| group.obstacle.is_some()).count();
     match damaged {
-        0 if plan.findings.iter().all(|f| f.severity < Severity::Error) => "nothing to do".into(),
+        0 if plan.findings.iter().all(|f| f.severity < Severity::Error) => {
+            "nothing to repair".into()
+        }
         0 => "this plan changes nothing; the damage listed above remains".into(),
         n => {
             format!("this plan changes nothing; {} still damaged", number::count(n as u64, "group"))
@@ -310,7 +350,7 @@ fn print_options(plan: &Plan, out: &mut Out) -> io::Result<()> {
 fn losses(plan: &Plan, out: &mut Out) -> io::Result<()> {
     let window = |window: Option<(u64, u64)>| match window {
         Some((first, next)) if first < next => number::span(first, next - 1),
-        Some((first, _)) => format!("empty, next {}", number::grouped(first)),
+        Some((first, _)) => format!("empty, next {}", first),
         None => "unknown".to_owned(),
     };
     let log = match plan.group {
@@ -366,7 +406,7 @@ pub(crate) fn dropped(plan: &Plan, out: &mut Out) -> io::Result<()> {
             "the replica has other checksums for {} of the compared entries. This is expected if \
              commands contain a HashMap, or during an upgrade. Otherwise the replica belongs to \
              another cluster: do not use it",
-            number::grouped(plan.differing_entries)
+            plan.differing_entries
         );
         paragraph(&format!("  {word}  "), &text, out)?;
     }
@@ -382,9 +422,9 @@ pub(crate) fn dropped(plan: &Plan, out: &mut Out) -> io::Result<()> {
 pub(crate) fn warnings(plan: &Plan, out: &mut Out) -> io::Result<()> {
     if let Some(index) = plan.unproven {
         let text = format!(
-            "unproven: entries from {} on may have been lost; no record shows that they were \
+            "unproven: writes from index {} on may have been lost; no record shows that they were \
              synced",
-            number::grouped(index)
+            index
         );
         paragraph("  ", &text, out)?;
     }
@@ -404,24 +444,16 @@ pub(crate) fn warnings(plan: &Plan, out: &mut Out) -> io::Result<()> {
     Ok(())
 }
 
-const fn fate(fate: GroupOutcome) -> &'static str {
-    match fate {
-        GroupOutcome::Kept => "kept",
-        GroupOutcome::Doubtful => "maybe lost",
-        _ => "corrupt",
-    }
-}
-
 fn describe_loss(loss: &Loss) -> String {
     let range = match loss.last {
         Some(last) => format!("entries {}", number::span(loss.first, last)),
-        None => format!("an unknown number of entries from {} on", number::grouped(loss.first)),
+        None => format!("an unknown number of entries from {} on", loss.first),
     };
     let committed = match loss.committed {
         0 => "none known to be committed".to_owned(),
-        n => format!("{} known to be committed", number::grouped(n)),
+        n => format!("{} known to be committed", n),
     };
-    format!("{range}; {committed}; {} still readable", number::grouped(loss.complete))
+    format!("{range}; {committed}; {} still readable", loss.complete)
 }
 
 /// Prints wrapped text with `prefix` before its first line.
@@ -447,17 +479,24 @@ fn print_applied(applied: &Applied, dir: &Path, backup: &Path, out: &mut Out) ->
         return out.object(&object);
     }
     if plan.is_empty() {
-        return out.line(&describe_empty(plan));
+        out.line(&describe_empty(plan))?;
+        return print_recorded_loss(report, dir, out).map(drop);
     }
     summary::steps(plan, out)?;
     losses(plan, out)?;
     out.line(&format!("  backup: {}", backup.display()))?;
-    let verdict = out.styled(Style::Strong, advice::verdict(report.outcome(), &report.findings));
+    let verdict = out.styled(Style::Strong, advice::verdict(report));
     out.line(&format!("RESULT  {verdict} after full verification"))?;
     print_advice(plan, report, dir, out)
 }
 
-fn print_advice(plan: &Plan, report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
+/// Prints the advice for the log in `dir`, which `plan` has produced.
+pub(crate) fn print_advice(
+    plan: &Plan,
+    report: &VerifyReport,
+    dir: &Path,
+    out: &mut Out,
+) -> io::Result<()> {
     let advice = advice_after(plan, report);
     if advice == Advice::Repair && plan.needs_another_replica() {
         advice::print_for_remaining_groups(report, dir, out)?;
@@ -465,7 +504,10 @@ fn print_advice(plan: &Plan, report: &VerifyReport, dir: &Path, out: &mut Out) -
         advice::print(advice, report, dir, out)?;
     }
     if advice != report.advice() {
-        out.paragraph("  ", "No snapshot covers the dropped entries.")?;
+        out.paragraph(
+            "  ",
+            "No snapshot covers the dropped entries, so the log cannot rebuild the state.",
+        )?;
     }
     if advice != Advice::Replace {
         print_doubtful_slots(plan, out)?;
@@ -504,69 +546,4 @@ fn advice_after(plan: &Plan, report: &VerifyReport) -> Advice {
     let covered = log.mark.map(|mark| mark.id.index);
     let is_start_lost = has_loss && plan.trimmed.is_some_and(|trimmed| trimmed.last > covered);
     if is_start_lost { Advice::Replace } else { report.advice() }
-}
-
-fn loss(loss: &Loss) -> Value {
-    json!({
-        "first": loss.first,
-        "last": loss.last,
-        "range": loss.range(),
-        "complete": loss.complete,
-        "committed": loss.committed,
-    })
-}
-
-/// Converts a plan to JSON.
-fn object(plan: &Plan, dir: &Path) -> Value {
-    let window = |window: Option<(u64, u64)>| {
-        window.map(|(first, next)| json!({ "first": first, "next": next }))
-    };
-    let group = |group: &GroupPlan| {
-        let range = window(Some(group.window));
-        json!({
-            "key": group.key,
-            "fate": fate(group.fate),
-            "window": range,
-            "rebuilt": group.rebuilt,
-            "obstacle": group.obstacle.map(|obstacle| obstacle.to_string()),
-            "trimmed": group.trimmed.as_ref().map(loss),
-            "data_loss": group.data_loss.map(json::loss_name),
-            "slots_doubtful": group.slots_doubtful,
-            "replaced_from": group.replaced_from,
-        })
-    };
-    let mut object = json!({
-        "schema": "wal-tool.plan/1",
-        "exit": plan.outcome.code(),
-        "verdict": plan.outcome.name().to_lowercase(),
-        "dir": dir.display().to_string(),
-        "digest": plan.digest,
-        "steps": plan.steps.iter().map(ToString::to_string).collect::<Vec<_>>(),
-        "hopeless": plan.hopeless,
-        "before": window(plan.before),
-        "after": window(plan.after),
-        "commit": plan.commit,
-        "loss": plan.loss.as_ref().map(loss),
-        "trimmed": plan.trimmed.as_ref().map(loss),
-        "accept_loss": plan.to_accept().map(Loss::range),
-        "unproven": plan.unproven,
-        "maybe_lost": plan.maybe_lost,
-        "data_loss": plan.data_loss.map(json::loss_name),
-        "vows_doubtful": plan.vows_doubtful,
-        "slots_doubtful": plan.slots_doubtful,
-        "ways_out": plan.next_steps(),
-        "bytes": plan.bytes,
-        "findings": plan.findings.iter().map(|f| json::finding(f, dir)).collect::<Vec<_>>(),
-    });
-    if !plan.groups.is_empty() {
-        object["groups"] = plan.groups.iter().map(group).collect();
-        object["group"] = json!(plan.group);
-    }
-    if plan.differing_entries > 0 {
-        object["differing_entries"] = json!(plan.differing_entries);
-    }
-    if !plan.replica_only_groups.is_empty() {
-        object["replica_only_groups"] = json!(plan.replica_only_groups);
-    }
-    object
 }

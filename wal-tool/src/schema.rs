@@ -21,7 +21,7 @@ use crate::{
 
 /// Arguments of `schema`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = exit::CODES)]
+#[command(after_long_help = exit::CODES)]
 pub(crate) struct Args {
     /// Print only the schema of this object, such as `verify`, `finding` or `dump.entry`.
     pub(crate) name: Option<String>,

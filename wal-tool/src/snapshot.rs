@@ -4,6 +4,7 @@
 //! A log depends on a snapshot file only if it has recorded a *mark* for it. The marks are taken
 //! from the verification report.
 
+mod file;
 mod lone;
 mod transfer;
 
@@ -22,6 +23,7 @@ use hardlog::{
 };
 use serde_json::{Value, json};
 
+pub(crate) use self::file::{is_file, verify as verify_file};
 use crate::{
     args::{Format, GroupSelector, number as parse},
     exit::{self, CLEAN, CommandResult, DAMAGED, Failure},
@@ -35,7 +37,7 @@ const PREVIEW_LEN: usize = 40;
 
 /// Arguments of `snapshot`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = exit::CODES)]
+#[command(after_long_help = exit::CODES)]
 pub(crate) struct Args {
     #[command(subcommand)]
     what: Subcommand,
@@ -44,7 +46,7 @@ pub(crate) struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Subcommand {
     /// List the snapshots.
-    #[command(after_help = exit::CODES)]
+    #[command(after_long_help = exit::CODES)]
     Ls {
         /// The log's directory.
         #[arg(value_parser = crate::backup::log_dir())]
@@ -53,23 +55,23 @@ enum Subcommand {
         selector: GroupSelector,
     },
     /// Show a snapshot's last entry, whether the log needs it, and the start of its payload.
-    #[command(after_help = exit::CODES)]
+    #[command(after_long_help = exit::CODES)]
     Show(SnapshotArgs),
     /// Read snapshots and verify every checksum.
-    #[command(after_help = exit::CODES)]
+    #[command(after_long_help = exit::CODES)]
     Verify(SnapshotArgs),
     /// Export a snapshot as newline-delimited JSON, or only its payload.
-    #[command(after_help = exit::CODES)]
+    #[command(after_long_help = exit::CODES)]
     Export(transfer::ExportArgs),
     /// WRITE an exported snapshot into a log with the same history, or create a new log from it.
-    #[command(after_help = exit::CODES)]
+    #[command(after_long_help = exit::CODES)]
     Import(transfer::ImportArgs),
 }
 
 /// Selects a log and one of its snapshots.
 #[derive(Debug, clap::Args)]
 struct SnapshotArgs {
-    /// The log's directory.
+    /// The log's directory, or a single snapshot file.
     #[arg(value_parser = crate::backup::log_dir())]
     dir: PathBuf,
     /// Index of the snapshot's last entry. By default, `show` uses the current snapshot and
@@ -83,6 +85,12 @@ struct SnapshotArgs {
 pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
     match &args.what {
         Subcommand::Ls { dir, selector } => list(dir, *selector, keys, out),
+        Subcommand::Show(one) if lone::is_selected(&one.dir, one.index, one.selector)? => {
+            file::show(&one.dir, keys, out)
+        }
+        Subcommand::Verify(one) if lone::is_selected(&one.dir, one.index, one.selector)? => {
+            file::verify(&one.dir, keys, out)
+        }
         Subcommand::Show(one) => show(one, keys, out),
         Subcommand::Verify(one) => check(one, keys, out),
         Subcommand::Export(args) => transfer::export(args, keys, out),
@@ -150,23 +158,20 @@ impl SnapshotCatalog {
         let found = all.iter().rev().find(|info| Some(info.id.index) == wanted);
         found.cloned().ok_or_else(|| {
             let dir_display = dir.display();
-            let have: Vec<String> = all.iter().map(|i| number::grouped(i.id.index)).collect();
+            let have: Vec<String> = all.iter().map(|i| i.id.index.to_string()).collect();
             match (index, wanted) {
-                (Some(index), _) if have.is_empty() => {
-                    let index = number::grouped(index);
-                    Failure::Usage(format!(
-                        "{dir_display} has no snapshots (requested index: {index})"
-                    ))
-                }
+                (Some(index), _) if have.is_empty() => Failure::Usage(format!(
+                    "{dir_display} has no snapshots (requested index: {index})"
+                )),
                 (Some(index), _) => Failure::Usage(format!(
                     "{dir_display} has no snapshot at index {}; available: {}",
-                    number::grouped(index),
+                    index,
                     have.join(", ")
                 )),
                 (None, Some(wanted)) => Failure::Damaged(format!(
                     "the log requires the snapshot at index {}, but its file is missing (W502); \
                      run {}",
-                    number::grouped(wanted),
+                    wanted,
                     next::verify(dir)
                 )),
                 (None, None) => Failure::Usage(format!("{dir_display} has no snapshots")),
@@ -227,7 +232,7 @@ fn show(args: &SnapshotArgs, keys: &[MasterKey], out: &mut Out) -> CommandResult
     }
     let head = out.styled(Style::Strong, &file);
     out.line(&head)?;
-    let (index, term) = (number::grouped(info.id.index), number::grouped(info.id.term));
+    let (index, term) = (info.id.index.to_string(), info.id.term.to_string());
     let mut row = |name: &str, text: String| out.line(&format!("  {name:<9} {text}"));
     row("covers", format!("every entry up to {index} (term {term})"))?;
     row("role", describe_role(marked, preview.is_ok()).to_owned())?;
@@ -328,7 +333,7 @@ fn check(args: &SnapshotArgs, keys: &[MasterKey], out: &mut Out) -> CommandResul
     }
     for row in rows.iter().filter(|row| row.sound) {
         let sign = out.styled(Style::Good, "✔");
-        let (index, term) = (number::grouped(row.id.index), number::grouped(row.id.term));
+        let (index, term) = (row.id.index.to_string(), row.id.term.to_string());
         let size = number::size(row.file_len);
         out.line(&format!("  {sign} snapshot of entry {index} (term {term}), {size}"))?;
     }

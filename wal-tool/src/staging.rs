@@ -42,19 +42,36 @@ const IN_PLACE: &str = ".partial";
 
 /// Fails if `destination` is inside a log directory, including through symlinks or relative paths.
 pub(crate) fn outside(destination: &Path) -> Result<(), Failure> {
-    let Some(log) = enclosing_log(destination) else { return Ok(()) };
-    Err(Failure::Refused(format!(
+    enclosing_log(destination).map_or(Ok(()), |log| Err(inside(&log, destination)))
+}
+
+/// Fails if `destination` is among the snapshots of `log`. If a symlink leads to them, only the log
+/// tells their directory from a folder of copies.
+pub(crate) fn outside_snapshots(log: &Path, destination: &Path) -> Result<(), Failure> {
+    let snapshots = fs::canonicalize(log.join(Dir::Snapshots.name())).ok();
+    match snapshots.zip(existing_part(destination)) {
+        Some((snapshots, real)) if real.starts_with(&snapshots) => Err(inside(log, destination)),
+        _ => Ok(()),
+    }
+}
+
+fn inside(log: &Path, destination: &Path) -> Failure {
+    Failure::Refused(format!(
         "{} is inside the log {} and would be lost with it; choose a path outside the log",
         destination.display(),
         log.display()
-    )))
+    ))
+}
+
+/// Resolves the longest prefix of `path` that exists.
+fn existing_part(path: &Path) -> Option<PathBuf> {
+    absolute(path).ok()?.ancestors().find_map(|above| fs::canonicalize(above).ok())
 }
 
 /// Returns the log directory that contains `destination`, which need not exist yet.
 fn enclosing_log(destination: &Path) -> Option<PathBuf> {
     let unresolved = absolute(destination).ok()?;
-    let real = unresolved.ancestors().find_map(|above| fs::canonicalize(above).ok());
-    let real = real.into_iter().flat_map(|real| {
+    let real = existing_part(destination).into_iter().flat_map(|real| {
         // If `destination` exists, the first ancestor is `destination` itself, which is skipped.
         let itself = usize::from(fs::metadata(destination).is_ok());
         real.ancestors().skip(itself).map(Path::to_path_buf).collect::<Vec<_>>()
@@ -67,14 +84,13 @@ fn enclosing_log(destination: &Path) -> Option<PathBuf> {
     real.chain(unresolved).find(|dir| has_log_files(dir))
 }
 
-/// Returns whether `dir` contains segment, index or snapshot files.
+/// Returns whether `dir` contains segment or index files.
 fn has_log_files(dir: &Path) -> bool {
     let Ok(names) = fs::read_dir(dir) else { return false };
     names.flatten().any(|entry| {
         let name = entry.file_name();
         let name = name.to_string_lossy();
         matches!(classify(Dir::Root, &name), Classified::Segment(_) | Classified::Index(_))
-            || matches!(classify(Dir::Snapshots, &name), Classified::Snapshot { .. })
     })
 }
 

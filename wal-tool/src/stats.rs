@@ -19,7 +19,7 @@ const LISTED_TERMS_MAX: usize = 12;
 
 /// Arguments of `stats`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = exit::CODES)]
+#[command(after_long_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory, or a single segment file.
     #[arg(value_parser = crate::backup::log_dir())]
@@ -148,7 +148,7 @@ fn human(stats: &Stats, report: &VerifyReport, out: &mut Out) -> io::Result<()> 
     use Align::{Left, Right};
     let columns = |name| [(name, Left), ("count", Right), ("bytes", Right)];
     let cells = |name: String, count: &Count| {
-        vec![name, number::grouped(count.count), number::size(count.bytes)]
+        vec![name, count.count.to_string(), number::size(count.bytes)]
     };
     let mut kinds = Table::new(&columns("kind"));
     for (kind, count) in &stats.kinds {
@@ -167,7 +167,7 @@ fn human(stats: &Stats, report: &VerifyReport, out: &mut Out) -> io::Result<()> 
         terms.row(cells("older".to_owned(), &older));
     }
     for (term, count) in stats.terms.iter().skip(hidden) {
-        terms.row(cells(number::grouped(*term), count));
+        terms.row(cells(term.to_string(), count));
     }
     crate::ls::print(&terms, out)?;
     out.line("")?;
@@ -175,7 +175,7 @@ fn human(stats: &Stats, report: &VerifyReport, out: &mut Out) -> io::Result<()> 
     let mut sizes = Table::new(&[("entries below", Right), ("count", Right), ("", Left)]);
     for (bits, count) in &stats.sizes {
         let bar = bar(count.count, largest_count, 40);
-        sizes.row(vec![number::size(below(*bits)), number::grouped(count.count), bar]);
+        sizes.row(vec![number::size(below(*bits)), count.count.to_string(), bar]);
     }
     crate::ls::print(&sizes, out)?;
     out.line("")?;
@@ -191,7 +191,7 @@ fn human(stats: &Stats, report: &VerifyReport, out: &mut Out) -> io::Result<()> 
     for Trim { up_to, segments, bytes, before } in trims(report) {
         out.line(&format!(
             "  a trim up to {up_to} ({}) would free {} in {}",
-            number::grouped(before - 1),
+            before - 1,
             number::size(bytes),
             number::count(segments as u64, "segment")
         ))?;

@@ -27,7 +27,7 @@ const FINDINGS_MAX: usize = 5;
 
 /// Arguments of `status`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = exit::CODES)]
+#[command(after_long_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory.
     #[arg(value_parser = crate::backup::log_dir())]
@@ -157,8 +157,8 @@ fn human(
     if !unused {
         row("entries", window(report))?;
     }
-    if let Some(lost) = summary.maybe_lost {
-        row("maybe lost", format!("from entry {} on", number::grouped(lost)))?;
+    if let Some(lost) = advice::describe_maybe_lost(summary) {
+        row("maybe lost", lost)?;
     }
     row("snapshots", snapshots(report))?;
     row("segments", segments(report))?;
@@ -202,11 +202,11 @@ fn window(report: &VerifyReport) -> String {
             if next - first == 1 {
                 "1 entry".to_owned()
             } else {
-                format!("{} entries", number::grouped(next - first))
+                format!("{} entries", next - first)
             },
-            report.summary.last.map_or("?".to_owned(), |id| number::grouped(id.term))
+            report.summary.last.map_or("?".to_owned(), |id| id.term.to_string())
         ),
-        Some((first, _)) => format!("empty; the next entry is {}", number::grouped(first)),
+        Some((first, _)) => format!("empty; the next entry is {}", first),
         None => "unknown".to_owned(),
     }
 }
@@ -218,12 +218,12 @@ fn snapshots(report: &VerifyReport) -> String {
     };
     if groups::is_unused(report) {
         let marked = report.snapshots.iter().filter(|snapshot| snapshot.marked).count() as u64;
-        return format!("{files}; {} required by groups", number::grouped(marked));
+        return format!("{files}; {} required by groups", marked);
     }
     match report.summary.mark {
         Some(mark) => format!(
             "{files}; current snapshot at index {} (term {}), {}",
-            number::grouped(mark.id.index),
+            mark.id.index,
             mark.id.term,
             number::size(mark.size)
         ),
@@ -274,7 +274,7 @@ fn verdict(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
         Outcome::Heals => Style::Warn,
         _ => Style::Bad,
     };
-    let word = out.styled(style, advice::verdict(outcome, &report.findings));
+    let word = out.styled(style, advice::verdict(report));
     out.line(&format!("  {:<11} {word}", "quick check"))?;
     keys::print_unchecked(report, out)?;
     let advice = report.advice();

@@ -13,7 +13,7 @@ use crate::{
 
 /// Arguments of `truncate`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = exit::CODES)]
+#[command(after_long_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory.
     pub(crate) dir: PathBuf,

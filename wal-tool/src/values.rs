@@ -26,7 +26,7 @@ use crate::{
 
 /// Arguments of `values`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = exit::CODES)]
+#[command(after_long_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory.
     #[arg(value_parser = crate::backup::log_dir())]

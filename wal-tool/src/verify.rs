@@ -32,9 +32,9 @@ const FINDINGS_MAX: usize = 100;
 
 /// Arguments of `verify`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = exit::CODES)]
+#[command(after_long_help = exit::CODES)]
 pub(crate) struct Args {
-    /// The log's directory.
+    /// The log's directory, or a single segment or snapshot file.
     #[arg(value_parser = crate::backup::log_dir())]
     pub(crate) dir: PathBuf,
     /// Read only what an open reads: headers, index files, the last segment, and the start and end
@@ -158,7 +158,7 @@ fn heading(report: &VerifyReport) -> Vec<String> {
         Some((first, next)) => {
             let log = match first < next {
                 true => number::span(first, next - 1),
-                false => format!("empty, next {}", number::grouped(first)),
+                false => format!("empty, next {}", first),
             };
             message.extend(hard_state::phrases(summary));
             message.push(format!("log {log}"));
@@ -209,8 +209,7 @@ fn list_intact(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
         let of = snapshot.group.map_or(String::new(), |key| format!(" of group {key}"));
         out.line(&format!(
             "  {symbol} snapshot of entry {} (term {}){of}{marked}",
-            number::grouped(snapshot.id.index),
-            snapshot.id.term
+            snapshot.id.index, snapshot.id.term
         ))?;
     }
     Ok(())
@@ -225,7 +224,7 @@ pub(crate) fn describe_entries(segment: &SegmentReport) -> String {
             // The segment holds several groups, so a single index range would be meaningless.
             (None, entries) => number::count_of(entries, "entry", "entries"),
         },
-        (None, Some(begins)) => format!("from {}", number::grouped(begins)),
+        (None, Some(begins)) => format!("from {}", begins),
         (None, None) => "?".to_owned(),
     }
 }
@@ -247,14 +246,15 @@ pub(crate) fn print(finding: &Finding, dir: &Path, out: &mut Out) -> io::Result<
     }
     let mut what = format!("{code} {}", finding.title());
     if finding.len > 0 {
-        what.push_str(&format!(", {} bytes", number::grouped(finding.len)));
+        // Unused space can make up most of a tail.
+        let bound = if finding.code == Code::W101 { "within " } else { "" };
+        what.push_str(&format!(", {bound}{} bytes", finding.len));
     }
     pieces.push(what);
     pieces.extend(groups::describe_affected(&finding.groups));
     if let Some((first, last)) = finding.indexes {
         let noun = if first == last { "entry" } else { "entries" };
-        let term =
-            finding.term.map_or(String::new(), |t| format!(" (term {})", number::grouped(t)));
+        let term = finding.term.map_or(String::new(), |t| format!(" (term {})", t));
         pieces.push(format!("{noun} {}{term}", number::span(first, last)));
     }
     pieces.push(finding.detail.clone());
@@ -271,10 +271,9 @@ fn proof(finding: &Finding) -> Option<String> {
         return None;
     }
     let text = match finding.evidence? {
-        Evidence::LaterBatch { offset, durable } => format!(
-            "the batch at {offset:#08x} records that sequence {} was synced",
-            number::grouped(durable)
-        ),
+        Evidence::LaterBatch { offset, durable } => {
+            format!("the batch at {offset:#08x} records that sequence {} was synced", durable)
+        }
         other => other.to_string(),
     };
     Some(format!("{text} → corrupt, not torn"))
@@ -287,7 +286,7 @@ fn result(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
         Outcome::Heals => Style::Warn,
         _ => Style::Bad,
     };
-    let word = out.styled(style, advice::verdict(outcome, &report.findings));
+    let word = out.styled(style, advice::verdict(report));
     let errors = report.count(Severity::Error) as u64;
     let corrupt = report.findings.iter().filter(|finding| is_group_warning(finding)).count() as u64;
     let warnings = (report.count(Severity::Warning) as u64).saturating_sub(corrupt);

@@ -24,6 +24,7 @@ mod listings;
 mod lost_removals;
 mod range;
 mod rewrites;
+mod trimmed;
 
 use std::ops::Range;
 
@@ -82,6 +83,7 @@ pub(crate) struct Ledger {
     lost_len_max: Option<u64>,
     /// The number of ranges that [`Self::summarize`] last left.
     summarized_len: usize,
+    trimmed: trimmed::TrimmedEntries,
 }
 
 impl Ledger {
@@ -273,6 +275,7 @@ impl Ledger {
     /// Joins old ranges that differ only in their ids, so that their number does not grow with the
     /// number of entries.
     pub(super) fn summarize(&mut self) {
+        self.forget_trimmed();
         if self.ranges.len() < 2 * self.summarized_len.max(EXACT_RANGES) {
             return;
         }
@@ -358,6 +361,7 @@ impl Ledger {
     fn trim(&mut self, to: Index) {
         // An inferred first index can be too high.
         self.lower_start_to(to);
+        self.remember_trimmed(to);
         self.ranges.drain(..self.ranges.partition_point(|range| range.last < to));
         if let Some(range) = self.ranges.first_mut() {
             range.first = range.first.max(to);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{is_identity, is_raft_node};
 use crate::{
-    batch::{Class, Slot, state::LogState},
+    batch::{Batch, Class, Slot, state::LogState},
     entry::LogId,
     envelope::Codec,
     error::Result,
@@ -30,6 +30,19 @@ const TAIL_IN_DOUBT: &[u8] = &[1];
 /// then replace that record.
 pub(crate) const fn is_ordered_loss_slot(key: u64) -> bool {
     key == RECOVERY_SLOT
+}
+
+/// Adds to `batch` what the adapters' `accept_lost_vote` writes, if their slot records a lost vote.
+/// `in_slots` is the result of [`DataLoss::in_slots`].
+pub(crate) fn clear_lost_vote(
+    in_slots: Option<DataLoss>,
+    slot: impl Fn(u64) -> Option<Bytes>,
+    batch: &mut Batch,
+) {
+    if in_slots == Some(DataLoss::Vote) && slot(RECOVERY_SLOT).is_some_and(|it| it == VOTE_IN_DOUBT)
+    {
+        batch.save_meta(RECOVERY_SLOT, Class::Ordered, TAIL_IN_DOUBT);
+    }
 }
 
 impl DataLoss {

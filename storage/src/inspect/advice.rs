@@ -49,7 +49,46 @@ pub enum Advice {
     BackupCopy,
 }
 
+/// The next step for a directory that has no replica, where that differs from its [`Advice`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnlyCopyStep {
+    /// Repair the group with this key, or else the directory, and accept the plan's loss.
+    Repair(Option<u64>),
+    /// Acknowledge the losses of [`VerifyReport::logs_with_loss`].
+    Acknowledge,
+    /// The log is that of `hardlog-raft`. A sole voter starts as it is, and another needs a rescue.
+    Rescue,
+}
+
 impl VerifyReport {
+    /// Returns what to do if no other copy of the log exists, or `None` if the advice holds then too.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn only_copy_step(&self) -> Option<OnlyCopyStep> {
+        let damaged_group = self.groups.iter().find(|group| group.condition != Condition::Whole);
+        if matches!(self.advice(), Advice::Start | Advice::RestoreAccess | Advice::Upgrade) {
+            None
+        } else if let Some(group) = damaged_group {
+            Some(OnlyCopyStep::Repair(group.key))
+        } else if matches!(self.outcome(), Outcome::Damaged | Outcome::Unreadable) {
+            Some(OnlyCopyStep::Repair(None))
+        } else if self.logs_with_loss().next().is_none() {
+            None
+        } else if self.is_raft_node() {
+            Some(OnlyCopyStep::Rescue)
+        } else {
+            Some(OnlyCopyStep::Acknowledge)
+        }
+    }
+
+    /// Returns the key and the state of each log that has lost more than an unproven tail.
+    #[doc(hidden)]
+    pub fn logs_with_loss(&self) -> impl Iterator<Item = (Option<u64>, &Summary)> {
+        let groups = self.groups.iter().map(|group| (group.key, &group.log));
+        let logs = groups.chain(self.groups.is_empty().then_some((None, &self.summary)));
+        logs.filter(|(_, log)| log.data_loss() > Some(DataLoss::UnprovenTail))
+    }
+
     /// Returns what to do with the node. A quick verification can miss damage in older segments.
     #[must_use]
     pub fn advice(&self) -> Advice {
@@ -116,7 +155,10 @@ impl VerifyReport {
         groups.map(|group| &group.log).chain(self.groups.is_empty().then_some(&self.summary))
     }
 
-    fn is_raft_node(&self) -> bool {
+    /// Returns whether the log is that of a node of `hardlog-raft`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_raft_node(&self) -> bool {
         let slot = |key| {
             let mut slots = self.summary.meta.iter();
             slots.find(|slot| (slot.0, slot.1) == (key, Class::Ordered)).map(|slot| &slot.2)

@@ -1,16 +1,19 @@
 //! Yields the records of a log in the order they were written, from the oldest needed segment to
 //! the active one. Each batch is followed by its changes and entries. Damage is yielded as a row.
 //!
-//! The dump shows everything that was written, including entries that a later row truncates. It
+//! The dump shows everything that was written, and marks the entries that are no longer live. It
 //! does not decide whether damage affects live data; `verify` does that.
 //!
-//! INVARIANT: rows are streamed, so memory use is one batch.
+//! INVARIANT: rows are streamed, so memory use is one batch and the truncations of one segment.
 
 mod follow;
+mod live;
+mod liveness;
 
 use std::ops::{ControlFlow, RangeInclusive};
 
-pub use follow::follow;
+use self::liveness::Removals;
+pub use self::{follow::follow, live::dump_live, liveness::Liveness};
 
 use crate::{
     assess::{
@@ -54,7 +57,7 @@ pub struct DumpOptions {
     pub term: Option<Term>,
     /// Only this segment, even if it is obsolete.
     pub segment: Option<SegmentId>,
-    /// Only this many entries from the end of the log.
+    /// Only this many live entries from the end of the log.
     pub tail: Option<u64>,
     /// The key of the group to dump, or `None` for the default log (group 0).
     pub group: Option<u64>,
@@ -69,6 +72,17 @@ impl DumpOptions {
     /// Returns whether an entry filter is set, in which case batch and change rows are omitted.
     fn is_filtered(&self) -> bool {
         self.indexes.is_some() || self.term.is_some() || self.tail.is_some()
+    }
+
+    /// Returns these options with `tail` applied to `indexes`.
+    fn resolve_tail(&self, report: &VerifyReport) -> Self {
+        let mut options = self.clone();
+        if let Some((tail, (_, next))) = self.tail.zip(report.summary.window) {
+            let from = next.saturating_sub(tail);
+            let (low, high) = options.indexes.map_or((0, Index::MAX), |given| given.into_inner());
+            options.indexes = Some(low.max(from)..=high);
+        }
+        options
     }
 
     fn shows(&self, id: &EntryId) -> bool {
@@ -186,6 +200,8 @@ pub struct EntryRow<'a> {
     pub payload: &'a [u8],
     /// Whether the payload matches its checksum and can be decoded.
     pub sound: bool,
+    /// Whether the log still has this entry.
+    pub liveness: Liveness,
 }
 
 /// Calls `each` for every row of the log in `fs`, until it breaks.
@@ -214,13 +230,8 @@ fn dump_to(
     let quick = VerifyOptions::new().quick(true).group(options.group);
     let keys = (!options.stored).then_some(&options.keys[..]);
     let Verified { mut report, assessment, .. } = verify_as_summary(fs, quick, keys, &mut |_| {})?;
-    let codec = if options.stored { Codec::default() } else { assessment.codec };
-    let mut options = options.clone();
-    if let Some((tail, (_, next))) = options.tail.zip(report.summary.window) {
-        let from = next.saturating_sub(tail);
-        let (low, high) = options.indexes.map_or((0, Index::MAX), |given| given.into_inner());
-        options.indexes = Some(low.max(from)..=high);
-    }
+    let codec = if options.stored { Codec::default() } else { assessment.codec.clone() };
+    let options = options.resolve_tail(&report);
     let mut emitter = RowEmitter::new(&options, &report, &codec, each);
     let mut lost_files = report.findings.iter().filter(|finding| finding.is_lost_file()).peekable();
     let mut flow = ControlFlow::Continue(());
@@ -234,6 +245,7 @@ fn dump_to(
         if flow.is_break() || segment.role == Role::Unreadable {
             continue;
         }
+        emitter.removals = Removals::after(segment, emitter.group, &assessment, &report);
         let read = emitter.segment(fs, segment, report.lock.is_held());
         let is_stopped = read.as_ref().is_ok_and(|(flow, _)| flow.is_break());
         if let Err(e) = check_exists(fs, Dir::Root, &segment_name(segment.id))
@@ -303,6 +315,8 @@ struct RowEmitter<'a, 'e> {
     each: &'a mut (dyn FnMut(DumpRow<'_>) -> ControlFlow<()> + 'e),
     /// The findings of the damage rows emitted so far, up to the limit for a report.
     damage: Vec<Finding>,
+    /// What has removed entries of the current segment.
+    removals: Removals,
 }
 
 impl<'a, 'e> RowEmitter<'a, 'e> {
@@ -314,7 +328,7 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
     ) -> Self {
         let group = report.number_of(options.group);
         let decoder = GroupDecoder::new(codec, report.summary.log_id);
-        Self { options, group, decoder, each, damage: Vec::new() }
+        Self { options, group, decoder, each, damage: Vec::new(), removals: Removals::default() }
     }
 
     fn segment(
@@ -327,6 +341,7 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
         let mut flow = ControlFlow::Continue(());
         let is_reclaimed = || check_exists(fs, Dir::Root, &segment_name(row.id)).is_err();
         let sealed_len = (row.role == Role::Sealed).then_some(row.end);
+        self.removals.read_truncations(&file, sealed_len, self.group)?;
         let (ending, _) = file.walk(sealed_len, WalkChecks::Thorough, |event| {
             if !matches!(event, WalkEvent::State(..) | WalkEvent::Batch(..)) && is_reclaimed() {
                 return ControlFlow::Break(());
@@ -435,7 +450,8 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
 
     fn sections(&mut self, file: &SegmentFile, at: &FoundBatch, bytes: &[u8]) -> ControlFlow<()> {
         let mut payloads = Payloads::of(bytes);
-        for section in file.sections_of(self.group, at, bytes) {
+        for (number, section) in file.sections_of(self.group, at, bytes).enumerate() {
+            self.removals.advance_to((at.offset, number));
             if let Section::Entries(run) = section {
                 self.entries(file, at, &mut payloads, &run)?;
             } else if let Some(change) = ChangeRow::of(section) {
@@ -455,14 +471,17 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
         let segment = file.header.id;
         let offset = at.offset;
         for i in 0..run.count {
-            if !self.options.shows(&run.id(run.first.index + Index::from(i))) {
+            let index = run.first.index + Index::from(i);
+            let liveness = self.removals.liveness(index);
+            let is_omitted = self.options.tail.is_some() && liveness != Liveness::Live;
+            if is_omitted || !self.options.shows(&run.id(index)) {
                 continue;
             }
             let in_batch = payloads.stored_range(run.payload(i).0);
             let stored_at = (offset + in_batch.start as u64, in_batch.len() as u64);
             let stored = StoredEntry::in_run(at, payloads, run, i);
             let StoredEntry { id, payload, is_intact: sound, .. } = stored;
-            let row = EntryRow { id, segment, offset, stored_at, payload, sound };
+            let row = EntryRow { id, segment, offset, stored_at, payload, sound, liveness };
             let decoder = match &mut self.decoder {
                 Some(decoder) if sound => decoder,
                 // A corrupt payload cannot be decoded, so it is shown as it is stored.

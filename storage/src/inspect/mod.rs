@@ -62,14 +62,18 @@ pub use crate::assess::{
 };
 pub use crate::directory::{Inventory, list_files};
 
-// The parts of wal-tool's `diff`, `dump`, `export`, `hex` and `stats` that need engine internals.
+// The parts of wal-tool's commands that need engine internals.
 #[doc(hidden)]
 pub use self::{
+    advice::OnlyCopyStep,
     diff::{
         Conflict, DiffReport, Difference, REPLICAS_MAX, Replica, diff, diff_of_group,
         diff_with_keys,
     },
-    dump::{BatchKind, BatchRow, ChangeRow, DumpOptions, DumpRow, EntryRow, dump, follow},
+    dump::{
+        BatchKind, BatchRow, ChangeRow, DumpOptions, DumpRow, EntryRow, Liveness, dump, dump_live,
+        follow,
+    },
     envelopes::check_keys,
     hex::{Field, FieldValidity, hex},
     live_entries::all_logs::{AllLogs, LogItem, OrderedLogs},

@@ -24,8 +24,6 @@
 //! and re-encodes what it takes from the replica, which may have another mode and other keys. See
 //! [`RepairRequest::with_keys`].
 //!
-//! `wal-tool` uses this module, and so can a service that repairs its log in process.
-//!
 //! INVARIANT: planning takes no lock and writes nothing. The same directory yields the same plan.
 //!
 //! INVARIANT: an entry that is corrupt, or that a lost batch may have replaced, is never treated as
@@ -39,6 +37,7 @@
 //! Repair cannot make a node safe again after it has lost acknowledged entries. In that case the
 //! log records the [loss](crate::Log::data_loss), and [`Plan::next_steps`] lists the options.
 
+mod acknowledge;
 mod apply;
 mod backup;
 mod build;
@@ -77,9 +76,9 @@ pub use self::{
     recover::{Recovered, recover},
 };
 
-// The part of wal-tool's `import` that needs the engine's internals.
+// The parts of wal-tool's `acknowledge-loss` and `import` that need the engine's internals.
 #[doc(hidden)]
-pub use self::inherit::inherit_losses;
+pub use self::{acknowledge::acknowledge_losses, inherit::inherit_losses};
 
 // Released names.
 #[doc(hidden)]
@@ -506,8 +505,8 @@ impl Plan {
             );
         } else if self.hopeless.is_none() {
             ways.push(
-                "accept the loss: only safe while every committed entry is on a majority without \
-                 this node; until it has caught up it must neither vote nor be counted",
+                "accept the loss: for the only copy, or while every committed entry is on a majority \
+                 without this node; in a cluster it must neither vote nor count until it has caught up",
             );
         }
         ways

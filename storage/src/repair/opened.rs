@@ -18,6 +18,7 @@ use bytes::Bytes;
 use crate::{
     assess::{AssessedLog, Assessment},
     batch::{Class, state::LogState},
+    envelope::Encoding,
     error::{Error, Result},
     fs::Fs,
     hard_state::data_loss::{DataLoss, InheritedLoss},
@@ -42,7 +43,7 @@ pub(super) fn open_once(
     options: &Options,
     lock: Box<dyn Any + Send + Sync>,
 ) -> Result<RecoveryReport, RepairError> {
-    let options = offline_options(work, options);
+    let options = offline_options(&work.local.codec.encoding(), options);
     let (groups, report) = Groups::open_locked(Arc::clone(fs), options.clone(), lock)?;
     let mut differences = Vec::new();
     for planned in planned_logs(work) {
@@ -75,11 +76,12 @@ pub(super) fn open_log(
         return Ok((log, report));
     }
     log.close()?;
-    Err(diverged(fs, offline_options(work, options), &differences))
+    Err(diverged(fs, offline_options(&work.local.codec.encoding(), options), &differences))
 }
 
-fn offline_options(work: &RepairWork, options: &Options) -> Options {
-    let mut options = options_for(&work.local.codec.encoding(), options).background(false);
+/// Returns the options with which a tool opens a directory that has this encoding.
+pub(super) fn offline_options(encoding: &Encoding, options: &Options) -> Options {
+    let mut options = options_for(encoding, options).background(false);
     options.keeps_backup_marker = true;
     // Only the application knows how many snapshots it keeps, and no plan lists their deletion.
     options.snapshots_kept(usize::MAX)

@@ -18,6 +18,7 @@
 mod diagnosis;
 mod groups;
 mod log;
+mod older_base;
 mod segment;
 
 use std::{
@@ -122,6 +123,9 @@ impl RepairRequest<'_> {
                 for log in local.logs.values_mut().filter(|log| log.may_be_in_gap) {
                     log.assume_loss_in_gap(self.repair_options.replica.is_some());
                 }
+                if mode.rewrite_all && self.repair_options.replica.is_none() {
+                    untrim_selected(&mut local, self.group, report);
+                }
                 let unknown =
                     Error::Group { key: self.group.unwrap_or(0), why: GroupError::Unknown };
                 let selected = local.find(fs, self.group).ok_or(unknown)?;
@@ -165,6 +169,15 @@ impl RepairRequest<'_> {
         plan.dropped = losses.into_iter().flatten().reduce(Loss::through);
         plan.compute_digest(inventory);
         Ok(plan)
+    }
+}
+
+/// Restores the trimmed entries of the log with this key, if they make up for its lost snapshot.
+fn untrim_selected(store: &mut Assessment, key: Option<u64>, report: &VerifyReport) {
+    if let Some(log) = store.logs.values_mut().find(|log| log.key == key)
+        && let Some(ledger) = older_base::untrim(log, report)
+    {
+        log.ledger = ledger;
     }
 }
 
@@ -227,6 +240,9 @@ impl Planner<'_> {
             plan.unproven = rebuilt.unproven;
             plan.hopeless = rebuilt.hopeless.clone();
             if plan.hopeless.is_some() {
+                if older_base::untrim(log, self.report).is_some() {
+                    plan.hopeless = Some(older_base::NEEDS_RECOVER.to_owned());
+                }
                 return Ok(None);
             }
             plan.after = Some((rebuilt.state.first, rebuilt.state.next));
@@ -425,6 +441,13 @@ fn read_replica(fs: &dyn Fs, options: &Options) -> Result<Assessment, RepairErro
 }
 
 impl Plan {
+    /// Returns whether the log cannot be repaired in place, but [`recover`](crate::repair::recover())
+    /// can rebuild its lost snapshot's state without a replica.
+    #[must_use]
+    pub fn needs_recover(&self) -> bool {
+        self.hopeless.as_deref() == Some(older_base::NEEDS_RECOVER)
+    }
+
     /// Returns a plan that reports the findings and changes nothing.
     fn unchanged(report: &VerifyReport, group: Option<u64>) -> Result<Self> {
         if let Some(ReadFailure::NewerFormat { file, found, supported }) = report.troubles.first() {

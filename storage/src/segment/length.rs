@@ -47,8 +47,8 @@ impl LengthVerdict {
                 Some("the file has an unexpected length; if it is a copy, a vote may be lost")
             }
             Self::Truncated => Some(
-                "a crash cannot explain the length of the file, so a vote may be lost along with \
-                 synced entries; copy the directory again, or replace the node",
+                "a crash does not shorten a preallocated file, so a vote may be lost along with \
+                 synced entries; if this is a copy, copy the directory again",
             ),
         }
     }

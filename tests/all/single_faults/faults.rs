@@ -56,11 +56,9 @@ impl Fault {
                 let bytes = fs.read_file(dir, &name).unwrap();
                 let Some(last) = bytes.iter().rposition(|byte| *byte != 0) else { continue };
                 let last = last as u64;
-                let mut kinds = vec![Kind::Deleted, Kind::Truncated(0)];
-                // A shortened newest segment can pass for an earlier state of the log.
-                if !is_newest_segment(fs, &name) {
-                    kinds.push(Kind::Truncated(last / 2));
-                }
+                // A newest segment of whole pages can pass for an earlier state of the log.
+                let half = (last / 2) | u64::from(is_newest_segment(fs, &name));
+                let mut kinds = vec![Kind::Deleted, Kind::Truncated(0), Kind::Truncated(half)];
                 for page in (0..=last / PAGE).map(|number| number * PAGE) {
                     kinds.extend([
                         Kind::ZeroedPage(page),
@@ -74,6 +72,15 @@ impl Fault {
             }
         }
         all
+    }
+
+    /// Lists cuts of the newest segment in the header and at the end of each batch.
+    pub(super) fn cuts_of_newest(fs: &SimFs) -> Vec<Self> {
+        let newest = evidence::segments(fs).into_iter().find(|it| is_newest_segment(fs, &it.name));
+        let Segment { name, headers, .. } = newest.unwrap();
+        let lens = headers.iter().flat_map(|header| [header.at + 9, header.end - 1]);
+        let kinds = lens.map(|len| Kind::Truncated(len as u64));
+        kinds.map(|kind| Self { dir: Dir::Root, name: name.clone(), kind }).collect()
     }
 
     /// Lists faults at the start of every batch, and at the edges and in each page of every State

@@ -88,12 +88,12 @@ impl<'a> Trial<'a> {
         self.history.models.get(&key).map_or(0, |model| model.hard_state.commit)
     }
 
-    fn open(&self, fs: &SimFs) -> hardlog::Result<Groups> {
+    pub(super) fn open(&self, fs: &SimFs) -> hardlog::Result<Groups> {
         Ok(Groups::open_on(Arc::new(fs.clone()), self.options.clone())?.0)
     }
 
     /// Checks that `log` has no wrong data and reports its losses. Returns its value for [`Ends`].
-    fn judge(&self, key: Key, log: &Log) -> Checked<u64> {
+    pub(super) fn judge(&self, key: Key, log: &Log) -> Checked<u64> {
         let model = &self.history.models[&key];
         let hard_state = log.hard_state();
         let is_reported = |index| log.maybe_lost().is_some_and(|lost| lost <= index);
@@ -206,7 +206,7 @@ impl<'a> Trial<'a> {
 }
 
 /// Selects the groups for the procedures that read the whole directory once for each group.
-fn is_sampled(key: Key) -> bool {
+pub(super) fn is_sampled(key: Key) -> bool {
     key.is_none_or(|key| key <= 3 || key % 12 == 9)
 }
 

@@ -139,10 +139,7 @@ pub(super) fn groups(plan: &Plan, out: &mut Out) -> io::Result<()> {
         // List every group that may need an operator.
         let is_complete = word.is_none() && same_outcome[0].fate == GroupOutcome::Kept;
         let listed = if is_complete { KEYS_MAX } else { keys.len() };
-        // Print keys without digit grouping, so that they can be pasted.
-        let span = |&(first, last): &(u64, u64)| {
-            if first == last { first.to_string() } else { format!("{first}..{last}") }
-        };
+        let span = |&(first, last): &(u64, u64)| number::span(first, last);
         let spans: Vec<String> = keys.iter().take(listed).map(span).collect();
         let more = if keys.len() > listed { ", … (--json lists all)" } else { "" };
         let prefix = word.map_or_else(

@@ -15,8 +15,18 @@ use crate::{
 };
 
 /// Prints the verdict on `plan`, which was made by reading `disk`. The line is never wrapped.
-pub(super) fn print(plan: &Plan, disk: &dyn Fs, out: &mut Out) -> io::Result<()> {
-    let (style, verdict) = judge(plan);
+pub(super) fn print(
+    plan: &Plan,
+    has_recorded_loss: bool,
+    disk: &dyn Fs,
+    out: &mut Out,
+) -> io::Result<()> {
+    let (style, verdict) = match judge(plan) {
+        (Style::Good, text) if has_recorded_loss => {
+            (Style::Bad, format!("{text}, but the log records a loss"))
+        }
+        other => other,
+    };
     let verdict = out.styled(style, &verdict);
     let sectors = describe_bad_sectors(disk).map_or_else(String::new, |text| format!("; {text}"));
     out.line(&format!("VERDICT  {verdict}{sectors}"))

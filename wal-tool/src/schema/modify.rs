@@ -75,6 +75,7 @@ pub(super) fn top_level() -> Vec<Definition> {
         named("plan", plan()),
         named("repaired", repaired),
         named("recovered", recovered()),
+        named("acknowledge-loss", acknowledgement()),
         named("import", with_exit_and_dir(vec![("entries", count()), ("mode", mode())])),
         named(
             "snapshot.import",
@@ -169,6 +170,20 @@ fn bundle() -> Fields {
         ("left_out", list(text())),
         // The archive's size, which the copy of this object inside the archive cannot include.
         ("bytes?", count()),
+    ])
+}
+
+fn acknowledgement() -> Fields {
+    let log = vec![
+        ("group", or_null(count())),
+        ("data_loss", super::data_loss()),
+        ("maybe_lost", or_null(count())),
+    ];
+    with_exit_and_dir(vec![
+        ("digest", text()),
+        ("applied", super::boolean()),
+        ("danger", text()),
+        ("logs", list(object(log))),
     ])
 }
 

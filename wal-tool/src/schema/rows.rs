@@ -61,6 +61,9 @@ fn entry() -> Value {
         ("len", count()),
         // Whether the payload matches its checksum.
         ("sound", boolean()),
+        // Whether the log still has the entry, and if not, why.
+        ("live", boolean()),
+        ("removed?", super::one_of(&["truncated", "trimmed", "obsolete"])),
         // At most one of these four fields is present, depending on `--value` and `--decode`.
         ("base64?", base64()),
         ("hex?", hex()),

@@ -14,6 +14,19 @@ use hardlog::{
 
 use crate::{args::GroupSelector, exit::Failure, out::note};
 
+/// Returns whether the arguments name a file in place of a log.
+pub(super) fn is_selected(
+    path: &Path,
+    index: Option<u64>,
+    selector: GroupSelector,
+) -> Result<bool, Failure> {
+    if path.is_file() && (index.is_some() || selector.key.is_some()) {
+        let why = "an index or --group cannot be combined with a snapshot file";
+        return Err(Failure::Usage(why.to_owned()));
+    }
+    Ok(path.is_file())
+}
+
 /// Returns `path` if it is a file. If it is a directory with snapshots but no readable segment,
 /// returns the default log's snapshot at `index`, or its newest one. Otherwise returns `None`.
 pub(super) fn find(
@@ -21,11 +34,7 @@ pub(super) fn find(
     index: Option<u64>,
     selector: GroupSelector,
 ) -> Result<Option<PathBuf>, Failure> {
-    if path.is_file() {
-        if index.is_some() || selector.key.is_some() {
-            let why = "an index or --group cannot be combined with a snapshot file";
-            return Err(Failure::Usage(why.to_owned()));
-        }
+    if is_selected(path, index, selector)? {
         return Ok(Some(path.to_path_buf()));
     }
     match inspect::verify(&DiskFs::new(path), VerifyOptions::new().quick(true), &mut |_| {}) {
@@ -67,5 +76,13 @@ pub(super) fn find(
 pub(super) fn open(file: &Path, keys: &[MasterKey]) -> Result<SnapshotReader, Failure> {
     let dir = file.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."));
     let name = file.file_name().unwrap_or_default().to_string_lossy();
-    Ok(SnapshotReader::open_file(&DiskFs::new(dir), &name, keys)?)
+    SnapshotReader::open_file(&DiskFs::new(dir), &name, keys).map_err(failure)
+}
+
+/// Converts an error about a single file, without the advice that applies to a log's directory.
+pub(super) fn failure(error: Error) -> Failure {
+    match error {
+        Error::Corrupt(damage) => Failure::Damaged(format!("{damage:#}")),
+        other => Failure::Log(other),
+    }
 }

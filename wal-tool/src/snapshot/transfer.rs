@@ -99,6 +99,7 @@ pub(super) fn export(args: &ExportArgs, keys: &[MasterKey], out: &mut Out) -> Co
         Some(_) => out.spinner("exporting"),
         None => out.spinner_if_redirected("exporting"),
     }
+    args.output.iter().try_for_each(|to| crate::staging::outside_snapshots(&args.dir, to))?;
     let mut file = args.output.as_deref().map(StagedFile::new).transpose()?;
     let mut to: Box<dyn Write + '_> = match &mut file {
         Some(file) => Box::new(file),
@@ -225,7 +226,7 @@ pub(super) fn import(args: &ImportArgs, keys: &[MasterKey], out: &mut Out) -> Co
     out.clear_progress();
     let outcome = outcome?;
     if out.human() {
-        let (index, term) = (number::grouped(id.index), number::grouped(id.term));
+        let (index, term) = (id.index.to_string(), id.term.to_string());
         out.line(&format!("snapshot of entry {index} (term {term}): {}", outcome.word()))?;
         out.paragraph("  ", outcome.message())?;
         out.next(&[next::verify(&args.dir)])?;
@@ -363,22 +364,21 @@ fn check_history(
     commit: u64,
     id_in_log: Option<EntryId>,
 ) -> Result<(), Failure> {
-    let index = number::grouped(id.index);
+    let index = id.index;
     let why = match (mark.filter(|mark| mark.id.index >= id.index), id_in_log) {
         (Some(newer), _) => {
-            format!("the log already has a snapshot at index {}", number::grouped(newer.id.index))
+            format!("the log already has a snapshot at index {}", newer.id.index)
         }
         _ if id.index > commit => format!(
             "entry {index} is not committed in this log (commit index {}); let the leader install \
              the snapshot, or import it into a new directory",
-            number::grouped(commit)
+            commit
         ),
         (None, Some(id_in_log)) if id_in_log == id => return Ok(()),
         (None, Some(id_in_log)) => format!(
             "entry {index} has term {} in the log but term {} in the snapshot, so their histories \
              differ",
-            number::grouped(id_in_log.term),
-            number::grouped(id.term)
+            id_in_log.term, id.term
         ),
         (None, None) => format!("cannot match the snapshot to the log, which lacks entry {index}"),
     };

@@ -1,8 +1,11 @@
 //! What exports, backups and restores say about the data that they omit or cannot vouch for.
 
-use std::fs;
+use std::{fs, sync::Arc};
 
-use hardlog::{Groups, Options, fs::Dir};
+use hardlog::{
+    Groups, Options,
+    fs::{Dir, sim::SimFs},
+};
 
 use crate::{
     code, codes, directories as logs,
@@ -178,19 +181,22 @@ fn the_repair_of_a_truncated_copy_never_suggests_voting_again() {
     let command =
         format!("repair log --apply --plan-digest {digest}{}", accept.unwrap_or_default());
     let applied = succeed(home, &command);
-    assert!(applied.ends_with("do not let this node vote under its old id.\n"), "{applied}");
+    assert!(applied.contains("do not let this node vote under its old id.\n"), "{applied}");
 }
 
 /// Writes a log with 31 committed entries to `n1`. Returns the path of its only segment.
 fn elections(home: &std::path::Path) -> std::path::PathBuf {
+    // The offsets in a real file would depend on the size of the system's pages.
+    let disk = SimFs::new(1);
     let options = Options::new().segment_size(256 << 10).background(false);
-    let mut log = hardlog::Log::create(home.join("n1"), options).expect("create the log");
+    let mut log = hardlog::Log::create_on(Arc::new(disk.clone()), options).expect("create the log");
     for term in 1..=31 {
         log.save_vote(term, 1).expect("save the vote");
         log.append_commands(term, ["x"]).expect("append the entry");
         log.save_commit(term).expect("save the commit index");
     }
     log.close().expect("close cleanly");
+    logs::write_to(&disk, &home.join("n1"));
     home.join("n1").join(hardlog::layout::segment_name(1))
 }
 
@@ -213,19 +219,27 @@ fn a_lock_left_by_another_host_does_not_hide_a_truncated_segment() {
     assert!(report.vote_maybe_lost());
 }
 
+pub(crate) const PAYLOAD: &str = "the file is cut in this payload";
+
+/// Shortens a segment so that it ends inside [`PAYLOAD`].
+pub(crate) fn cut_in_payload(segment: &std::path::Path) {
+    let bytes = fs::read(segment).expect("read the segment");
+    let at = bytes.windows(PAYLOAD.len()).position(|found| found == PAYLOAD.as_bytes());
+    fs::write(segment, &bytes[..at.expect("it has the payload") | 1]).expect("write the segment");
+}
+
 /// Creates `n1` with a group, and lets an open record that both logs may have lost their votes.
-fn record_lost_votes(home: &std::path::Path) {
+pub(crate) fn record_lost_votes(home: &std::path::Path) {
     elections(home);
     let (groups, _) = Groups::open(home.join("n1"), logs::options()).expect("open the log");
     let mut group = groups.add(7).expect("add a group");
-    group.append_commands(1, [vec![1; 9000]]).expect("append an entry");
+    group.append_commands(1, [PAYLOAD]).expect("append an entry");
     drop(group);
     groups.close().expect("close cleanly");
     let files = fs::read_dir(home.join("n1")).expect("list the directory");
     let paths = files.map(|file| file.expect("list the directory").path());
     let newest = paths.filter(|path| path.extension().is_some_and(|it| it == "wal")).max();
-    let file = fs::OpenOptions::new().write(true).open(newest.expect("a segment exists"));
-    file.and_then(|file| file.set_len(20_001)).expect("truncate the segment");
+    cut_in_payload(&newest.expect("a segment exists"));
     let (groups, report) = Groups::open(home.join("n1"), logs::options()).expect("open the log");
     assert!(report.vote_maybe_lost() && report.group_count == Some(1), "{report}");
     groups.close().expect("close cleanly");
@@ -323,11 +337,10 @@ fn a_lost_vote_is_still_reported_after_an_open_has_recorded_it() {
     let options = || Options::new().segment_size(128 << 10);
     let mut log = Log::create(&dir, options()).expect("create the log");
     log.save_meta(u64::MAX, Class::Ordered, b"").expect("write the adapters' slot");
-    log.append(&[Entry::new(1, 1, vec![7; 20_000])]).expect("append an entry");
+    log.append(&[Entry::new(1, 1, PAYLOAD)]).expect("append an entry");
     log.close().expect("close the log");
     assert!(!text(&tool(home.path(), "verify n1").stdout).contains("vote may be lost"));
-    let file = std::fs::File::options().write(true).open(dir.join(format!("{:020}.wal", 1)));
-    file.and_then(|file| file.set_len(20_001)).expect("truncate the segment");
+    cut_in_payload(&dir.join(hardlog::layout::segment_name(1)));
     Log::open(&dir, options()).and_then(|(log, _)| log.close()).expect("open the log");
     for command in ["verify n1", "status n1", "backup n1 first"] {
         let output = tool(home.path(), command);

@@ -17,7 +17,7 @@ use crate::{
 
 const COPY_ADVICE: &str = "ADVICE do not start this copy under its old id";
 
-fn set_up(directories: &[(&str, SimFs)]) -> tempfile::TempDir {
+pub(crate) fn set_up(directories: &[(&str, SimFs)]) -> tempfile::TempDir {
     let home = tempfile::tempdir().expect("create a temporary directory");
     for (name, disk) in directories {
         logs::write_to(disk, &home.path().join(name));

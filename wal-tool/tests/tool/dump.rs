@@ -109,8 +109,8 @@ fn an_empty_result_reports_the_index_range_of_the_log() {
     let home = tempfile::tempdir().expect("create a temporary directory");
     logs::write_to(&logs::healthy(), &home.path().join("n1"));
     let cases = [
-        ("dump n1 4042", "no entry 4 042: the log holds 101..600"),
-        ("dump n1 4040..4042", "no entry in 4 040..4 042: the log holds 101..600"),
+        ("dump n1 4042", "no entry 4042: the log holds 101..600"),
+        ("dump n1 4040..4042", "no entry in 4040..4042: the log holds 101..600"),
         ("dump n1 601.. --format ndjson", "no entry from 601 on: the log holds 101..600"),
         ("dump n1 --term 99 --json", "no rows match the filters: the log holds 101..600"),
     ];
@@ -273,6 +273,7 @@ fn every_command_rejects_unknown_options_with_exit_code_2() {
         "restore",
         "repair",
         "recover",
+        "acknowledge-loss",
         "truncate",
         "trim",
         "corrupt",

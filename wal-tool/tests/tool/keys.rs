@@ -1,7 +1,7 @@
 //! Compressed and encrypted directories: which commands need the key, and what they do with it.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs,
     path::{Path, PathBuf},
 };
@@ -53,6 +53,7 @@ pub(crate) const COMMANDS: &[(&str, &str, KeyUse)] = &[
     ("restore", "backup new", KeyUse::IfRight),
     ("repair", "log", KeyUse::Required),
     ("recover", "log --output new", KeyUse::Required),
+    ("acknowledge-loss", "log", KeyUse::Required),
     ("truncate", "log --after 50", KeyUse::Required),
     ("trim", "log --before 15", KeyUse::Required),
     ("corrupt", "drill --kind payload", KeyUse::Ignored),
@@ -97,19 +98,26 @@ pub(crate) fn tree(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     all
 }
 
-/// Returns the commands below `parent`, as the help lists them.
-fn listed_commands(parent: &str) -> Vec<String> {
+/// Returns the commands directly below `parent`, as the help lists them.
+pub(crate) fn commands_in_help(parent: &str) -> Vec<String> {
     let help = succeed(Path::new("."), &format!("{parent} --help"));
-    let Some((_, list)) = help.split_once("Commands:\n") else { return vec![parent.to_owned()] };
-    let rows = list.lines().take_while(|line| !line.is_empty());
+    let rows = help.lines().take_while(|line| !["Arguments:", "Options:"].contains(line));
     let names = rows.filter_map(|row| row.strip_prefix("  ")?.split(' ').next());
-    let names = names.filter(|name| !["", "help"].contains(name));
-    names.flat_map(|name| listed_commands(format!("{parent} {name}").trim())).collect()
+    names.filter(|name| !["", "help"].contains(name)).map(str::to_owned).collect()
+}
+
+/// Returns all commands below `parent` that have no subcommands.
+fn listed_commands(parent: &str) -> BTreeSet<String> {
+    let names = commands_in_help(parent);
+    if names.is_empty() {
+        return [parent.to_owned()].into();
+    }
+    names.iter().flat_map(|name| listed_commands(format!("{parent} {name}").trim())).collect()
 }
 
 #[test]
 fn every_command_treats_a_missing_a_wrong_and_the_right_key_as_documented() {
-    let known: Vec<&str> = COMMANDS.iter().map(|row| row.0).chain(WITHOUT_LOG).collect();
+    let known = COMMANDS.iter().map(|row| row.0).chain(WITHOUT_LOG).map(str::to_owned).collect();
     assert_eq!(listed_commands(""), known, "every command needs a row");
     let home = set_up();
     let (home, id) = (home.path(), key('a').id().to_string());

@@ -14,6 +14,7 @@ mod forge;
 mod groups;
 mod keys;
 mod live;
+mod liveness;
 mod modes;
 mod openraft;
 mod random_damage;
@@ -29,9 +30,13 @@ mod values;
 #[cfg(unix)]
 mod bundle;
 #[cfg(unix)]
+mod decoder;
+#[cfg(unix)]
 mod meta;
 #[cfg(unix)]
 mod nearby;
+#[cfg(unix)]
+mod only_copy;
 #[cfg(unix)]
 mod output_paths;
 
@@ -63,7 +68,7 @@ use std::{
 static PAGES: Mutex<()> = Mutex::new(());
 
 /// The pages whose example sessions are tested, relative to this crate.
-const PAGE_PATHS: [&str; 2] = ["../docs/wal-tool.md", "../docs/recovery.md"];
+const PAGE_PATHS: [&str; 3] = ["../README.md", "../docs/wal-tool.md", "../docs/recovery.md"];
 
 /// Path of the binary under test.
 const TOOL: &str = env!("CARGO_BIN_EXE_wal-tool");

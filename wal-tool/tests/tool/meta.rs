@@ -6,13 +6,29 @@ use crate::{TOOL, code, run, text};
 
 /// Returns the commands that `--help` lists, except `help`.
 fn commands() -> Vec<String> {
-    let help = text(&run(Path::new("."), "--help").stdout);
-    let (_, rest) = help.split_once("Commands:\n").expect("a list of commands");
-    let lines = rest.lines().take_while(|line| line.starts_with("  "));
-    let words = lines.filter_map(|line| line.strip_prefix("  ")?.split_whitespace().next());
-    let all: Vec<String> = words.filter(|word| *word != "help").map(str::to_owned).collect();
+    let all = crate::keys::commands_in_help("");
     assert!(all.len() > 20 && all.contains(&"verify".to_owned()), "{all:?}");
     all
+}
+
+#[test]
+fn the_short_help_fits_one_screen_and_names_every_command() {
+    let help = text(&run(Path::new("."), "-h").stdout);
+    assert!(help.lines().count() <= 23 && help.lines().all(|line| line.len() <= 80), "{help}");
+    assert!(commands().iter().all(|name| help.contains(name)), "{help}");
+    assert_eq!(commands()[..4], ["status", "verify", "dump", "repair"]);
+}
+
+#[test]
+fn a_mistyped_command_gets_a_suggestion() {
+    for (line, exit) in
+        [("verfy n1", 2), ("--json verfy n1", 2), ("verfy --quick n1", 2), ("verfy", 4)]
+    {
+        let output = run(Path::new("."), line);
+        let message = text(&output.stderr);
+        assert!(message.contains("verfy") && message.contains("verify"), "{line}: {message}");
+        assert_eq!(code(&output), exit, "{line}");
+    }
 }
 
 #[test]

@@ -72,7 +72,7 @@ fn a_repair_needs_the_exact_digest_and_loss_and_keeps_a_backup() {
     assert_eq!(last, "600");
     log.close().expect("close cleanly");
     let again = tool(home.path(), "repair n1");
-    assert_eq!((code(&again), text(&again.stdout).contains("nothing to do")), (0, true));
+    assert_eq!((code(&again), text(&again.stdout).contains("nothing to repair")), (0, true));
     let twice = tool(home.path(), &command);
     assert_eq!(code(&twice), 6, "the old digest must no longer match: {twice:?}");
     // The backup contains the original log, with hard links to its sealed segments.
@@ -315,7 +315,7 @@ fn repair_of_a_multi_group_directory_reports_the_corrupt_group() {
     groups.close().expect("close cleanly");
     let after = tool(home.path(), "repair n1");
     assert_eq!(
-        (code(&after), text(&after.stdout).contains("nothing to do")),
+        (code(&after), text(&after.stdout).contains("nothing to repair")),
         (0, true),
         "{after:?}"
     );
@@ -344,7 +344,10 @@ fn each_modifying_command_works_on_a_group() {
     crate::directories::write_to(&crate::directories::many_damaged(), &home.join("store"));
     let export = |arguments: &str| text(&tool(home, &format!("export {arguments}")).stdout);
     let plan = text(&tool(home, "repair store").stdout);
-    assert!(plan.contains("1 group still damaged") && !plan.contains("nothing to do"), "{plan}");
+    assert!(
+        plan.contains("1 group still damaged") && !plan.contains("nothing to repair"),
+        "{plan}"
+    );
     assert_eq!(code(&tool(home, "trim store --group 12 --before 201")), 6, "it is damaged");
     let truncated = apply_planned(home, "truncate store --group 7 --after 250");
     assert_eq!((&truncated["group"], &truncated["after"]["next"]), (&7.into(), &251.into()));

@@ -86,12 +86,13 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 
 /// If the command makes a plan, returns that and the command that applies it.
 fn plan(home: &Path, name: &str, line: &str) -> Option<(Value, String)> {
-    succeed(home, &format!("{name} --help")).contains("--plan-digest").then_some(())?;
+    let help = succeed(home, &format!("{name} --help"));
+    help.contains("--plan-digest").then_some(())?;
     let plan: Value = serde_json::from_slice(&run(home, &format!("{line} --json")).stdout).ok()?;
     let accept = plan["accept_loss"].as_str().map(|range| format!("--accept-loss {range}"));
     let digest = plan["digest"].as_str()?;
     let line = format!("{line} --apply --plan-digest {digest} {}", accept.unwrap_or_default());
-    Some((plan, line + " --backup kept"))
+    Some((plan, line + if help.contains("--backup") { " --backup kept" } else { "" }))
 }
 
 #[test]

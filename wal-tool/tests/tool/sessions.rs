@@ -1,4 +1,4 @@
-//! Replays the example sessions in docs/wal-tool.md and docs/recovery.md and compares the output.
+//! Replays the example sessions in the README and the manual, and compares the output.
 //!
 //! Each command in a `console` block runs in bash, in a directory of test logs, with the binary
 //! under test as `wal-tool`.
@@ -50,8 +50,9 @@ fn set_up(home: &Path) {
     std::os::unix::fs::symlink(TOOL, programs.join("wal-tool")).expect("create the symlink");
 }
 
-/// Runs `command` in bash and returns its combined standard output and standard error.
-fn run_in_shell(home: &Path, command: &str) -> String {
+/// Runs `command` in bash and returns its combined standard output and standard error. `$DIGEST` is
+/// that of the plan that the session has shown last.
+fn run_in_shell(home: &Path, command: &str, digest: &str) -> String {
     let path = format!(
         "{}:{}",
         home.join("programs").display(),
@@ -61,6 +62,7 @@ fn run_in_shell(home: &Path, command: &str) -> String {
         .args(["-c", &format!("exec 2>&1\n{command}")])
         .current_dir(home)
         .env("PATH", path)
+        .env("DIGEST", digest)
         .env("LC_ALL", "C.UTF-8")
         .env_remove("HARDLOG_KEY_FILE")
         .env_remove("NO_COLOR")
@@ -100,7 +102,9 @@ fn replay_page(page: &str, jq: bool) -> usize {
             let message = if step.command.contains("jq") && !jq {
                 step.shows
             } else {
-                normalized(&run_in_shell(home.path(), step.command))
+                let shown = transcript.rsplit("--plan-digest ").next().unwrap_or_default();
+                let digest = shown.split_whitespace().next().unwrap_or_default();
+                normalized(&run_in_shell(home.path(), step.command, digest))
             };
             let step = format!("$ {}\n{message}", step.command);
             for line in step.lines() {

@@ -49,3 +49,23 @@ fn only_files_with_a_segment_name_or_magic_are_treated_as_segments() {
         assert!(text(&output.stdout).contains("W304"), "{output:?}");
     }
 }
+
+#[test]
+fn a_copied_snapshot_is_read_on_its_own_and_does_not_make_its_folder_a_log() {
+    let name = hardlog::layout::snapshot_name(100, 5);
+    for (disk, exit) in
+        [(logs::healthy(), 0), (logs::bad_snapshot(), 3), (logs::short_snapshot(), 3)]
+    {
+        let home = tempfile::tempdir().expect("create a temporary directory");
+        let bytes = disk.read_file(hardlog::fs::Dir::Snapshots, &name).expect("the file exists");
+        std::fs::write(home.path().join(&name), bytes).expect("write the file");
+        for command in ["snapshot show", "snapshot verify", "verify"] {
+            for format in ["", "--json"] {
+                let output = tool(home.path(), &format!("{command} {name} {format}"));
+                assert_eq!(code(&output), exit, "{command}: {output:?}");
+            }
+        }
+        let output = tool(home.path(), &format!("snapshot export {name} --payload -o state"));
+        assert_eq!(code(&output), exit, "{output:?}");
+    }
+}

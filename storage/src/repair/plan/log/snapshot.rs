@@ -63,7 +63,7 @@ impl LogPlanner<'_> {
         }
         plan.hopeless = Some(format!(
             "the snapshot of entry {} is lost and the entries it covers were trimmed, \
-             so the state machine cannot be rebuilt; only a replica can help",
+             so the state machine cannot be rebuilt; only a replica or a backup can help",
             mark.id.index
         ));
         Ok(())
@@ -81,12 +81,12 @@ impl LogPlanner<'_> {
             let first = log.ledger.id(*first)?;
             return oldest_first.find(|id| id.index < first.index && id.term <= first.term);
         }
-        let is_uncovered = mark.is_none() || plan.has_snapshot_gap();
-        if !is_uncovered || !log.slots_doubtful {
-            // The log needs no other snapshot, or has lost no batch that could have marked one.
-            return None;
-        }
-        oldest_first.find(|id| id.index < *next)
+        let has_gap = plan.has_snapshot_gap();
+        let may_be_lost = log.slots_doubtful && (mark.is_none() || has_gap);
+        // Earlier releases let a late snapshot replace the mark of a newer one.
+        let may_be_replaced =
+            |id: &EntryId| has_gap && (Some(*id) == *prev || log.has_committed(id.index));
+        oldest_first.find(|id| id.index < *next && (may_be_lost || may_be_replaced(id)))
     }
 
     /// Returns the mark of a snapshot past the end of `plan` that a lost batch may have marked.

@@ -1,0 +1,125 @@
+//! Follows the advice that wal-tool prints. It must end in a working node, or in a refusal whose
+//! reason the fault confirms.
+
+use std::sync::Arc;
+
+use hardlog::{
+    DataLoss, Log,
+    fs::{Dir, Fs, sim::SimFs},
+    inspect::{self, Advice, OnlyCopyStep, VerifyOptions, VerifyReport},
+    repair::{ApplyOptions, RepairOptions, acknowledge_losses, retry_reads},
+};
+
+use super::{
+    history::Key,
+    procedures::{Checked, Procedure, Trial, ensure, is_sampled},
+};
+
+pub(super) const ALL: [(&str, Procedure); 2] =
+    [("advice with a replica", with_replica), ("advice for the only copy", as_only_copy)];
+
+fn verify(trial: &Trial<'_>, fs: &SimFs) -> hardlog::Result<VerifyReport> {
+    let options = VerifyOptions::new().threads(1);
+    inspect::verify_with_keys(fs, options, trial.options.master_keys(), &mut |_| {})
+}
+
+/// Returns the damaged directory and its report. Returns `None` if `procedures::start` covers it,
+/// or if the fault has removed the only file of the log.
+fn examine(trial: &Trial<'_>) -> Checked<Option<(SimFs, VerifyReport)>> {
+    if !trial.needs_repair {
+        return Ok(None);
+    }
+    let fs = trial.damaged();
+    match verify(trial, &fs) {
+        Err(hardlog::Error::NotALog { .. }) if trial.may_lose_votes() => Ok(None),
+        report => Ok(Some((fs, report?))),
+    }
+}
+
+fn with_replica(trial: &Trial<'_>) -> Checked {
+    let Some((fs, mut report)) = examine(trial)? else { return Ok(()) };
+    let ends = if report.advice() == Advice::Repair {
+        let ends = trial.repair(&fs, Some(trial.history.twin()))?;
+        report = verify(trial, &fs)?;
+        ends
+    } else {
+        trial.served(&fs)?
+    };
+    match report.advice() {
+        Advice::Start => trial.ensure_complete(&ends),
+        Advice::StartWithoutVoting if ends.len() == trial.history.models.len() => Ok(()),
+        Advice::Replace | Advice::ReplaceGroups if trial.may_lose_votes() => Ok(()),
+        advice => Err(format!("the advice ends with {advice:?}: {report}").into()),
+    }
+}
+
+fn as_only_copy(trial: &Trial<'_>) -> Checked {
+    let Some((fs, mut report)) = examine(trial)? else { return Ok(()) };
+    let mut taken = Vec::new();
+    while let Some(step) = report.only_copy_step() {
+        ensure!(!taken.contains(&step), "{step:?} is advised again after {taken:?}: {report}");
+        taken.push(step);
+        match step {
+            OnlyCopyStep::Repair(key) => {
+                if !is_sampled(key) || !repair_in_place(trial, &fs, key)? {
+                    return Ok(());
+                }
+            }
+            OnlyCopyStep::Acknowledge => {
+                let keys: Vec<_> = report.logs_with_loss().map(|(key, _)| key).collect();
+                acknowledge_losses(Arc::new(fs.clone()), &trial.options, &keys)?;
+            }
+            OnlyCopyStep::Rescue => return Err("this is no node of hardlog-raft".into()),
+        }
+        report = verify(trial, &fs)?;
+    }
+    let advice = report.advice();
+    ensure!(advice == Advice::Start, "{taken:?} lead to {advice:?}: {report}");
+    let groups = trial.open(&fs)?;
+    for &key in trial.history.models.keys() {
+        match key.map_or_else(|| groups.default_log(), |key| groups.get(key)) {
+            // The lost end of the log may have added the group.
+            Err(hardlog::Error::Group { .. }) if trial.may_lose_votes() => {}
+            log => ensure_working(log?)?,
+        }
+    }
+    Ok(())
+}
+
+/// Applies the plan for `key`. Returns false if it rightly refuses, or if `recover` takes its place.
+fn repair_in_place(trial: &Trial<'_>, fs: &SimFs, key: Key) -> Checked<bool> {
+    let disk = retry_reads(Arc::new(fs.clone()));
+    let options = trial.options.clone();
+    let request = RepairOptions::default().for_group(key).with_keys(trial.options.master_keys());
+    let plan = request.plan(&*disk)?;
+    let Some(why) = &plan.hopeless else {
+        let accept = plan.to_accept().map(|loss| loss.first..=loss.last.unwrap_or(u64::MAX));
+        request.apply(&disk, &ApplyOptions { accept, options, ..ApplyOptions::default() })?;
+        return Ok(true);
+    };
+    ensure!(trial.fault.dir == Dir::Snapshots || trial.may_lose_votes(), "refused: {why}");
+    let to: Arc<dyn Fs> = Arc::new(SimFs::new(4));
+    let recovered = request.recover(&*disk, &to, &options).map(drop);
+    ensure!(recovered.is_ok() == plan.needs_recover(), "{why}, but recover gives {recovered:?}");
+    if recovered.is_ok() && !trial.may_lose_votes() {
+        let (log, _) = Log::open_on(to, options)?;
+        let end = trial.judge(key, &log)?;
+        ensure!(end == trial.history.models[&key].next(), "the recovered log ends at {end}");
+        ensure_working(log)?;
+    }
+    Ok(false)
+}
+
+/// Checks that the documented persister could restore its state from `log`, vote and append.
+fn ensure_working(mut log: Log) -> Checked {
+    let loss = log.data_loss();
+    ensure!(loss <= Some(DataLoss::UnprovenTail), "the log still records {loss:?}");
+    if let Some(mark) = log.snapshot_mark() {
+        log.snapshots().verify(mark.id)?;
+    }
+    log.entries(log.first_log_index()..u64::MAX, u64::MAX).try_for_each(|entry| entry.map(drop))?;
+    let term = 1 + log.hard_state().term.max(log.last_id().map_or(0, |id| id.term));
+    log.save_vote(term, 1)?;
+    log.append_commands(term, ["back at work"])?;
+    Ok(log.sync()?)
+}

@@ -1,0 +1,127 @@
+//! Late snapshots, snapshots that are installed by a trim, and lost snapshots.
+
+use std::sync::Arc;
+
+use hardlog::{
+    Batch, EntryId, Error, Log, Options, SnapshotMark,
+    error::InvalidBatch,
+    fs::{Dir, Fs, sim::SimFs},
+    layout::snapshot_name,
+    repair::{self, ApplyOptions, RepairOptions},
+};
+
+fn options() -> Options {
+    Options::new().segment_size(64 << 10).background(false)
+}
+
+/// Creates a log in term 2 with `count` entries of term 1, whose payloads are their indexes.
+fn create(count: u64) -> (SimFs, Log) {
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+    log.save_term(2).unwrap();
+    log.append_commands(1, (1..=count).map(|index| index.to_string())).unwrap();
+    (fs, log)
+}
+
+fn open(fs: &SimFs) -> Log {
+    Log::open_on(Arc::new(fs.clone()), options()).unwrap().0
+}
+
+fn snapshot(log: &Log, index: u64, term: u64) -> SnapshotMark {
+    log.snapshots().begin(EntryId::new(index, term), b"").unwrap().commit().unwrap()
+}
+
+/// Deletes the marked snapshot, and returns the recovered log unless that is refused.
+fn recover_without_snapshot(fs: &SimFs, log: Log) -> Option<Log> {
+    let id = log.snapshot_mark().unwrap().id;
+    log.close().unwrap();
+    fs.remove_file(Dir::Snapshots, &snapshot_name(id.index, id.term));
+    let to: Arc<dyn Fs> = Arc::new(SimFs::new(2));
+    let recovered = repair::recover(fs, &to, &RepairOptions::default(), &options());
+    let plan = repair::plan(fs, &RepairOptions::default()).unwrap();
+    assert_eq!(plan.needs_recover(), recovered.is_ok(), "{recovered:?}");
+    recovered.ok().map(|_| Log::open_on(to, options()).unwrap().0)
+}
+
+#[test]
+fn a_late_snapshot_does_not_replace_the_one_that_the_log_follows() {
+    let (fs, mut log) = create(10);
+    let leaders = snapshot(&log, 50, 2);
+    log.write(Batch::new().reset(51, Some(leaders.id)).mark_snapshot(leaders)).unwrap();
+    let refused = log.mark_snapshot(snapshot(&log, 8, 1)).unwrap_err();
+    let expected = InvalidBatch::OutdatedSnapshot { index: 8, current: 50, first: 51 };
+    assert!(matches!(refused, Error::Invalid(found) if found == expected), "{refused}");
+    log.close().unwrap();
+    assert_eq!(open(&fs).snapshot_mark(), Some(leaders));
+}
+
+#[test]
+fn a_repair_marks_the_newer_snapshot_that_closes_a_gap() {
+    let (fs, mut log) = create(10);
+    let leaders = snapshot(&log, 50, 2);
+    log.mark_snapshot(snapshot(&log, 8, 1)).unwrap();
+    log.reset(51, Some(leaders.id)).unwrap();
+    log.close().unwrap();
+    let disk: Arc<dyn Fs> = Arc::new(fs.clone());
+    let how = ApplyOptions { options: options(), ..ApplyOptions::default() };
+    repair::apply(&disk, &RepairOptions::default(), &how).unwrap();
+    let log = open(&fs);
+    assert_eq!((log.snapshot_mark(), log.data_loss()), (Some(leaders), None));
+}
+
+#[test]
+fn a_log_that_is_trimmed_past_its_end_has_the_last_id_of_its_snapshot() {
+    for order in [[0, 1], [1, 0], [0, 2], [2, 0]] {
+        let (fs, mut log) = create(3);
+        let mark = snapshot(&log, 10, 2);
+        let mut steps = [Batch::new(), Batch::new(), Batch::new()];
+        steps[0].mark_snapshot(mark);
+        steps[1].trim_prefix(11);
+        steps[2].reset(11, None);
+        for at in order {
+            log.write(&steps[at]).unwrap();
+        }
+        for _ in 0..3 {
+            assert_eq!([log.last_id(), log.prev_id(), log.id_at(10).ok()], [Some(mark.id); 3]);
+            log.close().unwrap();
+            log = open(&fs);
+        }
+    }
+}
+
+#[test]
+fn a_trim_does_not_install_a_snapshot_over_conflicting_entries() {
+    let (_, mut log) = create(12);
+    let mark = snapshot(&log, 10, 2);
+    let refused = log.write(Batch::new().mark_snapshot(mark).trim_prefix(11)).unwrap_err();
+    assert!(matches!(refused, Error::Invalid(InvalidBatch::ConflictingSnapshot(10))), "{refused}");
+    log.write(Batch::new().mark_snapshot(mark).reset(11, Some(mark.id))).unwrap();
+}
+
+#[test]
+fn recover_replaces_a_lost_snapshot_with_an_older_state_and_the_trimmed_entries() {
+    for (indexes, base) in [(&[80][..], None), (&[40, 80], Some(40)), (&[20, 40, 100], Some(40))] {
+        let (fs, mut log) = create(100);
+        for &index in indexes {
+            let mark = snapshot(&log, index, 1);
+            log.write(Batch::new().mark_snapshot(mark).trim_prefix(index + 1)).unwrap();
+        }
+        let log = recover_without_snapshot(&fs, log).unwrap();
+        assert_eq!(log.snapshot_mark().map(|mark| mark.id.index), base);
+        assert_eq!((Some(&log.hard_state().commit), log.data_loss()), (indexes.last(), None));
+        for index in base.unwrap_or(0) + 1..=100 {
+            assert_eq!(log.at(index).unwrap().payload, index.to_string());
+        }
+    }
+}
+
+#[test]
+fn recover_does_not_revive_entries_that_an_installed_snapshot_has_replaced() {
+    let (fs, mut log) = create(10);
+    log.trim_prefix(11).unwrap();
+    log.reset(11, Some(EntryId::new(10, 2))).unwrap();
+    log.append_commands(2, ["11", "12"]).unwrap();
+    let mark = snapshot(&log, 11, 2);
+    log.write(Batch::new().mark_snapshot(mark).trim_prefix(12)).unwrap();
+    assert!(recover_without_snapshot(&fs, log).is_none());
+}
