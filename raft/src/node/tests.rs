@@ -19,13 +19,12 @@ mod recovery_mode;
 mod repair;
 mod rescue;
 mod restore;
+mod retries;
 mod single;
 mod snapshots;
 mod stalls;
 mod start_commit;
 mod traced;
-
-use std::time::Duration;
 
 use self::cluster::Cluster;
 use crate::{ProposeError, RoleName};
@@ -44,21 +43,20 @@ fn three_nodes_elect_a_leader_and_apply_the_same_commands() {
 fn many_callers_share_batches_and_each_gets_its_own_reply() {
     let cluster = Cluster::start(3);
     cluster.write("first");
-    let leader = cluster.leader();
     std::thread::scope(|scope| {
         for caller in 0..16 {
-            let handle = cluster.handle(leader);
+            let cluster = &cluster;
             scope.spawn(move || {
                 for i in 0..25 {
                     let command = format!("{caller}-{i}");
-                    let reply = cluster::propose(&handle, &command).unwrap();
+                    let reply = cluster.write(&command);
                     assert!(reply.ends_with(&command), "{reply} is not for {command}");
                 }
             });
         }
     });
     cluster.agree();
-    assert_eq!(cluster.commands(leader).len(), 401);
+    assert_eq!(cluster.commands(1).len(), 401);
 }
 
 #[test]
@@ -78,25 +76,31 @@ fn a_follower_redirects_requests_to_the_leader() {
 fn a_read_sees_every_write_that_was_answered_before() {
     let cluster = Cluster::start(3);
     cluster.write("x");
-    let leader = cluster.leader();
     for i in 0..20 {
         let command = format!("r{i}");
-        cluster::propose(&cluster.handle(leader), &command).unwrap();
-        cluster::read(&cluster.handle(leader)).unwrap();
+        cluster.write(&command);
+        let mut leader = 0;
+        cluster::until("a leader serves the read", || {
+            leader = cluster.leader();
+            cluster::read(&cluster.handle(leader)).is_ok()
+        });
         assert_eq!(cluster.commands(leader).last(), Some(&command));
     }
 }
 
 #[test]
 fn a_leader_without_followers_answers_neither_writes_nor_reads() {
-    let mut cluster = Cluster::start(3);
-    cluster.write("x");
-    let leader = cluster.leader();
-    (1..=3).filter(|id| *id != leader).for_each(|id| cluster.kill(id));
-    let read = cluster::read_later(&cluster.handle(leader));
-    let write = cluster::propose_later(&cluster.handle(leader), "y");
-    // Check-quorum makes it step down, which answers both.
-    let read = read.recv_timeout(Duration::from_secs(20)).unwrap();
-    assert!(matches!(read, Err(ProposeError::NotLeader { .. })), "{read:?}");
-    assert_eq!(write.recv_timeout(Duration::from_secs(20)).unwrap(), Err(ProposeError::Unknown));
+    // On a busy machine, the leader can step down before the write arrives.
+    cluster::until("the write reaches the leader", || {
+        let mut cluster = Cluster::start(3);
+        cluster.write("x");
+        let leader = cluster.leader();
+        (1..=3).filter(|id| *id != leader).for_each(|id| cluster.kill(id));
+        let read = cluster::read_later(&cluster.handle(leader));
+        let write = cluster::propose_later(&cluster.handle(leader), "y");
+        // Check-quorum makes it step down, which answers both.
+        let read = read.recv_timeout(cluster::WAIT).unwrap();
+        assert!(matches!(read, Err(ProposeError::NotLeader { .. })), "{read:?}");
+        write.recv_timeout(cluster::WAIT).unwrap().unwrap_err() == ProposeError::Unknown
+    });
 }

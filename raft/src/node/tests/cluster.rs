@@ -16,7 +16,7 @@ use bytes::Bytes;
 use hardlog::{Index, Options};
 use tempfile::TempDir;
 
-use super::membership::{change, transfer};
+use super::{membership::transfer, retries::Replies};
 use crate::{
     Change, Command, Config, Contacts, Error, FrozenSnapshot, Handle, Member, Node, NodeConfig,
     NodeId, ProposeError, RoleName, StateMachine, Status, applier::APPLY_BATCH_COMMANDS,
@@ -78,6 +78,7 @@ pub(super) struct Cluster {
     pub(super) logs: BTreeMap<NodeId, Options>,
     /// The segment size of the nodes that are started from now on.
     pub(super) segment_size: u64,
+    pub(super) replies: Replies,
     /// Nodes that were started with `joining` set.
     joined: Vec<NodeId>,
     /// Keeps the ports of stopped nodes from being given to other tests.
@@ -113,6 +114,7 @@ impl Cluster {
             repair: RepairConfig::off(),
             logs,
             segment_size: SEGMENT,
+            replies: Replies::default(),
             joined: Vec::new(),
             reserved_ports: Vec::new(),
         };
@@ -162,7 +164,7 @@ impl Cluster {
         let member = Member::at(listener.local_addr().unwrap());
         self.join(id, listener);
         let add = Change::AddLearner { id, member, promote: true };
-        until("the node is added", || change(&self.handle(self.leader()), add.clone()).is_ok());
+        self.change(&add);
         until("the node is a voter", || self.handle(id).cluster().membership.is_voter(id));
     }
 
@@ -191,7 +193,8 @@ impl Cluster {
         self.reserved_ports.extend(listener.as_ref().and_then(reserve_port));
         let machine = Journal::default();
         let config = NodeConfig { listener, ..self.config(id) };
-        let node = Node::start_with(config, Contacts::default(), self.repair, machine.clone())?;
+        let recorded = self.replies.record(machine.clone());
+        let node = Node::start_with(config, Contacts::default(), self.repair, recorded)?;
         self.nodes.insert(id, (node, machine));
         Ok(())
     }
@@ -234,20 +237,6 @@ impl Cluster {
             found.is_some()
         });
         found.unwrap()
-    }
-
-    /// Commits a command once, through the current leader.
-    pub(super) fn write(&self, command: &str) -> String {
-        let start = Instant::now();
-        loop {
-            match propose(&self.handle(self.leader()), command) {
-                Ok(reply) => return reply,
-                Err(ProposeError::NotLeader { .. } | ProposeError::Busy) => {}
-                Err(error) => panic!("{command}: {error}"),
-            }
-            assert!(start.elapsed() < WAIT, "{command} was not accepted");
-            std::thread::sleep(Duration::from_millis(5));
-        }
     }
 
     /// Has all running nodes trim the entries up to `index`, if they have not done so yet.

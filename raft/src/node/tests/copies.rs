@@ -7,7 +7,6 @@ use hardlog::{Batch, Log, hard_state::slots::RELOCATED_SLOT};
 
 use super::{
     cluster::{Cluster, until},
-    membership::change,
     repair::{corrupt_snapshots, with_snapshots},
 };
 use crate::{Change, Configuration, Member, NodeId, boot, transport::tests::ports};
@@ -111,7 +110,7 @@ fn a_founder_with_a_wildcard_address_still_dials_the_members_that_it_added() {
     cluster.move_to(1, own.try_clone().unwrap());
     cluster.write("alone");
     let (id, member) = (2, Member::at(other.local_addr().unwrap()));
-    change(&cluster.handle(1), Change::AddLearner { id, member, promote: false }).unwrap();
+    cluster.change(&Change::AddLearner { id, member, promote: false });
     cluster.shutdown(1);
     other.set_nonblocking(true).unwrap();
     while other.accept().is_ok() {}
@@ -162,9 +161,7 @@ fn a_relocated_cluster_can_replace_its_absent_member_and_then_trusts_its_log_aga
     let member = Member::at(listener.local_addr().unwrap());
     cluster.join(4, listener);
     for step in [Change::AddLearner { id: 4, member, promote: false }, Change::Remove { id: 3 }] {
-        until("the membership change succeeds", || {
-            change(&cluster.handle(cluster.leader()), step.clone()).is_ok()
-        });
+        cluster.change(&step);
         cluster.agree();
     }
     original.assert_not_contacted();

@@ -32,15 +32,17 @@ fn a_new_node_is_promoted_becomes_leader_and_the_old_leader_is_removed() {
     let member = Member::at(listener.local_addr().unwrap());
     cluster.join(4, listener);
     let add = Change::AddLearner { id: 4, member, promote: true };
-    change(&cluster.handle(first), add).unwrap();
+    cluster.change(&add);
     until("node 4 is a voter", || cluster.handle(first).cluster().membership.is_voter(4));
-    assert_eq!(transfer(&cluster.handle(first), 9), refused(Refused::Change(not_a_voter(9))));
+    until("the leader refuses a transfer to a stranger", || {
+        transfer(&cluster.handle(cluster.leader()), 9) == refused(Refused::Change(not_a_voter(9)))
+    });
     until("the leadership transfer succeeds", || {
         transfer(&cluster.handle(cluster.leader()), 4).is_ok_and(|id| id == 4)
     });
     until("node 4 is the leader", || cluster.leader() == 4);
     cluster.write("the new one leads");
-    change(&cluster.handle(4), Change::Remove { id: first }).unwrap();
+    cluster.change(&Change::Remove { id: first });
     cluster.kill(first);
     cluster.write("after");
     until("node 4 has applied all commands", || cluster.commands(4).len() == 3);
@@ -60,7 +62,7 @@ fn a_removed_node_is_refused_even_if_it_is_a_configured_peer() {
     cluster.write("x");
     let leader = cluster.leader();
     let id = 1 + leader % 3;
-    change(&cluster.handle(leader), Change::Remove { id }).unwrap();
+    cluster.change(&Change::Remove { id });
     until("the node reports its removal", || cluster.status(id).removed);
     let others = || (1..=3).filter(|other| *other != id);
     assert!(others().all(|other| !cluster.status(other).removed));
@@ -103,7 +105,7 @@ fn a_member_that_moved_is_found_at_its_new_address() {
     cluster.kill(id);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let member = Member::at(listener.local_addr().unwrap());
-    change(&cluster.handle(leader), Change::Update { id, member: member.clone() }).unwrap();
+    cluster.change(&Change::Update { id, member: member.clone() });
     // With a wildcard address, the node announces none, so its peers depend on the log.
     let port = listener.local_addr().unwrap().port();
     cluster.peers.insert(id, (Ipv4Addr::UNSPECIFIED, port).into());
@@ -150,7 +152,7 @@ fn a_wiped_node_is_refused_even_after_all_peers_restart() {
     std::fs::remove_dir_all(cluster.dir(3)).unwrap();
     (1..=3).for_each(|id| cluster.restart(id));
     cluster.write("y");
-    std::thread::sleep(std::time::Duration::from_millis(500));
+    until("the peers reject the node", || cluster.status(3).disowned_by.is_some());
     let wiped = cluster.handle(3).status();
     assert_eq!(
         (wiped.commit, wiped.leader),

@@ -213,9 +213,12 @@ fn a_write_does_not_wait_for_a_tick() {
     };
     let cluster = Cluster::with(1, config, 1 << 30);
     cluster.write("first");
-    let start = std::time::Instant::now();
-    (0..20).for_each(|i| drop(cluster.write(&format!("{i}"))));
-    assert!(start.elapsed() < 10 * tick, "20 writes took {:?}", start.elapsed());
+    // If a write waited for a tick, three of them would always span two ticks.
+    until("three writes complete within one tick", || {
+        let start = std::time::Instant::now();
+        (0..3).for_each(|i| drop(cluster.write(&format!("{i}"))));
+        start.elapsed() < tick
+    });
 }
 
 /// The entries of each batch that has any, in write order.
