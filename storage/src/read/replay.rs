@@ -1,16 +1,16 @@
-//! Replays the logs of many groups in one pass over the segments.
+//! Replays the logs of many groups by scanning the segments.
 //!
 //! ```text
 //!   file order   a3 b1 a4 b2 b3 │ a5 b4 │ a1 a2 (rewritten)
-//!   result       a1 a2 a3 b1 a4 b2 b3 a5 b4
-//!                ╰─┬─╯
-//!                  ╰ read by index when the scan meets a3
+//!   first pass      b1    b2 b3      b4   a1 a2
+//!   second pass  a3    a4         a5
 //! ```
 //!
-//! There is one rule: whatever the [scan](super::runs) has not supplied by the time it meets a later
-//! entry of the group, or by its end, is read by index. That covers rewritten, refilled and damaged
-//! entries, batches that are still in memory, and segments that are not worth a scan. Only those
-//! reads report errors, so a replay needs no rules of its own for them.
+//! A pass takes the entries of each group as far as they are stored in index order. Whatever the
+//! [scan](super::runs) has not supplied of those by the time it meets a later one, or by its end, is
+//! read by index. That covers refilled and damaged entries, batches that are still in memory, and
+//! segments that are not worth a scan. Only those reads report errors, so a replay needs no rules of
+//! its own for them.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -36,8 +36,8 @@ use crate::{
 };
 
 /// A disk reads about this many consecutive bytes in the time of one scattered read. A segment with
-/// fewer wanted entries per byte is not scanned.
-const SCAN_BYTES_PER_ENTRY: u64 = 128 << 10;
+/// fewer such reads per byte is not scanned.
+const SCAN_BYTES_PER_READ: u64 = 128 << 10;
 /// The disk is kept this far ahead of a scan, by requests of [`READ_AHEAD_STEP`] bytes.
 const READ_AHEAD_LEN: u64 = 4 << 20;
 const READ_AHEAD_STEP: u64 = 1 << 20;
@@ -65,7 +65,7 @@ pub struct Replay {
 struct GroupCursor {
     key: u64,
     mode: Mode,
-    /// The entries that have not been queued.
+    /// The entries of this pass that have not been queued.
     remaining: Range<Index>,
     /// The last extent that was looked up. It normally serves for a whole segment.
     extent: LiveExtent,
@@ -79,6 +79,8 @@ struct SegmentCursor {
     scan: RunScan,
     /// At most this many entries are still wanted from the segment.
     wanted_count: u64,
+    /// About how many reads by index a scan saves.
+    read_count: u64,
     read_ahead_end: u64,
 }
 
@@ -95,7 +97,6 @@ impl Replay {
     ) -> Self {
         starts.sort_unstable_by_key(|(log, _)| log.number);
         debug_assert!(starts.is_sorted_by(|a, b| a.0.number < b.0.number), "a log is repeated");
-        let mut segments = BTreeMap::<SegmentId, SegmentCursor>::new();
         let mut numbers = Vec::with_capacity(starts.len());
         let mut groups = Vec::with_capacity(starts.len());
         for (log, start) in starts {
@@ -106,18 +107,13 @@ impl Replay {
                 continue;
             }
             numbers.push(group.log.number);
-            group.version.index.count_by_segment(group.remaining.clone(), |segment, count| {
-                let cursor = segments.entry(segment.id());
-                let cursor = cursor.or_insert_with(|| SegmentCursor::new(segment));
-                cursor.wanted_count = cursor.wanted_count.saturating_add(count);
-            });
             groups.push(group);
         }
         Self {
+            finished_count: groups.len(),
             numbers,
             groups,
-            finished_count: 0,
-            segments: segments.into_values().filter(SegmentCursor::is_worth_a_scan).collect(),
+            segments: VecDeque::new(),
             queue: VecDeque::new(),
             reading: None,
             refusals,
@@ -125,12 +121,33 @@ impl Replay {
         }
     }
 
+    /// Plans the next pass. Returns `None` if no entry is left.
+    fn start_pass(&mut self) -> Option<()> {
+        let mut segments = BTreeMap::<SegmentId, SegmentCursor>::new();
+        for group in self.groups.iter_mut().filter(|group| !group.has_failed) {
+            let Version { state, index, .. } = &*group.version;
+            let start = group.remaining.end;
+            let end = index.count_in_file_order(start..state.next, |segment, count, reads| {
+                let cursor = segments.entry(segment.id());
+                let cursor = cursor.or_insert_with(|| SegmentCursor::new(segment));
+                cursor.wanted_count = cursor.wanted_count.saturating_add(count);
+                cursor.read_count = cursor.read_count.saturating_add(reads);
+            });
+            group.remaining = start..end;
+        }
+        self.finished_count = self.groups.iter().position(|it| !it.remaining.is_empty())?;
+        self.segments = segments.into_values().filter(SegmentCursor::is_worth_a_scan).collect();
+        Some(())
+    }
+
     /// Queues the entries of the next batch, or else the rest of the next group. Returns `None` at
     /// the end.
     fn fill_queue(&mut self) -> Option<()> {
         let Self { numbers, groups, queue, .. } = self;
         let Some(cursor) = self.segments.front_mut() else {
-            let rest = std::mem::take(&mut groups.get_mut(self.finished_count)?.remaining);
+            let Some(group) = groups.get_mut(self.finished_count) else { return self.start_pass() };
+            let rest = group.remaining.clone();
+            group.remaining.start = rest.end;
             if !rest.is_empty() {
                 queue.push_back((self.finished_count, Queued::ByIndex(rest)));
             }
@@ -233,10 +250,11 @@ fn position_of(numbers: &[GroupNumber], number: GroupNumber) -> Option<usize> {
 impl GroupCursor {
     fn new(log: Arc<PublishedLog>, start: Option<Index>) -> Self {
         let version = log.version();
+        let start = start.unwrap_or(version.state.first);
         Self {
             key: log.key,
             mode: log.mode,
-            remaining: start.unwrap_or(version.state.first)..version.state.next,
+            remaining: start..start,
             extent: LiveExtent::default(),
             has_failed: false,
             log,
@@ -276,11 +294,11 @@ impl GroupCursor {
 impl SegmentCursor {
     fn new(segment: &Arc<Segment>) -> Self {
         let segment = Arc::clone(segment);
-        Self { segment, scan: RunScan::Start, wanted_count: 0, read_ahead_end: 0 }
+        Self { segment, scan: RunScan::Start, wanted_count: 0, read_count: 0, read_ahead_end: 0 }
     }
 
     fn is_worth_a_scan(&self) -> bool {
-        self.wanted_count >= scanned_len(&self.segment) / SCAN_BYTES_PER_ENTRY
+        self.read_count >= scanned_len(&self.segment) / SCAN_BYTES_PER_READ
     }
 
     /// Keeps the disk busy while the application handles the entries before `offset`.

@@ -55,24 +55,34 @@ impl EntryIndex {
         }))
     }
 
-    /// Reports how many of the entries `live` each segment holds, apart from refills. A segment may
-    /// be reported several times. Does no I/O.
-    pub(crate) fn count_by_segment(
+    /// Reports where the leading entries of `live` are, as far as they are stored in index order,
+    /// and returns the end of those. Takes no account of refills, and does no I/O.
+    ///
+    /// `add` receives a segment, a number of entries, and the most batches that can hold them.
+    pub(crate) fn count_in_file_order(
         &self,
         live: Range<Index>,
-        mut add: impl FnMut(&Arc<Segment>, u64),
-    ) {
+        mut add: impl FnMut(&Arc<Segment>, u64, u64),
+    ) -> Index {
         let mut at = live.start;
+        let mut reached = (0, None);
         while at < live.end {
             let rewritten_from = self.rewritten.next_start_after(at);
-            let (segment, next) = match (self.rewritten.at(at), self.sealed_span(at)) {
-                (Some((segment, run)), _) => (segment, run.next),
-                _ if self.in_active(at) => (&self.active, rewritten_from),
-                (None, Some(span)) => (&span.segment, span.live_end.min(rewritten_from)),
-                (None, None) => return,
+            let (segment, offset, next) = match (self.rewritten.at(at), self.sealed_span(at)) {
+                (Some((segment, run)), _) => (segment, Some(run.offset), run.next),
+                _ if self.in_active(at) => (&self.active, None, rewritten_from),
+                (None, Some(span)) => (&span.segment, None, span.live_end.min(rewritten_from)),
+                (None, None) => break,
             };
-            add(segment, next.min(live.end) - at);
+            // Appended entries may be anywhere in their segment.
+            if (segment.id(), offset) < reached {
+                return at;
+            }
+            reached = (segment.id(), offset);
+            let count = next.min(live.end) - at;
+            add(segment, count, offset.map_or(count, |_| 1));
             at = next;
         }
+        live.end
     }
 }

@@ -235,7 +235,8 @@ fn a_replay_matches_the_reads_of_its_versions_while_a_writer_runs() {
                 let replay = Replay::new(logs.clone(), Vec::new());
                 let read = |group: &GroupCursor| {
                     let reader = LogReader { published: Arc::clone(&group.log) };
-                    let all = reader.entries_of(group.version.clone(), group.remaining.clone(), !0);
+                    let indexes = group.version.state.first..u64::MAX;
+                    let all = reader.entries_of(group.version.clone(), indexes, !0);
                     std::iter::repeat(group.key).zip(all.with_all_headers())
                 };
                 assert!(collect(replay.groups.iter().flat_map(read)) == collect(replay));
