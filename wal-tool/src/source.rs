@@ -81,7 +81,11 @@ pub(crate) fn title(dir: &Path) -> String {
 pub(crate) fn in_order<'a>(all: &'a AllLogs<'_>, groups: &[&GroupSummary]) -> OrderedLogs<'a> {
     let dir = tempfile::tempdir().ok();
     let scratch = dir.as_ref().map(|dir| DiskFs::new(dir.path()));
-    all.in_order(groups, scratch.as_ref().map(|fs| fs as &dyn Fs))
+    let mut logs = all.in_order(groups, scratch.as_ref().map(|fs| fs as &dyn Fs));
+    // The output may be on the same file system, and has the snapshots in base64.
+    let snapshots = groups.iter().filter_map(|group| Some(group.log.mark?.size.saturating_mul(2)));
+    logs.share_disk(DiskFs::new(std::env::temp_dir()), snapshots.fold(0, u64::saturating_add));
+    logs
 }
 
 /// Reads one log, with the items of [`OrderedLogs::next_log`].

@@ -19,6 +19,7 @@ mod groups;
 mod live;
 mod markers;
 mod replaced;
+mod scratch;
 mod truncated;
 
 /// Returns entries sized so that a segment holds some dozens of them.

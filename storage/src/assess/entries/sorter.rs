@@ -2,8 +2,8 @@
 //!
 //! This is an external sort. Entries that do not fit in memory go to a scratch file in sorted
 //! *runs*, and stay encrypted there. The file only saves time: if it is missing, full or damaged,
-//! each further pass keeps as many of the next entries as fit in memory. So a repair needs no space
-//! beyond what its plan states.
+//! each further pass keeps as many of the next entries as fit. So a repair needs no space beyond
+//! what its plan states, and an export none beyond its output.
 //!
 //! INVARIANT: memory use is [`MEMORY_MAX`], one entry, and a buffer of a thousandth of each run.
 
@@ -33,6 +33,11 @@ const ENTRY_OVERHEAD: usize = 2 * size_of::<(Key, StoredEntry)>();
 /// Long enough that reading many runs in turn is not limited by seeks.
 const BUFFER_LEN: usize = 64 << 10;
 
+/// The bytes of entries between two checks of the free space.
+const CHECK_INTERVAL: u64 = MEMORY_MAX as u64 / 64;
+/// The caller's output is assumed to take at most this many times as much as an entry in memory.
+const OUTPUT_RATIO: u64 = 16;
+
 /// The position of an entry's request, and its index.
 type Key = (u64, Index);
 
@@ -56,6 +61,12 @@ impl Scratch {
         let file = fs.create(dir, &name).ok()?;
         fs.unlink(dir, &name).ok()?;
         Some(Self { file, offset: 0, end })
+    }
+
+    /// Frees the file's space.
+    fn cleared(self) -> Option<Self> {
+        // DURABILITY: no sync, because no later process reads the file.
+        self.file.truncate(0).ok().map(|()| self)
     }
 
     fn clamp(&self, len: usize) -> usize {
@@ -144,16 +155,66 @@ impl Run {
 pub(crate) struct Sorter<'a> {
     wanted: Vec<Wanted<'a>>,
     next_request: usize,
-    /// Only the first pass uses it, because a second one means that it has failed.
+    /// `None` once it has failed.
     scratch: Option<Scratch>,
+    shared_disk: Option<SharedDisk>,
+    /// The memory that the entries of each request take. The first pass measures it.
+    sizes: Vec<u64>,
     memory: BTreeMap<Key, StoredEntry>,
     /// By the key of their next record.
     runs: BTreeMap<Key, Run>,
 }
 
+/// The file system of the scratch file, if the caller's output may need its space.
+struct SharedDisk {
+    fs: Box<dyn Fs>,
+    /// The space for the output other than entries.
+    reserved: u64,
+    /// The size of the entries that were returned since the last check.
+    unchecked: u64,
+}
+
+impl SharedDisk {
+    /// Returns the free space beyond what the output can take until the next check.
+    fn spare(&self) -> u64 {
+        let needed = self.reserved.saturating_add(OUTPUT_RATIO * (self.unchecked + CHECK_INTERVAL));
+        // If that is unknown, the sorter does without the file.
+        self.fs.free_space().map_or(0, |free| free.saturating_sub(needed))
+    }
+
+    /// Returns whether the output of a further entry of this `size` may not fit.
+    fn is_short(&mut self, size: usize) -> bool {
+        self.unchecked += size as u64;
+        if self.unchecked < CHECK_INTERVAL {
+            return false;
+        }
+        let is_short = self.spare() == 0;
+        self.unchecked = 0;
+        is_short
+    }
+}
+
+const fn size(stored: &StoredEntry) -> usize {
+    stored.entry.payload.len() + ENTRY_OVERHEAD
+}
+
 impl<'a> Sorter<'a> {
     pub(crate) const fn new(wanted: Vec<Wanted<'a>>, scratch: Option<Scratch>) -> Self {
-        Self { wanted, next_request: 0, scratch, memory: BTreeMap::new(), runs: BTreeMap::new() }
+        Self {
+            wanted,
+            next_request: 0,
+            scratch,
+            shared_disk: None,
+            sizes: Vec::new(),
+            memory: BTreeMap::new(),
+            runs: BTreeMap::new(),
+        }
+    }
+
+    /// Empties the scratch file whenever its file system, `fs`, has little more than `reserved`
+    /// bytes free.
+    pub(crate) fn share_disk(&mut self, fs: Box<dyn Fs>, reserved: u64) {
+        self.shared_disk = Some(SharedDisk { fs, reserved, unchecked: 0 });
     }
 
     /// Like [`Wanted::read_stored`], for the next request.
@@ -169,38 +230,70 @@ impl<'a> Sorter<'a> {
     }
 
     fn entry(&mut self, request: usize, index: Index) -> Result<StoredEntry> {
-        let mut has_read_into_memory = false;
-        loop {
+        for attempt in 0.. {
             if let Some(stored) = self.take((request as u64, index)) {
+                if self.shared_disk.as_mut().is_some_and(|disk| disk.is_short(size(&stored))) {
+                    self.clear_runs();
+                }
                 return Ok(stored);
             }
-            if has_read_into_memory {
-                // The ledger does not cover the request.
-                return Err(self.wanted[request].source.corrupt(Reason::Entries));
+            match attempt {
+                0 => {}
+                // The scratch file has lost the first entry of a pass.
+                1 => self.scratch = None,
+                _ => break,
             }
-            has_read_into_memory = self.scratch.is_none();
             self.read_from(request, index)?;
         }
+        // The ledger does not cover the request.
+        Err(self.wanted[request].source.corrupt(Reason::Entries))
     }
 
     fn take(&mut self, key: Key) -> Option<StoredEntry> {
         let Some(mut run) = self.runs.remove(&key) else { return self.memory.remove(&key) };
-        let stored = run.entry(key)?;
-        self.runs.extend(run.next_key());
-        Some(stored)
+        let stored = run.entry(key);
+        self.runs.extend(stored.as_ref().and_then(|_| run.next_key()));
+        self.scratch.take_if(|_| stored.is_none());
+        stored
     }
 
-    /// Makes a pass for the entry `index` of the request `first`, and for all that follow it.
+    fn clear_runs(&mut self) {
+        self.runs.clear();
+        self.scratch = self.scratch.take().and_then(Scratch::cleared);
+    }
+
+    /// Returns the end of the requests from `first` on that fit in `capacity` bytes, and one more.
+    fn end_of_pass(&self, first: usize, capacity: u64) -> usize {
+        let mut total = 0;
+        let exceeds = |size: &u64| {
+            total += size;
+            total > capacity
+        };
+        self.sizes
+            .iter()
+            .skip(first)
+            .position(exceeds)
+            .map_or(self.wanted.len(), |at| first + at + 1)
+    }
+
+    /// Makes a pass for the entry `index` of the request `first`, and for those that follow it.
     fn read_from(&mut self, first: usize, index: Index) -> Result<()> {
-        let Self { wanted, memory, runs, .. } = self;
-        let mut scratch = self.scratch.take();
+        self.clear_runs();
+        let mut scratch = self.scratch.clone();
+        if let Some((scratch, disk)) = scratch.as_mut().zip(self.shared_disk.as_ref()) {
+            scratch.end = scratch.end.min(disk.spare());
+        }
+        let capacity = scratch.as_ref().map_or(0, |it| it.end).max(MEMORY_MAX as u64);
+        let end = self.end_of_pass(first, capacity);
+        let Self { wanted, memory, runs, sizes, .. } = self;
         wanted[first].indexes = index..=*wanted[first].indexes.end();
         memory.clear();
-        runs.clear();
-        let size = |stored: &StoredEntry| stored.entry.payload.len() + ENTRY_OVERHEAD;
+        sizes.resize(wanted.len(), 0);
+        sizes[first..end].fill(0);
         let mut used = 0;
-        let flow = pass::read(&wanted[first..], &mut |(request, stored)| {
+        let flow = pass::read(&wanted[first..end], &mut |(request, stored)| {
             used += size(&stored);
+            sizes[first + request] += size(&stored) as u64;
             memory.insert(((first + request) as u64, stored.entry.id.index), stored);
             while used > MEMORY_MAX && memory.len() > 1 {
                 match scratch.as_mut().map(|scratch| scratch.write_run(memory)) {

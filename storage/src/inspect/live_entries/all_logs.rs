@@ -89,6 +89,12 @@ impl AllLogs<'_> {
 }
 
 impl OrderedLogs<'_> {
+    /// Gives up the scratch file's space whenever the caller's output may need it. `fs` is any
+    /// directory on the same file system, and `reserved` the space for output other than entries.
+    pub fn share_disk(&mut self, fs: impl Fs + 'static, reserved: u64) {
+        self.sorter.share_disk(Box::new(fs), reserved);
+    }
+
     /// Calls `each` for the entries of the next log, in order. If it breaks, or after an error, no
     /// further log is yielded.
     ///
