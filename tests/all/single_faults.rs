@@ -4,7 +4,8 @@
 //! `HARDLOG_FAULT_HISTORIES` sets the number of histories, and `HARDLOG_FAULT_SEED` the first. Of
 //! each one's faults, every `HARDLOG_FAULT_STRIDE`th is tried. Unreadable sectors have a search
 //! of their own, over every sector, size of folio and `OnDamage`, with `HARDLOG_SECTOR_STRIDE`.
-//! So do the edges of batches, in the histories of `layouts`, with `HARDLOG_EDGE_STRIDE`.
+//! So do the edges of batches, in the histories of `layouts`, with `HARDLOG_EDGE_STRIDE`, and the
+//! histories of `readys`, with `HARDLOG_READY_STRIDE`.
 
 mod advice;
 mod double_faults;
@@ -14,7 +15,9 @@ mod history;
 mod interleaved;
 mod layouts;
 mod procedures;
+mod readys;
 mod regressions;
+mod rules;
 mod sectors;
 mod successes;
 mod twin;
@@ -45,6 +48,20 @@ fn no_single_fault_of_groups_is_mishandled() {
 #[test]
 fn no_single_fault_after_staged_rotations_is_mishandled() {
     search(|seed| History::generate_staged(seed, &GROUPS));
+}
+
+#[test]
+fn no_single_fault_of_shared_and_rewritten_batches_is_mishandled() {
+    let stride: usize = setting("HARDLOG_READY_STRIDE", budget(37, 7));
+    let mut results = Results::default();
+    for seed in seeds(2) {
+        let history = readys::generate(seed);
+        let faults = [Fault::all(&history.fs), Fault::at_batches(&history.fs)].concat();
+        for fault in faults.iter().skip(usize::try_from(seed).unwrap() % stride).step_by(stride) {
+            results.add(seed, &Trial::new(&history, fault));
+        }
+    }
+    results.check();
 }
 
 #[test]
@@ -147,6 +164,7 @@ impl Results {
         self.repair_count += usize::from(trial.needs_repair);
         self.run(seed, trial, &procedures::ALL);
         self.run(seed, trial, &advice::ALL);
+        self.run(seed, trial, &rules::ALL);
     }
 
     fn run(&mut self, seed: u64, trial: &Trial<'_>, procedures: &[(&str, Procedure)]) {

@@ -3,29 +3,23 @@
 //! `chain` has the rules, which an open applies too. After a lost segment, this module continues
 //! with the next older one, whose sealed length may then be unknown.
 //!
-//! The newest segment is read here, and its records are kept for the replay. The assessment of a
-//! log that is in use therefore describes the time at which it began.
-
-use std::ops::ControlFlow;
+//! The newest segment is read first. The assessment of a log that is in use therefore describes the
+//! time at which it began.
 
 use super::{
-    AssessedSegment, Assessment, Depth, IndexUse, Request,
+    AssessedSegment, Assessment, Depth, IndexTrust, IndexUse, Request,
     chain::{ChainBreak, ChainWalk, Link, Mismatch, OlderEntries, Writers, end_without_successor},
     contents::GroupContents,
     defect::{Defect, Scope},
     finding::{Code, Finding},
     headers::SegmentHeaders,
-    indexed_gaps,
-    records::{self, Record, SegmentScan},
+    newest::NewestRecords,
+    records::{self, SegmentScan},
     site::Site,
-    stale_copy::reaches_sealed_end,
 };
 use crate::{
     error::{Evidence, Reason, Result, unless_lost},
-    group::index::{
-        file::{IndexFile, SegmentIdentity},
-        load::read_sealed_end,
-    },
+    group::index::{file::IndexFile, load::read_sealed_end},
     layout::{SegmentId, index_name},
     segment::{
         file::SegmentFile,
@@ -43,7 +37,7 @@ pub(super) struct Chain {
 
 /// The contents of the last segment of the chain.
 pub(super) struct NewestSegment {
-    pub(super) records: Vec<Record>,
+    pub(super) records: Option<NewestRecords>,
     /// `None` after a read error.
     pub(super) scan: Option<SegmentScan>,
     /// Where it ends, if its successor is lost.
@@ -60,8 +54,36 @@ pub(super) fn discover(
     store.headers = headers;
     let mut discovery = Discovery { request, store };
     let (segment, newest) = discovery.find_newest()?;
-    let segments = discovery.follow(segment, &newest);
+    let mut segments = discovery.follow(segment, &newest);
+    trust_indexes(&mut segments, newest.scan.as_ref(), store.is_newest_lost);
     Some(Chain { segments, newest })
+}
+
+/// Decides which index files the replay may follow. An open that finds a group corrupt rebuilds such
+/// a file from the damaged segment, so the `newest` segment must show that this has not happened.
+/// No index file makes up for a lost segment.
+fn trust_indexes(chain: &mut [AssessedSegment], newest: Option<&SegmentScan>, is_lost: bool) {
+    let Some((last, sealed)) = chain.split_last_mut() else { return };
+    let has_sound_groups = |scan: &SegmentScan| {
+        let has_lost_changes = scan.defects.iter().any(|it| it.scope.writers().is_some());
+        scan.recorded_corrupt.is_empty() && !(has_lost_changes && last.header.confines_damage())
+    };
+    let is_sound = !is_lost
+        && newest.is_some_and(has_sound_groups)
+        && sealed.iter().all(|segment| segment.has_successor);
+    let with_state = newest.filter(|it| it.groups.get(&0).is_some_and(|it| it.initial.is_some()));
+    for segment in sealed {
+        let has_no_cause = |scan: &SegmentScan| {
+            scan.recorded_corrupt.values().all(|cause| cause.segment != segment.header.id)
+        };
+        segment.index_trust = Some(if is_sound {
+            IndexTrust::Yes
+        } else if segment.index.needs_search() && with_state.is_some_and(has_no_cause) {
+            IndexTrust::WithState
+        } else {
+            IndexTrust::No
+        });
+    }
 }
 
 struct Discovery<'a, 's> {
@@ -104,12 +126,9 @@ impl Discovery<'_, '_> {
         } else {
             self.value(end_without_successor(fs, header)).flatten()
         };
-        let mut records = Vec::new();
+        let mut records = None;
         let scan = SegmentFile::open(fs, header.id).and_then(|file| {
-            records::read(file, sealed, &self.request.entry_codec(), &mut |record| {
-                records.push(record);
-                ControlFlow::Continue(())
-            })
+            records.insert(NewestRecords::new(file, sealed, self.request.entry_codec())).read()
         });
         NewestSegment { records, scan: self.value(scan), sealed }
     }
@@ -155,13 +174,6 @@ impl Discovery<'_, '_> {
             segment.is_cut_off = Some(id) > reachable;
             let checked = self.check_index(&mut segment);
             self.value(checked);
-            // If an open has marked a group as corrupt here, the index file comes from a scan too.
-            let mut causes = scan.iter().flat_map(|scan| scan.recorded_corrupt.values());
-            if group0.is_some() && causes.all(|cause| cause.segment != id) {
-                let losses = indexed_gaps::flagged_losses(fs, &segment);
-                segment.indexed_losses = self.value(losses).flatten();
-                segment.follows_index = segment.indexed_losses.is_some();
-            }
             let older = needs_older_entries.then(|| self.older_entries(&segment)).flatten();
             next = walk.next(&segment.header, older);
             segments.push(segment);
@@ -173,7 +185,7 @@ impl Discovery<'_, '_> {
     }
 
     fn older_entries(&mut self, segment: &AssessedSegment) -> Option<OlderEntries> {
-        if let IndexUse::Trusted | IndexUse::Flagged = segment.index {
+        if segment.index.is_used() {
             return segment.groups.get(&0)?.older_entries();
         }
         let file = SegmentFile::open(self.request.fs, segment.header.id);
@@ -240,23 +252,16 @@ impl Discovery<'_, '_> {
     fn check_index(&mut self, segment: &mut AssessedSegment) -> Result<()> {
         let Request { fs, inventory, depth, .. } = self.request;
         let Some(sealed) = segment.sealed() else { return Ok(()) };
-        let identity = SegmentIdentity::new(&segment.header, sealed.sealed_len, sealed.last_seq);
-        let index = IndexFile::read(fs, sealed.id)?;
-        if let Some(index) =
-            index.filter(|it| it.describes(&identity) || it.describes(&identity.damaged()))
+        if let Some(index) = IndexFile::read(fs, sealed.id)?
+            && let file = SegmentFile::open(fs, segment.header.id)?
+            && let index_use = IndexUse::of(&index, &file, &sealed)?
+            && index_use != IndexUse::None
         {
             // An open reads the rows only on first use, so a quick assessment skips them too.
             segment.has_valid_index = depth == Depth::Quick || index.are_rows_valid(fs)?;
-            let file = SegmentFile::open(fs, sealed.id)?;
             let state = unless_lost(file.retention_state(sealed.sealed_len))?;
             let is_cut = file.len < sealed.sealed_len && !file.header.confines_damage();
-            segment.index = match state {
-                None => IndexUse::Ignored,
-                Some(_) if is_cut => IndexUse::Ignored,
-                Some(_) if index.identity != identity => IndexUse::Flagged,
-                Some(_) if reaches_sealed_end(&file, index.last, &sealed)? => IndexUse::Trusted,
-                Some(_) => IndexUse::Ignored,
-            };
+            segment.index = if state.is_none() || is_cut { IndexUse::Ignored } else { index_use };
             if let Some((state, listing)) = state.flatten().zip(index.groups.first()) {
                 let mut contents = GroupContents::starting_with(state.first, state.next);
                 contents.observe_listing(listing);

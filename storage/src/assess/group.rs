@@ -62,7 +62,7 @@ pub(crate) struct AssessedLog {
     /// The newest segment whose State is known not to record the group as corrupt, even if the
     /// group's row is lost. Any other lost row may have been the only record of a lost vote.
     pub(super) unmarked_in: Option<SegmentId>,
-    /// The newest segment in which the group lost a batch that no flagged index file describes.
+    /// The newest segment in which the group lost a batch that no index file describes.
     pub(crate) lost_in: Option<SegmentId>,
     /// The group may have lost a batch that an index file describes.
     pub(crate) has_indexed_loss: bool,
@@ -389,6 +389,9 @@ impl AssessedLog {
     /// Marks the entries that the lost batches of `segment` appended as missing, after its replay.
     pub(super) fn apply_indexed_loss(&mut self, segment: SegmentId, loss: &IndexedLoss) {
         self.has_indexed_loss = true;
+        for range in loss.entries().filter(|range| !range.is_empty()) {
+            self.ledger.widen_to_lost(range, !self.has_state());
+        }
         for range in &loss.appended {
             let mut start = range.start;
             for (&index, &offset) in loss.refills.range(range.clone()) {
@@ -401,6 +404,9 @@ impl AssessedLog {
                 }
             }
             self.ledger.mark_missing(start..range.end);
+        }
+        for &(id, offset, lone) in &loss.survivors {
+            self.ledger.put_lone(id, Site { segment, offset }, lone);
         }
     }
 

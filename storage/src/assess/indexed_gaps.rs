@@ -2,9 +2,10 @@
 //!
 //! A scan cannot tell what a lost batch did, so it has to distrust the entries around it. An open
 //! instead uses the index file, which was written from the undamaged log: the only entries that it
-//! cannot read are those that the file locates in a lost batch. Once they are refilled, rewritten
-//! or dropped, the damage is harmless. The assessment applies the same rule through this
-//! module. The successor's State repeats everything else that a lost batch can have changed.
+//! cannot read are those that the file locates in a lost batch, except for lone entries with an
+//! intact payload. Once they are refilled, rewritten or dropped, the damage is harmless. The
+//! assessment applies the same rule through this module, whether or not the file has the damage
+//! flag. The successor's State repeats everything else that a lost batch can have changed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,14 +17,15 @@ use crate::{
     batch::{
         change::Change,
         groups::{GroupNumber, changes::GroupChanges},
+        lone::LoneEntry,
     },
-    entry::Index,
+    entry::{EntryId, Index},
     error::{Result, unless_lost},
     fs::Fs,
-    group::index::{IndexRow, SegmentIndex, file::IndexFile, load::read_rows},
+    group::index::{IndexRow, SegmentIndex, TermRun, file::IndexFile},
     segment::{
         file::SegmentFile,
-        walk::{BadBody, WalkChecks, WalkEvent},
+        walk::{WalkChecks, WalkEvent},
     },
 };
 
@@ -39,10 +41,12 @@ pub(super) struct IndexedLoss {
     copied: Vec<Range<Index>>,
     /// The index and batch offset of each readable refill in the segment.
     pub(super) refills: BTreeMap<Index, u64>,
+    /// The lone entries among `appended` whose payloads are intact, with their batch offsets.
+    pub(super) survivors: Vec<(EntryId, u64, LoneEntry)>,
 }
 
 impl IndexedLoss {
-    /// Returns the entries of which the segment has no readable copy.
+    /// Returns the entries that no readable batch of the segment holds.
     pub(super) fn entries(&self) -> impl Iterator<Item = Range<Index>> {
         let without_refills = |range: &Range<Index>| {
             let refilled = self.refills.range(range.clone()).map(|(&index, _)| index);
@@ -90,11 +94,30 @@ impl RowCheck {
         }
     }
 
+    /// Reads the lost entries that are lone.
+    fn find_survivors(&self, file: &SegmentFile) -> Result<Vec<(EntryId, u64, LoneEntry)>> {
+        let SegmentIndex { rows, runs, refills, .. } = &self.index;
+        let position = |index| rows.partition_point(|row| row.first < index);
+        let mut survivors = Vec::new();
+        for row in self.lost.iter().flat_map(|it| &rows[position(it.start)..position(it.end)]) {
+            let index = row.first;
+            let run = runs[..runs.partition_point(|run| run.first <= index)].last();
+            if let Some((lone, &TermRun { term, tag, .. })) = row.lone.zip(run)
+                && refills.binary_search_by_key(&index, |(index, _)| *index).is_err()
+                && file.read_lone(row.offset.into(), lone)?.is_some()
+            {
+                survivors.push((EntryId { index, term, tag }, row.offset.into(), lone));
+            }
+        }
+        Ok(survivors)
+    }
+
     /// `readable` has the offsets of the readable batches with refills or rewrites.
-    fn into_loss(mut self, readable: &BTreeSet<u64>) -> IndexedLoss {
+    fn into_loss(mut self, file: &SegmentFile, readable: &BTreeSet<u64>) -> Result<IndexedLoss> {
         self.record_lost_before(self.index.next);
+        let survivors = self.find_survivors(file)?;
         let SegmentIndex { refills, rewritten, .. } = self.index;
-        let mut loss = IndexedLoss { appended: self.lost, ..IndexedLoss::default() };
+        let mut loss = IndexedLoss { appended: self.lost, survivors, ..IndexedLoss::default() };
         for (index, offset) in refills {
             if readable.contains(&offset.into()) {
                 loss.refills.insert(index, offset.into());
@@ -105,45 +128,29 @@ impl RowCheck {
         let lost = rewritten.iter().filter(|run| !readable.contains(&run.offset.into()));
         let lost = lost.map(|run| run.first.index..run.next);
         loss.copied.extend(lost.filter(|range| !range.is_empty()));
-        loss
+        Ok(loss)
     }
-}
-
-/// Returns what each group has lost in a sealed segment, if it has a gap after its State and its
-/// index file has the damage flag. The file must have been written from the undamaged log.
-pub(super) fn flagged_losses(
-    fs: &dyn Fs,
-    segment: &AssessedSegment,
-) -> Result<Option<IndexedLosses>> {
-    if segment.index != IndexUse::Flagged {
-        return Ok(None);
-    }
-    Ok(check_rows(fs, segment)?.filter(|it| it.has_gap && it.has_state).map(|it| it.losses))
-}
-
-/// Like [`flagged_losses`], whether or not the running log has noticed the damage.
-pub(super) fn losses(fs: &dyn Fs, segment: &AssessedSegment) -> Result<Option<IndexedLosses>> {
-    Ok(check_rows(fs, segment)?.map(|checked| checked.losses))
 }
 
 /// The result of comparing a segment with its index file.
-struct CheckedRows {
-    losses: IndexedLosses,
-    has_gap: bool,
-    has_state: bool,
+pub(super) struct CheckedRows {
+    pub(super) losses: IndexedLosses,
+    pub(super) has_state: bool,
 }
 
 /// Walks the segment. Returns `None` if its end or a part of its index file is lost.
-fn check_rows(fs: &dyn Fs, segment: &AssessedSegment) -> Result<Option<CheckedRows>> {
+pub(super) fn check_rows(fs: &dyn Fs, segment: &AssessedSegment) -> Result<Option<CheckedRows>> {
     if segment.index == IndexUse::None {
         return Ok(None);
     }
     let Some(sealed) = segment.sealed() else { return Ok(None) };
     let Some(index) = IndexFile::read(fs, sealed.id)? else { return Ok(None) };
     let mut checks = BTreeMap::new();
-    for group in index.groups {
-        let Some(rows) = read_rows(fs, sealed.id, &group.rows)? else { return Ok(None) };
-        checks.insert(group.number, RowCheck::new(SegmentIndex { rows, ..group.index }));
+    let has_rows = index.read_all_rows(fs, |group, rows| {
+        checks.insert(group.number, RowCheck::new(SegmentIndex { rows, ..group.index.clone() }));
+    })?;
+    if !has_rows {
+        return Ok(None);
     }
     let Some(file) = unless_lost(SegmentFile::open(fs, sealed.id))? else { return Ok(None) };
     let file = file.sealed_by(Some(sealed));
@@ -169,19 +176,12 @@ fn check_rows(fs: &dyn Fs, segment: &AssessedSegment) -> Result<Option<CheckedRo
         }
     };
     let mut has_state = true;
-    let mut has_gap = false;
     let walked = file.walk(Some(sealed.sealed_len), WalkChecks::Thorough, |event| {
-        has_gap |= matches!(
-            event,
-            WalkEvent::Gap(_) | WalkEvent::BadBody(BadBody { only_payloads_bad: false, .. })
-        );
         match event {
             WalkEvent::Batch(at, _, changes) => observe(at.offset, &changes),
             WalkEvent::BadBody(bad) if bad.at.state => has_state = false,
-            // The scan reports corrupt payloads itself, unless the batch has other damage too.
-            WalkEvent::BadBody(bad) if bad.only_payloads_bad || bad.payloads.is_empty() => {
-                observe(bad.at.offset, &bad.changes);
-            }
+            // The scan reports corrupt payloads and slot values itself.
+            WalkEvent::BadBody(bad) => observe(bad.at.offset, &bad.changes),
             WalkEvent::Gap(gap) => has_state &= !gap.in_state,
             _ => {}
         }
@@ -191,6 +191,9 @@ fn check_rows(fs: &dyn Fs, segment: &AssessedSegment) -> Result<Option<CheckedRo
         // The walk has not seen the whole segment.
         return Ok(None);
     }
-    let losses = checks.into_iter().map(|(number, check)| (number, check.into_loss(&readable)));
-    Ok(Some(CheckedRows { losses: losses.collect(), has_gap, has_state }))
+    let mut losses = IndexedLosses::new();
+    for (number, check) in checks {
+        losses.insert(number, check.into_loss(&file, &readable)?);
+    }
+    Ok(Some(CheckedRows { losses, has_state }))
 }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use super::{
-    AssessedLog, AssessedSegment, Assessment, IndexUse, Request,
+    AssessedLog, AssessedSegment, Assessment, Request,
     chain::Writers,
     defect::{Defect, Scope},
     effect::{Effect, LostChanges, Place, Wrote, effect_of},
@@ -144,7 +144,7 @@ impl Judge<'_> {
     fn judge_lost_changes(&mut self, mut defect: Defect, writers: &Writers) -> Defect {
         let site = defect.site;
         let segment = self.store.segment(site.segment);
-        let place = self.place_of(site.segment);
+        let place = self.place_of(&defect);
         let for_any_group = LostChanges {
             place,
             is_confined: self.store.newest().header.confines_damage(),
@@ -218,17 +218,20 @@ impl Judge<'_> {
         defect
     }
 
-    fn place_of(&self, id: SegmentId) -> Place {
+    fn place_of(&self, defect: &Defect) -> Place {
+        let id = defect.site.segment;
+        // No disk fault explains an invalid batch with valid checksums, so the index file may be
+        // wrong too. It then counts only once the log has read the entries that it locates.
+        let is_invalid = defect.finding.code == Code::W205 || defect.reason == Reason::Meaning;
+        let is_described = |segment: &AssessedSegment| {
+            segment.follows_index && (!is_invalid || segment.index.needs_search())
+        };
         match self.store.segment(id) {
             // Even a segment of the chain can be named as a predecessor that it is not.
             _ if self.store.lost_segments.contains(&id) => Place::Scanned,
             _ if id >= self.store.newest().header.id => Place::Newest,
-            Some(AssessedSegment { index: IndexUse::Flagged, follows_index: true, .. }) => {
-                Place::Described
-            }
-            Some(AssessedSegment { index: IndexUse::Flagged | IndexUse::Trusted, .. }) => {
-                Place::Indexed
-            }
+            Some(segment) if segment.index.is_used() && is_described(segment) => Place::Described,
+            Some(segment) if segment.index.is_used() => Place::Indexed,
             _ => Place::Scanned,
         }
     }

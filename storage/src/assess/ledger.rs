@@ -262,14 +262,14 @@ impl Ledger {
         faulty.filter_map(|range| range.status.id(range.first).zip(range.status.location()))
     }
 
-    /// Returns whether one of `indexes` is live and has not been written again after `segment`.
+    /// Returns whether one of `indexes` is live, not lone, and not written again after `segment`.
     pub(super) fn has_written_by(&self, indexes: Range<Index>, segment: SegmentId) -> bool {
         let from = self.ranges.partition_point(|range| range.last < indexes.start);
         let mut ranges = self.ranges[from..].iter().take_while(|range| range.first < indexes.end);
         let written_in = |range: &EntryRange| {
             range.status.location().map_or(range.home.segment, |it| it.segment)
         };
-        !indexes.is_empty() && ranges.any(|range| written_in(range) <= segment)
+        !indexes.is_empty() && ranges.any(|range| written_in(range) <= segment && !range.is_lone())
     }
 
     /// Joins old ranges that differ only in their ids, so that their number does not grow with the

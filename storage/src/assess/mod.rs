@@ -15,8 +15,8 @@
 //! Callers differ only in the [`Depth`] to which they read. An open builds its index with the
 //! writer's own code, and asks for an assessment as soon as it meets anything unexpected.
 //!
-//! INVARIANT: memory use grows with the newest segment's batches and with the number of groups,
-//! segments, truncations and defects. It also grows with the number of term changes, unless
+//! INVARIANT: memory use grows with the number of groups, segments, truncations, rewritten runs
+//! and defects. It also grows with the number of term changes, unless
 //! [`Request::is_summary`] is set.
 
 pub(crate) mod chain;
@@ -28,14 +28,15 @@ pub(crate) mod entries;
 pub(crate) mod finding;
 pub(crate) mod group;
 pub(crate) mod headers;
+mod index_use;
 mod indexed_gaps;
 mod judge;
 pub(crate) mod ledger;
+mod newest;
 mod prefetch;
 pub(crate) mod records;
 mod replay;
 pub(crate) mod site;
-pub(crate) mod stale_copy;
 mod standing;
 pub(crate) mod stored_entry;
 pub(crate) mod troubles;
@@ -43,7 +44,6 @@ pub(crate) mod unreadable;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(crate) use self::group::AssessedLog;
 use self::{
     chain::Link,
     contents::{Contents, GroupContents},
@@ -54,6 +54,7 @@ use self::{
     indexed_gaps::IndexedLosses,
     troubles::Troubles,
 };
+pub(crate) use self::{group::AssessedLog, index_use::IndexUse};
 use crate::{
     batch::groups::{GroupNumber, SharedState, corruption::CorruptGroups},
     directory::Inventory,
@@ -149,10 +150,12 @@ pub(crate) struct AssessedSegment {
     pub(crate) index: IndexUse,
     /// The index file is valid, as far as it was read.
     pub(crate) has_valid_index: bool,
+    /// When the replay may follow the index file. It takes this at the first damage.
+    index_trust: Option<IndexTrust>,
     /// What each group has lost in unreadable batches, according to the index file.
     indexed_losses: Option<IndexedLosses>,
     /// The replay takes `indexed_losses` to be all that was lost.
-    follows_index: bool,
+    pub(crate) follows_index: bool,
     /// The sealed length according to the successor or, if that is lost, the index file.
     pub(crate) sealed_len: Option<u64>,
     /// The segment has no damage and is consistent with the segments before it.
@@ -167,17 +170,14 @@ pub(crate) struct AssessedSegment {
     pub(crate) groups: BTreeMap<GroupNumber, GroupContents>,
 }
 
-/// What an open does with the index file of a segment.
+/// Whether an index file is known to have been written from the undamaged log, and to account for
+/// every batch that the replay of its segment finds missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum IndexUse {
-    /// There is no valid one, so it scans the segment.
-    None,
-    /// The segment has lost its State or its end, so it scans the segment.
-    Ignored,
-    /// It reads the file instead of the segment.
-    Trusted,
-    /// The file has the damage flag, so it reads both.
-    Flagged,
+enum IndexTrust {
+    No,
+    /// Only the segment's State can show that no earlier batch is missing too.
+    WithState,
+    Yes,
 }
 
 impl<'a> Request<'a> {
@@ -203,42 +203,15 @@ impl<'a> Request<'a> {
         headers: SegmentHeaders,
         progress: &mut dyn FnMut(SegmentId, u64),
     ) -> Assessment {
-        let mut blank = Assessment { codec: self.codec.clone(), ..Assessment::default() };
-        let Some(mut chain) = discover::discover(self, headers, &mut blank) else { return blank };
-        let mut store = blank.clone();
+        let mut store = Assessment { codec: self.codec.clone(), ..Assessment::default() };
+        let Some(chain) = discover::discover(self, headers, &mut store) else { return store };
         replay::replay(self, &mut store, &chain, progress);
-        let follows_indexes = store.should_follow_indexes();
-        let mut has_news = false;
-        for (member, replayed) in chain.segments.iter_mut().zip(&mut store.segments) {
-            if replayed.is_intact || member.indexed_losses.is_some() {
-                continue;
-            }
-            let losses = indexed_gaps::losses(self.fs, member);
-            member.indexed_losses = store.troubles.value(self.fs, losses).flatten();
-            member.follows_index = follows_indexes && member.indexed_losses.is_some();
-            has_news |= member.follows_index;
-            replayed.indexed_losses.clone_from(&member.indexed_losses);
-        }
-        if has_news {
-            store = Assessment { troubles: store.troubles, ..blank };
-            replay::replay(self, &mut store, &chain, &mut |_, _| {});
-        }
         judge::judge(self, &mut store);
         store
     }
 }
 
 impl Assessment {
-    /// Returns whether entries are in doubt that an open may serve through an index file. An open
-    /// that finds a group corrupt rebuilds such a file from the damaged segment, so the newest
-    /// segment must show that this has not happened. No index file makes up for a lost segment.
-    fn should_follow_indexes(&self) -> bool {
-        !self.is_newest_lost
-            && self.segments.iter().rev().skip(1).all(|segment| segment.has_successor)
-            && self.logs.values().all(|log| log.corruption().is_none())
-            && self.logs.values().any(|log| log.ledger.is_uncertain())
-    }
-
     /// Returns the newest readable segment.
     pub(crate) fn newest(&self) -> &AssessedSegment {
         self.segments.last().expect("the caller has checked that a segment is readable")
@@ -270,6 +243,7 @@ impl AssessedSegment {
             is_cut_off: false,
             index: IndexUse::None,
             has_valid_index: false,
+            index_trust: None,
             indexed_losses: None,
             follows_index: false,
             sealed_len,

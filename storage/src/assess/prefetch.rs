@@ -1,6 +1,7 @@
 //! Reads sealed segments in parallel, in the order in which the replay needs them.
 //!
-//! INVARIANT: each thread holds two scan buffers and a bounded number of records.
+//! INVARIANT: each thread holds two scan buffers and one chunk. Together, they are ahead by at most
+//! [`CHUNKS_MAX`] chunks, or by one long record each.
 //! INVARIANT: a result depends only on its segment, so the thread count does not affect it.
 
 use std::{
@@ -15,9 +16,9 @@ use super::{
 };
 use crate::{envelope::Codec, error::Result, segment::file::SegmentFile};
 
-/// The number of records in a message, and of messages that a thread may be ahead.
-const CHUNK_LEN: usize = 1024;
-const CHUNKS_MAX: usize = 32;
+/// The memory of the records in a message.
+const CHUNK_MEMORY: usize = 128 << 10;
+const CHUNKS_MAX: usize = 96;
 
 enum Message {
     Records(Vec<Record>),
@@ -45,7 +46,7 @@ pub(super) fn with_prefetch(
     };
     thread::scope(|scope| {
         let threads = (0..count).map(|number| {
-            let (to, from) = sync_channel(CHUNKS_MAX);
+            let (to, from) = sync_channel(CHUNKS_MAX / count);
             // If the thread cannot be started, its channel is closed and the caller reads instead.
             let _ = thread::Builder::new().spawn_scoped(scope, move || {
                 let mut own = segments.iter().skip(number).step_by(count);
@@ -93,12 +94,18 @@ fn send_segment(
         Err(_) => ControlFlow::Break(()),
     };
     let mut chunk = Vec::new();
+    let mut memory = 0;
+    // A long message is followed by empty ones, so that it takes its share of the channel.
+    let pad =
+        |memory| (1..memory / CHUNK_MEMORY).try_for_each(|_| send(Message::Records(Vec::new())));
     let result = read(request, segment, &mut |record| {
+        memory += record.memory_use();
         chunk.push(record);
-        if chunk.len() < CHUNK_LEN {
+        if memory < CHUNK_MEMORY {
             return ControlFlow::Continue(());
         }
-        send(Message::Records(std::mem::take(&mut chunk)))
+        send(Message::Records(std::mem::take(&mut chunk)))?;
+        pad(std::mem::take(&mut memory))
     });
     send(Message::Records(chunk))?;
     send(Message::End(Box::new(result)))

@@ -5,10 +5,12 @@
 //! INVARIANT: apart from the records, which the caller receives one by one, memory use does not
 //! grow with the length of the file.
 
+mod bad_slots;
 mod losses;
 
 use std::{collections::BTreeMap, ops::ControlFlow};
 
+use self::bad_slots::BadSlots;
 pub(super) use self::losses::cut_short;
 pub(crate) use self::losses::losses_in;
 use super::{
@@ -107,6 +109,7 @@ pub(crate) struct SegmentScan {
     /// The groups that State records as corrupt.
     pub(super) recorded_corrupt: CorruptGroups,
     pub(super) has_gap: bool,
+    pub(super) bad_slots: BadSlots,
     /// The length of the file.
     pub(super) len: u64,
     pub(super) has_both_headers: bool,
@@ -133,6 +136,7 @@ pub(super) fn read_linked(
 ) -> Result<SegmentScan> {
     let mut scan = read(file.clone(), link.map(|link| link.record), codec, each)?;
     if let Some(link) = link {
+        scan.bad_slots.excuse_replaced(&mut scan.defects, true);
         scan.consult_successor(fs, &file, &link)?;
     }
     Ok(scan)
@@ -167,6 +171,7 @@ pub(super) fn read(
     reader.flush();
     let mut scan = SegmentScan { ending, latest, ..reader.scan };
     scan.groups.retain(|number, contents| *number == 0 || contents.is_changed);
+    scan.bad_slots.excuse_replaced(&mut scan.defects, false);
     scan.attribute_gaps(&file.header, None);
     Ok(scan)
 }
@@ -234,7 +239,7 @@ impl Reader<'_, '_> {
     }
 
     fn on_batch(&mut self, at: &FoundBatch, changes: GroupChanges) {
-        let batch = self.count(at, changes);
+        let batch = self.count(at, changes, &[]);
         if !self.join(&batch) {
             self.flush();
             self.pending = Some(batch);
@@ -267,8 +272,8 @@ impl Reader<'_, '_> {
         continues
     }
 
-    /// Adds a batch to the segment's counts.
-    fn count(&mut self, at: &FoundBatch, changes: GroupChanges) -> Batch {
+    /// Adds a batch to the segment's counts. The groups `bad` have a corrupt slot value in it.
+    fn count(&mut self, at: &FoundBatch, changes: GroupChanges, bad: &[GroupNumber]) -> Batch {
         let is_marker = at.header.is_marker();
         let seq = at.header.seq;
         let is_whole = at.end() <= self.scan.len;
@@ -279,6 +284,7 @@ impl Reader<'_, '_> {
             self.scan.counts.markers += 1;
         } else {
             self.scan.counts.batches += 1;
+            self.scan.bad_slots.observe(at.offset, &changes, bad);
             for group in changes.per_group().iter() {
                 let first = group.created.as_ref().map(|created| created.first);
                 let new =
@@ -332,7 +338,7 @@ impl Reader<'_, '_> {
                 faulty.push(FaultyPayload { number, id, offset: at.offset, origin, checksum });
             }
         }
-        let batch = self.count(at, changes);
+        let batch = self.count(at, changes, &slots);
         self.emit(Record::DamagedBatch(Box::new(batch), slots));
         faulty.into_iter().for_each(|payload| self.emit(Record::Faulty(payload)));
     }
@@ -352,7 +358,11 @@ impl Reader<'_, '_> {
         };
         let groups = if is_confined { groups } else { &[0] };
         let scope = Scope::Changes(Writers::of(groups.iter().copied()));
+        let position = self.scan.defects.len();
         self.report(Defect { reason, scope, ..self.defect(finding) });
+        if !at.state && !at.header.is_marker() {
+            self.scan.bad_slots.defects.extend(position..self.scan.defects.len());
+        }
     }
 
     fn on_gap(&mut self, gap: Gap) {
@@ -420,7 +430,39 @@ impl Reader<'_, '_> {
     }
 }
 
+impl Record {
+    /// Estimates the memory that the record takes.
+    pub(super) fn memory_use(&self) -> usize {
+        let of_row = |row: &StateRow<LogState>| {
+            size_of_val(row) + row.state.slots.values().map(|it| it.value.len()).sum::<usize>()
+        };
+        size_of::<Self>()
+            + match self {
+                Self::State(rows) => rows.iter().map(of_row).sum(),
+                Self::Batch(batch) => batch.heap_use(),
+                Self::DamagedBatch(batch, _) => batch.heap_use(),
+                Self::DamagedState(..) | Self::Faulty(_) | Self::Gap(_) | Self::MarkersMissing => 0,
+            }
+    }
+}
+
 impl Batch {
+    fn heap_use(&self) -> usize {
+        let of_change = |change: &Change| match change {
+            Change::Meta(_, slot) => size_of::<Change>() + slot.value.len(),
+            _ => size_of::<Change>(),
+        };
+        let of_group =
+            |it: &GroupChange| size_of_val(it) + it.changes.iter().map(of_change).sum::<usize>();
+        match &self.changes {
+            GroupChanges::Writes(groups) => groups.iter().map(of_group).sum(),
+            GroupChanges::Rewritten(records) => size_of_val(&records[..]),
+            GroupChanges::Marker(it) => {
+                size_of_val(&**it) + size_of_val(&it.writers[..]) + size_of_val(&it.hard_states[..])
+            }
+        }
+    }
+
     /// Returns the group, the link and the entries, if the batch only appends one run of entries.
     fn plain_append(&self) -> Option<(GroupNumber, u32, AppendedRun)> {
         let [GroupChange { number, link, created: None, changes, is_destroyed: false }] =

@@ -11,23 +11,24 @@
 mod batches;
 mod ending;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    AssessedLog, AssessedSegment, Assessment, Depth, IndexUse, Request,
+    AssessedLog, AssessedSegment, Assessment, Depth, IndexTrust, IndexUse, Request,
     chain::Writers,
     contents::GroupContents,
     defect::Defect,
     discover::{Chain, NewestSegment},
     finding::ReadFailure,
     group::{GapSite, HiddenHardState},
+    indexed_gaps::{CheckedRows, check_rows},
     prefetch::{Prefetcher, with_prefetch},
     records::{DEFECTS_MAX, SegmentScan, cut_short},
     site::Site,
     standing::Start,
 };
 use crate::{
-    batch::groups::GroupNumber,
+    batch::{Class, groups::GroupNumber},
     error::Error,
     fs::disk::is_unreadable,
     group::index::file::IndexFile,
@@ -97,6 +98,8 @@ struct SegmentReplay<'a> {
     /// The previous record may have lost a hard state update, whose only other copy is the marker
     /// that follows it.
     depends_on_marker: bool,
+    /// The class of the corrupt slot values in this segment, by group and batch offset.
+    bad_slots: BTreeMap<(GroupNumber, u64), Class>,
 }
 
 impl<'a> SegmentReplay<'a> {
@@ -131,6 +134,7 @@ impl<'a> SegmentReplay<'a> {
             hidden: HiddenHardState::default(),
             hiding_gap: None,
             depends_on_marker: false,
+            bad_slots: BTreeMap::new(),
         }
     }
 
@@ -147,7 +151,7 @@ impl<'a> SegmentReplay<'a> {
         let scan = reader.read(&segment, &mut |record| self.on_record(record));
         // An open does not depend on the sectors of a flagged segment.
         if is_quick
-            && segment.index == IndexUse::Flagged
+            && segment.index.needs_search()
             && let Err(error @ Error::Io { source, path, .. }) = &scan
             && is_unreadable(source)
             && let Some(index) = self.read_index()
@@ -206,7 +210,9 @@ impl<'a> SegmentReplay<'a> {
                 && scan.ending.seq == sealed.last_seq
                 && scan.len >= sealed.sealed_len
         });
+        self.lose_slots(scan.as_ref());
         if !is_complete {
+            self.consult_index();
             self.lose_batches(scan.as_ref().map_or(0, |scan| scan.ending.valid_end)..u64::MAX);
         }
         self.apply_indexed_losses();
@@ -232,12 +238,16 @@ impl<'a> SegmentReplay<'a> {
                 log.initial_write_seq = seq;
             }
         }
-        newest.records.iter().for_each(|record| self.on_record(record));
+        let replayed =
+            newest.records.iter().try_for_each(|all| all.replay(|it| self.on_record(it)));
+        let complete =
+            self.store.troubles.value(self.request.fs, replayed).and(newest.scan.as_ref());
         let unread = SegmentScan::default();
-        let scan = newest.scan.as_ref().unwrap_or(&unread);
-        self.store.is_newest_lost |= newest.scan.is_none();
+        let scan = complete.unwrap_or(&unread);
+        self.lose_slots(complete);
+        self.store.is_newest_lost |= complete.is_none();
         // If a newer segment is unreadable, the state in this one is out of date.
-        if newest.scan.is_some() && self.header.id == self.store.headers.newest {
+        if complete.is_some() && self.header.id == self.store.headers.newest {
             self.store.ending = Some(scan.ending);
             self.store.recorded_corrupt.clone_from(&scan.recorded_corrupt);
         }
@@ -249,7 +259,7 @@ impl<'a> SegmentReplay<'a> {
         self.store.keyless_groups = keyless.map(|log| log.number).collect();
         self.drop_destroyed_groups(scan);
         self.finish(scan);
-        self.end(newest.scan.clone());
+        self.end(complete.cloned());
     }
 
     /// Drops the destroyed groups, unless the damage hides which groups exist.
@@ -300,8 +310,30 @@ impl<'a> SegmentReplay<'a> {
         store.segments.push(segment);
     }
 
+    /// Records the loss of the corrupt slot values that no later batch of the segment has replaced.
+    fn lose_slots(&mut self, scan: Option<&SegmentScan>) {
+        for (&(number, offset), &class) in &self.bad_slots {
+            if scan.is_none_or(|scan| scan.bad_slots.is_latest(number, offset))
+                && let Some(log) = self.store.logs.get_mut(&number)
+            {
+                log.lose_slot(self.header.id, offset, class);
+            }
+        }
+    }
+
+    /// Learns from the index file what a damaged segment has lost. Only the first call reads.
+    fn consult_index(&mut self) {
+        let Some(trust) = self.segment.index_trust.take() else { return };
+        let fs = self.request.fs;
+        let checked = self.store.troubles.value(fs, check_rows(fs, &self.segment)).flatten();
+        let Some(CheckedRows { losses, has_state }) = checked else { return };
+        self.segment.indexed_losses = Some(losses);
+        self.segment.follows_index =
+            trust == IndexTrust::Yes || trust == IndexTrust::WithState && has_state;
+    }
+
     fn locate_lost_rewrites(&mut self) {
-        let is_indexed = matches!(self.segment.index, IndexUse::Trusted | IndexUse::Flagged);
+        let is_indexed = self.segment.index.is_used();
         let gap = self.last_gap.filter(|gap| is_indexed && gap.site.segment == self.header.id);
         let Some(GapSite { site, .. }) = gap else { return };
         for listing in self.read_index().iter().flat_map(|index| &index.groups) {
@@ -316,6 +348,10 @@ impl<'a> SegmentReplay<'a> {
             return;
         }
         for (number, loss) in self.segment.indexed_losses.iter().flatten() {
+            if loss.entries().next().is_some() && !self.store.logs.contains_key(number) {
+                self.store.logs.insert(*number, AssessedLog::unknown(*number));
+                self.created_in_gap.insert(*number);
+            }
             if let Some(log) = self.store.logs.get_mut(number) {
                 log.expect_loss_in(self.last_gap);
                 log.apply_indexed_loss(self.header.id, loss);

@@ -5,7 +5,10 @@
 
 use std::{num::NonZeroU32, ops::Range};
 
-use super::packed::{Blocks, Extent};
+use super::{
+    BATCH_HEADER_LEN, BLOCK_LEN_MAX,
+    packed::{BLOCK_ROW_LEN, Blocks, Extent, PACKED_PREFIX_LEN},
+};
 
 /// The widths of the fields of [`LoneEntry::position`]. Beside a longer payload, the header costs
 /// little.
@@ -53,6 +56,13 @@ impl LoneEntry {
         let position = self.position.get() as usize;
         let start = position >> LEN_BITS & ((1 << START_BITS) - 1);
         start..start + (position & ((1 << LEN_BITS) - 1))
+    }
+
+    /// Returns how many bytes at the start of a batch with blocks locate the payload's block.
+    pub(crate) const fn prefix_len(self) -> usize {
+        // Any two adjacent blocks together exceed the limit of one.
+        let row_count = 2 * (self.plain().start / BLOCK_LEN_MAX + 1);
+        BATCH_HEADER_LEN + PACKED_PREFIX_LEN + row_count * BLOCK_ROW_LEN
     }
 
     pub(crate) const fn has_blocks(self) -> bool {

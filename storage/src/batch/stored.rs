@@ -23,6 +23,13 @@ pub(crate) struct StoredEntry {
     pub(crate) checksum: PlainChecksum,
 }
 
+impl StoredEntry {
+    /// Returns `entry` as it is stored without an envelope.
+    pub(crate) fn plain(entry: Entry) -> Self {
+        Self { checksum: plain_checksum(crc32fast::hash(&entry.payload), &[]), entry }
+    }
+}
+
 /// Entries of one group in their stored form.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StoredEntries {

@@ -114,7 +114,10 @@ fn round_trip(ops: &[Op<'_>]) {
     assert_eq!((header.len(), bytes.len() % 8), (bytes.len(), 0));
     assert_eq!((header.seq, header.durable, header.is_marker()), (9, 8, false));
     assert!(SingleLog.verify_bodies(Mode::Plain, &header, &bytes).is_ok());
-    assert_eq!(*SingleLog.changes(&header, &bytes).unwrap().group0_changes(), *changes_of_ops(ops));
+    assert_eq!(
+        *SingleLog.changes(&header, &bytes).unwrap().per_group()[0].changes,
+        *changes_of_ops(ops)
+    );
     assert_eq!(payloads(&header, &bytes), payloads_of_ops(ops));
 }
 
@@ -354,7 +357,7 @@ fn padding_a_marker_to_a_block_preserves_its_contents() {
             let header = read(&bytes).unwrap();
             assert!(SingleLog.verify_bodies(Mode::Plain, &header, &bytes).is_ok());
             let changes = SingleLog.changes(&header, &bytes).unwrap();
-            let changes = changes.group0_changes();
+            let changes = &changes.per_group()[0].changes[..];
             assert_eq!(*changes, *changes_of_ops(&ops));
         }
     }

@@ -51,7 +51,7 @@ pub struct LiveEntry<'a> {
     pub segment: SegmentId,
     /// The offset of its batch or, if it was refilled, of the refill batch.
     pub offset: u64,
-    /// The sequence number of that batch.
+    /// The sequence number of that batch, or 0 if its header is damaged.
     pub sequence: u64,
     /// The checksum that the batch records for `payload`.
     pub crc: u32,
@@ -67,11 +67,13 @@ pub struct LiveEntry<'a> {
 impl<'a> LiveEntry<'a> {
     /// Describes an entry of `batch`, assuming that its stored bytes are the plaintext.
     fn new(stored: &StoredEntry<'a>, segment: SegmentId, batch: &FoundBatch) -> Self {
+        Self { sequence: batch.header.seq, ..Self::without_header(stored, segment, batch.offset) }
+    }
+
+    fn without_header(stored: &StoredEntry<'a>, segment: SegmentId, offset: u64) -> Self {
         let StoredEntry { id, payload, len, crc, is_intact: sound, .. } = *stored;
-        let offset = batch.offset;
-        let sequence = batch.header.seq;
         let plaintext = Plaintext { len: Some(len), crc: Some(crc) };
-        Self { id, segment, offset, sequence, crc, payload, sound, refilled: false, plaintext }
+        Self { id, segment, offset, sequence: 0, crc, payload, sound, refilled: false, plaintext }
     }
 
     /// Returns the CRC of the payload that the application wrote, even if that is unreadable now.

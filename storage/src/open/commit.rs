@@ -80,7 +80,7 @@ pub(super) fn commit(
     }
     // An error fails the open, because a read-only log becomes writable again at its next write.
     report.removed.extend(truncated_snapshots::remove(&wal, &inventory)?);
-    let flagged = &faulty.flagged;
+    let flagged = &faulty.searched;
     let mut committer =
         Committer { wal: &wal, found: &inventory, flagged, removed: &mut report.removed };
     committer.record_snapshots(next_group.unwrap_or(0));
@@ -152,7 +152,7 @@ fn unhealthy_groups(wal: &Wal) -> Vec<GroupReport> {
 struct Committer<'a> {
     wal: &'a Wal,
     found: &'a Inventory,
-    /// The segments whose index file has the damage flag.
+    /// The segments whose index file has or needs the damage flag.
     flagged: &'a [SegmentId],
     /// The deleted files, for the report.
     removed: &'a mut Vec<String>,

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     assess::{
-        Assessment, Depth, Request,
+        Assessment, Depth, IndexUse, Request,
         defect::{Defect, Scope},
         effect::Effect,
         finding::Code,
@@ -99,11 +99,23 @@ impl<'a> Damage<'a> {
     /// # Errors
     /// `Corrupt` if there is such an entry under `OnDamage::Refuse`.
     pub(super) fn suspects(&self, chain: &Chain, on_damage: OnDamage) -> Result<Suspects> {
-        let flagged = chain.segments.iter().filter(|it| it.is_flagged).map(|it| it.segment.id());
-        let mut found =
-            Suspects { entries: Vec::new(), segments: Vec::new(), flagged: flagged.collect() };
+        let with = |is_wanted: fn(IndexUse) -> bool| -> Vec<_> {
+            chain
+                .segments
+                .iter()
+                .filter(|it| is_wanted(it.index))
+                .map(|it| it.segment.id())
+                .collect()
+        };
+        let mut found = Suspects {
+            entries: Vec::new(),
+            segments: Vec::new(),
+            searched: with(IndexUse::needs_search),
+            flagged: with(|index| index == IndexUse::Flagged),
+        };
         let Some(assessment) = &self.assessment else { return Ok(found) };
         if on_damage == OnDamage::Refuse {
+            check_batches(&assessment.defects, &with(|index| index == IndexUse::Zeroed))?;
             check_payloads(&assessment.defects)?;
         }
         // A scan would miss batches that the index file of such a segment describes.
@@ -111,7 +123,7 @@ impl<'a> Damage<'a> {
         let lossy = lossy.map(|defect| defect.site.segment);
         let unscanned = assessment.segments.iter().filter(|segment| segment.counts.is_none());
         let lossy = lossy.chain(unscanned.map(|segment| segment.header.id));
-        found.segments.extend(lossy.filter(|id| found.flagged.contains(id)));
+        found.segments.extend(lossy.filter(|id| found.searched.contains(id)));
         for (&number, log) in &assessment.logs {
             for (id, location) in log.ledger.faulty_entries() {
                 found.entries.push((number, id));
@@ -138,6 +150,13 @@ impl<'a> Damage<'a> {
         }
         report.harmless_damage = batches.values().filter(|is_harmless| **is_harmless).count();
     }
+}
+
+/// Fails with the first lost batch in `segments` that held live entries.
+fn check_batches(defects: &[Defect], segments: &[SegmentId]) -> Result<()> {
+    let mut lost = defects.iter().filter(|defect| defect.scope.writers().is_some());
+    let live = lost.find(|it| it.effect != Effect::Harmless && segments.contains(&it.site.segment));
+    live.map_or(Ok(()), |defect| Err(defect.error()))
 }
 
 /// Fails with the first batch that has corrupt payloads of live entries.

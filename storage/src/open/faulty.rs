@@ -18,6 +18,7 @@ use crate::{
         faulty::search::{read_errors, read_errors_in},
         published::PublishedLog,
     },
+    segment::Segment,
     write::Wal,
 };
 
@@ -34,7 +35,9 @@ pub(super) struct Suspects {
     /// The segments that must have the damage flag: those that hold these entries, and flagged ones
     /// that cannot be opened without their index file.
     pub(super) segments: Vec<SegmentId>,
-    /// The segments whose index file has the damage flag.
+    /// The segments that are loaded from their index files although they are known to be damaged.
+    pub(super) searched: Vec<SegmentId>,
+    /// Those of them whose index file has the damage flag.
     pub(super) flagged: Vec<SegmentId>,
 }
 
@@ -43,8 +46,10 @@ impl Suspects {
     /// A flagged segment without any loses its flag, if the log is `is_writable`. Otherwise the
     /// refills and trims that have replaced its faulty entries may not be durable yet.
     pub(super) fn read(&self, wal: &Wal, logs: &[Arc<PublishedLog>], is_writable: bool) {
+        let mut searched = wal.sealed_segments();
+        searched.retain(|segment| self.searched.contains(&segment.id()));
         // The damage may lie beneath the page cache, which outlives a process.
-        for segment in wal.sealed_segments().iter().filter(|it| self.flagged.contains(&it.id())) {
+        for segment in &searched {
             wal.read_shared.bypass_caches(segment);
         }
         for (number, id) in &self.entries {
@@ -54,10 +59,12 @@ impl Suspects {
             }
         }
         let damaged = &wal.read_shared.damaged_segments;
-        for &segment in &self.flagged {
+        for segment in &searched {
             if !(is_segment_readable(logs, segment) && is_writable) {
-                damaged.insert(segment);
+                damaged.insert(segment.id());
             }
+        }
+        for &segment in &self.flagged {
             damaged.set_flagged(segment, true);
         }
         read_abandoned(logs);
@@ -65,10 +72,10 @@ impl Suspects {
 }
 
 /// Reads the live entries of a sealed segment, and returns whether all of them are readable.
-fn is_segment_readable(logs: &[Arc<PublishedLog>], segment: SegmentId) -> bool {
+fn is_segment_readable(logs: &[Arc<PublishedLog>], segment: &Segment) -> bool {
     let mut is_readable = true;
     let mut io_errors = 0;
-    for error in logs.iter().flat_map(|log| read_errors_in(log, segment)) {
+    for error in read_errors_in(logs, segment, |_| true) {
         is_readable = false;
         io_errors += u32::from(matches!(error, Error::Io { .. }));
         if io_errors == IO_ERRORS_MAX {

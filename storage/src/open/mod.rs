@@ -8,7 +8,8 @@
 //! The successor starts with a State record as of the sealed length of the old segment. It then
 //! contains a copy of the batches between that point and the end of valid data, and the latest hard
 //! state. `outline` and `sealed` do the reading; `commit` and `write::successor` the writing. If the
-//! reading meets damage, `damage` asks `assess` what it means.
+//! reading meets damage, `damage` asks `assess` what it means. Usually the chain is loaded and the
+//! batches are replayed during the scan; see `early_replay`.
 //!
 //! INVARIANT: before the rename, only `LOCK` and temporary files (`tmp/`, `snapshots/*.part`) are
 //! modified, so an interrupted recovery can be repeated with the same result. On a full disk,
@@ -17,6 +18,7 @@
 pub(crate) mod batch_list;
 mod commit;
 mod damage;
+mod early_replay;
 mod faulty;
 mod index_builders;
 pub(crate) mod keys;
@@ -37,11 +39,9 @@ use bytes::Bytes;
 use crate::{
     assess::{effect::tail_loss, records::losses_in},
     batch::{
-        change::Change,
-        groups::{GroupNumber, changes::GroupChanges, corruption::CorruptGroups},
+        groups::{GroupNumber, corruption::CorruptGroups},
         vectored::CachedBytes,
     },
-    clients::losses::is_ordered_loss_slot,
     directory::{Inventory, is_log, lock, occupied},
     entry::LogId,
     envelope::Codec,
@@ -52,14 +52,15 @@ use crate::{
     layout::SegmentId,
     metrics,
     open::{
-        batch_list::BatchRecord,
+        batch_list::{BatchRecord, Totals},
         commit::{clean_tmp, commit},
         damage::Damage,
+        early_replay::read_and_replay,
         faulty::Suspects,
-        outline::{Condition, SegmentOutline, read_segment},
+        outline::{Condition, Keep, SegmentOutline},
         replay::ReplayState,
         report::RecoveryReport,
-        sealed::{ChainSegment, load_chain},
+        sealed::{Chain, ChainSegment, load_chain},
     },
     options::{OnDamage, Options},
     read::batch_cache::{BatchCache, CachedBatch, DurablePoint},
@@ -258,14 +259,71 @@ fn open_newest(
     }
 }
 
-/// Reads the newest segment.
-fn read_newest(fs: &dyn Fs, found: &SegmentFile) -> Result<SegmentOutline> {
+/// Reads the newest segment. Also returns the chain and the logs after the released records, if
+/// those could be replayed early.
+fn read_newest(
+    shared: &Arc<dyn Fs>,
+    inventory: &Inventory,
+    found: &SegmentFile,
+    options: &Options,
+) -> Result<(SegmentOutline, Option<(Chain, ReplayState)>)> {
+    let fs = &**shared;
     if let Some(sealed) = read_sealed_end(fs, &found.header)? {
         let offset = sealed.sealed_len;
         let evidence = Evidence::IndexWithoutSuccessor;
         return Err(Error::corrupt(&found.path, offset, Reason::MissingSegment, evidence));
     }
-    read_segment(found, None)
+    let keep = Keep { len_max: replace_max(options), block: Some(fs.block()) };
+    let mut chain = None;
+    let (outline, logs) = read_and_replay(found, None, keep, |outline| {
+        // The segment that causes an error may be obsolete. If not, the second attempt reports it.
+        let (loaded, logs) = begin_replay(shared, inventory, found, outline).ok()?;
+        chain = Some(loaded);
+        Some(logs)
+    })?;
+    let chain = chain.and_then(|it| it.confirmed(fs, &inventory.segments, &found.header, &outline));
+    Ok((outline, chain.zip(logs)))
+}
+
+/// Loads the chain, and returns the logs at the start of the `newest` segment.
+fn begin_replay(
+    fs: &Arc<dyn Fs>,
+    inventory: &Inventory,
+    newest: &SegmentFile,
+    outline: &SegmentOutline,
+) -> Result<(Chain, ReplayState)> {
+    let (chain, builders) = load_chain(fs, &inventory.segments, &newest.header, outline)?;
+    let segment = Arc::new(newest.clone().into_segment(outline.group0().end()));
+    Ok((chain, ReplayState::begin(outline, builders, segment)))
+}
+
+/// Which batches of the newest segment the successor may have to copy.
+#[derive(Clone, Copy)]
+struct TailPlan {
+    /// The segment is intact, and so small that all of its batches can be copied.
+    is_small: bool,
+    /// See [`must_seal_all`].
+    seals_all: bool,
+    /// The position of the record at whose end the segment can be sealed.
+    proven: usize,
+    /// All batches are cached, and not only the unproven ones.
+    is_loaded: bool,
+}
+
+impl TailPlan {
+    fn of(fs: &dyn Fs, found: &SegmentFile, outline: &SegmentOutline, options: &Options) -> Self {
+        let header = &found.header;
+        let is_small = outline.condition == Condition::Intact
+            && outline.batches.totals.len <= replace_max(options)
+            && !(header.confines_damage() && outline.may_record_repair(header.initial_synced_len));
+        let seals_all = must_seal_all(outline);
+        let proven = match seals_all {
+            true => outline.batches.len() - 1,
+            false => outline.last_sealable(header.initial_synced_len, fs.block()),
+        };
+        let is_loaded = !seals_all && (is_small || may_be_standby(fs, outline, found.len));
+        Self { is_small, seals_all, proven, is_loaded }
+    }
 }
 
 fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
@@ -273,35 +331,28 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let inventory = inventory(fs)?;
     let (found, codec) = open_newest(fs, &inventory, options)?;
     let header = found.header;
-    let mut outline = read_newest(fs, &found)?;
+    let (mut outline, early) = read_newest(shared, &inventory, &found, options)?;
     let mut damage = Damage::new(fs, &inventory, &codec, options);
     damage.assess_if(outline.condition != Condition::Intact)?;
     if outline.condition == Condition::LostChanges {
         outline.mark_corrupt(header.id, losses_in(fs, &found, None)?);
     }
-    let (chain, builders) = load_chain(shared, &inventory.segments, &header, &outline)?;
+    let TailPlan { is_small, seals_all, proven, is_loaded } =
+        TailPlan::of(fs, &found, &outline, options);
+    let early = early.filter(|_| !is_loaded);
+    let unread = early.is_none().then_some(&found);
+    let (chain, mut newest) =
+        early.map_or_else(|| begin_replay(shared, &inventory, &found, &outline), Ok)?;
     damage.assess_if(chain.is_damaged)?;
     if let Some(id) = chain.foreign {
         // The open would delete it with the other segment files outside the chain.
         return Err(Error::corrupt(segment_path(fs, id), 0, Reason::ForeignLog, Evidence::Chain));
     }
-    let file_len = found.len;
-    let segment = Arc::new(found.into_segment(outline.group0().end()));
-    let is_small = is_small_and_intact(&outline, replace_max(options))
-        && !(header.confines_damage() && outline.may_record_repair(header.initial_synced_len));
     let replaces_tail = is_small
         && outline.ending.row == Some(Row::Zeros)
         && outline.ending.verdict == Verdict::CleanEnd;
-    let seals_all = must_seal_all(&outline);
-    let proven = match seals_all {
-        true => outline.batches.positions().count() - 1,
-        false => outline.last_sealable(header.initial_synced_len, fs.block()),
-    };
-    // Whether to cache all batches of the segment, not only the unproven ones.
-    let is_loaded = !seals_all && (is_small || may_be_standby(fs, &outline, file_len));
-    let mut newest = ReplayState::begin(&outline, builders, segment);
     let base_pos = if is_loaded { 0 } else { proven };
-    let (base, tail) = replay_all(&mut newest, &outline, base_pos)?;
+    let (base, tail) = replay_all(&mut newest, &outline, unread, base_pos)?;
     apply_ending(&mut newest, &outline, &codec)?;
     newest.inherit_losses(&options.inherited_losses);
     let mut report = report_of(&chain.segments, &outline, &newest, &inventory);
@@ -315,8 +366,8 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let mut durable = base;
     let mut unproven = tail.len();
     if is_loaded {
-        unproven =
-            outline.batches.positions().skip(proven + 1).filter(|item| item.is_batch).count();
+        let after = outline.batches.kept.iter().skip(proven + 1 - outline.batches.released_count);
+        unproven = after.filter(|item| item.changes.is_some()).count();
         if !is_small && let Some(last) = tail.iter().rev().nth(unproven) {
             durable = DurablePoint { end: last.end, seq: last.seq };
         }
@@ -379,25 +430,9 @@ fn apply_ending(newest: &mut ReplayState, outline: &SegmentOutline, codec: &Code
 /// set an `Ordered` slot. State holds such a slot as of the sealed length, so the new value would
 /// be lost for every group with a copied batch.
 fn must_seal_all(outline: &SegmentOutline) -> bool {
-    let sets_slot = |changes: &GroupChanges| {
-        let mut changes = changes.per_group().iter().flat_map(|group| group.changes.iter());
-        changes.any(|change| matches!(change, Change::Meta(key, _) if is_ordered_loss_slot(*key)))
-    };
     outline.ending.length == LengthVerdict::Truncated
         && (outline.rows.values().any(|row| row.state.ordered_loss_slot().is_some())
-            || outline.batches.iter().any(|item| item.changes.as_ref().is_some_and(sets_slot)))
-}
-
-/// Returns whether the segment is intact up to the end of valid data and its batches total at most
-/// `max` bytes.
-fn is_small_and_intact(outline: &SegmentOutline, max: u64) -> bool {
-    let batches = || outline.batches.positions().filter(|item| item.is_batch);
-    let mut len = 0;
-    outline.condition == Condition::Intact
-        && batches().all(|batch| {
-            len += batch.end - batch.offset;
-            len <= max
-        })
+            || outline.batches.totals.sets_ordered_loss_slot)
 }
 
 /// Whether the newest segment may be a standby file of the ballast, or hold the rewrites of an
@@ -408,45 +443,40 @@ fn may_be_standby(fs: &dyn Fs, outline: &SegmentOutline, file_len: u64) -> bool 
     const COPIED_LEN_MAX: u64 = 128 << 10;
     let standby_len = Ballast::standby_len_in(fs);
     let limit = (file_len / ENTRIES_DIVISOR).min(standby_len.map_or(u64::MAX, |_| COPIED_LEN_MAX));
-    let mut entries_len = 0;
-    let mut has_rewrites = false;
-    for item in outline.batches.iter() {
-        let groups = item.changes.iter().flat_map(GroupChanges::per_group);
-        if groups.flat_map(|group| group.changes.iter()).any(|it| matches!(it, Change::Entries(_)))
-        {
-            entries_len += item.end - item.offset;
-        }
-        if entries_len > limit {
-            return false;
-        }
-        has_rewrites |= matches!(item.changes, Some(GroupChanges::Rewritten(_)));
-    }
-    outline.condition <= Condition::MarkersMissing
+    let Totals { entries_len, has_rewrites, .. } = outline.batches.totals;
+    entries_len <= limit
+        && outline.condition <= Condition::MarkersMissing
         && standby_len.is_none_or(|len| {
             (len == file_len || has_rewrites) && !outline.may_record_repair(u64::MAX)
         })
 }
 
 /// Replays the batches of the newest segment. Returns the end of the record at position `base_pos`,
-/// and the batches after it, which the successor may have to copy.
+/// and the batches after it, which the successor may have to copy. `unread` is the segment's file,
+/// unless the released records have been replayed.
 fn replay_all(
     replayed: &mut ReplayState,
     outline: &SegmentOutline,
+    unread: Option<&SegmentFile>,
     base_pos: usize,
 ) -> Result<(DurablePoint, Vec<CachedBatch>)> {
     let newest_segment = Arc::clone(&replayed.segment);
-    let mut items = outline.batches.iter();
+    let mut position = if unread.is_some() { 0 } else { outline.batches.released_count };
     let mut base = DurablePoint { end: outline.ending.valid_end, seq: 0 };
-    for item in items.by_ref().take(base_pos + 1) {
-        replayed.replay(&item)?;
-        base = DurablePoint { end: item.end, seq: item.seq };
-    }
     let mut tail = Vec::new();
     let mut source = BufferedReader::new(&*newest_segment.file, outline.ending.valid_end);
-    for item in items.filter(|item| item.changes.is_some()) {
-        let undo = replayed.versions_before(&item);
-        replayed.replay(&item)?;
+    let mut replay = |item: &BatchRecord| {
         let BatchRecord { offset, end, seq, .. } = *item;
+        position += 1;
+        if position <= base_pos + 1 {
+            base = DurablePoint { end, seq };
+            return replayed.replay(item);
+        }
+        if item.changes.is_none() {
+            return Ok(());
+        }
+        let undo = replayed.versions_before(item);
+        replayed.replay(item)?;
         let len = usize::try_from(end - offset).unwrap_or(usize::MAX);
         let bytes =
             source.get(offset, len).map_err(|e| Error::io("read", &newest_segment.path, e))?;
@@ -460,7 +490,12 @@ fn replay_all(
             undo,
             counted: 0,
         });
+        Ok(())
+    };
+    if let Some(file) = unread {
+        outline.read_released(file, None, &mut replay)?;
     }
+    outline.batches.kept.iter().try_for_each(replay)?;
     for version in replayed.versions() {
         let first = version.state.first;
         let next = version.state.next;
@@ -481,7 +516,8 @@ fn report_of(
     let newest_segment = &replayed.segment;
     let group0 = replayed.group0();
     let marked = group0.mark.map(|mark| mark.id);
-    let scanned = sealed.iter().filter(|older| older.scanned.is_some() || older.is_flagged);
+    let scanned =
+        sealed.iter().filter(|older| older.scanned.is_some() || older.index.needs_search());
     let WalkEnd { valid_end, row, verdict, dropped, header_count, .. } = outline.ending;
     RecoveryReport {
         log_id: newest_segment.header.log_id,

@@ -1,14 +1,13 @@
 //! Scans one segment for recovery, up to the end of valid data or to its sealed length.
 //!
-//! The scan uses `segment::walk`, and keeps what is needed to index the batches. It only notes that
-//! there is damage. The caller then asks `assess` what that means.
+//! The scan uses `segment::walk`, and passes on what is needed to index the batches. It only notes
+//! that there is damage. The caller then asks `assess` what that means.
 
 use std::{collections::BTreeMap, ops::ControlFlow};
 
 use crate::{
     batch::{
-        block_start,
-        change::Change,
+        PAGE,
         groups::{
             GroupNumber,
             changes::GroupChanges,
@@ -22,7 +21,7 @@ use crate::{
     entry::Index,
     error::{Reason, Result},
     layout::SegmentId,
-    open::batch_list::{BatchList, BatchPosition, BatchRecord},
+    open::batch_list::{BatchList, BatchRecord},
     segment::{
         file::SegmentFile,
         header::BATCHES_OFFSET,
@@ -45,8 +44,6 @@ pub(crate) struct SegmentOutline {
     pub(crate) hard_states: LatestHardStates,
     /// The worst damage that the scan met.
     pub(crate) condition: Condition,
-    /// Position in the batch list of the placeholder for the last gap.
-    last_gap: usize,
     /// The groups whose State row is lost. They have a substitute in `rows`.
     pub(crate) lost_rows: Vec<GroupNumber>,
     /// Corrupt groups in addition to those marked in their State rows.
@@ -102,20 +99,8 @@ impl SegmentOutline {
 
     /// Returns group 0's first index at the end of the segment, and its lowest truncation point.
     pub(super) fn first_index_and_truncation(&self) -> (Index, Option<Index>) {
-        let mut first = self.group0().first;
-        let mut lowest = None;
-        for change in self.batches.group0_changes() {
-            match *change {
-                Change::Trim(to, _) => first = to,
-                Change::Reset(to, _) => {
-                    first = to;
-                    lowest = Some(0);
-                }
-                Change::Truncate(from) => lowest = Some(from.min(lowest.unwrap_or(from))),
-                _ => {}
-            }
-        }
-        (first, lowest)
+        let totals = &self.batches.totals;
+        (totals.first.unwrap_or(self.group0().first), totals.lowest_truncation)
     }
 
     /// Returns whether the segment may have been written by a repair that dropped entries: it was
@@ -125,39 +110,59 @@ impl SegmentOutline {
     /// segment is therefore sealed and not replaced, so that its successor's State is a second
     /// record of the truncation.
     pub(super) fn may_record_repair(&self, initial_synced_len: u64) -> bool {
-        let has_loss =
-            |number| self.rows.get(&number).is_some_and(|row| row.state.maybe_lost.is_some());
-        let drops = |change: &Change| matches!(change, Change::Truncate(_) | Change::Reset(..));
-        let mut initial = self.batches.iter().take_while(|item| item.end <= initial_synced_len);
-        initial.any(|item| {
-            let mut groups = item.changes.iter().flat_map(GroupChanges::per_group);
-            groups.any(|group| has_loss(group.number) && group.changes.iter().any(drops))
-        })
+        self.batches.totals.first_drop_after_loss.is_some_and(|end| end <= initial_synced_len)
     }
 
     /// Returns the position of the record at whose end the segment can be sealed. That is the last
     /// record that is proven durable and ends before the block containing the first unproven
     /// record. See "Succession" in docs/format.md.
     pub(crate) fn last_sealable(&self, initial_synced_len: u64, block: u64) -> usize {
-        let is_proven = |item: &BatchPosition| {
+        let is_proven = |item: &BatchRecord| {
             item.end <= initial_synced_len || (item.seq <= self.durable && !item.marker)
         };
-        // Find the offset of the record after the last proven one, or else the end of valid data.
-        let mut unproven = self.ending.valid_end;
-        let mut is_previous_proven = true;
-        for (at, item) in self.batches.positions().enumerate() {
-            // State is always proven.
-            let proven = at == 0 || is_proven(&item);
-            if !proven && is_previous_proven {
-                unproven = item.offset;
-            } else if proven {
-                unproven = self.ending.valid_end;
-            }
-            is_previous_proven = proven;
-        }
-        // The batches to copy must be contiguous, so never seal before a gap.
-        self.batches.last_before(block_start(unproven, block)).max(self.last_gap)
+        self.batches.last_sealable(is_proven, self.ending.valid_end, block)
     }
+
+    /// Passes the released records of `segment` to `each`, by scanning it again.
+    ///
+    /// # Errors
+    /// `Io`, also if this scan finds other batches than the first; any error from `each`.
+    pub(super) fn read_released(
+        &self,
+        segment: &SegmentFile,
+        sealed: Option<u64>,
+        mut each: impl FnMut(&BatchRecord) -> Result<()>,
+    ) -> Result<()> {
+        let mut left = self.batches.released_count;
+        if left == 0 {
+            return Ok(());
+        }
+        let mut result = Ok(());
+        let mut visit = |item: &BatchRecord| {
+            if left > 0 && result.is_ok() {
+                left -= 1;
+                result = each(item);
+            }
+        };
+        let again = read_segment(segment, sealed, Keep::NOTHING, |_, item| visit(item))?;
+        again.batches.kept.iter().for_each(visit);
+        let summary =
+            |it: &Self| (it.batches.len(), it.ending.valid_end, it.batches.totals.clone());
+        if summary(&again) == summary(self) { result } else { Err(segment.changed()) }
+    }
+}
+
+/// The records that a scan does not release.
+#[derive(Clone, Copy)]
+pub(crate) struct Keep {
+    /// All of them, while the batches total at most this many bytes.
+    pub(crate) len_max: u64,
+    /// The unproven ones, for a successor on a file system with blocks of this size.
+    pub(crate) block: Option<u64>,
+}
+
+impl Keep {
+    pub(crate) const NOTHING: Self = Self { len_max: 0, block: None };
 }
 
 fn substitute_row(
@@ -172,14 +177,24 @@ fn substitute_row(
 }
 
 /// Scans a segment. `sealed` is the sealed length recorded by its successor, if it has one.
+/// `release` receives the records that are not kept, with the outline so far.
 ///
 /// # Errors
 /// `Corrupt` if an undamaged State has no row for group 0; `Io`.
-pub(crate) fn read_segment(segment: &SegmentFile, sealed: Option<u64>) -> Result<SegmentOutline> {
-    let mut reader =
-        OutlineReader { segment, outline: SegmentOutline::default(), has_state: false };
+pub(crate) fn read_segment(
+    segment: &SegmentFile,
+    sealed: Option<u64>,
+    keep: Keep,
+    mut release: impl FnMut(&SegmentOutline, &BatchRecord),
+) -> Result<SegmentOutline> {
+    let outline = SegmentOutline::default();
+    let mut reader = OutlineReader { segment, outline, has_state: false, release_at: 0 };
     let (ending, hard_states) = segment.walk(sealed, WalkChecks::Basic, |event| {
         reader.on_event(event);
+        let SegmentOutline { ending, batches, .. } = &reader.outline;
+        if ending.valid_end >= reader.release_at && batches.totals.len > keep.len_max {
+            reader.release(keep, &mut release);
+        }
         ControlFlow::Continue(())
     })?;
     let mut outline = reader.outline;
@@ -199,9 +214,26 @@ struct OutlineReader<'a> {
     outline: SegmentOutline,
     /// Whether State has been added to the batch list.
     has_state: bool,
+    /// The offset at which to look for records to release.
+    release_at: u64,
 }
 
 impl OutlineReader<'_> {
+    fn release(&mut self, keep: Keep, mut each: impl FnMut(&SegmentOutline, &BatchRecord)) {
+        let outline = &mut self.outline;
+        let first_kept = match keep.block {
+            Some(block) => outline.last_sealable(self.segment.header.initial_synced_len, block),
+            None => outline.batches.len() - 1,
+        };
+        let count = first_kept - outline.batches.released_count;
+        outline.batches.kept.range(..count).for_each(|item| each(outline, item));
+        outline.batches.release(count);
+        // A search takes time in proportion to the kept records.
+        let end = outline.ending.valid_end;
+        let kept_len = end.saturating_sub(outline.batches.kept[0].end);
+        self.release_at = end + (kept_len / 4).max(4 * PAGE);
+    }
+
     fn on_event(&mut self, event: WalkEvent<'_>) {
         match event {
             WalkEvent::State(at, decoded) => self.state(at, decoded),
@@ -229,11 +261,11 @@ impl OutlineReader<'_> {
     }
 
     fn bad_body(&mut self, bad: BadBody<'_>) {
-        let BadBody { at, changes, only_payloads_bad, .. } = bad;
+        let BadBody { at, changes, only_payloads_bad, slots, .. } = bad;
         self.note(if only_payloads_bad { Condition::BadBodies } else { Condition::LostChanges });
         // For State, the next event has the rows.
         if !at.state {
-            self.add(at.offset, at, Some(changes));
+            self.add(at.offset, at, Some(changes.without_slots_of(&slots)));
         }
     }
 
@@ -241,28 +273,26 @@ impl OutlineReader<'_> {
     fn gap(&mut self, gap: &Gap) {
         self.note(Condition::LostChanges);
         if !gap.in_state && !gap.held_only_markers() {
-            let SegmentOutline { last_gap, batches, .. } = &mut self.outline;
-            *last_gap = batches.len();
             let seq = gap.seq.wrapping_sub(1).wrapping_add(gap.lost.unwrap_or(0));
-            batches.push(BatchRecord::placeholder(gap.from, gap.to, seq));
+            self.outline.batches.push_gap(gap.from, gap.to, seq);
         }
     }
 
     fn add(&mut self, offset: u64, at: &FoundBatch, changes: Option<GroupChanges>) {
-        let SegmentOutline { batches, durable, .. } = &mut self.outline;
+        let SegmentOutline { batches, durable, rows, ending, .. } = &mut self.outline;
         let marker = at.header.is_marker();
         let seq = at.header.seq;
         if !std::mem::replace(&mut self.has_state, true) {
             // The last part of State is lost.
-            batches.push(BatchRecord::placeholder(
-                BATCHES_OFFSET,
-                offset,
-                self.segment.first_seq(),
-            ));
+            batches.push(
+                BatchRecord::placeholder(BATCHES_OFFSET, offset, self.segment.first_seq()),
+                rows,
+            );
         }
         *durable = at.header.durable.max(*durable);
         let changes = if marker { None } else { changes };
-        batches.push(BatchRecord { offset, end: at.end(), seq, marker, changes });
+        ending.valid_end = at.end();
+        batches.push(BatchRecord { offset, end: at.end(), seq, marker, changes }, rows);
     }
 }
 

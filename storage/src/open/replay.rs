@@ -201,9 +201,12 @@ impl ReplayState {
         }
     }
 
-    /// Returns the segment's index for group 0 and for each other group that it changed.
-    pub(crate) fn segment_indexes(&self) -> impl Iterator<Item = (GroupNumber, SegmentIndex)> {
-        let all = self.iter().map(|(number, version)| (number, version.active_index()));
+    /// Takes the segment's index for group 0 and for each other group that it changed.
+    pub(crate) fn take_indexes(
+        &mut self,
+    ) -> impl Iterator<Item = (GroupNumber, SegmentIndex)> + use<> {
+        let groups = std::mem::take(&mut self.groups).into_iter();
+        let all = groups.map(|(number, group)| (number, group.version.active_index()));
         all.filter(|(number, index)| *number == 0 || !index.is_empty())
     }
 

@@ -10,9 +10,9 @@ use std::{
 
 use crate::{
     assess::{
+        IndexUse,
         chain::{ChainWalk, Link, OlderEntries},
         records::losses_in,
-        stale_copy::reaches_sealed_end,
     },
     batch::groups::{GroupNumber, corruption::CorruptGroups},
     entry::Index,
@@ -20,14 +20,15 @@ use crate::{
     fs::{Fs, lock_unpoisoned},
     group::index::{
         IndexRow, SegmentIndex,
-        file::{GroupListing, IndexFile, RowsInfo, SegmentIdentity},
+        file::{GroupListing, IndexFile, RowsInfo},
         lazy_rows::{LazyRows, LoadRows},
         load::RowPages,
     },
     layout::SegmentId,
     open::{
+        early_replay::read_and_replay,
         index_builders::{IndexBuilders, IndexWithRows},
-        outline::{Condition, SegmentOutline, read_segment},
+        outline::{Condition, Keep, SegmentOutline},
         replay::ReplayState,
     },
     segment::{Segment, file::SegmentFile, header::SegmentHeader, segment_path},
@@ -51,11 +52,55 @@ pub(crate) struct ChainSegment {
     /// The new contents of the index file, if the file was missing or invalid and the segment was
     /// scanned.
     pub(crate) scanned: Option<Vec<(GroupNumber, SegmentIndex)>>,
-    /// Whether the index file has the damage flag.
-    pub(crate) is_flagged: bool,
+    pub(crate) index: IndexUse,
+    /// The lowest index from which the segment truncates group 0.
+    lowest_truncation: Option<Index>,
     is_damaged: bool,
     /// The groups whose index of this segment is incomplete, because their replay stopped.
     pub(crate) stopped: CorruptGroups,
+}
+
+impl Chain {
+    /// Takes a chain that was loaded before the end of `newest` was known. Returns it if
+    /// [`load_chain`] would load the same segments for the complete `outline`, and miss none.
+    pub(crate) fn confirmed(
+        self,
+        fs: &dyn Fs,
+        files: &BTreeMap<SegmentId, u64>,
+        newest: &SegmentHeader,
+        outline: &SegmentOutline,
+    ) -> Option<Self> {
+        let (walk, mut next) = begin_walk(fs, files, newest, outline);
+        for sealed in &self.segments {
+            let id = sealed.segment.id();
+            next.filter(|link| link.record.id == id && self.oldest_lost < Some(id))?;
+            next = sealed.next_link(&walk);
+        }
+        let is_damaged = self.segments.iter().any(|sealed| sealed.is_damaged);
+        next.is_none().then_some(Self { oldest_lost: None, is_damaged, ..self })
+    }
+}
+
+impl ChainSegment {
+    fn next_link(&self, walk: &ChainWalk<'_>) -> Option<Link> {
+        let end = self.segment.older_end;
+        let older = OlderEntries { end, lowest_truncation: self.lowest_truncation };
+        walk.next(&self.segment.header, Some(older))
+    }
+}
+
+/// Returns a walk from `newest`, and its first link.
+fn begin_walk<'a>(
+    fs: &'a dyn Fs,
+    files: &'a BTreeMap<SegmentId, u64>,
+    newest: &SegmentHeader,
+    outline: &SegmentOutline,
+) -> (ChainWalk<'a>, Option<Link>) {
+    let (first, lowest_truncation) = outline.first_index_and_truncation();
+    let walk = ChainWalk::new(fs, files, newest, outline.hard_states.shared, Some(first));
+    let older = OlderEntries { end: outline.group0().end(), lowest_truncation };
+    let link = walk.next(newest, Some(older));
+    (walk, link)
 }
 
 /// Loads the segments before `newest` and adds each to the index builders of the groups. `files`
@@ -69,24 +114,19 @@ pub(crate) fn load_chain(
     newest: &SegmentHeader,
     outline: &SegmentOutline,
 ) -> Result<(Chain, IndexBuilders)> {
-    let (first, lowest_truncation) = outline.first_index_and_truncation();
-    let walk = ChainWalk::new(&**fs, files, newest, outline.hard_states.shared, Some(first));
+    let (walk, mut next) = begin_walk(&**fs, files, newest, outline);
     let mut chain = Chain::default();
     let mut builders = IndexBuilders::of(outline);
     let corrupt_groups = outline.all_corrupt_groups();
     let mut buf = Vec::new();
-    let older = OlderEntries { end: outline.group0().end(), lowest_truncation };
-    let mut next = walk.next(newest, Some(older));
     while let Some(link) = next {
         let sealed = SealedSegment::open(fs, &walk, link, &corrupt_groups);
         next = match sealed.and_then(|sealed| sealed.load_index(&mut buf)) {
-            Ok((loaded, indexes)) => {
-                let segment = &loaded.segment;
+            Ok((mut loaded, indexes)) => {
                 let group0 = indexes.first().map(|(_, (index, _))| index);
-                let lowest_truncation = group0.and_then(|index| index.lowest_truncation);
-                let older = OlderEntries { end: segment.older_end, lowest_truncation };
-                let next = walk.next(&segment.header, Some(older));
-                builders.add(segment, indexes);
+                loaded.lowest_truncation = group0.and_then(|index| index.lowest_truncation);
+                let next = loaded.next_link(&walk);
+                builders.add(&loaded.segment, indexes);
                 chain.is_damaged |= loaded.is_damaged;
                 chain.segments.push(loaded);
                 next
@@ -165,30 +205,35 @@ impl SealedSegment {
     fn load_index(self: Arc<Self>, buf: &mut Vec<u8>) -> Result<(ChainSegment, GroupIndexes)> {
         let file = &self.file;
         let record = &self.link.record;
-        let identity = SegmentIdentity::new(&file.header, record.sealed_len, record.last_seq);
         let loaded = |older_end, is_damaged: bool| {
             let segment = self.segment(older_end);
             segment.seal(record.sealed_len, record.last_seq);
             let is_damaged = is_damaged || file.len < record.sealed_len;
             let stopped = CorruptGroups::new();
-            ChainSegment { segment, scanned: None, is_flagged: false, is_damaged, stopped }
+            ChainSegment {
+                segment,
+                scanned: None,
+                index: IndexUse::None,
+                lowest_truncation: None,
+                is_damaged,
+                stopped,
+            }
         };
         if let Some(index) = IndexFile::read_into(&*self.fs, record.id, buf)?
-            // The zeros that make a segment look like a stale copy may be damage that was repaired.
-            && (index.describes(&identity.damaged())
-                || index.describes(&identity) && reaches_sealed_end(file, index.last, record)?)
+            && let index_use = IndexUse::of(&index, file, record)?
+            && index_use.is_used()
         {
             let with_rows = |GroupListing { number, index, rows }| {
                 let lazy = || Arc::new(LazyRows::new(number, rows, Arc::clone(&self) as _));
                 (number, (index, (rows.first < rows.next).then(lazy)))
             };
             let older_end = file.retention_state(record.sealed_len)?.map_or(0, |state| state.end());
-            let is_flagged = index.identity != identity;
+            let loaded = loaded(older_end, index_use.needs_search());
             let indexes = index.groups.into_iter().map(with_rows).collect();
-            return Ok((ChainSegment { is_flagged, ..loaded(older_end, is_flagged) }, indexes));
+            return Ok((ChainSegment { index: index_use, ..loaded }, indexes));
         }
-        let (outline, replayed) = self.scan()?;
-        let scanned: Vec<_> = replayed.segment_indexes().collect();
+        let (outline, mut replayed) = self.scan()?;
+        let scanned: Vec<_> = replayed.take_indexes().collect();
         let indexes = scanned.iter().map(|(number, index)| (*number, (index.clone(), None)));
         let indexes = indexes.collect();
         let mut stopped = replayed.corrupt_groups;
@@ -206,17 +251,27 @@ impl SealedSegment {
     fn scan(&self) -> Result<(SegmentOutline, ReplayState)> {
         let file = &self.file;
         let record = &self.link.record;
-        let mut outline = read_segment(file, Some(record.sealed_len))?;
+        let sealed = Some(record.sealed_len);
+        let begin = |outline: &SegmentOutline| {
+            let isolated = self.segment(outline.group0().end());
+            ReplayState::begin(outline, IndexBuilders::of(outline), isolated)
+        };
+        let (mut outline, mut early) =
+            read_and_replay(file, sealed, Keep::NOTHING, |outline| Some(begin(outline)))?;
         if outline.ending.seq != record.last_seq {
             outline.condition = Condition::LostChanges;
+            early = None;
         }
         if outline.condition == Condition::LostChanges {
             outline.mark_corrupt(record.id, self.corrupt_groups.clone());
             outline.mark_corrupt(record.id, losses_in(&*self.fs, file, Some(self.link))?);
         }
-        let isolated = self.segment(outline.group0().end());
-        let mut replayed = ReplayState::begin(&outline, IndexBuilders::of(&outline), isolated);
-        outline.batches.iter().try_for_each(|batch| replayed.replay(&batch))?;
+        let is_early = early.is_some();
+        let mut replayed = early.unwrap_or_else(|| begin(&outline));
+        if !is_early {
+            outline.read_released(file, sealed, |batch| replayed.replay(batch))?;
+        }
+        outline.batches.kept.iter().try_for_each(|batch| replayed.replay(batch))?;
         Ok((outline, replayed))
     }
 
@@ -230,9 +285,8 @@ impl SealedSegment {
         let scanned = match &mut *known {
             Some(scanned) => scanned,
             unknown => {
-                let (_, replayed) = self.scan()?;
-                let rows =
-                    replayed.segment_indexes().map(|(number, it)| (number, it.rows)).collect();
+                let (_, mut replayed) = self.scan()?;
+                let rows = replayed.take_indexes().map(|(number, it)| (number, it.rows)).collect();
                 unknown.insert(ScannedRows { rows, corrupt_groups: replayed.corrupt_groups })
             }
         };

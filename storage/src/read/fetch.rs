@@ -271,9 +271,9 @@ impl PublishedLog {
                 continue;
             }
             // A header is invalid, or a corrupt length has led past the end of the data. Search the
-            // row once more, skipping the corrupt batches.
+            // row once more, skipping the corrupt batches. Its first entry is in no later batch.
             let mut found = None;
-            if !has_searched_past_damage {
+            if !has_searched_past_damage && index > location.row.first {
                 let region = self.read_region(segment, row, location.span().min(STRIDE))?;
                 found = region.find_past_damage(row, index);
             }

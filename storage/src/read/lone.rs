@@ -1,7 +1,7 @@
 //! Reads a [lone entry](crate::batch::lone) without the sections of its batch.
 //!
 //! This is only a shortcut. After any failure, the caller reads the entry through its batch header,
-//! which also decides whether the entry is faulty.
+//! or else through `segment::lone`. Those decide whether the entry is faulty.
 //!
 //! INVARIANT: the payload matches a CRC that was taken from a verified header, and the index file
 //! protects that CRC with its own. Nothing else that is read here is trusted.
@@ -14,7 +14,7 @@ use crate::{
     batch::{
         BATCH_HEADER_LEN, BLOCK_LEN_MAX, BatchHeader, crc,
         lone::LoneEntry,
-        packed::{BLOCK_ROW_LEN, Block, Blocks, PACKED_PREFIX_LEN},
+        packed::{Block, Blocks},
         stored::{StoredEntry, plain_checksum},
         vectored::CachedBytes,
     },
@@ -66,7 +66,7 @@ impl PublishedLog {
         }
         let batch = self.batch_at(location);
         let plain = lone.plain();
-        let block = batch.block_at(plain.start)?;
+        let block = batch.block_of(lone)?;
         let extent = block.locate(plain.clone());
         let payload_crc = lone.crc_at(&extent);
         let Some(in_block) = extent.in_block else {
@@ -104,13 +104,8 @@ impl BatchBytes<'_> {
         Some(self.get(range).filter(|bytes| crc::hash(bytes) == stored_crc)?.into_owned().into())
     }
 
-    /// Returns the block that contains the plain offset `at`.
-    fn block_at(&self, at: usize) -> Option<Block> {
-        // Any two adjacent blocks together exceed the limit of one.
-        let row_count = 2 * (at / BLOCK_LEN_MAX + 1);
-        let prefix =
-            self.prefix(BATCH_HEADER_LEN + PACKED_PREFIX_LEN + row_count * BLOCK_ROW_LEN)?;
-        Blocks::of_prefix(&prefix)?.containing(at)
+    fn block_of(&self, lone: LoneEntry) -> Option<Block> {
+        Blocks::of_prefix(&self.prefix(lone.prefix_len())?)?.containing(lone.plain().start)
     }
 
     /// Returns the first `len` bytes of the batch, if they have this segment's salted magic.

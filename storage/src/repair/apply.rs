@@ -33,7 +33,7 @@ use crate::{
         build::SegmentWriter,
         check::Check,
         copy::copy_groups,
-        opened::open_once,
+        opened::{open_and_refill, open_once},
         plan::{LogPlan, PlanMode, RepairWork, SegmentSpec, findings_by_file},
         salvage::LogSource,
     },
@@ -119,8 +119,12 @@ impl RepairRequest<'_> {
         let mut plan = self.plan_with(&*device, options, PlanMode::default())?;
         check_preconditions(&plan, how)?;
         let lock = execute(&device, &self.repair_options, &plan, how)?;
-        let opened =
-            plan.work.as_ref().map(|work| open_once(fs, work, options, lock)).transpose()?;
+        let opened = plan.work.as_deref().map(|work| match work.refills.is_empty() {
+            true => open_once(fs, work, options, lock),
+            // The log must see the damage that the plan has seen, in order to record it.
+            false => open_and_refill(&device, (work, self.repair_options.replica), options, lock),
+        });
+        let opened = opened.transpose()?;
         // No later open repeats this report.
         plan.vows_doubtful |= opened.as_ref().is_some_and(RecoveryReport::vote_maybe_lost);
         let report =

@@ -21,6 +21,9 @@ use crate::{
     write::quarantine::quarantine_file,
 };
 
+/// The space that must stay free beside the bytes that a repair or its backup writes.
+pub(super) const FREE_SPACE_MARGIN: u64 = 4 << 20;
+
 /// Hard-links a file of the log into the backup. If the function returns an error, the file is
 /// copied instead.
 pub type Linker<'a> = &'a dyn Fn(Dir, &str) -> io::Result<()>;
@@ -105,9 +108,8 @@ pub(crate) fn backup(
 
 /// Refuses the repair unless `needed` bytes plus a safety margin are free.
 pub(crate) fn check_free_space(fs: &dyn Fs, needed: u64) -> Result<(), RepairError> {
-    const MARGIN: u64 = 4 << 20;
     let free = fs.free_space().map_err(|e| Error::io("free space of", fs.root(), e))?;
-    let len = needed.saturating_add(MARGIN);
+    let len = needed.saturating_add(FREE_SPACE_MARGIN);
     if free < len && crate::directory::lacks_space(fs, len) {
         let place = fs.root().display().to_string();
         return Err(Refusal::NoRoom { place, needed: len, free }.into());

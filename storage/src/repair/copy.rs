@@ -65,7 +65,7 @@ pub(super) fn copy_groups(
             }
             let wanted = |number, section: &Section<'_>| {
                 last_writes.contains_key(&number)
-                    && !bad_slots.contains(&number)
+                    && !(bad_slots.contains(&number) && is_lost(section, &store.logs[&number]))
                     && !is_superseded(section, &store.logs[&number])
             };
             let compressor = newest.header.encoding.compressor_for_copies();
@@ -88,4 +88,10 @@ fn is_superseded(section: &Section<'_>, log: &AssessedLog) -> bool {
         Section::Meta(slot) => is_ordered_loss_slot(slot.key) && log.hidden.any,
         _ => false,
     }
+}
+
+/// Returns whether to omit `section` from a batch in which `log` has a corrupt slot value. If that
+/// has not made the group corrupt, later batches replace all of its values.
+fn is_lost(section: &Section<'_>, log: &AssessedLog) -> bool {
+    matches!(section, Section::Meta(_)) || log.corruption().is_some()
 }

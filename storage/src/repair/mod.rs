@@ -24,7 +24,7 @@
 //! and re-encodes what it takes from the replica, which may have another mode and other keys. See
 //! [`RepairRequest::with_keys`].
 //!
-//! INVARIANT: planning takes no lock and writes nothing. The same directory yields the same plan.
+//! INVARIANT: planning takes no lock and writes nothing. The same files and space yield one plan.
 //!
 //! INVARIANT: an entry that is corrupt, or that a lost batch may have replaced, is never treated as
 //! intact. It is either fetched from a replica or dropped and reported. The exception is a group
@@ -47,6 +47,7 @@ mod damaged_log;
 mod fingerprints;
 mod format;
 mod inherit;
+mod next_steps;
 mod opened;
 mod peer_entries;
 mod plan;
@@ -206,7 +207,7 @@ pub enum Step {
     /// Write a new segment of a multi-group store. The fields are its id, its predecessor, and the
     /// number of groups other than group 0.
     WriteGroups(SegmentId, Option<SegmentId>, u64),
-    /// Copy this inclusive range of entries from the replica into the new segment.
+    /// Copy this inclusive range of entries from the replica.
     Fetch(Index, Index),
     /// Delete the named file. If it holds damaged data, an earlier step has quarantined it.
     Remove(String),
@@ -402,6 +403,8 @@ pub struct Plan {
     pub(crate) is_trim_uncovered: bool,
     /// The entries of [`Plan::trimmed`] are already lost, and no snapshot covers them.
     pub(crate) is_start_lost: bool,
+    /// [`Plan::hopeless`] reports only a lack of space.
+    pub(crate) lacks_space: bool,
     pub(crate) work: Option<Box<plan::RepairWork>>,
 }
 
@@ -436,80 +439,6 @@ impl Plan {
         let mut obstacles = self.groups.iter().filter_map(|group| group.obstacle).peekable();
         obstacles.peek().is_some()
             && obstacles.all(|it| !matches!(it, Obstacle::NotRequested | Obstacle::SegmentFull))
-    }
-
-    /// Returns the operator's options, safest first. Empty if nothing is lost.
-    #[must_use]
-    pub fn next_steps(&self) -> Vec<&'static str> {
-        let mut ways = Vec::new();
-        if self.needs_another_replica() {
-            ways.push(
-                "restore the remaining groups from another replica; add --group KEY to see what \
-                 repairing one group would lose",
-            );
-        } else if self.groups.iter().any(|group| group.obstacle.is_some()) {
-            ways.push(
-                "restore the damaged groups from a healthy replica: wal-tool repair DIR \
-                 --from-replica OTHER; add --group KEY to see what repairing one group would lose",
-            );
-        }
-        if self.groups.iter().any(|group| group.fate == GroupOutcome::Corrupt) {
-            ways.push(
-                "each group that no replica restores: remove it, add it again under its key, and \
-                 let it join its peers as a new member; under its old identity it must not vote",
-            );
-        }
-        if self.dropped_group_count() > 0 || !self.replica_only_groups.is_empty() {
-            ways.push(
-                "each group that is missing after the repair: add it again under its key, and let \
-                 it join its peers as a new member; under its old identity it must not vote",
-            );
-        }
-        if self.is_trim_uncovered {
-            ways.extend([
-                "let the application take a snapshot first: the log has none, so the dropped \
-                 entries would be lost and the state machine could not be rebuilt from the log",
-                "accept the loss: only safe if the application has applied the dropped entries \
-                 and stores that state durably outside the log",
-            ]);
-        }
-        let loses_entries = self.loss.is_some() || self.is_start_lost;
-        if !loses_entries && self.hopeless.is_none() && !self.vows_doubtful {
-            return ways;
-        }
-        if self.work.as_ref().is_some_and(|work| work.replica.is_some()) && self.loss.is_some() {
-            ways.push(
-                "try another replica: this one has trimmed or never received the lost entries, or \
-                 its copies cannot be shown to match",
-            );
-        } else if self.loss.is_some() || self.hopeless.is_some() {
-            ways.push(
-                "copy the lost data from a healthy replica: --from-replica DIR; entries are \
-                 checked by index, term and checksum",
-            );
-        }
-        ways.push(
-            "rebuild the node under a new id: remove it from the cluster, empty the directory, \
-             add it again",
-        );
-        if self.hopeless.is_none() && self.vows_doubtful {
-            ways.push(
-                "apply the plan: only safe for a cluster of one node, or if this node never votes \
-                 again under its id; the log keeps a record of the lost vote",
-            );
-        } else if self.hopeless.is_none() && self.is_start_lost {
-            ways.push(
-                "accept the loss: only safe if the application has applied the entries that are \
-                 dropped at the start, and stores that state durably outside the log; until the \
-                 node has caught up it must neither vote nor be counted",
-            );
-        } else if self.hopeless.is_none() {
-            ways.push(
-                "accept the loss: for the only copy, or while every committed entry is on a majority \
-                 without this node; in a cluster it must neither vote nor count until it has caught up",
-            );
-        }
-        ways
     }
 }
 

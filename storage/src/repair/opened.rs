@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use crate::{
     assess::{AssessedLog, Assessment},
-    batch::{Class, state::LogState},
+    batch::{Batch, Class, state::LogState},
     envelope::Encoding,
     error::{Error, Result},
     fs::Fs,
@@ -25,10 +25,10 @@ use crate::{
     inspect::envelopes::options_for,
     log::{Log, groups::Groups},
     open::report::RecoveryReport,
-    options::Options,
+    options::{OnDamage, Options},
     repair::{
         RepairError, inherit_losses,
-        plan::{LogPlan, RepairWork},
+        plan::{LogPlan, RepairWork, space::read_refills},
     },
 };
 
@@ -45,6 +45,38 @@ pub(super) fn open_once(
 ) -> Result<RecoveryReport, RepairError> {
     let options = offline_options(&work.local.codec.encoding(), options);
     let (groups, report) = Groups::open_locked(Arc::clone(fs), options.clone(), lock)?;
+    compare_and_close(fs, work, options, groups).map(|()| report)
+}
+
+/// Like [`open_once`], and writes the refills of `work` before the comparison.
+pub(super) fn open_and_refill(
+    fs: &Arc<dyn Fs>,
+    (work, replica): (&RepairWork, Option<&dyn Fs>),
+    options: &Options,
+    lock: Box<dyn Any + Send + Sync>,
+) -> Result<RecoveryReport, RepairError> {
+    let options =
+        offline_options(&work.local.codec.encoding(), options).on_damage(OnDamage::Faulty);
+    let (groups, report) = Groups::open_locked(Arc::clone(fs), options.clone(), lock)?;
+    let mut logs = BTreeMap::new();
+    for &LogPlan { key, .. } in &work.refills {
+        logs.insert(key, key.map_or_else(|| groups.default_log(), |key| groups.get(key))?);
+    }
+    read_refills(&work.refills, replica.zip(work.replica.as_ref()), |key, entry| {
+        let log = logs.get_mut(&key).expect("a replica's group has the key of the local one");
+        // Unlike `Log::refill`, this accepts an entry that has become readable again.
+        log.write(Batch::new().refill(entry)).map(drop)
+    })?;
+    drop(logs);
+    compare_and_close(fs, work, options, groups).map(|()| report)
+}
+
+fn compare_and_close(
+    fs: &Arc<dyn Fs>,
+    work: &RepairWork,
+    options: Options,
+    groups: Groups,
+) -> Result<(), RepairError> {
     let mut differences = Vec::new();
     for planned in planned_logs(work) {
         let log = planned.key.map_or_else(|| groups.default_log(), |key| groups.get(key));
@@ -57,7 +89,7 @@ pub(super) fn open_once(
         });
     }
     groups.close()?;
-    if differences.is_empty() { Ok(report) } else { Err(diverged(fs, options, &differences)) }
+    if differences.is_empty() { Ok(()) } else { Err(diverged(fs, options, &differences)) }
 }
 
 /// Opens the single log that `work` has produced, for the application.

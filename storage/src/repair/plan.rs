@@ -20,6 +20,7 @@ mod groups;
 mod log;
 mod older_base;
 mod segment;
+pub(super) mod space;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -59,6 +60,8 @@ pub(crate) struct RepairWork {
     pub(crate) replica: Option<Assessment>,
     /// The segment to write, or `None` if opening the log is enough to repair it.
     pub(crate) write: Option<SegmentSpec>,
+    /// The logs whose `sources` are refilled after the open, in place of a new segment.
+    pub(crate) refills: Vec<LogPlan>,
     /// The newest segment at planning time, used to detect a concurrent open.
     pub(crate) newest: Option<SegmentId>,
 }
@@ -101,7 +104,15 @@ impl RepairRequest<'_> {
     /// # Errors
     /// As [`plan()`]; `Group` if the group does not exist.
     pub fn plan(&self, fs: &dyn Fs) -> Result<Plan, RepairError> {
-        self.plan_with(&Uncached::new(fs), &self.add_keys(&Options::new()), PlanMode::default())
+        let options = self.add_keys(&Options::new());
+        let mut plan = self.plan_with(&Uncached::new(fs), &options, PlanMode::default())?;
+        if plan.work.is_some() && plan.hopeless.is_none() {
+            // The digest omits this, because `apply` makes its own check.
+            let refusal = space::lack_of_space(fs, &list_files(fs)?, plan.bytes);
+            plan.lacks_space = refusal.is_some();
+            plan.hopeless = refusal.map(|refusal| refusal.to_string());
+        }
+        Ok(plan)
     }
 
     /// Uses only the keys and the compression setting of `options`, and not the request's keys.
@@ -262,9 +273,24 @@ impl Planner<'_> {
             }
             return Ok(if plan.is_empty() { None } else { Some(RepairWork::default()) });
         }
+        Ok(Some(self.plan_work(plan, logs, replica)?))
+    }
+
+    /// Plans how the new contents of `logs` get into the directory.
+    fn plan_work(
+        &self,
+        plan: &mut Plan,
+        logs: Vec<LogPlan>,
+        replica: Option<Assessment>,
+    ) -> Result<RepairWork> {
+        let refills = self.as_refills(&logs);
         let write = self.plan_segment(plan, logs);
+        if let Some(refills) = refills.filter(|_| self.is_short_of_space(plan)) {
+            plan.refill_instead(&refills, self.repair_options.replica.zip(replica.as_ref()))?;
+            return Ok(RepairWork { replica, refills, ..RepairWork::default() });
+        }
         self.plan_steps(plan, &write);
-        Ok(Some(RepairWork { replica, write: Some(write), ..RepairWork::default() }))
+        Ok(RepairWork { replica, write: Some(write), ..RepairWork::default() })
     }
 
     /// Describes each log as it will be if the repair does not rebuild it.
@@ -484,6 +510,7 @@ impl Plan {
             dropped: None,
             is_trim_uncovered: false,
             is_start_lost: false,
+            lacks_space: false,
             work: None,
         })
     }

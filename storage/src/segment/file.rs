@@ -7,8 +7,10 @@ use std::{
     sync::Arc,
 };
 
+use bytes::Bytes;
+
 use crate::{
-    batch::{Section, groups::GroupNumber, state::LogState},
+    batch::{DecodeError, Section, groups::GroupNumber, lone::LoneEntry, state::LogState},
     error::{Error, Evidence, Reason, Result},
     fs::{Access, Dir, File, Fs, read_full},
     layout::{SegmentId, segment_name},
@@ -17,6 +19,7 @@ use crate::{
         header::{
             BATCHES_OFFSET, FORMAT_MAJOR, FORMAT_MINOR, HeaderError, Predecessor, SegmentHeader,
         },
+        lone,
         scan::{BufferedReader, FoundBatch, ReadContext, batch_at},
         segment_path,
     },
@@ -99,6 +102,11 @@ impl SegmentFile {
         Ok(Some((at, bytes.to_vec())))
     }
 
+    /// See [`lone::read_payload`].
+    pub(crate) fn read_lone(&self, offset: u64, entry: LoneEntry) -> Result<Option<Bytes>> {
+        lone::read_payload(&*self.file, &self.header, offset, entry).map_err(|e| self.io(e))
+    }
+
     /// Reads `len` bytes at `offset`, or fewer at the end of the file.
     pub(super) fn read(&self, offset: u64, len: usize) -> Result<Vec<u8>> {
         let mut bytes = vec![0; len];
@@ -128,7 +136,8 @@ impl SegmentFile {
             return Ok(None);
         }
         let batch = self.read_batch(Some(sealed_len), BATCHES_OFFSET)?;
-        let batch = batch.filter(|(at, _)| at.state && at.bodies.is_ok());
+        // The header's checksum covers the index range, and no caller uses the slot values.
+        let batch = batch.filter(|(at, _)| at.state && at.bodies != Err(DecodeError::Malformed));
         let state = batch.and_then(|(at, bytes)| self.header.format.state(&at.header, &bytes).ok());
         state.and_then(|state| state.into_group(0)).map(Some).ok_or_else(|| self.corrupt_state())
     }
@@ -147,6 +156,13 @@ impl SegmentFile {
     /// Returns the sequence number of State, which is one less than that of the next batch.
     pub(crate) fn first_seq(&self) -> u64 {
         self.header.predecessor.map_or(0, |p| p.last_seq)
+    }
+
+    /// Returns the error for a second pass that has not found the batches of the first.
+    pub(crate) fn changed(&self) -> Error {
+        let why = "the file changed between two reads; try again, and check the disk if no process \
+                   has the log open";
+        self.io(std::io::Error::other(why))
     }
 
     pub(crate) fn io(&self, e: std::io::Error) -> Error {

@@ -21,6 +21,7 @@ pub(crate) mod evidence;
 pub(crate) mod file;
 pub(crate) mod header;
 pub(crate) mod length;
+pub(crate) mod lone;
 pub(crate) mod page_checksums;
 mod read_ahead;
 pub(crate) mod scan;

@@ -466,8 +466,6 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
 
     /// Reports a durable batch that has a valid header and corrupt payloads or slot values.
     fn bad_body(&mut self, at: &FoundBatch, bytes: &[u8], evidence: Evidence) -> ControlFlow<()> {
-        // Unless the damage can be confined to the groups with a corrupt slot, such a slot makes
-        // all of the batch unusable.
         let is_confined = self.segment.header.confines_damage();
         self.state_read |= !at.state || !is_confined;
         // State contains no changes.
@@ -490,7 +488,8 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
             let usable = changes.clone().hard_state_changes(false);
             usable.is_some_and(|changes| self.track_hard_state(at, &changes))
         } else {
-            false
+            !at.header.is_marker()
+                && self.track_hard_state(at, &changes.clone().without_slots_of(&slots))
         };
         let bad_groups = slots.clone();
         let bad = BadBody { at, bytes, changes, payloads, only_payloads_bad, slots, evidence };

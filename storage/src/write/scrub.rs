@@ -209,6 +209,10 @@ impl<'a> Scrubber<'a> {
                 Ok((ScanStep::BadBody(at), bytes)) => {
                     let bad = segment.read_context(end).bad_bodies(&at.header, bytes);
                     self.distrust_caches(segment);
+                    if at.state {
+                        // A scan needs State, so only the index file still describes the segment.
+                        self.wal.read_shared.damaged_segments.insert(segment.id());
+                    }
                     self.record_faulty(&bad.map(|bad| bad.payloads).unwrap_or_default());
                     scan.skip_to(at.end(), at.header.seq);
                     Some(scrub_damage(segment, at.offset, Reason::Payload))
@@ -223,7 +227,7 @@ impl<'a> Scrubber<'a> {
                 damage.get_or_insert(found);
                 if scan.offset == offset {
                     self.distrust_caches(segment);
-                    self.read_live_entries(segment);
+                    self.read_live_entries(segment, rate);
                     break;
                 }
             }
@@ -266,14 +270,17 @@ impl<'a> Scrubber<'a> {
     }
 
     /// Reads the live entries of a segment that cannot be scanned, which records the faulty ones.
-    fn read_live_entries(&self, segment: &Segment) {
+    fn read_live_entries(&self, segment: &Segment, rate: u64) {
         // Even if no entry is faulty, only the index file still describes the segment.
         self.wal.read_shared.damaged_segments.insert(segment.id());
-        let logs = self.logs().take_while(|_| !self.wal.scrub_wake.is_stopped());
-        for log in logs {
-            let errors = read_errors_in(&log, segment.id());
-            errors.take_while(|_| !self.wal.scrub_wake.is_stopped()).for_each(drop);
-        }
+        let logs: Vec<_> = self.logs().collect();
+        let started = Instant::now();
+        let is_cancelled = || self.wal.scrub_wake.is_stopped() || segment.is_unlinked();
+        let errors = read_errors_in(&logs, segment, |offset| {
+            pause(self.wal, started, read_time(offset - offset % IO_STEP, rate), is_cancelled);
+            !is_cancelled()
+        });
+        errors.take_while(|_| !is_cancelled()).for_each(drop);
     }
 
     /// Makes the log's reads of a damaged segment see what the scrubber has seen.

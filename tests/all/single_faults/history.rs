@@ -128,7 +128,7 @@ pub(super) fn seed_payloads(members: &mut [Member], seed: u64) {
 
 /// A log that keeps its model up to date. Every write is synced.
 pub(super) struct Member {
-    key: Key,
+    pub(super) key: Key,
     pub(super) log: Log,
     pub(super) model: Model,
 }
@@ -291,6 +291,16 @@ impl History {
         keys: &[Key],
         script: impl FnOnce(&mut [Member]),
     ) -> Self {
+        Self::write_together(options, style, keys, |_, members| script(members))
+    }
+
+    /// Like [`Self::write_with`], for a script that also needs the directory's handle.
+    pub(super) fn write_together(
+        options: Options,
+        style: Style,
+        keys: &[Key],
+        script: impl FnOnce(&Groups, &mut [Member]),
+    ) -> Self {
         let fs = SimFs::new(1);
         let groups = Groups::create_on(Arc::new(fs.clone()), options.clone()).unwrap();
         let mut members = Vec::new();
@@ -302,7 +312,7 @@ impl History {
             member.elect();
             members.push(member);
         }
-        script(&mut members);
+        script(&groups, &mut members);
         Self::close(fs, options, groups, members)
     }
 
@@ -425,7 +435,7 @@ impl History {
 }
 
 /// Makes one of the members take a random step.
-fn act(members: &mut [Member], rng: &mut Rng) {
+pub(super) fn act(members: &mut [Member], rng: &mut Rng) {
     let member = &mut members[rng.below(members.len())];
     match rng.below(50) {
         0..4 => member.elect(),

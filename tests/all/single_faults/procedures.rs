@@ -210,12 +210,12 @@ pub(super) fn is_sampled(key: Key) -> bool {
     key.is_none_or(|key| key <= 3 || key % 12 == 9)
 }
 
-fn verifies(fs: &SimFs) -> bool {
+pub(super) fn verifies(fs: &SimFs) -> bool {
     let report = inspect::verify(fs, VerifyOptions::new().threads(1), &mut |_| {});
     report.is_ok_and(|report| is_good(report.outcome_as_copy()))
 }
 
-const fn is_good(outcome: Outcome) -> bool {
+pub(super) const fn is_good(outcome: Outcome) -> bool {
     matches!(outcome, Outcome::Clean | Outcome::Heals)
 }
 

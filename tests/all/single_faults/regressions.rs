@@ -323,7 +323,7 @@ fn a_corrupt_ordered_slot_of_a_group_puts_no_vote_in_doubt() {
             logs[0].append(5);
         }
     });
-    let fs = flip_near(&history.fs, b"members 1 2 3", 0).apply(&history.fs);
+    let fs = flip_near(&history.fs, b"members 3 4 5", 0).apply(&history.fs);
     let options = RepairOptions { replica: Some(&history.fs), ..RepairOptions::default() };
     let groups = repair::plan(&fs, &options).unwrap().groups;
     assert_eq!((groups[0].rebuilt, groups[0].obstacle), (true, None));

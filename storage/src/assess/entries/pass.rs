@@ -66,7 +66,7 @@ pub(super) fn read(
             return Err(pass.corrupt(0, Reason::MixedModes));
         }
         cursors.sort_by_key(|cursor| cursor.location.offset);
-        if pass.run(sealed_len, cursors)?.is_break() {
+        if pass.take_lone(&mut cursors)?.is_break() || pass.run(sealed_len, cursors)?.is_break() {
             return Ok(ControlFlow::Break(()));
         }
     }
@@ -81,6 +81,22 @@ struct SegmentPass<'a> {
 }
 
 impl SegmentPass<'_> {
+    /// Passes on the entries whose batch headers are damaged, and removes their cursors.
+    fn take_lone(&mut self, cursors: &mut Vec<Cursor>) -> Result<ControlFlow<()>> {
+        for &Cursor { request, range, location, .. } in &*cursors {
+            let Origin::Lone(lone) = location.origin else { continue };
+            let payload = self.segment.read_lone(location.offset, lone)?;
+            let Some((id, payload)) = range.status.id(range.first).zip(payload) else {
+                return Err(self.corrupt(location.offset, Reason::Payload));
+            };
+            if (self.each)((request, StoredEntry::plain(Entry { id, payload })))?.is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+        }
+        cursors.retain(|cursor| !cursor.range.is_lone());
+        Ok(ControlFlow::Continue(()))
+    }
+
     /// `cursors` is sorted by offset.
     fn run(&mut self, sealed_len: Option<u64>, cursors: Vec<Cursor>) -> Result<ControlFlow<()>> {
         let segment = self.segment;

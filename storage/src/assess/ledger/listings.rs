@@ -9,6 +9,7 @@ use super::{
 };
 use crate::{
     assess::site::Site,
+    batch::lone::LoneEntry,
     entry::{EntryId, Index},
     group::index::file::GroupListing,
     layout::SegmentId,
@@ -67,6 +68,25 @@ impl Ledger {
             };
             let moved: Vec<_> = lost.map(moved).filter(|range| range.first <= range.last).collect();
             moved.into_iter().for_each(|range| self.put(range));
+        }
+    }
+
+    /// Widens the log to hold `indexes`, which an index file lists in a lost batch. The start moves
+    /// only if it `is_inferred`, because the file also lists trimmed entries.
+    pub(crate) fn widen_to_lost(&mut self, indexes: Range<Index>, is_inferred: bool) {
+        self.is_end_lost |= self.start_unknown || indexes.end > self.state.next;
+        let may_lower = self.start_unknown || is_inferred && self.state.prev.is_none();
+        let start = if may_lower { indexes.start } else { self.state.first };
+        self.widen_to(start..indexes.end);
+    }
+
+    /// Records that the entry `id` of a lost batch is readable, unless the log has trimmed it.
+    pub(crate) fn put_lone(&mut self, id: EntryId, site: Site, lone: LoneEntry) {
+        let Site { segment, offset } = site;
+        let location = EntryLocation { segment, offset, origin: Origin::Lone(lone) };
+        let size = PayloadSize { bytes: lone.plain().len() as u64, count: 1 };
+        if self.range_at(id.index).is_some() {
+            self.put_listed(id, id.index + 1, location, size);
         }
     }
 

@@ -2,7 +2,7 @@
 
 use crate::{
     assess::site::Site,
-    batch::change::AppendedRun,
+    batch::{change::AppendedRun, lone::LoneEntry},
     entry::{EntryId, Index, Term},
     layout::SegmentId,
 };
@@ -37,6 +37,8 @@ pub(crate) enum Origin {
     Refill,
     /// A rewrite from an older segment. The entire range is in that one batch.
     Rewrite,
+    /// The original append of one entry, which only the index file locates in its damaged batch.
+    Lone(LoneEntry),
 }
 
 /// What is known about a range of entries.
@@ -114,6 +116,10 @@ impl EntryRange {
         matches!(self.status, EntryStatus::Intact { .. })
     }
 
+    pub(crate) const fn is_lone(&self) -> bool {
+        matches!(self.status.location(), Some(EntryLocation { origin: Origin::Lone(_), .. }))
+    }
+
     /// Returns the entries `first..=last` of this range.
     pub(crate) const fn part(&self, first: Index, last: Index) -> Self {
         Self { first, last, ..*self }
@@ -150,6 +156,7 @@ impl EntryRange {
         let EntryStatus::Intact { location, .. } = self.status else { return false };
         let is_alike = |other: EntryLocation| other.segment == location.segment;
         if !(next.is_intact()
+            && next.is_lone() == self.is_lone()
             && next.home == self.home
             && next.status.location().is_some_and(is_alike))
         {

@@ -124,6 +124,7 @@ impl SegmentReplay<'_> {
     /// Applies the rows of a State batch that have corrupt slot values. The header checksum covers
     /// all their other fields. A corrupt slot keeps its value from the previous segment.
     fn on_damaged_state(&mut self, offset: u64, rows: &[(GroupNumber, LogState)]) {
+        self.consult_index();
         self.is_intact = false;
         let segment = self.header.id;
         let gap = self.last_gap;
@@ -198,11 +199,15 @@ impl SegmentReplay<'_> {
             let term = hard_state.term_and_vote.map_or(0, |(term, _)| term);
             let log = self.log(*number);
             log.ledger.confirm_term(term);
-            if let Health::Damaged(damage) = &mut log.health
-                && !bad_slots.contains(number)
-            {
-                // The marker repeats the `Promise` slots whose values were corrupt.
+            if bad_slots.contains(number) || log.is_marked_corrupt() {
+                continue;
+            }
+            // The marker repeats the `Promise` slots whose values were corrupt.
+            if let Health::Damaged(damage) = &mut log.health {
                 damage.lost_slots = Class::Ordered;
+            }
+            for (_, class) in self.bad_slots.range_mut((*number, 0)..=(*number, u64::MAX)) {
+                *class = Class::Ordered;
             }
         }
         for number in &summary.destroyed {
@@ -241,12 +246,12 @@ impl SegmentReplay<'_> {
             is_consistent &= log.ledger.replay([change], segment, batch.offset);
         }
         log.commit_seen = log.commit_seen.max(log.ledger.state.hard_state.commit);
-        if has_bad_slot {
-            let class = if sets_promise(group) { Class::Promise } else { Class::Ordered };
-            log.lose_slot(segment, batch.offset, class);
-        }
         if is_summary {
             log.ledger.summarize();
+        }
+        if has_bad_slot {
+            let class = if sets_promise(group) { Class::Promise } else { Class::Ordered };
+            self.bad_slots.insert((*number, batch.offset), class);
         }
         self.is_intact &= is_consistent;
         for (change, conflict) in conflicts {
@@ -325,6 +330,7 @@ impl SegmentReplay<'_> {
     }
 
     fn on_gap(&mut self, gap: &Gap) {
+        self.consult_index();
         self.skip_bytes();
         self.has_gap = true;
         self.last_gap = Some(self.gap_at(gap.from));

@@ -79,6 +79,16 @@ impl GroupChanges {
         }
     }
 
+    /// Returns these changes without the slot values of the groups `bad`.
+    pub(crate) fn without_slots_of(mut self, bad: &[GroupNumber]) -> Self {
+        if let Self::Writes(groups) = &mut self {
+            for group in groups.iter_mut().filter(|group| bad.contains(&group.number)) {
+                group.changes.retain(|change| !matches!(change, Change::Meta(..)));
+            }
+        }
+        self
+    }
+
     /// Returns the changes to each group, in order. Rewrites and multi-group markers have none.
     pub(crate) fn per_group(&self) -> &[GroupChange] {
         match self {
@@ -97,12 +107,6 @@ impl GroupChanges {
             .iter()
             .map(|group| group.number)
             .chain(listed.iter().map(|(number, _)| *number))
-    }
-
-    /// Returns the changes to group 0.
-    pub(crate) fn group0_changes(&self) -> &[Change] {
-        let group0 = self.per_group().iter().find(|group| group.number == 0);
-        group0.map_or(&[], |group| &group.changes)
     }
 }
 

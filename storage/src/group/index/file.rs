@@ -36,8 +36,11 @@ const VERSION: Range<usize> = 8..12;
 const IDENTITY: Range<usize> = 16..64;
 /// The number of bytes that [`prefix_len`] needs from the start of a file.
 pub(super) const START_LEN: usize = v1::FIXED_LEN;
-/// Maximum length of an index file. Larger files are ignored.
-const FILE_MAX: u64 = 256 << 20;
+/// Maximum length of an index file. Larger files are ignored. A row is shorter than its section, so
+/// this suffices for the largest segment, however well it is compressed.
+const FILE_MAX: u64 = 1 << 30;
+/// Maximum length of the prefix, which is allocated before it can be verified.
+const PREFIX_MAX: u64 = 256 << 20;
 const CRC_LEN: usize = 4;
 /// The encoded length of a row or a refill.
 const ROW_LEN: usize = 16;
@@ -83,7 +86,7 @@ pub(crate) fn prefix_len(start: &[u8], len: u64) -> Option<usize> {
         v2::VERSION | v3::VERSION => v2::prefix_len(start)?,
         _ => return None,
     };
-    usize::try_from(prefix).ok().filter(|_| prefix <= len && len <= FILE_MAX)
+    usize::try_from(prefix).ok().filter(|_| prefix <= len.min(PREFIX_MAX) && len <= FILE_MAX)
 }
 
 /// Encodes a complete index file in the version that belongs to the segment's `header`. `groups`

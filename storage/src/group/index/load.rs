@@ -13,13 +13,18 @@ use std::{
 
 use super::{
     IndexRow,
-    file::{IndexFile, RowsInfo, START_LEN, SegmentIdentity, prefix_len, set_identity},
+    file::{
+        GroupListing, IndexFile, RowsInfo, START_LEN, SegmentIdentity, prefix_len, set_identity,
+    },
 };
 use crate::{
     error::{Error, Result, unless_lost},
     fs::{Access, Dir, File, Fs, read_full},
     layout::{SegmentId, index_name},
-    segment::header::{Predecessor, SegmentHeader},
+    segment::{
+        header::{Predecessor, SegmentHeader},
+        scan::BufferedReader,
+    },
 };
 
 impl IndexFile {
@@ -38,9 +43,27 @@ impl IndexFile {
 
     /// Returns whether the rows of all groups are intact. An open does not read them.
     pub(crate) fn are_rows_valid(&self, fs: &dyn Fs) -> Result<bool> {
-        let bytes = IndexReader::with(fs, self.identity.id, IndexReader::read_all)?;
-        let is_valid = |bytes: &[u8], rows: &RowsInfo| rows.read_from_file(bytes).is_some();
-        Ok(bytes.is_some_and(|bytes| self.groups.iter().all(|group| is_valid(&bytes, &group.rows))))
+        self.read_all_rows(fs, |_, _| {})
+    }
+
+    /// Passes the rows of each group to `each`. Returns false as soon as some are not intact.
+    pub(crate) fn read_all_rows(
+        &self,
+        fs: &dyn Fs,
+        mut each: impl FnMut(&GroupListing, Vec<IndexRow>),
+    ) -> Result<bool> {
+        let read = IndexReader::with(fs, self.identity.id, |index| {
+            let mut reader = BufferedReader::new(&*index.file, index.len);
+            for group in &self.groups {
+                let Range { start, end } = group.rows.byte_range();
+                let bytes =
+                    reader.get(start, usize::try_from(end - start).unwrap_or(usize::MAX))?;
+                let Some(rows) = group.rows.read(bytes) else { return Ok(None) };
+                each(group, rows);
+            }
+            Ok(Some(()))
+        });
+        Ok(read?.is_some())
     }
 }
 

@@ -180,11 +180,13 @@ impl EntryIndex {
     /// Returns ranges that cover the live entries in a sealed segment, whether they were appended,
     /// rewritten or refilled there. The log starts at `first`.
     pub(crate) fn ranges_in(&self, segment: SegmentId, first: Index) -> Vec<Range<Index>> {
-        let appended = self.span(segment, first).map(|(start, end)| start..end);
+        let (start, end) = self.span(segment, first).unwrap_or_default();
+        let from = |at| self.rewritten.first_uncovered(at, end).map(|(start, end)| start..end);
+        let appended = std::iter::successors(from(start), |range| from(range.end));
         let rewritten = self.rewritten.in_segment(segment);
         let rewritten = rewritten.map(|run| run.first.index.max(first)..run.next);
         let refilled = self.refills.in_segment(segment).map(|it| it.index..it.index + 1);
-        appended.into_iter().chain(rewritten).chain(refilled).collect()
+        appended.chain(rewritten).chain(refilled).collect()
     }
 
     /// Returns the oldest sealed segment that contains a live entry.

@@ -9,7 +9,10 @@ use crate::{
         ledger::{EntryLocation, EntryRange, Origin},
         stored_entry::StoredEntry,
     },
-    batch::{EntryRun, Payloads, Section, replaced::exclude_replaced},
+    batch::{
+        EntryRun, Payloads, Section, lone::LoneEntry, replaced::exclude_replaced,
+        stored::plain_checksum,
+    },
     entry::Index,
     error::{Error, Result, unless_lost},
     fs::Fs,
@@ -157,6 +160,9 @@ impl<'a, 'e> EntryEmitter<'a, 'e> {
             self.next = self.next.max(range.first);
             let next = end.min(range.last.saturating_add(1));
             match range.status.location() {
+                Some(location @ EntryLocation { origin: Origin::Lone(lone), .. }) => {
+                    self.emit_lone(range, location, lone)?;
+                }
                 Some(location) if location.origin != Origin::Append => {
                     self.emit_copies(location, next)?;
                 }
@@ -169,6 +175,19 @@ impl<'a, 'e> EntryEmitter<'a, 'e> {
         }
         self.next = end;
         Flow::Continue(())
+    }
+
+    /// Emits the only entry of `range`, whose batch header is damaged.
+    fn emit_lone(&mut self, range: &EntryRange, location: EntryLocation, lone: LoneEntry) -> Flow {
+        let EntryLocation { segment, offset, .. } = location;
+        let Some((_, file)) = self.open(segment)? else { return Flow::Continue(()) };
+        let found = range.status.id(self.next).zip(or_stop(file.read_lone(offset, lone))?);
+        let Some((id, ref payload)) = found else { return Flow::Continue(()) };
+        let crc = crc32fast::hash(payload);
+        let checksum = plain_checksum(crc, &[]);
+        let stored =
+            StoredEntry { id, payload, len: payload.len(), crc, checksum, is_intact: true };
+        self.emit(&stored, LiveEntry::without_header(&stored, segment, offset))
     }
 
     /// Emits the entries before `end` from the batch at `location`, which refilled or rewrote them.

@@ -336,6 +336,7 @@ fn a_gap_after_the_successors_state_does_not_make_every_group_corrupt() {
     let sealed = segment_name(last.segment);
     let len = fs.read_file(Dir::Root, &sealed).expect("read the segment").len() as u64;
     fs.zero(Dir::Root, &sealed, last.offset..len);
+    fs.remove_file(Dir::Root, &crate::layout::index_name(last.segment));
     let after_state = state.offset + state.len..batch.offset + batch.len;
     fs.zero(Dir::Root, &segment_name(state.segment), after_state);
 

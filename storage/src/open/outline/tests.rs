@@ -28,7 +28,8 @@ fn defects(segment: &TestSegment, sealed: Option<u64>) -> Vec<Defect> {
 
 /// Fails with the first lost change, in either format.
 fn read(segment: &TestSegment, sealed: Option<u64>) -> Result<SegmentOutline> {
-    let outline = read_segment(&CountingFile::of(segment).file(segment.header), sealed)?;
+    let file = CountingFile::of(segment).file(segment.header);
+    let outline = read_segment(&file, sealed, Keep { len_max: u64::MAX, block: None }, |_, _| {})?;
     let defects = defects(segment, sealed);
     assert_eq!(
         outline.condition == Condition::Intact,
@@ -124,7 +125,7 @@ fn row_2_tolerates_missing_markers() {
     let codes: Vec<_> =
         defects(&segment, Some(sealed_len)).iter().map(|it| it.finding.code).collect();
     assert_eq!((outline.ending.valid_end, codes), (sealed_len, vec![Code::W102]));
-    assert_eq!(outline.batches.iter().last().map(|item| item.offset), Some(last));
+    assert_eq!(outline.batches.kept.back().map(|item| item.offset), Some(last));
 }
 
 #[test]
@@ -185,7 +186,7 @@ fn row_3_tolerates_missing_markers_that_a_later_batch_proves() {
     segment.zero(marker, after);
     let outline = open(&segment);
     assert_eq!((outline.ending.valid_end, outline.ending.verdict), (segment.at, Verdict::CleanEnd));
-    assert_eq!(outline.batches.iter().last().map(|item| item.offset), Some(last));
+    assert_eq!(outline.batches.kept.back().map(|item| item.offset), Some(last));
 }
 
 #[test]
@@ -327,12 +328,7 @@ fn a_malformed_batch_with_a_valid_checksum_is_rejected() {
 fn the_sealed_length_ends_before_the_page_of_the_first_unproven_byte() {
     let sealed_len_of = |segment: &TestSegment| {
         let outline = open(segment);
-        outline
-            .batches
-            .iter()
-            .nth(outline.last_sealable(segment.header.initial_synced_len, PAGE))
-            .expect("one")
-            .end
+        outline.batches.kept[outline.last_sealable(segment.header.initial_synced_len, PAGE)].end
     };
     // Only the initially synced part is proven: State, and its marker if that ends early enough.
     let mut segment = TestSegment::fresh();
@@ -356,7 +352,7 @@ fn the_sealed_length_ends_before_the_page_of_the_first_unproven_byte() {
     segment.durable = 3;
     segment.marker();
     let batches = open(&segment).batches;
-    let last = batches.iter().filter(|item| !item.marker).last().expect("one").end;
+    let last = batches.kept.iter().rfind(|item| !item.marker).expect("one").end;
     assert!(last > proven + 100);
     assert_eq!(sealed_len_of(&segment), last);
 }

@@ -20,7 +20,7 @@ use crate::{
     metrics,
     options::OnDamage,
     read::{check_in_range, published::PublishedLog},
-    segment::Segment,
+    segment::{Segment, lone},
 };
 
 impl PublishedLog {
@@ -137,7 +137,32 @@ impl PublishedLog {
         {
             return Ok(entry);
         }
-        Err(self.record_fault(version, index, e))
+        let may_lack_header = match &e {
+            Error::Io { source, .. } => is_unreadable(source),
+            Error::Corrupt(damage) => damage.reason == Reason::BatchHead,
+            _ => false,
+        };
+        match may_lack_header.then(|| self.read_past_header(version, index)).flatten() {
+            Some(result) => result.map_err(|e| self.record_fault(version, index, e)),
+            None => Err(self.record_fault(version, index, e)),
+        }
+    }
+
+    /// Returns the entry `index` if it is lone, and has survived the damage to its batch header.
+    fn read_past_header(&self, version: &Version, index: Index) -> Option<Result<StoredEntry>> {
+        let RowLocation { segment, row, .. } = self.locate(version, index).ok()?;
+        let is_located = row.first == index && version.index.refill_location(index).is_none();
+        let entry = row.lone.filter(|_| is_located)?;
+        let id = version.index.id(index)?;
+        let read = lone::read_payload(&*segment.file, &segment.header, row.offset.into(), entry);
+        let payload = match read {
+            Ok(payload) => payload?,
+            Err(e) => return Some(Err(Error::io("read", &segment.path, e))),
+        };
+        // Only the index still locates the entry, so the segment needs its index file.
+        self.shared.damaged_segments.insert(segment.id());
+        self.shared.damaged_segments.insert_urgent(segment.id());
+        Some(Ok(StoredEntry::plain(Entry { id, payload })))
     }
 
     /// Records the entry `index` as faulty if the error `e` shows that it is. Returns the error for

@@ -156,7 +156,7 @@ fn entries_that_are_lost_with_the_only_state_are_reported() {
 }
 
 #[test]
-fn a_group_that_lost_a_truncation_in_a_sealed_segment_is_repaired() {
+fn a_group_that_lost_a_truncation_that_an_index_file_records_needs_no_repair() {
     let fs = SimFs::new(1);
     let (_groups, mut log) = create(&fs, Some(7));
     append_ten(&mut log);
@@ -173,6 +173,6 @@ fn a_group_that_lost_a_truncation_in_a_sealed_segment_is_repaired() {
     let fs = fs.kill_image();
     fs.flip_bit(Dir::Root, &file, truncation + 20, 3);
     let Applied { plan, report, .. } = repair(&fs, RepairOptions::default().for_group(Some(7)));
-    assert_eq!((plan.outcome, plan.after), (Outcome::Damaged, Some((3, 6))));
+    assert_eq!((plan.outcome, plan.after), (Outcome::Heals, Some((3, 6))));
     assert_ne!(report.outcome(), Outcome::Damaged, "{report}");
 }

@@ -131,3 +131,14 @@ proptest! {
         let _ = decode(&bytes);
     }
 }
+
+#[test]
+fn the_rows_of_a_large_packed_segment_may_exceed_the_limit_of_the_prefix() {
+    let identity =
+        SegmentIdentity { log_id: LogId::default(), id: 1, salt: 2, end: 3, last_seq: 4 };
+    let mut start = v3::encode(&identity, &[(0, SegmentIndex::default())]);
+    assert_eq!(prefix_len(&start, 2 * PREFIX_MAX), Some(start.len()));
+    assert_eq!(prefix_len(&start, FILE_MAX + 1), None);
+    LE::write_u64(&mut start[v2::PREFIX_LEN], PREFIX_MAX + 1);
+    assert_eq!(prefix_len(&start, 2 * PREFIX_MAX), None);
+}
