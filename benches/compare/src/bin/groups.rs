@@ -9,6 +9,7 @@ use std::{
 
 use compare::{
     groups::{
+        open_memory,
         scale::{Plan, run_child, scale},
         sustained,
     },
@@ -43,10 +44,14 @@ exist and have 8 GiB free, or 16 GiB for --set many.
 workloads:
   sustained    Readys on stores that recycle their files; readys is another name for it
   scale        hardlog's groups are created, written and trimmed; an open follows a kill
+  open-memory  the peak memory of an open, after small commands that compress well
 ";
 
 const SUSTAINED: &str = "sustained";
 const SCALE: &str = "scale";
+const OPEN_MEMORY: &str = "open-memory";
+/// The entries of each group in `open-memory`, which nearly fill one of hardlog's segments.
+const OPEN_ENTRY_COUNT: u64 = 1300;
 const GROUP_COUNTS: &[u32] = &[10_000, 100_000, 1_000_000];
 const QUICK_GROUP_COUNTS: &[u32] = &[10, 100];
 
@@ -57,6 +62,7 @@ struct Command<'a> {
     group_counts: Vec<u32>,
     /// The names of the workloads. If empty, all of them run.
     only: Vec<&'a str>,
+    open_entry_count: u64,
     sustained: Selection,
     sustained_kinds: Vec<Kind>,
     sustained_load: Option<f64>,
@@ -65,7 +71,8 @@ struct Command<'a> {
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
-    match run_child(&words).or_else(|| parse(&words).map(|command| run(&command))) {
+    let child = run_child(&words).or_else(|| open_memory::run_child(&words));
+    match child.or_else(|| parse(&words).map(|command| run(&command))) {
         Some(Ok(())) => ExitCode::SUCCESS,
         Some(Err(error)) => {
             let _ = writeln!(io::stderr(), "{error}");
@@ -85,12 +92,14 @@ fn parse<'a>(words: &[&'a str]) -> Option<Command<'a>> {
         plan: Plan { dir: Path::new(dir), rounds: 5, mib: 256 },
         group_counts: GROUP_COUNTS.to_vec(),
         only: Vec::new(),
+        open_entry_count: OPEN_ENTRY_COUNT,
         sustained: Selection::default(),
         sustained_kinds: sustained::ALL.to_vec(),
         sustained_load: None,
     };
     if words.contains(&"--quick") {
         command.plan.mib = 1;
+        command.open_entry_count = 2;
         command.group_counts = QUICK_GROUP_COUNTS.to_vec();
         command.sustained.shorten();
     }
@@ -116,7 +125,7 @@ impl<'a> Command<'a> {
                 self.sustained_kinds = value.split(',').map(named).collect::<Option<_>>()?;
             }
             "--only" if value == SUSTAINED || value == "readys" => self.only.push(SUSTAINED),
-            "--only" if value == SCALE => self.only.push(value),
+            "--only" if value == SCALE || value == OPEN_MEMORY => self.only.push(value),
             _ => return None,
         }
         Some(())
@@ -142,6 +151,9 @@ fn run(command: &Command<'_>) -> Result<()> {
         for &groups in &command.group_counts {
             print(scale(plan, groups.into())?)?;
         }
+    }
+    if is_selected(OPEN_MEMORY) {
+        print(open_memory::run(plan.dir, command.open_entry_count)?)?;
     }
     writeln!(io::stdout(), "### All ratios\n\n{}", summary(&tables))?;
     Ok(())
