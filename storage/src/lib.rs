@@ -229,6 +229,7 @@ pub mod backup;
 #[doc(hidden)]
 pub mod batch;
 mod clients;
+mod core;
 mod directory;
 #[doc(hidden)]
 pub mod entry;
@@ -249,6 +250,7 @@ pub mod inspect;
 #[doc(hidden)]
 pub mod layout;
 mod log;
+mod maintenance;
 #[cfg_attr(not(feature = "metrics"), doc(hidden))]
 pub mod metrics;
 mod open;

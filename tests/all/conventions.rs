@@ -255,7 +255,7 @@ fn format_tests(files: &[Source]) -> Vec<String> {
         ["batch/", "segment/header.rs", "group/format.rs", "group/index/file", "repair/format.rs"];
     // These choose the format of a new directory, and upgrade it when a group is added. The
     // formula for disk space predicts that choice.
-    let choosers = ["write/successor/create.rs", "log/groups.rs", "space/formula.rs"];
+    let choosers = ["write/rotation/create.rs", "log/groups.rs", "space/formula.rs"];
     let test_support = ["fuzzing.rs", "format_examples.rs", "segment/scan/test_segment.rs"];
     let allowed = [&codecs[..], &choosers, &test_support].concat();
     let is_checked = |file: &&Source| {

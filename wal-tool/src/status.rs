@@ -6,7 +6,7 @@ use std::{
 };
 
 use hardlog::{
-    Class, MasterKey, Options, StoreSize,
+    MasterKey, Options,
     fs::{Dir, Fs, LockState, holder_for_people},
     inspect::{self, Finding, Inventory, Outcome, Role, Severity, VerifyOptions, VerifyReport},
 };
@@ -52,7 +52,7 @@ pub(crate) fn run(
         snapshots: fs.free_space_in(Dir::Snapshots).ok(),
         is_out_of_inodes: fs.is_out_of_inodes(),
         used: directory_len(fs),
-        needed: Options::new().space_needed(store_size(&report)),
+        needed: Options::new().space_needed(report.store_size()),
     };
     if out.format == Format::Human {
         human(&report, &found, &free, dir, out)?;
@@ -81,30 +81,6 @@ fn directory_len(fs: &dyn Fs) -> u64 {
     let files = Dir::ALL.into_iter().flat_map(|dir| fs.list(dir).unwrap_or_default());
     let files = files.filter(|file| file.kind == hardlog::fs::Kind::File);
     files.fold(0, |sum, file| sum.saturating_add(file.len))
-}
-
-/// The contents of the directory, as [`StoreSize`] defines them.
-fn store_size(report: &VerifyReport) -> StoreSize {
-    const ENTRY_LEN: u64 = 16;
-    const SLOT_LEN: u64 = 32;
-    let mut size = StoreSize::default();
-    if report.groups.is_empty() {
-        let needed = report.segments.iter().skip_while(|segment| segment.live.is_none());
-        size.live_bytes = needed.fold(0, |sum, segment| sum.saturating_add(segment.end));
-        return size;
-    }
-    // The list includes the default log.
-    size.group_count = (report.groups.len() as u64 - 1).max(1);
-    for group in &report.groups {
-        let count = group.log.window.map_or(0, |(first, next)| next.saturating_sub(first));
-        let len = count.saturating_mul(ENTRY_LEN + report.mode.entry_overhead());
-        size.live_bytes = size.live_bytes.saturating_add(len).saturating_add(group.bytes);
-        for (_, class, value) in &group.log.meta {
-            let copies = if *class == Class::Promise { 2 } else { 1 };
-            size.slot_bytes += copies * (SLOT_LEN + value.len() as u64);
-        }
-    }
-    size
 }
 
 /// Free bytes on the file systems of the log and of its snapshots, and the directory's own bytes.

@@ -94,13 +94,6 @@ impl Error {
         matches!(self, Self::Io(e) if e.kind() == io::ErrorKind::StorageFull)
     }
 
-    /// Whether the log has refused entries without looking for room, because it is reclaiming space.
-    pub(crate) fn is_reclaiming(&self) -> bool {
-        let Self::Io(error) = self else { return false };
-        let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
-        cause.is_some_and(hardlog::Error::is_reclaiming)
-    }
-
     /// Whether a write was too large for a batch, a head or the disk.
     pub(crate) fn is_too_large(&self) -> bool {
         matches!(self, Self::Full) || self.is_disk_full()

@@ -24,8 +24,6 @@ const SHARE_DIVISOR: u64 = 16;
 const ENTRY_COUNT_MIN: u64 = 32;
 /// Entries are large if they take a segment's size divided by this number.
 const LARGE_DIVISOR: u64 = 16;
-/// A write waits for this many reclamations by other threads, and then fails.
-const AWAITED_PASSES_MAX: u32 = 8;
 
 /// A directory that is too large for the purge threshold or for its volume.
 #[derive(Clone, Copy)]
@@ -87,25 +85,12 @@ impl Purger {
         if store.take_has_written() && log.has_threads() {
             reclaim(&mut log)?;
         }
-        let written = write_between_passes(&mut log, || write::write(store, batch));
+        let written = write::write(store, batch);
         if written.as_ref().is_err_and(Error::is_disk_full) {
             self.has_refused.store(true, Ordering::Relaxed);
         }
         written
     }
-}
-
-/// Repeats a write while it is refused only because another thread is reclaiming space. The log's
-/// worker often starts to do so directly after [`reclaim`], for which it has waited.
-fn write_between_passes<T>(log: &mut Log, mut write: impl FnMut() -> Result<T>) -> Result<T> {
-    for _ in 0..AWAITED_PASSES_MAX {
-        match write() {
-            // This waits for the other thread.
-            Err(error) if error.is_reclaiming() => reclaim(log)?,
-            written => return written,
-        }
-    }
-    write()
 }
 
 fn reclaim(log: &mut Log) -> Result<()> {
@@ -184,36 +169,4 @@ fn measure(region: &Region) -> (u64, u64) {
     let len = region.reader.live_bytes();
     region.view_mut().entries_len = Some(len);
     (count, len)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::{iter, thread};
-
-    use hardlog::{Groups, Options, fs::sim::SimFs};
-
-    use super::*;
-
-    #[test]
-    fn a_write_is_repeated_after_the_reclamation_of_another_thread() {
-        let fs = SimFs::new(1);
-        fs.set_capacity(Some(1 << 20));
-        let options = Options::new().segment_size(64 << 10).manual_worker(true);
-        let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
-        let mut region = groups.add(1).unwrap();
-        let mut log = groups.default_log().unwrap();
-        let mut append = || region.append_commands(1, [vec![7; 4000]]).map_err(Error::from_log);
-        while append().is_ok() {}
-        let mut refusal = thread::scope(|scope| {
-            let errors = iter::repeat_with(&mut append).take(1_000_000).filter_map(Result::err);
-            let writer = scope.spawn(|| errors.into_iter().find(Error::is_reclaiming));
-            while !writer.is_finished() {
-                reclaim(&mut log).unwrap();
-            }
-            writer.join().unwrap()
-        });
-        assert!(refusal.is_some(), "no write has met a reclamation");
-        fs.set_capacity(None);
-        write_between_passes(&mut log, || refusal.take().map_or_else(&mut append, Err)).unwrap();
-    }
 }

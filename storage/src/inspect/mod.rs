@@ -40,6 +40,7 @@ mod report;
 mod single_file;
 mod snapshots;
 mod stats;
+mod store_size;
 mod summarize;
 #[cfg(test)]
 mod tests;

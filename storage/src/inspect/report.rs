@@ -100,6 +100,8 @@ pub struct GroupSummary {
     pub log: Summary,
     /// The approximate total size of its live payloads, in bytes.
     pub bytes: u64,
+    /// About how often the term or the tag of those entries changes.
+    pub(super) change_count: u64,
     /// The oldest segment with a live entry of the group. It and all newer segments must be kept.
     pub oldest: Option<SegmentId>,
     /// The worst damage found in the group. `Whole` shows that the group is healthy only if

@@ -199,6 +199,9 @@ fn group_summary(store: &Assessment, log: &AssessedLog, state: &LogState) -> Gro
         number,
         log: summary,
         bytes: stored().fold(0, |sum: u64, range| sum.saturating_add(range.bytes())),
+        change_count: stored()
+            .fold(0, |sum: u64, it| sum.saturating_add(it.change_count()))
+            .saturating_sub(1),
         oldest: stored().map(|range| range.home.segment).min(),
         condition: if is_corrupt { Condition::Corrupt } else { Condition::Whole },
         verified: false,

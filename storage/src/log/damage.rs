@@ -3,10 +3,10 @@
 use super::{Log, Ticket};
 use crate::{
     batch::Op,
+    core::Wait,
     entry::{Entry, FaultyEntry, Index},
     error::{Error, InvalidBatch, Result},
     hard_state::data_loss::DataLoss,
-    write::Wait,
 };
 
 /// # Lost and faulty entries

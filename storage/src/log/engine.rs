@@ -14,12 +14,14 @@ use std::{
 
 use super::test_hooks::ManualWorker;
 use crate::{
+    core::wake::Wake,
     error::{Error, Result},
     failures::report,
     fs::Fs,
+    maintenance::scrub,
     open::{Opened, report::RecoveryReport},
     options::Options,
-    write::{Wal, requests, scrub, wake::Wake, worker},
+    write::{Wal, worker},
 };
 
 /// An open directory. It shuts down, without syncing, when the last handle is dropped.
@@ -62,8 +64,8 @@ impl Engine {
         Ok((Arc::new(engine), report))
     }
 
-    /// Starts the thread that serves `try_write` and flushes, unless it is running. If that fails,
-    /// the background worker does its work between rounds.
+    /// Starts the thread that serves `try_write` and syncs ahead, unless it is running. If that
+    /// fails, the background worker does its work between rounds.
     pub(super) fn start_request_thread(&self) {
         // A forked child must not flush its parent's batches.
         if !self.wal.options.has_threads() || self.wal.check_process().is_err() {
@@ -75,7 +77,7 @@ impl Engine {
         }
         let wal = Arc::clone(&self.wal);
         let builder = thread::Builder::new().name("hardlog-request".to_owned());
-        match builder.spawn(move || requests::run(&wal)) {
+        match builder.spawn(move || wal.requests.run_thread()) {
             Ok(handle) => *thread = Some(handle),
             Err(e) => report(&*self.wal.fs, "start the request thread", &e),
         }
@@ -127,7 +129,7 @@ struct Threads {
 impl Threads {
     fn spawn_all(&mut self, monitor_wake: Arc<Wake>) -> io::Result<()> {
         self.spawn("hardlog-keeper", worker::run)?;
-        self.spawn("hardlog-scrub", scrub::run)?;
+        self.spawn("hardlog-scrub", |wal| scrub::run(wal))?;
         self.spawn("hardlog-monitor", move |wal| super::monitor::run(wal, &monitor_wake))
     }
 

@@ -23,6 +23,7 @@ use crate::{
         Batch, Format, Op,
         groups::{NewGroup, write::GroupOps},
     },
+    core::Wait,
     entry::Index,
     envelope::Mode,
     error::{Damage, Error, GroupError, InvalidBatch, Result},
@@ -33,8 +34,8 @@ use crate::{
     options::{OnDamage, Options},
     read::published::PublishedLog,
     write::{
-        Wait, Wal,
-        append::{BatchWrite, group_ops},
+        Wal,
+        batch::{BatchWrite, group_ops},
     },
 };
 
@@ -485,7 +486,7 @@ impl Groups {
     pub fn close(self) -> Result<()> {
         let wal = self.engine.wal();
         wal.check_process()?;
-        wal.sync_with_marker().inspect_err(|_| wal.shut_down())?;
+        wal.rotation.sync_with_marker().inspect_err(|_| wal.shut_down())?;
         wal.close()
     }
 
@@ -547,11 +548,9 @@ enum Space {
 impl Space {
     #[inline(always)]
     fn write(self, wal: &Wal, write: BatchWrite<'_>) -> Result<u64> {
-        match (wal.write_groups(write, Wait::Yes), self) {
-            (Err(full @ Error::Full { .. }), Self::FreeOrBorrowed) => {
-                wal.write_borrowing(write, full)
-            }
-            (written, _) => written,
+        match self {
+            Self::Free => wal.write_groups(write, Wait::Yes),
+            Self::FreeOrBorrowed => wal.write_to_reclaim(write),
         }
     }
 }

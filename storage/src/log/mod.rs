@@ -30,13 +30,14 @@ use self::engine::Engine;
 pub use self::{appender::Appender, future::Durable, syncer::Syncer};
 use crate::{
     batch::{Op, groups::GroupNumber},
+    core::{Wait, registry::HandleToken},
     directory::check_no_other_store,
     error::{Error, Result},
     fs::Fs,
     open::{self, Opened, report::RecoveryReport},
     options::Options,
     read::LogReader,
-    write::{Wait, Wal, registry::HandleToken},
+    write::Wal,
 };
 
 /// Identifies a write. Tickets increase, and those up to [`Log::durable`] survive a crash.

@@ -5,10 +5,7 @@
 use std::time::Duration;
 
 use super::Syncer;
-use crate::{
-    metrics,
-    write::{Wal, wake::Wake},
-};
+use crate::{core::wake::Wake, metrics, write::Wal};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The age at which the first warning is logged. Warnings repeat whenever the age has doubled.

@@ -54,7 +54,7 @@ impl Log {
     /// Never blocks, even on a stalled disk. Returns `None` while another thread is writing.
     #[must_use]
     pub fn try_active_segment(&self) -> Option<(u64, Option<KeyId>)> {
-        let header = self.wal().idle_writer()?.stream.active().header;
+        let header = self.wal().writer_lock.if_idle()?.stream.active().header;
         Some((header.id, header.encoding.key_id()))
     }
 

@@ -44,7 +44,7 @@ impl Syncer {
             // A syncer can outlive the directory lock, so it modifies files only while the permit
             // is valid. A revoked permit is the only error.
             let _ = self.wal.snapshots.permit().run(|| {
-                self.wal.mark_damaged();
+                self.wal.rotation.mark_damaged();
                 Ok(())
             });
         }
@@ -75,7 +75,7 @@ impl Syncer {
     #[doc(hidden)]
     #[must_use]
     pub fn growth_forecast(&self) -> GrowthForecast {
-        self.wal.growth_forecast()
+        self.wal.writer_lock.growth_forecast()
     }
 
     /// The durable watermark.

@@ -9,10 +9,8 @@ use super::Log;
 use crate::{
     error::Result,
     group::SpaceClass,
-    write::{
-        scrub::{Scrubber, snapshots},
-        worker::Worker,
-    },
+    maintenance::scrub::{Scrubber, snapshots},
+    write::worker::Worker,
 };
 
 /// The background worker's state and its simulated clock.
@@ -45,7 +43,7 @@ impl Log {
     /// has no worker or too few groups for one. For tests.
     #[doc(hidden)]
     pub fn stage_rotation(&self) -> bool {
-        self.wal().request_staging() && self.wal().step_rotation()
+        self.wal().rotation.request_staging() && self.wal().rotation.step_rotation()
     }
 
     /// Runs one round of the background worker as if `elapsed` had passed since the previous one.
@@ -64,7 +62,7 @@ impl Log {
     /// Runs only the steps that `try_write` has requested, as the request thread does.
     #[doc(hidden)]
     pub fn serve_requests(&self) {
-        self.wal().serve_requests(Instant::now());
+        self.wal().requests.serve(Instant::now());
     }
 
     /// Scrubs all sealed segments and marked snapshots on the calling thread.

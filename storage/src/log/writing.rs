@@ -10,11 +10,11 @@ use bytes::Bytes;
 use super::{Appender, Log, Syncer, Ticket};
 use crate::{
     batch::{Batch, Class, Op, slot_value::SlotValue, split_to_fit},
+    core::Wait,
     entry::{Entry, EntryId, Index, Term},
     error::{Error, Result},
     hard_state::HardState,
-    write::Wait,
-    write::append::{BatchWrite, group_ops},
+    write::batch::{BatchWrite, group_ops},
 };
 
 /// # Writing
@@ -223,7 +223,8 @@ impl Log {
     /// # Errors
     /// As [`Log::write`]. After `WouldBlock`, nothing was written; another thread is making room or
     /// maintaining the files, so retry later. If that work fails, every call that needs it returns
-    /// its error until another attempt succeeds.
+    /// its error until another attempt succeeds. On a full disk, entries get `WouldBlock` for as long
+    /// as reclamation may make room for them.
     pub fn try_write(&mut self, batch: &Batch) -> Result<Ticket> {
         if batch.is_empty() {
             return Ok(self.written());

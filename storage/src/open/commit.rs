@@ -1,7 +1,7 @@
 //! The second phase of recovery, and the only one that modifies the directory.
 //!
 //! After `open` has read everything, this module creates the successor segment through
-//! `write::successor`. Renaming it into place is the commit point. Before that, the only files
+//! `write::rotation`. Renaming it into place is the commit point. Before that, the only files
 //! deleted are temporary files, snapshots that a truncation has quarantined and, on a full disk,
 //! index files (which can be rebuilt) and segments that a durable successor has replaced.
 
@@ -9,6 +9,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use crate::{
     batch::groups::GroupNumber,
+    core::WalContents,
     directory::{Inventory, list},
     entry::EntryId,
     error::{Error, Result},
@@ -16,6 +17,7 @@ use crate::{
     group::retention::Release,
     hard_state::data_loss::DataLoss,
     layout::{BACKUP_MARKER, Classified, SegmentId, classify, index_name, segment_name},
+    maintenance::quarantine,
     open::{
         Diagnosis,
         faulty::read_uncommitted,
@@ -26,7 +28,7 @@ use crate::{
     options::{OnDamage, Options},
     read::published::PublishedLog,
     stream::Stream,
-    write::{Wal, WalContents, quarantine},
+    write::Wal,
 };
 
 /// Unlinks the log's own files in `tmp/`, except those for whose name and length `keep` returns
@@ -94,7 +96,7 @@ pub(super) fn commit(
     committer.remove_leftovers();
     report.removed.extend(unmarked_snapshots::remove_surplus(&wal, &inventory));
     if report.read_only.is_none() {
-        wal.delete_obsolete();
+        wal.deleter.delete_obsolete();
         // Without space for the ballast the log still opens, and recreates the ballast files later.
         let _ = wal.writer().restock();
     }

@@ -7,7 +7,7 @@
 //!
 //! The successor starts with a State record as of the sealed length of the old segment. It then
 //! contains a copy of the batches between that point and the end of valid data, and the latest hard
-//! state. `outline` and `sealed` do the reading; `commit` and `write::successor` the writing. If the
+//! state. `outline` and `sealed` do the reading; `commit` and `write::rotation` the writing. If the
 //! reading meets damage, `damage` asks `assess` what it means. Usually the chain is loaded and the
 //! batches are replayed during the scan; see `early_replay`.
 //!
@@ -75,7 +75,7 @@ use crate::{
     stream::{ballast::Ballast, offsets::WriteOffsets},
     write::{
         Wal,
-        successor::{replace_max, standby::ENTRIES_DIVISOR},
+        rotation::{replace_max, standby::ENTRIES_DIVISOR},
     },
 };
 

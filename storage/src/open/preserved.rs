@@ -27,7 +27,7 @@ use crate::{
     error::{Error, Result, unless_lost},
     fs::{Access, Dir, Fs, read_full, write_full},
     layout::{SegmentId, index_name, segment_name},
-    write::quarantine,
+    maintenance::quarantine,
 };
 
 const SEPARATOR: &str = ".at-";

@@ -9,8 +9,9 @@ use crate::{
     error::{Error, Result},
     fs::{Access, Dir},
     layout::SnapshotName,
+    maintenance::quarantine::quarantine_file,
     snapshot::is_past_log,
-    write::{Wal, quarantine::quarantine_file},
+    write::Wal,
 };
 
 /// Removes each unmarked snapshot that lies past the end of its log and has a namesake in

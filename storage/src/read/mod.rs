@@ -44,6 +44,7 @@ use crate::{
     group::Version,
     hard_state::{HardState, data_loss::DataLoss},
     read::published::PublishedLog,
+    space::live::ENTRY_OVERHEAD,
 };
 
 pub use entries::Entries;
@@ -55,8 +56,6 @@ const PROBE_LEN: usize = 8 << 10;
 const STRIDE: usize = 256 << 10;
 /// Limit on an iterator's first read, because many callers want only a few entries.
 const FIRST_STRIDE: usize = 32 << 10;
-/// Per-entry overhead in [`LogReader::live_bytes`]: index and term.
-const ENTRY_OVERHEAD: u64 = 16;
 /// Size of the hard state in [`LogReader::live_bytes`]: term, vote and commit index.
 const HARD_STATE_BYTES: u64 = 24;
 

@@ -178,7 +178,7 @@ pub(crate) struct PublishedLog {
     address: AtomicUsize,
     /// The same for its slots, or 0 if they are part of it.
     slots_address: AtomicUsize,
-    /// Where the group was last put in the list of writers of `write::registry`.
+    /// Where the group was last put in the list of writers of `core::registry`.
     pub(crate) writer_position: AtomicUsize,
     pub(crate) number: GroupNumber,
     /// The mode of the codec. Reads treat a section of any other mode as corrupt.

@@ -16,9 +16,9 @@ use crate::{
     error::{Error, Result},
     fs::{Dir, Fs, write_full},
     layout::{SegmentId, segment_name},
+    maintenance::quarantine::quarantine_file,
     repair::{Refusal, RepairError},
     segment::file::SegmentFile,
-    write::quarantine::quarantine_file,
 };
 
 /// The space that must stay free beside the bytes that a repair or its backup writes.

@@ -1,4 +1,4 @@
-//! Writes the initial contents of a segment file, for `write::successor` and `repair::build`.
+//! Writes the initial contents of a segment file, for `write::rotation` and `repair::build`.
 //!
 //! ```text
 //!   header ×2 │ State │ copied batches │ marker │ zeros

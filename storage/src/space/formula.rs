@@ -13,8 +13,9 @@ use crate::{
 
 /// Larger sizes count as this, so that no sum overflows.
 const LEN_MAX: u64 = 1 << 56;
-/// Index files take at most the live data divided by this number.
-const INDEX_DIVISOR: u64 = 8;
+/// Index files take at most the live data divided by this number. They come close to that only if
+/// short entries each start a section, and have long tags.
+const INDEX_DIVISOR: u64 = 2;
 
 /// The contents of a directory, for [`Options::space_needed`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -24,8 +25,8 @@ pub struct StoreSize {
     /// each change of term or tag.
     ///
     /// With compression, an entry can need up to its uncompressed length once the other entries of
-    /// its block are dropped or rewritten elsewhere. If thousands of groups write in turn, count the
-    /// 48 bytes for each entry.
+    /// its block are dropped or rewritten elsewhere. If many groups write single entries in turn,
+    /// also count the 48 bytes for each entry.
     ///
     /// A directory without groups does not move its entries. Count everything that it has written
     /// since its first live entry, including about 120 bytes for each batch, and 4 KiB for each vote
@@ -38,8 +39,8 @@ pub struct StoreSize {
 }
 
 impl Options {
-    /// The disk space with which a directory of this size always recovers from a full disk: appends
-    /// then resume without an operator, however often the process restarts.
+    /// The disk space with which no append to a directory of this size fails with `Full`, however
+    /// often the process restarts. An append may have to wait for reclamation.
     ///
     /// This is an upper bound that includes the reserve, and assumes blocks of 4 KiB. Snapshots and
     /// batches of more than 128 KiB need more; see `docs/disk-space.md` in the repository.

@@ -2,12 +2,14 @@
 //!
 //! | Module | Decides |
 //! |---|---|
+//! | [`disk`] | Whether the disk is full, and when reclamation can help |
+//! | [`live`] | How many bytes the live entries count |
 //! | [`plan`] | The next step of reclamation, or why there is none |
 //! | [`reserve`] | The sizes of the ballast files, and which write may use how much of them |
 //! | [`sizing`] | The length of a segment, and how its file grows |
-//! | [`formula`] | The space that a store needs, which follows from the other three |
+//! | [`formula`] | The space that a store needs, which follows from the others |
 //!
-//! `write::usage` measures a store for the planner, and `write::reclaim` carries out its actions.
+//! `write::reclaim` measures a store for the planner, and carries out its actions.
 //!
 //! Segments are deleted oldest first. To free the garbage in one, the log must therefore rewrite
 //! the live entries of that segment and of all older ones, and then rotate, because only the State
@@ -16,7 +18,9 @@
 //! INVARIANT: if the volume holds what the formula asks for, the planner's actions lead from a full
 //! disk to a writable log, even with a restart after each step. `tests` enumerates this.
 
+pub(crate) mod disk;
 pub(crate) mod formula;
+pub(crate) mod live;
 pub(crate) mod plan;
 pub(crate) mod reserve;
 pub(crate) mod sizing;
@@ -124,6 +128,8 @@ pub(crate) struct Usage {
     pub(crate) can_seal: bool,
     /// Whether entries were dropped or rewritten since the last rotation.
     pub(crate) has_new_garbage: bool,
+    /// Whether an I/O error has left an estimate in place of an exact size.
+    pub(crate) has_failed_read: bool,
 }
 
 impl Usage {

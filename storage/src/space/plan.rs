@@ -10,6 +10,8 @@ use crate::{layout::SegmentId, options::Options};
 
 /// Segments may occupy this multiple of the live data, plus two segments, before a rewrite.
 const SPACE_FACTOR: u64 = 2;
+/// Reclamation is behind if the segments occupy this multiple of that limit.
+const BEHIND_FACTOR: u64 = 2;
 /// A segment is rewritten earlier if its live data is at most its capacity divided by this number,
 /// because that is cheap.
 const CHEAP_DIVISOR: u64 = 16;
@@ -52,7 +54,7 @@ pub(crate) struct FullDisk {
 }
 
 /// The space that the kernel grants beside the complete ballast.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Free {
     TooLittle,
     /// Entries fit.
@@ -87,6 +89,16 @@ pub(crate) enum Refusal {
 /// The most live bytes of a *small* log, whose files follow its data instead of its past writes.
 pub(crate) const fn small_len_max(options: &Options) -> u64 {
     options.segment_size / 16
+}
+
+/// The usual limit for the segments of a store with `live` bytes.
+const fn usual_len(live: u64, segment_len: u64) -> u64 {
+    SPACE_FACTOR * live + 2 * segment_len
+}
+
+/// The length of the segments above which reclamation is behind the application.
+pub(crate) const fn behind_len(live: u64, segment_len: u64) -> u64 {
+    BEHIND_FACTOR * usual_len(live, segment_len)
 }
 
 impl Usage {
@@ -279,17 +291,17 @@ impl Usage {
     pub(crate) fn room(&self, times: u64) -> Option<u64> {
         let size = self.layout.segment_len;
         let on_disk: u64 = self.split().1.iter().map(|segment| segment.len.max(size)).sum();
-        (times * (SPACE_FACTOR * self.sealed_live() + 2 * size)).checked_sub(on_disk)
+        (times * usual_len(self.sealed_live(), size)).checked_sub(on_disk)
     }
 
     /// Whether the segments occupy more than twice their usual limit.
     pub(crate) fn is_behind(&self) -> bool {
-        self.room(2).is_none()
+        self.room(BEHIND_FACTOR).is_none()
     }
 
     /// The first active segment with which [`Self::is_behind`] holds, if nothing is freed.
     pub(crate) fn behind_from(&self) -> SegmentId {
-        let count = self.room(2).map_or(0, |room| room / self.layout.segment_len + 1);
+        let count = self.room(BEHIND_FACTOR).map_or(0, |room| room / self.layout.segment_len + 1);
         self.active().id.saturating_add(count)
     }
 

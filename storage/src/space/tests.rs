@@ -3,6 +3,8 @@
 //! The model does what the executor, a rotation and an open do to the files, in whole bytes but
 //! without contents. Each step of the planner may be followed by a restart.
 
+mod clients;
+
 use std::collections::HashSet;
 
 use super::{
@@ -125,6 +127,7 @@ impl Model {
             unused: active.len - active.end(),
             can_seal: !self.is_copied(disk),
             has_new_garbage: true,
+            has_failed_read: false,
         };
         match self.broken {
             Some(Broken::SparesActiveSegment) => usage.can_seal = false,

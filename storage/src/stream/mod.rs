@@ -261,7 +261,7 @@ impl Stream {
     }
 
     /// The range of the active segment whose writeback the caller should start, if a lot of data
-    /// has accumulated for the next sync. `write::flush` does that if there is a worker.
+    /// has accumulated for the next sync. `core::writeback` does that if there is a worker.
     pub(crate) fn take_writeback(&mut self) -> Option<Range<u64>> {
         let end = self.offsets.end();
         self.is_writeback_due().then(|| std::mem::replace(&mut self.writeback_end, end)..end)

@@ -11,58 +11,48 @@ use crate::{
         groups::write::{GroupOps, encoded_len},
         stored::StoredEntries,
     },
+    core::Core,
     entry::{Entry, EntryId, LogId},
     envelope::{Codec, Content, Mode},
     error::{Error, Result},
     segment::header::BATCH_LEN_MAX,
-    write::Wal,
 };
 
 /// A batch of at most this length stays within [`BATCH_LEN_MAX`] in every mode, even if all of its
 /// entries are empty and so take 8 bytes each.
 pub(crate) const ALWAYS_STORABLE_LEN: u64 = BATCH_LEN_MAX / (8 + Mode::ENTRY_OVERHEAD_MAX) * 8;
 
-impl Wal {
-    pub(crate) fn codec(&self) -> &Codec {
-        &self.read_shared.codec
-    }
+/// Converts the limit `max` to one for a batch whose operations are in their stored form.
+pub(super) fn stored_len_max(core: &Core, max: u64) -> u64 {
+    if core.mode() == Mode::Plain { max } else { BATCH_LEN_MAX }
+}
 
-    pub(crate) fn mode(&self) -> Mode {
-        self.group0.mode
+/// Returns the stored form of the operations of all parts, in order.
+///
+/// # Errors
+/// `TooLarge`; `Io` if the operating system provides no random bytes.
+pub(super) fn to_stored<'a>(core: &Core, parts: &[GroupOps<'a>], max: u64) -> Result<Vec<Op<'a>>> {
+    let len = encoded_len(parts);
+    if len > max {
+        return Err(Error::TooLarge { len, max });
     }
-
-    /// Converts the limit `max` to one for a batch whose operations are in their stored form.
-    pub(super) fn stored_len_max(&self, max: u64) -> u64 {
-        if self.mode() == Mode::Plain { max } else { BATCH_LEN_MAX }
+    let stored_len = || {
+        let ops = parts.iter().flat_map(|part| part.ops);
+        len + ops.map(|op| op.overhead(core.mode())).sum::<u64>()
+    };
+    if len <= ALWAYS_STORABLE_LEN {
+        debug_assert!(stored_len() <= BATCH_LEN_MAX, "envelopes make {len} bytes too many");
+    } else if stored_len() > BATCH_LEN_MAX {
+        return Err(Error::TooLarge { len: stored_len(), max: BATCH_LEN_MAX });
     }
-
-    /// Returns the stored form of the operations of all parts, in order.
-    ///
-    /// # Errors
-    /// `TooLarge`; `Io` if the operating system provides no random bytes.
-    pub(super) fn to_stored<'a>(&self, parts: &[GroupOps<'a>], max: u64) -> Result<Vec<Op<'a>>> {
-        let len = encoded_len(parts);
-        if len > max {
-            return Err(Error::TooLarge { len, max });
+    let mut stored = Vec::with_capacity(parts.iter().map(|part| part.ops.len()).sum());
+    for part in parts {
+        let log_id = core.log_id.of_group(part.number);
+        for op in part.ops {
+            op.push_stored(core.codec(), log_id, &mut stored)?;
         }
-        let stored_len = || {
-            let ops = parts.iter().flat_map(|part| part.ops);
-            len + ops.map(|op| op.overhead(self.mode())).sum::<u64>()
-        };
-        if len <= ALWAYS_STORABLE_LEN {
-            debug_assert!(stored_len() <= BATCH_LEN_MAX, "envelopes make {len} bytes too many");
-        } else if stored_len() > BATCH_LEN_MAX {
-            return Err(Error::TooLarge { len: stored_len(), max: BATCH_LEN_MAX });
-        }
-        let mut stored = Vec::with_capacity(parts.iter().map(|part| part.ops.len()).sum());
-        for part in parts {
-            let log_id = self.log_id.of_group(part.number);
-            for op in part.ops {
-                op.push_stored(self.codec(), log_id, &mut stored)?;
-            }
-        }
-        Ok(stored)
     }
+    Ok(stored)
 }
 
 /// An appender's entries, which have one term and no indexes yet.

@@ -11,20 +11,22 @@
 //! if no file was ready for it, as in a new log. The next file is filled at the pace of the writer. If
 //! it is not complete in time, it serves a later segment.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use crate::{
     batch::end_mark::untouched_from,
+    core::{Core, Writer},
     error::{Error, Result},
-    fs::{Dir, SyncPoint, paced::IO_STEP, yielding::yield_if_due},
+    fs::{Dir, SyncPoint, lock_unpoisoned as lock, paced::IO_STEP, yielding::yield_if_due},
     group::SpaceClass,
     layout::{PoolFile, SegmentId},
     segment::{FILL_STEP, build::BlankFile, fill, page_checksums::PageChecksums},
+    space::disk::DiskState,
     stream::{
         file_pool::{FilePool, reuse},
         zeros::{FILL_RATE_MAX, ZERO_STEP_MAX},
     },
-    write::{Wal, Writer},
+    write::rotation::Rotation,
 };
 
 /// Work on the next file starts when this many eighths of the active segment's room are used. A
@@ -37,8 +39,44 @@ const FILL_DEADLINE_SIXTEENTHS: u64 = 15;
 const READ_STRIDE: u64 = 1 << 20;
 
 /// Prepares disk space before the writer needs it. It does its I/O without the writer lock.
+#[derive(Debug)]
+pub(super) struct Preallocation {
+    rotation: Arc<Rotation>,
+    /// Locked while a thread works on the file for the next segment.
+    preallocator: Mutex<Preallocator>,
+}
+
+impl Preallocation {
+    pub(super) fn new(rotation: Arc<Rotation>) -> Self {
+        Self { rotation, preallocator: Mutex::default() }
+    }
+
+    /// See [`Preallocator::run`].
+    pub(super) fn run(&self, idle_after: Option<u64>) {
+        lock(&self.preallocator).run(&self.rotation, idle_after);
+    }
+
+    /// Frees the space of a partial file, which the worker may have allocated just now.
+    pub(super) fn release(&self) {
+        let core = self.rotation.core();
+        let mut preallocator = lock(&self.preallocator);
+        // An appender can outlive the directory lock, and its write then fails too.
+        let _ = core.snapshots.permit().run(|| {
+            preallocator.release(core);
+            Ok(())
+        });
+    }
+
+    /// Stops the worker at its next [`Self::run`], until the result is dropped.
+    #[cfg(test)]
+    pub(super) fn pause(&self) -> impl Sized {
+        lock(&self.preallocator)
+    }
+}
+
+/// The progress on the file for the next segment.
 #[derive(Debug, Default)]
-pub(super) struct Preallocator {
+struct Preallocator {
     /// A partly zero-filled file for the next segment. The file pool may release it at any time.
     partial: Option<BlankFile>,
     /// How much of that file should be zero-filled by now.
@@ -52,57 +90,58 @@ pub(super) struct Preallocator {
 impl Preallocator {
     /// Runs all preallocation tasks. If the log is idle, `idle_after` is the number of writes so
     /// far, from which this call detects that writes have resumed.
-    pub(super) fn run(&mut self, wal: &Wal, idle_after: Option<u64>) {
-        if wal.writer().space.is_full() {
-            self.release(wal);
+    fn run(&mut self, rotation: &Rotation, idle_after: Option<u64>) {
+        let core = rotation.core();
+        if core.writer().space.is_full() {
+            self.release(core);
             return;
         }
-        self.forget_released(wal);
-        if wal.health.is_halted() {
+        self.forget_released(core);
+        if core.health.is_halted() {
             return;
         }
-        refill_active(wal);
-        wal.report("recycle a segment", self.recycle_trimmed(wal));
-        self.delete_excess(wal);
+        zero_fill_active(core);
+        core.report("recycle a segment", self.recycle_trimmed(core));
+        self.delete_excess(core);
         // The tasks above can take long enough for the writer to resume.
-        let is_idle = idle_after == Some(wal.writer().tasks.writes);
+        let is_idle = idle_after == Some(core.write_count());
         // A segment that many groups have lengthened is too costly to keep for writes that may not come.
-        let is_idle = is_idle && wal.segment_len() == wal.options.segment_size;
+        let is_idle = is_idle && core.segment_len() == core.options.segment_size;
         // An idle log makes one attempt. If that fails, or the ballast takes the file's space, more
         // attempts would only write zeros without end.
         let is_idle =
             is_idle && std::mem::replace(&mut self.completed_after, idle_after) != idle_after;
-        wal.report("preallocate the next segment", self.prepare_next_file(wal, is_idle));
-        wal.report("checksum a recycled segment", checksum_active(wal));
+        core.report("preallocate the next segment", self.prepare_next_file(core, is_idle));
+        core.report("checksum a recycled segment", checksum_active(rotation));
     }
 
     /// Prepares the next file from a trimmed segment, if there is one, to avoid zero-filling.
-    fn recycle_trimmed(&mut self, wal: &Wal) -> Result<()> {
-        let newest = wal.writer().space.file_pool.wants_sync();
+    fn recycle_trimmed(&mut self, core: &Core) -> Result<()> {
+        let newest = core.writer().space.file_pool.wants_sync();
         if let Some(newest) = newest {
             // DURABILITY: the removal of the old names, before the files are overwritten.
-            if !wal.options.omitted_sync.is(SyncPoint::LostName) {
-                wal.fs.sync_dir(Dir::Root).map_err(|e| Error::io("sync", wal.fs.root(), e))?;
+            if !core.options.omitted_sync.is(SyncPoint::LostName) {
+                core.fs.sync_dir(Dir::Root).map_err(|e| Error::io("sync", core.fs.root(), e))?;
             }
-            wal.writer().space.file_pool.synced(newest);
+            core.writer().space.file_pool.synced(newest);
         }
         // Complete a partial file first, if zero-filling continues and the pool has room for it.
         // The pool is then one file ahead of the trims, wherever in a segment they happen.
         let is_filling = {
-            let Writer { space, stream, .. } = &mut *wal.writer();
+            let Writer { space, stream, .. } = &mut *core.writer();
             !stream.has_large_syncs() && space.file_pool.has_room()
         };
         let keeps_partial = self.partial.as_ref().is_some_and(|file| file.recycled || is_filling);
-        if keeps_partial || wal.writer().space.file_pool.is_ready() {
+        if keeps_partial || core.writer().space.file_pool.is_ready() {
             return Ok(());
         }
-        let next = || wal.writer().space.file_pool.take_recyclable();
-        let Some(blank) = reuse(&*wal.fs, next) else { return Ok(()) };
-        let blank = self.replace_partial(wal, blank);
-        let read = blank.read_page_checksums(&*wal.fs, keep_reading(wal));
-        self.finish_or_discard(wal, read)?;
+        let next = || core.writer().space.file_pool.take_recyclable();
+        let Some(blank) = reuse(&*core.fs, next) else { return Ok(()) };
+        let blank = self.replace_partial(core, blank);
+        let read = blank.read_page_checksums(&*core.fs, keep_reading(core));
+        self.finish_or_discard(core, read)?;
         // Nothing is zero-filled while syncs are large, so a short file is ready as it is.
-        let Writer { space, stream, .. } = &mut *wal.writer();
+        let Writer { space, stream, .. } = &mut *core.writer();
         if stream.has_large_syncs() {
             self.finish(&mut space.file_pool);
         }
@@ -111,34 +150,34 @@ impl Preallocator {
 
     /// Enforces `Options::reuse_files`. The pool accepts trimmed files without knowing of the
     /// partial file. A new partial file needs no room: [`Self::recycle_trimmed`] replaces it.
-    fn delete_excess(&self, wal: &Wal) {
+    fn delete_excess(&self, core: &Core) {
         let preparing = usize::from(self.partial.as_ref().is_some_and(|file| file.recycled));
-        let excess = wal.writer().space.file_pool.take_excess(preparing);
+        let excess = core.writer().space.file_pool.take_excess(preparing);
         for file in excess {
-            file.delete(&*wal.fs);
+            file.delete(&*core.fs);
         }
     }
 
     /// Zero-fills the file for the next rotation as far as it is due. A sync of batches waits for
     /// the device's queue, so only one short piece is in it at a time.
-    fn prepare_next_file(&mut self, wal: &Wal, idle: bool) -> Result<()> {
-        let Some(target) = self.advance_due_len(wal, idle) else { return Ok(()) };
-        let len = wal.segment_len();
+    fn prepare_next_file(&mut self, core: &Core, idle: bool) -> Result<()> {
+        let Some(target) = self.advance_due_len(core, idle) else { return Ok(()) };
+        let len = core.segment_len();
         let mut result = Ok(());
         let next = match &mut self.partial {
             Some(next) => next,
             None => {
-                let name = PoolFile::Preallocated.name(wal.writer().stream.active().id() + 1);
+                let name = PoolFile::Preallocated.name(core.writer().stream.active().id() + 1);
                 // DURABILITY: no directory sync: the next open cleans up leftovers in tmp/.
-                let next = self.replace_partial(wal, BlankFile::create(&*wal.fs, name)?);
+                let next = self.replace_partial(core, BlankFile::create(&*core.fs, name)?);
                 result = next.file.allocate(len);
                 next
             }
         };
-        let writes = wal.writer().tasks.writes;
-        let may_continue = || !wal.worker_wake.is_stopped() && !is_released(wal);
+        let writes = core.write_count();
+        let may_continue = || !core.worker_wake.is_stopped() && !is_released(core);
         while result.is_ok() && next.len < target.min(len) && may_continue() {
-            let Some(piece_len) = claim_piece(wal, idle.then_some(writes)) else { break };
+            let Some(piece_len) = claim_piece(core, idle.then_some(writes)) else { break };
             let from = next.len;
             let to = len.min(from + piece_len);
             result = fill(&*next.file, from, to).and_then(|()| {
@@ -153,12 +192,12 @@ impl Preallocator {
             });
             next.len = to;
             if to < target {
-                refill_active(wal);
+                zero_fill_active(core);
             }
         }
-        let path = || wal.fs.root().join(Dir::Tmp.name()).join(&next.name);
+        let path = || core.fs.root().join(Dir::Tmp.name()).join(&next.name);
         let result = result.map_err(|e| Error::io("prepare", path(), e));
-        self.finish_or_discard(wal, result)
+        self.finish_or_discard(core, result)
     }
 
     /// How much of the next file should be zero-filled by now, or `None` if there is nothing to do.
@@ -166,8 +205,8 @@ impl Preallocator {
     /// The zeros that are missing are spread over the writes between three eighths and fifteen
     /// sixteenths of the active segment, so a late start raises the pace. If the log is idle, the
     /// whole file is due at once from three eighths.
-    fn advance_due_len(&mut self, wal: &Wal, idle: bool) -> Option<u64> {
-        let Writer { space, stream, .. } = &mut *wal.writer();
+    fn advance_due_len(&mut self, core: &Core, idle: bool) -> Option<u64> {
+        let Writer { space, stream, .. } = &mut *core.writer();
         let active = stream.active().id();
         let end = stream.offsets().end();
         let (last_active, last_end) = std::mem::replace(&mut self.position, (active, end));
@@ -178,7 +217,7 @@ impl Preallocator {
         if space.file_pool.is_ready() || !idle && stream.has_large_syncs() {
             return None;
         }
-        if space.lacks_ballast || !stream.is_large() {
+        if space.disk() != DiskState::Available || !stream.is_large() {
             // The ballast has the first claim on free space, and a small log needs no second file.
             self.due_len = 0;
             return None;
@@ -204,14 +243,14 @@ impl Preallocator {
     }
 
     /// Deletes the partial file if work on it failed, and adds it to the pool if it is complete.
-    fn finish_or_discard(&mut self, wal: &Wal, result: Result<()>) -> Result<()> {
-        if self.forget_released(wal) {
+    fn finish_or_discard(&mut self, core: &Core, result: Result<()>) -> Result<()> {
+        if self.forget_released(core) {
             return Ok(());
         }
         if result.is_err() {
-            self.release(wal);
-        } else if self.partial.as_ref().is_some_and(|file| file.len >= wal.segment_len()) {
-            self.finish(&mut wal.writer().space.file_pool);
+            self.release(core);
+        } else if self.partial.as_ref().is_some_and(|file| file.len >= core.segment_len()) {
+            self.finish(&mut core.writer().space.file_pool);
         }
         result
     }
@@ -226,26 +265,26 @@ impl Preallocator {
     }
 
     /// Deletes the partial file. Work on another file starts from nothing, at the pace of the writer.
-    pub(super) fn release(&mut self, wal: &Wal) {
-        if !is_released(wal) {
-            wal.with_space(|space, _| space.file_pool.partial.release(&*wal.fs));
+    fn release(&mut self, core: &Core) {
+        if !is_released(core) {
+            core.with_space(|space, _| space.file_pool.partial.release(&*core.fs));
         }
         self.partial = None;
         self.due_len = 0;
     }
 
     /// Closes the partial file if the pool has released it, and returns whether it has.
-    fn forget_released(&mut self, wal: &Wal) -> bool {
-        let is_released = self.partial.is_some() && is_released(wal);
+    fn forget_released(&mut self, core: &Core) -> bool {
+        let is_released = self.partial.is_some() && is_released(core);
         if is_released {
-            self.release(wal);
+            self.release(core);
         }
         is_released
     }
 
     /// Makes `blank` the partial file, and deletes the previous one.
-    fn replace_partial(&mut self, wal: &Wal, blank: BlankFile) -> &mut BlankFile {
-        let mut writer = wal.writer();
+    fn replace_partial(&mut self, core: &Core, blank: BlankFile) -> &mut BlankFile {
+        let mut writer = core.writer();
         let is_previous_named = writer.space.file_pool.partial.end();
         writer.space.file_pool.partial.begin(&blank);
         drop(writer);
@@ -253,30 +292,30 @@ impl Preallocator {
             && is_previous_named
         {
             // DURABILITY: no sync: the next open deletes leftovers in tmp/.
-            let _ = wal.fs.unlink(Dir::Tmp, &previous.name);
+            let _ = core.fs.unlink(Dir::Tmp, &previous.name);
         }
         self.partial.insert(blank)
     }
 }
 
 /// Whether the pool has no partial file. If the worker has one, it was deleted to free space.
-fn is_released(wal: &Wal) -> bool {
-    !wal.writer().space.file_pool.partial.exists()
+fn is_released(core: &Core) -> bool {
+    !core.writer().space.file_pool.partial.exists()
 }
 
 /// How many zeros may be written to the next file now, if any. A log that was idle after
 /// `idle_after` writes gets whole steps until writes resume.
-fn claim_piece(wal: &Wal, idle_after: Option<u64>) -> Option<u64> {
-    let Writer { stream, tasks, .. } = &mut *wal.writer();
+fn claim_piece(core: &Core, idle_after: Option<u64>) -> Option<u64> {
+    let Writer { stream, activity, .. } = &mut *core.writer();
     match idle_after {
-        Some(writes) => (tasks.writes == writes).then(|| stream.zero_step()),
+        Some(writes) => (activity.write_count() == writes).then(|| stream.zero_step()),
         None => stream.claim_zeros(IO_STEP).then_some(IO_STEP),
     }
 }
 
 /// Zero-fills one step of the active segment, if few zeros are left for the writer.
-fn fill_active(wal: &Wal) -> Result<()> {
-    let mut writer = wal.writer();
+fn fill_active(core: &Core) -> Result<()> {
+    let mut writer = core.writer();
     let Writer { stream, space, .. } = &mut *writer;
     let segment = Arc::clone(stream.active());
     let from = segment.preallocated_len();
@@ -293,11 +332,11 @@ fn fill_active(wal: &Wal) -> Result<()> {
     space.is_filling = true;
     drop(writer);
     let filled = (0..step.min(size.saturating_sub(from)).div_ceil(FILL_STEP))
-        .take_while(|_| !wal.worker_wake.is_stopped())
+        .take_while(|_| !core.worker_wake.is_stopped())
         .try_for_each(|_| {
             segment.fill_step(size, FILL_STEP - segment.preallocated_len() % FILL_STEP)
         });
-    wal.writer().space.is_filling = false;
+    core.writer().space.is_filling = false;
     filled?;
     // DURABILITY: only a hint that shortens the next sync of batches. The range is empty if the
     // segment has been sealed and shortened meanwhile.
@@ -307,9 +346,10 @@ fn fill_active(wal: &Wal) -> Result<()> {
 
 /// Computes the checksums of the stale pages after the write offset, if the active segment is a
 /// recycled file that has not been read yet.
-fn checksum_active(wal: &Wal) -> Result<()> {
+fn checksum_active(rotation: &Rotation) -> Result<()> {
+    let core = rotation.core();
     let (segment, end) = {
-        let stream = &wal.writer().stream;
+        let stream = &core.writer().stream;
         (Arc::clone(stream.active()), stream.offsets().end())
     };
     if !segment.header.recycled || segment.page_checksums.get().is_some() {
@@ -319,7 +359,7 @@ fn checksum_active(wal: &Wal) -> Result<()> {
     // has overwritten, so a stale value for such a page is harmless.
     let file = &*segment.file;
     let from = untouched_from(end);
-    let read = |len| PageChecksums::read(file, from, len, keep_reading(wal));
+    let read = |len| PageChecksums::read(file, from, len, keep_reading(core));
     match file.len().and_then(read) {
         Ok(sums) => {
             if let Some(sums) = sums {
@@ -331,32 +371,32 @@ fn checksum_active(wal: &Wal) -> Result<()> {
             // The next open would fail on the same unreadable page.
             let e = Error::io("read", &segment.path, e);
             tracing::error!(error = %e, "failed to read the active segment; rotating");
-            let writer = wal.writer();
+            let writer = core.writer();
             if writer.stream.active().id() == segment.id() {
                 writer.stream.health.mark_unwritable(e.to_string());
             }
             drop(writer);
-            wal.rotator().rotate_if_active(segment.id(), SpaceClass::Vote)
+            rotation.rotator().rotate_if_active(segment.id(), SpaceClass::Vote)
         }
     }
 }
 
 /// Keeps the active segment's zeros ahead of the writer during a long task.
-pub(super) fn refill_active(wal: &Wal) {
-    wal.report("zero-fill the active segment", fill_active(wal));
+pub(super) fn zero_fill_active(core: &Core) {
+    core.report("zero-fill the active segment", fill_active(core));
 }
 
 /// Returns the callback of a long read, which gets the offset that the read has reached. It calls
-/// [`refill_active`], and returns false if the worker should stop.
-fn keep_reading(wal: &Wal) -> impl FnMut(u64) -> bool {
+/// [`zero_fill_active`], and returns false if the worker should stop.
+fn keep_reading(core: &Core) -> impl FnMut(u64) -> bool {
     let mut due_at = 0;
     move |offset| {
         yield_if_due();
         if offset >= due_at {
             due_at = offset + READ_STRIDE;
-            refill_active(wal);
+            zero_fill_active(core);
         }
-        !wal.worker_wake.is_stopped()
+        !core.worker_wake.is_stopped()
     }
 }
 

@@ -3,118 +3,231 @@
 //!
 //! They have a thread of their own, so that no task of the background worker can delay them, however
 //! long it takes. That thread starts with the first request or the first `GroupWriter`, and also
-//! takes over `flush`. The worker serves the requests before each round too, which covers a thread
+//! syncs ahead. The worker serves the requests before each round too, which covers a thread
 //! that could not be started.
 
 use std::{
-    sync::atomic::Ordering,
+    collections::{BTreeMap, BTreeSet},
+    mem::discriminant,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU32, Ordering},
+    },
     time::{Duration, Instant},
 };
 
 use crate::{
+    core::{Writer, reserve::SpaceRequest, wake::Wake},
     error::{Error, Result},
+    fs::lock_unpoisoned as lock,
     group::SpaceClass,
+    layout::SegmentId,
     write::{
-        Reclaimer, Wal, Writer, if_free,
-        tasks::{Conditions, Failure, Step},
-        throttle::Backlog,
+        admission::{Reclaimed, SegmentStep, Step},
+        reclaim::Reclamation,
+        rotation::Rotation,
     },
 };
 
 /// Each request wakes the thread, so this only has to be finite.
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
+/// From this many failed writes in a row, their error is a lasting one.
+const LASTING_FAILURES: u32 = 2;
 
-/// The request thread.
-pub(crate) fn run(wal: &Wal) {
-    wal.has_request_thread.store(true, Ordering::Relaxed);
-    // A write may have woken only the worker just before.
-    wal.request_wake.now();
-    while wal.request_wake.wait(SLEEP_MAX) {
-        wal.serve_requests(Instant::now());
-        wal.flush();
-    }
+/// Owns the steps that `try_write` has queued, and their errors.
+#[derive(Debug)]
+pub(crate) struct Requests {
+    rotation: Arc<Rotation>,
+    reclamation: Arc<Reclamation>,
+    /// No other lock is taken while this one is held.
+    pending: Mutex<Pending>,
+    /// The number of batches in a row whose write has failed. It changes under the writer lock.
+    failed_writes: AtomicU32,
+    wake: Arc<Wake>,
 }
 
-impl Wal {
-    /// Wakes the threads that serve requests.
-    pub(super) fn announce_request(&self) {
-        self.request_wake.now();
-        self.worker_wake.now();
-    }
-
-    /// Leaves a step to those threads, and returns the error for the caller of `try_write`.
-    pub(super) fn request(&self, writer: &mut Writer, step: Step) -> Error {
-        self.announce_request();
-        writer.tasks.request(step, Conditions::of(writer))
-    }
-
-    /// Runs a step on this thread, which must not hold the writer lock.
-    pub(super) fn run_step(&self, step: Step) -> Result<()> {
-        match step {
-            Step::Sync => self.sync(),
-            Step::Staging => {
-                self.step_rotation();
-                Ok(())
-            }
-            Step::Rotation(segment, class) => self.rotator().rotate_if_active(segment, class),
-            Step::Extension(write) => self.with_space(|it, stream| it.extend_for(stream, write)),
-            Step::DamageRecord => self.record_urgent_damage(),
+impl Requests {
+    pub(super) fn new(rotation: Arc<Rotation>, reclamation: Arc<Reclamation>) -> Self {
+        Self {
+            rotation,
+            reclamation,
+            pending: Mutex::default(),
+            failed_writes: AtomicU32::new(0),
+            wake: Arc::default(),
         }
     }
 
-    /// Runs all requested steps.
-    pub(crate) fn serve_requests(&self, now: Instant) {
-        self.report("unblock try_write", self.make_requested_room());
-        self.report("reclaim space", self.reduce_requested_backlogs(now));
+    /// The request thread.
+    pub(crate) fn run_thread(&self) {
+        self.rotation.core().writeback_wake.get_or_init(|| Arc::clone(&self.wake));
+        // A write may have woken only the worker just before.
+        self.wake.now();
+        while self.wake.wait(SLEEP_MAX) {
+            self.serve(Instant::now());
+            self.rotation.sync_ahead();
+        }
     }
 
-    pub(super) fn make_requested_room(&self) -> Result<()> {
+    pub(super) fn stop_thread(&self) {
+        self.wake.stop();
+    }
+
+    /// Leaves a step to the background threads, and returns the error for the caller of `try_write`.
+    pub(super) fn queue(&self, writer: &Writer, step: Step) -> Error {
+        let error = match step {
+            Step::Segment(step) => {
+                let failed_writes = self.failed_writes.load(Ordering::Relaxed);
+                lock(&self.pending).request(step, Conditions::of(writer), failed_writes)
+            }
+            Step::Reclaim(step) => {
+                self.reclamation.request(step);
+                Error::WouldBlock
+            }
+        };
+        self.wake.now();
+        self.rotation.core().worker_wake.now();
+        error
+    }
+
+    pub(super) fn record_write(&self) {
+        self.failed_writes.store(0, Ordering::Relaxed);
+    }
+
+    pub(super) fn record_failed_write(&self, error: &Error) {
+        self.failed_writes.fetch_add(1, Ordering::Relaxed);
+        lock(&self.pending).write_failure = Some(error.duplicate());
+    }
+
+    /// Runs all queued steps, except for a pass on a full disk. That is left to the worker, because
+    /// the steps of votes must not wait for it.
+    pub(crate) fn serve(&self, now: Instant) {
+        let core = self.rotation.core();
+        core.report("unblock try_write", self.run_segment_steps());
+        core.report("reclaim space", self.reclamation.reduce_requested_backlogs(now));
+    }
+
+    /// Runs the failed steps again, so that no error outlives its cause for long.
+    pub(super) fn retry_failures(&self) -> Result<()> {
+        let now = Conditions::of(&self.rotation.core().writer());
+        lock(&self.pending).retry_failures(now);
+        self.run_segment_steps()
+    }
+
+    pub(super) fn run_segment_steps(&self) -> Result<()> {
         let mut synced = Ok(());
-        let steps = std::mem::take(&mut self.writer().tasks.steps);
+        let steps = std::mem::take(&mut lock(&self.pending).steps);
         for step in steps {
-            let result = self.run_step(step);
             match step {
                 // A failed sync halts the segment, and the next `try_write` asks for a rotation.
-                Step::Sync | Step::Staging => synced = synced.and(result),
-                Step::Rotation(_, class) => self.record_attempt(step, class, result),
-                Step::Extension(write) => self.record_attempt(step, write.class, result),
-                Step::DamageRecord => self.writer().tasks.damage_failure = result.err(),
+                SegmentStep::Sync | SegmentStep::Staging => {
+                    synced = synced.and(step.run(&self.rotation))
+                }
+                SegmentStep::Rotation(_, class) => self.attempt(step, class),
+                SegmentStep::Extension(write) => self.attempt(step, write.class),
+                SegmentStep::DamageRecord => {
+                    let failure = step.run(&self.rotation).err();
+                    lock(&self.pending).damage_failure = failure;
+                }
             }
         }
         synced
     }
 
-    fn record_attempt(&self, step: Step, class: SpaceClass, result: Result<()>) {
+    /// Runs a step, and keeps its error for the next `try_write` of this class.
+    fn attempt(&self, step: SegmentStep, class: SpaceClass) {
+        let core = self.rotation.core();
+        // Space that is freed while the step runs outdates its error too.
+        let reclaimed = Reclaimed::of(&core.writer());
+        let result = step.run(&self.rotation);
         // If the worker is about to free space, `try_write` then asks again.
-        let will_pass = matches!(result, Err(Error::Full { .. })) && self.has_deletable_segment();
-        let mut writer = self.writer();
-        let conditions = Conditions::of(&writer);
+        let will_pass = matches!(result, Err(Error::Full { .. }))
+            && self.rotation.deleter().has_deletable_segment();
+        let conditions = Conditions { reclaimed, ..Conditions::of(&core.writer()) };
+        let failures = &mut lock(&self.pending).failures;
         match result.err().filter(|_| !will_pass) {
-            Some(error) => writer.tasks.failures.insert(class, Failure { step, conditions, error }),
-            None => writer.tasks.failures.remove(&class),
+            Some(error) => failures.insert(class, Failure { step, conditions, error }),
+            None => failures.remove(&class),
         };
     }
+}
 
-    fn reduce_requested_backlogs(&self, now: Instant) -> Result<()> {
-        if self.writer().tasks.backlogs.is_empty() {
-            return Ok(());
+/// The conditions under which a requested step ran. Its error is outdated once any of them changes,
+/// because another thread has then completed the step or freed space for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Conditions {
+    reclaimed: Reclaimed,
+    active: SegmentId,
+    preallocated_len: u64,
+    is_full: bool,
+}
+
+impl Conditions {
+    fn of(writer: &Writer) -> Self {
+        let Writer { stream, space, .. } = writer;
+        Self {
+            reclaimed: Reclaimed::of(writer),
+            active: stream.active().id(),
+            preallocated_len: stream.active().preallocated_len(),
+            is_full: space.is_full(),
         }
-        // Other requests must not wait for the lock. If the worker has it, that yields it and then
-        // serves these requests itself.
-        let Some(rewriter) = if_free(self.rewriter.try_lock()) else { return Ok(()) };
-        let mut reclaimer = Reclaimer::new(self, rewriter);
-        self.health.check_poison()?;
-        let backlogs = std::mem::take(&mut self.writer().tasks.backlogs);
-        let mut result = Ok(());
-        for backlog in backlogs {
-            let Backlog::Segments(cost) = backlog else {
-                result = result.and(reclaimer.reduce_backlog(backlog, now));
-                continue;
-            };
-            let missing = self.writer().throttle.missing_credit(cost);
-            result = result.and(reclaimer.reduce_backlog(Backlog::Segments(missing), now));
-            self.writer().throttle.add_credit(missing);
+    }
+}
+
+/// A requested rotation or extension that has failed, and has not succeeded since.
+#[derive(Debug)]
+struct Failure {
+    step: SegmentStep,
+    conditions: Conditions,
+    error: Error,
+}
+
+#[derive(Debug, Default)]
+struct Pending {
+    steps: BTreeSet<SegmentStep>,
+    /// Every `try_write` of a class that needs the same step under the same conditions returns its
+    /// error, until another attempt succeeds.
+    failures: BTreeMap<SpaceClass, Failure>,
+    /// The error of the last attempt to record damage for a refill.
+    damage_failure: Option<Error>,
+    /// The error of the last write that has failed.
+    write_failure: Option<Error>,
+}
+
+impl Pending {
+    /// Requests a step, and returns the error for the caller of `try_write`: that of the last
+    /// attempt if it has failed, and otherwise `WouldBlock`.
+    fn request(&mut self, step: SegmentStep, now: Conditions, failed_writes: u32) -> Error {
+        if let SegmentStep::Extension(new) = step {
+            // Only the last write of each class counts, which bounds the set on a stalled disk.
+            self.steps
+                .retain(|it| !matches!(it, SegmentStep::Extension(old) if old.class == new.class));
         }
-        result
+        self.steps.insert(step);
+        let class = match step {
+            SegmentStep::Sync | SegmentStep::Staging => return Error::WouldBlock,
+            SegmentStep::DamageRecord => {
+                return self.damage_failure.as_ref().map_or(Error::WouldBlock, Error::duplicate);
+            }
+            SegmentStep::Rotation(_, class)
+            | SegmentStep::Extension(SpaceRequest { class, .. }) => class,
+        };
+        let failure = self.failures.get(&class).filter(|failure| failure.conditions == now);
+        let failure = failure.filter(|failure| discriminant(&failure.step) == discriminant(&step));
+        match (failure, &self.write_failure) {
+            (Some(failure), _) => failure.error.duplicate(),
+            // Each rotation succeeds, and the first write after it fails again.
+            (None, Some(error)) if failed_writes >= LASTING_FAILURES => error.duplicate(),
+            (None, _) => Error::WouldBlock,
+        }
+    }
+
+    /// For a full disk, the conditions already show whether it still is.
+    fn retry_failures(&mut self, now: Conditions) {
+        self.failures.retain(|_, failure| failure.conditions == now);
+        let retried = self.failures.values().filter(|it| !matches!(it.error, Error::Full { .. }));
+        self.steps.extend(retried.map(|failure| failure.step));
+        if self.damage_failure.is_some() {
+            self.steps.insert(SegmentStep::DamageRecord);
+        }
     }
 }

@@ -154,9 +154,6 @@ fn pending_deletions_do_not_make_a_write_fail_on_a_full_disk() {
     assert!(matches!(try_append(&mut log, 100_000), Err(Error::WouldBlock)));
     log.run_worker(Duration::ZERO);
     assert!(segment_count(&fs) <= 2 && fs.free_space().unwrap() > 64 << 20);
-    // The first attempt to extend the segment failed, so the worker needs another round.
-    assert!(matches!(try_append(&mut log, 100_000), Err(Error::WouldBlock)));
-    log.run_worker(Duration::ZERO);
     try_append(&mut log, 100_000).unwrap();
 }
 
@@ -224,7 +221,7 @@ fn a_rename_for_recycling_counts_as_pending_io() {
             renamed.send(pending_io.oldest().is_some()).unwrap();
         }
     });
-    log.wal().delete_obsolete();
+    log.wal().deleter.delete_obsolete();
     assert_eq!(was_pending.try_recv(), Ok(true));
 }
 
@@ -246,7 +243,7 @@ fn full_log_with_one_pending_deletion() -> (SimFs, Groups, Log) {
     assert_eq!(segment_count(&fs), 2);
     fs.set_capacity(Some(fs.used()));
     assert!(matches!(try_append(&mut log, 300_000), Err(Error::WouldBlock)));
-    log.wal().make_requested_room().unwrap();
+    log.wal().requests.run_segment_steps().unwrap();
     assert!(log.wal().is_full());
     (fs, groups, log)
 }
@@ -261,7 +258,7 @@ fn try_write_does_not_fail_with_full_while_the_last_obsolete_segment_is_being_un
             tried.send(try_append(&mut log, 300_000)).unwrap();
         }
     });
-    groups.engine.wal().delete_obsolete();
+    groups.engine.wal().deleter.delete_obsolete();
     fs.clear_hook();
     let result = result.try_recv().unwrap();
     assert!(matches!(result, Err(Error::WouldBlock)), "{result:?}");
@@ -272,7 +269,7 @@ fn a_write_succeeds_if_the_last_deletion_ends_just_after_its_allocation_failed()
     let (fs, groups, mut log) = full_log_with_one_pending_deletion();
     // The reference keeps the file open, as the thread that deletes it does.
     let mut deleted = log.wal().sealed_segments();
-    groups.engine.wal().delete_obsolete();
+    groups.engine.wal().deleter.delete_obsolete();
     fs.on_step(move |_, step| {
         if step.call == Call::Allocate {
             deleted.clear();
@@ -288,7 +285,7 @@ fn the_error_of_a_requested_step_is_reported_only_while_that_step_is_still_neede
     let fail_extension = |log: &mut Log| {
         assert!(matches!(try_append(log, 400_000), Err(Error::WouldBlock)));
         fs.inject(Fault::from_then_on(When::Kind(Call::Allocate, 0), Effect::Fail(EIO)));
-        log.wal().make_requested_room().unwrap();
+        log.wal().requests.run_segment_steps().unwrap();
         fs.clear_faults();
     };
     fail_extension(&mut log);
@@ -313,7 +310,7 @@ fn the_scrubber_polls_only_the_groups_in_which_a_read_has_failed() {
     }
     logs[0].rotate_now().unwrap();
     logs[0].run_worker(ROUND);
-    let polled = || super::scrub::logs_with_failed_reads(groups.engine.wal());
+    let polled = || crate::maintenance::scrub::logs_with_failed_reads(groups.engine.wal());
     assert!(logs.iter().all(|log| log.at(1).is_ok()) && polled().is_empty());
     fs.inject(Fault::from_then_on(When::Kind(Call::Read, 0), Effect::Fail(EIO)));
     logs[1].at(1).unwrap_err();

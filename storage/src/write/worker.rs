@@ -1,11 +1,11 @@
 //! The background worker: runs the tasks that no caller should have to wait for.
 //!
-//! The worker runs in rounds, and tries each task once per round. The tasks flush, write idle
+//! The worker runs in rounds, and tries each task once per round. The tasks sync ahead, write idle
 //! markers, stage rotations, maintain the ballast, preallocate files, write index files, look for
 //! removed segments, release memory and reclaim space. One that fails does not stop the others.
 //!
-//! No write waits for a round: a blocking write runs the steps that it needs itself, and `requests`
-//! runs them for `try_write`.
+//! A blocking write never waits for a round, because it runs the steps that it needs itself.
+//! `requests` runs them for `try_write`, which needs the worker only for a pass on a full disk.
 //!
 //! If `Options::background` is off, there is no worker, and a call that depends on a task runs that
 //! task itself. Durability does not depend on any of these tasks.
@@ -13,12 +13,10 @@
 use std::time::{Duration, Instant};
 
 use crate::{
+    core::reserve::SpaceReserve,
     error::{Error, Result},
     fs::yielding,
-    write::{
-        Wal, full::SpaceReserve, lock, preallocate::refill_active, reclaim::Pacer,
-        tasks::Conditions,
-    },
+    write::{Wal, preallocate::zero_fill_active, reclaim::Pacer},
 };
 
 /// How often the worker audits the files. It looks for segments that another program has removed,
@@ -56,8 +54,8 @@ pub(crate) fn run(wal: &Wal) {
     // Before exiting, write the index files of recently sealed segments, so that the next open need
     // not scan those segments. This is safe because the directory stays locked until this thread
     // has exited.
-    wal.finish_rotations();
-    wal.report("write index files", wal.indexes.write_pending(wal));
+    wal.indexes.finish_rotations();
+    wal.report("write index files", wal.indexes.write_pending());
 }
 
 impl Worker {
@@ -73,50 +71,50 @@ impl Worker {
 
     /// Runs each task once. Reads no clock, so that tests can drive it.
     pub(crate) fn run_tasks(&mut self, wal: &Wal, now: Instant) {
-        wal.serve_requests(now);
+        wal.requests.serve(now);
         if wal.health.check_poison().is_err() {
             return;
         }
-        let writes = wal.writer().tasks.writes;
+        let writes = wal.write_count();
         if writes != self.writes {
             self.writes = writes;
             self.written_at = now;
         }
-        if !wal.request_thread_flushes() {
-            wal.flush();
+        if wal.writeback_wake.get().is_none() {
+            wal.rotation.sync_ahead();
         }
         let is_idle = now - self.written_at >= wal.options.idle_marker;
         if is_idle {
             wal.report("write an idle marker", write_idle_marker(wal));
         }
-        wal.finish_rotations();
-        if (0..ROUND_ROTATION_STEPS).all(|_| wal.step_rotation()) {
-            refill_active(wal);
+        wal.indexes.finish_rotations();
+        if (0..ROUND_ROTATION_STEPS).all(|_| wal.rotation.step_rotation()) {
+            zero_fill_active(wal);
             // Each write meanwhile has to be copied, so the other tasks wait.
             return wal.worker_wake.now();
         }
         let audits = now - self.audited_at >= AUDIT_INTERVAL;
         if audits {
             self.audited_at = now;
-            match wal.check_presence() {
+            match wal.rotation.check_presence() {
                 Err(Error::Poisoned { .. }) => return,
                 result => wal.report("restore the active segment", result),
             }
             if wal.health.is_halted() {
                 wal.report("replace the active segment", wal.rotator().resume());
             }
-            wal.shorten_segments();
+            wal.deleter.shorten_segments();
             wal.report("restock the ballast", wal.with_space(SpaceReserve::audit));
-            retry_failed_requests(wal);
+            wal.report("unblock try_write", wal.requests.retry_failures());
             wal.read_shared.neighbors.release_if_unused();
         }
-        lock(&wal.preallocator).run(wal, is_idle.then_some(self.writes));
+        wal.preallocation.run(is_idle.then_some(self.writes));
         if audits || !wal.indexes.has_failed() {
-            wal.report("write index files", wal.indexes.write_pending(wal));
+            wal.report("write index files", wal.indexes.write_pending());
         }
         self.evict_batches(wal, now);
-        wal.release_staged_tails();
-        wal.mark_damaged();
+        wal.rotation.release_staged_tails();
+        wal.rotation.mark_damaged();
         wal.report("reclaim space", wal.reclaimer().reclaim_paced(&mut self.pacer, now));
     }
 
@@ -137,14 +135,6 @@ impl Worker {
         drop(writer);
         drop(evicted);
     }
-}
-
-fn retry_failed_requests(wal: &Wal) {
-    let mut writer = wal.writer();
-    let now = Conditions::of(&writer);
-    writer.tasks.retry_failures(now);
-    drop(writer);
-    wal.report("unblock try_write", wal.make_requested_room());
 }
 
 /// Writes a marker if the log has durable batches that no marker records.

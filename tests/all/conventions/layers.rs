@@ -15,7 +15,7 @@ const ADAPTERS: [&str; 5] = [
 ];
 
 /// All layers, lowest first.
-const LAYERS: [&str; 27] = [
+const LAYERS: [&str; 29] = [
     "fs",
     "entry",
     "hard_state",
@@ -35,6 +35,8 @@ const LAYERS: [&str; 27] = [
     "snapshot",
     "assess",
     "read",
+    "core",
+    "maintenance",
     "write",
     "open",
     "log",
@@ -63,6 +65,45 @@ fn sibling_modules_have_no_import_cycles() {
         let violation = |file| format!("{root}{file}: is in an import cycle");
         assert_none(imports.cycles().into_iter().map(violation).collect());
     }
+}
+
+/// The modules of `write/`, lowest first. Only the last two may see `Wal`, and with it every job.
+const WRITE_MODULES: [&str; 9] = [
+    "encode",
+    "batch",
+    "rotation",
+    "preallocate",
+    "admission",
+    "reclaim",
+    "requests",
+    "append",
+    "worker",
+];
+
+#[test]
+fn each_job_of_the_write_path_uses_only_the_core_and_earlier_jobs() {
+    let place = |module: &str| {
+        let name =
+            if module == "write" { "append" } else { layer(module.strip_prefix("write::")?) };
+        let at = WRITE_MODULES.iter().position(|known| *known == name);
+        Some(at.unwrap_or_else(|| panic!("`{name}` is missing from WRITE_MODULES")))
+    };
+    let imports = Imports::of(&sources(), ENGINE);
+    let pairs = imports.named.iter().flat_map(|(from, all)| all.iter().map(move |to| (from, to)));
+    let upward = pairs.filter(|(from, to)| place(from).is_some() && place(to) > place(from));
+    assert_none(upward.map(|(from, to)| format!("{from}: may not use `{to}`")).collect());
+}
+
+#[test]
+fn the_methods_of_wal_and_the_changes_of_the_disk_state_stay_in_their_files() {
+    let all = sources();
+    let files_with = |text| {
+        let found = all.iter().filter(|file| !file.is_test() && file.text.contains(text));
+        found.filter_map(|file| file.path.strip_prefix(ENGINE)).collect::<BTreeSet<_>>()
+    };
+    assert_eq!(files_with("impl Wal {"), ["write/append.rs", "write/mod.rs"].into());
+    assert_eq!(files_with(".disk = "), ["core/reserve/transitions.rs"].into());
+    assert_eq!(files_with("stream.append("), ["core/append.rs"].into());
 }
 
 /// The import graph of a crate's modules.
@@ -171,7 +212,8 @@ fn layer(module: &str) -> &str {
 /// Returns each path that follows `start`. `a::{b, c::d}` expands to `a::b` and `a::c::d`.
 fn paths(file: &Source, start: &str) -> Vec<String> {
     let code = file.code().into_iter().map(|(_, line)| line);
-    let code = code.collect::<Vec<_>>().join("\n");
+    // A visibility imports nothing.
+    let code = code.collect::<Vec<_>>().join("\n").replace("pub(in crate::", "pub(in ");
     let mut found = Vec::new();
     for tree in code.split(start).skip(1) {
         let (mut path, mut braces) = (String::new(), Vec::new());

@@ -25,7 +25,7 @@ impl Ledger {
             self.drop_from(from);
         }
         let location = EntryLocation { segment, offset: BATCHES_OFFSET, origin: Origin::Append };
-        let size = PayloadSize { bytes: rows.bytes, count: rows.next.saturating_sub(rows.first) };
+        let size = PayloadSize::new(rows.bytes, rows.next.saturating_sub(rows.first));
         let ends = index.runs.iter().skip(1).map(|run| run.first).chain([rows.next]);
         for (run, next) in index.runs.iter().zip(ends) {
             let first = EntryId { index: run.first.max(rows.first), term: run.term, tag: run.tag };
@@ -39,7 +39,7 @@ impl Ledger {
                 run.first,
                 run.next,
                 location,
-                PayloadSize { bytes: run.bytes.into(), count },
+                PayloadSize::new(run.bytes.into(), count),
             );
         }
         for &(index, offset) in &index.refills {
@@ -84,7 +84,7 @@ impl Ledger {
     pub(crate) fn put_lone(&mut self, id: EntryId, site: Site, lone: LoneEntry) {
         let Site { segment, offset } = site;
         let location = EntryLocation { segment, offset, origin: Origin::Lone(lone) };
-        let size = PayloadSize { bytes: lone.plain().len() as u64, count: 1 };
+        let size = PayloadSize::new(lone.plain().len() as u64, 1);
         if self.range_at(id.index).is_some() {
             self.put_listed(id, id.index + 1, location, size);
         }

@@ -76,11 +76,17 @@ impl EntryStatus {
 pub(crate) struct PayloadSize {
     pub(super) bytes: u64,
     pub(super) count: u64,
+    /// The ranges with other ids that were absorbed.
+    absorbed: u64,
 }
 
 impl PayloadSize {
     pub(super) const fn of(run: &AppendedRun) -> Self {
-        Self { bytes: run.bytes, count: run.count }
+        Self::new(run.bytes, run.count)
+    }
+
+    pub(super) const fn new(bytes: u64, count: u64) -> Self {
+        Self { bytes, count, absorbed: 0 }
     }
 }
 
@@ -132,8 +138,18 @@ impl EntryRange {
 
     /// Estimates the total size of the payloads.
     pub(crate) fn bytes(&self) -> u64 {
-        let PayloadSize { bytes, count } = self.size;
-        let part = u128::from(bytes) * u128::from(self.count()) / u128::from(count.max(1));
+        self.share_of(self.size.bytes)
+    }
+
+    /// Estimates the changes of term or tag, including one at the start.
+    pub(crate) fn change_count(&self) -> u64 {
+        self.share_of(self.size.absorbed).saturating_add(1)
+    }
+
+    /// The part of a total in `size` that belongs to the remaining entries.
+    fn share_of(&self, total: u64) -> u64 {
+        let part =
+            u128::from(total) * u128::from(self.count()) / u128::from(self.size.count.max(1));
         u64::try_from(part).unwrap_or(u64::MAX)
     }
 
@@ -162,8 +178,9 @@ impl EntryRange {
         {
             return false;
         }
-        self.size = PayloadSize { bytes: self.bytes(), count: self.count() };
-        self.extend(next.last, PayloadSize { bytes: next.bytes(), count: next.count() });
+        let absorbed = self.change_count().saturating_add(next.change_count() - 1);
+        self.size = PayloadSize { bytes: self.bytes(), count: self.count(), absorbed };
+        self.extend(next.last, PayloadSize::new(next.bytes(), next.count()));
         let (term, tag) = UNKNOWN_ID;
         self.status = EntryStatus::Intact { term, tag, location };
         true

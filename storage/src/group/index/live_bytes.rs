@@ -8,11 +8,12 @@ use std::ops::Range;
 
 use super::{EntryIndex, IndexRow, SealedSpan, row_of};
 use crate::{
-    batch::{PACKED_RUN_LEN, RUN_LEN, RUN_OVERHEAD_MAX},
+    batch::{RUN_LEN, RUN_OVERHEAD_MAX, compact::compact_run_len},
     entry::Index,
     envelope::Encoding,
     layout::SegmentId,
     segment::Segment,
+    space::live::LiveEntries,
 };
 
 /// Returns the payload size of the live entries of a partial row, or `None` to use the estimate.
@@ -26,18 +27,6 @@ impl EntryIndex {
         inside.filter_map(|span| span.segment.sealed()).map(|end| end.len).sum()
     }
 
-    /// Reports the section header of each change of term or tag after the entry `first`, unless
-    /// [`Self::live_bytes`] includes it. This visits every such change.
-    pub(crate) fn run_header_bytes(&self, first: Index, mut add: impl FnMut(SegmentId, u64)) {
-        for run in self.runs.iter_from(first).filter(|run| run.first > first) {
-            if self.in_active(run.first) {
-                add(self.active.id(), RUN_LEN);
-            } else if let Some(segment) = self.sealed_at(run.first) {
-                add(segment.id(), RUN_LEN);
-            }
-        }
-    }
-
     /// Reports about how many bytes it takes to rewrite the entries `live` of each segment. A
     /// segment may be reported several times. This may read index files, but no segment.
     pub(crate) fn live_bytes(
@@ -46,38 +35,55 @@ impl EntryIndex {
         measure: MeasurePartialRow<'_>,
         mut add: impl FnMut(SegmentId, u64),
     ) {
-        let mut add = |segment: &Segment, count: u64, payload: u64, overhead: u64| {
-            if count > 0 {
-                let table = count.saturating_mul(8 + segment.header.mode().checksum_len() as u64);
-                add(segment.id(), table.saturating_add(payload).saturating_add(overhead));
+        let mut add = |segment: &Segment, entries: LiveEntries, headers: u64| {
+            if entries.count > 0 {
+                add(
+                    segment.id(),
+                    entries.stored_len(segment.header.mode()).saturating_add(headers),
+                );
             }
         };
+        let changes = |from: Index, to| self.runs.count_in(from.saturating_add(1)..to);
+        let mut last_batch = None;
         for (segment, run) in self.rewritten.iter() {
             let row = run.first.index..run.next;
             let count = run.next.saturating_sub(row.start.max(live.start));
-            let payload = row_payload(row, Some(run.bytes.into()), &live, measure);
-            // A rewrite of packed batches can leave a run for each entry.
-            let is_packed = segment.header.encoding == Encoding::Packed;
-            add(segment, count, payload, if is_packed { PACKED_RUN_LEN } else { RUN_OVERHEAD_MAX });
+            let payload_len = row_payload(row, Some(run.bytes.into()), &live, measure);
+            let batch = (segment.id(), run.offset);
+            let shares_batch = last_batch.replace(batch) == Some(batch);
+            // Short entries can each be a run, and too high an estimate would then hide garbage.
+            let headers = match segment.header.encoding {
+                Encoding::Packed => {
+                    compact_run_len(0, run.first, count.try_into().unwrap_or(u32::MAX))
+                }
+                _ if shares_batch => RUN_LEN,
+                _ => RUN_OVERHEAD_MAX,
+            };
+            add(segment, LiveEntries { count, payload_len, change_count: 0 }, headers);
         }
         for span in self.sealed.iter() {
             let mut at = span.rewritten_end.max(live.start);
-            let mut count = 0;
-            let mut payload = 0;
+            let mut entries = LiveEntries::default();
             while let Some((from, to)) = self.rewritten.first_uncovered(at, span.live_end) {
-                count += to - from;
-                payload += span_payload(span, from..to, measure);
+                entries.count += to - from;
+                entries.change_count += changes(from, to);
+                entries.payload_len += span_payload(span, from..to, measure);
                 at = to;
             }
-            add(&span.segment, count, payload, RUN_OVERHEAD_MAX);
+            add(&span.segment, entries, RUN_OVERHEAD_MAX);
         }
         if let Some(start) = self.active_rows.first {
             // The entries are measured after the lock of the rows is released.
             let sum = self
                 .active_rows
                 .with_rows_from(live.start, |rows| RowSum::of(rows, live.end, &live));
-            let count = live.end.saturating_sub(start.max(live.start));
-            add(&self.active, count, sum.total(&live, measure), RUN_OVERHEAD_MAX);
+            let first = start.max(live.start);
+            let entries = LiveEntries {
+                count: live.end.saturating_sub(first),
+                payload_len: sum.total(&live, measure),
+                change_count: changes(first, live.end),
+            };
+            add(&self.active, entries, RUN_OVERHEAD_MAX);
         }
     }
 }

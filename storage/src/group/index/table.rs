@@ -162,6 +162,13 @@ impl<T: Item> Table<T> {
         self.leaves(key, SegmentId::MAX).flatten()
     }
 
+    /// Returns the number of items with these keys. It visits their leaves, but not each item.
+    pub(super) fn count_in(&self, keys: Range<Index>) -> u64 {
+        let leaves = self.leaves(keys.start, SegmentId::MAX);
+        let counts = leaves.map(|items| items.partition_point(|item| item.key() < keys.end) as u64);
+        counts.take_while(|count| *count > 0).sum()
+    }
+
     /// Returns the items of `segment`. This skips the subtrees that have only newer segments.
     pub(super) fn in_segment(&self, segment: SegmentId) -> impl Iterator<Item = &T> {
         self.leaves(0, segment).flatten().filter(move |item| item.segment() == Some(segment))

@@ -47,7 +47,7 @@ fn fill_next_file(fs: &SimFs, log: &mut Log, preallocator: &mut Preallocator) ->
         append_synced(log, SMALL, 1);
         fill_active(log.wal()).unwrap();
         let before = (fs.count(Call::Write), fs.count(Call::Sync));
-        preallocator.run(log.wal(), None);
+        preallocator.run(&log.wal().rotation, None);
         most = most.max(fs.count(Call::Write) - before.0);
         syncs += fs.count(Call::Sync) - before.1;
     }
@@ -72,7 +72,7 @@ fn a_start_after_large_syncs_raises_the_pace_without_a_burst() {
     let (fs, mut log) = create();
     let mut preallocator = Preallocator::default();
     append_synced(&mut log, LARGE, 14);
-    preallocator.run(log.wal(), None);
+    preallocator.run(&log.wal().rotation, None);
     assert!(preallocator.partial.is_none());
     append_synced(&mut log, 100, 16);
     let (most, syncs) = fill_next_file(&fs, &mut log, &mut preallocator);
@@ -85,10 +85,10 @@ fn a_start_near_the_end_of_the_segment_causes_no_burst() {
     let mut preallocator = Preallocator::default();
     append_synced(&mut log, LARGE, 25);
     append_synced(&mut log, 100, 16);
-    preallocator.run(log.wal(), None);
+    preallocator.run(&log.wal().rotation, None);
     while log.incarnation() == 1 {
         let before = fs.count(Call::Write);
-        preallocator.run(log.wal(), None);
+        preallocator.run(&log.wal().rotation, None);
         assert!(fs.count(Call::Write) - before <= WRITES_PER_STEP);
         append_synced(&mut log, SMALL, 1);
     }
@@ -110,7 +110,7 @@ fn an_idle_log_completes_the_next_file_and_syncs_after_every_step() {
 #[test]
 fn an_idle_log_gets_no_further_step_once_writes_resume() {
     let (_fs, mut log) = create();
-    let writes = log.wal().writer().tasks.writes;
+    let writes = log.wal().write_count();
     assert_eq!(claim_piece(log.wal(), Some(writes)), Some(896 << 10));
     append_synced(&mut log, 100, 1);
     assert_eq!(claim_piece(log.wal(), Some(writes)), None);
@@ -138,7 +138,7 @@ fn the_worker_writes_at_most_one_step_of_zeros_per_sync() {
             let count = if log.next_log_index().is_multiple_of(64) { 24 } else { 1 };
             append_synced(&mut log, kib << 10, count);
             written.store(0, Ordering::Relaxed);
-            (0..3).for_each(|_| preallocator.run(log.wal(), None));
+            (0..3).for_each(|_| preallocator.run(&log.wal().rotation, None));
             most = most.max(written.load(Ordering::Relaxed));
         }
         assert_eq!(most, step_kib << 10, "syncs of {kib} KiB in {micros} µs");
@@ -279,7 +279,7 @@ fn an_idle_store_does_not_fill_the_next_file_again_and_again() {
     groups.add_all(1..1000).unwrap();
     let idle = || (0..20).for_each(|_| log.run_worker(Duration::from_millis(500)));
     idle();
-    assert!(log.wal().writer().space.lacks_ballast && !log.wal().is_full());
+    assert!(log.wal().writer().space.disk() != DiskState::Available && !log.wal().is_full());
     let writes = fs.count(Call::Write);
     idle();
     assert_eq!(fs.count(Call::Write), writes);
@@ -339,7 +339,7 @@ fn a_write_gets_the_space_of_a_partial_file() {
                 Err(error) => assert!(matches!(error, Error::WouldBlock), "{waits}: {error}"),
             }
             // A full disk would start a reclamation pass, which refuses entries while it runs.
-            log.wal().make_requested_room().unwrap();
+            log.wal().requests.run_segment_steps().unwrap();
             assert!(!log.wal().is_full(), "{free} bytes, {waits}");
             log.run_worker(Duration::ZERO);
         }

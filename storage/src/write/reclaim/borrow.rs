@@ -13,15 +13,17 @@ use std::{sync::Arc, time::Instant};
 use super::{
     Reclaimer,
     execute::{Budget, Runner, Stop},
+    usage::Trims,
 };
 use crate::{
-    error::{Error, Result},
-    group::{Effect, PlannedBatch, SpaceClass},
+    core::{Core, reserve::SpaceReserve},
+    error::Result,
+    group::{Effect, PlannedBatch},
     space::{
         Usage,
         plan::{Action, Free, Goal},
     },
-    write::{Wait, Wal, append::BatchWrite, full::SpaceReserve, usage::Trims},
+    write::batch::BatchWrite,
 };
 
 /// What a batch does to the use of the disk.
@@ -33,67 +35,44 @@ struct Request {
     firsts: Trims,
 }
 
-impl Wal {
-    /// Writes a batch that was refused with the error `full`, and returns its sequence number.
-    ///
-    /// # Errors
-    /// `full` if the pool cannot spare the space; otherwise as [`Self::write_groups`].
-    #[cold]
-    pub(crate) fn write_borrowing(&self, write: BatchWrite<'_>, full: Error) -> Result<u64> {
-        // A mark takes locks that precede the reclaimer's, and a hold prevents every pass.
-        if write.marks().next().is_some() || self.deleter.is_held() {
-            return Err(full);
-        }
-        let max = self.options.batch_max;
-        self.with_stored_ops(write, max, |write| {
-            let plan_as = |space_class| Ok(PlannedBatch { space_class, ..self.plan(write, max)? });
-            if write.parts.iter().all(|part| part.created.is_some()) {
-                // The trims that the new groups prepare for would count in the batch's favour, but
-                // are not known yet. A standby file usually has room, and costs the pool nothing.
-                match self.write_planned(write, Wait::Yes, None, || plan_as(SpaceClass::Trim)) {
-                    Err(Error::Full { .. }) => {}
-                    written => return written,
-                }
-            }
-            let plan = || plan_as(SpaceClass::Borrowing);
-            let batch = plan()?;
-            let mut reclaimer = self.reclaimer();
-            self.health.check_poison()?;
-            // Under the lock, so that no rewrite moves the entries while they are measured.
-            let request = Request::of(self, write, &batch);
-            drop(batch);
-            reclaimer.begin_pass();
-            let written = match reclaimer.refill_pool_for(&request) {
-                Ok(true) => self.write_planned(write, Wait::Yes, None, plan),
-                Ok(false) => Err(full),
-                Err(error) => Err(error),
-            };
-            self.with_space(|space, stream| space.end_pass(stream, false));
-            written
-        })
-    }
-}
-
 impl Reclaimer<'_> {
+    /// Calls `append` in a pass if the pool can spare the space for `batch`, and returns its result.
+    pub(in crate::write) fn lend(
+        mut self,
+        write: BatchWrite<'_>,
+        batch: PlannedBatch,
+        append: impl FnOnce() -> Result<u64>,
+    ) -> Result<Option<u64>> {
+        self.core.health.check_poison()?;
+        // Under the lock, so that no rewrite moves the entries while they are measured.
+        let request = Request::of(self.core, write, &batch);
+        drop(batch);
+        self.begin_pass();
+        let written =
+            self.restock_pool_for(&request).and_then(|fits| fits.then(append).transpose());
+        self.core.with_space(SpaceReserve::end_partial_pass);
+        written
+    }
+
     /// Prepares the ballast for a batch. Returns whether it can spare the space.
-    fn refill_pool_for(&mut self, request: &Request) -> Result<bool> {
+    fn restock_pool_for(&mut self, request: &Request) -> Result<bool> {
         // Each of many groups may write such a batch, so most of them must not measure all groups.
-        let bound = self.rewriter.borrowing_usage.as_ref().and_then(|it| it.upper_bound(self.wal));
+        let bound = self.rewriter.borrowing_usage.as_ref().and_then(|it| it.upper_bound(self.core));
         let is_covered = bound.is_some_and(|bound| self.shortfall(request, &bound) == 0);
         // A new standby file comes last, because votes may fill it.
         Ok((is_covered || self.free_segments_for(request)?)
-            && self.wal.with_space(SpaceReserve::complete_standby))
+            && self.core.with_space(SpaceReserve::complete_standby))
     }
 
     /// Frees segments until the pool can spare the space for a batch. Returns whether it can.
     fn free_segments_for(&mut self, request: &Request) -> Result<bool> {
         let stop = self.run(&mut Budget::unlimited(Runner::Pass), Instant::now(), |it| {
-            let usage = Usage::measure_exactly(it.wal);
+            let usage = Usage::measure_exactly(it.core);
             let scan_len = usage.layout.first_release_len();
-            let untrimmed = usage.clone().worst_case(it.wal, &Trims::new(), scan_len);
+            let untrimmed = usage.clone().worst_case(it.core, &Trims::new(), scan_len);
             it.rewriter.borrowing_usage = Some(untrimmed);
-            let trimmed = Usage::measure_after_trims(it.wal, &request.firsts);
-            let trimmed = trimmed.worst_case(it.wal, &request.firsts, scan_len);
+            let trimmed = Usage::measure_after_trims(it.core, &request.firsts);
+            let trimmed = trimmed.worst_case(it.core, &request.firsts, scan_len);
             let shortfall = it.shortfall(request, &trimmed);
             usage.plan(Goal::Borrow(it.full_disk(Free::TooLittle), shortfall))
         })?;
@@ -104,7 +83,7 @@ impl Reclaimer<'_> {
     /// `usage` includes at least the data that is live after the batch's trims.
     fn shortfall(&self, request: &Request, usage: &Usage) -> u64 {
         let needed = usage.pool_len_after(request.len, request.adds_data) + request.len;
-        self.wal.with_space(|space, stream| {
+        self.core.with_space(|space, stream| {
             let missing =
                 |space: &SpaceReserve| needed.saturating_add_signed(-space.spare_len(stream));
             let len = space.ballast.pool_len() + missing(space);
@@ -115,11 +94,11 @@ impl Reclaimer<'_> {
 }
 
 impl Request {
-    fn of(wal: &Wal, write: BatchWrite<'_>, batch: &PlannedBatch) -> Self {
+    fn of(core: &Core, write: BatchWrite<'_>, batch: &PlannedBatch) -> Self {
         let groups = write.parts.iter().zip(batch.effects());
         let firsts = groups.map(|(part, effect)| (part.number, effect.after.first)).collect();
         let logs: Vec<_> = write.logs.iter().copied().map(Arc::clone).collect();
-        let dropped_len = Usage::dropped_by_trims(wal, &logs, &firsts);
+        let dropped_len = Usage::dropped_by_trims(core, &logs, &firsts);
         let adds_data = batch.effects().map(Effect::payload_len).sum::<u64>() > dropped_len;
         Self { len: batch.bytes.len() as u64, adds_data, firsts }
     }

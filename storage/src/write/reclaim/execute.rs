@@ -4,12 +4,11 @@
 
 use std::time::Instant;
 
-use super::{Proof, Reclaimer, relocate::SealedEntries};
+use super::{Proof, Reclaimer, relocate::SealedEntries, rewrite::has_live_entries};
 use crate::{
     error::{Error, Result},
     layout::SegmentId,
     space::{SegmentUsage, plan::Action},
-    write::rewrite::has_live_entries,
 };
 
 /// One round of the worker rewrites at most this many bytes and one more batch, so that its other
@@ -65,14 +64,14 @@ impl Reclaimer<'_> {
         now: Instant,
         mut plan: impl FnMut(&mut Self) -> Action,
     ) -> Result<Stop> {
-        let wal = self.wal;
+        let core = self.core;
         let runner = budget.runner;
-        let writes = wal.writer().tasks.writes;
+        let writes = core.write_count();
         let mut rewritten = 0;
         let mut rotations = 0;
         let mut has_lacked_space = false;
         let mut is_just_planned = false;
-        while !wal.worker_wake.is_stopped() && (runner == Runner::Pass || !wal.is_full()) {
+        while !core.worker_wake.is_stopped() && (runner == Runner::Pass || !core.is_full()) {
             // Only a rewrite costs the worker's budget, so it can still rotate without one.
             if budget.len <= 0 && (runner == Runner::Write || self.rewriter.source.is_some()) {
                 break;
@@ -109,7 +108,7 @@ impl Reclaimer<'_> {
             rewritten += len;
             self.charge(budget, source, len);
             if runner == Runner::Worker && self.ends_round(rewritten, writes) {
-                wal.worker_wake.now();
+                core.worker_wake.now();
                 break;
             }
         }
@@ -119,17 +118,19 @@ impl Reclaimer<'_> {
     /// Moves one batch of a segment's live entries. Returns its length, which is 0 if the segment
     /// is empty, or `None` if the remaining entries are unreadable.
     fn move_batch(&mut self, source: SegmentUsage, now: Instant) -> Result<Option<u64>> {
-        let wal = self.wal;
-        if !wal.writer().format().can_rewrite() {
-            let Some(entries) = SealedEntries::read(wal) else { return Ok(None) };
-            return Ok(Some(if entries.append_again(wal)? { source.live } else { 0 }));
+        let core = self.core;
+        if !core.writer().format().can_rewrite() {
+            let Some(entries) = SealedEntries::read(core) else { return Ok(None) };
+            return Ok(Some(if entries.append_again(self.rotation)? { source.live } else { 0 }));
         }
-        let len = match self.rewriter.rewrite_readable(wal, source.id)? {
-            0 if has_live_entries(wal, source.id) => self.rewriter.abandon(wal, source.id, now)?,
+        let len = match self.rewriter.rewrite_readable(self.rotation, source.id)? {
+            0 if has_live_entries(core, source.id) => {
+                self.rewriter.abandon(self.rotation, source.id, now)?
+            }
             len => len,
         };
         self.rewriter.source = (len > 0).then_some(source);
-        Ok((len > 0 || !has_live_entries(wal, source.id)).then_some(len))
+        Ok((len > 0 || !has_live_entries(core, source.id)).then_some(len))
     }
 
     /// Accounts for `len` rewritten bytes of `source`, or for its end if that is 0.
@@ -139,7 +140,7 @@ impl Reclaimer<'_> {
             Runner::Write if len == 0 => work = source.len.saturating_sub(source.live),
             // The write keeps what exceeds its own cost.
             Runner::Write | Runner::Pass => {}
-            Runner::Worker | Runner::Caller => self.wal.writer().throttle.add_credit(len),
+            Runner::Worker | Runner::Caller => self.core.writer().throttle.add_credit(len),
         }
         budget.len = budget.len.saturating_sub_unsigned(work);
     }
@@ -147,16 +148,16 @@ impl Reclaimer<'_> {
     /// Seals the active segment or releases the dead ones. Returns whether the run continues. The
     /// worker first runs its other tasks, which include the steps of a staged rotation.
     fn rotate(&self, action: Action, runner: Runner) -> Result<bool> {
-        if runner == Runner::Worker && self.wal.request_staging() {
+        if runner == Runner::Worker && self.rotation.request_staging() {
             return Ok(false);
         }
         // A single log has already released the segments that a batch has emptied.
-        let is_released = self.wal.writer().retention.has_unproven_segments();
+        let is_released = self.core.writer().retention.has_unproven_segments();
         let needs_marker = action == Action::Release && is_released;
         self.prove_releases(if needs_marker { Proof::Marker } else { Proof::Rotation })?;
-        self.wal.finish_rotations();
+        self.owner.indexes.finish_rotations();
         if runner == Runner::Pass {
-            self.wal.delete_segments(|_| true);
+            self.deleter.delete_segments(|_| true);
         }
         Ok(runner != Runner::Worker)
     }
@@ -165,9 +166,8 @@ impl Reclaimer<'_> {
     /// case after enough `rewritten` bytes, or if the application has woken it since it had written
     /// `writes` batches.
     fn ends_round(&self, rewritten: u64, writes: u64) -> bool {
-        let is_needed =
-            || self.wal.worker_wake.is_woken() && self.wal.writer().tasks.writes != writes;
-        self.wal.options.background
-            && (rewritten >= ROUND_LEN || is_needed() || self.wal.should_yield_reclaimer())
+        let is_needed = || self.core.worker_wake.is_woken() && self.core.write_count() != writes;
+        self.core.options.background
+            && (rewritten >= ROUND_LEN || is_needed() || self.owner.should_yield())
     }
 }

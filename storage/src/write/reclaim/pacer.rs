@@ -44,7 +44,7 @@ pub(in crate::write) struct Pacer {
     pub(super) last_snapshot_check: Option<Instant>,
     /// The group at which the deletion of snapshots continues.
     pub(super) next_snapshot_group: GroupNumber,
-    pub(super) last_full_disk_pass: Option<Instant>,
+    pub(super) last_pass: Option<Instant>,
     /// Whether the log was busy between the last two scans.
     pub(super) is_busy: bool,
     /// Bytes that may be rewritten. It grows by as much as the application writes.

@@ -7,15 +7,17 @@ use std::{ops::Range, sync::Arc};
 
 use crate::{
     batch::{Op, stored::StoredEntries},
+    core::Core,
     entry::Index,
     error::Result,
     group::{Version, plan_relocation},
     layout::SegmentId,
     space::plan::small_len_max,
     write::{
-        Wait, Wal,
-        append::{BatchWrite, group_ops},
-        rewrite::read_stored,
+        admission::lock_for_rewrite,
+        batch::{BatchWrite, group_ops},
+        reclaim::rewrite::read_stored,
+        rotation::Rotation,
     },
 };
 
@@ -29,29 +31,30 @@ pub(super) struct SealedEntries {
 
 impl SealedEntries {
     /// Reads them without the writer lock. Returns `None` if the log cannot be moved.
-    pub(super) fn read(wal: &Wal) -> Option<Self> {
-        let version = wal.group0.version();
+    pub(super) fn read(core: &Core) -> Option<Self> {
+        let version = core.group0.version();
         let indexes = version.state.first..sealed_end(&version);
-        let stored = read_all(wal, &version, indexes.clone())?;
+        let stored = read_all(core, &version, indexes.clone())?;
         // A failure to read the newer entries under the lock counts as a race, and is retried.
-        read_all(wal, &version, indexes.end..version.state.next)?;
+        read_all(core, &version, indexes.end..version.state.next)?;
         let active = version.index.active_header().id;
-        wal.group0.faulty_entries().is_empty().then_some(Self { active, indexes, stored })
+        core.group0.faulty_entries().is_empty().then_some(Self { active, indexes, stored })
     }
 
     /// Moves all of the log's entries to the active segment. Returns whether it has.
-    pub(super) fn append_again(&self, wal: &Wal) -> Result<bool> {
-        let log = &wal.group0;
+    pub(super) fn append_again(&self, rotation: &Rotation) -> Result<bool> {
+        let core = rotation.core();
+        let log = &core.group0;
         let write = BatchWrite { logs: &[log], parts: &[group_ops(log, &[])] };
         let mut planned = None;
-        let writer = wal.with_room(Wait::Yes, |writer| {
+        let writer = lock_for_rewrite(rotation, |writer| {
             // On a full disk, the batch could take the segment reserve, as rewrites may.
             if writer.space.is_full() {
                 return Ok(None);
             }
             if !planned.as_ref().is_some_and(|batch| write.is_unchanged_since(batch)) {
                 let version = log.version();
-                let Some(ops) = self.ops_for(wal, &version) else { return Ok(None) };
+                let Some(ops) = self.ops_for(core, &version) else { return Ok(None) };
                 let batch = plan_relocation(&group_ops(log, &ops), &version)?;
                 // It bypasses the checks of committed entries, so it must not change anything.
                 planned = Some(batch).filter(|batch| batch.effect.after == version.state);
@@ -59,15 +62,12 @@ impl SealedEntries {
             planned.as_mut().map(|batch| writer.prepare(write, batch)).transpose()
         })?;
         let (Some(mut writer), Some(batch)) = (writer, planned) else { return Ok(false) };
-        // If this counted as a write of the application, an idle log could move forever.
-        let last_written = writer.last_written;
-        wal.append(&mut writer, write, batch)?;
-        writer.last_written = last_written;
+        write.commit(core, &mut writer, batch)?;
         Ok(true)
     }
 
     /// The operations that store all entries of a later `version` again.
-    fn ops_for(&self, wal: &Wal, version: &Arc<Version>) -> Option<Vec<Op<'static>>> {
+    fn ops_for(&self, core: &Core, version: &Arc<Version>) -> Option<Vec<Op<'static>>> {
         // Until the next rotation, writes can only drop sealed entries and add others after them.
         let kept = version.state.first..sealed_end(version);
         let is_subset = self.indexes.start <= kept.start && kept.end <= self.indexes.end;
@@ -78,7 +78,7 @@ impl SealedEntries {
         let mut old = self.stored.clone();
         old.keep(position(kept.start)..position(kept.end));
         // The newer entries are few, and usually in the batch cache.
-        let new = read_all(wal, version, kept.end..version.state.next)?;
+        let new = read_all(core, version, kept.end..version.state.next)?;
         let [old, new] = [old, new].map(|entries| Op::Stored(Box::new(entries)));
         Some(vec![Op::TruncateFrom(kept.start), old, new])
     }
@@ -86,9 +86,9 @@ impl SealedEntries {
 
 /// Reads entries of a single log. Returns `None` if one is unreadable, or if they take far more
 /// memory than a small log takes space, as compressed ones can.
-fn read_all(wal: &Wal, version: &Arc<Version>, indexes: Range<Index>) -> Option<StoredEntries> {
-    let len_max = 2 * small_len_max(&wal.options);
-    let stored = read_stored(&wal.group0, version, indexes.clone(), len_max, None);
+fn read_all(core: &Core, version: &Arc<Version>, indexes: Range<Index>) -> Option<StoredEntries> {
+    let len_max = 2 * small_len_max(&core.options);
+    let stored = read_stored(&core.group0, version, indexes.clone(), len_max, None);
     (stored.entries().len() as u64 == indexes.end - indexes.start).then_some(stored)
 }
 

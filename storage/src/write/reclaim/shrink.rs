@@ -9,6 +9,7 @@ use super::{
     pacer::WriterPosition,
 };
 use crate::{
+    core::Writer,
     directory::lacks_space,
     error::Result,
     space::{
@@ -20,24 +21,25 @@ use crate::{
 impl Reclaimer<'_> {
     /// Starts to shrink the log at the end of a quiet period if that is due, or continues to.
     pub(super) fn shrink(&mut self, pacer: &mut Pacer, now: Instant) -> Result<()> {
-        let wal = self.wal;
-        let mut writer = wal.writer();
+        let core = self.core;
+        let mut writer = core.writer();
         let position = WriterPosition { position: writer.stream.position(), at: now };
-        let writes = Some(writer.tasks.writes);
+        let writes = Some(writer.activity.write_count());
+        let Writer { space, stream, .. } = &mut *writer;
         // A busy log could otherwise fill a small disk with one segment, which no trim frees.
-        let is_tight = !writer.space.is_full() && std::mem::take(&mut writer.space.is_tight);
+        let is_tight = space.take_tightness(stream);
         drop(writer);
         let rate = pacer.end_period(position).filter(|_| pacer.shrunk_after != writes);
         let rate = if is_tight { Some(0) } else { rate };
         if rate.is_none() && !pacer.is_shrinking {
             return Ok(());
         }
-        if wal.is_full() || wal.health.is_halted() || wal.deleter.is_deferred(wal, false) {
+        if core.is_full() || core.health.is_halted() || self.deleter.is_deferred(false) {
             pacer.is_shrinking = false;
             return Ok(());
         }
         if let Some(rate) = rate {
-            pacer.is_shrinking = rate <= wal.options.segment_size && self.starts_shrinking(rate);
+            pacer.is_shrinking = rate <= core.options.segment_size && self.starts_shrinking(rate);
             // The files are checked once more when the writes have stopped.
             pacer.shrunk_after = writes.filter(|_| rate == 0);
         }
@@ -47,11 +49,11 @@ impl Reclaimer<'_> {
         let _span = tracing::debug_span!("shrink").entered();
         let stop = self.run(&mut Budget::unlimited(Runner::Worker), now, |it| {
             // An estimate that is too low would find a gain in every move.
-            let usage = Usage::measure_exactly(it.wal);
-            if usage.live() > small_len_max(&wal.options) {
+            let usage = Usage::measure_exactly(it.core);
+            if usage.live() > small_len_max(&core.options) {
                 return Action::Done;
             }
-            usage.plan(Goal::Shrink { has_room: !lacks_space(&*wal.fs, usage.copies_len()) })
+            usage.plan(Goal::Shrink { has_room: !lacks_space(&*core.fs, usage.copies_len()) })
         });
         pacer.is_shrinking = matches!(stop, Ok(Stop::Paused));
         if matches!(stop, Err(_) | Ok(Stop::Planned(Action::Refuse(_)))) {
@@ -62,16 +64,16 @@ impl Reclaimer<'_> {
 
     /// Whether a quiet log is small, and has files that it should free. `rate` is per minute.
     fn starts_shrinking(&self, rate: u64) -> bool {
-        let usage = Usage::measure(self.wal);
-        if usage.live() > small_len_max(&self.wal.options) {
+        let usage = Usage::measure(self.core);
+        if usage.live() > small_len_max(&self.core.options) {
             return false;
         }
-        self.wal.with_space(|space, stream| {
+        self.core.with_space(|space, stream| {
             // Without this, the files of a slow writer would soon look like those after a burst.
             stream.restart_growth();
             let spare_len = space.file_pool.disk_len() + space.ballast.pool_len();
             let spare_len = spare_len.saturating_sub(space.ballast.rename_len());
-            let is_due = usage.should_shrink(spare_len, self.wal.options.shrink_slack, rate);
+            let is_due = usage.should_shrink(spare_len, self.core.options.shrink_slack, rate);
             if is_due {
                 space.file_pool.release_all();
             }

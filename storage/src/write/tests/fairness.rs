@@ -2,9 +2,10 @@
 
 use super::*;
 use crate::{
+    core::{Writer, reserve::SpaceRequest},
     group::SpaceClass,
     stream::WriteLen,
-    write::{Wait, Writer, full::SpaceRequest},
+    write::admission::lock_for_rewrite,
 };
 
 #[test]
@@ -24,7 +25,7 @@ fn a_write_larger_than_the_window_does_not_wait_for_other_writers_to_stop() {
         if waits {
             large.append_commands(1, [vec![7; 100_000]]).unwrap();
         } else if try_append(&mut large, 100_000).is_err() {
-            large.wal().make_requested_room().unwrap();
+            large.wal().requests.run_segment_steps().unwrap();
             try_append(&mut large, 100_000).unwrap();
         }
         fs.clear_hook();
@@ -49,7 +50,7 @@ fn a_write_that_fits_in_no_segment_does_not_need_an_untouched_one() {
         small.append_commands(1, [vec![7; 5000]]).unwrap();
         let result = try_append(large, 510 << 10);
         if result.is_err() {
-            large.wal().make_requested_room().unwrap();
+            large.wal().requests.run_segment_steps().unwrap();
         }
         result.is_ok()
     });
@@ -66,15 +67,15 @@ fn a_waiting_write_gets_room_although_others_use_it_up_after_each_step() {
         let log = Log::create_on(Arc::new(SimFs::new(1)), options).unwrap();
         let wal = log.wal();
         let mut attempts = 0;
-        let room = wal.with_room(Wait::Yes, |writer| {
+        let room = lock_for_rewrite(&wal.rotation, |writer| {
             attempts += 1;
             assert!(attempts < 10, "the write makes no progress");
             // Unless the sync lock is held too, the writer was unlocked since the last attempt.
-            if wal.sync_lock.try_lock().is_ok() {
+            if !wal.is_sync_locked() {
                 interfere(writer);
             }
             let len = WriteLen { batch: 4096, marker: None };
-            Ok(Some(SpaceRequest { len, class: SpaceClass::Entries, held_mark: None }))
+            Ok(Some(SpaceRequest::new(SpaceClass::Entries, len)))
         });
         let writer = room.unwrap().unwrap();
         assert!(writer.stream.health.halted().is_none() && !writer.stream.offsets().is_dirty());

@@ -14,7 +14,7 @@ fn a_group_writer_is_flushed_while_the_worker_is_busy() {
     let groups = Groups::create_on(Arc::new(SimFs::new(1)), options).unwrap();
     drop(groups.add(1).unwrap());
     let wal = Arc::clone(groups.engine.wal());
-    let _stopped = crate::write::lock(&wal.finishing);
+    let _stopped = wal.indexes.pause();
     let writer = groups.writer();
     let deadline = Instant::now() + Duration::from_secs(300);
     let mut indexes = 1..;
@@ -41,7 +41,7 @@ fn syncs_become_shorter_toward_the_end_of_a_segment() {
     while log.incarnation() == first {
         unsynced.push(log.wal().writer().stream.offsets().unsynced() >> 20);
         log.append_commands(1, [vec![7; MIB]]).unwrap();
-        log.wal().flush();
+        log.wal().rotation.sync_ahead();
     }
     assert!(unsynced.iter().max() >= Some(&14), "{unsynced:?}");
     assert!(unsynced.iter().rev().take(3).all(|mib| *mib <= 3), "{unsynced:?}");
@@ -55,11 +55,11 @@ fn rewrites_wake_the_request_thread_too() {
     log.append_commands(1, vec![vec![7; MIB / 2]; 8]).unwrap();
     log.rotate_now().unwrap();
     let wal = log.wal();
-    wal.finish_rotations();
-    wal.has_request_thread.store(true, std::sync::atomic::Ordering::Relaxed);
-    assert!(!wal.request_wake.is_woken());
+    wal.indexes.finish_rotations();
+    let wake = wal.writeback_wake.get_or_init(Arc::default);
+    assert!(!wake.is_woken());
     while wal.reclaimer().rewrite_readable(source).unwrap() > 0 {}
-    assert!(wal.request_wake.is_woken());
+    assert!(wake.is_woken());
 }
 
 #[test]

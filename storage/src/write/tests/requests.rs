@@ -20,6 +20,10 @@ fn every_caller_gets_a_lasting_error_until_its_cause_is_gone() {
         let mut tick = || {
             let results: Vec<_> = logs.iter_mut().map(|log| try_append(log, 30_000)).collect();
             logs[0].serve_requests();
+            if call == Call::Rename {
+                // A lack of space is final only after a pass, which the worker runs.
+                logs[0].run_worker(Duration::ZERO);
+            }
             results
         };
         (0..3).for_each(|_| drop(tick()));
@@ -41,7 +45,7 @@ fn try_write_makes_progress_while_the_worker_is_busy() {
     let options = options(128 << 10).manual_worker(false);
     let mut log = Log::create_on(Arc::new(SimFs::new(1)), options).unwrap();
     let wal = Arc::clone(log.wal());
-    let _stopped = crate::write::lock(&wal.preallocator);
+    let _stopped = wal.preallocation.pause();
     let is_late = AtomicBool::new(false);
     let (done, wait) = channel::<()>();
     std::thread::scope(|scope| {

@@ -68,7 +68,7 @@ fn a_segment_with_live_entries_survives_a_wrong_decision_to_delete_it() {
     let (fs, mut log) = create();
     log.rotate_now().unwrap();
     log.wal().writer().retention.record_rotation(2);
-    let deletion = catch_unwind(AssertUnwindSafe(|| log.wal().delete_obsolete()));
+    let deletion = catch_unwind(AssertUnwindSafe(|| log.wal().deleter.delete_obsolete()));
     assert_eq!(deletion.is_err(), cfg!(debug_assertions));
     assert!(fs.names(Dir::Root).contains(&segment_name(1)));
     assert!(log.halted().unwrap().contains("still needs it"));

@@ -276,7 +276,7 @@ fn a_move_includes_the_writes_that_overtake_it() {
         let old = crate::write::reclaim::relocate::SealedEntries::read(&wal).unwrap();
         log.write(&batch).unwrap();
         let expected = entries(&log);
-        assert!(old.append_again(&wal).unwrap());
+        assert!(old.append_again(&wal.rotation).unwrap());
         assert!(entries(&log) == expected);
         assert_eq!(wal.group0.version().index.oldest(), None, "an old segment is still needed");
         log.close().unwrap();

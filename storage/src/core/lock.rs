@@ -1,0 +1,115 @@
+//! The writer lock, which `try_write` can decline to wait for while its holder does slow I/O.
+//!
+//! INVARIANT: a thread that syncs, renames, deletes or preallocates under this lock holds it as a
+//! [`SlowWriter`]. The exceptions are admission on a full disk, and growing the standby files for a
+//! larger State.
+
+use std::{
+    ops::{Deref, DerefMut},
+    sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard, TryLockError, TryLockResult},
+    time::{Duration, Instant},
+};
+
+use super::Writer;
+use crate::{
+    error::{Error, Result},
+    fs::lock_unpoisoned as lock,
+    space::sizing::GrowthForecast,
+};
+
+#[derive(Debug)]
+pub(crate) struct WriterLock {
+    /// Held exclusively by a [`SlowWriter`], and shared by `try_write` until it has `writer`.
+    slow_io: RwLock<()>,
+    writer: Mutex<Writer>,
+    /// As of the start of the last slow I/O. No other lock is taken while this one is held.
+    forecast: Mutex<GrowthForecast>,
+}
+
+/// The writer lock, held for I/O that may be slow. `try_write` returns `WouldBlock` meanwhile.
+pub(crate) struct SlowWriter<'a> {
+    writer: MutexGuard<'a, Writer>,
+    _slow_io: RwLockWriteGuard<'a, ()>,
+}
+
+impl WriterLock {
+    pub(super) fn new(writer: Writer) -> Self {
+        let forecast = Mutex::new(writer.stream.growth_forecast());
+        Self { slow_io: RwLock::new(()), writer: Mutex::new(writer), forecast }
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, Writer> {
+        lock(&self.writer)
+    }
+
+    /// Takes the lock only if it is free.
+    pub(crate) fn if_idle(&self) -> Option<MutexGuard<'_, Writer>> {
+        self.writer.try_lock().ok()
+    }
+
+    /// Spins for a short time while another thread has the lock. A batch for many groups holds it
+    /// for about as long as a sleeping thread takes to wake up.
+    pub(crate) fn spin(&self) {
+        const SPIN_MAX: Duration = Duration::from_micros(80);
+        /// Each attempt takes the lock's cache line away from its holder.
+        const PAUSES_PER_ATTEMPT: u32 = 32;
+        if self.if_idle().is_some() {
+            return;
+        }
+        let started = Instant::now();
+        while self.if_idle().is_none() && started.elapsed() < SPIN_MAX {
+            (0..PAUSES_PER_ATTEMPT).for_each(|_| std::hint::spin_loop());
+        }
+    }
+
+    pub(super) fn lock_for_slow_io(&self) -> SlowWriter<'_> {
+        let slow_io = self.slow_io.write().unwrap_or_else(PoisonError::into_inner);
+        let writer = self.lock();
+        *lock(&self.forecast) = writer.stream.growth_forecast();
+        SlowWriter { writer, _slow_io: slow_io }
+    }
+
+    /// Takes the lock, or fails with `WouldBlock` if a [`SlowWriter`] has or awaits it.
+    pub(crate) fn unless_slow(&self) -> Result<MutexGuard<'_, Writer>> {
+        let _no_slow_io = if_free(self.slow_io.try_read()).ok_or(Error::WouldBlock)?;
+        Ok(self.lock())
+    }
+
+    /// Does not wait for the disk.
+    pub(crate) fn growth_forecast(&self) -> GrowthForecast {
+        match self.unless_slow() {
+            Ok(writer) => writer.stream.growth_forecast(),
+            Err(_) => *lock(&self.forecast),
+        }
+    }
+}
+
+impl<'a> SlowWriter<'a> {
+    /// Ends the slow I/O, and keeps the lock.
+    pub(crate) fn into_writer(self) -> MutexGuard<'a, Writer> {
+        self.writer
+    }
+}
+
+impl Deref for SlowWriter<'_> {
+    type Target = Writer;
+
+    fn deref(&self) -> &Writer {
+        &self.writer
+    }
+}
+
+impl DerefMut for SlowWriter<'_> {
+    fn deref_mut(&mut self) -> &mut Writer {
+        &mut self.writer
+    }
+}
+
+/// The guard of a lock that was free, even if a thread has panicked while holding it.
+pub(crate) fn if_free<G>(attempt: TryLockResult<G>) -> Option<G> {
+    match attempt {
+        Ok(guard) => Some(guard),
+        Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
+        Err(TryLockError::WouldBlock) => None,
+    }
+}

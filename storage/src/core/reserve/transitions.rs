@@ -1,0 +1,118 @@
+//! Changes the state of the disk, by the table in `space::disk`.
+
+use super::{FullDiskUse, SpaceRequest, SpaceReserve};
+use crate::{
+    directory::lacks_space,
+    space::{
+        disk::{Circumstances, DiskEvent, DiskState, Obstacle},
+        plan::Free,
+    },
+    stream::{Growth, Stream},
+};
+
+impl SpaceReserve {
+    pub(crate) const fn disk(&self) -> DiskState {
+        self.disk
+    }
+
+    pub(crate) const fn pass_count(&self) -> u64 {
+        self.pass_count
+    }
+
+    /// Applies an event, and sets how the active segment may grow in the new state.
+    pub(super) fn record(&mut self, stream: &mut Stream, event: DiskEvent) {
+        let next = self.disk.after(event);
+        if next.is_full() && !self.is_full() {
+            stream.growth = Growth::AsNeeded;
+            self.worker_wake.now();
+        } else if self.is_full() && !next.is_full() {
+            let count = self.ballast.standby_count();
+            debug_assert_eq!(count, 2, "entries resume without both standby files");
+            self.set_standby_used(stream, None);
+            self.full = FullDiskUse::default();
+            stream.growth = Growth::Ahead;
+        }
+        if next.is_reclaiming() != self.disk.is_reclaiming() {
+            let len = self.layout(stream).long_segment_len();
+            stream.long_segment_len = if next.is_reclaiming() { len } else { 0 };
+        }
+        self.disk = next;
+    }
+
+    /// Records that a batch has released entries or snapshots, which another pass may free.
+    pub(crate) fn record_release(&mut self, stream: &mut Stream) {
+        self.record(stream, DiskEvent::Changed);
+    }
+
+    /// Records that a batch of entries has found no room.
+    pub(crate) fn record_shortfall(&mut self, stream: &mut Stream, request: SpaceRequest) {
+        self.record(stream, DiskEvent::AllocationFailed);
+        self.full.wanted_len = self.full.wanted_len.max(request.len.batch as u64);
+        // The planner leaves garbage if there is enough free space. Since then, votes or another
+        // program may have taken that, or this batch may need more.
+        if let DiskState::Exhausted(assumed @ (Free::Enough | Free::Ample)) = self.disk
+            && self.probe(stream) < assumed
+        {
+            self.record(stream, DiskEvent::Changed);
+        }
+    }
+
+    /// See [`DiskState::needs_pass`].
+    pub(crate) fn needs_pass(&self, stream: &Stream, is_held: bool, retries_errors: bool) -> bool {
+        self.disk.needs_pass(Circumstances {
+            is_held,
+            spare: self.spare_len(stream),
+            retries_errors,
+        })
+    }
+
+    /// Returns whether the disk has become tight since the last call.
+    pub(crate) fn take_tightness(&mut self, stream: &mut Stream) -> bool {
+        let is_tight = self.disk == DiskState::Tight;
+        self.record(stream, DiskEvent::ShrinkConsidered);
+        is_tight
+    }
+
+    /// Holds back entries and limits other writes until [`Self::end_pass`].
+    pub(crate) fn begin_pass(&mut self, stream: &mut Stream) {
+        self.record(stream, DiskEvent::PassBegan);
+        self.full.pass_allowance = self.layout(stream).pass_allowance(self.ballast.pool_len());
+    }
+
+    /// Ends a pass. The `advice` is for the writes that are refused after it.
+    ///
+    /// The disk stays full until entries fit or [`Self::resume_if_room`] is called. Otherwise a
+    /// batch that can never fit would start one pass after another, instead of being refused.
+    pub(crate) fn end_pass(
+        &mut self,
+        stream: &mut Stream,
+        result: Result<Free, Obstacle>,
+        advice: Option<String>,
+    ) {
+        self.record(stream, DiskEvent::PassEnded(result));
+        self.full.advice = advice;
+        self.full.probed_free = None;
+        self.pass_count += 1;
+    }
+
+    /// Ends a pass that has only served a borrowing batch, so that a complete one is still due.
+    pub(crate) fn end_partial_pass(&mut self, stream: &mut Stream) {
+        self.record(stream, DiskEvent::Changed);
+        self.end_pass(stream, Ok(Free::TooLittle), None);
+        self.resume_if_room(stream);
+    }
+
+    /// Leaves the full states if the active segment could grow as usual.
+    pub(crate) fn resume_if_room(&mut self, stream: &mut Stream) {
+        if !self.is_full() || self.disk.is_reclaiming() || self.restock(stream).is_err() {
+            return;
+        }
+        // A probe creates a file, so an idle log repeats it only if the free space has changed. That
+        // misses a higher quota or an unknown size, but each append asks the kernel itself.
+        let free = self.fs.free_space().unwrap_or(0);
+        let has_changed = self.full.probed_free.replace(free) != Some(free);
+        if has_changed && !lacks_space(&*self.fs, stream.next_file_len()) {
+            self.record(stream, DiskEvent::GrowthFits);
+        }
+    }
+}

@@ -1,0 +1,328 @@
+//! Deletes the segments and index files that `group::retention` has declared obsolete.
+//!
+//! Obsolete segments stay in the chain until they are deleted. A large file takes long to unlink,
+//! so the background worker does that without the writer lock.
+//!
+//! It also frees the *unused space* at the end of a segment that was sealed early, by an open or an
+//! I/O error. Otherwise each of those would cost a whole segment.
+//!
+//! A deletion that fails, or that a hold or a backup defers, is retried later.
+
+pub(crate) mod old_snapshots;
+
+use std::{
+    io::ErrorKind,
+    ops::DerefMut,
+    sync::{
+        Arc, Mutex, RwLock, Weak,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use self::old_snapshots::ALL_GROUPS;
+use crate::{
+    core::{Core, Writer, registry::oldest_live},
+    error::{Error, Result},
+    failures::report,
+    fs::{Dir, lock_unpoisoned as lock},
+    layout::{index_name, segment_name},
+    maintenance::{index_files::IndexWriter, leftovers::Leftovers},
+    segment::Segment,
+    stream::stall::IoSlot,
+};
+
+/// A sealed segment is shortened if its unused space exceeds its length divided by this number. A
+/// segment that was filled thus keeps its length, and can be recycled without zero-filling.
+const UNUSED_DIVISOR: u64 = 4;
+
+/// A pass on a full disk waits this many times this long for the readers of deleted segments.
+const CLOSE_WAITS: u32 = 1000;
+const CLOSE_PAUSE: Duration = Duration::from_millis(1);
+
+/// A sealed segment that is worth shortening, and the bytes to keep after its sealed length.
+type Oversized = (Arc<Segment>, u64);
+
+/// Deletes obsolete segments and snapshots, and decides when deletions must wait.
+#[derive(Debug)]
+pub(crate) struct Deleter {
+    core: Arc<Core>,
+    indexes: Arc<IndexWriter>,
+    leftovers: Arc<Leftovers>,
+    /// Shared by the writes that mark an older snapshot, and exclusive while snapshots are deleted.
+    late_marks: RwLock<()>,
+    /// Deleted segments that a reader may still have open.
+    unclosed: Mutex<Vec<Weak<Segment>>>,
+    /// Segments that have left the chain but could not be deleted. Locked during each deletion.
+    failed: Mutex<Vec<Arc<Segment>>>,
+    /// A segment has left the chain, and its space is not free yet.
+    is_unlinking: AtomicBool,
+    /// The segments before this one were found to have no live entries.
+    checked_before: AtomicU64,
+    /// Files are not deleted while a clone of this exists.
+    holds: Arc<()>,
+}
+
+impl Deleter {
+    pub(crate) fn new(
+        core: Arc<Core>,
+        indexes: Arc<IndexWriter>,
+        leftovers: Arc<Leftovers>,
+    ) -> Self {
+        Self {
+            core,
+            indexes,
+            leftovers,
+            late_marks: RwLock::default(),
+            unclosed: Mutex::default(),
+            failed: Mutex::default(),
+            is_unlinking: AtomicBool::new(false),
+            checked_before: AtomicU64::new(0),
+            holds: Arc::default(),
+        }
+    }
+
+    /// Has the background worker delete the files that have become obsolete, or deletes them if
+    /// there is no worker.
+    pub(crate) fn schedule_deletion(&self, writer: &mut Writer) {
+        if self.core.options.background {
+            return self.core.worker_wake.now();
+        }
+        self.delete_all(writer);
+        self.delete_snapshots_locked(writer);
+    }
+
+    pub(crate) fn has_deletable_segment(&self) -> bool {
+        let has_obsolete = has_obsolete(&self.core.writer());
+        has_obsolete && !self.is_deferred(self.core.is_full())
+    }
+
+    /// Deletes obsolete segments without holding the writer lock. `continues` is called with 0, and
+    /// then with the length of each deleted segment, until it returns false.
+    pub(crate) fn delete_segments(&self, mut continues: impl FnMut(u64) -> bool) {
+        // The versions of an unfinished rotation would keep the deleted files open.
+        self.indexes.finish_rotations();
+        self.retry_failed(self.core.is_full());
+        if !self.leftovers.is_empty() {
+            // DURABILITY: an open may delete segments only once its own segment is durable.
+            let is_committed = self.core.writer().stream.active().created_by_process;
+            self.leftovers.delete(is_committed && !self.is_deferred(self.core.is_full()));
+        }
+        if self.has_deletable_segment() {
+            self.check_ahead();
+        }
+        let mut len = 0;
+        while continues(len)
+            && self.has_deletable_segment()
+            && let Some(deleted) = self.delete_next(self.core.slow_writer())
+        {
+            len = deleted;
+        }
+    }
+
+    /// Deletes all obsolete segments and snapshots now, and frees the unused space of the others.
+    pub(crate) fn delete_obsolete(&self) {
+        self.delete_segments(|_| true);
+        self.delete_snapshots(ALL_GROUPS, || true);
+        self.shorten_segments();
+    }
+
+    /// Frees the unused space of sealed segments without holding the writer lock.
+    pub(crate) fn shorten_segments(&self) {
+        let oversized = self.oversized(&self.core.writer(), usize::MAX);
+        self.shorten(oversized);
+    }
+
+    /// Waits until the deleted segments are closed, which frees their space. The scrubber or a read
+    /// lets go at once. An iterator may not, so each segment is awaited only once and briefly.
+    pub(crate) fn await_closes(&self) {
+        let unclosed = std::mem::take(&mut *lock(&self.unclosed));
+        // With the last reference here, the close has ended when this returns.
+        let open: Vec<_> = unclosed.iter().filter_map(Weak::upgrade).collect();
+        let is_read = || open.iter().any(|segment| Arc::strong_count(segment) > 1);
+        if self.core.options.has_threads() {
+            (0..CLOSE_WAITS)
+                .take_while(|_| is_read())
+                .for_each(|_| std::thread::sleep(CLOSE_PAUSE));
+        }
+    }
+
+    /// Waits for a running deletion, and defers all others until the result is dropped.
+    pub(crate) fn hold(&self) -> Arc<()> {
+        let _deleting = lock(&self.failed);
+        Arc::clone(&self.holds)
+    }
+
+    pub(crate) fn is_held(&self) -> bool {
+        Arc::strong_count(&self.holds) > 1
+    }
+
+    /// Whether obsolete files must be kept for now. A backup's pin is ignored on a full disk, but a
+    /// hold (`Groups::hold`) is not.
+    pub(crate) fn is_deferred(&self, is_full: bool) -> bool {
+        self.is_held() || !is_full && self.core.fs.is_pinned()
+    }
+
+    /// Whether the disk is full, but a segment is being deleted or is about to be. Deletions start
+    /// under the writer lock, so a result of false stays valid while the caller holds that lock.
+    #[inline(always)]
+    pub(crate) fn is_freeing(&self, writer: &Writer) -> bool {
+        writer.space.is_full()
+            && (has_obsolete(writer) && !self.is_held()
+                || self.is_unlinking.load(Ordering::Acquire))
+    }
+
+    /// Queues another attempt for a segment that has left the chain and that the caller failed to
+    /// delete.
+    pub(crate) fn retry_later(&self, segment: Arc<Segment>) {
+        lock(&self.failed).push(segment);
+    }
+
+    fn retry_failed(&self, is_full: bool) {
+        let mut failed = lock(&self.failed);
+        if !failed.is_empty() && !self.is_deferred(is_full) {
+            failed.retain(|segment| {
+                let deleted = self.unlink(segment, false);
+                deleted.inspect_err(|e| report(&*self.core.fs, "delete a segment", e)).is_err()
+            });
+        }
+    }
+
+    /// Deletes all obsolete segments under the writer lock.
+    pub(crate) fn delete_all(&self, writer: &mut Writer) {
+        let _io = self.core.read_shared.pending_io.begin(IoSlot::Writer);
+        self.retry_failed(writer.space.is_full());
+        while self.delete_next(&mut *writer).is_some() {}
+    }
+
+    /// Removes the oldest segment from the chain if it is obsolete, and recycles or deletes its
+    /// file. Drops `writer` before it unlinks the segment. Returns the segment's length.
+    fn delete_next(&self, mut writer: impl DerefMut<Target = Writer>) -> Option<u64> {
+        let io = self.core.read_shared.pending_io.begin(IoSlot::Writer);
+        let mut failed = lock(&self.failed);
+        if !has_obsolete(&writer) || self.is_deferred(writer.space.is_full()) {
+            return None;
+        }
+        // A failed check has poisoned the log, which reports it.
+        self.check_oldest(&writer).ok()?;
+        let Writer { stream, retention, .. } = &mut *writer;
+        // Space is freed only when a file is closed, so drop the versions that refer to the file.
+        self.indexes.discard_before(retention.oldest());
+        self.core.read_shared.recent().release_before(retention.oldest());
+        let versions = (!self.indexes.has_unfinished_rotations())
+            .then(|| self.core.read_shared.recent().take_versions());
+        let segment = stream.pop_oldest();
+        let is_recycled = !writer.space.is_full()
+            && segment.mark_unlinked().is_ok()
+            && writer.file_pool().recycle(&segment);
+        self.is_unlinking.store(true, Ordering::Release);
+        drop(io);
+        drop(writer);
+        drop(versions);
+        let len = segment.disk_len();
+        if let Err(e) = self.unlink(&segment, is_recycled) {
+            report(&*self.core.fs, "delete a segment", &e);
+            failed.push(segment);
+        } else {
+            let mut unclosed = lock(&self.unclosed);
+            unclosed.retain(|earlier| earlier.strong_count() > 0);
+            unclosed.push(Arc::downgrade(&segment));
+            drop(unclosed);
+            // Closing the file frees its space.
+            drop(segment);
+        }
+        self.is_unlinking.store(false, Ordering::Release);
+        Some(len)
+    }
+
+    /// Visits the groups for [`Self::check_oldest`] without the writer lock. The result stays valid,
+    /// because no entry moves to a sealed segment.
+    fn check_ahead(&self) {
+        let writer = self.core.writer();
+        let active = writer.stream.active().id();
+        if writer.stream.chain()[0].id() < self.checked_before.load(Ordering::Relaxed) {
+            return;
+        }
+        let logs = Arc::clone(writer.groups.logs());
+        drop(writer);
+        self.checked_before.fetch_max(oldest_live(&logs, active), Ordering::Relaxed);
+    }
+
+    /// Checks that the oldest segment is sealed and has no live entries. That visits every group, but
+    /// only once for all segments that are dead at the time.
+    fn check_oldest(&self, writer: &Writer) -> Result<()> {
+        let Writer { stream, groups, .. } = writer;
+        let id = stream.chain()[0].id();
+        if id >= self.checked_before.load(Ordering::Relaxed) {
+            self.checked_before.store(groups.oldest_live(stream.active().id()), Ordering::Relaxed);
+        }
+        let is_dead = id < self.checked_before.load(Ordering::Relaxed);
+        stream.ensure(is_dead && stream.chain()[0].sealed().is_some(), || {
+            format!("segment {id} counts as obsolete, but the log still needs it")
+        })
+    }
+
+    /// Unlinks a segment's index file, and the segment itself unless it was moved for recycling.
+    fn unlink(&self, segment: &Segment, is_recycled: bool) -> Result<()> {
+        assert!(
+            segment.sealed().is_some(),
+            "segment {} is deleted before it has a durable successor",
+            segment.id()
+        );
+        match segment.mark_unlinked() {
+            Err(e) if !e.is_not_found() => return Err(e),
+            _ => {}
+        }
+        // DURABILITY: no directory sync: if the name reappears, the next open finds that the chain
+        // does not include it and deletes it again.
+        if !is_recycled
+            && let Err(e) = self.core.fs.unlink(Dir::Root, &segment_name(segment.id()))
+            && e.kind() != ErrorKind::NotFound
+        {
+            return Err(Error::io("delete", &segment.path, e));
+        }
+        // The index file may be missing, and the next open deletes one that stays.
+        let _ = self.core.fs.unlink(Dir::Root, &index_name(segment.id()));
+        Ok(())
+    }
+
+    /// Finds the segments with much unused space among the last `count` sealed ones.
+    pub(crate) fn oversized(&self, writer: &Writer, count: usize) -> Vec<Oversized> {
+        let active = writer.stream.active();
+        // DURABILITY: the name of a segment from an earlier process may not be durable, and a crash
+        // could then make its predecessor the newest segment again.
+        if !active.created_by_process {
+            return Vec::new();
+        }
+        // A repair falls back on the predecessor if the active segment is destroyed, so it keeps
+        // the batches that the active segment has copied, and the segment reserve after them.
+        let fallback_len = writer.stream.initial_end() + self.core.options.reserve();
+        let keeps = std::iter::once(fallback_len).chain(std::iter::repeat(0));
+        let sealed = writer.stream.chain().iter().rev().skip(1).take(count);
+        let oversized = sealed.zip(keeps).filter(|(segment, keep)| {
+            segment.id() >= writer.retention.oldest()
+                && segment.unused_len(&*self.core.fs, *keep) > segment.disk_len() / UNUSED_DIVISOR
+        });
+        oversized.map(|(segment, keep)| (Arc::clone(segment), keep)).collect()
+    }
+
+    /// Frees the unused space of segments, unless a hold or a backup may be copying them.
+    pub(crate) fn shorten(&self, segments: impl IntoIterator<Item = Oversized>) {
+        for (segment, keep) in segments {
+            let _deleting = lock(&self.failed);
+            // A backup notices a deleted file, but would take a shortened one for a shorter log,
+            // so its pin counts on a full disk too.
+            if self.is_deferred(false) {
+                return;
+            }
+            if let Err(e) = segment.release_tail(&*self.core.fs, keep) {
+                report(&*self.core.fs, "shorten a segment", &e);
+            }
+        }
+    }
+}
+
+/// Whether the chain starts with an obsolete segment.
+fn has_obsolete(writer: &Writer) -> bool {
+    writer.stream.chain()[0].id() < writer.retention.oldest()
+}

@@ -1,0 +1,262 @@
+//! Plans a batch of operations on groups, and publishes it to readers once it is appended.
+//!
+//! `group` validates and encodes the batch. Most batches affect one group.
+
+use std::sync::Arc;
+
+use crate::{
+    batch::{
+        Op, SnapshotMark,
+        groups::{
+            NewGroup, seq_distance,
+            write::{GroupOps, relink},
+        },
+    },
+    core::{
+        Core, Writer,
+        append::{Appended, NewBatch},
+        reserve::SpaceRequest,
+    },
+    envelope::Mode,
+    error::Result,
+    fs::prefetch::{PREFETCH_DISTANCE, collect_prefetched},
+    group::{
+        Effect, PlannedBatch, SpaceClass, Version, plan_batch, retention::Release, undo::Undo,
+    },
+    maintenance::delete::old_snapshots::marks_in,
+    read::{batch_cache::UndoRecords, published::PublishedLog},
+    segment::Segment,
+    stream::WriteLen,
+    write::encode::{stored_len_max, to_stored},
+};
+
+/// From this many groups, publishing a batch takes long enough to overlap it with the disk's work.
+pub(super) const OVERLAP_GROUPS_MIN: usize = 16;
+
+/// The groups that one batch writes to.
+#[derive(Clone, Copy)]
+pub(crate) struct BatchWrite<'a> {
+    /// At least one log.
+    pub(crate) logs: &'a [&'a Arc<PublishedLog>],
+    /// The operations on each of the logs, in the same order.
+    pub(crate) parts: &'a [GroupOps<'a>],
+}
+
+/// Operations that neither create nor remove the group.
+pub(crate) fn group_ops<'a>(log: &PublishedLog, ops: &'a [Op<'a>]) -> GroupOps<'a> {
+    GroupOps { number: log.number, created: None, ops, is_destroyed: false }
+}
+
+impl<'a> BatchWrite<'a> {
+    /// Plans a batch whose operations are in their stored form, from the groups' current versions.
+    #[inline(always)]
+    pub(super) fn plan(self, core: &Core, max: u64) -> Result<PlannedBatch> {
+        let versions = self.logs.iter().enumerate().map(|(at, log)| {
+            if let Some(later) = self.logs.get(at + PREFETCH_DISTANCE) {
+                later.prefetch_version();
+            }
+            log.newest()
+        });
+        plan_batch(self.parts, versions, stored_len_max(core, max), core.codec().compressor())
+    }
+
+    /// Calls `then` with the stored form of this write.
+    #[inline(always)]
+    pub(super) fn with_stored_ops<T>(
+        self,
+        core: &Core,
+        max: u64,
+        then: impl FnOnce(BatchWrite<'_>) -> Result<T>,
+    ) -> Result<T> {
+        let (stored, parts): (Vec<_>, Vec<_>);
+        let mut write: BatchWrite<'_> = self;
+        if core.mode() != Mode::Plain {
+            // Encode only once. Envelopes do not depend on the version that a plan starts from.
+            stored = to_stored(core, write.parts, max)?;
+            let mut rest = &stored[..];
+            let with_stored_ops = |part: &GroupOps<'_>| {
+                let ops = rest.split_off(..part.ops.len()).expect("each operation is converted");
+                GroupOps { ops, ..*part }
+            };
+            parts = write.parts.iter().map(with_stored_ops).collect();
+            write.parts = &parts;
+        }
+        then(write)
+    }
+
+    /// Appends and publishes a batch that has been admitted.
+    pub(super) fn commit(
+        self,
+        core: &Core,
+        writer: &mut Writer,
+        batch: PlannedBatch,
+    ) -> Result<Appended> {
+        let PlannedBatch { mut bytes, marker, mut effect, mut others, growth, .. } = batch;
+        let is_marked = marker.is_some();
+        let effect_at = |at: usize| at.checked_sub(1).map_or(&effect, |other| &others[other]);
+        if writer.format().records_writers() {
+            let seq = writer.stream.offsets().seq() + 1;
+            self.link(bytes.prefix_mut(), seq, |at| effect_at(at).before);
+        }
+        // An early writeback includes a partly filled page. If another batch dirties that again, the
+        // sync has to wait for the writeback before it can start its own, which takes twice as long.
+        let starts_writeback =
+            self.logs.len() >= OVERLAP_GROUPS_MIN && writer.stream.expects_sole_batch();
+        let appended =
+            core.append(writer, NewBatch { bytes, marker, starts_writeback }, |active| {
+                let undo =
+                    |at: usize| (self.parts[at].number, self.undo(at, active, effect_at(at)));
+                if others.is_empty() {
+                    UndoRecords::One(undo(0))
+                } else {
+                    UndoRecords::Many(collect_prefetched((0..self.logs.len()).map(undo)))
+                }
+            })?;
+        let Appended { seq, offset, .. } = appended;
+        writer.space.record_state_growth(&mut writer.stream, growth);
+        self.logs[1..].iter().for_each(|log| writer.groups.prefetch_writer(log));
+        writer.publish(self, 0, &mut effect, offset);
+        for (at, effect) in (1..).zip(&mut *others) {
+            writer.publish(self, at, effect, offset);
+        }
+        let Writer { stream, groups, retention, space, activity, .. } = writer;
+        if is_marked {
+            // Every batch that removes groups has a marker.
+            let removed = self.parts.iter().filter(|part| part.is_destroyed);
+            groups.remove(removed.map(|part| part.number));
+            groups.record_marker(seq);
+        }
+        let frees_segment = retention.unproven() == Some(seq) && retention.has_unproven_segments();
+        let needs_zeros = !space.file_pool.is_ready() && !stream.has_large_syncs()
+            || !stream.is_preallocated() && stream.fills_active(0);
+        let size = stream.segment_len();
+        if activity.record_write(stream.offsets().end(), size, needs_zeros) || frees_segment {
+            core.worker_wake.now();
+            core.announce_writeback(writer);
+        }
+        Ok(appended)
+    }
+
+    /// Advances a group to the `active` segment, and returns the record that reverts `effect`.
+    #[inline(always)]
+    fn undo(self, at: usize, active: &Arc<Segment>, effect: &Effect) -> Undo {
+        let log = self.logs[at];
+        let part = &self.parts[at];
+        if let Some(NewGroup { first, .. }) = part.created {
+            // A rotation may have happened since the new group's log was constructed.
+            log.publish(Arc::new(Version::empty(first, Arc::clone(active))));
+        }
+        let before = log.newest_in(active);
+        if part.is_destroyed {
+            // A rotation finds a removed group's version only here, and needs it to keep the copied
+            // batches for the reads that are in progress.
+            return Undo::Version(Arc::clone(&before));
+        }
+        Undo::of(&before, effect)
+    }
+
+    /// The snapshot marks in the batch, each with its log.
+    pub(super) fn marks(self) -> impl Iterator<Item = (&'a PublishedLog, SnapshotMark)> {
+        let groups = self.logs.iter().zip(self.parts);
+        groups.flat_map(|(log, part)| marks_in(part.ops).map(move |mark| (&***log, mark)))
+    }
+
+    /// Whether no other thread has written to one of the groups since `batch` was planned.
+    pub(super) fn is_unchanged_since(self, batch: &PlannedBatch) -> bool {
+        self.logs.iter().zip(batch.effects()).all(|(log, effect)| log.seq() == effect.before)
+    }
+
+    /// Links each section of the encoded batch `seq` to its group's previous batch. `previous`
+    /// returns the sequence number of that batch for the group at a position.
+    fn link(self, bytes: &mut [u8], seq: u64, previous: impl Fn(usize) -> u64) {
+        // The batch's sections are in the same order as the groups.
+        let mut at = 0;
+        relink(bytes, |number| {
+            let skipped = self.parts[at..].iter().position(|part| part.number == number);
+            at += skipped.expect("every section belongs to a written group");
+            match previous(at) {
+                // This is the group's first batch.
+                0 => 0,
+                previous => seq_distance(seq, previous),
+            }
+        });
+    }
+}
+
+impl Writer {
+    /// Does the part of planning that needs the writer lock, and returns the space that the batch
+    /// needs.
+    #[inline(always)]
+    pub(super) fn prepare(
+        &mut self,
+        write: BatchWrite<'_>,
+        batch: &mut PlannedBatch,
+    ) -> Result<SpaceRequest> {
+        let format = self.format();
+        let mut held_mark = None;
+        let mut state_growth = 0;
+        let mut adds_groups = false;
+        if !batch.is_plain_append() {
+            let is_held = |part: &&GroupOps<'_>| {
+                marks_in(part.ops).next().is_some() && self.throttle.holds_mark(part.number)
+            };
+            held_mark = write.parts.iter().find(is_held).map(|part| part.number);
+            batch.validate(format, write.logs[0].mode)?;
+            // The groups that `reclaim::borrow` creates in another class may grow State as slots do.
+            adds_groups = batch.space_class == SpaceClass::Vote
+                && write.parts.iter().any(|part| part.created.is_some());
+            state_growth = batch.growth.max(0).unsigned_abs();
+        }
+        let offsets = self.stream.offsets();
+        let needs_marker = if batch.marker.is_some() {
+            true
+        } else if write.parts[0].created.is_some() {
+            // On a full disk, the space for the marker must be granted now.
+            self.space.is_full() || !self.groups.can_defer_marker(write.parts.len())
+        } else {
+            format.records_writers() && self.groups.is_marker_due(batch.effects(), offsets)
+        };
+        if needs_marker {
+            let changes: Vec<_> = write.parts.iter().zip(batch.effects()).collect();
+            let seq = offsets.seq() + 1;
+            let oldest = self.retention.oldest();
+            batch.marker = Some(self.groups.encode_marker(format, seq, oldest, &changes));
+        }
+        let len =
+            WriteLen { batch: batch.bytes.len(), marker: batch.marker.as_ref().map(Vec::len) };
+        Ok(SpaceRequest { len, class: batch.space_class, held_mark, state_growth, adds_groups })
+    }
+
+    /// Publishes the version of group `at` after the last batch, which was written at `offset`.
+    // Inlined because it is on the hot path of every append.
+    #[inline(always)]
+    fn publish(&mut self, write: BatchWrite<'_>, at: usize, effect: &mut Effect, offset: u64) {
+        let log = write.logs[at];
+        let part = &write.parts[at];
+        let seq = self.stream.offsets().seq();
+        let mut drops_entries = part.is_destroyed;
+        if !effect.is_plain_append() {
+            drops_entries |= effect.drops_entries();
+            let is_new = |mark: &_| Some(*mark) != log.newest().state.mark;
+            if let Some(mark) = effect.after.mark.filter(is_new) {
+                self.retention.record(seq, Release::Mark(log.number, mark.id));
+                self.throttle.record_mark(log.number);
+                self.space.record_release(&mut self.stream);
+            }
+        }
+        self.groups.record_write(log, seq);
+        log.update(|version| version.apply(effect, seq, offset));
+        if let Some(created) = part.created {
+            self.groups.add(log, created);
+        }
+        if part.is_destroyed {
+            // A reader of the group must not keep its segments open.
+            log.update(|version| version.clear(self.stream.active()));
+            self.retention.record(seq, Release::Removal(log.number));
+        }
+        if drops_entries {
+            self.record_garbage();
+            self.space.record_release(&mut self.stream);
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Runs a pass on a full disk, and records whether another one could help.
+
+use std::time::Instant;
+
+use super::{
+    Proof, Reclaimer,
+    execute::{Budget, Runner, Stop},
+    rewrite::describe_blocking_entry,
+    usage::Trims,
+};
+use crate::{
+    core::reserve::SpaceReserve,
+    error::{Error, Result},
+    space::{
+        Usage,
+        disk::Obstacle,
+        plan::{Action, Free, FullDisk, Goal, Refusal, small_len_max},
+    },
+};
+
+/// A concurrent trim can outdate a plan, which ends the executor's run. A pass has this many runs.
+const RUNS_MAX: u32 = 16;
+
+impl Reclaimer<'_> {
+    /// Runs a pass before the application can write, if an earlier process has used the margin of
+    /// the rewrite pool. The votes of a crash loop would otherwise use up the rest.
+    pub(crate) fn resume_pass(mut self, now: Instant) {
+        let core = self.core;
+        let pool_len = core.writer().space.ballast.pool_len();
+        let usage = || Usage::measure(core).worst_case(core, &Trims::new(), 0);
+        if core.is_full() && pool_len < usage().pool_len_after(0, false) {
+            core.report("reclaim space", self.run_pass(now));
+            core.with_space(SpaceReserve::resume_if_room);
+        }
+    }
+
+    /// Frees what can be freed for entries that do not fit.
+    pub(super) fn run_pass_for_write(&mut self, now: Instant) -> Result<()> {
+        // Another thread may have run the pass while this one waited for the lock.
+        if self.needs_pass(true) {
+            return self.delete_and_run_pass(now);
+        }
+        self.deleter.delete_segments(|_| true);
+        self.deleter.await_closes();
+        Ok(())
+    }
+
+    pub(super) fn needs_pass(&self, retries_errors: bool) -> bool {
+        let writer = self.core.writer();
+        writer.space.needs_pass(&writer.stream, self.deleter.is_held(), retries_errors)
+    }
+
+    /// Deletes the released segments and snapshots, which the planner does not see, before a pass.
+    pub(super) fn delete_and_run_pass(&mut self, now: Instant) -> Result<()> {
+        let proven = self.delete_released(Proof::Marker);
+        self.run_pass(now).and(proven)
+    }
+
+    /// Holds back entries and lets rewrites use the ballast, until `SpaceReserve::end_pass`.
+    pub(super) fn begin_pass(&mut self) {
+        self.owner.indexes.finish_rotations();
+        self.rewriter.source = None;
+        self.core.with_space(SpaceReserve::begin_pass);
+    }
+
+    /// Frees segments using the ballast until there is ample room or nothing is left to gain.
+    pub(super) fn run_pass(&mut self, now: Instant) -> Result<()> {
+        self.begin_pass();
+        self.rewriter.writes_at_pass = self.core.write_count();
+        let mut basis = Err(Obstacle::Error);
+        let mut runs = (0..RUNS_MAX).map(|_| {
+            self.run(&mut Budget::unlimited(Runner::Pass), now, |it| it.plan_resumption(&mut basis))
+        });
+        let stop = runs.find(|stop| !matches!(stop, Ok(Stop::Paused))).unwrap_or(Ok(Stop::Paused));
+        let advice = match stop {
+            Ok(Stop::Planned(Action::Refuse(Refusal::Held))) => {
+                Some("a hold prevents reclamation, so drop it".to_owned())
+            }
+            Ok(Stop::Planned(Action::Refuse(_))) => {
+                Some("too little can be reclaimed, so trim more or add space".to_owned())
+            }
+            Ok(Stop::Unreadable(segment)) => describe_blocking_entry(self.core, segment),
+            Ok(Stop::Planned(_) | Stop::Paused) | Err(_) => None,
+        };
+        let is_small = self.core.writer().throttle.live <= small_len_max(&self.core.options);
+        self.core.with_space(|space, stream| {
+            if is_small {
+                // Otherwise the next growth step could take all the space that the pass has freed.
+                stream.restart_growth();
+            }
+            // What the pass has freed returns to the ballast, even if that stays short.
+            let is_restocked = space.restock(stream).is_ok();
+            let result = match stop {
+                Ok(Stop::Planned(Action::Refuse(Refusal::Held))) => Err(Obstacle::Hold),
+                Ok(Stop::Planned(_)) => basis,
+                // A complete ballast does not grow, so it could not show that space was freed.
+                Err(Error::Full { .. }) if !is_restocked => {
+                    Err(Obstacle::Space(space.spare_len(stream)))
+                }
+                Ok(Stop::Unreadable(_) | Stop::Paused) | Err(_) => Err(Obstacle::Error),
+            };
+            space.end_pass(stream, result, advice);
+        });
+        match stop {
+            // Running out of space does not fail the call, because the trims are durable. A later
+            // pass may succeed after more trims, or after a reader closes a deleted file.
+            Ok(_) | Err(Error::Full { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Plans the next step. Sets `basis` to the free space that the plan assumes, or to an obstacle
+    /// if the measurement was incomplete.
+    fn plan_resumption(&self, basis: &mut Result<Free, Obstacle>) -> Action {
+        self.deleter.await_closes();
+        let mut plan = |usage: Usage| {
+            let disk = self.full_disk(self.core.with_space(SpaceReserve::probe));
+            *basis = if usage.has_failed_read { Err(Obstacle::Error) } else { Ok(disk.free) };
+            (usage.plan(Goal::Resume(disk)), usage.layout.can_rewrite && disk.free != Free::Ample)
+        };
+        match plan(Usage::measure(self.core)) {
+            (Action::Done | Action::Refuse(Refusal::TooLittleGarbage), true) => {
+                // An estimate that is too high must not keep the disk full, or the pool long.
+                let usage = Usage::measure_exactly(self.core);
+                // More live entries than this hardly limit the pool, so they are not worth a scan.
+                let len = usage.layout.first_release_len();
+                let scan_len = if usage.live() <= len { 2 * len } else { 0 };
+                let worst = usage.clone().worst_case(self.core, &Trims::new(), scan_len);
+                self.core.writer().space.limit_entries(worst.live());
+                plan(Usage { has_failed_read: worst.has_failed_read, ..usage }).0
+            }
+            (action, _) => action,
+        }
+    }
+
+    pub(super) fn full_disk(&self, free: Free) -> FullDisk {
+        let writer = self.core.writer();
+        let spare = writer.space.spare_len(&writer.stream).max(0).unsigned_abs();
+        FullDisk { free, spare, is_held: self.deleter.is_held() }
+    }
+}

@@ -1,0 +1,189 @@
+//! Encodes one batch of rewritten entries, and writes those that are still live.
+
+use std::{cmp, collections::VecDeque, ops::Range, sync::Arc};
+
+use crate::{
+    batch::{
+        BatchHeader,
+        groups::{
+            changes::{GroupChanges, decode_changes},
+            write::{RewriteOp, encode_rewrite},
+        },
+        stored::{Lost, StoredEntries},
+        vectored::EncodedBatch,
+    },
+    core::{Core, append::NewBatch, reserve::SpaceRequest},
+    entry::Index,
+    error::Result,
+    group::{SpaceClass, Version, undo::Undo},
+    layout::SegmentId,
+    read::{
+        faulty::FaultRecord,
+        live_batches::{LiveRun, Window},
+        published::PublishedLog,
+    },
+    stream::WriteLen,
+    write::{admission::lock_for_rewrite, rotation::Rotation},
+};
+
+/// One group's part of a rewrite batch.
+#[derive(Debug)]
+pub(super) struct RewriteItem {
+    pub(super) log: Arc<PublishedLog>,
+    /// The refills among the entries when they were read. A version would keep its files open.
+    refills: Vec<(Index, SegmentId, u32)>,
+    content: RewriteContent,
+}
+
+#[derive(Debug)]
+pub(super) enum RewriteContent {
+    /// At least one entry, and the indexes of those that must start a block.
+    Entries(StoredEntries, Vec<Index>),
+    /// At least one faulty entry, with consecutive indexes.
+    Abandoned(Vec<FaultRecord>),
+}
+
+impl RewriteItem {
+    /// `version` is the one from which the entries were read.
+    pub(super) fn new(log: Arc<PublishedLog>, version: &Version, content: RewriteContent) -> Self {
+        let item = Self { log, refills: Vec::new(), content };
+        Self { refills: refills_in(version, &item.indexes()), ..item }
+    }
+
+    fn of_run(LiveRun { log, entries, block_starts }: LiveRun) -> Self {
+        Self { log, refills: Vec::new(), content: RewriteContent::Entries(entries, block_starts) }
+    }
+
+    fn ops(&self) -> Vec<RewriteOp<'_>> {
+        let PublishedLog { number, mode, .. } = *self.log;
+        let abandon = |faulty: &FaultRecord| {
+            RewriteOp::Lost(number, faulty.id(), Lost { mode, checksum: faulty.checksum })
+        };
+        match &self.content {
+            RewriteContent::Entries(all, starts) => vec![RewriteOp::Entries(number, all, starts)],
+            RewriteContent::Abandoned(entries) => entries.iter().map(abandon).collect(),
+        }
+    }
+
+    fn indexes(&self) -> Range<Index> {
+        let (first, count) = match &self.content {
+            RewriteContent::Entries(all, _) => (all.entries()[0].id.index, all.entries().len()),
+            RewriteContent::Abandoned(all) => (all[0].id().index, all.len()),
+        };
+        first..first + count as u64
+    }
+
+    /// Drops the entries that are no longer live in `segment`. Returns false if the whole item has
+    /// to be dropped, because no entry remains or one was refilled meanwhile.
+    fn clip(&mut self, segment: SegmentId) -> bool {
+        let read = self.indexes();
+        let version = self.log.version();
+        let start = read.start.max(version.state.first);
+        let kept = start..version.index.end_in(segment, start..read.end);
+        self.refills.retain(|(index, ..)| kept.contains(index));
+        if kept.is_empty() || self.refills != refills_in(&version, &kept) {
+            return false;
+        }
+        let position = |index| usize::try_from(index - read.start).expect("within the item");
+        match &mut self.content {
+            RewriteContent::Entries(all, _) => all.keep(position(kept.start)..position(kept.end)),
+            RewriteContent::Abandoned(all) => all.retain(|it| kept.contains(&it.id().index)),
+        }
+        true
+    }
+}
+
+/// Returns the index, segment and batch offset of each refill among `indexes`.
+fn refills_in(version: &Version, indexes: &Range<Index>) -> Vec<(Index, SegmentId, u32)> {
+    let mut refills = Vec::new();
+    let mut index = version.index.next_refill(indexes.start);
+    while index < indexes.end {
+        let location = version.index.refill_location(index);
+        refills.extend(location.map(|(segment, offset)| (index, segment.id(), offset)));
+        index = version.index.next_refill(index + 1);
+    }
+    refills
+}
+
+/// At least one item, each of another group, and their encoding.
+#[derive(Debug)]
+pub(super) struct RewriteBatch {
+    items: Vec<RewriteItem>,
+    bytes: EncodedBatch,
+}
+
+impl RewriteBatch {
+    pub(super) fn new(core: &Core, items: Vec<RewriteItem>) -> Result<Self> {
+        Ok(Self { bytes: encode(core, &items)?, items })
+    }
+
+    /// Encodes a window group by group, or in its old batches and blocks if that is shorter.
+    pub(super) fn shortest(core: &Core, window: Window) -> Result<VecDeque<Self>> {
+        let one =
+            |runs: Vec<_>| Self::new(core, runs.into_iter().map(RewriteItem::of_run).collect());
+        let all = |batches: Vec<_>| batches.into_iter().map(one).collect::<Result<VecDeque<_>>>();
+        let len = |all: &VecDeque<Self>| all.iter().map(|batch| batch.bytes.len()).sum::<usize>();
+        Ok(cmp::min_by_key(all(window.by_group())?, all(window.batches)?, len))
+    }
+
+    /// Writes the entries that are still live in the sealed segment `from`. Returns about how many
+    /// bytes that took, and never 0.
+    pub(super) fn write(self, rotation: &Rotation, from: SegmentId) -> Result<u64> {
+        let core = rotation.core();
+        let Self { mut items, mut bytes } = self;
+        let count =
+            |items: &[RewriteItem]| items.iter().map(|it| it.indexes().count()).sum::<usize>();
+        let writer = lock_for_rewrite(rotation, |_| {
+            let before = count(&items);
+            items.retain_mut(|item| item.clip(from));
+            if items.is_empty() {
+                return Ok(None);
+            }
+            if count(&items) < before {
+                // Without the lock, a group that keeps trimming would outdate every attempt.
+                bytes = encode(core, &items)?;
+            }
+            let len = WriteLen { batch: bytes.len(), marker: None };
+            Ok(Some(SpaceRequest::new(SpaceClass::Rewrite, len)))
+        })?;
+        // The application has dropped or refilled these entries, which is progress too.
+        let Some(mut writer) = writer else { return Ok(bytes.len() as u64) };
+        let header = BatchHeader::peek_any(bytes.prefix_mut()).expect("a batch has a header");
+        let Ok(GroupChanges::Rewritten(records)) = decode_changes(&header, bytes.prefix_mut())
+        else {
+            return Err(writer
+                .stream
+                .poison("a batch of rewritten entries is malformed".to_owned()));
+        };
+        let len = bytes.len() as u64;
+        let batch = NewBatch { bytes, marker: None, starts_writeback: false };
+        let appended = core.append(&mut writer, batch, |active| {
+            let before = |log: &PublishedLog| Undo::Version(Arc::clone(&log.newest_in(active)));
+            items.iter().map(|item| (item.log.number, before(&item.log))).collect()
+        })?;
+        for (item, records) in items.iter().zip(records.chunk_by(|a, b| a.number() == b.number())) {
+            debug_assert_eq!(item.log.number, records[0].number(), "each item is another group");
+            let mut after = Version::clone(&item.log.version());
+            for run in records.iter().map(|record| record.run()) {
+                after.record_rewrite(&run, appended.offset);
+                debug_assert_eq!(
+                    after.index.id(run.first.index),
+                    item.log.version().index.id(run.first.index),
+                    "a rewrite changes an entry of group {}",
+                    item.log.number
+                );
+            }
+            item.log.publish(Arc::new(after));
+        }
+        writer.record_garbage();
+        core.announce_writeback(&writer);
+        drop(writer);
+        Ok(len)
+    }
+}
+
+fn encode(core: &Core, items: &[RewriteItem]) -> Result<EncodedBatch> {
+    let ops: Vec<_> = items.iter().flat_map(RewriteItem::ops).collect();
+    // If the batch exceeds the active segment's limit, admission starts a suitable segment.
+    encode_rewrite(&ops, u64::MAX, core.codec().encoding().compressor_for_copies().as_ref())
+}

@@ -1,0 +1,172 @@
+//! Measures the live data in each segment, for the planner (`space::plan`).
+
+use std::{cell::Cell, collections::BTreeMap, sync::Arc};
+
+use crate::{
+    batch::groups::GroupNumber,
+    core::{Core, Writer},
+    entry::Index,
+    envelope::Encoding,
+    error::{Error, Result},
+    fs::yielding::yield_if_due,
+    group::{Version, index::Level},
+    layout::SegmentId,
+    read::{LogReader, block_shares::excess_len_max, published::PublishedLog},
+    space::{SegmentUsage, Usage},
+};
+
+/// The groups whose memory a measurement requests together.
+const PREFETCHED_GROUPS: usize = 32;
+
+/// The first index that each of some groups would keep.
+pub(super) type Trims = BTreeMap<GroupNumber, Index>;
+
+impl Usage {
+    /// Measures all groups. This takes milliseconds with many groups, so it runs without the lock.
+    pub(crate) fn measure(core: &Core) -> Self {
+        let mut usage = Self::without_live_data(core);
+        for version in core.logs().chunks(PREFETCHED_GROUPS).flat_map(prefetched) {
+            let Version { state, index, .. } = &*version;
+            index.live_bytes(state.first..state.next, &|_| None, |id, len| usage.add(id, len));
+        }
+        usage.recorded(core)
+    }
+
+    /// Like [`Self::measure`], but reads the live entries of each partly trimmed batch instead of
+    /// estimating their size.
+    pub(super) fn measure_exactly(core: &Core) -> Self {
+        Self::measure_after_trims(core, &Trims::new()).recorded(core)
+    }
+
+    /// Like [`Self::measure_exactly`], as if the `trims` had been written.
+    pub(super) fn measure_after_trims(core: &Core, trims: &Trims) -> Self {
+        // In this order, no group with entries in those segments is missed.
+        let usage = Self::without_live_data(core);
+        usage.with_exact_entries(&core.logs(), trims)
+    }
+
+    /// The live bytes that the `trims` would drop from `logs`.
+    pub(super) fn dropped_by_trims(core: &Core, logs: &[Arc<PublishedLog>], trims: &Trims) -> u64 {
+        let usage = Self::without_live_data(core);
+        let before = usage.clone().with_exact_entries(logs, &Trims::new()).live();
+        before.saturating_sub(usage.with_exact_entries(logs, trims).live())
+    }
+
+    /// Derives an upper bound for the current usage from an earlier measurement, without visiting
+    /// any group: all bytes written since then count as live, and no trim counts. Returns `None` if
+    /// a segment has been added or freed.
+    pub(super) fn upper_bound(&self, core: &Core) -> Option<Self> {
+        let mut usage = Self::without_live_data(core);
+        if !usage.segments.iter().map(|s| s.id).eq(self.segments.iter().map(|s| s.id)) {
+            return None;
+        }
+        for (segment, earlier) in usage.segments.iter_mut().zip(&self.segments) {
+            segment.live = earlier.live;
+        }
+        let active = usage.segments.last_mut()?;
+        active.live += active.len.checked_sub(self.segments.last()?.len)?;
+        Some(usage)
+    }
+
+    /// Raises the live bytes after `trims` to what a rewrite can take at most, for a decision that
+    /// gives up space of the rewrite pool. The [shares of blocks](crate::read::block_shares) may be
+    /// too low, so this scans the oldest packed segments with live entries, for about `scan_len`
+    /// bytes. The others count in full.
+    pub(super) fn worst_case(mut self, core: &Core, trims: &Trims, mut scan_len: u64) -> Self {
+        let first_of = |log: &PublishedLog| trims.get(&log.number).copied().unwrap_or(0);
+        let chain = core.writer().stream.chain().to_vec();
+        for segment in chain.iter().filter(|it| it.header.encoding == Encoding::Packed) {
+            if let Ok(at) = self.segments.binary_search_by_key(&segment.id(), |it| it.id)
+                && let SegmentUsage { end, live: live @ 1.., .. } = self.segments[at]
+            {
+                let overhead = segment.header.initial_synced_len.min(self.layout.overhead());
+                let mut excess = end.saturating_sub(overhead + live);
+                // The scan can only tighten this bound, so it may fail.
+                if scan_len > 0 {
+                    match excess_len_max(segment, end, &core.logs(), first_of) {
+                        Ok(len) => excess = excess.min(len),
+                        Err(error) => self.has_failed_read |= matches!(error, Error::Io { .. }),
+                    }
+                }
+                scan_len = scan_len.saturating_sub(end);
+                self.segments[at].live += excess;
+            }
+        }
+        self
+    }
+
+    fn with_exact_entries(mut self, logs: &[Arc<PublishedLog>], trims: &Trims) -> Self {
+        let has_failed_read = Cell::new(false);
+        let record = |error: &Error| {
+            has_failed_read.set(has_failed_read.get() || matches!(error, Error::Io { .. }))
+        };
+        for (log, version) in logs.iter().zip(logs.chunks(PREFETCHED_GROUPS).flat_map(prefetched)) {
+            let Version { state, index, .. } = &*version;
+            let first = trims.get(&log.number).map_or(state.first, |first| state.first.max(*first));
+            let reader = LogReader { published: Arc::clone(log) };
+            // After an error, the row counts with its estimate.
+            let read_row =
+                |indexes| reader.stored_lens(indexes).sum::<Result<u64>>().inspect_err(record).ok();
+            let live = first.min(state.next)..state.next;
+            index.live_bytes(live, &read_row, |id, len| self.add(id, len));
+        }
+        self.has_failed_read |= has_failed_read.get();
+        self
+    }
+
+    /// Adds live bytes to a segment, unless that is obsolete or newer than the measurement.
+    fn add(&mut self, id: SegmentId, bytes: u64) {
+        if let Ok(at) = self.segments.binary_search_by_key(&id, |segment| segment.id) {
+            let segment = &mut self.segments[at];
+            segment.live = segment.live.saturating_add(bytes).min(segment.len);
+        }
+    }
+
+    /// Tells the throttle how much data is live.
+    fn recorded(self, core: &Core) -> Self {
+        core.writer().throttle.live = self.live();
+        self
+    }
+
+    /// The current segments, as if no entry were live.
+    fn without_live_data(core: &Core) -> Self {
+        let writer = core.writer();
+        let Writer { stream, retention, space, last_written, .. } = &*writer;
+        let layout = space.layout(stream);
+        let end = stream.offsets().end();
+        let chain = stream.chain().iter().filter(|segment| segment.id() >= retention.oldest());
+        let segments = chain.map(|segment| {
+            let (len, end) = segment.sealed().map_or((end, end), |it| (segment.disk_len(), it.len));
+            SegmentUsage { id: segment.id(), len, end, live: 0 }
+        });
+        let is_copied =
+            space.is_using_standby() || end <= layout.overhead() + layout.copied_len_max();
+        let usage = Self {
+            layout,
+            segments: segments.collect(),
+            last_written: *last_written,
+            unused: stream.unused_len(),
+            can_seal: !space.is_full() || !is_copied,
+            has_new_garbage: retention.awaits_rotation(),
+            has_failed_read: false,
+        };
+        drop(writer);
+        debug_assert!(usage.segments.is_sorted_by(|a, b| a.id < b.id), "unsorted chain: {usage:?}");
+        usage
+    }
+}
+
+/// Returns the versions of the logs, after it has started to load what a measurement reads.
+fn prefetched(logs: &[Arc<PublishedLog>]) -> Vec<Arc<Version>> {
+    yield_if_due();
+    logs.iter().for_each(PublishedLog::prefetch);
+    logs.iter().for_each(|log| log.prefetch_version());
+    let all: Vec<_> = logs.iter().map(|log| log.version()).collect();
+    for level in [Level::Root, Level::Items] {
+        all.iter().for_each(|version| version.index.prefetch_spans(level));
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests;

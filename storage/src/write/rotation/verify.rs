@@ -1,0 +1,115 @@
+//! Proves the tail of the newest segment durable in place, for a disk that has no room for a copy.
+//!
+//! A successful sync alone is no proof. If an earlier process saw a writeback fail, the page cache
+//! can hold clean pages that never reached the device. So the tail is synced and then compared with
+//! a direct read. If it differs, or if the file system has no direct reads, it is written again
+//! from memory.
+
+use std::io::{self, ErrorKind};
+
+use crate::{
+    batch::block_start,
+    fs::{Access, Dir, File, Fs, read_full, write_full},
+    layout::segment_name,
+    read::batch_cache::DurablePoint,
+    segment::Segment,
+    write::rotation::handover::Handover,
+};
+
+/// Returns a handover that seals `segment` after the batches that `next` would have copied.
+pub(super) fn verify_in_place(
+    fs: &dyn Fs,
+    segment: &Segment,
+    next: &Handover,
+) -> io::Result<Handover> {
+    let point = next
+        .tail
+        .last()
+        .map_or(next.sealed_at, |last| DurablePoint { end: last.end, seq: last.seq });
+    let block = fs.block();
+    let start = block_start(next.sealed_at.end, block);
+    let position = |offset: u64| usize::try_from(offset - start).map_err(io::Error::other);
+    let name = segment_name(segment.id());
+    // Some file systems accept a direct read, and serve it from a cache.
+    let has_direct_reads = fs.open(Dir::Root, &name, Access::Read)?.bypass_cache();
+    let file = fs.open(Dir::Root, &name, Access::ReadWrite)?;
+    let mut tail = vec![0; position(point.end.next_multiple_of(block))?];
+    let is_on_device = |tail: &mut [u8]| -> io::Result<bool> {
+        // DURABILITY: the successor will record that the tail is durable.
+        file.sync()?;
+        if !has_direct_reads {
+            return Err(ErrorKind::Unsupported.into());
+        }
+        read_direct(&*file, tail, start)?;
+        for batch in &next.tail {
+            let found = &tail[position(batch.offset)?..position(batch.end)?];
+            if *found != *batch.bytes.contiguous() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    };
+    // A tail that cannot be read from the device is written again.
+    if !is_on_device(&mut tail).unwrap_or(false) {
+        // The batch cache does not hold the markers between the batches, so read them from the page
+        // cache. Recovery tolerates their loss, so a read error is ignored.
+        let _ = read_full(&*file, &mut tail, start);
+        for batch in &next.tail {
+            let range = position(batch.offset)?..position(batch.end)?;
+            tail[range].copy_from_slice(&batch.bytes.contiguous());
+        }
+        // A torn write is harmless, because it changes no byte of an intact batch.
+        let range = position(next.sealed_at.end)?..position(point.end)?;
+        write_full(&*file, &tail[range], next.sealed_at.end)?;
+        match is_on_device(&mut tail) {
+            Ok(true) => {}
+            // The sync has covered pages that this process wrote, so it is proof enough.
+            Err(e) if e.kind() == ErrorKind::Unsupported => {}
+            Ok(false) => return Err(io::Error::other("the device does not keep the tail")),
+            Err(e) => return Err(e),
+        }
+    }
+    Ok(Handover::sealing(segment, point, Vec::new()))
+}
+
+/// Fills `buf` up to the end of the file, bypassing the page cache.
+fn read_direct(file: &dyn File, buf: &mut [u8], start: u64) -> io::Result<()> {
+    const CHUNK: usize = 1 << 20;
+    for (chunk, offset) in buf.chunks_mut(CHUNK).zip((start..).step_by(CHUNK)) {
+        file.read_direct(chunk, offset)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use crate::{
+        Log, Options,
+        fs::sim::{Call, SimFs},
+    };
+
+    /// Opens a killed log with a long unsynced tail on a full disk, and counts the writes.
+    fn writes_of_open(has_direct_reads: bool) -> u64 {
+        let options = Options::new().segment_size(4 << 20).background(false);
+        let disk = SimFs::new(1);
+        let mut log = Log::create_on(Arc::new(disk.clone()), options.clone()).unwrap();
+        log.append_commands(1, [vec![7; 1 << 20]]).unwrap();
+        let disk = disk.kill_image();
+        disk.set_capacity(Some(disk.used()));
+        if !has_direct_reads {
+            disk.disable_cache_bypass();
+        }
+        let before = disk.count(Call::Write);
+        let (log, report) = Log::open_on(Arc::new(disk.clone()), options).unwrap();
+        assert_eq!((report.read_only, log.next_log_index()), (None, 2));
+        disk.count(Call::Write) - before
+    }
+
+    /// The simulated disk accepts direct reads in both cases.
+    #[test]
+    fn the_tail_is_written_again_if_a_direct_read_may_come_from_a_cache() {
+        assert_eq!(writes_of_open(false), writes_of_open(true) + 1);
+    }
+}
