@@ -18,10 +18,7 @@ use super::{
     section_writer::{SectionWriter, slot_words},
     slot_patch::SlotPatch,
 };
-use crate::{
-    entry::EntryId,
-    fs::scratch::{Scratch, Spare},
-};
+use crate::entry::EntryId;
 
 /// The bytes of an Entries or Rewrite section before its entry table.
 const RUN_FIELDS_LEN: usize = 32;
@@ -31,11 +28,6 @@ const VARINT_LEN_MAX: usize = 10;
 const WORDS_MAX: usize = 5;
 /// The most bytes of a compact section, apart from an entry table.
 const FIELDS_LEN_MAX: usize = SECTION_HEADER_LEN + WORDS_MAX * VARINT_LEN_MAX;
-
-thread_local! {
-    static SECTIONS: Spare<u8> = Spare::default();
-    static VALUES: Spare<u8> = Spare::default();
-}
 
 /// The group and the link of a section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,8 +108,8 @@ pub(super) fn push_ordinary(
 
 /// Writes compact sections, and collects the slot values that no patch replaces.
 pub(super) struct CompactWriter {
-    pub(super) sections: Scratch<u8>,
-    pub(super) values: Scratch<u8>,
+    pub(super) sections: Vec<u8>,
+    pub(super) values: Vec<u8>,
     /// That of the next section, and that of the last one.
     owner: Owner,
     previous: Option<Owner>,
@@ -131,8 +123,8 @@ impl CompactWriter {
     /// The lengths are those of the ordinary sections, and of all slot values.
     pub(super) fn new(sections_len: usize, values_len: usize) -> Self {
         Self {
-            sections: Scratch::new(&SECTIONS, sections_len + FIELDS_LEN_MAX),
-            values: Scratch::new(&VALUES, values_len),
+            sections: Vec::with_capacity(sections_len + FIELDS_LEN_MAX),
+            values: Vec::with_capacity(values_len),
             owner: Owner { number: 0, link: 0 },
             previous: None,
             has_entries: false,

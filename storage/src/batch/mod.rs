@@ -24,6 +24,9 @@
 //!
 //! The magic also depends on the salt and the offset. Clients do not know the salt, so they cannot
 //! slow down recovery's search for headers by filling payloads with forged ones.
+//!
+//! TUNING: with `inline` in place of each `inline(always)`, most of which are in this module,
+//! `benches/performance DIR readys` is 2 to 3% slower with syncs, and 4% without them.
 
 pub(crate) mod change;
 pub(crate) mod compact;

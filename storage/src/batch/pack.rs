@@ -16,18 +16,10 @@ use super::{
     pad8, section_field,
     vectored::{EncodedBatch, is_large_payload, spare_capacity},
 };
-use crate::{
-    envelope::{BlockCompressor, is_plausible_block},
-    fs::scratch::{Scratch, Spare},
-};
+use crate::envelope::{BlockCompressor, is_plausible_block};
 
 /// Shorter sections are not packed for their own sake, because that saves only a few bytes.
 const SECTIONS_LEN_MIN: usize = 256;
-
-thread_local! {
-    static JOINED: Spare<u8> = Spare::default();
-    static COMPRESSED: Spare<u8> = Spare::default();
-}
 
 /// The contents of an ordinary batch.
 #[derive(Default)]
@@ -64,7 +56,7 @@ impl Unpacked<'_> {
         compressor: &BlockCompressor,
         write: impl FnOnce(&mut CompactWriter) -> Option<()>,
     ) -> Option<EncodedBatch> {
-        let mut compressed = Scratch::new(&COMPRESSED, 4 * BLOCK_LEN_MAX);
+        let mut compressed = Vec::with_capacity(4 * BLOCK_LEN_MAX);
         let mut blocks = Vec::new();
         let mut start = 0;
         let is_copy = !self.block_starts.is_empty();
@@ -159,8 +151,8 @@ fn plan_blocks<'a>(
     }
 }
 
-fn join(payloads: &[&Bytes]) -> Scratch<u8> {
-    let mut joined = Scratch::new(&JOINED, BLOCK_LEN_MAX);
+fn join(payloads: &[&Bytes]) -> Vec<u8> {
+    let mut joined = Vec::with_capacity(BLOCK_LEN_MAX);
     payloads.iter().for_each(|payload| joined.extend_from_slice(payload));
     joined
 }

@@ -7,7 +7,6 @@
 use std::{
     ops::{Deref, DerefMut},
     sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard, TryLockError, TryLockResult},
-    time::{Duration, Instant},
 };
 
 use super::Writer;
@@ -45,21 +44,6 @@ impl WriterLock {
     /// Takes the lock only if it is free.
     pub(crate) fn if_idle(&self) -> Option<MutexGuard<'_, Writer>> {
         self.writer.try_lock().ok()
-    }
-
-    /// Spins for a short time while another thread has the lock. A batch for many groups holds it
-    /// for about as long as a sleeping thread takes to wake up.
-    pub(crate) fn spin(&self) {
-        const SPIN_MAX: Duration = Duration::from_micros(80);
-        /// Each attempt takes the lock's cache line away from its holder.
-        const PAUSES_PER_ATTEMPT: u32 = 32;
-        if self.if_idle().is_some() {
-            return;
-        }
-        let started = Instant::now();
-        while self.if_idle().is_none() && started.elapsed() < SPIN_MAX {
-            (0..PAUSES_PER_ATTEMPT).for_each(|_| std::hint::spin_loop());
-        }
     }
 
     pub(super) fn lock_for_slow_io(&self) -> SlowWriter<'_> {

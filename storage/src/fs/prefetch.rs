@@ -5,6 +5,9 @@
 //! the processor from overlapping those misses, so the writer first requests each step for all
 //! groups, in loops that have neither. The processor drops some requests of such a burst, so a loop
 //! that does more work for each group repeats them a few groups ahead.
+//!
+//! TUNING: without this, `benches/performance DIR readys` is 3 to 4% slower with syncs, and 9%
+//! without them.
 
 use std::{ptr, sync::Arc};
 

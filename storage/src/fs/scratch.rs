@@ -1,7 +1,6 @@
 //! Temporary vectors whose memory a thread keeps for its next batch.
 //!
-//! An allocator would serve them from evicted batches, which are no longer in the processor's cache,
-//! and would fragment the space between the cached ones.
+//! Only hardlog-raft-engine uses them. In the engine, they gain less than 1%.
 
 use std::{
     cell::Cell,

@@ -32,6 +32,7 @@ pub(crate) fn yield_if_due() {
     }
     // glibc merges freed small blocks at the next large allocation, under a lock that writers need
     // too. For the index of 100,000 groups, doing that all at once takes 20 to 35 ms.
+    // TUNING: without this, their p99 in `benches/performance DIR readys` is about a third higher.
     drop(std::hint::black_box(Vec::<u8>::with_capacity(LARGE_ALLOCATION)));
     std::thread::yield_now();
     // The worker then runs for as long as it has waited, so that busy cores cannot starve it.

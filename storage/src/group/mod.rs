@@ -34,14 +34,9 @@ use crate::{
     entry::{INDEX_MAX, Index},
     envelope::{BlockCompressor, Mode},
     error::{Error, InvalidBatch, Result},
-    fs::{
-        prefetch::prefetch_shared,
-        scratch::{Scratch, Spare},
-    },
+    fs::prefetch::prefetch_shared,
     segment::{Segment, header::BATCH_LEN_MAX},
 };
-
-thread_local!(static EFFECTS: Spare<Effect> = Spare::default());
 
 /// A view of a group's log, as readers see it. It does not change while anyone holds a reference.
 #[derive(Clone, Debug)]
@@ -92,7 +87,7 @@ pub(crate) struct PlannedBatch {
     pub(crate) space_class: SpaceClass,
     pub(crate) effect: Effect,
     /// The effects on further groups, if the batch writes to several.
-    pub(crate) others: Scratch<Effect>,
+    pub(crate) others: Vec<Effect>,
     /// Bytes by which State and its marker grow or shrink.
     pub(crate) growth: i64,
 }
@@ -254,7 +249,7 @@ pub(crate) fn plan_batch(
     compressor: Option<&BlockCompressor>,
 ) -> Result<PlannedBatch> {
     let mut first = None;
-    let mut others = Scratch::new(&EFFECTS, parts.len().saturating_sub(1));
+    let mut others = Vec::with_capacity(parts.len().saturating_sub(1));
     let mut with_trims = Vec::new();
     let mut space_class = SpaceClass::Vote;
     let mut needs_marker = false;
@@ -305,14 +300,8 @@ pub(crate) fn plan_relocation(part: &GroupOps<'_>, before: &Version) -> Result<P
     let compressor = before.index.active_header().encoding.compressor_for_copies();
     let bytes = encode_groups(std::slice::from_ref(part), BATCH_LEN_MAX, compressor.as_ref())?;
     let space_class = SpaceClass::Rewrite;
-    let mut batch = PlannedBatch {
-        bytes,
-        marker: None,
-        space_class,
-        effect,
-        others: Scratch::new(&EFFECTS, 0),
-        growth: 0,
-    };
+    let mut batch =
+        PlannedBatch { bytes, marker: None, space_class, effect, others: Vec::new(), growth: 0 };
     batch.locate_runs();
     Ok(batch)
 }

@@ -4,7 +4,6 @@
 //! key, and `writer` writes to groups whose handles the application does not hold.
 
 pub(crate) mod batch;
-mod key_hash;
 mod replay;
 mod table;
 pub(crate) mod writer;

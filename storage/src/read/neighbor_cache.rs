@@ -7,6 +7,9 @@
 //! A full cache accepts nothing. The reads cycle through the batches, so any eviction would remove
 //! neighbors before their turn. The background worker instead empties a cache that has no hits.
 //!
+//! TUNING: without it, reading each group in turn takes about twice as long in
+//! `benches/performance DIR packed`.
+//!
 //! INVARIANT: the bytes come from a block that matched its CRC, and the batch at an offset of a
 //! segment never changes. A payload is still verified when it is taken.
 

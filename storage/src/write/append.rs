@@ -19,7 +19,7 @@ use crate::{
     write::{
         Wal,
         admission::{SegmentStep, Step, lock_when_admitted},
-        batch::{BatchWrite, OVERLAP_GROUPS_MIN, group_ops},
+        batch::{BatchWrite, group_ops},
         encode::{Unindexed, stored_len_max},
     },
 };
@@ -150,9 +150,6 @@ impl Wal {
         // Encode and checksum outside the writer lock. If planning fails, or another thread writes
         // to one of the groups meanwhile, the batch is planned again under the lock.
         let mut planned = plan();
-        if wait != Wait::No && write.logs.len() >= OVERLAP_GROUPS_MIN {
-            self.writer_lock.spin();
-        }
         let make_request = |writer: &mut Writer| {
             if owner.is_some_and(|owner| owner.strong_count() == 0) {
                 return Err(Error::Poisoned { why: CLOSED.to_owned() });

@@ -31,7 +31,9 @@ use crate::{
 };
 
 /// From this many groups, publishing a batch takes long enough to overlap it with the disk's work.
-pub(super) const OVERLAP_GROUPS_MIN: usize = 16;
+///
+/// TUNING: without that, one writer is 8% slower in `benches/performance DIR readys`.
+const OVERLAP_GROUPS_MIN: usize = 16;
 
 /// The groups that one batch writes to.
 #[derive(Clone, Copy)]

@@ -14,7 +14,6 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock},
 };
 
-use super::key_hash::KeyHash;
 use crate::{
     batch::groups::GroupNumber,
     error::{Error, GroupError, Result},
@@ -27,7 +26,7 @@ use crate::{
 /// The added groups of one directory.
 pub(super) struct GroupTable {
     pub(super) engine: Arc<Engine>,
-    by_key: RwLock<HashMap<u64, Arc<KeyedGroup>, KeyHash>>,
+    by_key: RwLock<HashMap<u64, Arc<KeyedGroup>>>,
 }
 
 /// One added group. If its key is removed and added again, the new group gets another value.
