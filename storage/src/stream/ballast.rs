@@ -166,6 +166,11 @@ impl Ballast {
         before - self.pool.len()
     }
 
+    /// Frees as much of the pool as a standby file takes, if it has that much.
+    pub(crate) fn draw_for_segment(&mut self) {
+        self.pool.shrink(self.pool.len().saturating_sub(self.standby_len).max(self.rename_len));
+    }
+
     /// Shrinks the pool until `allocate` succeeds, and takes back the rest before another process
     /// does. Returns whether it has succeeded.
     pub(crate) fn pay_from_pool(&mut self, mut allocate: impl FnMut(&mut Self) -> bool) -> bool {

@@ -529,3 +529,17 @@ fn truncated_entries_of_a_rewritten_run_do_not_count_as_live() {
         }
     }
 }
+
+#[test]
+fn an_open_without_standby_files_takes_its_segment_from_the_rewrite_pool() {
+    let store = Store::create(20).fill(5).restart().restart();
+    let fs = store.fs.kill_image();
+    fs.names(Dir::Tmp)
+        .iter()
+        .filter(|name| *name != BALLAST[2])
+        .for_each(|name| fs.remove_file(Dir::Tmp, name));
+    fs.set_capacity(Some(fs.used()));
+    let (groups, report) = Groups::open_on(Arc::new(fs), store.options.clone()).unwrap();
+    assert_eq!(report.read_only, None);
+    groups.default_log().unwrap().save_vote(9, 1).unwrap();
+}

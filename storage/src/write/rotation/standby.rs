@@ -38,6 +38,8 @@ impl Rotator<'_> {
         }
         let layout = space.layout(stream);
         if space.ballast.standby_count() == 0 {
+            // A log that cannot vote or trim has no use for its rewrite pool.
+            space.ballast.draw_for_segment();
             self.release_sealed_tails();
         }
         let long_standby = self.replace_rewrites(handover, layout);
@@ -74,8 +76,8 @@ impl Rotator<'_> {
         Ok(successor)
     }
 
-    /// Frees the unused ends of all sealed segments. This is the only space that the log can still
-    /// use if another program has deleted the standby files and taken their space.
+    /// Frees the unused ends of all sealed segments. Beside the pool, this is all the space that is
+    /// left if another program has deleted the standby files and taken their space.
     fn release_sealed_tails(&self) {
         // DURABILITY: the name of the active segment, which may hold the only other copy of the
         // batches after its predecessor's sealed length. An open may have failed to sync it.
