@@ -230,6 +230,7 @@ pub mod backup;
 pub mod batch;
 mod clients;
 mod core;
+mod cpu;
 mod directory;
 #[doc(hidden)]
 pub mod entry;

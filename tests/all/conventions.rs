@@ -183,7 +183,7 @@ fn outside_fs(files: &[Source]) -> Vec<String> {
 
 /// The lint `unsafe_code` is not enough, because any file can silence it.
 fn misplaced_unsafe(files: &[Source]) -> Vec<String> {
-    let is_allowed = |f: &Source| f.is_disk_module() || f.path == "storage/src/fs/prefetch.rs";
+    let is_allowed = |f: &Source| f.is_disk_module() || f.path == "storage/src/cpu/prefetch.rs";
     let checked = files.iter().filter(|f| f.is_engine() && !is_allowed(f));
     checked.flat_map(|file| mentions(file, &["unsafe"])).collect()
 }
@@ -333,7 +333,7 @@ mod tests {
     fn unsafe_code_is_noticed_outside_its_files() {
         let found = |path| misplaced_unsafe(&file(path, "unsafe { prefetch(address) }")).len();
         assert_eq!(found("storage/src/group/prefetch.rs"), 1);
-        assert_eq!(found("storage/src/fs/prefetch.rs"), 0);
+        assert_eq!(found("storage/src/cpu/prefetch.rs"), 0);
         assert_eq!(found("storage/src/fs/disk/linux.rs"), 0);
     }
 

@@ -3,7 +3,7 @@
 use std::{fmt, sync::Arc};
 
 use super::{Class, Slot, slot_value::SlotValue};
-use crate::fs::prefetch::prefetch_shared_at;
+use crate::cpu::prefetch::prefetch_shared_at;
 
 /// At most a few slots, sorted by key.
 ///

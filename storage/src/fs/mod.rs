@@ -21,12 +21,8 @@ mod holder;
 mod map;
 pub(crate) mod overlay;
 pub(crate) mod paced;
-#[doc(hidden)]
-pub mod prefetch;
 mod process;
 pub(crate) mod reread;
-#[doc(hidden)]
-pub mod scratch;
 pub(crate) mod sectors;
 mod shortage;
 #[cfg(feature = "sim")]
@@ -35,7 +31,6 @@ mod sync_point;
 mod uncached;
 #[cfg(windows)]
 mod windows;
-pub(crate) mod yielding;
 
 /// The operating system's file system, on Windows.
 #[cfg(windows)]
@@ -44,6 +39,10 @@ pub mod disk {
     pub use crate::fs::windows::{DiskFs, rename};
     pub(crate) use crate::fs::windows::{is_out_of_descriptors, is_out_of_memory, is_unreadable};
 }
+
+// hardlog-raft-engine uses them by these paths.
+#[doc(hidden)]
+pub use crate::cpu::{prefetch, scratch};
 
 use std::{
     any::Any,

@@ -31,10 +31,10 @@ use crate::{
         state::LogState,
         vectored::EncodedBatch,
     },
+    cpu::prefetch::prefetch_shared,
     entry::{INDEX_MAX, Index},
     envelope::{BlockCompressor, Mode},
     error::{Error, InvalidBatch, Result},
-    fs::prefetch::prefetch_shared,
     segment::{Segment, header::BATCH_LEN_MAX},
 };
 

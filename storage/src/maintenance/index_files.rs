@@ -11,9 +11,10 @@ use crate::{
         Core, Writer,
         registry::{GroupVersions, prefetched},
     },
+    cpu::yielding::yield_if_due,
     error::{Error, Result},
     failures::report,
-    fs::{Dir, lock_unpoisoned as lock, paced::write_in_steps, yielding::yield_if_due},
+    fs::{Dir, lock_unpoisoned as lock, paced::write_in_steps},
     group::index::{
         SegmentIndex,
         file::{SegmentIdentity, encode_file},

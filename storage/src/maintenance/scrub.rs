@@ -47,7 +47,7 @@ use crate::{
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// The scrubber's thread.
-pub(crate) fn run(wal: &Core) {
+pub(crate) fn run(core: &Core) {
     let mut schedule = Schedule::default();
     let mut snapshots = SnapshotScrubber::default();
     let mut is_snapshots_turn = true;
@@ -55,40 +55,41 @@ pub(crate) fn run(wal: &Core) {
     let started = Instant::now();
     let mut paused_until = started;
     let mut write_rate = WriteRate::default();
-    while !wal.scrub_wake.is_stopped() {
-        wal.fs.close_idle();
-        for log in logs_with_failed_reads(wal) {
+    while !core.scrub_wake.is_stopped() {
+        core.fs.close_idle();
+        for log in logs_with_failed_reads(core) {
             log.retry_failed_reads(Instant::now());
             log.faulty.warn_if_due();
             for id in log.faulty.take_suspects() {
                 schedule.make_due(id);
             }
         }
-        let position = wal.writer().stream.position();
-        schedule.is_outpaced = write_rate.update(position, Instant::now()) > wal.options.scrub_rate;
-        let due = next_due(wal, &mut schedule);
+        let position = core.writer().stream.position();
+        schedule.is_outpaced =
+            write_rate.update(position, Instant::now()) > core.options.scrub_rate;
+        let due = next_due(core, &mut schedule);
         let oldest = if schedule.is_behind() { Some(started) } else { schedule.oldest_scrub() };
         metrics::oldest_unverified(oldest.map(|at| at.elapsed()).unwrap_or_default());
         let now = Instant::now();
-        let wait = if wal.options.scrub_rate == 0 { PAUSE } else { paused_until.max(now) - now };
+        let wait = if core.options.scrub_rate == 0 { PAUSE } else { paused_until.max(now) - now };
         if !wait.is_zero() {
             drop(due);
-            wal.scrub_wake.wait(wait.min(PAUSE));
+            core.scrub_wake.wait(wait.min(PAUSE));
             continue;
         }
         let is_idle = due.is_none();
         // Segments and snapshots alternate, so that neither starves.
         let Some(segment) = due.filter(|_| !is_snapshots_turn) else {
             is_snapshots_turn = false;
-            if !snapshots.take_turn(wal, now) && is_idle {
-                wal.scrub_wake.wait(PAUSE);
+            if !snapshots.take_turn(core, now) && is_idle {
+                core.scrub_wake.wait(PAUSE);
             }
             continue;
         };
         is_snapshots_turn = true;
-        let coverage = Scrubber::new(wal).scrub_and_report(&segment);
+        let coverage = Scrubber::new(core).scrub_and_report(&segment);
         // A scrub does not pause after its last step, which is the only one of a small segment.
-        let time_for = |bytes| read_time(bytes, wal.options.scrub_rate);
+        let time_for = |bytes| read_time(bytes, core.options.scrub_rate);
         let len = segment.sealed().map_or(0, |sealed| sealed.len);
         paused_until = now + time_for(len).min(now.elapsed() + time_for(IO_STEP));
         if coverage == Coverage::Postponed {
@@ -98,7 +99,7 @@ pub(crate) fn run(wal: &Core) {
         }
         if coverage == Coverage::PageCache && !std::mem::replace(&mut has_warned, true) {
             tracing::warn!(
-                path = %wal.fs.root().display(),
+                path = %core.fs.root().display(),
                 "the scrubber cannot bypass the page cache here, so it misses damage beneath \
                  cached pages"
             );
@@ -107,8 +108,8 @@ pub(crate) fn run(wal: &Core) {
 }
 
 /// Returns the sealed segment to scrub next, if any is due.
-fn next_due(wal: &Core, schedule: &mut Schedule) -> Option<Arc<Segment>> {
-    let writer = wal.writer();
+fn next_due(core: &Core, schedule: &mut Schedule) -> Option<Arc<Segment>> {
+    let writer = core.writer();
     let chain = writer.stream.chain();
     let sealed = &chain[..chain.partition_point(|segment| segment.sealed().is_some())];
     schedule.next_due(sealed, |segment| segment.id(), Instant::now()).cloned()
@@ -126,9 +127,9 @@ pub(crate) enum Coverage {
 }
 
 /// The groups that may have reads to retry, warnings to log or segments to scrub again.
-pub(crate) fn logs_with_failed_reads(wal: &Core) -> Vec<Arc<PublishedLog>> {
-    let numbers = wal.read_shared.failed_groups().clone();
-    numbers.into_iter().filter_map(|number| wal.writer().groups.log(number).cloned()).collect()
+pub(crate) fn logs_with_failed_reads(core: &Core) -> Vec<Arc<PublishedLog>> {
+    let numbers = core.read_shared.failed_groups().clone();
+    numbers.into_iter().filter_map(|number| core.writer().groups.log(number).cloned()).collect()
 }
 
 /// Verifies sealed segments for the groups that existed when it was created. It never takes the
@@ -136,12 +137,12 @@ pub(crate) fn logs_with_failed_reads(wal: &Core) -> Vec<Arc<PublishedLog>> {
 pub(crate) struct Scrubber<'a> {
     /// Weak, so that the log of a removed group is freed.
     logs: Vec<Weak<PublishedLog>>,
-    wal: &'a Core,
+    core: &'a Core,
 }
 
 impl<'a> Scrubber<'a> {
-    pub(crate) fn new(wal: &'a Core) -> Self {
-        Self { logs: wal.logs().iter().map(Arc::downgrade).collect(), wal }
+    pub(crate) fn new(core: &'a Core) -> Self {
+        Self { logs: core.logs().iter().map(Arc::downgrade).collect(), core }
     }
 
     fn logs(&self) -> impl Iterator<Item = Arc<PublishedLog>> {
@@ -154,7 +155,7 @@ impl<'a> Scrubber<'a> {
         for log in self.logs() {
             log.faulty.defer_warnings();
         }
-        if let Err(e) = self.scrub_file(segment, &*file, self.wal.options.scrub_rate) {
+        if let Err(e) = self.scrub_file(segment, &*file, self.core.options.scrub_rate) {
             segment.mark_suspect();
             let error = format_args!("{e:#}");
             let segment = segment.id();
@@ -172,7 +173,7 @@ impl<'a> Scrubber<'a> {
     /// Returns the handle through which to scrub `segment`, or `None` to try again later.
     fn open(&self, segment: &Segment) -> Option<(Arc<dyn File>, Coverage)> {
         let shared = Arc::clone(&segment.file);
-        match self.wal.fs.open(Dir::Root, &segment_name(segment.id()), Access::Read) {
+        match self.core.fs.open(Dir::Root, &segment_name(segment.id()), Access::Read) {
             Ok(file) if file.bypass_cache() => Some((file, Coverage::Device)),
             Ok(_) => Some((shared, Coverage::PageCache)),
             // The segment was just trimmed, or else the log's own handle shows what is lost.
@@ -211,7 +212,7 @@ impl<'a> Scrubber<'a> {
                     self.distrust_caches(segment);
                     if at.state {
                         // A scan needs State, so only the index file still describes the segment.
-                        self.wal.read_shared.damaged_segments.insert(segment.id());
+                        self.core.read_shared.damaged_segments.insert(segment.id());
                     }
                     self.record_faulty(&bad.map(|bad| bad.payloads).unwrap_or_default());
                     scan.skip_to(at.end(), at.header.seq);
@@ -237,8 +238,8 @@ impl<'a> Scrubber<'a> {
                 metrics::scrubbed(read);
                 counted = scan.offset;
                 // A deleted segment occupies its space until the scrub ends.
-                pause(self.wal, started, read_time(scan.offset, rate), || segment.is_unlinked());
-                if self.wal.scrub_wake.is_stopped() {
+                pause(self.core, started, read_time(scan.offset, rate), || segment.is_unlinked());
+                if self.core.scrub_wake.is_stopped() {
                     return Ok(());
                 }
             }
@@ -247,7 +248,7 @@ impl<'a> Scrubber<'a> {
         if let Some(damage) = damage {
             return Err(damage);
         }
-        let is_complete = scan.offset >= end && self.wal.options.read_mode == ReadMode::Mapped;
+        let is_complete = scan.offset >= end && self.core.options.read_mode == ReadMode::Mapped;
         if is_complete {
             segment.allow_mapping();
         }
@@ -272,12 +273,12 @@ impl<'a> Scrubber<'a> {
     /// Reads the live entries of a segment that cannot be scanned, which records the faulty ones.
     fn read_live_entries(&self, segment: &Segment, rate: u64) {
         // Even if no entry is faulty, only the index file still describes the segment.
-        self.wal.read_shared.damaged_segments.insert(segment.id());
+        self.core.read_shared.damaged_segments.insert(segment.id());
         let logs: Vec<_> = self.logs().collect();
         let started = Instant::now();
-        let is_cancelled = || self.wal.scrub_wake.is_stopped() || segment.is_unlinked();
+        let is_cancelled = || self.core.scrub_wake.is_stopped() || segment.is_unlinked();
         let errors = read_errors_in(&logs, segment, |offset| {
-            pause(self.wal, started, read_time(offset - offset % IO_STEP, rate), is_cancelled);
+            pause(self.core, started, read_time(offset - offset % IO_STEP, rate), is_cancelled);
             !is_cancelled()
         });
         errors.take_while(|_| !is_cancelled()).for_each(drop);
@@ -286,7 +287,7 @@ impl<'a> Scrubber<'a> {
     /// Makes the log's reads of a damaged segment see what the scrubber has seen.
     fn distrust_caches(&self, segment: &Segment) {
         segment.mark_suspect();
-        self.wal.read_shared.bypass_caches(segment);
+        self.core.read_shared.bypass_caches(segment);
     }
 }
 
@@ -297,9 +298,9 @@ fn read_time(len: u64, rate: u64) -> Duration {
 }
 
 /// Waits until `time` has passed since `started`, the log is closed or the scrub `is_cancelled`.
-fn pause(wal: &Core, started: Instant, time: Duration, is_cancelled: impl Fn() -> bool) {
-    while started.elapsed() < time && !wal.scrub_wake.is_stopped() && !is_cancelled() {
-        wal.scrub_wake.wait(time.saturating_sub(started.elapsed()).min(PAUSE));
+fn pause(core: &Core, started: Instant, time: Duration, is_cancelled: impl Fn() -> bool) {
+    while started.elapsed() < time && !core.scrub_wake.is_stopped() && !is_cancelled() {
+        core.scrub_wake.wait(time.saturating_sub(started.elapsed()).min(PAUSE));
     }
 }
 

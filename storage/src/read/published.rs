@@ -22,9 +22,9 @@ use crate::{
         groups::{GroupNumber, corruption::GroupCorruption},
         slots::Slots,
     },
+    cpu::prefetch::prefetch_shared_at,
     entry::LogId,
     envelope::{Codec, Mode},
-    fs::prefetch::prefetch_shared_at,
     group::{GroupEntry, Version},
     options::{OnDamage, Options},
     read::{

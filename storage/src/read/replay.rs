@@ -21,10 +21,10 @@ use std::{
 
 use crate::{
     batch::{Payloads, groups::GroupNumber, stored::StoredEntry},
+    cpu::prefetch::prefetch_slice,
     entry::{Entry, Index},
     envelope::{Decoder, Mode},
     error::{Error, Result},
-    fs::prefetch::prefetch_slice,
     group::{Version, index::extent::LiveExtent},
     layout::SegmentId,
     read::{

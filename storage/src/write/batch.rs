@@ -17,9 +17,9 @@ use crate::{
         append::{Appended, NewBatch},
         reserve::SpaceRequest,
     },
+    cpu::prefetch::{PREFETCH_DISTANCE, collect_prefetched},
     envelope::Mode,
     error::Result,
-    fs::prefetch::{PREFETCH_DISTANCE, collect_prefetched},
     group::{
         Effect, PlannedBatch, SpaceClass, Version, plan_batch, retention::Release, undo::Undo,
     },

@@ -16,8 +16,9 @@ use std::sync::{Arc, Mutex};
 use crate::{
     batch::end_mark::untouched_from,
     core::{Core, Writer},
+    cpu::yielding::yield_if_due,
     error::{Error, Result},
-    fs::{Dir, SyncPoint, lock_unpoisoned as lock, paced::IO_STEP, yielding::yield_if_due},
+    fs::{Dir, SyncPoint, lock_unpoisoned as lock, paced::IO_STEP},
     group::SpaceClass,
     layout::{PoolFile, SegmentId},
     segment::{FILL_STEP, build::BlankFile, fill, page_checksums::PageChecksums},

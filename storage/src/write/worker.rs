@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 
 use crate::{
     core::reserve::SpaceReserve,
+    cpu::yielding,
     error::{Error, Result},
-    fs::yielding,
     write::{Wal, preallocate::zero_fill_active, reclaim::Pacer},
 };
 

@@ -15,7 +15,8 @@ const ADAPTERS: [&str; 5] = [
 ];
 
 /// All layers, lowest first.
-const LAYERS: [&str; 29] = [
+const LAYERS: [&str; 30] = [
+    "cpu",
     "fs",
     "entry",
     "hard_state",

@@ -18,8 +18,8 @@ use super::{
     table::{Level, Table},
 };
 use crate::{
+    cpu::prefetch::{prefetch_at, prefetch_shared, prefetch_slice},
     entry::Index,
-    fs::prefetch::{prefetch_at, prefetch_shared, prefetch_slice},
 };
 
 /// The most rows that a version holds itself.

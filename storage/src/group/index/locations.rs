@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{file::RowsInfo, lazy_rows::LazyRows, table::Item};
-use crate::{entry::Index, fs::prefetch::prefetch_shared_at, layout::SegmentId, segment::Segment};
+use crate::{cpu::prefetch::prefetch_shared_at, entry::Index, layout::SegmentId, segment::Segment};
 
 /// The range of live entries in one sealed segment.
 ///

@@ -21,8 +21,8 @@ use std::{
 };
 
 use crate::{
+    cpu::prefetch::{prefetch_shared, prefetch_slice},
     entry::Index,
-    fs::prefetch::{prefetch_shared, prefetch_slice},
     layout::SegmentId,
 };
 

@@ -16,8 +16,8 @@ use std::{
 
 use crate::{
     batch::groups::GroupNumber,
+    cpu::prefetch::prefetch_shared,
     error::{Error, GroupError, Result},
-    fs::prefetch::prefetch_shared,
     log::{Log, engine::Engine},
     open,
     read::{LogReader, published::PublishedLog},
@@ -76,7 +76,7 @@ impl GroupTable {
         count_max: usize,
     ) -> Result<Vec<Arc<KeyedGroup>>> {
         let by_key = self.by_key.read().unwrap_or_else(PoisonError::into_inner);
-        // Each pass starts the loads that the next one needs; see `fs::prefetch`.
+        // Each pass starts the loads that the next one needs; see `cpu::prefetch`.
         let mut found = Vec::with_capacity(count_max);
         for key in keys {
             found.push(by_key.get(&key).ok_or(Error::Group { key, why: GroupError::Unknown })?);

@@ -40,13 +40,13 @@ pub(super) struct SnapshotScrubber {
 
 impl SnapshotScrubber {
     /// Continues with the next snapshot that is due at `now`. Returns whether there was one.
-    pub(super) fn take_turn(&mut self, wal: &Core, now: Instant) -> bool {
-        let logs = wal.logs();
+    pub(super) fn take_turn(&mut self, core: &Core, now: Instant) -> bool {
+        let logs = core.logs();
         let mut visits = (0..logs.len().min(GROUPS_PER_TURN)).map(|_| {
             self.position = (self.position + 1) % logs.len();
             &logs[self.position]
         });
-        let due = visits.find_map(|log| Turn::due(wal, log, now));
+        let due = visits.find_map(|log| Turn::due(core, log, now));
         // The list would keep the segments of a removed group open.
         drop(logs);
         due.map(Turn::run).is_some()
@@ -54,13 +54,13 @@ impl SnapshotScrubber {
 }
 
 /// Verifies all marked snapshots from their start, whether or not they are due.
-pub(crate) fn scrub_all(wal: &Core) {
+pub(crate) fn scrub_all(core: &Core) {
     let now = Instant::now();
-    for log in wal.logs().iter() {
+    for log in core.logs().iter() {
         if let Some(id) = marked(log) {
-            wal.snapshots.scrubs().forget(SnapshotName::new(log.number, id));
+            core.snapshots.scrubs().forget(SnapshotName::new(log.number, id));
         }
-        while let Some(turn) = Turn::due(wal, log, now).filter(|_| !wal.scrub_wake.is_stopped()) {
+        while let Some(turn) = Turn::due(core, log, now).filter(|_| !core.scrub_wake.is_stopped()) {
             turn.run();
         }
     }
@@ -72,7 +72,7 @@ fn marked(log: &PublishedLog) -> Option<EntryId> {
 
 /// One turn of one snapshot.
 struct Turn<'a> {
-    wal: &'a Core,
+    core: &'a Core,
     log: Weak<PublishedLog>,
     id: EntryId,
     name: SnapshotName,
@@ -81,12 +81,12 @@ struct Turn<'a> {
 }
 
 impl<'a> Turn<'a> {
-    fn due(wal: &'a Core, log: &Arc<PublishedLog>, now: Instant) -> Option<Self> {
+    fn due(core: &'a Core, log: &Arc<PublishedLog>, now: Instant) -> Option<Self> {
         let id = marked(log)?;
         let name = SnapshotName::new(log.number, id);
-        let record = wal.snapshots.scrubs().begin(name);
+        let record = core.snapshots.scrubs().begin(name);
         let is_due = record.due_at.is_none_or(|due_at| due_at <= now);
-        is_due.then(|| Self { wal, log: Arc::downgrade(log), id, name, record, now })
+        is_due.then(|| Self { core, log: Arc::downgrade(log), id, name, record, now })
     }
 
     fn run(mut self) {
@@ -114,7 +114,7 @@ impl<'a> Turn<'a> {
             Err(_) => continued(Some(RETRY_INTERVAL)),
         };
         // The file of a snapshot that is no longer marked may have been deleted.
-        let is_current = self.wal.snapshots.scrubs().update(self.name, record) && self.is_marked();
+        let is_current = self.core.snapshots.scrubs().update(self.name, record) && self.is_marked();
         let Some(error) = result.err().filter(|_| is_current) else { return };
         let error = format_args!("{error:#}");
         if record.is_damaged {
@@ -127,21 +127,21 @@ impl<'a> Turn<'a> {
     /// Verifies the next chunks at the scrubber's rate. Returns whether it reached the end.
     fn verify_chunks(&mut self) -> Result<bool> {
         let started = Instant::now();
-        let mut reader = self.wal.snapshots.of_group(self.name.group).open_for_scrub(self.id)?;
+        let mut reader = self.core.snapshots.of_group(self.name.group).open_for_scrub(self.id)?;
         let step_len = usize::try_from(IO_STEP).expect("a step is small");
-        let rate = self.wal.options.scrub_rate;
+        let rate = self.core.options.scrub_rate;
         let mut read_len = 0;
         while self.record.next_chunk < reader.chunk_count() {
             // A deleted snapshot occupies its space until the turn ends.
-            let is_cancelled = self.wal.scrub_wake.is_stopped() || !self.is_marked();
-            if read_len >= self.wal.options.segment_size || is_cancelled {
+            let is_cancelled = self.core.scrub_wake.is_stopped() || !self.is_marked();
+            if read_len >= self.core.options.segment_size || is_cancelled {
                 return Ok(false);
             }
             reader.load_in_steps(self.record.next_chunk, step_len, |len| {
                 metrics::scrubbed(len);
                 read_len += len;
                 if rate > 0 {
-                    pause(self.wal, started, read_time(read_len, rate), || !self.is_marked());
+                    pause(self.core, started, read_time(read_len, rate), || !self.is_marked());
                 }
             })?;
             self.record.next_chunk += 1;

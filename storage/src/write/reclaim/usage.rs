@@ -5,10 +5,10 @@ use std::{cell::Cell, collections::BTreeMap, sync::Arc};
 use crate::{
     batch::groups::GroupNumber,
     core::{Core, Writer},
+    cpu::yielding::yield_if_due,
     entry::Index,
     envelope::Encoding,
     error::{Error, Result},
-    fs::yielding::yield_if_due,
     group::{Version, index::Level},
     layout::SegmentId,
     read::{LogReader, block_shares::excess_len_max, published::PublishedLog},

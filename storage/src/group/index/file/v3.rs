@@ -23,8 +23,8 @@ use crate::{
         groups::GroupNumber,
         lone::LoneEntry,
     },
+    cpu::yielding::yield_if_due,
     entry::{EntryId, Index},
-    fs::yielding::yield_if_due,
     group::index::rewritten::RewrittenRun,
 };
 

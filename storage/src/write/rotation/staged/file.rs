@@ -6,8 +6,9 @@ use super::{replay::Replay, state::StateEncoder};
 use crate::{
     batch::{BATCH_HEADER_LEN, groups::summary},
     core::{Core, Writer, staged_tail::TailWrite},
+    cpu::yielding::yield_if_due,
     error::{Error, Result},
-    fs::{Dir, Fs, paced::IO_STEP, read_full, yielding::yield_if_due},
+    fs::{Dir, Fs, paced::IO_STEP, read_full},
     read::batch_cache::DurablePoint,
     segment::{
         Segment,

@@ -1,10 +1,8 @@
 //! Frees the tail of a committed rotation once no reader can look for it in the old segment.
 
 use crate::{
-    fs::{lock_unpoisoned as lock, yielding::yield_if_due},
-    group::index::IndexLifetime,
-    layout::SegmentId,
-    write::rotation::Rotation,
+    cpu::yielding::yield_if_due, fs::lock_unpoisoned as lock, group::index::IndexLifetime,
+    layout::SegmentId, write::rotation::Rotation,
 };
 
 /// For each old segment, the versions that may refer to its tail.

@@ -15,7 +15,7 @@ use crate::{
         },
     },
     core::registry::GroupVersions,
-    fs::prefetch::prefetch_shared,
+    cpu::prefetch::prefetch_shared,
     group::{Version, index::IndexLifetime},
     layout::SegmentId,
     read::{batch_cache::CachedBatch, published::PublishedLog},
