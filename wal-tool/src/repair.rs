@@ -319,7 +319,9 @@ fn human(plan: &Plan, command: &PlanCommand<'_>, out: &mut Out) -> io::Result<()
         out.line("  without a replica, rebuild the log in a new directory:")?;
         out.line(&format!("    {recover} --output NEW"))?;
     } else {
-        out.line("  `dump` and `snapshot export` may still read what is left")?;
+        let text = "if this is the only copy and its data is gone, move it away, and restore a \
+                    backup or create a new log; `dump` and `snapshot export` may read what is left";
+        paragraph("  ", text, out)?;
     }
     Ok(())
 }

@@ -50,7 +50,7 @@ impl Plan {
                 "try another replica: this one has trimmed or never received the lost entries, or \
                  its copies cannot be shown to match",
             );
-        } else if self.loss.is_some() || self.hopeless.is_some() {
+        } else if self.loss.is_some() || self.hopeless.is_some() && self.log_id.is_some() {
             ways.push(
                 "copy the lost data from a healthy replica: --from-replica DIR; entries are \
                  checked by index, term and checksum",
