@@ -84,8 +84,13 @@ impl<'a> Trial<'a> {
         self.history.models.values().any(|model| model.style == Style::Termless)
     }
 
-    fn commit_of(&self, key: Key) -> u64 {
-        self.history.models.get(&key).map_or(0, |model| model.hard_state.commit)
+    /// Returns the commit index. A log whose newest segment is partly cut has an earlier one.
+    fn commit_of(&self, key: Key) -> Checked<u64> {
+        if self.may_lose_votes() && matches!(self.fault.kind, Kind::Truncated(1..)) {
+            let request = RepairOptions::default().for_group(key);
+            return Ok(request.with_keys(self.options.master_keys()).plan(&self.damaged())?.commit);
+        }
+        Ok(self.history.models.get(&key).map_or(0, |model| model.hard_state.commit))
     }
 
     pub(super) fn open(&self, fs: &SimFs) -> hardlog::Result<Groups> {
@@ -179,7 +184,7 @@ impl<'a> Trial<'a> {
             let plan = match request.plan(&*disk) {
                 // If later terms may be lost, nothing shows which uncommitted entry is the newer.
                 Err(RepairError::Refused(Refusal::ReplicaConflicts { index, .. }))
-                    if self.may_lose_votes() && index > self.commit_of(key) =>
+                    if self.may_lose_votes() && index > self.commit_of(key)? =>
                 {
                     continue;
                 }
