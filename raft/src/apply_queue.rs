@@ -109,6 +109,11 @@ impl ApplyQueue {
         self.lock().has_work()
     }
 
+    #[cfg(feature = "sim")]
+    pub(crate) fn target(&self) -> Index {
+        self.lock().target
+    }
+
     pub(crate) fn is_closed(&self) -> bool {
         self.lock().is_closed
     }

@@ -412,15 +412,16 @@ impl NodeProcess {
         bytes
     }
 
-    /// Runs the applier for one call to the state machine. Returns whether the Raft thread should
-    /// run a round.
-    pub(super) fn apply_one_batch(&mut self) -> bool {
+    /// The index that the state machine reaches with its next call.
+    pub(super) fn next_batch_end(&self) -> Index {
+        let target = self.applier.queue.target();
         let needs_snapshot = self.applied() + 1 < self.log().first_log_index();
         let batch_end = self.applied() + applier::APPLY_BATCH_COMMANDS as u64;
-        self.apply_until(if needs_snapshot { Index::MAX } else { batch_end })
+        if needs_snapshot { target } else { target.min(batch_end) }
     }
 
-    fn apply_until(&mut self, limit: Index) -> bool {
+    /// Runs the applier up to `limit`. Returns whether the Raft thread should run a round.
+    pub(super) fn apply_until(&mut self, limit: Index) -> bool {
         match self.applier.work_until(limit) {
             Ok(is_finished) => self.applier_waits = !is_finished && self.applied() < limit,
             Err(error) => {

@@ -203,12 +203,16 @@ impl SimCluster {
             return;
         }
         let Some(process) = &mut host.process else { return };
-        let needs_round = if worker == Worker::Applier && host.apply_cost > 0 {
-            let before = process.applied();
-            let needs_round = process.apply_one_batch();
-            let time = (process.applied() - before) * host.apply_cost;
+        let needs_round = if worker != Worker::Applier {
+            process.work(worker)
+        } else if let Some(limit) = host.applying_to.take() {
+            process.apply_until(limit)
+        } else if host.apply_cost > 0 {
+            let limit = process.next_batch_end();
+            let time = limit.saturating_sub(process.applied()) * host.apply_cost;
+            host.applying_to = Some(limit);
             host.stalled_until.insert(worker, now + time);
-            needs_round
+            false
         } else {
             process.work(worker)
         };

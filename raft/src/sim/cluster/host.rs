@@ -81,6 +81,8 @@ pub(in crate::sim) struct Host {
     synced_end: Index,
     /// The time that the state machine needs for each entry.
     pub(in crate::sim) apply_cost: Micros,
+    /// The last index of the call on which the state machine is spending that time.
+    pub(super) applying_to: Option<Index>,
     /// Losses that only `maybe_lost` protects.
     pub(super) torn_tails: Vec<TornTail>,
     /// The number of the disk call at which the power fails.
@@ -160,6 +162,7 @@ impl Host {
             write_cost: 0,
             synced_end: 0,
             apply_cost: 0,
+            applying_to: None,
             torn_tails: Vec::new(),
             cut_at: None,
             initialized: false,
@@ -244,6 +247,7 @@ impl Host {
         self.round_scheduled = false;
         self.syncing = false;
         self.working.clear();
+        self.applying_to = None;
         self.hangs_since = None;
         self.cut_at = None;
         self.process.take()
