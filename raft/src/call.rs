@@ -10,6 +10,7 @@ use std::{
     },
 };
 
+use bytes::Bytes;
 use hardlog::EntryId;
 
 use crate::{core::Refused, message::NodeId};
@@ -77,6 +78,24 @@ pub(crate) struct Call<T> {
     received_tick: u64,
     /// Dangles once the caller has stopped waiting, if the caller can tell.
     awaited_by: Option<Weak<()>>,
+}
+
+/// A command that has not been appended yet.
+pub(crate) struct Proposal {
+    pub(crate) data: Bytes,
+    pub(crate) call: Call<Bytes>,
+    pub(crate) kind: ProposalKind,
+}
+
+/// How admission control treats a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ProposalKind {
+    /// A single command, or the first of a batch.
+    First,
+    /// It shares the batch of the previous command.
+    SameBatch,
+    /// It waits for as long as the leader makes progress, and its timeout starts at its append.
+    Paced,
 }
 
 /// The requests that were received before this tick have timed out.

@@ -103,13 +103,14 @@ pub struct Policy {
     /// default, 0, keeps the configured interval.
     pub snapshot_size_factor: u32,
     /// Whether a leader transfers leadership if its disk is persistently much slower than those of
-    /// a quorum of followers, or if its state machine stays behind. True by default.
+    /// a quorum of followers, or if its state machine delays commands and a follower's is much
+    /// faster. True by default.
     pub slow_leader_transfer: bool,
     /// How long a request may wait for its result. A command or membership change then fails with
     /// `Unknown`, and a read with `Busy`. 10 s by default, plus four times the recent sync time on a
-    /// slow disk. A leader accepts only as many commands as it can finish well within this time, and
-    /// refuses the rest with `Busy`. With `None`, only the limits of [`Config`] apply, and requests
-    /// wait for as long as the node leads.
+    /// slow disk. A leader refuses a command with `Busy` if it would not finish within this time.
+    /// With `None`, only the limits of [`Config`] apply, and requests wait for as long as the node
+    /// leads.
     pub request_timeout: Option<Duration>,
 }
 

@@ -23,8 +23,11 @@
 
 pub(crate) mod admin;
 mod admission;
+mod apply_rate;
 mod backlog;
+mod handover;
 mod monitor;
+mod output;
 mod peer_records;
 mod repair;
 mod replies;
@@ -39,6 +42,7 @@ mod snapshot_retry;
 mod tests;
 mod trace_events;
 mod transfer;
+mod window;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -47,10 +51,12 @@ use std::{
 
 use hardlog::{Batch, EntryId, Error as LogError, Index, Log, SnapshotMark, Syncer, Ticket};
 
+pub(crate) use self::output::Output;
 use self::{
     admin::{AdminRequest, PendingAdmin},
     admission::Admission,
     backlog::Backlog,
+    handover::Handover,
     monitor::Monitor,
     peer_records::PeerRecords,
     repair::RepairState,
@@ -73,7 +79,7 @@ use crate::{
     message::{Message, NodeId},
     metrics,
     ready::{ReadReady, ReadToken, Ready, Snapshots},
-    repair::{RepairRate, RepairRequest, RepairResponse},
+    repair::RepairRate,
     restriction::Restriction,
     rollback::RollbackCounters,
     status::{StatusCell, WriteBlock},
@@ -81,25 +87,6 @@ use crate::{
     trace::{EventKind, NodeTracer},
     view::View,
 };
-
-/// The work that one iteration of the driver produces for the node.
-#[derive(Default)]
-pub(crate) struct Output {
-    pub(crate) send: Vec<Message>,
-    pub(crate) transfer_tasks: Vec<TransferTask>,
-    /// This node's new rollback counters, and the peers to send them to.
-    pub(crate) counters: Vec<(NodeId, u64)>,
-    /// This node's state, and the peers to send it to.
-    pub(crate) states: Vec<(NodeId, PeerState)>,
-    /// The leader, if it must be told that this node cannot store its data now.
-    pub(crate) backpressure: Option<NodeId>,
-    /// Requests to peers for data that this log is missing.
-    pub(crate) repair_requests: Vec<(NodeId, RepairRequest)>,
-    /// Responses to peers' repair requests.
-    pub(crate) repair_responses: Vec<(NodeId, RepairResponse)>,
-    /// A write or a queued command has to wait briefly, so the node should call `pump` again soon.
-    pub(crate) retry_soon: bool,
-}
 
 /// The arguments of [`Driver::new`].
 pub(crate) struct DriverParts {
@@ -180,6 +167,7 @@ pub(crate) struct Driver {
     monitor: Monitor,
     backlog: Backlog,
     admission: Admission,
+    handover: Handover,
     /// The log may record a voting restriction, although the core may have ended it.
     restriction_is_stored: bool,
     /// Ticks until the leader may be asked for its last index again.
@@ -212,6 +200,7 @@ impl Driver {
             monitor: Monitor::new(Arc::clone(&parts.status_cell)),
             backlog: Backlog::new(Arc::clone(&parts.status_cell), log.next_log_index()),
             admission: Admission::default(),
+            handover: Handover::default(),
             restriction_is_stored,
             last_index_retry_ticks: 0,
             #[cfg(feature = "sim")]
@@ -338,7 +327,7 @@ impl Driver {
         }
         self.tick_monitor();
         self.tick_backlog();
-        self.replace_slow_leader();
+        self.tick_handover(out);
         self.ask_leader_last(out);
         out.backpressure = self.core.take_backpressure().or(out.backpressure);
         // Peers base their votes on this node's `PeerState`, so it is not sent until they have had

@@ -16,7 +16,7 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    call::{Call, ProposeError},
+    call::{Call, Proposal, ProposalKind, ProposeError},
     core::Refused,
     driver::admin::AdminRequest,
     message::{Body, Message, NodeId},
@@ -31,7 +31,7 @@ const BUFFERED_BYTES_MAX: usize = 256 << 10;
 #[derive(Default)]
 pub(crate) struct Input {
     pub(crate) messages: Vec<Message>,
-    proposals: Vec<(Bytes, Call<Bytes>)>,
+    proposals: Vec<Proposal>,
     pub(crate) reads: Vec<Call<()>>,
     pub(crate) admin_requests: Vec<AdminRequest>,
     pub(crate) reports: Vec<Report>,
@@ -51,7 +51,7 @@ impl Input {
     pub(crate) fn redirect(&mut self, leader: Option<NodeId>) {
         let error = ProposeError::NotLeader { leader };
         let refused = Ok(Err(Refused::NotLeader { leader }));
-        self.proposals.drain(..).for_each(|(_, call)| call.answer(Err(error)));
+        self.proposals.drain(..).for_each(|proposal| proposal.call.answer(Err(error)));
         self.reads.drain(..).for_each(|call| call.answer(Err(error)));
         for request in self.admin_requests.drain(..) {
             match request {
@@ -122,17 +122,17 @@ impl Inbox {
             return drop((input, call));
         }
         input.proposal_bytes += data.len();
-        input.proposals.push((data, call));
+        input.proposals.push(Proposal { data, call, kind: ProposalKind::First });
         self.notify_if_proposals_ready(input);
     }
 
     /// Queues several proposals atomically, so that they share a batch.
-    pub(crate) fn propose_all(&self, proposals: Vec<(Bytes, Call<Bytes>)>) {
+    pub(crate) fn propose_all(&self, proposals: Vec<Proposal>) {
         let mut input = self.lock();
         if input.closed {
             return drop((input, proposals));
         }
-        input.proposal_bytes += proposals.iter().map(|(data, _)| data.len()).sum::<usize>();
+        input.proposal_bytes += proposals.iter().map(|proposal| proposal.data.len()).sum::<usize>();
         input.proposals.extend(proposals);
         self.notify_if_proposals_ready(input);
     }
@@ -229,7 +229,7 @@ impl Inbox {
     }
 
     /// Takes the queued proposals. With `buffer`, takes none until they reach the size threshold.
-    pub(crate) fn proposals(&self, buffer: bool) -> Vec<(Bytes, Call<Bytes>)> {
+    pub(crate) fn proposals(&self, buffer: bool) -> Vec<Proposal> {
         let mut input = self.lock();
         input.buffering = buffer;
         if !input.proposals_are_ready() {

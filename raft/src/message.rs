@@ -129,6 +129,15 @@ pub struct SnapshotChunk {
     pub data: Bytes,
 }
 
+/// What nodes exchange before a slow leader transfers its leadership: see `driver::handover`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum HandoverNotice {
+    /// The leader is slow, and asks for the receiver's rate.
+    Offer,
+    /// The entries per hour that the sender could apply as leader, or 0 if it cannot lead now.
+    Rate(u64),
+}
+
 impl Message {
     /// The message's approximate size for flow control: its payloads plus a fixed overhead.
     #[must_use]

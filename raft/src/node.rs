@@ -317,15 +317,13 @@ impl Runner {
             self.driver.step(message);
             self.announce_membership();
         }
-        let proposals = self.inbox.proposals(self.driver.is_writing());
-        self.context.handle.watchdog.track_writes(proposals.iter().map(|(_, call)| call));
+        let mut proposals = self.inbox.proposals(self.driver.is_writing());
+        self.context.handle.watchdog.track_writes(proposals.iter().map(|proposal| &proposal.call));
         let capacity = self.voter_capacity();
-        for (data, call) in proposals {
-            match data.len() as u64 <= capacity {
-                true => self.driver.propose(&data, call),
-                false => call.answer(Err(ProposeError::TooLarge)),
-            }
+        for proposal in proposals.extract_if(.., |proposal| proposal.data.len() as u64 > capacity) {
+            proposal.call.answer(Err(ProposeError::TooLarge));
         }
+        self.driver.propose_all(proposals);
         for call in input.reads {
             self.driver.read(call);
         }
@@ -361,6 +359,9 @@ impl Runner {
         }
         for (peer, state) in out.states.drain(..) {
             self.transport.send_notice(peer, Notice::State(state));
+        }
+        for (peer, notice) in out.handover.drain(..) {
+            self.transport.send_notice(peer, Notice::Handover(notice));
         }
         if let Some(leader) = out.backpressure.take() {
             self.transport.send_notice(leader, Notice::Backpressure);

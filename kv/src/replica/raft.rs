@@ -48,7 +48,8 @@ impl RaftReplica {
 
 impl Replica for RaftReplica {
     fn propose(&self, proposals: Vec<Proposal>) {
-        self.handle.propose_all(proposals.into_iter().map(|Proposal { entry, done }| {
+        // The server has chosen to read these writes, and reads no more while too many are pending.
+        self.handle.propose_paced(proposals.into_iter().map(|Proposal { entry, done }| {
             (entry, move |result: Result<Bytes, ProposeError>| {
                 done(result.map_err(Refusal::from));
             })

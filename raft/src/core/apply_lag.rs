@@ -25,7 +25,8 @@ pub(crate) struct ApplyLag {
     pub(crate) backlog_is_full: bool,
     /// The apply thread has work, and has made no progress for a long time.
     pub(crate) is_stalled: bool,
-    /// The apply thread's oldest work has waited for long, or is from before the node started.
+    /// The apply thread's oldest work has waited for half the request timeout, or is from before the
+    /// node started.
     pub(crate) is_behind: bool,
 }
 
@@ -39,6 +40,15 @@ impl<L: LogView> Core<L> {
     /// Sets the lag of the state machine. Call it on each tick.
     pub(crate) fn set_apply_lag(&mut self, lag: ApplyLag) {
         self.apply_lag = lag;
+    }
+
+    pub(crate) fn apply_lag(&self) -> ApplyLag {
+        self.apply_lag
+    }
+
+    /// Whether this node would campaign if the leader transferred leadership to it.
+    pub(crate) fn accepts_leadership(&self) -> bool {
+        self.may_campaign() && !self.apply_lag.is_lagging()
     }
 
     /// Whether this node refuses commands because of its state machine.

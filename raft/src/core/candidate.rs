@@ -93,7 +93,7 @@ impl<L: LogView> Core<L> {
     /// Starts the election for a leadership transfer. It skips the pre-vote, which would fail
     /// because the voters still hear from the leader (dissertation 3.10).
     pub(super) fn on_timeout_now(&mut self) {
-        if self.may_campaign() && !self.apply_lag.is_lagging() {
+        if self.accepts_leadership() {
             self.start_election(Cause::Transfer);
         }
     }

@@ -189,10 +189,13 @@ impl<L: LogView> Core<L> {
 
     // ---- proposals
 
+    /// Whether this leader refuses commands for a cause that may last.
+    pub(crate) fn cannot_answer(&self) -> bool {
+        self.has_refused_save() || self.is_blocked() || self.waits_for_state_machine()
+    }
+
     /// Why [`Core::propose`] would refuse `command` now, if it would.
     pub(crate) fn check_command(&self, command: &Bytes) -> Result<(), Refused> {
-        let cannot_answer =
-            self.has_refused_save() || self.is_blocked() || self.waits_for_state_machine();
         let not_leader = Refused::NotLeader { leader: self.leader };
         let Role::Leader(leader) = &self.role else { return Err(not_leader) };
         if leader.transfer.is_some() {
@@ -204,7 +207,7 @@ impl<L: LogView> Core<L> {
         }
         if leader.uncommitted_bytes >= self.config.uncommitted_bytes_max
             || self.log.tail_bytes() >= self.config.unsaved_bytes_max
-            || cannot_answer
+            || self.cannot_answer()
         {
             return Err(Refused::Busy);
         }

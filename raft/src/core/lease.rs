@@ -12,8 +12,11 @@
 //! against a promise that began after them.
 //!
 //! A leader that has sent `TimeoutNow` has no lease for the rest of its term, because in the
-//! resulting election followers vote even if they have just heard from the leader. A leader that
-//! missed ticks has no lease until the next round of heartbeats.
+//! resulting election followers vote even if they have just heard from the leader. The message may
+//! be delayed, so no time limit makes the lease safe again. A slow leader therefore asks before it
+//! sends one: see `driver::handover`.
+//!
+//! A leader that missed ticks has no lease until the next round of heartbeats.
 
 use std::collections::VecDeque;
 

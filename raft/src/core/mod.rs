@@ -65,6 +65,7 @@ pub(crate) use self::{
     log_view::SizeLimit,
     peer_state::PeerState,
     rng::Rng,
+    slow_disk::SlowLeader,
 };
 use self::{
     candidate::Candidate,
@@ -540,7 +541,7 @@ impl<L: LogView> Core<L> {
     }
 
     /// The other voters.
-    fn voters(&self) -> Vec<NodeId> {
+    pub(crate) fn voters(&self) -> Vec<NodeId> {
         let membership = self.membership();
         let others = membership.members().keys().filter(|id| **id != self.id);
         others.copied().filter(|id| membership.is_voter(*id)).collect()

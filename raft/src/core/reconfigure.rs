@@ -290,7 +290,7 @@ impl<L: LogView> Core<L> {
     }
 
     /// The responsive voters, or all if there is none, with the most up-to-date one last.
-    fn transfer_targets(&self) -> Vec<NodeId> {
+    pub(crate) fn transfer_targets(&self) -> Vec<NodeId> {
         let peers = self.followers().into_iter().flatten();
         let mut voters: Vec<_> = peers.filter(|(id, _)| self.membership().is_voter(**id)).collect();
         // Prefer responsive voters: one that is down may still have the highest match index.

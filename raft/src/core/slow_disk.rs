@@ -3,8 +3,8 @@
 //! - Timeouts that span a sync grow with the node's measured sync time, and elections back off. A
 //!   follower's timeout for noticing a dead leader does not change, and neither do leases.
 //! - A follower answers heartbeats during a slow sync, so that its leader keeps its quorum.
-//! - A leader that is persistently slower than a quorum of its followers transfers leadership. The
-//!   test is relative, so leadership stays where it is if all disks are slow.
+//! - A leader compares its disk with those of a quorum of its followers, as evidence for
+//!   `driver::handover`. The test is relative, so leadership stays where it is if all disks are slow.
 //!
 //! `saves` measures the sync time, in ticks.
 
@@ -24,9 +24,8 @@ const DOUBLINGS_MAX: u32 = 4;
 /// How many times longer than a quorum of followers a slow leader needs for an entry. Equal disks
 /// differ by up to a factor of two, depending on whether a sync was already running.
 const SLOW_LEADER_FACTOR: u32 = 4;
-/// Consecutive slow samples, and their total length in election timeouts, before a transfer.
+/// Consecutive slow samples before they count as evidence.
 const SLOW_SAMPLES_MIN: u32 = 3;
-const SLOW_TIMEOUTS_MIN: u32 = 5;
 
 /// State that outlives a role.
 #[derive(Clone, Debug, Default)]
@@ -39,11 +38,6 @@ pub(super) struct SlowDisk {
     elections: u32,
     /// When this node last answered a heartbeat without waiting for its pending saves.
     last_early_reply_tick: u64,
-    /// How often this node was found to be a slow leader. Each time doubles how long it must be
-    /// slow before it transfers leadership again.
-    times_found_slow: u32,
-    /// The evidence that this leader is slow, until [`Core::take_slow_leader`] returns it.
-    unreported: Option<SlowLeader>,
 }
 
 /// Compares the leader's disk with its followers', one entry at a time.
@@ -55,7 +49,9 @@ pub(super) struct Sampler {
     /// In the last sample, the leader was much slower than a quorum of followers.
     pub(super) last_was_slow: bool,
     slow_samples: u32,
-    slow_ticks: u32,
+    slow_ticks: u64,
+    /// The latest of those samples, once there are enough.
+    evidence: Option<SlowLeader>,
 }
 
 /// The measurement of how long one entry takes to become durable, here and on the followers.
@@ -65,8 +61,7 @@ struct Sample {
     ticks: u32,
     /// Ticks until a quorum of followers had the entry.
     quorum_ticks: u32,
-    /// The most advanced follower at that moment.
-    fastest: Option<NodeId>,
+    has_quorum: bool,
 }
 
 /// Evidence that the leader's disk is much slower than its followers'.
@@ -74,7 +69,14 @@ struct Sample {
 pub(crate) struct SlowLeader {
     pub(crate) own_ticks: u32,
     pub(crate) quorum_ticks: u32,
-    pub(crate) successor: NodeId,
+}
+
+impl Sampler {
+    fn discard_evidence(&mut self) {
+        self.slow_samples = 0;
+        self.slow_ticks = 0;
+        self.evidence = None;
+    }
 }
 
 impl SlowDisk {
@@ -179,13 +181,17 @@ impl<L: LogView> Core<L> {
 
     // ---- leaders
 
-    /// Returns the evidence, once, after this leader was found to be slow.
-    pub(crate) fn take_slow_leader(&mut self) -> Option<SlowLeader> {
-        self.slow_disk.unreported.take()
+    /// Returns the evidence, and starts afresh, if this leader's disk was slow for `ticks_min`.
+    pub(crate) fn take_slow_leader(&mut self, ticks_min: u64) -> Option<SlowLeader> {
+        let Role::Leader(leader) = &mut self.role else { return None };
+        let sampler = &mut leader.sampler;
+        let evidence = sampler.evidence.filter(|_| sampler.slow_ticks >= ticks_min)?;
+        sampler.discard_evidence();
+        Some(evidence)
     }
 
     pub(super) fn tick_sampler(&mut self) {
-        let (last, fastest) = (self.log.last_index(), self.best_transfer_target());
+        let last = self.log.last_index();
         let Role::Leader(leader) = &mut self.role else { return };
         let sampler = &mut leader.sampler;
         // Followers would have a head start on an entry from before the previous tick.
@@ -193,37 +199,28 @@ impl<L: LogView> Core<L> {
         let Some(sample) = &mut sampler.sample else {
             if is_new {
                 sampler.sample =
-                    Some(Sample { index: last, ticks: 0, quorum_ticks: 0, fastest: None });
+                    Some(Sample { index: last, ticks: 0, quorum_ticks: 0, has_quorum: false });
             }
             return;
         };
         sample.ticks = sample.ticks.saturating_add(1);
-        if sample.fastest.is_none() {
+        if !sample.has_quorum {
             let matched = |id| leader.peers.get(&id).map_or(0, |peer| peer.matched);
             let agreed = self.configurations.newest().membership.agreed(matched);
             sample.quorum_ticks = sample.ticks;
-            if agreed >= sample.index {
-                // The followers have formed a quorum without this node.
-                sample.fastest = fastest;
-            }
+            // The followers must form a quorum without this node.
+            sample.has_quorum = agreed >= sample.index;
         }
         let durable = self.saves.durable_index();
         let Some(sample) = sampler.sample.take_if(|sample| sample.index <= durable) else { return };
         let is_slow = sample.ticks / SLOW_LEADER_FACTOR >= sample.quorum_ticks;
         sampler.last_was_slow = is_slow;
-        if is_slow && let Some(successor) = sample.fastest {
-            sampler.slow_samples += 1;
-            sampler.slow_ticks = sampler.slow_ticks.saturating_add(sample.ticks);
-            let timeouts = sampler.slow_ticks / self.config.election_ticks_max;
-            let timeouts_min = SLOW_TIMEOUTS_MIN << self.slow_disk.times_found_slow;
-            if sampler.slow_samples < SLOW_SAMPLES_MIN || timeouts < timeouts_min {
-                return;
-            }
-            let Sample { ticks: own_ticks, quorum_ticks, .. } = sample;
-            self.slow_disk.unreported = Some(SlowLeader { own_ticks, quorum_ticks, successor });
-            self.slow_disk.times_found_slow =
-                (self.slow_disk.times_found_slow + 1).min(DOUBLINGS_MAX);
+        if !is_slow {
+            return sampler.discard_evidence();
         }
-        (sampler.slow_samples, sampler.slow_ticks) = (0, 0);
+        sampler.slow_samples = sampler.slow_samples.saturating_add(1);
+        sampler.slow_ticks += u64::from(sample.ticks);
+        let evidence = SlowLeader { own_ticks: sample.ticks, quorum_ticks: sample.quorum_ticks };
+        sampler.evidence = (sampler.slow_samples >= SLOW_SAMPLES_MIN).then_some(evidence);
     }
 }

@@ -114,21 +114,6 @@ impl Driver {
         call.answer(Ok(Ok(ended)));
     }
 
-    /// Warns if this leader was found to be slow, and transfers leadership if the policy allows it.
-    pub(super) fn replace_slow_leader(&mut self) {
-        let Some(slow) = self.core.take_slow_leader() else { return };
-        let to = slow.successor;
-        let transfers =
-            self.policy.slow_leader_transfer && self.core.transfer_leadership(Some(to)).is_ok();
-        let action = if transfers { "transferring" } else { "consider transferring" };
-        tracing::warn!(
-            "the leader's disk is slow: an entry took {:?} to become durable here and at most {:?} \
-             on a quorum of followers; {action} leadership to node {to}",
-            self.duration(slow.own_ticks.into()),
-            self.duration(slow.quorum_ticks.into())
-        );
-    }
-
     pub(super) fn change(&mut self, change: &Change, mut call: AdminCall<Index>) {
         match self.core.propose_membership(change) {
             Ok(id) => {

@@ -1,250 +1,238 @@
-//! Admission control: a leader appends only as many commands as it can finish in time.
+//! Admission control: a leader refuses a command only if it would miss its deadline, or exceed the
+//! memory bound.
 //!
 //! An entry cannot be withdrawn, so a command that times out after it was appended still costs its
-//! full work. The excess must be refused before that. All times here are fractions of the request
-//! timeout, and no rule depends on whether a disk, a link or the state machine is the bottleneck.
+//! full work. Commands therefore wait in a queue until the `window` predicts that they will finish
+//! in time. That prediction is pessimistic while the window is still growing, so the first command
+//! is refused only once its time has run out. The leader is then *overloaded*, and also refuses
+//! the commands that have too little time left for a full window.
 //!
-//! - The *window* is the work that was applied in the last fifth of the timeout. The leader keeps
-//!   about that much appended but unapplied, so an entry waits about that long. While entries finish
-//!   sooner, the window doubles with each round trip.
-//! - A command that does not fit waits in a queue, which lets a fast cluster absorb a burst. After
-//!   another fifth of the timeout it fails with `Busy`.
-//! - An idle leader has no measurement, so it assumes room for one full AppendEntries. The leader
-//!   is *late* while its oldest uncommitted or unapplied entry has waited for half the timeout. It
-//!   then refuses all commands, and assumes room for only one afterwards. That doubles again with
-//!   each half timeout in which no entry has waited for longer than a fifth.
-//! - A distant follower or a slow sync can cause such a wait in the smallest window too. While the
-//!   assumed room is reduced, the leader therefore sometimes lets one command run alone. A wait of up
-//!   to twice its latency does not stop the doubling, because an entry can just miss a sync.
+//! The queue also holds commands during a leadership transfer, so a declined one refuses none.
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
 use hardlog::{Index, Term};
 
-use super::{Driver, Output};
+use super::{
+    Driver, Output,
+    window::{Window, Work},
+};
 use crate::{
     apply_queue::PendingProposal,
-    call::{Call, ProposeError},
-    config::Mutation,
-    core::RoleName,
+    call::{Cutoff, Proposal, ProposalKind, ProposeError},
+    config::{Mutation, REQUEST_TIMEOUT},
+    core::{Refused, RoleName},
 };
 
-/// The window spans, and a command is queued for, the request timeout divided by this.
-pub(super) const WINDOW_DIVISOR: u64 = 5;
-/// A leader is late once an entry has waited for the request timeout divided by this.
-const LATE_DIVISOR: u64 = 2;
-/// The most work for which a leader assumes room without a measurement.
-const ASSUMED_MAX: Work = Work { count: 1024, bytes: 1 << 20 };
-/// The halvings that reduce [`ASSUMED_MAX`] to one command.
-const HALVINGS_MAX: u32 = ASSUMED_MAX.count.ilog2();
-/// The request timeouts between two commands that run alone. Each leaves the cluster briefly idle.
-const PROBE_TIMEOUTS: u64 = 3;
+/// The request timeout divided by this is kept in reserve for errors of the prediction.
+const MARGIN_DIVISOR: u64 = 5;
+/// The work for which a leader assumes room without a measurement.
+const ASSUMED: Work = Work { count: 1024, bytes: 1 << 20 };
 
-/// An amount of commands. Either their number or their size may be what takes the time.
-#[derive(Clone, Copy, Debug, Default)]
-struct Work {
-    count: u64,
-    bytes: u64,
-}
-
-impl Work {
-    fn of(command: &Bytes) -> Self {
-        Self { count: 1, bytes: command.len() as u64 }
-    }
-
-    fn add(&mut self, other: Self) {
-        self.count += other.count;
-        self.bytes += other.bytes;
-    }
-
-    fn remove(&mut self, other: Self) {
-        self.count -= other.count;
-        self.bytes -= other.bytes;
-    }
-}
-
-struct Appended {
-    index: Index,
-    tick: u64,
-    work: Work,
+/// The parts of the request timeout, in ticks.
+#[derive(Clone, Copy)]
+pub(super) struct Times {
+    timeout: u64,
+    /// A command that takes no longer than this is well within its deadline.
+    pub(super) horizon: u64,
+    margin: u64,
 }
 
 struct Queued {
-    command: Bytes,
-    call: Call<Bytes>,
+    proposal: Proposal,
     tick: u64,
 }
 
-/// Measures the latency of a command that has the window to itself.
-#[derive(Default)]
-struct Probe {
-    /// The tick at which the last measurement began.
-    start_tick: Option<u64>,
-    /// If so, commands are appended only to an empty window.
-    is_running: bool,
-    /// The last result, in ticks.
-    latency: u64,
-}
-
-impl Probe {
-    fn start_if_due(&mut self, now: u64, timeout: u64) {
-        let period = timeout.saturating_mul(PROBE_TIMEOUTS);
-        if self.start_tick.is_none_or(|start| now - start > period) {
-            self.start_tick = Some(now);
-            self.is_running = true;
-        }
-    }
-
-    /// Records that a command which was appended at `tick` is applied.
-    fn record_applied(&mut self, tick: u64, now: u64) {
-        if self.is_running && Some(tick) > self.start_tick {
-            self.latency = now - tick;
-            self.is_running = false;
-        }
-    }
+/// What happens to the first command of the queue.
+enum Verdict {
+    Append,
+    Wait,
+    /// It would miss its deadline.
+    Excess,
+    Refuse(Refused),
 }
 
 /// The state of one term as leader.
 #[derive(Default)]
 pub(super) struct Admission {
     term: Term,
-    /// The commands that are appended but not applied, oldest first, and their sum.
-    appended: VecDeque<Appended>,
-    appended_work: Work,
-    /// The work that was applied in each recent tick, oldest first, and its sum.
-    applied: VecDeque<(u64, Work)>,
-    applied_work: Work,
-    /// The commands that wait for room in the window, oldest first, and their sum.
+    /// The last index before this term's commands.
+    start_index: Index,
+    window: Window,
+    /// Before this tick, the size of the window is a measurement.
+    measured_until: u64,
+    /// Oldest first.
     queue: VecDeque<Queued>,
-    queued_work: Work,
-    is_late: bool,
-    /// The window while less than this was applied, before the halvings.
-    assumed: Work,
-    halvings: u32,
-    /// The last tick at which an entry had waited for long, or a halving was undone.
-    halvings_tick: u64,
-    probe: Probe,
-    /// Before this tick, the leader is reported as overloaded.
+    queued_bytes: u64,
+    /// The last tick at which a command was applied, or was arriving at a voter.
+    pub(super) progress_tick: u64,
+    /// Before this tick, the leader is overloaded.
     overloaded_until: u64,
 }
 
 impl Admission {
-    /// Records that the entries up to `index` are applied, and forgets work before tick `since`.
-    fn advance(&mut self, index: Index, now: u64, since: u64) {
-        let count = self.appended.partition_point(|entry| entry.index <= index);
-        for Appended { tick, work, .. } in self.appended.drain(..count) {
-            self.probe.record_applied(tick, now);
-            self.appended_work.remove(work);
-            self.applied_work.add(work);
-            match self.applied.back_mut() {
-                Some((tick, sum)) if *tick == now => sum.add(work),
-                _ => self.applied.push_back((now, work)),
-            }
-        }
-        let count = self.applied.partition_point(|(tick, _)| *tick < since);
-        self.applied.drain(..count).for_each(|(_, work)| self.applied_work.remove(work));
+    /// Ticks for which the first command of the queue has waited.
+    pub(super) fn wait_ticks(&self, now: u64) -> u64 {
+        self.queue.front().map_or(0, |first| now - first.tick)
     }
 
-    /// Records that the oldest entry has waited for `wait` ticks. `timeout` is in ticks too.
-    fn record_wait(&mut self, wait: u64, now: u64, timeout: u64) {
-        self.is_late = wait > timeout / LATE_DIVISOR;
-        if self.is_late {
-            self.halvings = HALVINGS_MAX;
-        }
-        if self.is_late || wait > (timeout / WINDOW_DIVISOR).max(2 * self.probe.latency) {
-            self.halvings_tick = now;
-            if self.halvings > 0 {
-                self.probe.start_if_due(now, timeout);
-            }
-        } else if now - self.halvings_tick > timeout / LATE_DIVISOR {
-            self.halvings = self.halvings.saturating_sub(1);
-            self.halvings_tick = now;
-        }
-    }
-
-    /// Whether one more command may be appended. An empty window has room for any command.
-    fn has_room(&self) -> bool {
-        let count_max = self.applied_work.count.max(self.assumed.count >> self.halvings);
-        let bytes_max = self.applied_work.bytes.max(self.assumed.bytes >> self.halvings);
-        let Work { count, bytes } = self.appended_work;
-        let fits = count < count_max && bytes < bytes_max && !self.probe.is_running;
-        !self.is_late && (count == 0 || fits)
-    }
-
-    fn dequeue(&mut self) -> Option<Queued> {
-        let queued = self.queue.pop_front()?;
-        self.queued_work.remove(Work::of(&queued.command));
-        Some(queued)
+    /// Drops the queued commands whose callers have left.
+    pub(super) fn drop_abandoned(&mut self) {
+        self.queue.retain(|queued| !queued.proposal.call.has_ended(Cutoff(0)));
+        self.queued_bytes = self.queue.iter().map(|queued| queued.proposal.data.len() as u64).sum();
     }
 }
 
 impl Driver {
-    /// Appends a command, queues it, or refuses it.
-    pub(crate) fn propose(&mut self, command: &Bytes, mut call: Call<Bytes>) {
-        if let Err(refused) = self.core.check_command(command) {
-            return call.answer(Err(refused.into()));
-        }
+    /// Appends, queues or refuses each command.
+    pub(crate) fn propose_all(&mut self, proposals: impl IntoIterator<Item = Proposal>) {
         self.end_admission_of_earlier_term();
-        let now = self.core.ticks();
-        call.mark_received(now);
-        let admission = &mut self.admission;
-        let bytes_max = self.core.config().uncommitted_bytes_max;
-        if admission.queue.is_empty() && admission.has_room() {
-            self.append(command, call);
-        } else if admission.is_late || admission.queued_work.bytes >= bytes_max {
-            self.refuse_excess(call);
-        } else {
-            admission.queued_work.add(Work::of(command));
-            admission.queue.push_back(Queued { command: command.clone(), call, tick: now });
+        let tick = self.core.ticks();
+        let has_waiting = !self.admission.queue.is_empty();
+        for mut proposal in proposals {
+            if let Err(refused) = self.check_proposal(&proposal, has_waiting) {
+                proposal.call.answer(Err(refused.into()));
+            } else if self.admission.queued_bytes >= self.core.config().uncommitted_bytes_max {
+                proposal.call.answer(Err(ProposeError::Busy));
+            } else {
+                proposal.call.mark_received(tick);
+                self.admission.queued_bytes += proposal.data.len() as u64;
+                self.admission.queue.push_back(Queued { proposal, tick });
+            }
         }
+        if !has_waiting && !self.admission.queue.is_empty() {
+            self.drain_queue(false);
+        }
+    }
+
+    /// Fails if a command may not even wait in the queue.
+    fn check_proposal(&self, proposal: &Proposal, has_waiting: bool) -> Result<(), Refused> {
+        match self.core.check_command(&proposal.data) {
+            Err(Refused::Transferring) => Ok(()),
+            // The queue releases commands in bursts, which briefly fill the core's buffers.
+            Err(Refused::Busy) if has_waiting && !self.core.cannot_answer() => Ok(()),
+            // On a slow link, a single message can take so long that the leader counts as blocked.
+            Err(Refused::Busy) if proposal.kind == ProposalKind::Paced && self.is_sending() => {
+                Ok(())
+            }
+            checked => checked,
+        }
+    }
+
+    fn is_sending(&self) -> bool {
+        let idle_ticks = self.core.ticks() - self.admission.progress_tick;
+        self.core.is_blocked() && idle_ticks <= self.core.config().election_ticks_max.into()
     }
 
     /// Updates the window, appends the queued commands that fit, and refuses those that are overdue.
     pub(super) fn admit_queued(&mut self, out: &mut Output) {
         self.end_admission_of_earlier_term();
-        let leads = self.core.role() == RoleName::Leader;
-        let Some(timeout) = self.admission_timeout().filter(|_| leads) else { return };
-        let now = self.core.ticks();
-        let since = now.saturating_sub(timeout / WINDOW_DIVISOR);
-        let applied = self.backlog.applied();
-        let admission = &mut self.admission;
-        admission.advance(applied, now, since);
-        // The backlog includes the entries of earlier leaders.
-        let own_wait = admission.appended.front().map_or(0, |oldest| now - oldest.tick);
-        let wait = own_wait.max(self.backlog.wait_ticks(now));
-        // A slow disk extends the deadline. It must not extend the window, which lengthens its syncs.
-        admission.record_wait(wait, now, timeout.saturating_add(self.core.sync_allowance().into()));
-        // Commands that are appended between two syncs make batches of even size.
-        let is_writing = !admission.queue.is_empty() && self.is_writing();
-        while let Some(next) = self.admission.queue.front() {
-            let has_room = !is_writing && self.admission.has_room();
-            let fits = has_room && self.core.check_command(&next.command).is_ok();
-            if !fits && next.tick >= since {
-                break;
-            }
-            match self.admission.dequeue() {
-                Some(Queued { command, call, .. }) if fits => self.append(&command, call),
-                Some(Queued { call, .. }) => self.refuse_excess(call),
-                None => break,
-            }
+        if self.core.role() != RoleName::Leader {
+            return;
         }
+        self.update_window();
+        if self.admission.queue.is_empty() {
+            return;
+        }
+        // Commands that are appended between two syncs make batches of even size.
+        self.drain_queue(self.is_writing());
         // The apply thread does not wake this one. An overloaded leader has enough work until the
         // next tick, but a window that is still growing would grow only once per tick.
-        let is_applying = applied < self.core.commit();
+        let is_applying = self.backlog.applied() < self.core.commit();
         out.retry_soon |= is_applying && !self.admission.queue.is_empty() && !self.is_overloaded();
     }
 
-    /// Whether this leader is late, or has recently refused a command that did not fit its window.
-    pub(super) fn is_overloaded(&self) -> bool {
-        self.admission.is_late || self.core.ticks() < self.admission.overloaded_until
+    fn update_window(&mut self) {
+        let Times { timeout, horizon, margin } = self.times();
+        let now = self.core.ticks();
+        let applied = self.backlog.applied();
+        let admission = &mut self.admission;
+        let window = &mut admission.window;
+        let has_waiting = !admission.queue.is_empty();
+        let inherited_end = admission.start_index.min(self.core.commit());
+        window.inherited_count = inherited_end.saturating_sub(applied);
+        let mut is_measuring = has_waiting;
+        if let Some(sample) = window.take_applied(applied, now) {
+            let deadline = timeout.saturating_add(self.core.sync_allowance().into());
+            is_measuring |= window.resize(sample, horizon, deadline);
+            admission.progress_tick = now;
+            if sample.latency > deadline && has_waiting {
+                admission.overloaded_until = now.saturating_add(margin);
+            }
+        }
+        if is_measuring {
+            admission.measured_until = now.saturating_add(timeout);
+        } else if now >= admission.measured_until {
+            let count =
+                self.backlog.rate.expected_count(window.target_ticks(horizon), ASSUMED.count);
+            let bytes = self.core.config().append_bytes_max.min(ASSUMED.bytes);
+            window.size = Work { count, bytes };
+        }
     }
 
-    /// The request timeout in ticks, or `None` if commands need no limit.
-    fn admission_timeout(&self) -> Option<u64> {
-        let timeout = self.policy.request_timeout.filter(|_| self.limits_admission())?;
-        // Fractions of a very short timeout could not be measured in ticks.
-        Some(self.ticks_of(timeout).max(self.core.config().election_ticks_max.into()))
+    fn drain_queue(&mut self, is_writing: bool) {
+        let times = self.times();
+        let now = self.core.ticks();
+        let mut has_appended = false;
+        while let Some(queued) = self.admission.queue.pop_front() {
+            let len = queued.proposal.data.len() as u64;
+            has_appended &= queued.proposal.kind == ProposalKind::SameBatch;
+            match self.judge(&queued, times, has_appended) {
+                Verdict::Append if !is_writing => {
+                    self.append(queued.proposal);
+                    has_appended = true;
+                }
+                Verdict::Append | Verdict::Wait => return self.admission.queue.push_front(queued),
+                Verdict::Excess => {
+                    self.admission.overloaded_until = now.saturating_add(times.margin);
+                    queued.proposal.call.answer(Err(ProposeError::Busy));
+                }
+                Verdict::Refuse(refused) => queued.proposal.call.answer(Err(refused.into())),
+            }
+            self.admission.queued_bytes -= len;
+        }
+    }
+
+    /// `continues_batch` is whether an earlier command of the same batch was just appended.
+    fn judge(&self, queued: &Queued, times: Times, continues_batch: bool) -> Verdict {
+        let Times { timeout, horizon, margin } = times;
+        let is_accepted = match self.core.check_command(&queued.proposal.data) {
+            Ok(()) => true,
+            Err(Refused::Transferring) => false,
+            Err(Refused::Busy) if self.limits_admission() => false,
+            Err(refused) => return Verdict::Refuse(refused),
+        };
+        if !self.limits_admission() {
+            return if is_accepted { Verdict::Append } else { Verdict::Wait };
+        }
+        let Admission { window, progress_tick, .. } = &self.admission;
+        let is_paced = queued.proposal.kind == ProposalKind::Paced;
+        let since = if is_paced { queued.tick.max(*progress_tick) } else { queued.tick };
+        let ticks_left = (timeout - margin).saturating_sub(self.core.ticks() - since);
+        let is_strict = self.is_overloaded() && !is_paced;
+        if continues_batch && is_accepted {
+            let fits = !is_strict || window.has_room(ticks_left, horizon);
+            if fits { Verdict::Append } else { Verdict::Excess }
+        } else if ticks_left == 0 || is_strict && ticks_left < horizon {
+            Verdict::Excess
+        } else if is_accepted && window.has_room(ticks_left.min(horizon), horizon) {
+            Verdict::Append
+        } else {
+            Verdict::Wait
+        }
+    }
+
+    /// Whether a command has recently run out of time on this leader.
+    pub(super) fn is_overloaded(&self) -> bool {
+        self.core.ticks() < self.admission.overloaded_until
+    }
+
+    pub(super) fn times(&self) -> Times {
+        let timeout = self.ticks_of(self.policy.request_timeout.unwrap_or(REQUEST_TIMEOUT));
+        // Fractions of a very short timeout could not be measured in ticks, and the products of a
+        // very long one would overflow.
+        let timeout = timeout.clamp(self.core.config().election_ticks_max.into(), u32::MAX.into());
+        Times { timeout, horizon: timeout / 2, margin: timeout.div_ceil(MARGIN_DIVISOR) }
     }
 
     fn limits_admission(&self) -> bool {
@@ -252,24 +240,20 @@ impl Driver {
         self.policy.request_timeout.is_some() && !injected_bug
     }
 
-    fn append(&mut self, command: &Bytes, mut call: Call<Bytes>) {
-        let id = match self.core.propose(command) {
+    fn append(&mut self, Proposal { data, mut call, kind }: Proposal) {
+        let id = match self.core.propose(&data) {
             Ok(id) => id,
             Err(refused) => return call.answer(Err(refused.into())),
         };
+        let now = self.core.ticks();
+        if kind == ProposalKind::Paced {
+            call.mark_received(now);
+        }
         call.mark_appended(id);
         self.waiting.push_back(PendingProposal { index: id.index, term: id.term, call });
         if self.limits_admission() {
-            let (tick, work) = (self.core.ticks(), Work::of(command));
-            self.admission.appended_work.add(work);
-            self.admission.appended.push_back(Appended { index: id.index, tick, work });
+            self.admission.window.record_append(id.index, data.len() as u64, now);
         }
-    }
-
-    fn refuse_excess(&mut self, call: Call<Bytes>) {
-        let span = self.admission_timeout().unwrap_or(0) / WINDOW_DIVISOR;
-        self.admission.overloaded_until = self.core.ticks().saturating_add(span);
-        call.answer(Err(ProposeError::Busy));
     }
 
     /// Starts afresh if this node's leadership has begun or ended. Queued commands had no effect.
@@ -278,13 +262,13 @@ impl Driver {
         if self.admission.term == term {
             return;
         }
-        let bytes = self.core.config().append_bytes_max.min(ASSUMED_MAX.bytes);
-        let assumed = Work { bytes, ..ASSUMED_MAX };
-        let fresh = Admission { term, assumed, ..Admission::default() };
+        let start_index = self.core.last_id().index;
+        let fresh = Admission { term, start_index, ..Admission::default() };
         let ended = std::mem::replace(&mut self.admission, fresh);
+        self.update_window();
         let leader = self.core.leader();
         for queued in ended.queue {
-            queued.call.answer(Err(ProposeError::NotLeader { leader }));
+            queued.proposal.call.answer(Err(ProposeError::NotLeader { leader }));
         }
     }
 }

@@ -1,13 +1,11 @@
-//! Measures how far the state machine lags, and replaces a leader whose state machine stays behind.
-//! `core/apply_lag.rs` has the rules for a lagging node.
+//! Measures how far the state machine lags. `core/apply_lag.rs` has the rules for a lagging node.
 
 use std::{collections::VecDeque, sync::Arc};
 
 use hardlog::Index;
 
-use super::Driver;
+use super::{Driver, apply_rate::ApplyRate};
 use crate::{
-    config::REQUEST_TIMEOUT,
     core::{ApplyLag, RoleName},
     status::StatusCell,
 };
@@ -18,9 +16,6 @@ const SNAPSHOT_FACTOR: u64 = 2;
 const BYTES_MIN: u64 = 64 << 20;
 /// Election timeouts without progress after which a busy apply thread counts as stalled.
 const STALL_TIMEOUTS: u64 = 8;
-/// A node is behind once its oldest work has waited for the request timeout divided by this. That
-/// is half the wait to which `admission` holds an overloaded leader.
-const BEHIND_DIVISOR: u64 = 2 * super::admission::WINDOW_DIVISOR;
 /// The most ticks whose entries are timed separately. Later entries count as older than they are.
 const DISPATCHES_MAX: usize = 4096;
 
@@ -33,13 +28,12 @@ pub(super) struct Backlog {
     /// node can join a quorum while it replays its log.
     start_index: Index,
     /// The applied index and the apply thread's step count at the previous tick.
-    progress: (Index, u64),
+    progress: (Index, Option<u64>),
     /// Ticks for which the apply thread has had work and made no progress.
     idle_ticks: u64,
     /// The last index of the unapplied entries that were dispatched in each tick, with that tick.
     dispatches: VecDeque<(Index, u64)>,
-    /// Ticks since the oldest work of the current period of being behind began to wait.
-    behind_ticks: u64,
+    pub(super) rate: ApplyRate,
     /// A lag was logged, and the apply thread has had work ever since.
     is_logged: bool,
 }
@@ -47,13 +41,13 @@ pub(super) struct Backlog {
 impl Backlog {
     pub(super) fn new(status_cell: Arc<StatusCell>, start_index: Index) -> Self {
         Self {
+            progress: (status_cell.applied(), None),
             status_cell,
             bytes_min: BYTES_MIN,
             start_index,
-            progress: (0, 0),
             idle_ticks: 0,
             dispatches: VecDeque::new(),
-            behind_ticks: 0,
+            rate: ApplyRate::default(),
             is_logged: false,
         }
     }
@@ -85,26 +79,27 @@ impl Backlog {
 impl Driver {
     pub(super) fn tick_backlog(&mut self) {
         let now = self.core.ticks();
-        let timeout = self.ticks_of(self.policy.request_timeout.unwrap_or(REQUEST_TIMEOUT));
+        let horizon = self.times().horizon;
+        let stall_ticks = STALL_TIMEOUTS * u64::from(self.core.config().election_ticks_max);
         let backlog = &mut self.backlog;
         let applied = backlog.status_cell.applied();
         // The repair of a faulty entry may need later entries, up to the end of a peer's snapshot.
         let steps = if self.core.has_unapplied_faulty() { None } else { self.applier.steps() };
-        let Some(steps) = steps else {
+        let before = std::mem::replace(&mut backlog.progress, (applied, steps));
+        // The entries that a snapshot has replaced were not applied.
+        let counted_from = before.0.max(self.log.first_log_index().saturating_sub(1));
+        backlog.rate.tick(applied.saturating_sub(counted_from), steps.is_some(), stall_ticks);
+        if steps.is_none() {
             backlog.idle_ticks = 0;
             backlog.dispatches.clear();
-            backlog.behind_ticks = 0;
             backlog.is_logged = false;
             return self.core.set_apply_lag(ApplyLag::default());
-        };
-        let before = std::mem::replace(&mut backlog.progress, (applied, steps));
+        }
         backlog.idle_ticks = if backlog.progress == before { backlog.idle_ticks + 1 } else { 0 };
         backlog.record_dispatch(self.dispatched, now);
         let wait_ticks = backlog.wait_ticks(now);
-        let stall_ticks = STALL_TIMEOUTS * u64::from(self.core.config().election_ticks_max);
         let is_stalled = backlog.idle_ticks >= stall_ticks;
-        let is_slow = is_stalled || wait_ticks > timeout / BEHIND_DIVISOR;
-        backlog.behind_ticks = if is_slow { wait_ticks.max(backlog.behind_ticks + 1) } else { 0 };
+        let is_slow = wait_ticks > horizon;
         let is_replaying = applied < self.dispatched && applied + 1 < backlog.start_index;
         let first = (applied + 1).max(backlog.start_index).max(self.log.first_log_index());
         let bytes = self.sizes.bytes_in(first..self.dispatched + 1, self.log.next_log_index());
@@ -116,8 +111,7 @@ impl Driver {
             is_behind: is_slow || is_replaying,
         };
         self.core.set_apply_lag(lag);
-        let is_lasting =
-            lag.backlog_is_full || lag.is_stalled || backlog.behind_ticks >= stall_ticks;
+        let is_lasting = lag.backlog_is_full || is_stalled || is_slow;
         if is_lasting && !std::mem::replace(&mut backlog.is_logged, true) {
             tracing::warn!(
                 "the apply thread is slow or blocked, at entry {applied} of {}; this node avoids \
@@ -131,32 +125,6 @@ impl Driver {
             // Otherwise they could fill the limit on pending requests, and new callers would get
             // `Busy` instead of the leader's id.
             self.applier.redirect_callers(self.core.leader());
-        }
-        // Followers that are as slow decline, and each offer suspends commands for a while.
-        let interval = 2 * stall_ticks;
-        if is_slow && backlog.behind_ticks.is_multiple_of(interval) {
-            let attempt = backlog.behind_ticks / interval;
-            self.replace_lagging_leader(attempt);
-        }
-    }
-
-    /// Offers leadership to each responsive voter in turn, because a lagging one declines it.
-    fn replace_lagging_leader(&mut self, attempt: u64) {
-        if !self.policy.slow_leader_transfer {
-            return;
-        }
-        let followers = self.core.followers();
-        let voters = followers
-            .into_iter()
-            .flatten()
-            .filter(|(id, peer)| self.core.membership().is_voter(**id) && peer.has_caught_up());
-        let voters: Vec<_> = voters.map(|(id, _)| *id).collect();
-        let turn = usize::try_from(attempt).unwrap_or(0).checked_rem(voters.len());
-        let Some(to) = turn.map(|turn| voters[turn]) else { return };
-        if self.core.transfer_leadership(Some(to)).is_ok() {
-            tracing::warn!(
-                "the leader's state machine is slow or has stalled; offering leadership to node {to}"
-            );
         }
     }
 }

@@ -20,6 +20,7 @@ impl Driver {
             reads.into_values().for_each(|call| call.answer(Err(ProposeError::Busy)));
         }
         if let Some(index) = self.core.take_arriving_index() {
+            self.admission.progress_tick = self.core.ticks();
             let arriving = self.waiting.iter_mut().take_while(|proposal| proposal.index <= index);
             arriving.for_each(|proposal| proposal.call.mark_received(self.core.ticks()));
         }
@@ -42,6 +43,7 @@ impl Driver {
 
     fn end_requests(&mut self, cutoff: Cutoff) {
         self.waiting.retain(|proposal| !proposal.call.has_ended(cutoff));
+        self.admission.drop_abandoned();
         self.admin.end_changes(cutoff);
         let ended = self.reads.iter().filter(|(_, call)| call.has_ended(cutoff));
         let tokens: Vec<_> = ended.map(|(token, _)| *token).collect();

@@ -12,3 +12,13 @@ mod power_cuts;
 mod repair;
 mod requests;
 mod sizes;
+
+use bytes::Bytes;
+
+use crate::call::{Call, Proposal, ProposalKind};
+
+impl super::Driver {
+    fn propose(&mut self, data: &Bytes, call: Call<Bytes>) {
+        self.propose_all([Proposal { data: data.clone(), call, kind: ProposalKind::First }]);
+    }
+}

@@ -12,7 +12,7 @@ use hardlog::{EntryId, Index, LogReader};
 
 use super::{ChangeRequest, NodeConfig, leaders::Leaders, watchdog::Watchdog};
 use crate::{
-    call::{AdminError, Call, ProposeError},
+    call::{AdminError, Call, Proposal, ProposalKind, ProposeError},
     core::{Change, Refused},
     driver::admin::AdminRequest,
     inbox::Inbox,
@@ -96,10 +96,32 @@ impl Handle {
     /// atomically. They share one batch and one sync, up to
     /// [`Config::unsaved_bytes_max`](crate::Config::unsaved_bytes_max). Each `done` is called once.
     ///
-    /// If the limit on pending requests is reached, that command and all later ones fail with
-    /// [`ProposeError::Busy`], so the queued commands form a prefix.
+    /// If the limit on pending requests is reached, or an overloaded leader could not finish a
+    /// command in time, that command and all later ones fail with [`ProposeError::Busy`]. The
+    /// accepted commands therefore form a prefix.
     pub fn propose_all<D>(&self, commands: impl IntoIterator<Item = (Bytes, D)>)
     where
+        D: FnOnce(Result<Bytes, ProposeError>) + Send + 'static,
+    {
+        self.queue_all(commands, ProposalKind::First, ProposalKind::SameBatch);
+    }
+
+    /// As [`Handle::propose_all`], for a caller that limits its own pending commands and wants
+    /// backpressure instead of refusals. The leader may split the commands into several batches.
+    /// They wait for as long as it makes progress, and the timeout of each starts when it is appended.
+    pub fn propose_paced<D>(&self, commands: impl IntoIterator<Item = (Bytes, D)>)
+    where
+        D: FnOnce(Result<Bytes, ProposeError>) + Send + 'static,
+    {
+        self.queue_all(commands, ProposalKind::Paced, ProposalKind::Paced);
+    }
+
+    fn queue_all<D>(
+        &self,
+        commands: impl IntoIterator<Item = (Bytes, D)>,
+        first: ProposalKind,
+        rest: ProposalKind,
+    ) where
         D: FnOnce(Result<Bytes, ProposeError>) + Send + 'static,
     {
         let mut full = false;
@@ -110,7 +132,8 @@ impl Handle {
             if full {
                 call.answer(Err(ProposeError::Busy));
             } else {
-                taken.push((data, call));
+                let kind = if taken.is_empty() { first } else { rest };
+                taken.push(Proposal { data, call, kind });
             }
         }
         if !taken.is_empty() {

@@ -267,6 +267,7 @@ impl Runner {
             Notice::State(state) => self.driver.peer_state(from, state),
             Notice::Backpressure => self.driver.on_backpressure(from),
             Notice::Arriving => self.driver.on_arriving(from),
+            Notice::Handover(notice) => self.driver.on_handover_notice(from, notice),
             // The transport handles these.
             Notice::Number(_) | Notice::Probe => {}
         }

@@ -23,13 +23,13 @@ pub(super) use self::start::{NodeParams, Start};
 use crate::{
     applier::{self, Applier, SnapshotJob},
     boot,
-    call::{Call, ProposeError},
+    call::{Call, Proposal, ProposalKind, ProposeError},
     config::Config,
     core::{Configuration, Core, Membership, PeerState, RoleName},
     driver::{Driver, Output, admin::AdminRequest},
     error::Error,
     inbox::Inbox,
-    message::{Message, NodeId},
+    message::{HandoverNotice, Message, NodeId},
     node::recovery_steps::peer_needs_new_snapshot,
     repair::{self, RepairRequest, RepairResponse, RepairServer},
     snapshot_transfer::SnapshotTransferWorker,
@@ -55,7 +55,7 @@ pub(super) struct ProcessId {
 
 /// A client's request that waits for the Raft thread.
 enum QueuedRequest {
-    Proposal(Bytes, Call<Bytes>),
+    Proposals(Vec<Proposal>),
     Read(Call<()>),
 }
 
@@ -68,6 +68,7 @@ struct PeerOutbox {
     states: Vec<(NodeId, PeerState)>,
     /// The leader, if it must be told of backpressure.
     backpressure: Option<NodeId>,
+    handover: Vec<(NodeId, HandoverNotice)>,
     /// Repair responses, with their receivers.
     repair_responses: Vec<(ProcessId, RepairResponse)>,
     /// For each peer, the generation of the process that sent its latest request.
@@ -227,7 +228,11 @@ impl NodeProcess {
         done: impl FnOnce(Result<Bytes, ProposeError>) + Send + 'static,
     ) {
         let call = Call::new(&Arc::new(AtomicUsize::new(0)), done);
-        self.submit(QueuedRequest::Proposal(data.clone(), call));
+        self.propose_all(vec![Proposal { data: data.clone(), call, kind: ProposalKind::First }]);
+    }
+
+    pub(super) fn propose_all(&mut self, proposals: Vec<Proposal>) {
+        self.submit(QueuedRequest::Proposals(proposals));
     }
 
     pub(super) fn read(&mut self, done: impl FnOnce(Result<(), ProposeError>) + Send + 'static) {
@@ -237,7 +242,7 @@ impl NodeProcess {
     fn submit(&mut self, request: QueuedRequest) {
         match (&mut self.queued_requests, request) {
             (Some(queue), request) => queue.push(request),
-            (None, QueuedRequest::Proposal(data, call)) => self.driver.propose(&data, call),
+            (None, QueuedRequest::Proposals(proposals)) => self.driver.propose_all(proposals),
             (None, QueuedRequest::Read(call)) => self.driver.read(call),
         }
     }
@@ -324,6 +329,7 @@ impl NodeProcess {
         self.counters.extend(out.counters);
         self.outbox.repair_requests.extend(out.repair_requests);
         self.outbox.states.extend(out.states);
+        self.outbox.handover.extend(out.handover);
         self.outbox.backpressure = out.backpressure.or(self.outbox.backpressure);
         let requester = |node| ProcessId {
             node,
@@ -346,6 +352,14 @@ impl NodeProcess {
 
     pub(super) fn peer_state(&mut self, from: NodeId, state: PeerState) {
         self.driver.peer_state(from, state);
+    }
+
+    pub(super) fn take_handover_notices(&mut self) -> Vec<(NodeId, HandoverNotice)> {
+        std::mem::take(&mut self.outbox.handover)
+    }
+
+    pub(super) fn on_handover_notice(&mut self, from: NodeId, notice: HandoverNotice) {
+        self.driver.on_handover_notice(from, notice);
     }
 
     pub(super) fn take_backpressure(&mut self) -> Option<NodeId> {

@@ -12,7 +12,7 @@ use crate::{
     codec::{decode_small, encode_small},
     core::PeerState,
     member::Member,
-    message::NodeId,
+    message::{HandoverNotice, NodeId},
 };
 
 /// The frame number that is reserved for notices.
@@ -47,6 +47,8 @@ pub(crate) enum Notice {
     Arriving,
     /// The sender sends `Arriving`, so its silence means that nothing arrives.
     ReportsArrivals,
+    /// An offer of leadership, or the reply to one.
+    Handover(HandoverNotice),
 }
 
 impl Notice {
@@ -64,6 +66,7 @@ impl Notice {
             Self::Backpressure => 8,
             Self::Arriving => 9,
             Self::ReportsArrivals => 10,
+            Self::Handover(_) => 11,
         }
     }
 
@@ -97,12 +100,13 @@ mod tests {
             Notice::Backpressure,
             Notice::Arriving,
             Notice::ReportsArrivals,
+            Notice::Handover(HandoverNotice::Rate(9)),
         ];
         for (kind, notice) in (0..).zip(notices) {
             let mut bytes = notice.encode().unwrap();
             assert_eq!((bytes[0], notice.kind()), (kind, kind), "the kinds keep their numbers");
             assert_eq!(Notice::decode(&bytes), Some(notice));
-            bytes[0] = 11;
+            bytes[0] = 12;
             assert_eq!(Notice::decode(&bytes), None);
         }
     }

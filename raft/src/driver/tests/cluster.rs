@@ -307,7 +307,13 @@ impl TestCluster {
         let mut out = Output::default();
         machine.driver.tick(&mut out);
         let backpressure = out.backpressure;
+        let handover = std::mem::take(&mut out.handover);
         let sent = machine.dispatch_output(out);
+        for (to, notice) in handover {
+            if self.is_link_up(id, to) {
+                self.machine(to).driver.on_handover_notice(id, notice);
+            }
+        }
         if let Some(leader) = backpressure.filter(|leader| self.is_link_up(id, *leader)) {
             self.machine(leader).driver.on_backpressure(id);
         }

@@ -291,7 +291,7 @@ fn a_transfer_without_a_target_passes_over_a_follower_that_is_behind() {
     let late = if leader == 1 { 2 } else { 1 };
     cluster.machine(late).applier_is_late = true;
     cluster.propose(leader, "waits".to_owned());
-    cluster.rounds(60);
+    cluster.rounds(STALL_ROUNDS);
     assert_eq!(cluster.machine(leader).driver.core.transfer_leadership(None), Ok(late));
     cluster.rounds(50);
     assert_eq!(cluster.leader(), Some(6 - leader - late));

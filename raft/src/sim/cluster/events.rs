@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use super::{Host, SimCluster};
 use crate::{
     core::PeerState,
-    message::{Message, NodeId},
+    message::{HandoverNotice, Message, NodeId},
     repair::{RepairRequest, RepairResponse},
     sim::{
         Micros,
@@ -37,6 +37,8 @@ pub(super) enum Event {
     Backpressure(ProcessId, NodeId),
     /// A process's report that a message is slowly arriving reaches the sender of that message.
     Arriving(ProcessId, NodeId),
+    /// A process's offer of leadership, or its reply to one, reaches a node.
+    Handover(ProcessId, NodeId, HandoverNotice),
 }
 
 /// The trace number of a message in flight, and the generation of its sender.
@@ -102,6 +104,7 @@ impl SimCluster {
             Event::State(from, to, state) => self.deliver_state(from, to, *state),
             Event::Backpressure(from, to) => self.deliver_backpressure(from, to),
             Event::Arriving(from, to) => self.deliver_arriving(from, to),
+            Event::Handover(from, to, notice) => self.deliver_handover(from, to, notice),
         }
     }
 

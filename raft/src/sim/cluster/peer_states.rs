@@ -12,7 +12,7 @@ use super::{Host, SimCluster, events::Event};
 use crate::{
     config::Policy,
     core::PeerState,
-    message::NodeId,
+    message::{HandoverNotice, NodeId},
     sim::{
         network::{Route, chance},
         process::ProcessId,
@@ -46,6 +46,7 @@ impl SimCluster {
         let Some(process) = &mut host.process else { return };
         let (states, generation) = (process.take_states(), host.generation);
         let backpressure = process.take_backpressure();
+        let handover = process.take_handover_notices();
         if host.is_earlier_release || host.lost_state && self.setting.identity_checks {
             return;
         }
@@ -55,6 +56,13 @@ impl SimCluster {
             let arrivals = self.network.arrivals_on(route, self.now, &mut self.rng);
             for at in arrivals.into_iter().flatten() {
                 self.schedule(at, Event::Backpressure(sender, to));
+            }
+        }
+        for (to, notice) in handover {
+            let route = Route { from, to, reply: notice != HandoverNotice::Offer };
+            let arrivals = self.network.arrivals_on(route, self.now, &mut self.rng);
+            for at in arrivals.into_iter().flatten() {
+                self.schedule(at, Event::Handover(sender, to, notice));
             }
         }
         for (to, state) in states {
@@ -110,6 +118,19 @@ impl SimCluster {
             && let Some(process) = self.process(to)
         {
             process.on_arriving(sender.node);
+        }
+    }
+
+    pub(super) fn deliver_handover(
+        &mut self,
+        sender: ProcessId,
+        to: NodeId,
+        notice: HandoverNotice,
+    ) {
+        if self.receives_notice(sender, to)
+            && let Some(process) = self.process(to)
+        {
+            process.on_handover_notice(sender.node, notice);
         }
     }
 

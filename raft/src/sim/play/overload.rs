@@ -14,7 +14,7 @@ use super::{
     incidents::{SECOND, expect},
 };
 use crate::{
-    call::ProposeError,
+    call::{Call, Proposal, ProposalKind, ProposeError},
     message::{Body, Message, NodeId},
     payload::Payload,
     sim::{
@@ -158,16 +158,7 @@ impl Run {
         results: &SharedResults,
     ) {
         let Some(process) = self.cluster.process(id) else { return };
-        lock(results).pending += count;
-        for _ in 0..count {
-            let results = Arc::clone(results);
-            process.propose(command, move |result| {
-                let mut results = lock(&results);
-                results.pending -= 1;
-                results.acknowledged += u64::from(result.is_ok());
-                results.unknown += u64::from(result == Err(ProposeError::Unknown));
-            });
-        }
+        process.propose_all((0..count).map(|_| counted(command, results)).collect());
         self.cluster.round(id);
     }
 
@@ -226,6 +217,18 @@ impl Run {
         let found = *lock(&results);
         expect(found.acknowledged == 1, format!("a command that kept arriving ended as {found:?}"))
     }
+}
+
+fn counted(command: &Bytes, results: &SharedResults) -> Proposal {
+    lock(results).pending += 1;
+    let results = Arc::clone(results);
+    let call = Call::new(&Arc::default(), move |result| {
+        let mut results = lock(&results);
+        results.pending -= 1;
+        results.acknowledged += u64::from(result.is_ok());
+        results.unknown += u64::from(result == Err(ProposeError::Unknown));
+    });
+    Proposal { data: command.clone(), call, kind: ProposalKind::First }
 }
 
 fn weight_of(entries: Vec<Entry>) -> u64 {

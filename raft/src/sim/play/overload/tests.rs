@@ -1,5 +1,9 @@
 //! Each overload and slow link in turn, where a seed would select only one.
 
+mod batches;
+mod handover;
+mod healthy;
+
 use std::time::Duration;
 
 use hardlog::fs::sim::Rng;
@@ -66,7 +70,7 @@ fn a_cluster_without_admission_control_fails_at_each_bottleneck() {
     }
 }
 
-/// The room that the default settings assume is 20 s of work here, so the first commands time out.
+/// The room that the default settings assume is 20 s of work here, so part of a first burst times out.
 #[test]
 #[ignore = "slow"]
 fn a_leader_that_was_late_assumes_less_room_while_the_overload_lasts() {
@@ -74,7 +78,9 @@ fn a_leader_that_was_late_assumes_less_room_while_the_overload_lasts() {
     let (mut run, leader) =
         start(Incident::Overload, 0, |config| config.append_bytes_max = default);
     let load = load(Bottleneck::Machines, 10);
-    assert!(run.offer(leader, load).unknown > 0);
+    assert!(run.offer(leader, Load { burst: LOAD_SECONDS * CAPACITY, ..load }).unknown > 0);
+    // Only the commands of the next load count, so the queued ones must not take its time.
+    run.idle_for(3 * SECOND);
     assert_eq!(run.outlast(leader, load), Ok(()));
 }
 
@@ -98,8 +104,7 @@ fn a_distant_leader_regains_its_throughput_after_it_was_late() {
         run.cluster.hosts.values_mut().for_each(|host| host.apply_cost = 0);
         run.propose_counted(leader, &filler(1), late_count, &results);
         run.idle_for(SECOND * 6 / 10);
-        run.observe_leader(leader, &results);
-        assert!(lock(&results).reported_overload, "the leader is not late");
+        assert!(lock(&results).pending >= late_count, "the commands are not late");
         let load = Load { capacity: SECOND, ..load(Bottleneck::Machines, 1) };
         let found = run.offer(leader, load);
         assert!(found.acknowledged * 10 >= load.rate * LOAD_SECONDS * 8, "{found:?}");
@@ -129,10 +134,13 @@ fn a_burst_after_a_steady_load_does_not_end_leadership() {
 
 #[test]
 fn a_fast_cluster_refuses_no_command_of_a_burst() {
-    let (mut run, leader) = start(Incident::Overload, 0, |_| {});
+    // A real node does not start unless this fits a batch of its log.
+    let (mut run, leader) =
+        start(Incident::Overload, 0, |config| config.unsaved_bytes_max = 64 << 10);
     let load = Load { capacity: SECOND, rate: 0, burst: 3000, bottleneck: Bottleneck::Machines };
     let found = run.offer(leader, load);
-    assert_eq!((found.acknowledged, found.reported_overload), (load.burst, false));
+    assert_eq!((found.acknowledged, found.reported_overload), (load.burst, false), "{found:?}");
+    assert_eq!(run.cluster.violation, None);
 }
 
 #[test]
