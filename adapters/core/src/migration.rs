@@ -113,6 +113,20 @@ pub enum MigrationError {
          group, or use Migration for many groups"
     )]
     NotSingleLog,
+    /// `open_or_migrate` found that the old store was restored and used after its migration.
+    #[error(
+        "cannot open {}: the old store that it replaced has entries or a vote that it lacks, as \
+         after a rollback; if the node never reached its peers or clients on this log, move the log \
+         away and start again, and if it has not run on the old store since the migration, create \
+         the empty file {}; otherwise replace this member",
+        dir.display(), marker.display()
+    )]
+    OldStoreAhead {
+        /// The directory of the log.
+        dir: PathBuf,
+        /// The missing file that would record the migration.
+        marker: PathBuf,
+    },
 }
 
 impl MigrationError {
@@ -185,7 +199,12 @@ impl Migration {
             discard_unfinished(&staging)?;
         }
         access::create_log_dir(&staging, &target).map_err(io_error("create", &staging))?;
-        let groups = Groups::create(&staging, options.clone())?;
+        let groups = Groups::create(&staging, options.clone()).inspect_err(|error| {
+            // A node may start after all, and need the space. Other errors include a rival's lock.
+            if error.is_shortage() {
+                drop(Staging(staging.clone()));
+            }
+        })?;
         let staging = Staging(staging);
         Ok(Self { groups, staging, target, options, started_count: 0, finished: Vec::new() })
     }

@@ -4,14 +4,14 @@
 //! `v0_9` and `v0_10` read and encode the source. `hardlog_adapter_core::migration` verifies and
 //! publishes the copy.
 
-use std::ops::Range;
+use std::{cmp::Ordering, ops::Range};
 
-use hardlog::{Batch, Class, Entry, EntryId, Index};
+use hardlog::{Batch, Class, Entry, EntryId, Index, Log};
 use hardlog_adapter_core::migration::{LogCopy, MigrationError};
 
 use crate::{
     backend::{COMMITTED, VOTE},
-    codec,
+    codec::{self, Codec},
     error::Error,
 };
 
@@ -91,6 +91,18 @@ impl<'a> Copier<'a> {
         }
         self.copy.finish();
         Ok(())
+    }
+}
+
+/// Whether `old` has a vote that is later than that of `log`, or conflicts with it.
+pub(crate) fn has_later_vote<V, K: Codec<V>>(
+    old: &Log,
+    log: &Log,
+    compare: fn(&V, &V) -> Option<Ordering>,
+) -> bool {
+    match [old, log].map(|log| K::decode(&log.meta(VOTE)?).ok()) {
+        [Some(old), Some(vote)] => compare(&old, &vote).is_none_or(Ordering::is_gt),
+        [old, _] => old.is_some(),
     }
 }
 

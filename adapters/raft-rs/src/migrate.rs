@@ -103,7 +103,7 @@ pub fn migrate<S: Storage>(
 ///
 /// # Errors
 /// `AlreadyMigrated` if the log is missing after a migration; `NotMigrated` if there is a log and
-/// an unmarked old store with data; the other variants of
+/// an unmarked old store with data; `OldStoreAhead` after a rollback; the other variants of
 /// [`MigrationError`].
 pub fn open_or_migrate(
     dir: impl AsRef<Path>,
@@ -112,8 +112,8 @@ pub fn open_or_migrate(
     copy: impl FnOnce(&mut Migration) -> Result<()>,
 ) -> Result<(Log, RecoveryReport)> {
     let mut once = MigrateOnce::begin(dir.as_ref(), options, old)?;
-    once.migration().map_or(Ok(()), copy)?;
-    once.finish()
+    let copied = once.migration().map_or(Ok(()), copy);
+    once.finish_after(copied, |_, _| false)
 }
 
 /// Adds one log to a migration: as the group with this key, or as the single log for `None`.

@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | present | missing or marked | open |
 //! | the pending copy | unmarked | discard the log, and continue as if it were missing |
-//! | has this store as its [`Origin`] | unmarked | open |
+//! | has this store as its [`Origin`] | unmarked | fail if the old store is ahead; otherwise open |
 //! | any other | unmarked | if the old store is empty, mark it and open; otherwise fail |
 //! | missing | marked | fail |
 //! | missing | unmarked, has data | copy, write the pending file, publish, open, and mark |
@@ -15,7 +15,8 @@
 //!
 //! INVARIANT: the log is returned only once its name and the marker are durable.
 //!
-//! INVARIANT: an old store with data is marked only by the call that has copied it.
+//! INVARIANT: an old store with data is marked only by the call that has copied it, or has
+//! found that the log which replaced it is not behind.
 
 use std::{
     fs,
@@ -49,6 +50,8 @@ enum Step {
     Copy(Migration, Marker),
     /// The copy only shows whether the old store is empty, for a log that was not made in its place.
     Inspect(Migration, Marker, Box<Opened>),
+    /// The copy only shows whether the old store is ahead of the log that has replaced it.
+    Compare(Migration, Marker, Box<Opened>),
 }
 
 impl MigrateOnce {
@@ -75,7 +78,9 @@ impl MigrateOnce {
     pub fn migration(&mut self) -> Option<&mut Migration> {
         match &mut self.step {
             Step::Open(..) => None,
-            Step::Copy(migration, _) | Step::Inspect(migration, ..) => Some(migration),
+            Step::Copy(migration, _)
+            | Step::Inspect(migration, ..)
+            | Step::Compare(migration, ..) => Some(migration),
         }
     }
 
@@ -85,7 +90,29 @@ impl MigrateOnce {
     /// `EmptySource`, `NotMigrated`, `NotSingleLog`, `Open`, `Io`, and those of
     /// [`Migration::finish`].
     pub fn finish(self) -> Result<Opened> {
+        self.finish_after(Ok(()), |_, _| false)
+    }
+
+    /// As [`Self::finish`], given the result of the copy. `has_later_vote` compares the copy with the
+    /// log, for an adapter whose vote is not in the hard state.
+    ///
+    /// # Errors
+    /// Those of [`Self::finish`]; `OldStoreAhead`; that of the copy, unless the path of a replaced
+    /// store no longer holds a readable one.
+    pub fn finish_after(
+        self,
+        copied: Result<()>,
+        has_later_vote: fn(&Log, &Log) -> bool,
+    ) -> Result<Opened> {
         let Self { dir, options, origin, step } = self;
+        let step = match (step, copied) {
+            (Step::Compare(_, _, opened), Err(error))
+                if !matches!(error, MigrationError::Target(_)) =>
+            {
+                open_without_comparison(&dir, *opened, &error)
+            }
+            (step, copied) => copied.map(|()| step)?,
+        };
         let (opened, marker) = match step {
             Step::Open(opened, marker) => (opened, marker),
             Step::Copy(migration, marker) => {
@@ -99,6 +126,15 @@ impl MigrateOnce {
                 }
                 marker.create()?;
                 (*opened, Some(marker))
+            }
+            Step::Compare(migration, marker, opened) => {
+                check_single_log(&migration)?;
+                let old = migration.groups.default_log()?;
+                if is_ahead(&old, &opened.0) || has_later_vote(&old, &opened.0) {
+                    return Err(MigrationError::OldStoreAhead { dir, marker: marker.path });
+                }
+                // This marker only saves the next start a comparison, so the disk may be full.
+                (*opened, marker.create().is_ok().then_some(marker))
             }
         };
         // DURABILITY: an earlier start may have been killed between the rename and its sync. A power
@@ -122,11 +158,14 @@ fn step_with_log(
         marked_or_missing => return Ok(Step::Open(opened, marked_or_missing)),
     };
     if !marker.is_pending(&opened.0)? {
-        if origin.is_recorded(&opened.0)? {
-            return Ok(Step::Open(opened, None));
+        let migration = Migration::beside(dir.to_owned(), options.clone());
+        if !origin.is_recorded(&opened.0)? {
+            return Ok(Step::Inspect(migration?, marker, Box::new(opened)));
         }
-        let migration = Migration::beside(dir.to_owned(), options.clone())?;
-        return Ok(Step::Inspect(migration, marker, Box::new(opened)));
+        return Ok(match migration {
+            Ok(migration) => Step::Compare(migration, marker, Box::new(opened)),
+            Err(error) => open_without_comparison(dir, opened, &error),
+        });
     }
     tracing::info!(dir = %dir.display(), "the last migration did not finish; copying again");
     drop(opened);
@@ -135,6 +174,33 @@ fn step_with_log(
     // DURABILITY: the copy must not return after it was emptied, or its pending file replaced.
     sync_parent(dir)?;
     Ok(Step::Copy(Migration::begin(dir, options.clone())?, marker))
+}
+
+/// A node must start on a full disk, and if only its state machine has files at the old path.
+fn open_without_comparison(dir: &Path, opened: Opened, error: &MigrationError) -> Step {
+    tracing::warn!(
+        dir = %dir.display(),
+        %error,
+        "cannot compare the log with the unmarked old store, and opens the log; if the node has run \
+         on the old store since its migration, stop it and replace it with a new member"
+    );
+    Step::Open(opened, None)
+}
+
+/// Whether `old` has a term, a vote or a last entry that `log` lacks.
+fn is_ahead(old: &Log, log: &Log) -> bool {
+    let [old_state, state] = [old, log].map(Log::hard_state);
+    let has_other_vote = old_state.vote.is_some() && old_state.vote != state.vote;
+    if old_state.term > state.term || old_state.term == state.term && has_other_vote {
+        return true;
+    }
+    let Some(old_last) = old.last_id() else { return false };
+    match (old.at(old_last.index), log.at(old_last.index)) {
+        (Ok(old_entry), Ok(entry)) => old_entry != entry,
+        _ => log
+            .last_id()
+            .is_none_or(|last| old_last.index > last.index || old_last.term > last.term),
+    }
 }
 
 fn step_without_log(

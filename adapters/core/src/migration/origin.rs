@@ -1,9 +1,9 @@
 //! The file with which a log records the old store that it has replaced.
 //!
 //! The old path may outlive the old log and its marker, or appear only after a new member has
-//! started, because the state machine keeps its files there. Once a node has run on the log,
-//! nothing at that path is newer. The record names the path, so that a start with a corrected one
-//! still finds the store that a wrong one has missed.
+//! started, because the state machine keeps its files there. Data at that path is therefore an
+//! error only if it is ahead of the log. The record names the path, so that a start with a corrected
+//! one still finds the store that a wrong one has missed.
 //!
 //! It is a file because applications may use all the metadata slots that the adapters leave free.
 

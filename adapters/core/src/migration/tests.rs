@@ -256,7 +256,7 @@ fn an_old_store_that_is_mounted_late_migrates_once_the_empty_log_is_moved_away()
 
 /// The state machine may share the old store's directory. Its files then look like old data.
 #[test]
-fn a_log_that_has_replaced_the_store_at_a_path_never_reads_that_path_again() {
+fn a_log_that_has_replaced_the_store_at_a_path_opens_whatever_is_left_there() {
     for is_migrated in [false, true] {
         let root = tempfile::tempdir().unwrap();
         let (before, after) = (root.path().join("before"), root.path().join("after"));
@@ -272,9 +272,12 @@ fn a_log_that_has_replaced_the_store_at_a_path_never_reads_that_path_again() {
             fs::remove_dir_all(&old).unwrap();
         }
         fs::create_dir(&old).unwrap();
-        let (log, has_read) = start(&dir, options(), &old, true).unwrap();
-        assert_eq!((log.log_id(), has_read), (id, false));
-        drop(log);
+        let once = MigrateOnce::begin(&dir, options(), &old).unwrap();
+        once.finish_after(Err(MigrationError::from_source("no store")), |_, _| true).unwrap();
+        for reads_old in [true, false] {
+            let (log, has_read) = start(&dir, options(), &old, is_migrated).unwrap();
+            assert_eq!((log.log_id(), has_read), (id, reads_old));
+        }
         let refused = start(&dir, options(), OldLog::named(&old, "other"), true);
         assert!(matches!(refused, Err(MigrationError::NotMigrated { .. })), "{refused:?}");
     }
@@ -306,4 +309,40 @@ fn a_start_that_copies_a_group_changes_nothing() {
     copy.finish();
     assert!(matches!(once.finish(), Err(MigrationError::NotSingleLog)));
     assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
+}
+
+/// An operator has restored the old store from before its migration, and run the old release on it.
+#[test]
+fn a_restored_old_store_is_refused_if_it_is_ahead_of_the_log() {
+    // The term, the vote, the commands after the copied one, and whether that is ahead.
+    let stores: [(u64, u64, &[&str], bool); 6] = [
+        (1, 2, &[], false),
+        (2, 1, &["new"], false),
+        (2, 1, &["new", "more"], true),
+        (2, 1, &["other"], true),
+        (2, 3, &[], true),
+        (3, 1, &[], true),
+    ];
+    for (term, vote, commands, is_ahead) in stores {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, old) = (root.path().join("log"), root.path().join("old"));
+        fs::create_dir(&old).unwrap();
+        let (mut log, _) = start(&dir, options(), &old, true).unwrap();
+        log.save_vote(2, 1).unwrap();
+        log.append_commands(2, ["new"]).unwrap();
+        log.close().unwrap();
+        let marker = marker::Marker::of(&(&old).into()).unwrap().unwrap().path;
+        fs::remove_file(&marker).unwrap();
+
+        let mut once = MigrateOnce::begin(&dir, options(), &old).unwrap();
+        let mut copy = once.migration().unwrap().start_log(None).unwrap();
+        copy.log().save_vote(term, vote).unwrap();
+        copy.append(&[Entry::new(1, 1, "copied")]).unwrap();
+        for (index, command) in (2..).zip(commands) {
+            copy.append(&[Entry::new(index, term, *command)]).unwrap();
+        }
+        copy.finish();
+        let is_refused = matches!(once.finish(), Err(MigrationError::OldStoreAhead { .. }));
+        assert_eq!((is_refused, marker.exists()), (is_ahead, !is_ahead), "{term} {commands:?}");
+    }
 }

@@ -9,7 +9,7 @@ use openraft09::{LogId, LogState, RaftLogId, RaftLogReader, Vote, storage::RaftL
 use super::{Codecs, Config, LogStore, log::entry_id};
 use crate::{
     Migration, OldLog, ValueKind, codec,
-    migrate::{Copier, Result, SourceState, source_error},
+    migrate::{Copier, Result, SourceState, has_later_vote, source_error},
 };
 
 impl<C: Config, K: Codecs<C>> LogStore<C, K> {
@@ -41,7 +41,7 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
     ///
     /// # Errors
     /// `AlreadyMigrated` if the log is missing after a migration; `NotMigrated` if there is a log and
-    /// an unmarked old store with data; the other variants of
+    /// an unmarked old store with data; `OldStoreAhead` after a rollback; the other variants of
     /// [`MigrationError`](crate::MigrationError).
     pub async fn open_or_migrate<S, E, F>(
         dir: impl AsRef<Path>,
@@ -55,11 +55,15 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
         F: Future<Output = std::result::Result<S, E>>,
     {
         let mut once = MigrateOnce::begin(dir.as_ref(), options, old)?;
-        if let Some(migration) = once.migration() {
+        let copy = async {
+            let Some(migration) = once.migration() else { return Ok(()) };
             let mut source = open_old().await.map_err(source_error)?;
-            Self::copy_log(&mut source, migration, None).await?;
-        }
-        once.finish()
+            Self::copy_log(&mut source, migration, None).await
+        };
+        let copied = copy.await;
+        once.finish_after(copied, |old, log| {
+            has_later_vote::<Vote<C::NodeId>, K>(old, log, PartialOrd::partial_cmp)
+        })
     }
 
     /// Adds one log to a migration: as the group with this key, or as the single log for `None`.

@@ -211,3 +211,16 @@ async fn a_migration_at_start_up_opens_the_old_store_only_once() {
     let error = Store::open_or_migrate(&dir, options(), &old, stale).await.unwrap_err();
     assert!(matches!(error, hardlog_openraft::MigrationError::AlreadyMigrated { .. }), "{error}");
 }
+
+#[tokio::test]
+async fn a_restored_old_store_is_refused_only_if_it_has_voted_since() {
+    let root = tempfile::tempdir().unwrap();
+    let (dir, old) = (root.path().join("log"), root.path().join("old.redb"));
+    let source = RedbLog::create(&old, None, 0..=200);
+    for term in [7, 7, 6, 8] {
+        let open_old = async || Result::Ok(RedbLog { term, ..source.clone() });
+        let opened = Store::open_or_migrate(&dir, options(), &old, open_old).await;
+        let was_marked = fs::remove_file(root.path().join("old.redb.migrated-to-hardlog")).is_ok();
+        assert_eq!([opened.is_ok(), was_marked], [term < 8; 2], "term {term}");
+    }
+}
