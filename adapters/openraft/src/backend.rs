@@ -41,7 +41,10 @@ use hardlog_adapter_core::{
 #[cfg(feature = "v0_9-plain")]
 pub(crate) use self::purge::MachineHandle;
 use self::{
-    admission::UnfinishedWrites, close::Closing, committed::UnwrittenCommit, durable::Waiters,
+    admission::{Backlogs, UnfinishedWrites},
+    close::Closing,
+    committed::UnwrittenCommit,
+    durable::Waiters,
     purge::DeferredPurge,
 };
 pub(crate) use self::{
@@ -76,8 +79,7 @@ pub(crate) struct Backend {
     pub(crate) incarnation: u64,
     closing: Mutex<Closing>,
     unfinished_writes: UnfinishedWrites,
-    /// The bytes of the entries that were admitted since a write became stuck.
-    backlog_len: Mutex<usize>,
+    backlogs: Backlogs,
     waiters: Mutex<Waiters>,
     /// Held while waiters are told of a sync, which a worker and the log's thread may do at once.
     reporting: Mutex<()>,
@@ -107,7 +109,7 @@ impl Backend {
             incarnation: log.incarnation(),
             closing: Mutex::default(),
             unfinished_writes: UnfinishedWrites::default(),
-            backlog_len: Mutex::default(),
+            backlogs: Backlogs::default(),
             waiters: Mutex::default(),
             reporting: Mutex::default(),
             unwritten_commit: Mutex::default(),

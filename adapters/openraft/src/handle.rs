@@ -51,7 +51,16 @@ impl<D, K> StoreHandle<D, K> {
     /// of entries have arrived since. The error is delayed by 100 ms, which paces the leader. A
     /// request without entries is always admitted.
     pub async fn admit_append<E: Serialize>(&self, entries: &[E]) -> Result<(), Error> {
-        self.closer.backend.admit_append(entries).await
+        self.closer.backend.admit_append(entries).await.map(drop)
+    }
+
+    /// As [`Self::admit_append`], for `Raft::install_snapshot` with the length of its chunk, or for
+    /// `Raft::install_full_snapshot` with `None`.
+    ///
+    /// # Errors
+    /// `Busy` if the store waits, and 16 MiB of chunks or a whole snapshot have arrived since.
+    pub async fn admit_snapshot(&self, chunk_len: Option<usize>) -> Result<(), Error> {
+        self.closer.backend.admit_snapshot(chunk_len).await.map(drop)
     }
 
     /// The cause, while a call of the store waits for disk space, descriptors, memory or a thread.

@@ -75,8 +75,12 @@ impl Runner {
         T: Send + 'static,
         F: FnMut() -> Result<T, Error> + Send + 'static,
     {
-        let mut wait =
-            if pool == Pool::Write { self.shortages.write_wait() } else { self.shortages.wait() };
+        // A read of the log holds up openraft as a write does.
+        let mut wait = if pool == Pool::Snapshot {
+            self.shortages.wait()
+        } else {
+            self.shortages.write_wait()
+        };
         loop {
             let failure = match self.attempt(pool, work).await {
                 Ok(value) => {

@@ -1,13 +1,21 @@
-//! Refuses a leader's entries while a write of this node is stuck.
+//! Bounds the leader's entries and snapshot data that wait in this node's memory.
 //!
 //! openraft handles no message while it waits for the store, and its leader repeats a request at
-//! each timeout. Every copy would stay in openraft's queue, with its entries.
+//! each timeout. Every copy would stay in openraft's queue, with its data.
+//!
+//! Two amounts are limited. One is the data of the requests that a `Node` has not answered, whatever
+//! they wait for. The other is the data that has arrived since the store became stuck, which also
+//! covers cancelled requests and a plain `Raft`. Entries and snapshots have separate limits, because
+//! a snapshot may free the space for which entries wait.
 //!
 //! A refusal is the last resort, because openraft's only error for it is `Fatal`. A partial success
 //! is no alternative: 0.9 cannot express it for an empty log, and a conversion between the response
 //! types of 0.10 turns it into a full success.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use serde::Serialize;
 
@@ -16,7 +24,7 @@ use crate::error::Error;
 
 /// The age at which a write or sync counts as stuck.
 const STUCK_AFTER: Duration = Duration::from_secs(1);
-/// The bytes of entries after which a stuck store admits no more.
+/// The waiting bytes after which a store admits no more.
 const BACKLOG_LEN_MAX: usize = 16 << 20;
 /// How long a request waits before it is refused. A leader may repeat it without any pause.
 const REFUSAL_DELAY: Duration = Duration::from_millis(100);
@@ -36,32 +44,96 @@ impl UnfinishedWrites {
     }
 }
 
-impl Backend {
-    /// Returns at once unless the backlog is full, and fails if a write is stuck after a short wait.
-    pub(crate) async fn admit_append<E: Serialize>(&self, entries: &[E]) -> Result<(), Error> {
-        // A follower that receives no heartbeat would depose a healthy leader.
-        if entries.is_empty() || self.reserve_backlog(entries) {
-            return Ok(());
-        }
-        self.runner.sleep(REFUSAL_DELAY).await;
-        self.why_stuck().map_or(Ok(()), |cause| Err(Error::Busy { cause }))
-    }
+#[derive(Debug, Default)]
+pub(super) struct Backlogs {
+    entries: Mutex<Backlog>,
+    snapshots: Mutex<Backlog>,
+    installations: UnfinishedWrites,
+}
 
-    /// Returns whether openraft's queue may take `entries`, and counts them if a write is stuck.
-    fn reserve_backlog<E: Serialize>(&self, entries: &[E]) -> bool {
-        let is_stuck = self.why_stuck().is_some();
-        let mut len = lock(&self.backlog_len);
-        if !is_stuck {
-            *len = 0;
-            return true;
-        }
-        if *len >= BACKLOG_LEN_MAX {
-            return false;
+#[derive(Debug, Default)]
+struct Backlog {
+    unanswered_len: usize,
+    /// The bytes that were admitted since the store became stuck.
+    stuck_len: usize,
+}
+
+/// Counts a request as unanswered until it is dropped.
+pub(crate) struct Admitted<'a> {
+    backlog: &'a Mutex<Backlog>,
+    len: usize,
+}
+
+impl Drop for Admitted<'_> {
+    fn drop(&mut self) {
+        lock(self.backlog).unanswered_len -= self.len;
+    }
+}
+
+impl Backend {
+    pub(crate) async fn admit_append<E: Serialize>(
+        &self,
+        entries: &[E],
+    ) -> Result<Admitted<'_>, Error> {
+        let backlog = &self.backlogs.entries;
+        // A follower that receives no heartbeat would depose a healthy leader.
+        if entries.is_empty() {
+            return Ok(Admitted { backlog, len: 0 });
         }
         // The encoded length is an estimate of the heap memory.
-        let encoded_len = rmp_serde::to_vec(entries).map_or(BACKLOG_LEN_MAX, |bytes| bytes.len());
-        *len += size_of_val(entries) + encoded_len;
-        true
+        let encoded_len =
+            || rmp_serde::to_vec(entries).map_or(BACKLOG_LEN_MAX, |bytes| bytes.len());
+        self.admit(backlog, || size_of_val(entries) + encoded_len()).await
+    }
+
+    /// `len` is that of a chunk, or `None` for a whole snapshot.
+    pub(crate) async fn admit_snapshot(&self, len: Option<usize>) -> Result<Admitted<'_>, Error> {
+        self.admit(&self.backlogs.snapshots, || len.unwrap_or(BACKLOG_LEN_MAX)).await
+    }
+
+    /// Counts the installation of a snapshot until the result is dropped.
+    pub(crate) fn begin_installation(&self) -> Arc<()> {
+        self.backlogs.installations.begin()
+    }
+
+    /// Returns at once unless the backlog is full, and fails if it still is after a short wait.
+    async fn admit<'a>(
+        &self,
+        backlog: &'a Mutex<Backlog>,
+        len: impl Fn() -> usize,
+    ) -> Result<Admitted<'a>, Error> {
+        if let Ok(admitted) = self.reserve(backlog, &len) {
+            return Ok(admitted);
+        }
+        self.runner.sleep(REFUSAL_DELAY).await;
+        self.reserve(backlog, &len)
+    }
+
+    fn reserve<'a>(
+        &self,
+        backlog: &'a Mutex<Backlog>,
+        len: impl Fn() -> usize,
+    ) -> Result<Admitted<'a>, Error> {
+        // A snapshot that is being built holds up no request, unlike one that is being installed.
+        let is_installing = !self.backlogs.installations.is_empty();
+        let shortage = || is_installing.then(|| self.runner.shortages.cause()).flatten();
+        let cause = self.why_stuck().or_else(shortage);
+        let mut counts = lock(backlog);
+        if cause.is_none() {
+            counts.stuck_len = 0;
+        }
+        if counts.stuck_len.max(counts.unanswered_len) >= BACKLOG_LEN_MAX {
+            let cause = cause.unwrap_or_else(|| "the disk or the state machine is busy".to_owned());
+            return Err(Error::Busy { cause });
+        }
+        // The only request of a healthy node is not worth measuring.
+        let is_alone = cause.is_none() && counts.unanswered_len == 0;
+        let len = if is_alone { 1 } else { len().min(BACKLOG_LEN_MAX) };
+        counts.unanswered_len += len;
+        if cause.is_some() {
+            counts.stuck_len += len;
+        }
+        Ok(Admitted { backlog, len })
     }
 
     pub(super) fn why_stuck(&self) -> Option<String> {

@@ -153,6 +153,7 @@ where
         mut snapshot: SnapshotReader,
     ) -> io::Result<()> {
         let id = id_of::<C>(meta)?;
+        let _installing = self.backend.begin_installation();
         if self.backend.is_outdated(id) {
             return Ok(());
         }

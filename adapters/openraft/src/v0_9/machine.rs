@@ -160,6 +160,7 @@ where
         meta: &Meta<C>,
         snapshot: Box<Cursor<Vec<u8>>>,
     ) -> Fallible<(), C> {
+        let _installing = self.backend.begin_installation();
         if self.backend.is_outdated(id_of::<C>(meta).map_err(write::<C>)?) {
             return Ok(());
         }

@@ -14,12 +14,17 @@ use std::{
 
 use futures_util::future::join_all;
 use openraft09::{
-    AsyncRuntime, Instant, LogId, Raft, RaftNetwork, RaftNetworkFactory, RaftSnapshotBuilder, Vote,
-    error::RaftError,
+    AsyncRuntime, Instant, LogId, Raft, RaftNetwork, RaftNetworkFactory, RaftSnapshotBuilder,
+    Snapshot, Vote,
+    error::{Fatal, InstallSnapshotError, RaftError},
     network::RPCOption,
-    raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse},
+    raft::{
+        AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest,
+        InstallSnapshotResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    },
     storage::{RaftLogStorage, RaftStateMachine},
 };
+use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
 
 use super::{
     Codecs, Config, LogStore,
@@ -127,8 +132,39 @@ impl<C: Config, K: Codecs<C>> Node<C, K> {
         request: AppendEntriesRequest<C>,
     ) -> Result<AppendEntriesResponse<C::NodeId>, RaftError<C::NodeId>> {
         let admitted = self.inner.state.backend.admit_append(&request.entries).await;
-        admitted.map_err(|error| RaftError::Fatal(write_logs(error).into()))?;
+        let _admitted = admitted.map_err(|error| RaftError::Fatal(write_logs(error).into()))?;
         self.inner.raft.append_entries(request).await
+    }
+
+    /// As `Raft::install_snapshot`, after
+    /// [`StoreHandle::admit_snapshot`](crate::StoreHandle::admit_snapshot).
+    ///
+    /// # Errors
+    /// Those of `Raft::install_snapshot`, and a refusal as in [`Self::append_entries`].
+    pub async fn install_snapshot(
+        &self,
+        chunk: InstallSnapshotRequest<C>,
+    ) -> Result<InstallSnapshotResponse<C::NodeId>, RaftError<C::NodeId, InstallSnapshotError>>
+    where
+        C::SnapshotData: AsyncRead + AsyncWrite + AsyncSeek + Unpin,
+    {
+        let admitted = self.inner.state.backend.admit_snapshot(Some(chunk.data.len())).await;
+        let _admitted = admitted.map_err(|error| RaftError::Fatal(write_logs(error).into()))?;
+        self.inner.raft.install_snapshot(chunk).await
+    }
+
+    /// As `Raft::install_full_snapshot`, after
+    /// [`StoreHandle::admit_snapshot`](crate::StoreHandle::admit_snapshot).
+    ///
+    /// # Errors
+    /// Those of `Raft::install_full_snapshot`, and a refusal as in [`Self::append_entries`].
+    pub async fn install_full_snapshot(
+        &self,
+        vote: Vote<C::NodeId>,
+        snapshot: Snapshot<C>,
+    ) -> Result<SnapshotResponse<C::NodeId>, Fatal<C::NodeId>> {
+        let _admitted = self.inner.state.backend.admit_snapshot(None).await.map_err(write_logs)?;
+        self.inner.raft.install_full_snapshot(vote, snapshot).await
     }
 
     /// As `Raft::vote`. A recovering node rejects candidates that may lack what it has lost.

@@ -206,3 +206,14 @@ async fn a_stream_of_appends_ends_while_the_disk_is_full() {
 fn first_command(command: String) -> openraft::type_config::alias::EntryOf<C> {
     openraft::entry::RaftEntry::new_normal(id(0, 2, 0), command)
 }
+
+async fn send_outdated_snapshot(node: &Node) -> Result<(), String> {
+    let options = hardlog::Options::new().background(false).create_if_missing(true);
+    let (log, _) =
+        hardlog::Log::open_on(Arc::new(SimFs::new(2)), options.segment_size(64 << 10)).unwrap();
+    let meta = SnapshotMetaOf::<C> { last_log_id: Some(id(0, 2, 5)), ..Default::default() };
+    let file = v0_10::receive::<C, MessagePack>(&log.snapshots(), &meta, &mut std::io::empty());
+    let snapshot = SnapshotOf::<C, SnapshotReader> { meta, snapshot: file.unwrap() };
+    let installed = node.install_full_snapshot(Vote::new_committed(0, 2), snapshot).await;
+    installed.map(drop).map_err(|error| error.to_string())
+}

@@ -7,6 +7,7 @@ mod full_disk;
 #[path = "cluster/scenarios.rs"]
 pub(crate) mod scenarios;
 
+use futures_util::FutureExt;
 use hardlog_openraft::v0_9::{self, LogStore, StateMachine};
 use openraft09::{
     BasicNode, Config, RaftNetwork, RaftNetworkFactory,
@@ -64,4 +65,28 @@ impl RaftNetwork<C> for Link {
 fn first_command(command: String) -> openraft09::Entry<C> {
     let payload = openraft09::EntryPayload::Normal(command);
     openraft09::Entry { log_id: openraft09::LogId::default(), payload }
+}
+
+async fn send_outdated_snapshot(node: &Node) -> Result<(), String> {
+    let chunk = InstallSnapshotRequest {
+        vote: Vote::new_committed(0, 2),
+        meta: openraft09::SnapshotMeta::default(),
+        offset: 0,
+        data: vec![0; 16 << 20],
+        done: false,
+    };
+    node.install_snapshot(chunk).await.map(drop).map_err(|error| error.to_string())
+}
+
+/// The store does not wait here. The requests are polled once, before openraft's task can run.
+#[tokio::test(start_paused = true)]
+async fn unanswered_requests_are_limited_whatever_they_wait_for() {
+    let (disk, node) = full_disk::filled().await;
+    disk.set_capacity(None);
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    let mut unanswered = [(); 2].map(|()| Box::pin(send_outdated_snapshot(&node)));
+    assert!(unanswered.iter_mut().all(|request| request.now_or_never().is_none()));
+    assert!(send_outdated_snapshot(&node).await.unwrap_err().contains("is busy"));
+    drop(unanswered);
+    assert_eq!(send_outdated_snapshot(&node).await, Ok(()));
 }

@@ -1,6 +1,6 @@
-//! The methods of a `Node` that receive a leader's entries.
+//! The methods of a `Node` that receive a leader's entries and snapshots.
 //!
-//! Their result is `AppendResult` in the stable releases of openraft, and has two other names in the
+//! An append returns `AppendResult` in stable releases of openraft, which has two other names in the
 //! alphas. Each block below imports the alpha's type under the stable name. The glob import of the
 //! inner block then hides it, if openraft has that name.
 
@@ -10,12 +10,37 @@ use futures_util::{Stream, StreamExt};
 use openraft::{
     OptionalSend, StorageError,
     errors::{Fatal, RaftError},
+    raft::SnapshotResponse,
     storage::RaftStateMachine,
-    type_config::TypeConfigExt,
+    type_config::{
+        TypeConfigExt,
+        alias::{SnapshotOf, VoteOf},
+    },
 };
 
 use super::Node;
-use crate::v0_10::Config;
+use crate::{Error, v0_10::Config};
+
+fn refusal<C: Config>(error: &Error) -> Fatal<C> {
+    StorageError::write_logs(C::err_from_error(error)).into()
+}
+
+impl<C: Config, SM: RaftStateMachine<C>, K> Node<C, SM, K> {
+    /// As `Raft::install_full_snapshot`, after
+    /// [`StoreHandle::admit_snapshot`](crate::StoreHandle::admit_snapshot).
+    ///
+    /// # Errors
+    /// Those of `Raft::install_full_snapshot`, and a refusal as in [`Self::append_entries`].
+    pub async fn install_full_snapshot(
+        &self,
+        vote: VoteOf<C>,
+        snapshot: SnapshotOf<C, SM::SnapshotData>,
+    ) -> Result<SnapshotResponse<C>, Fatal<C>> {
+        let admitted = self.inner.state.backend.admit_snapshot(None).await;
+        let _admitted = admitted.map_err(|error| refusal(&error))?;
+        self.inner.raft.install_full_snapshot(vote, snapshot).await
+    }
+}
 
 #[expect(deprecated, unused_imports, reason = "only the alphas use this type")]
 const _: () = {
@@ -34,10 +59,8 @@ const _: () = {
                 &self,
                 request: AppendEntriesRequest<C>,
             ) -> Result<AppendResult<C>, RaftError<C>> {
-                if let Err(error) = self.inner.state.backend.admit_append(&request.entries).await {
-                    let error = StorageError::write_logs(C::err_from_error(&error));
-                    return Err(RaftError::Fatal(error.into()));
-                }
+                let admitted = self.inner.state.backend.admit_append(&request.entries).await;
+                let _admitted = admitted.map_err(|error| RaftError::Fatal(refusal(&error)))?;
                 self.inner.raft.append_entries(request).await
             }
         }

@@ -74,6 +74,18 @@ async fn a_node_refuses_a_leader_until_it_has_space() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_refuses_repeated_snapshots_until_it_has_space() {
+    let (disk, node) = filled().await;
+    let send = || timeout(Duration::from_secs(1), super::send_outdated_snapshot(&node));
+    let _may_be_queued = send().await;
+    let refusal = send().await.expect("the request is not queued").unwrap_err();
+    assert!(refusal.contains("out of space"), "{refusal}");
+    disk.set_capacity(None);
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(send().await, Ok(Ok(())));
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_steps_of_the_readme_free_the_disk() {
     let (disk, node) = filled().await;
     let _may_be_full = node.close().await;
