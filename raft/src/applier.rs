@@ -33,7 +33,7 @@ use crate::{
     metrics,
     payload::Payload,
     resume::Resume,
-    state_machine::{Command, FrozenSnapshot, StateMachine},
+    state_machine::{APPLY_BATCH_COMMANDS, Command, FrozenSnapshot, StateMachine},
     status::StatusCell,
     tasks::Report,
     trace::{EventKind, NodeTracer},
@@ -41,9 +41,6 @@ use crate::{
 
 /// The maximum bytes of entries to read from the log at once.
 const APPLY_BATCH_BYTES: u64 = 1 << 20;
-/// The maximum entries per call to the state machine. This bounds memory, because all their replies
-/// are held at once and a small command may have a large reply.
-pub(crate) const APPLY_BATCH_COMMANDS: usize = 16;
 /// The interval at which a pass that has to wait is retried.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The interval between warnings about a snapshot that is still being written when the next is due.

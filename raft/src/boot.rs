@@ -2,6 +2,7 @@
 
 mod configurations;
 mod seen_peers;
+mod skip;
 mod snapshot;
 
 use std::path::Path;
@@ -21,19 +22,20 @@ pub(crate) use self::{
     seen_peers::{
         SeenPeers, decode_seen_peers, forget_peers_before_joining, put_seen_peers, seen_peers,
     },
+    skip::TERMS_AHEAD,
     snapshot::{adopt_snapshot, configuration_of, restore, usable_snapshot},
 };
 use crate::{
     config::Config,
     core::{Core, Identity, IdentityEntry, IdentityState},
     error::Error,
+    identity::is_repaired,
     membership::{Configuration, Membership},
     message::NodeId,
-    origin, rescue,
-    restriction::{self, Restriction},
+    origin,
+    restriction::{self, Restriction, VotingRestriction},
     resume::Resume,
     state_machine::StateMachine,
-    status::VotingRestriction,
     view::View,
 };
 
@@ -104,7 +106,7 @@ impl Boot {
         if found.is_stale() || is_repaired(log) {
             boot.rewrite_slots(log)?;
         }
-        rescue::skip_lost_indexes(&mut boot, machine, log, id)?;
+        skip::skip_lost_indexes(&mut boot, machine, log, id)?;
         Ok(boot)
     }
 
@@ -277,11 +279,6 @@ pub(crate) fn slots_after_repair(
     let repaired = (REPAIRED_SLOT, Bytes::from_static(&[1]));
     let lost_tail = |term| restriction::raise_reason(slot, VotingRestriction::LostTail { term });
     lost_end.and_then(lost_tail).into_iter().chain([repaired]).collect()
-}
-
-/// Whether the log was repaired from peers, and its slots have not yet been rebuilt.
-pub(crate) fn is_repaired(log: &Log) -> bool {
-    log.meta(REPAIRED_SLOT).is_some_and(|value| !value.is_empty())
 }
 
 /// Fails if a sole voter's damaged log cannot be repaired. Its learners can supply entries and

@@ -11,9 +11,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use hardlog::EntryId;
+use hardlog::{EntryId, Index};
 
-use crate::{core::Refused, message::NodeId};
+use crate::{core::Refused, membership::Change, message::NodeId};
 
 /// Why a proposal or read failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -78,6 +78,23 @@ pub(crate) struct Call<T> {
     received_tick: u64,
     /// Dangles once the caller has stopped waiting, if the caller can tell.
     awaited_by: Option<Weak<()>>,
+}
+
+/// The reply handle of a request that the core may refuse.
+pub(crate) type AdminCall<T> = Call<Result<T, Refused>>;
+
+/// An administrative request, with its reply handle.
+pub(crate) enum AdminRequest {
+    /// Change the membership; the answer is the index of the entry.
+    Change(Change, AdminCall<Index>),
+    /// Transfer leadership; the answer is the new leader if it is known, or else the target.
+    Transfer(Option<NodeId>, AdminCall<NodeId>),
+    /// Take a snapshot now.
+    Snapshot,
+    /// Change the membership even if that leaves no live majority.
+    ForceChange(Change, AdminCall<Index>),
+    /// End the `maybe_lost` grace period; the answer is whether an election was being delayed.
+    EndGrace(AdminCall<bool>),
 }
 
 /// A command that has not been appended yet.

@@ -21,7 +21,7 @@
 //! - A deferred reply is sent only once the log's durable watermark covers its save.
 //! - The log is trimmed only in the batch that marks the snapshot, or after it.
 
-pub(crate) mod admin;
+mod admin;
 mod admission;
 mod apply_rate;
 mod backlog;
@@ -53,24 +53,14 @@ use hardlog::{Batch, EntryId, Error as LogError, Index, Log, SnapshotMark, Synce
 
 pub(crate) use self::output::Output;
 use self::{
-    admin::{AdminRequest, PendingAdmin},
-    admission::Admission,
-    backlog::Backlog,
-    handover::Handover,
-    monitor::Monitor,
-    peer_records::PeerRecords,
-    repair::RepairState,
-    replies::DeferredReplies,
-    retention::Retention,
-    rollback_guard::RollbackGuard,
-    sizes::LogSizeEstimator,
-    snapshot_retry::SnapshotRetry,
-    trace_events::Unsynced,
-    transfer::Transfers,
+    admin::PendingAdmin, admission::Admission, backlog::Backlog, handover::Handover,
+    monitor::Monitor, peer_records::PeerRecords, repair::RepairState, replies::DeferredReplies,
+    retention::Retention, rollback_guard::RollbackGuard, sizes::LogSizeEstimator,
+    snapshot_retry::SnapshotRetry, trace_events::Unsynced, transfer::Transfers,
 };
 use crate::{
     apply_queue::{ApplySender, PendingProposal, PendingRead},
-    call::{Call, ProposeError},
+    call::{AdminRequest, Call, ProposeError},
     config::Policy,
     core::{Core, Install, PeerState, RoleName},
     durable::{Durable, SaveTracker},

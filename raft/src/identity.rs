@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use hardlog::{Class, Error as LogError, HardState, Log, hard_state::slots};
 
-use crate::{boot, error::Error, message::NodeId};
+use crate::{error::Error, message::NodeId};
 
 /// The metadata slot that holds the node id and cluster id.
 pub const NODE_SLOT: u64 = slots::NODE_SLOT;
@@ -24,7 +24,7 @@ pub(crate) fn establish(log: &mut Log, id: NodeId, cluster: u64) -> Result<(), E
     match check(|slot| log.meta(slot), id, cluster)? {
         true => Ok(()),
         // A repaired log may have lost this slot. Peers still recognise it by its log id.
-        false if !is_fresh(log) && !boot::is_repaired(log) => Err(Error::Nameless),
+        false if !is_fresh(log) && !is_repaired(log) => Err(Error::Nameless),
         false => claim(log, id, cluster).map_err(Error::Log),
     }
 }
@@ -87,6 +87,11 @@ fn save_rejection(log: &mut Log, value: &[u8]) {
 /// Whether the log has never held an entry, a term or a vote.
 pub(crate) fn is_fresh(log: &Log) -> bool {
     log.next_log_index() == 1 && log.hard_state() == HardState::default()
+}
+
+/// Whether the log was repaired from peers, and its slots have not yet been rebuilt.
+pub(crate) fn is_repaired(log: &Log) -> bool {
+    log.meta(slots::REPAIRED_SLOT).is_some_and(|value| !value.is_empty())
 }
 
 /// Writes the identity, durably.

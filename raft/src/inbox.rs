@@ -16,9 +16,8 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    call::{Call, Proposal, ProposalKind, ProposeError},
+    call::{AdminRequest, Call, Proposal, ProposalKind, ProposeError},
     core::Refused,
-    driver::admin::AdminRequest,
     message::{Body, Message, NodeId},
     tasks::Report,
     transport::Notice,

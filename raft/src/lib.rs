@@ -69,6 +69,7 @@ pub mod error;
 pub mod identity;
 mod inbox;
 mod incoming_snapshot;
+mod log_view;
 #[doc(hidden)]
 pub mod member;
 pub mod membership;

@@ -13,7 +13,6 @@ mod config;
 mod futures;
 mod handle;
 pub(crate) mod iteration;
-mod leaders;
 mod log_repair;
 mod peers;
 mod recover;
@@ -38,16 +37,11 @@ use hardlog::{Log, RecoveryReport};
 #[doc(hidden)]
 pub use self::RepairConfig as Healing;
 pub use self::{
-    builder::NodeBuilder,
-    changes::ChangeRequest,
-    config::NodeConfig,
-    futures::Response,
-    handle::Handle,
-    leaders::{LeaderChanges, Leadership},
-    peers::Contacts,
-    repair::RepairConfig,
+    builder::NodeBuilder, changes::ChangeRequest, config::NodeConfig, futures::Response,
+    handle::Handle, peers::Contacts, repair::RepairConfig,
 };
 use self::{iteration::Iteration, peers::Peers, repair::RepairService, start::NodeContext};
+pub use crate::status::{LeaderChanges, Leadership};
 use crate::{
     call::ProposeError,
     config::Config,

@@ -10,7 +10,6 @@
 //! [`Restore`] does the same with a backup, and gives the result a new identity.
 
 mod restore;
-mod skip;
 mod stored;
 
 use hardlog::{
@@ -18,13 +17,12 @@ use hardlog::{
     hard_state::slots::{DISOWNED_SLOT, NUMBERS_SLOT, SEEN_SLOT},
 };
 
-pub(crate) use self::skip::skip_lost_indexes;
 pub use self::{
     restore::{Restore, RestoreError},
     stored::check_snapshot,
 };
 use crate::{
-    boot,
+    boot::{self, TERMS_AHEAD},
     core::TERM_MAX,
     error::Error,
     identity,
@@ -34,9 +32,6 @@ use crate::{
     payload::Payload,
     restriction,
 };
-
-/// How far to advance the term, so that it exceeds that of any lost vote or entry.
-const TERMS_AHEAD: u64 = 1_000_000;
 
 /// A plan to make one node the only member of its cluster.
 ///

@@ -11,14 +11,47 @@
 
 use bytes::Bytes;
 use hardlog::{
-    Batch, Class, DataLoss, Index, Log, Term,
+    Batch, Class, DataLoss, Error, Index, Log, Term,
     hard_state::slots::{ABSTAIN_SLOT, MAYBE_LOST_SLOT, VOTE_IN_DOUBT},
 };
 
-use crate::{error::Error, status::VotingRestriction};
-
 /// The first byte of `ABSTAIN_SLOT` after a known loss of entries.
 const LOST_ENTRIES: u8 = 1;
+
+/// Why a node does not vote normally. If there are several reasons, the greatest one applies.
+///
+/// Except for a lost vote, a restriction ends once the node durably holds all of a leader's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum VotingRestriction {
+    /// A torn write may have lost entries. The node votes after hearing from all voters, or after
+    /// the grace period.
+    MaybeLost,
+    /// The node was started with [`Config::abstain`](crate::Config::abstain). It does not vote, and
+    /// campaigns only if it is the sole voter and has seen no later leader.
+    Abstain,
+    /// The log lost entries at its end. The node does not campaign, and votes only for a log that
+    /// ends in a later term.
+    LostTail {
+        /// The node's term at the time of the loss.
+        term: Term,
+    },
+    /// The node may have lost a vote. Unless it is the sole voter, it never participates again.
+    LostVote,
+}
+
+impl VotingRestriction {
+    /// Its name in lower case, as monitoring shows it.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::MaybeLost => "maybe_lost",
+            Self::Abstain => "abstain",
+            Self::LostTail { .. } => "lost_tail",
+            Self::LostVote => "lost_vote",
+        }
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Restriction {
@@ -80,11 +113,11 @@ pub(crate) fn record(log: &mut Log, reason: VotingRestriction) -> Result<(), Err
     let mut batch = Batch::new();
     Restriction::at_least(log, reason).store(&mut batch, log);
     if !batch.is_empty() {
-        log.write(&batch).map_err(Error::Log)?;
+        log.write(&batch)?;
     }
     // DURABILITY: sync before the node can receive a vote request. A later start may not be told
     // the reason again.
-    log.sync().map_err(Error::Log)
+    log.sync()
 }
 
 /// Adds to `batch` the updates that let the node vote normally.

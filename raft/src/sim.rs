@@ -29,6 +29,7 @@
 mod aliases;
 pub mod artifacts;
 pub mod campaign;
+mod check;
 pub mod client;
 pub mod cluster;
 mod disk_machine;

@@ -5,6 +5,10 @@ use std::io;
 use bytes::Bytes;
 use hardlog::{EntryId, Index, Term};
 
+/// The maximum entries per call to the state machine. This bounds memory, because all their replies
+/// are held at once and a small command may have a large reply.
+pub(crate) const APPLY_BATCH_COMMANDS: usize = 16;
+
 /// A committed command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Command {

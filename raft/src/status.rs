@@ -1,5 +1,6 @@
 //! A node's status and its view of the cluster, which any thread can read without waiting.
 
+mod leaders;
 mod stored;
 
 use std::{
@@ -15,7 +16,11 @@ use hardlog::{Index, KeyId, Mode, RecoveryReport, Term};
 
 #[doc(hidden)]
 pub use self::RecoveryState as Standing;
-pub use self::stored::StoredStatus;
+pub(crate) use self::leaders::Leaders;
+pub use self::{
+    leaders::{LeaderChanges, Leadership},
+    stored::StoredStatus,
+};
 use crate::{
     core::{
         Core, LogView, Membership,
@@ -27,10 +32,7 @@ use crate::{
     transport::Refusals,
 };
 #[doc(inline)]
-pub use crate::{
-    node::{LeaderChanges, Leadership},
-    role::RoleName,
-};
+pub use crate::{restriction::VotingRestriction, role::RoleName};
 
 /// A recent view of a node's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -131,41 +133,6 @@ impl WriteBlock {
             Self::NoCommit => "no_commit",
             Self::ApplyBacklog => "apply_backlog",
             Self::Overload => "overload",
-        }
-    }
-}
-
-/// Why a node does not vote normally. If there are several reasons, the greatest one applies.
-///
-/// Except for a lost vote, a restriction ends once the node durably holds all of a leader's log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
-pub enum VotingRestriction {
-    /// A torn write may have lost entries. The node votes after hearing from all voters, or after
-    /// the grace period.
-    MaybeLost,
-    /// The node was started with [`Config::abstain`](crate::Config::abstain). It does not vote, and
-    /// campaigns only if it is the sole voter and has seen no later leader.
-    Abstain,
-    /// The log lost entries at its end. The node does not campaign, and votes only for a log that
-    /// ends in a later term.
-    LostTail {
-        /// The node's term at the time of the loss.
-        term: Term,
-    },
-    /// The node may have lost a vote. Unless it is the sole voter, it never participates again.
-    LostVote,
-}
-
-impl VotingRestriction {
-    /// Its name in lower case, as monitoring shows it.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::MaybeLost => "maybe_lost",
-            Self::Abstain => "abstain",
-            Self::LostTail { .. } => "lost_tail",
-            Self::LostVote => "lost_vote",
         }
     }
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use hardlog::{Entry, EntryId, Error, Index, LogReader, Term};
 
-use crate::core::{LogView, Lookup, SizeLimit};
+use crate::log_view::{LogView, Lookup, SizeLimit};
 
 /// A read-only view of the log, in which every write is visible immediately.
 #[derive(Clone, Debug)]

@@ -16,11 +16,12 @@ use hardlog::{
     repair::DamagedLog,
 };
 
-use super::{READ_BYTES, configuration_of, is_repaired};
+use super::{READ_BYTES, configuration_of};
 use crate::{
     config::ConfigError,
     core::IdentityEntry,
     error::Error,
+    identity::is_repaired,
     membership::{Configuration, Membership, PAST_MEMBERS_MAX},
     message::NodeId,
     payload::Payload,

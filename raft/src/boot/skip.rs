@@ -8,16 +8,16 @@
 
 use hardlog::{EntryId, Index, Log};
 
-use super::TERMS_AHEAD;
+use super::{Boot, READ_BYTES, adopt_snapshot};
 use crate::{
-    applier::APPLY_BATCH_COMMANDS,
-    boot::{self, Boot, READ_BYTES},
     error::Error,
     message::NodeId,
     payload::Payload,
-    state_machine::{Command, StateMachine},
+    state_machine::{APPLY_BATCH_COMMANDS, Command, StateMachine},
 };
 
+/// How far a rescue advances the term, so that it exceeds that of any lost vote or entry.
+pub(crate) const TERMS_AHEAD: u64 = 1_000_000;
 /// The smallest gap. A cluster needs months to write this many entries.
 const INDEXES_AHEAD: Index = 1_000_000_000_000;
 /// Scales a 32-bit hash so that the gap stays below 10¹⁴.
@@ -25,7 +25,7 @@ const GAP_STEP: Index = 20_000;
 
 /// If the log of node `id` ends with the entry of its rescue, replaces the log with a snapshot at a
 /// much higher index.
-pub(crate) fn skip_lost_indexes<S: StateMachine>(
+pub(super) fn skip_lost_indexes<S: StateMachine>(
     boot: &mut Boot,
     machine: &mut S,
     log: &mut Log,
@@ -49,7 +49,7 @@ pub(crate) fn skip_lost_indexes<S: StateMachine>(
     machine.snapshot().write_to(&mut writer).map_err(Error::Snapshot)?;
     // DURABILITY: the file is synced and renamed before the log records its mark.
     let mark = writer.commit().map_err(Error::Log)?;
-    boot::adopt_snapshot(log, snapshot, Some(mark))?;
+    adopt_snapshot(log, snapshot, Some(mark))?;
     boot.configuration = alone.clone();
     boot.applied = snapshot.index;
     Ok(())

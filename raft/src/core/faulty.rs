@@ -18,8 +18,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use hardlog::{Entry, Index, types::FaultyEntry};
 
-use super::{Core, LogView, Role, log_view::entry_bytes};
-use crate::{config::Mutation, durable::SaveNumber};
+use super::{Core, LogView, Role};
+use crate::{config::Mutation, durable::SaveNumber, log_view::entry_bytes};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct FaultyEntries {

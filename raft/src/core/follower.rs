@@ -4,12 +4,12 @@ use hardlog::{Entry, EntryId, Index, Term};
 
 use super::{
     Configuration, Core, LogView, Lookup, TERM_MAX, Violation,
-    log_view::{SizeLimit, entry_bytes},
     maybe_lost::Ballot,
     trace_events::{ABSTAINS, DEFERRED, LEADER_ALIVE, LOG_OUTDATED, OLDER_TERM},
 };
 use crate::{
     config::Mutation,
+    log_view::{SizeLimit, entry_bytes},
     message::{AppendReply, Body, Message, NodeId, SnapshotChunk},
 };
 

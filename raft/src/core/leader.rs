@@ -10,7 +10,7 @@ use super::{
     Core, LogView, Lookup, Membership, Refused, Role,
     faulty::FaultyEntries,
     lease::Lease,
-    log_view::{Overlay, entry_bytes},
+    overlay::Overlay,
     progress::{Limits, Peer, Progress},
     slow_disk::Sampler,
     stall::Stall,
@@ -18,6 +18,7 @@ use super::{
 use crate::{
     config::{Config, Mutation},
     durable::SaveNumber,
+    log_view::entry_bytes,
     message::{AppendReply, Body, Message, NodeId},
     payload::Payload,
     ready::ReadToken,

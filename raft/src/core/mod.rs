@@ -40,8 +40,8 @@ mod follower;
 mod full_disk;
 mod leader;
 mod lease;
-mod log_view;
 mod maybe_lost;
+mod overlay;
 mod peer_state;
 #[doc(hidden)]
 pub mod progress;
@@ -62,7 +62,6 @@ use hardlog::{EntryId, HardState, Index, Term};
 pub(crate) use self::{
     apply_lag::ApplyLag,
     cluster_identity::{ClusterIdentity, IdentityEntry, IdentityState},
-    log_view::SizeLimit,
     peer_state::PeerState,
     rng::Rng,
     slow_disk::SlowLeader,
@@ -72,8 +71,8 @@ use self::{
     configurations::Configurations,
     faulty::FaultyEntries,
     leader::Leader,
-    log_view::Overlay,
     maybe_lost::RiskyVote,
+    overlay::Overlay,
     peer_state::PeerStates,
     restriction::Restricted,
     saves::Saves,
@@ -83,7 +82,6 @@ use self::{
 };
 pub use self::{
     follower::Install,
-    log_view::{LogView, Lookup},
     refused::{Refused, Violation},
 };
 use crate::{
@@ -94,6 +92,7 @@ use crate::{
 #[doc(inline)]
 pub use crate::{
     durable::{DeferredReply, Durable, SaveNumber, SaveTracker},
+    log_view::{LogView, Lookup},
     message::{AppendReply, Body, Message, SnapshotChunk},
     payload::{Payload, UnknownKind},
     ready::{ReadReady, ReadToken, Ready, Save, Snapshots},

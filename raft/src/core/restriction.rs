@@ -27,8 +27,7 @@ use super::{Core, LogView, Lookup, Role, maybe_lost::Election};
 use crate::{
     config::Mutation,
     message::{Body, NodeId},
-    restriction::Restriction,
-    status::VotingRestriction,
+    restriction::{Restriction, VotingRestriction},
 };
 
 /// A restriction, and the node's progress towards ending it.

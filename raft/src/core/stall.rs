@@ -39,7 +39,6 @@ use hardlog::{EntryId, Index, Term};
 
 use super::{
     Core, LogView, Lookup, Role,
-    leader::Leader,
     progress::{Peer, Progress},
 };
 use crate::{config::Mutation, message::NodeId};
@@ -218,7 +217,8 @@ impl<L: LogView> Core<L> {
         let has_own_entries = self.log.last_id().term == self.term;
         let target = if has_own_entries { self.log.last_index() } else { commit };
         let Role::Leader(leader) = &mut self.role else { return };
-        let Leader { stall, peers, .. } = &mut **leader;
+        let stall = &mut leader.stall;
+        let peers = &leader.peers;
         let before = std::mem::replace(&mut stall.served_index, served);
         let is_waiting = served < target && served <= before;
         let mut is_transferring = false;
@@ -318,7 +318,7 @@ impl<L: LogView> Core<L> {
 
     fn successor(&self) -> Successor {
         let Role::Leader(leader) = &self.role else { return Successor::None };
-        if !self.could_be_replaced(leader) {
+        if !self.could_be_replaced() {
             return Successor::None;
         }
         let neglects_voter = leader.peers.iter().any(|(id, peer)| {
@@ -335,7 +335,8 @@ impl<L: LogView> Core<L> {
 
     /// Whether some follower could be elected and commit. A silent follower counts as able, because
     /// it may be cut off only from this node.
-    fn could_be_replaced(&self, leader: &Leader) -> bool {
+    fn could_be_replaced(&self) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
         let is_able = |id| leader.stall.is_able(id);
         let responds = |id| leader.peers.get(&id).is_some_and(|peer| self.responds(peer));
         // Whether a leader that no majority answers steps down is up to `Config::check_quorum`.

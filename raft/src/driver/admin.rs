@@ -11,30 +11,13 @@ use hardlog::{EntryId, Index, Term};
 
 use super::Driver;
 use crate::{
-    call::{Call, Cutoff},
+    call::{AdminCall, Cutoff},
     core::{Change, Lookup, Refused, RoleName, quorum::Tally},
     message::NodeId,
 };
 
 /// Election timeouts within which a majority of the new voters must respond.
 const CHECK_TIMEOUTS: u32 = 2;
-
-/// The reply handle of a request that the core may refuse.
-pub(crate) type AdminCall<T> = Call<Result<T, Refused>>;
-
-/// An administrative request, with its reply handle.
-pub(crate) enum AdminRequest {
-    /// Change the membership; the answer is the index of the entry.
-    Change(Change, AdminCall<Index>),
-    /// Transfer leadership; the answer is the new leader if it is known, or else the target.
-    Transfer(Option<NodeId>, AdminCall<NodeId>),
-    /// Take a snapshot now.
-    Snapshot,
-    /// Change the membership even if that leaves no live majority.
-    ForceChange(Change, AdminCall<Index>),
-    /// End the `maybe_lost` grace period; the answer is whether an election was being delayed.
-    EndGrace(AdminCall<bool>),
-}
 
 /// The requests in progress.
 #[derive(Default)]

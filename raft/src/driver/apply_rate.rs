@@ -2,7 +2,7 @@
 
 use std::{ops::RangeInclusive, time::Duration};
 
-use crate::applier::APPLY_BATCH_COMMANDS;
+use crate::state_machine::APPLY_BATCH_COMMANDS;
 
 /// One entry or tick in the fixed-point sums.
 const UNIT: u64 = 1 << 16;

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 
 use hardlog::Index;
 
-use crate::applier::APPLY_BATCH_COMMANDS;
+use crate::state_machine::APPLY_BATCH_COMMANDS;
 
 /// The most that one sample is scaled up. A sync that takes four times as long as the previous one
 /// counts as a stalled disk.

@@ -10,15 +10,14 @@ use std::sync::{
 use bytes::Bytes;
 use hardlog::{EntryId, Index, LogReader};
 
-use super::{ChangeRequest, NodeConfig, leaders::Leaders, watchdog::Watchdog};
+use super::{ChangeRequest, NodeConfig, watchdog::Watchdog};
 use crate::{
-    call::{AdminError, Call, Proposal, ProposalKind, ProposeError},
+    call::{AdminError, AdminRequest, Call, Proposal, ProposalKind, ProposeError},
     core::{Change, Refused},
-    driver::admin::AdminRequest,
     inbox::Inbox,
     member::Member,
     message::NodeId,
-    status::{Cluster, Health, Status, StatusCell},
+    status::{Cluster, Health, LeaderChanges, Leaders, Status, StatusCell},
     trace::{EventKind, Tracer},
     transport::{Notice, Refusals},
 };
@@ -245,6 +244,25 @@ impl Handle {
     #[must_use]
     pub fn status(&self) -> Status {
         self.status_cell.read()
+    }
+
+    /// Subscribes to changes of the leader or the term.
+    #[must_use]
+    pub fn leader_changes(&self) -> LeaderChanges {
+        self.leaders.subscribe()
+    }
+
+    /// Waits until this node knows a leader, which may be the node itself.
+    ///
+    /// # Errors
+    /// [`ProposeError::Stopped`] if the node stops first.
+    pub async fn wait_for_leader(&self) -> Result<NodeId, ProposeError> {
+        let mut changes = self.leader_changes();
+        loop {
+            if let Some(leader) = changes.next().await.ok_or(ProposeError::Stopped)?.leader {
+                return Ok(leader);
+            }
+        }
     }
 
     /// The connections that the node has rejected. Never blocks on the Raft thread, and is at most

@@ -19,8 +19,8 @@ use hardlog::Index;
 
 use super::{NodeConfig, Runner, relocation};
 use crate::{
+    call::AdminRequest,
     core::{Change, Configuration, Membership, Refused, RoleName},
-    driver::admin::AdminRequest,
     member::{ABOUT_MAX, Member},
     membership::ChangeError,
     message::NodeId,

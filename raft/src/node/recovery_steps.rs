@@ -175,7 +175,7 @@ pub(crate) fn finish_log_repair(
     match damaged.repair(&slots) {
         // Participating could resurrect entries that the cluster has overwritten.
         Ok((mut log, _)) if !repair.is_applied_to(&log) => {
-            restriction::record(&mut log, VotingRestriction::LostVote)?;
+            restriction::record(&mut log, VotingRestriction::LostVote).map_err(Error::Log)?;
             tracing::error!("the repaired log does not hold the entries fetched from peers");
             Err(Error::VoteInDoubt)
         }

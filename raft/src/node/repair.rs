@@ -14,8 +14,8 @@ use std::{
 
 use super::{Handle, recovery_steps::peer_needs_new_snapshot};
 use crate::{
+    call::AdminRequest,
     config::Config,
-    driver::admin::AdminRequest,
     inbox::Inbox,
     message::NodeId,
     metrics,

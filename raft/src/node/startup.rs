@@ -105,7 +105,9 @@ impl Startup {
         match identity::establish(log, self.id, self.cluster) {
             // The node can still serve repairs. `boot` reports the rejection.
             Err(Error::Disowned { .. }) if self.can_recover => Ok(()),
-            Ok(()) if self.abstain => restriction::record(log, VotingRestriction::Abstain),
+            Ok(()) if self.abstain => {
+                restriction::record(log, VotingRestriction::Abstain).map_err(Error::Log)
+            }
             result => result,
         }
     }

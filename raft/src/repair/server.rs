@@ -9,7 +9,7 @@ use hardlog::{
 
 use super::{RepairData, RepairRequest, RepairResponse, Unavailable, message::rules_out};
 use crate::{
-    core::SizeLimit,
+    log_view::SizeLimit,
     message::{NodeId, SnapshotChunk},
     outgoing_snapshots::OutgoingSnapshots,
 };

@@ -24,8 +24,7 @@ use super::{
     cluster::SimCluster,
     lock,
     network::{between, chance},
-    play::RegistersByNode,
-    register_machine,
+    register_machine::{self, RegistersByNode},
     watch::{Violation, violation},
 };
 use crate::{

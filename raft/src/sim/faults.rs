@@ -16,7 +16,7 @@ use super::{
     plan::Kind,
     watch::End,
 };
-use crate::{driver::admin::AdminRequest, message::NodeId, trace::EventKind};
+use crate::{call::AdminRequest, message::NodeId, trace::EventKind};
 
 impl SimCluster {
     /// Injects a fault of the given kind, choosing its target at random.

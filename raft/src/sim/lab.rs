@@ -32,10 +32,9 @@ use super::{
     watch::End,
 };
 use crate::{
-    call::{Call, ProposeError},
+    call::{AdminRequest, Call, ProposeError},
     config::Config,
     core::{Change, quorum::Voters},
-    driver::admin::AdminRequest,
     member::Member,
     message::NodeId,
     state_machine::StateMachine,

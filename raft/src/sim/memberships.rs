@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use hardlog::{EntryId, Index};
 
-use super::watch::{Check, violation};
+use super::check::{Check, violation};
 use crate::{
     core::{Change, Configuration, Core, Lookup, Membership, RoleName, quorum::Tally},
     message::NodeId,

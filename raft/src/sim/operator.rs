@@ -10,11 +10,15 @@ use std::{
     sync::{Arc, atomic::AtomicUsize},
 };
 
-use super::{Micros, cluster::SimCluster, network::chance, plan::Kind};
+use super::{
+    Micros,
+    cluster::SimCluster,
+    network::chance,
+    plan::{Churn, Kind},
+};
 use crate::{
-    call::Call,
+    call::{AdminRequest, Call},
     core::{Change, Lookup, Membership},
-    driver::admin::AdminRequest,
     member::Member,
     message::NodeId,
 };
@@ -25,15 +29,6 @@ const RETRY_INTERVAL: Micros = 15_000;
 const INTENT_TIMEOUT: Micros = 2_000_000;
 /// The maximum number of pending changes.
 const INTENTS_MAX: usize = 4;
-
-/// The mix of membership changes that the operator makes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Churn {
-    /// All kinds of change.
-    Any,
-    /// Remove one of four voters, or add a fourth.
-    AroundFour,
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Intent {

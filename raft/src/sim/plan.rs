@@ -21,8 +21,6 @@ use super::{
     client::Workload,
     cluster::{NumbersBug, PatientBug, Setting},
     network::{NetworkConditions, between, chance},
-    operator::Churn,
-    play::Misuse,
 };
 use crate::{
     config::{Config, Mutation, Policy},
@@ -32,6 +30,38 @@ use crate::{
 
 /// Derives a separate random stream for the choices that concern repair.
 const ROT: u64 = 0x726f_7474_656e_2121;
+
+/// A deliberate misuse of the Raft core, which tests that the checks detect it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Misuse {
+    /// Leaders serve reads without confirming their leadership.
+    LocalReads,
+    /// Clocks drift by more than lease reads allow for.
+    Drift,
+    /// Nodes accept peers whose disk was wiped or rolled back.
+    Identity,
+    /// Clients retry commands without session deduplication.
+    Retries,
+}
+
+impl Misuse {
+    /// All variants, with their command-line names.
+    pub const ALL: [(&'static str, Self); 4] = [
+        ("local-reads", Self::LocalReads),
+        ("drift", Self::Drift),
+        ("identity", Self::Identity),
+        ("retries", Self::Retries),
+    ];
+}
+
+/// The mix of membership changes that the operator makes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Churn {
+    /// All kinds of change.
+    Any,
+    /// Remove one of four voters, or add a fourth.
+    AroundFour,
+}
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -22,6 +22,7 @@ use hardlog::fs::{
     sim::{Rng, SimFs},
 };
 
+pub use super::plan::Misuse;
 use super::{
     Micros,
     client::{Clients, History},
@@ -31,7 +32,7 @@ use super::{
     network::{between, chance},
     operator::Operator,
     plan::{Bug, Kind, Plan},
-    register_machine::{AppliedHistory, RegisterMachine, Registers},
+    register_machine::{AppliedHistory, RegisterMachine, Registers, RegistersByNode},
     watch::Violation,
 };
 use crate::{
@@ -60,32 +61,9 @@ pub struct RunOptions {
 #[doc(hidden)]
 pub type Ask = RunOptions;
 
-/// A deliberate misuse of the Raft core, which tests that the checks detect it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Misuse {
-    /// Leaders serve reads without confirming their leadership.
-    LocalReads,
-    /// Clocks drift by more than lease reads allow for.
-    Drift,
-    /// Nodes accept peers whose disk was wiped or rolled back.
-    Identity,
-    /// Clients retry commands without session deduplication.
-    Retries,
-}
-
 /// The released name of [`Misuse`].
 #[doc(hidden)]
 pub use Misuse as Wrong;
-
-impl Misuse {
-    /// All variants, with their command-line names.
-    pub const ALL: [(&'static str, Self); 4] = [
-        ("local-reads", Self::LocalReads),
-        ("drift", Self::Drift),
-        ("identity", Self::Identity),
-        ("retries", Self::Retries),
-    ];
-}
 
 /// The result of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -178,8 +156,6 @@ impl Tally {
         self.millis += other.millis;
     }
 }
-
-pub(super) type RegistersByNode = Arc<Mutex<BTreeMap<NodeId, Arc<Mutex<Registers>>>>>;
 
 struct Run {
     cluster: SimCluster,

@@ -23,17 +23,17 @@ pub(super) use self::start::{NodeParams, Start};
 use crate::{
     applier::{self, Applier, SnapshotJob},
     boot,
-    call::{Call, Proposal, ProposalKind, ProposeError},
+    call::{AdminRequest, Call, Proposal, ProposalKind, ProposeError},
     config::Config,
     core::{Configuration, Core, Membership, PeerState, RoleName},
-    driver::{Driver, Output, admin::AdminRequest},
+    driver::{Driver, Output},
     error::Error,
     inbox::Inbox,
     message::{HandoverNotice, Message, NodeId},
     node::recovery_steps::peer_needs_new_snapshot,
     repair::{self, RepairRequest, RepairResponse, RepairServer},
     snapshot_transfer::SnapshotTransferWorker,
-    state_machine::StateMachine,
+    state_machine::{APPLY_BATCH_COMMANDS, StateMachine},
     status::{Status, StatusCell},
     tasks::{Report, TransferTask},
     transport::{Admission, Handshaker, History},
@@ -430,7 +430,7 @@ impl NodeProcess {
     pub(super) fn next_batch_end(&self) -> Index {
         let target = self.applier.queue.target();
         let needs_snapshot = self.applied() + 1 < self.log().first_log_index();
-        let batch_end = self.applied() + applier::APPLY_BATCH_COMMANDS as u64;
+        let batch_end = self.applied() + APPLY_BATCH_COMMANDS as u64;
         if needs_snapshot { target } else { target.min(batch_end) }
     }
 

@@ -17,7 +17,10 @@ use super::{
     mirror::mix,
     watch::{Violation, violation},
 };
-use crate::state_machine::{Command, FrozenSnapshot, StateMachine};
+use crate::{
+    message::NodeId,
+    state_machine::{Command, FrozenSnapshot, StateMachine},
+};
 
 /// The size of a command without padding: a key and a value.
 const COMMAND_BYTES: usize = 9;
@@ -49,6 +52,8 @@ fn decode(data: &[u8]) -> Option<(u8, u64)> {
     let (value, _padding) = rest.split_first_chunk()?;
     Some((*key, u64::from_le_bytes(*value)))
 }
+
+pub(super) type RegistersByNode = Arc<Mutex<BTreeMap<NodeId, Arc<Mutex<Registers>>>>>;
 
 /// The state of one node's registers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -12,9 +12,8 @@ use super::{
     process::NodeProcess,
 };
 use crate::{
-    call::Call,
+    call::{AdminRequest, Call},
     core::Change,
-    driver::admin::AdminRequest,
     message::{Message, NodeId},
 };
 

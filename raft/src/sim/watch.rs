@@ -41,12 +41,13 @@ mod tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
-    fmt,
     sync::{Arc, Mutex},
 };
 
 use hardlog::{EntryId, HardState, Index, Term, Ticket, fs::sim::SimFs};
 
+pub use super::check::Violation;
+pub(super) use super::check::{Check, violation};
 use super::{
     durability::DurabilityTracker,
     lock,
@@ -60,32 +61,9 @@ use crate::{
     view::View,
 };
 
-/// A violation of a rule.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Violation {
-    /// The rule's number in the [module documentation](self), or 0 for a panic.
-    pub rule: u8,
-    /// A description of the violation.
-    pub what: String,
-}
-
 /// The released name of [`Violation`].
 #[doc(hidden)]
 pub type Breach = Violation;
-
-impl fmt::Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "rule {}: {}", self.rule, self.what)
-    }
-}
-
-/// The result of a check.
-pub(super) type Check = Result<(), Violation>;
-
-/// Returns a violation of `rule` as an error.
-pub(super) fn violation<T>(rule: u8, what: impl Into<String>) -> Result<T, Violation> {
-    Err(Violation { rule, what: what.into() })
-}
 
 /// The checker's state for one node.
 #[derive(Debug)]

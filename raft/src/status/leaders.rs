@@ -5,8 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use futures_channel::oneshot;
 use hardlog::Term;
 
-use super::Handle;
-use crate::{NodeId, ProposeError};
+use crate::message::NodeId;
 
 /// The leader as one node sees it. This is a hint and not a lock: a newer leader may exist.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -18,32 +17,11 @@ pub struct Leadership {
     pub leader: Option<NodeId>,
 }
 
-/// A subscription to leader changes, from [`Handle::leader_changes`].
+/// A subscription to leader changes, from [`Handle::leader_changes`](crate::Handle::leader_changes).
 #[derive(Clone, Debug)]
 pub struct LeaderChanges {
     leaders: Arc<Leaders>,
     seen: Option<Leadership>,
-}
-
-impl Handle {
-    /// Subscribes to changes of the leader or the term.
-    #[must_use]
-    pub fn leader_changes(&self) -> LeaderChanges {
-        LeaderChanges { leaders: Arc::clone(&self.leaders), seen: None }
-    }
-
-    /// Waits until this node knows a leader, which may be the node itself.
-    ///
-    /// # Errors
-    /// [`ProposeError::Stopped`] if the node stops first.
-    pub async fn wait_for_leader(&self) -> Result<NodeId, ProposeError> {
-        let mut changes = self.leader_changes();
-        loop {
-            if let Some(leader) = changes.next().await.ok_or(ProposeError::Stopped)?.leader {
-                return Ok(leader);
-            }
-        }
-    }
 }
 
 impl LeaderChanges {
@@ -73,7 +51,7 @@ impl LeaderChanges {
 
 /// The publishing side.
 #[derive(Debug, Default)]
-pub(super) struct Leaders(Mutex<State>);
+pub(crate) struct Leaders(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -84,7 +62,11 @@ struct State {
 }
 
 impl Leaders {
-    pub(super) fn publish(&self, term: Term, leader: Option<NodeId>) {
+    pub(crate) fn subscribe(self: &Arc<Self>) -> LeaderChanges {
+        LeaderChanges { leaders: Arc::clone(self), seen: None }
+    }
+
+    pub(crate) fn publish(&self, term: Term, leader: Option<NodeId>) {
         let mut state = self.lock();
         let current = Leadership { term, leader };
         if std::mem::replace(&mut state.current, current) != current {
@@ -92,7 +74,7 @@ impl Leaders {
         }
     }
 
-    pub(super) fn stop(&self) {
+    pub(crate) fn stop(&self) {
         let mut state = self.lock();
         state.stopped = true;
         wake(state);

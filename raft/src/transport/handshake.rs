@@ -31,7 +31,7 @@ use super::{
     greeting::{Greeting, SenderStatus},
     hello::{Hello, SUPPORTS_V4, VERSION, VERSION_3, Verdict},
     notice::Notice,
-    repair::{RequestHandler, ResponseHandler},
+    repair_server::{RequestHandler, ResponseHandler},
 };
 use crate::{
     member::Member,

@@ -30,7 +30,7 @@ use super::{
     hello::Hello,
     notice::{self, Notice},
     probe,
-    repair::{self, RequestHandler},
+    repair_server::{self, RequestHandler},
     validate::MessageValidator,
 };
 use crate::{
@@ -257,7 +257,7 @@ fn serve(inbound: &Inbound, stream: TcpStream, number: u64) -> io::Result<()> {
     }
     let ended = match hello.purpose {
         Purpose::Messages(_) => receive(inbound, &hello, access, wire, &incoming),
-        Purpose::Repair => repair::serve(wire, inbound.message_bytes_max, |request| {
+        Purpose::Repair => repair_server::serve(wire, inbound.message_bytes_max, |request| {
             (!inbound.is_stopped()).then(|| (inbound.hooks.on_repair_request)(hello.from, request))
         }),
     };

@@ -34,6 +34,7 @@ mod outbound;
 mod outbox;
 mod probe;
 mod repair;
+mod repair_server;
 mod route;
 mod senders;
 #[cfg(test)]
@@ -226,7 +227,7 @@ pub struct Transport {
     outboxes: BTreeMap<(NodeId, Channel), Arc<Outbox>>,
     /// One sender per peer, created by the first repair request to that peer.
     repair_senders: BTreeMap<NodeId, RequestSender>,
-    on_repair_response: repair::ResponseHandler,
+    on_repair_response: repair_server::ResponseHandler,
     /// The number to assign to the next message.
     number: AtomicU64,
     inbound: Arc<Inbound>,

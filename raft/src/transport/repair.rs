@@ -14,7 +14,7 @@
 //! and neither may delay a heartbeat.
 
 use std::{
-    io::{self, Write as _},
+    io,
     net::{Shutdown, TcpStream},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -25,26 +25,17 @@ use std::{
 };
 
 use super::{
-    Wire,
     dial::{Connection, Dialler},
     frame,
     inbound::Inbound,
+    repair_server::{ResponseHandler, write},
 };
-use crate::{
-    message::NodeId,
-    repair::{REQUEST_BYTES_MAX, RepairData, RepairRequest, RepairResponse},
-};
+use crate::repair::{RepairData, RepairRequest, RepairResponse};
 
 /// A request fails if the peer sends no data for this long.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The connection is closed after this long without a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The callback that receives repair responses.
-pub(crate) type ResponseHandler = Arc<dyn Fn(NodeId, RepairResponse) + Send + Sync>;
-
-/// The callback that serves repair requests. It may block on disk reads.
-pub(crate) type RequestHandler = Box<dyn Fn(NodeId, RepairRequest) -> RepairResponse + Send + Sync>;
 
 /// The handle for sending requests to one peer. Dropping it stops the worker.
 #[derive(Debug)]
@@ -179,36 +170,4 @@ impl RequestWorker {
         shared.socket = Some(socket.handle()?);
         Ok(connection)
     }
-}
-
-fn write(wire: &mut Box<dyn Wire>, number: u64, bytes: &[u8]) -> io::Result<()> {
-    let mut buffer = Vec::with_capacity(frame::HEADER_LEN + bytes.len());
-    frame::append(&mut buffer, number, |to| {
-        to.extend_from_slice(bytes);
-        Ok::<_, io::Error>(())
-    })?;
-    wire.write_all(&buffer)?;
-    wire.flush()
-}
-
-/// Serves requests until the connection closes or the handler returns `None`.
-pub(super) fn serve(
-    mut wire: Box<dyn Wire>,
-    bytes_max: u32,
-    mut handler: impl FnMut(RepairRequest) -> Option<RepairResponse>,
-) -> io::Result<()> {
-    let mut body = Vec::new();
-    while let Some(number) = frame::read(&mut wire, &mut body, REQUEST_BYTES_MAX)? {
-        let request = RepairRequest::decode(&body);
-        let request =
-            request.ok_or_else(|| frame::invalid_data("invalid repair request".to_owned()))?;
-        let Some(response) = handler(request) else { return Ok(()) };
-        let nothing = RepairResponse { commit: response.commit, data: RepairData::Nothing };
-        let bytes = response.encode(u64::from(bytes_max)).or_else(|| {
-            tracing::warn!("repair response exceeds the message size limit; sending an empty one");
-            nothing.encode(u64::from(bytes_max))
-        });
-        write(&mut wire, number, &bytes.unwrap_or_default())?;
-    }
-    Ok(())
 }

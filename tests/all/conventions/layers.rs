@@ -1,11 +1,12 @@
-//! Checks the layering of `storage/src`. Each top-level module is a layer, and may use only itself
-//! and lower layers. Neither there nor in the adapters may sibling files import each other.
+//! Checks the layering of the engine and hardlog-raft. Each top-level module is a layer, and may use
+//! only itself and lower layers. Neither there nor in the adapters may siblings import each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Source, assert_none, sources};
 
 const ENGINE: &str = "storage/src/";
+const RAFT: &str = "raft/src/";
 const ADAPTERS: [&str; 5] = [
     "adapters/core/src/",
     "adapters/import/src/",
@@ -50,17 +51,63 @@ const LAYERS: [&str; 30] = [
 /// These two layers are independent: neither may use the other.
 const INDEPENDENT: [&str; 2] = ["stream", "group"];
 
+/// The layers of hardlog-raft, lowest first.
+const RAFT_LAYERS: &[&str] = &[
+    "config",
+    "log_view",
+    "member",
+    "message",
+    "restriction",
+    "role",
+    "state_machine",
+    "codec",
+    "durable",
+    "incoming_snapshot",
+    "metrics",
+    "outgoing_snapshots",
+    "view",
+    "membership",
+    "payload",
+    "ready",
+    "trace",
+    "core",
+    "call",
+    "error",
+    "origin",
+    "apply_queue",
+    "identity",
+    "rollback",
+    "resume",
+    "repair",
+    "boot",
+    "tasks",
+    "rescue",
+    "transport",
+    "inbox",
+    "status",
+    "snapshot_transfer",
+    "driver",
+    "applier",
+    "node",
+    "sessions",
+    "aliases",
+    "sim",
+];
+
 #[test]
 fn modules_use_only_lower_layers() {
-    let found = Imports::of(&sources(), ENGINE).upward();
-    let violation = |(file, layer)| format!("{file}: may not use the layer `{layer}`");
-    assert_none(found.into_iter().map(violation).collect());
+    let all = sources();
+    for (root, layers) in [(ENGINE, &LAYERS[..]), (RAFT, RAFT_LAYERS)] {
+        let found = Imports::of(&all, root).upward(layers);
+        let violation = |(file, layer)| format!("{root}{file}: may not use the layer `{layer}`");
+        assert_none(found.into_iter().map(violation).collect());
+    }
 }
 
 #[test]
 fn sibling_modules_have_no_import_cycles() {
     let all = sources();
-    for root in [ENGINE].into_iter().chain(ADAPTERS) {
+    for root in [ENGINE, RAFT].into_iter().chain(ADAPTERS) {
         let imports = Imports::of(&all, root);
         assert!(!imports.files.is_empty(), "{root} has no modules");
         let violation = |file| format!("{root}{file}: is in an import cycle");
@@ -134,10 +181,11 @@ impl Imports {
                     let (_, last) = export.rsplit_once("::").unwrap_or_default();
                     name.split("::").next() == Some(last)
                 });
-                let mut module = export.unwrap_or(&name).trim_start_matches("self::");
+                let module = export.unwrap_or(&name).trim_start_matches("self::");
+                let mut module = module.trim_start_matches("crate::");
                 let is_defined = |lib: &Source| {
                     let defines = |kind| lib.text.contains(&format!("{kind} {}", layer(module)));
-                    ["const", "enum", "fn", "struct", "type"].into_iter().any(defines)
+                    ["const", "enum", "fn", "mod", "struct", "type"].into_iter().any(defines)
                 };
                 if !files.contains_key(layer(module))
                     && (export.is_some() || lib.is_some_and(is_defined))
@@ -158,10 +206,10 @@ impl Imports {
     }
 
     /// Returns each file that uses a layer that it may not use, with that layer.
-    fn upward(&self) -> BTreeSet<(String, String)> {
+    fn upward(&self, layers: &[&str]) -> BTreeSet<(String, String)> {
         let place = |layer: &str| {
-            let at = LAYERS.iter().position(|known| *known == layer);
-            at.unwrap_or_else(|| panic!("`{layer}` is missing from LAYERS"))
+            let at = layers.iter().position(|known| *known == layer);
+            at.unwrap_or_else(|| panic!("`{layer}` is missing from the list of layers"))
         };
         let pairs = self.named.iter().flat_map(|(from, all)| all.iter().map(move |to| (from, to)));
         let upward = pairs.filter(|(from, to)| {
@@ -260,7 +308,7 @@ mod tests {
             let root = ("lib.rs", "pub use log::{Durable, Log};\npub use batch::Batch;");
             let others = [root, ("log/mod.rs", ""), ("batch/mod.rs", ""), ("group/mod.rs", "")];
             let all = [&others[..], &[("stream/mod.rs", text)]].concat();
-            let upward = uses(&all).upward().into_iter();
+            let upward = uses(&all).upward(&LAYERS).into_iter();
             upward.map(|(file, layer)| format!("{file} {layer}")).collect::<Vec<_>>().join(", ")
         };
         assert_eq!(found("use crate::log::Ticket;"), "stream/mod.rs log");

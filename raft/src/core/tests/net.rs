@@ -10,9 +10,10 @@ use crate::{
     config::Config,
     core::{
         Configuration, Core, Identity, Install, LogView, Lookup, Membership, RoleName,
-        log_view::entry_bytes, quorum::Voters,
+        quorum::Voters,
     },
     durable::{DeferredReply, Durable},
+    log_view::entry_bytes,
     message::{Body, Message, NodeId},
     payload::Payload,
     ready::{ReadReady, ReadToken, Save},

@@ -17,13 +17,13 @@ use hardlog::{
     fs::sim::{Model, Rng, SimFs},
 };
 
-use super::super::{Driver, DriverParts, Output, admin::AdminRequest};
+use super::super::{Driver, DriverParts, Output};
 use crate::{
     Command, Config, Error, FrozenSnapshot, Policy, ProposeError, RoleName, StateMachine,
     applier::{self, Applier, SnapshotJob, SnapshotTrigger},
     apply_queue::ApplyQueue,
     boot::Boot,
-    call::Call,
+    call::{AdminRequest, Call},
     core::{Change, Core, Identity, Membership, PeerState},
     identity,
     inbox::Inbox,

@@ -19,7 +19,7 @@ use tempfile::TempDir;
 use super::{membership::transfer, retries::Replies};
 use crate::{
     Change, Command, Config, Contacts, Error, FrozenSnapshot, Handle, Member, Node, NodeConfig,
-    NodeId, ProposeError, RoleName, StateMachine, Status, applier::APPLY_BATCH_COMMANDS,
+    NodeId, ProposeError, RoleName, StateMachine, Status, state_machine::APPLY_BATCH_COMMANDS,
     trace::Tracer, transport::tests::ports::reserve_port, types::RepairConfig,
 };
 

@@ -6,13 +6,13 @@ use hardlog::fs::{
 };
 
 use super::*;
-use crate::sim::scenario::{
-    SETTLE_MILLIS, admin_request, cluster_with_leader, commit, leader_and_followers, new_cluster,
-    process, request_removal, run_for, setting, stall_syncs, take_snapshot,
-};
+use crate::{Change, Member, sim::null_machine::NullStateMachine, transport::VERSION};
 use crate::{
-    Change, Member, driver::admin::AdminRequest, sim::null_machine::NullStateMachine,
-    transport::VERSION,
+    call::AdminRequest,
+    sim::scenario::{
+        SETTLE_MILLIS, admin_request, cluster_with_leader, commit, leader_and_followers,
+        new_cluster, process, request_removal, run_for, setting, stall_syncs, take_snapshot,
+    },
 };
 
 #[test]

@@ -4,14 +4,13 @@ use std::time::Duration;
 
 use hardlog::fs::sim::Rng;
 
-use super::{Bug, Kind, Plan};
+use super::{Bug, Churn, Kind, Plan};
 use crate::{
     config::{Config, Mutation},
     sim::{
         client::Workload,
         cluster::{PatientBug, Setting},
         network::chance,
-        operator::Churn,
     },
 };
 

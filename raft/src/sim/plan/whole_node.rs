@@ -2,11 +2,8 @@
 
 use hardlog::fs::sim::Rng;
 
-use super::{Kind, Plan};
-use crate::sim::{
-    network::{between, chance},
-    operator::Churn,
-};
+use super::{Churn, Kind, Plan};
+use crate::sim::network::{between, chance};
 
 /// The bytes that a key, a value and a session add to a command's padding, at most.
 const COMMAND_OVERHEAD: u64 = 64;

@@ -8,9 +8,8 @@ use super::{
     incidents::{SECOND, expect},
 };
 use crate::{
-    call::Call,
+    call::{AdminRequest, Call},
     core::Change,
-    driver::admin::AdminRequest,
     message::{Body, Message, NodeId},
     sim::{register_machine, watch::Check},
 };

@@ -11,9 +11,8 @@ use super::{
     incidents::{SECOND, expect},
 };
 use crate::{
-    call::Call,
+    call::{AdminRequest, Call},
     core::Change,
-    driver::admin::AdminRequest,
     member::Member,
     message::NodeId,
     sim::{

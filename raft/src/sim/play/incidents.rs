@@ -10,9 +10,8 @@ use std::{
 
 use super::Run;
 use crate::{
-    call::Call,
+    call::{AdminRequest, Call},
     core::{Change, Refused},
-    driver::admin::AdminRequest,
     message::NodeId,
     sim::{
         Micros,

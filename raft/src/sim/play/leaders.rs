@@ -7,8 +7,7 @@ use super::{
     incidents::{SECOND, expect},
 };
 use crate::{
-    call::Call,
-    driver::admin::AdminRequest,
+    call::{AdminRequest, Call},
     message::NodeId,
     sim::{network::chance, watch::Check},
 };

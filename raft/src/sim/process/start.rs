@@ -170,7 +170,7 @@ impl NodeProcess {
         startup::sync_recovered(&log)?;
         let founders = if params.config.joining { &[] } else { &params.configured[..] };
         let first = Membership::of_voters(founders.iter().copied().collect());
-        let believed = match params.believes_slots && boot::is_repaired(&log) {
+        let believed = match params.believes_slots && crate::identity::is_repaired(&log) {
             true => boot::stored_configurations(|slot| log.meta(slot))?,
             false => Vec::new(),
         };

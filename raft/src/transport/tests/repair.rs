@@ -5,7 +5,7 @@ use hardlog::{Term, types::FaultyEntry};
 use super::{
     super::{
         hello::{Hello, Verdict},
-        repair::RequestHandler,
+        repair_server::RequestHandler,
     },
     *,
 };

@@ -6,7 +6,10 @@ use super::{
     CAPACITY, Config, Incident, Run, SECOND, SharedResults, filler, healthy::burden_leader, lock,
     start,
 };
-use crate::{call::Call, driver::admin::AdminRequest, sim::process::Worker};
+use crate::{
+    call::{AdminRequest, Call},
+    sim::process::Worker,
+};
 
 /// Offers twice the capacity to whichever node leads, which has `percent` more work.
 fn overload(run: &mut Run, percent: u64, seconds: u64) -> SharedResults {
