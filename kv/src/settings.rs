@@ -110,8 +110,8 @@ pub(crate) struct Settings {
     /// entries that only they still hold; 0 and "unlimited" are allowed [default: 30]
     #[arg(long, value_parser = values::grace)]
     maybe_lost_grace: Option<Duration>,
-    /// Transfer leadership away from a node whose disk is much slower than the others' [default:
-    /// true]
+    /// Transfer leadership away from a node whose disk or state machine is much slower than the
+    /// others' [default: true]
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = values::boolean)]
     slow_leader_transfer: Option<bool>,
     /// Segment size in MiB, from 4 to 1024. Use the same value on every node, and never reduce it.

@@ -91,7 +91,7 @@ impl<L: LogView> Core<L> {
         self.allowance_for(self.saves.sync_ticks())
     }
 
-    fn allowance_for(&self, sync_ticks: u32) -> u32 {
+    pub(crate) fn allowance_for(&self, sync_ticks: u32) -> u32 {
         sync_ticks.min(self.sync_ticks_max()).saturating_mul(SYNCS_PER_SAVE)
     }
 

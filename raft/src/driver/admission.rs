@@ -5,7 +5,7 @@
 //! full work. Commands therefore wait in a queue until the `window` predicts that they will finish
 //! in time. That prediction is pessimistic while the window is still growing, so the first command
 //! is refused only once its time has run out. The leader is then *overloaded*, and also refuses
-//! the commands that have too little time left for a full window.
+//! the commands that have less time left than the horizon.
 //!
 //! The queue also holds commands during a leadership transfer, so a declined one refuses none.
 
@@ -61,6 +61,8 @@ pub(super) struct Admission {
     window: Window,
     /// Before this tick, the size of the window is a measurement.
     measured_until: u64,
+    /// No command was applied since the size was last assumed.
+    is_assumed: bool,
     /// Oldest first.
     queue: VecDeque<Queued>,
     queued_bytes: u64,
@@ -153,10 +155,13 @@ impl Driver {
         window.inherited_count = inherited_end.saturating_sub(applied);
         let mut is_measuring = has_waiting;
         if let Some(sample) = window.take_applied(applied, now) {
-            let deadline = timeout.saturating_add(self.core.sync_allowance().into());
-            is_measuring |= window.resize(sample, horizon, deadline);
+            let is_first = std::mem::take(&mut admission.is_assumed);
+            if sample.is_small() || is_first && sample.latency <= margin {
+                window.light_ticks = sample.latency;
+            }
+            is_measuring |= window.resize(sample, horizon);
             admission.progress_tick = now;
-            if sample.latency > deadline && has_waiting {
+            if sample.latency > timeout && has_waiting {
                 admission.overloaded_until = now.saturating_add(margin);
             }
         }
@@ -167,6 +172,7 @@ impl Driver {
                 self.backlog.rate.expected_count(window.target_ticks(horizon), ASSUMED.count);
             let bytes = self.core.config().append_bytes_max.min(ASSUMED.bytes);
             window.size = Work { count, bytes };
+            admission.is_assumed = true;
         }
     }
 
@@ -210,12 +216,13 @@ impl Driver {
         let since = if is_paced { queued.tick.max(*progress_tick) } else { queued.tick };
         let ticks_left = (timeout - margin).saturating_sub(self.core.ticks() - since);
         let is_strict = self.is_overloaded() && !is_paced;
+        let target = window.target_ticks(horizon);
         if continues_batch && is_accepted {
-            let fits = !is_strict || window.has_room(ticks_left, horizon);
+            let fits = !is_strict || window.has_room(ticks_left, target);
             if fits { Verdict::Append } else { Verdict::Excess }
         } else if ticks_left == 0 || is_strict && ticks_left < horizon {
             Verdict::Excess
-        } else if is_accepted && window.has_room(ticks_left.min(horizon), horizon) {
+        } else if is_accepted && window.has_room(ticks_left.min(target), target) {
             Verdict::Append
         } else {
             Verdict::Wait
@@ -232,6 +239,11 @@ impl Driver {
         // Fractions of a very short timeout could not be measured in ticks, and the products of a
         // very long one would overflow.
         let timeout = timeout.clamp(self.core.config().election_ticks_max.into(), u32::MAX.into());
+        // Slow syncs extend the deadline. Those that only a large window has lengthened must not
+        // enlarge it further.
+        let light_ticks = u32::try_from(self.admission.window.light_ticks).unwrap_or(u32::MAX);
+        let allowance = self.core.sync_allowance().min(self.core.allowance_for(light_ticks));
+        let timeout = timeout + u64::from(allowance);
         Times { timeout, horizon: timeout / 2, margin: timeout.div_ceil(MARGIN_DIVISOR) }
     }
 

@@ -49,7 +49,7 @@ struct Appended {
 
 #[derive(Default)]
 pub(super) struct Window {
-    /// The work that fits the horizon.
+    /// The work that may be unfinished at a time.
     pub(super) size: Work,
     /// The committed entries of earlier leaders that wait to be applied.
     pub(super) inherited_count: u64,
@@ -58,8 +58,8 @@ pub(super) struct Window {
     appended_bytes: u64,
     /// When a command was last applied, or appended to an empty window.
     progress_tick: u64,
-    /// The latency of the latest sample that needed only one call to the state machine.
-    light_ticks: u64,
+    /// The latency under a light load, which no smaller window would lower.
+    pub(super) light_ticks: u64,
 }
 
 impl Window {
@@ -68,9 +68,10 @@ impl Window {
         Work { count, bytes: self.appended_bytes }
     }
 
-    /// Whether one more command would finish within `ticks`. An empty window takes any command.
-    pub(super) fn has_room(&self, ticks: u64, horizon: u64) -> bool {
-        let room = self.size.scaled(ticks, horizon);
+    /// Whether one more command would finish within `ticks`, if a full window takes `target`. An
+    /// empty window has room for any command.
+    pub(super) fn has_room(&self, ticks: u64, target: u64) -> bool {
+        let room = self.size.scaled(ticks, target);
         let Work { count, bytes } = self.unfinished();
         count == 0 || count < room.count && bytes <= room.bytes
     }
@@ -110,15 +111,10 @@ impl Window {
     }
 
     /// Returns whether the sample has changed the size.
-    pub(super) fn resize(&mut self, sample: Sample, horizon: u64, deadline: u64) -> bool {
-        if sample.work.count <= APPLY_BATCH_COMMANDS as u64 {
-            self.light_ticks = sample.latency;
-        }
+    pub(super) fn resize(&mut self, sample: Sample, horizon: u64) -> bool {
         let target = self.target_ticks(horizon);
         let estimate = sample.work.scaled(target.min(GROWTH_MAX * sample.ticks), sample.ticks);
-        // A slow disk extends the deadline. That must not excuse syncs that a large window lengthens.
-        let is_late = sample.latency > (GROWTH_MAX * self.light_ticks).clamp(horizon, deadline / 2);
-        let size = if is_late { estimate } else { estimate.max(self.size) };
+        let size = if sample.latency > horizon { estimate } else { estimate.max(self.size) };
         std::mem::replace(&mut self.size, size) != size
     }
 }
@@ -130,4 +126,11 @@ pub(super) struct Sample {
     ticks: u64,
     /// The ticks that its last command took.
     pub(super) latency: u64,
+}
+
+impl Sample {
+    /// Whether the work needed only one call to the state machine.
+    pub(super) fn is_small(self) -> bool {
+        self.work.count <= APPLY_BATCH_COMMANDS as u64
+    }
 }
