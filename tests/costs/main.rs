@@ -48,12 +48,15 @@ const fn bound(name: &'static str, [heap, per_group, per_entry]: [u64; 3], passe
     Bound { name, heap, heap_per_group: per_group, heap_per_entry: per_entry, passes }
 }
 
-const OPEN: Bound = bound("open", [2 * MIB, 6 * KIB, 40], 3);
+/// Like a rotation, it takes up to 128 bytes for each index row of the segment that it seals. That
+/// segment has at most half of the entries.
+const OPEN: Bound = bound("open", [2 * MIB, 6 * KIB, 64], 3);
 const REPLAY: Bound = bound("replay", [2 * MIB, KIB, 24], 2);
 const SCRUB: Bound = bound("scrub", [2 * MIB, KIB, 24], 2);
 const STATUS: Bound = bound("status", [2 * MIB, 4 * KIB, 40], 2);
 const VERIFY: Bound = bound("verify", [16 * MIB, 4 * KIB, 40], 2);
-const BACKUP: Bound = bound("backup", [16 * MIB, 6 * KIB, 40], 5);
+/// A damaged log takes the most passes.
+const BACKUP: Bound = bound("backup", [16 * MIB, 6 * KIB, 40], 7);
 /// These two sort up to 64 MiB of entries in memory.
 const EXPORT: Bound = bound("export", [72 * MIB, 6 * KIB, 40], 6);
 const REPAIR: Bound = bound("repair", [80 * MIB, 12 * KIB, 80], 16);
