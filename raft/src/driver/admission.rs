@@ -7,7 +7,10 @@
 //! is refused only once its time has run out. The leader is then *overloaded*, and also refuses
 //! the commands that have less time left than the horizon.
 //!
-//! The queue also holds commands during a leadership transfer, so a declined one refuses none.
+//! Paced commands may wait much longer than the others, so they have their own queue. The two
+//! queues take turns.
+//!
+//! A queue also holds commands during a leadership transfer, so a declined one refuses none.
 
 use std::collections::VecDeque;
 
@@ -63,8 +66,12 @@ pub(super) struct Admission {
     measured_until: u64,
     /// No command was applied since the size was last assumed.
     is_assumed: bool,
-    /// Oldest first.
-    queue: VecDeque<Queued>,
+    /// A command has exceeded the horizon since the size was last assumed.
+    was_late: bool,
+    /// The commands with a deadline, and the paced ones. Oldest first.
+    queues: [VecDeque<Queued>; 2],
+    /// The queue that gets the next room in the window.
+    turn: usize,
     queued_bytes: u64,
     /// The last tick at which a command was applied, or was arriving at a voter.
     pub(super) progress_tick: u64,
@@ -73,15 +80,23 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    /// Ticks for which the first command of the queue has waited.
+    /// Ticks for which the oldest queued command has waited.
     pub(super) fn wait_ticks(&self, now: u64) -> u64 {
-        self.queue.front().map_or(0, |first| now - first.tick)
+        let firsts = self.queues.iter().filter_map(VecDeque::front);
+        firsts.map(|first| now - first.tick).max().unwrap_or(0)
     }
 
     /// Drops the queued commands whose callers have left.
     pub(super) fn drop_abandoned(&mut self) {
-        self.queue.retain(|queued| !queued.proposal.call.has_ended(Cutoff(0)));
-        self.queued_bytes = self.queue.iter().map(|queued| queued.proposal.data.len() as u64).sum();
+        for queue in &mut self.queues {
+            queue.retain(|queued| !queued.proposal.call.has_ended(Cutoff(0)));
+        }
+        let remaining = self.queues.iter().flatten();
+        self.queued_bytes = remaining.map(|queued| queued.proposal.data.len() as u64).sum();
+    }
+
+    fn has_waiting(&self) -> bool {
+        self.queues.iter().any(|queue| !queue.is_empty())
     }
 }
 
@@ -90,7 +105,7 @@ impl Driver {
     pub(crate) fn propose_all(&mut self, proposals: impl IntoIterator<Item = Proposal>) {
         self.end_admission_of_earlier_term();
         let tick = self.core.ticks();
-        let has_waiting = !self.admission.queue.is_empty();
+        let has_waiting = self.admission.has_waiting();
         for mut proposal in proposals {
             if let Err(refused) = self.check_proposal(&proposal, has_waiting) {
                 proposal.call.answer(Err(refused.into()));
@@ -99,11 +114,12 @@ impl Driver {
             } else {
                 proposal.call.mark_received(tick);
                 self.admission.queued_bytes += proposal.data.len() as u64;
-                self.admission.queue.push_back(Queued { proposal, tick });
+                let queue = usize::from(proposal.kind == ProposalKind::Paced);
+                self.admission.queues[queue].push_back(Queued { proposal, tick });
             }
         }
-        if !has_waiting && !self.admission.queue.is_empty() {
-            self.drain_queue(false);
+        if !has_waiting && self.admission.has_waiting() {
+            self.drain_queues(false);
         }
     }
 
@@ -133,15 +149,15 @@ impl Driver {
             return;
         }
         self.update_window();
-        if self.admission.queue.is_empty() {
+        if !self.admission.has_waiting() {
             return;
         }
         // Commands that are appended between two syncs make batches of even size.
-        self.drain_queue(self.is_writing());
+        self.drain_queues(self.is_writing());
         // The apply thread does not wake this one. An overloaded leader has enough work until the
         // next tick, but a window that is still growing would grow only once per tick.
         let is_applying = self.backlog.applied() < self.core.commit();
-        out.retry_soon |= is_applying && !self.admission.queue.is_empty() && !self.is_overloaded();
+        out.retry_soon |= is_applying && self.admission.has_waiting() && !self.is_overloaded();
     }
 
     fn update_window(&mut self) {
@@ -149,8 +165,8 @@ impl Driver {
         let now = self.core.ticks();
         let applied = self.backlog.applied();
         let admission = &mut self.admission;
+        let has_waiting = admission.has_waiting();
         let window = &mut admission.window;
-        let has_waiting = !admission.queue.is_empty();
         let inherited_end = admission.start_index.min(self.core.commit());
         window.inherited_count = inherited_end.saturating_sub(applied);
         let mut is_measuring = has_waiting;
@@ -161,6 +177,12 @@ impl Driver {
             }
             is_measuring |= window.resize(sample, horizon);
             admission.progress_tick = now;
+            admission.was_late |= sample.latency > horizon;
+            if !admission.was_late {
+                // The rate from which the size was assumed may have been low only because of a pause.
+                let proven = self.backlog.proven_count(window.target_ticks(horizon));
+                window.size.count = window.size.count.max(proven.min(ASSUMED.count));
+            }
             if sample.latency > timeout && has_waiting {
                 admission.overloaded_until = now.saturating_add(margin);
             }
@@ -173,22 +195,36 @@ impl Driver {
             let bytes = self.core.config().append_bytes_max.min(ASSUMED.bytes);
             window.size = Work { count, bytes };
             admission.is_assumed = true;
+            admission.was_late = false;
         }
     }
 
-    fn drain_queue(&mut self, is_writing: bool) {
+    fn drain_queues(&mut self, is_writing: bool) {
         let times = self.times();
+        loop {
+            let order = [self.admission.turn, 1 - self.admission.turn];
+            if !order.into_iter().any(|queue| self.drain_batch(queue, times, is_writing)) {
+                return;
+            }
+        }
+    }
+
+    /// Appends or refuses the first batch of a queue. Returns whether the next one may follow.
+    fn drain_batch(&mut self, queue: usize, times: Times, is_writing: bool) -> bool {
         let now = self.core.ticks();
         let mut has_appended = false;
-        while let Some(queued) = self.admission.queue.pop_front() {
+        while let Some(queued) = self.admission.queues[queue].pop_front() {
             let len = queued.proposal.data.len() as u64;
-            has_appended &= queued.proposal.kind == ProposalKind::SameBatch;
             match self.judge(&queued, times, has_appended) {
                 Verdict::Append if !is_writing => {
                     self.append(queued.proposal);
+                    self.admission.turn = 1 - queue;
                     has_appended = true;
                 }
-                Verdict::Append | Verdict::Wait => return self.admission.queue.push_front(queued),
+                Verdict::Append | Verdict::Wait => {
+                    self.admission.queues[queue].push_front(queued);
+                    return false;
+                }
                 Verdict::Excess => {
                     self.admission.overloaded_until = now.saturating_add(times.margin);
                     queued.proposal.call.answer(Err(ProposeError::Busy));
@@ -196,7 +232,12 @@ impl Driver {
                 Verdict::Refuse(refused) => queued.proposal.call.answer(Err(refused.into())),
             }
             self.admission.queued_bytes -= len;
+            let next = self.admission.queues[queue].front();
+            if next.is_some_and(|next| next.proposal.kind != ProposalKind::SameBatch) {
+                return true;
+            }
         }
+        false
     }
 
     /// `continues_batch` is whether an earlier command of the same batch was just appended.
@@ -217,9 +258,12 @@ impl Driver {
         let ticks_left = (timeout - margin).saturating_sub(self.core.ticks() - since);
         let is_strict = self.is_overloaded() && !is_paced;
         let target = window.target_ticks(horizon);
-        if continues_batch && is_accepted {
-            let fits = !is_strict || window.has_room(ticks_left, target);
-            if fits { Verdict::Append } else { Verdict::Excess }
+        // The rate may be outdated, so it only splits a batch. The rest waits for the window.
+        let count_max = || self.backlog.rate.count_max(ticks_left.min(horizon));
+        if continues_batch && is_accepted && is_strict {
+            if window.has_room(ticks_left, target) { Verdict::Append } else { Verdict::Excess }
+        } else if continues_batch && is_accepted && window.unfinished().count < count_max() {
+            Verdict::Append
         } else if ticks_left == 0 || is_strict && ticks_left < horizon {
             Verdict::Excess
         } else if is_accepted && window.has_room(ticks_left.min(target), target) {
@@ -279,7 +323,7 @@ impl Driver {
         let ended = std::mem::replace(&mut self.admission, fresh);
         self.update_window();
         let leader = self.core.leader();
-        for queued in ended.queue {
+        for queued in ended.queues.into_iter().flatten() {
             queued.proposal.call.answer(Err(ProposeError::NotLeader { leader }));
         }
     }

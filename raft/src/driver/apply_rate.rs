@@ -26,16 +26,21 @@ impl ApplyRate {
         self.busy_ticks += u64::from(is_busy) * UNIT;
     }
 
+    /// A high estimate of the entries that the state machine can apply within `ticks`.
+    pub(super) fn count_max(&self, ticks: u64) -> u64 {
+        self.count_within(ticks, CALL_ENTRIES)
+    }
+
     /// The entries that a leader can expect to finish within `ticks`. An idle state machine says
     /// nothing about disks and links, so only entries that were applied raise this above `assumed`.
     pub(super) fn expected_count(&self, ticks: u64, assumed: u64) -> u64 {
-        self.count_within(ticks, CALL_ENTRIES).min(assumed.max(self.entries / UNIT))
+        self.count_max(ticks).min(assumed.max(self.entries / UNIT))
     }
 
     /// A low and a high estimate of the entries per hour.
     pub(super) fn per_hour(&self, tick: Duration) -> RangeInclusive<u64> {
         let ticks = u64::try_from(HOUR.as_nanos() / tick.as_nanos()).unwrap_or(u64::MAX);
-        self.count_within(ticks, UNIT)..=self.count_within(ticks, CALL_ENTRIES)
+        self.count_within(ticks, UNIT)..=self.count_max(ticks)
     }
 
     fn count_within(&self, ticks: u64, extra: u64) -> u64 {

@@ -63,7 +63,7 @@ pub(super) struct Window {
 }
 
 impl Window {
-    fn unfinished(&self) -> Work {
+    pub(super) fn unfinished(&self) -> Work {
         let count = self.inherited_count + self.appended.len() as u64;
         Work { count, bytes: self.appended_bytes }
     }

@@ -93,7 +93,8 @@ impl Handle {
 
     /// Proposes several commands in order, as [`Handle::propose`] would, but queues them
     /// atomically. They share one batch and one sync, up to
-    /// [`Config::unsaved_bytes_max`](crate::Config::unsaved_bytes_max). Each `done` is called once.
+    /// [`Config::unsaved_bytes_max`](crate::Config::unsaved_bytes_max) and to what the state
+    /// machine's recent rate allows in half the request timeout. Each `done` is called once.
     ///
     /// If the limit on pending requests is reached, or an overloaded leader could not finish a
     /// command in time, that command and all later ones fail with [`ProposeError::Busy`]. The
@@ -108,6 +109,7 @@ impl Handle {
     /// As [`Handle::propose_all`], for a caller that limits its own pending commands and wants
     /// backpressure instead of refusals. The leader may split the commands into several batches.
     /// They wait for as long as it makes progress, and the timeout of each starts when it is appended.
+    /// Paced commands keep their order among themselves, but not relative to other commands.
     pub fn propose_paced<D>(&self, commands: impl IntoIterator<Item = (Bytes, D)>)
     where
         D: FnOnce(Result<Bytes, ProposeError>) + Send + 'static,

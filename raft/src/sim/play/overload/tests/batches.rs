@@ -3,9 +3,12 @@
 use super::{
     super::{COMMAND_BYTES, counted},
     Bottleneck, CAPACITY, Incident, LOAD_SECONDS, NodeId, Run, SECOND, SharedResults, filler, load,
-    lock, start,
+    lock, start, start_with,
 };
-use crate::call::{Proposal, ProposalKind};
+use crate::{
+    call::{Proposal, ProposalKind},
+    sim::process::Worker,
+};
 
 /// Proposes `count` commands, as the handle does.
 fn propose(run: &mut Run, id: NodeId, (kind, count): (ProposalKind, u64), results: &SharedResults) {
@@ -65,4 +68,56 @@ fn paced_commands_end_if_nothing_commits() {
     propose(&mut run, leader, (ProposalKind::Paced, 100), &results);
     run.idle_for(11 * SECOND);
     assert_eq!(lock(&results).pending, 0);
+}
+
+#[test]
+fn a_batch_is_split_if_the_measured_rate_cannot_finish_it() {
+    let (mut run, leader) = start(Incident::Overload, 0, |_| {});
+    run.limit_capacity(leader, load(Bottleneck::Machines, 1));
+    let results = SharedResults::default();
+    propose(&mut run, leader, (ProposalKind::First, 2 * CAPACITY), &results);
+    run.idle_for(2 * SECOND);
+    propose(&mut run, leader, (ProposalKind::SameBatch, 20 * CAPACITY), &results);
+    run.idle_for(11 * SECOND);
+    let found = *lock(&results);
+    assert_eq!((found.pending, found.unknown), (0, 0), "{found:?}");
+    assert!(found.acknowledged >= 9 * CAPACITY, "{found:?}");
+    assert_eq!(run.serves_within(SECOND, "after the batch"), Ok(()));
+}
+
+#[test]
+fn paced_and_other_commands_share_the_capacity() {
+    let (mut run, leader) = start(Incident::Overload, 0, |_| {});
+    run.limit_capacity(leader, load(Bottleneck::Machines, 1));
+    let [paced, plain] = [(); 2].map(|()| SharedResults::default());
+    propose(&mut run, leader, (ProposalKind::Paced, 20 * CAPACITY), &paced);
+    propose(&mut run, leader, (ProposalKind::First, 20 * CAPACITY), &plain);
+    run.idle_for(7 * SECOND);
+    let counts = [&paced, &plain].map(|results| lock(results).acknowledged);
+    assert!(counts.iter().all(|count| *count >= 2 * CAPACITY), "{counts:?}");
+    run.idle_for(3 * SECOND);
+    let found = *lock(&plain);
+    assert_eq!((found.pending, found.unknown), (0, 0), "{found:?}");
+}
+
+#[test]
+fn a_pause_of_the_state_machine_limits_only_the_first_commit_of_a_burst() {
+    for kind in [ProposalKind::First, ProposalKind::SameBatch] {
+        let (mut run, leader) = start_with(Incident::Overload, 0, |setting| {
+            setting.options = setting.options.clone().segment_size(2 << 20);
+            setting.weather.delay = (1000, 1000);
+            setting.config.append_bytes_max = 1 << 20;
+        });
+        run.cluster.hosts.values_mut().for_each(|host| host.sync_delay = SECOND / 5);
+        run.cluster.stall_worker(leader, Worker::Applier, 2 * SECOND);
+        propose(&mut run, leader, (ProposalKind::First, 1), &SharedResults::default());
+        run.idle_for(2 * SECOND + SECOND / 10);
+        let last = |run: &mut Run| run.cluster.process(leader).unwrap().core().last_id().index;
+        let before = last(&mut run);
+        let results = SharedResults::default();
+        propose(&mut run, leader, (kind, 1000), &results);
+        assert!(last(&mut run) < before + 100, "the pause has not lowered the rate");
+        run.idle_for(SECOND / 2);
+        assert_eq!(last(&mut run), before + 1000, "{kind:?}");
+    }
 }
