@@ -28,7 +28,7 @@ use hardlog::{
 
 pub use self::marker::OldLog;
 #[doc(hidden)]
-pub use self::once::MigrateOnce;
+pub use self::once::{MigrateOnce, lacks_entry};
 
 /// Bytes of entries read at a time during verification.
 const CHUNK_LEN: u64 = 4 << 20;
@@ -126,6 +126,21 @@ pub enum MigrationError {
         dir: PathBuf,
         /// The missing file that would record the migration.
         marker: PathBuf,
+    },
+    /// `open_or_migrate` could not check whether an unmarked old store is ahead of the log.
+    #[error(
+        "cannot compare {} with the old store that it replaced: {source}; remove the cause and start \
+         again, or, if the node has not run on the old store since the migration, create the empty \
+         file {}",
+        dir.display(), marker.display()
+    )]
+    NotCompared {
+        /// The directory of the log.
+        dir: PathBuf,
+        /// The missing file that would record the migration.
+        marker: PathBuf,
+        /// Why the old store could not be copied.
+        source: BoxError,
     },
 }
 

@@ -7,7 +7,7 @@
 use std::{cmp::Ordering, ops::Range};
 
 use hardlog::{Batch, Class, Entry, EntryId, Index, Log};
-use hardlog_adapter_core::migration::{LogCopy, MigrationError};
+use hardlog_adapter_core::migration::{LogCopy, MigrationError, lacks_entry};
 
 use crate::{
     backend::{COMMITTED, VOTE},
@@ -94,12 +94,17 @@ impl<'a> Copier<'a> {
     }
 }
 
-/// Whether `old` has a vote that is later than that of `log`, or conflicts with it.
-pub(crate) fn has_later_vote<V, K: Codec<V>>(
+/// Whether `old` has a vote that is later than that of `log`, or conflicts with it, or has committed
+/// an entry that `log` lacks.
+pub(crate) fn has_later_state<V, K: Codec<V>>(
     old: &Log,
     log: &Log,
     compare: fn(&V, &V) -> Option<Ordering>,
 ) -> bool {
+    let committed = old.meta(COMMITTED).and_then(|bytes| codec::decode_id(&bytes).ok().flatten());
+    if committed.is_some_and(|id| lacks_entry(old, log, id.index)) {
+        return true;
+    }
     match [old, log].map(|log| K::decode(&log.meta(VOTE)?).ok()) {
         [Some(old), Some(vote)] => compare(&old, &vote).is_none_or(Ordering::is_gt),
         [old, _] => old.is_some(),

@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | present | missing or marked | open |
 //! | the pending copy | unmarked | discard the log, and continue as if it were missing |
-//! | has this store as its [`Origin`] | unmarked | fail if the old store is ahead; otherwise open |
+//! | has this store as its [`Origin`] | unmarked | fail if the old store is ahead or unreadable; otherwise open |
 //! | any other | unmarked | if the old store is empty, mark it and open; otherwise fail |
 //! | missing | marked | fail |
 //! | missing | unmarked, has data | copy, write the pending file, publish, open, and mark |
@@ -23,13 +23,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use hardlog::{Error, Log, Options, RecoveryReport};
+use hardlog::{Error, Index, Log, Options, RecoveryReport};
 
 use super::{
     Migration, MigrationError, OldLog, Result, io_error, marker::Marker, origin::Origin, resolve,
     staging_of, sync_parent,
 };
 use crate::open::open_log;
+
+/// How stores and operating systems report a missing store, and a full disk.
+const MISSING: &[&str] = &["no such file", "not found", "does not exist", "cannot find"];
+const FULL: &[&str] = &["no space left", "not enough space", "quota exceeded", "disk is full"];
 
 type Opened = (Log, RecoveryReport);
 
@@ -93,23 +97,33 @@ impl MigrateOnce {
         self.finish_after(Ok(()), |_, _| false)
     }
 
-    /// As [`Self::finish`], given the result of the copy. `has_later_vote` compares the copy with the
-    /// log, for an adapter whose vote is not in the hard state.
+    /// As [`Self::finish`], given the result of the copy. `has_later_state` compares the copy with the
+    /// log, for an adapter whose vote and commit index are not in the hard state.
     ///
     /// # Errors
-    /// Those of [`Self::finish`]; `OldStoreAhead`; that of the copy, unless the path of a replaced
-    /// store no longer holds a readable one.
+    /// Those of [`Self::finish`]; `OldStoreAhead`; `NotCompared`; that of the copy.
     pub fn finish_after(
         self,
         copied: Result<()>,
-        has_later_vote: fn(&Log, &Log) -> bool,
+        has_later_state: fn(&Log, &Log) -> bool,
     ) -> Result<Opened> {
         let Self { dir, options, origin, step } = self;
+        if let Step::Compare(migration, marker, opened) = &step {
+            // Even a partial copy may show this.
+            let is_later = match migration.groups.default_log() {
+                Ok(old) => is_ahead(&old, &opened.0) || has_later_state(&old, &opened.0),
+                Err(_) if copied.is_err() => false,
+                Err(error) => return Err(error.into()),
+            };
+            if is_later {
+                return Err(MigrationError::OldStoreAhead { dir, marker: marker.path.clone() });
+            }
+        }
         let step = match (step, copied) {
-            (Step::Compare(_, _, opened), Err(error))
-                if !matches!(error, MigrationError::Target(_)) =>
-            {
-                open_without_comparison(&dir, *opened, &error)
+            (Step::Compare(migration, marker, opened), Err(error)) => {
+                let has_no_store = migration.started_count == 0 && mentions(&error, MISSING);
+                skip_comparison(&dir, marker, error, has_no_store)?;
+                Step::Open(*opened, None)
             }
             (step, copied) => copied.map(|()| step)?,
         };
@@ -129,10 +143,6 @@ impl MigrateOnce {
             }
             Step::Compare(migration, marker, opened) => {
                 check_single_log(&migration)?;
-                let old = migration.groups.default_log()?;
-                if is_ahead(&old, &opened.0) || has_later_vote(&old, &opened.0) {
-                    return Err(MigrationError::OldStoreAhead { dir, marker: marker.path });
-                }
                 // This marker only saves the next start a comparison, so the disk may be full.
                 (*opened, marker.create().is_ok().then_some(marker))
             }
@@ -164,7 +174,10 @@ fn step_with_log(
         }
         return Ok(match migration {
             Ok(migration) => Step::Compare(migration, marker, Box::new(opened)),
-            Err(error) => open_without_comparison(dir, opened, &error),
+            Err(error) => {
+                skip_comparison(dir, marker, error, false)?;
+                Step::Open(opened, None)
+            }
         });
     }
     tracing::info!(dir = %dir.display(), "the last migration did not finish; copying again");
@@ -177,29 +190,62 @@ fn step_with_log(
 }
 
 /// A node must start on a full disk, and if only its state machine has files at the old path.
-fn open_without_comparison(dir: &Path, opened: Opened, error: &MigrationError) -> Step {
+/// Any other error may hide a store that is ahead.
+fn skip_comparison(
+    dir: &Path,
+    marker: Marker,
+    error: MigrationError,
+    has_no_store: bool,
+) -> Result<()> {
+    let is_full =
+        matches!(error, MigrationError::Target(Error::Full { .. })) || mentions(&error, FULL);
+    if !is_full && !has_no_store {
+        let source = Box::new(error);
+        return Err(MigrationError::NotCompared {
+            dir: dir.to_owned(),
+            marker: marker.path,
+            source,
+        });
+    }
     tracing::warn!(
         dir = %dir.display(),
         %error,
         "cannot compare the log with the unmarked old store, and opens the log; if the node has run \
          on the old store since its migration, stop it and replace it with a new member"
     );
-    Step::Open(opened, None)
+    Ok(())
 }
 
-/// Whether `old` has a term, a vote or a last entry that `log` lacks.
+/// The error of an old store may be only a text.
+fn mentions(error: &MigrationError, phrases: &[&str]) -> bool {
+    let text = error.to_string().to_lowercase();
+    phrases.iter().any(|phrase| text.contains(phrase))
+}
+
+/// Whether `old` has a term, a vote or an entry that `log` should have, and lacks.
 fn is_ahead(old: &Log, log: &Log) -> bool {
     let [old_state, state] = [old, log].map(Log::hard_state);
     let has_other_vote = old_state.vote.is_some() && old_state.vote != state.vote;
     if old_state.term > state.term || old_state.term == state.term && has_other_vote {
         return true;
     }
+    if old_state.commit > 0 && lacks_entry(old, log, old_state.commit) {
+        return true;
+    }
     let Some(old_last) = old.last_id() else { return false };
-    match (old.at(old_last.index), log.at(old_last.index)) {
+    // A later leader may have overwritten the uncommitted entries.
+    log.last_id().is_none_or(|last| {
+        old_last.term > last.term
+            || old_last.term == last.term && lacks_entry(old, log, old_last.index)
+    })
+}
+
+/// For adapters: whether `log` ends before the entry of `old` at `index`, or has another one there.
+#[must_use]
+pub fn lacks_entry(old: &Log, log: &Log, index: Index) -> bool {
+    match (old.at(index), log.at(index)) {
         (Ok(old_entry), Ok(entry)) => old_entry != entry,
-        _ => log
-            .last_id()
-            .is_none_or(|last| old_last.index > last.index || old_last.term > last.term),
+        _ => index >= log.next_log_index(),
     }
 }
 

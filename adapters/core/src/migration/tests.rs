@@ -273,7 +273,10 @@ fn a_log_that_has_replaced_the_store_at_a_path_opens_whatever_is_left_there() {
         }
         fs::create_dir(&old).unwrap();
         let once = MigrateOnce::begin(&dir, options(), &old).unwrap();
-        once.finish_after(Err(MigrationError::from_source("no store")), |_, _| true).unwrap();
+        once.finish_after(Err(MigrationError::from_source("the table does not exist")), |_, _| {
+            false
+        })
+        .unwrap();
         for reads_old in [true, false] {
             let (log, has_read) = start(&dir, options(), &old, is_migrated).unwrap();
             assert_eq!((log.log_id(), has_read), (id, reads_old));
@@ -344,5 +347,56 @@ fn a_restored_old_store_is_refused_if_it_is_ahead_of_the_log() {
         copy.finish();
         let is_refused = matches!(once.finish(), Err(MigrationError::OldStoreAhead { .. }));
         assert_eq!((is_refused, marker.exists()), (is_ahead, !is_ahead), "{term} {commands:?}");
+    }
+}
+
+/// Returns a migrated log, and the marker that its old store has lost.
+fn migrate_and_unmark(dir: &Path, old: &Path) -> (Log, PathBuf) {
+    fs::create_dir(old).unwrap();
+    let (log, _) = start(dir, options(), old, true).unwrap();
+    let marker = marker::Marker::of(&old.into()).unwrap().unwrap().path;
+    fs::remove_file(&marker).unwrap();
+    (log, marker)
+}
+
+#[test]
+fn a_comparison_that_fails_stops_the_start_unless_the_disk_is_full() {
+    let root = tempfile::tempdir().unwrap();
+    let (dir, old) = (root.path().join("log"), root.path().join("old"));
+    let (log, marker) = migrate_and_unmark(&dir, &old);
+    log.close().unwrap();
+    for cause in ["Permission denied", "Too many open files", "the lock is held"] {
+        let once = MigrateOnce::begin(&dir, options(), &old).unwrap();
+        let refused = once.finish_after(Err(MigrationError::from_source(cause)), |_, _| false);
+        let text = refused.unwrap_err().to_string();
+        assert!(text.contains(cause) && text.contains(marker.to_str().unwrap()), "{text}");
+    }
+    for (command, opens) in [("copied", true), ("other", false)] {
+        let mut once = MigrateOnce::begin(&dir, options(), &old).unwrap();
+        let mut copy = once.migration().unwrap().start_log(None).unwrap();
+        copy.append(&[Entry::new(1, 1, command)]).unwrap();
+        drop(copy);
+        let full = hardlog::Error::from(io::Error::from(io::ErrorKind::StorageFull));
+        assert_eq!(once.finish_after(Err(full.into()), |_, _| false).is_ok(), opens);
+        assert!(!marker.exists() && !staging_of(&dir).exists());
+    }
+}
+
+#[test]
+fn a_tail_that_a_later_leader_has_overwritten_is_ahead_only_if_it_was_committed() {
+    for (last, commit) in [(2, 1), (3, 1), (2, 2), (3, 3)] {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, old) = (root.path().join("log"), root.path().join("old"));
+        let (mut log, _) = migrate_and_unmark(&dir, &old);
+        log.save_vote(2, 1).unwrap();
+        log.append_commands(2, ["new"]).unwrap();
+        log.close().unwrap();
+
+        let mut once = MigrateOnce::begin(&dir, options(), &old).unwrap();
+        let mut copy = once.migration().unwrap().start_log(None).unwrap();
+        (1..=last).for_each(|index| copy.append(&[Entry::new(index, 1, "copied")]).unwrap());
+        copy.log().save_commit(commit).unwrap();
+        copy.finish();
+        assert_eq!(once.finish().is_ok(), commit == 1, "{last} {commit}");
     }
 }

@@ -12,7 +12,7 @@ use openraft::{
 use super::{Codecs, Config, LogStore, log::entry_id};
 use crate::{
     Migration, OldLog, ValueKind, codec,
-    migrate::{Copier, Result, SourceState, has_later_vote, source_error},
+    migrate::{Copier, Result, SourceState, has_later_state, source_error},
 };
 
 impl<C: Config, K: Codecs<C>> LogStore<C, K> {
@@ -65,7 +65,7 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
         };
         let copied = copy.await;
         once.finish_after(copied, |old, log| {
-            has_later_vote::<VoteOf<C>, K>(old, log, RaftVote::partial_cmp)
+            has_later_state::<VoteOf<C>, K>(old, log, RaftVote::partial_cmp)
         })
     }
 

@@ -9,7 +9,7 @@ use openraft09::{LogId, LogState, RaftLogId, RaftLogReader, Vote, storage::RaftL
 use super::{Codecs, Config, LogStore, log::entry_id};
 use crate::{
     Migration, OldLog, ValueKind, codec,
-    migrate::{Copier, Result, SourceState, has_later_vote, source_error},
+    migrate::{Copier, Result, SourceState, has_later_state, source_error},
 };
 
 impl<C: Config, K: Codecs<C>> LogStore<C, K> {
@@ -62,7 +62,7 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
         };
         let copied = copy.await;
         once.finish_after(copied, |old, log| {
-            has_later_vote::<Vote<C::NodeId>, K>(old, log, PartialOrd::partial_cmp)
+            has_later_state::<Vote<C::NodeId>, K>(old, log, PartialOrd::partial_cmp)
         })
     }
 
