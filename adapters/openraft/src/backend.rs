@@ -254,6 +254,6 @@ fn ignore_shortage(error: LogError) -> hardlog::Result<()> {
 }
 
 /// The log and the backend stay consistent even if a lock holder panicked.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

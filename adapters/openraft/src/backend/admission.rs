@@ -46,8 +46,8 @@ impl UnfinishedWrites {
 
 #[derive(Debug, Default)]
 pub(super) struct Backlogs {
-    entries: Mutex<Backlog>,
-    snapshots: Mutex<Backlog>,
+    entries: Arc<Mutex<Backlog>>,
+    snapshots: Arc<Mutex<Backlog>>,
     installations: UnfinishedWrites,
 }
 
@@ -59,14 +59,14 @@ struct Backlog {
 }
 
 /// Counts a request as unanswered until it is dropped.
-pub(crate) struct Admitted<'a> {
-    backlog: &'a Mutex<Backlog>,
+pub(crate) struct Admitted {
+    backlog: Arc<Mutex<Backlog>>,
     len: usize,
 }
 
-impl Drop for Admitted<'_> {
+impl Drop for Admitted {
     fn drop(&mut self) {
-        lock(self.backlog).unanswered_len -= self.len;
+        lock(&self.backlog).unanswered_len -= self.len;
     }
 }
 
@@ -74,11 +74,11 @@ impl Backend {
     pub(crate) async fn admit_append<E: Serialize>(
         &self,
         entries: &[E],
-    ) -> Result<Admitted<'_>, Error> {
+    ) -> Result<Admitted, Error> {
         let backlog = &self.backlogs.entries;
         // A follower that receives no heartbeat would depose a healthy leader.
         if entries.is_empty() {
-            return Ok(Admitted { backlog, len: 0 });
+            return Ok(Admitted { backlog: Arc::clone(backlog), len: 0 });
         }
         // The encoded length is an estimate of the heap memory.
         let encoded_len =
@@ -87,7 +87,7 @@ impl Backend {
     }
 
     /// `len` is that of a chunk, or `None` for a whole snapshot.
-    pub(crate) async fn admit_snapshot(&self, len: Option<usize>) -> Result<Admitted<'_>, Error> {
+    pub(crate) async fn admit_snapshot(&self, len: Option<usize>) -> Result<Admitted, Error> {
         self.admit(&self.backlogs.snapshots, || len.unwrap_or(BACKLOG_LEN_MAX)).await
     }
 
@@ -97,11 +97,11 @@ impl Backend {
     }
 
     /// Returns at once unless the backlog is full, and fails if it still is after a short wait.
-    async fn admit<'a>(
+    async fn admit(
         &self,
-        backlog: &'a Mutex<Backlog>,
+        backlog: &Arc<Mutex<Backlog>>,
         len: impl Fn() -> usize,
-    ) -> Result<Admitted<'a>, Error> {
+    ) -> Result<Admitted, Error> {
         if let Ok(admitted) = self.reserve(backlog, &len) {
             return Ok(admitted);
         }
@@ -109,19 +109,20 @@ impl Backend {
         self.reserve(backlog, &len)
     }
 
-    fn reserve<'a>(
+    fn reserve(
         &self,
-        backlog: &'a Mutex<Backlog>,
+        backlog: &Arc<Mutex<Backlog>>,
         len: impl Fn() -> usize,
-    ) -> Result<Admitted<'a>, Error> {
+    ) -> Result<Admitted, Error> {
         // A snapshot that is being built holds up no request, unlike one that is being installed.
         let is_installing = !self.backlogs.installations.is_empty();
         let shortage = || is_installing.then(|| self.runner.shortages.cause()).flatten();
         let cause = self.why_stuck().or_else(shortage);
-        let mut counts = lock(backlog);
         if cause.is_none() {
-            counts.stuck_len = 0;
+            lock(&self.backlogs.entries).stuck_len = 0;
+            lock(&self.backlogs.snapshots).stuck_len = 0;
         }
+        let mut counts = lock(backlog);
         if counts.stuck_len.max(counts.unanswered_len) >= BACKLOG_LEN_MAX {
             let cause = cause.unwrap_or_else(|| "the disk or the state machine is busy".to_owned());
             return Err(Error::Busy { cause });
@@ -133,7 +134,7 @@ impl Backend {
         if cause.is_some() {
             counts.stuck_len += len;
         }
-        Ok(Admitted { backlog, len })
+        Ok(Admitted { backlog: Arc::clone(backlog), len })
     }
 
     pub(super) fn why_stuck(&self) -> Option<String> {

@@ -203,6 +203,24 @@ async fn a_stream_of_appends_ends_while_the_disk_is_full() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_requests_of_a_stream_count_until_they_are_answered() {
+    let (disk, node) = full_disk::filled().await;
+    disk.set_capacity(None);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let vote = Vote::new_committed(9, 2);
+    let requests =
+        [1, 16 << 20].map(|len| AppendEntriesRequest { vote, ..full_disk::request(len) });
+    let mut responses = Box::pin(node.stream_append(stream::iter(requests)));
+    tokio::time::sleep(Duration::from_millis(10)).await;
+    for _ in 0..2 {
+        let refusal = node.append_entries(full_disk::request(1)).await.unwrap_err().to_string();
+        assert!(refusal.contains("is busy"), "{refusal}");
+        assert!(responses.next().await.unwrap().unwrap().is_ok());
+    }
+    assert!(node.append_entries(full_disk::request(1)).await.is_ok());
+}
+
 fn first_command(command: String) -> openraft::type_config::alias::EntryOf<C> {
     openraft::entry::RaftEntry::new_normal(id(0, 2, 0), command)
 }

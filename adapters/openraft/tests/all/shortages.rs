@@ -234,6 +234,25 @@ async fn a_queued_append_waits_and_refuses_the_leader_but_a_snapshot_does_not_re
 }
 
 #[tokio::test]
+async fn a_snapshot_of_an_earlier_shortage_does_not_count_in_the_next() {
+    let disk = SimFs::new(8);
+    let mut store = open(&disk);
+    let handle = store.handle();
+    store.blocking_append(lines().drain(..1)).await.unwrap();
+    for index in 1..=2 {
+        fill(&disk);
+        let end = async || {
+            handle.admit_snapshot(None).await.unwrap();
+            handle.admit_snapshot(None).await.unwrap_err();
+            disk.set_capacity(None);
+        };
+        let entry = EntryOf::<C>::new_normal(id(1, 1, index), "x".repeat(200_000));
+        after_waiting(&handle, store.blocking_append([entry]), end).await.unwrap();
+        handle.admit_append(&lines()).await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn a_purge_frees_the_space_for_which_a_queued_append_waits() {
     for purged in [199, 200, 220, 239] {
         let disk = SimFs::new(9);

@@ -4,7 +4,11 @@
 //! alphas. Each block below imports the alpha's type under the stable name. The glob import of the
 //! inner block then hides it, if openraft has that name.
 
-use std::{future::ready, sync::Arc};
+use std::{
+    collections::VecDeque,
+    future::ready,
+    sync::{Arc, Mutex},
+};
 
 use futures_util::{Stream, StreamExt};
 use openraft::{
@@ -19,7 +23,7 @@ use openraft::{
 };
 
 use super::Node;
-use crate::{Error, v0_10::Config};
+use crate::{Error, backend::lock, v0_10::Config};
 
 fn refusal<C: Config>(error: &Error) -> Fatal<C> {
     StorageError::write_logs(C::err_from_error(error)).into()
@@ -86,10 +90,19 @@ const _: () = {
                 let backend = Arc::clone(&self.inner.state.backend);
                 let checked = requests.then(move |request| {
                     let backend = Arc::clone(&backend);
-                    async move { (backend.admit_append(&request.entries).await.is_ok(), request) }
+                    async move { (backend.admit_append(&request.entries).await.ok(), request) }
                 });
-                let admitted = checked.take_while(|(is_admitted, _)| ready(*is_admitted));
-                self.inner.raft.stream_append(admitted.map(|(_, request)| request))
+                let unanswered = Arc::new(Mutex::new(VecDeque::new()));
+                let admitted =
+                    checked.scan(Arc::clone(&unanswered), |unanswered, (admitted, request)| {
+                        ready(admitted.map(|admitted| {
+                            lock(unanswered).push_back(admitted);
+                            request
+                        }))
+                    });
+                // openraft answers each request once, in order.
+                let responses = self.inner.raft.stream_append(admitted);
+                responses.inspect(move |_| drop(lock(&unanswered).pop_front()))
             }
         }
     }
