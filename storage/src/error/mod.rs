@@ -121,10 +121,10 @@ pub enum InvalidBatch {
     /// The log uses this term and tag for entries whose ids are unknown.
     #[error("an entry cannot have both the term and the tag u64::MAX; use another tag")]
     ReservedId,
-    /// The snapshot is older than the current one, and the entries after it have been trimmed.
+    /// The snapshot is older than the current one, and the log lacks the entries between them.
     #[error(
-        "cannot mark the snapshot of entry {index}: the log starts at {first}, and has the newer \
-         snapshot of entry {current}; discard the older one"
+        "cannot mark the snapshot of entry {index}: the log, which starts at {first}, lacks entries \
+         between it and the newer snapshot of entry {current}; discard the older one"
     )]
     OutdatedSnapshot {
         /// The last entry that the snapshot covers.
@@ -136,8 +136,8 @@ pub enum InvalidBatch {
     },
     /// The log has another entry than the snapshot at this index, so a trim cannot install that.
     #[error(
-        "cannot trim the log to its snapshot: they have different terms for entry {0}; install the \
-         snapshot with `reset`"
+        "cannot start the log after its snapshot: they have different terms for entry {0}; install \
+         the snapshot with `reset`"
     )]
     ConflictingSnapshot(Index),
 }

@@ -167,15 +167,21 @@ impl<'a> Planner<'a> {
     /// its snapshots, so a gap is refused only if the current snapshot is newer.
     #[cold]
     fn mark(&self, id: EntryId) -> Result<()> {
-        let LogState { first, mark, .. } = *self.state;
+        let LogState { first, next, prev, mark, .. } = *self.state;
         let index = id.index;
-        let newer = mark.map(|mark| mark.id.index).filter(|current| index < *current);
-        match newer {
-            Some(current) if index + 1 < first => {
-                invalid(InvalidBatch::OutdatedSnapshot { index, current, first })
+        if let Some(current) = mark.map(|mark| mark.id).filter(|current| index < current.index) {
+            // The reset that completes the installation would open the gap.
+            let is_installing = || {
+                current.index >= next || check_same_entry(current, self.id(current.index)).is_err()
+            };
+            // A caller that goes back on purpose first resets the log to the older snapshot.
+            let is_rolled_back = first == next && index + 1 == first;
+            if index + 1 < first || !is_rolled_back && is_installing() {
+                let current = current.index;
+                return invalid(InvalidBatch::OutdatedSnapshot { index, current, first });
             }
-            _ => Ok(()),
         }
+        check_same_entry(id, prev)
     }
 
     fn reset(&mut self, first: Index, prev: Option<EntryId>) -> Result<()> {
@@ -247,7 +253,8 @@ fn invalid<T>(invalid: InvalidBatch) -> Result<T> {
     Err(Error::Invalid(invalid))
 }
 
-/// Fills in the ID of the preceding entry for each trim, because it is stored with the trim.
+/// Fills in the ID of the preceding entry for each trim, because it is stored with the trim. If only
+/// the mark has that ID, a batch that replaces the mark gets a trim that stores it.
 // Inlined for the same reason as `Effect::plan`.
 #[inline(always)]
 pub(super) fn resolve_trims<'a, 'b>(
@@ -255,13 +262,21 @@ pub(super) fn resolve_trims<'a, 'b>(
     before: &Version,
 ) -> Result<Cow<'b, [Op<'a>]>> {
     let mut resolved = Cow::Borrowed(ops);
+    let mut only_in_mark = None;
     for (at, op) in ops.iter().enumerate() {
         if let Op::TrimBefore { first, .. } = *op {
             let mut effect = Effect::none(before);
             plan_ops(before, &ops[..=at], &mut effect)?;
-            let prev = effect.after.prev;
+            let prev = effect.after.prev_id();
             resolved.to_mut()[at] = Op::TrimBefore { first, prev };
+        } else if let Op::SnapshotMark(mark) = op
+            && before.state.prev.is_none()
+        {
+            only_in_mark = before.state.prev_id().filter(|prev| prev.index < mark.id.index);
         }
+    }
+    if let prev @ Some(_) = only_in_mark {
+        resolved.to_mut().insert(0, Op::TrimBefore { first: before.state.first, prev });
     }
     Ok(resolved)
 }

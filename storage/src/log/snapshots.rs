@@ -24,9 +24,9 @@ impl Log {
     /// this record durable.
     ///
     /// # Errors
-    /// `Full`, `Io`, `Poisoned`. For a snapshot that is older than the current one: `Invalid` if the
-    /// entries after it have been trimmed, and the errors of [`SnapshotStore::open`], because the
-    /// log may have deleted it.
+    /// `Full`, `Io`, `Poisoned`; `Invalid` if it contradicts [`Log::prev_id`]. For a snapshot that is
+    /// older than the current one: `Invalid` if the log lacks the entries between them, and the
+    /// errors of [`SnapshotStore::open`], because the log may have deleted it.
     pub fn mark_snapshot(&mut self, mark: SnapshotMark) -> Result<Ticket> {
         self.put(&[Op::SnapshotMark(mark)])
     }

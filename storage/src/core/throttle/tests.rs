@@ -290,6 +290,7 @@ fn many_obsolete_snapshots_are_deleted_in_several_rounds_and_delay_no_mark() {
 fn no_kind_of_write_marks_a_deleted_snapshot() {
     let (fs, groups) = create();
     let mut log = groups.add(1).unwrap();
+    log.append_commands(1, ["a", "b", "c"]).unwrap();
     let marks: Vec<_> = (1..=3).map(|index| commit_snapshot(&log, index)).collect();
     log.mark_snapshot(marks[2]).unwrap();
     log.reclaim().unwrap();
