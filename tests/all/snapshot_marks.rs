@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use hardlog::{
-    Batch, EntryId, Error, Log, Options, SnapshotMark,
+    Batch, EntryId, Error, Groups, Log, Options, SnapshotMark,
     error::InvalidBatch,
     fs::{Dir, Fs, sim::SimFs},
-    layout::snapshot_name,
+    layout::{segment_name, snapshot_name},
     repair::{self, ApplyOptions, RepairOptions},
 };
 
@@ -56,17 +56,63 @@ fn a_late_snapshot_does_not_replace_the_one_that_the_log_follows() {
 }
 
 #[test]
+fn a_late_snapshot_does_not_interrupt_an_installation() {
+    for count in [10, 60] {
+        let (_, mut log) = create(count);
+        let late = snapshot(&log, 8, 1);
+        log.mark_snapshot(snapshot(&log, 50, 2)).unwrap();
+        let refused = log.mark_snapshot(late).unwrap_err();
+        assert!(matches!(refused, Error::Invalid(InvalidBatch::OutdatedSnapshot { .. })));
+        log.reset(9, Some(late.id)).unwrap();
+        log.mark_snapshot(late).unwrap();
+    }
+}
+
+#[test]
 fn a_repair_marks_the_newer_snapshot_that_closes_a_gap() {
-    let (fs, mut log) = create(10);
-    let leaders = snapshot(&log, 50, 2);
-    log.mark_snapshot(snapshot(&log, 8, 1)).unwrap();
-    log.reset(51, Some(leaders.id)).unwrap();
-    log.close().unwrap();
-    let disk: Arc<dyn Fs> = Arc::new(fs.clone());
-    let how = ApplyOptions { options: options(), ..ApplyOptions::default() };
-    repair::apply(&disk, &RepairOptions::default(), &how).unwrap();
-    let log = open(&fs);
-    assert_eq!((log.snapshot_mark(), log.data_loss()), (Some(leaders), None));
+    for has_prev in [true, false] {
+        let (fs, mut log) = create(10);
+        let leaders = snapshot(&log, 50, 2);
+        log.mark_snapshot(snapshot(&log, 8, 1)).unwrap();
+        log.reset(51, has_prev.then_some(leaders.id)).unwrap();
+        log.close().unwrap();
+        let disk: Arc<dyn Fs> = Arc::new(fs.clone());
+        let how = ApplyOptions { options: options(), ..ApplyOptions::default() };
+        repair::apply(&disk, &RepairOptions::default(), &how).unwrap();
+        let log = open(&fs);
+        assert_eq!((log.snapshot_mark(), log.data_loss()), (Some(leaders), None));
+    }
+}
+
+#[test]
+fn no_snapshot_of_lost_entries_outlives_the_record_of_the_loss() {
+    for way in ["log", "batch", "groups", "install"] {
+        let (fs, mut log) = create(10);
+        log.mark_snapshot(snapshot(&log, 10, 1)).unwrap();
+        log.append_commands(1, ["cut here"]).unwrap();
+        let lost = snapshot(&log, 11, 1);
+        log.mark_snapshot(lost).unwrap();
+        log.close().unwrap();
+        let bytes = fs.read_file(Dir::Root, &segment_name(1)).unwrap();
+        let at = bytes.windows(8).position(|found| found == b"cut here").unwrap();
+        fs.write_file(Dir::Root, &segment_name(1), &bytes[..at | 1]);
+
+        let (groups, _) = Groups::open_on(Arc::new(fs.clone()), options()).unwrap();
+        let mut log = groups.default_log().unwrap();
+        let mut batch = Batch::new();
+        batch.acknowledge_loss();
+        let result = match way {
+            "log" => log.acknowledge_loss().map(drop),
+            "batch" => groups.write([(&mut log, &batch)]).map(drop),
+            "groups" => groups.acknowledge_loss(),
+            _ => log.write(batch.reset(12, Some(lost.id)).mark_snapshot(lost)).map(drop),
+        };
+        result.unwrap();
+        let is_in = |dir| fs.names(dir).contains(&snapshot_name(11, 1));
+        assert_eq!(is_in(Dir::Snapshots), way == "install", "{way}");
+        assert_eq!(is_in(Dir::Quarantine), way != "install", "{way}");
+        log.snapshots().verify(log.snapshot_mark().unwrap().id).unwrap();
+    }
 }
 
 #[test]
@@ -86,6 +132,13 @@ fn a_log_that_is_trimmed_past_its_end_has_the_last_id_of_its_snapshot() {
             log.close().unwrap();
             log = open(&fs);
         }
+        log.append_commands(2, ["11", "12"]).unwrap();
+        log.mark_snapshot(snapshot(&log, 12, 2)).unwrap();
+        assert_eq!(log.prev_id(), Some(mark.id));
+        log.rotate_now().unwrap();
+        log.close().unwrap();
+        assert_eq!(repair::plan(&fs, &RepairOptions::default()).unwrap().outcome.code(), 0);
+        assert_eq!(open(&fs).prev_id(), Some(mark.id));
     }
 }
 
@@ -94,6 +147,8 @@ fn a_trim_does_not_install_a_snapshot_over_conflicting_entries() {
     let (_, mut log) = create(12);
     let mark = snapshot(&log, 10, 2);
     let refused = log.write(Batch::new().mark_snapshot(mark).trim_prefix(11)).unwrap_err();
+    assert!(matches!(refused, Error::Invalid(InvalidBatch::ConflictingSnapshot(10))), "{refused}");
+    let refused = log.write(Batch::new().trim_prefix(11).mark_snapshot(mark)).unwrap_err();
     assert!(matches!(refused, Error::Invalid(InvalidBatch::ConflictingSnapshot(10))), "{refused}");
     log.write(Batch::new().mark_snapshot(mark).reset(11, Some(mark.id))).unwrap();
 }

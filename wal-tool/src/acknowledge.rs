@@ -106,6 +106,13 @@ fn check(report: &VerifyReport, args: &Args) -> Result<(), Failure> {
     if let Some(trouble) = report.troubles.first() {
         return Err(Failure::Io(because(&trouble.to_string())));
     }
+    let mut files = report.snapshots_of_lost_entries();
+    if let Some(file) = files.find(|file| args.group.is_none() || file.group == args.group) {
+        let index = file.id.index;
+        let repair = next::with_key("repair", &args.dir, GroupSelector { key: file.group });
+        let why = format!("the snapshot of entry {index} covers lost entries; first run {repair}");
+        return Err(Failure::Damaged(because(&why)));
+    }
     let why = if report.is_raft_node() {
         &format!("it is a log of hardlog-raft. {}", advice::RESCUE)
     } else if advice::has_regions(&args.dir) {

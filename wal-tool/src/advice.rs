@@ -72,23 +72,23 @@ pub(crate) fn is_group_warning(finding: &Finding) -> bool {
 
 /// Returns the verdict in text output.
 pub(crate) fn verdict(report: &VerifyReport) -> &'static str {
-    match report.outcome() {
-        Outcome::Heals if has_only_recorded_loss(report) => WITH_LOSS,
-        outcome => verdict_on(outcome, &report.findings),
-    }
+    verdict_on(report.outcome(), &report.findings, has_only_recorded_loss(report))
 }
 
-/// Returns whether the log needs no repair, but has lost synced data.
+/// Returns whether the log is undamaged, but has lost synced data.
 pub(crate) fn has_only_recorded_loss(report: &VerifyReport) -> bool {
+    let opens = matches!(report.outcome(), Outcome::Clean | Outcome::Heals);
     matches!(report.only_copy_step(), Some(OnlyCopyStep::Acknowledge | OnlyCopyStep::Rescue))
+        || opens && report.snapshots_of_lost_entries().next().is_some()
 }
 
-/// Like [`verdict`], without the record of earlier losses. A directory with corrupt groups or a
+/// Like [`verdict`], without a report. A directory with corrupt groups, a recorded loss or a
 /// truncated segment opens, but does not heal.
-pub(crate) fn verdict_on(outcome: Outcome, findings: &[Finding]) -> &'static str {
+pub(crate) fn verdict_on(outcome: Outcome, findings: &[Finding], has_loss: bool) -> &'static str {
     match outcome {
         Outcome::Heals if findings.iter().any(is_group_warning) => "CORRUPT GROUPS",
         Outcome::Heals if findings.iter().any(|finding| finding.code == Code::W107) => WITH_LOSS,
+        Outcome::Heals if has_loss => WITH_LOSS,
         _ => outcome.name(),
     }
 }

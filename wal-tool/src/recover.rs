@@ -7,7 +7,7 @@ use std::{path::PathBuf, sync::Arc};
 use hardlog::{
     MasterKey, Options,
     fs::{Fs, disk::DiskFs},
-    inspect,
+    inspect::{self, Outcome},
     repair::{self, Loss, Recovered, RepairOptions, Step},
 };
 use serde_json::json;
@@ -108,7 +108,7 @@ fn print_result(
         let which = if plan.unproven.is_some() { "all readable" } else { "all" };
         out.line(&format!("  {which} entries were recovered"))?;
     }
-    if args.selector.key.is_none() {
+    if args.selector.key.is_none() && matches!(report.outcome(), Outcome::Clean | Outcome::Heals) {
         let old = args.dir.display();
         let new = args.output.display();
         out.paragraph("  ", &format!("to use it, move {old} away, and move {new} to its place"))?;

@@ -23,7 +23,7 @@ use hardlog::{
     DataLoss, MasterKey, Options,
     fs::{Dir, Fs, LockState, disk::DiskFs},
     inspect::{self, Advice, Severity, VerifyOptions, VerifyReport},
-    repair::{self, Applied, ApplyOptions, Loss, Plan, RepairOptions, RepairRequest},
+    repair::{self, Applied, ApplyOptions, Loss, Plan, RepairOptions, RepairRequest, Step},
 };
 use serde_json::{Value, json};
 
@@ -246,31 +246,41 @@ fn show(
     if !out.human() {
         return Ok(out.object(&object(plan, command.dir))?);
     }
-    human(plan, command, out)?;
-    let mut has_recorded_loss = false;
-    if plan.is_empty() {
-        let report = keys::verify(disk, VerifyOptions::new().quick(true), keys, &mut |_| {})?;
-        has_recorded_loss = print_recorded_loss(&report, command.dir, out)?;
+    let mut report = None;
+    // A plan describes the recorded loss only of a log that it rebuilds.
+    if plan.is_empty() || matches!(plan.steps[..], [Step::Open]) {
+        report = Some(keys::verify(disk, VerifyOptions::new().quick(true), keys, &mut |_| {})?);
+    }
+    let has_recorded_loss = report.as_ref().is_some_and(advice::has_only_recorded_loss);
+    human(plan, command, has_recorded_loss, out)?;
+    if let Some(report) = &report {
+        print_recorded_loss(report, command.dir, out)?;
     }
     Ok(verdict::print(plan, has_recorded_loss, disk, out)?)
 }
 
 /// Prints the advice if only the record of a loss, which no repair clears, keeps the node from
-/// working. Returns whether it did.
-fn print_recorded_loss(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<bool> {
+/// working.
+fn print_recorded_loss(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
     if !advice::has_only_recorded_loss(report) {
-        return Ok(false);
+        return Ok(());
     }
-    advice::print(report.advice(), report, dir, out).map(|()| true)
+    advice::print(report.advice(), report, dir, out)
 }
 
-fn human(plan: &Plan, command: &PlanCommand<'_>, out: &mut Out) -> io::Result<()> {
+fn human(
+    plan: &Plan,
+    command: &PlanCommand<'_>,
+    has_recorded_loss: bool,
+    out: &mut Out,
+) -> io::Result<()> {
     let dir = command.dir;
     let title = dir
         .file_name()
         .map_or_else(|| dir.display().to_string(), |name| name.to_string_lossy().into_owned());
     let title = out.styled(Style::Strong, &title);
-    let verdict = advice::verdict_on(plan.outcome, &plan.findings);
+    let has_loss = has_recorded_loss || plan.data_loss == Some(DataLoss::Vote);
+    let verdict = advice::verdict_on(plan.outcome, &plan.findings, has_loss);
     out.line(&format!("{title}  plan {}  found {verdict}", plan.digest))?;
     let notable = verify::merged(plan.findings.iter().filter(|f| f.severity > Severity::Note));
     for finding in notable.iter().take(FINDINGS_MAX) {
@@ -482,7 +492,7 @@ fn print_applied(applied: &Applied, dir: &Path, backup: &Path, out: &mut Out) ->
     }
     if plan.is_empty() {
         out.line(&describe_empty(plan))?;
-        return print_recorded_loss(report, dir, out).map(drop);
+        return print_recorded_loss(report, dir, out);
     }
     summary::steps(plan, out)?;
     losses(plan, out)?;

@@ -357,7 +357,8 @@ impl Batch {
     }
 
     /// Clears [`Log::data_loss`](crate::Log::data_loss) and `maybe_lost`, after the application has
-    /// handled the loss.
+    /// handled the loss. After a lost vote, even `try_write` waits while it moves snapshots; see
+    /// [`Log::acknowledge_loss`](crate::Log::acknowledge_loss).
     pub fn acknowledge_loss(&mut self) -> &mut Self {
         self.push(Op::AcknowledgeLoss)
     }

@@ -15,12 +15,14 @@
 //! | A log records that synced data was lost | `StartWithoutVoting` |
 //! | Anything else | `Start` |
 
-use super::report::{Condition, GroupSummary, Outcome, Summary, VerifyReport};
+use super::report::{Condition, GroupSummary, Outcome, SnapshotReport, Summary, VerifyReport};
 use crate::{
     assess::finding::{Code, Finding, ReadFailure, Severity},
-    batch::Class,
+    batch::{Class, groups::GroupNumber},
     clients::is_raft_node,
     hard_state::data_loss::DataLoss,
+    layout::SnapshotName,
+    snapshot::is_past_log,
 };
 
 /// What to do with the node that owns a directory.
@@ -72,6 +74,8 @@ impl VerifyReport {
             Some(OnlyCopyStep::Repair(group.key))
         } else if matches!(self.outcome(), Outcome::Damaged | Outcome::Unreadable) {
             Some(OnlyCopyStep::Repair(None))
+        } else if let Some(file) = self.snapshots_of_lost_entries().next() {
+            Some(OnlyCopyStep::Repair(file.group))
         } else if self.logs_with_loss().next().is_none() {
             None
         } else if self.is_raft_node() {
@@ -87,6 +91,29 @@ impl VerifyReport {
         let groups = self.groups.iter().map(|group| (group.key, &group.log));
         let logs = groups.chain(self.groups.is_empty().then_some((None, &self.summary)));
         logs.filter(|(_, log)| log.data_loss() > Some(DataLoss::UnprovenTail))
+    }
+
+    /// Returns the snapshots past the end of a log that has lost its end. A repair continues from
+    /// them or removes them.
+    #[doc(hidden)]
+    pub fn snapshots_of_lost_entries(&self) -> impl Iterator<Item = &SnapshotReport> {
+        self.snapshots.iter().filter(|file| {
+            let name = SnapshotName::parse(&file.name);
+            name.and_then(|name| self.log_with_lost_end(name.group)).is_some_and(|log| {
+                log.window.is_some_and(|(_, next)| is_past_log(file.id.index, next, log.mark))
+            })
+        })
+    }
+
+    /// Returns the log of the group `number` if it may have lost any number of its last batches.
+    /// After an open, only the record of a lost vote shows that the newest segment was truncated.
+    pub(crate) fn log_with_lost_end(&self, number: GroupNumber) -> Option<&Summary> {
+        let log = match self.groups.binary_search_by_key(&number, |group| group.number) {
+            Ok(at) => &self.groups[at].log,
+            Err(_) if number == 0 => &self.summary,
+            Err(_) => return None,
+        };
+        (log.data_loss() == Some(DataLoss::Vote)).then_some(log)
     }
 
     /// Returns what to do with the node. A quick verification can miss damage in older segments.

@@ -29,6 +29,7 @@ pub(crate) fn check(
     report: &mut VerifyReport,
     read: &mut dyn FnMut(&str, u64),
 ) {
+    let is_log_known = report.groups.iter().any(|group| group.log.log_id.is_some());
     for (parts, file_len) in inventory.snapshot_files() {
         let number = parts.group;
         let name = parts.file_name();
@@ -38,7 +39,7 @@ pub(crate) fn check(
         let marked = false;
         let sound = false;
         let mut file = SnapshotReport { name, group, id, file_len, len, marked, sound };
-        if inventory.segments.is_empty() {
+        if inventory.segments.is_empty() || !is_log_known {
             check_lone_file(access, &mut file, report);
         } else {
             check_file(access, number, &mut file, report);
@@ -48,8 +49,8 @@ pub(crate) fn check(
     }
 }
 
-/// Verifies the checksums of a snapshot file whose directory has no segment. Nothing says which log
-/// it belongs to or whether it is needed, and it may be the only data that is left.
+/// Verifies the checksums of a snapshot file whose directory has no readable segment. Nothing says
+/// which log it belongs to or whether it is needed, and it may be the only data that is left.
 fn check_lone_file(
     SnapshotAccess { fs, quick, .. }: SnapshotAccess<'_>,
     file: &mut SnapshotReport,
@@ -113,6 +114,8 @@ fn check_file(
     });
     file.sound = checked.is_ok();
     match checked {
+        // The lost end may have marked it, so it is not obsolete.
+        Ok(()) if report.log_with_lost_end(number).is_some() => {}
         Ok(()) if marked < Some(named) => {
             let detail =
                 "newer than the marked snapshot: its creation or installation did not finish";

@@ -2,11 +2,12 @@
 
 use super::{Log, Ticket};
 use crate::{
-    batch::Op,
+    batch::{Batch, Op},
     core::Wait,
     entry::{Entry, FaultyEntry, Index},
     error::{Error, InvalidBatch, Result},
     hard_state::data_loss::DataLoss,
+    open::truncated_snapshots,
 };
 
 /// # Lost and faulty entries
@@ -31,10 +32,13 @@ impl Log {
 
     /// Clears [`Log::data_loss`], whatever its severity, and [`Log::maybe_lost`].
     ///
+    /// After [`DataLoss::Vote`], call it before appending. It moves the snapshots of the lost entries
+    /// to `quarantine/`; to continue from the newest one instead, run `wal-tool repair` first.
+    ///
     /// # Errors
     /// `Full`, `Io`, `Poisoned`.
     pub fn acknowledge_loss(&mut self) -> Result<Ticket> {
-        self.put(&[Op::AcknowledgeLoss])
+        self.write(Batch::new().acknowledge_loss())
     }
 
     /// The entries that are known to be faulty; see
@@ -90,9 +94,13 @@ impl Log {
     }
 
     /// Rejects refills whose payload differs from the original entry's, and records the damage
-    /// that the others repair. With `Wait::No`, that may fail with `WouldBlock`.
-    pub(super) fn prepare_refills(&self, ops: &[Op<'_>], wait: Wait) -> Result<()> {
+    /// that the others repair. With `Wait::No`, that may fail with `WouldBlock`. Also removes the
+    /// snapshots that must not outlive the record of a loss.
+    pub(super) fn prepare_ops(&self, ops: &[Op<'_>], wait: Wait) -> Result<()> {
         for op in ops {
+            if matches!(op, Op::AcknowledgeLoss) {
+                truncated_snapshots::remove_lost(self.wal(), &self.reader.published, ops)?;
+            }
             let Op::Refill(entry) = op else { continue };
             let index = entry.id.index;
             let faulty = self.reader.published.faulty_entry(index);

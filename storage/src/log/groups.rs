@@ -397,6 +397,9 @@ impl Groups {
         };
         let logs = wal.logs();
         let affected: Vec<_> = logs.iter().filter(has_loss).collect();
+        affected
+            .iter()
+            .try_for_each(|log| open::truncated_snapshots::remove_lost(wal, log, &[]))?;
         // Each group needs a section header, so very many groups need several batches.
         let most = usize::try_from(wal.options.batch_max / 32).unwrap_or(usize::MAX);
         for logs in affected.chunks(most.max(1)) {
@@ -520,7 +523,7 @@ fn write_parts<'a>(
         if !Arc::ptr_eq(&log.engine, engine) {
             return Err(Error::Invalid(InvalidBatch::OtherDirectory));
         }
-        log.prepare_refills(ops, Wait::Yes)?;
+        log.prepare_ops(ops, Wait::Yes)?;
         parts.push(group_ops(&log.reader.published, ops));
         logs.push(&log.reader.published);
     }

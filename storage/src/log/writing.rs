@@ -186,7 +186,7 @@ impl Log {
     /// visible, but may appear after a crash. The same holds for `Full`, if the file system failed
     /// in the middle of the write and no later write has succeeded. `Poisoned`.
     pub fn write(&mut self, batch: &Batch) -> Result<Ticket> {
-        self.prepare_refills(&batch.ops, Wait::Yes)?;
+        self.prepare_ops(&batch.ops, Wait::Yes)?;
         self.put(&batch.ops)
     }
 
@@ -200,7 +200,7 @@ impl Log {
         if batch.is_empty() {
             return Ok(self.written());
         }
-        self.prepare_refills(&batch.ops, Wait::Yes)?;
+        self.prepare_ops(&batch.ops, Wait::Yes)?;
         self.put_large(&batch.ops)
     }
 
@@ -229,7 +229,7 @@ impl Log {
         if batch.is_empty() {
             return Ok(self.written());
         }
-        let prepared = self.prepare_refills(&batch.ops, Wait::No);
+        let prepared = self.prepare_ops(&batch.ops, Wait::No);
         let seq =
             prepared.and_then(|()| self.wal().write(&self.reader.published, &batch.ops, Wait::No));
         if matches!(seq, Err(Error::WouldBlock)) {

@@ -27,7 +27,7 @@ pub(crate) mod preserved;
 pub(crate) mod replay;
 pub(crate) mod report;
 mod sealed;
-mod truncated_snapshots;
+pub(crate) mod truncated_snapshots;
 mod unmarked_snapshots;
 
 pub(crate) use self::faulty::read_uncommitted;

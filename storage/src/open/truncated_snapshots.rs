@@ -1,25 +1,25 @@
-//! Finishes a truncation that was interrupted between the rename of its segment and the removal of
-//! the snapshots of the dropped entries. Once the log had grown again, such a snapshot would pass for
-//! one of the new entries.
+//! Moves the snapshots of dropped or lost entries to `quarantine/`. Once the log had grown again, such
+//! a snapshot would pass for one of the new entries.
 
 use std::io::ErrorKind;
 
 use crate::{
+    batch::Op,
     directory::Inventory,
     error::{Error, Result},
     fs::{Access, Dir},
+    hard_state::data_loss::DataLoss,
     layout::SnapshotName,
-    maintenance::quarantine::quarantine_file,
+    maintenance::{delete::old_snapshots::marks_in, quarantine::quarantine_file},
+    read::published::PublishedLog,
     snapshot::is_past_log,
     write::Wal,
 };
 
 /// Removes each unmarked snapshot that lies past the end of its log and has a namesake in
-/// `quarantine/`, where a truncation puts it first. Returns the removed paths.
+/// `quarantine/`, where an interrupted truncation has put it. Returns the removed paths.
 pub(super) fn remove(wal: &Wal, found: &Inventory) -> Result<Vec<String>> {
     let fs = &*wal.fs;
-    // DURABILITY: explained at the two calls below.
-    let sync = |dir| fs.sync_dir(dir).map_err(|e| Error::io("sync", fs.dir_path(dir), e));
     let mut removed = Vec::new();
     for name in past_the_end(wal, found) {
         let file = name.file_name();
@@ -29,15 +29,43 @@ pub(super) fn remove(wal: &Wal, found: &Inventory) -> Result<Vec<String>> {
             Err(e) => return Err(Error::io("open", fs.file_path(Dir::Quarantine, &file), e)),
         }
         // The namesake may be an older file with other contents.
-        quarantine_file(fs, Dir::Snapshots, &file)?;
-        // DURABILITY: the quarantined name, before the original is removed.
-        sync(Dir::Quarantine)?;
-        wal.snapshots.remove(name)?;
-        // DURABILITY: the file must not reappear after the log has grown past its index.
-        sync(Dir::Snapshots)?;
+        move_to_quarantine(wal, name)?;
         removed.push(format!("{}/{file}", Dir::Snapshots.name()));
     }
     Ok(removed)
+}
+
+/// Removes the snapshots past the end of a log that records a lost vote, before `ops` acknowledge
+/// that. Until then a repair can continue from them. After a lesser loss the node follows a leader,
+/// and may be installing such a file.
+#[cold]
+pub(crate) fn remove_lost(wal: &Wal, log: &PublishedLog, ops: &[Op<'_>]) -> Result<()> {
+    wal.check_process()?;
+    let state = log.newest().state.clone();
+    if state.data_loss() != Some(DataLoss::Vote) {
+        return Ok(());
+    }
+    let mark = marks_in(ops).chain(state.mark).max_by_key(|mark| mark.id.index);
+    for file in wal.snapshots.of_group(log.number).list()? {
+        if is_past_log(file.id.index, state.next, mark) {
+            tracing::warn!(id = ?file.id, "moving a snapshot of lost entries to quarantine/");
+            wal.fs.make_dirs().map_err(|e| Error::io("make directories in", wal.fs.root(), e))?;
+            move_to_quarantine(wal, SnapshotName::new(log.number, file.id))?;
+        }
+    }
+    Ok(())
+}
+
+fn move_to_quarantine(wal: &Wal, name: SnapshotName) -> Result<()> {
+    let fs = &*wal.fs;
+    // DURABILITY: explained at the two calls below.
+    let sync = |dir| fs.sync_dir(dir).map_err(|e| Error::io("sync", fs.dir_path(dir), e));
+    quarantine_file(fs, Dir::Snapshots, &name.file_name())?;
+    // DURABILITY: the quarantined name, before the original is removed.
+    sync(Dir::Quarantine)?;
+    wal.snapshots.remove(name)?;
+    // DURABILITY: the file must not reappear after the log has grown past its index.
+    sync(Dir::Snapshots)
 }
 
 fn past_the_end(wal: &Wal, found: &Inventory) -> Vec<SnapshotName> {

@@ -347,6 +347,7 @@ impl Planner<'_> {
             );
         }
         Ok(self.diagnosis.needs_rebuild
+            || self.report.snapshots_of_lost_entries().any(|file| file.group == log.key)
             || self.repair_options.is_manual_edit()
             || self.mode.rewrite_all)
     }

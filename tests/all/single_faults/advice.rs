@@ -1,7 +1,7 @@
 //! Follows the advice that wal-tool prints. It must end in a working node, or in a refusal whose
 //! reason the fault confirms.
 
-use std::sync::Arc;
+use std::{io::Read, sync::Arc};
 
 use hardlog::{
     DataLoss, Log,
@@ -11,7 +11,7 @@ use hardlog::{
 };
 
 use super::{
-    history::Key,
+    history::{Key, snapshot_contents},
     procedures::{Checked, Procedure, Trial, ensure, is_sampled},
 };
 
@@ -80,7 +80,11 @@ fn as_only_copy(trial: &Trial<'_>) -> Checked {
         match key.map_or_else(|| groups.default_log(), |key| groups.get(key)) {
             // The lost end of the log may have added the group.
             Err(hardlog::Error::Group { .. }) if trial.may_lose_votes() => {}
-            log => ensure_working(log?)?,
+            log => {
+                let log = log?;
+                compare_contents(trial, key, &log)?;
+                ensure_working(log)?;
+            }
         }
     }
     Ok(())
@@ -97,7 +101,9 @@ fn repair_in_place(trial: &Trial<'_>, fs: &SimFs, key: Key) -> Checked<bool> {
         request.apply(&disk, &ApplyOptions { accept, options, ..ApplyOptions::default() })?;
         return Ok(true);
     };
-    ensure!(trial.fault.dir == Dir::Snapshots || trial.may_lose_votes(), "refused: {why}");
+    // As long as a segment identifies the log, the newest snapshot can restore a state.
+    let is_log_gone = trial.may_lose_votes() && (!trial.is_partly_cut() || plan.log_id.is_none());
+    ensure!(trial.fault.dir == Dir::Snapshots || is_log_gone, "refused: {why}");
     let to: Arc<dyn Fs> = Arc::new(SimFs::new(4));
     let recovered = request.recover(&*disk, &to, &options).map(drop);
     ensure!(recovered.is_ok() == plan.needs_recover(), "{why}, but recover gives {recovered:?}");
@@ -108,6 +114,28 @@ fn repair_in_place(trial: &Trial<'_>, fs: &SimFs, key: Key) -> Checked<bool> {
         ensure_working(log)?;
     }
     Ok(false)
+}
+
+/// Checks that what is left is right, and that a cut costs nothing that a snapshot covers.
+fn compare_contents(trial: &Trial<'_>, key: Key, log: &Log) -> Checked {
+    let model = &trial.history.models[&key];
+    let next = log.next_log_index();
+    let is_kept = next > model.snapshot_index || !trial.is_partly_cut();
+    ensure!(is_kept, "{key:?} ends before {next}, despite snapshot {}", model.snapshot_index);
+    for file in log.snapshots().list()? {
+        ensure!(file.id.index < next, "{key:?} keeps the snapshot of the lost {:?}", file.id);
+    }
+    if let Some(mark) = log.snapshot_mark() {
+        let mut contents = Vec::new();
+        log.snapshots().open(mark.id)?.read_to_end(&mut contents)?;
+        ensure!(contents == snapshot_contents(mark.id.index), "{key:?} has a wrong snapshot");
+    }
+    for index in log.first_log_index()..next {
+        let may_be_earlier = trial.may_lose_votes() && index > log.hard_state().commit;
+        let is_right = log.at(index).ok() == model.entry(key, index);
+        ensure!(is_right || may_be_earlier, "{key:?} serves the replaced entry {index}");
+    }
+    Ok(())
 }
 
 /// Checks that the documented persister could restore its state from `log`, vote and append.

@@ -84,13 +84,27 @@ impl<'a> Trial<'a> {
         self.history.models.values().any(|model| model.style == Style::Termless)
     }
 
-    /// Returns the commit index. A log whose newest segment is partly cut has an earlier one.
-    fn commit_of(&self, key: Key) -> Checked<u64> {
-        if self.may_lose_votes() && matches!(self.fault.kind, Kind::Truncated(1..)) {
-            let request = RepairOptions::default().for_group(key);
-            return Ok(request.with_keys(self.options.master_keys()).plan(&self.damaged())?.commit);
+    /// The newest segment has lost its end, but not all of its bytes.
+    pub(super) fn is_partly_cut(&self) -> bool {
+        self.may_lose_votes() && matches!(self.fault.kind, Kind::Truncated(1..))
+    }
+
+    /// Returns whether `index` is uncommitted, or a cut has brought back a replaced entry there.
+    fn may_conflict_at(&self, key: Key, index: u64) -> Checked<bool> {
+        let model = self.history.models.get(&key).ok_or("an unused log conflicts")?;
+        let mut may_conflict = index > model.hard_state.commit;
+        if !may_conflict && self.is_partly_cut() {
+            let fs = self.damaged();
+            let committed = model.entry(key, index).ok_or("an unknown entry conflicts")?;
+            let view = LiveEntries::with_keys(&fs, key, self.options.master_keys())?;
+            view.entries(&fs, index..=index, &mut |item| {
+                if let LiveItem::Entry(own) = item {
+                    may_conflict = (own.id, own.payload) != (committed.id, &committed.payload[..]);
+                }
+                ControlFlow::Continue(())
+            })?;
         }
-        Ok(self.history.models.get(&key).map_or(0, |model| model.hard_state.commit))
+        Ok(may_conflict)
     }
 
     pub(super) fn open(&self, fs: &SimFs) -> hardlog::Result<Groups> {
@@ -184,7 +198,7 @@ impl<'a> Trial<'a> {
             let plan = match request.plan(&*disk) {
                 // If later terms may be lost, nothing shows which uncommitted entry is the newer.
                 Err(RepairError::Refused(Refusal::ReplicaConflicts { index, .. }))
-                    if self.may_lose_votes() && index > self.commit_of(key)? =>
+                    if self.may_lose_votes() && self.may_conflict_at(key, index)? =>
                 {
                     continue;
                 }

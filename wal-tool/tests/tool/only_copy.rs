@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use hardlog::{Class, DataLoss, Groups, Log, layout::segment_name};
+use hardlog::{Class, DataLoss, EntryId, Groups, Log, layout::segment_name};
 
 use crate::{
     code, codes,
@@ -125,4 +125,68 @@ fn a_torn_write_loses_nothing_and_needs_no_operator() {
         assert_eq!(log.data_loss(), Some(DataLoss::UnprovenTail));
         assert_eq!((log.last_log_index(), log.hard_state().term), (Some(600), 7));
     }
+}
+
+/// Creates `n1` with a snapshot of every tenth entry up to `last`, and cuts it in entry 15.
+fn cut_before_snapshots(key: Option<u64>, last: u64) -> tempfile::TempDir {
+    let home = set_up(&[]);
+    let dir = home.path().join("n1");
+    let groups = Groups::create(&dir, logs::options().segment_size(1 << 20)).expect("create it");
+    let log = key.map_or_else(|| groups.default_log(), |key| groups.add(key));
+    let mut log = log.expect("get the log");
+    for index in 1..=last {
+        log.append_commands(1, [if index == 15 { PAYLOAD } else { "x" }]).expect("append");
+        if index % 10 == 0 {
+            let file = log.snapshots().begin(EntryId::new(index, 1), b"").expect("begin it");
+            log.mark_snapshot(file.commit().expect("commit it")).expect("mark the snapshot");
+            log.trim_prefix(index).expect("trim the log");
+            log.snapshots().remove_older(EntryId::new(index, 1), 2).expect("delete old snapshots");
+        }
+    }
+    let newest = segment_name(log.incarnation());
+    drop(log);
+    groups.close().expect("close cleanly");
+    cut_in_payload(&dir.join(newest));
+    home
+}
+
+#[test]
+fn a_shortened_log_continues_from_its_newest_snapshot() {
+    for key in [None, Some(7)] {
+        for (last, is_opened) in [(22, false), (22, true), (42, false), (42, true)] {
+            let home = cut_before_snapshots(key, last);
+            let home = home.path();
+            let open = || Groups::open(home.join("n1"), logs::options());
+            if is_opened {
+                drop(open());
+            }
+            assert_eq!(code(&tool(home, "acknowledge-loss n1")), 3);
+            assert!(!text(&tool(home, "verify n1").stdout).contains("newer than the marked"));
+            let printed = follow_advice(home);
+            assert!(printed.contains("ADVICE  start the node\n"), "{printed}");
+            let (groups, _) = open().expect("open the log");
+            let log = key.map_or_else(|| groups.default_log(), |key| groups.get(key));
+            let log = log.expect("get the log");
+            let ids = [log.snapshot_mark().map(|mark| mark.id), log.last_id()];
+            assert_eq!(ids, [Some(EntryId::new(last - 2, 1)); 2]);
+        }
+    }
+}
+
+#[test]
+fn a_plan_shows_the_loss_that_an_open_has_recorded() {
+    let home = cut_before_snapshots(None, 16);
+    let dir = home.path().join("n1");
+    drop(Log::open(&dir, logs::options()).expect("open the log"));
+    fs::write(dir.join("tmp").join(segment_name(9)), "leftover").expect("write the file");
+    let plan = text(&tool(home.path(), "repair n1").stdout);
+    assert!(!plan.contains("HEALS") && plan.ends_with("records a loss\n"), "{plan}");
+}
+
+#[test]
+fn no_snapshot_is_foreign_to_a_log_whose_id_is_lost() {
+    let home = cut_before_snapshots(None, 16);
+    fs::write(home.path().join("n1").join(segment_name(1)), [1; 100]).expect("write the file");
+    let printed = text(&tool(home.path(), "verify n1").stdout);
+    assert!(printed.contains("W304") && !printed.contains("W303"), "{printed}");
 }

@@ -286,7 +286,7 @@ impl LogPlanner<'_> {
     fn plan_with_trim(&self) -> Result<LogPlan, RepairError> {
         let untrimmed = self.plan()?;
         let old = &self.ours.log.ledger;
-        if untrimmed.loss.is_none() && !old.is_end_lost {
+        if untrimmed.loss.is_none() && !old.is_end_lost && !self.is_cut_short() {
             return Ok(untrimmed);
         }
         let mut installed = self.find_lost_install(&untrimmed)?;

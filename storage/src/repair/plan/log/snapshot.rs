@@ -84,8 +84,9 @@ impl LogPlanner<'_> {
         let has_gap = plan.has_snapshot_gap();
         let may_be_lost = log.slots_doubtful && (mark.is_none() || has_gap);
         // Earlier releases let a late snapshot replace the mark of a newer one.
+        let is_prev = |id: &EntryId| prev.map_or(id.index < *first, |prev| prev == *id);
         let may_be_replaced =
-            |id: &EntryId| has_gap && (Some(*id) == *prev || log.has_committed(id.index));
+            |id: &EntryId| has_gap && (is_prev(id) || log.has_committed(id.index));
         oldest_first.find(|id| id.index < *next && (may_be_lost || may_be_replaced(id)))
     }
 
@@ -114,11 +115,22 @@ impl LogPlanner<'_> {
             None => true,
         };
         // Unless a batch is lost, the log itself shows that it never marked the file.
-        let may_be_marked = log.slots_doubtful || log.has_indexed_loss || !log.has_state();
-        log.ledger.may_have_held(id)
+        let is_cut_short = self.is_cut_short();
+        let may_be_marked =
+            is_cut_short || log.slots_doubtful || log.has_indexed_loss || !log.has_state();
+        let state = &log.ledger.state;
+        let may_be_cut_off = is_cut_short && id.index >= state.next && id.term >= state.last_term();
+        (may_be_cut_off || log.ledger.may_have_held(id))
             && !self.is_truncated(id)
             && (may_be_marked && is_shown_locally
                 || is_in_replica(id) && next.is_none_or(is_in_replica))
+    }
+
+    /// Returns whether the plan must make up for a shortened segment, which leaves no gap in the
+    /// ledger. A trim or truncation changes only what the operator has asked for.
+    pub(super) fn is_cut_short(&self) -> bool {
+        let is_recorded = self.report.log_with_lost_end(self.ours.log.number).is_some();
+        (self.is_truncated || is_recorded) && !self.repair_options.is_manual_edit()
     }
 
     /// Makes `id` the current snapshot, or clears the mark if it is `None`.
