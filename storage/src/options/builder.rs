@@ -45,6 +45,8 @@ pub struct Options {
     pub(crate) carry: bool,
     /// Set by a repair, whose open does not mean that a node has run on a backup copy.
     pub(crate) keeps_backup_marker: bool,
+    /// Leaves the length of the rewrite pool to the application, whose options determine it.
+    pub(crate) keeps_rewrite_pool: bool,
     pub(crate) shrink_slack: u64,
     /// Whether an open fails if the marked snapshot is missing.
     pub(crate) needs_snapshot: bool,
@@ -85,6 +87,7 @@ impl Default for Options {
             sum_files: true,
             carry: true,
             keeps_backup_marker: false,
+            keeps_rewrite_pool: false,
             shrink_slack: 1 << 20,
             needs_snapshot: true,
             inherited_losses: BTreeMap::new(),

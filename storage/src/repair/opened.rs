@@ -55,8 +55,10 @@ pub(super) fn open_and_refill(
     options: &Options,
     lock: Box<dyn Any + Send + Sync>,
 ) -> Result<RecoveryReport, RepairError> {
-    let options =
+    let mut options =
         offline_options(&work.local.codec.encoding(), options).on_damage(OnDamage::Faulty);
+    // A longer pool could take the space that the plan has counted on.
+    options.keeps_rewrite_pool = true;
     let (groups, report) = Groups::open_locked(Arc::clone(fs), options.clone(), lock)?;
     let mut logs = BTreeMap::new();
     for &LogPlan { key, .. } in &work.refills {
@@ -65,7 +67,7 @@ pub(super) fn open_and_refill(
     read_refills(&work.refills, replica.zip(work.replica.as_ref()), |key, entry| {
         let log = logs.get_mut(&key).expect("a replica's group has the key of the local one");
         // Unlike `Log::refill`, this accepts an entry that has become readable again.
-        log.write(Batch::new().refill(entry)).map(drop)
+        log.write_large(Batch::new().refill(entry)).map(drop)
     })?;
     drop(logs);
     compare_and_close(fs, work, options, groups).map(|()| report)

@@ -30,3 +30,37 @@ fn the_leftovers_of_a_killed_repair_do_not_take_the_space_of_the_next() {
     assert_eq!(applied.plan.digest, digest, "the default backup path stays the same");
     assert_eq!(open(&fs, None).next_log_index(), 11);
 }
+
+/// The tool knows neither the application's segment size nor the length of its entries.
+#[test]
+fn refills_fit_although_the_repair_has_other_options_than_the_application() {
+[64 << 20, 128 << 10].into_iter().for_each(refill_with_segment_size);
+}
+
+fn refill_with_segment_size(size: u64) {
+    let fs = SimFs::new(1);
+    let own = crate::Options::new().background(false).segment_size(2 << 20);
+    let groups = crate::Groups::create_on(Arc::new(fs.clone()), own.clone()).unwrap();
+    let mut log = groups.add(1).unwrap();
+    let name = crate::layout::segment_name(log.incarnation());
+    for _ in 0..140 {
+        log.append_commands(1, [vec![7; 100_000]]).unwrap();
+    }
+    drop(log);
+    groups.close().unwrap();
+    let replica = fs.kill_image();
+    let mut bytes = fs.read_file(Dir::Root, &name).unwrap();
+    bytes[50_000] ^= 1;
+    fs.write_file(Dir::Root, &name, &bytes);
+    fs.set_capacity(Some(fs.used() + (5 << 20)));
+
+    let disk: Arc<dyn Fs> = Arc::new(fs);
+    let request = RepairOptions { replica: Some(&replica), ..RepairOptions::default() };
+    let options = crate::Options::new().segment_size(size);
+    request
+        .for_group(None)
+        .apply(&disk, &ApplyOptions { options, ..ApplyOptions::default() })
+        .unwrap();
+    let groups = crate::Groups::open_on(disk, own).unwrap().0;
+    assert!(groups.get(1).unwrap().at(1).unwrap().payload == vec![7; 100_000]);
+}
