@@ -90,6 +90,22 @@ pub(crate) struct Writer {
     pub(crate) staged_tail: Option<StagedTail>,
     /// The segment with the application's last batch, or the newest one that the open found.
     pub(crate) last_written: SegmentId,
+    /// When `try_write` last asked for a pass. Its calls keep no state of their own.
+    pub(crate) queued_shortfall: Option<Shortfall>,
+}
+
+/// Changes whenever reclamation may have freed space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Reclaimed {
+    pub(crate) oldest: SegmentId,
+    pub(crate) pass_count: u64,
+}
+
+/// A batch of entries with this length did not fit after this much reclamation.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Shortfall {
+    pub(crate) len: usize,
+    pub(crate) reclaimed: Reclaimed,
 }
 
 /// Whether a write may wait for a sync, a rotation or other I/O.
@@ -135,6 +151,7 @@ impl Core {
             throttle: Throttle::default(),
             activity: Activity::default(),
             staged_tail: None,
+            queued_shortfall: None,
             last_written: stream.active().id(),
             stream,
             groups,
@@ -227,6 +244,10 @@ impl Core {
 }
 
 impl Writer {
+    pub(crate) fn reclaimed(&self) -> Reclaimed {
+        Reclaimed { oldest: self.stream.chain()[0].id(), pass_count: self.space.pass_count() }
+    }
+
     /// The format of the active segment.
     pub(crate) fn format(&self) -> Format {
         self.stream.active().header.format

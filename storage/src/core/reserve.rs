@@ -64,7 +64,7 @@ pub(crate) struct SpaceReserve {
     disk: DiskState,
     /// Reset when the disk is no longer full.
     full: FullDiskUse,
-    /// The number of passes that have ended.
+    /// The number of passes that have ended, without those for borrowing batches.
     pass_count: u64,
     /// The background worker is zero-filling the active segment, so extending it would wait.
     pub(crate) is_filling: bool,

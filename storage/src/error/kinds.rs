@@ -194,7 +194,7 @@ fn first_names(names: &[String]) -> String {
 pub(crate) struct Reclaiming;
 
 impl Error {
-    /// For adapters: whether entries were refused only because another thread is reclaiming space.
+    /// For earlier adapters: whether entries were refused during a pass. Appends now wait instead.
     #[doc(hidden)]
     #[must_use]
     pub fn is_reclaiming(&self) -> bool {

@@ -53,8 +53,8 @@ pub(crate) struct Deleter {
     late_marks: RwLock<()>,
     /// Deleted segments that a reader may still have open.
     unclosed: Mutex<Vec<Weak<Segment>>>,
-    /// Segments that have left the chain but could not be deleted. Locked during each deletion.
-    failed: Mutex<Vec<Arc<Segment>>>,
+    /// Locked during each deletion. Has the segments that have left the chain but are not deleted.
+    deleting: Mutex<Vec<Arc<Segment>>>,
     /// A segment has left the chain, and its space is not free yet.
     is_unlinking: AtomicBool,
     /// The segments before this one were found to have no live entries.
@@ -75,7 +75,7 @@ impl Deleter {
             leftovers,
             late_marks: RwLock::default(),
             unclosed: Mutex::default(),
-            failed: Mutex::default(),
+            deleting: Mutex::default(),
             is_unlinking: AtomicBool::new(false),
             checked_before: AtomicU64::new(0),
             holds: Arc::default(),
@@ -139,6 +139,10 @@ impl Deleter {
         let unclosed = std::mem::take(&mut *lock(&self.unclosed));
         // With the last reference here, the close has ended when this returns.
         let open: Vec<_> = unclosed.iter().filter_map(Weak::upgrade).collect();
+        // A deletion during an unfinished rotation has left versions that refer to its segment.
+        self.indexes.finish_rotations();
+        let versions = self.core.read_shared.recent().take_versions();
+        drop(versions);
         let is_read = || open.iter().any(|segment| Arc::strong_count(segment) > 1);
         if self.core.options.has_threads() {
             (0..CLOSE_WAITS)
@@ -149,7 +153,7 @@ impl Deleter {
 
     /// Waits for a running deletion, and defers all others until the result is dropped.
     pub(crate) fn hold(&self) -> Arc<()> {
-        let _deleting = lock(&self.failed);
+        let _deleting = lock(&self.deleting);
         Arc::clone(&self.holds)
     }
 
@@ -175,11 +179,11 @@ impl Deleter {
     /// Queues another attempt for a segment that has left the chain and that the caller failed to
     /// delete.
     pub(crate) fn retry_later(&self, segment: Arc<Segment>) {
-        lock(&self.failed).push(segment);
+        lock(&self.deleting).push(segment);
     }
 
     fn retry_failed(&self, is_full: bool) {
-        let mut failed = lock(&self.failed);
+        let mut failed = lock(&self.deleting);
         if !failed.is_empty() && !self.is_deferred(is_full) {
             failed.retain(|segment| {
                 let deleted = self.unlink(segment, false);
@@ -199,7 +203,7 @@ impl Deleter {
     /// file. Drops `writer` before it unlinks the segment. Returns the segment's length.
     fn delete_next(&self, mut writer: impl DerefMut<Target = Writer>) -> Option<u64> {
         let io = self.core.read_shared.pending_io.begin(IoSlot::Writer);
-        let mut failed = lock(&self.failed);
+        let mut failed = lock(&self.deleting);
         if !has_obsolete(&writer) || self.is_deferred(writer.space.is_full()) {
             return None;
         }
@@ -226,7 +230,7 @@ impl Deleter {
         } else {
             let mut unclosed = lock(&self.unclosed);
             unclosed.retain(|earlier| earlier.strong_count() > 0);
-            unclosed.push(Arc::downgrade(&segment));
+            unclosed.extend((!is_recycled).then(|| Arc::downgrade(&segment)));
             drop(unclosed);
             // Closing the file frees its space.
             drop(segment);
@@ -309,7 +313,7 @@ impl Deleter {
     /// Frees the unused space of segments, unless a hold or a backup may be copying them.
     pub(crate) fn shorten(&self, segments: impl IntoIterator<Item = Oversized>) {
         for (segment, keep) in segments {
-            let _deleting = lock(&self.failed);
+            let _deleting = lock(&self.deleting);
             // A backup notices a deleted file, but would take a shortened one for a shorter log,
             // so its pin counts on a full disk too.
             if self.is_deferred(false) {

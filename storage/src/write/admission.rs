@@ -8,7 +8,7 @@
 use std::sync::MutexGuard;
 
 use crate::{
-    core::{Wait, Writer, reserve::SpaceRequest, throttle::Backlog},
+    core::{Reclaimed, Shortfall, Wait, Writer, reserve::SpaceRequest, throttle::Backlog},
     error::{Error, Result},
     fs::SyncPoint,
     group::SpaceClass,
@@ -59,7 +59,7 @@ pub(super) enum ReclaimStep {
     /// Writes without entries have used up their allowance during the running pass.
     EndOfPass,
     /// Entries do not fit, and a pass may change that.
-    Pass,
+    Pass(Shortfall),
 }
 
 /// What one write has done so far, so that it does not ask for the same step forever.
@@ -67,24 +67,11 @@ pub(super) enum ReclaimStep {
 struct History {
     /// It has done the reclamation that the throttle demands of it.
     has_paid: bool,
-    /// The oldest segment when it last asked for a pass.
-    oldest_at_pass: Option<SegmentId>,
+    /// When it last asked for a pass.
+    shortfall: Option<Shortfall>,
     /// Its last step has found the disk full, and had started after this much reclamation.
     failure: Option<(Error, Reclaimed)>,
     step_count: u32,
-}
-
-/// Changes whenever reclamation may have freed space.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Reclaimed {
-    oldest: SegmentId,
-    pass_count: u64,
-}
-
-impl Reclaimed {
-    pub(super) fn of(writer: &Writer) -> Self {
-        Self { oldest: writer.stream.chain()[0].id(), pass_count: writer.space.pass_count() }
-    }
 }
 
 /// One write on its way to admission.
@@ -118,13 +105,17 @@ fn admit(write: &mut PendingWrite<'_>, writer: &mut Writer, request: SpaceReques
     let is_freeing = write.rotation.deleter().is_freeing(writer);
     let room = match history.failure.take() {
         // The answer would be the step that has just failed.
-        Some((full, reclaimed)) if reclaimed == Reclaimed::of(writer) => Err(full),
+        Some((full, reclaimed)) if reclaimed == writer.reclaimed() => Err(full),
         _ => writer.space.claim(&mut writer.stream, request, write.wait),
     };
     match room {
         Ok(Room::Here) => {
             if !history.has_paid {
                 writer.throttle.charge(request.class, request.len);
+            }
+            if request.class == SpaceClass::Entries {
+                // The next shortfall is a new one, and deserves its own pass.
+                writer.queued_shortfall = None;
             }
             Admission::Ready
         }
@@ -137,9 +128,10 @@ fn admit(write: &mut PendingWrite<'_>, writer: &mut Writer, request: SpaceReques
         }
         Ok(Room::AfterReclaim) => after_reclaiming(ReclaimStep::EndOfPass),
         Err(full @ Error::Full { .. }) if request.class == SpaceClass::Entries => {
-            writer.space.record_shortfall(&mut writer.stream, request);
-            if write.awaits_pass(writer, is_freeing) {
-                after_reclaiming(ReclaimStep::Pass)
+            let shortfall = Shortfall { len: request.len.batch, reclaimed: writer.reclaimed() };
+            writer.space.record_shortfall(&mut writer.stream, shortfall.len);
+            if write.awaits_pass(writer, shortfall, is_freeing) {
+                after_reclaiming(ReclaimStep::Pass(shortfall))
             } else {
                 Admission::Refused(writer.space.with_advice(full))
             }
@@ -152,7 +144,7 @@ impl PendingWrite<'_> {
     /// Whether entries that do not fit wait for a pass. If the log `is_freeing` a segment, that
     /// helps even though the planner has nothing more to do.
     #[cold]
-    fn awaits_pass(&mut self, writer: &Writer, is_freeing: bool) -> bool {
+    fn awaits_pass(&mut self, writer: &mut Writer, now: Shortfall, is_freeing: bool) -> bool {
         if self.wait == Wait::UnlessFull {
             return false;
         }
@@ -160,16 +152,23 @@ impl PendingWrite<'_> {
         if writer.space.disk().is_reclaiming() {
             return true;
         }
-        // Other writers can take what a pass has freed, so a write may need several. But their
-        // trims must not keep a batch waiting that can never fit, so each pass must free a segment.
-        let oldest = Reclaimed::of(writer).oldest;
-        if self.history.oldest_at_pass.replace(oldest) == Some(oldest) {
-            return false;
-        }
-        // Each `try_write` has a new history, so a lasting error would block all of them.
+        // A pass for each call would make `try_write` block on a lasting error.
         let retries_errors = self.wait != Wait::No;
         let is_held = self.rotation.deleter().is_held();
-        is_freeing || writer.space.needs_pass(&writer.stream, is_held, retries_errors)
+        let can_help =
+            is_freeing || writer.space.needs_pass(&writer.stream, is_held, retries_errors);
+        let earlier = match self.wait {
+            Wait::No => &mut writer.queued_shortfall,
+            Wait::Yes | Wait::UnlessFull => &mut self.history.shortfall,
+        };
+        // Other writers can take what a pass has freed, so a write may need several. But their
+        // trims must not keep a batch waiting that can never fit, so each pass must free a segment.
+        let was_futile = earlier.is_some_and(|it| {
+            it.reclaimed.pass_count < now.reclaimed.pass_count
+                && it.reclaimed.oldest == now.reclaimed.oldest
+        });
+        *earlier = (can_help && !was_futile).then_some(now);
+        earlier.is_some()
     }
 }
 
@@ -227,7 +226,7 @@ pub(super) fn lock_when_admitted<'a>(
             Admission::Refused(error) => return Err(error),
             Admission::After(step) => step,
         };
-        let reclaimed = Reclaimed::of(writer);
+        let reclaimed = writer.reclaimed();
         // A queued step that finds no space makes the disk full. Without that, the error is a lasting
         // one of the writes themselves, which every `try_write` must report.
         let may_reclaim =

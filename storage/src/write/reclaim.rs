@@ -128,7 +128,7 @@ impl Reclamation {
     /// `Poisoned`. Other errors are only reported, and admission then decides on the write.
     pub(super) fn run_step(&self, step: ReclaimStep) -> Result<()> {
         let core = self.rotation.core();
-        if matches!(step, ReclaimStep::Pass) {
+        if matches!(step, ReclaimStep::Pass(_)) {
             self.preallocation.release();
         }
         let mut reclaimer = self.reclaimer();
@@ -138,7 +138,7 @@ impl Reclamation {
             ReclaimStep::Backlog(backlog) => reclaimer.reduce_backlog(backlog, Instant::now()),
             // Taking the lock has waited for it.
             ReclaimStep::EndOfPass => Ok(()),
-            ReclaimStep::Pass => reclaimer.run_pass_for_write(Instant::now()),
+            ReclaimStep::Pass(shortfall) => reclaimer.run_pass_for_write(shortfall, Instant::now()),
         };
         core.report("reclaim space", result);
         Ok(())
@@ -152,7 +152,7 @@ impl Reclamation {
             }
             // The pass is already running.
             ReclaimStep::EndOfPass => {}
-            ReclaimStep::Pass => self.is_pass_requested.store(true, Ordering::Relaxed),
+            ReclaimStep::Pass(_) => self.is_pass_requested.store(true, Ordering::Relaxed),
         }
     }
 

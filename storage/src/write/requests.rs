@@ -17,13 +17,13 @@ use std::{
 };
 
 use crate::{
-    core::{Writer, reserve::SpaceRequest, wake::Wake},
+    core::{Reclaimed, Writer, reserve::SpaceRequest, wake::Wake},
     error::{Error, Result},
     fs::lock_unpoisoned as lock,
     group::SpaceClass,
     layout::SegmentId,
     write::{
-        admission::{Reclaimed, SegmentStep, Step},
+        admission::{SegmentStep, Step},
         reclaim::Reclamation,
         rotation::Rotation,
     },
@@ -137,12 +137,12 @@ impl Requests {
     fn attempt(&self, step: SegmentStep, class: SpaceClass) {
         let core = self.rotation.core();
         // Space that is freed while the step runs outdates its error too.
-        let reclaimed = Reclaimed::of(&core.writer());
+        let reclaimed = core.writer().reclaimed();
         let result = step.run(&self.rotation);
-        // If the worker is about to free space, `try_write` then asks again.
-        let will_pass = matches!(result, Err(Error::Full { .. }))
-            && self.rotation.deleter().has_deletable_segment();
         let conditions = Conditions { reclaimed, ..Conditions::of(&core.writer()) };
+        // If entries have resumed or the worker is about to free space, `try_write` asks again.
+        let will_pass = matches!(result, Err(Error::Full { .. }))
+            && (!conditions.is_full || self.rotation.deleter().has_deletable_segment());
         let failures = &mut lock(&self.pending).failures;
         match result.err().filter(|_| !will_pass) {
             Some(error) => failures.insert(class, Failure { step, conditions, error }),
@@ -165,7 +165,7 @@ impl Conditions {
     fn of(writer: &Writer) -> Self {
         let Writer { stream, space, .. } = writer;
         Self {
-            reclaimed: Reclaimed::of(writer),
+            reclaimed: writer.reclaimed(),
             active: stream.active().id(),
             preallocated_len: stream.active().preallocated_len(),
             is_full: space.is_full(),

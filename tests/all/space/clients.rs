@@ -111,6 +111,21 @@ fn a_batch_that_can_never_fit_is_refused_and_smaller_ones_continue() {
 }
 
 #[test]
+fn try_write_reports_a_full_disk_although_another_group_keeps_trimming() {
+    let (fs, _) = volume(&manual(), MIB / 2, 2);
+    let (_groups, mut logs) = open(&fs, manual(), 2);
+    logs[1].append_commands(1, ["x"; 10]).unwrap();
+    while append(&mut logs[0], 4000, true).is_ok() {}
+    let entry = Entry::new(logs[0].next_log_index(), 1, vec![7; 100_000]);
+    let is_reported = (2..10).any(|first| {
+        logs[0].run_worker(Duration::ZERO);
+        logs[1].trim_prefix(first).unwrap();
+        matches!(logs[0].try_write(Batch::new().append([entry.clone()])), Err(Error::Full { .. }))
+    });
+    assert!(is_reported);
+}
+
+#[test]
 fn an_idle_full_log_repeats_no_pass_and_resumes_when_space_is_freed() {
     for (data, holds) in [(Data::Plain, false), (Data::Text, false), (Data::Text, true)] {
         let scenario = Scenario { data, live_bytes: 0, ..crash_loop(8, MIB, 0) };

@@ -1,6 +1,6 @@
 //! Changes the state of the disk, by the table in `space::disk`.
 
-use super::{FullDiskUse, SpaceRequest, SpaceReserve};
+use super::{FullDiskUse, SpaceReserve};
 use crate::{
     directory::lacks_space,
     space::{
@@ -45,9 +45,9 @@ impl SpaceReserve {
     }
 
     /// Records that a batch of entries has found no room.
-    pub(crate) fn record_shortfall(&mut self, stream: &mut Stream, request: SpaceRequest) {
+    pub(crate) fn record_shortfall(&mut self, stream: &mut Stream, len: usize) {
         self.record(stream, DiskEvent::AllocationFailed);
-        self.full.wanted_len = self.full.wanted_len.max(request.len.batch as u64);
+        self.full.wanted_len = self.full.wanted_len.max(len as u64);
         // The planner leaves garbage if there is enough free space. Since then, votes or another
         // program may have taken that, or this batch may need more.
         if let DiskState::Exhausted(assumed @ (Free::Enough | Free::Ample)) = self.disk
@@ -98,7 +98,7 @@ impl SpaceReserve {
     /// Ends a pass that has only served a borrowing batch, so that a complete one is still due.
     pub(crate) fn end_partial_pass(&mut self, stream: &mut Stream) {
         self.record(stream, DiskEvent::Changed);
-        self.end_pass(stream, Ok(Free::TooLittle), None);
+        self.record(stream, DiskEvent::PassEnded(Ok(Free::TooLittle)));
         self.resume_if_room(stream);
     }
 

@@ -34,7 +34,7 @@ fn the_leftovers_of_a_killed_repair_do_not_take_the_space_of_the_next() {
 /// The tool knows neither the application's segment size nor the length of its entries.
 #[test]
 fn refills_fit_although_the_repair_has_other_options_than_the_application() {
-[64 << 20, 128 << 10].into_iter().for_each(refill_with_segment_size);
+    [64 << 20, 128 << 10].into_iter().for_each(refill_with_segment_size);
 }
 
 fn refill_with_segment_size(size: u64) {

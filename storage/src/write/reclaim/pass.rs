@@ -9,7 +9,7 @@ use super::{
     usage::Trims,
 };
 use crate::{
-    core::reserve::SpaceReserve,
+    core::{Shortfall, reserve::SpaceReserve},
     error::{Error, Result},
     space::{
         Usage,
@@ -35,7 +35,13 @@ impl Reclaimer<'_> {
     }
 
     /// Frees what can be freed for entries that do not fit.
-    pub(super) fn run_pass_for_write(&mut self, now: Instant) -> Result<()> {
+    pub(super) fn run_pass_for_write(&mut self, shortfall: Shortfall, now: Instant) -> Result<()> {
+        self.core.with_space(|space, stream| {
+            // A shorter batch may have fitted since, which has made no room for this one.
+            if !space.is_full() && space.pass_count() == shortfall.reclaimed.pass_count {
+                space.record_shortfall(stream, shortfall.len);
+            }
+        });
         // Another thread may have run the pass while this one waited for the lock.
         if self.needs_pass(true) {
             return self.delete_and_run_pass(now);

@@ -50,6 +50,8 @@ impl Rotator<'_> {
         let replaces = !handover.seals(stream.active());
         if !replaces && !space.has_both_standby_files() && self.rotation.deleter.is_held() {
             let cause = "a hold keeps the log from reusing its reserve; drop the hold";
+            // This returns what was drawn from the pool. A lack of ballast is tried again later.
+            let _ = space.restock(stream);
             return Err(space.no_room(cause));
         }
         let blank = long_standby.or_else(|| {

@@ -93,3 +93,29 @@ fn adding_a_group_without_a_sync_does_not_wait_for_that_of_another_thread() {
         added.recv_timeout(Duration::from_secs(300)).unwrap().unwrap();
     });
 }
+
+#[test]
+fn a_write_gets_its_pass_although_a_shorter_one_has_fitted_meanwhile() {
+    let fs = SimFs::new(1);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options(256 << 10)).unwrap();
+    let [mut large, mut small] = [1, 2].map(|key| groups.add(key).unwrap());
+    for _ in 0..12 {
+        large.append_commands(1, [vec![7; 100_000]]).unwrap();
+    }
+    large.trim_prefix(13).unwrap();
+    fs.set_capacity(Some(fs.used()));
+    let wal = groups.engine.wal();
+    std::thread::scope(|scope| {
+        // The write stops here once it has asked for a pass.
+        let paused = wal.preallocation.pause();
+        let write = scope.spawn(|| large.append_commands(1, [vec![7; 100_000]]));
+        while !wal.is_full() {
+            assert!(!write.is_finished(), "the disk has room");
+            std::thread::yield_now();
+        }
+        std::thread::sleep(Duration::from_millis(50));
+        try_append(&mut small, 10).unwrap();
+        drop(paused);
+        write.join().unwrap().unwrap();
+    });
+}
