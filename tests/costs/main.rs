@@ -6,7 +6,8 @@
 //!
 //! This is a binary with one test, because it measures the whole process.
 
-#![cfg(all(test, target_os = "linux"))]
+#![cfg(test)]
+#![cfg(target_os = "linux")]
 
 mod logs;
 mod meter;

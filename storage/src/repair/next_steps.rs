@@ -9,30 +9,7 @@ impl Plan {
         if self.lacks_space {
             return vec!["free space or enlarge the volume, and plan again"];
         }
-        let mut ways = Vec::new();
-        if self.needs_another_replica() {
-            ways.push(
-                "restore the remaining groups from another replica; add --group KEY to see what \
-                 repairing one group would lose",
-            );
-        } else if self.groups.iter().any(|group| group.obstacle.is_some()) {
-            ways.push(
-                "restore the damaged groups from a healthy replica: wal-tool repair DIR \
-                 --from-replica OTHER; add --group KEY to see what repairing one group would lose",
-            );
-        }
-        if self.groups.iter().any(|group| group.fate == GroupOutcome::Corrupt) {
-            ways.push(
-                "each group that no replica restores: remove it, add it again under its key, and \
-                 let it join its peers as a new member; under its old identity it must not vote",
-            );
-        }
-        if self.dropped_group_count() > 0 || !self.replica_only_groups.is_empty() {
-            ways.push(
-                "each group that is missing after the repair: add it again under its key, and let \
-                 it join its peers as a new member; under its old identity it must not vote",
-            );
-        }
+        let mut ways = self.steps_for_groups();
         if self.is_trim_uncovered {
             ways.extend([
                 "let the application take a snapshot first: the log has none, so the dropped \
@@ -75,6 +52,34 @@ impl Plan {
             ways.push(
                 "accept the loss: for the only copy, or while every committed entry is on a majority \
                  without this node; in a cluster it must neither vote nor count until it has caught up",
+            );
+        }
+        ways
+    }
+
+    fn steps_for_groups(&self) -> Vec<&'static str> {
+        let mut ways = Vec::new();
+        if self.needs_another_replica() {
+            ways.push(
+                "restore the remaining groups from another replica; add --group KEY to see what \
+                 repairing one group would lose",
+            );
+        } else if self.groups.iter().any(|group| group.obstacle.is_some()) {
+            ways.push(
+                "restore the damaged groups from a healthy replica: wal-tool repair DIR \
+                 --from-replica OTHER; add --group KEY to see what repairing one group would lose",
+            );
+        }
+        if self.groups.iter().any(|group| group.fate == GroupOutcome::Corrupt) {
+            ways.push(
+                "each group that no replica restores: remove it, add it again under its key, and \
+                 let it join its peers as a new member; under its old identity it must not vote",
+            );
+        }
+        if self.dropped_group_count() > 0 || !self.replica_only_groups.is_empty() {
+            ways.push(
+                "each group that is missing after the repair: add it again under its key, and let \
+                 it join its peers as a new member; under its old identity it must not vote",
             );
         }
         ways
