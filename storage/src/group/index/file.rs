@@ -207,6 +207,7 @@ impl RowsInfo {
     }
 
     /// Like [`Self::read`], given the whole index file.
+    #[cfg(any(test, all(feature = "sim", feature = "tools")))]
     pub(crate) fn read_from_file(&self, file: &[u8]) -> Option<Vec<IndexRow>> {
         let end = usize::try_from(self.byte_range().end).ok()?;
         self.read(file.get(self.at as usize..end)?)
