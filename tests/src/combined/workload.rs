@@ -66,7 +66,9 @@ pub(super) fn commit(random: &mut Random, view: &View) -> Vec<Op> {
 
 /// Replaces uncommitted entries, as a new leader does.
 pub(super) fn truncate(random: &mut Random, view: &View) -> Vec<Op> {
-    let lowest = view.first.max(view.commit + 1).min(view.next());
+    // A snapshot covers only committed entries, even if a repair has lost the commit index.
+    let commit = view.commit.max(view.mark.map_or(0, |mark| mark.id.index));
+    let lowest = view.first.max(commit + 1).min(view.next());
     let from = view.next() - random.below(view.next() - lowest + 1);
     let mut ops = vec![Op::Truncate(from), vote(random, view)];
     if random.one_in(2) {
