@@ -249,7 +249,9 @@ impl<'a> Planner<'a> {
         // a little more than the head has.
         let len_max = match self.space {
             _ if self.overflow == Overflow::HeadWithoutGrowth => view.head.len(),
-            Space::Free => (view.head.len() + RECORDS_LEN_MAX).clamp(META_LEN_MAX, HEAD_LEN_MAX),
+            Space::Free | Space::FreeNow => {
+                (view.head.len() + RECORDS_LEN_MAX).clamp(META_LEN_MAX, HEAD_LEN_MAX)
+            }
             Space::Borrowed => HEAD_LEN_MAX,
         };
         if self.head.len() + records.iter().map(Record::encoded_len).sum::<usize>() > len_max {

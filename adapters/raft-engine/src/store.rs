@@ -52,6 +52,8 @@ pub(crate) struct Store {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Space {
     Free,
+    /// Without waiting for reclamation, which would visit all regions before each compaction.
+    FreeNow,
     /// On a full disk also the log's reserve for rewrites, because the write frees space.
     Borrowed,
 }
@@ -109,6 +111,7 @@ impl Store {
     ) -> Result<Ticket> {
         let written = match space {
             Space::Free => self.groups.write(parts),
+            Space::FreeNow => self.groups.write_unless_full(parts),
             Space::Borrowed => self.groups.write_to_reclaim(parts),
         };
         if written.is_ok() && !self.has_written.load(Ordering::Relaxed) {
@@ -187,8 +190,8 @@ impl Store {
     fn add_groups(&self, keys: impl IntoIterator<Item = u64>, space: Space) -> Result<()> {
         // DURABILITY: no sync. That of the first write to a group covers its creation.
         let added = match space {
-            Space::Free if self.shares_markers => self.groups.add_unmarked(keys),
-            Space::Free => self.groups.add_unsynced(keys),
+            Space::Free | Space::FreeNow if self.shares_markers => self.groups.add_unmarked(keys),
+            Space::Free | Space::FreeNow => self.groups.add_unsynced(keys),
             Space::Borrowed => self.groups.add_to_reclaim(keys),
         };
         added.map_err(Error::from_log)

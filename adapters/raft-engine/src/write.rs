@@ -37,7 +37,7 @@ use crate::{
 };
 
 const USUAL: Form =
-    Form { overflow: Overflow::Companion(Cleaning::Proportional), space: Space::Free };
+    Form { overflow: Overflow::Companion(Cleaning::Proportional), space: Space::FreeNow };
 
 /// A thread keeps no more plans for its next batch.
 const SPARE_PLANS_MAX: usize = 256;

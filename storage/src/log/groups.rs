@@ -367,6 +367,18 @@ impl Groups {
         self.write_in(parts, Space::FreeOrBorrowed)
     }
 
+    /// For adapters: like [`Groups::write`], but leaves a pass on a full disk to the worker.
+    ///
+    /// # Errors
+    /// As [`Groups::write`].
+    #[doc(hidden)]
+    pub fn write_unless_full<'a>(
+        &self,
+        parts: impl IntoIterator<Item = (&'a mut Log, &'a Batch)>,
+    ) -> Result<Ticket> {
+        self.write_in(parts, Space::FreeNow)
+    }
+
     fn write_in<'a>(
         &self,
         parts: impl IntoIterator<Item = (&'a mut Log, &'a Batch)>,
@@ -543,6 +555,8 @@ type CreationWrite = fn(&Wal, BatchWrite<'_>) -> Result<u64>;
 enum Space {
     /// Free space, and the part of the ballast that its contents entitle it to.
     Free,
+    /// Only space that is free without a pass.
+    FreeNow,
     /// Also a part of the rewrite pool.
     FreeOrBorrowed,
 }
@@ -552,6 +566,7 @@ impl Space {
     fn write(self, wal: &Wal, write: BatchWrite<'_>) -> Result<u64> {
         match self {
             Self::Free => wal.write_groups(write, Wait::Yes),
+            Self::FreeNow => wal.write_groups(write, Wait::UnlessFull),
             Self::FreeOrBorrowed => wal.write_to_reclaim(write),
         }
     }

@@ -468,7 +468,12 @@ fn allocations_of_a_compaction(count: u64) -> u64 {
         allocation_counter::measure(|| _ = model::write(&engine, &ops, false).unwrap()).count_total
     };
     let mut counts: Vec<_> = (0..21).map(compact).collect();
-    assert!(is_full(&model::write(&engine, &[(0, append(1..2, 8000))], false)));
+    // The disk is still full, so an append succeeds only by reclaiming a segment.
+    let oldest =
+        || fs.names(hardlog::fs::Dir::Root).into_iter().filter(|it| it.ends_with(".wal")).min();
+    let before = oldest();
+    let written = model::write(&engine, &[(0, append(1..2, 8000))], false);
+    assert!(is_full(&written) || written.is_ok() && oldest() > before, "{written:?}");
     counts.sort_unstable();
     counts[counts.len() / 2]
 }
