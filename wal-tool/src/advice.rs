@@ -34,7 +34,7 @@ pub(crate) const RESOLVE_FIRST: &str = "hardlog-raft-engine does not start while
 
 /// hardlog-raft keeps its own record of a loss, and knows its voters.
 pub(crate) const RESCUE: &str = "A node that is its cluster's only voter can start as it is. If the \
-    other voters are gone for good, run hardlog-kv rescue --dir DIR, or use \
+    other voters are permanently lost, run hardlog-kv rescue --dir DIR, or use \
     hardlog_raft::rescue::Rescue in your own service.";
 
 /// The values of the JSON field `advice`.

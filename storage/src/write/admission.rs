@@ -3,7 +3,8 @@
 //! [`admit`] makes that decision for every batch, and [`lock_when_admitted`] repeats it after each
 //! step. A blocking write runs the step itself. `try_write` queues it, and returns `WouldBlock`.
 //!
-//! INVARIANT: entries are refused for lack of space only if reclamation cannot help.
+//! INVARIANT: entries are refused for lack of space only after a pass that could not help. The
+//! exception is `Wait::UnlessFull`, whose callers have another attempt.
 
 use std::sync::MutexGuard;
 

@@ -12,7 +12,7 @@ fn needs_pass(state: DiskState) -> bool {
 }
 
 /// Visits every interleaving of an append, the steps of a pass and restarts. Returns a state in
-/// which the append is refused, or waits for a pass that nobody would run.
+/// which the append is refused, or waits for a pass that is never scheduled.
 fn find_refusal(model: &Model, start: Disk, waits: Rule) -> Option<(Disk, DiskState)> {
     let mut pending = vec![(start, DiskState::default())];
     let mut seen = HashSet::new();
