@@ -1,10 +1,11 @@
 //! The values and limits of [`Options`], and the keys for encryption at rest.
 
 pub(crate) mod builder;
+mod internal;
 
 #[doc(hidden)]
 pub use self::builder::Options;
-use crate::fs::SyncPoint;
+pub(crate) use self::internal::OmittedSync;
 #[doc(inline)]
 pub use crate::{
     envelope::{MasterKey, Mode},
@@ -47,18 +48,6 @@ pub enum ReadMode {
     /// Always uses positioned reads (`pread`), so a read failure is returned as an error.
     #[default]
     Positioned,
-}
-
-/// The sync that a crash test omits on purpose, if any.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct OmittedSync(Option<SyncPoint>);
-
-impl OmittedSync {
-    /// Whether the sync at `point` is omitted. Every deliberate bug in this crate depends on this
-    /// function, so a build without the simulated disk contains none of them.
-    pub(crate) fn is(self, point: SyncPoint) -> bool {
-        cfg!(any(test, feature = "sim")) && self.0 == Some(point)
-    }
 }
 
 /// Smallest segment: the two headers and a few pages of batches.

@@ -97,7 +97,7 @@ impl Core {
     /// Calls fdatasync, unless a crash test omits this sync point.
     pub(crate) fn sync_file(&self, segment: &Segment, point: SyncPoint) -> Result<()> {
         debug_assert!(self.is_sync_locked(), "{point:?} runs without the sync lock");
-        if self.options.omitted_sync.is(point) {
+        if self.options.test_switches.omitted_sync.is(point) {
             return Ok(());
         }
         let _io = self.read_shared.pending_io.begin(IoSlot::Sync);

@@ -198,12 +198,13 @@ impl<'a> Committer<'a> {
             if is_preallocated {
                 preallocated.push(name.to_owned());
             }
-            let is_kept_marker = name == BACKUP_MARKER && self.wal.options.keeps_backup_marker;
+            let is_kept_marker =
+                name == BACKUP_MARKER && self.wal.options.open_arguments.keeps_backup_marker;
             is_ballast || is_preallocated || is_kept_marker
         };
         self.removed.extend(clean_tmp(&*self.wal.fs, keep)?);
         self.removed.extend(self.wal.snapshots.remove_unfinished());
-        if !self.wal.options.omitted_sync.is(SyncPoint::FoundNames) {
+        if !self.wal.options.test_switches.omitted_sync.is(SyncPoint::FoundNames) {
             // DURABILITY: the listed directory entries may exist only in the page cache, but the
             // successor will record their files as durable. Also, a preallocated file in `tmp/` may
             // once have had a name in this directory.

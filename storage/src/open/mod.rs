@@ -354,7 +354,7 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let base_pos = if is_loaded { 0 } else { proven };
     let (base, tail) = replay_all(&mut newest, &outline, unread, base_pos)?;
     apply_ending(&mut newest, &outline, &codec)?;
-    newest.inherit_losses(&options.inherited_losses);
+    newest.inherit_losses(&options.open_arguments.inherited_losses);
     let mut report = report_of(&chain.segments, &outline, &newest, &inventory);
     damage.mark_corrupt(&mut newest, &chain, outline.ending.valid_end)?;
     damage.report_harmless(&mut report);

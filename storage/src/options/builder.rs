@@ -1,17 +1,15 @@
 //! The options of a log, with their units, ranges and defaults.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{
-    BATCH_MAX_LIMIT, OmittedSync, OnDamage, ReadMode, SEGMENT_SIZE_MAX, SEGMENT_SIZE_MIN,
+    BATCH_MAX_LIMIT, OnDamage, ReadMode, SEGMENT_SIZE_MAX, SEGMENT_SIZE_MIN,
+    internal::{OpenArguments, TestSwitches},
     reserve_of,
 };
 use crate::{
     envelope::{MasterKey, Mode, Settings},
     error::Error,
-    fs::SyncPoint,
-    hard_state::data_loss::InheritedLoss,
 };
 
 /// Options for [`Log::create`](crate::Log::create) and [`Log::open`](crate::Log::open).
@@ -29,7 +27,6 @@ pub struct Options {
     pub(crate) on_damage: OnDamage,
     pub(crate) read_mode: ReadMode,
     pub(crate) background: bool,
-    pub(crate) manual_worker: bool,
     pub(crate) scrub_rate: u64,
     pub(crate) idle_marker: Duration,
     pub(crate) snapshots_kept: usize,
@@ -39,20 +36,9 @@ pub struct Options {
     pub(crate) is_reuse_files_set: bool,
     pub(crate) weak_sync: bool,
     pub(crate) write_through: bool,
-    pub(crate) omitted_sync: OmittedSync,
-    pub(crate) gather_always: bool,
-    pub(crate) sum_files: bool,
-    pub(crate) carry: bool,
-    /// Set by a repair, whose open does not mean that a node has run on a backup copy.
-    pub(crate) keeps_backup_marker: bool,
-    /// Leaves the length of the rewrite pool to the application, whose options determine it.
-    pub(crate) keeps_rewrite_pool: bool,
-    pub(crate) shrink_slack: u64,
-    /// Whether an open fails if the marked snapshot is missing.
-    pub(crate) needs_snapshot: bool,
-    /// The losses that an open records, by the key of their group.
-    pub(crate) inherited_losses: BTreeMap<Option<u64>, InheritedLoss>,
     pub(crate) envelope: Settings,
+    pub(crate) open_arguments: OpenArguments,
+    pub(crate) test_switches: TestSwitches,
 }
 
 /// Shortest idle time. The background worker wakes up at this interval, and must not spin.
@@ -72,7 +58,6 @@ impl Default for Options {
             on_damage: OnDamage::Refuse,
             read_mode: ReadMode::default(),
             background: true,
-            manual_worker: false,
             scrub_rate: 16 << 20,
             idle_marker: Duration::from_millis(200),
             snapshots_kept: 2,
@@ -82,16 +67,9 @@ impl Default for Options {
             is_reuse_files_set: false,
             weak_sync: false,
             write_through: false,
-            omitted_sync: OmittedSync(None),
-            gather_always: false,
-            sum_files: true,
-            carry: true,
-            keeps_backup_marker: false,
-            keeps_rewrite_pool: false,
-            shrink_slack: 1 << 20,
-            needs_snapshot: true,
-            inherited_losses: BTreeMap::new(),
             envelope: Settings::default(),
+            open_arguments: OpenArguments::default(),
+            test_switches: TestSwitches::default(),
         }
     }
 }
@@ -262,64 +240,9 @@ impl Options {
         self.envelope.mode()
     }
 
-    /// Omits one sync, so that crash tests can show that they detect the resulting loss. It has no
-    /// effect without the Cargo feature `sim`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn omit_sync(mut self, point: SyncPoint) -> Self {
-        self.omitted_sync = OmittedSync(Some(point));
-        self
-    }
-
-    /// Buffers batches until the next sync, as if a sync were always running. This lets
-    /// single-threaded crash tests exercise the write buffer.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn gather_always(mut self, always: bool) -> Self {
-        self.gather_always = always;
-        self
-    }
-
-    /// Whether a recycled file is read before use, so that end marks include a checksum of its old
-    /// contents. Crash tests cover both cases, because the file may be needed before the background
-    /// worker has read it.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn sum_files(mut self, sum: bool) -> Self {
-        self.sum_files = sum;
-        self
-    }
-
-    /// Whether an open replaces a nearly empty newest segment. Crash tests cover both cases,
-    /// because their short histories would otherwise always replace it.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn carry(mut self, carry: bool) -> Self {
-        self.carry = carry;
-        self
-    }
-
-    /// The unneeded bytes of files that a small log tolerates before it shrinks. Tests lower it,
-    /// because their segments are smaller than the default of 1 MiB.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn shrink_slack(mut self, len: u64) -> Self {
-        self.shrink_slack = len;
-        self
-    }
-
-    /// Starts no threads, so that a deterministic test can run the background tasks through
-    /// `Log::run_worker`. Callbacks run as they do without `background`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn manual_worker(mut self, manual: bool) -> Self {
-        self.manual_worker = manual;
-        self
-    }
-
     /// Whether the log may start threads.
     pub(crate) const fn has_threads(&self) -> bool {
-        self.background && !self.manual_worker
+        self.background && !self.test_switches.manual_worker
     }
 
     /// The *segment reserve*: the bytes at the end of a segment that entries may not use, so that

@@ -123,7 +123,7 @@ impl Log {
     /// As [`Log::examine`].
     pub fn examine_on(fs: Arc<dyn Fs>, staging: Arc<dyn Fs>, options: Options) -> Result<Examined> {
         let mut options = options.on_damage(OnDamage::Faulty);
-        options.needs_snapshot = false;
+        options.open_arguments.needs_snapshot = false;
         match Self::open_on(Arc::clone(&fs), options.clone()) {
             Ok((log, report)) => {
                 delete_staging_log(&*staging)?;

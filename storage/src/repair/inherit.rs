@@ -21,7 +21,7 @@ pub fn inherit_losses(
     losses: BTreeMap<Option<u64>, InheritedLoss>,
 ) -> Result<()> {
     let path = fs.root().to_path_buf();
-    options.inherited_losses = losses;
+    options.open_arguments.inherited_losses = losses;
     let (groups, report) = Groups::open_on(fs, options)?;
     if let Some(why) = report.read_only {
         return Err(Error::io("record the losses in", path, io::Error::other(why)));

@@ -58,7 +58,7 @@ pub(super) fn open_and_refill(
     let mut options =
         offline_options(&work.local.codec.encoding(), options).on_damage(OnDamage::Faulty);
     // A longer pool could take the space that the plan has counted on.
-    options.keeps_rewrite_pool = true;
+    options.open_arguments.keeps_rewrite_pool = true;
     let (groups, report) = Groups::open_locked(Arc::clone(fs), options.clone(), lock)?;
     let mut logs = BTreeMap::new();
     for &LogPlan { key, .. } in &work.refills {
@@ -116,7 +116,7 @@ pub(super) fn open_log(
 /// Returns the options with which a tool opens a directory that has this encoding.
 pub(super) fn offline_options(encoding: &Encoding, options: &Options) -> Options {
     let mut options = options_for(encoding, options).background(false);
-    options.keeps_backup_marker = true;
+    options.open_arguments.keeps_backup_marker = true;
     // Only the application knows how many snapshots it keeps, and no plan lists their deletion.
     options.snapshots_kept(usize::MAX)
 }

@@ -64,7 +64,7 @@ impl SnapshotStore {
         // Snapshots are never compressed, so that option cannot conflict with the log's mode.
         let settings = Settings { compression: false, ..options.envelope.clone() };
         let files = Arc::new(files);
-        let omitted_sync = options.omitted_sync;
+        let omitted_sync = options.test_switches.omitted_sync;
         Self { files, log_id, group: 0, chunk_size, omitted_sync, codec: None, settings }
     }
 

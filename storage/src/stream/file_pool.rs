@@ -246,7 +246,7 @@ impl FilePool {
     pub(crate) fn take_recyclable(&mut self) -> Option<TrimmedFile> {
         // DURABILITY: the rename is durable once a later rotation, or the background worker, has
         // synced the directory.
-        let omits_sync = self.options.omitted_sync.is(SyncPoint::LostName);
+        let omits_sync = self.options.test_switches.omitted_sync.is(SyncPoint::LostName);
         let is_recyclable = |it: &TrimmedFile| (it.is_synced || omits_sync) && !it.has_reader();
         let at = self.waiting.iter().position(is_recyclable)?;
         Some(self.waiting.remove(at))
@@ -274,7 +274,7 @@ impl FilePool {
         }
         // End marks need the checksums of a recycled file's stale pages. If there is a background
         // worker, it computes them instead.
-        if blank.recycled && self.options.sum_files && !self.options.background {
+        if blank.recycled && self.options.test_switches.sum_files && !self.options.background {
             blank.read_page_checksums(&*self.fs, |_| true).map_err(io::Error::other)?;
         }
         Ok(())

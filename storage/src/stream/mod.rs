@@ -313,7 +313,7 @@ impl Stream {
         seq: u64,
     ) -> Result<()> {
         debug_assert!(!self.health.is_halted(), "batch {seq} is written with {:?}", self.health);
-        let syncing = self.syncing || self.options.gather_always;
+        let syncing = self.syncing || self.options.test_switches.gather_always;
         debug_assert!(
             syncing || self.buffer.is_empty(),
             "no sync will flush the batches buffered from {:?}",

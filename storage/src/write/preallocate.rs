@@ -121,7 +121,7 @@ impl Preallocator {
         let newest = core.writer().space.file_pool.wants_sync();
         if let Some(newest) = newest {
             // DURABILITY: the removal of the old names, before the files are overwritten.
-            if !core.options.omitted_sync.is(SyncPoint::LostName) {
+            if !core.options.test_switches.omitted_sync.is(SyncPoint::LostName) {
                 core.fs.sync_dir(Dir::Root).map_err(|e| Error::io("sync", core.fs.root(), e))?;
             }
             core.writer().space.file_pool.synced(newest);

@@ -320,7 +320,7 @@ impl<'a> Reclaimer<'a> {
 
     /// Proves all releases durable.
     fn prove_releases(&self, proof: Proof) -> Result<()> {
-        let omitted = self.core.options.omitted_sync;
+        let omitted = self.core.options.test_switches.omitted_sync;
         if !omitted.is(SyncPoint::Trim) {
             // DURABILITY: the trims, marks and removals themselves.
             self.rotation.sync()?;

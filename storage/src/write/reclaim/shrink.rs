@@ -73,7 +73,8 @@ impl Reclaimer<'_> {
             stream.restart_growth();
             let spare_len = space.file_pool.disk_len() + space.ballast.pool_len();
             let spare_len = spare_len.saturating_sub(space.ballast.rename_len());
-            let is_due = usage.should_shrink(spare_len, self.core.options.shrink_slack, rate);
+            let is_due =
+                usage.should_shrink(spare_len, self.core.options.test_switches.shrink_slack, rate);
             if is_due {
                 space.file_pool.release_all();
             }

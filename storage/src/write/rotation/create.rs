@@ -135,7 +135,7 @@ impl<'a> SegmentFactory<'a> {
     ) -> Result<()> {
         let (stream, mut ballast) = writer.map(|it| (&it.stream, &mut it.space.ballast)).unzip();
         let discard = |e| self.discard(blank, e);
-        if !self.options.omitted_sync.is(SyncPoint::Successor) {
+        if !self.options.test_switches.omitted_sync.is(SyncPoint::Successor) {
             let path = || self.fs.file_path(Dir::Tmp, &blank.name);
             // DURABILITY: all of the contents, before the rename.
             blank.file.sync().map_err(|e| discard(Error::io("sync", path(), e)))?;
@@ -162,7 +162,7 @@ impl<'a> SegmentFactory<'a> {
             let is_kept = ballast.is_some_and(|ballast| ballast.claim(&blank.name, blank.len));
             return Err(if is_kept { e } else { discard(e) });
         }
-        if !self.options.omitted_sync.is(SyncPoint::SuccessorName) {
+        if !self.options.test_switches.omitted_sync.is(SyncPoint::SuccessorName) {
             // DURABILITY: the name, before any write to the new segment is acknowledged.
             self.fs.sync_dir(Dir::Root).map_err(|e| poison(failed("sync the directory of", e)))?;
         }
