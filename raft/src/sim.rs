@@ -23,8 +23,28 @@
 //! The module exists for this crate's tests and for fault injection tools such as raft-lab. Its
 //! interface is not stable, and programs that do not use it do not link it.
 //!
-//! It does not simulate races between threads (a model checker covers those), addresses and frames
-//! (the transport has its own tests) or clock jumps (nodes do not depend on the wall clock).
+//! Durability is tracked at the simulated disk, so a message that precedes its sync fails even
+//! without a crash. Tests fail if an injected bug (`--bug`) or a misuse of the core (`--wrong`) is
+//! not found within its budget of seeds.
+//!
+//! # Limits
+//!
+//! Arbitrary corruption affects only a minority of the nodes, and synced entries are lost only
+//! within the conditions of the guarantee in `raft/docs/reference.md`.
+//!
+//! A peer that has had no contact with a node since its disk was copied cannot tell that the node
+//! was rolled back to that copy. The simulator therefore drops the messages of a wiped or
+//! rolled-back node and keeps clients away from it, while it checks that the peers which can tell
+//! reject it.
+//!
+//! The simulator does not cover:
+//!
+//! - Clock jumps, because the protocol does not read the wall clock.
+//! - Thread races. Tests with real threads sample them, and loom covers the engine's group commit.
+//! - Adding a removed node again. Peers that know of its removal refuse its id.
+//! - A node that only serves repairs until it is replaced. The simulator stops it instead.
+//! - An entry that is corrupt on every node, from which no cluster can recover.
+//! - Addresses, frames, sockets and blocking calls, which tests with real nodes cover.
 
 mod aliases;
 pub mod artifacts;

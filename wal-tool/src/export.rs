@@ -12,6 +12,10 @@
 //!
 //! An export has the log's logical contents but no physical details such as the log id, segments or
 //! salts. Exporting an imported log therefore reproduces the same text.
+//!
+//! `--all-groups` makes two passes over the log, and sorts the entries in a temporary file, in
+//! which encrypted ones stay encrypted. If `TMPDIR` lacks twice their uncompressed size, or the
+//! output needs that space, it makes more passes: up to one per 64 MiB.
 
 use std::{
     io::{self, Read, Write},

@@ -1,5 +1,8 @@
 //! Reads an export for `import` and `snapshot import`, tolerating the formatting changes that
 //! editors and mail programs make. Only one line is held in memory at a time.
+//!
+//! It accepts LF, CRLF and CR line endings, a byte order mark and UTF-16, and ignores key order and
+//! spacing within a line. It rejects a line that exceeds 48 MiB or 4096 JSON values.
 
 use std::{
     fs,

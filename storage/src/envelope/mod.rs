@@ -22,6 +22,29 @@
 //! repeat after a truncation, a torn write or a restore, and simulations replay `Fs::random`.
 //!
 //! INVARIANT: no `Debug` output or error message contains key material.
+//!
+//! # Design
+//!
+//! XAES-256-GCM was chosen over XChaCha20-Poly1305, which has nonces of the same length, because it
+//! is faster on processors with AES instructions. Encryption is not a layer in the file system,
+//! because the log's tail and recycled files are overwritten in place, which would reuse a
+//! keystream derived from offsets.
+//!
+//! An encrypted directory compresses each entry on its own, because the length of a shared block
+//! would reveal how much one client's data resembles another's. The feature `encryption` includes
+//! `compression`, so that any build that can decrypt a directory can read all its entries.
+//!
+//! A packed batch stores its indexes, terms and commit indexes in a shorter form, which saves space
+//! even if the entries do not compress. The log mostly stops trying while they do not. Votes and
+//! slots are never in a block, but a short ordered slot may be stored as its difference from an
+//! earlier one in the batch, so that damage to that one affects both.
+//!
+//! A rewrite compresses entries again. If they only resemble those of other groups, it keeps them
+//! together, so that they stay about as small. The index then needs about 50 bytes of memory for
+//! each group's part of each batch.
+//!
+//! Encryption computes a second CRC and copies each payload into an envelope, which the batch cache
+//! keeps. That costs more than the cipher.
 
 mod codec;
 mod compress;

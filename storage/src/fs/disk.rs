@@ -18,6 +18,19 @@
 //! handlers. Writing past a file size limit (`RLIMIT_FSIZE`) raises `SIGXFSZ`, which by default
 //! kills the process like `kill -9`. No durable data is lost. A program that ignores `SIGXFSZ` gets
 //! `EFBIG` instead, which is treated as a full disk.
+//!
+//! # Adding a system
+//!
+//! Another Unix needs one file in `disk/` with the same functions as `linux.rs`, `apple.rs` and
+//! `bsd.rs`, which this module selects. Any other system needs a module like `windows.rs`, and an
+//! entry in the list of files that may call the system, in `tests/all/conventions.rs`.
+//!
+//! Find the call that flushes the drive's cache, for files and for directories. On macOS, `fsync`
+//! does not. That call must not be retried after an interruption, because the first call may have
+//! consumed the only report of a lost write.
+//!
+//! `Fs::block` must return the number of bytes that a failed writeback can damage: a file system
+//! block or a memory page, whichever is larger.
 
 mod allocate;
 #[cfg(target_vendor = "apple")]

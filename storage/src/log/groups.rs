@@ -356,7 +356,11 @@ impl Groups {
     /// Like [`Self::write`], for a batch that trims but also has to append, such as the record of
     /// what it trims. On a full disk, the batch may borrow from the space that is reserved for
     /// rewrites, as long as the log can still reclaim space afterwards. The call may first rewrite
-    /// many segments to get that space back from earlier trims. `docs/disk-space.md` has the limits.
+    /// many segments to get that space back from earlier trims.
+    ///
+    /// Once the log has filled a segment, a batch can borrow as much as it drops from the oldest
+    /// one. Default options allow another 2 to 4 MiB. A partly dropped compressed block may still
+    /// count as live. A batch that needs more fails with `Full`, as it does during a hold.
     ///
     /// # Errors
     /// As [`Self::write`]. A batch with a snapshot mark borrows nothing.
@@ -425,6 +429,9 @@ impl Groups {
     /// Defers the deletion of segments and snapshots until the result is dropped, for example while
     /// another program copies them. Writes continue, so disk usage grows. Unlike the pin of a
     /// backup, a hold also applies when the disk is full.
+    ///
+    /// If a write or sync fails in a standby file, which takes the votes on a full disk, writes are
+    /// rejected until the hold ends, because the next open needs the other standby file.
     pub fn hold(&self) -> Hold {
         Hold { _token: self.engine.wal().hold() }
     }

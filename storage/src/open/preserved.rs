@@ -12,6 +12,10 @@
 //!
 //! INVARIANT: no open depends on these files, and a repair without them returns no wrong data. They
 //! are ignored unless the list and every file that it names exist.
+//!
+//! The segments are preserved only if twice their size is free, and a backup omits them. The first
+//! open after the last such group is repaired or removed deletes them. Without them, a late repair
+//! may need a replica for entries that were intact.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -36,6 +36,46 @@
 //!
 //! Repair cannot make a node safe again after it has lost acknowledged entries. In that case the
 //! log records the [loss](crate::Log::data_loss), and [`Plan::next_steps`] lists the options.
+//!
+//! # What a plan keeps
+//!
+//! A loss can start before the damage, if a lost batch may have truncated those entries. Lost
+//! entries are never replaced by those of a later term than that in the damaged node's hard state.
+//! A deposed leader's uncommitted entries may stay until the next leader replaces them.
+//!
+//! If the log needs a snapshot and the replica has a different one, the log continues from the
+//! replica's. If the replica has trimmed the lost entries and has no snapshot, they stay lost,
+//! unless the damaged log shows that it had trimmed them too. If a lost batch may have held that
+//! trim, the plan offers to drop the start of the log instead of its end. An added group must be
+//! selected for that.
+//!
+//! Unmarked snapshots past the new end of the log move to `quarantine/`. Like any open, a repair
+//! deletes temporary files, segments without live entries and the snapshots of removed groups. A
+//! repeated repair completes an incomplete backup, and keeps a complete one.
+//!
+//! A group that left neither a readable batch nor a snapshot cannot be detected. Damage to the
+//! newest State can hide a group's vote if that State recorded earlier damage, or an earlier
+//! release wrote it.
+//!
+//! # Space
+//!
+//! The new segment holds at most 3 GiB. If it would take over half of the free space, and only
+//! faulty entries are lost, the repair refills them instead. A verification then reports harmless
+//! damage until their segment is reclaimed.
+//!
+//! A repair of groups sorts the entries in a temporary file. With little more free space than it
+//! requires, it reads the log repeatedly instead.
+//!
+//! # Encryption
+//!
+//! To plan for an encrypted log, call `options.for_group(group).with_keys(&keys).plan(fs)`. The
+//! other calls use the keys in their `Options`. The library copies from an encrypted replica into
+//! an unencrypted log unless [`RepairRequest::allow_plaintext`] forbids it. wal-tool does not
+//! compress what it copies into an encrypted log, because compression may be off on purpose.
+//!
+//! The checksum of an entry that fails authentication is not trusted, so the replica's entry is
+//! matched by its id alone. A slot that fails is removed, and no older value is substituted. The
+//! adapters' recovery slot is then set to record the lost vote.
 
 mod acknowledge;
 mod apply;

@@ -1,4 +1,12 @@
 //! The space that a store needs: an upper bound for every state in which the planner gives up.
+//!
+//! | Part | Size | Reason |
+//! |---|---|---|
+//! | Live data, garbage and index files | 1.8 to 2.4 times the live data | Rewriting a log to gain less than a quarter would wear the disk |
+//! | Two standby files | Each 1 MiB plus three to five times State | Votes and trims on a full disk |
+//! | With groups, the rewrite pool | One to two times the live data of a segment, a standby file and State | Live entries are copied before their segment is deleted |
+//! | The newest segments | A standby file, 3 MiB and four times State | Each segment starts with State |
+//! | Without groups, one more segment | `segment_size` | Such a log frees only whole segments |
 
 use super::{
     Layout,

@@ -1,5 +1,9 @@
 //! The measure of live data. The planner and the throttle apply it to the index, and the tools to an
 //! assessment. `formula` bounds the space that a store of a given measure needs.
+//!
+//! Live data counts with its size on disk, which includes a section header for each change of term
+//! or tag. It is an estimate, and can be wrong by one partly trimmed batch per group. Disk usage
+//! can exceed its bound accordingly.
 
 use crate::{batch::RUN_LEN, envelope::Mode};
 

@@ -5,6 +5,9 @@
 //! space without more rotations, and a large one allocates each segment at once.
 //!
 //! In the methods, `written` is the length of the batches in the active segment.
+//!
+//! With groups, the file grows only a little ahead of the rewrite pool. On a full disk, a segment
+//! grows a little longer to take all live entries of an old one.
 
 use crate::{batch::PAGE, options::reserve_of};
 

@@ -15,6 +15,10 @@
 //! "the pool" is the rewrite pool and not the `FilePool`.
 //!
 //! `space::reserve` decides their sizes, and which write may use them.
+//!
+//! The log uses the blocks that the file system reserves for its user. On a file system without
+//! preallocation, such as ext3, it reserves space by writing zeros. It does so for up to a whole
+//! segment at once, which delays the write or sync that follows.
 
 mod file;
 

@@ -10,6 +10,9 @@
 //! because zeros there cost a sync the journal's round trips whatever their length. It needs them only
 //! if no file was ready for it, as in a new log. The next file is filled at the pace of the writer. If
 //! it is not complete in time, it serves a later segment.
+//!
+//! A step is 128 KiB to 1 MiB, more for slower or larger syncs. With very many groups on a fast
+//! disk, zero-filling can stop from syncs of 16 KiB, unless `Options::large_segment_size` is set.
 
 use std::sync::{Arc, Mutex};
 

@@ -3,6 +3,15 @@
 //!
 //! Only the number of seeds, crash states, damaged bits or seconds may depend on the effort. A
 //! regression test must detect its fault at both levels.
+//!
+//! A quick run omits the checks of how often an event occurred, and the negative controls of
+//! interrupted backups and repairs. The combined, crash and damage tests run fewer cases with
+//! compression or encryption than in plain mode.
+//!
+//! At full effort, `HARDLOG_CLUSTERS` sets the number of simulated clusters (1,000), and
+//! `HARDLOG_MISTAKE_SEEDS` the seeds of the incidents with an operator's mistake.
+//! `HARDLOG_SHORTAGE_STRIDE` is the distance between the calls that `tests/shortages` samples. With
+//! `HARDLOG_REQUIRE_PROGRAMS=1`, tests outside `tests/all` fail if a program is missing.
 
 pub mod payloads;
 mod temp_dir;

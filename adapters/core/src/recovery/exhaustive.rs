@@ -4,6 +4,13 @@
 //! called as the adapters call it. Every search starts with node 0 as the leader of term 1. It
 //! checks each state for safety, and runs the cluster from it without further faults until a
 //! command commits. `HARDLOG_SEARCH_ELECTIONS` overrides the number of elections in each search.
+//!
+//! A search allows at most one command, three torn tails, one lost acknowledged entry, one full
+//! disk and one removal. No state may lose a committed entry while the grace period is unlimited.
+//! Deliberately broken rules, such as a node that votes twice, must be found.
+//!
+//! After a removal, progress may need the grace period to end. The search omits lost membership
+//! entries, and the code of openraft, raft-rs and the two `Node` types.
 
 mod cluster;
 mod library;

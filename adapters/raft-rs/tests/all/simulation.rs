@@ -11,6 +11,8 @@
 //! `Node`, or in the [control](crate::control). The same holds after each of the [outages] that follow.
 //!
 //! `HARDLOG_SEED` sets the first seed, and `HARDLOG_ROUNDS` their number.
+//!
+//! Reads are not checked in the loop of the example, and only that loop must outlast a shortage.
 
 mod outages;
 mod random;

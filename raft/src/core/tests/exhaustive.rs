@@ -8,6 +8,10 @@
 //! matter. Where that is too expensive for all states, the search takes the shortest histories, and
 //! a second one covers all states with fewer elections. `HARDLOG_SEARCH_ELECTIONS` overrides the
 //! number of elections in each search, and lifts that limit.
+//!
+//! A search allows at most one command, three torn tails, one lost acknowledged entry, one full
+//! disk and one removal. No state may lose a committed entry while the grace period is unlimited.
+//! Deliberately broken rules, such as a node that votes twice, must be found.
 
 #![expect(clippy::disallowed_types, reason = "the checker shares its cache between threads")]
 

@@ -1,6 +1,10 @@
 //! The Linux-specific calls. `apple` and `bsd` export the same functions.
 //!
 //! Uses rustix where it has the call, and libc otherwise.
+//!
+//! Linux caches files in folios of up to 2 MiB. ext4, and XFS since Linux 6.6, write back only the
+//! modified blocks of a folio, but older XFS writes all of it. If read-ahead placed the end of the
+//! log in a large folio, a failed writeback there can damage more than a block.
 
 use std::{fs, io, num::NonZeroU64, ops::Range, os::fd::AsRawFd};
 

@@ -2,6 +2,9 @@
 //! atomic batch truncates all of its entries and appends them again.
 //!
 //! INVARIANT: a move changes nothing in the log, and drops no entry that it has not read intact.
+//!
+//! A move needs room for two more copies of the log, and no hold or backup. Because it is one
+//! batch, damage to its header affects all entries.
 
 use std::{ops::Range, sync::Arc};
 

@@ -8,6 +8,9 @@
 //!
 //! An open also replaces a segment with rewritten entries, whatever its length, if the rewrite pool
 //! can lend the space for the copy. A crash loop would otherwise spend the pool on copies of State.
+//!
+//! That copy takes up to a segment of memory. If the pool has little to spare, the open also
+//! finishes the reclamation, so that the votes of a crash loop cannot use up the pool.
 
 use super::{Rotator, Successor, handover::Handover, verify::verify_in_place};
 use crate::{

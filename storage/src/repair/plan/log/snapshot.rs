@@ -2,6 +2,9 @@
 //!
 //! The marked snapshot is replaced if its file is corrupt, or if it covers entries that the
 //! operator asked to drop: the state machine would otherwise start from the later state.
+//!
+//! A truncation then moves it to `quarantine/`, and marks the newest older snapshot from which the
+//! log can be replayed. A log that was never trimmed needs no snapshot.
 
 use super::{LogPlan, LogPlanner};
 use crate::{
