@@ -8,9 +8,6 @@ Every node has two ext4 volumes, for its log and its state. A power cut shuts th
 flush, which discards the unsynced data. The nodes talk through this script, over their standard
 input and output.
 
-Every acknowledged write must survive power cuts of all nodes, full disks and the addition of a
-member, and no node may stop because its log's disk is full. The power cuts tear no sector.
-
 It needs Linux, root, protoc, patch, mkfs.ext4 and xfs_io, whose shutdown also works on ext4.
 """
 
