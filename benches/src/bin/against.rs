@@ -4,6 +4,8 @@
 //! If the disk's limits are what is measured, one engine's background work must not fall into the
 //! other's turn. With `--alone`, each turn therefore has a new log and lasts for seconds.
 //!
+//! Each engine has its default options. With `--recycle`, both recycle their segment files.
+//!
 //! `benches/against` builds this program with the earlier engine. Built by itself, it compares the
 //! checkout with itself, which shows the noise.
 
@@ -72,14 +74,18 @@ macro_rules! workloads {
             };
             use $engine::{Batch, Entry, Groups, Log, Options};
 
-            pub(super) fn start(workload: Workload, dir: &Path) -> Result<Commit> {
+            pub(super) fn start(workload: Workload, dir: &Path, recycles: bool) -> Result<Commit> {
+                let options = if recycles { Options::new().reuse_files(2) } else { Options::new() };
                 match workload {
-                    Workload::Growing { count, len } => one_writer(dir, count, len, u64::MAX),
+                    Workload::Growing { count, len } => {
+                        Ok(one_writer(Log::create(dir, options)?, count, len, u64::MAX))
+                    }
                     Workload::Steady { count, len } => {
-                        one_writer(dir, count, len, RETAINED_LEN / len as u64)
+                        let retained = RETAINED_LEN / len as u64;
+                        Ok(one_writer(Log::create(dir, options)?, count, len, retained))
                     }
                     Workload::Bulk => bulk(dir),
-                    Workload::Readys => readys(dir),
+                    Workload::Readys => readys(Groups::create(dir, options)?),
                 }
             }
 
@@ -94,20 +100,18 @@ macro_rules! workloads {
                 }))
             }
 
-            fn one_writer(dir: &Path, count: usize, len: usize, retained: u64) -> Result<Commit> {
-                let mut log = Log::create(dir, Options::new())?;
+            fn one_writer(mut log: Log, count: usize, len: usize, retained: u64) -> Commit {
                 let payloads = vec![bytes::Bytes::from(vec![7; len]); count];
-                Ok(Box::new(move || {
+                Box::new(move || {
                     log.append_commands(1, payloads.iter().cloned())?;
                     if (log.next_log_index() - log.first_log_index()) / 2 > retained {
                         log.trim_prefix(log.next_log_index() - retained)?;
                     }
                     Ok(log.sync()?)
-                }))
+                })
             }
 
-            fn readys(dir: &Path) -> Result<Commit> {
-                let groups = Groups::create(dir, Options::new())?;
+            fn readys(groups: Groups) -> Result<Commit> {
                 let mut logs = groups.add_all(0..GROUP_COUNT as u64)?;
                 let payload = bytes::Bytes::from(vec![7; 256]);
                 let syncer = logs[0].syncer();
@@ -187,11 +191,11 @@ fn compare(
     Ok(format!("| {workload:?} | {checkout:.1} | {commit:.1} | {ratio:.3} | {median:.3} |"))
 }
 
-fn compare_in_turns(workload: Workload, dir: &Path) -> Result<String> {
+fn compare_in_turns(workload: Workload, dir: &Path, recycles: bool) -> Result<String> {
     let dir = tempfile::tempdir_in(dir)?;
     let mut commits = [
-        of_checkout::start(workload, &dir.path().join("checkout"))?,
-        of_commit::start(workload, &dir.path().join("commit"))?,
+        of_checkout::start(workload, &dir.path().join("checkout"), recycles)?,
+        of_commit::start(workload, &dir.path().join("commit"), recycles)?,
     ];
     compare(workload, TURN_COUNT, |engine| take_turn(&mut commits[engine], TURN))
 }
@@ -200,24 +204,29 @@ fn compare_alone(workload: Workload, dir: &Path) -> Result<String> {
     compare(workload, ALONE_TURN_COUNT, |engine| {
         let dir = tempfile::tempdir_in(dir)?;
         let start = [of_checkout::start, of_commit::start][engine];
-        let mut commit = start(workload, &dir.path().join("log"))?;
+        let mut commit = start(workload, &dir.path().join("log"), false)?;
         take_turn(&mut commit, ALONE_TURN)
     })
 }
 
 fn main() -> Result<()> {
     let words: Vec<_> = std::env::args_os().skip(1).collect();
-    let (dir, is_alone) = match &words[..] {
-        [dir] => (Path::new(dir), false),
-        [dir, flag] if flag == "--alone" => (Path::new(dir), true),
-        _ => return Err("usage: against DIR [--alone]".into()),
+    let (dir, is_alone, recycles) = match &words[..] {
+        [dir] => (Path::new(dir), false, false),
+        [dir, flag] if flag == "--alone" => (Path::new(dir), true, false),
+        [dir, flag] if flag == "--recycle" => (Path::new(dir), false, true),
+        _ => return Err("usage: against DIR [--alone | --recycle]".into()),
     };
     let mut out = io::stdout();
     writeln!(out, "| workload | checkout, commits/s | earlier commit | ratio | median of turns |")?;
     writeln!(out, "|---|--:|--:|--:|--:|")?;
     for workload in if is_alone { ALONE_WORKLOADS } else { WORKLOADS } {
-        let compare = if is_alone { compare_alone } else { compare_in_turns };
-        writeln!(out, "{}", compare(workload, dir)?)?;
+        let row = if is_alone {
+            compare_alone(workload, dir)?
+        } else {
+            compare_in_turns(workload, dir, recycles)?
+        };
+        writeln!(out, "{row}")?;
     }
     Ok(())
 }
