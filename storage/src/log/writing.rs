@@ -224,7 +224,9 @@ impl Log {
     /// As [`Log::write`]. After `WouldBlock`, nothing was written; another thread is making room or
     /// maintaining the files, so retry later. If that work fails, every call that needs it returns
     /// its error until another attempt succeeds. On a full disk, entries get `WouldBlock` for as long
-    /// as reclamation may make room for them.
+    /// as reclamation may make room for them, and `Full` after an attempt has freed nothing. The
+    /// disk does not count as full while shorter batches fit, so a batch that is too long for it can
+    /// keep getting `WouldBlock`.
     pub fn try_write(&mut self, batch: &Batch) -> Result<Ticket> {
         if batch.is_empty() {
             return Ok(self.written());

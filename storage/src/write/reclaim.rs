@@ -66,6 +66,7 @@ use crate::{
         Usage,
         plan::{Action, Goal},
     },
+    stream::health::CLOSED,
     write::{admission::ReclaimStep, preallocate::Preallocation, rotation::Rotation},
 };
 
@@ -141,6 +142,10 @@ impl Reclamation {
             ReclaimStep::Pass(shortfall) => reclaimer.run_pass_for_write(shortfall, Instant::now()),
         };
         core.report("reclaim space", result);
+        // A close ends a pass early, which says nothing about the disk.
+        if core.worker_wake.is_stopped() {
+            return Err(Error::Poisoned { why: CLOSED.to_owned() });
+        }
         Ok(())
     }
 

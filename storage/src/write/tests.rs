@@ -3,6 +3,7 @@
 mod fairness;
 mod flushes;
 mod lengths;
+mod passes;
 mod requests;
 mod safeguards;
 
