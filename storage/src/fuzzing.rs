@@ -29,7 +29,7 @@ use crate::{
     group::index::{
         SegmentIndex,
         build::EntryIndexBuilder,
-        file::{GroupListing, IndexFile, SegmentIdentity, encode_file, prefix_len},
+        file::{GroupListing, IndexContents, IndexFile, SegmentIdentity, prefix_len},
     },
     inspect::{DumpOptions, LiveEntries, LiveItem, VerifyOptions, diff, dump, verify},
     layout::{segment_name, snapshot_name},
@@ -174,8 +174,7 @@ pub fn index(data: &[u8]) {
     }
     let Some((identity, groups)) = decode_index(&bytes) else { return };
     let format = if bytes[8] == 1 { Format::SingleLog } else { Format::Groups };
-    let header = SegmentHeader { format, ..HEADER };
-    let decoded = decode_index(&encode_file(&header, &identity, &groups));
+    let decoded = decode_index(&IndexContents::of(format, groups.clone()).encode(&identity));
     assert_eq!(decoded, Some((identity, groups.clone())), "the index did not round-trip");
     for (_, contents) in groups {
         check_lookups(contents, bytes.len());

@@ -451,6 +451,12 @@ impl EntryIndex {
         self.sealed.prefetch(level);
     }
 
+    /// Starts to load one level of what [`Self::live_bytes`] needs.
+    pub(crate) fn prefetch_for_measurement(&self, level: Level) {
+        self.sealed.prefetch(level);
+        self.runs.prefetch(level);
+    }
+
     /// Starts to load one level of what [`Self::rotate`], [`Self::active_index`] and a drop need.
     pub(super) fn prefetch_for_rotation(&self, level: Level) {
         self.sealed.prefetch(level);

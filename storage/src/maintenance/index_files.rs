@@ -6,18 +6,15 @@ use std::{
 };
 
 use crate::{
-    batch::groups::GroupNumber,
     core::{
         Core, Writer,
         registry::{GroupVersions, prefetched},
     },
-    cpu::yielding::yield_if_due,
     error::{Error, Result},
     failures::report,
     fs::{Dir, lock_unpoisoned as lock, paced::write_in_steps},
     group::index::{
-        SegmentIndex,
-        file::{SegmentIdentity, encode_file},
+        file::{IndexContents, SegmentIdentity},
         load::read_with_identity,
     },
     layout::{SegmentId, index_name},
@@ -51,7 +48,7 @@ struct Queue {
 #[derive(Debug)]
 struct PendingIndex {
     segment: Arc<Segment>,
-    groups: Vec<(GroupNumber, SegmentIndex)>,
+    contents: IndexContents,
 }
 
 /// The outcome of a rotation, from which the old segment's index can be computed later.
@@ -66,17 +63,23 @@ pub(crate) struct UnfinishedRotation {
 impl UnfinishedRotation {
     /// Advances the groups to the `active` segment, and queues the sealed segment's index file.
     fn finish(self, active: &Arc<Segment>, indexes: &IndexWriter) {
-        let mut groups = Vec::with_capacity(self.versions.len());
+        let mut pending = self.sealed.map(|segment| {
+            let contents = IndexContents::new(segment.header.format, self.versions.len());
+            PendingIndex { segment, contents }
+        });
         for (log, version) in prefetched(self.versions) {
-            let index = self.sealed.as_ref().map(|segment| version.sealed_index(segment));
-            let index = index.filter(|index| log.number == 0 || !index.is_empty());
-            groups.extend(index.map(|index| (log.number, index)));
+            if let Some(PendingIndex { segment, contents }) = &mut pending {
+                let index = version.sealed_index(segment);
+                if log.number == 0 || !index.is_empty() {
+                    contents.add(log.number, index);
+                }
+            }
             // Without this reference, the version can usually be advanced in place.
             drop(version);
             log.advance_to(active);
         }
-        if let Some(segment) = self.sealed {
-            indexes.enqueue(segment, groups);
+        if let Some(PendingIndex { segment, contents }) = pending {
+            indexes.enqueue(segment, contents);
         }
     }
 }
@@ -134,9 +137,9 @@ impl IndexWriter {
     }
 
     /// Queues the index file of a sealed segment.
-    pub(crate) fn enqueue(&self, segment: Arc<Segment>, groups: Vec<(GroupNumber, SegmentIndex)>) {
+    pub(crate) fn enqueue(&self, segment: Arc<Segment>, contents: IndexContents) {
         let mut queue = lock(&self.queue);
-        queue.pending.push(PendingIndex { segment, groups });
+        queue.pending.push(PendingIndex { segment, contents });
         queue.has_failed = false;
     }
 
@@ -166,19 +169,15 @@ impl IndexWriter {
         let mut skipped = Vec::new();
         let mut failed = Vec::new();
         for pending in queue {
-            let PendingIndex { segment, groups } = &pending;
+            let PendingIndex { segment, contents } = &pending;
             if !failed.is_empty() && !self.core.read_shared.damaged_segments.contains(segment.id())
             {
                 skipped.push(pending);
                 continue;
             }
-            let encode = |identity: &_| Ok(Some(encode_file(&segment.header, identity, groups)));
+            let encode = |identity: &_| Ok(Some(contents.encode(identity)));
             match self.update(segment, encode) {
-                Ok(true) => {
-                    // Freeing the indexes of many groups takes long.
-                    pending.groups.into_iter().for_each(|_| yield_if_due());
-                    continue;
-                }
+                Ok(true) => continue,
                 Ok(false) => {}
                 Err(e) => result = Err(e),
             }

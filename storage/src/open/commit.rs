@@ -14,7 +14,7 @@ use crate::{
     entry::EntryId,
     error::{Error, Result},
     fs::{Access, Dir, DirEntry, Fs, Kind, SyncPoint},
-    group::retention::Release,
+    group::{index::file::IndexContents, retention::Release},
     hard_state::data_loss::DataLoss,
     layout::{BACKUP_MARKER, Classified, SegmentId, classify, index_name, segment_name},
     maintenance::quarantine,
@@ -77,7 +77,8 @@ pub(super) fn commit(
     let wal = Wal::new(fs, options, contents);
     for ChainSegment { segment, scanned, .. } in sealed {
         if let Some(groups) = scanned {
-            wal.indexes.enqueue(Arc::clone(&segment), groups);
+            wal.indexes
+                .enqueue(Arc::clone(&segment), IndexContents::of(segment.header.format, groups));
         }
     }
     // An error fails the open, because a read-only log becomes writable again at its next write.

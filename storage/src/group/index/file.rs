@@ -89,16 +89,48 @@ pub(crate) fn prefix_len(start: &[u8], len: u64) -> Option<usize> {
     usize::try_from(prefix).ok().filter(|_| prefix <= len.min(PREFIX_MAX) && len <= FILE_MAX)
 }
 
-/// Encodes a complete index file in the version that belongs to the segment's `header`. `groups`
-/// must be sorted by group number.
-pub(crate) fn encode_file(
-    header: &SegmentHeader,
-    identity: &SegmentIdentity,
-    groups: &[(GroupNumber, SegmentIndex)],
-) -> Vec<u8> {
-    match groups {
-        [(_, only), ..] if header.format == Format::SingleLog => v1::encode(identity, only),
-        _ => v3::encode(identity, groups),
+/// An index file without its identity, whose damage flag can change until the file is written.
+#[derive(Debug)]
+pub(crate) enum IndexContents {
+    SingleLog(SegmentIndex),
+    /// Each group is encoded at once, because keeping and freeing the indexes of many is slow.
+    Groups(v3::Encoder),
+}
+
+impl IndexContents {
+    /// Starts the file of a segment in the given format, for about `group_count` groups.
+    pub(crate) fn new(format: Format, group_count: usize) -> Self {
+        match format {
+            Format::SingleLog => Self::SingleLog(SegmentIndex::default()),
+            Format::Groups => Self::Groups(v3::Encoder::with_capacity(group_count)),
+        }
+    }
+
+    /// Collects `groups`, which must be sorted by number.
+    pub(crate) fn of(format: Format, groups: Vec<(GroupNumber, SegmentIndex)>) -> Self {
+        let mut contents = Self::new(format, groups.len());
+        for (number, index) in groups {
+            contents.add(number, index);
+        }
+        contents
+    }
+
+    /// Adds a group, whose number must be higher than those before it.
+    pub(crate) fn add(&mut self, number: GroupNumber, index: SegmentIndex) {
+        match self {
+            Self::SingleLog(only) if number == 0 => *only = index,
+            // No other group can have written to such a segment.
+            Self::SingleLog(_) => {}
+            Self::Groups(encoder) => encoder.add(number, &index),
+        }
+    }
+
+    /// Returns the complete file.
+    pub(crate) fn encode(&self, identity: &SegmentIdentity) -> Vec<u8> {
+        match self {
+            Self::SingleLog(index) => v1::encode(identity, index),
+            Self::Groups(encoder) => encoder.file(identity),
+        }
     }
 }
 

@@ -43,7 +43,10 @@ impl EntryIndex {
                 );
             }
         };
-        let changes = |from: Index, to| self.runs.count_in(from.saturating_add(1)..to);
+        // Most spans lie in the last term, and need no search.
+        let last_change = self.runs.last().map_or(0, |run| run.first);
+        let changes =
+            |from: Index, to| if from < last_change { self.runs.count_in(from + 1..to) } else { 0 };
         let mut last_batch = None;
         for (segment, run) in self.rewritten.iter() {
             let row = run.first.index..run.next;

@@ -151,7 +151,7 @@ fn a_segment_that_names_itself_as_its_predecessor_ends_the_walk() {
 fn the_walk_ends_if_an_older_index_file_names_the_lost_segment() {
     use crate::group::index::{
         SegmentIndex,
-        file::{IndexFile, SegmentIdentity, encode_file},
+        file::{IndexContents, IndexFile, SegmentIdentity},
     };
 
     const LOST: u64 = 4;
@@ -160,7 +160,8 @@ fn the_walk_ends_if_an_older_index_file_names_the_lost_segment() {
     let header = SegmentHeader::decode(&older).expect("decode the segment header");
     let identity = IndexFile::read(&fs, LOST - 1).unwrap().expect("an index file").identity;
     let identity = SegmentIdentity { id: LOST, ..identity };
-    let forged = encode_file(&header, &identity, &[(0, SegmentIndex::default())]);
+    let forged =
+        IndexContents::of(header.format, vec![(0, SegmentIndex::default())]).encode(&identity);
     fs.write_file(Dir::Root, &index_name(LOST - 1), &forged);
     fs.remove_file(Dir::Root, &segment_name(LOST));
     let (groups, _) = Groups::open_on(Arc::new(fs), options()).expect("open the store");

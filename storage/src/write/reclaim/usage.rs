@@ -163,7 +163,7 @@ fn prefetched(logs: &[Arc<PublishedLog>]) -> Vec<Arc<Version>> {
     logs.iter().for_each(|log| log.prefetch_version());
     let all: Vec<_> = logs.iter().map(|log| log.version()).collect();
     for level in [Level::Root, Level::Items] {
-        all.iter().for_each(|version| version.index.prefetch_spans(level));
+        all.iter().for_each(|version| version.index.prefetch_for_measurement(level));
     }
     all
 }

@@ -38,7 +38,7 @@ fn with_one_entry(rewritten_run: RewrittenRun) -> RewrittenRun {
 }
 
 fn bytes_of(groups: &[(GroupNumber, SegmentIndex)]) -> Vec<u8> {
-    v3::encode(&SEGMENT, groups)
+    IndexContents::of(Format::Groups, groups.to_vec()).encode(&SEGMENT)
 }
 
 /// The decoded index of each group, or `None` if its rows are invalid.
@@ -51,6 +51,16 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<(SegmentIdentity, DecodedGroups)> {
         (number, rows.read_from_file(bytes).map(|rows| SegmentIndex { rows, ..index }))
     };
     Some((found.identity, found.groups.into_iter().map(with_rows).collect()))
+}
+
+#[test]
+fn rows_that_fill_several_chunks_are_read_back() {
+    let shapes: Vec<_> = (0..300).map(|number| (number, [100, 1, 0], false)).collect();
+    let groups = group_indexes(&shapes);
+    let bytes = bytes_of(&groups);
+    assert!(bytes.len() > 200_000);
+    let expected = groups.into_iter().map(|(number, index)| (number, Some(index))).collect();
+    assert_eq!(decode(&bytes), Some((SEGMENT, expected)));
 }
 
 #[test]
@@ -136,7 +146,8 @@ proptest! {
 fn the_rows_of_a_large_packed_segment_may_exceed_the_limit_of_the_prefix() {
     let identity =
         SegmentIdentity { log_id: LogId::default(), id: 1, salt: 2, end: 3, last_seq: 4 };
-    let mut start = v3::encode(&identity, &[(0, SegmentIndex::default())]);
+    let mut start =
+        IndexContents::of(Format::Groups, vec![(0, SegmentIndex::default())]).encode(&identity);
     assert_eq!(prefix_len(&start, 2 * PREFIX_MAX), Some(start.len()));
     assert_eq!(prefix_len(&start, FILE_MAX + 1), None);
     LE::write_u64(&mut start[v2::PREFIX_LEN], PREFIX_MAX + 1);

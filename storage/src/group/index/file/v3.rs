@@ -15,7 +15,7 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 use super::{
     CRC_LEN, GroupListing, IndexFile, IndexRow, RowsInfo, SegmentIdentity, SegmentIndex, TermRun,
     append_crc, encode_start, u32s, u64s,
-    v2::{FIXED_LEN, PREFIX_LEN, collect_listings},
+    v2::{FIXED_LEN, collect_listings},
 };
 use crate::{
     batch::{
@@ -23,40 +23,59 @@ use crate::{
         groups::GroupNumber,
         lone::LoneEntry,
     },
-    cpu::yielding::yield_if_due,
     entry::{EntryId, Index},
     group::index::rewritten::RewrittenRun,
 };
 
 pub(super) const VERSION: u32 = 3;
-/// Few encoded listings and rows are longer.
+/// Few encoded listings are longer.
 const USUAL_LISTING_LEN: usize = 48;
-const USUAL_ROW_LEN: usize = 16;
+/// An allocator may hold a lock while it moves a long vector, and stall the writers with it. The
+/// rows are therefore collected in chunks of about this length.
+const CHUNK_LEN: usize = 60 << 10;
 
-/// Encodes a complete file. `groups` must be sorted by group number.
-pub(super) fn encode(
-    identity: &SegmentIdentity,
-    groups: &[(GroupNumber, SegmentIndex)],
-) -> Vec<u8> {
-    let count = u32::try_from(groups.len()).expect("group numbers have 32 bits");
-    let last = groups.iter().filter_map(|(_, index)| index.rows.last()).map(|row| row.offset).max();
-    let mut out = encode_start(VERSION, count, identity);
-    u64s(&mut out, &[last.unwrap_or(0).into(), 0]);
-    // An allocator may hold a lock while it moves a long vector, and stall the writers with it.
-    let rows_len = groups.iter().map(|(_, index)| USUAL_ROW_LEN * index.rows.len()).sum();
-    let mut all_rows = Vec::with_capacity(rows_len);
-    out.reserve_exact(USUAL_LISTING_LEN * groups.len() + rows_len);
-    for (number, index) in groups {
-        yield_if_due();
-        let start = all_rows.len();
-        encode_rows(&mut all_rows, &index.rows);
-        encode_listing(&mut out, *number, index, &all_rows[start..]);
+/// The encoded listings and rows of the groups so far.
+#[derive(Debug, Default)]
+pub(crate) struct Encoder {
+    group_count: u32,
+    /// The highest offset of any row.
+    last: u32,
+    listings: Vec<u8>,
+    full_chunks: Vec<Vec<u8>>,
+    chunk: Vec<u8>,
+}
+
+impl Encoder {
+    pub(super) fn with_capacity(group_count: usize) -> Self {
+        Self { listings: Vec::with_capacity(USUAL_LISTING_LEN * group_count), ..Self::default() }
     }
-    let prefix_len = out.len() + CRC_LEN;
-    LE::write_u64(&mut out[PREFIX_LEN], prefix_len as u64);
-    append_crc(&mut out);
-    out.extend(all_rows);
-    out
+
+    pub(super) fn add(&mut self, number: GroupNumber, index: &SegmentIndex) {
+        self.group_count += 1;
+        self.last = self.last.max(index.rows.last().map_or(0, |row| row.offset));
+        let start = self.chunk.len();
+        encode_rows(&mut self.chunk, &index.rows);
+        encode_listing(&mut self.listings, number, index, &self.chunk[start..]);
+        if self.chunk.len() >= CHUNK_LEN {
+            self.full_chunks.push(std::mem::take(&mut self.chunk));
+        }
+    }
+
+    /// Returns the complete file.
+    pub(super) fn file(&self, identity: &SegmentIdentity) -> Vec<u8> {
+        let chunks = self.full_chunks.iter().chain([&self.chunk]);
+        let prefix_len = FIXED_LEN + self.listings.len() + CRC_LEN;
+        let mut out = encode_start(VERSION, self.group_count, identity);
+        out.reserve_exact(prefix_len + chunks.clone().map(Vec::len).sum::<usize>());
+        u64s(&mut out, &[self.last.into(), prefix_len as u64]);
+        out.extend_from_slice(&self.listings);
+        append_crc(&mut out);
+        debug_assert_eq!(out.len(), prefix_len);
+        for chunk in chunks {
+            out.extend_from_slice(chunk);
+        }
+        out
+    }
 }
 
 fn encode_listing(out: &mut Vec<u8>, number: GroupNumber, index: &SegmentIndex, rows: &[u8]) {
