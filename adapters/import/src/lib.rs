@@ -8,7 +8,8 @@
 //! The import reads raft-engine's files and writes through `hardlog-raft-rs`, as a node would. It
 //! copies no snapshots and no state machine, because raft-engine stores neither. [`join_logs`]
 //! imports single hardlog logs in the same way. [`copy_regions`] and [`convert_in_place`] instead
-//! keep all entries and key-values as they are, for `hardlog-raft-engine`.
+//! keep all entries and key-values as they are, for `hardlog-raft-engine`. [`check`] predicts such
+//! a conversion, and [`revert`] undoes it.
 //!
 //! INVARIANT: FROM is never written; see `convert::source` in `hardlog-raft-engine`.
 //!
@@ -19,6 +20,7 @@
 //! an acknowledged entry. An inconsistent group fails the import. A group for which raft-engine
 //! lacks required data is skipped and reported, and the others are copied.
 
+mod export;
 mod join;
 mod regions;
 mod source;
@@ -33,7 +35,7 @@ use hardlog::{MasterKey, Options};
 use hardlog_adapter_core::migration::access;
 use hardlog_raft_engine::convert::SourceError;
 pub use join::{join_logs, join_logs_with};
-pub use regions::{convert_in_place, copy_regions};
+pub use regions::{check, convert_in_place, copy_regions, revert, revert_stepwise};
 pub use source::{Group, StateKey};
 use source::{Source, members_of};
 use target::GroupCopy;
@@ -64,8 +66,7 @@ pub struct ImportOptions {
     pub spill_dir: Option<PathBuf>,
     /// The node's `target-file-size` in bytes, unless it is raft-engine's default.
     pub target_file_size: Option<u64>,
-    /// The node's `purge-threshold`, likewise. Both sizes decide whether a purge explains a gap in
-    /// the file numbers.
+    /// The node's `purge-threshold`, likewise. Both decide the size of the new files.
     pub purge_threshold: Option<u64>,
     /// The last committed entries of groups that have compacted all committed entries.
     pub committed: Vec<Committed>,
@@ -76,9 +77,9 @@ pub struct ImportOptions {
     pub key: Option<MasterKey>,
     /// Compresses the entries of the new logs.
     pub compression: bool,
-    /// For [`join_logs_with`]: the master keys of encrypted source logs, in addition to `key`.
+    /// For [`join_logs_with`] and [`revert`]: the master keys of encrypted logs, besides `key`.
     pub source_keys: Vec<MasterKey>,
-    /// For [`join_logs_with`]: allows copying an encrypted log into an unencrypted directory.
+    /// For [`join_logs_with`] and [`revert`]: allows an unencrypted copy of an encrypted log.
     pub plaintext: bool,
 }
 
@@ -177,18 +178,15 @@ pub enum Error {
     /// A running node has the source open.
     #[error("{} is in use: stop its node first", .0.display())]
     InUse(PathBuf),
-    /// There is a gap in the file numbers. raft-engine would silently ignore the files before it.
+    /// Both directories have data under one file number, so they are not those of one engine.
     #[error(
-        "{} does not follow {}: the files between them are missing; if raft-engine has a \
-         second directory, pass it with --spill-dir; if a file was lost, restore it or replace \
-         the node; otherwise a purge has left the gap, so move away the files before it, which \
-         raft-engine ignores",
+        "{} does not follow {}: they have the same number; check the path of the spill-dir",
         next.display(), file.display()
     )]
     NotInOrder {
-        /// The file before the gap.
+        /// The file in the main directory.
         file: PathBuf,
-        /// The file after the gap.
+        /// The file in the second directory.
         next: PathBuf,
     },
     /// A file has no valid raft-engine header, for example because it is encrypted.
@@ -238,7 +236,10 @@ pub enum Error {
 impl From<SourceError> for Error {
     fn from(error: SourceError) -> Self {
         match error {
-            SourceError::Engine(error) => Self::Source(error),
+            SourceError::Engine(hardlog_raft_engine::Error::Corruption(why)) => {
+                Self::Source(raft_engine::Error::Corruption(why))
+            }
+            SourceError::Engine(error) => Self::Conversion(error),
             SourceError::Io { path, source } => Self::Io { path, source },
             SourceError::NoSource(dir) => Self::NoSource(dir),
             SourceError::InUse(dir) => Self::InUse(dir),
@@ -336,7 +337,7 @@ fn import_into(
     options: &ImportOptions,
     skipped: &mut dyn FnMut(u64, &[u8]),
 ) -> Result<Vec<Group>> {
-    let source = Source::open(from, &regions::config(&plan.from, options))?;
+    let source = Source::open(from)?;
     fs::create_dir_all(partial).map_err(|e| io_error(partial, e))?;
     let (mut copies, mut refused) = (Vec::new(), Vec::new());
     for id in source.groups() {

@@ -1,6 +1,7 @@
 //! The `hardlog-import` program. See `README.md`.
 
 use std::{
+    collections::BTreeMap,
     io::{self, Write},
     path::PathBuf,
     process::ExitCode,
@@ -8,10 +9,13 @@ use std::{
 
 use hardlog::MasterKey;
 use hardlog_import::{
-    Committed, Error, Group, ImportOptions, Plan, Refusal, StateKey, convert_in_place,
-    copy_regions, import_reporting, join_logs_with,
+    Committed, Error, Group, ImportOptions, Plan, Refusal, StateKey, check, convert_in_place,
+    copy_regions, import_reporting, join_logs_with, revert,
 };
-use hardlog_raft_engine::{ReadableSize, convert::Summary};
+use hardlog_raft_engine::{
+    ReadableSize,
+    convert::{Forecast, Summary},
+};
 use tracing_subscriber::{
     filter::{LevelFilter, Targets},
     prelude::*,
@@ -22,6 +26,8 @@ usage: hardlog-import FROM TO [options]
        hardlog-import --logs FROM TO [options]
        hardlog-import --regions FROM TO [options]
        hardlog-import --in-place DIR [options]
+       hardlog-import --check DIR... [options]
+       hardlog-import --revert DIR [options]
 
 Copies each group of the raft-engine directory FROM into a separate log, TO/GROUP, and verifies
 it. TO must be missing or empty. Stop the node that owns FROM first; FROM is only read.
@@ -34,11 +40,17 @@ entries of any type. --in-place does the same within DIR, and moves raft-engine'
 DIR/raft-engine-original; repeat it if it is interrupted. Both accept only --spill-dir, the two
 sizes, --key-file and --compression, which is implied without a key.
 
+--check changes nothing, and says whether each DIR will convert and how much space they need
+together. It has the options of --in-place; put each --spill-dir after its DIR.
+
+--revert turns DIR back into raft-engine's format, with its current data; repeat it if it is
+interrupted. It accepts --spill-dir and the two sizes. An encrypted log needs --key-file and
+--plaintext.
+
   --together          write one directory TO for all groups, with the group numbers as keys
   --spill-dir DIR     raft-engine's second directory, if the node has one
   --target-file-size SIZE, --purge-threshold SIZE
-                      the node's settings (default: 128MB and 10GB), which decide whether a purge
-                      explains a gap in the file numbers
+                      the node's settings (default: 128MB and 10GB), for the size of the new files
   --local-state KEY   key of TiKV's RaftLocalState of each group (default: R)
   --hard-state KEY    key of raft-rs's HardState of each group; replaces --local-state
   --members KEY       key of the encoded ConfState of each group, if it is in raft-engine
@@ -47,19 +59,20 @@ sizes, --key-file and --compression, which is implied without a key.
                       the last committed entry of one or all groups that have compacted it;
                       use 5:5 for TiKV regions that have committed nothing since a split
 
-The options above do not apply to --logs. These apply to all forms:
+The options above do not apply to --logs. These do:
 
   --key-file FILE     encrypt TO with the master key in FILE
   --compression       compress the entries in TO
 
-These apply only to --logs:
+These apply only to --logs and --revert:
 
   --source-key-file FILE
                       a master key of the logs in FROM, other than that of --key-file; repeatable
   --plaintext         allow copying encrypted logs into an unencrypted TO
 
 Exit status: 0 all groups were imported, 1 nothing was imported, 2 invalid arguments,
-3 some groups were skipped and are listed.
+3 some groups were skipped and are listed. --check exits with 1 if a DIR will not convert, or
+space may be short.
 ";
 
 fn main() -> ExitCode {
@@ -70,13 +83,17 @@ fn main() -> ExitCode {
     if let Err(error) = command.read_keys() {
         return fail(&error);
     }
-    let Command { form, plan, options, .. } = command;
+    let Command { form, plan, options, dirs, .. } = command;
     log_conversion(if form == Form::Groups { LevelFilter::WARN } else { LevelFilter::INFO });
     let result = match form {
         Form::Groups => import_reporting(&plan, &options, &mut warn_skipped),
         Form::Logs => join_logs_with(&plan.from, &plan.to, &options),
-        Form::Regions => return report(copy_regions(&plan.from, &plan.to, &options).map(Some)),
-        Form::InPlace => return report(convert_in_place(&plan.from, &options)),
+        Form::Regions => {
+            return report(form, copy_regions(&plan.from, &plan.to, &options).map(Some));
+        }
+        Form::InPlace => return report(form, convert_in_place(&plan.from, &options)),
+        Form::Revert => return report(form, revert(&plan.from, &options)),
+        Form::Check => return check_all(&dirs, options).unwrap_or(ExitCode::FAILURE),
     };
     // A failure to print does not change the outcome of the import.
     match result {
@@ -93,21 +110,24 @@ fn main() -> ExitCode {
     }
 }
 
-/// Prints the progress of reading raft-engine's files, and the warning about a gap among them.
+/// Prints the progress and the warnings of a conversion or a revert.
 fn log_conversion(level: LevelFilter) {
-    let targets = Targets::new().with_target("hardlog_raft_engine::convert", level);
+    let targets = Targets::new().with_target("hardlog_raft_engine", level);
     let output = tracing_subscriber::fmt::layer().with_writer(io::stderr).with_target(false);
     let output = output.without_time().log_internal_errors(false);
     tracing_subscriber::registry().with(output).with(targets).init();
 }
 
 /// Prints the result of a conversion for `hardlog-raft-engine`.
-fn report(result: Result<Option<Summary>, Error>) -> ExitCode {
+fn report(form: Form, result: Result<Option<Summary>, Error>) -> ExitCode {
     let _ = match result {
         Ok(Some(Summary { region_count, entry_count, key_count, .. })) => writeln!(
             io::stdout(),
             "{region_count} regions, {entry_count} entries and {key_count} keys copied and verified"
         ),
+        Ok(None) if form == Form::Revert => {
+            writeln!(io::stdout(), "the directory already has raft-engine's format")
+        }
         Ok(None) => writeln!(io::stdout(), "the directory is already converted"),
         Err(error) => {
             let _ = writeln!(io::stderr(), "{error}\nremove the cause, and repeat the command");
@@ -115,6 +135,50 @@ fn report(result: Result<Option<Summary>, Error>) -> ExitCode {
         }
     };
     ExitCode::SUCCESS
+}
+
+/// Prints the forecast for each directory, and then the space for each volume.
+fn check_all(dirs: &[Operand], mut options: ImportOptions) -> io::Result<ExitCode> {
+    let mut out = io::stdout();
+    let mut will_convert = true;
+    let mut volumes = BTreeMap::<_, Vec<(&str, Forecast)>>::new();
+    for Operand { dir, spill_dir } in dirs {
+        options.spill_dir.clone_from(spill_dir);
+        match check(dir.as_ref(), &options) {
+            Ok(None) => writeln!(out, "{dir}: already converted")?,
+            Ok(Some(forecast)) => {
+                let Summary { region_count, entry_count, key_count, .. } = forecast.summary;
+                writeln!(
+                    out,
+                    "{dir}: {region_count} regions, {entry_count} entries and {key_count} keys can \
+                     be converted"
+                )?;
+                if let Some(gap) = &forecast.gap {
+                    writeln!(out, "{dir}: warning: {gap}")?;
+                }
+                volumes.entry(forecast.volume).or_default().push((dir, forecast));
+            }
+            Err(error) => {
+                will_convert = false;
+                writeln!(out, "{dir}: will not convert: {error}")?;
+            }
+        }
+    }
+    for members in volumes.values() {
+        let names: Vec<_> = members.iter().map(|(dir, _)| *dir).collect();
+        let needed_len: u64 = members.iter().map(|(_, forecast)| forecast.needed_len).sum();
+        let needed_mib = needed_len.div_ceil(1 << 20);
+        write!(out, "space for {}: about {needed_mib} MiB needed, ", names.join(" and "))?;
+        match members[0].1.free_len.map(|len| len >> 20) {
+            None => writeln!(out, "but the volume reports no size")?,
+            Some(free_mib) if free_mib >= needed_mib => writeln!(out, "{free_mib} MiB free")?,
+            Some(free_mib) => {
+                will_convert = false;
+                writeln!(out, "but only {free_mib} MiB free; add space before you switch")?;
+            }
+        }
+    }
+    Ok(if will_convert { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn fail(error: &dyn std::error::Error) -> ExitCode {
@@ -129,6 +193,28 @@ enum Form {
     Logs,
     Regions,
     InPlace,
+    Check,
+    Revert,
+}
+
+impl Form {
+    fn of(first_arg: &str) -> Self {
+        match first_arg {
+            "--logs" => Self::Logs,
+            "--regions" => Self::Regions,
+            "--in-place" => Self::InPlace,
+            "--check" => Self::Check,
+            "--revert" => Self::Revert,
+            _ => Self::Groups,
+        }
+    }
+}
+
+/// A directory on the command line.
+struct Operand {
+    dir: String,
+    /// For `--check`: the `--spill-dir` that follows it.
+    spill_dir: Option<PathBuf>,
 }
 
 /// The parsed command line.
@@ -136,6 +222,7 @@ struct Command {
     form: Form,
     plan: Plan,
     options: ImportOptions,
+    dirs: Vec<Operand>,
     key_file: Option<String>,
     source_key_files: Vec<String>,
 }
@@ -152,14 +239,10 @@ impl Command {
 
 fn parse(args: impl Iterator<Item = String>) -> Option<Command> {
     let mut args = args.peekable();
-    let form = match args.peek()?.as_str() {
-        "--logs" => Form::Logs,
-        "--regions" => Form::Regions,
-        "--in-place" => Form::InPlace,
-        _ => Form::Groups,
-    };
+    let form = Form::of(args.peek()?);
     args.next_if(|_| form != Form::Groups);
     let logs = form == Form::Logs;
+    let reads_logs = logs || form == Form::Revert;
     let (mut key_file, mut source_key_files) = (None, Vec::new());
     let mut plan = Plan {
         from: PathBuf::new(),
@@ -169,13 +252,16 @@ fn parse(args: impl Iterator<Item = String>) -> Option<Command> {
         voters: Vec::new(),
     };
     let mut options = ImportOptions::default();
-    let mut dirs = Vec::new();
+    let mut dirs = Vec::<Operand>::new();
     while let Some(arg) = args.next() {
         match arg.as_str() {
             "--key-file" if key_file.is_none() => key_file = Some(args.next()?),
             "--compression" => options.compression = true,
-            "--source-key-file" if logs => source_key_files.push(args.next()?),
-            "--plaintext" if logs => options.plaintext = true,
+            "--source-key-file" if reads_logs => source_key_files.push(args.next()?),
+            "--plaintext" if reads_logs => options.plaintext = true,
+            "--spill-dir" if form == Form::Check => {
+                dirs.last_mut()?.spill_dir = Some(args.next()?.into())
+            }
             "--spill-dir" if !logs => options.spill_dir = Some(args.next()?.into()),
             "--target-file-size" if !logs => options.target_file_size = Some(size(&args.next()?)?),
             "--purge-threshold" if !logs => options.purge_threshold = Some(size(&args.next()?)?),
@@ -195,15 +281,19 @@ fn parse(args: impl Iterator<Item = String>) -> Option<Command> {
                     .extend(value.split(',').map(committed).collect::<Option<Vec<_>>>()?);
             }
             _ if arg.starts_with("--") => return None,
-            _ => dirs.push(arg),
+            _ => dirs.push(Operand { dir: arg, spill_dir: None }),
         }
     }
-    if form == Form::InPlace {
-        dirs.push(dirs.first()?.clone());
+    match (form, &dirs[..]) {
+        (Form::Check, [_, ..]) => {}
+        (Form::InPlace | Form::Revert, [only]) => plan.from.push(&only.dir),
+        (Form::Groups | Form::Logs | Form::Regions, [from, to]) => {
+            plan.from.push(&from.dir);
+            plan.to.push(&to.dir);
+        }
+        _ => return None,
     }
-    let [from, to] = <[String; 2]>::try_from(dirs).ok()?;
-    (plan.from, plan.to) = (from.into(), to.into());
-    Some(Command { form, plan, options, key_file, source_key_files })
+    Some(Command { form, plan, options, dirs, key_file, source_key_files })
 }
 
 /// Parses a positive size in the notation of raft-engine's configuration.

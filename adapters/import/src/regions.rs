@@ -1,14 +1,16 @@
-//! Converts a raft-engine directory for `hardlog-raft-engine`, which does the work.
+//! Checks, converts and reverts a directory for `hardlog-raft-engine`, which does the work.
 
-use std::path::Path;
+use std::{io, path::Path};
 
 use hardlog::{Options, fs::DiskFs, inspect};
 use hardlog_raft_engine::{
     Config, ReadableSize,
-    convert::{self, Summary},
+    convert::{self, Forecast, Summary},
 };
 
-use crate::{Error, ImportOptions, Result, create_log_dir, publish, with_partial_dir};
+use crate::{
+    Error, ImportOptions, Result, create_log_dir, export::export, publish, with_partial_dir,
+};
 
 /// Copies every region of `from`, with all key-values and entries of any type, into the missing or
 /// empty directory `to`, and verifies the copy. `from` is only read.
@@ -40,8 +42,60 @@ pub fn convert_in_place(dir: &Path, options: &ImportOptions) -> Result<Option<Su
     }
 }
 
+/// Predicts [`convert_in_place`] without changing anything. Returns `None` if `dir` is already
+/// converted.
+///
+/// # Errors
+/// `Conversion` if it would fail for another reason than space.
+pub fn check(dir: &Path, options: &ImportOptions) -> Result<Option<Forecast>> {
+    convert::check(&config(dir, options), &target(dir, options)).map_err(Error::Conversion)
+}
+
+/// Replaces the log of `hardlog-raft-engine` in `dir` with files of raft-engine that hold its current
+/// entries and key-values. Returns `None` if `dir` already has such files.
+///
+/// # Errors
+/// `Conversion`, for example if the log is damaged or in use, or is encrypted and `options` lacks
+/// its key or `plaintext`. The call can be repeated.
+pub fn revert(dir: &Path, options: &ImportOptions) -> Result<Option<Summary>> {
+    revert_stepwise(dir, options, &mut || Ok(()))
+}
+
+/// Like [`revert`], but calls `step` before each change of the directory. For tests.
+///
+/// # Errors
+/// As [`revert`], and those of `step`.
+#[doc(hidden)]
+pub fn revert_stepwise(
+    dir: &Path,
+    options: &ImportOptions,
+    step: &mut dyn FnMut() -> io::Result<()>,
+) -> Result<Option<Summary>> {
+    let config = config(dir, options);
+    // An encrypted log does not open without its key.
+    let keys = options.key.iter().chain(&options.source_keys).filter(|_| options.plaintext);
+    // Compression would change the mode of a plain log, even if the revert then fails.
+    let log_options = config.to_options().compression(false).keys(keys.cloned());
+    let lacks_key = |error: &hardlog_raft_engine::Error| {
+        log_options.master_keys().is_empty()
+            && matches!(hardlog::Error::find_in(error), Some(hardlog::Error::Key { .. }))
+    };
+    let file_len = config.target_file_size.0;
+    match convert::revert::revert(&config, &log_options, &|log, to| export(log, to, file_len), step)
+    {
+        Err(error) if lacks_key(&error) => {
+            Err(Error::Conversion(hardlog_raft_engine::Error::InvalidArgument(format!(
+                "cannot revert {}: it is encrypted, but raft-engine's files would not be; to accept \
+                 that, pass both --key-file and --plaintext",
+                dir.display()
+            ))))
+        }
+        reverted => reverted.map_err(Error::Conversion),
+    }
+}
+
 /// The configuration with which raft-engine has written `dir`.
-pub(crate) fn config(dir: &Path, options: &ImportOptions) -> Config {
+fn config(dir: &Path, options: &ImportOptions) -> Config {
     let text = |path: &Path| path.to_string_lossy().into_owned();
     let default = Config::default();
     Config {

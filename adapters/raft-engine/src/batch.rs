@@ -251,7 +251,7 @@ impl LogBatch {
     }
 }
 
-fn check_index(region: u64, index: u64, expected: u64) -> Result<()> {
+pub(crate) fn check_index(region: u64, index: u64, expected: u64) -> Result<()> {
     let why = match index {
         _ if index != expected => format!("the next index is {expected}; add them in order"),
         0..=INDEX_MAX => return Ok(()),

@@ -76,7 +76,8 @@ impl<T: Message> ValueCodec<T> for ProtobufCodec {
     }
 }
 
-/// The codec of prost's messages.
+/// The codec of prost's messages. Cargo gives it the newest prost; the README says how to select
+/// an older one.
 #[cfg(feature = "prost-codec")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ProstCodec;

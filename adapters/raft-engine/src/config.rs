@@ -121,7 +121,7 @@ impl Config {
 
     /// The size of a segment on a volume with `volume_len` bytes in all. That does not change while
     /// the disk fills, as its free space would.
-    fn segment_size(&self, volume_len: Option<u64>) -> u64 {
+    pub(crate) fn segment_size(&self, volume_len: Option<u64>) -> u64 {
         let by_volume = volume_len.unwrap_or(u64::MAX) / SEGMENTS_PER_VOLUME_MIN;
         let affordable = (self.purge_threshold.0 / SEGMENTS_PER_THRESHOLD_MIN).min(by_volume);
         let size_max = affordable.clamp(SHORTENED_SEGMENT_MIN, SEGMENT_SIZE_MAX);

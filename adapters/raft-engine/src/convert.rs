@@ -3,6 +3,7 @@
 //! The files are read twice: once to find the live data, and once to copy it. The copy is closed,
 //! reopened and compared with what was read before it replaces anything.
 
+mod check;
 mod copy;
 mod error;
 #[expect(clippy::big_endian_bytes, reason = "the byte order of raft-engine")]
@@ -12,31 +13,65 @@ mod items;
 mod progress;
 mod replay;
 #[doc(hidden)]
+pub mod revert;
+#[doc(hidden)]
 pub mod source;
+mod space;
 mod tail;
 
-use std::{
-    fs::{self, File, OpenOptions},
-    io, mem,
-    path::Path,
+use std::{fs, io, mem, path::Path};
+
+use hardlog::{
+    Options,
+    fs::{Dir, DiskFs, Fs},
 };
 
-use hardlog::Options;
-use hardlog_adapter_core::migration::access::create_log_dir;
-
-use self::{copy::copy_source, source::Source};
 pub use self::{
-    copy::{Summary, copy},
+    check::{Forecast, check},
+    copy::Summary,
     error::SourceError,
+    gap::Gap,
 };
+use self::{copy::copy_source, source::Source};
 use crate::{
     Config, Error, Result,
-    directory::{Directories, LOCK, ORIGINAL, STAGED_LOG, STAGING, Step, names, remove_tree, sync},
+    directory::{
+        Directories, LOCK, ORIGINAL, STAGED_LOG, STAGING, Step, check_no_originals, create_dir,
+        remove_tree, replace_with_dir, sync, sync_file,
+    },
+    originals::write_list,
 };
 
+/// The origin of a configuration.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Caller {
+    Node,
+    /// Its user may have forgotten the `spill-dir`, which would have the files of a gap.
+    Tool,
+}
+
+/// Copies raft-engine's files in the directories of `config` into a new log in the empty directory
+/// `to`, and verifies it. Those directories are only read. `_scratch` is not used.
+///
+/// # Errors
+/// `Corruption` if the files are damaged or incomplete, or the copy differs; `Other` if raft-engine
+/// is running, or an entry is too large; `Io`. `to` must then be deleted.
+pub fn copy(config: &Config, _scratch: &Path, to: &Path, options: &Options) -> Result<Summary> {
+    let source =
+        Source::open(&Directories::of(config)?.sources()?).map_err(SourceError::into_error)?;
+    source.warn_of_gap();
+    let free_len = space::free_len(to);
+    match copy_source(&source, to, options) {
+        Err(error) if error.is_disk_full() => {
+            Err(space::explain(&source, config, options, free_len))
+        }
+        copied => copied,
+    }
+}
+
 /// Converts raft-engine's files in the directories of `config` into a log in `config.dir`, which is
-/// created with `options`. The files that raft-engine needs move to the subdirectory
-/// `raft-engine-original`, and the others are deleted.
+/// created with `options`. The files that raft-engine needs, and those before a [`Gap`], move to the
+/// subdirectory `raft-engine-original`. Obsolete ones are deleted.
 ///
 /// Returns `None` if there was nothing to copy. After a crash or an error, call it again.
 ///
@@ -56,6 +91,20 @@ pub fn in_place_stepwise(
     options: &Options,
     step: &mut dyn FnMut() -> io::Result<()>,
 ) -> Result<Option<Summary>> {
+    run(config, options, Caller::Tool, step)
+}
+
+/// Like [`in_place`], with the configuration of the node itself.
+pub(crate) fn at_open(config: &Config, options: &Options) -> Result<()> {
+    run(config, options, Caller::Node, &mut || Ok(())).map(drop)
+}
+
+fn run(
+    config: &Config,
+    options: &Options,
+    caller: Caller,
+    step: Step<'_>,
+) -> Result<Option<Summary>> {
     let directories = Directories::of(config)?;
     directories.resume(step)?;
     if directories.find_unconverted()?.is_none() {
@@ -63,9 +112,7 @@ pub fn in_place_stepwise(
     }
     let _lock = directories.lock()?;
     // Another process may have converted the directory meanwhile.
-    if directories.is_committed() {
-        return directories.install(step).map(|()| None);
-    }
+    directories.resume_locked(step)?;
     if directories.find_unconverted()?.is_none() {
         return Ok(None);
     }
@@ -73,29 +120,34 @@ pub fn in_place_stepwise(
     sources.iter().try_for_each(|dir| prepare(dir))?;
     let dir = &directories.main;
     let _span = tracing::info_span!("convert", dir = %dir.display()).entered();
-    let mut source = Source::open(&sources, config).map_err(SourceError::into_error)?;
+    let mut source = Source::open(&sources).map_err(SourceError::into_error)?;
+    source.warn_of_gap();
     // DURABILITY: a killed raft-engine may have left the batches that make a file obsolete only in
     // the page cache. They and the names of their files must be durable before it is deleted.
     source.paths().try_for_each(sync_file)?;
     sources.iter().try_for_each(|dir| sync(dir))?;
     let mut staged = stage(dir, &source, options, step);
-    if staged.as_ref().is_err_and(Error::is_disk_full) && !source.obsolete.is_empty() {
+    let is_full = staged.as_ref().is_err_and(Error::is_disk_full);
+    if is_full && caller == Caller::Node {
+        source.obsolete.append(&mut source.dead_after_gap);
+    }
+    if is_full && !source.obsolete.is_empty() {
         delete_obsolete(&mut source, step)?;
         // Entries that both queues had must now be read from the rewrite queue.
-        source = Source::open(&sources, config).map_err(SourceError::into_error)?;
+        source = Source::open(&sources).map_err(SourceError::into_error)?;
         staged = stage(dir, &source, options, step);
     }
-    let summary = staged?;
+    let summary = staged.map_err(|error| match error.is_disk_full() {
+        true => space::explain(&source, config, options, space::free_len(dir)),
+        false => error,
+    })?;
     delete_obsolete(&mut source, step)?;
-    let lock = dir.join(LOCK);
-    step()?;
-    fs::remove_file(&lock).map_err(Error::io("remove", &lock))?;
-    step()?;
-    // This is the commit. It fails if raft-engine has started since the line above.
-    fs::create_dir(&lock).map_err(Error::io("create", &lock))?;
+    // This is the commit.
+    replace_with_dir(dir, LOCK, step)?;
     directories.install(step)?;
     let original = dir.join(ORIGINAL);
-    tracing::warn!(?summary, original = %original.display(), "converted; the original is kept");
+    tracing::warn!(?summary, original = %original.display(), "converted; the original files are kept until a write needs their space, and \
+         `hardlog-import --revert` is the way back");
     Ok(Some(summary))
 }
 
@@ -110,22 +162,13 @@ pub fn guard(dir: &Path) -> Result<()> {
 
 /// Checks that raft-engine's files can be kept in `dir`, and creates the file that locks it out.
 fn prepare(dir: &Path) -> Result<()> {
-    let original = dir.join(ORIGINAL);
-    if !names(&original)?.is_empty() {
-        return Err(Error::other(format!(
-            "cannot convert {}: {} holds the files of an earlier conversion; move them away",
-            dir.display(),
-            original.display()
-        )));
-    }
+    check_no_originals(dir)?;
     let lock = dir.join(LOCK);
-    OpenOptions::new().create(true).append(true).open(&lock).map_err(Error::io("create", &lock))?;
+    if !lock.exists() {
+        // This gives it the owner of the directory. raft-engine could not open one of root.
+        DiskFs::new(dir).create(Dir::Root, LOCK).map_err(Error::io("create", &lock))?;
+    }
     Ok(())
-}
-
-fn sync_file(path: &Path) -> Result<()> {
-    // DURABILITY: the caller says what depends on the contents.
-    File::open(path).and_then(|file| file.sync_all()).map_err(Error::io("sync", path))
 }
 
 fn delete_obsolete(source: &mut Source, step: Step<'_>) -> Result<()> {
@@ -141,17 +184,19 @@ fn delete_obsolete(source: &mut Source, step: Step<'_>) -> Result<()> {
 /// Builds and verifies the new log in the staging directory.
 fn stage(dir: &Path, source: &Source, options: &Options, step: Step<'_>) -> Result<Summary> {
     let staging = dir.join(STAGING);
-    let log = staging.join(STAGED_LOG);
     step()?;
     remove_tree(&staging)?;
-    for new in [&staging, &log] {
+    let mut build = || {
+        create_dir(dir, STAGING, step)?;
+        let log = create_dir(&staging, STAGED_LOG, step)?;
         step()?;
-        create_log_dir(new, dir).map_err(Error::io("create", new))?;
-    }
-    step()?;
+        let summary = copy_source(source, &log, options)?;
+        write_list(&create_dir(&log, ORIGINAL, step)?, &source.verified_names())?;
+        // DURABILITY: the list is installed with the log.
+        sync(&log).map(|()| summary)
+    };
     // A partial copy is useless, and may be the reason why the disk is full.
-    let summary =
-        copy_source(source, &log, options).inspect_err(|_| drop(remove_tree(&staging)))?;
+    let summary = build().inspect_err(|_| drop(remove_tree(&staging)))?;
     // DURABILITY: the commit must not outlast the copy. The log has synced its own directory and
     // the staging directory.
     sync(dir)?;

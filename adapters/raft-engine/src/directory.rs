@@ -14,11 +14,13 @@
 //!           *.raftlog, *.rewrite ──▶ raft-engine-original/
 //!           the guard is created
 //!           converting/log/* ──▶ the directory itself
-//!           LOCK is removed
+//!           LOCK becomes a file again
 //! ```
 //!
 //! INVARIANT: before the commit, the files that raft-engine needs are unchanged, and
 //! `converting/` can be deleted. From the commit on, raft-engine cannot open the directory.
+//!
+//! `convert::revert` takes these steps backwards. Its commit turns the marker into a directory.
 
 use std::{
     fs::{self, File, TryLockError},
@@ -40,6 +42,11 @@ pub(crate) const STAGING: &str = "converting";
 pub(crate) const STAGED_LOG: &str = "log";
 /// The subdirectory that keeps raft-engine's files after a conversion.
 pub(crate) const ORIGINAL: &str = "raft-engine-original";
+/// The list of the originals that may be deleted, with one name on each line. It is among those of
+/// the main directory, and also covers the `spill-dir`.
+pub(crate) const VERIFIED: &str = "verified";
+/// The subdirectory in which a revert writes raft-engine's files.
+pub(crate) const STAGED_REVERT: &str = "raft-engine-staged";
 
 /// Called before each change that a conversion makes to a directory. Tests fail or copy it there.
 pub(crate) type Step<'a> = &'a mut dyn FnMut() -> io::Result<()>;
@@ -91,17 +98,37 @@ impl Directories {
         let Some(file) = files.into_iter().filter(|path| !path.is_dir()).min() else {
             return Ok(None);
         };
-        match hardlog::inspect::list_files(&DiskFs::new(&self.main)) {
-            Err(hardlog::Error::NotALog { .. }) => Ok(Some(file)),
-            Err(error) => Err(Error::from_log(error)),
-            Ok(_) => Err(Error::other(format!(
-                "cannot open {}: there are files of both hardlog and raft-engine, such as {}; move \
-                 away those of the library that the node did not use last; if the directory was \
-                 converted without its spill-dir, neither is complete, so replace the node",
-                self.main.display(),
-                file.display()
-            ))),
+        if !self.has_log()? {
+            return Ok(Some(file));
         }
+        Err(Error::other(format!(
+            "cannot open {}: there are files of both hardlog and raft-engine, such as {}; move \
+             away those of the library that the node did not use last; if the directory was \
+             converted without its spill-dir, neither is complete, so replace the node",
+            self.main.display(),
+            file.display()
+        )))
+    }
+
+    pub(crate) fn has_log(&self) -> Result<bool> {
+        match hardlog::inspect::list_files(&DiskFs::new(&self.main)) {
+            Err(hardlog::Error::NotALog { .. }) => Ok(false),
+            listed => listed.map(|_| true).map_err(Error::from_log),
+        }
+    }
+
+    /// Removes the copy of an interrupted revert, and the files that raft-engine prefills before it
+    /// fails on the guard. The caller holds the lock of the log.
+    pub(crate) fn remove_leftovers(&self) -> Result<()> {
+        // DURABILITY: no sync, because the next open removes them again.
+        remove_tree(&self.main.join(STAGED_REVERT))?;
+        for dir in self.all() {
+            let is_spare = |name: &String| name.strip_suffix(".reserved").is_some_and(is_data);
+            for path in names(dir)?.into_iter().filter(is_spare).map(|name| dir.join(name)) {
+                fs::remove_file(&path).map_err(Error::io("remove", &path))?;
+            }
+        }
+        Ok(())
     }
 
     /// The directories to convert.
@@ -190,19 +217,47 @@ impl Directories {
             Ok(()) => Ok(FileLock(dir)),
             Err(TryLockError::Error(e)) => Err(Error::io("lock", &self.main)(e)),
             Err(TryLockError::WouldBlock) => Err(Error::locked(format!(
-                "cannot convert {}: another process has locked it; wait for it, or stop it",
+                "cannot change {}: another process has locked it; wait for it, or stop it",
                 self.main.display()
             ))),
         }
     }
 
-    /// Completes a committed conversion, if there is one.
+    /// Whether a revert is committed but not finished. This overrides [`Self::is_committed`].
+    pub(crate) fn is_reverted(&self) -> bool {
+        self.main.join(RAFT_ENGINE_MARKER).is_dir()
+    }
+
+    /// Completes a committed conversion or revert, if there is one.
     pub(crate) fn resume(&self, step: Step<'_>) -> Result<()> {
-        if !self.is_committed() {
+        if !self.is_committed() && !self.is_reverted() {
             return Ok(());
         }
         let _lock = self.lock()?;
+        self.resume_locked(step)
+    }
+
+    pub(crate) fn resume_locked(&self, step: Step<'_>) -> Result<()> {
+        if self.is_reverted() {
+            return self.finish_revert(step);
+        }
         if self.is_committed() { self.install(step) } else { Ok(()) }
+    }
+
+    /// Deletes the log that a revert has replaced, and admits raft-engine. The caller holds the lock.
+    pub(crate) fn finish_revert(&self, step: Step<'_>) -> Result<()> {
+        // DURABILITY: without the commit, the next open would install a part of the log.
+        sync(&self.main)?;
+        let original = self.main.join(ORIGINAL);
+        let is_emptied = names(&original)?.iter().all(|name| name == VERIFIED);
+        let dirs = [STAGING, LOCK, RAFT_ENGINE_MARKER].map(|name| self.main.join(name));
+        for dir in is_emptied.then_some(original).into_iter().chain(dirs).filter(|it| it.is_dir()) {
+            step()?;
+            remove_tree(&dir)?;
+            // DURABILITY: the marker must outlast `LOCK`, which alone would commit a conversion.
+            sync(&self.main)?;
+        }
+        Ok(())
     }
 
     /// Replaces raft-engine's files with the staged log. The caller holds the lock.
@@ -223,12 +278,14 @@ impl Directories {
         let lock = self.main.join(LOCK);
         step()?;
         fs::remove_dir(&lock).map_err(Error::io("remove", &lock))?;
-        // DURABILITY: the log creates its own file of that name.
+        // The next open would create the file too, but the disk may be full by then.
+        let _ = DiskFs::new(&self.main).create(Dir::Root, LOCK);
+        // DURABILITY: the log needs that name for its own file.
         sync(&self.main)
     }
 }
 
-fn is_data(name: &str) -> bool {
+pub(crate) fn is_data(name: &str) -> bool {
     other_store(name) == Some(RAFT_ENGINE)
 }
 
@@ -239,13 +296,11 @@ fn move_original(dir: &Path, step: Step<'_>) -> Result<()> {
         let from = dir.join(&name);
         if is_data(name.trim_end_matches(".reserved")) && !from.is_dir() {
             if !original.exists() {
-                step()?;
-                create_log_dir(&original, dir).map_err(Error::io("create", &original))?;
+                create_dir(dir, ORIGINAL, step)?;
                 // DURABILITY: the files must not move into a directory that a crash can undo.
                 sync(dir)?;
             }
-            step()?;
-            fs::rename(&from, original.join(name)).map_err(Error::io("move", &from))?;
+            rename(&from, &original.join(name), step)?;
         }
     }
     // DURABILITY: the files must be in their new place, and only there, before the log is.
@@ -263,12 +318,50 @@ fn move_contents(from: &Path, to: &Path, step: Step<'_>) -> Result<()> {
         if source.is_dir() && target.is_dir() {
             move_contents(&source, &target, step)?;
         } else {
-            step()?;
-            fs::rename(&source, target).map_err(Error::io("move", &source))?;
+            rename(&source, &target, step)?;
         }
     }
     // DURABILITY: `from` is deleted next.
     sync(to)
+}
+
+/// Checks that raft-engine's files can be kept in `dir`.
+#[cfg(feature = "convert")]
+pub(crate) fn check_no_originals(dir: &Path) -> Result<()> {
+    let original = dir.join(ORIGINAL);
+    if names(&original)?.is_empty() {
+        return Ok(());
+    }
+    Err(Error::other(format!(
+        "cannot convert {}: {} holds the files of an earlier conversion; move them away",
+        dir.display(),
+        original.display()
+    )))
+}
+
+/// Creates a subdirectory with the owner of `dir`, unless it exists. Returns its path.
+pub(crate) fn create_dir(dir: &Path, name: &str, step: Step<'_>) -> Result<PathBuf> {
+    let new = dir.join(name);
+    step()?;
+    create_log_dir(&new, dir).map_err(Error::io("create", &new))?;
+    Ok(new)
+}
+
+/// Replaces any file with a directory. This fails if raft-engine creates the file in between.
+#[cfg(feature = "convert")]
+pub(crate) fn replace_with_dir(dir: &Path, name: &str, step: Step<'_>) -> Result<()> {
+    let path = dir.join(name);
+    if path.exists() {
+        step()?;
+        fs::remove_file(&path).map_err(Error::io("remove", &path))?;
+    }
+    step()?;
+    fs::create_dir(&path).map_err(Error::io("create", &path))
+}
+
+pub(crate) fn rename(from: &Path, to: &Path, step: Step<'_>) -> Result<()> {
+    step()?;
+    fs::rename(from, to).map_err(Error::io("move", from))
 }
 
 /// The names in a directory, sorted. A missing directory has none.
@@ -284,13 +377,25 @@ pub(crate) fn names(dir: &Path) -> Result<Vec<String>> {
 }
 
 pub(crate) fn remove_tree(dir: &Path) -> Result<()> {
-    match fs::remove_dir_all(dir) {
+    // An empty directory that root has left need not be readable.
+    match fs::remove_dir(dir).or_else(|_| fs::remove_dir_all(dir)) {
         Err(e) if e.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed.map_err(Error::io("remove", dir)),
     }
 }
 
+/// Syncs a directory. The tests of power cuts follow the events of this function and the next.
 pub(crate) fn sync(dir: &Path) -> Result<()> {
     // DURABILITY: each caller says what depends on the names.
-    DiskFs::new(dir).sync_dir(Dir::Root).map_err(Error::io("sync", dir))
+    DiskFs::new(dir).sync_dir(Dir::Root).map_err(Error::io("sync", dir))?;
+    tracing::trace!("synced {}", dir.display());
+    Ok(())
+}
+
+#[cfg(feature = "convert")]
+pub(crate) fn sync_file(path: &Path) -> Result<()> {
+    // DURABILITY: the caller says what depends on the contents.
+    File::open(path).and_then(|file| file.sync_all()).map_err(Error::io("sync", path))?;
+    tracing::trace!("synced {}", path.display());
+    Ok(())
 }

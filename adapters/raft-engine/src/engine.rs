@@ -4,13 +4,14 @@ mod open;
 
 use std::{fmt, marker::PhantomData, ops::Range, sync::Arc, time::Instant};
 
-use hardlog::Entry;
+use hardlog::{Entry, Ticket};
 use protobuf::Message;
 
 use crate::{
     Command, Config, Error, LogBatch, MessageExt, ProtobufCodec, Result, ValueCodec, clean,
     codec::CodecOf,
     env::{DefaultFileSystem, FileSystem},
+    originals::Originals,
     perf,
     purge::Purger,
     region::{Region, Scan},
@@ -29,6 +30,8 @@ pub struct Engine<F: FileSystem = DefaultFileSystem> {
     /// `None` only while the engine is closing.
     store: Option<Store>,
     pub(crate) purger: Purger,
+    /// `None` if the log was opened without regard to raft-engine's files.
+    originals: Option<Arc<Originals>>,
     file_system: PhantomData<F>,
 }
 
@@ -50,7 +53,7 @@ impl<F: FileSystem> Engine<F> {
         let mut written = write::write(store, log_batch);
         clean::free_space_if_needed(store);
         if written.as_ref().is_err_and(Error::is_disk_full) {
-            written = self.purger.make_room_and_write(store, log_batch);
+            written = self.write_on_full_disk(log_batch);
         }
         let ticket = written?;
         if sync {
@@ -61,6 +64,13 @@ impl<F: FileSystem> Engine<F> {
         }
         store.remove_unused(UNUSED_GROUPS_MAX);
         Ok(len)
+    }
+
+    fn write_on_full_disk(&self, log_batch: &mut LogBatch) -> Result<Ticket> {
+        let mut write = || self.purger.make_room_and_write(self.store(), log_batch);
+        let Some(originals) = &self.originals else { return write() };
+        originals.make_room();
+        write().map_err(|error| originals.explain(error))
     }
 
     /// Makes all earlier writes survive a power cut.
@@ -337,12 +347,14 @@ impl<F: FileSystem> Engine<F> {
         self.purger.log().scrub_now();
     }
 
-    fn shut_down(&mut self) -> Result<()> {
+    pub(crate) fn shut_down(&mut self) -> Result<()> {
         let Some(store) = self.store.take() else { return Ok(()) };
         // A forked child must not take the locks of its parent's threads.
         if store.syncer.check_usable().is_ok() {
             clean::replace_damaged(&store);
+            self.originals.take().into_iter().for_each(Originals::unshare);
         }
+        self.originals = None;
         // DURABILITY: closing syncs all writes, as dropping raft-engine does.
         store.groups.close().map_err(Error::from_log)
     }

@@ -91,7 +91,7 @@ impl Error {
     }
 
     pub(crate) fn is_disk_full(&self) -> bool {
-        matches!(self, Self::Io(e) if e.kind() == io::ErrorKind::StorageFull)
+        matches!(self, Self::Io(e) if matches!(e.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded))
     }
 
     /// Whether a write was too large for a batch, a head or the disk.

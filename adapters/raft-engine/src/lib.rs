@@ -43,6 +43,7 @@ pub mod env;
 mod error;
 mod garbage;
 mod load;
+mod originals;
 mod perf;
 mod plan;
 mod purge;

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// The directories `raft` and `spill` in `home`.
-fn settings(home: &Path) -> Value {
+pub(crate) fn settings(home: &Path) -> Value {
     json!({
         "dir": home.join("raft"),
         "spill-dir": home.join("spill"),
@@ -23,12 +23,12 @@ fn settings(home: &Path) -> Value {
     })
 }
 
-fn config(home: &Path) -> Config {
+pub(crate) fn config(home: &Path) -> Config {
     serde_json::from_value(settings(home)).unwrap()
 }
 
 /// Writes with raft-engine to both of its queues and both of its directories.
-fn write_source(home: &Path) -> Contents {
+pub(crate) fn write_source(home: &Path) -> Contents {
     fs::create_dir_all(home.join("raft/snapshots")).unwrap();
     fs::write(home.join("raft/snapshots/own"), "the application's").unwrap();
     let engine = theirs::Subject::open(&settings(home)).unwrap();

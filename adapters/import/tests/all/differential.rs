@@ -39,6 +39,7 @@ struct Counts {
     revived_regions: u64,
     reopens: u64,
     conversions: u64,
+    reverts: u64,
     /// The conversions that found entries or keys in raft-engine's rewrite queue.
     rewritten_conversions: u64,
     /// The conversions of files with a gap in their numbers.
@@ -92,6 +93,8 @@ impl<'a> Pair<'a> {
         match self.rng.below(300) {
             0 => return self.reopen(true),
             1..=2 => return self.reopen(false),
+            // A revert would keep the queues with rare purges from growing long.
+            299 if self.purge_rate > 2 => return self.revert(),
             draw if draw < 3 + self.purge_rate => self.purge(),
             _ => self.write(),
         }
@@ -242,6 +245,21 @@ impl<'a> Pair<'a> {
         self.counts.purges += 1;
     }
 
+    /// raft-engine continues on a reverted copy of our files.
+    fn revert(mut self) -> Self {
+        let [their_dir, our_dir] = ["theirs", "ours"].map(|name| self.home.join(name));
+        let before = self.theirs.contents();
+        drop((self.theirs, self.ours));
+        fs::remove_dir_all(&their_dir).unwrap();
+        copy_tree(&our_dir, &their_dir);
+        hardlog_import::revert(&their_dir, &Default::default()).unwrap();
+        self.theirs = theirs::Subject::open(&config(&self.settings, &their_dir)).unwrap();
+        self.ours = ours::Subject::open(&config(&self.settings, &our_dir)).unwrap();
+        assert!(self.theirs.contents() == before, "after the revert");
+        self.counts.reverts += 1;
+        self
+    }
+
     /// Reopens both. If `converts`, ours then continues on a copy of raft-engine's files.
     ///
     /// After a purge, raft-engine may reopen with other contents than it had. Ours must not, and is
@@ -285,7 +303,7 @@ impl<'a> Pair<'a> {
 }
 
 /// Leaves the files in `dir` as an exit without a drop of the engine would.
-fn kill<T>(engine: T, dir: &Path) {
+pub(crate) fn kill<T>(engine: T, dir: &Path) {
     let read = || -> std::io::Result<BTreeMap<_, _>> {
         let paths = fs::read_dir(dir)?.map(|entry| entry.unwrap().path());
         paths
@@ -345,6 +363,7 @@ fn random_calls_have_the_same_results() {
     }
     println!("{counts:?}");
     // Gaps depend on the timing of purges, so a short run may have none. `purged` scripts them.
+    assert!(counts.reverts > 0);
     assert!(counts.kills > 0 && (counts.gap_conversions > 0 || counts.conversions < 250));
     assert!(counts.rewritten_conversions > 0 && counts.unstable_reopens < counts.reopens);
 }

@@ -95,3 +95,13 @@ pub(crate) fn plan(from: &Path, to: &Path) -> Plan {
 pub(crate) fn logger() -> slog::Logger {
     slog::Logger::root(slog::Discard, slog::o!())
 }
+
+/// Runs hardlog-import in `dir`. Returns its exit status, and all that it has printed.
+pub(crate) fn run_program(dir: &Path, args: &str) -> (i32, String) {
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_hardlog-import"));
+    let output = command.args(args.split_whitespace()).current_dir(dir).output().unwrap();
+    (
+        output.status.code().unwrap(),
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
+    )
+}

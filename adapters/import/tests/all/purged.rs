@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::{
     conversion::files,
-    fixtures::entry,
+    fixtures::{entry, run_program},
     subject::{Op, copy_tree, ours, temp_dir, theirs},
 };
 
@@ -54,15 +54,15 @@ fn convert(dir: &Path) -> usize {
 #[test]
 fn the_gap_of_a_purge_converts_even_if_it_held_what_made_older_data_obsolete() {
     let deletion = Op::Delete(b"vote".to_vec());
-    // Entry 130 is in the gap. The five files before it are kept if their data may be live.
+    // Entry 130 is in the gap.
     let cases = [
-        (vec![], 1),
-        (vec![(1, 2, vote()), (1, 2, one_entry())], 1),
-        (vec![(1, 2, one_entry()), (130, 2, Op::Compact(2))], 6),
-        (vec![(1, 2, vote()), (130, 2, Op::Clean)], 6),
-        (vec![(1, 2, vote()), (1, 3, vote()), (130, 2, deletion)], 6),
+        (vec![], vec![]),
+        (vec![(1, 2, vote()), (1, 2, one_entry())], vec![]),
+        (vec![(1, 2, one_entry()), (130, 2, Op::Compact(2))], vec![2]),
+        (vec![(1, 2, vote()), (130, 2, Op::Clean)], vec![2]),
+        (vec![(1, 2, vote()), (1, 3, vote()), (130, 2, deletion)], vec![2]),
     ];
-    for (others, kept_count) in cases {
+    for (others, live) in cases {
         let root = temp_dir();
         let [home, killed] = ["home", "killed"].map(|name| root.path().join(name));
         let engine = theirs::Subject::open(&settings(&home)).unwrap();
@@ -70,13 +70,10 @@ fn the_gap_of_a_purge_converts_even_if_it_held_what_made_older_data_obsolete() {
         engine.0.purge_expired_files().unwrap();
         copy_tree(&home, &killed);
         assert_eq!(log_count(&killed), 6);
-        assert_eq!(convert(&killed), kept_count, "{others:?}");
+        check_gap(&killed, &live);
         // The gap stays while the number of files changes.
         write(&theirs::Subject::open(&settings(&killed)).unwrap(), 200..250, &[]);
-        // After a purge that rewrote nothing, the dead files are the evidence for the gap.
-        let keeps_all = matches!(others.last(), Some((_, _, Op::Compact(_))));
-        let kept_count = if keeps_all { log_count(&killed) } else { kept_count };
-        assert_eq!(convert(&killed), kept_count, "{others:?}");
+        check_gap(&killed, &live);
     }
 }
 
@@ -93,27 +90,15 @@ fn remove_log(dir: &Path, number: u64) {
     fs::remove_file(dir.join(format!("{number:016}.raftlog"))).unwrap();
 }
 
-fn assert_gap_is_refused(settings: &Value) {
-    let error = ours::Subject::open(settings).err().expect("a refusal").to_string();
-    assert!(error.contains("move away the files before it"), "{error}");
+/// Checks that these regions are reported, and that the conversion keeps all files.
+fn check_gap(dir: &Path, live: &[u64]) {
+    let forecast = hardlog_import::check(dir, &Default::default()).unwrap().unwrap();
+    assert_eq!(forecast.gap.unwrap().regions, live);
+    assert_eq!(convert(dir), log_count(dir));
 }
 
 #[test]
-fn a_rewritten_value_explains_a_gap_with_any_sizes_only_if_it_is_newer() {
-    let root = temp_dir();
-    let [newer, older] = ["newer", "older"].map(|name| root.path().join(name));
-    let votes = [(1, 2, vote()), (100, 2, Op::Put(b"vote".to_vec(), vec![2]))];
-    purge_and_kill(&newer, 200, &votes);
-    let found = ours::Subject::read_directory(&json!({ "dir": newer }));
-    crate::subject::check_way_back(&settings(&newer.join("raft-engine-original")), &found);
-    purge_and_kill(&older, 90, &votes);
-    write(&theirs::Subject::open(&settings(&older)).unwrap(), 90..200, &votes);
-    remove_log(&older, 9);
-    assert_gap_is_refused(&json!({ "dir": older }));
-}
-
-#[test]
-fn a_purge_that_looks_like_a_loss_converts_without_the_files_before_its_gap() {
+fn a_purge_that_looks_like_a_loss_converts() {
     let cases = [(200, vote(), Op::Delete(b"vote".to_vec())), (110, one_entry(), Op::Compact(2))];
     for (end, first, last) in cases {
         let root = temp_dir();
@@ -125,25 +110,23 @@ fn a_purge_that_looks_like_a_loss_converts_without_the_files_before_its_gap() {
         write(&engine, 1..end, &[(1, 2, first)]);
         let all = files(&live);
         assert!(files(&killed).iter().all(|(name, bytes)| all[name] == *bytes));
-        assert_gap_is_refused(&settings(&killed));
-        (1..6).for_each(|number| remove_log(&killed, number));
-        assert_eq!(convert(&killed), 1);
+        check_gap(&killed, &[2]);
     }
 }
 
 #[test]
-fn any_gap_in_format_1_is_refused() {
+fn a_gap_in_format_1_converts() {
     let home = temp_dir();
     let mut settings = settings(home.path());
     settings["format-version"] = json!(1);
     settings["enable-log-recycle"] = json!(false);
     write(&theirs::Subject::open(&settings).unwrap(), 1..80, &[(25, 2, vote())]);
     remove_log(home.path(), 2);
-    assert_gap_is_refused(&settings);
+    check_gap(home.path(), &[]);
 }
 
 #[test]
-fn lost_files_are_refused_if_data_before_them_is_live() {
+fn the_live_regions_before_lost_files_are_reported() {
     // The live data in the first file, the end of the log, and the lost files.
     let cases = [
         (vote(), 80, 3..4),
@@ -158,8 +141,7 @@ fn lost_files_are_refused_if_data_before_them_is_live() {
         let home = home.path();
         write(&theirs::Subject::open(&settings(home)).unwrap(), 1..end, &[(1, 2, live)]);
         lost.for_each(|it| remove_log(home, it));
-        let error = ours::Subject::open(&settings(home)).err().expect("a refusal").to_string();
-        assert!(error.contains("does not follow"), "{error}");
+        check_gap(home, &[2]);
     }
 }
 
@@ -189,8 +171,9 @@ fn a_conversion_that_lacks_space_deletes_the_dead_files_and_starts_again() {
     let config: hardlog_raft_engine::Config = serde_json::from_value(settings(&killed)).unwrap();
     let mut counts = Vec::new();
     let mut step = || {
-        counts.extend(killed.join("converting").exists().then(|| log_count(&killed)));
-        if counts == [6] { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+        let is_staging = killed.join("converting").exists();
+        counts.extend(is_staging.then(|| log_count(&killed)));
+        if is_staging && counts == [6] { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     };
     in_place_stepwise(&config, &config.to_options(), &mut step).unwrap();
     assert_eq!(counts[0], 6);
@@ -222,27 +205,26 @@ fn a_rewrite_of_several_batches_counts_only_if_it_is_complete() {
         fs::write(killed.join(name), bytes).unwrap();
         convert(&killed);
     }
+    let second = files(&killed).into_keys().filter(|name| name.ends_with(".rewrite")).nth(1);
+    fs::remove_file(killed.join(second.unwrap())).unwrap();
+    convert(&killed);
+    let forecast = hardlog_import::check(&killed, &Default::default()).unwrap().unwrap();
+    assert_eq!(forecast.gap.unwrap().files[0].extension().unwrap(), "rewrite");
 }
 
 #[test]
-fn the_program_judges_a_gap_by_the_sizes_that_it_is_given() {
+fn the_program_warns_of_a_gap_whatever_the_sizes_and_a_revert_keeps_the_files_before_it() {
     let root = temp_dir();
-    purge_and_kill(&root.path().join("from"), 200, &[(1, 2, vote()), (130, 2, Op::Clean)]);
-    let run = |form: &str, sizes: &str| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_hardlog-import"));
-        command.args(form.split(' ')).args(sizes.split_whitespace());
-        let output = command.current_dir(root.path()).output().unwrap();
-        let has_gap = String::from_utf8(output.stderr).unwrap().contains("does not follow");
-        (output.status.code().unwrap(), has_gap)
-    };
-    let sizes = "--target-file-size 64KB --purge-threshold 256KB";
-    // The source has no hard state, which this form needs.
-    assert!(run("from groups", "").1 && !run("from groups", sizes).1);
-    for form in ["--regions from regions", "--in-place from"] {
-        assert_eq!(run(form, ""), (1, true));
-        assert_eq!(run(form, "--target-file-size 0"), (2, false));
-        assert_eq!(run(form, sizes), (0, false));
+    let root = root.path();
+    purge_and_kill(&root.join("from"), 200, &[(1, 2, vote()), (130, 2, Op::Clean)]);
+    for form in ["--check from", "--regions from regions --purge-threshold 1GB", "--in-place from"]
+    {
+        assert_eq!(run_program(root, &format!("{form} --target-file-size 0")).0, 2);
+        let (code, text) = run_program(root, form);
+        assert!(code == 0 && text.contains("seem live in them: [2]"), "{text}");
     }
+    assert_eq!(run_program(root, "--revert from").0, 0);
+    assert_eq!(log_count(&root.join("from/raft-engine-original-1")), 5);
 }
 
 #[test]
@@ -282,9 +264,8 @@ fn a_gap_that_no_purge_explains_is_reported_and_keeps_the_way_back() {
     crate::subject::check_way_back(&settings(&original), &expected);
 }
 
-/// More files precede this gap than a purge keeps. With fewer of them, a purge would explain it.
 #[test]
-fn an_interrupted_conversion_does_not_take_an_unexplained_gap_for_a_purge() {
+fn a_tool_that_lacks_space_deletes_no_file_beside_a_gap() {
     let root = temp_dir();
     let [source, spilled] = ["source", "spilled"].map(|name| root.path().join(name));
     write(&theirs::Subject::open(&settings(&source)).unwrap(), 1..270, &[(125, 2, vote())]);
@@ -297,7 +278,7 @@ fn an_interrupted_conversion_does_not_take_an_unexplained_gap_for_a_purge() {
         let config: hardlog_raft_engine::Config = serde_json::from_value(settings(&home)).unwrap();
         let mut numbers = 0..;
         let mut step = || match numbers.next() == Some(failing) {
-            true => Err(io::ErrorKind::Interrupted.into()),
+            true => Err(io::ErrorKind::StorageFull.into()),
             false => Ok(()),
         };
         in_place_stepwise(&config, &config.to_options(), &mut step).unwrap_err();

@@ -129,9 +129,8 @@ fn files_in_a_spill_directory_are_imported_or_reported_missing() {
             fs::rename(log, spill.join(log.file_name().unwrap())).unwrap();
         }
         if !newest {
-            let refused = imported(&from, None).unwrap_err();
-            assert!(matches!(refused, Error::NotInOrder { .. }), "{refused}");
-            assert!(refused.to_string().contains("spill-dir"), "{refused}");
+            let (_, text) = crate::fixtures::run_program(dir.path(), "engine without-spill");
+            assert!(text.contains("left in a spill-dir"), "{text}");
         }
         imported(&from, Some(&spill)).unwrap();
         assert_eq!(last_imported(&from), Some(LAST));

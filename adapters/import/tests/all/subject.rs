@@ -124,6 +124,15 @@ macro_rules! subject {
 
                 /// Writes `ops`, of which those from `split` on are merged from another batch.
                 pub(crate) fn write(&self, ops: &[(u64, Op)], split: usize, sync: bool) {
+                    self.try_write(ops, split, sync).unwrap();
+                }
+
+                pub(crate) fn try_write(
+                    &self,
+                    ops: &[(u64, Op)],
+                    split: usize,
+                    sync: bool,
+                ) -> Result<()> {
                     let mut batches = [LogBatch::default(), LogBatch::with_capacity(1)];
                     for (at, (id, op)) in ops.iter().cloned().enumerate() {
                         let batch = &mut batches[usize::from(at >= split)];
@@ -144,8 +153,9 @@ macro_rules! subject {
                     batch.merge(merged).unwrap();
                     let was_empty = batch.is_empty();
                     assert_eq!(batch.approximate_size() == 0, was_empty);
-                    assert_eq!(self.0.write(batch, sync).unwrap() == 0, was_empty);
+                    assert_eq!(self.0.write(batch, sync)? == 0, was_empty);
                     assert!(batch.is_empty() && merged.is_empty());
+                    Ok(())
                 }
 
                 pub(crate) fn ask(&self, id: u64, query: &Query) -> Answer {

@@ -10,10 +10,15 @@ use std::{
 use hardlog::{Options, fs::DiskFs};
 
 use super::{error::SourceError, progress::Progress, source::Source};
-use crate::{Command, Config, Engine, Error, LogBatch, Resolution, Result, directory::Directories};
+use crate::{
+    Command, Config, Engine, Error, LogBatch, Resolution, Result,
+    batch::{BATCH_LEN_MAX, check_index},
+};
 
 /// The bytes that are written at a time.
 const BATCH_LEN: usize = 256 << 10;
+/// The longest entry or key-value. The rest of its batch must fit beside it.
+const ITEM_LEN_MAX: usize = BATCH_LEN_MAX - 4 * BATCH_LEN;
 
 /// For each region, a hash of its key-values and then of its entries.
 type Digests = BTreeMap<u64, DefaultHasher>;
@@ -30,18 +35,41 @@ pub struct Summary {
     pub key_count: u64,
 }
 
-/// Copies raft-engine's files in the directories of `config` into a new log in the empty directory
-/// `to`, and verifies it. Those directories are only read. `_scratch` is not used.
-///
-/// # Errors
-/// `Corruption` if the files are damaged or incomplete, or the copy differs; `Other` if raft-engine
-/// is running; `Io`. `to` must then be deleted.
-pub fn copy(config: &Config, _scratch: &Path, to: &Path, options: &Options) -> Result<Summary> {
-    let source = Source::open(&Directories::of(config)?.sources()?, config);
-    copy_source(&source.map_err(SourceError::into_error)?, to, options)
+impl Summary {
+    pub(super) fn of(source: &Source) -> Self {
+        let mut summary = Self::default();
+        for region in source.regions() {
+            let indexes = source.indexes(region);
+            summary.region_count += 1;
+            summary.entry_count += indexes.end - indexes.start;
+            summary.key_count += source.values(region).count() as u64;
+        }
+        summary
+    }
 }
 
-/// Like [`copy`], for an open source.
+/// Fails if the log cannot store this entry.
+pub(super) fn check_entry(region: u64, index: u64, len: usize) -> Result<()> {
+    if len > ITEM_LEN_MAX {
+        return Err(too_large(region, &format!("entry {index}"), len));
+    }
+    check_index(region, index, index)
+}
+
+/// Fails if the log cannot store a key-value of this length.
+pub(super) fn check_value(region: u64, len: usize) -> Result<()> {
+    if len > ITEM_LEN_MAX { Err(too_large(region, "a key-value", len)) } else { Ok(()) }
+}
+
+fn too_large(region: u64, item: &str, len: usize) -> Error {
+    Error::other(format!(
+        "cannot convert {item} of region {region}: with its {len} bytes, a batch exceeds the log's \
+         limit, which is 512 MiB unless `batch_max` lowers it; run the node with raft-engine until \
+         it has dropped that data"
+    ))
+}
+
+/// Copies `source` into a new log in the empty directory `to`, and verifies it.
 pub(super) fn copy_source(source: &Source, to: &Path, options: &Options) -> Result<Summary> {
     let open = |creates| {
         let config = Config { dir: to.to_string_lossy().into_owned(), ..Config::default() };
@@ -49,13 +77,7 @@ pub(super) fn copy_source(source: &Source, to: &Path, options: &Options) -> Resu
         let options = options.clone().scrub_rate(0).create_if_missing(creates);
         Engine::open_on(Arc::new(DiskFs::new(to)), config, options, &Resolution::default())
     };
-    let mut summary = Summary::default();
-    for region in source.regions() {
-        let indexes = source.indexes(region);
-        summary.region_count += 1;
-        summary.entry_count += indexes.end - indexes.start;
-        summary.key_count += source.values(region).count() as u64;
-    }
+    let summary = Summary::of(source);
     let count = summary.entry_count + summary.key_count;
     let written = write(source, open(true)?, Progress::start("copying keys and entries", count))?;
     let copy = open(false)?;
@@ -88,17 +110,26 @@ fn write(source: &Source, engine: Engine, mut progress: Progress) -> Result<Dige
         batch.add_command(region, Command::Compact { index: 0 });
         let digest = digests.entry(region).or_default();
         for (key, value) in source.values(region) {
+            let len = key.len() + value.len();
+            check_value(region, len)?;
             (key, value).hash(digest);
             batch.put(region, key.to_vec(), value.to_vec())?;
-            write_if_full(&mut batch)?;
+            write_if_full(&mut batch).map_err(|error| match error {
+                Error::Full => too_large(region, "a key-value", len),
+                other => other,
+            })?;
             progress.advance(1);
         }
     }
     for (region, index) in source.entries_by_block() {
         let entry = source.entry(region, index).map_err(SourceError::into_error)?;
+        check_entry(region, index, entry.len())?;
         (index, &entry[..]).hash(digests.entry(region).or_default());
         batch.add_encoded(region, index, &entry)?;
-        write_if_full(&mut batch)?;
+        write_if_full(&mut batch).map_err(|error| match error {
+            Error::Full => too_large(region, &format!("entry {index}"), entry.len()),
+            other => other,
+        })?;
         progress.advance(1);
     }
     // DURABILITY: closing syncs the log, and proves its last batch durable.
@@ -121,12 +152,24 @@ fn read(engine: &Engine, mut progress: Progress) -> Result<Digests> {
             true
         })?;
     }
+    for_each_entry(engine, |region, index, entry| {
+        (index, entry).hash(digests.entry(region).or_default());
+        progress.advance(1);
+        Ok(())
+    })?;
+    Ok(digests)
+}
+
+/// Calls `each` with the region, the index and the bytes of every entry.
+pub(super) fn for_each_entry(
+    engine: &Engine,
+    mut each: impl FnMut(u64, u64, &[u8]) -> Result<()>,
+) -> Result<()> {
     let store = engine.store();
     let ids: BTreeMap<_, _> = store.regions().iter().map(|it| (it.key, it.id)).collect();
     for (key, entry) in store.groups.replay(ids.keys().map(|&key| (key, None))) {
         let entry = entry.map_err(Error::from_log)?;
-        (entry.index(), &entry.payload[..]).hash(digests.entry(ids[&key]).or_default());
-        progress.advance(1);
+        each(ids[&key], entry.index(), &entry.payload)?;
     }
-    Ok(digests)
+    Ok(())
 }

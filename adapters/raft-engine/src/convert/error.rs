@@ -12,7 +12,7 @@ use crate::Error;
 pub enum SourceError {
     /// A batch or an entry is damaged, and raft-engine fails on it too.
     #[error("raft-engine: {0}")]
-    Engine(#[from] raft_engine::Error),
+    Engine(#[from] Error),
     /// A file system operation has failed.
     #[error("{}: {source}", path.display())]
     Io {
@@ -27,18 +27,15 @@ pub enum SourceError {
     /// A running node has the directory open.
     #[error("{} is in use: stop its node first", .0.display())]
     InUse(PathBuf),
-    /// There is a gap in the file numbers. raft-engine would silently ignore the files before it.
+    /// Both directories have data under one file number, so they are not those of one engine.
     #[error(
-        "{} does not follow {}: the files between them are missing; if raft-engine has a second \
-         directory, set it as the spill-dir; if a file was lost, restore it or replace the node; \
-         otherwise a purge has left the gap, so move away the files before it, which raft-engine \
-         ignores",
+        "{} does not follow {}: they have the same number; check the path of the spill-dir",
         next.display(), file.display()
     )]
     NotInOrder {
-        /// The file before the gap.
+        /// The file in the main directory.
         file: PathBuf,
-        /// The file after the gap.
+        /// The file in the second directory.
         next: PathBuf,
     },
     /// Older files were purged, and the queue to which a purge moves their live data is missing.
@@ -93,7 +90,7 @@ impl SourceError {
 pub(super) type Result<T> = std::result::Result<T, SourceError>;
 
 pub(super) fn damaged(path: &Path, offset: u64, why: &str) -> SourceError {
-    SourceError::Engine(raft_engine::Error::Corruption(format!(
+    SourceError::Engine(Error::Corruption(format!(
         "cannot read {} at offset {offset}: {why}; restore the file, or replace the node",
         path.display()
     )))

@@ -31,7 +31,7 @@ const BUFFER_LEN: usize = 4096;
 const EXPANSION_MAX: usize = 255;
 
 /// A file of one of the two queues.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct QueueFile {
     pub(super) number: u64,
     pub(super) path: PathBuf,

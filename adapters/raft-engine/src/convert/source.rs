@@ -3,13 +3,13 @@
 //! raft-engine itself cannot serve: it changes the files that it opens, reads a batch once for each
 //! region in it, and panics if another copy of it has registered its metrics in the process.
 //!
-//! INVARIANT: no file is opened for writing. What raft-engine would silently skip or truncate is
-//! refused, unless a crash (see `tail`) or a purge (see `gap`) explains it.
+//! INVARIANT: no file is opened for writing. What raft-engine would silently truncate is refused,
+//! unless a crash explains it (see `tail`). The files that it would skip are reported (see `gap`).
 
 use std::{
     cell::Cell,
     cmp::Reverse,
-    collections::BinaryHeap,
+    collections::{BinaryHeap, HashSet},
     fs::{self, File, TryLockError},
     io, iter,
     ops::Range,
@@ -19,13 +19,13 @@ use std::{
 use super::{
     error::{Result, SourceError, damaged, io_error},
     file::{Batch, QueueFile, Reader},
-    gap::{self, Deletable, Remains},
+    gap::{self, Gap, Remains},
     progress::Progress,
     replay::{Block, FilePosition, Region, Regions, Replay, payload},
     tail,
 };
 use crate::{
-    Config,
+    Error,
     directory::{FileLock, LOCK},
 };
 
@@ -39,6 +39,9 @@ pub struct Source {
     regions: Regions,
     /// The files without which raft-engine finds the same data, oldest first.
     pub(super) obsolete: Vec<PathBuf>,
+    /// Further such files, which raft-engine would need again if the files of the gap turned up.
+    pub(super) dead_after_gap: Vec<PathBuf>,
+    pub(super) gap: Option<Gap>,
     /// The block that was read last, with its file and its bytes.
     cached: Cell<Option<(Block, Reader, Vec<u8>)>>,
     /// Prevents the node that owns the source from starting.
@@ -51,22 +54,21 @@ pub struct SourceLock {
 }
 
 impl Source {
-    /// Reads the directories `from`. `config` has the sizes with which raft-engine has written them.
+    /// Reads the directories `from`.
     ///
     /// # Errors
     /// Any [`SourceError`].
-    pub fn open(from: &[&Path], config: &Config) -> Result<Self> {
+    pub fn open(from: &[&Path]) -> Result<Self> {
         let locks = from.iter().filter_map(|dir| lock(dir).transpose()).collect::<Result<_>>()?;
-        let [all_appended, rewritten, reserved] = list(from)?;
-        let (stale, appended) = all_appended.split_at(gap::last_run_start(&all_appended));
-        if let next @ 1.. = gap::last_run_start(&rewritten) {
-            return Err(gap::refusal(&rewritten, next));
-        }
-        let count = all_appended.len() + rewritten.len();
+        let [all_appended, all_rewritten, reserved] = list(from)?;
+        let (old_appended, appended) = split_at_gap(&all_appended)?;
+        let (old_rewritten, rewritten) = split_at_gap(&all_rewritten)?;
+        let stale = [old_rewritten, old_appended].concat();
+        let count = all_appended.len() + all_rewritten.len();
         let mut progress = Progress::start("reading raft-engine's files", count as u64);
-        let mut remains = Remains::read(stale, &mut progress)?;
+        let mut remains = Remains::read(&stale, &mut progress);
         let mut replay = Replay::default();
-        let next = scan(&rewritten, 0, &mut progress, |reader, block, batch| {
+        let next = scan(rewritten, 0, &mut progress, |reader, block, batch| {
             batch.items.iter().for_each(|(region, item)| remains.rewrite(*region, item));
             replay.rewrite(reader, block, batch)
         })?;
@@ -74,23 +76,41 @@ impl Source {
             batch.items.iter().for_each(|(region, item)| remains.supersede(*region, item));
             replay.append(reader, block, batch)
         })?;
-        let deletable = remains.judge(&all_appended, config)?;
+        let gap = remains.into_gap(&stale);
         // Every open of raft-engine creates a `.rewrite` file, and no purge deletes the last one.
         if rewritten.is_empty() && appended[0].number > 1 {
             return Err(SourceError::NoRewriteQueue(appended[0].path.clone()));
         }
         let (regions, needed) = replay.finish();
         // The remaining files must still pass the check above.
-        let dead_count = if rewritten.is_empty() { 0 } else { needed.unwrap_or(end - 1) - next };
-        let dead = &appended[..dead_count as usize];
-        let obsolete = match deletable {
-            Deletable::All => [&reserved, stale, dead].concat(),
-            Deletable::AfterGap => [&reserved, dead].concat(),
-            Deletable::Nothing => reserved,
-        };
-        let obsolete = obsolete.into_iter().map(|file| file.path).collect();
-        let files = [&rewritten, appended].concat();
-        Ok(Self { files, regions, obsolete, cached: Cell::new(None), _locks: locks })
+        // If a number is repeated, deleting that file would close the gap.
+        let is_repeated = old_appended.last().is_some_and(|old| old.number == appended[0].number);
+        let dead_count =
+            if rewritten.is_empty() || is_repeated { 0 } else { needed.unwrap_or(end - 1) - next };
+        let mut dead: Vec<_> =
+            appended[..dead_count as usize].iter().map(|file| file.path.clone()).collect();
+        let mut obsolete: Vec<_> = reserved.into_iter().map(|file| file.path).collect();
+        if gap.is_none() {
+            obsolete.append(&mut dead);
+        }
+        let files = [rewritten, appended].concat();
+        let cached = Cell::new(None);
+        Ok(Self { files, regions, obsolete, dead_after_gap: dead, gap, cached, _locks: locks })
+    }
+
+    /// Logs the files that are ignored, if there are any.
+    pub fn warn_of_gap(&self) {
+        if let Some(gap) = &self.gap {
+            tracing::warn!("{gap}");
+        }
+    }
+
+    /// The names of the files that a copy replaces, unless a file before the gap has the same one.
+    pub(super) fn verified_names(&self) -> Vec<String> {
+        let ignored = self.gap.iter().flat_map(|gap| &gap.files);
+        let ignored: HashSet<_> = ignored.filter_map(|path| path.file_name()).collect();
+        let names = self.paths().filter_map(Path::file_name).filter(|it| !ignored.contains(it));
+        names.map(|name| name.to_string_lossy().into_owned()).collect()
     }
 
     /// The files that raft-engine would replay.
@@ -125,7 +145,7 @@ impl Source {
     /// `Engine` if it is damaged or does not exist; `Io`.
     pub fn entry(&self, region: u64, index: u64) -> Result<Vec<u8>> {
         let location = self.regions.get(&region).and_then(|region| region.entry(index));
-        let location = location.ok_or(raft_engine::Error::EntryNotFound)?;
+        let location = location.ok_or(Error::EntryNotFound)?;
         let block = location.block;
         let (mut reader, bytes) = match self.cached.take() {
             Some((last, reader, bytes)) if last.file == block.file => {
@@ -154,6 +174,21 @@ impl Source {
             waiting.extend(next(id, index + 1));
             Some((id, index))
         })
+    }
+}
+
+/// Splits a queue into the files that raft-engine ignores and those that it replays.
+fn split_at_gap(files: &[QueueFile]) -> Result<(&[QueueFile], &[QueueFile])> {
+    // raft-engine repeats a number only if a full disk has left the first such file without data.
+    let has_data = |file| Reader::open(file, true).is_ok_and(|reader| !reader.is_at_end());
+    match files
+        .windows(2)
+        .find(|pair| pair[0].number == pair[1].number && pair.iter().all(has_data))
+    {
+        Some([file, next]) => {
+            Err(SourceError::NotInOrder { file: file.path.clone(), next: next.path.clone() })
+        }
+        _ => Ok(files.split_at(gap::last_run_start(files))),
     }
 }
 
@@ -213,7 +248,8 @@ fn list(from: &[&Path]) -> Result<[Vec<QueueFile>; 3]> {
             from.first().map(|dir| dir.to_path_buf()).unwrap_or_default(),
         ));
     }
-    queues.iter_mut().for_each(|files| files.sort());
+    // As in raft-engine, equal numbers stay in the order of their directories.
+    queues.iter_mut().for_each(|files| files.sort_by_key(|file| file.number));
     Ok(queues)
 }
 

@@ -10,7 +10,7 @@ use hardlog::{
 use super::Engine;
 use crate::{
     Config, Error, Resolution, Result, clean, directory::Directories, env::FileSystem, load::load,
-    purge::Purger,
+    originals::Originals, purge::Purger,
 };
 
 impl Engine {
@@ -75,7 +75,7 @@ impl<F: FileSystem> Engine<F> {
         let directories = Directories::of(&cfg)?;
         directories.resume(&mut || Ok(()))?;
         #[cfg(feature = "convert")]
-        crate::convert::in_place(&cfg, &options)?;
+        crate::convert::at_open(&cfg, &options)?;
         #[cfg(not(feature = "convert"))]
         if let Some(file) = directories.find_unconverted()? {
             return Err(directories.needs_conversion(&file));
@@ -92,7 +92,11 @@ impl<F: FileSystem> Engine<F> {
             opened => opened.map(|(groups, _)| groups),
         };
         let groups = groups.map_err(Error::from_log)?;
-        let engine = Self::start(fs, groups, cfg, &Resolution::default())?;
+        let mut engine = Self::start(fs, groups, cfg, &Resolution::default())?;
+        engine.originals = Some(Originals::of(&directories).share());
+        if let Err(error) = directories.remove_leftovers() {
+            tracing::warn!(%error, "unused files of raft-engine take space until the next open");
+        }
         if let Err(error) = directories.guard() {
             tracing::warn!(%error, "raft-engine could start empty here until the next open");
         }
@@ -107,7 +111,8 @@ impl<F: FileSystem> Engine<F> {
     ) -> Result<Self> {
         let store = load(groups, &config, resolution)?;
         let purger = Purger::new(fs, &store)?;
-        let engine = Self { config, store: Some(store), purger, file_system: PhantomData };
+        let engine =
+            Self { config, store: Some(store), purger, originals: None, file_system: PhantomData };
         clean::replace_damaged(engine.store());
         engine.store().remove_unused(1);
         Ok(engine)

@@ -1,9 +1,9 @@
 //! Runs one application with both crates on equal volumes: twice raft-engine's peak, plus 128 MiB.
 
-use std::{os::unix::fs::MetadataExt, process::Command};
+use std::os::unix::fs::MetadataExt;
 
 use super::*;
-use crate::fixtures::random_entry;
+use crate::{fixtures::random_entry, volume::Volume};
 
 /// An application that compacts what a purge names, and stops at the first error.
 #[derive(Debug)]
@@ -16,24 +16,6 @@ struct Workload {
     compresses: bool,
 }
 
-/// A small file system, which is unmounted on drop.
-struct Volume(tempfile::TempDir);
-
-impl Volume {
-    fn mount(len: u64) -> Self {
-        let dir = temp_dir();
-        let args = ["-t", "tmpfs", "-o", &format!("size={len}"), "tmpfs"];
-        assert!(Command::new("mount").args(args).arg(dir.path()).status().unwrap().success());
-        Self(dir)
-    }
-}
-
-impl Drop for Volume {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg(self.0.path()).status();
-    }
-}
-
 fn used(path: &Path) -> u64 {
     let inner = fs::read_dir(path).into_iter().flatten().flatten().map(|it| used(&it.path()));
     fs::metadata(path).map_or(0, |it| it.blocks() * 512) + inner.sum::<u64>()
@@ -43,7 +25,7 @@ fn used(path: &Path) -> u64 {
 macro_rules! run {
     ($library:ident, $workload:expr, $volume:expr) => {{
         let workload = &$workload;
-        let dir = $volume.0.path();
+        let dir = $volume.path();
         let run = || {
             let engine = $library::Subject::open(&workload.config(dir)).unwrap();
             let next = |id| engine.0.last_index(id).map_or(1, |last| last + 1);
@@ -112,11 +94,11 @@ fn no_write_fails_on_a_volume_that_suffices_for_raft_engine() {
     let first = setting("HARDLOG_SEED", 0);
     for seed in (first..).take_while(|seed| *seed == first || Instant::now() < deadline) {
         let workload = Workload::random(&mut Rng::new(seed));
-        let ample = Volume::mount(4 << 30);
+        let ample = Volume::mount(4 << 30).unwrap();
         let peak = run!(theirs, workload, ample);
         drop(ample);
         println!("seed {seed}: {workload:?} takes {} MiB with raft-engine", peak >> 20);
-        let [switched, new] = [(); 2].map(|()| Volume::mount(2 * peak + (128 << 20)));
+        let [switched, new] = [(); 2].map(|()| Volume::mount(2 * peak + (128 << 20)).unwrap());
         run!(theirs, workload, switched);
         let peaks = [switched, new].map(|volume| run!(ours, workload, volume) >> 20);
         println!("seed {seed}: {peaks:?} MiB after a switch and in a new directory");

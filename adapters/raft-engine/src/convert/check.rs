@@ -1,0 +1,61 @@
+//! Predicts a conversion, without changing anything.
+
+use hardlog::Options;
+
+use super::{copy::Summary, error::SourceError, gap::Gap, source::Source, space};
+use crate::{
+    Config, Error, Result,
+    directory::{Directories, check_no_originals},
+    originals::{file_len, volume_of},
+};
+
+/// The result of [`check`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Forecast {
+    /// What the conversion will copy.
+    pub summary: Summary,
+    /// The files that it will ignore.
+    pub gap: Option<Gap>,
+    /// A generous estimate of the free bytes that it needs: the new log with its reserve, less the
+    /// obsolete files that it can delete first.
+    pub needed_len: u64,
+    /// The free bytes on the directory's volume, if that reports a size.
+    pub free_len: Option<u64>,
+    /// A number that is equal for the directories of one volume.
+    pub volume: Option<u64>,
+}
+
+/// Reads all that [`in_place`](super::in_place) would copy. Returns `None` if the directory is
+/// already converted.
+///
+/// # Errors
+/// Those for which a conversion would refuse the files; `Other` if there are none, or a conversion
+/// or a revert is unfinished.
+pub fn check(config: &Config, options: &Options) -> Result<Option<Forecast>> {
+    let directories = Directories::of(config)?;
+    let dir = &directories.main;
+    if directories.is_committed() || directories.is_reverted() {
+        return Err(Error::other(format!(
+            "cannot check {}: a conversion or a revert is unfinished; run `hardlog-import` with \
+             `--in-place` or `--revert` on it",
+            dir.display()
+        )));
+    }
+    if directories.find_unconverted()?.is_none() && directories.has_log()? {
+        return Ok(None);
+    }
+    let sources = directories.sources()?;
+    sources.iter().try_for_each(|dir| check_no_originals(dir))?;
+    let source = Source::open(&sources).map_err(SourceError::into_error)?;
+    let volume = volume_of(dir);
+    let obsolete = source.obsolete.iter().filter(|file| volume_of(file) == volume);
+    let obsolete_len = obsolete.map(|file| file_len(file)).sum();
+    Ok(Some(Forecast {
+        summary: Summary::of(&source),
+        needed_len: space::needed_len(&source, config, options)?.saturating_sub(obsolete_len),
+        gap: source.gap,
+        free_len: space::free_len(dir),
+        volume,
+    }))
+}

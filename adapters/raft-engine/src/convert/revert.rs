@@ -1,0 +1,270 @@
+//! Replaces a log with files of raft-engine, which `hardlog-import` writes.
+//!
+//! A revert runs the end of a conversion (see `directory`) backwards.
+//!
+//! ```text
+//!  stage      the new files are written to raft-engine-staged/, verified and synced
+//!             that directory becomes raft-engine-original/
+//!  uninstall  LOCK becomes a directory
+//!             the log ──▶ converting/log/
+//!             the guards are removed
+//!             raft-engine-original/* ──▶ the directory itself
+//!  commit     the marker becomes a directory
+//!  finish     converting/, LOCK and the marker are removed
+//! ```
+//!
+//! INVARIANT: before the commit, the directory is in a state of a conversion, so the next open or
+//! revert puts the log back, also in an earlier release. From the commit on, they finish the revert
+//! instead, and an earlier release fails before it moves anything. raft-engine fails until the log
+//! is gone.
+
+mod held;
+mod log;
+
+use std::{fs, io, path::Path};
+
+use hardlog::{
+    Options,
+    fs::Dir,
+    layout::{Classified, RAFT_ENGINE_GUARD, RAFT_ENGINE_MARKER, classify},
+};
+
+pub use self::log::StoppedLog;
+use super::{copy::Summary, error::SourceError, source, space};
+use crate::{
+    Config, Error, Result,
+    directory::{
+        Directories, LOCK, ORIGINAL, STAGED_LOG, STAGED_REVERT, STAGING, Step, create_dir, is_data,
+        names, remove_tree, rename, replace_with_dir, sync, sync_file,
+    },
+    originals::{Originals, write_list},
+};
+
+/// A file that holds the space for the later changes of the directories while the copy is written.
+const PADDING: &str = "padding";
+const PADDING_LEN: usize = 1 << 20;
+
+/// Writes all data of a log into a directory in raft-engine's format, and verifies it.
+pub type Export<'a> = &'a dyn Fn(&StoppedLog, &Path) -> Result<Summary>;
+
+/// Reverts the directories of `config`, and calls `step` before each change of them. Returns `None`
+/// if they already hold raft-engine's files. After a crash or an error, call it again.
+///
+/// # Errors
+/// `Corruption` if the log is damaged; `Other` if it is missing or in use; `Io`; those of `export`
+/// and `step`.
+pub fn revert(
+    config: &Config,
+    options: &Options,
+    export: Export<'_>,
+    step: &mut dyn FnMut() -> io::Result<()>,
+) -> Result<Option<Summary>> {
+    let directories = Directories::of(config)?;
+    let dir = &directories.main;
+    let refuse = |why| Err(Error::other(format!("cannot revert {}: {why}", dir.display())));
+    directories.resume(step)?;
+    if directories.find_unconverted()?.is_some() && !dir.join(RAFT_ENGINE_MARKER).exists() {
+        return discard_conversion(&directories).map(|()| None);
+    }
+    if !directories.has_log()? {
+        return refuse("it holds no log; check the path and the mount");
+    }
+    if directories.all().skip(1).any(|spill| !spill.join(RAFT_ENGINE_GUARD).is_dir()) {
+        return refuse("the node has not run with that spill-dir; check its path and its mount");
+    }
+    let _span = tracing::info_span!("revert", dir = %dir.display()).entered();
+    // Both locks of the log are held to the end, because a write after the copy would be lost.
+    // Neither creates a file, which a full disk could refuse.
+    let _file_lock = source::lock(dir).map_err(|error| match error {
+        SourceError::InUse(_) => Error::locked(format!("cannot revert the log: {error}")),
+        _ => Error::other(format!("cannot lock {error}")),
+    })?;
+    let _lock = directories.lock()?;
+    // Another revert may have been interrupted meanwhile.
+    directories.resume_locked(step)?;
+    directories.remove_leftovers()?;
+    let summary = stage_or_make_room(&directories, options, export, step)?;
+    replace_originals(&directories, step)?;
+    uninstall(&directories, step)?;
+    // This is the commit.
+    replace_with_dir(dir, RAFT_ENGINE_MARKER, step)?;
+    directories.finish_revert(step).map(|()| Some(summary))
+}
+
+/// Removes the partial copy of a conversion that was killed before its commit.
+fn discard_conversion(directories: &Directories) -> Result<()> {
+    let _lock = directories.lock()?;
+    if directories.is_committed() || directories.has_log()? {
+        let dir = directories.main.display();
+        return Err(Error::locked(format!("cannot revert {dir}: its node is starting; stop it")));
+    }
+    // DURABILITY: no sync, because nothing reads that copy.
+    remove_tree(&directories.main.join(STAGING))
+}
+
+/// Calls [`stage`]. On a full disk, tries again in the space of the originals and the log's reserve.
+fn stage_or_make_room(
+    directories: &Directories,
+    options: &Options,
+    export: Export<'_>,
+    step: Step<'_>,
+) -> Result<Summary> {
+    let dir = &directories.main;
+    let attempt = |log: &StoppedLog, step: Step<'_>| {
+        let staged = stage(directories, log, export, step);
+        // A partial copy is useless, and may be the reason why the disk is full.
+        staged.inspect_err(|_| drop(remove_tree(&dir.join(STAGED_REVERT))))
+    };
+    let log = StoppedLog::open(dir, options)?;
+    match attempt(&log, step) {
+        Err(error) if error.is_disk_full() => {}
+        staged => return staged,
+    }
+    // This reads every entry, so the originals of a damaged log stay.
+    let needed_len = log.exported_len()? + PADDING_LEN as u64;
+    drop(log);
+    let originals = Originals::of(directories);
+    originals.delete_verified(step)?;
+    delete_reserve(dir, step)?;
+    let staged = StoppedLog::open_without_space(dir, options).and_then(|log| attempt(&log, step));
+    let Err(error) = staged else { return staged };
+    let shortage = space::shortage(space::free_len(dir), needed_len);
+    // This restores the reserve before another program takes its space. So would the next open.
+    drop(StoppedLog::open(dir, options));
+    if !error.is_disk_full() {
+        return Err(error);
+    }
+    Err(space::disk_full(format!(
+        "cannot revert {}: {shortage} with the log's reserve; the log still has all data; add \
+         space, or move the directory to a larger volume and revert it there{}",
+        dir.display(),
+        originals.advice()
+    )))
+}
+
+/// Builds raft-engine's files beside the log.
+fn stage(
+    directories: &Directories,
+    log: &StoppedLog,
+    export: Export<'_>,
+    step: Step<'_>,
+) -> Result<Summary> {
+    let dir = &directories.main;
+    // A restored backup lacks the guard.
+    directories.guard()?;
+    let staged = create_dir(dir, STAGED_REVERT, step)?;
+    let padding = staged.join(PADDING);
+    let pad = |mut file| io::Write::write_all(&mut file, &vec![0; PADDING_LEN]);
+    fs::File::create_new(&padding).and_then(pad).map_err(Error::io("write", &padding))?;
+    let summary = export(log, &staged)?;
+    let (files, others): (Vec<_>, _) = names(&staged)?.into_iter().partition(|it| is_data(it));
+    for path in others.iter().map(|name| staged.join(name)) {
+        fs::remove_file(&path).map_err(Error::io("remove", &path))?;
+    }
+    let model = log.segment_metadata()?;
+    for path in files.iter().map(|name| staged.join(name)) {
+        step()?;
+        copy_access(&model, &path).map_err(Error::io("set the owner of", &path))?;
+        // DURABILITY: these files become the only copy. `write_list` syncs their names.
+        sync_file(&path)?;
+    }
+    // A later conversion takes a spill-dir without this file for one that is not mounted.
+    for lock in directories.all().skip(1).map(|dir| dir.join(LOCK)).filter(|it| !it.exists()) {
+        let created = fs::File::create_new(&lock).and_then(|_| copy_access(&model, &lock));
+        created.map_err(Error::io("create", &lock))?;
+    }
+    write_list(&staged, &files).map(|()| summary)
+}
+
+/// Gives a new file the owner and the mode of `model`, so that the service can use what root wrote.
+#[cfg(unix)]
+fn copy_access(model: &fs::Metadata, path: &Path) -> io::Result<()> {
+    use std::os::unix::fs::{MetadataExt, fchown};
+
+    let file = fs::File::open(path)?;
+    let opened = file.metadata()?;
+    let named = fs::symlink_metadata(path)?;
+    // The owner of the directory could have planted a link to a file that it wants to own.
+    if (named.dev(), named.ino(), 1) != (opened.dev(), opened.ino(), opened.nlink()) {
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is a link"));
+    }
+    // Some file systems have no modes or owners, and a user who shares the log through its group
+    // may not give files away.
+    let _ = file.set_permissions(model.permissions());
+    let _ = fchown(&file, Some(model.uid()), Some(model.gid()));
+    Ok(())
+}
+
+#[cfg(not(unix))]
+fn copy_access(_model: &fs::Metadata, _path: &Path) -> io::Result<()> {
+    Ok(())
+}
+
+/// Deletes the ballast and the spare files of the closed log, which an open creates again.
+fn delete_reserve(dir: &Path, step: Step<'_>) -> Result<()> {
+    let tmp = dir.join(Dir::Tmp.name());
+    for name in names(&tmp)?.iter().filter(|it| classify(Dir::Tmp, it) == Classified::Temporary) {
+        let path = tmp.join(name);
+        step()?;
+        fs::remove_file(&path).map_err(Error::io("remove", &path))?;
+    }
+    // DURABILITY: raft-engine would never delete a file that a crash brings back.
+    sync(&tmp)
+}
+
+/// Makes the staged files the originals. Earlier ones that must stay get a numbered directory.
+fn replace_originals(directories: &Directories, step: Step<'_>) -> Result<()> {
+    Originals::of(directories).delete_verified(step)?;
+    for dir in directories.all() {
+        let original = dir.join(ORIGINAL);
+        if !names(&original)?.is_empty() {
+            let mut numbered = (1u64..).map(|number| dir.join(format!("{ORIGINAL}-{number}")));
+            let kept = numbered.find(|path| !path.exists()).expect("most numbers are free");
+            // DURABILITY: a list that `delete_verified` has removed must not return there.
+            sync(&original)?;
+            rename(&original, &kept, step)?;
+            let kept = kept.display();
+            tracing::warn!(%kept, "keeping old files of raft-engine, which are not in use");
+        }
+        // DURABILITY: the new list must never apply to the earlier files.
+        sync(dir)?;
+    }
+    let dir = &directories.main;
+    rename(&dir.join(STAGED_REVERT), &dir.join(ORIGINAL), step)?;
+    // DURABILITY: files return to that directory if the revert is undone.
+    sync(dir)
+}
+
+/// Reverses `Directories::install`.
+fn uninstall(directories: &Directories, step: Step<'_>) -> Result<()> {
+    let dir = &directories.main;
+    delete_reserve(dir, step)?;
+    replace_with_dir(dir, LOCK, step)?;
+    let staging = create_dir(dir, STAGING, step)?;
+    let log = create_dir(&staging, STAGED_LOG, step)?;
+    // DURABILITY: nothing may start on a part of the log, and its files must not move into a
+    // directory that a crash can undo.
+    sync(&staging)?;
+    sync(dir)?;
+    let is_log = |name: &str| {
+        matches!(classify(Dir::Root, name), Classified::Segment(_) | Classified::Index(_))
+    };
+    move_files(dir, &log, is_log, step)?;
+    for dir in directories.all() {
+        let guard = dir.join(RAFT_ENGINE_GUARD);
+        step()?;
+        fs::remove_dir(&guard).map_err(Error::io("remove", &guard))?;
+        // DURABILITY: raft-engine's first file takes that name.
+        sync(dir)?;
+    }
+    move_files(&dir.join(ORIGINAL), dir, is_data, step)
+}
+
+fn move_files(from: &Path, to: &Path, selects: fn(&str) -> bool, step: Step<'_>) -> Result<()> {
+    for name in names(from)?.iter().filter(|name| selects(name)) {
+        rename(&from.join(name), &to.join(name), step)?;
+    }
+    // DURABILITY: at the commit, the files must be in their new place, and only there.
+    sync(to)?;
+    sync(from)
+}

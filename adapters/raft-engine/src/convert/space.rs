@@ -1,0 +1,115 @@
+//! Estimates the disk space of a conversion, and explains a lack of it.
+
+use std::{fmt::Write, io, path::Path};
+
+use hardlog::{Mode, Options, StoreSize};
+
+use super::{
+    copy::{Summary, check_entry, check_value},
+    error::SourceError,
+    progress::Progress,
+    source::Source,
+};
+use crate::{
+    Config, Error, Result,
+    directory::Directories,
+    originals::{Originals, mib},
+};
+
+/// Entries are compressed in blocks of this length. The log's are longer, so it does no worse.
+const BLOCK_LEN: usize = 4 << 10;
+/// What a segment and its index add to an entry or a key-value, and to a run of one region's entries.
+const ITEM_OVERHEAD: u64 = 16;
+const RUN_OVERHEAD: u64 = 80;
+/// A region's slot takes about this much at most. More key-values need a second group.
+const SLOT_LEN: u64 = 256;
+/// The unused ends of the segments take at most the data divided by this number.
+const SLACK_DIVISOR: u64 = 8;
+
+/// The space for the log of `source`, with its reserve. This reads and checks every entry.
+pub(super) fn needed_len(source: &Source, config: &Config, options: &Options) -> Result<u64> {
+    let mut size = StoreSize::default();
+    let mut live = entries_len(source, options.mode())?;
+    for region in source.regions() {
+        let mut len = 0;
+        for (key, value) in source.values(region) {
+            check_value(region, key.len() + value.len())?;
+            len += (key.len() + value.len()) as u64 + ITEM_OVERHEAD;
+            live += options.mode().entry_overhead();
+        }
+        live += len;
+        size.group_count += 1 + u64::from(len > SLOT_LEN);
+        size.slot_bytes += len.min(SLOT_LEN) + RUN_OVERHEAD;
+    }
+    // The formula allows for garbage, which a new copy lacks. Only the first segment's data counts
+    // for the reserve.
+    let volume_len = fs2::total_space(&config.dir).ok().filter(|len| *len > 0);
+    size.live_bytes = live.min(config.segment_size(volume_len));
+    let rest = live - size.live_bytes;
+    Ok(options.space_needed(size) + rest + rest / SLACK_DIVISOR)
+}
+
+fn entries_len(source: &Source, mode: Mode) -> Result<u64> {
+    let stored_len = |block: &[u8]| match mode {
+        Mode::Compressed => lz4_flex::block::compress(block).len().min(block.len()) as u64,
+        _ => block.len() as u64,
+    };
+    let mut progress = Progress::start("measuring entries", Summary::of(source).entry_count);
+    let mut len = 0;
+    let mut block = Vec::new();
+    let mut previous = None;
+    for (region, index) in source.entries_by_block() {
+        let entry = source.entry(region, index).map_err(SourceError::into_error)?;
+        check_entry(region, index, entry.len())?;
+        if block.len() + entry.len() > BLOCK_LEN {
+            len += stored_len(&block);
+            block.clear();
+        }
+        block.extend_from_slice(&entry);
+        len += ITEM_OVERHEAD + mode.entry_overhead();
+        if previous.replace(region) != Some(region) {
+            len += RUN_OVERHEAD;
+        }
+        progress.advance(1);
+    }
+    Ok(len + stored_len(&block))
+}
+
+/// The free bytes on the volume of `dir`, unless it reports no size.
+pub(super) fn free_len(dir: &Path) -> Option<u64> {
+    let stats = fs2::statvfs(dir).ok().filter(|stats| stats.total_space() > 0)?;
+    Some(stats.available_space())
+}
+
+/// The clause of an error that compares a need with the free space.
+pub(super) fn shortage(free_len: Option<u64>, needed_len: u64) -> String {
+    let free = free_len.map(|len| format!(", and has {} MiB", len >> 20)).unwrap_or_default();
+    format!("the disk is full; the copy needs about {} MiB of free space{free}", mib(needed_len))
+}
+
+pub(super) fn disk_full(text: String) -> Error {
+    Error::Io(io::Error::new(io::ErrorKind::StorageFull, text))
+}
+
+/// Replaces the error of a full disk, because the log's own advice is for a running node.
+pub(super) fn explain(
+    source: &Source,
+    config: &Config,
+    options: &Options,
+    free_len: Option<u64>,
+) -> Error {
+    let describe = || {
+        let mut text = format!(
+            "cannot convert {}: {}; add space and try again, or go back to raft-engine, which \
+             still opens this directory; for each directory that the node has already converted, \
+             first run `hardlog-import --revert DIR`",
+            config.dir,
+            shortage(free_len, needed_len(source, config, options)?)
+        );
+        if let Some(gap) = &source.gap {
+            let _ = write!(text, "; {gap}");
+        }
+        Result::Ok(text + &Originals::of(&Directories::of(config)?).advice())
+    };
+    describe().map_or_else(|error| error, disk_full)
+}
