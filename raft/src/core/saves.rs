@@ -49,11 +49,11 @@ struct Throughput {
 }
 
 impl Throughput {
-    /// The time that the disk has recently needed for `bytes`. It does not extrapolate beyond the
-    /// measured bytes, because a few small syncs say nothing about bandwidth.
+    /// The time that the disk has recently needed for `bytes`. It does not extrapolate beyond twice
+    /// the measured bytes, because a few small syncs say nothing about bandwidth.
     fn ticks_for(self, bytes: u64) -> u32 {
         let ticks = u64::from(self.ticks).saturating_mul(bytes) / self.bytes.max(1);
-        u32::try_from(ticks).unwrap_or(u32::MAX).min(self.ticks)
+        u32::try_from(ticks).unwrap_or(u32::MAX).min(self.ticks.saturating_mul(2))
     }
 }
 
@@ -350,7 +350,7 @@ mod tests {
 
     #[test]
     fn the_expected_time_of_a_sync_follows_its_size_and_ignores_later_saves() {
-        for (bytes, expected) in [(100, 1), (3000, 30), (1 << 20, 50)] {
+        for (bytes, expected) in [(100, 1), (3000, 30), (1 << 20, 100)] {
             let mut saves = saves();
             for number in 1..=50 {
                 saves.accepted(HardState::default(), 3, 100);

@@ -29,6 +29,9 @@ use crate::{
 
 /// The request timeout divided by this is kept in reserve for errors of the prediction.
 const MARGIN_DIVISOR: u64 = 5;
+/// The time in which a batch is applied if only syncs delay it, in percent of one. It may have to
+/// wait for a running sync first.
+const SAMPLE_PERCENT: u64 = 225;
 /// The work for which a leader assumes room without a measurement.
 const ASSUMED: Work = Work { count: 1024, bytes: 1 << 20 };
 
@@ -66,13 +69,13 @@ pub(super) struct Admission {
     measured_until: u64,
     /// No command was applied since the size was last assumed.
     is_assumed: bool,
-    /// A command has exceeded the horizon since the size was last assumed.
-    was_late: bool,
     /// The commands with a deadline, and the paced ones. Oldest first.
     queues: [VecDeque<Queued>; 2],
     /// The queue that gets the next room in the window.
     turn: usize,
     queued_bytes: u64,
+    /// The longest wait among the commands with a deadline that are being appended together.
+    batch_wait_ticks: u64,
     /// The last tick at which a command was applied, or was arriving at a voter.
     pub(super) progress_tick: u64,
     /// Before this tick, the leader is overloaded.
@@ -153,11 +156,21 @@ impl Driver {
             return;
         }
         // Commands that are appended between two syncs make batches of even size.
-        self.drain_queues(self.is_writing());
+        self.drain_queues(self.is_writing() || self.awaits_sample());
         // The apply thread does not wake this one. An overloaded leader has enough work until the
         // next tick, but a window that is still growing would grow only once per tick.
         let is_applying = self.backlog.applied() < self.core.commit();
         out.retry_soon |= is_applying && self.admission.has_waiting() && !self.is_overloaded();
+    }
+
+    /// Whether the appended commands may be about to finish and enlarge the window. The few that
+    /// fit before then would occupy the disks for a whole sync.
+    fn awaits_sample(&self) -> bool {
+        let window = &self.admission.window;
+        // The part of a sync that depends on its size must overlap with the state machine's work.
+        let sync_ticks = window.light_ticks.min(self.core.sync_ticks().into());
+        let age = window.oldest_tick().map(|tick| self.core.ticks() - tick);
+        !self.is_overloaded() && age.is_some_and(|age| age < sync_ticks * SAMPLE_PERCENT / 100)
     }
 
     fn update_window(&mut self) {
@@ -177,12 +190,6 @@ impl Driver {
             }
             is_measuring |= window.resize(sample, horizon);
             admission.progress_tick = now;
-            admission.was_late |= sample.latency > horizon;
-            if !admission.was_late {
-                // The rate from which the size was assumed may have been low only because of a pause.
-                let proven = self.backlog.proven_count(window.target_ticks(horizon));
-                window.size.count = window.size.count.max(proven.min(ASSUMED.count));
-            }
             if sample.latency > timeout && has_waiting {
                 admission.overloaded_until = now.saturating_add(margin);
             }
@@ -195,28 +202,32 @@ impl Driver {
             let bytes = self.core.config().append_bytes_max.min(ASSUMED.bytes);
             window.size = Work { count, bytes };
             admission.is_assumed = true;
-            admission.was_late = false;
         }
     }
 
-    fn drain_queues(&mut self, is_writing: bool) {
+    fn drain_queues(&mut self, must_wait: bool) {
         let times = self.times();
+        self.admission.batch_wait_ticks = 0;
         loop {
             let order = [self.admission.turn, 1 - self.admission.turn];
-            if !order.into_iter().any(|queue| self.drain_batch(queue, times, is_writing)) {
+            if !order.into_iter().any(|queue| self.drain_batch(queue, times, must_wait)) {
                 return;
             }
         }
     }
 
     /// Appends or refuses the first batch of a queue. Returns whether the next one may follow.
-    fn drain_batch(&mut self, queue: usize, times: Times, is_writing: bool) -> bool {
+    fn drain_batch(&mut self, queue: usize, times: Times, must_wait: bool) -> bool {
         let now = self.core.ticks();
         let mut has_appended = false;
         while let Some(queued) = self.admission.queues[queue].pop_front() {
             let len = queued.proposal.data.len() as u64;
             match self.judge(&queued, times, has_appended) {
-                Verdict::Append if !is_writing => {
+                Verdict::Append if !must_wait => {
+                    if queued.proposal.kind != ProposalKind::Paced {
+                        let longest = &mut self.admission.batch_wait_ticks;
+                        *longest = (now - queued.tick).max(*longest);
+                    }
                     self.append(queued.proposal);
                     self.admission.turn = 1 - queue;
                     has_appended = true;
@@ -252,12 +263,14 @@ impl Driver {
         if !self.limits_admission() {
             return if is_accepted { Verdict::Append } else { Verdict::Wait };
         }
-        let Admission { window, progress_tick, .. } = &self.admission;
+        let Admission { window, progress_tick, batch_wait_ticks, .. } = &self.admission;
         let is_paced = queued.proposal.kind == ProposalKind::Paced;
         let since = if is_paced { queued.tick.max(*progress_tick) } else { queued.tick };
         let ticks_left = (timeout - margin).saturating_sub(self.core.ticks() - since);
         let is_strict = self.is_overloaded() && !is_paced;
         let target = window.target_ticks(horizon);
+        // Commands that share a sync finish together, so this one also delays those before it.
+        let batch_ticks_left = (timeout - margin).saturating_sub(*batch_wait_ticks).min(ticks_left);
         // The rate may be outdated, so it only splits a batch. The rest waits for the window.
         let count_max = || self.backlog.rate.count_max(ticks_left.min(horizon));
         if continues_batch && is_accepted && is_strict {
@@ -266,7 +279,7 @@ impl Driver {
             Verdict::Append
         } else if ticks_left == 0 || is_strict && ticks_left < horizon {
             Verdict::Excess
-        } else if is_accepted && window.has_room(ticks_left.min(target), target) {
+        } else if is_accepted && window.has_room(batch_ticks_left.min(target), target) {
             Verdict::Append
         } else {
             Verdict::Wait

@@ -7,7 +7,6 @@ use hardlog::Index;
 use super::{Driver, apply_rate::ApplyRate};
 use crate::{
     core::{ApplyLag, RoleName},
-    state_machine::APPLY_BATCH_COMMANDS,
     status::StatusCell,
 };
 
@@ -55,13 +54,6 @@ impl Backlog {
 
     pub(super) fn applied(&self) -> Index {
         self.status_cell.applied()
-    }
-
-    /// A low estimate of the entries that can be applied within `ticks`, from the current tick alone.
-    /// Its first call to the state machine may have begun much earlier.
-    pub(super) fn proven_count(&self, ticks: u64) -> u64 {
-        let count = self.applied().saturating_sub(self.progress.0);
-        count.saturating_sub(APPLY_BATCH_COMMANDS as u64).saturating_mul(ticks)
     }
 
     /// Ticks for which the apply thread's oldest work has waited at tick `now`.

@@ -14,9 +14,9 @@ use hardlog::Index;
 
 use crate::state_machine::APPLY_BATCH_COMMANDS;
 
-/// The most that one sample is scaled up. A sync that takes four times as long as the previous one
-/// counts as a stalled disk.
-const GROWTH_MAX: u64 = 3;
+/// The most that one sample is scaled up. The sync of a larger batch counts as a stalled disk if it
+/// takes eight times as long as the previous one.
+const GROWTH_MAX: u64 = 6;
 
 /// An amount of commands. Either their number or their size may be what takes the time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -66,6 +66,11 @@ impl Window {
     pub(super) fn unfinished(&self) -> Work {
         let count = self.inherited_count + self.appended.len() as u64;
         Work { count, bytes: self.appended_bytes }
+    }
+
+    /// When the oldest unfinished command was appended.
+    pub(super) fn oldest_tick(&self) -> Option<u64> {
+        self.appended.front().map(|entry| entry.tick)
     }
 
     /// Whether one more command would finish within `ticks`, if a full window takes `target`. An
