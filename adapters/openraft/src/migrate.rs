@@ -4,11 +4,14 @@
 //! `v0_9` and `v0_10` read and encode the source. `hardlog_adapter_core::migration` verifies and
 //! publishes the copy.
 
+mod methods;
+
 use std::{cmp::Ordering, ops::Range};
 
 use hardlog::{Batch, Class, Entry, EntryId, Index, Log};
 use hardlog_adapter_core::migration::{LogCopy, MigrationError, lacks_entry};
 
+pub(crate) use self::methods::migration_methods;
 use crate::{
     backend::{COMMITTED, VOTE},
     codec::{self, Codec},
