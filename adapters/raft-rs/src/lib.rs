@@ -16,12 +16,9 @@
 //! [counter]: #further-reading
 //! [no-init]: #further-reading
 //! [lease]: #further-reading
-//! [disk-usage]: #further-reading
 //! [assumes]: #further-reading
 //! [shards]: #further-reading
 //! [switch]: #further-reading
-//! [move]: #further-reading
-//! [same-path]: #further-reading
 //! [guide]: #further-reading
 //! [git]: #further-reading
 //!

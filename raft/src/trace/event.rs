@@ -144,13 +144,14 @@ pub struct Sent {
     pub kind: Text,
     /// The sender's term.
     pub term: Term,
-    /// The index of the entry that precedes the entries sent.
+    /// The index of the entry that precedes the entries sent, also in a rejection.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prev: Option<Index>,
     /// The index of the first entry sent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first: Option<Index>,
-    /// The last index sent or acknowledged. In a vote request, the sender's last index.
+    /// The last index sent or acknowledged. In a vote request, the sender's last index, and in the
+    /// messages of a snapshot, its index.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last: Option<Index>,
     /// The sender's commit index.
@@ -180,6 +181,20 @@ pub struct Sent {
 #[expect(missing_docs, reason = "the fields are documented in lab/README.md")]
 pub enum EventKind {
     /// A node's role, term or leader changed.
+    ///
+    /// In `why`, "it" is the node `n`, except in `it leads`, which means a message from the node in
+    /// `leader`. The other values are:
+    ///
+    /// - Elections: `it starts`, `a later term`, `no leader was heard`, `a majority would vote for
+    ///   it`, `a majority would not vote for it`, `a majority votes for it`, `a majority votes
+    ///   against it`, `it was told to take over`, `there is no later term`.
+    /// - Stepping down: `no majority was heard`, `it cannot commit`, `its disk hangs`, `its disk is
+    ///   full`, `it lacks descriptors or memory`, `more than a batch of its log holds`. Earlier
+    ///   releases also wrote `it cannot read an entry that others need` and `no peer can repair its
+    ///   faulty entry`.
+    /// - Membership: `the membership changed`, `it is no voter any more`, `it was removed`.
+    ///
+    /// For the role `down`, `why` is the name of a fault or the error that stopped the node.
     Role {
         term: Term,
         role: Role,
@@ -191,6 +206,12 @@ pub enum EventKind {
     /// A node started to request votes or pre-votes.
     AskVote { term: Term, pre: bool, last_index: Index, last_term: Term },
     /// A node granted or refused a vote or pre-vote.
+    ///
+    /// If the vote is denied, `why` is `older term`, `voted for another`, `another leads this
+    /// term`, `its log is behind`, `a leader is alive`, `its own disk hangs`, `it lost entries and
+    /// has not caught up`, `it may have lost entries and waits for the other voters`, `no voter
+    /// here, and its log is behind` or `there is no such term`. "It" is the voter `n`, except that
+    /// the log which is behind is the candidate's.
     Vote {
         term: Term,
         #[serde(rename = "for")]
@@ -205,6 +226,10 @@ pub enum EventKind {
     /// A message was received.
     Recv { m: u64, from: NodeId, kind: Text },
     /// A message was lost.
+    ///
+    /// `lost` is recorded under the sender's id, and its `why` is `link cut`, `dropped`, `queue
+    /// full`, `node down`, `connection lost`, `nobody knows where it is` (an unknown address) or
+    /// `its disk forgot promises` (a wiped or rolled-back sender).
     Lost { m: u64, to: NodeId, why: Text },
     /// The commit index advanced.
     Commit { index: Index, term: Term },
@@ -250,6 +275,29 @@ pub enum EventKind {
         detail: Option<Text>,
     },
     /// A fault was injected or ended.
+    ///
+    /// In a `fault` event, `nodes` lists the affected nodes and `what` is one of these:
+    ///
+    /// | `what` | Meaning |
+    /// |---|---|
+    /// | `crash`, `restart` | The process was killed or exited, with its unsynced writes in the page cache, or was started again |
+    /// | `power`, `power-soon` | The node lost power, or will during one of its next file system calls |
+    /// | `retired` | The simulator shut the node down permanently; `detail` gives the reason |
+    /// | `pause`, `resume`, `hang` | The simulator suspended or resumed a process, or raft-lab sent SIGSTOP |
+    /// | `cut` | `detail` lists all failed links; `1>2` means that messages from node 1 to node 2 are lost |
+    /// | `partition` | raft-lab split real processes into the groups in `detail` |
+    /// | `heal` | All links that were cut or partitioned work again |
+    /// | `disconnect`, `connect` | One node lost all its connections in both directions, or got them back |
+    /// | `clog` | One link from this node delays its messages for up to two seconds |
+    /// | `disk-hang`, `disk-slow`, `disk-error`, `disk-full` | The disk completes no syncs, takes longer for them, will fail a call, or has no free space |
+    /// | `mend` | One of those disk faults, or a `hang`, ended. Corrupt data stays corrupt |
+    /// | `rot`, `tear` | Stored bytes were corrupted, or the last write was torn |
+    /// | `gap` | A batch header was corrupted or a sealed segment deleted |
+    /// | `lost-end` | The log lost its last entries, although they had been synced |
+    /// | `wiped`, `put-back` | The disk was replaced by an empty one, or by an older copy of itself |
+    /// | `copy-started` | A second process was started on a copy of the disk while the original kept running |
+    ///
+    /// More fault names may be added.
     Fault {
         what: Text,
         #[serde(default, skip_serializing_if = "Vec::is_empty")]

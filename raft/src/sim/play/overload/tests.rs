@@ -153,7 +153,7 @@ fn the_only_follower_gets_its_entries_over_a_slow_link() {
     }
 }
 
-/// Prints the figures of the graph in `docs/reference.md`.
+/// Prints the figures in `docs/reference.md`.
 #[test]
 #[ignore = "slow"]
 fn throughput_follows_the_offered_load_up_to_the_capacity() {
