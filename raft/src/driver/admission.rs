@@ -29,9 +29,6 @@ use crate::{
 
 /// The request timeout divided by this is kept in reserve for errors of the prediction.
 const MARGIN_DIVISOR: u64 = 5;
-/// The time in which a batch is applied if only syncs delay it, in percent of one. It may have to
-/// wait for a running sync first.
-const SAMPLE_PERCENT: u64 = 225;
 /// The work for which a leader assumes room without a measurement.
 const ASSUMED: Work = Work { count: 1024, bytes: 1 << 20 };
 
@@ -163,14 +160,12 @@ impl Driver {
         out.retry_soon |= is_applying && self.admission.has_waiting() && !self.is_overloaded();
     }
 
-    /// Whether the appended commands may be about to finish and enlarge the window. The few that
-    /// fit before then would occupy the disks for a whole sync.
+    /// Whether the only unfinished batch may be about to enlarge the window. The few commands that
+    /// fit before then would occupy the disks for a whole sync. If it takes longer than slow syncs
+    /// explain, the next batches must overlap with it.
     fn awaits_sample(&self) -> bool {
-        let window = &self.admission.window;
-        // The part of a sync that depends on its size must overlap with the state machine's work.
-        let sync_ticks = window.light_ticks.min(self.core.sync_ticks().into());
-        let age = window.oldest_tick().map(|tick| self.core.ticks() - tick);
-        !self.is_overloaded() && age.is_some_and(|age| age < sync_ticks * SAMPLE_PERCENT / 100)
+        let age = self.admission.window.sole_batch_tick().map(|tick| self.core.ticks() - tick);
+        !self.is_overloaded() && age.is_some_and(|age| age < self.light_allowance())
     }
 
     fn update_window(&mut self) {
@@ -185,13 +180,15 @@ impl Driver {
         let mut is_measuring = has_waiting;
         if let Some(sample) = window.take_applied(applied, now) {
             let is_first = std::mem::take(&mut admission.is_assumed);
-            if sample.is_small() || is_first && sample.latency <= margin {
+            if sample.is_small || is_first && sample.latency <= margin {
                 window.light_ticks = sample.latency;
             }
             is_measuring |= window.resize(sample, horizon);
             admission.progress_tick = now;
             if sample.latency > timeout && has_waiting {
                 admission.overloaded_until = now.saturating_add(margin);
+            } else if !has_waiting && window.unfinished().count == 0 {
+                admission.overloaded_until = 0;
             }
         }
         if is_measuring {
@@ -286,7 +283,7 @@ impl Driver {
         }
     }
 
-    /// Whether a command has recently run out of time on this leader.
+    /// Whether a command has recently run out of time on this leader, which has not caught up since.
     pub(super) fn is_overloaded(&self) -> bool {
         self.core.ticks() < self.admission.overloaded_until
     }
@@ -296,12 +293,15 @@ impl Driver {
         // Fractions of a very short timeout could not be measured in ticks, and the products of a
         // very long one would overflow.
         let timeout = timeout.clamp(self.core.config().election_ticks_max.into(), u32::MAX.into());
-        // Slow syncs extend the deadline. Those that only a large window has lengthened must not
-        // enlarge it further.
-        let light_ticks = u32::try_from(self.admission.window.light_ticks).unwrap_or(u32::MAX);
-        let allowance = self.core.sync_allowance().min(self.core.allowance_for(light_ticks));
-        let timeout = timeout + u64::from(allowance);
+        let timeout = timeout + self.light_allowance();
         Times { timeout, horizon: timeout / 2, margin: timeout.div_ceil(MARGIN_DIVISOR) }
+    }
+
+    /// The ticks by which slow syncs extend a deadline. Those that only a large window has lengthened
+    /// must not enlarge it further.
+    fn light_allowance(&self) -> u64 {
+        let light_ticks = u32::try_from(self.admission.window.light_ticks).unwrap_or(u32::MAX);
+        self.core.sync_allowance().min(self.core.allowance_for(light_ticks)).into()
     }
 
     fn limits_admission(&self) -> bool {

@@ -45,6 +45,9 @@ struct Appended {
     ahead: Work,
     /// The `progress_tick` at that time. Part of that work was done since, but not yet seen.
     start_tick: u64,
+    /// The time over which that work was appended. If acknowledgements arrive in a bunch, it seems to
+    /// finish faster than that.
+    append_ticks: u64,
 }
 
 #[derive(Default)]
@@ -58,6 +61,8 @@ pub(super) struct Window {
     appended_bytes: u64,
     /// When a command was last applied, or appended to an empty window.
     progress_tick: u64,
+    /// When that command was appended.
+    progress_append_tick: u64,
     /// The latency under a light load, which no smaller window would lower.
     pub(super) light_ticks: u64,
 }
@@ -68,9 +73,10 @@ impl Window {
         Work { count, bytes: self.appended_bytes }
     }
 
-    /// When the oldest unfinished command was appended.
-    pub(super) fn oldest_tick(&self) -> Option<u64> {
-        self.appended.front().map(|entry| entry.tick)
+    /// When the unfinished commands were appended, if they are a single batch.
+    pub(super) fn sole_batch_tick(&self) -> Option<u64> {
+        let tick = self.appended.front()?.tick;
+        (self.appended.back()?.tick == tick).then_some(tick)
     }
 
     /// Whether one more command would finish within `ticks`, if a full window takes `target`. An
@@ -85,6 +91,7 @@ impl Window {
         let Work { count, bytes } = self.unfinished();
         if self.appended.is_empty() {
             self.progress_tick = tick;
+            self.progress_append_tick = tick;
         }
         let ahead = Work { count: count + 1, bytes: bytes + len };
         self.appended_bytes = ahead.bytes;
@@ -94,20 +101,28 @@ impl Window {
             len,
             ahead,
             start_tick: self.progress_tick,
+            append_ticks: tick - self.progress_append_tick,
         });
     }
 
     /// Removes the commands up to `index`, and returns the sample of the last one.
     pub(super) fn take_applied(&mut self, index: Index, now: u64) -> Option<Sample> {
         let count = self.appended.partition_point(|entry| entry.index <= index);
-        let mut sample = None;
+        let mut last = None;
         for entry in self.appended.drain(..count) {
             self.appended_bytes -= entry.len;
-            self.progress_tick = now;
-            let ticks = now - entry.start_tick + 1;
-            sample = Some(Sample { work: entry.ahead, ticks, latency: now - entry.tick });
+            last = Some(entry);
         }
-        sample
+        let last = last?;
+        self.progress_tick = now;
+        self.progress_append_tick = last.tick;
+        let ends_batch = self.appended.front().is_none_or(|next| next.tick != last.tick);
+        Some(Sample {
+            work: last.ahead,
+            ticks: (now - last.start_tick).max(last.append_ticks) + 1,
+            latency: now - last.tick,
+            is_small: ends_batch && last.ahead.count <= APPLY_BATCH_COMMANDS as u64,
+        })
     }
 
     /// The time that a full window should take.
@@ -131,11 +146,6 @@ pub(super) struct Sample {
     ticks: u64,
     /// The ticks that its last command took.
     pub(super) latency: u64,
-}
-
-impl Sample {
-    /// Whether the work needed only one call to the state machine.
-    pub(super) fn is_small(self) -> bool {
-        self.work.count <= APPLY_BATCH_COMMANDS as u64
-    }
+    /// The work needed only one call to the state machine, and was not part of a larger batch.
+    pub(super) is_small: bool,
 }

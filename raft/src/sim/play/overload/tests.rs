@@ -120,6 +120,14 @@ fn a_large_batch_after_a_small_one_does_not_end_leadership() {
     }
 }
 
+/// Long syncs acknowledge commands in bunches, and the last refusal may come long after the load.
+#[test]
+fn slow_disks_neither_inflate_the_window_nor_prolong_an_overload() {
+    for seed in [21_017_592, 21_001_358].into_iter().take(budget(1, 2)) {
+        assert_eq!(run(seed, &RunOptions::default()).breach, None, "seed {seed}");
+    }
+}
+
 /// A load just below the capacity opens the window while every sync is short.
 #[test]
 fn a_burst_after_a_steady_load_does_not_end_leadership() {

@@ -57,7 +57,7 @@ const LOADS: [(Shape, u64); 8] = [
     (Shape::Pause(4), SECOND),
     (Shape::Bursts(130), 50),
     (Shape::Clients(130), 50),
-    (Shape::Clients(600), 300),
+    (Shape::Clients(750), 300),
     (Shape::Steady(2), 50),
     (Shape::Steady(20), SECOND),
 ];
