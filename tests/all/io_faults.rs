@@ -12,7 +12,8 @@ use hardlog::{
 use hardlog_effort::{budget, is_full};
 use hardlog_tests::{
     crash::world::options,
-    io_faults::{self, Mode},
+    each_call::{Injection, fail, injections},
+    io_faults::{self, Mode, Run, groups},
 };
 
 #[test]
@@ -32,6 +33,17 @@ fn any_call_may_fail_while_segments_are_recycled() {
     each_call_fails(Mode::Recycled);
 }
 
+#[test]
+fn any_call_may_fail_while_groups_change() {
+    let calls = groups::calls().unwrap().step_by(budget(29, 1));
+    let effects = [Effect::Fail(EIO), Effect::Fail(ENOSPC), Effect::DoneButFail(EIO)];
+    let runs = fail(injections(calls, &effects), |fault| groups::run_with_fault(fault.into()));
+    let runs = runs.unwrap_or_else(|why| panic!("{why}"));
+    let errors: u64 = runs.iter().map(|run| run.errors).sum();
+    println!("{} runs, {errors} errors", runs.len());
+    assert!(errors > budget(0, 100), "{errors}");
+}
+
 fn each_call_fails(mode: Mode) {
     let calls = io_faults::count(mode).unwrap();
     assert!(calls > if mode == Mode::Buffered { 180 } else { 200 }, "only {calls} calls");
@@ -42,32 +54,19 @@ fn each_call_fails(mode: Mode) {
         Effect::Short(300),
         Effect::Torn(700, EIO),
     ];
-    let (mut broken, mut struck, mut errors, mut poisoned, mut checked) = (Vec::new(), 0, 0, 0, 0);
-    for n in (budget(30, 0)..calls).step_by(budget(71, 1)) {
-        for (nth, effect) in (0..).zip(effects) {
-            // A quick run alternates between one-time and lasting faults.
-            let durations = [false, true].into_iter();
-            for lasting in durations.filter(|&lasting| is_full() || lasting == ((n + nth) % 2 == 0))
-            {
-                match io_faults::run_with_fault(n, effect, lasting, mode) {
-                    Ok(run) => {
-                        struck += u64::from(run.struck > 0);
-                        errors += u64::from(run.errors > 0);
-                        poisoned += u64::from(run.poisoned);
-                        checked += run.checked;
-                    }
-                    Err(what) => {
-                        broken.push(format!("call {n}, {effect:?}, lasting {lasting}: {what}"));
-                    }
-                }
-            }
-        }
-    }
+    let all = injections((budget(30, 0)..calls).step_by(budget(71, 1)), &effects);
+    // A quick run alternates between one-time and lasting faults.
+    let sample = all.enumerate().filter(|(nth, it)| is_full() || it.is_lasting == (nth % 4 < 2));
+    let run = |fault: Injection<_>| io_faults::run_with_fault(fault.into(), mode);
+    let runs = fail(sample.map(|(_, it)| it), run).unwrap_or_else(|why| panic!("{why}"));
+    let sum = |value: fn(&Run) -> u64| runs.iter().map(value).sum::<u64>();
+    let struck = sum(|run| run.struck.min(1));
+    let errors = sum(|run| run.errors.min(1));
+    let poisoned = sum(|run| run.poisoned.into());
+    let checked = sum(|run| run.checked);
     println!(
         "{calls} calls: {struck} runs hit, {errors} failed, {poisoned} poisoned, {checked} checked"
     );
-    let first_few: Vec<&String> = broken.iter().take(20).collect();
-    assert!(broken.is_empty(), "{} runs failed: {first_few:#?}", broken.len());
     assert!(struck > 0 && errors > 0, "no fault had an effect");
     let is_varied = struck > calls * 5 && errors > calls && poisoned > 20;
     assert!(is_varied || !is_full(), "{struck} {errors} {poisoned}");

@@ -15,11 +15,10 @@
 //! | `faulty` | No payload that may be intact is destroyed, and a refill lasts |
 //! | `fuzz` | No input causes a panic or exceeds a limit |
 //! | `group_crashes` | Groups recover to a common batch, and each reports its own loss |
-//! | `group_io_faults` | Groups keep their durable data after a fault at any call |
 //! | `housekeeping` | A log survives or reports changes by other programs to its directory |
 //! | `interactions` | The faults that randomized tests found stay fixed |
 //! | `interrupted_copies` | An interrupted backup or recovery never opens as a shorter log |
-//! | `io_faults` | A single log survives a fault at any file system call, and a full disk |
+//! | `io_faults` | A log and groups survive a fault at any file system call, and a log a full disk |
 //! | `model` | The format model loses no data, and needs each of its rules |
 //! | `persister` | The persister of the API reference runs a cluster through power cuts |
 //! | `readme` | The README's example runs, and the manual's links are valid |
@@ -56,8 +55,6 @@ mod faulty;
 mod fuzz;
 #[cfg(test)]
 mod group_crashes;
-#[cfg(test)]
-mod group_io_faults;
 #[cfg(test)]
 mod housekeeping;
 #[cfg(test)]

@@ -30,7 +30,6 @@ fn search_all(has_groups: bool, new_fs: &dyn Fn() -> Arc<dyn Fs>) {
     for has_worker in [true, false] {
         for &errno in ANY {
             match search(Setup { has_groups, has_worker }, errno, stride, new_fs) {
-                Ok(0) => failures.push(format!("no call can fail with error {errno}")),
                 Ok(count) => total += count,
                 Err(why) => failures.push(why),
             }

@@ -21,15 +21,6 @@
 //! one that fills up and loses power, [`run_shared_writer`] to threads that write to the same
 //! groups, and [`shortage`] to a shortage at every call.
 
-/// Returns a failure from the enclosing function unless the condition holds.
-macro_rules! ensure {
-    ($condition:expr, $($message:tt)+) => {
-        if !$condition {
-            return Err(format!($($message)+));
-        }
-    };
-}
-
 mod backup;
 mod config;
 mod corruption;
@@ -38,11 +29,8 @@ mod faulty;
 mod footprint;
 mod group_writes;
 mod heap;
-mod history;
 mod keys;
-mod losses;
 mod read_steps;
-mod reads;
 mod recovery;
 mod repair;
 mod restart;
@@ -50,7 +38,6 @@ mod scope;
 mod shared_writer;
 pub mod shortage;
 mod space;
-mod store;
 mod threads;
 pub mod tolerance;
 pub mod volume;
@@ -61,7 +48,6 @@ mod writes;
 
 use std::{
     collections::BTreeMap,
-    panic::{AssertUnwindSafe, catch_unwind},
     path::Path,
     sync::mpsc,
     time::{Duration, Instant},
@@ -69,10 +55,7 @@ use std::{
 
 pub use self::heap::CountingAllocator;
 use self::world::World;
-use crate::mode::Mode;
-
-/// The result of a check. An error describes a violated guarantee.
-pub type Check<T = ()> = Result<T, String>;
+use crate::{Check, catch_panic, mode::Mode};
 
 /// How often each notable event occurred. Tests use it to show that the seeds reach them.
 pub type Coverage = BTreeMap<&'static str, u64>;
@@ -158,15 +141,8 @@ fn supervise(
     test: impl FnOnce() -> Check<Coverage> + Send + 'static,
 ) -> Check<Coverage> {
     let (sender, receiver) = mpsc::channel();
-    std::thread::spawn(move || sender.send(catch_unwind(AssertUnwindSafe(test))));
-    let result = match receiver.recv_timeout(HANG_AFTER) {
-        Ok(Ok(result)) => result,
-        Ok(Err(panic)) => {
-            let literal = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-            let text = panic.downcast_ref::<String>().cloned().or(literal);
-            Err(format!("panicked: {}", text.unwrap_or_default()))
-        }
-        Err(_) => Err(format!("did not finish within {HANG_AFTER:?}")),
-    };
+    std::thread::spawn(move || sender.send(catch_panic(test)));
+    let result = receiver.recv_timeout(HANG_AFTER);
+    let result = result.unwrap_or_else(|_| Err(format!("did not finish within {HANG_AFTER:?}")));
     result.map_err(|failure| format!("seed {seed}, {mode}: {failure}"))
 }

@@ -6,13 +6,13 @@
 //! caller was told, and checks that a second open gives the same result.
 //!
 //! - [`world`] implements the operations. They include those of `tests/model/model.py`.
-//! - [`oracle`] records what was written and acknowledged, and checks each recovery.
+//! - [`recovery`] checks each recovery against what was written and acknowledged.
 //! - [`explore`] checks the crash states of one history.
 //! - [`search`] runs all short histories and random longer ones, and shrinks a failing one.
 
 mod corruption;
 mod describe;
 pub mod explore;
-pub mod oracle;
+pub mod recovery;
 pub mod search;
 pub mod world;

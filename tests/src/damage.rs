@@ -6,17 +6,9 @@
 //! opened with both [`OnDamage`] modes, read back and compared with the original. Faulty entries
 //! are refilled, after which nothing may be missing.
 
-use std::{
-    collections::BTreeMap,
-    fmt,
-    io::Write,
-    panic::{AssertUnwindSafe, catch_unwind},
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicUsize, Ordering},
-    },
-    thread,
-};
+pub mod table;
+
+use std::{io::Write, sync::Arc};
 
 use bytes::Bytes;
 use hardlog::{
@@ -27,7 +19,9 @@ use hardlog::{
 use hardlog_effort::payloads::Payloads;
 
 use crate::{
-    crash::{explore::message, world::options},
+    Check,
+    crash::world::options,
+    history::History,
     mode::{Mode, ModeOptions},
     view::{Op, View, batch_of},
 };
@@ -91,44 +85,10 @@ pub enum Outcome {
     SnapshotRefused,
     /// The last segment is identical to an earlier version of itself, which is undetectable.
     RolledBack,
-    /// Data is missing or wrong without any report.
-    Silent,
-    /// A panic.
-    Panic,
 }
 
-impl fmt::Display for Outcome {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Equal => "opened, all data intact",
-            Self::Refused => "rejected as corrupt",
-            Self::Unproven => "opened, unproven end reported",
-            Self::EntryRefused => "opened, entry read failed",
-            Self::SnapshotRefused => "opened, snapshot read failed",
-            Self::RolledBack => "opened, last segment rolled back",
-            Self::Silent => "SILENT",
-            Self::Panic => "PANIC",
-        })
-    }
-}
-
-/// Outcomes by kind of damage.
-#[derive(Debug, Default)]
-pub struct Table {
-    /// The count of each outcome.
-    pub counts: BTreeMap<(&'static str, Outcome), u64>,
-    /// Descriptions of the first failures.
-    pub bad: Vec<String>,
-}
-
-impl fmt::Display for Table {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for ((kind, outcome), count) in &self.counts {
-            writeln!(f, "{kind:<22} {count:>8}  {outcome}")?;
-        }
-        self.bad.iter().try_for_each(|bad| writeln!(f, "{bad}"))
-    }
-}
+/// The outcomes of opening damaged logs.
+pub type Table = table::Table<Outcome>;
 
 /// The log under test.
 pub struct SampleLog {
@@ -137,7 +97,7 @@ pub struct SampleLog {
     fs: SimFs,
     files: Vec<Name>,
     /// The state after each batch. The last one is the expected state.
-    states: Vec<View>,
+    history: History,
     /// Older copies of its files.
     copies: Vec<Vec<Bytes>>,
     /// The current contents of its files.
@@ -149,7 +109,7 @@ struct SampleWriter {
     mode: Mode,
     fs: SimFs,
     log: Log,
-    states: Vec<View>,
+    history: History,
     images: Vec<SimFs>,
 }
 
@@ -157,15 +117,14 @@ impl SampleWriter {
     fn new(seed: u64, mode: &ModeOptions) -> hardlog::Result<Self> {
         let fs = SimFs::new(seed);
         let log = Log::create_on(Arc::new(fs.clone()), mode.apply(options()))?;
-        Ok(Self { mode: mode.mode, fs, log, states: vec![View::new(1)], images: Vec::new() })
+        let history = History::of_log(View::new(1));
+        Ok(Self { mode: mode.mode, fs, log, history, images: Vec::new() })
     }
 
     fn write(&mut self, ops: &[Op]) -> hardlog::Result<()> {
-        let mut view = self.states.last().cloned().unwrap_or_default();
-        ops.iter().for_each(|op| view.apply(op));
         self.log.write(&batch_of(ops))?;
         self.log.sync()?;
-        self.states.push(view);
+        self.history.push(self.history.after(&[(None, ops.to_vec())]));
         self.images.push(self.fs.kill_image());
         Ok(())
     }
@@ -272,7 +231,7 @@ impl SampleLog {
         let copies = copies.collect();
         let read = |(dir, name): &Name| fs.read_file(*dir, name).unwrap_or_default();
         let contents = files.iter().map(read).collect();
-        Ok(Self { mode, copies, contents, fs, files, states: s.states })
+        Ok(Self { mode, copies, contents, fs, files, history: s.history })
     }
 
     /// The options that open it. If it is encrypted, they also rotate the master key.
@@ -311,7 +270,7 @@ impl SampleLog {
     /// The contents of the undamaged log.
     #[must_use]
     pub fn undamaged_view(&self) -> &View {
-        self.states.last().expect("the sample log has states")
+        &self.history.state()[&None]
     }
 
     /// The log without damage.
@@ -386,95 +345,60 @@ impl SampleLog {
     /// Opens a damaged copy for each of `damages`, in parallel, and counts the outcomes.
     #[must_use]
     pub fn run_all(&self, damages: &[Damage], on_damage: OnDamage) -> Table {
-        let (next, table) = (AtomicUsize::new(0), Mutex::new(Table::default()));
-        let work = || {
-            let mut local_table = Table::default();
-            while let Some(damage) = damages.get(next.fetch_add(1, Ordering::Relaxed)) {
-                let (outcome, why) = self.outcome(damage, on_damage);
-                if matches!(outcome, Outcome::Silent | Outcome::Panic) && local_table.bad.len() < 20
-                {
-                    local_table.bad.push(format!("{damage:?} {outcome}: {why}"));
-                }
-                *local_table.counts.entry((damage.kind(), outcome)).or_default() += 1;
-            }
-            let mut table = table.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-            for (row, count) in local_table.counts {
-                *table.counts.entry(row).or_default() += count;
-            }
-            table.bad.append(&mut local_table.bad);
-        };
-        thread::scope(|scope| {
-            let threads = thread::available_parallelism().map_or(1, usize::from);
-            (0..threads).for_each(|_| drop(scope.spawn(work)));
-        });
-        table.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner)
+        Table::of(damages, |damage| Ok((self.outcome(damage, on_damage)?, 0)))
     }
 
-    fn outcome(&self, damage: &Damage, on_damage: OnDamage) -> (Outcome, String) {
+    /// Whether the damage can make the last segment identical to an earlier version of itself.
+    pub(crate) fn is_rollback(&self, damage: &Damage) -> bool {
+        match *damage {
+            Damage::Old(file, _) => file == self.last(),
+            Damage::Cut(file, len) => file == self.last() && len.is_multiple_of(PAGE),
+            _ => false,
+        }
+    }
+
+    fn outcome(&self, damage: &Damage, on_damage: OnDamage) -> Check<Outcome> {
         let fs = self.damaged(damage);
         let before = fs.digest();
-        let tried = catch_unwind(AssertUnwindSafe(|| {
-            match Log::open_on(Arc::new(fs.clone()), self.options().on_damage(on_damage)) {
-                Ok((log, report)) => self.opened(damage, log, &report),
-                // A failed open may modify nothing but the LOCK file.
-                Err(Error::Corrupt(_)) if fs.digest() == before => {
-                    (Outcome::Refused, String::new())
-                }
-                Err(Error::Corrupt(e)) => {
-                    (Outcome::Silent, format!("a failed open modified files: {e}"))
-                }
-                Err(e) => (Outcome::Silent, format!("unexpected kind of error: {e}")),
+        match Log::open_on(Arc::new(fs.clone()), self.options().on_damage(on_damage)) {
+            Ok((log, report)) => {
+                self.opened(damage, log, &report).map_err(|why| format!("{why}; {report}"))
             }
-        }));
-        tried.unwrap_or_else(|panic| (Outcome::Panic, message(&*panic)))
+            // A failed open may modify nothing but the LOCK file.
+            Err(Error::Corrupt(_)) if fs.digest() == before => Ok(Outcome::Refused),
+            Err(Error::Corrupt(e)) => Err(format!("a failed open modified files: {e}")),
+            Err(e) => Err(format!("unexpected kind of error: {e}")),
+        }
     }
 
-    fn opened(&self, damage: &Damage, mut log: Log, report: &RecoveryReport) -> (Outcome, String) {
-        let view = match View::of(&log) {
-            Ok(view) => view,
-            Err(what) => return (Outcome::Silent, what),
-        };
-        let Some(undamaged) = self.states.last() else { return (Outcome::Silent, String::new()) };
-        let snapshot = log.snapshot_mark().map(|mark| log.snapshots().verify(mark.id));
-        let sound = match snapshot {
+    fn opened(&self, damage: &Damage, mut log: Log, report: &RecoveryReport) -> Check<Outcome> {
+        let view = View::of(&log)?;
+        let undamaged = self.undamaged_view();
+        let sound = match log.snapshot_mark().map(|mark| log.snapshots().verify(mark.id)) {
             Some(Ok(_)) => true,
             Some(Err(Error::Corrupt(_))) => false,
-            other => return (Outcome::Silent, format!("snapshot: {other:?}")),
+            other => return Err(format!("snapshot: {other:?}")),
         };
-        let description = format!("shows {}; {report}", view.brief());
         if view.matches(undamaged) && view.hard_state == undamaged.hard_state {
             return match (view.refused(), sound) {
-                (0, true) => (Outcome::Equal, description),
-                (0, false) => (Outcome::SnapshotRefused, description),
-                _ => refill(&mut log, &view, undamaged).map_or_else(
-                    |what| (Outcome::Silent, format!("{what}; {description}")),
-                    |()| (Outcome::EntryRefused, description.clone()),
-                ),
+                (0, true) => Ok(Outcome::Equal),
+                (0, false) => Ok(Outcome::SnapshotRefused),
+                _ => refill(&mut log, &view, undamaged).map(|()| Outcome::EntryRefused),
             };
         }
-        let Some(at) = self.states.iter().rposition(|state| view.matches(state)) else {
-            return (
-                Outcome::Silent,
-                format!("recovered a state that was never written: {description}"),
-            );
-        };
-        let low = (self.states[at].commit + 1).max(view.first);
+        self.history.check(0, &[(None, Some(view.clone()))].into())?;
+        let low = (view.commit + 1).max(view.first);
         if report.verdict == Some(Verdict::Unproven) && report.maybe_lost.is_some_and(|l| l <= low)
         {
-            return (Outcome::Unproven, description);
+            return Ok(Outcome::Unproven);
         }
-        match *damage {
-            Damage::Old(file, _) if file == self.last() => (Outcome::RolledBack, description),
-            Damage::Cut(file, len) if file == self.last() && len.is_multiple_of(PAGE) => {
-                (Outcome::RolledBack, description)
-            }
-            _ => (Outcome::Silent, description),
-        }
+        ensure!(self.is_rollback(damage), "data is silently lost: {}", view.brief());
+        Ok(Outcome::RolledBack)
     }
 }
 
 /// Refills the entries that the log reports as faulty, and checks that it is then complete.
-fn refill(log: &mut Log, view: &View, undamaged: &View) -> Result<(), String> {
+fn refill(log: &mut Log, view: &View, undamaged: &View) -> Check {
     let faulty =
         view.entries.iter().zip(&undamaged.entries).filter(|((_, bytes), _)| bytes.is_none());
     for ((id, _), (_, bytes)) in faulty {

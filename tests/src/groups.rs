@@ -1,17 +1,15 @@
 //! Checks the recovery of a multi-group directory after a power cut, SIGKILL or corrupt sector.
 //!
-//! All groups share one order of batches, so an open must show the whole directory as of one batch,
-//! no earlier than the last acknowledged one. The set of groups and their hard state may be newer.
 //! `all/group_crashes.rs` runs these checks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use hardlog::{
-    Batch, Class, Entry, Error, GroupReport, Groups, HardState, Index, Log, Options,
-    RecoveryReport, Result, Syncer, Verdict,
+    Class, Entry, Error, GroupReport, Groups, HardState, Index, Log, Options, RecoveryReport,
+    Result, Verdict,
     fs::{
         Dir, Fs,
         sim::{Call, EIO, Effect, Fault, Model, Rng, SimFs, When},
@@ -20,16 +18,15 @@ use hardlog::{
 use hardlog_effort::payloads::Payloads;
 
 use crate::{
+    Check,
     crash::world::options,
     evidence::{AffectedGroups, affected, segments},
+    history::{Key, Recovered, State, ledger::Ledger},
+    lock,
     mode::{Mode, ModeOptions},
-    view::{Op, View, batch_of},
+    store::{reads::read_back, write_together},
+    view::{Op, View},
 };
-
-/// A group's key, or `None` for the default log.
-pub type Key = Option<u64>;
-/// A description of a violated guarantee.
-pub type Violation = String;
 
 const SECTOR: usize = 512;
 
@@ -42,26 +39,15 @@ enum DiskDamage {
     Cut,
 }
 
-/// The directory after a batch.
-#[derive(Clone, Debug)]
-struct State {
-    seq: u64,
-    logs: BTreeMap<Key, View>,
-    /// For each group that the batch changed, the lowest index that it touched.
-    touched: BTreeMap<Key, Index>,
-}
-
-/// Records what was written and acknowledged.
-#[derive(Debug, Default)]
-pub struct Oracle {
-    /// The states since the last open, oldest first.
-    states: Vec<State>,
-    syncer: Option<Syncer>,
+/// Opens crashed and damaged disks, and compares them with the ledger.
+#[derive(Debug)]
+pub struct Checker {
+    ledger: Ledger,
     mode: ModeOptions,
     /// The number of crash states checked.
     pub checked: u64,
     /// The first violation.
-    pub broken: Option<Violation>,
+    pub broken: Option<String>,
 }
 
 /// The directory under test.
@@ -71,32 +57,13 @@ pub struct Store {
     groups: Groups,
     logs: BTreeMap<Key, Log>,
     /// The expected states.
-    pub oracle: Arc<Mutex<Oracle>>,
+    pub checker: Arc<Mutex<Checker>>,
     rng: Rng,
     payloads: Payloads,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Reads back all groups that are not in `corrupt`.
-fn views(
-    groups: &Groups,
-    corrupt: &BTreeSet<Key>,
-) -> std::result::Result<BTreeMap<Key, View>, Violation> {
-    let keys = groups.list().into_iter().map(|info| Some(info.key));
-    let log = |key: Key| key.map_or_else(|| groups.default_log(), |key| groups.get(key));
-    let view = |key| Ok((key, View::of(&log(key).map_err(|e| format!("{key:?}: {e}"))?)?));
-    check_replay(groups)?;
-    [None].into_iter().chain(keys).filter(|key| !corrupt.contains(key)).map(view).collect()
-}
-
 /// Checks that a replay returns what reading each group does, up to its first error.
-///
-/// # Errors
-/// Names a group for which they differ.
-pub fn check_replay(groups: &Groups) -> std::result::Result<(), Violation> {
+fn check_replay(groups: &Groups) -> Check {
     let mut replayed = BTreeMap::<u64, Vec<Option<Entry>>>::new();
     for (key, entry) in groups.replay(groups.list().iter().map(|info| (info.key, None))) {
         replayed.entry(key).or_default().push(entry.ok());
@@ -131,47 +98,49 @@ pub fn create_default_log_only(fs: Arc<SimFs>, options: Options) -> Result<Log> 
 }
 
 impl Store {
-    /// Creates a directory with the default log and one other group.
+    /// Creates a directory with the default log and one other group. Only this open uses `options`.
     ///
     /// # Errors
     /// Any error from the engine.
-    pub fn new(seed: u64, mode: Mode) -> Result<Self> {
+    pub fn new(seed: u64, mode: Mode, options: Options) -> Result<Self> {
         let (fs, mode) = (SimFs::new(seed), ModeOptions::new(mode, 0));
-        let groups = Groups::create_on(Arc::new(fs.clone()), mode.apply(options()))?;
+        let groups = Groups::create_on(Arc::new(fs.clone()), mode.apply(options))?;
         drop(groups.add(0)?);
         Self::of(fs, groups, seed, mode)
     }
 
     fn of(fs: SimFs, groups: Groups, seed: u64, mode: ModeOptions) -> Result<Self> {
-        let found = views(&groups, &BTreeSet::new()).map_err(std::io::Error::other)?;
+        let found = check_replay(&groups).and_then(|()| read_back(&groups));
+        let found = found.map_err(std::io::Error::other)?;
         let open =
             |key: &Key| Ok((*key, key.map_or_else(|| groups.default_log(), |k| groups.get(k))?));
         let logs: BTreeMap<Key, Log> = found.keys().map(open).collect::<Result<_>>()?;
         // Everything that an open recovers is durable.
         let syncer = logs[&None].syncer();
         let seq = syncer.durable().sequence();
-        let states = vec![State { seq, logs: found, touched: BTreeMap::new() }];
-        let oracle = Oracle { states, syncer: Some(syncer), mode, ..Oracle::default() };
+        let state = found.into_iter().filter_map(|(key, view)| Some((key, Arc::new(view?))));
+        let ledger = Ledger::new(state.collect(), seq, syncer);
+        let checker = Checker { ledger, mode, checked: 0, broken: None };
         let rng = Rng::new(seed ^ 0x9E37);
         let payloads = Payloads::colliding(seed);
-        Ok(Self { fs, groups, logs, oracle: Arc::new(Mutex::new(oracle)), rng, payloads })
+        Ok(Self { fs, groups, logs, checker: Arc::new(Mutex::new(checker)), rng, payloads })
     }
 
     /// After each later call that modifies the disk, checks up to `limit` power-cut states and the
     /// state after SIGKILL.
     pub fn watch(&self, limit: usize) {
-        let (oracle, mut rng) = (Arc::clone(&self.oracle), Rng::new(7));
+        let (checker, mut rng) = (Arc::clone(&self.checker), Rng::new(7));
         self.fs.on_step(move |fs, _| {
-            let mut oracle = lock(&oracle);
+            let mut checker = lock(&checker);
             let images = fs.crash_images(Model::Strict, limit, &mut rng);
             let cut = images.filter(|image| image.harmed.is_none()).map(|image| image.fs);
             for disk in cut.chain([fs.kill_image()]) {
-                if oracle.broken.is_some() {
+                if checker.broken.is_some() {
                     return;
                 }
-                oracle.checked += 1;
-                oracle.broken =
-                    oracle.check_disk(&disk, DiskDamage::None, &AffectedGroups::default()).err();
+                checker.checked += 1;
+                checker.broken =
+                    checker.check_disk(&disk, DiskDamage::None, &AffectedGroups::default()).err();
             }
         });
     }
@@ -186,27 +155,20 @@ impl Store {
         let mut disks: Vec<SimFs> =
             images.filter(|image| image.harmed.is_none()).map(|image| image.fs).collect();
         let disk = disks.swap_remove(self.rng.below(disks.len()));
-        let mut mode = lock(&self.oracle).mode.clone();
+        let mut mode = lock(&self.checker).mode.clone();
         mode.rotate();
         mode.set_compression(!disks.len().is_multiple_of(3));
         let (groups, report) = Groups::open_on(Arc::new(disk.clone()), mode.apply(options()))?;
         mode.confirm(&report).map_err(std::io::Error::other)?;
-        let checked = lock(&self.oracle).checked;
+        let checked = lock(&self.checker).checked;
         let mut store = Self::of(disk, groups, self.rng.next_u64(), mode)?;
         store.payloads = self.payloads;
-        lock(&store.oracle).checked = checked;
+        lock(&store.checker).checked = checked;
         Ok(store)
     }
 
-    fn newest(&self) -> BTreeMap<Key, View> {
-        lock(&self.oracle).states.last().map(|state| state.logs.clone()).unwrap_or_default()
-    }
-
-    /// Records the state that the next batch will produce.
-    fn expect(&self, logs: BTreeMap<Key, View>, touched: BTreeMap<Key, Index>) {
-        let mut oracle = lock(&self.oracle);
-        let seq = oracle.states.last().map_or(0, |state| state.seq) + 1;
-        oracle.states.push(State { seq, logs, touched });
+    fn newest(&self) -> State {
+        lock(&self.checker).ledger.state().clone()
     }
 
     /// Runs a random operation.
@@ -240,8 +202,8 @@ impl Store {
         if logs.contains_key(&Some(key)) {
             return Ok(());
         }
-        logs.insert(Some(key), View::new(1));
-        self.expect(logs, BTreeMap::new());
+        logs.insert(Some(key), Arc::new(View::new(1)));
+        lock(&self.checker).ledger.expect_groups(logs);
         let log = self.groups.add(key)?;
         self.logs.insert(Some(key), log);
         Ok(())
@@ -254,31 +216,24 @@ impl Store {
         };
         logs.remove(&Some(key));
         self.logs.remove(&Some(key));
-        self.expect(logs, BTreeMap::new());
+        lock(&self.checker).ledger.expect_groups(logs);
         self.groups.remove(key)
     }
 
     /// Writes one batch for one or more groups.
     fn write(&mut self) -> Result<()> {
-        let (mut logs, mut all) = (self.newest(), BTreeMap::new());
+        let logs = self.newest();
+        let mut all = BTreeMap::new();
         let keys: Vec<Key> = logs.keys().copied().collect();
         for _ in 0..1 + self.rng.below(6) / 3 {
             let key = keys[self.rng.below(keys.len())];
             let ops = self.ops(key, &logs[&key]);
             all.insert(key, ops);
         }
-        let mut touched = BTreeMap::new();
-        for (key, ops) in &all {
-            let log = logs.entry(*key).or_default();
-            ops.iter().for_each(|op| log.apply(op));
-            touched.extend(ops.iter().filter_map(Op::lowest).min().map(|lowest| (*key, lowest)));
-        }
-        self.expect(logs, touched);
-        let batches: BTreeMap<Key, Batch> =
-            all.iter().map(|(key, ops)| (*key, batch_of(ops))).collect();
-        let logs = self.logs.iter_mut();
-        let parts = logs.filter_map(|(key, log)| Some((log, batches.get(key)?)));
-        self.groups.write(parts.collect::<Vec<_>>()).map(drop)
+        let batch: Vec<_> = all.into_iter().collect();
+        let seq = lock(&self.checker).ledger.next_seq();
+        lock(&self.checker).ledger.expect_batch(&batch, seq);
+        write_together(&self.groups, &mut self.logs, &batch)
     }
 
     /// Generates changes for one group. They always include an entry that spans sectors, because
@@ -300,7 +255,7 @@ impl Store {
             4 => ops.push(Op::Meta(Class::Ordered, format!("{key:?} {next}").into())),
             _ => {}
         }
-        let mode = lock(&self.oracle).mode.mode;
+        let mode = lock(&self.checker).mode.mode;
         let id = self.rng.next_u64();
         let len = [810, 900, 930][(id % 3) as usize];
         let payload = mode.spanning(&self.payloads, id, len);
@@ -314,17 +269,17 @@ impl Store {
     ///
     /// # Errors
     /// The first damage that was not reported correctly.
-    pub fn damage(&mut self) -> std::result::Result<BTreeMap<&'static str, u64>, Violation> {
+    pub fn damage(&mut self) -> Check<BTreeMap<&'static str, u64>> {
         self.fs.clear_hook();
         let base = self.fs.kill_image();
         let names = base.names(Dir::Root);
         let files: Vec<&String> = names.iter().filter(|name| name.ends_with(".wal")).collect();
         let (mut counts, segments) = (BTreeMap::new(), segments(&base));
         let mut check = |how: String, disk: SimFs, damage, affected: &AffectedGroups| {
-            let outcome = lock(&self.oracle).check_disk(&disk, damage, affected);
+            let outcome = lock(&self.checker).check_disk(&disk, damage, affected);
             let outcome = outcome.map_err(|what| format!("{how}: {what}"))?;
             *counts.entry(outcome).or_default() += 1;
-            Ok::<(), Violation>(())
+            Ok::<(), String>(())
         };
         for name in &files {
             let is_newest = Some(name) == files.last();
@@ -380,11 +335,7 @@ impl Store {
 }
 
 /// Checks that corrupt groups stay corrupt until they are removed, and can then be added again.
-fn check_groups_stay_corrupt(
-    disk: &SimFs,
-    options: &Options,
-    corrupt: &BTreeSet<Key>,
-) -> std::result::Result<(), Violation> {
+fn check_groups_stay_corrupt(disk: &SimFs, options: &Options, corrupt: &BTreeSet<Key>) -> Check {
     let open =
         || Groups::open_on(Arc::new(disk.clone()), options.clone()).map_err(|e| e.to_string());
     let (groups, report) = open()?;
@@ -417,14 +368,14 @@ fn check_groups_stay_corrupt(
     }
 }
 
-impl Oracle {
+impl Checker {
     /// Opens and checks a disk. Only the groups in `affected` may be reported as damaged.
     fn check_disk(
-        &self,
+        &mut self,
         disk: &SimFs,
         damage: DiskDamage,
         affected: &AffectedGroups,
-    ) -> std::result::Result<&'static str, Violation> {
+    ) -> Check<&'static str> {
         let mut mode = self.mode.clone();
         mode.rotate();
         let options = mode.apply(options());
@@ -439,15 +390,15 @@ impl Oracle {
         let is_corrupt = |group: &&GroupReport| group.damage.is_some();
         let corrupt: BTreeSet<Key> =
             report.groups.iter().filter(is_corrupt).map(|group| group.key).collect();
-        let found = views(&groups, &corrupt)?;
-        let with_faulty_entries =
-            found.iter().filter(|(_, log)| log.refused() > 0).map(|(key, _)| key);
-        if let Some(key) =
-            corrupt.iter().chain(with_faulty_entries).find(|key| !affected.keys.contains(key))
-        {
-            return Err(format!("group {key:?} is reported as damaged but was not hit ({report})"));
+        check_replay(&groups)?;
+        let found = read_back(&groups)?;
+        let refused = found.iter().filter(|(_, view)| view.is_none()).map(|(key, _)| key);
+        ensure!(refused.eq(&corrupt), "the corrupt groups are not those of the report ({report})");
+        for (key, view) in found.iter().filter(|(key, _)| !affected.keys.contains(key)) {
+            let is_intact = view.as_ref().is_some_and(|view| view.refused() == 0);
+            ensure!(is_intact, "group {key:?} is reported as damaged but was not hit ({report})");
         }
-        let outcome = self.check_recovery((&found, &corrupt), &report, damage)?;
+        let outcome = self.check_recovery(&found, &report, damage)?;
         if corrupt.is_empty() {
             return Ok(outcome);
         }
@@ -456,88 +407,21 @@ impl Oracle {
         Ok("corrupt")
     }
 
+    /// Only damage may cost acknowledged batches, and only a truncated segment their votes.
     fn check_recovery(
-        &self,
-        (found, corrupt): (&BTreeMap<Key, View>, &BTreeSet<Key>),
+        &mut self,
+        found: &Recovered,
         report: &RecoveryReport,
         damage: DiskDamage,
-    ) -> std::result::Result<&'static str, Violation> {
-        let durable = self.syncer.as_ref().map_or(0, |syncer| syncer.durable().sequence());
-        let acked = self.states.iter().rposition(|state| state.seq <= durable).unwrap_or(0);
-        let brief = || found.iter().map(|(k, log)| format!("\n    {k:?}: {}", log.brief()));
-        let brief = || brief().collect::<String>();
-        let Some(at) = self.states.iter().rposition(|state| self.matches((found, corrupt), state))
-        else {
-            return Err(format!("recovered a state that was never written ({report}):{}", brief()));
-        };
+    ) -> Check<&'static str> {
         let is_reported = damage != DiskDamage::None && report.verdict == Some(Verdict::Unproven);
-        // The set of groups and their hard state are at least as new as the last acknowledged
-        // batch, unless the newest segment was truncated.
-        let legal =
-            &self.states[if damage == DiskDamage::Cut && is_reported { 0 } else { acked }..];
-        let keys: BTreeSet<&Key> = legal.iter().flat_map(|state| state.logs.keys()).collect();
-        let keys = keys.into_iter().chain(found.keys());
-        for key in keys.filter(|key| !corrupt.contains(key)) {
-            let is_legal = |state: &State| match (found.get(key), state.logs.get(key)) {
-                (Some(found), Some(log)) => found.hard_state == log.hard_state,
-                (found, log) => found.is_none() && log.is_none(),
-            };
-            // The term and the promise slot may come from different batches.
-            let is_mixed = |found: &View| {
-                let has = |is: &dyn Fn(&View) -> bool| {
-                    legal.iter().filter_map(|state| state.logs.get(key)).any(is)
-                };
-                has(&|log| log.hard_state.hard == found.hard_state.hard)
-                    && has(&|log| log.hard_state.slot == found.hard_state.slot)
-            };
-            if !legal.iter().any(is_legal) && !found.get(key).is_some_and(is_mixed) {
-                return Err(format!(
-                    "group {key:?} lost its hard state or membership ({report}):{}",
-                    brief()
-                ));
-            }
+        self.ledger.acknowledge();
+        let checked = self.ledger.check(found, report, is_reported && damage == DiskDamage::Cut);
+        let (_, lost) = checked.map_err(|why| format!("{why} ({report})"))?;
+        if !lost.is_empty() {
+            ensure!(is_reported, "acknowledged batches {lost:?} are lost ({report})");
+            return Ok("loss reported");
         }
-        if at >= acked {
-            return Ok(if report.maybe_lost.is_some() {
-                "unproven, all intact"
-            } else {
-                "all intact"
-            });
-        }
-        let lost = &self.states[at + 1..=acked];
-        if !is_reported {
-            let seqs: Vec<u64> = lost.iter().map(|state| state.seq).collect();
-            return Err(format!("acknowledged batches {seqs:?} are lost ({report})"));
-        }
-        for (key, lowest) in lost.iter().flat_map(|state| &state.touched) {
-            let reported = found.get(key).map(|log| log.lost);
-            if reported.is_some_and(|reported| reported.is_none_or(|reported| reported > *lowest)) {
-                let reported = reported.flatten();
-                return Err(format!("group {key:?} lost {lowest} and maybe_lost is {reported:?}"));
-            }
-        }
-        Ok("loss reported")
-    }
-
-    /// Whether the logs match `state`, ignoring the set of groups and their hard state.
-    fn matches(
-        &self,
-        (found, corrupt): (&BTreeMap<Key, View>, &BTreeSet<Key>),
-        state: &State,
-    ) -> bool {
-        let is_match = |(key, log): (&Key, &View)| match state.logs.get(key) {
-            Some(known) => log.matches(known),
-            // The group is known only from a marker.
-            None => log.entries.is_empty() && log.lost.is_some(),
-        };
-        let is_gone = |key: &Key| {
-            let later = self.states.iter().filter(|later| later.seq > state.seq);
-            later.into_iter().any(|later| !later.logs.contains_key(key))
-        };
-        found.iter().all(is_match)
-            && state
-                .logs
-                .keys()
-                .all(|key| found.contains_key(key) || corrupt.contains(key) || is_gone(key))
+        Ok(if report.maybe_lost.is_some() { "unproven, all intact" } else { "all intact" })
     }
 }

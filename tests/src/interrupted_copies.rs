@@ -20,8 +20,10 @@ use hardlog::{
 use hardlog_effort::budget;
 
 use crate::{
+    Check,
     crash::world::options,
     damage::{Damage, SampleLog},
+    each_call::Operation,
     intercept::Intercepted,
     repair::accepting,
     view::View,
@@ -47,13 +49,13 @@ pub struct CopyStats {
 pub type Make<'a> = &'a dyn Fn(&SimFs) -> Intercepted;
 
 /// An operation that copies a log to the given disk.
-type Copy<'a> = &'a dyn Fn(&Arc<dyn Fs>) -> Result<(), String>;
+type Copy<'a> = &'a dyn Fn(&Arc<dyn Fs>) -> Check;
 
 /// Interrupts a [`hardlog::backup`] of `from` at each call.
 ///
 /// # Errors
 /// If an incomplete copy opens, or a finished copy is incomplete after a crash.
-pub fn interrupt_backup(from: &SimFs, make: Make<'_>) -> Result<CopyStats, String> {
+pub fn interrupt_backup(from: &SimFs, make: Make<'_>) -> Check<CopyStats> {
     let wanted = view(&from.kill_image())?.ok_or("the source is not a log")?;
     let copy =
         |to: &Arc<dyn Fs>| backup(from, &**to, &mut |_| {}).map(drop).map_err(|e| e.to_string());
@@ -64,7 +66,7 @@ pub fn interrupt_backup(from: &SimFs, make: Make<'_>) -> Result<CopyStats, Strin
 ///
 /// # Errors
 /// If an incomplete copy opens, or a finished copy is incomplete after a crash.
-pub fn interrupt_truncation_backup(from: &SimFs, make: Make<'_>) -> Result<CopyStats, String> {
+pub fn interrupt_truncation_backup(from: &SimFs, make: Make<'_>) -> Check<CopyStats> {
     let wanted = view(&from.kill_image())?.ok_or("the source is not a log")?;
     let repair_options =
         RepairOptions { keep_to: Some(wanted.next() - 2), ..RepairOptions::default() };
@@ -82,7 +84,7 @@ pub fn interrupt_truncation_backup(from: &SimFs, make: Make<'_>) -> Result<CopyS
 /// # Errors
 /// If an incomplete copy opens, a finished copy is incomplete after a crash, or the retry neither
 /// succeeds nor reports that the destination is in use.
-pub fn interrupt_recovery(from: &SimFs, make: Make<'_>) -> Result<CopyStats, String> {
+pub fn interrupt_recovery(from: &SimFs, make: Make<'_>) -> Check<CopyStats> {
     let untouched = from.digest();
     let (repair_options, options) = (RepairOptions::default(), options());
     let target = SimFs::new(5);
@@ -117,37 +119,27 @@ pub fn interrupt_recovery(from: &SimFs, make: Make<'_>) -> Result<CopyStats, Str
 fn interrupt(
     copy: Copy<'_>,
     make: Make<'_>,
-    check_image: &dyn Fn(&SimFs) -> Result<bool, String>,
-) -> Result<CopyStats, String> {
-    let disk = SimFs::new(5);
-    copy(&(Arc::new(make(&disk)) as Arc<dyn Fs>))?;
-    let (ended, mut seen) = (disk.ops(), CopyStats::default());
-    for cut in crate::cut_points(0, ended, 4) {
-        let to = SimFs::new(5);
-        to.cut_at(cut);
-        let copied = copy(&(Arc::new(make(&to)) as Arc<dyn Fs>));
-        if copied.is_ok() != (cut == ended) {
-            return Err(format!("unexpected result when interrupted at call {cut}: {copied:?}"));
-        }
-        seen.cuts += 1;
-        let mut rng = Rng::new(cut);
-        let crashed =
-            to.crash_images(Model::Strict, budget(6, STATES), &mut rng).map(|image| image.fs);
-        for image in std::iter::once(to.kill_image()).chain(crashed) {
-            seen.states += 1;
-            let complete =
-                check_image(&image).map_err(|e| format!("call {cut} of {ended}: {e}"))?;
-            if cut == ended && !complete {
-                return Err("a finished copy is incomplete after a crash".to_owned());
-            }
-            *(if complete { &mut seen.complete } else { &mut seen.refused }) += 1;
-        }
-    }
-    Ok(seen)
+    check_image: &dyn Fn(&SimFs) -> Check<bool>,
+) -> Check<CopyStats> {
+    let operation = Operation {
+        disk: &|| SimFs::new(5),
+        run: &|to| copy(&(Arc::new(make(to)) as Arc<dyn Fs>)),
+        quick_cut_count: 4,
+        states_max: budget(6, STATES),
+    };
+    let mut complete = 0;
+    let counts = operation.interrupt(|image, is_finished| {
+        let is_complete = check_image(image)?;
+        ensure!(is_complete || !is_finished, "a finished copy is incomplete after a crash");
+        complete += u64::from(is_complete);
+        Ok(())
+    })?;
+    let states = counts.state_count;
+    Ok(CopyStats { cuts: counts.cut_count, states, complete, refused: states - complete })
 }
 
 /// Returns the log's contents, or `None` if it is corrupt or absent.
-fn view(fs: &SimFs) -> Result<Option<View>, String> {
+fn view(fs: &SimFs) -> Check<Option<View>> {
     match Log::open_on(Arc::new(fs.kill_image()), options()) {
         // A corrupt snapshot is detected when it is read, not when the log is opened.
         Ok((log, _)) => match log.snapshot_mark().map(|mark| log.snapshots().verify(mark.id)) {
@@ -161,7 +153,7 @@ fn view(fs: &SimFs) -> Result<Option<View>, String> {
 }
 
 /// Returns whether `image` holds a usable log, and fails if that log differs from `wanted`.
-fn is_complete_copy(image: &SimFs, wanted: &View) -> Result<bool, String> {
+fn is_complete_copy(image: &SimFs, wanted: &View) -> Check<bool> {
     let Some(found) = view(image)? else { return Ok(false) };
     let of = |view: &View| (view.first, view.prev, view.slot.clone(), view.hard_state.clone());
     let snapshot = |view: &View| view.mark.map(|mark| mark.id);
@@ -179,7 +171,7 @@ fn is_complete_copy(image: &SimFs, wanted: &View) -> Result<bool, String> {
 ///
 /// # Errors
 /// Names a file that is in neither place.
-pub fn backed_up(sample: &SampleLog, damage: &Damage, make: Make<'_>) -> Result<u64, String> {
+pub fn backed_up(sample: &SampleLog, damage: &Damage, make: Make<'_>) -> Check<u64> {
     let mut states = 0;
     let (mut cut, mut over) = (sample.damaged(damage).ops(), false);
     while !over {

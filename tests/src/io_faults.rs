@@ -3,32 +3,28 @@
 //!
 //! In each run, nothing may panic, every error must be one that a failing disk can cause, and
 //! readers must still see what was written. After the fault is cleared, a power cut or SIGKILL must
-//! lose nothing that was acknowledged, as checked by the crash test's [`Oracle`]. If the fault was
+//! lose nothing that was acknowledged, by the same rules as in the crash test. If the fault was
 //! a full disk, the log must accept writes again without being reopened, unless it was poisoned.
 
-use std::{
-    io::Write,
-    panic::{AssertUnwindSafe, catch_unwind},
-    sync::Arc,
-};
+pub mod groups;
+
+use std::{io::Write, sync::Arc};
 
 use bytes::Bytes;
 use hardlog::{
-    Class, Entry, EntryId, Error, HardState, Log, Options, SnapshotMark,
+    Class, Entry, EntryId, Error, HardState, Log, Options, RecoveryReport, SnapshotMark,
     fs::{
         Dir,
-        sim::{ENOSPC, Effect, Fault, Model, Rng, SimFs, When},
+        sim::{ENOSPC, Effect, Fault, Model, Rng, SimFs},
     },
 };
 use hardlog_effort::payloads::Payloads;
 
 use crate::{
-    crash::{
-        explore::message,
-        oracle::{Oracle, RecoveredDisk},
-        world::options,
-    },
+    Check,
+    crash::{recovery::RecoveredDisk, world::options},
     evidence::is_recycled,
+    history::ledger::Ledger,
     view::{Op, View, batch_of},
 };
 
@@ -43,6 +39,21 @@ pub struct Run {
     pub poisoned: bool,
     /// The number of crash images that were opened and checked at the end.
     pub checked: u64,
+}
+
+impl Run {
+    /// Records an error, which must be one that a failing disk can cause.
+    fn record_error(&mut self, e: &Error) -> Check {
+        self.errors += 1;
+        match e {
+            Error::Poisoned { .. } => {
+                self.poisoned = true;
+                Ok(())
+            }
+            Error::Io { .. } | Error::Full { .. } => Ok(()),
+            other => Err(format!("unexpected kind of error: {other}")),
+        }
+    }
 }
 
 /// The engine configuration under test.
@@ -62,7 +73,7 @@ struct Harness {
     options: Options,
     log: Option<Log>,
     view: View,
-    oracle: Oracle,
+    ledger: Ledger,
     run: Run,
 }
 
@@ -70,7 +81,7 @@ struct Harness {
 ///
 /// # Errors
 /// If the history fails anyway.
-pub fn count(mode: Mode) -> Result<u64, String> {
+pub fn count(mode: Mode) -> Check<u64> {
     let fs = SimFs::new(3);
     let mut harness = Harness::new(fs.clone(), mode);
     harness.history()?;
@@ -80,35 +91,29 @@ pub fn count(mode: Mode) -> Result<u64, String> {
     Ok(fs.calls())
 }
 
-/// Runs the history with a fault at the `n`th call of any kind.
+/// Runs the history with a fault.
 ///
 /// # Errors
 /// A description of the violated guarantee.
-pub fn run_with_fault(n: u64, effect: Effect, lasting: bool, mode: Mode) -> Result<Run, String> {
-    let fs = SimFs::new(3);
-    fs.inject(Fault { when: When::Any(n), effect, lasting });
-    let mut harness = Harness::new(fs, mode);
-    let ran = catch_unwind(AssertUnwindSafe(|| {
-        harness.history()?;
-        harness.check_after_fault(effect)
-    }));
-    match ran {
-        Ok(Ok(())) => Ok(harness.run),
-        Ok(Err(what)) => Err(what),
-        Err(panic) => Err(format!("panic: {}", message(&*panic))),
-    }
+pub fn run_with_fault(fault: Fault, mode: Mode) -> Check<Run> {
+    let effect = fault.effect;
+    let mut harness = Harness::new(SimFs::new(3), mode);
+    harness.fs.inject(fault);
+    harness.history()?;
+    harness.check_after_fault(effect)?;
+    Ok(harness.run)
 }
 
 impl Harness {
     fn new(fs: SimFs, mode: Mode) -> Self {
         let reuse_files = usize::from(mode == Mode::Recycled) * 2;
         let options = options().gather_always(mode == Mode::Buffered).reuse_files(reuse_files);
-        let (view, oracle, run) = (View::new(1), Oracle::default(), Run::default());
-        Self { fs, mode, options, log: None, view, oracle, run }
+        let (view, ledger, run) = (View::new(1), Ledger::default(), Run::default());
+        Self { fs, mode, options, log: None, view, ledger, run }
     }
 
     /// Performs every kind of write, including a rotation of a full segment and three recoveries.
-    fn history(&mut self) -> Result<(), String> {
+    fn history(&mut self) -> Check {
         self.create()?;
         self.append(1, 3, 20)?;
         self.sync()?;
@@ -146,7 +151,7 @@ impl Harness {
     }
 
     /// Rotates until a recycled segment is active, and writes to it.
-    fn reuse(&mut self) -> Result<(), String> {
+    fn reuse(&mut self) -> Check {
         if self.mode != Mode::Recycled {
             return Ok(());
         }
@@ -165,52 +170,53 @@ impl Harness {
 
     // ---- Steps: each predicts its effect, runs, and records the result
 
-    fn create(&mut self) -> Result<(), String> {
-        match Log::create_on(Arc::new(self.fs.clone()), self.options.clone()) {
-            Ok(log) => self.rebase(log),
-            Err(e) => {
-                self.record_error(&e)?;
-                self.fs.clear_faults();
-                match Log::open_on(Arc::new(self.fs.clone()), self.options.clone()) {
-                    Ok((log, _)) => self.rebase(log),
-                    Err(Error::NotALog { .. }) => {
-                        let log = Log::create_on(Arc::new(self.fs.clone()), self.options.clone());
-                        self.rebase(log.map_err(|e| format!("the second create failed: {e}"))?)
-                    }
-                    Err(e) => Err(format!("open failed after a failed create: {e}")),
+    fn create(&mut self) -> Check {
+        let created = Log::create_on(Arc::new(self.fs.clone()), self.options.clone());
+        let log = created.or_else(|e| {
+            self.run.record_error(&e)?;
+            self.fs.clear_faults();
+            match self.open() {
+                Ok((log, _)) => Ok(log),
+                Err(Error::NotALog { .. }) => {
+                    let log = Log::create_on(Arc::new(self.fs.clone()), self.options.clone());
+                    log.map_err(|e| format!("the second create failed: {e}"))
                 }
+                Err(e) => Err(format!("open failed after a failed create: {e}")),
             }
-        }
+        })?;
+        self.resume(log, &RecoveryReport::default())
     }
 
-    fn write(&mut self, ops: &[Op]) -> Result<(), String> {
+    fn open(&self) -> hardlog::Result<(Log, RecoveryReport)> {
+        Log::open_on(Arc::new(self.fs.clone()), self.options.clone())
+    }
+
+    fn write(&mut self, ops: &[Op]) -> Check {
         let Some(log) = &mut self.log else { return Ok(()) };
-        let mut after = self.view.clone();
-        ops.iter().for_each(|op| after.apply(op));
         let seq = log.written().sequence() + 1;
-        self.oracle.wrote(&after, ops, seq);
+        self.ledger.expect_batch(&[(None, ops.to_vec())], seq);
         match log.write(&batch_of(ops)) {
             Ok(_) => {
-                self.view = after;
-                self.oracle.settle();
+                ops.iter().for_each(|op| self.view.apply(op));
+                self.ledger.settle();
                 Ok(())
             }
             Err(e) => {
                 match e {
-                    Error::Poisoned { .. } => self.oracle.refused(seq),
-                    _ => self.oracle.failed(seq),
+                    Error::Poisoned { .. } => self.ledger.refused(),
+                    _ => self.ledger.failed(),
                 }
                 if log.halted().is_none() {
-                    self.oracle.settle();
+                    self.ledger.settle();
                 }
-                self.record_error(&e)?;
+                self.run.record_error(&e)?;
                 self.readable()
             }
         }
     }
 
     /// Appends entries whose term is at least `term`.
-    fn append(&mut self, term: u64, count: u64, len: usize) -> Result<(), String> {
+    fn append(&mut self, term: u64, count: u64, len: usize) -> Check {
         let last = self.view.entries.last().map(|(id, _)| *id).or(self.view.prev);
         let term = term.max(last.map_or(0, |id| id.term));
         for index in self.view.next()..self.view.next() + count {
@@ -223,7 +229,7 @@ impl Harness {
         Ok(())
     }
 
-    fn replace(&mut self, term: u64) -> Result<(), String> {
+    fn replace(&mut self, term: u64) -> Check {
         let at = self.view.next().saturating_sub(2);
         if at <= self.view.commit || at < self.view.first {
             return Ok(());
@@ -233,63 +239,63 @@ impl Harness {
         self.write(&[Op::Truncate(at), Op::Entries(vec![entry])])
     }
 
-    fn hard(&mut self, term: u64, vote: Option<u64>, commit: u64) -> Result<(), String> {
+    fn hard(&mut self, term: u64, vote: Option<u64>, commit: u64) -> Check {
         let now = self.view.hard_state();
         let last = self.view.next().saturating_sub(1);
         let commit = commit.min(last).max(now.commit);
         self.write(&[Op::Hard(HardState { term: term.max(now.term), vote, commit })])
     }
 
-    fn sync(&mut self) -> Result<(), String> {
+    fn sync(&mut self) -> Check {
         let Some(log) = &self.log else { return Ok(()) };
         let result = log.sync();
         let all = log.durable() == log.written();
-        self.oracle.acknowledge();
+        self.ledger.acknowledge();
         match result {
             Ok(()) if all => {
                 if log.halted().is_none() {
-                    self.oracle.settle();
+                    self.ledger.settle();
                 }
                 Ok(())
             }
             Ok(()) => Err("sync succeeded but left unsynced writes".to_owned()),
             Err(e) => {
-                self.record_error(&e)?;
+                self.run.record_error(&e)?;
                 self.readable()
             }
         }
     }
 
-    fn marker(&mut self) -> Result<(), String> {
+    fn marker(&mut self) -> Check {
         let Some(log) = &mut self.log else { return Ok(()) };
         let result = log.marker_now().map(|_| ());
         self.done(result)
     }
 
-    fn rotate(&mut self) -> Result<(), String> {
+    fn rotate(&mut self) -> Check {
         let Some(log) = &mut self.log else { return Ok(()) };
         let result = log.rotate_now();
         self.done(result)
     }
 
-    fn reclaim(&mut self) -> Result<(), String> {
+    fn reclaim(&mut self) -> Check {
         let Some(log) = &mut self.log else { return Ok(()) };
         let result = log.reclaim();
         self.done(result)
     }
 
-    fn done(&mut self, result: hardlog::Result<()>) -> Result<(), String> {
-        self.oracle.acknowledge();
+    fn done(&mut self, result: hardlog::Result<()>) -> Check {
+        self.ledger.acknowledge();
         match result {
             Ok(()) => Ok(()),
             Err(e) => {
-                self.record_error(&e)?;
+                self.run.record_error(&e)?;
                 self.readable()
             }
         }
     }
 
-    fn snapshot(&mut self, id: EntryId) -> Result<Option<SnapshotMark>, String> {
+    fn snapshot(&mut self, id: EntryId) -> Check<Option<SnapshotMark>> {
         let Some(log) = &self.log else { return Ok(None) };
         let made = log.snapshots().begin(id, b"").and_then(|mut writer| {
             // `commit` reports any write error.
@@ -298,18 +304,18 @@ impl Harness {
         });
         match made {
             Ok(mark) => Ok(Some(mark)),
-            Err(e) => self.record_error(&e).map(|()| None),
+            Err(e) => self.run.record_error(&e).map(|()| None),
         }
     }
 
-    fn snapshot_and_trim(&mut self) -> Result<(), String> {
+    fn snapshot_and_trim(&mut self) -> Check {
         let Some(id) = self.view.id(self.view.next().saturating_sub(3)) else { return Ok(()) };
         let Some(mark) = self.snapshot(id)? else { return Ok(()) };
         self.write(&[Op::Mark(mark), Op::Trim(id.index + 1)])?;
         self.reclaim()
     }
 
-    fn install(&mut self) -> Result<(), String> {
+    fn install(&mut self) -> Check {
         let id = EntryId::new(self.view.next() + 4, 3);
         let Some(mark) = self.snapshot(id)? else { return Ok(()) };
         let hs = HardState { commit: id.index, ..self.view.hard_state() };
@@ -318,72 +324,44 @@ impl Harness {
     }
 
     /// Closes or drops the log and reopens it. If the open fails, clears the fault and retries.
-    fn reopen(&mut self, close: bool) -> Result<(), String> {
+    fn reopen(&mut self, close: bool) -> Check {
         let Some(log) = self.log.take() else { return Ok(()) };
         if close {
             let closed = log.close();
-            self.oracle.acknowledge();
-            closed.or_else(|e| self.record_error(&e))?;
+            self.ledger.acknowledge();
+            closed.or_else(|e| self.run.record_error(&e))?;
         } else {
             drop(log);
         }
-        match Log::open_on(Arc::new(self.fs.clone()), self.options.clone()) {
-            Ok((log, report)) if report.read_only.is_none() => {
-                let found = self.fs.kill_image();
-                // If the fault makes reads fail, leave the check to the crash images at the end.
-                let view = View::single(&log)?;
-                if view.refused() == 0 {
-                    let disk_state =
-                        RecoveredDisk { fault: None, undamaged: &found, found: &found };
-                    self.oracle.check_recovery(&view, &report, &disk_state)?;
-                }
-                self.rebase(log)
-            }
-            Ok((log, _)) => {
-                // The log opened read-only. The next write tries to make it writable.
-                self.run.errors += 1;
-                self.rebase(log)
-            }
+        let (log, report) = match self.open() {
+            Ok(opened) => opened,
             Err(e) => {
-                self.record_error(&e)?;
+                self.run.record_error(&e)?;
                 self.fs.clear_faults();
-                let found = self.fs.kill_image();
-                let opened = Log::open_on(Arc::new(self.fs.clone()), self.options.clone());
-                let (log, report) =
-                    opened.map_err(|e| format!("open failed without a fault: {e}"))?;
-                self.check_recovery(&log, &report, &found)?;
-                self.rebase(log)
+                self.open_and_check(self.fs.clone())?
             }
-        }
+        };
+        // If the log opened read-only, the next write tries to make it writable.
+        self.run.errors += u64::from(report.read_only.is_some());
+        self.resume(log, &report)
     }
 
     // ---- Checks
 
-    fn rebase(&mut self, log: Log) -> Result<(), String> {
-        let seen = View::single(&log)?;
-        // Reads may fail too. A payload that is unreadable now matches any payload later.
-        self.view = seen;
-        let seq = log.durable().sequence();
-        self.oracle.rebase(self.view.clone(), seq, log.syncer());
+    /// Checks an opened log and continues with it. The model keeps the payloads that the fault
+    /// makes unreadable, so that they are compared later.
+    fn resume(&mut self, log: Log, report: &RecoveryReport) -> Check {
+        let found = [(None, Some(View::single(&log)?))].into();
+        let (state, lost) = self.ledger.check(&found, report, false)?;
+        ensure!(lost.is_empty(), "acknowledged batches {lost:?} are lost ({report})");
+        self.view = View::clone(&state[&None]);
+        self.ledger = Ledger::new(state, log.durable().sequence(), log.syncer());
         self.log = Some(log);
         Ok(())
     }
 
-    /// Records an error, which must be one that a failing disk can cause.
-    fn record_error(&mut self, e: &Error) -> Result<(), String> {
-        self.run.errors += 1;
-        match e {
-            Error::Poisoned { .. } => {
-                self.run.poisoned = true;
-                Ok(())
-            }
-            Error::Io { .. } | Error::Full { .. } => Ok(()),
-            other => Err(format!("unexpected kind of error: {other}")),
-        }
-    }
-
     /// Checks that readers still see what was written after an error.
-    fn readable(&self) -> Result<(), String> {
+    fn readable(&self) -> Check {
         let Some(log) = &self.log else { return Ok(()) };
         let seen = View::single(log)?;
         if seen.matches(&self.view) && seen.hard_state == self.view.hard_state {
@@ -392,23 +370,21 @@ impl Harness {
         Err(format!("after an error readers see {}, not {}", seen.brief(), self.view.brief()))
     }
 
-    fn check_recovery(
-        &self,
-        log: &Log,
-        report: &hardlog::RecoveryReport,
-        found: &SimFs,
-    ) -> Result<(), String> {
-        let view = View::of(log)?;
-        let disk_state = RecoveredDisk { fault: None, undamaged: found, found };
-        self.oracle.check_recovery(&view, report, &disk_state)?;
-        match view.mark.map(|mark| log.snapshots().verify(mark.id)) {
-            Some(Err(e)) => Err(format!("the marked snapshot: {e}")),
-            _ => Ok(()),
+    /// Opens a disk that has no fault, so everything must be readable.
+    fn open_and_check(&self, fs: SimFs) -> Check<(Log, RecoveryReport)> {
+        let found = fs.kill_image();
+        let opened = Log::open_on(Arc::new(fs), self.options.clone());
+        let (log, report) = opened.map_err(|e| format!("open failed without a fault: {e}"))?;
+        let view = View::of(&log)?;
+        RecoveredDisk::undamaged(&found).check(&self.ledger, &view, &report)?;
+        if let Some(mark) = view.mark {
+            log.snapshots().verify(mark.id).map_err(|e| format!("the marked snapshot: {e}"))?;
         }
+        Ok((log, report))
     }
 
     /// Clears the fault, and checks that no acknowledged data is missing and that writes resume.
-    fn check_after_fault(&mut self, effect: Effect) -> Result<(), String> {
+    fn check_after_fault(&mut self, effect: Effect) -> Check {
         self.run.struck = self.fs.struck();
         self.fs.clear_faults();
         self.readable()?;
@@ -416,11 +392,7 @@ impl Harness {
         let cut = self.fs.crash_images(Model::Strict, 6, &mut Rng::new(1));
         let cut = cut.filter(|image| image.harmed.is_none()).map(|image| (image.fs, "power cut"));
         for (fs, what) in killed.into_iter().chain(cut) {
-            let found = fs.kill_image();
-            let opened = Log::open_on(Arc::new(fs), self.options.clone());
-            let (log, report) = opened.map_err(|e| format!("{what}: open failed: {e}"))?;
-            self.check_recovery(&log, &report, &found)
-                .map_err(|broken| format!("{what}: {broken}"))?;
+            self.open_and_check(fs).map_err(|why| format!("{what}: {why}"))?;
             self.run.checked += 1;
         }
         let before = self.view.clone();

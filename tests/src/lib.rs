@@ -1,21 +1,49 @@
 //! Shared code for the tests in `all/` and `counted/` and for the search programs in `bin/`.
+//!
+//! A new search needs only its workload and its faults. These modules provide the rest:
+//!
+//! | Module | Provides |
+//! |---|---|
+//! | [`view`] | The model of one log |
+//! | `history` | The recovery oracle: which of the model's states an open may show |
+//! | `store` | An open directory, and each way of reading it back |
+//! | [`each_call`] | The drivers that fail or interrupt each file system call in turn |
+
+/// Returns a failure from the enclosing function unless the condition holds.
+macro_rules! ensure {
+    ($condition:expr, $($message:tt)+) => {
+        if !$condition {
+            return Err(format!($($message)+));
+        }
+    };
+}
 
 pub mod combined;
 pub mod counting;
 pub mod crash;
 pub mod damage;
+pub mod each_call;
 pub mod evidence;
 pub mod files;
 pub mod groups;
+mod history;
 pub mod intercept;
 pub mod interrupted_copies;
 pub mod io_faults;
 pub mod mode;
 pub mod peer_repair;
 pub mod repair;
+mod store;
 pub mod view;
 
-use std::path::{Path, PathBuf};
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    path::{Path, PathBuf},
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+/// The result of a check. An error describes a violated guarantee.
+pub type Check<T = ()> = Result<T, String>;
 
 /// The repository's root directory.
 #[must_use]
@@ -24,11 +52,18 @@ pub fn repository() -> PathBuf {
     here.parent().map(Path::to_path_buf).unwrap_or_default()
 }
 
-/// Returns the calls from `first` to `last` at which to interrupt an operation: all of them at full
-/// effort, and otherwise `count` evenly spaced ones that end with `last`.
-pub(crate) fn cut_points(first: u64, last: u64, count: u64) -> impl Iterator<Item = u64> {
-    let step = hardlog_effort::budget((last - first + 1).div_ceil(count), 1);
-    (first..=last).filter(move |cut| (last - cut).is_multiple_of(step))
+/// Runs `check`, and turns a panic into its error.
+pub(crate) fn catch_panic<T>(check: impl FnOnce() -> Check<T>) -> Check<T> {
+    catch_unwind(AssertUnwindSafe(check)).unwrap_or_else(|panic| {
+        let text = panic.downcast_ref::<String>().map(String::as_str);
+        let text = text.or(panic.downcast_ref::<&str>().copied());
+        Err(format!("panicked: {}", text.unwrap_or_default()))
+    })
+}
+
+/// Ignores poisoning, because the search reports the panic that caused it.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Reports a skipped test on standard error, bypassing the test harness's output capture.

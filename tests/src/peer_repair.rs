@@ -18,7 +18,7 @@ use hardlog::{
 
 use crate::{
     damage::{Damage, SampleLog},
-    repair::{RepairOutcome, Table, allow_rollback, each},
+    repair::{RepairOutcome, Table, allow_rollback},
     view::View,
 };
 
@@ -35,7 +35,7 @@ struct Peer {
 pub fn heal(sample: &SampleLog, damages: &[Damage], peer: &SampleLog) -> hardlog::Result<Table> {
     let (log, _) = Log::open_on(Arc::new(peer.fs()), peer.options())?;
     let peer = Peer { log: log.reader(), snapshots: log.snapshots() };
-    Ok(each(damages, &|damage| Ok((repair_from_peer(sample, damage, &peer)?, 0))))
+    Ok(Table::of(damages, |damage| Ok((repair_from_peer(sample, damage, &peer)?, 0))))
 }
 
 /// Applies `damage` to the sample log, repairs the log from `peer`, and classifies the result.

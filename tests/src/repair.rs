@@ -7,35 +7,23 @@
 
 pub mod groups;
 
-use std::{
-    collections::BTreeMap,
-    fmt,
-    panic::{AssertUnwindSafe, catch_unwind},
-    sync::{
-        Arc, Mutex, PoisonError,
-        atomic::{AtomicUsize, Ordering},
-    },
-    thread,
-};
+use std::sync::Arc;
 
 use hardlog::{
     Log, Options,
-    fs::{
-        Dir, Fs,
-        sim::{Model, Rng, SimFs},
-    },
+    fs::{Dir, Fs, sim::SimFs},
     inspect::{Code, VerifyReport},
     repair::{Applied, ApplyOptions, Plan, RepairError, RepairOptions, Step, apply, recover},
 };
 
 use crate::{
-    crash::{explore::message, world::options},
-    damage::{Damage, SampleLog},
+    Check,
+    crash::world::options,
+    damage::{Damage, SampleLog, table},
+    each_call::Operation,
     intercept::Intercepted,
     view::View,
 };
-
-const PAGE: u64 = 4096;
 
 /// The outcome of a repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,26 +44,8 @@ pub enum RepairOutcome {
     Doubtful,
 }
 
-/// Outcomes by kind of damage, and the first failures.
-#[derive(Debug, Default)]
-pub struct Table {
-    /// The count of each outcome.
-    pub counts: BTreeMap<(&'static str, RepairOutcome), u64>,
-    /// The total number of entries that the plans named as lost.
-    pub named: u64,
-    /// Descriptions of the first failures.
-    pub bad: Vec<String>,
-}
-
-impl fmt::Display for Table {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for ((kind, outcome), count) in &self.counts {
-            writeln!(f, "{kind:<22} {count:>8}  {outcome:?}")?;
-        }
-        writeln!(f, "entries named as lost: {}", self.named)?;
-        self.bad.iter().try_for_each(|bad| writeln!(f, "{bad}"))
-    }
-}
+/// The outcomes of repairs.
+pub type Table = table::Table<RepairOutcome>;
 
 /// Returns options that accept exactly the loss that `plan` names.
 #[must_use]
@@ -138,11 +108,11 @@ fn repair_options(sample: &SampleLog, replica: Option<&SampleLog>) -> Options {
 ///
 /// # Errors
 /// If it cannot be opened or read.
-pub fn view(fs: &SimFs) -> Result<View, String> {
+pub fn view(fs: &SimFs) -> Check<View> {
     view_with(fs, options())
 }
 
-fn view_with(fs: &SimFs, options: Options) -> Result<View, String> {
+fn view_with(fs: &SimFs, options: Options) -> Check<View> {
     let opened = Log::open_on(Arc::new(fs.clone()), options);
     let (log, _) = opened.map_err(|e| format!("does not open: {e}"))?;
     View::of(&log)
@@ -152,41 +122,7 @@ fn view_with(fs: &SimFs, options: Options) -> Result<View, String> {
 #[must_use]
 pub fn run_all(sample: &SampleLog, damages: &[Damage], peer: Option<&SampleLog>) -> Table {
     let (disk, options) = (peer.map(SampleLog::fs), repair_options(sample, peer));
-    each(damages, &|damage| healed(sample, damage, disk.as_ref(), &options))
-}
-
-/// Checks one damage, and returns the outcome and the number of entries named as lost.
-type One<'a> = &'a (dyn Fn(&Damage) -> Result<(RepairOutcome, u64), String> + Sync);
-
-/// Runs `one` for each of `damages`, in parallel, and counts the outcomes.
-pub(crate) fn each(damages: &[Damage], one: One<'_>) -> Table {
-    let (next, table) = (AtomicUsize::new(0), Mutex::new(Table::default()));
-    let work = || {
-        let mut mine = Table::default();
-        while let Some(damage) = damages.get(next.fetch_add(1, Ordering::Relaxed)) {
-            match catch_unwind(AssertUnwindSafe(|| one(damage)))
-                .unwrap_or_else(|panic| Err(message(&*panic)))
-            {
-                Ok((outcome, named)) => {
-                    *mine.counts.entry((damage.kind(), outcome)).or_default() += 1;
-                    mine.named += named;
-                }
-                Err(what) if mine.bad.len() < 20 => mine.bad.push(format!("{damage:?}: {what}")),
-                Err(_) => {}
-            }
-        }
-        let mut table = table.lock().unwrap_or_else(PoisonError::into_inner);
-        for (row, count) in mine.counts {
-            *table.counts.entry(row).or_default() += count;
-        }
-        table.named += mine.named;
-        table.bad.append(&mut mine.bad);
-    };
-    thread::scope(|scope| {
-        let threads = thread::available_parallelism().map_or(1, usize::from);
-        (0..threads).for_each(|_| drop(scope.spawn(work)));
-    });
-    table.into_inner().unwrap_or_else(PoisonError::into_inner)
+    Table::of(damages, |damage| healed(sample, damage, disk.as_ref(), &options))
 }
 
 /// Interrupts a repair at each modifying call, and repeats it in a sample of the crash states. The
@@ -200,60 +136,45 @@ pub fn interrupt(
     damage: &Damage,
     peer: Option<&SampleLog>,
     wrap_fs: &dyn Fn(&SimFs) -> Intercepted,
-) -> Result<(u64, u64), String> {
-    // The number of crash states to check after each interruption.
-    let states_max = hardlog_effort::budget(6, 24);
+) -> Check<(u64, u64)> {
     let (disk, options) = (peer.map(SampleLog::fs), repair_options(sample, peer));
     let repair_options = RepairOptions {
         replica: disk.as_ref().map(|disk| disk as &dyn Fs),
         ..RepairOptions::default()
     };
-    let uninterrupted = sample.damaged(damage);
-    let first_call = uninterrupted.ops();
-    let planned =
-        plan_with(&uninterrupted, &repair_options, &options).map_err(|e| e.to_string())?;
-    let shared: Arc<dyn Fs> = Arc::new(wrap_fs(&uninterrupted));
-    apply(&shared, &repair_options, &accepting_with(&planned, &options))
-        .map_err(|e| e.to_string())?;
-    let (end_call, wanted) = (uninterrupted.ops(), view_with(&uninterrupted, sample.options())?);
-    let mut states = 0;
-    for cut in crate::cut_points(first_call, end_call, 2) {
-        let fs = sample.damaged(damage);
-        fs.cut_at(cut);
-        let shared: Arc<dyn Fs> = Arc::new(wrap_fs(&fs));
-        let applied = apply(&shared, &repair_options, &accepting_with(&planned, &options));
-        if applied.is_ok() != (cut == end_call) {
-            return Err(format!(
-                "unexpected result when interrupted at call {cut}: {:?}",
-                applied.map(|a| a.report)
-            ));
+    let damaged = sample.damaged(damage);
+    let plan = |fs: &SimFs| plan_with(fs, &repair_options, &options).map_err(|e| e.to_string());
+    let planned = plan(&damaged)?;
+    let repair = Operation {
+        disk: &|| sample.damaged(damage),
+        run: &|fs| {
+            let shared: Arc<dyn Fs> = Arc::new(wrap_fs(fs));
+            let applied = apply(&shared, &repair_options, &accepting_with(&planned, &options));
+            applied.map(drop).map_err(|e| e.to_string())
+        },
+        quick_cut_count: 2,
+        states_max: hardlog_effort::budget(6, 24),
+    };
+    let wanted = view_with(&repair.finish()?, sample.options())?;
+    let counts = repair.interrupt(|image, is_finished| {
+        if is_finished {
+            check_finished(&plan(image)?)?;
         }
-        drop(shared);
-        let mut rng = Rng::new(cut);
-        let crashed = fs.crash_images(Model::Strict, states_max, &mut rng).map(|image| image.fs);
-        for image in std::iter::once(fs.kill_image()).chain(crashed) {
-            states += 1;
-            if cut == end_call {
-                // The repair was reported as done, so a crash must not undo any of it.
-                let again =
-                    plan_with(&image, &repair_options, &options).map_err(|e| e.to_string())?;
-                if again.steps.iter().any(|step| *step != Step::Open) {
-                    return Err(format!(
-                        "a finished repair needs more steps after a crash: {:?}",
-                        again.steps
-                    ));
-                }
-            }
-            check_retry(&image, &repair_options, &options, &wanted)
-                .and_then(|()| check_quarantined(&planned, &sample.damaged(damage), &image))
-                .map_err(|e| format!("call {cut}, {states}: {e}"))?;
-        }
-    }
-    Ok((end_call - first_call, states))
+        check_retry(image, &repair_options, &options, &wanted)?;
+        check_quarantined(&planned, &damaged, image)
+    })?;
+    Ok((counts.call_count, counts.state_count))
+}
+
+/// Checks the plan after a repair that was reported as done. A crash must not undo any of it.
+fn check_finished(again: &Plan) -> Check {
+    let is_done = again.steps.iter().all(|step| *step == Step::Open);
+    ensure!(is_done, "a finished repair needs more steps after a crash: {:?}", again.steps);
+    Ok(())
 }
 
 /// Checks that quarantine holds an exact copy of each file that the plan quarantines.
-fn check_quarantined(planned: &Plan, before: &SimFs, after: &SimFs) -> Result<(), String> {
+fn check_quarantined(planned: &Plan, before: &SimFs, after: &SimFs) -> Check {
     let aside = after.names(Dir::Quarantine);
     let bytes = |name: &String| after.read_file(Dir::Quarantine, name);
     for step in &planned.steps {
@@ -273,7 +194,7 @@ fn check_retry(
     repair_options: &RepairOptions<'_>,
     options: &Options,
     wanted: &View,
-) -> Result<(), String> {
+) -> Check {
     let (planned, applied) =
         repair_with(fs, repair_options, options).map_err(|e| format!("the retry failed: {e}"))?;
     let found = view_with(fs, options.clone())?;
@@ -294,7 +215,7 @@ fn check_retry(
 ///
 /// # Errors
 /// If the recovery is refused or fails, or its result does not verify.
-pub fn recovered(fs: &SimFs, peer: Option<&SimFs>) -> Result<View, String> {
+pub fn recovered(fs: &SimFs, peer: Option<&SimFs>) -> Check<View> {
     let to = SimFs::new(5);
     let shared: Arc<dyn Fs> = Arc::new(to.clone());
     let repair_options =
@@ -311,7 +232,7 @@ fn healed(
     damage: &Damage,
     peer: Option<&SimFs>,
     options: &Options,
-) -> Result<(RepairOutcome, u64), String> {
+) -> Check<(RepairOutcome, u64)> {
     let fs = sample.damaged(damage);
     let before = fs.digest();
     let repair_options =
@@ -359,22 +280,12 @@ pub(crate) fn allow_rollback(
     sample: &SampleLog,
     damage: &Damage,
     what: String,
-) -> Result<(RepairOutcome, u64), String> {
-    match *damage {
-        Damage::Cut(file, len) if file == sample.last() && len.is_multiple_of(PAGE) => {
-            Ok((RepairOutcome::RolledBack, 0))
-        }
-        Damage::Old(file, _) if file == sample.last() => Ok((RepairOutcome::RolledBack, 0)),
-        _ => Err(what),
-    }
+) -> Check<(RepairOutcome, u64)> {
+    sample.is_rollback(damage).then_some((RepairOutcome::RolledBack, 0)).ok_or(what)
 }
 
 /// Checks that a second repair plans and modifies nothing.
-fn check_idempotent(
-    fs: &SimFs,
-    repair_options: &RepairOptions<'_>,
-    options: &Options,
-) -> Result<(), String> {
+fn check_idempotent(fs: &SimFs, repair_options: &RepairOptions<'_>, options: &Options) -> Check {
     let before = fs.digest();
     let (again, _) =
         repair_with(fs, repair_options, options).map_err(|e| format!("second repair: {e}"))?;
@@ -385,11 +296,7 @@ fn check_idempotent(
 }
 
 /// Checks that exactly the entries that the plan named are lost.
-fn compare(
-    sample: &SampleLog,
-    planned: &Plan,
-    found: &View,
-) -> Result<(RepairOutcome, u64), String> {
+fn compare(sample: &SampleLog, planned: &Plan, found: &View) -> Check<(RepairOutcome, u64)> {
     let undamaged = sample.undamaged_view();
     let low = planned.unproven.unwrap_or(u64::MAX);
     let mut named = 0;

@@ -7,8 +7,9 @@ use std::{
 };
 
 use hardlog_tests::{
+    Check,
     combined::{
-        Check, CountingAllocator, Coverage, add_coverage, run_shared_writer, run_threads, simulate,
+        CountingAllocator, Coverage, add_coverage, run_shared_writer, run_threads, simulate,
         simulate_backups, simulate_damage, tolerance::Tolerance,
     },
     mode::Mode,

@@ -24,14 +24,16 @@ use super::{
     Check,
     config::{Features, Step},
     damage::Damage,
-    history::Recovered,
-    reads::Part,
-    store::Store,
     tolerance::Tolerance,
     workload,
     world::World,
 };
-use crate::{intercept::Intercepted, mode::ModeOptions};
+use crate::{
+    history::Recovered,
+    intercept::Intercepted,
+    mode::ModeOptions,
+    store::{Store, reads::Part},
+};
 
 /// The most steps that the store takes during one backup.
 const STEPS_MAX: u32 = 100;

@@ -13,11 +13,10 @@ use super::{
     config::{Features, Step},
     damage::MediaFault,
     restart::Stop,
-    store::Store,
     tolerance::Tolerance,
     world::World,
 };
-use crate::evidence;
+use crate::{evidence, store::Store};
 
 /// The offsets and the length of a segment's two headers.
 const HEADER_OFFSETS: [u64; 2] = [0, 4096];

@@ -10,10 +10,10 @@ use std::{
 
 use hardlog::{EntryId, Index, Term};
 
-use super::{
+use super::tolerance::Tolerance;
+use crate::{
     history::{Key, Recovered},
-    reads::Part,
-    tolerance::Tolerance,
+    store::reads::Part,
 };
 
 /// One media fault or operator mistake.

@@ -8,7 +8,11 @@ use hardlog::{
     fs::sim::{Call, EMFILE, Effect, Fault, When},
 };
 
-use super::{Check, history::Key, losses::Losses, restart::Stop, store::Store, world::World};
+use super::{Check, restart::Stop, world::World};
+use crate::{
+    history::{Key, losses::Losses},
+    store::Store,
+};
 
 /// More calls to `reclaim` than the engine makes attempts before it abandons an entry.
 const RECLAIM_COUNT: usize = 12;

@@ -8,11 +8,8 @@ use hardlog::{
     fs::{Dir, DirEntry, Fs},
 };
 
-use super::{
-    Check, heap::freed_by, history::State, restart::Stop, tolerance::Tolerance, workload,
-    world::World,
-};
-use crate::{evidence, view::Op};
+use super::{Check, heap::freed_by, restart::Stop, tolerance::Tolerance, workload, world::World};
+use crate::{evidence, history::State, view::Op};
 
 const KIB: u64 = 1 << 10;
 const PAGE: u64 = 4 * KIB;

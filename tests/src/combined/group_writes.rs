@@ -7,15 +7,11 @@ use std::{
 
 use hardlog::{Class, Error};
 
-use super::{
-    Check,
-    config::Step,
+use super::{Check, config::Step, waits::encoded_len, workload, world::World};
+use crate::{
     history::{Key, State},
-    waits::encoded_len,
-    workload,
-    world::World,
+    view::{Op, View, batch_of},
 };
-use crate::view::{Op, View, batch_of};
 
 impl World {
     /// Writes one atomic batch for up to four groups.

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use hardlog::{Error, Options};
 use hardlog_effort::payloads::CANARY;
 
-use super::{Check, store::Store, world::World};
-use crate::{files, mode::key};
+use super::{Check, world::World};
+use crate::{files, mode::key, store::Store};
 
 impl World {
     /// The options of the current session, or of the next open.

@@ -4,16 +4,15 @@ use std::sync::Arc;
 
 use hardlog::{Entries, Error};
 
-use super::{
-    Check,
-    damage::Damage,
+use super::{Check, damage::Damage, tolerance::Tolerance, world::World};
+use crate::{
     history::{Key, Recovered, summary},
-    reads::{Part, ReadPath, Reading, Refusal},
-    store::Store,
-    tolerance::Tolerance,
-    world::World,
+    store::{
+        Store,
+        reads::{Part, ReadPath, Reading, Refusal},
+    },
+    view::View,
 };
-use crate::view::View;
 
 /// An iterator, with the log and the damage as of its creation.
 pub(super) struct OpenIterator {

@@ -4,13 +4,16 @@ use hardlog::{DataLoss, Error, Index, fs::Dir};
 
 use super::{
     Check,
-    history::{Recovered, State},
-    losses::{Losses, first_missing},
-    reads::Part,
-    store::Store,
     tolerance::Tolerance,
     workload,
     world::{Session, World},
+};
+use crate::{
+    history::{
+        Recovered, State,
+        losses::{Losses, first_missing},
+    },
+    store::{Store, reads::Part},
 };
 
 impl World {

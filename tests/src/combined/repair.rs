@@ -11,19 +11,15 @@ use hardlog::{
     },
 };
 
-use super::{
-    Check,
-    history::{Key, State, summary},
-    losses::{LogLoss, Losses},
-    reads::Part,
-    restart::Stop,
-    store::{Store, write_snapshot},
-    tolerance::Tolerance,
-    workload,
-    world::World,
-};
+use super::{Check, restart::Stop, tolerance::Tolerance, workload, world::World};
 use crate::{
+    history::{
+        Key, State,
+        losses::{LogLoss, Losses},
+        summary,
+    },
     repair::{accepting, plan_with},
+    store::{Store, reads::Part, write_snapshot},
     view::{Op, batch_of},
 };
 

@@ -13,11 +13,11 @@ use hardlog::{
 use super::{
     Check,
     config::Config,
-    store::Store,
     tolerance::Tolerance,
     workload,
     world::{Session, World},
 };
+use crate::store::Store;
 
 /// How a process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,13 +11,11 @@ use hardlog::{
     layout::segment_name,
 };
 
-use super::{
-    Check,
-    damage::MediaFault,
+use super::{Check, damage::MediaFault, world::World};
+use crate::{
+    evidence,
     history::{Key, State},
-    world::World,
 };
-use crate::evidence;
 
 fn overlap(a: &Range<u64>, b: &Range<u64>) -> bool {
     a.start < b.end && b.start < a.end

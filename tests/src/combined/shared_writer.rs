@@ -23,16 +23,11 @@ use hardlog::{
     fs::sim::{Model, SimFs},
 };
 
-use super::{
-    Check, Coverage, add_coverage,
-    config::Random,
-    history::{History, Recovered},
-    store::Store,
-    threads::join,
-    workload,
-};
+use super::{Check, Coverage, add_coverage, config::Random, threads::join, workload};
 use crate::{
+    history::{History, Recovered},
     mode::{Mode, ModeOptions},
+    store::Store,
     view::{Op, View, add_op},
 };
 

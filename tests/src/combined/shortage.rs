@@ -6,21 +6,21 @@
 //!
 //! The test runs the background worker itself, so the calls have the same order in every run.
 
-use std::{cell::Cell, collections::BTreeMap, io, sync::Arc, time::Duration};
+use std::{cell::Cell, io, sync::Arc, time::Duration};
 
 use hardlog::{
     Error, Options,
     fs::{Dir, Fs},
 };
 
-use super::{
-    Check,
-    config::Random,
+use super::{Check, config::Random, workload};
+use crate::{
+    catch_panic,
+    each_call::{self, Injection, injections},
     history::{History, Key},
     store::{Store, write_snapshot},
-    workload,
+    view::{Op, View, batch_of},
 };
-use crate::view::{Op, View, batch_of};
 
 /// The group that keeps its entries, so that they have to be rewritten.
 const LAGGING: u64 = 1;
@@ -38,13 +38,8 @@ pub struct Setup {
     pub has_worker: bool,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Shortage {
-    errno: i32,
-    /// The first call that fails, counted among those that can return `errno`.
-    start: u64,
-    is_lasting: bool,
-}
+/// Its effect is an error number, and only the calls that can return that are counted.
+type Shortage = Injection<i32>;
 
 thread_local! {
     static SHORTAGE: Cell<Option<Shortage>> = const { Cell::new(None) };
@@ -55,43 +50,28 @@ thread_local! {
 /// it must fail, if any.
 #[must_use]
 pub fn injected_error(possible: &[i32]) -> Option<i32> {
-    let shortage = SHORTAGE.get().filter(|shortage| possible.contains(&shortage.errno))?;
+    let shortage = SHORTAGE.get().filter(|shortage| possible.contains(&shortage.effect))?;
     let number = CALL_COUNT.replace(CALL_COUNT.get() + 1);
-    let fails = number == shortage.start || shortage.is_lasting && number > shortage.start;
-    fails.then_some(shortage.errno)
+    let fails = number == shortage.call || shortage.is_lasting && number > shortage.call;
+    fails.then_some(shortage.effect)
 }
 
 /// Starts a shortage with `errno` at every `stride`th call. `new_fs` returns an empty directory
 /// whose calls consult [`injected_error`]. Returns the number of runs.
 ///
 /// # Errors
-/// The number of failed runs, and the first run with each kind of failure.
+/// As [`each_call::fail`].
 pub fn search(
     setup: Setup,
     errno: i32,
     stride: usize,
     new_fs: &dyn Fn() -> Arc<dyn Fs>,
-) -> Check<u64> {
-    let none = Shortage { errno, start: u64::MAX, is_lasting: false };
-    Run::new(setup, new_fs(), none).execute()?;
-    let call_count = CALL_COUNT.get();
-    let mut run_count = 0;
-    let mut failure_count = 0;
-    let mut failures = BTreeMap::new();
-    for start in (0..call_count).rev().step_by(stride) {
-        for is_lasting in [false, true] {
-            let shortage = Shortage { errno, start, is_lasting };
-            run_count += 1;
-            if let Err(why) = Run::new(setup, new_fs(), shortage).execute() {
-                failure_count += 1;
-                let kind = why.replace(|c: char| c.is_ascii_digit(), "");
-                failures.insert(kind, format!("{shortage:?}: {why}"));
-            }
-        }
-    }
-    let failures = failures.into_values().collect::<Vec<_>>().join("\n");
-    ensure!(failure_count == 0, "{setup:?}: {failure_count} of {run_count} runs fail:\n{failures}");
-    Ok(run_count)
+) -> Check<usize> {
+    let run = |shortage| Run::new(setup, new_fs(), shortage).execute();
+    run(Shortage { call: u64::MAX, effect: errno, is_lasting: false })?;
+    let calls = (0..CALL_COUNT.get()).rev().step_by(stride);
+    let runs = each_call::fail(injections(calls, &[errno]), run);
+    runs.map(|runs| runs.len()).map_err(|why| format!("{setup:?}, error {errno}: {why}"))
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -128,14 +108,14 @@ struct Run {
 
 impl Run {
     fn new(setup: Setup, fs: Arc<dyn Fs>, shortage: Shortage) -> Self {
-        let history = History::new([(None, Arc::new(View::new(1)))].into());
+        let history = History::of_log(View::new(1));
         Self { setup, fs, shortage, store: None, history, random: Random::new(1) }
     }
 
     fn execute(mut self) -> Check {
         CALL_COUNT.set(0);
         SHORTAGE.set(Some(self.shortage));
-        let result = self.run_until_shortage_ends();
+        let result = catch_panic(|| self.run_until_shortage_ends());
         SHORTAGE.set(None);
         result?;
         let halted = self.store.as_ref().and_then(|store| store.default_log().halted());
@@ -149,10 +129,10 @@ impl Run {
 
     fn run_until_shortage_ends(&mut self) -> Check {
         let mut steps_left = if self.shortage.is_lasting { LASTING_STEPS } else { 1 };
-        let cause = io::Error::from_raw_os_error(self.shortage.errno).to_string();
+        let cause = io::Error::from_raw_os_error(self.shortage.effect).to_string();
         for step in WORKLOAD {
             let result = self.open()?.and_then(|()| self.step(step));
-            let has_begun = CALL_COUNT.get() > self.shortage.start;
+            let has_begun = CALL_COUNT.get() > self.shortage.call;
             if let Err(e) = result {
                 let text = e.to_string();
                 let names_cause = matches!(e, Error::Full { .. }) || text.contains(&cause);
@@ -274,16 +254,10 @@ impl Run {
         let key = Some(LAGGING);
         let mut state = self.history.state().clone();
         state.insert(key, Arc::new(View::new(1)));
-        let Some(groups) = &self.store().groups else { return Ok(()) };
+        let Some(store) = &mut self.store else { return Ok(()) };
+        let Some(groups) = &store.groups else { return Ok(()) };
         let added = groups.add(LAGGING).map(drop);
-        // The group can exist even after an error.
-        match groups.get(LAGGING) {
-            Ok(log) => {
-                self.store().logs.insert(key, log);
-                self.history.push(state);
-            }
-            Err(_) => self.history.push_unknown(state),
-        }
+        store.record_groups(&mut self.history, state, added.is_ok());
         added.and_then(|()| self.append(key, 100))
     }
 

@@ -8,10 +8,9 @@ use hardlog::{
 };
 
 use super::{
-    Check, history::Key, reads::Part, restart::Stop, scope::parse_snapshot_name,
-    tolerance::Tolerance, workload, world::World,
+    Check, restart::Stop, scope::parse_snapshot_name, tolerance::Tolerance, workload, world::World,
 };
-use crate::{evidence, view::Op};
+use crate::{evidence, history::Key, store::reads::Part, view::Op};
 
 impl World {
     pub(super) fn set_capacity(&mut self, capacity: Option<u64>) {

@@ -28,13 +28,13 @@ use super::{
     Check, Coverage, add_coverage,
     backup::{is_usable, restore_and_read},
     config::Random,
-    history::{History, Key, Recovered},
-    store::{Store, write_snapshot},
     workload,
 };
 use crate::{
+    history::{History, Key, Recovered},
     intercept::{CallKind, Intercepted},
     mode::{Mode, ModeOptions},
+    store::{Store, write_snapshot},
     view::{Op, View, batch_of},
 };
 

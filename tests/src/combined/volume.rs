@@ -29,13 +29,13 @@ use super::{
     Check, Coverage,
     backup::{is_usable, restore_and_read},
     config::Random,
-    history::{History, Key},
-    store::{Store, write_snapshot},
     threads::{join, only},
     workload,
 };
 use crate::{
+    history::{History, Key},
     mode::{Mode, ModeOptions},
+    store::{Store, write_snapshot},
     view::{Op, View, batch_of},
 };
 

@@ -11,7 +11,8 @@ use std::sync::{
 
 use hardlog::{Batch, Error, GroupBatch, Ticket, fs::sim::Call};
 
-use super::{Check, history::Key, tolerance::Tolerance, world::World};
+use super::{Check, tolerance::Tolerance, world::World};
+use crate::history::Key;
 
 /// A write waits for at most this multiple of its own length, plus [`SEGMENTS_MAX`] segments.
 const LEN_FACTOR: u64 = 8;

@@ -21,14 +21,13 @@ use super::{
     backup::EarlierBackup,
     config::{Config, Features, Random, Step},
     damage::Damage,
-    history::{History, Key},
-    losses::LossRecord,
     read_steps::OpenIterator,
-    store::Store,
     tolerance::Tolerance,
 };
 use crate::{
+    history::{History, Key, losses::LossRecord},
     mode::{Mode, ModeOptions},
+    store::Store,
     view::View,
 };
 

@@ -5,14 +5,16 @@ use hardlog::{Entry, Error, Ticket};
 use super::{
     Check,
     config::Step,
-    history::Key,
-    store::write_snapshot,
     tolerance::Tolerance,
     waits::encoded_len,
     workload,
     world::{Remedy, World},
 };
-use crate::view::{Op, batch_of};
+use crate::{
+    history::Key,
+    store::write_snapshot,
+    view::{Op, batch_of},
+};
 
 /// A batch needs at most this many bytes beside the payload of its only entry.
 const BATCH_OVERHEAD_MAX: u64 = 160;

@@ -5,7 +5,7 @@ use hardlog::fs::{
     sim::{Rng, SimFs},
 };
 
-use super::oracle::Fault;
+use super::recovery::Fault;
 use crate::evidence;
 
 const SECTOR: usize = 512;

@@ -6,7 +6,7 @@ use hardlog::{
     fs::{Dir, sim::SimFs},
 };
 
-use super::oracle::Fault;
+use super::recovery::Fault;
 use crate::evidence;
 
 /// Describes the files and batches on a disk, for failure messages.

@@ -13,7 +13,6 @@
 use std::{
     collections::{BTreeMap, HashSet},
     hash::{DefaultHasher, Hash, Hasher},
-    panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
@@ -32,11 +31,13 @@ use hardlog::{
 use super::{
     corruption::corrupted,
     describe::{describe, refusal},
-    oracle::{Fault, Oracle, RecoveredDisk, row_of},
-    world::{StepResult, World, lock, options},
+    recovery::{Fault, RecoveredDisk, row_of},
+    world::{StepResult, World, options},
 };
 use crate::{
-    evidence,
+    catch_panic, evidence,
+    history::ledger::Ledger,
+    lock,
     mode::{Mode, ModeOptions},
     view::View,
 };
@@ -147,7 +148,7 @@ pub struct Outcome {
 
 struct Checker {
     opts: Opts,
-    oracle: Arc<Mutex<Oracle>>,
+    ledger: Arc<Mutex<Ledger>>,
     mode: Arc<Mutex<ModeOptions>>,
     checking: AtomicBool,
     inner: Mutex<Inner>,
@@ -163,10 +164,10 @@ struct Inner {
 /// Runs `history` and checks its crash states.
 #[must_use]
 pub fn explore(history: &str, opts: &Opts) -> Outcome {
-    let oracle = Arc::new(Mutex::new(Oracle::default()));
+    let ledger = Arc::new(Mutex::new(Ledger::default()));
     let checker = Arc::new(Checker {
         opts: opts.clone(),
-        oracle: Arc::clone(&oracle),
+        ledger: Arc::clone(&ledger),
         mode: Arc::new(Mutex::new(ModeOptions::new(opts.mode, 0))),
         checking: AtomicBool::new(history.is_empty() || opts.check_every_op),
         inner: Mutex::new(Inner {
@@ -180,17 +181,15 @@ pub fn explore(history: &str, opts: &Opts) -> Outcome {
         let checker = Arc::clone(&checker);
         Arc::new(move |fs: &SimFs| checker.check_now(fs))
     };
-    let mut world = World::new(opts.seed, opts.model, oracle, hook);
+    let mut world = World::new(opts.seed, opts.model, ledger, hook);
     world.configure(opts.buffer, opts.recycle, opts.replace_tail);
     (world.groups, world.mode) = (opts.groups, Arc::clone(&checker.mode));
     if let Some((bytes, reported)) = opts.block {
         world.set_block(bytes, reported);
     }
-    let run = catch_unwind(AssertUnwindSafe(|| run(&mut world, history, &checker)));
-    let (used, broken) = match run {
-        Ok(Ok(used)) => (used, None),
-        Ok(Err(broken)) => (true, Some(broken)),
-        Err(panic) => (true, Some(format!("panic: {}", message(&*panic)))),
+    let (used, broken) = match catch_panic(|| run(&mut world, history, &checker)) {
+        Ok(used) => (used, None),
+        Err(broken) => (true, Some(broken)),
     };
     drop(world);
     let mut inner = lock(&checker.inner);
@@ -244,17 +243,17 @@ impl Checker {
         if !self.checking.load(Ordering::Relaxed) || inner.found.is_some() {
             return;
         }
-        let mut oracle = lock(&self.oracle);
-        oracle.acknowledge();
-        let checked = self.check_disk(fs, &oracle, &mut inner);
+        let mut ledger = lock(&self.ledger);
+        ledger.acknowledge();
+        let checked = self.check_disk(fs, &ledger, &mut inner);
         inner.found = checked.err();
     }
 
-    fn check_disk(&self, fs: &SimFs, oracle: &Oracle, inner: &mut Inner) -> Result<(), Found> {
+    fn check_disk(&self, fs: &SimFs, ledger: &Ledger, inner: &mut Inner) -> Result<(), Found> {
         let images = fs.crash_images(self.opts.model, self.opts.limit, &mut inner.rng.clone());
         let images: Vec<Image> = images.collect();
         inner.rng.next_u64();
-        if !oracle.is_open() {
+        if !ledger.is_open() {
             return images
                 .iter()
                 .try_for_each(|image| self.check_interrupted_create(&image.fs, inner));
@@ -265,17 +264,17 @@ impl Checker {
         for image in images {
             let fault = damages_newest_segment(&image).then_some(Fault::FailedWriteback);
             let case = Case { fs: &image.fs, undamaged: None, fault: fault.as_ref() };
-            self.check(&case, oracle, inner)?;
+            self.check(&case, ledger, inner)?;
         }
         if self.opts.nested {
-            self.check_kill(fs, oracle, inner)?;
+            self.check_kill(fs, ledger, inner)?;
         }
         let Some(base) = base.filter(|_| self.opts.corrupt_states > 0) else { return Ok(()) };
         // Do not combine a full disk with corruption, which may hit the trim that freed space.
         base.set_capacity(None);
         for (bad, fault) in corrupted(&base, fs, self.opts.corrupt_states, &mut inner.rng) {
             let case = Case { fs: &bad, undamaged: Some(&base), fault: Some(&fault) };
-            self.check(&case, oracle, inner)?;
+            self.check(&case, ledger, inner)?;
         }
         Ok(())
     }
@@ -300,9 +299,9 @@ impl Checker {
     }
 
     /// Opens and checks a disk state, and then checks that a second open agrees.
-    fn check(&self, case: &Case<'_>, oracle: &Oracle, inner: &mut Inner) -> Result<(), Found> {
+    fn check(&self, case: &Case<'_>, ledger: &Ledger, inner: &mut Inner) -> Result<(), Found> {
         let Case { fs, undamaged, fault } = *case;
-        let tag = tag(fs, oracle, fault);
+        let tag = tag(fs, ledger, fault);
         if !inner.seen.insert(tag) {
             return Ok(());
         }
@@ -329,7 +328,7 @@ impl Checker {
         inner.tally.count(row_of(&report));
         let disk_state =
             RecoveredDisk { fault, undamaged: undamaged.unwrap_or(&found), found: &found };
-        let view = read_and_check(&log, &report, oracle, &disk_state).map_err(broken)?;
+        let view = read_and_check(&log, &report, ledger, &disk_state).map_err(broken)?;
         let live = fs.kill_image();
         drop(log);
         let cuts = std::mem::take(&mut *lock(&cuts));
@@ -347,9 +346,9 @@ impl Checker {
     }
 
     /// Checks a SIGKILL at this point, and power cuts during and after the following open.
-    fn check_kill(&self, fs: &SimFs, oracle: &Oracle, inner: &mut Inner) -> Result<(), Found> {
+    fn check_kill(&self, fs: &SimFs, ledger: &Ledger, inner: &mut Inner) -> Result<(), Found> {
         let killed = fs.kill_image();
-        let tag = tag(&killed, oracle, None) ^ 1;
+        let tag = tag(&killed, ledger, None) ^ 1;
         if !inner.seen.insert(tag) {
             return Ok(());
         }
@@ -360,10 +359,10 @@ impl Checker {
         killed.clear_hook();
         let at = |what: &str| format!("kill -9 here, {what}; {}", describe(&undamaged, None));
         let broken = |what: &'static str| move |broken: String| Found { broken, state: at(what) };
-        let disk_state = RecoveredDisk { fault: None, undamaged: &undamaged, found: &undamaged };
+        let disk_state = RecoveredDisk::undamaged(&undamaged);
         let (log, report) = opened?.map_err(|e| broken("open")(format!("open failed: {e}")))?;
         inner.tally.count(format!("kill -9: {}", row_of(&report)));
-        let view = read_and_check(&log, &report, oracle, &disk_state).map_err(broken("open"))?;
+        let view = read_and_check(&log, &report, ledger, &disk_state).map_err(broken("open"))?;
         let after_open = killed.crash_images(self.opts.model, 6, &mut inner.rng.clone());
         let after_open: Vec<SimFs> =
             after_open.filter(|image| image.harmed.is_none()).map(|image| image.fs).collect();
@@ -374,12 +373,12 @@ impl Checker {
         }
         for image in std::mem::take(&mut *lock(&cuts)) {
             let found = image.kill_image();
-            let disk_state = RecoveredDisk { fault: None, undamaged: &found, found: &found };
+            let disk_state = RecoveredDisk::undamaged(&found);
             let what = "open, power cut during it";
             let opened = self.open(&image)?;
             let (log, report) = opened.map_err(|e| broken(what)(format!("open failed: {e}")))?;
             inner.tally.count(format!("kill -9 and cut: {}", row_of(&report)));
-            read_and_check(&log, &report, oracle, &disk_state).map_err(broken(what))?;
+            read_and_check(&log, &report, ledger, &disk_state).map_err(broken(what))?;
         }
         Ok(())
     }
@@ -413,12 +412,8 @@ impl Checker {
         let options = mode.apply(options()).carry(self.opts.replace_tail || is_bounded(&fs));
         // With recycling enabled, the open adopts the files that it finds in tmp/.
         let options = options.reuse_files(usize::from(self.opts.recycle) * 2);
-        catch_unwind(AssertUnwindSafe(|| Log::open_on(Arc::new(fs), options))).map_err(|panic| {
-            Found {
-                broken: format!("open panics: {}", message(&*panic)),
-                state: describe(&found, None),
-            }
-        })
+        let opened = catch_panic(|| Ok(Log::open_on(Arc::new(fs), options)));
+        opened.map_err(|why| Found { broken: format!("open {why}"), state: describe(&found, None) })
     }
 
     /// Checks that `fs` opens with exactly the contents `view`. The log may be read-only if the
@@ -488,18 +483,18 @@ struct Case<'a> {
     fault: Option<&'a Fault>,
 }
 
-/// Reads the log back, checks it against the oracle, and verifies the marked snapshot.
+/// Reads the log back, checks it against the ledger, and verifies the marked snapshot.
 fn read_and_check(
     log: &Log,
     report: &RecoveryReport,
-    oracle: &Oracle,
+    ledger: &Ledger,
     disk_state: &RecoveredDisk<'_>,
 ) -> Result<View, String> {
     let view = View::of(log)?;
     if let Some(why) = &report.read_only {
         return Err(format!("unexpectedly read-only: {why}"));
     }
-    oracle.check_recovery(&view, report, disk_state)?;
+    disk_state.check(ledger, &view, report)?;
     if let Some(mark) = view.mark {
         let verified = log.snapshots().verify(mark.id);
         verified.map_err(|e| format!("the marked snapshot does not verify: {e}"))?;
@@ -540,15 +535,8 @@ fn check_segment_names(fs: &SimFs) -> Result<(), String> {
     Ok(())
 }
 
-fn tag(fs: &SimFs, oracle: &Oracle, fault: Option<&Fault>) -> u64 {
+fn tag(fs: &SimFs, ledger: &Ledger, fault: Option<&Fault>) -> u64 {
     let mut hasher = DefaultHasher::new();
-    (oracle.progress(), fs.digest(), fault.is_some()).hash(&mut hasher);
+    (ledger.progress(), fs.digest(), fault.is_some()).hash(&mut hasher);
     hasher.finish() << 1
-}
-
-/// Returns the message of a panic.
-#[must_use]
-pub fn message(panic: &(dyn std::any::Any + Send)) -> String {
-    let text = panic.downcast_ref::<String>().cloned();
-    text.or_else(|| panic.downcast_ref::<&str>().map(|s| (*s).to_owned())).unwrap_or_default()
 }

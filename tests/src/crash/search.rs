@@ -11,8 +11,9 @@ use hardlog::fs::sim::{Model, Rng};
 
 use super::{
     explore::{Found, Opts, Outcome, Tally, explore},
-    world::{OPS, lock},
+    world::OPS,
 };
+use crate::lock;
 
 /// The parameters of a search.
 #[derive(Clone, Debug)]

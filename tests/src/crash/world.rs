@@ -2,7 +2,7 @@
 //!
 //! The operations include those of `tests/model/model.py` for a single log, with the same letters,
 //! so that a history can run on both. Each operation first records its intended effect in the
-//! oracle, so that a power cut during the operation can be checked. It then runs, and compares what
+//! ledger, so that a power cut during the operation can be checked. It then runs, and compares what
 //! readers see with the prediction.
 
 mod durability;
@@ -12,7 +12,7 @@ mod payloads;
 mod restarts;
 mod snapshots;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use hardlog::{
@@ -23,10 +23,11 @@ use hardlog::{
     },
 };
 
-use super::oracle::Oracle;
 use crate::{
     evidence,
     groups::{create_default_log_only, last_of},
+    history::ledger::Ledger,
+    lock,
     mode::ModeOptions,
     view::{Op, View, batch_of},
 };
@@ -100,7 +101,7 @@ pub struct World {
     buffers: bool,
     recycles: bool,
     replaces_tail: bool,
-    oracle: Arc<Mutex<Oracle>>,
+    ledger: Arc<Mutex<Ledger>>,
     hook: Hook,
     model: Model,
     rng: Rng,
@@ -120,7 +121,7 @@ pub fn options() -> Options {
 impl World {
     /// Starts with an empty disk and no log.
     #[must_use]
-    pub fn new(seed: u64, model: Model, oracle: Arc<Mutex<Oracle>>, hook: Hook) -> Self {
+    pub fn new(seed: u64, model: Model, ledger: Arc<Mutex<Ledger>>, hook: Hook) -> Self {
         Self {
             fs: SimFs::new(seed),
             groups: false,
@@ -131,7 +132,7 @@ impl World {
             buffers: false,
             recycles: false,
             replaces_tail: false,
-            oracle,
+            ledger,
             hook,
             model,
             rng: Rng::new(seed ^ 0x5EED),
@@ -278,27 +279,25 @@ impl World {
 
     fn write(&mut self, ops: &[Op]) -> Result<StepResult, Violation> {
         let Some(log) = &mut self.log else { return Ok(StepResult::Unused) };
-        let mut after = self.view.clone();
-        ops.iter().for_each(|op| after.apply(op));
         let seq = last_of(log) + 1;
-        lock(&self.oracle).wrote(&after, ops, seq);
+        lock(&self.ledger).expect_batch(&[(None, ops.to_vec())], seq);
         let result = log.write(&batch_of(ops));
-        let mut oracle = lock(&self.oracle);
+        let mut ledger = lock(&self.ledger);
         match result {
             Ok(ticket) if ticket.sequence() == seq => {
-                self.view = after;
-                oracle.settle();
+                ops.iter().for_each(|op| self.view.apply(op));
+                ledger.settle();
                 Ok(StepResult::Done)
             }
             Ok(ticket) => Err(format!("got sequence {}, expected {seq}", ticket.sequence())),
             Err(Error::Poisoned { .. }) => {
-                oracle.refused(seq);
+                ledger.refused();
                 Ok(StepResult::Unused)
             }
             Err(Error::Io { .. } | Error::Full { .. }) if self.fault_injected => {
-                oracle.failed(seq);
+                ledger.failed();
                 if log.halted().is_none() {
-                    oracle.settle();
+                    ledger.settle();
                 }
                 Ok(StepResult::Done)
             }
@@ -383,8 +382,4 @@ impl Drop for World {
     fn drop(&mut self) {
         self.fs.clear_hook();
     }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -5,22 +5,21 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use hardlog::{
-    Batch, Class, Entry, Error, Groups, HardState, Log,
-    fs::{
-        Dir, Fs,
-        sim::{Model, Rng, SimFs},
-    },
-    repair::{GroupOutcome, Plan, RepairError, RepairOptions, Step, apply, plan},
+    Class, Entry, Error, Groups, HardState, Log,
+    fs::{Dir, Fs, sim::SimFs},
+    repair::{GroupOutcome, Plan, RepairOptions, apply, plan},
 };
 
-use super::{RepairOutcome, accepting, repair};
+use super::{RepairOutcome, accepting, check_finished, repair};
+pub use crate::history::Key;
 use crate::{
+    Check,
     crash::world::options,
-    view::{Op, View, batch_of},
+    each_call::Operation,
+    history::{History, State},
+    store::{reads::read_back, write_together},
+    view::{Op, View},
 };
-
-/// A group's key, or `None` for the default log.
-pub type Key = Option<u64>;
 
 const SECTOR: u64 = 512;
 
@@ -59,47 +58,40 @@ impl Damage {
 /// A directory of several groups, and what each of them holds.
 pub struct Store {
     fs: SimFs,
-    logs: BTreeMap<Key, View>,
+    logs: State,
 }
 
 /// Writes to the groups and tracks their expected contents.
 struct SampleWriter {
     groups: Groups,
-    logs: BTreeMap<Key, (Log, View)>,
+    logs: BTreeMap<Key, Log>,
+    history: History,
 }
 
 impl SampleWriter {
     fn add(&mut self, key: u64) -> hardlog::Result<()> {
-        let log = self.groups.add(key)?;
-        self.logs.insert(Some(key), (log, View::new(1)));
+        self.logs.insert(Some(key), self.groups.add(key)?);
+        let mut state = self.history.state().clone();
+        state.insert(Some(key), Arc::new(View::new(1)));
+        self.history.push(state);
         self.write(&[(Some(key), vec![self.vote(Some(key))])])
     }
 
     /// Writes and syncs one batch for all of these groups.
     fn write(&mut self, ops: &[(Key, Vec<Op>)]) -> hardlog::Result<()> {
-        let batches: BTreeMap<Key, Batch> =
-            ops.iter().map(|(key, ops)| (*key, batch_of(ops))).collect();
-        for (key, ops) in ops {
-            if let Some((_, view)) = self.logs.get_mut(key) {
-                ops.iter().for_each(|op| view.apply(op));
-            }
-        }
-        let logs = self.logs.iter_mut();
-        let parts = logs.filter_map(|(key, (log, _))| Some((log, batches.get(key)?)));
-        self.groups.write(parts.collect::<Vec<_>>())?;
-        self.logs.values().next().map_or(Ok(()), |(log, _)| log.sync())
+        self.history.push(self.history.after(ops));
+        write_together(&self.groups, &mut self.logs, ops)?;
+        self.logs[&None].sync()
     }
 
     fn append(&self, key: Key, len: usize) -> Op {
-        let (next, term) =
-            self.logs.get(&key).map_or((1, 1), |(_, view)| (view.next(), view.hard_state.hard.0));
-        let payload = format!("{key:?} {next} ").repeat(len.div_ceil(8));
-        Op::Entries(vec![Entry::new(next, term, payload)])
+        let view = &self.history.state()[&key];
+        let payload = format!("{key:?} {} ", view.next()).repeat(len.div_ceil(8));
+        Op::Entries(vec![Entry::new(view.next(), view.hard_state().term, payload)])
     }
 
     fn vote(&self, key: Key) -> Op {
-        let (term, commit) =
-            self.logs.get(&key).map_or((0, 0), |(_, view)| (view.hard_state.hard.0, view.commit));
+        let HardState { term, commit, .. } = self.history.state()[&key].hard_state();
         Op::Hard(HardState { term: term + 1, vote: Some(7), commit })
     }
 }
@@ -113,8 +105,8 @@ impl Store {
     pub fn new() -> hardlog::Result<Self> {
         let fs = SimFs::new(1);
         let groups = Groups::create_on(Arc::new(fs.clone()), options())?;
-        let own = (groups.default_log()?, View::new(1));
-        let mut writer = SampleWriter { groups, logs: BTreeMap::from([(None, own)]) };
+        let logs = [(None, groups.default_log()?)].into();
+        let mut writer = SampleWriter { groups, logs, history: History::of_log(View::new(1)) };
         (10..16).try_for_each(|key| writer.add(key))?;
         writer.write(&[(None, vec![writer.vote(None)])])?;
         let keys = [None, Some(10), Some(11), Some(12), Some(13)];
@@ -135,7 +127,7 @@ impl Store {
             }
         }
         // Fill the newest segment with all kinds of batches, changing groups every page or two.
-        if let Some((log, _)) = writer.logs.get_mut(&None) {
+        if let Some(log) = writer.logs.get_mut(&None) {
             log.rotate_now()?;
         }
         writer.add(20)?;
@@ -151,8 +143,7 @@ impl Store {
         }
         let both = [Some(10), Some(12)].map(|key| (key, vec![writer.append(key, 700)]));
         writer.write(&both)?;
-        let logs = writer.logs.iter().map(|(key, (_, view))| (*key, view.clone())).collect();
-        Ok(Self { fs: fs.kill_image(), logs })
+        Ok(Self { fs: fs.kill_image(), logs: writer.history.state().clone() })
     }
 
     fn segments(&self) -> Vec<String> {
@@ -253,7 +244,7 @@ impl Store {
     ///
     /// # Errors
     /// A description of the difference from the plan.
-    pub fn heal(&self, damage: &Damage) -> Result<BTreeMap<RepairOutcome, u64>, String> {
+    pub fn heal(&self, damage: &Damage) -> Check<BTreeMap<RepairOutcome, u64>> {
         let fs = self.damaged(damage);
         let before = fs.digest();
         let planned =
@@ -280,7 +271,7 @@ impl Store {
     }
 
     /// Checks each group against its planned fate.
-    fn compare(&self, fs: &SimFs, planned: &Plan) -> Result<BTreeMap<RepairOutcome, u64>, String> {
+    fn compare(&self, fs: &SimFs, planned: &Plan) -> Check<BTreeMap<RepairOutcome, u64>> {
         let opened = Groups::open_on(Arc::new(fs.clone()), options());
         let (groups, report) = opened.map_err(|e| format!("does not open: {e}"))?;
         let mut counts = BTreeMap::new();
@@ -319,45 +310,29 @@ impl Store {
         damage: &Damage,
         repair_options: RepairOptions<'_>,
         limit: usize,
-    ) -> Result<u64, String> {
-        let uninterrupted = self.damaged(damage);
-        let first_call = uninterrupted.ops();
-        let planned = plan(&uninterrupted, &repair_options).map_err(|e| e.to_string())?;
-        let run = |fs: &SimFs| -> Result<_, RepairError> {
-            let shared: Arc<dyn Fs> = Arc::new(fs.clone());
-            apply(&shared, &repair_options, &accepting(&planned))
+    ) -> Check<u64> {
+        let planned = plan(&self.damaged(damage), &repair_options).map_err(|e| e.to_string())?;
+        let operation = Operation {
+            disk: &|| self.damaged(damage),
+            run: &|fs| {
+                let shared: Arc<dyn Fs> = Arc::new(fs.clone());
+                let applied = apply(&shared, &repair_options, &accepting(&planned));
+                applied.map(drop).map_err(|e| e.to_string())
+            },
+            quick_cut_count: 2,
+            states_max: limit,
         };
-        run(&uninterrupted).map_err(|e| e.to_string())?;
-        let (end_call, wanted) = (uninterrupted.ops(), read_groups(&uninterrupted)?);
-        let mut states = 0;
-        for cut in crate::cut_points(first_call, end_call, 2) {
-            let fs = self.damaged(damage);
-            fs.cut_at(cut);
-            if run(&fs).is_ok() != (cut == end_call) {
-                return Err(format!("unexpected result when interrupted at call {cut}"));
+        let wanted = read_groups(&operation.finish()?)?;
+        let counts = operation.interrupt(|image, is_finished| {
+            let (again, _) = repair(image, &repair_options).map_err(|e| e.to_string())?;
+            if is_finished {
+                check_finished(&again)?;
             }
-            let mut rng = Rng::new(cut);
-            let crashed = fs.crash_images(Model::Strict, limit, &mut rng).map(|image| image.fs);
-            for image in std::iter::once(fs.kill_image()).chain(crashed) {
-                states += 1;
-                let at = |e: String| format!("call {cut}, state {states}: {e}");
-                let (again, _) = repair(&image, &repair_options).map_err(|e| at(e.to_string()))?;
-                if cut == end_call && again.steps.iter().any(|step| *step != Step::Open) {
-                    return Err(at(format!(
-                        "a finished repair needs more steps: {:?}",
-                        again.steps
-                    )));
-                }
-                let found = read_groups(&image).map_err(at)?;
-                if found != wanted {
-                    return Err(at(format!(
-                        "{:?}\n{found:?}\ninstead of\n{wanted:?}",
-                        again.steps
-                    )));
-                }
-            }
-        }
-        Ok(states)
+            let found = read_groups(image)?;
+            ensure!(found == wanted, "{:?}\n{found:?}\ninstead of\n{wanted:?}", again.steps);
+            Ok(())
+        })?;
+        Ok(counts.state_count)
     }
 }
 
@@ -365,17 +340,10 @@ impl Store {
 ///
 /// # Errors
 /// If the directory does not open, or a read fails for another reason than damage.
-pub fn read_groups(fs: &SimFs) -> Result<BTreeMap<Key, Option<View>>, String> {
+pub fn read_groups(fs: &SimFs) -> Check<BTreeMap<Key, Option<View>>> {
     let opened = Groups::open_on(Arc::new(fs.clone()), options());
     let (groups, _) = opened.map_err(|e| format!("does not open: {e}"))?;
-    let keys = groups.list().into_iter().map(|info| Some(info.key));
-    let log = |key: Key| key.map_or_else(|| groups.default_log(), |key| groups.get(key));
-    let view = |key| match log(key) {
-        Ok(log) => Ok((key, Some(View::of(&log)?))),
-        Err(Error::Corrupt(_)) => Ok((key, None)),
-        Err(e) => Err(e.to_string()),
-    };
-    [None].into_iter().chain(keys).map(view).collect()
+    read_back(&groups)
 }
 
 /// The planned fate of the default log.
@@ -394,7 +362,7 @@ fn check_fate(
     found: &View,
     fate: GroupOutcome,
     may_lose_vote: bool,
-) -> Result<RepairOutcome, String> {
+) -> Check<RepairOutcome> {
     let brief = || format!("{} was {}", found.brief(), was.brief());
     if found.hard_state != was.hard_state && !may_lose_vote {
         return Err(format!(

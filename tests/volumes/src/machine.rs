@@ -11,7 +11,8 @@ use std::{
 
 use hardlog::fs::{DiskFs, Fs};
 use hardlog_tests::{
-    combined::{Check, volume::Volume},
+    Check,
+    combined::volume::Volume,
     files::take_free_space,
     intercept::{Intercepted, Skip},
 };

@@ -48,7 +48,7 @@ impl World {
         let Some(log) = &self.log else { return Ok(StepResult::Unused) };
         let result = log.sync();
         self.fs.clear_faults();
-        lock(&self.oracle).acknowledge();
+        lock(&self.ledger).acknowledge();
         let both_failed = self.fs.faults_triggered() - triggered > 1;
         match result {
             Ok(()) if both_failed => {
@@ -56,7 +56,7 @@ impl World {
             }
             Ok(()) if log.durable() >= log.written() => {
                 if log.halted().is_none() {
-                    lock(&self.oracle).settle();
+                    lock(&self.ledger).settle();
                 }
                 Ok(StepResult::Done)
             }
@@ -92,12 +92,12 @@ impl World {
         let Some(log) = &mut self.log else { return Ok(StepResult::Unused) };
         let result = log.rotate_now();
         self.fs.clear_faults();
-        lock(&self.oracle).acknowledge();
+        lock(&self.ledger).acknowledge();
         // On a full disk the log deletes its recycled files and retries, so the rotation succeeds.
         let helped = waits && result.is_ok();
         match (result, fault.filter(|(call, ..)| *call != Call::Create || !helped)) {
             (Ok(()), None) => {
-                lock(&self.oracle).settle();
+                lock(&self.ledger).settle();
                 Ok(StepResult::Done)
             }
             (Ok(()), Some(_)) => Err("a rotation succeeded although a call failed".to_owned()),

@@ -10,7 +10,7 @@ impl World {
     pub(super) fn full_disk(&mut self) -> Result<StepResult, Violation> {
         let Some(log) = &mut self.log else { return Ok(StepResult::Unused) };
         let proven = log.sync().is_ok() && log.marker_now().unwrap_or(false) && log.sync().is_ok();
-        lock(&self.oracle).acknowledge();
+        lock(&self.ledger).acknowledge();
         if !proven {
             return Ok(StepResult::Unused);
         }

@@ -8,9 +8,10 @@ use super::{StepResult, Violation, World, lock};
 use crate::{
     crash::{
         explore::is_bounded,
-        oracle::{RecoveredDisk, row_of},
+        recovery::{RecoveredDisk, row_of},
     },
     groups::last_of,
+    history::ledger::Ledger,
     view::View,
 };
 
@@ -22,7 +23,7 @@ impl World {
             Err(Error::Poisoned { .. }) => false,
             Err(e) => return Err(format!("close failed: {e}")),
         };
-        lock(&self.oracle).acknowledge();
+        lock(&self.ledger).acknowledge();
         let is_clean = closed && !self.fault_injected;
         if closed { self.open_unchanged(is_clean) } else { self.open(is_clean) }
     }
@@ -73,11 +74,9 @@ impl World {
             return Err(format!("an open is read-only: {why}"));
         }
         {
-            let oracle = lock(&self.oracle);
-            let disk_state =
-                RecoveredDisk { fault: None, undamaged: &undamaged, found: &undamaged };
-            oracle.check_recovery(&view, &report, &disk_state)?;
-            self.is_clean(&report, clean, oracle.newest())?;
+            let ledger = lock(&self.ledger);
+            RecoveredDisk::undamaged(&undamaged).check(&ledger, &view, &report)?;
+            self.is_clean(&report, clean, &ledger.state()[&None])?;
         }
         self.rebase(log)?;
         Ok(StepResult::Done)
@@ -89,9 +88,9 @@ impl World {
         &self,
         report: &RecoveryReport,
         clean: bool,
-        before: Option<&View>,
+        before: &View,
     ) -> Result<(), Violation> {
-        let new = report.maybe_lost.is_some() && before.is_some_and(|view| view.lost.is_none());
+        let new = report.maybe_lost.is_some() && before.lost.is_none();
         if clean && (new || report.verdict != Some(Verdict::CleanEnd)) {
             let row = row_of(report);
             return Err(format!("nothing was lost, but the report is {row}, {report}"));
@@ -104,8 +103,8 @@ impl World {
         if log.durable() < log.written() {
             return Err("the open left unsynced writes".to_owned());
         }
-        let seq = last_of(&log);
-        lock(&self.oracle).rebase(self.view.clone(), seq, log.syncer());
+        let state = [(None, Arc::new(self.view.clone()))].into();
+        *lock(&self.ledger) = Ledger::new(state, last_of(&log), log.syncer());
         self.log = Some(log);
         self.fault_injected = false;
         Ok(())

@@ -42,7 +42,7 @@ impl World {
         }
         let Some(log) = &mut self.log else { return Ok(StepResult::Unused) };
         let result = log.reclaim();
-        lock(&self.oracle).acknowledge();
+        lock(&self.ledger).acknowledge();
         match result {
             Ok(()) => Ok(StepResult::Done),
             Err(Error::Poisoned { .. }) => Ok(StepResult::Unused),

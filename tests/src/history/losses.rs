@@ -4,46 +4,48 @@ use std::collections::BTreeMap;
 
 use hardlog::{DataLoss, Index};
 
-use super::history::Key;
-use crate::view::{Op, View};
+use crate::{
+    history::Key,
+    view::{Op, View},
+};
 
 /// What one open or repair may lose. The default allows nothing.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Losses {
+pub(crate) struct Losses {
     /// The store may return to this position in the history, although later ones were durable.
-    pub(super) rollback: Option<usize>,
+    pub(crate) rollback: Option<usize>,
     /// The rollback includes the votes and the set of groups.
-    pub(super) votes: bool,
-    pub(super) logs: BTreeMap<Key, LogLoss>,
+    pub(crate) votes: bool,
+    pub(crate) logs: BTreeMap<Key, LogLoss>,
 }
 
 /// What a repair's plan says about one log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct LogLoss {
+pub(crate) struct LogLoss {
     /// From this index on, entries may be missing, or be those that a lost batch had replaced.
-    pub(super) from: Option<Index>,
+    pub(crate) from: Option<Index>,
     /// The entries before this index are dropped.
-    pub(super) before: Option<Index>,
+    pub(crate) before: Option<Index>,
     /// A lost batch may have trimmed, committed or marked a snapshot.
-    pub(super) batches: bool,
+    pub(crate) batches: bool,
     /// Another snapshot is marked.
-    pub(super) mark: bool,
-    pub(super) slot: bool,
-    pub(super) vote: bool,
+    pub(crate) mark: bool,
+    pub(crate) slot: bool,
+    pub(crate) vote: bool,
     /// What the log must record.
-    pub(super) record: Option<DataLoss>,
+    pub(crate) record: Option<DataLoss>,
 }
 
 impl LogLoss {
     /// Whether `found` has the vote of `model`, or the later term of a snapshot that it has marked.
-    pub(super) fn keeps_vote(&self, found: &View, model: &View) -> bool {
+    pub(crate) fn keeps_vote(&self, found: &View, model: &View) -> bool {
         let later = found.mark.filter(|mark| self.mark && mark.id.term > model.hard_state().term);
         found.hard_state.hard == model.hard_state.hard
             || later.is_some_and(|mark| found.hard_state.hard == (mark.id.term, None))
     }
 
     /// Whether `found` is `model` with at most this loss. Votes are compared separately.
-    pub(super) fn explains(&self, found: &View, model: &View) -> bool {
+    pub(crate) fn explains(&self, found: &View, model: &View) -> bool {
         if *self == Self::default() {
             return found.matches(model);
         }
@@ -88,18 +90,18 @@ impl LogLoss {
 }
 
 /// The lowest index of `model` that `found` lacks, and has not trimmed.
-pub(super) fn first_missing(found: &View, model: &View) -> Option<Index> {
+pub(crate) fn first_missing(found: &View, model: &View) -> Option<Index> {
     let mut entries = model.entries.iter().filter(|(id, _)| id.index >= found.first);
     entries.find(|entry| found.entry(entry.0.index) != Some(entry)).map(|(id, _)| id.index)
 }
 
 /// The values that `Log::data_loss` may have after the next open, unless that finds a new loss.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct LossRecord {
+pub(crate) struct LossRecord {
     /// It ends when an acknowledgement is attempted.
-    pub(super) min: Option<DataLoss>,
+    pub(crate) min: Option<DataLoss>,
     /// It ends when an acknowledgement is durable.
-    pub(super) max: Option<DataLoss>,
+    pub(crate) max: Option<DataLoss>,
     /// It returns if damage destroys the acknowledgement.
-    pub(super) peak: Option<DataLoss>,
+    pub(crate) peak: Option<DataLoss>,
 }

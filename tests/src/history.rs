@@ -1,28 +1,34 @@
-//! The model: every state that the store has been in, and which of them a recovery may show.
+//! The recovery oracle: every state that the store has been in, and which of them an open may show.
 //!
 //! All groups share one order of batches, so a recovery must show the whole store as of one batch,
 //! no earlier than the last durable one. Terms, votes and the set of groups may be newer than that,
 //! because markers repeat them.
+
+pub(crate) mod ledger;
+pub(crate) mod losses;
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use hardlog::EntryId;
 
-use super::{Check, losses::Losses};
-use crate::view::{Op, View};
+use self::losses::Losses;
+use crate::{
+    Check,
+    view::{Op, View},
+};
 
 /// The key of a group. `None` is the log that every directory has.
-pub(super) type Key = Option<u64>;
+pub type Key = Option<u64>;
 
 /// The contents of all groups, including corrupt ones. Every payload is known.
-pub(super) type State = BTreeMap<Key, Arc<View>>;
+pub(crate) type State = BTreeMap<Key, Arc<View>>;
 
 /// What an open shows. A group that is reported as corrupt has no view.
-pub(super) type Recovered = BTreeMap<Key, Option<View>>;
+pub(crate) type Recovered = BTreeMap<Key, Option<View>>;
 
 #[derive(Debug)]
-pub(super) struct History {
+pub(crate) struct History {
     /// Oldest first. It includes the states that failed writes would have produced.
     states: Vec<State>,
     /// The position of the state that readers see.
@@ -32,29 +38,34 @@ pub(super) struct History {
 }
 
 impl History {
-    pub(super) fn new(state: State) -> Self {
+    pub(crate) fn new(state: State) -> Self {
         Self { states: vec![state], current: 0, durable: 0 }
     }
 
-    pub(super) fn state(&self) -> &State {
+    /// The history of a directory that has only its default log.
+    pub(crate) fn of_log(view: View) -> Self {
+        Self::new([(None, Arc::new(view))].into())
+    }
+
+    pub(crate) fn state(&self) -> &State {
         &self.states[self.current]
     }
 
     /// Every state so far, oldest first.
-    pub(super) fn states(&self) -> &[State] {
+    pub(crate) fn states(&self) -> &[State] {
         &self.states
     }
 
-    pub(super) const fn current(&self) -> usize {
+    pub(crate) const fn current(&self) -> usize {
         self.current
     }
 
-    pub(super) const fn durable(&self) -> usize {
+    pub(crate) const fn durable(&self) -> usize {
         self.durable
     }
 
     /// The state that a batch would produce.
-    pub(super) fn after(&self, batch: &[(Key, Vec<Op>)]) -> State {
+    pub(crate) fn after(&self, batch: &[(Key, Vec<Op>)]) -> State {
         let mut state = self.state().clone();
         for (key, ops) in batch {
             let view = Arc::make_mut(state.entry(*key).or_default());
@@ -64,18 +75,18 @@ impl History {
     }
 
     /// Records a change that readers see.
-    pub(super) fn push(&mut self, state: State) {
+    pub(crate) fn push(&mut self, state: State) {
         self.current = self.states.len();
         self.states.push(state);
     }
 
     /// Records a failed write. Readers do not see it, but it may appear after a crash.
-    pub(super) fn push_unknown(&mut self, state: State) {
+    pub(crate) fn push_unknown(&mut self, state: State) {
         self.states.push(state);
     }
 
     /// Records that the state at `position` is durable.
-    pub(super) fn acknowledge(&mut self, position: usize) {
+    pub(crate) fn acknowledge(&mut self, position: usize) {
         self.durable = self.durable.max(position);
     }
 
@@ -90,7 +101,7 @@ impl History {
     }
 
     /// Checks that everything in `found` was once written to its group. No fault excuses a failure.
-    pub(super) fn check_written(&self, found: &Recovered) -> Check {
+    pub(crate) fn check_written(&self, found: &Recovered) -> Check {
         for (&key, view) in found.iter().filter_map(|(key, view)| Some((key, view.as_ref()?))) {
             for (id, payload) in &view.entries {
                 let is_same = |written| payload.as_ref().is_none_or(|payload| payload == written);
@@ -112,24 +123,29 @@ impl History {
 
     /// Checks `found` against the states from position `from` on. Returns the recovered state, with
     /// the model's data in place of what the store has refused.
-    pub(super) fn check(&self, from: usize, found: &Recovered) -> Check<State> {
+    pub(crate) fn check(&self, from: usize, found: &Recovered) -> Check<State> {
         self.check_with(from, found, &Losses::default())
     }
 
     /// Like [`Self::check`], but accepts `losses`.
-    pub(super) fn check_with(
+    pub(crate) fn check_with(
         &self,
         from: usize,
         found: &Recovered,
         losses: &Losses,
     ) -> Check<State> {
+        Ok(self.complete(found, self.find(from, found, losses)?))
+    }
+
+    /// Returns the position of the newest state that explains `found`.
+    fn find(&self, from: usize, found: &Recovered, losses: &Losses) -> Check<usize> {
         self.check_written(found)?;
         let oldest = losses.rollback.unwrap_or(from).min(from);
         let mut mismatch = None;
         for at in (oldest..self.states.len()).rev() {
             let votes_at = if losses.votes { at } else { at.max(from) };
             match compare(&self.states[at..], &self.states[votes_at..], found, losses) {
-                Ok(()) => return Ok(self.complete(found, at)),
+                Ok(()) => return Ok(at),
                 Err(why) => mismatch = mismatch.or(Some(why)),
             }
         }
@@ -181,7 +197,7 @@ fn payload_of(view: &View, id: EntryId) -> Option<&Bytes> {
 }
 
 /// A one-line description of a log.
-pub(super) fn summary(view: &View) -> String {
+pub(crate) fn summary(view: &View) -> String {
     let len = |slot: &Option<Bytes>| slot.as_ref().map(Bytes::len);
     format!(
         "[{}..{} ({} unreadable), prev {:?}, {:?}, slots {:?}, mark {:?}, maybe lost {:?}]",

@@ -4,16 +4,16 @@ use std::io::Read;
 
 use hardlog::{Entry, EntryId, Error, Groups, Index, Log};
 
-use super::{
+use crate::{
     Check,
     history::{Key, Recovered},
     store::{Store, snapshot_meta, snapshot_payload},
+    view::View,
 };
-use crate::view::View;
 
 /// A way to read entries. The first one after an open meets cold caches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ReadPath {
+pub(crate) enum ReadPath {
     /// `Log::at`, in ascending order.
     Forwards,
     Backwards,
@@ -25,29 +25,41 @@ pub(super) enum ReadPath {
 
 /// Something of a group that a store can refuse to return.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Part {
+pub(crate) enum Part {
     Group,
     Entry(EntryId),
     Snapshot(EntryId),
 }
 
 #[derive(Debug)]
-pub(super) struct Refusal {
-    pub(super) key: Key,
-    pub(super) part: Part,
-    pub(super) error: Error,
+pub(crate) struct Refusal {
+    pub(crate) key: Key,
+    pub(crate) part: Part,
+    pub(crate) error: Error,
 }
 
 /// What a store has returned, and what it has refused on at least one path.
 #[derive(Default)]
-pub(super) struct Reading {
-    pub(super) found: Recovered,
-    pub(super) refusals: Vec<Refusal>,
+pub(crate) struct Reading {
+    pub(crate) found: Recovered,
+    pub(crate) refusals: Vec<Refusal>,
+}
+
+/// Reads back a directory whose handles are not taken. Unlike a [`Store`], it may have a corrupt
+/// default log.
+pub(crate) fn read_back(groups: &Groups) -> Check<Recovered> {
+    let keys = groups.list().into_iter().map(|info| Some(info.key));
+    let view = |key: Key| match key.map_or_else(|| groups.default_log(), |key| groups.get(key)) {
+        Ok(log) => Ok((key, Some(View::of(&log)?))),
+        Err(Error::Corrupt(_)) => Ok((key, None)),
+        Err(e) => Err(format!("group {key:?} does not open: {e}")),
+    };
+    [None].into_iter().chain(keys).map(view).collect()
 }
 
 impl Store {
     /// Reads every entry and every marked snapshot. Nothing may be refused.
-    pub(super) fn read_all(&self) -> Check<Recovered> {
+    pub(crate) fn read_all(&self) -> Check<Recovered> {
         let paths = [ReadPath::Forwards, ReadPath::Pages(u64::MAX), ReadPath::Replay(0)];
         let Reading { found, refusals } = self.read(&self.keys(), &paths)?;
         ensure!(refusals.is_empty(), "a read failed: {:?}", refusals[0]);
@@ -55,7 +67,7 @@ impl Store {
     }
 
     /// Reads the marked snapshots of these groups, and their entries on each of the `paths`.
-    pub(super) fn read(&self, keys: &[Key], paths: &[ReadPath]) -> Check<Reading> {
+    pub(crate) fn read(&self, keys: &[Key], paths: &[ReadPath]) -> Check<Reading> {
         let mut reading = Reading::default();
         let mut logs = Vec::new();
         for &key in keys {
@@ -82,7 +94,7 @@ impl Store {
 }
 
 impl Reading {
-    pub(super) fn snapshot(&mut self, key: Key, log: &Log, id: EntryId) -> Check {
+    pub(crate) fn snapshot(&mut self, key: Key, log: &Log, id: EntryId) -> Check {
         let mut payload = Vec::new();
         let read = log.snapshots().open(id).and_then(|mut file| {
             file.read_to_end(&mut payload)?;
