@@ -44,6 +44,11 @@ fn envelopes_of_any_bytes() {
 }
 
 #[test]
+fn any_packed_payloads_read_back_in_every_way() {
+    fuzz("packed", hardlog_tests::round_trip::packed, 30);
+}
+
+#[test]
 fn directories_with_any_damage() {
     fuzz("directory", fuzzing::directory, 100);
 }

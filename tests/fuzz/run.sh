@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Fuzzes one target: tests/fuzz/run.sh TARGET [SECONDS]; targets: batch segment index
-# snapshot message directory envelope.
+# snapshot message directory envelope packed.
 # Needs a C++ compiler and no nightly: libFuzzer's coverage comes from stable code generation flags.
 # Failing inputs are saved in tests/fuzz/artifacts/. tests/fuzz/corpus/ is only read, and new
 # inputs go to the target directory.

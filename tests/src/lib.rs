@@ -33,6 +33,7 @@ pub mod io_faults;
 pub mod mode;
 pub mod peer_repair;
 pub mod repair;
+pub mod round_trip;
 mod store;
 pub mod view;
 
