@@ -1,16 +1,10 @@
 //! Runs a command on a journaled file system whose device behaves like a network volume.
 //!
-//! ```text
-//!   ext4 or XFS ─▶ loop device ─▶ one file, served through FUSE ─▶ memory
-//!   `mount`                       `image`, delayed by `model`
-//! ```
-//!
 //! The volume is a model. It shows what round trips, requests and bytes cost, but has none of the
 //! variation of a real one.
 
-mod image;
 mod model;
-mod mount;
+mod volume;
 
 use std::{
     error::Error,
@@ -23,7 +17,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::{
     model::Limits,
-    mount::{FileSystem, Volume},
+    volume::{FileSystem, Volume},
 };
 
 const USAGE: &str = "\

@@ -14,15 +14,12 @@ use std::{
     collections::{BTreeSet, HashMap},
     error::Error,
     io::{self, Write},
+    ops::Range,
     sync::{Arc, Mutex, MutexGuard},
-    time::{Duration, UNIX_EPOCH},
 };
 
-use fuser::{
-    FileAttr, FileType, Filesystem, MountOption, ReplyAttr, ReplyData, ReplyEmpty, ReplyOpen,
-    ReplyWrite, Request, consts::FOPEN_DIRECT_IO,
-};
-use hardlog::fs::sim::{EIO, Rng};
+use hardlog::fs::sim::Rng;
+use hardlog_device::Device;
 
 /// XFS needs at least 300 MiB.
 const LEN: usize = 320 << 20;
@@ -100,7 +97,7 @@ pub(crate) fn serve(path: &str) -> Result<(), Box<dyn Error>> {
         unreadable: BTreeSet::new(),
     };
     let image = Image { drive: Arc::new(Mutex::new(drive)), flushing: Arc::default() };
-    let _session = fuser::spawn_mount2(image.clone(), path, &[MountOption::AllowOther])?;
+    let _session = hardlog_device::serve(image.clone(), LEN, path.as_ref())?;
     let mut _stalled = None;
     for line in io::stdin().lines() {
         let line = line?;
@@ -120,9 +117,9 @@ pub(crate) fn serve(path: &str) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// The drive as a file system whose root is a regular file.
+/// The drive, shared between its commands and the kernel's requests.
 #[derive(Clone)]
-struct Image {
+pub(crate) struct Image {
     drive: Arc<Mutex<Drive>>,
     /// Held during a flush, and while the drive is stalled.
     flushing: Arc<Mutex<()>>,
@@ -134,75 +131,21 @@ impl Image {
     }
 }
 
-impl Filesystem for Image {
-    fn getattr(&mut self, _: &Request<'_>, ino: u64, _: Option<u64>, reply: ReplyAttr) {
-        let attributes = FileAttr {
-            ino,
-            size: LEN as u64,
-            blocks: (LEN / SECTOR) as u64,
-            atime: UNIX_EPOCH,
-            mtime: UNIX_EPOCH,
-            ctime: UNIX_EPOCH,
-            crtime: UNIX_EPOCH,
-            kind: FileType::RegularFile,
-            perm: 0o600,
-            nlink: 1,
-            uid: 0,
-            gid: 0,
-            rdev: 0,
-            blksize: 4096,
-            flags: 0,
-        };
-        reply.attr(&Duration::from_secs(3600), &attributes);
-    }
+impl Device for Image {
+    const OVERLAPS_REQUESTS: bool = false;
 
-    fn open(&mut self, _: &Request<'_>, _: u64, _: i32, reply: ReplyOpen) {
-        reply.opened(0, FOPEN_DIRECT_IO);
-    }
-
-    fn read(
-        &mut self,
-        _: &Request<'_>,
-        _: u64,
-        _: u64,
-        offset: i64,
-        len: u32,
-        _: i32,
-        _: Option<u64>,
-        reply: ReplyData,
-    ) {
-        let start = position(offset);
-        let range = start..LEN.min(start + len as usize);
+    fn read(&mut self, range: Range<usize>) -> Option<Vec<u8>> {
         let drive = self.drive();
-        match drive.unreadable.range(range.clone()).next() {
-            Some(_) => reply.error(EIO),
-            None => reply.data(&drive.contents[range]),
-        }
+        let is_readable = drive.unreadable.range(range.clone()).next().is_none();
+        is_readable.then(|| drive.contents[range].to_vec())
     }
 
-    fn write(
-        &mut self,
-        _: &Request<'_>,
-        _: u64,
-        _: u64,
-        offset: i64,
-        data: &[u8],
-        _: u32,
-        _: i32,
-        _: Option<u64>,
-        reply: ReplyWrite,
-    ) {
-        self.drive().write(position(offset), data);
-        reply.written(data.len().try_into().expect("a request has a 32-bit length"));
+    fn write(&mut self, offset: usize, data: &[u8]) {
+        self.drive().write(offset, data);
     }
 
-    fn fsync(&mut self, _: &Request<'_>, _: u64, _: u64, _: bool, reply: ReplyEmpty) {
+    fn flush(&mut self) {
         let _flushing = self.flushing.lock();
         self.drive().flush();
-        reply.ok();
     }
-}
-
-fn position(offset: i64) -> usize {
-    usize::try_from(offset).unwrap_or(LEN).min(LEN)
 }
