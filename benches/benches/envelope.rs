@@ -16,6 +16,7 @@ use hardlog::{MasterKey, Options};
 use hardlog_benches::{
     contender::Contender,
     measure::Plan,
+    rounds::in_turns,
     shape::Shape,
     stats::Samples,
     store::{HARDLOG, Result, Sync},
@@ -24,10 +25,6 @@ use hardlog_benches::{
 };
 
 const USAGE: &str = "usage: envelope [--quick] [DIR]";
-const HEADING: &str = "\
-| figure | with the feature | plain | result | target | |
-|---|---:|---:|---:|---:|---|";
-
 const MODES: [&str; 3] = ["plain", "encrypted", "compressed"];
 const ROUNDS: usize = 5;
 /// The modes alternate this many times within a round of writes, because the disk's latency drifts
@@ -58,7 +55,8 @@ fn main() -> Result<()> {
         }
     }
     let mut out = io::stdout();
-    writeln!(out, "{ROUNDS} rounds in {}\n\n{HEADING}", settings.dir.display())?;
+    let heading = Figure::heading("with the feature", "plain");
+    writeln!(out, "{ROUNDS} rounds in {}\n\n{heading}", settings.dir.display())?;
     for figure in writes(&settings)? {
         writeln!(out, "{figure}")?;
     }
@@ -68,17 +66,6 @@ fn main() -> Result<()> {
 fn options(mode: &str) -> Options {
     let key = (mode == "encrypted").then(|| MasterKey::new([7; 32]));
     Options::new().keys(key).compression(mode == "compressed")
-}
-
-/// Runs `measure` `count` times for each mode, rotating which mode runs first.
-fn run_trials<T>(count: usize, mut measure: impl FnMut(usize) -> Result<T>) -> Result<[Vec<T>; 3]> {
-    let mut all = [const { Vec::new() }; 3];
-    for round in 0..count {
-        for mode in (0..MODES.len()).map(|place| (round + place) % MODES.len()) {
-            all[mode].push(measure(mode)?);
-        }
-    }
-    Ok(all)
 }
 
 /// One writer appends incompressible payloads to a log in steady state, and syncs each batch.
@@ -92,7 +79,7 @@ fn writes(settings: &Settings) -> Result<Vec<Figure>> {
     let mut figures = Vec::new();
     for shape in SHAPES {
         let payloads = shape.payloads();
-        let slices = run_trials(ROUNDS * SLICES, |mode| {
+        let slices = in_turns(ROUNDS * SLICES, |mode| {
             Trial::run(scratch.path(), settings.slice, || logs[mode].append(&payloads, Sync::Yes))
         })?;
         let [plain, encrypted, compressed] =

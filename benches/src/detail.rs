@@ -11,6 +11,7 @@ use std::{
 };
 
 use crate::{
+    cli::exit_code,
     data::PAYLOAD,
     measure::{
         self, Plan, State, buffered,
@@ -24,7 +25,7 @@ use crate::{
     store::{HARDLOG, Result},
     summary::disk::check_writable,
     sustained::{self, Run, settings},
-    table::{Figure, HEADING},
+    table::Figure,
 };
 
 /// A group of measurements: its `--only` name and the function that runs it.
@@ -57,12 +58,6 @@ pub fn main(words: &[&str], base: &Path, default_dir: &Path) -> ExitCode {
     exit_code(run(&plan, &groups))
 }
 
-fn exit_code(result: Result<()>) -> ExitCode {
-    let Err(error) = result else { return ExitCode::SUCCESS };
-    eprintln!("benchmark failed: {error}");
-    ExitCode::FAILURE
-}
-
 fn usage() -> ExitCode {
     eprintln!(
         "usage: cargo bench -- --detail [DIR] [OPTION]...
@@ -92,7 +87,7 @@ fn parse(words: &[&str], default_dir: &Path) -> Option<(Plan, Vec<Group>)> {
         match word {
             "--quick" => {
                 plan.quick = true;
-                plan.rounds = 3;
+                plan.timing.rounds = Some(3);
                 plan.sustained.shorten();
             }
             "--only" => {
@@ -120,7 +115,8 @@ fn run(plan: &Plan, groups: &[Group]) -> Result<()> {
     check_writable(&plan.dir)?;
     let mut out = io::stdout();
     let mode = if plan.quick { " (quick)" } else { "" };
-    writeln!(out, "{} rounds{mode} in {}\n\n{HEADING}", plan.rounds, plan.dir.display())?;
+    let heading = Figure::heading("engine", "raw limit");
+    writeln!(out, "{} rounds{mode} in {}\n\n{heading}", plan.rounds(), plan.dir.display())?;
     let mut met = 0;
     let mut judged = 0;
     for (_, measure) in groups {

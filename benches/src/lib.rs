@@ -18,6 +18,7 @@
 compile_error!("the benchmarks require Unix, because the raw baseline uses Unix system calls");
 
 pub mod arrivals;
+pub mod cli;
 pub mod contender;
 pub mod data;
 pub mod detail;

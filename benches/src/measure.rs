@@ -19,8 +19,8 @@ use hardlog::Options;
 use tempfile::TempDir;
 
 use crate::{
-    limit::Limit, raw::RawFile, rounds::Schedule, shape::Shape, sustained::settings::Selection,
-    trial::parse_span,
+    cli::Timing, limit::Limit, raw::RawFile, rounds::Schedule, shape::Shape,
+    sustained::settings::Selection,
 };
 
 /// The help text for the options that [`Plan::set`] accepts.
@@ -41,12 +41,10 @@ const DEFAULT_PREFILL: usize = 32 << 20;
 pub struct Plan {
     /// A directory on the file system to measure. The benchmark removes the files that it creates.
     pub dir: PathBuf,
-    /// The number of rounds. Results are medians over the rounds.
-    pub rounds: usize,
+    /// The rounds that the command line asks for.
+    pub timing: Timing,
     /// Whether to use smaller sizes and shorter runs.
     pub quick: bool,
-    /// How long each contender writes per round, if not the default.
-    pub span: Option<Duration>,
     /// The batch sizes for the single-writer measurements.
     pub shapes: Vec<Shape>,
     /// The options for the logs in the write measurements.
@@ -55,8 +53,6 @@ pub struct Plan {
     pub prefill_bytes: usize,
     /// When to cut a write measurement short.
     pub limit: Limit,
-    /// The most disturbed rounds that are repeated, if not the default.
-    pub repeats_max: Option<usize>,
     /// See [`Schedule::load`].
     pub load: Option<f64>,
     /// The parameters of the sustained Readys.
@@ -87,14 +83,12 @@ impl Plan {
     pub fn new(dir: &Path) -> Self {
         Self {
             dir: dir.to_owned(),
-            rounds: 5,
+            timing: Timing::default(),
             quick: false,
-            span: None,
             shapes: Vec::new(),
             options: Options::new(),
             prefill_bytes: DEFAULT_PREFILL,
             limit: Limit::default(),
-            repeats_max: None,
             load: None,
             sustained: Selection::default(),
         }
@@ -103,15 +97,12 @@ impl Plan {
     /// Applies one option. Returns `None` if it is unknown or its value is invalid.
     pub fn set(&mut self, option: &str, value: &str) -> Option<()> {
         match option {
-            "--rounds" => self.rounds = value.parse().ok().filter(|&rounds| rounds > 0)?,
-            "--repeats" => self.repeats_max = Some(value.parse().ok()?),
-            "--seconds" => self.span = Some(parse_span(value)?),
             "--size" => self.shapes.push(value.parse().ok()?),
             "--prefill" => {
                 self.prefill_bytes = value.parse::<usize>().ok()?.checked_mul(1 << 20)?
             }
             "--reuse-files" => self.options = self.options.clone().reuse_files(value.parse().ok()?),
-            _ => return None,
+            _ => self.timing.set(option, value)?,
         }
         Some(())
     }
@@ -122,17 +113,24 @@ impl Plan {
         if self.quick { quick } else { full }
     }
 
+    /// Returns the number of rounds. Results are medians over the rounds.
+    #[must_use]
+    pub fn rounds(&self) -> usize {
+        self.schedule().rounds
+    }
+
     /// Returns how long each contender writes per round.
     #[must_use]
     pub fn span(&self) -> Duration {
-        self.span.unwrap_or_else(|| self.pick(Duration::from_millis(400), Duration::from_secs(4)))
+        self.schedule().span
     }
 
     /// Returns the schedule for a workload that has a raw baseline.
     #[must_use]
     pub fn schedule(&self) -> Schedule {
-        let Self { rounds, repeats_max, load, .. } = *self;
-        Schedule { rounds, repeats_max, span: self.span(), limit: self.limit.clone(), load }
+        let span = self.pick(Duration::from_millis(400), Duration::from_secs(4));
+        let schedule = self.timing.or(Schedule::new(5, span));
+        Schedule { limit: self.limit.clone(), load: self.load, ..schedule }
     }
 
     /// Creates a temporary directory that is removed on drop.

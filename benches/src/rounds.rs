@@ -68,6 +68,22 @@ impl fmt::Display for Disturbance {
     }
 }
 
+/// Measures each of `N` contenders `count` times, rotating which one runs first. Unlike a
+/// [`Schedule`], it needs no raw baseline and repeats nothing.
+///
+/// # Errors
+/// Returns the first error of `measure`.
+pub fn in_turns<T, const N: usize>(
+    count: usize,
+    mut measure: impl FnMut(usize) -> Result<T>,
+) -> Result<[Vec<T>; N]> {
+    let mut all = [const { Vec::new() }; N];
+    for contender in (0..count).flat_map(|round| round..round + N).map(|place| place % N) {
+        all[contender].push(measure(contender)?);
+    }
+    Ok(all)
+}
+
 /// The state of the machine during one round.
 #[derive(Clone, Copy, Debug)]
 struct Conditions {

@@ -72,6 +72,14 @@ pub fn median(mut values: Vec<f64>) -> f64 {
     values[values.len() / 2]
 }
 
+/// Returns the median, minimum and maximum over the rounds.
+#[must_use]
+pub fn spread(values: &[f64]) -> Option<(f64, f64, f64)> {
+    let smallest = values.iter().copied().reduce(f64::min)?;
+    let largest = values.iter().copied().reduce(f64::max)?;
+    Some((median(values.to_vec()), smallest, largest))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -19,6 +19,7 @@ use self::{
     report::{Measured, Report, Row},
 };
 use crate::{
+    cli::Timing,
     limit::Limit,
     measure::{
         Plan, State, buffered,
@@ -115,7 +116,7 @@ pub fn run(disk: Disk, time: Duration, interrupt: &Arc<AtomicBool>) -> io::Resul
         let seconds = started.elapsed().as_secs();
         eprintln!("[{:>2}/{}] {seconds:>3} s  {name}", done + 1, WORKLOADS.len());
         let plan = Plan {
-            span: Some(share / TRIAL_DIVISOR),
+            timing: Timing { span: Some(share / TRIAL_DIVISOR), ..Timing::default() },
             limit: Limit::new(share, Arc::clone(interrupt)),
             ..Plan::new(scratch.path())
         };

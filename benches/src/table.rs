@@ -91,6 +91,12 @@ pub struct Figure {
 }
 
 impl Figure {
+    /// Returns the header rows of a table of figures, with the names of the two contenders.
+    #[must_use]
+    pub fn heading(engine: &str, raw: &str) -> String {
+        heading(&["figure"], &[engine, raw, "result", "target", ""])
+    }
+
     /// Returns the row that tells how many rounds of a workload were disturbed.
     #[must_use]
     pub fn disturbance(workload: &str, disturbance: Disturbance) -> Self {
@@ -115,11 +121,6 @@ impl Figure {
     }
 }
 
-/// The header rows of the table.
-pub const HEADING: &str = "\
-| figure | engine | raw limit | result | target | |
-|---|---:|---:|---:|---:|---|";
-
 impl fmt::Display for Figure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { name, engine, raw, value, target, .. } = self;
@@ -135,8 +136,22 @@ impl fmt::Display for Figure {
             None => "",
         };
         let value = if value.is_nan() { "–".into() } else { format!("{value:.2}{unit}") };
-        write!(f, "| {name} | {engine} | {raw} | {value} | {limit} | {mark} |")
+        f.write_str(&row(&[name], &[engine, raw, &value, &limit, mark]))
     }
+}
+
+/// Formats the two header rows of a table. Its labels are aligned left, and its values right.
+#[must_use]
+pub fn heading(labels: &[&str], values: &[&str]) -> String {
+    let rule = "---|".repeat(labels.len()) + &"---:|".repeat(values.len());
+    format!("{}\n|{rule}", row(labels, values))
+}
+
+/// Formats one row of a table.
+#[must_use]
+pub fn row(labels: &[&str], values: &[impl AsRef<str>]) -> String {
+    let cells: Vec<_> = labels.iter().copied().chain(values.iter().map(AsRef::as_ref)).collect();
+    format!("| {} |", cells.join(" | "))
 }
 
 /// Formats a duration given in nanoseconds with a suitable unit.

@@ -15,6 +15,7 @@ use compare::{
 };
 use hardlog_benches::{
     arrivals::parse_load,
+    cli::{self, list, positive},
     measure::{self, Plan},
 };
 
@@ -48,23 +49,10 @@ const WORKS: [Work; 5] = [
 ];
 
 fn main() -> ExitCode {
-    let args: Vec<String> = std::env::args().skip(1).collect();
-    let words: Vec<&str> = args.iter().map(String::as_str).collect();
-    let done = match (measure::sealed::child(&words, ALL), parse(&words)) {
-        (Some(done), _) => done,
-        (None, Some((comparison, works))) => run(&comparison, &works),
-        (None, None) => {
-            let _ = writeln!(io::stderr(), "{USAGE}\n{}", measure::USAGE);
-            return ExitCode::from(2);
-        }
-    };
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            let _ = writeln!(io::stderr(), "{error}");
-            ExitCode::FAILURE
-        }
-    }
+    cli::main(&format!("{USAGE}\n{}", measure::USAGE), |words| {
+        let child = measure::sealed::child(words, ALL);
+        child.or_else(|| parse(words).map(|(comparison, works)| run(&comparison, &works)))
+    })
 }
 
 fn parse(words: &[&str]) -> Option<(Comparison, Vec<Work>)> {
@@ -77,26 +65,23 @@ fn parse(words: &[&str]) -> Option<(Comparison, Vec<Work>)> {
         threads: vec![8, 64],
         plots: None,
     };
-    let positive = |word: &str| word.parse::<usize>().ok().filter(|&number| number > 0);
     let mut words = words.iter().copied();
     while let Some(word) = words.next() {
         match word {
             "--quick" => {
                 of.plan.quick = true;
-                of.plan.span.get_or_insert(QUICK_SPAN);
+                of.plan.timing.span.get_or_insert(QUICK_SPAN);
             }
             "--load" => of.plan.load = Some(parse_load(words.next()?)?),
-            "--mib" => of.mib = Some(positive(words.next()?)? as u64),
-            "--threads" => {
-                of.threads = words.next()?.split(',').map(positive).collect::<Option<_>>()?
-            }
+            "--mib" => of.mib = Some(positive(words.next()?)?),
+            "--threads" => of.threads = list(words.next()?, positive)?,
             "--plots" => of.plots = Some(words.next()?.into()),
             "--only" => {
                 let name = words.next()?;
                 only.push(*WORKS.iter().find(|work| work.0 == name)?);
             }
             "--stores" => {
-                of.kinds = words.next()?.split(',').map(store::named).collect::<Option<_>>()?;
+                of.kinds = list(words.next()?, store::named)?;
             }
             option if option.starts_with('-') => of.plan.set(option, words.next()?)?,
             _ if dir.is_some() => return None,

@@ -1,9 +1,11 @@
 //! Result tables: one [`ResultTable`] per workload with a row per contender, and a summary of all
 //! tables.
 
-use std::fmt::Write;
-
-use hardlog_benches::{rounds::Rounds, stats::median, table::Quantity};
+use hardlog_benches::{
+    rounds::Rounds,
+    stats::spread,
+    table::{Quantity, heading, row},
+};
 
 const VERSUS: &str = "hardlog ÷ raft-engine";
 
@@ -29,13 +31,6 @@ pub struct ResultTable {
     pub ratio: &'static str,
     /// One row per contender.
     pub rows: Vec<Row>,
-}
-
-/// Returns the median, minimum and maximum over the rounds.
-fn spread(ratios: &[f64]) -> Option<(f64, f64, f64)> {
-    let smallest = ratios.iter().copied().reduce(f64::min)?;
-    let largest = ratios.iter().copied().reduce(f64::max)?;
-    Some((median(ratios.to_vec()), smallest, largest))
 }
 
 /// Formats a value with up to two decimal places, using fewer for larger values.
@@ -83,28 +78,18 @@ impl ResultTable {
     /// Formats the table as Markdown.
     #[must_use]
     pub fn markdown(&self) -> String {
-        let mut out = format!("### {}\n\n| |", self.name);
-        for column in self.columns {
-            let _ = write!(out, " {column} |");
-        }
-        let _ = write!(out, " {} | min – max |\n|---|", self.ratio);
-        for _ in 0..self.columns.len() + 2 {
-            out.push_str("---:|");
-        }
-        out.push('\n');
-        for row in &self.rows {
-            let _ = write!(out, "| {} |", row.name);
-            for cell in &row.cells {
-                let _ = write!(out, " {cell} |");
-            }
-            let _ = match spread(&row.ratios) {
-                Some((median, low, high)) => {
-                    writeln!(out, " **{}** | {} – {} |", figure(median), figure(low), figure(high))
-                }
-                None => writeln!(out, " – | – |"),
-            };
-        }
-        out
+        let columns = [self.columns, &[self.ratio, "min – max"]].concat();
+        let rows = self.rows.iter().map(|Row { name, cells, ratios }| {
+            let ratio =
+                spread(ratios).map_or(["–"; 2].map(String::from), |(median, low, high)| {
+                    [
+                        format!("**{}**", figure(median)),
+                        format!("{} – {}", figure(low), figure(high)),
+                    ]
+                });
+            row(&[name], &[cells, &ratio[..]].concat()) + "\n"
+        });
+        format!("### {}\n\n{}\n{}", self.name, heading(&[""], &columns), rows.collect::<String>())
     }
 }
 
@@ -124,19 +109,14 @@ fn medians(tables: &[&ResultTable]) -> String {
             names.push(row.name);
         }
     }
-    let mut out = format!("| workload | figure | {} |\n|---|---|", names.join(" | "));
-    out.push_str(&"---:|".repeat(names.len()));
-    out.push('\n');
-    for table in tables {
-        let _ = write!(out, "| {} | {} |", table.name, table.ratio);
-        for name in &names {
-            let row = table.rows.iter().find(|row| row.name == *name);
-            let cell = row.and_then(|row| spread(&row.ratios)).map(|(median, ..)| figure(median));
-            let _ = write!(out, " {} |", cell.unwrap_or_else(|| "–".to_owned()));
-        }
-        out.push('\n');
-    }
-    out
+    let rows = tables.iter().map(|table| {
+        let cell = |name: &&str| {
+            let found = table.rows.iter().find(|row| row.name == *name);
+            found.and_then(|row| spread(&row.ratios)).map_or("–".into(), |it| figure(it.0))
+        };
+        row(&[&table.name, table.ratio], &names.iter().map(cell).collect::<Vec<_>>()) + "\n"
+    });
+    format!("{}\n{}", heading(&["workload", "figure"], &names), rows.collect::<String>())
 }
 
 #[cfg(test)]

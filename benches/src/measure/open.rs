@@ -67,7 +67,7 @@ pub fn opened(plan: &Plan, log: &Path, fill: Fill) -> Result<Vec<Figure>> {
 }
 
 fn rounds(plan: &Plan, log: &Path, fill: Fill) -> Result<Rounds<Round>> {
-    let schedule = Schedule { rounds: plan.rounds.max(ROUNDS_MIN), ..plan.schedule() };
+    let schedule = Schedule { rounds: plan.rounds().max(ROUNDS_MIN), ..plan.schedule() };
     schedule.run_interleaved(|_| {
         let scratch = plan.scratch()?;
         let copy = scratch.path();

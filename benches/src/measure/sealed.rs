@@ -196,5 +196,5 @@ pub fn scans(plan: &Plan, store: &dyn Store, fill: Fill) -> Result<Vec<f64>> {
         }
         Ok(started.elapsed().as_secs_f64() * 1e9 / fill.last_index() as f64)
     };
-    (0..plan.rounds).map(scan).collect()
+    (0..plan.rounds()).map(scan).collect()
 }

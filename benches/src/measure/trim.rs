@@ -20,7 +20,7 @@ use crate::{
 /// # Errors
 /// Returns any store or I/O error.
 pub fn trim_half(plan: &Plan, log: &Path, fill: Fill) -> Result<Vec<Figure>> {
-    let schedule = Schedule { rounds: plan.rounds.max(7), ..plan.schedule() };
+    let schedule = Schedule { rounds: plan.rounds().max(7), ..plan.schedule() };
     let rounds = schedule.run_interleaved(|_| once(plan, log, fill))?;
     let [raw, call, total] = [0, 1, 2].map(|at| &rounds.by_contender[at]);
     let nanos = |trials| median_of(trials, |trial| trial.samples.sum());

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::shape::{Payload, Shape};
 use crate::{
+    cli::{Timing, list, positive},
     rounds::Schedule,
     store::{Result, Sync},
-    trial::parse_span,
 };
 
 /// The help text for the options that [`Selection::set`] accepts.
@@ -129,9 +129,7 @@ pub struct Selection {
     warm_mib: Option<u32>,
     shapes: Vec<Shape>,
     has_compression: bool,
-    rounds: Option<usize>,
-    repeats_max: Option<usize>,
-    span: Option<Duration>,
+    timing: Timing,
 }
 
 impl Selection {
@@ -142,14 +140,11 @@ impl Selection {
             ("--set", "many") => self.set = Set::Many,
             ("--set", "modelled") => self.set = Set::Modelled,
             ("--shape", _) => self.shapes.push(Shape::parse(value)?),
-            ("--groups", _) => self.groups = parse_group_counts(value)?,
-            ("--entry-bytes", _) => self.entry_len = Some(value.parse().ok().filter(|&n| n > 0)?),
+            ("--groups", _) => self.groups = list(value, positive)?,
+            ("--entry-bytes", _) => self.entry_len = Some(positive(value)?),
             ("--warm-mib", _) => self.warm_mib = Some(value.parse().ok()?),
             ("--compression", "yes" | "no") => self.has_compression = value == "yes",
-            ("--rounds", _) => self.rounds = Some(value.parse().ok().filter(|&n| n > 0)?),
-            ("--repeats", _) => self.repeats_max = Some(value.parse().ok()?),
-            ("--seconds", _) => self.span = Some(parse_span(value)?),
-            _ => return None,
+            _ => self.timing.set(option, value)?,
         }
         Some(())
     }
@@ -157,8 +152,8 @@ impl Selection {
     /// Changes the defaults to those of a smoke test.
     pub fn shorten(&mut self) {
         self.warm_mib.get_or_insert(4);
-        self.rounds.get_or_insert(3);
-        self.span.get_or_insert(Duration::from_millis(200));
+        self.timing.rounds.get_or_insert(3);
+        self.timing.span.get_or_insert(Duration::from_millis(200));
     }
 
     /// Returns the settings of each run.
@@ -171,24 +166,13 @@ impl Selection {
             warm_mib: self.warm_mib.unwrap_or(set.warm_mib),
             shapes: if self.shapes.is_empty() { set.shapes } else { self.shapes.clone() },
             has_compression: self.has_compression,
-            schedule: Schedule {
-                rounds: self.rounds.unwrap_or(set.schedule.rounds),
-                repeats_max: self.repeats_max,
-                span: self.span.unwrap_or(set.schedule.span),
-                ..set.schedule
-            },
+            schedule: self.timing.or(set.schedule),
         };
         if self.groups.is_empty() {
             return vec![settings];
         }
         self.groups.iter().map(|&groups| Settings { groups, ..settings.clone() }).collect()
     }
-}
-
-/// Parses a list of positive numbers, such as `1000,10000`.
-#[must_use]
-pub fn parse_group_counts(list: &str) -> Option<Vec<u32>> {
-    list.split(',').map(|word| word.parse().ok().filter(|&count| count > 0)).collect()
 }
 
 #[cfg(test)]

@@ -15,13 +15,14 @@ use std::{
 
 use cluster::{COMMAND_LEN, Load, NODES, Store};
 use hardlog_benches::{
+    cli::{self, Timing, list, positive},
     data::Rng,
     raw::RawFile,
     rounds::{RAW, Rounds, Schedule},
-    stats::median,
+    stats::spread,
     store::Result,
-    table::{Quantity, decimal, time, whole},
-    trial::{Trial, parse_span},
+    table::{Quantity, decimal, heading, row, time, whole},
+    trial::Trial,
 };
 
 openraft::declare_raft_types!(pub C: D = String, R = u64);
@@ -67,26 +68,21 @@ struct Settings<'a> {
 }
 
 fn main() -> ExitCode {
-    let args: Vec<String> = std::env::args().skip(1).collect();
-    let Some(settings) = parse(&args) else {
-        eprintln!("{USAGE}");
-        return ExitCode::from(2);
-    };
-    if let Err(error) = run(&settings) {
-        eprintln!("cannot measure in {}: {error}", settings.dirs[0].display());
-        return ExitCode::FAILURE;
-    }
-    ExitCode::SUCCESS
+    cli::main(USAGE, |words| {
+        let settings = parse(words)?;
+        let dir = settings.dirs[0].display();
+        Some(run(&settings).map_err(|e| format!("cannot measure in {dir}: {e}").into()))
+    })
 }
 
-fn parse(args: &[String]) -> Option<Settings<'_>> {
+fn parse<'a>(args: &[&'a str]) -> Option<Settings<'a>> {
     let dir_count = args.iter().take_while(|word| !word.starts_with('-')).count();
     let (dirs, options) = args.split_at(dir_count);
     let dirs = match dirs {
-        [shared] => [Path::new(shared); NODES],
-        own => <&[String; NODES]>::try_from(own).ok()?.each_ref().map(Path::new),
+        [shared] => [Path::new(*shared); NODES],
+        own => <[&str; NODES]>::try_from(own).ok()?.map(Path::new),
     };
-    let mut words = options.iter().map(String::as_str);
+    let mut words = options.iter().copied();
     let mut settings = Settings {
         dirs,
         stores: STORES.to_vec(),
@@ -94,23 +90,18 @@ fn parse(args: &[String]) -> Option<Settings<'_>> {
         rate: None,
         schedule: Schedule::new(5, Duration::from_secs(3)),
     };
-    let positive = |word: &str| word.parse().ok().filter(|&number| number > 0);
+    let mut timing = Timing::default();
     let named = |word: &str| STORES.iter().copied().find(|(name, _)| *name == word);
     while let Some(option) = words.next() {
         let value = words.next()?;
         match option {
-            "--stores" => settings.stores = value.split(',').map(named).collect::<Option<_>>()?,
-            "--clients" => {
-                settings.clients = value.split(',').map(positive).collect::<Option<_>>()?
-            }
+            "--stores" => settings.stores = list(value, named)?,
+            "--clients" => settings.clients = list(value, positive)?,
             "--rate" => settings.rate = Some(positive(value)?),
-            "--seconds" => settings.schedule.span = parse_span(value)?,
-            "--rounds" => settings.schedule.rounds = positive(value)?,
-            "--repeats" => settings.schedule.repeats_max = Some(value.parse().ok()?),
-            _ => return None,
+            _ => timing.set(option, value)?,
         }
     }
-    Some(settings)
+    Some(Settings { schedule: timing.or(settings.schedule), ..settings })
 }
 
 fn run(settings: &Settings<'_>) -> Result<()> {
@@ -139,20 +130,19 @@ fn run(settings: &Settings<'_>) -> Result<()> {
 fn print(settings: &Settings<'_>, clients: usize, rounds: &Rounds<Trial>) -> io::Result<()> {
     let mut out = io::stdout();
     writeln!(out, "### 3 nodes, clients: {clients} (rounds: {})\n", rounds.disturbance)?;
-    writeln!(out, "| | {} |", QUANTITIES.map(|quantity| quantity.name).join(" | "))?;
-    writeln!(out, "|---|{}", "--:|".repeat(QUANTITIES.len()))?;
+    writeln!(out, "{}", heading(&[""], &QUANTITIES.map(|quantity| quantity.name)))?;
     let names = ["raw, one writer"].into_iter().chain(settings.stores.iter().map(|store| store.0));
     let rows: Vec<_> = names.zip(&rounds.by_contender).collect();
     for (name, trials) in &rows {
         let cells = QUANTITIES.map(|of| with_range(of.values(trials), of.format));
-        writeln!(out, "| {name} | {} |", cells.join(" | "))?;
+        writeln!(out, "{}", row(&[name], &cells))?;
     }
     let find = |wanted| rows.iter().find(|(name, _)| *name == wanted).map(|(_, trials)| trials);
     let others = ["raft-log", "raft-log-eager"].map(|other| ("hardlog", other));
     for (first, second) in others.into_iter().chain([("plain", "hardlog")]) {
         if let Some((ours, theirs)) = find(first).zip(find(second)) {
             let cells = QUANTITIES.map(|of| with_range(of.ratios(ours, theirs), decimal));
-            writeln!(out, "| {first} ÷ {second} | {} |", cells.join(" | "))?;
+            writeln!(out, "{}", row(&[&format!("{first} ÷ {second}")], &cells))?;
         }
     }
     writeln!(out)
@@ -160,7 +150,6 @@ fn print(settings: &Settings<'_>, clients: usize, rounds: &Rounds<Trial>) -> io:
 
 /// Formats the median, minimum and maximum of the rounds.
 fn with_range(values: Vec<f64>, format: fn(f64) -> String) -> String {
-    let Some(low) = values.iter().copied().reduce(f64::min) else { return "–".into() };
-    let high = values.iter().copied().fold(low, f64::max);
-    format!("{} ({} – {})", format(median(values)), format(low), format(high))
+    let Some((median, low, high)) = spread(&values) else { return "–".into() };
+    format!("{} ({} – {})", format(median), format(low), format(high))
 }

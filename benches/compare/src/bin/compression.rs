@@ -18,8 +18,10 @@ use hardlog::Options;
 use hardlog_benches::{
     contender::{Contender, TRIM_INTERVAL},
     data::Rng,
+    rounds::in_turns,
     shape::Shape,
     store::HARDLOG,
+    table::{decimal, heading, row, whole},
     trial::{Trial, median_of, median_ratio},
 };
 
@@ -50,19 +52,17 @@ fn measure(
     dir: &Path,
     span: Duration,
 ) -> Result<[Vec<Trial>; 3]> {
-    let (batches, mut trials) = (batches(shape), [const { Vec::new() }; 3]);
+    let batches = batches(shape);
     let mut batches = batches.iter().cycle();
-    for round in 0..ROUNDS {
-        for contender in (0..NAMES.len()).map(|place| (round + place) % NAMES.len()) {
-            let log = &logs[contender];
-            let write = || log.append(batches.next().ok_or("there are no batches")?, Sync::Yes);
-            trials[contender].push(Trial::run(dir, span, write)?);
-            // A trial is shorter than raft-engine's purge interval.
-            log.reclaim()?;
-            thread::sleep(span / 5);
-        }
-    }
-    Ok(trials)
+    in_turns(ROUNDS, |contender| {
+        let log = &logs[contender];
+        let write = || log.append(batches.next().ok_or("there are no batches")?, Sync::Yes);
+        let trial = Trial::run(dir, span, write)?;
+        // A trial is shorter than raft-engine's purge interval.
+        log.reclaim()?;
+        thread::sleep(span / 5);
+        Ok(trial)
+    })
 }
 
 fn main() -> Result<()> {
@@ -86,23 +86,19 @@ fn main() -> Result<()> {
         logs.push(log);
     }
     let mut out = io::stdout();
-    writeln!(
-        out,
-        "| JSON entries | store | writes/s | ÷ raft-engine | device bytes ÷ payload | ÷ raft-engine |\n\
-         |---|---|--:|--:|--:|--:|"
-    )?;
+    let columns = ["writes/s", "÷ raft-engine", "device bytes ÷ payload", "÷ raft-engine"];
+    writeln!(out, "{}", heading(&["JSON entries", "store"], &columns))?;
     for shape in SHAPES {
         let all = measure(&logs, shape, scratch.path(), span)?;
         let bytes = |trial: &Trial| trial.device_per_write(|device| device.bytes);
         for (name, trials) in NAMES.iter().zip(&all) {
-            writeln!(
-                out,
-                "| {shape} | {name} | {:.0} | {:.2} | {:.2} | {:.2} |",
-                median_of(trials, Trial::rate),
-                median_ratio(trials, &all[0], Trial::rate),
-                median_of(trials, bytes) / shape.bytes() as f64,
-                median_ratio(trials, &all[0], bytes),
-            )?;
+            let cells = [
+                whole(median_of(trials, Trial::rate)),
+                decimal(median_ratio(trials, &all[0], Trial::rate)),
+                decimal(median_of(trials, bytes) / shape.bytes() as f64),
+                decimal(median_ratio(trials, &all[0], bytes)),
+            ];
+            writeln!(out, "{}", row(&[&shape.to_string(), name], &cells))?;
         }
     }
     Ok(())

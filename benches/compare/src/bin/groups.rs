@@ -18,9 +18,10 @@ use compare::{
 };
 use hardlog_benches::{
     arrivals::parse_load,
+    cli::{self, list, positive},
     sustained::{
         Kind,
-        settings::{self, Selection, parse_group_counts},
+        settings::{self, Selection},
     },
 };
 
@@ -69,20 +70,10 @@ struct Command<'a> {
 }
 
 fn main() -> ExitCode {
-    let args: Vec<String> = std::env::args().skip(1).collect();
-    let words: Vec<&str> = args.iter().map(String::as_str).collect();
-    let child = run_child(&words).or_else(|| open_memory::run_child(&words));
-    match child.or_else(|| parse(&words).map(|command| run(&command))) {
-        Some(Ok(())) => ExitCode::SUCCESS,
-        Some(Err(error)) => {
-            let _ = writeln!(io::stderr(), "{error}");
-            ExitCode::FAILURE
-        }
-        None => {
-            let _ = writeln!(io::stderr(), "{USAGE}\n{}", settings::USAGE);
-            ExitCode::from(2)
-        }
-    }
+    cli::main(&format!("{USAGE}\n{}", settings::USAGE), |words| {
+        let child = run_child(words).or_else(|| open_memory::run_child(words));
+        child.or_else(|| parse(words).map(|command| run(&command)))
+    })
 }
 
 /// Returns `None` if the arguments are invalid.
@@ -116,13 +107,13 @@ impl<'a> Command<'a> {
     /// Applies one option. Returns `None` if it is unknown or its value is invalid.
     fn set(&mut self, option: &str, value: &'a str) -> Option<()> {
         match option {
-            "--groups" => self.group_counts = parse_group_counts(value)?,
+            "--groups" => self.group_counts = list(value, positive)?,
             "--load" => self.sustained_load = Some(parse_load(value)?),
             "--mib" => self.plan.mib = value.parse::<u32>().ok()?.into(),
-            "--rounds" => self.plan.rounds = value.parse().ok().filter(|&n| n > 0)?,
+            "--rounds" => self.plan.rounds = positive(value)?,
             "--stores" => {
                 let named = |name| sustained::ALL.into_iter().find(|kind| kind.name == name);
-                self.sustained_kinds = value.split(',').map(named).collect::<Option<_>>()?;
+                self.sustained_kinds = list(value, named)?;
             }
             "--only" if value == SUSTAINED || value == "readys" => self.only.push(SUSTAINED),
             "--only" if value == SCALE || value == OPEN_MEMORY => self.only.push(value),

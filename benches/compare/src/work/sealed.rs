@@ -82,7 +82,7 @@ impl Sealed<'_> {
         let copy = self.dir.with_extension("copy");
         let mut millis = Vec::new();
         let mut memory = Vec::new();
-        for _ in 0..self.plan.rounds {
+        for _ in 0..self.plan.rounds() {
             disk::copy(self.dir, &copy)?;
             let opened = open_and_kill(self.kind, self.fill, &copy)?;
             fs::remove_dir_all(&copy)?;
@@ -116,7 +116,7 @@ impl Sealed<'_> {
         let mut prefix = Vec::new();
         let mut freed = Vec::new();
         let mut tail = Vec::new();
-        for _ in 0..self.plan.rounds {
+        for _ in 0..self.plan.rounds() {
             disk::copy(self.dir, &copy)?;
             let store = (self.kind.open)(&copy, &self.plan.options)?;
             store.append(last + 1, &payloads[..1], Sync::Yes)?;
