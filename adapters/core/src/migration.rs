@@ -9,11 +9,9 @@
 
 #[doc(hidden)]
 pub mod access;
-mod baseline;
 mod marker;
 mod once;
 mod origin;
-mod rollback;
 
 use std::{
     fs,
@@ -30,7 +28,7 @@ use hardlog::{
 
 pub use self::marker::OldLog;
 #[doc(hidden)]
-pub use self::{once::MigrateOnce, rollback::lacks_entry};
+pub use self::once::{MigrateOnce, lacks_entry};
 
 /// Bytes of entries read at a time during verification.
 const CHUNK_LEN: u64 = 4 << 20;
@@ -119,14 +117,14 @@ pub enum MigrationError {
     #[error(
         "cannot open {}: the old store that it replaced has entries or a vote that it lacks, as \
          after a rollback; if the node never reached its peers or clients on this log, move the log \
-         away, delete {} if it exists and start again, and if it has not run on the old store since \
-         the migration, make that an empty file; otherwise replace this member",
+         away and start again, and if it has not run on the old store since the migration, create \
+         the empty file {}; otherwise replace this member",
         dir.display(), marker.display()
     )]
     OldStoreAhead {
         /// The directory of the log.
         dir: PathBuf,
-        /// The file that records the migration, which may be missing.
+        /// The missing file that would record the migration.
         marker: PathBuf,
     },
     /// `open_or_migrate` could not check whether an unmarked old store is ahead of the log.

@@ -93,12 +93,11 @@ pub fn migrate<S: Storage>(
 }
 
 /// As [`open_log`](crate::open_log), but first migrates the old store if `dir` holds no log yet. Call
-/// it at every start. `old` is the old store's file or directory. `copy` opens that store and passes
-/// it to [`copy_log`], with `None` as the group. To detect a rollback, it is called again if the
-/// store has lost its marker or a file in it was written.
+/// it at every start. `old` is the old store's file or directory. `copy` is called only while
+/// that is unmarked; it opens that store and passes it to [`copy_log`], with `None` as the group.
 ///
 /// The call can be killed at any step. Before it returns, it creates the file `migrated-to-hardlog`
-/// in `old`, or with that suffix beside it, and then never migrates that store again. Until then
+/// in `old`, or with that suffix beside it, and then never copies that store again. Until then
 /// the node may go back to the old store. Without old data, it creates a log only with
 /// `Options::create_if_missing`.
 ///

@@ -10,12 +10,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use hardlog::{Class, Index, Log, Term};
+use hardlog::{Class, Log};
 
 use super::{Result, io_error, sync_parent, with_suffix};
 
 /// The marker's name inside a directory, and the suffix of its name beside a file.
-pub(super) const MARKER: &str = "migrated-to-hardlog";
+const MARKER: &str = "migrated-to-hardlog";
 
 /// The log that `open_or_migrate` replaces. The path of the old store's file or directory converts
 /// into it.
@@ -43,7 +43,6 @@ impl<P: AsRef<Path>> From<P> for OldLog {
 pub(super) struct Marker {
     pub(super) path: PathBuf,
     pending: PathBuf,
-    pub(super) store: PathBuf,
 }
 
 impl Marker {
@@ -59,7 +58,7 @@ impl Marker {
         } else {
             with_suffix(&store, &format!(".{name}"))
         };
-        Ok(Some(Self { pending: with_suffix(&path, ".pending"), path, store }))
+        Ok(Some(Self { pending: with_suffix(&path, ".pending"), path }))
     }
 
     pub(super) fn exists(&self) -> Result<bool> {
@@ -70,14 +69,14 @@ impl Marker {
     pub(super) fn is_pending(&self, log: &Log) -> Result<bool> {
         match fs::read(&self.pending) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-            read => Ok(read.map_err(io_error("read", &self.pending))? == describe(log).as_bytes()),
+            read => Ok(read.map_err(io_error("read", &self.pending))? == describe(log)),
         }
     }
 
     pub(super) fn set_pending(&self, log: &Log) -> Result<()> {
         let write = || {
             let mut file = fs::File::create(&self.pending)?;
-            file.write_all(describe(log).as_bytes())?;
+            file.write_all(&describe(log))?;
             // DURABILITY: a start after a power cut would refuse a copy that this file does not
             // describe. That needs both its contents and its name.
             file.sync_all()
@@ -86,9 +85,10 @@ impl Marker {
         sync_parent(&self.pending)
     }
 
-    /// Whether the marker is empty, with which an operator declares the old store stale.
-    pub(super) fn is_override(&self) -> bool {
-        fs::metadata(&self.path).is_ok_and(|marker| marker.len() == 0)
+    /// Marks a store that needs no copy. Call [`Self::confirm`] next.
+    pub(super) fn create(&self) -> Result<()> {
+        // DURABILITY: the file is empty, and only its name matters.
+        fs::File::create(&self.path).map(drop).map_err(io_error("create", &self.path))
     }
 
     /// Turns the pending file into the marker, unless that exists.
@@ -103,7 +103,7 @@ impl Marker {
 }
 
 /// The id of the log, and what a node changes when it votes or accepts an entry.
-pub(super) fn describe(log: &Log) -> String {
+fn describe(log: &Log) -> Vec<u8> {
     let last = log.last_id().unwrap_or_default();
     let state = log.hard_state();
     let mut text = format!(
@@ -117,23 +117,5 @@ pub(super) fn describe(log: &Log) -> String {
     );
     let promises = log.metas().into_iter().filter(|(_, class, _)| *class == Class::Promise);
     text.extend(promises.map(|(key, _, value)| format!("slot {key} {:?}\n", &value[..])));
-    text
-}
-
-/// The parts of a description that all copies of one store share.
-pub(super) struct Position {
-    /// The last term and the next index.
-    pub(super) end: (Term, Index),
-    pub(super) vote: String,
-}
-
-impl Position {
-    pub(super) fn parse(description: &str) -> Option<Self> {
-        let (_, rest) = description.split_once("last entry ")?;
-        let (last, vote) = rest.split_once('\n')?;
-        let mut numbers = last.split(' ');
-        let next_index = numbers.next()?.parse().ok()?;
-        let term = numbers.next()?.parse().ok()?;
-        Some(Self { end: (term, next_index), vote: vote.to_owned() })
-    }
+    text.into_bytes()
 }

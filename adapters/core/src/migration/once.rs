@@ -5,8 +5,7 @@
 //!
 //! | Log | Old store | Action |
 //! |---|---|---|
-//! | present | missing, or marked and not written since its [`Baseline`] | open |
-//! | present | marked, and written since | fail if the old store is ahead; otherwise open |
+//! | present | missing or marked | open |
 //! | the pending copy | unmarked | discard the log, and continue as if it were missing |
 //! | has this store as its [`Origin`] | unmarked | fail if the old store is ahead or unreadable; otherwise open |
 //! | any other | unmarked | if the old store is empty, mark it and open; otherwise fail |
@@ -24,16 +23,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use hardlog::{Error, Log, Options, RecoveryReport};
+use hardlog::{Error, Index, Log, Options, RecoveryReport};
 
 use super::{
-    Migration, MigrationError, OldLog, Result,
-    baseline::Baseline,
-    io_error,
-    marker::{Marker, describe},
-    origin::Origin,
-    resolve,
-    rollback::Comparison,
+    Migration, MigrationError, OldLog, Result, io_error, marker::Marker, origin::Origin, resolve,
     staging_of, sync_parent,
 };
 use crate::open::open_log;
@@ -57,14 +50,12 @@ pub struct MigrateOnce {
 enum Step {
     /// Nothing is copied.
     Open(Opened, Option<Marker>),
-    /// Nothing is copied, because the marked old store still matches its baseline.
-    Unchanged(Opened, Marker, Baseline),
     /// The copy becomes the log.
     Copy(Migration, Marker),
     /// The copy only shows whether the old store is empty, for a log that was not made in its place.
     Inspect(Migration, Marker, Box<Opened>),
     /// The copy only shows whether the old store is ahead of the log that has replaced it.
-    Compare(Migration, Marker, Box<Opened>, Option<Baseline>),
+    Compare(Migration, Marker, Box<Opened>),
 }
 
 impl MigrateOnce {
@@ -90,7 +81,7 @@ impl MigrateOnce {
     /// The migration into which the old store must be copied, if it must.
     pub fn migration(&mut self) -> Option<&mut Migration> {
         match &mut self.step {
-            Step::Open(..) | Step::Unchanged(..) => None,
+            Step::Open(..) => None,
             Step::Copy(migration, _)
             | Step::Inspect(migration, ..)
             | Step::Compare(migration, ..) => Some(migration),
@@ -117,54 +108,49 @@ impl MigrateOnce {
         has_later_state: fn(&Log, &Log) -> bool,
     ) -> Result<Opened> {
         let Self { dir, options, origin, step } = self;
-        let (opened, marker, description) = match step {
-            Step::Open(opened, marker) => (opened, marker, None),
-            Step::Unchanged(opened, marker, baseline) => {
-                (opened, Some(marker), Some(baseline.description))
+        if let Step::Compare(migration, marker, opened) = &step {
+            // Even a partial copy may show this.
+            let is_later = match migration.groups.default_log() {
+                Ok(old) => is_ahead(&old, &opened.0) || has_later_state(&old, &opened.0),
+                Err(_) if copied.is_err() => false,
+                Err(error) => return Err(error.into()),
+            };
+            if is_later {
+                return Err(MigrationError::OldStoreAhead { dir, marker: marker.path.clone() });
             }
+        }
+        let step = match (step, copied) {
+            (Step::Compare(migration, marker, opened), Err(error)) => {
+                let has_no_store = migration.started_count == 0 && mentions(&error, MISSING);
+                skip_comparison(&dir, marker, error, has_no_store)?;
+                Step::Open(*opened, None)
+            }
+            (step, copied) => copied.map(|()| step)?,
+        };
+        let (opened, marker) = match step {
+            Step::Open(opened, marker) => (opened, marker),
             Step::Copy(migration, marker) => {
-                copied?;
                 publish(migration, &marker)?;
-                let opened = open(&dir, &options).map_err(MigrationError::Open)?;
-                let description = describe(&opened.0);
-                (opened, Some(marker), Some(description))
+                (open(&dir, &options).map_err(MigrationError::Open)?, Some(marker))
             }
             Step::Inspect(migration, marker, opened) => {
-                copied?;
                 check_single_log(&migration)?;
                 if migration.copied().iter().any(|copied| !copied.is_empty) {
                     return Err(MigrationError::NotMigrated { dir, marker: marker.path });
                 }
-                let old = migration.groups.default_log()?;
-                marker.set_pending(&old)?;
-                (*opened, Some(marker), Some(describe(&old)))
+                marker.create()?;
+                (*opened, Some(marker))
             }
-            Step::Compare(migration, marker, opened, baseline) => {
-                let copied = copied.and_then(|()| check_single_log(&migration));
-                let is_complete = copied.is_ok();
-                let old = migration.groups.default_log().map_err(MigrationError::from);
-                if let Ok(old) = &old {
-                    let pair = Comparison { log: &opened.0, old, is_complete, has_later_state };
-                    if pair.shows_rollback(baseline.as_ref()) {
-                        return Err(MigrationError::OldStoreAhead { dir, marker: marker.path });
-                    }
-                }
-                match copied.and(old) {
-                    Ok(old) => (*opened, mark_again(marker, &old)?, Some(describe(&old))),
-                    Err(error) => {
-                        let is_missing = migration.started_count == 0 && mentions(&error, MISSING);
-                        (*opened, skip_comparison(&dir, marker, error, is_missing)?, None)
-                    }
-                }
+            Step::Compare(migration, marker, opened) => {
+                check_single_log(&migration)?;
+                // This marker only saves the next start a comparison, so the disk may be full.
+                (*opened, marker.create().is_ok().then_some(marker))
             }
         };
         // DURABILITY: an earlier start may have been killed between the rename and its sync. A power
         // cut would then remove a log on which the node has voted.
         sync_parent(&dir)?;
         marker.as_ref().map_or(Ok(()), Marker::confirm)?;
-        if let Some((marker, description)) = marker.zip(description) {
-            Baseline::record(&dir, &marker, &description);
-        }
         origin.record(&opened.0)?;
         Ok(opened)
     }
@@ -178,25 +164,20 @@ fn step_with_log(
     opened: Opened,
 ) -> Result<Step> {
     let marker = match marker {
-        Some(marker) if !marker.is_override() => marker,
-        stale_or_missing => return Ok(Step::Open(opened, stale_or_missing)),
+        Some(marker) if !marker.exists()? => marker,
+        marked_or_missing => return Ok(Step::Open(opened, marked_or_missing)),
     };
-    let is_marked = marker.exists()?;
-    if is_marked || !marker.is_pending(&opened.0)? {
-        let begin_copy = || Migration::beside(dir.to_owned(), options.clone());
-        let is_origin = origin.is_recorded(&opened.0)?;
-        if !is_marked && !is_origin {
-            return Ok(Step::Inspect(begin_copy()?, marker, Box::new(opened)));
+    if !marker.is_pending(&opened.0)? {
+        let migration = Migration::beside(dir.to_owned(), options.clone());
+        if !origin.is_recorded(&opened.0)? {
+            return Ok(Step::Inspect(migration?, marker, Box::new(opened)));
         }
-        let recorded = Baseline::of_log(dir).filter(|_| is_origin);
-        let mut baseline = recorded.or_else(|| Baseline::of_marker(&marker));
-        if let Some(current) = baseline.take_if(|known| is_marked && known.is_current(dir, &marker))
-        {
-            return Ok(Step::Unchanged(opened, marker, current));
-        }
-        return Ok(match begin_copy() {
-            Ok(migration) => Step::Compare(migration, marker, Box::new(opened), baseline),
-            Err(error) => Step::Open(opened, skip_comparison(dir, marker, error, false)?),
+        return Ok(match migration {
+            Ok(migration) => Step::Compare(migration, marker, Box::new(opened)),
+            Err(error) => {
+                skip_comparison(dir, marker, error, false)?;
+                Step::Open(opened, None)
+            }
         });
     }
     tracing::info!(dir = %dir.display(), "the last migration did not finish; copying again");
@@ -208,28 +189,17 @@ fn step_with_log(
     Ok(Step::Copy(Migration::begin(dir, options.clone())?, marker))
 }
 
-/// Returns the marker unless it is missing and cannot be created, as on a full disk. The next start
-/// then compares again.
-fn mark_again(marker: Marker, old: &Log) -> Result<Option<Marker>> {
-    let create = || marker.set_pending(old).and_then(|()| marker.confirm());
-    let is_marked = marker.exists()? || create().is_ok();
-    Ok(is_marked.then_some(marker))
-}
-
-/// A node must start on a full disk, and if only its state machine has files at the old path. It
-/// may also have dismantled a marked store in any way. Other errors may hide a store that is ahead.
-///
-/// Returns the marker if it exists.
+/// A node must start on a full disk, and if only its state machine has files at the old path.
+/// Any other error may hide a store that is ahead.
 fn skip_comparison(
     dir: &Path,
     marker: Marker,
     error: MigrationError,
     has_no_store: bool,
-) -> Result<Option<Marker>> {
-    let is_marked = marker.exists()?;
+) -> Result<()> {
     let is_full =
         matches!(error, MigrationError::Target(Error::Full { .. })) || mentions(&error, FULL);
-    if !is_marked && !is_full && !has_no_store {
+    if !is_full && !has_no_store {
         let source = Box::new(error);
         return Err(MigrationError::NotCompared {
             dir: dir.to_owned(),
@@ -240,18 +210,43 @@ fn skip_comparison(
     tracing::warn!(
         dir = %dir.display(),
         %error,
-        marker = %marker.path.display(),
-        "cannot compare the log with the old store, and opens the log; if the node has run on the old \
-         store since its migration, stop it and replace it with a new member, and otherwise make the \
-         marker an empty file to end this check"
+        "cannot compare the log with the unmarked old store, and opens the log; if the node has run \
+         on the old store since its migration, stop it and replace it with a new member"
     );
-    Ok(is_marked.then_some(marker))
+    Ok(())
 }
 
 /// The error of an old store may be only a text.
 fn mentions(error: &MigrationError, phrases: &[&str]) -> bool {
     let text = error.to_string().to_lowercase();
     phrases.iter().any(|phrase| text.contains(phrase))
+}
+
+/// Whether `old` has a term, a vote or an entry that `log` should have, and lacks.
+fn is_ahead(old: &Log, log: &Log) -> bool {
+    let [old_state, state] = [old, log].map(Log::hard_state);
+    let has_other_vote = old_state.vote.is_some() && old_state.vote != state.vote;
+    if old_state.term > state.term || old_state.term == state.term && has_other_vote {
+        return true;
+    }
+    if old_state.commit > 0 && lacks_entry(old, log, old_state.commit) {
+        return true;
+    }
+    let Some(old_last) = old.last_id() else { return false };
+    // A later leader may have overwritten the uncommitted entries.
+    log.last_id().is_none_or(|last| {
+        old_last.term > last.term
+            || old_last.term == last.term && lacks_entry(old, log, old_last.index)
+    })
+}
+
+/// For adapters: whether `log` ends before the entry of `old` at `index`, or has another one there.
+#[must_use]
+pub fn lacks_entry(old: &Log, log: &Log, index: Index) -> bool {
+    match (old.at(index), log.at(index)) {
+        (Ok(old_entry), Ok(entry)) => old_entry != entry,
+        _ => index >= log.next_log_index(),
+    }
 }
 
 fn step_without_log(

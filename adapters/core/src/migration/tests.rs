@@ -1,7 +1,5 @@
 //! A migration publishes a complete, verified directory or nothing.
 
-mod rollback;
-
 use super::*;
 
 fn options() -> Options {
@@ -352,13 +350,12 @@ fn a_restored_old_store_is_refused_if_it_is_ahead_of_the_log() {
     }
 }
 
-/// Returns a log that was migrated without a baseline, and the marker that its old store has lost.
+/// Returns a migrated log, and the marker that its old store has lost.
 fn migrate_and_unmark(dir: &Path, old: &Path) -> (Log, PathBuf) {
     fs::create_dir(old).unwrap();
     let (log, _) = start(dir, options(), old, true).unwrap();
     let marker = marker::Marker::of(&old.into()).unwrap().unwrap().path;
     fs::remove_file(&marker).unwrap();
-    fs::remove_file(dir.join(baseline::BASELINE_FILE)).unwrap();
     (log, marker)
 }
 
