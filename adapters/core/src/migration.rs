@@ -163,6 +163,7 @@ pub struct Migration {
     /// The number of calls to `start_log`. If it exceeds the length of `finished`, a copy failed.
     started_count: usize,
     finished: Vec<CopiedLog>,
+    is_comparison: bool,
 }
 
 /// What a migration has copied from one source.
@@ -204,10 +205,10 @@ impl Migration {
             Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(io_error("list", dir)(e)),
             _ => {}
         }
-        Self::beside(target, options)
+        Ok(Self { is_comparison: false, ..Self::beside(target, options)? })
     }
 
-    /// Starts a copy in the sibling of `target`, whatever that holds.
+    /// Starts a copy in the sibling of `target`, to compare it with the log there.
     fn beside(target: PathBuf, options: Options) -> Result<Self> {
         let staging = staging_of(&target);
         if staging.exists() {
@@ -221,7 +222,22 @@ impl Migration {
             }
         })?;
         let staging = Staging(staging);
-        Ok(Self { groups, staging, target, options, started_count: 0, finished: Vec::new() })
+        Ok(Self {
+            groups,
+            staging,
+            target,
+            options,
+            started_count: 0,
+            finished: Vec::new(),
+            is_comparison: true,
+        })
+    }
+
+    /// For adapters: whether the copy is only compared with an existing log, and then discarded.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_comparison(&self) -> bool {
+        self.is_comparison
     }
 
     /// For adapters: starts the copy of one group, or of the directory's single log for `None`.

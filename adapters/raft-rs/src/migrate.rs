@@ -44,6 +44,13 @@ impl<'a, S: Storage> Source<'a, S> {
         Self { snapshot: Some(snapshot), ..self }
     }
 
+    /// Leaves out what the state machine may have reached on the new log, which is no sign of an
+    /// inconsistent store.
+    fn for_comparison(&self) -> Result<Self> {
+        let last = self.storage.last_index().map_err(MigrationError::from_source)?;
+        Ok(Self::new(self.storage, if self.applied <= last { self.applied } else { 0 }))
+    }
+
     fn snapshot_id(&self) -> Option<EntryId> {
         self.snapshot.map(Snapshot::get_metadata).map(|meta| EntryId::new(meta.index, meta.term))
     }
@@ -125,7 +132,9 @@ pub fn copy_log<S: Storage>(
     migration: &mut Migration,
     group: Option<u64>,
 ) -> Result<()> {
+    let is_comparison = migration.is_comparison();
     let mut copy = migration.start_log(group)?;
+    let source = if is_comparison { &source.for_comparison()? } else { source };
     let state = source.state().map_err(MigrationError::from_source)?;
     let State { first, last, prev, hard_state: HardState { commit, .. }, .. } = state;
     if commit > last {
@@ -133,7 +142,7 @@ pub fn copy_log<S: Storage>(
             "entry {commit} is committed or applied, but the log ends at {last}"
         ));
     }
-    if prev.is_none() && (1..first).contains(&commit) {
+    if prev.is_none() && (1..first).contains(&commit) && !is_comparison {
         return invalid(format!(
             "the term of compacted entry {commit} is unknown; pass its snapshot to \
              Source::with_snapshot"

@@ -172,3 +172,27 @@ fn a_migration_at_start_up_copies_only_once() {
         assert_eq!(log.last_log_index(), source.last_index().ok());
     }
 }
+
+#[test]
+fn an_unmarked_store_is_compared_although_the_state_machine_has_passed_its_end() {
+    let root = tempfile::tempdir().unwrap();
+    let (dir, old) = (root.path().join("log"), root.path().join("old"));
+    fs::create_dir(&old).unwrap();
+    let redb = RedbStorage::create(&old.join("redb"), &entries(100));
+    hardlog_raft_rs::open_or_migrate(&dir, options(), &old, |migration| {
+        copy_log(&Source::new(&redb, 105), migration, None)
+    })
+    .unwrap();
+    let mut newer = Snapshot::default();
+    newer.mut_metadata().index = 9000;
+    let reopen = |storage: &MemStorage| {
+        fs::remove_file(old.join("migrated-to-hardlog")).unwrap();
+        hardlog_raft_rs::open_or_migrate(&dir, options(), &old, |migration| {
+            copy_log(&Source::new(storage, 9000).with_snapshot(&newer), migration, None)
+        })
+    };
+    let storage = MemStorage::new();
+    assert_eq!(reopen(&storage).unwrap().0.last_log_index(), redb.last_index().ok());
+    storage.wl().set_hardstate(hard_state(8, 2, 0));
+    assert!(matches!(reopen(&storage), Err(MigrationError::OldStoreAhead { .. })));
+}
