@@ -306,6 +306,16 @@ impl NewSegment {
         Ok(())
     }
 
+    /// Preallocates the file up to `end` without zero-filling. The new space still reads as zeros.
+    pub(crate) fn allocate(&mut self, end: u64) -> Result<()> {
+        let end = end.next_multiple_of(PAGE);
+        if self.len < end && !self.header.recycled {
+            self.file.allocate(end).map_err(|e| self.io(e))?;
+            self.len = end;
+        }
+        Ok(())
+    }
+
     /// Writes the marker, the zero fill and both header copies. The callback maps the marker's end
     /// offset to the length to preallocate.
     pub(crate) fn finish(

@@ -217,8 +217,9 @@ impl Preallocator {
         if active != last_active && self.partial.is_none() {
             self.due_len = 0;
         }
-        // Skip zero-filling if each sync flushes many bytes: it writes every byte twice.
-        if space.file_pool.is_ready() || !idle && stream.has_large_syncs() {
+        // Skip zero-filling if each sync flushes many bytes: it writes every byte twice. A pause is
+        // no exception, because an application that writes in bursts has one in every segment.
+        if space.file_pool.is_ready() || stream.has_large_syncs() {
             return None;
         }
         if space.disk() != DiskState::Available || !stream.is_large() {

@@ -400,6 +400,7 @@ impl<'a> Rotator<'a> {
             shared: writer.groups.shared_state(oldest),
             batch_max_min: writer.stream.batch_max_min(),
             segment_len: writer.stream.segment_len(),
+            needs_zeros: writer.stream.fills_active(0),
         };
         let factory = SegmentFactory::of(self.core);
         let created = factory.create(&plan, blank, room, Some(&mut self.writer))?;

@@ -393,3 +393,17 @@ fn a_partial_file_gives_up_its_space_like_a_complete_one() {
         assert!(pinned.iter().all(|name| names.contains(name)), "{is_complete}: {names:?}");
     }
 }
+
+#[test]
+fn neither_pauses_nor_rotations_write_zeros_between_large_syncs() {
+    let fs = SimFs::new(3);
+    let options = Options::new().segment_size(2 * MIB).manual_worker(true);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
+    append_synced(&mut log, 2 * LARGE, 12);
+    fs.on_step(|_, step| assert!(step.call != Call::Write || step.len != FILL_STEP, "zeros"));
+    let first = log.incarnation();
+    while log.incarnation() < first + 2 {
+        append_synced(&mut log, 2 * LARGE, 1);
+        (0..2).for_each(|_| log.run_worker(Duration::from_millis(300)));
+    }
+}

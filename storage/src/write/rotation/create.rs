@@ -50,6 +50,8 @@ pub(super) struct SuccessorPlan<'a> {
     pub(crate) batch_max_min: u64,
     /// The length at which the successor will be full.
     pub(crate) segment_len: u64,
+    /// Whether syncs are small enough to gain from zero-filled space.
+    pub(crate) needs_zeros: bool,
 }
 
 /// The length to zero-fill in a new segment whose contents end at `end`: the segment reserve, and one
@@ -94,6 +96,7 @@ impl<'a> SegmentFactory<'a> {
             shared: SharedState::default(),
             batch_max_min: 0,
             segment_len: self.options.segment_size,
+            needs_zeros: true,
         };
         self.create(&plan, None, None, None)
     }
@@ -231,6 +234,9 @@ impl<'a> SegmentFactory<'a> {
                 copied.push(WrittenBatch { segment: plan.id, offset, end, seq: cached.seq, bytes });
                 offset = end;
             }
+        }
+        if room.is_none() && !plan.needs_zeros {
+            new.allocate(usual_preallocation(new.end(), plan.segment_len))?;
         }
         let room = |end| match room {
             Some(room) => end + room,
