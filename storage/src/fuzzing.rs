@@ -235,8 +235,16 @@ pub fn envelope(data: &[u8]) {
     let codecs = CODECS.get_or_init(|| {
         let keys = [Arc::default(), MasterKey::generate().into_iter().collect()];
         let create = |keys| {
-            Codec::create(&Settings { keys, compression: true, creates_envelopes: true }, log_id)
-                .ok()
+            Codec::create(
+                &Settings {
+                    keys,
+                    compression: true,
+                    creates_envelopes: true,
+                    ..Settings::default()
+                },
+                log_id,
+            )
+            .ok()
         };
         keys.into_iter().filter_map(create).collect()
     });

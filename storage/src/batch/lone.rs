@@ -6,7 +6,7 @@
 use std::{num::NonZeroU32, ops::Range};
 
 use super::{
-    BATCH_HEADER_LEN, BLOCK_LEN_MAX,
+    BATCH_HEADER_LEN, BLOCK_LEN,
     packed::{BLOCK_ROW_LEN, Blocks, Extent, PACKED_PREFIX_LEN},
 };
 
@@ -60,8 +60,8 @@ impl LoneEntry {
 
     /// Returns how many bytes at the start of a batch with blocks locate the payload's block.
     pub(crate) const fn prefix_len(self) -> usize {
-        // Any two adjacent blocks together exceed the limit of one.
-        let row_count = 2 * (self.plain().start / BLOCK_LEN_MAX + 1);
+        // Any two adjacent blocks together exceed the usual length of one.
+        let row_count = 2 * (self.plain().start / BLOCK_LEN + 1);
         BATCH_HEADER_LEN + PACKED_PREFIX_LEN + row_count * BLOCK_ROW_LEN
     }
 

@@ -9,7 +9,7 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::Bytes;
 
 use super::{
-    BATCH_HEADER_LEN, BLOCK_LEN_MAX, SECTION_HEADER_LEN,
+    BATCH_HEADER_LEN, BLOCK_LEN, BLOCK_LEN_MAX, SECTION_HEADER_LEN,
     compact::CompactWriter,
     crc, header_field, kind,
     packed::{BLOCK_ROW_LEN, PACKED_PREFIX_LEN},
@@ -20,6 +20,11 @@ use crate::envelope::{BlockCompressor, is_plausible_block};
 
 /// Shorter sections are not packed for their own sake, because that saves only a few bytes.
 const SECTIONS_LEN_MIN: usize = 256;
+/// This many payloads may share a block that exceeds [`BLOCK_LEN`].
+///
+/// TUNING: batches of up to eight entries with 4 KB of metrics rows write a tenth more with four,
+/// and a fifth more without long blocks.
+const LONG_BLOCK_PAYLOADS_MAX: usize = 8;
 
 /// The contents of an ordinary batch.
 #[derive(Default)]
@@ -56,7 +61,7 @@ impl Unpacked<'_> {
         compressor: &BlockCompressor,
         write: impl FnOnce(&mut CompactWriter) -> Option<()>,
     ) -> Option<EncodedBatch> {
-        let mut compressed = Vec::with_capacity(4 * BLOCK_LEN_MAX);
+        let mut compressed = Vec::new();
         let mut blocks = Vec::new();
         let mut start = 0;
         let is_copy = !self.block_starts.is_empty();
@@ -123,19 +128,14 @@ fn plan_blocks<'a>(
     blocks: &mut Vec<PlannedBlock<'a>>,
 ) {
     while !payloads.is_empty() {
-        let mut plain_len = 0;
-        let fits = |payload: &&&Bytes| {
-            let fits = plain_len == 0 || plain_len + payload.len() <= BLOCK_LEN_MAX;
-            plain_len += if fits { payload.len() } else { 0 };
-            fits
-        };
-        let (own, rest) = payloads.split_at(payloads.iter().take_while(fits).count());
+        let (count, plain_len) = first_block(payloads, compressor.has_long_blocks);
+        let (own, rest) = payloads.split_at(count);
         payloads = rest;
         let start = compressed.len();
         if compressor.should_try(plain_len) {
             match own {
                 [only] => compressor.compress(only, compressed),
-                _ => compressor.compress(&join(own), compressed),
+                _ => compressor.compress(&join(own, plain_len), compressed),
             }
         }
         let range = Some(start..compressed.len()).filter(|range| !range.is_empty());
@@ -151,8 +151,26 @@ fn plan_blocks<'a>(
     }
 }
 
-fn join(payloads: &[&Bytes]) -> Vec<u8> {
-    let mut joined = Vec::with_capacity(BLOCK_LEN_MAX);
+/// Returns how many of the payloads form the next block, and their length.
+///
+/// INVARIANT: any selection of a block's payloads is one block again, so a copy splits none.
+fn first_block(payloads: &[&Bytes], may_be_long: bool) -> (usize, usize) {
+    let mut len = 0;
+    let mut nonempty_count = 0;
+    for (at, payload) in payloads.iter().enumerate() {
+        nonempty_count += usize::from(!payload.is_empty());
+        let is_long = may_be_long && nonempty_count <= LONG_BLOCK_PAYLOADS_MAX;
+        let len_max = if is_long { BLOCK_LEN_MAX } else { BLOCK_LEN };
+        if len > 0 && len + payload.len() > len_max {
+            return (at, len);
+        }
+        len += payload.len();
+    }
+    (payloads.len(), len)
+}
+
+fn join(payloads: &[&Bytes], len: usize) -> Vec<u8> {
+    let mut joined = Vec::with_capacity(len);
     payloads.iter().for_each(|payload| joined.extend_from_slice(payload));
     joined
 }

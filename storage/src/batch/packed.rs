@@ -19,7 +19,8 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::Bytes;
 
 use super::{
-    BATCH_HEADER_LEN, BLOCK_LEN_MAX, SECTION_HEADER_LEN, crc, header_field, kind, section_field,
+    BATCH_HEADER_LEN, BLOCK_LEN, BLOCK_LEN_MAX, SECTION_HEADER_LEN, crc, header_field, kind,
+    section_field,
 };
 use crate::envelope::{decompress_block, decompress_exact, is_plausible_block};
 
@@ -223,8 +224,8 @@ impl InBlock {
         (u64::from(self.len) * stored_len).div_ceil(self.plain_len.into())
     }
 
-    /// Returns the payload from its `stored` block, if both match their CRCs and the block is of the
-    /// usual size.
+    /// Returns the payload from its `stored` block, if both match their CRCs and the block is no longer
+    /// than [`BLOCK_LEN_MAX`].
     ///
     /// Also returns up to `more` of the following bytes, which the caller must verify.
     pub(crate) fn extract(
@@ -236,8 +237,9 @@ impl InBlock {
         if crc::hash(stored) != self.crc {
             return None;
         }
-        let mut buffer = [0; BLOCK_LEN_MAX];
-        let plain = buffer.get_mut(..self.plain_len as usize)?;
+        let len = Some(self.plain_len as usize).filter(|len| *len <= BLOCK_LEN_MAX)?;
+        let plain =
+            if len <= BLOCK_LEN { &mut [0; BLOCK_LEN][..len] } else { &mut vec![0; len][..] };
         let range = self.from as usize..self.from.checked_add(self.len)? as usize;
         let end = range.end.saturating_add(more).min(plain.len());
         decompress_exact(stored, plain).ok()?;

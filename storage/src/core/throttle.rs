@@ -21,7 +21,7 @@ use crate::{
     core::reserve::SpaceRequest,
     group::SpaceClass,
     layout::SegmentId,
-    space::plan::behind_len,
+    space::plan::{behind_len, tolerated_len},
     stream::{Stream, WriteLen},
 };
 
@@ -55,6 +55,8 @@ pub(crate) enum Backlog {
 pub(crate) struct Throttle {
     /// The live bytes when they were last measured.
     pub(crate) live: u64,
+    /// The planner's budget at that time.
+    pub(crate) budget: u64,
     /// The size of the segments above which writes wait.
     limit: u64,
     /// The newest segment whose first write was checked against that limit.
@@ -104,7 +106,7 @@ impl Throttle {
     fn check_segments(&mut self, stream: &Stream) {
         let size = stream.segment_len();
         let len: u64 = stream.chain().iter().rev().skip(1).map(|sealed| sealed.disk_len()).sum();
-        let bound = behind_len(self.live, size) + SPARE_SEGMENTS * size;
+        let bound = behind_len(self.live, size, self.budget) + SPARE_SEGMENTS * size;
         self.limit = self.limit.min(len + GROWTH_SEGMENTS * size).max(bound);
         self.checked = stream.active().id();
         // Without a worker, the application decides when to reclaim segments.
@@ -113,6 +115,12 @@ impl Throttle {
         if !self.is_exceeded {
             self.credit = 0;
         }
+    }
+
+    /// The bytes of segments that the last measurement would not keep without its budget.
+    pub(crate) fn tolerated_len(&self, stream: &Stream) -> u64 {
+        let len = stream.chain().iter().map(|segment| segment.disk_len()).sum();
+        tolerated_len(len, self.live, stream.segment_len(), self.budget)
     }
 
     /// The bytes that reclamation has to process before a write of this `cost` has its credit.

@@ -8,7 +8,7 @@
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
-use super::InvalidEnvelope;
+use super::{InvalidEnvelope, Settings};
 
 /// Shorter payloads rarely shrink, and are stored as they are.
 pub(crate) const COMPRESS_LEN_MIN: usize = 512;
@@ -36,12 +36,18 @@ pub(crate) struct BlockCompressor {
     /// The number of blocks since the last one that shrank.
     misses: AtomicU32,
     is_exhaustive: bool,
+    /// Whether a few payloads may share a block of more than the usual length.
+    pub(crate) has_long_blocks: bool,
 }
 
 impl BlockCompressor {
-    /// Returns a compressor that tries every block, and accepts any saving.
+    pub(crate) fn new(settings: &Settings) -> Self {
+        Self { has_long_blocks: settings.has_long_blocks, ..Self::default() }
+    }
+
+    /// Returns a compressor that tries every block, splits no long one, and accepts any saving.
     pub(crate) fn exhaustive() -> Self {
-        Self { is_exhaustive: true, ..Self::default() }
+        Self { is_exhaustive: true, has_long_blocks: true, ..Self::default() }
     }
 
     /// Returns whether to call [`Self::compress`] for the next block, which has `len` bytes.
@@ -59,7 +65,9 @@ impl BlockCompressor {
     /// Appends the compressed form of `block` to `out`, if that saves enough.
     pub(crate) fn compress(&self, block: &[u8], out: &mut Vec<u8>) {
         let saving_min = if self.is_exhaustive { 1 } else { block.len() / SAVING_DIVISOR };
-        if append_if_shorter(block, saving_min, out) {
+        // `should_try` has counted this block. If the one before it shrank, a sample is wasted work.
+        let is_promising = self.misses.load(Relaxed) <= 1 || may_shrink(block);
+        if is_promising && append_if_shorter(block, saving_min, out) {
             self.misses.store(0, Relaxed);
         }
     }
@@ -67,7 +75,7 @@ impl BlockCompressor {
 
 /// Returns the compressed content, if compression saves at least an eighth of `payload`.
 pub(super) fn compress(payload: &[u8]) -> Option<Vec<u8>> {
-    if payload.len() < COMPRESS_LEN_MIN {
+    if payload.len() < COMPRESS_LEN_MIN || !may_shrink(payload) {
         return None;
     }
     let mut content = u32::try_from(payload.len()).ok()?.to_le_bytes().to_vec();
@@ -77,7 +85,7 @@ pub(super) fn compress(payload: &[u8]) -> Option<Vec<u8>> {
 
 /// Appends the LZ4 block for `plain` to `out` if that saves at least `saving_min` bytes.
 fn append_if_shorter(plain: &[u8], saving_min: usize, out: &mut Vec<u8>) -> bool {
-    if plain.len() > PLAIN_LEN_MAX || plain.len() >= SAMPLED_LEN_MIN && !sample_shrinks(plain) {
+    if plain.len() > PLAIN_LEN_MAX {
         return false;
     }
     let start = out.len();
@@ -91,9 +99,12 @@ fn append_if_shorter(plain: &[u8], saving_min: usize, out: &mut Vec<u8>) -> bool
     len.is_some()
 }
 
-/// Returns whether evenly spaced pieces of `payload` shrink at all. Encrypted or already compressed
-/// data does not. The sample can miss repetition that occurs only over long distances.
-fn sample_shrinks(payload: &[u8]) -> bool {
+/// Returns false if evenly spaced pieces of a long `payload` do not shrink at all, as with encrypted
+/// or compressed data. The sample can miss repetition that occurs only over long distances.
+fn may_shrink(payload: &[u8]) -> bool {
+    if payload.len() < SAMPLED_LEN_MIN {
+        return true;
+    }
     let mut sample = [[0; SAMPLE_PIECE_LEN]; SAMPLE_PIECES];
     for (piece, part) in sample.iter_mut().zip(payload.chunks_exact(payload.len() / SAMPLE_PIECES))
     {
@@ -152,7 +163,7 @@ mod lz4 {
     use lz4_flex::block::{self, CompressTable};
 
     /// Inputs up to this length are compressed into a buffer that needs no zeroing.
-    const SHORT_LEN_MAX: usize = 4 << 10;
+    const SHORT_LEN_MAX: usize = 64 << 10;
 
     thread_local! {
         static TABLE: RefCell<CompressTable> = RefCell::default();

@@ -231,6 +231,8 @@ pub(crate) struct Settings {
     pub(crate) keys: Arc<[MasterKey]>,
     /// Whether new entries are compressed.
     pub(crate) compression: bool,
+    /// See `Options::long_blocks`.
+    pub(crate) has_long_blocks: bool,
     /// Whether a new compressed directory gets envelopes, as it did before batches could be packed.
     /// Only tests set this.
     pub(crate) creates_envelopes: bool,

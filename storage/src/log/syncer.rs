@@ -78,6 +78,17 @@ impl Syncer {
         self.wal.writer_lock.growth_forecast()
     }
 
+    /// For adapters: about how many bytes the log keeps only because of `Options::space_budget`.
+    ///
+    /// # Errors
+    /// `Poisoned` in a forked child.
+    #[doc(hidden)]
+    pub fn tolerated_len(&self) -> Result<u64> {
+        self.wal.check_process()?;
+        let writer = self.wal.writer();
+        Ok(writer.throttle.tolerated_len(&writer.stream))
+    }
+
     /// The durable watermark.
     #[must_use]
     pub fn durable(&self) -> Ticket {

@@ -17,6 +17,7 @@ use crate::{
 pub struct Options {
     pub(crate) segment_size: u64,
     pub(crate) large_segment_size: u64,
+    pub(crate) space_budget: u64,
     pub(crate) batch_max: u64,
     /// Whether the application chose `batch_max`. Only the default depends on `segment_size`.
     pub(crate) is_batch_max_set: bool,
@@ -49,6 +50,7 @@ impl Default for Options {
         Self {
             segment_size: 64 << 20,
             large_segment_size: 0,
+            space_budget: 0,
             batch_max: 32 << 20,
             is_batch_max_set: false,
             write_window: 32 << 20,
@@ -101,6 +103,13 @@ impl Options {
         /// segments, so keep it a small part of the volume. While it grows, such a log also zero-fills
         /// its space on a fast disk, and so writes each byte twice.
         large_segment_size: u64,
+        /// The space that the segments of a directory with groups may take before live entries are
+        /// rewritten to free old ones; 0 by default. Entries that are trimmed within this many
+        /// bytes of writes are then written only once.
+        ///
+        /// It is no limit, and excludes the reserve. It applies only while the volume reports as
+        /// much free space plus eight segments, and shrinks with that space.
+        space_budget: u64,
         /// Bytes that may be written and not yet synced before `write` waits; 32 MiB by default.
         /// [`Options::recent_max`] limits them too.
         write_window: u64,
@@ -206,6 +215,15 @@ impl Options {
     #[must_use]
     pub fn compression(mut self, compression: bool) -> Self {
         self.envelope.compression = compression;
+        self
+    }
+
+    /// For adapters: whether up to eight entries may share a compressed block of 32 KiB, instead of
+    /// the usual 8 KiB. Entries of a few KiB then shrink more, and are slower to read one by one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn long_blocks(mut self, long_blocks: bool) -> Self {
+        self.envelope.has_long_blocks = long_blocks;
         self
     }
 

@@ -87,7 +87,7 @@ pub(crate) struct Window {
     /// The block of the last payload in `current`.
     block: Option<usize>,
     /// The bytes on disk of all entries, and of those before `current`.
-    len: u64,
+    pub(crate) len: u64,
     finished_len: u64,
     plain_len: u64,
     memory: u64,

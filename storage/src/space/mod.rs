@@ -122,6 +122,8 @@ pub(crate) struct Usage {
     pub(crate) segments: Vec<SegmentUsage>,
     /// The segment with the application's last batch, or the newest one that the open found.
     pub(crate) last_written: SegmentId,
+    /// The space that the segments may take without a rewrite; see [`plan::usable_budget`].
+    pub(crate) budget: u64,
     /// The preallocated bytes after the write offset.
     pub(crate) unused: u64,
     /// Whether a rotation would seal the active segment. On a full disk, it may replace it instead.

@@ -21,6 +21,8 @@ const CAPACITY_MIN_DIVISOR: u64 = 8;
 const SMALL_STORE_SEGMENTS: u64 = 3;
 /// The number of dead segments that justifies an early rotation of a busy log.
 const BUSY_DEAD_COUNT: usize = 4;
+/// A log can leave its garbage for later while the disk has room for this many segments.
+pub(crate) const AMPLE_FREE_SEGMENTS: u64 = 8;
 /// On a full disk, a pass must gain at least the bytes that it rewrites divided by this number.
 /// Less could consist only of the reserves at the ends of the segments.
 pub(super) const GAIN_DIVISOR: u64 = 4;
@@ -97,8 +99,20 @@ const fn usual_len(live: u64, segment_len: u64) -> u64 {
 }
 
 /// The length of the segments above which reclamation is behind the application.
-pub(crate) const fn behind_len(live: u64, segment_len: u64) -> u64 {
-    BEHIND_FACTOR * usual_len(live, segment_len)
+pub(crate) fn behind_len(live: u64, segment_len: u64, budget: u64) -> u64 {
+    (BEHIND_FACTOR * usual_len(live, segment_len)).max(budget.saturating_add(2 * segment_len))
+}
+
+/// How much of `len` bytes of segments a store keeps only because of its `budget`.
+pub(crate) fn tolerated_len(len: u64, live: u64, segment_len: u64, budget: u64) -> u64 {
+    // A segment is deleted up to two rotations after it becomes due.
+    len.min(budget.saturating_add(2 * segment_len)).saturating_sub(usual_len(live, segment_len))
+}
+
+/// The part of `Options::space_budget` that a volume with `free` bytes can afford. Garbage thus never
+/// takes more than it leaves to others, and nothing if the free space is short or unknown.
+pub(crate) fn usable_budget(wanted: u64, free: u64, segment_len: u64) -> u64 {
+    wanted.min(free.saturating_sub(AMPLE_FREE_SEGMENTS * segment_len))
 }
 
 impl Usage {
@@ -263,8 +277,9 @@ impl Usage {
             oldest.live <= size / CHEAP_DIVISOR && capacity > self.sealed_live() + 2 * size;
         let is_small = capacity + dead.len() as u64 * size <= SMALL_STORE_SEGMENTS * size;
         let is_allowed = self.layout.can_rewrite && oldest.id <= self.last_written;
-        let is_needed = self.room(1).is_none() && self.has_enough_garbage();
-        (is_allowed && !is_small && (is_cheap || is_needed)).then_some(*oldest)
+        let is_needed = self.room().is_none() && self.has_enough_garbage();
+        let is_over_budget = self.occupied_len() > self.budget;
+        (is_allowed && is_over_budget && !is_small && (is_cheap || is_needed)).then_some(*oldest)
     }
 
     /// The part of a segment of `len` bytes that entries can use. A rewrite cannot free the rest,
@@ -287,21 +302,30 @@ impl Usage {
         written > live + live / 2 + (2 * live / room + 1) * self.layout.overhead()
     }
 
-    /// The bytes by which the segments can grow within `times` their usual limit.
-    pub(crate) fn room(&self, times: u64) -> Option<u64> {
-        let size = self.layout.segment_len;
-        let on_disk: u64 = self.split().1.iter().map(|segment| segment.len.max(size)).sum();
-        (times * usual_len(self.sealed_live(), size)).checked_sub(on_disk)
+    /// The space of the segments that are not dead, once each has its full length.
+    fn occupied_len(&self) -> u64 {
+        self.split().1.iter().map(|segment| segment.len.max(self.layout.segment_len)).sum()
     }
 
-    /// Whether the segments occupy more than twice their usual limit.
+    /// The bytes by which the segments can grow within their usual limit, or within the budget.
+    pub(crate) fn room(&self) -> Option<u64> {
+        let limit = usual_len(self.sealed_live(), self.layout.segment_len).max(self.budget);
+        limit.checked_sub(self.occupied_len())
+    }
+
+    fn room_until_behind(&self) -> Option<u64> {
+        let limit = behind_len(self.sealed_live(), self.layout.segment_len, self.budget);
+        limit.checked_sub(self.occupied_len())
+    }
+
+    /// Whether the segments occupy more than twice their usual limit, and well over the budget.
     pub(crate) fn is_behind(&self) -> bool {
-        self.room(BEHIND_FACTOR).is_none()
+        self.room_until_behind().is_none()
     }
 
     /// The first active segment with which [`Self::is_behind`] holds, if nothing is freed.
     pub(crate) fn behind_from(&self) -> SegmentId {
-        let count = self.room(BEHIND_FACTOR).map_or(0, |room| room / self.layout.segment_len + 1);
+        let count = self.room_until_behind().map_or(0, |room| room / self.layout.segment_len + 1);
         self.active().id.saturating_add(count)
     }
 

@@ -3,6 +3,7 @@
 //! The model does what the executor, a rotation and an open do to the files, in whole bytes but
 //! without contents. Each step of the planner may be followed by a restart.
 
+mod budget;
 mod clients;
 
 use std::collections::HashSet;
@@ -124,6 +125,8 @@ impl Model {
             layout: self.layout,
             segments: (1..).zip(&disk.files).map(segment).collect(),
             last_written: disk.files.iter().filter(|file| !file.is_own).count() as u64,
+            // A full disk must ignore it.
+            budget: u64::MAX,
             unused: active.len - active.end(),
             can_seal: !self.is_copied(disk),
             has_new_garbage: true,
@@ -361,7 +364,7 @@ fn every_store_with_room_comes_to_rest_when_writes_stop() {
         let model = Model { layout, volume: u64::MAX, broken: None };
         for disk in full_disks(layout, 2) {
             for goal in [tidy(false), tidy(true), Goal::CatchUp, Goal::Shrink { has_room: true }] {
-                let usage = Usage { can_seal: true, ..model.usage(&disk) };
+                let usage = Usage { can_seal: true, budget: 0, ..model.usage(&disk) };
                 let step_count = std::iter::successors(Some(usage), |it| apply(it, goal)).take(99);
                 assert!(step_count.count() < 4 * disk.files.len() + 4, "{goal:?} of {disk:?}");
             }

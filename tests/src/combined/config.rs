@@ -240,7 +240,10 @@ impl Config {
             .snapshot_chunk(random.pick(&[4096, 1 << 20]))
             .snapshots_kept(snapshots_kept)
             .gather_always(random.one_in(4))
+            // hardlog-raft-engine sets these three together.
             .write_through(write_through)
+            .long_blocks(write_through)
+            .space_budget(if write_through { 6 * segment_size } else { 0 })
             .scrub_rate(u64::MAX)
             .background(has_worker)
             .manual_worker(true);

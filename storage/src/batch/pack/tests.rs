@@ -12,6 +12,7 @@ use crate::{
         slot_patch::SlotPatch,
         slot_value::SlotValue,
     },
+    envelope::Settings,
     fs::sim::Rng,
 };
 
@@ -57,6 +58,10 @@ fn random_op(rng: &mut Rng, lens: &[usize]) -> Op<'static> {
     }
 }
 
+const fn has_long_blocks(seed: u64) -> bool {
+    seed >= 400
+}
+
 /// Encodes the same random operations as an ordinary batch, and with a compressor.
 fn random_batches(seed: u64, lens: &[usize]) -> [Vec<u8>; 2] {
     let rng = &mut Rng::new(seed);
@@ -70,7 +75,8 @@ fn random_batches(seed: u64, lens: &[usize]) -> [Vec<u8>; 2] {
         is_destroyed: n == 3,
     });
     let parts: Vec<_> = parts.collect();
-    [None, Some(&BlockCompressor::default())].map(|compressor| {
+    let settings = Settings { has_long_blocks: has_long_blocks(seed), ..Settings::default() };
+    [None, Some(&BlockCompressor::new(&settings))].map(|compressor| {
         let mut bytes = encode_groups(&parts, u64::MAX, compressor).unwrap().into_vec();
         relink(&mut bytes, |number| !number);
         bytes
@@ -99,7 +105,7 @@ fn payloads(bytes: &[u8]) -> Vec<(Range<usize>, u32)> {
 #[test]
 fn a_packed_batch_is_shorter_and_expands_to_the_ordinary_one() {
     let (mut compact_only, mut with_blocks) = (0, 0);
-    for seed in 0..400 {
+    for seed in 0..600 {
         let lens: &[usize] = if seed % 3 == 0 { &[0, 9] } else { &[0, 300, 3000, 8192, 40_000] };
         let [ordinary, packed] = random_batches(seed, lens);
         assert_eq!(verify(&packed), Ok(()), "seed {seed}");
@@ -115,13 +121,16 @@ fn a_packed_batch_is_shorter_and_expands_to_the_ordinary_one() {
         );
         let compressor = BlockCompressor::default();
         let part = filter_sections(&packed, Some(&compressor), |number, _| number != 1);
-        assert!(part.is_none_or(|(part, _)| part.len() <= packed.len()), "seed {seed}");
+        // LZ4 searches less after much noise, so it can miss matches that it found in the whole block.
+        let margin = if has_long_blocks(seed) { packed.len() / 16 } else { 0 };
+        assert!(part.is_none_or(|(part, _)| part.len() <= packed.len() + margin), "seed {seed}");
         let blocks = Blocks::of(&packed);
         for (payload, _) in payloads(&packed).into_iter().filter(|_| !blocks.is_empty()) {
             let block = blocks.iter().find(|block| block.plain.contains(&payload.start));
             let Some(block) = block.filter(|_| !payload.is_empty()) else { continue };
             assert!(payload.end <= block.plain.end, "seed {seed}: a payload spans two blocks");
-            assert!(block.plain.len() <= BLOCK_LEN_MAX.max(payload.len()), "seed {seed}");
+            let len_max = if has_long_blocks(seed) { BLOCK_LEN_MAX } else { BLOCK_LEN };
+            assert!(block.plain.len() <= len_max.max(payload.len()), "seed {seed}");
         }
         with_blocks += u32::from(!blocks.is_empty());
         compact_only += u32::from(blocks.is_empty() && packed != ordinary);
@@ -132,7 +141,7 @@ fn a_packed_batch_is_shorter_and_expands_to_the_ordinary_one() {
 #[test]
 fn a_damaged_byte_costs_the_entries_of_its_compressed_block_and_nothing_else() {
     let mut checked = 0;
-    for seed in 0..12 {
+    for seed in (0..12).chain(400..403) {
         let [_, packed] = random_batches(seed, &[0, 300, 3000]);
         let all = payloads(&packed);
         for block in Blocks::of(&packed).iter() {
@@ -277,4 +286,16 @@ fn few_incompressible_blocks_are_tried_and_compression_resumes() {
     };
     assert!((30..50).contains(&tries(&block, 1000)));
     assert!(tries(&text(1, 4096), 1000) > 960);
+}
+
+#[test]
+fn every_selection_from_a_block_is_one_block_again() {
+    let rng = &mut Rng::new(1);
+    let choices = [0, 100, 900, 5000, 9000].map(|len| Bytes::from(vec![0; len]));
+    for _ in 0..2000 {
+        let mut payloads: Vec<_> = (0..20).map(|_| &choices[rng.below(5)]).collect();
+        payloads.truncate(first_block(&payloads, rng.below(2) == 0).0);
+        payloads.retain(|_| rng.below(4) > 0);
+        assert_eq!(first_block(&payloads, true).0, payloads.len());
+    }
 }

@@ -308,3 +308,34 @@ fn no_kind_of_write_marks_a_deleted_snapshot() {
     let (groups, _) = Groups::open_on(Arc::new(fs), options()).unwrap();
     assert_eq!(groups.get(1).unwrap().snapshot_mark(), Some(marks[1]));
 }
+
+#[test]
+fn a_space_budget_raises_the_bound_and_an_idle_log_gives_it_up_when_the_volume_fills() {
+    let budget = 24 * SEGMENT;
+    for runs_worker in [false, true] {
+        let fs = SimFs::new(1);
+        let groups = Groups::create_on(Arc::new(fs.clone()), options().space_budget(budget));
+        let groups = groups.unwrap();
+        groups.add_all([1]).unwrap()[0].append_commands(1, ["quiet"]).unwrap();
+        let mut busy = groups.default_log().unwrap();
+        let mut len = 0;
+        for count in 0..1000 {
+            replace_entries(&mut busy, true);
+            if runs_worker {
+                busy.run_worker(Duration::from_millis(10));
+            }
+            let before = std::mem::replace(&mut len, segments_len(&fs));
+            assert!(len <= budget + 14 * SEGMENT, "{len} bytes, {runs_worker}");
+            assert!(count > 50 || len + SEGMENT > before, "freed early, at {before} bytes");
+            if count > 200 && (budget / 2..budget - 2 * SEGMENT).contains(&len) && len > before {
+                break;
+            }
+        }
+        let idle = || (0..20).for_each(|_| busy.run_worker(Duration::from_secs(1)));
+        idle();
+        assert!(!runs_worker || segments_len(&fs) > budget / 3);
+        fs.set_capacity(Some(fs.used() + 6 * SEGMENT));
+        idle();
+        assert!(segments_len(&fs) <= 4 * SEGMENT, "{runs_worker}");
+    }
+}

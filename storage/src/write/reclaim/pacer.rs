@@ -61,9 +61,9 @@ pub(in crate::write) struct Pacer {
     pub(super) postponed: Option<SegmentUsage>,
     /// The active segment with which the segments will occupy twice their last measured limit.
     pub(super) behind_from: Option<SegmentId>,
-    /// The writer's position and the needed segments when a scan last found nothing to reclaim. A
-    /// scan visits every group, and would find the same until one of the two changes.
-    pub(super) settled_at: Option<(u64, RangeInclusive<SegmentId>)>,
+    /// The writer's position, the needed segments and the space budget in segments when a scan last
+    /// found nothing to reclaim. A scan visits every group, and would find the same until one changes.
+    pub(super) settled_at: Option<(u64, RangeInclusive<SegmentId>, u64)>,
     /// The rounds that have looked for segments to rewrite.
     pub(super) scan_count: u64,
     /// Bytes by which deletion is ahead of its rate. Negative if the last round's writes allow more.

@@ -14,7 +14,7 @@
 //! Envelopes are copied without decoding them. The payloads of packed batches are compressed again,
 //! and can grow many times over if they are separated from similar ones of other groups. A packed
 //! segment is therefore rewritten in *windows* of its file, each either group by group or in its old
-//! blocks, whichever is shorter.
+//! blocks, whichever is shorter. While the disk has room, it accepts a little growth.
 
 mod batch;
 

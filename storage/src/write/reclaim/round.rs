@@ -9,12 +9,13 @@ use super::{
     Pacer, Proof, Reclaimer,
     execute::{Budget, Runner, Stop},
     pacer::{WriterPosition, scan_interval},
+    usage::current_budget,
 };
 use crate::{
     batch::groups::GroupNumber,
     core::{Core, Writer, reserve::SpaceReserve},
     error::Result,
-    space::plan::{Action, Goal},
+    space::plan::{AMPLE_FREE_SEGMENTS, Action, Goal},
 };
 
 /// A pass that only may have become worthwhile waits for this many scan intervals.
@@ -24,8 +25,6 @@ const DELETION_BURST: i64 = 16 << 20;
 
 /// One round of the worker deletes snapshots in at most this many steps.
 const ROUND_SNAPSHOT_STEPS: u32 = 8;
-/// A busy log can leave its garbage for later while the disk has room for this many segments.
-const BUSY_FREE_SEGMENTS: u64 = 8;
 
 impl Reclaimer<'_> {
     /// Runs one round. A part that fails does not stop the others.
@@ -92,9 +91,11 @@ impl Reclaimer<'_> {
 
     /// Rewrites old segments, unless the last scan found nothing to do and nothing has changed.
     fn tidy_unless_settled(&mut self, pacer: &mut Pacer, now: Instant) -> Result<()> {
+        // Other programs can fill the volume while the log is idle.
+        let budget = current_budget(self.core) / self.core.segment_len();
         let writer = self.core.writer();
         let active = writer.stream.active().id();
-        let state = Some((writer.stream.position(), writer.retention.oldest()..=active));
+        let state = Some((writer.stream.position(), writer.retention.oldest()..=active, budget));
         let has_sealed = writer.stream.chain().len() > 1;
         drop(writer);
         // A shrinking log is already moving all of its entries.
@@ -119,11 +120,10 @@ impl Reclaimer<'_> {
             let Core { fs, options, .. } = it.core;
             let size = usage.layout.segment_len;
             // A scan then still precedes each rotation of segments that many groups have lengthened.
-            pacer.stride_max =
-                (size - options.segment_size / 2).max(usage.room(1).unwrap_or(0) / 2);
+            pacer.stride_max = (size - options.segment_size / 2).max(usage.room().unwrap_or(0) / 2);
             pacer.behind_from = Some(usage.behind_from());
             let can_wait = pacer.is_busy
-                && fs.free_space().is_ok_and(|free| free >= BUSY_FREE_SEGMENTS * size);
+                && fs.free_space().is_ok_and(|free| free >= AMPLE_FREE_SEGMENTS * size);
             usage.plan(Goal::Tidy { can_wait, postponed: pacer.postponed.take() })
         });
         pacer.budget = budget.len;

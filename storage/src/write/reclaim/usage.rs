@@ -12,7 +12,7 @@ use crate::{
     group::{Version, index::Level},
     layout::SegmentId,
     read::{LogReader, block_shares::excess_len_max, published::PublishedLog},
-    space::{SegmentUsage, Usage},
+    space::{SegmentUsage, Usage, disk::DiskState, plan::usable_budget},
 };
 
 /// The groups whose memory a measurement requests together.
@@ -122,9 +122,12 @@ impl Usage {
         }
     }
 
-    /// Tells the throttle how much data is live.
-    fn recorded(self, core: &Core) -> Self {
-        core.writer().throttle.live = self.live();
+    /// Adds the budget, and tells the throttle about that and the live data.
+    fn recorded(mut self, core: &Core) -> Self {
+        self.budget = current_budget(core);
+        let throttle = &mut core.writer().throttle;
+        throttle.live = self.live();
+        throttle.budget = self.budget;
         self
     }
 
@@ -145,6 +148,7 @@ impl Usage {
             layout,
             segments: segments.collect(),
             last_written: *last_written,
+            budget: 0,
             unused: stream.unused_len(),
             can_seal: !space.is_full() || !is_copied,
             has_new_garbage: retention.awaits_rotation(),
@@ -154,6 +158,16 @@ impl Usage {
         debug_assert!(usage.segments.is_sorted_by(|a, b| a.id < b.id), "unsorted chain: {usage:?}");
         usage
     }
+}
+
+/// The part of `Options::space_budget` that applies now.
+pub(super) fn current_budget(core: &Core) -> u64 {
+    let wanted = core.options.space_budget;
+    // The reported free space omits quotas, which only a failed allocation reveals.
+    if wanted == 0 || core.writer().space.disk() != DiskState::Available {
+        return 0;
+    }
+    usable_budget(wanted, core.fs.free_space().unwrap_or(0), core.segment_len())
 }
 
 /// Returns the versions of the logs, after it has started to load what a measurement reads.

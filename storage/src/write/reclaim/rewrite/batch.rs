@@ -14,6 +14,7 @@ use crate::{
     },
     core::{Core, append::NewBatch, reserve::SpaceRequest},
     entry::Index,
+    envelope::{BlockCompressor, Encoding},
     error::Result,
     group::{SpaceClass, Version, undo::Undo},
     layout::SegmentId,
@@ -25,6 +26,9 @@ use crate::{
     stream::WriteLen,
     write::{admission::lock_for_rewrite, rotation::Rotation},
 };
+
+/// Entries count as unchanged in length if they grow by their length divided by this number.
+const GROWTH_DIVISOR: u64 = 16;
 
 /// One group's part of a rewrite batch.
 #[derive(Debug)]
@@ -123,7 +127,12 @@ impl RewriteBatch {
             |runs: Vec<_>| Self::new(core, runs.into_iter().map(RewriteItem::of_run).collect());
         let all = |batches: Vec<_>| batches.into_iter().map(one).collect::<Result<VecDeque<_>>>();
         let len = |all: &VecDeque<Self>| all.iter().map(|batch| batch.bytes.len()).sum::<usize>();
-        Ok(cmp::min_by_key(all(window.by_group())?, all(window.batches)?, len))
+        let by_group = all(window.by_group())?;
+        // While the disk has room, a small gain does not repay compressing everything twice.
+        if !core.is_full() && len(&by_group) as u64 <= window.len + window.len / GROWTH_DIVISOR {
+            return Ok(by_group);
+        }
+        Ok(cmp::min_by_key(by_group, all(window.batches)?, len))
     }
 
     /// Writes the entries that are still live in the sealed segment `from`. Returns about how many
@@ -184,6 +193,8 @@ impl RewriteBatch {
 
 fn encode(core: &Core, items: &[RewriteItem]) -> Result<EncodedBatch> {
     let ops: Vec<_> = items.iter().flat_map(RewriteItem::ops).collect();
+    let is_packed = core.codec().encoding() == Encoding::Packed;
+    let compressor = is_packed.then(|| BlockCompressor::new(&core.options.envelope));
     // If the batch exceeds the active segment's limit, admission starts a suitable segment.
-    encode_rewrite(&ops, u64::MAX, core.codec().encoding().compressor_for_copies().as_ref())
+    encode_rewrite(&ops, u64::MAX, compressor.as_ref())
 }
