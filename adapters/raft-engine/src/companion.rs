@@ -8,6 +8,7 @@
 
 use std::{
     collections::{HashMap, VecDeque},
+    mem,
     sync::Arc,
 };
 
@@ -31,6 +32,8 @@ const STEP_FACTOR: i64 = 4;
 const GARBAGE_DIVISOR: u64 = 4;
 /// It must also exceed this length, which a step of cleaning may itself add to the log.
 const GARBAGE_LEN_MIN: u64 = 4096;
+/// A write of more records changes a copy of the map, so that readers do not wait for it.
+const IN_PLACE_COUNT_MAX: usize = 64;
 
 /// The current puts of a companion.
 pub(crate) type Map = rpds::RedBlackTreeMapSync<Arc<[u8]>, Stored>;
@@ -99,16 +102,39 @@ pub(crate) enum Cleaning {
     Through(u64),
 }
 
-/// A companion's state after a planned write.
-#[derive(Default)]
+/// The effect of a planned write on a companion.
 pub(crate) struct CompanionPlan {
-    map: Map,
+    /// The puts before the write, unless it drops all of them.
+    before: Option<Map>,
     totals: Totals,
     /// The index of the first new entry.
     next: u64,
     trimmed_count: usize,
-    appended: Vec<EntrySummary>,
-    /// The entries that the replay could not read.
+    appended: Vec<NewEntry>,
+}
+
+/// An appended record. `key` is that of a put.
+pub(crate) struct NewEntry {
+    key: Option<Arc<[u8]>>,
+    stored: Stored,
+}
+
+/// How a written plan changes the puts that readers see.
+pub(crate) enum MapUpdate {
+    /// This copies no part of the map, unless a scan is using it.
+    InPlace(Vec<NewEntry>),
+    Replace(Option<Map>),
+}
+
+/// The entries of a companion that an open has read so far.
+#[derive(Default)]
+pub(crate) struct Replay {
+    map: Map,
+    totals: Totals,
+    /// The index of the first of `entries`.
+    first: u64,
+    entries: VecDeque<EntrySummary>,
+    /// The entries that could not be read.
     skipped: Vec<u64>,
 }
 
@@ -133,18 +159,18 @@ impl Companion {
     pub(crate) fn replay_all(
         groups: &Groups,
         keys: impl ExactSizeIterator<Item = u64>,
-    ) -> HashMap<u64, CompanionPlan> {
-        let mut plans = HashMap::with_capacity(keys.len());
+    ) -> HashMap<u64, Replay> {
+        let mut replays = HashMap::with_capacity(keys.len());
         for (key, entry) in groups.replay(keys.map(|key| (key, None))) {
             // `load` reads the entry again, and decides about the error.
             let Ok(entry) = entry else { continue };
-            let start = || CompanionPlan { next: entry.index(), ..CompanionPlan::default() };
-            let plan = plans.entry(key).or_insert_with(start);
-            if plan.end() == entry.index() && Record::decode(&entry.payload).is_some() {
-                plan.append(entry.detach().payload);
+            let start = || Replay { first: entry.index(), ..Replay::default() };
+            let replay = replays.entry(key).or_insert_with(start);
+            if replay.end() == entry.index() && Record::decode(&entry.payload).is_some() {
+                replay.append(entry.detach().payload);
             }
         }
-        plans
+        replays
     }
 
     /// Finishes the replay that [`Self::replay_all`] has `started`. Returns `None` if the readable
@@ -157,7 +183,7 @@ impl Companion {
         groups: &Groups,
         link: CompanionLink,
         head: &[Record<'_>],
-        started: Option<CompanionPlan>,
+        started: Option<Replay>,
     ) -> Result<Option<(Self, Map)>> {
         let log = groups.get(link.key).map_err(Error::from_log)?;
         let mut companion = Self::empty(link.key, log);
@@ -167,28 +193,31 @@ impl Companion {
             groups.retry_failed_reads(link.key).map_err(Error::from_log)?;
             replayed = companion.replay(None, &mut read_error)?;
         }
-        let Some(plan) = replayed else { return Ok(None) };
-        if visible_digest(plan.totals, &plan.map, head) != link.digest
-            || companion.may_hide_value(&plan, head)
+        let Some(replay) = replayed else { return Ok(None) };
+        if visible_digest(replay.totals, &replay.map, head) != link.digest
+            || companion.may_hide_value(&replay, head)
         {
             return read_error.map_or(Ok(None), |error| Err(Error::from_log(error)));
         }
-        companion.last_skipped = plan.skipped.last().copied();
-        Ok(companion.apply(plan).map(|map| (companion, map)))
+        companion.last_skipped = replay.skipped.last().copied();
+        assert_eq!(replay.first, companion.first, "the replay starts at the wrong entry");
+        companion.entries = replay.entries;
+        companion.totals = replay.totals;
+        Ok(if replay.map.is_empty() { None } else { Some((companion, replay.map)) })
     }
 
     /// Whether a skipped entry may be a newer value of a visible key, with the same digest.
-    fn may_hide_value(&self, plan: &CompanionPlan, head: &[Record<'_>]) -> bool {
-        if plan.skipped.is_empty() {
+    fn may_hide_value(&self, replay: &Replay, head: &[Record<'_>]) -> bool {
+        if replay.skipped.is_empty() {
             return false;
         }
         let faulty = self.log.faulty_entries().into_iter();
         let crcs: HashMap<_, _> = faulty.map(|it| (it.id.index, it.checksum)).collect();
         let mut unreadable = UnreadableEntries::default();
-        for index in &plan.skipped {
+        for index in &replay.skipped {
             unreadable.push(*index, crcs.get(index).copied().flatten());
         }
-        let mut visible = plan.map.values().filter(|put| !put.is_in(head));
+        let mut visible = replay.map.values().filter(|put| !put.is_in(head));
         visible.any(|put| unreadable.may_replace(put.index, &put.encoded))
     }
 
@@ -196,29 +225,32 @@ impl Companion {
     /// the log does not count as damage yet. Returns `None` if an entry is not a record.
     fn replay(
         &self,
-        started: Option<CompanionPlan>,
+        started: Option<Replay>,
         read_error: &mut Option<hardlog::Error>,
-    ) -> Result<Option<CompanionPlan>> {
+    ) -> Result<Option<Replay>> {
         let end = self.log.next_log_index();
-        let mut plan = started.unwrap_or_else(|| self.plan(None));
-        while plan.end() < end {
-            for entry in self.log.entries(plan.end()..end, u64::MAX) {
+        let mut replay =
+            started.unwrap_or_else(|| Replay { first: self.first, ..Replay::default() });
+        while replay.end() < end {
+            for entry in self.log.entries(replay.end()..end, u64::MAX) {
                 match entry {
                     Ok(entry) if Record::decode(&entry.payload).is_some() => {
-                        plan.append(entry.detach().payload);
+                        replay.append(entry.detach().payload);
                     }
                     Ok(_) => return Ok(None),
-                    Err(hardlog::Error::Corrupt(_) | hardlog::Error::Faulty { .. }) => plan.skip(),
+                    Err(hardlog::Error::Corrupt(_) | hardlog::Error::Faulty { .. }) => {
+                        replay.skip()
+                    }
                     Err(error @ hardlog::Error::Io { .. }) if !error.is_shortage() => {
-                        plan.skip();
+                        replay.skip();
                         *read_error = Some(error);
                     }
                     Err(error) => return Err(Error::from_log(error)),
                 }
             }
         }
-        plan.totals.credit = 0;
-        Ok(Some(plan))
+        replay.totals.credit = 0;
+        Ok(Some(replay))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -280,7 +312,7 @@ impl Companion {
 
     /// The reference after a plan that leaves the head no records, or none if it drops all entries.
     pub(crate) fn planned_link(&self, plan: &CompanionPlan) -> Option<CompanionLink> {
-        if plan.map.is_empty() {
+        if plan.is_empty() {
             return None;
         }
         Some(CompanionLink { key: self.key, digest: plan.totals.digest })
@@ -289,95 +321,142 @@ impl Companion {
     /// Starts a plan from the current puts, or from none, which drops all entries.
     pub(crate) fn plan(&self, map: Option<&Map>) -> CompanionPlan {
         CompanionPlan {
-            map: map.cloned().unwrap_or_default(),
+            before: map.cloned(),
             totals: if map.is_some() { self.totals } else { Totals::default() },
             next: self.first + self.entries.len() as u64,
             trimmed_count: if map.is_some() { 0 } else { self.entries.len() },
             appended: Vec::new(),
-            skipped: Vec::new(),
         }
     }
 
-    /// Adds `records` and the cleaning to `plan`, and returns the entries to append.
+    /// Adds `records` and the cleaning to a new `plan`. The records are sorted, with distinct keys.
     pub(crate) fn plan_records(
         &self,
         plan: &mut CompanionPlan,
         records: &[Record<'_>],
         cleaning: Cleaning,
-    ) -> Vec<Entry> {
-        let mut entries = Vec::with_capacity(records.len());
+    ) {
+        debug_assert!(records.is_sorted_by(|a, b| a.key < b.key), "keys repeat or are unsorted");
+        plan.appended.reserve(2 * records.len());
         for record in records {
             let mut encoded = Vec::with_capacity(record.encoded_len());
             record.encode(&mut encoded);
-            entries.push(plan.append(encoded.into()));
+            let entry = plan.totals.add(plan.before.as_ref(), plan.end(), encoded.into());
+            plan.appended.push(entry);
         }
-        if plan.map.is_empty() {
+        if plan.is_empty() {
             *plan = self.plan(None);
-            return Vec::new();
+            return;
         }
         if matches!(cleaning, Cleaning::Through(_)) {
             plan.totals.credit = self.step_len;
         }
+        let Some(map) = &plan.before else { return };
         while let Some(front) = self.entries.get(plan.trimmed_count) {
-            let index = self.first + plan.trimmed_count as u64;
+            let at = plan.trimmed_count;
+            let current = || self.current(map, at).filter(|put| !put.is_in(records));
             let is_due = match cleaning {
-                Cleaning::TrimOnly => self.current(&plan.map, plan.trimmed_count).is_none(),
+                Cleaning::TrimOnly => current().is_none(),
                 Cleaning::Proportional => plan.totals.len > 2 * plan.totals.live_len,
-                Cleaning::Through(last) => index <= last,
+                Cleaning::Through(last) => self.first + at as u64 <= last,
             };
             if !is_due {
                 plan.totals.credit = plan.totals.credit.min(0);
                 break;
             }
-            if let Some(current) = self.current(&plan.map, plan.trimmed_count) {
-                if plan.totals.credit <= 0 {
-                    break;
+            match current() {
+                Some(_) if plan.totals.credit <= 0 => break,
+                Some(put) => {
+                    let stored = Stored { index: plan.end(), ..put.clone() };
+                    plan.appended.push(NewEntry { key: front.key.clone(), stored });
+                    plan.totals.credit -= front.len.cast_signed();
                 }
-                let credit = plan.totals.credit - front.len.cast_signed();
-                entries.push(plan.append(current.encoded.clone()));
-                plan.totals.credit = credit;
+                None => plan.totals.len -= front.len,
             }
-            plan.totals.len -= front.len;
             plan.trimmed_count += 1;
         }
-        entries
     }
 
     /// Adds the operations of a plan for the region `owner` to the companion's batch.
-    pub(crate) fn encode(
-        &self,
-        plan: &CompanionPlan,
-        entries: Vec<Entry>,
-        owner: u64,
-        batch: &mut Batch,
-    ) {
-        batch.append(entries);
+    pub(crate) fn encode(&self, plan: &CompanionPlan, owner: u64, batch: &mut Batch) {
+        let records = plan.appended.iter().map(|entry| &entry.stored);
+        batch.append(records.map(|it| Entry::new(it.index, 0, it.encoded.clone())));
         if plan.trimmed_count > 0 {
             batch.trim_prefix(self.first + plan.trimmed_count as u64);
         }
-        if plan.map.is_empty() != self.is_empty() {
+        if plan.is_empty() != self.is_empty() {
             let value = if self.is_empty() { owner.to_le_bytes().to_vec() } else { Vec::new() };
             batch.save_meta(OWNER_SLOT, Class::Ordered, value);
         }
     }
 
-    /// Records that a plan was written, and returns the current puts if there are any.
-    pub(crate) fn apply(&mut self, plan: CompanionPlan) -> Option<Map> {
+    /// Records that a plan was written.
+    pub(crate) fn apply(&mut self, plan: CompanionPlan) -> MapUpdate {
         assert_eq!(plan.next, self.first + self.entries.len() as u64, "the plan is outdated");
         self.entries.drain(..plan.trimmed_count);
-        self.entries.extend(plan.appended);
+        self.entries.extend(plan.appended.iter().map(NewEntry::summary));
         self.entries.shrink_to(4 * self.entries.len());
         self.first += plan.trimmed_count as u64;
         self.totals = plan.totals;
-        if plan.map.is_empty() { None } else { Some(plan.map) }
+        if plan.before.is_some() && plan.appended.len() <= IN_PLACE_COUNT_MAX {
+            return MapUpdate::InPlace(plan.appended);
+        }
+        let mut map = plan.before.unwrap_or_default();
+        plan.appended.into_iter().for_each(|entry| entry.apply(&mut map));
+        MapUpdate::Replace(Some(map).filter(|map| !map.is_empty()))
+    }
+}
+
+impl MapUpdate {
+    /// Returns the old map, if that is replaced.
+    pub(crate) fn apply(self, map: &mut Option<Map>) -> Option<Map> {
+        match self {
+            Self::InPlace(entries) => {
+                let map = map.as_mut().expect("the plan has started from this map");
+                entries.into_iter().for_each(|entry| entry.apply(map));
+                None
+            }
+            Self::Replace(new) => mem::replace(map, new),
+        }
     }
 }
 
 impl Totals {
-    /// Records that a put is no longer current.
-    fn forget(&mut self, put: &Stored) {
-        self.live_len -= len_of(&put.encoded);
-        self.digest = self.digest.wrapping_sub(put.digest);
+    /// Accounts for the entry `index`, a valid record. `map` has any current put of its key.
+    fn add(&mut self, map: Option<&Map>, index: u64, encoded: Bytes) -> NewEntry {
+        let record = Record::decode(&encoded).expect("the caller has validated the record");
+        let len = len_of(&encoded);
+        let old = map.and_then(|map| map.get_key_value(record.key));
+        if let Some((_, old)) = old {
+            self.live_len -= len_of(&old.encoded);
+            self.digest = self.digest.wrapping_sub(old.digest);
+            // Deleting a large value must pay for the cleaning that frees it.
+            self.credit += len_of(&old.encoded).cast_signed();
+        }
+        self.credit += len.cast_signed();
+        self.len += len;
+        if record.value.is_none() {
+            return NewEntry { key: None, stored: Stored { encoded, index, digest: 0 } };
+        }
+        let key = old.map_or_else(|| record.key.into(), |(key, _)| Arc::clone(key));
+        let stored = Stored { digest: digest(&encoded), encoded, index };
+        self.live_len += len;
+        self.digest = self.digest.wrapping_add(stored.digest);
+        NewEntry { key: Some(key), stored }
+    }
+}
+
+impl NewEntry {
+    fn summary(&self) -> EntrySummary {
+        EntrySummary { key: self.key.clone(), len: len_of(&self.stored.encoded) }
+    }
+
+    fn apply(self, map: &mut Map) {
+        if let Some(key) = self.key {
+            map.insert_mut(key, self.stored);
+        } else {
+            map.remove_mut(self.stored.record().key);
+        }
     }
 }
 
@@ -386,42 +465,29 @@ impl CompanionPlan {
         self.next + self.appended.len() as u64
     }
 
-    /// Applies a valid record, and returns its entry.
-    fn append(&mut self, encoded: Bytes) -> Entry {
-        let record = Record::decode(&encoded).expect("the caller has validated the record");
-        let index = self.end();
-        let len = len_of(&encoded);
-        let mut key = None;
-        if let Some((shared_key, old)) = self.map.get_key_value(record.key) {
-            key = Some(Arc::clone(shared_key));
-            self.totals.forget(old);
-            // Deleting a large value must pay for the cleaning that frees it.
-            self.totals.credit += len_of(&old.encoded).cast_signed();
-        }
-        self.totals.credit += len.cast_signed();
-        if record.value.is_some() {
-            let key = key.unwrap_or_else(|| record.key.into());
-            let stored = Stored { encoded: encoded.clone(), index, digest: digest(&encoded) };
-            self.totals.live_len += len;
-            self.totals.digest = self.totals.digest.wrapping_add(stored.digest);
-            self.map.insert_mut(Arc::clone(&key), stored);
-            self.push(Some(key), len);
-        } else {
-            self.map.remove_mut(record.key);
-            self.push(None, len);
-        }
-        Entry::new(index, 0, encoded)
+    /// Whether the write leaves no put.
+    const fn is_empty(&self) -> bool {
+        self.totals.live_len == 0
+    }
+}
+
+impl Replay {
+    fn end(&self) -> u64 {
+        self.first + self.entries.len() as u64
+    }
+
+    /// Applies a valid record.
+    fn append(&mut self, encoded: Bytes) {
+        let entry = self.totals.add(Some(&self.map), self.end(), encoded);
+        self.entries.push_back(entry.summary());
+        entry.apply(&mut self.map);
     }
 
     /// Records an entry that cannot be read.
     fn skip(&mut self) {
         self.skipped.push(self.end());
-        self.push(None, ENTRY_OVERHEAD);
-    }
-
-    fn push(&mut self, key: Option<Arc<[u8]>>, len: u64) {
-        self.totals.len += len;
-        self.appended.push(EntrySummary { key, len });
+        self.totals.len += ENTRY_OVERHEAD;
+        self.entries.push_back(EntrySummary { key: None, len: ENTRY_OVERHEAD });
     }
 }
 

@@ -37,7 +37,8 @@ pub struct Config {
     /// to suit a small `purge_threshold` or volume.
     pub target_file_size: ReadableSize,
     /// The size of the directory above which [a purge](crate::Engine::purge_expired_files) names
-    /// regions; 10 GiB by default.
+    /// regions; 10 GiB by default. While the volume has room, the log rewrites no entries until its
+    /// segments reach this size.
     pub purge_threshold: ReadableSize,
     /// No effect.
     pub purge_rewrite_threshold: Option<ReadableSize>,
@@ -106,17 +107,26 @@ impl Config {
     /// holds `dir` or would hold it.
     #[must_use]
     pub fn to_options(&self) -> Options {
-        let dir = path::absolute(&self.dir).unwrap_or_default();
-        let volume_len = dir.ancestors().find_map(|dir| fs2::total_space(dir).ok());
+        let segment_size = self.segment_size(self.volume_len());
         let options = Options::new()
-            .segment_size(self.segment_size(volume_len.filter(|len| *len > 0)))
+            .segment_size(segment_size)
+            // A rewrite starts with the segment that exceeds the budget.
+            .space_budget(self.purge_threshold.0.saturating_sub(segment_size))
             .compression(self.batch_compression_threshold.0 > 0)
+            // raft-engine compresses each batch as a whole.
+            .long_blocks(true)
             .batch_max(BATCH_LEN_MAX as u64)
             .unsynced_max(UNSYNCED_LEN_MAX)
             .recent_max(CACHE_LEN)
             // DURABILITY: applications rely on unsynced writes to survive a crash of the process.
             .write_through(true);
         if self.enable_log_recycle { options } else { options.reuse_files(0) }
+    }
+
+    /// The size of the volume that holds `dir` or would hold it, if its file system reports one.
+    pub(crate) fn volume_len(&self) -> Option<u64> {
+        let dir = path::absolute(&self.dir).ok()?;
+        dir.ancestors().find_map(|dir| fs2::total_space(dir).ok()).filter(|len| *len > 0)
     }
 
     /// The size of a segment on a volume with `volume_len` bytes in all. That does not change while

@@ -16,7 +16,7 @@ use crate::{
     purge::Purger,
     region::{Region, Scan},
     store::Store,
-    write,
+    write::{self, Failure},
 };
 
 /// A write removes the groups of cleaned regions once there are this many. That takes two syncs.
@@ -50,11 +50,14 @@ impl<F: FileSystem> Engine<F> {
             return if sync { self.sync().map(|()| 0) } else { Ok(0) };
         }
         let store = self.store();
-        let mut written = write::write(store, log_batch);
+        let written = write::write(store, log_batch);
         clean::free_space_if_needed(store);
-        if written.as_ref().is_err_and(Error::is_disk_full) {
-            written = self.write_on_full_disk(log_batch);
-        }
+        let written = match written {
+            Err(failure) if failure.error.is_disk_full() => {
+                self.write_on_full_disk(log_batch, &failure)
+            }
+            written => written.map_err(|failure| failure.error),
+        };
         let ticket = written?;
         if sync {
             let started = Instant::now();
@@ -66,8 +69,8 @@ impl<F: FileSystem> Engine<F> {
         Ok(len)
     }
 
-    fn write_on_full_disk(&self, log_batch: &mut LogBatch) -> Result<Ticket> {
-        let mut write = || self.purger.make_room_and_write(self.store(), log_batch);
+    fn write_on_full_disk(&self, log_batch: &mut LogBatch, failure: &Failure) -> Result<Ticket> {
+        let mut write = || self.purger.make_room_and_write(self.store(), log_batch, failure);
         let Some(originals) = &self.originals else { return write() };
         originals.make_room();
         write().map_err(|error| originals.explain(error))
@@ -251,12 +254,20 @@ impl<F: FileSystem> Engine<F> {
         if indexes.is_empty() || end > indexes.end {
             return Err(Error::EntryNotFound);
         }
-        let mut entries =
-            region.reader.entries(begin..end, max_size.map_or(u64::MAX, |n| n as u64));
+        let max_size = max_size.unwrap_or(usize::MAX);
+        let entries = region.reader.entries(begin..end, max_size as u64);
         let len_before = vec.len();
         // A concurrent write may have shortened the log.
         let fetched = entries.id_at(end - 1).map_err(Error::from_log).and_then(|_| {
-            entries.try_for_each(|entry| decode::<M, C>(region_id, entry).map(|it| vec.push(it)))
+            for entry in entries {
+                let is_last = entry.as_ref().is_ok_and(|entry| entry.payload.len() > max_size);
+                vec.push(decode::<M, C>(region_id, entry)?);
+                // The iterator would read the next entry to learn its length.
+                if is_last {
+                    break;
+                }
+            }
+            Ok(())
         });
         if fetched.is_err() {
             vec.truncate(len_before);
@@ -267,12 +278,12 @@ impl<F: FileSystem> Engine<F> {
 
     /// Returns the index of a region's first entry, if it has entries.
     pub fn first_index(&self, region_id: u64) -> Option<u64> {
-        self.find(region_id)?.1.next()
+        self.store().indexes(region_id)?.next()
     }
 
     /// Returns the index of a region's last entry, if it has entries.
     pub fn last_index(&self, region_id: u64) -> Option<u64> {
-        self.find(region_id)?.1.next_back()
+        self.store().indexes(region_id)?.next_back()
     }
 
     /// Removes a region's entries before `index`, without a sync. Returns by how much the first
@@ -291,7 +302,8 @@ impl<F: FileSystem> Engine<F> {
 
     /// If the directory exceeds `purge_threshold`, or its volume is nearly full, deletes the obsolete
     /// files and returns the regions whose entries hold back the most space, largest first. The
-    /// application should compact them.
+    /// application should compact them. Compacted entries that the log keeps only to save a rewrite
+    /// do not count.
     ///
     /// The log also frees space without this call. Call it regularly all the same, because it
     /// rewrites any key-values that the log has found damaged.

@@ -15,7 +15,7 @@ use hardlog_adapter_core::key_values::{CompanionLink, Header, OWNER_SLOT, join_h
 
 use crate::{
     Config, Error, RecoveryMode, Result,
-    companion::{Companion, CompanionPlan},
+    companion::{Companion, Replay},
     region::{Region, records_of},
     store::{Keys, Store, Table},
 };
@@ -169,7 +169,7 @@ impl Loader<'_> {
         &mut self,
         id: u64,
         link: CompanionLink,
-        started: Option<CompanionPlan>,
+        started: Option<Replay>,
     ) -> Result<()> {
         if let Some(damage) = self.corrupt.remove(&link.key) {
             self.add_damage(id, link.key, format!("its key-values are corrupt: {damage}"));

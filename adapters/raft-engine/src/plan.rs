@@ -10,21 +10,17 @@
 //! INVARIANT: a companion that has entries has a put that the head does not override. Otherwise the
 //! write drops all of them.
 
-use std::ops::Range;
+use std::{ops::Range, time::Instant};
 
 use bytes::Bytes;
-use hardlog::{
-    Batch, Class, Entry, Log,
-    fs::scratch::{Scratch, Spare},
-    types::META_LEN_MAX,
-};
+use hardlog::{Batch, Class, Entry, Log, types::META_LEN_MAX};
 use hardlog_adapter_core::key_values::{HEAD_LEN_MAX, HEAD_SLOT, Header, Record};
 use smallvec::SmallVec;
 
 use crate::{
     Command, Error, Result,
     batch::{Change, Item},
-    companion::{Cleaning, CompanionPlan, Stored, overridden},
+    companion::{Cleaning, CompanionPlan, Map, Stored, overridden},
     region::{Region, View, WriterState, records_of},
     store::{Space, Store},
 };
@@ -34,8 +30,6 @@ use crate::{
 const RECORDS_LEN_MAX: usize = 256;
 /// A change that replaces a longer record goes to the companion at once, which frees that record.
 const HIDDEN_LEN_MAX: usize = 4096;
-
-thread_local!(static HEADS: Spare<u8> = Spare::default());
 
 /// The changed keys of a region. The usual number of them needs no allocation.
 type RecordList<'a> = SmallVec<[Record<'a>; 8]>;
@@ -64,7 +58,8 @@ pub(crate) struct Planner<'a> {
     pub(crate) space: Space,
     /// The buffer in which a head is encoded, and the one that all finished heads share.
     head: Vec<u8>,
-    pub(crate) heads: Scratch<u8>,
+    pub(crate) heads: Vec<u8>,
+    pub(crate) started: Instant,
 }
 
 /// The encoded entries of a `LogBatch`, and its keys and values.
@@ -103,8 +98,15 @@ struct KeyChanges<'a> {
 impl<'a> Planner<'a> {
     pub(crate) fn new(store: &'a Store, payloads: Payloads<'a>, form: Form) -> Self {
         let Form { overflow, space } = form;
-        let heads = Scratch::new(&HEADS, RECORDS_LEN_MAX);
-        Self { store, payloads, overflow, space, head: Vec::new(), heads }
+        Self {
+            store,
+            payloads,
+            overflow,
+            space,
+            head: Vec::new(),
+            heads: Vec::new(),
+            started: Instant::now(),
+        }
     }
 
     /// Plans a region's changes in an empty `plan`, which is too large to be returned by value.
@@ -202,12 +204,10 @@ impl<'a> Planner<'a> {
         let mut records = RecordList::new();
         collect_latest(&keys.records, if keys.is_cleaned { &[] } else { &view.head }, &mut records);
         // The puts of the companion, unless the write drops all of them.
-        let map = match &view.map {
-            Some(map) if !keys.is_cleaned && overridden(map, &records).count() < map.size() => {
-                Some(map)
-            }
-            _ => None,
+        let has_others = |map: &Map| {
+            records.len() < map.size() || overridden(map, &records).count() < map.size()
         };
+        let map = view.map.as_ref().filter(|map| !keys.is_cleaned && has_others(map));
         let has_skipped = state.companion.as_ref().is_some_and(|it| it.has_skipped_entries());
         let is_stored = |key: &[u8]| map.is_some_and(|map| has_skipped || map.contains_key(key));
         records.retain(|record| record.value.is_some() || is_stored(record.key));
@@ -231,14 +231,13 @@ impl<'a> Planner<'a> {
             }
             (Some(companion), _) if moves.is_some() || !companion.is_empty() => {
                 let mut planned = companion.plan(map);
-                let mut entries = Vec::new();
                 if let Some(cleaning) = moves {
-                    entries = companion.plan_records(&mut planned, &records, cleaning);
+                    companion.plan_records(&mut planned, &records, cleaning);
                     records.clear();
                 }
                 link = companion.planned_link(&planned);
                 let mut ops = Batch::new();
-                companion.encode(&planned, entries, region.id, &mut ops);
+                companion.encode(&planned, region.id, &mut ops);
                 plan = Some(Box::new(CompanionWrite { ops, plan: planned }));
             }
             _ => {}
@@ -346,11 +345,10 @@ impl RegionPlan {
         }
     }
 
-    /// Makes a written plan visible, and empties it. `heads` is that of its planner.
+    /// Makes a written plan visible. `heads` is that of its planner.
     pub(crate) fn apply(&mut self, region: &Region, state: &mut WriterState, heads: &[u8]) {
-        self.ops.clear();
         let companion = state.companion.as_mut().zip(self.companion.take());
-        let mut map = companion.map(|(companion, write)| companion.apply(write.plan));
+        let update = companion.map(|(companion, write)| companion.apply(write.plan));
         let mut view = region.view_mut();
         view.indexes = self.indexes.clone();
         view.entries_len = self.entries_len;
@@ -361,10 +359,10 @@ impl RegionPlan {
                 view.head.shrink_to_fit();
             }
         }
-        if let Some(map) = &mut map {
-            // The old map is freed after the lock is released.
-            std::mem::swap(&mut view.map, map);
-        }
+        let old_map = update.and_then(|update| update.apply(&mut view.map));
+        // Readers need not wait until that is freed.
+        drop(view);
+        drop(old_map);
     }
 }
 

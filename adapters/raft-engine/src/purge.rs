@@ -13,7 +13,12 @@ use std::{
 
 use hardlog::{Log, Ticket, fs::Fs};
 
-use crate::{Config, Error, LogBatch, Result, clean, region::Region, store::Store, write};
+use crate::{
+    Config, Error, LogBatch, Result, clean,
+    region::Region,
+    store::Store,
+    write::{self, Failure},
+};
 
 /// Space is short if the volume cannot take the directory's size divided by this number.
 const HEADROOM_DIVISOR: u64 = 4;
@@ -57,7 +62,12 @@ impl Purger {
         store.remove_unused(1);
         let excess = || {
             let used = store.groups.disk_usage().map_err(Error::from_log)?;
-            let is_short = self.fs.free_space().is_ok_and(|free| free < used / HEADROOM_DIVISOR);
+            let is_short = self.fs.free_space().is_ok_and(|free| {
+                // A file system that reports no size reports no free space either.
+                free < used / HEADROOM_DIVISOR && (free > 0 || config.volume_len().is_some())
+            });
+            // The log frees this by itself in time, so it is no reason to make the application flush.
+            let used = used.saturating_sub(store.syncer.tolerated_len().map_err(Error::from_log)?);
             let is_too_much = is_short || used > config.purge_threshold.0;
             Result::Ok(is_too_much.then_some(Excess { used, is_short }))
         };
@@ -79,13 +89,14 @@ impl Purger {
         &self,
         store: &Store,
         batch: &mut LogBatch,
+        failure: &Failure,
     ) -> Result<Ticket> {
         let mut log = self.log();
         // Without threads, the log has reclaimed before it refused the write.
-        if store.take_has_written() && log.has_threads() {
+        if !failure.awaits_reclamation && store.take_has_written() && log.has_threads() {
             reclaim(&mut log)?;
         }
-        let written = write::write(store, batch);
+        let written = write::write(store, batch).map_err(|failure| failure.error);
         if written.as_ref().is_err_and(Error::is_disk_full) {
             self.has_refused.store(true, Ordering::Relaxed);
         }

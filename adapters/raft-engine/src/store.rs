@@ -9,6 +9,7 @@
 use std::{
     collections::{HashMap, HashSet},
     hash::{BuildHasher, RandomState},
+    ops::Range,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
         atomic::{AtomicBool, AtomicUsize, Ordering},
@@ -16,6 +17,7 @@ use std::{
 };
 
 use hardlog::{Batch, GroupWriter, Groups, Log, Syncer, Ticket, fs::prefetch::prefetch_shared};
+use smallvec::SmallVec;
 
 use crate::{
     Error, Result,
@@ -26,6 +28,9 @@ use crate::{
 
 /// The groups that one batch creates or removes.
 const GROUPS_PER_BATCH_MAX: usize = 10_000;
+
+/// A list with an element for each region or item of a batch. A small batch needs no allocation.
+pub(crate) type ShortList<T> = SmallVec<[T; 8]>;
 
 pub(crate) type Table = HashMap<u64, Arc<Region>, foldhash::fast::RandomState>;
 
@@ -93,6 +98,13 @@ impl Store {
         self.table().get(&id).cloned()
     }
 
+    /// The indexes of a region's entries.
+    pub(crate) fn indexes(&self, id: u64) -> Option<Range<u64>> {
+        let table = self.table();
+        let view = table.get(&id)?.view();
+        view.exists().then(|| view.indexes.clone())
+    }
+
     /// Copies the table, so that a long task does not block the creation of regions.
     pub(crate) fn regions(&self) -> Vec<Arc<Region>> {
         self.table().values().cloned().collect()
@@ -140,15 +152,16 @@ impl Store {
         &self,
         ids: impl ExactSizeIterator<Item = u64> + Clone,
         space: impl Fn() -> Space,
-    ) -> Result<Vec<Arc<Region>>> {
+    ) -> Result<ShortList<Arc<Region>>> {
         loop {
             let table = self.table();
-            let mut found = Vec::with_capacity(ids.len());
+            let mut found = ShortList::with_capacity(ids.len());
             found.extend(ids.clone().map_while(|id| table.get(&id)));
             if found.len() == ids.len() {
                 found.iter().copied().for_each(prefetch_shared);
                 return Ok(found.into_iter().map(Arc::clone).collect());
             }
+            drop(found);
             drop(table);
             let mut keys = self.keys();
             let missing: Vec<u64> = ids.clone().filter(|&id| self.find(id).is_none()).collect();

@@ -20,33 +20,21 @@ use std::{
 use bytes::Bytes;
 use hardlog::{
     Ticket,
-    fs::{
-        prefetch::{PREFETCH_DISTANCE, prefetch_shared},
-        scratch::{Scratch, Spare},
-    },
+    fs::prefetch::{PREFETCH_DISTANCE, prefetch_shared},
 };
 
 use crate::{
-    LogBatch, Result,
+    Error, LogBatch, Result,
     batch::{Change, Item},
     companion::Cleaning,
     perf,
     plan::{Form, Overflow, Payloads, Planner, RegionPlan, ends_with_clean},
     region::{Region, WriterState},
-    store::{Space, Store},
+    store::{ShortList, Space, Store},
 };
 
 const USUAL: Form =
     Form { overflow: Overflow::Companion(Cleaning::Proportional), space: Space::FreeNow };
-
-/// A thread keeps no more plans for its next batch.
-const SPARE_PLANS_MAX: usize = 256;
-
-thread_local! {
-    static RUNS: Spare<u64> = Spare::default();
-    /// Empty plans. To clear one costs much less than to create it.
-    static PLANS: Spare<RegionPlan> = Spare::default();
-}
 
 /// A locked region and its changes.
 struct Part<'a> {
@@ -55,8 +43,24 @@ struct Part<'a> {
     items: &'a [&'a Item],
 }
 
+/// Why a batch was not written.
+pub(crate) struct Failure {
+    pub(crate) error: Error,
+    /// Whether the log itself waits for reclamation before it refuses this batch. It does so for
+    /// entries, but not for slots or new groups.
+    pub(crate) awaits_reclamation: bool,
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self { error, awaits_reclamation: false }
+    }
+}
+
+type Written = std::result::Result<Ticket, Failure>;
+
 /// Writes a batch without a sync, and empties it. After an error, the batch is unchanged.
-pub(crate) fn write(store: &Store, batch: &mut LogBatch) -> Result<Ticket> {
+pub(crate) fn write(store: &Store, batch: &mut LogBatch) -> Written {
     // The entries share the batch's buffer, which returns to the batch unless the log keeps it.
     let bytes = Bytes::from(mem::take(&mut batch.payloads));
     let payloads = Payloads { bytes: &bytes, ends: &batch.ends, values: &batch.values };
@@ -66,29 +70,35 @@ pub(crate) fn write(store: &Store, batch: &mut LogBatch) -> Result<Ticket> {
     }
     match &written {
         Ok(_) => batch.clear(),
-        Err(error) if error.is_disk_full() => store.record_full_disk(),
+        Err(failure) if failure.error.is_disk_full() => store.record_full_disk(),
         Err(_) => {}
     }
     written
 }
 
-fn write_items(store: &Store, items: &[Item], payloads: Payloads<'_>) -> Result<Ticket> {
+fn write_items(store: &Store, items: &[Item], payloads: Payloads<'_>) -> Written {
     let started = Instant::now();
     let (items, region_count_max) = sort_by_region(items);
-    let mut changes = Vec::with_capacity(region_count_max);
+    let mut changes = ShortList::with_capacity(region_count_max);
     changes.extend(items.chunk_by(|a, b| a.region == b.region));
     changes.retain(|items| !ends_with_clean(items) || store.find(items[0].region).is_some());
     let space = || space_for(items.iter().copied());
     loop {
         let regions = store.find_or_create(changes.iter().map(|items| items[0].region), space)?;
         let parts = regions.iter().zip(&changes);
-        let mut parts: Vec<_> =
+        let mut parts: ShortList<_> =
             parts.map(|(region, items)| Part { region, state: region.lock(), items }).collect();
         if parts.iter().any(|part| part.state.log.is_none()) {
             continue;
         }
-        perf::record(|totals| totals.write_wait_duration += started.elapsed());
-        let written = write_parts(store, &mut parts, payloads);
+        let mut planner = Planner::new(store, payloads, USUAL);
+        perf::record(|totals| totals.write_wait_duration += planner.started - started);
+        let written = match attempt(store, &mut parts, &mut planner) {
+            Err(failure) if failure.error.is_too_large() => {
+                write_other_form(store, &mut parts, payloads, failure)
+            }
+            written => written,
+        };
         // A failed write may have created groups.
         let may_be_unused = |part: &&Part<'_>| {
             written.is_err()
@@ -102,10 +112,13 @@ fn write_items(store: &Store, items: &[Item], payloads: Payloads<'_>) -> Result<
 }
 
 /// Sorts the items, but keeps those of a region in order. Also returns the number of their runs.
-fn sort_by_region(items: &[Item]) -> (Vec<&Item>, usize) {
+fn sort_by_region(items: &[Item]) -> (ShortList<&Item>, usize) {
+    if items.is_sorted_by_key(|item| item.region) {
+        return (items.iter().collect(), items.chunk_by(|a, b| a.region == b.region).count());
+    }
     // A region and a position in one word compare without a branch.
     let position_bits = usize::BITS - items.len().leading_zeros();
-    let mut runs = Scratch::new(&RUNS, items.len());
+    let mut runs = ShortList::with_capacity(items.len());
     let mut start = 0;
     let mut all_regions = 0;
     for run in items.chunk_by(|a, b| a.region == b.region) {
@@ -123,23 +136,25 @@ fn sort_by_region(items: &[Item]) -> (Vec<&Item>, usize) {
         // The words lack the highest bits of some regions.
         runs.sort_by_key(|run| rest_of(*run)[0].region);
     }
-    let mut sorted = Vec::with_capacity(items.len());
+    let mut sorted = ShortList::with_capacity(items.len());
     for rest in runs.iter().map(|run| rest_of(*run)) {
         sorted.extend(rest.iter().take_while(|item| item.region == rest[0].region));
     }
     (sorted, runs.len())
 }
 
-/// Writes the parts, in another form if the usual one does not fit the batch or the disk.
-fn write_parts(store: &Store, parts: &mut [Part<'_>], payloads: Payloads<'_>) -> Result<Ticket> {
-    let error = match attempt(store, parts, &mut Planner::new(store, payloads, USUAL)) {
-        Err(error) if error.is_too_large() => error,
-        written => return written,
-    };
+/// Writes parts whose usual form has not fitted the batch or the disk.
+#[cold]
+fn write_other_form(
+    store: &Store,
+    parts: &mut [Part<'_>],
+    payloads: Payloads<'_>,
+    mut failure: Failure,
+) -> Written {
     let items = parts.iter().flat_map(|part| part.items).copied();
     let space = space_for(items.clone());
     let mut forms = vec![Form { overflow: Overflow::Companion(Cleaning::TrimOnly), space }];
-    if error.is_disk_full() {
+    if failure.error.is_disk_full() {
         store.record_full_disk();
         if !items.clone().any(is_append) {
             let has_put = items.clone().any(is_put);
@@ -149,11 +164,13 @@ fn write_parts(store: &Store, parts: &mut [Part<'_>], payloads: Payloads<'_>) ->
     }
     for form in forms {
         match attempt(store, parts, &mut Planner::new(store, payloads, form)) {
-            Err(again) if again.is_too_large() => {}
+            Err(again) if again.error.is_too_large() => {
+                failure.awaits_reclamation = again.awaits_reclamation;
+            }
             written => return written,
         }
     }
-    Err(error)
+    Err(failure)
 }
 
 /// A batch may borrow space if it compacts, cleans or deletes, and has no entries.
@@ -169,11 +186,11 @@ const fn is_append(item: &Item) -> bool {
     matches!(item.change, Change::Entries { .. })
 }
 
-fn attempt(store: &Store, parts: &mut [Part<'_>], planner: &mut Planner<'_>) -> Result<Ticket> {
-    let started = Instant::now();
-    let mut plans = PLANS.try_with(Spare::take).unwrap_or_default();
-    plans.resize_with(parts.len().max(plans.len()), RegionPlan::default);
-    for (at, plan) in plans[..parts.len()].iter_mut().enumerate() {
+fn attempt(store: &Store, parts: &mut [Part<'_>], planner: &mut Planner<'_>) -> Written {
+    // Keeping the plans for the next batch would save only 2% of a write's instructions.
+    let mut plans = Vec::with_capacity(parts.len());
+    plans.resize_with(parts.len(), RegionPlan::default);
+    for (at, plan) in plans.iter_mut().enumerate() {
         if let Some(later) = parts.get(at + PREFETCH_DISTANCE) {
             prefetch_shared(later.region);
         }
@@ -185,7 +202,10 @@ fn attempt(store: &Store, parts: &mut [Part<'_>], planner: &mut Planner<'_>) -> 
         plan.add_parts(&mut part.state, &mut batch);
     }
     let planned = Instant::now();
-    let ticket = store.write(batch, planner.space)?;
+    let ticket = store.write(batch, planner.space).map_err(|error| {
+        let has_entries = parts.iter().flat_map(|part| part.items).copied().any(is_append);
+        Failure { error, awaits_reclamation: has_entries && planner.space == Space::Free }
+    })?;
     let written = Instant::now();
     for (part, plan) in parts.iter_mut().zip(&mut plans) {
         plan.apply(part.region, &mut part.state, &planner.heads);
@@ -193,11 +213,8 @@ fn attempt(store: &Store, parts: &mut [Part<'_>], planner: &mut Planner<'_>) -> 
             store.garbage.record_change(part.region.id, companion);
         }
     }
-    if plans.len() <= SPARE_PLANS_MAX {
-        let _ = PLANS.try_with(|spare| spare.set(plans));
-    }
     perf::record(|totals| {
-        totals.log_populating_duration += planned - started;
+        totals.log_populating_duration += planned - planner.started;
         totals.log_write_duration += written - planned;
         totals.apply_duration += written.elapsed();
     });
@@ -218,7 +235,8 @@ pub(crate) fn clean_step<'a>(
     let form =
         Form { overflow: Overflow::Companion(Cleaning::Through(last)), space: Space::Borrowed };
     let part = Part { region, state, items: &[] };
-    attempt(store, &mut [part], &mut Planner::new(store, payloads, form)).map(drop)
+    let written = attempt(store, &mut [part], &mut Planner::new(store, payloads, form));
+    written.map(drop).map_err(|failure| failure.error)
 }
 
 #[cfg(test)]
@@ -233,7 +251,7 @@ mod tests {
                 change: Change::Delete { key: at..at },
             };
             let items: Vec<_> = (0..count).map(item).collect();
-            let mut expected: Vec<_> = items.iter().collect();
+            let mut expected: ShortList<_> = items.iter().collect();
             expected.sort_by_key(|item| item.region);
             assert_eq!(sort_by_region(&items).0, expected, "{shift} {count}");
         }

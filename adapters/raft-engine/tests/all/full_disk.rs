@@ -484,3 +484,20 @@ fn a_compaction_on_a_full_disk_does_not_visit_the_other_regions() {
     let many = allocations_of_a_compaction(800);
     assert!(many <= few + few / 10, "{few} allocations with few regions, {many} with many");
 }
+
+#[test]
+fn a_refused_append_does_not_repeat_a_pass_that_found_nothing() {
+    let fs = SimFs::new(1);
+    let options = model::options().background(true).segment_size(1 << 20).create_if_missing(true);
+    let engine = model::open_with(&fs, options, &Resolution::default()).unwrap();
+    let next = fill(&fs, &engine, &mut Model::default());
+    let ops = [(1, append(next..next + 200, 2000))];
+    let refuse = || assert!(is_full(&model::write(&engine, &ops, false)));
+    let excess_after_a_put = |version| {
+        model::write(&engine, &[(1, put("vote", version, 9))], false).unwrap();
+        let [first, second] = [(); 2].map(|()| allocation_counter::measure(refuse).count_total);
+        first.saturating_sub(second)
+    };
+    // The background worker may interfere with some of the attempts.
+    assert_eq!((0..10).map(excess_after_a_put).min(), Some(0));
+}

@@ -14,4 +14,5 @@ mod faults;
 mod full_disk;
 mod many_regions;
 mod model;
+mod space;
 mod values;

@@ -40,7 +40,8 @@ fn entry(payloads: &Payloads, region: u64, index: u64) -> Entry {
     let payload = match rng.below(3) {
         0 => payloads.of_len(id, 14),
         1 => payloads.incompressible(id, 200 + rng.below(800)),
-        _ => payloads.up_to(id, 3000),
+        // The longer ones make long blocks.
+        _ => payloads.up_to(id, if index.is_multiple_of(4) { 9000 } else { 3000 }),
     };
     (index, payload)
 }
