@@ -1,18 +1,19 @@
 #!/usr/bin/env bash
-# Builds examples/readys.rs as an application in WORK, which should be outside the checkout: first
-# with raft-engine, and then with one changed line in its Cargo.toml.
+# Builds the examples as applications in WORK, which should be outside the checkout: first with
+# raft-engine, and then with one changed line in their Cargo.toml.
 #
 #   compare.sh build WORK
 #   compare.sh switch WORK                 writes with raft-engine, and continues on that data
 #   compare.sh bench WORK [MIB [ROUNDS]]   runs both builds in turn on WORK's disk
+#   compare.sh tables WORK [ROUNDS]        the same for the loads of examples/tables.rs
 set -euo pipefail
 crate=$(cd "$(dirname "$0")" && pwd)
-usage="usage: compare.sh build|switch|bench WORK [MIB [ROUNDS]]"
+usage="usage: compare.sh build|switch|bench WORK [MIB [ROUNDS]], or compare.sh tables WORK [ROUNDS]"
 command=${1:?$usage}
-mkdir -p "${2:?$usage}/src"
+mkdir -p "${2:?$usage}/src/bin"
 cd "$2"
 
-# Builds the program $1 with the dependency $2.
+# Builds the programs $1 and tables-$1 with the dependency $2.
 build() {
     cat >Cargo.toml <<END
 [package]
@@ -27,6 +28,7 @@ raft-engine = $2
 END
     cargo build --release --target-dir target
     cp target/release/readys "$1"
+    cp target/release/tables "tables-$1"
 }
 
 # The MiB that the device below WORK has written.
@@ -38,6 +40,7 @@ written() {
 case $command in
 build)
     cp "$crate/examples/readys.rs" src/main.rs
+    cp "$crate/examples/tables.rs" src/bin
     cp "$crate/../../Cargo.lock" .
     build with-raft-engine '{ version = "=0.4.2", default-features = false }'
     build with-hardlog "{ package = \"hardlog-raft-engine\", path = \"$crate\", features = [\"convert\"] }"
@@ -66,6 +69,20 @@ bench)
                     printf ' written %s; ' $(($(written) - before))
                     "./$program" data "$regions" 1 0 "$sync"
                 done
+            done
+        done
+    done
+    rm -rf data
+    ;;
+tables)
+    for load in ${LOADS:-skewed large small catalog}; do
+        for _ in $(seq "${3:-3}"); do
+            for program in with-raft-engine with-hardlog; do
+                rm -rf data
+                printf '%-16s %-8s' "$program" "$load"
+                "./tables-$program" data "$load" | tr '\n' ';'
+                printf ' '
+                "./tables-$program" data "$load"
             done
         done
     done
