@@ -236,10 +236,7 @@ pub enum Error {
 impl From<SourceError> for Error {
     fn from(error: SourceError) -> Self {
         match error {
-            SourceError::Engine(hardlog_raft_engine::Error::Corruption(why)) => {
-                Self::Source(raft_engine::Error::Corruption(why))
-            }
-            SourceError::Engine(error) => Self::Conversion(error),
+            SourceError::Engine(error) => Self::Source(error),
             SourceError::Io { path, source } => Self::Io { path, source },
             SourceError::NoSource(dir) => Self::NoSource(dir),
             SourceError::InUse(dir) => Self::InUse(dir),
@@ -337,7 +334,7 @@ fn import_into(
     options: &ImportOptions,
     skipped: &mut dyn FnMut(u64, &[u8]),
 ) -> Result<Vec<Group>> {
-    let source = Source::open(from)?;
+    let source = Source::open(from, &regions::config(&plan.from, options))?;
     fs::create_dir_all(partial).map_err(|e| io_error(partial, e))?;
     let (mut copies, mut refused) = (Vec::new(), Vec::new());
     for id in source.groups() {

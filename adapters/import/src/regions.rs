@@ -46,7 +46,7 @@ pub fn convert_in_place(dir: &Path, options: &ImportOptions) -> Result<Option<Su
 /// converted.
 ///
 /// # Errors
-/// `Conversion` if it would fail for another reason than space.
+/// `Conversion` if it would fail for another reason than the space in `dir`.
 pub fn check(dir: &Path, options: &ImportOptions) -> Result<Option<Forecast>> {
     convert::check(&config(dir, options), &target(dir, options)).map_err(Error::Conversion)
 }
@@ -95,7 +95,7 @@ pub fn revert_stepwise(
 }
 
 /// The configuration with which raft-engine has written `dir`.
-fn config(dir: &Path, options: &ImportOptions) -> Config {
+pub(crate) fn config(dir: &Path, options: &ImportOptions) -> Config {
     let text = |path: &Path| path.to_string_lossy().into_owned();
     let default = Config::default();
     Config {

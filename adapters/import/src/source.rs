@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use hardlog::EntryId;
-use hardlog_raft_engine::convert;
+use hardlog_raft_engine::{Config, convert};
 use hardlog_raft_rs::raft::eraftpb::{ConfState, Entry, HardState};
 use protobuf::{CodedInputStream, Message, rt::unexpected_wire_type, wire_format::WireType};
 
@@ -55,10 +55,8 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    pub(crate) fn open(from: &[&Path]) -> Result<Self> {
-        let files = convert::source::Source::open(from)?;
-        files.warn_of_gap();
-        Ok(Self { files })
+    pub(crate) fn open(from: &[&Path], config: &Config) -> Result<Self> {
+        Ok(Self { files: convert::source::Source::open(from, config)? })
     }
 
     /// All groups, in order.

@@ -24,6 +24,7 @@ use std::{fs, io, mem, path::Path};
 use hardlog::{
     Options,
     fs::{Dir, DiskFs, Fs},
+    layout::{RAFT_ENGINE_GUARD, RAFT_ENGINE_MARKER},
 };
 
 pub use self::{
@@ -37,18 +38,10 @@ use crate::{
     Config, Error, Result,
     directory::{
         Directories, LOCK, ORIGINAL, STAGED_LOG, STAGING, Step, check_no_originals, create_dir,
-        remove_tree, replace_with_dir, sync, sync_file,
+        remove_emptied_originals, remove_tree, replace_with_dir, staged_name, sync, sync_file,
     },
-    originals::write_list,
+    originals::{new_list, write_list},
 };
-
-/// The origin of a configuration.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Caller {
-    Node,
-    /// Its user may have forgotten the `spill-dir`, which would have the files of a gap.
-    Tool,
-}
 
 /// Copies raft-engine's files in the directories of `config` into a new log in the empty directory
 /// `to`, and verifies it. Those directories are only read. `_scratch` is not used.
@@ -57,9 +50,8 @@ enum Caller {
 /// `Corruption` if the files are damaged or incomplete, or the copy differs; `Other` if raft-engine
 /// is running, or an entry is too large; `Io`. `to` must then be deleted.
 pub fn copy(config: &Config, _scratch: &Path, to: &Path, options: &Options) -> Result<Summary> {
-    let source =
-        Source::open(&Directories::of(config)?.sources()?).map_err(SourceError::into_error)?;
-    source.warn_of_gap();
+    let source = Source::open(&Directories::of(config)?.sources()?, config)
+        .map_err(SourceError::into_error)?;
     let free_len = space::free_len(to);
     match copy_source(&source, to, options) {
         Err(error) if error.is_disk_full() => {
@@ -91,20 +83,6 @@ pub fn in_place_stepwise(
     options: &Options,
     step: &mut dyn FnMut() -> io::Result<()>,
 ) -> Result<Option<Summary>> {
-    run(config, options, Caller::Tool, step)
-}
-
-/// Like [`in_place`], with the configuration of the node itself.
-pub(crate) fn at_open(config: &Config, options: &Options) -> Result<()> {
-    run(config, options, Caller::Node, &mut || Ok(())).map(drop)
-}
-
-fn run(
-    config: &Config,
-    options: &Options,
-    caller: Caller,
-    step: Step<'_>,
-) -> Result<Option<Summary>> {
     let directories = Directories::of(config)?;
     directories.resume(step)?;
     if directories.find_unconverted()?.is_none() {
@@ -120,27 +98,24 @@ fn run(
     sources.iter().try_for_each(|dir| prepare(dir))?;
     let dir = &directories.main;
     let _span = tracing::info_span!("convert", dir = %dir.display()).entered();
-    let mut source = Source::open(&sources).map_err(SourceError::into_error)?;
-    source.warn_of_gap();
+    let mut source = Source::open(&sources, config).map_err(SourceError::into_error)?;
     // DURABILITY: a killed raft-engine may have left the batches that make a file obsolete only in
     // the page cache. They and the names of their files must be durable before it is deleted.
     source.paths().try_for_each(sync_file)?;
     sources.iter().try_for_each(|dir| sync(dir))?;
-    let mut staged = stage(dir, &source, options, step);
+    let mut staged = stage(&directories, &source, options, step);
     let is_full = staged.as_ref().is_err_and(Error::is_disk_full);
-    if is_full && caller == Caller::Node {
-        source.obsolete.append(&mut source.dead_after_gap);
-    }
     if is_full && !source.obsolete.is_empty() {
         delete_obsolete(&mut source, step)?;
         // Entries that both queues had must now be read from the rewrite queue.
-        source = Source::open(&sources).map_err(SourceError::into_error)?;
-        staged = stage(dir, &source, options, step);
+        source = Source::read(&sources).map_err(SourceError::into_error)?;
+        staged = stage(&directories, &source, options, step);
     }
-    let summary = staged.map_err(|error| match error.is_disk_full() {
-        true => space::explain(&source, config, options, space::free_len(dir)),
-        false => error,
-    })?;
+    if staged.as_ref().is_err_and(Error::is_disk_full) {
+        space::check_spill(&directories, &source)?;
+        return Err(space::explain(&source, config, options, space::free_len(dir)));
+    }
+    let summary = staged?;
     delete_obsolete(&mut source, step)?;
     // This is the commit.
     replace_with_dir(dir, LOCK, step)?;
@@ -163,6 +138,7 @@ pub fn guard(dir: &Path) -> Result<()> {
 /// Checks that raft-engine's files can be kept in `dir`, and creates the file that locks it out.
 fn prepare(dir: &Path) -> Result<()> {
     check_no_originals(dir)?;
+    remove_emptied_originals(dir, &mut || Ok(()))?;
     let lock = dir.join(LOCK);
     if !lock.exists() {
         // This gives it the owner of the directory. raft-engine could not open one of root.
@@ -182,23 +158,48 @@ fn delete_obsolete(source: &mut Source, step: Step<'_>) -> Result<()> {
 }
 
 /// Builds and verifies the new log in the staging directory.
-fn stage(dir: &Path, source: &Source, options: &Options, step: Step<'_>) -> Result<Summary> {
-    let staging = dir.join(STAGING);
+fn stage(
+    directories: &Directories,
+    source: &Source,
+    options: &Options,
+    step: Step<'_>,
+) -> Result<Summary> {
     step()?;
-    remove_tree(&staging)?;
+    discard(directories)?;
     let mut build = || {
-        create_dir(dir, STAGING, step)?;
+        let staging = create_dir(&directories.main, STAGING, step)?;
         let log = create_dir(&staging, STAGED_LOG, step)?;
+        secure_install(directories, source, step)?;
         step()?;
-        let summary = copy_source(source, &log, options)?;
-        write_list(&create_dir(&log, ORIGINAL, step)?, &source.verified_names())?;
-        // DURABILITY: the list is installed with the log.
-        sync(&log).map(|()| summary)
+        copy_source(source, &log, options)
     };
     // A partial copy is useless, and may be the reason why the disk is full.
-    let summary = build().inspect_err(|_| drop(remove_tree(&staging)))?;
-    // DURABILITY: the commit must not outlast the copy. The log has synced its own directory and
-    // the staging directory.
-    sync(dir)?;
+    let summary = build().inspect_err(|_| drop(discard(directories)))?;
+    // DURABILITY: the commit must not outlast anything that is staged. The log has synced its own
+    // directory and the staging directory.
+    directories.all().try_for_each(sync)?;
     Ok(summary)
+}
+
+/// Creates everything that the commit and the later steps need space for.
+fn secure_install(directories: &Directories, source: &Source, step: Step<'_>) -> Result<()> {
+    let main = &directories.main;
+    let list = new_list(main, &source.verified_names())?;
+    let padding_len = space::padding_len(directories)?;
+    for dir in directories.all() {
+        write_list(&create_dir(dir, &staged_name(ORIGINAL), step)?, &list)?;
+        create_dir(dir, &staged_name(RAFT_ENGINE_GUARD), step)?;
+        space::pad(dir, padding_len)?;
+    }
+    create_dir(main, &staged_name(LOCK), step)?;
+    let marker = staged_name(RAFT_ENGINE_MARKER);
+    let created = DiskFs::new(main).create(Dir::Root, &marker);
+    created.map(drop).map_err(Error::io("create", &main.join(marker)))
+}
+
+/// Removes what [`stage`] has built.
+fn discard(directories: &Directories) -> Result<()> {
+    // DURABILITY: no sync, because nothing reads it without a commit.
+    remove_tree(&directories.main.join(STAGING))?;
+    directories.remove_staged()
 }

@@ -20,6 +20,10 @@
 //! INVARIANT: before the commit, the files that raft-engine needs are unchanged, and
 //! `converting/` can be deleted. From the commit on, raft-engine cannot open the directory.
 //!
+//! INVARIANT: these steps need no free space. Each new file and directory already exists under its
+//! *staged name*, and a *padding* file holds the space by which the directories may grow. Only the
+//! conversions of earlier releases lack them.
+//!
 //! `convert::revert` takes these steps backwards. Its commit turns the marker into a directory.
 
 use std::{
@@ -42,11 +46,11 @@ pub(crate) const STAGING: &str = "converting";
 pub(crate) const STAGED_LOG: &str = "log";
 /// The subdirectory that keeps raft-engine's files after a conversion.
 pub(crate) const ORIGINAL: &str = "raft-engine-original";
-/// The list of the originals that may be deleted, with one name on each line. It is among those of
-/// the main directory, and also covers the `spill-dir`.
+/// The list of the originals that may be deleted; see `originals`.
 pub(crate) const VERIFIED: &str = "verified";
 /// The subdirectory in which a revert writes raft-engine's files.
 pub(crate) const STAGED_REVERT: &str = "raft-engine-staged";
+pub(crate) const PADDING: &str = "padding";
 
 /// Called before each change that a conversion makes to a directory. Tests fail or copy it there.
 pub(crate) type Step<'a> = &'a mut dyn FnMut() -> io::Result<()>;
@@ -77,7 +81,6 @@ impl Directories {
         Ok(Self { main: PathBuf::from(&config.dir), spill })
     }
 
-    #[cfg(feature = "convert")]
     pub(crate) fn only(main: &Path) -> Self {
         Self { main: main.to_owned(), spill: None }
     }
@@ -102,9 +105,12 @@ impl Directories {
             return Ok(Some(file));
         }
         Err(Error::other(format!(
-            "cannot open {}: there are files of both hardlog and raft-engine, such as {}; move \
-             away those of the library that the node did not use last; if the directory was \
-             converted without its spill-dir, neither is complete, so replace the node",
+            "cannot open {}: there are files of both hardlog and raft-engine, such as {}; if the \
+             directory was converted without its spill-dir and nothing was written since, move \
+             away any numbered .raftlog or .rewrite file in the directory itself, and put the \
+             originals back with `hardlog-import --revert DIR --spill-dir SPILL`; after a write, \
+             replace the node; in other cases, move away the files of the library that the node \
+             did not use last",
             self.main.display(),
             file.display()
         )))
@@ -117,11 +123,35 @@ impl Directories {
         }
     }
 
+    /// Whether a committed conversion has left out the files in the `spill-dir`.
+    pub(crate) fn is_spill_forgotten(&self) -> Result<bool> {
+        let Some(spill) = &self.spill else { return Ok(false) };
+        let has_guard = |dir: &Path| {
+            dir.join(RAFT_ENGINE_GUARD).is_dir()
+                || dir.join(staged_name(RAFT_ENGINE_GUARD)).is_dir()
+        };
+        Ok(has_guard(&self.main)
+            && !has_guard(spill)
+            && names(spill)?.iter().any(|name| is_data(name))
+            && (self.is_committed() || self.has_log()?))
+    }
+
+    /// Removes everything that has a staged name.
+    pub(crate) fn remove_staged(&self) -> Result<()> {
+        for dir in self.all() {
+            for name in [ORIGINAL, RAFT_ENGINE_GUARD, RAFT_ENGINE_MARKER, LOCK, PADDING] {
+                remove_tree(&dir.join(staged_name(name)))?;
+            }
+        }
+        Ok(())
+    }
+
     /// Removes the copy of an interrupted revert, and the files that raft-engine prefills before it
     /// fails on the guard. The caller holds the lock of the log.
     pub(crate) fn remove_leftovers(&self) -> Result<()> {
         // DURABILITY: no sync, because the next open removes them again.
         remove_tree(&self.main.join(STAGED_REVERT))?;
+        self.remove_staged()?;
         for dir in self.all() {
             let is_spare = |name: &String| name.strip_suffix(".reserved").is_some_and(is_data);
             for path in names(dir)?.into_iter().filter(is_spare).map(|name| dir.join(name)) {
@@ -248,10 +278,17 @@ impl Directories {
     pub(crate) fn finish_revert(&self, step: Step<'_>) -> Result<()> {
         // DURABILITY: without the commit, the next open would install a part of the log.
         sync(&self.main)?;
-        let original = self.main.join(ORIGINAL);
-        let is_emptied = names(&original)?.iter().all(|name| name == VERIFIED);
+        step()?;
+        self.remove_staged()?;
+        for dir in self.all() {
+            remove_emptied_originals(dir, step)?;
+            // DURABILITY: nothing would remove these after the marker.
+            if dir.exists() {
+                sync(dir)?;
+            }
+        }
         let dirs = [STAGING, LOCK, RAFT_ENGINE_MARKER].map(|name| self.main.join(name));
-        for dir in is_emptied.then_some(original).into_iter().chain(dirs).filter(|it| it.is_dir()) {
+        for dir in dirs.into_iter().filter(|it| it.is_dir()) {
             step()?;
             remove_tree(&dir)?;
             // DURABILITY: the marker must outlast `LOCK`, which alone would commit a conversion.
@@ -262,12 +299,32 @@ impl Directories {
 
     /// Replaces raft-engine's files with the staged log. The caller holds the lock.
     pub(crate) fn install(&self, step: Step<'_>) -> Result<()> {
+        if self.is_spill_forgotten()? {
+            // Those files stay in place, so that an open refuses the incomplete log.
+            return Self::only(&self.main).install(step);
+        }
+        match self.try_install(step) {
+            Err(error) if error.is_disk_full() => {}
+            installed => return installed,
+        }
+        for dir in self.all().filter(|dir| dir.exists()) {
+            remove_tree(&dir.join(staged_name(PADDING)))?;
+            // DURABILITY: some file systems reuse the space only after this.
+            sync(dir)?;
+        }
+        self.try_install(step)
+    }
+
+    fn try_install(&self, step: Step<'_>) -> Result<()> {
         // DURABILITY: raft-engine must not be able to start on a part of its files.
         sync(&self.main)?;
+        unstage(&self.main, RAFT_ENGINE_MARKER, step)?;
         step()?;
         self.mark()?;
         for dir in self.all().filter(|dir| dir.exists()) {
+            unstage(dir, ORIGINAL, step)?;
             move_original(dir, step)?;
+            unstage(dir, RAFT_ENGINE_GUARD, step)?;
         }
         step()?;
         self.guard()?;
@@ -275,6 +332,7 @@ impl Directories {
         move_contents(&staging.join(STAGED_LOG), &self.main, step)?;
         step()?;
         remove_tree(&staging)?;
+        self.remove_staged()?;
         let lock = self.main.join(LOCK);
         step()?;
         fs::remove_dir(&lock).map_err(Error::io("remove", &lock))?;
@@ -287,6 +345,36 @@ impl Directories {
 
 pub(crate) fn is_data(name: &str) -> bool {
     other_store(name) == Some(RAFT_ENGINE)
+}
+
+/// The name under which a file or a directory waits until it is needed.
+pub(crate) fn staged_name(name: &str) -> String {
+    format!("staged-{name}")
+}
+
+/// Gives `name` to what is staged for it, unless that name is taken. Returns whether it has.
+fn unstage(dir: &Path, name: &str, step: Step<'_>) -> Result<bool> {
+    let staged = dir.join(staged_name(name));
+    let target = dir.join(name);
+    if !staged.exists() || target.exists() {
+        return Ok(false);
+    }
+    rename(&staged, &target, step)?;
+    // DURABILITY: the next steps rely on that name.
+    sync(dir).map(|()| true)
+}
+
+/// Whether the subdirectory for the originals holds more than their list.
+pub(crate) fn has_originals(dir: &Path) -> Result<bool> {
+    Ok(names(&dir.join(ORIGINAL))?.iter().any(|name| name != VERIFIED))
+}
+
+pub(crate) fn remove_emptied_originals(dir: &Path, step: Step<'_>) -> Result<()> {
+    if has_originals(dir)? {
+        return Ok(());
+    }
+    step()?;
+    remove_tree(&dir.join(ORIGINAL))
 }
 
 /// Moves raft-engine's files, including its spare ones, into the subdirectory for them.
@@ -329,7 +417,7 @@ fn move_contents(from: &Path, to: &Path, step: Step<'_>) -> Result<()> {
 #[cfg(feature = "convert")]
 pub(crate) fn check_no_originals(dir: &Path) -> Result<()> {
     let original = dir.join(ORIGINAL);
-    if names(&original)?.is_empty() {
+    if !has_originals(dir)? {
         return Ok(());
     }
     Err(Error::other(format!(
@@ -355,6 +443,9 @@ pub(crate) fn replace_with_dir(dir: &Path, name: &str, step: Step<'_>) -> Result
         step()?;
         fs::remove_file(&path).map_err(Error::io("remove", &path))?;
     }
+    if unstage(dir, name, step)? {
+        return Ok(());
+    }
     step()?;
     fs::create_dir(&path).map_err(Error::io("create", &path))
 }
@@ -376,11 +467,16 @@ pub(crate) fn names(dir: &Path) -> Result<Vec<String>> {
     Ok(names)
 }
 
-pub(crate) fn remove_tree(dir: &Path) -> Result<()> {
-    // An empty directory that root has left need not be readable.
-    match fs::remove_dir(dir).or_else(|_| fs::remove_dir_all(dir)) {
+/// Removes a file or a directory, if it exists.
+pub(crate) fn remove_tree(path: &Path) -> Result<()> {
+    let removed = match path.is_dir() {
+        // An empty directory that root has left need not be readable.
+        true => fs::remove_dir(path).or_else(|_| fs::remove_dir_all(path)),
+        false => fs::remove_file(path),
+    };
+    match removed {
         Err(e) if e.kind() == ErrorKind::NotFound => Ok(()),
-        removed => removed.map_err(Error::io("remove", dir)),
+        removed => removed.map_err(Error::io("remove", path)),
     }
 }
 

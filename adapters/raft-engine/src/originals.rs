@@ -1,7 +1,8 @@
 //! The files of raft-engine that a conversion has kept, and their deletion on a full disk.
 //!
-//! The text file `verified` among them names those whose data is in the log. It leaves out the files
-//! before a gap, and the conversions of earlier releases have no such list.
+//! The text file `verified` among them names those that the log replaces, one on each line. Its first
+//! line is a random number, and the `spill-dir` has a copy, which tells it from that of another
+//! engine. The conversions of earlier releases have no such list.
 //!
 //! INVARIANT: only listed files are deleted, and only by the process that holds the log's lock.
 
@@ -15,7 +16,7 @@ use std::{
 
 use crate::{
     Error, Result,
-    directory::{Directories, ORIGINAL, Step, VERIFIED, is_data, names, sync},
+    directory::{Directories, ORIGINAL, Step, VERIFIED, is_data, names, remove_tree, sync},
 };
 
 /// Those of the open engines, because one engine's originals can take the space that another needs.
@@ -93,14 +94,13 @@ impl Originals {
         if self.dirs.iter().any(|dir| dir.join(ORIGINAL).is_symlink()) {
             return Ok(());
         }
-        let list = self.dirs[0].join(ORIGINAL).join(VERIFIED);
-        let text = match fs::read(&list) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
-            read => read.map_err(Error::io("read", &list))?,
-        };
+        let Some(text) = read_list(&self.dirs[0])? else { return Ok(()) };
         let listed: HashSet<_> = text.split(|byte| *byte == b'\n').collect();
-        let kept: Vec<_> = self.dirs.iter().map(|dir| dir.join(ORIGINAL)).collect();
-        for dir in kept.iter().filter(|dir| dir.exists()) {
+        for parent in self.dirs.iter().rev() {
+            if read_list(parent)?.as_ref() != Some(&text) {
+                continue;
+            }
+            let dir = &parent.join(ORIGINAL);
             let mut bytes = 0;
             for name in
                 names(dir)?.iter().filter(|it| is_data(it) && listed.contains(it.as_bytes()))
@@ -113,18 +113,18 @@ impl Originals {
             // DURABILITY: a file that returned without the list would stay for good. Some file
             // systems also reuse the space only after this.
             sync(dir)?;
-            let dir = dir.display();
-            tracing::warn!(
-                %dir,
-                bytes,
-                "deleted raft-engine's original files to free space; the log has their data, and \
-                 `hardlog-import --revert` does not need them"
-            );
-        }
-        step()?;
-        // DURABILITY: no sync, because a list of missing files is harmless.
-        fs::remove_file(&list).map_err(Error::io("remove", &list))?;
-        for dir in &kept {
+            if bytes > 0 {
+                tracing::warn!(
+                    dir = %dir.display(),
+                    bytes,
+                    "deleted raft-engine's original files to free space; the log has their data, \
+                     and `hardlog-import --revert` does not need them"
+                );
+            }
+            step()?;
+            remove_tree(&dir.join(VERIFIED))?;
+            // DURABILITY: a list that outlasts the main one would seem to be another engine's.
+            sync(dir)?;
             // This fails if unlisted files remain.
             let _ = fs::remove_dir(dir);
         }
@@ -138,7 +138,8 @@ impl Originals {
             let all = names(dir).unwrap_or_default();
             for kept in all.iter().filter(|it| it.starts_with(ORIGINAL)).map(|it| dir.join(it)) {
                 let files = names(&kept).unwrap_or_default();
-                let len: u64 = files.iter().map(|name| file_len(&kept.join(name))).sum();
+                let files = files.iter().filter(|name| *name != VERIFIED);
+                let len: u64 = files.map(|name| file_len(&kept.join(name))).sum();
                 if len > 0 && !kept.is_symlink() {
                     let _ = write!(
                         advice,
@@ -158,13 +159,30 @@ fn lock_open() -> MutexGuard<'static, Vec<Weak<Originals>>> {
     OPEN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Writes the list of `files` into `dir`, durably.
+/// The list among the originals of `dir`, if there is one.
+pub(crate) fn read_list(dir: &Path) -> Result<Option<Vec<u8>>> {
+    let list = dir.join(ORIGINAL).join(VERIFIED);
+    match fs::read(&list) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).map_err(Error::io("read", &list)),
+    }
+}
+
+/// The text of a list of `files`, which differs from every other list.
 #[cfg(feature = "convert")]
-pub(crate) fn write_list(dir: &Path, files: &[String]) -> Result<()> {
+pub(crate) fn new_list(dir: &Path, files: &[String]) -> Result<String> {
+    use hardlog::fs::{DiskFs, Fs};
+
+    let id = DiskFs::new(dir).random().map_err(Error::io("get a random number for", dir))?;
+    Ok(format!("{id:016x}\n{}\n", files.join("\n")))
+}
+
+/// Writes a list into `dir`, durably.
+#[cfg(feature = "convert")]
+pub(crate) fn write_list(dir: &Path, text: &str) -> Result<()> {
     use hardlog::fs::{Dir, DiskFs, Fs};
 
     let path = dir.join(VERIFIED);
-    let text = files.join("\n") + "\n";
     let write = || {
         // This gives it the owner of the directory.
         let file = DiskFs::new(dir).create(Dir::Root, VERIFIED)?;

@@ -213,7 +213,7 @@ fn a_rewrite_of_several_batches_counts_only_if_it_is_complete() {
 }
 
 #[test]
-fn the_program_warns_of_a_gap_whatever_the_sizes_and_a_revert_keeps_the_files_before_it() {
+fn the_program_warns_of_a_gap_whatever_the_sizes_and_a_revert_keeps_all_files() {
     let root = temp_dir();
     let root = root.path();
     purge_and_kill(&root.join("from"), 200, &[(1, 2, vote()), (130, 2, Op::Clean)]);
@@ -223,8 +223,9 @@ fn the_program_warns_of_a_gap_whatever_the_sizes_and_a_revert_keeps_the_files_be
         let (code, text) = run_program(root, form);
         assert!(code == 0 && text.contains("seem live in them: [2]"), "{text}");
     }
+    ours::Subject::open(&settings(&root.join("from"))).unwrap().write(&[(3, vote())], 0, true);
     assert_eq!(run_program(root, "--revert from").0, 0);
-    assert_eq!(log_count(&root.join("from/raft-engine-original-1")), 5);
+    assert_eq!(log_count(&root.join("from/raft-engine-original-1")), 6);
 }
 
 #[test]
@@ -258,14 +259,14 @@ fn a_gap_that_no_purge_explains_is_reported_and_keeps_the_way_back() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_hardlog-import"));
     let output = command.arg("--in-place").arg(&home).output().unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.success() && stderr.contains("left in a spill-dir"), "{stderr}");
+    assert!(output.status.success() && stderr.contains("pass --spill-dir"), "{stderr}");
     let original = home.join("raft-engine-original");
     fs::rename(&spilled, original.join(name)).unwrap();
     crate::subject::check_way_back(&settings(&original), &expected);
 }
 
 #[test]
-fn a_tool_that_lacks_space_deletes_no_file_beside_a_gap() {
+fn a_conversion_that_lacks_space_deletes_no_file_beside_a_gap() {
     let root = temp_dir();
     let [source, spilled] = ["source", "spilled"].map(|name| root.path().join(name));
     write(&theirs::Subject::open(&settings(&source)).unwrap(), 1..270, &[(125, 2, vote())]);
@@ -281,7 +282,9 @@ fn a_tool_that_lacks_space_deletes_no_file_beside_a_gap() {
             true => Err(io::ErrorKind::StorageFull.into()),
             false => Ok(()),
         };
-        in_place_stepwise(&config, &config.to_options(), &mut step).unwrap_err();
+        // After the commit, it goes on in the space of its padding.
+        let result = in_place_stepwise(&config, &config.to_options(), &mut step);
+        assert_eq!(result.is_ok(), home.join("hardlog.raftlog").exists());
         drop(ours::Subject::open(&settings(&home)).unwrap());
         let original = home.join("raft-engine-original");
         fs::copy(&spilled, original.join(&name)).unwrap();

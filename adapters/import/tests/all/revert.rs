@@ -17,7 +17,7 @@ use crate::{
     subject::{Contents, Op, copy_tree, ours, temp_dir, theirs},
 };
 
-fn options(home: &Path) -> ImportOptions {
+pub(crate) fn options(home: &Path) -> ImportOptions {
     let mut options = ImportOptions::default();
     options.spill_dir = Some(home.join("spill"));
     options.target_file_size = Some(32 << 10);
@@ -25,7 +25,7 @@ fn options(home: &Path) -> ImportOptions {
 }
 
 /// Converts, and then changes the data, so that the originals are stale.
-fn switch(home: &Path) -> Contents {
+pub(crate) fn switch(home: &Path) -> Contents {
     write_source(home);
     let engine = ours::Subject::open(&settings(home)).unwrap();
     let ops = [
@@ -73,13 +73,45 @@ fn check_interrupted(home: &Path, expected: &Contents) -> bool {
 
 #[test]
 fn a_revert_survives_a_kill_or_a_power_cut_at_any_step() {
+    check_every_step(switch);
+}
+
+#[test]
+fn putting_the_originals_back_survives_a_kill_or_a_power_cut_at_any_step() {
+    check_every_step(|home| {
+        write_source(home);
+        ours::Subject::read_directory(&settings(home))
+    });
+}
+
+#[test]
+fn any_single_change_makes_the_originals_stale() {
+    let changes = [
+        (2, Op::Append(vec![entry(99, 2, 2000)])),
+        (2, Op::Append(vec![entry(100, 1, 1)])),
+        (2, Op::Compact(56)),
+        (2, Op::Put(vec![1], vec![8; 9])),
+        (2, Op::Put(vec![2], Vec::new())),
+        (2, Op::Delete(vec![1])),
+        (3, Op::Clean),
+        (4, Op::Compact(0)),
+    ];
+    for change in changes {
+        let home = temp_dir();
+        let home = home.path();
+        write_source(home);
+        ours::Subject::open(&settings(home)).unwrap().write(&[change], 0, true);
+        check_revert(home, &ours::Subject::read_directory(&settings(home)));
+    }
+}
+
+fn check_every_step(prepare: fn(&Path) -> Contents) {
     let home = temp_dir();
     let home = home.path();
-    let expected = switch(home);
+    let expected = prepare(home);
     let history = History::record(home, |step| {
         revert_stepwise(&home.join("raft"), &options(home), step).unwrap().unwrap();
     });
-    println!("{} states", history.states.len());
     assert!(history.states.len() > 50);
     for state in &history.states {
         let crashed = temp_dir();
@@ -172,7 +204,9 @@ fn the_originals_of_an_earlier_release_outlast_a_revert_and_the_next_conversion(
     let home = temp_dir();
     let home = home.path();
     let expected = switch(home);
-    fs::remove_file(home.join("raft/raft-engine-original/verified")).unwrap();
+    for dir in ["raft", "spill"] {
+        fs::remove_file(home.join(dir).join("raft-engine-original/verified")).unwrap();
+    }
     let kept = |name: &str| ["raft", "spill"].map(|dir| files(&home.join(dir).join(name)));
     let originals = kept("raft-engine-original");
     for _ in 0..2 {

@@ -179,7 +179,10 @@ impl Node<'_> {
     fn run_hardlog(&mut self, engine: ours::Subject) {
         self.fill_disk(200_000);
         let len_max = [8000, 8000, 150_000][self.rng.below(3)];
-        for _ in 0..self.rng.below(150) {
+        // Without a write, the revert puts the originals back.
+        let write_count = self.rng.below(180).saturating_sub(30);
+        self.count("runs of hardlog without a write", write_count == 0);
+        for _ in 0..write_count {
             let op = self.next_op(len_max);
             match engine.try_write(std::slice::from_ref(&op), 0, false) {
                 Ok(()) => self.apply(op),

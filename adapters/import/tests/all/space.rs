@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::{
     conversion::files,
     fixtures::{random_entry, run_program},
-    subject::{Op, ours, temp_dir, theirs},
+    subject::{Contents, Op, ours, temp_dir, theirs},
     volume::Volume,
 };
 
@@ -37,6 +37,13 @@ fn write_source(dir: &Path, mib: u64) {
     appends(0..4 * mib).for_each(|ops| engine.write(&ops, 0, false));
 }
 
+/// Makes the originals stale, so that a revert must write a copy.
+fn convert_and_vote(dir: &Path) -> Contents {
+    let engine = ours::Subject::open(&settings(dir)).unwrap();
+    engine.write(&[(1, Op::Put(b"vote".to_vec(), vec![1]))], 0, true);
+    engine.contents()
+}
+
 #[test]
 fn a_half_switched_node_is_predicted_and_goes_back_without_free_space() {
     let Some(volume) = Volume::mount(256 << 20) else { return };
@@ -44,13 +51,12 @@ fn a_half_switched_node_is_predicted_and_goes_back_without_free_space() {
     let [catalog, log] = ["catalog", "log"].map(|name| home.join(name));
     write_source(&catalog, 3);
     write_source(&log, 16);
-    let expected = theirs::Subject::read_directory(&settings(&catalog));
     let check = || run_program(home, "--check catalog log --target-file-size 1MB");
     assert_eq!(check().0, 0);
     volume.leave(20 << 20);
     let (code, text) = check();
     assert!(code == 1 && text.contains("space for catalog and log: about"), "{text}");
-    drop(ours::Subject::open(&settings(&catalog)).unwrap());
+    let expected = convert_and_vote(&catalog);
     let error = ours::Subject::open(&settings(&log)).err().unwrap().to_string();
     assert!(error.contains("--revert") && !error.contains("trim"), "{error}");
     volume.restore();
@@ -62,7 +68,7 @@ fn a_half_switched_node_is_predicted_and_goes_back_without_free_space() {
     // The space that each error asks for is enough.
     volume.restore();
     volume.leave(needed_len(&error));
-    let expected = ours::Subject::read_directory(&settings(&log));
+    let expected = convert_and_vote(&log);
     fs::remove_file(log.join("raft-engine-original/verified")).unwrap();
     volume.restore();
     volume.leave(0);
@@ -77,19 +83,22 @@ fn a_half_switched_node_is_predicted_and_goes_back_without_free_space() {
 #[test]
 fn a_write_takes_the_space_of_verified_originals_and_names_the_others() {
     let Some(volume) = Volume::mount(256 << 20) else { return };
-    let dirs = ["own", "gap", "earlier"].map(|name| volume.path().join(name));
+    let dirs = ["own", "other", "gap", "earlier"].map(|name| volume.path().join(name));
     dirs.iter().for_each(|dir| write_source(dir, 8));
-    fs::remove_file(dirs[1].join("0000000000000003.raftlog")).unwrap();
+    fs::remove_file(dirs[2].join("0000000000000003.raftlog")).unwrap();
     let engines = dirs.each_ref().map(|dir| ours::Subject::open(&settings(dir)).unwrap());
-    let [own, gap, earlier] = dirs.map(|dir| dir.join("raft-engine-original"));
+    let [own, other, gap, earlier] = dirs.map(|dir| dir.join("raft-engine-original"));
     fs::remove_file(earlier.join("verified")).unwrap();
     volume.leave(0);
     appends(32..68).for_each(|ops| engines[0].write(&ops, 0, false));
     let error =
         appends(68..200).find_map(|ops| engines[0].try_write(&ops, 0, false).err()).unwrap();
     assert!(matches!(hardlog::Error::find_in(&error), Some(hardlog::Error::Full { .. })));
-    assert_eq!((own.exists(), files(&gap).len(), files(&earlier).len()), (false, 2, 9));
-    for (dir, mib) in [(gap, 3), (earlier, 9)] {
+    assert_eq!(
+        (own.exists() || other.exists(), files(&gap).len(), files(&earlier).len()),
+        (false, 8, 9)
+    );
+    for (dir, mib) in [(gap, 8), (earlier, 9)] {
         assert!(
             error.to_string().contains(&format!("{} keeps {mib} MiB", dir.display())),
             "{error}"

@@ -6,7 +6,7 @@ use super::{copy::Summary, error::SourceError, gap::Gap, source::Source, space};
 use crate::{
     Config, Error, Result,
     directory::{Directories, check_no_originals},
-    originals::{file_len, volume_of},
+    originals::volume_of,
 };
 
 /// The result of [`check`].
@@ -31,7 +31,7 @@ pub struct Forecast {
 ///
 /// # Errors
 /// Those for which a conversion would refuse the files; `Other` if there are none, or a conversion
-/// or a revert is unfinished.
+/// or a revert is unfinished; `Io` if the `spill-dir` is full.
 pub fn check(config: &Config, options: &Options) -> Result<Option<Forecast>> {
     let directories = Directories::of(config)?;
     let dir = &directories.main;
@@ -47,10 +47,10 @@ pub fn check(config: &Config, options: &Options) -> Result<Option<Forecast>> {
     }
     let sources = directories.sources()?;
     sources.iter().try_for_each(|dir| check_no_originals(dir))?;
-    let source = Source::open(&sources).map_err(SourceError::into_error)?;
+    let source = Source::read(&sources).map_err(SourceError::into_error)?;
     let volume = volume_of(dir);
-    let obsolete = source.obsolete.iter().filter(|file| volume_of(file) == volume);
-    let obsolete_len = obsolete.map(|file| file_len(file)).sum();
+    space::check_spill(&directories, &source)?;
+    let obsolete_len = space::obsolete_len(&source, dir);
     Ok(Some(Forecast {
         summary: Summary::of(&source),
         needed_len: space::needed_len(&source, config, options)?.saturating_sub(obsolete_len),

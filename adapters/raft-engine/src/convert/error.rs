@@ -12,7 +12,7 @@ use crate::Error;
 pub enum SourceError {
     /// A batch or an entry is damaged, and raft-engine fails on it too.
     #[error("raft-engine: {0}")]
-    Engine(#[from] Error),
+    Engine(#[from] raft_engine::Error),
     /// A file system operation has failed.
     #[error("{}: {source}", path.display())]
     Io {
@@ -90,7 +90,7 @@ impl SourceError {
 pub(super) type Result<T> = std::result::Result<T, SourceError>;
 
 pub(super) fn damaged(path: &Path, offset: u64, why: &str) -> SourceError {
-    SourceError::Engine(Error::Corruption(format!(
+    SourceError::Engine(raft_engine::Error::Corruption(format!(
         "cannot read {} at offset {offset}: {why}; restore the file, or replace the node",
         path.display()
     )))

@@ -49,7 +49,8 @@ impl fmt::Display for Gap {
             "{} files with {} MiB, up to {}, precede a gap in the file numbers; they are kept but \
              ignored, as in raft-engine; regions that seem live in {}: {:?}; a purge leaves such a \
              gap, but if files were lost or left in a spill-dir, any region may lack entries or \
-             votes, so restore those before a conversion, or replace the node",
+             votes, so restore them or pass --spill-dir; if the directory is already converted, \
+             first run `hardlog-import --revert` on it, before the node writes",
             self.files.len(),
             mib(self.len),
             self.files.last().cloned().unwrap_or_default().display(),

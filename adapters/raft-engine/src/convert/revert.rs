@@ -1,13 +1,14 @@
 //! Replaces a log with files of raft-engine, which `hardlog-import` writes.
 //!
-//! A revert runs the end of a conversion (see `directory`) backwards.
+//! A revert runs the end of a conversion (see `directory`) backwards. If the originals still equal
+//! the log, it skips the first stage and puts them back, which needs no space for a copy.
 //!
 //! ```text
 //!  stage      the new files are written to raft-engine-staged/, verified and synced
 //!             that directory becomes raft-engine-original/
 //!  uninstall  LOCK becomes a directory
 //!             the log ──▶ converting/log/
-//!             the guards are removed
+//!             the guards get their staged names
 //!             raft-engine-original/* ──▶ the directory itself
 //!  commit     the marker becomes a directory
 //!  finish     converting/, LOCK and the marker are removed
@@ -18,6 +19,7 @@
 //! instead, and an earlier release fails before it moves anything. raft-engine fails until the log
 //! is gone.
 
+mod current;
 mod held;
 mod log;
 
@@ -29,20 +31,17 @@ use hardlog::{
     layout::{Classified, RAFT_ENGINE_GUARD, RAFT_ENGINE_MARKER, classify},
 };
 
+use self::current::{EmptyRegions, current_originals};
 pub use self::log::StoppedLog;
 use super::{copy::Summary, error::SourceError, source, space};
 use crate::{
     Config, Error, Result,
     directory::{
         Directories, LOCK, ORIGINAL, STAGED_LOG, STAGED_REVERT, STAGING, Step, create_dir, is_data,
-        names, remove_tree, rename, replace_with_dir, sync, sync_file,
+        names, remove_tree, rename, replace_with_dir, staged_name, sync, sync_file,
     },
-    originals::{Originals, write_list},
+    originals::{Originals, new_list, read_list, write_list},
 };
-
-/// A file that holds the space for the later changes of the directories while the copy is written.
-const PADDING: &str = "padding";
-const PADDING_LEN: usize = 1 << 20;
 
 /// Writes all data of a log into a directory in raft-engine's format, and verifies it.
 pub type Export<'a> = &'a dyn Fn(&StoppedLog, &Path) -> Result<Summary>;
@@ -59,18 +58,34 @@ pub fn revert(
     export: Export<'_>,
     step: &mut dyn FnMut() -> io::Result<()>,
 ) -> Result<Option<Summary>> {
-    let directories = Directories::of(config)?;
+    let mut directories = Directories::of(config)?;
+    let is_spill_forgotten = directories.is_spill_forgotten()?;
+    if is_spill_forgotten {
+        directories = Directories::only(&directories.main);
+    }
     let dir = &directories.main;
     let refuse = |why| Err(Error::other(format!("cannot revert {}: {why}", dir.display())));
     directories.resume(step)?;
     if directories.find_unconverted()?.is_some() && !dir.join(RAFT_ENGINE_MARKER).exists() {
+        warn_of_leftovers(&directories);
         return discard_conversion(&directories).map(|()| None);
     }
     if !directories.has_log()? {
         return refuse("it holds no log; check the path and the mount");
     }
-    if directories.all().skip(1).any(|spill| !spill.join(RAFT_ENGINE_GUARD).is_dir()) {
-        return refuse("the node has not run with that spill-dir; check its path and its mount");
+    for spill in directories.all().skip(1) {
+        if !spill.join(RAFT_ENGINE_GUARD).is_dir() || spill.join(RAFT_ENGINE_MARKER).exists() {
+            return refuse(
+                "the node has not run with that spill-dir; check its path and its mount",
+            );
+        }
+        let list = read_list(spill)?;
+        if list.is_some() && list != read_list(dir)? {
+            return refuse(
+                "raft-engine-original in that spill-dir is from another conversion; check the \
+                 path, or move that subdirectory away",
+            );
+        }
     }
     let _span = tracing::info_span!("revert", dir = %dir.display()).entered();
     // Both locks of the log are held to the end, because a write after the copy would be lost.
@@ -83,12 +98,46 @@ pub fn revert(
     // Another revert may have been interrupted meanwhile.
     directories.resume_locked(step)?;
     directories.remove_leftovers()?;
-    let summary = stage_or_make_room(&directories, options, export, step)?;
-    replace_originals(&directories, step)?;
+    let log = StoppedLog::open(dir, options)?;
+    let model = log.segment_metadata()?;
+    let empty = if is_spill_forgotten { EmptyRegions::Ignored } else { EmptyRegions::Compared };
+    let summary = match current_originals(&directories, &log, empty)? {
+        Some(summary) => {
+            drop(log);
+            summary
+        }
+        None if is_spill_forgotten => {
+            return refuse(
+                "it was converted without that spill-dir, and the original files no longer equal \
+                 the log; check the path, or replace the node",
+            );
+        }
+        None => renew_originals(&directories, log, options, export, step)?,
+    };
+    // A later conversion takes a spill-dir without this file for one that is not mounted.
+    for lock in directories.all().skip(1).map(|dir| dir.join(LOCK)).filter(|it| !it.exists()) {
+        let created = fs::File::create_new(&lock).and_then(|_| copy_access(&model, &lock));
+        created.map_err(Error::io("create", &lock))?;
+    }
     uninstall(&directories, step)?;
     // This is the commit.
     replace_with_dir(dir, RAFT_ENGINE_MARKER, step)?;
     directories.finish_revert(step).map(|()| Some(summary))
+}
+
+/// Names what a revert without the `spill-dir` has left there. Nothing shows any more whose it is.
+fn warn_of_leftovers(directories: &Directories) {
+    for spill in directories.all().skip(1) {
+        for path in [RAFT_ENGINE_GUARD, ORIGINAL].map(|name| spill.join(name)) {
+            if path.is_dir() {
+                tracing::warn!(
+                    "{} is left from a conversion; delete it if this is the right spill-dir and \
+                     the node lacks no data",
+                    path.display()
+                );
+            }
+        }
+    }
 }
 
 /// Removes the partial copy of a conversion that was killed before its commit.
@@ -98,13 +147,14 @@ fn discard_conversion(directories: &Directories) -> Result<()> {
         let dir = directories.main.display();
         return Err(Error::locked(format!("cannot revert {dir}: its node is starting; stop it")));
     }
-    // DURABILITY: no sync, because nothing reads that copy.
-    remove_tree(&directories.main.join(STAGING))
+    super::discard(directories)
 }
 
-/// Calls [`stage`]. On a full disk, tries again in the space of the originals and the log's reserve.
-fn stage_or_make_room(
+/// Replaces the originals with a copy of the log. On a full disk, tries again in the space of the
+/// stale originals and the log's reserve.
+fn renew_originals(
     directories: &Directories,
+    log: StoppedLog,
     options: &Options,
     export: Export<'_>,
     step: Step<'_>,
@@ -115,19 +165,28 @@ fn stage_or_make_room(
         // A partial copy is useless, and may be the reason why the disk is full.
         staged.inspect_err(|_| drop(remove_tree(&dir.join(STAGED_REVERT))))
     };
-    let log = StoppedLog::open(dir, options)?;
     match attempt(&log, step) {
         Err(error) if error.is_disk_full() => {}
-        staged => return staged,
+        Err(error) => return Err(error),
+        Ok(summary) => {
+            drop(log);
+            return replace_originals(directories, step).map(|()| summary);
+        }
+    }
+    if let Some(summary) = current_originals(directories, &log, EmptyRegions::Ignored)? {
+        return Ok(summary);
     }
     // This reads every entry, so the originals of a damaged log stay.
-    let needed_len = log.exported_len()? + PADDING_LEN as u64;
+    let needed_len = log.exported_len()? + space::install_len(directories)?;
     drop(log);
     let originals = Originals::of(directories);
     originals.delete_verified(step)?;
     delete_reserve(dir, step)?;
     let staged = StoppedLog::open_without_space(dir, options).and_then(|log| attempt(&log, step));
-    let Err(error) = staged else { return staged };
+    let error = match staged {
+        Ok(summary) => return replace_originals(directories, step).map(|()| summary),
+        Err(error) => error,
+    };
     let shortage = space::shortage(space::free_len(dir), needed_len);
     // This restores the reserve before another program takes its space. So would the next open.
     drop(StoppedLog::open(dir, options));
@@ -150,12 +209,9 @@ fn stage(
     step: Step<'_>,
 ) -> Result<Summary> {
     let dir = &directories.main;
-    // A restored backup lacks the guard.
-    directories.guard()?;
     let staged = create_dir(dir, STAGED_REVERT, step)?;
-    let padding = staged.join(PADDING);
-    let pad = |mut file| io::Write::write_all(&mut file, &vec![0; PADDING_LEN]);
-    fs::File::create_new(&padding).and_then(pad).map_err(Error::io("write", &padding))?;
+    // This keeps the space for the later steps while the copy is written.
+    space::pad(&staged, space::install_len(directories)?)?;
     let summary = export(log, &staged)?;
     let (files, others): (Vec<_>, _) = names(&staged)?.into_iter().partition(|it| is_data(it));
     for path in others.iter().map(|name| staged.join(name)) {
@@ -168,12 +224,7 @@ fn stage(
         // DURABILITY: these files become the only copy. `write_list` syncs their names.
         sync_file(&path)?;
     }
-    // A later conversion takes a spill-dir without this file for one that is not mounted.
-    for lock in directories.all().skip(1).map(|dir| dir.join(LOCK)).filter(|it| !it.exists()) {
-        let created = fs::File::create_new(&lock).and_then(|_| copy_access(&model, &lock));
-        created.map_err(Error::io("create", &lock))?;
-    }
-    write_list(&staged, &files).map(|()| summary)
+    write_list(&staged, &new_list(dir, &files)?).map(|()| summary)
 }
 
 /// Gives a new file the owner and the mode of `model`, so that the service can use what root wrote.
@@ -220,8 +271,6 @@ fn replace_originals(directories: &Directories, step: Step<'_>) -> Result<()> {
         if !names(&original)?.is_empty() {
             let mut numbered = (1u64..).map(|number| dir.join(format!("{ORIGINAL}-{number}")));
             let kept = numbered.find(|path| !path.exists()).expect("most numbers are free");
-            // DURABILITY: a list that `delete_verified` has removed must not return there.
-            sync(&original)?;
             rename(&original, &kept, step)?;
             let kept = kept.display();
             tracing::warn!(%kept, "keeping old files of raft-engine, which are not in use");
@@ -239,6 +288,9 @@ fn replace_originals(directories: &Directories, step: Step<'_>) -> Result<()> {
 fn uninstall(directories: &Directories, step: Step<'_>) -> Result<()> {
     let dir = &directories.main;
     delete_reserve(dir, step)?;
+    // A restored backup lacks the guard.
+    directories.guard()?;
+    space::pad(dir, space::padding_len(directories)?)?;
     replace_with_dir(dir, LOCK, step)?;
     let staging = create_dir(dir, STAGING, step)?;
     let log = create_dir(&staging, STAGED_LOG, step)?;
@@ -251,13 +303,14 @@ fn uninstall(directories: &Directories, step: Step<'_>) -> Result<()> {
     };
     move_files(dir, &log, is_log, step)?;
     for dir in directories.all() {
-        let guard = dir.join(RAFT_ENGINE_GUARD);
-        step()?;
-        fs::remove_dir(&guard).map_err(Error::io("remove", &guard))?;
+        rename(&dir.join(RAFT_ENGINE_GUARD), &dir.join(staged_name(RAFT_ENGINE_GUARD)), step)?;
         // DURABILITY: raft-engine's first file takes that name.
         sync(dir)?;
+        if dir.join(ORIGINAL).exists() {
+            move_files(&dir.join(ORIGINAL), dir, is_data, step)?;
+        }
     }
-    move_files(&dir.join(ORIGINAL), dir, is_data, step)
+    Ok(())
 }
 
 fn move_files(from: &Path, to: &Path, selects: fn(&str) -> bool, step: Step<'_>) -> Result<()> {

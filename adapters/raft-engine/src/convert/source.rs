@@ -25,7 +25,7 @@ use super::{
     tail,
 };
 use crate::{
-    Error,
+    Config,
     directory::{FileLock, LOCK},
 };
 
@@ -39,8 +39,6 @@ pub struct Source {
     regions: Regions,
     /// The files without which raft-engine finds the same data, oldest first.
     pub(super) obsolete: Vec<PathBuf>,
-    /// Further such files, which raft-engine would need again if the files of the gap turned up.
-    pub(super) dead_after_gap: Vec<PathBuf>,
     pub(super) gap: Option<Gap>,
     /// The block that was read last, with its file and its bytes.
     cached: Cell<Option<(Block, Reader, Vec<u8>)>>,
@@ -54,11 +52,20 @@ pub struct SourceLock {
 }
 
 impl Source {
-    /// Reads the directories `from`.
+    /// Reads the directories `from`, and warns of a gap. `_config` is not used.
     ///
     /// # Errors
     /// Any [`SourceError`].
-    pub fn open(from: &[&Path]) -> Result<Self> {
+    pub fn open(from: &[&Path], _config: &Config) -> Result<Self> {
+        let source = Self::read(from)?;
+        if let Some(gap) = &source.gap {
+            tracing::warn!("{gap}");
+        }
+        Ok(source)
+    }
+
+    /// Like [`Self::open`], without the warning.
+    pub(super) fn read(from: &[&Path]) -> Result<Self> {
         let locks = from.iter().filter_map(|dir| lock(dir).transpose()).collect::<Result<_>>()?;
         let [all_appended, all_rewritten, reserved] = list(from)?;
         let (old_appended, appended) = split_at_gap(&all_appended)?;
@@ -83,30 +90,25 @@ impl Source {
         }
         let (regions, needed) = replay.finish();
         // The remaining files must still pass the check above.
-        // If a number is repeated, deleting that file would close the gap.
-        let is_repeated = old_appended.last().is_some_and(|old| old.number == appended[0].number);
-        let dead_count =
-            if rewritten.is_empty() || is_repeated { 0 } else { needed.unwrap_or(end - 1) - next };
-        let mut dead: Vec<_> =
-            appended[..dead_count as usize].iter().map(|file| file.path.clone()).collect();
-        let mut obsolete: Vec<_> = reserved.into_iter().map(|file| file.path).collect();
-        if gap.is_none() {
-            obsolete.append(&mut dead);
-        }
+        // After a gap, raft-engine would need them all again if the missing files turned up.
+        let dead_count = if rewritten.is_empty() || gap.is_some() {
+            0
+        } else {
+            needed.unwrap_or(end - 1) - next
+        };
+        let dead = &appended[..dead_count as usize];
+        let obsolete = reserved.iter().chain(dead).map(|file| file.path.clone()).collect();
         let files = [rewritten, appended].concat();
         let cached = Cell::new(None);
-        Ok(Self { files, regions, obsolete, dead_after_gap: dead, gap, cached, _locks: locks })
-    }
-
-    /// Logs the files that are ignored, if there are any.
-    pub fn warn_of_gap(&self) {
-        if let Some(gap) = &self.gap {
-            tracing::warn!("{gap}");
-        }
+        Ok(Self { files, regions, obsolete, gap, cached, _locks: locks })
     }
 
     /// The names of the files that a copy replaces, unless a file before the gap has the same one.
     pub(super) fn verified_names(&self) -> Vec<String> {
+        // What precedes a gap is of no use without the files after it.
+        if self.gap.as_ref().is_some_and(|gap| gap.is_incomplete || !gap.regions.is_empty()) {
+            return Vec::new();
+        }
         let ignored = self.gap.iter().flat_map(|gap| &gap.files);
         let ignored: HashSet<_> = ignored.filter_map(|path| path.file_name()).collect();
         let names = self.paths().filter_map(Path::file_name).filter(|it| !ignored.contains(it));
@@ -145,7 +147,7 @@ impl Source {
     /// `Engine` if it is damaged or does not exist; `Io`.
     pub fn entry(&self, region: u64, index: u64) -> Result<Vec<u8>> {
         let location = self.regions.get(&region).and_then(|region| region.entry(index));
-        let location = location.ok_or(Error::EntryNotFound)?;
+        let location = location.ok_or(raft_engine::Error::EntryNotFound)?;
         let block = location.block;
         let (mut reader, bytes) = match self.cached.take() {
             Some((last, reader, bytes)) if last.file == block.file => {

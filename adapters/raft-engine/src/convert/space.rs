@@ -1,6 +1,6 @@
 //! Estimates the disk space of a conversion, and explains a lack of it.
 
-use std::{fmt::Write, io, path::Path};
+use std::{fmt::Write, fs, io, path::Path};
 
 use hardlog::{Mode, Options, StoreSize};
 
@@ -12,9 +12,13 @@ use super::{
 };
 use crate::{
     Config, Error, Result,
-    directory::Directories,
-    originals::{Originals, mib},
+    directory::{Directories, PADDING, names, staged_name, sync_file},
+    originals::{Originals, file_len, mib, volume_of},
 };
+
+const ADVICE: &str = "add space and try again, or go back to raft-engine, which still opens this \
+    directory; for each directory that the node has already converted, first run \
+    `hardlog-import --revert DIR`";
 
 /// Entries are compressed in blocks of this length. The log's are longer, so it does no worse.
 const BLOCK_LEN: usize = 4 << 10;
@@ -25,6 +29,59 @@ const RUN_OVERHEAD: u64 = 80;
 const SLOT_LEN: u64 = 256;
 /// The unused ends of the segments take at most the data divided by this number.
 const SLACK_DIVISOR: u64 = 8;
+/// A padding has room for some new directories, and for the names of the files that replace each
+/// file, or each [`PADDED_PART_LEN`] bytes of a long one.
+const PADDING_LEN_MIN: u64 = 32 << 10;
+const PADDING_PER_PART: u64 = 256;
+const PADDED_PART_LEN: u64 = 8 << 20;
+
+/// By how much the directories themselves may grow while files move between them.
+pub(super) fn padding_len(directories: &Directories) -> Result<u64> {
+    let mut len = PADDING_LEN_MIN;
+    for dir in directories.all() {
+        for name in names(dir)? {
+            len += PADDING_PER_PART * (1 + file_len(&dir.join(name)) / PADDED_PART_LEN);
+        }
+    }
+    Ok(len)
+}
+
+/// The space for the padding of one directory, and for what is staged beside it.
+pub(super) fn install_len(directories: &Directories) -> Result<u64> {
+    Ok(2 * padding_len(directories)?)
+}
+
+/// Creates a file in `dir` that only holds space.
+pub(super) fn pad(dir: &Path, len: u64) -> Result<()> {
+    let path = dir.join(staged_name(PADDING));
+    let fill = |mut file| io::copy(&mut io::Read::take(io::repeat(0), len), &mut file);
+    fs::File::create_new(&path).and_then(fill).map_err(Error::io("write", &path))?;
+    // DURABILITY: it must still hold the space after a power cut.
+    sync_file(&path)
+}
+
+/// The bytes that a conversion can free on the volume of `dir`.
+pub(super) fn obsolete_len(source: &Source, dir: &Path) -> u64 {
+    let volume = volume_of(dir);
+    source.obsolete.iter().filter(|file| volume_of(file) == volume).map(|it| file_len(it)).sum()
+}
+
+/// Fails if the `spill-dir` has a volume of its own, and that is too full.
+pub(super) fn check_spill(directories: &Directories, source: &Source) -> Result<()> {
+    let main = &directories.main;
+    for spill in directories.all().filter(|dir| volume_of(dir) != volume_of(main)) {
+        let needed_len = install_len(directories)?.saturating_sub(obsolete_len(source, spill));
+        if free_len(spill).is_some_and(|len| len < needed_len) {
+            return Err(disk_full(format!(
+                "cannot convert {}: the spill-dir {} is full, and needs about {} MiB; {ADVICE}",
+                main.display(),
+                spill.display(),
+                mib(needed_len)
+            )));
+        }
+    }
+    Ok(())
+}
 
 /// The space for the log of `source`, with its reserve. This reads and checks every entry.
 pub(super) fn needed_len(source: &Source, config: &Config, options: &Options) -> Result<u64> {
@@ -46,7 +103,9 @@ pub(super) fn needed_len(source: &Source, config: &Config, options: &Options) ->
     let volume_len = fs2::total_space(&config.dir).ok().filter(|len| *len > 0);
     size.live_bytes = live.min(config.segment_size(volume_len));
     let rest = live - size.live_bytes;
-    Ok(options.space_needed(size) + rest + rest / SLACK_DIVISOR)
+    let directories = Directories::of(config)?;
+    let staged_len = install_len(&directories)? * directories.all().count() as u64;
+    Ok(options.space_needed(size) + rest + rest / SLACK_DIVISOR + staged_len)
 }
 
 fn entries_len(source: &Source, mode: Mode) -> Result<u64> {
@@ -100,9 +159,7 @@ pub(super) fn explain(
 ) -> Error {
     let describe = || {
         let mut text = format!(
-            "cannot convert {}: {}; add space and try again, or go back to raft-engine, which \
-             still opens this directory; for each directory that the node has already converted, \
-             first run `hardlog-import --revert DIR`",
+            "cannot convert {}: {}; {ADVICE}",
             config.dir,
             shortage(free_len, needed_len(source, config, options)?)
         );
