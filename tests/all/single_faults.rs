@@ -19,6 +19,7 @@ mod readys;
 mod regressions;
 mod rules;
 mod sectors;
+mod slots;
 mod successes;
 mod twin;
 

@@ -309,13 +309,17 @@ pub(crate) fn observe_successor(
 }
 
 /// Returns each group's last write sequence number as of the start of a segment, or `None` if any
-/// part of the segment's State is corrupt.
+/// row of the segment's State is lost.
 fn last_write_seqs(fs: &dyn Fs, id: SegmentId) -> Result<Option<BTreeMap<GroupNumber, u64>>> {
     let Some(file) = unless_lost(SegmentFile::open(fs, id))? else { return Ok(None) };
     let mut rows = BTreeMap::new();
     let mut is_complete = false;
     let read = file.walk(None, WalkChecks::Basic, |event| {
-        let WalkEvent::State(_, state) = event else { return ControlFlow::Break(()) };
+        let state = match event {
+            WalkEvent::State(_, state) => state,
+            WalkEvent::BadBody(bad) if bad.at.state => return ControlFlow::Continue(()),
+            _ => return ControlFlow::Break(()),
+        };
         rows.extend(state.rows.iter().map(|row| (row.number, row.last_write_seq)));
         is_complete = state.is_last_batch();
         if is_complete { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }

@@ -23,7 +23,7 @@ use crate::{
     layout::{SegmentId, index_name},
     segment::{
         file::SegmentFile,
-        header::{Predecessor, SegmentHeader},
+        header::{BATCHES_OFFSET, Predecessor, SegmentHeader},
         segment_path,
     },
 };
@@ -159,7 +159,10 @@ impl Discovery<'_, '_> {
         let Request { fs, inventory, .. } = self.request;
         let scan = newest.scan.as_ref();
         let shared = scan.map(|scan| scan.latest.shared).unwrap_or_default();
-        let group0 = scan.and_then(|scan| scan.groups.get(&0)).filter(|it| it.initial.is_some());
+        // Even an obsolete segment may have the value of a slot that a single log's State has lost.
+        let with_slots = scan.filter(|scan| !scan.bad_slots.is_latest(0, BATCHES_OFFSET));
+        let group0 =
+            with_slots.and_then(|scan| scan.groups.get(&0)).filter(|it| it.initial.is_some());
         let first = group0.map(|contents| contents.first);
         let walk = ChainWalk::new(fs, &inventory.segments, &last.header, shared, first);
         // If only one segment file is being inspected, do not follow its predecessor link.

@@ -179,7 +179,6 @@ pub(super) fn check_rows(fs: &dyn Fs, segment: &AssessedSegment) -> Result<Optio
     let walked = file.walk(Some(sealed.sealed_len), WalkChecks::Thorough, |event| {
         match event {
             WalkEvent::Batch(at, _, changes) => observe(at.offset, &changes),
-            WalkEvent::BadBody(bad) if bad.at.state => has_state = false,
             // The scan reports corrupt payloads and slot values itself.
             WalkEvent::BadBody(bad) => observe(bad.at.offset, &bad.changes),
             WalkEvent::Gap(gap) => has_state &= !gap.in_state,

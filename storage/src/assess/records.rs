@@ -23,9 +23,8 @@ use super::{
 };
 use crate::{
     batch::{
-        BadPayload,
+        BadPayload, SlotId,
         change::{AppendedRun, Change, Changes},
-        decode_state_lossy,
         groups::{
             GroupNumber,
             attribution::GapAttribution,
@@ -57,12 +56,11 @@ pub(super) const DEFECTS_MAX: usize = 1000;
 pub(super) enum Record {
     /// The rows of a State batch.
     State(Vec<StateRow<LogState>>),
-    /// The offset of a damaged State batch, and its rows that have corrupt slot values. Those slots
-    /// are omitted.
-    DamagedState(u64, Vec<(GroupNumber, LogState)>),
+    /// The offset of a damaged State batch, and its corrupt slots. The next record has its rows.
+    DamagedState(u64, Vec<SlotId>),
     Batch(Batch),
-    /// A batch with corrupt bodies, and the groups whose slot values in it are corrupt.
-    DamagedBatch(Box<Batch>, Vec<GroupNumber>),
+    /// A batch with corrupt bodies, and the slots whose values in it are corrupt.
+    DamagedBatch(Box<Batch>, Vec<SlotId>),
     /// An unreadable entry of the batch before this record.
     Faulty(FaultyPayload),
     Gap(Box<Gap>),
@@ -231,9 +229,8 @@ impl Reader<'_, '_> {
     fn on_state(&mut self, rows: Vec<StateRow<LogState>>) {
         for StateRow { number, state, corruption, .. } in &rows {
             self.scan.groups.insert(*number, GroupContents::starting_with(state.first, state.next));
-            // A stored cause names an older segment. The walk has added any other.
-            let recorded = corruption.filter(|cause| cause.segment != self.file.header.id);
-            self.scan.recorded_corrupt.extend(recorded.map(|cause| (*number, cause)));
+            self.scan.recorded_corrupt.extend(corruption.map(|cause| (*number, cause)));
+            self.scan.bad_slots.observe_row(*number, state);
         }
         self.emit(Record::State(rows));
     }
@@ -272,8 +269,8 @@ impl Reader<'_, '_> {
         continues
     }
 
-    /// Adds a batch to the segment's counts. The groups `bad` have a corrupt slot value in it.
-    fn count(&mut self, at: &FoundBatch, changes: GroupChanges, bad: &[GroupNumber]) -> Batch {
+    /// Adds a batch to the segment's counts. The slots `bad` have a corrupt value in it.
+    fn count(&mut self, at: &FoundBatch, changes: GroupChanges, bad: &[SlotId]) -> Batch {
         let is_marker = at.header.is_marker();
         let seq = at.header.seq;
         let is_whole = at.end() <= self.scan.len;
@@ -284,7 +281,8 @@ impl Reader<'_, '_> {
             self.scan.counts.markers += 1;
         } else {
             self.scan.counts.batches += 1;
-            self.scan.bad_slots.observe(at.offset, &changes, bad);
+            let is_copied = at.end() <= self.file.header.initial_synced_len;
+            self.scan.bad_slots.observe(at.offset, is_copied, &changes, bad);
             for group in changes.per_group().iter() {
                 let first = group.created.as_ref().map(|created| created.first);
                 let new =
@@ -310,8 +308,8 @@ impl Reader<'_, '_> {
     }
 
     fn on_bad_body(&mut self, bad: BadBody<'_>) {
-        let BadBody { at, bytes, changes, payloads, only_payloads_bad, slots, evidence } = bad;
-        let SegmentFile { header, path, .. } = self.file;
+        let BadBody { at, changes, payloads, only_payloads_bad, slots, evidence, .. } = bad;
+        let path = &self.file.path;
         let finding = |code| Finding::bad_body(code, path, at, evidence);
         if !only_payloads_bad {
             self.report_bad_slots(at, &slots, finding(Code::W201));
@@ -320,12 +318,8 @@ impl Reader<'_, '_> {
             self.report(self.defect(finding(Code::W105).into_obsolete().with_detail(detail)));
         }
         if at.state {
-            // In a single log, the walk sends no `WalkEvent::State` for a damaged State, even if
-            // only its padding is corrupt.
-            let numbers = if header.confines_damage() { &slots[..] } else { &[0] };
-            let row = |&number| Some((number, decode_state_lossy(&at.header, bytes, number)?));
-            return self
-                .emit(Record::DamagedState(at.offset, numbers.iter().filter_map(row).collect()));
+            self.scan.bad_slots.observe_damaged_state(at.offset, &slots);
+            return self.emit(Record::DamagedState(at.offset, slots));
         }
         let mut faulty = Vec::new();
         for BadPayload { number, id, stored, computed, checksum, is_replaced } in payloads {
@@ -343,12 +337,13 @@ impl Reader<'_, '_> {
         faulty.into_iter().for_each(|payload| self.emit(Record::Faulty(payload)));
     }
 
-    fn report_bad_slots(&mut self, at: &FoundBatch, groups: &[GroupNumber], finding: Finding) {
+    fn report_bad_slots(&mut self, at: &FoundBatch, slots: &[SlotId], finding: Finding) {
+        let groups = slots.iter().map(|(number, _)| *number);
         let finding = finding.with_detail("checksum mismatch in a metadata value");
         let is_confined = self.file.header.confines_damage();
         if is_confined && at.header.is_marker() {
             // A marker only repeats data that is also stored elsewhere.
-            let finding = Finding { numbers: groups.to_vec(), ..finding };
+            let finding = Finding { numbers: groups.collect(), ..finding };
             return self.report(self.defect(finding.into_obsolete()));
         }
         let reason = match (at.state, is_confined) {
@@ -356,11 +351,10 @@ impl Reader<'_, '_> {
             (false, true) => Reason::Payload,
             (false, false) => Reason::BatchHead,
         };
-        let groups = if is_confined { groups } else { &[0] };
-        let scope = Scope::Changes(Writers::of(groups.iter().copied()));
+        let scope = Scope::Changes(Writers::of(groups));
         let position = self.scan.defects.len();
         self.report(Defect { reason, scope, ..self.defect(finding) });
-        if !at.state && !at.header.is_marker() {
+        if !at.header.is_marker() {
             self.scan.bad_slots.defects.extend(position..self.scan.defects.len());
         }
     }

@@ -28,7 +28,7 @@ use super::{
     standing::Start,
 };
 use crate::{
-    batch::{Class, groups::GroupNumber},
+    batch::{Class, SlotId, groups::GroupNumber},
     error::Error,
     fs::disk::is_unreadable,
     group::index::file::IndexFile,
@@ -100,6 +100,8 @@ struct SegmentReplay<'a> {
     depends_on_marker: bool,
     /// The class of the corrupt slot values in this segment, by group and batch offset.
     bad_slots: BTreeMap<(GroupNumber, u64), Class>,
+    /// The corrupt slots that the next rows of State omit.
+    omitted_slots: Vec<SlotId>,
 }
 
 impl<'a> SegmentReplay<'a> {
@@ -135,6 +137,7 @@ impl<'a> SegmentReplay<'a> {
             hiding_gap: None,
             depends_on_marker: false,
             bad_slots: BTreeMap::new(),
+            omitted_slots: Vec::new(),
         }
     }
 

@@ -10,7 +10,6 @@ use super::{
         changes::{GroupChanges, decode_changes},
         rows::{self, DecodedState, StateRow},
     },
-    state::LogState,
 };
 
 impl Format {
@@ -80,17 +79,4 @@ impl Format {
         let row = StateRow { last_write_seq: header.seq, state, ..StateRow::default() };
         Ok(DecodedState { rows: vec![row], shared: Some(SharedState::default()) })
     }
-}
-
-/// Decodes one group's row of a State batch with a valid header, in either format. Omits the slots
-/// whose values fail their CRC.
-pub(crate) fn decode_state_lossy(
-    header: &BatchHeader,
-    bytes: &[u8],
-    group: u32,
-) -> Option<LogState> {
-    let row = Format::Groups.sections(header, bytes).flatten().find(|row| row.number == group)?;
-    let Section::State(mut section) = row.body else { return None };
-    section.slots.retain(|slot| slot.is_valid(bytes));
-    section.with_slots(bytes).ok()
 }

@@ -146,10 +146,11 @@ impl Format {
                     check(id, body, crc, &|| checksum)
                 }
                 Section::Meta(slot) if !slot.is_valid(bytes) => {
-                    bad.slots.push(number);
+                    bad.slots.push((number, slot.key));
                 }
-                Section::State(state) if !state.slots.iter().all(|slot| slot.is_valid(bytes)) => {
-                    bad.slots.push(number);
+                Section::State(state) => {
+                    let corrupt = state.slots.iter().filter(|slot| !slot.is_valid(bytes));
+                    bad.slots.extend(corrupt.map(|slot| (number, slot.key)));
                 }
                 _ => {}
             }
@@ -491,9 +492,12 @@ pub(crate) struct PlainAppend {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BadBodies {
     pub(crate) payloads: Vec<BadPayload>,
-    /// The groups with a slot value that fails its CRC.
-    pub(crate) slots: Vec<GroupNumber>,
+    /// The slots with a value that fails its CRC.
+    pub(crate) slots: Vec<SlotId>,
 }
+
+/// The group and the key of a slot.
+pub(crate) type SlotId = (GroupNumber, u64);
 
 /// A payload that does not match the CRC recorded in its section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -394,8 +394,11 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
             // The corrupt payloads belong to other groups.
             return self.sections(file, at, bytes);
         }
-        self.batch(file.header.id, at, file.header.format.unpacked_len(&at.header, bytes))?;
-        self.sections(file, at, bytes)?;
+        // For State, the next event has the rows.
+        if !at.state {
+            self.batch(file.header.id, at, file.header.format.unpacked_len(&at.header, bytes))?;
+            self.sections(file, at, bytes)?;
+        }
         let ends = ids.first().zip(ids.last());
         let code = if ends.is_some() { Code::W202 } else { Code::W201 };
         let finding = Finding::bad_body(code, &file.path, at, evidence)

@@ -210,10 +210,6 @@ impl<'a> Scrubber<'a> {
                 Ok((ScanStep::BadBody(at), bytes)) => {
                     let bad = segment.read_context(end).bad_bodies(&at.header, bytes);
                     self.distrust_caches(segment);
-                    if at.state {
-                        // A scan needs State, so only the index file still describes the segment.
-                        self.core.read_shared.damaged_segments.insert(segment.id());
-                    }
                     self.record_faulty(&bad.map(|bad| bad.payloads).unwrap_or_default());
                     scan.skip_to(at.end(), at.header.seq);
                     Some(scrub_damage(segment, at.offset, Reason::Payload))

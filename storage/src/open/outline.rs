@@ -265,7 +265,7 @@ impl OutlineReader<'_> {
         self.note(if only_payloads_bad { Condition::BadBodies } else { Condition::LostChanges });
         // For State, the next event has the rows.
         if !at.state {
-            self.add(at.offset, at, Some(changes.without_slots_of(&slots)));
+            self.add(at.offset, at, Some(changes.without_slots(&slots)));
         }
     }
 

@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, ops::ControlFlow};
 use crate::{
     assess::{AssessedLog, Assessment},
     batch::{
-        Section,
+        Section, SlotId,
         filter::filter_sections,
         groups::{GroupNumber, changes::GroupChange, seq_distance},
     },
@@ -56,7 +56,7 @@ pub(super) fn copy_groups(
                 let Some(last) = last_writes.get_mut(number) else { continue };
                 let seq = at.header.seq;
                 let is_link_intact = *link == 0 || *link == seq_distance(seq, *last);
-                if (!is_link_intact || bad_slots.contains(number))
+                if (!is_link_intact || bad_slots.iter().any(|(bad, _)| bad == number))
                     && store.logs[number].corruption().is_some()
                 {
                     writer.break_link(*number);
@@ -65,7 +65,7 @@ pub(super) fn copy_groups(
             }
             let wanted = |number, section: &Section<'_>| {
                 last_writes.contains_key(&number)
-                    && !(bad_slots.contains(&number) && is_lost(section, &store.logs[&number]))
+                    && !is_lost(section, &store.logs[&number], &bad_slots)
                     && !is_superseded(section, &store.logs[&number])
             };
             let compressor = newest.header.encoding.compressor_for_copies();
@@ -90,8 +90,10 @@ fn is_superseded(section: &Section<'_>, log: &AssessedLog) -> bool {
     }
 }
 
-/// Returns whether to omit `section` from a batch in which `log` has a corrupt slot value. If that
-/// has not made the group corrupt, later batches replace all of its values.
-fn is_lost(section: &Section<'_>, log: &AssessedLog) -> bool {
-    matches!(section, Section::Meta(_)) || log.corruption().is_some()
+/// Returns whether to omit a `section` of `log` from a batch in which the slots `bad` are corrupt.
+/// If that has not made the group corrupt, later batches replace their values.
+fn is_lost(section: &Section<'_>, log: &AssessedLog, bad: &[SlotId]) -> bool {
+    let sets = |key| matches!(section, Section::Meta(slot) if slot.key == key);
+    bad.iter()
+        .any(|&(number, key)| number == log.number && (sets(key) || log.corruption().is_some()))
 }

@@ -17,20 +17,18 @@ use std::ops::ControlFlow::{self, Continue};
 use crate::{
     batch::{
         BATCH_HEADER_LEN, BadBodies, BadPayload, BatchHeader, DecodeError, PAGE, PlainAppend,
-        SECTION_HEADER_LEN,
+        SECTION_HEADER_LEN, SlotId,
         change::{Change, Changes},
         groups::{
-            GroupNumber,
             attribution::{GapAttribution, LostRange},
             changes::{GroupChange, GroupChanges},
-            corruption::GroupCorruption,
             hard_states::LatestHardStates,
             rows::DecodedState,
         },
         is_zero,
         one_or_many::OneOrMany,
     },
-    error::{Evidence, Reason, Result},
+    error::{Evidence, Result},
     layout::SegmentId,
     segment::{
         evidence::{Classification, SuspectPoint},
@@ -44,7 +42,8 @@ use crate::{
 
 /// A batch or a damaged range that the walk found. Events are reported in file order.
 pub(crate) enum WalkEvent<'a> {
-    /// A State batch. A multi-group segment may start with several.
+    /// A State batch. A multi-group segment may start with several. If slot values are corrupt,
+    /// this follows a `BadBody` and omits those slots.
     State(&'a FoundBatch, DecodedState),
     /// A valid batch or marker.
     Batch(&'a FoundBatch, &'a [u8], GroupChanges),
@@ -106,8 +105,8 @@ pub(crate) struct BadBody<'a> {
     pub(crate) payloads: Vec<BadPayload>,
     /// Whether only entry payloads are corrupt, in which case `changes` is reliable.
     pub(crate) only_payloads_bad: bool,
-    /// The groups with a corrupt slot value. The changes to all other groups are reliable.
-    pub(crate) slots: Vec<GroupNumber>,
+    /// The slots with a corrupt value. All other changes are reliable.
+    pub(crate) slots: Vec<SlotId>,
     pub(crate) evidence: Evidence,
 }
 
@@ -393,14 +392,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
     /// Reports a valid batch: as State until all of State is read, and then as changes.
     fn batch(&mut self, at: &FoundBatch, bytes: &[u8]) -> ControlFlow<()> {
         if !self.state_read {
-            self.marker_due = true;
-            let Ok(state) = self.context.format.state(&at.header, bytes) else {
-                self.state_read = true;
-                return self.report_invalid(at, GapCause::NoState);
-            };
-            self.state_read = state.is_last_batch();
-            self.hard_states.apply_rows(&state.rows, state.shared);
-            return (self.each)(WalkEvent::State(at, state));
+            return self.state(at, bytes, &[]);
         }
         if let Ok(Some(PlainAppend { number, link, run })) = at.bodies {
             // A plain append does not change the hard state.
@@ -443,21 +435,17 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
         self.hard_states.observe(changes, at.header.is_marker())
     }
 
-    /// Reports the rows of a State batch, marking the groups in `slots` as corrupt.
-    fn bad_state(
-        &mut self,
-        at: &FoundBatch,
-        bytes: &[u8],
-        slots: &[GroupNumber],
-    ) -> ControlFlow<()> {
+    /// Reports the rows of a State batch without the slots `bad`. The header CRC covers the rest.
+    fn state(&mut self, at: &FoundBatch, bytes: &[u8], bad: &[SlotId]) -> ControlFlow<()> {
+        self.marker_due = true;
         let Ok(mut state) = self.context.format.state(&at.header, bytes) else {
+            self.state_read = true;
             return self.report_invalid(at, GapCause::NoState);
         };
-        let segment = self.segment.header.id;
-        let offset = at.offset;
-        for row in state.rows.iter_mut().filter(|row| slots.contains(&row.number)) {
-            row.corruption =
-                row.corruption.or(Some(GroupCorruption { segment, offset, reason: Reason::State }));
+        for (number, key) in bad {
+            for row in state.rows.iter_mut().filter(|row| row.number == *number) {
+                row.state.slots.remove(key);
+            }
         }
         self.state_read = state.is_last_batch();
         self.hard_states.apply_rows(&state.rows, state.shared);
@@ -467,18 +455,18 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
     /// Reports a durable batch that has a valid header and corrupt payloads or slot values.
     fn bad_body(&mut self, at: &FoundBatch, bytes: &[u8], evidence: Evidence) -> ControlFlow<()> {
         let is_confined = self.segment.header.confines_damage();
-        self.state_read |= !at.state || !is_confined;
-        // State contains no changes.
-        let changes = if at.state {
-            Ok(GroupChanges::Writes(OneOrMany::default()))
-        } else {
-            self.changes(at, bytes)
+        self.state_read |= !at.state;
+        let changes = match (at.state, self.state_read) {
+            (false, _) => self.changes(at, bytes),
+            // State contains no changes.
+            (true, false) => Ok(GroupChanges::Writes(OneOrMany::default())),
+            (true, true) => Err(DecodeError::Malformed),
         };
         let parts = (self.context.bad_bodies(&at.header, bytes), changes);
         let (Ok(BadBodies { payloads, slots }), Ok(changes)) = parts else {
             return self.report_invalid(at, GapCause::Malformed);
         };
-        let only_payloads_bad = slots.is_empty() && !at.state;
+        let only_payloads_bad = slots.is_empty();
         self.marker_due = if at.state {
             true
         } else if only_payloads_bad || is_confined && !at.header.is_marker() {
@@ -489,15 +477,12 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
             usable.is_some_and(|changes| self.track_hard_state(at, &changes))
         } else {
             !at.header.is_marker()
-                && self.track_hard_state(at, &changes.clone().without_slots_of(&slots))
+                && self.track_hard_state(at, &changes.clone().without_slots(&slots))
         };
-        let bad_groups = slots.clone();
+        let bad_slots = slots.clone();
         let bad = BadBody { at, bytes, changes, payloads, only_payloads_bad, slots, evidence };
-        let flow = (self.each)(WalkEvent::BadBody(bad));
-        if flow.is_continue() && at.state && is_confined {
-            return self.bad_state(at, bytes, &bad_groups);
-        }
-        flow
+        (self.each)(WalkEvent::BadBody(bad))?;
+        if at.state { self.state(at, bytes, &bad_slots) } else { Continue(()) }
     }
 
     /// Reports the gap from the end of valid data to the next valid header, where the walk resumes.

@@ -74,19 +74,24 @@ fn a_damaged_slot_value_that_was_replaced_costs_nothing() {
     for seed in [0, 1, 3, 7] {
         let history = generate(seed);
         let mut faults = Vec::new();
+        let mut in_states = Vec::new();
         for segment in hardlog_tests::evidence::segments(&history.fs).iter().rev() {
             let name = &segment.name;
             let bytes = history.fs.read_file(Dir::Root, name).unwrap();
-            // A row of the newest State counts as a whole, so it is never outdated.
-            let state = segment.headers.iter().rfind(|header| header.state && faults.is_empty());
-            let all = state.map_or(0, |state| state.end)..bytes.len();
-            let values = all.filter(|&at| bytes[at..].starts_with(OUTDATED.as_bytes()));
-            let kinds = values.map(|at| Kind::FlippedBit(at as u64));
-            faults.extend(kinds.map(|kind| Fault { dir: Dir::Root, name: name.clone(), kind }));
+            let state_end = segment.headers.iter().rfind(|header| header.state).unwrap().end;
+            for at in (0..bytes.len()).filter(|&at| bytes[at..].starts_with(OUTDATED.as_bytes())) {
+                let kind = Kind::FlippedBit(at as u64);
+                let list = if at < state_end { &mut in_states } else { &mut faults };
+                list.push(Fault { dir: Dir::Root, name: name.clone(), kind });
+            }
         }
         assert!(faults.len() > 10, "history {seed} has only {} outdated values", faults.len());
-        for fault in faults.iter().step_by(faults.len().div_ceil(budget(5, 40))) {
-            let trial = Trial::new(&history, fault);
+        let sample = |all: Vec<Fault>, count| {
+            let stride = all.len().div_ceil(count);
+            all.into_iter().step_by(stride)
+        };
+        for fault in sample(in_states, budget(2, 8)).chain(sample(faults, budget(4, 32))) {
+            let trial = Trial::new(&history, &fault);
             assert!(!trial.needs_repair, "history {seed}, {fault:?}");
             let fs = trial.damaged();
             let copy = SimFs::new(2);

@@ -10,30 +10,53 @@ use crate::{
         defect::{Defect, Scope},
     },
     batch::{
+        Class, SlotId,
         change::Change,
         groups::{GroupNumber, changes::GroupChanges},
+        state::LogState,
     },
 };
 
-/// The corrupt slot values in the batches that follow State.
+/// The corrupt slot values in State and in the batches.
 #[derive(Clone, Debug, Default)]
 pub(in crate::assess) struct BadSlots {
-    /// The batch offset of each slot's latest value, by group and key, if that may be corrupt.
-    latest: BTreeMap<(GroupNumber, u64), u64>,
+    /// The batch offset of each slot's latest value, if that may be corrupt.
+    latest: BTreeMap<SlotId, u64>,
     /// The positions of the defects that report such batches.
     pub(super) defects: Vec<usize>,
 }
 
 impl BadSlots {
-    /// Observes the batch at `offset`, in which the groups `bad` have a corrupt value.
-    pub(super) fn observe(&mut self, offset: u64, changes: &GroupChanges, bad: &[GroupNumber]) {
+    pub(super) fn observe_damaged_state(&mut self, offset: u64, bad: &[SlotId]) {
+        self.latest.extend(bad.iter().map(|&slot| (slot, offset)));
+    }
+
+    /// Observes the intact slots of a State row, which may replace an earlier row.
+    pub(super) fn observe_row(&mut self, number: GroupNumber, state: &LogState) {
+        for &key in state.slots.keys() {
+            self.latest.remove(&(number, key));
+        }
+    }
+
+    /// Observes the batch at `offset`, in which the slots `bad` have a corrupt value. If it
+    /// `is_copied` from the predecessor, State has the latest values of its `Promise` slots.
+    pub(super) fn observe(
+        &mut self,
+        offset: u64,
+        is_copied: bool,
+        changes: &GroupChanges,
+        bad: &[SlotId],
+    ) {
         if self.latest.is_empty() && bad.is_empty() {
             return;
         }
         for group in changes.per_group() {
             for change in group.changes.iter() {
-                let &Change::Meta(key, _) = change else { continue };
-                if bad.contains(&group.number) {
+                let &Change::Meta(key, ref slot) = change else { continue };
+                if is_copied && slot.class == Class::Promise {
+                    continue;
+                }
+                if bad.contains(&(group.number, key)) {
                     self.latest.insert((group.number, key), offset);
                 } else {
                     self.latest.remove(&(group.number, key));

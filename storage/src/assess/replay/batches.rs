@@ -13,10 +13,10 @@ use crate::{
         ledger::{EntryLocation, Origin},
         records::{Batch, FaultyPayload, Record},
         site::Site,
-        standing::{Health, Start},
+        standing::Health,
     },
     batch::{
-        Class, PAGE,
+        Class, PAGE, SlotId,
         change::Change,
         groups::{
             GroupNumber,
@@ -35,8 +35,11 @@ impl SegmentReplay<'_> {
     pub(super) fn on_record(&mut self, record: &Record) {
         self.check_second_copy(record);
         match record {
-            Record::State(rows) => rows.iter().for_each(|row| self.on_row(row)),
-            Record::DamagedState(offset, rows) => self.on_damaged_state(*offset, rows),
+            Record::State(rows) => {
+                let omitted = std::mem::take(&mut self.omitted_slots);
+                rows.iter().for_each(|row| self.on_row(row, &omitted));
+            }
+            Record::DamagedState(offset, slots) => self.on_damaged_state(*offset, slots),
             Record::Batch(batch) => self.on_batch(batch, &[]),
             Record::DamagedBatch(batch, bad_slots) => {
                 self.is_intact = false;
@@ -61,7 +64,7 @@ impl SegmentReplay<'_> {
             }
             Record::DamagedBatch(batch, bad_slots) => {
                 let mut groups = batch.changes.per_group().iter();
-                (false, groups.any(|it| bad_slots.contains(&it.number) && sets_promise(it)))
+                (false, groups.any(|it| has_group(bad_slots, it.number) && sets_promise(it)))
             }
             Record::Gap(gap) => (gap.from.is_multiple_of(PAGE), true),
             Record::MarkersMissing => (true, false),
@@ -73,7 +76,7 @@ impl SegmentReplay<'_> {
             self.hidden = HiddenHardState::ALL;
             if let Record::DamagedBatch(marker, bad_slots) = record {
                 let segment = self.header.id;
-                for &number in bad_slots {
+                for &(number, _) in bad_slots {
                     self.log(number).lose_slot(segment, marker.offset, Class::Promise);
                 }
             }
@@ -81,19 +84,14 @@ impl SegmentReplay<'_> {
         self.depends_on_marker = may_be_update;
     }
 
-    fn on_row(&mut self, row: &StateRow<LogState>) {
+    /// Applies a State row. An `omitted` slot keeps its value from the previous segment.
+    fn on_row(&mut self, row: &StateRow<LogState>, omitted: &[SlotId]) {
         let header = self.header;
         let gap = self.last_gap;
-        // A stored cause names an older segment.
-        let has_bad_slot = row.corruption.is_some_and(|cause| cause.segment == header.id);
-        if row.corruption.is_none() || has_bad_slot {
+        if row.corruption.is_none() {
             self.log(row.number).unmarked_in = Some(header.id);
         }
         self.rows_read.insert(row.number);
-        if has_bad_slot {
-            // `on_damaged_state` has applied it.
-            return;
-        }
         self.has_state = Some(true);
         let log = self.log(row.number);
         if !header.format.records_writers() {
@@ -104,7 +102,13 @@ impl SegmentReplay<'_> {
         let contradicted_end = log.end_contradicted_by(row);
         // A row repeats all slots, unless an open stopped replaying its group at the damage.
         let has_all_slots = row.corruption.is_none();
-        let is_consistent = log.apply_row(row.clone(), gap);
+        let mut completed = row.clone();
+        for (_, key) in omitted.iter().filter(|(number, _)| *number == row.number) {
+            if let Some(slot) = log.ledger.state.slots.get(key) {
+                completed.state.set_slot(*key, slot.clone());
+            }
+        }
+        let is_consistent = log.apply_row(completed, gap);
         log.slots_doubtful &= !has_all_slots;
         self.is_intact &= is_consistent;
         if self.is_predecessor_complete
@@ -121,40 +125,16 @@ impl SegmentReplay<'_> {
         }
     }
 
-    /// Applies the rows of a State batch that have corrupt slot values. The header checksum covers
-    /// all their other fields. A corrupt slot keeps its value from the previous segment.
-    fn on_damaged_state(&mut self, offset: u64, rows: &[(GroupNumber, LogState)]) {
-        self.consult_index();
+    /// Notes the corrupt `slots` of a State batch, which count as lost unless they are replaced.
+    fn on_damaged_state(&mut self, offset: u64, slots: &[SlotId]) {
         self.is_intact = false;
-        let segment = self.header.id;
-        let gap = self.last_gap;
-        for (number, state) in rows {
-            let mut state = state.clone();
-            let log = self.log(*number);
-            for (&key, slot) in log.ledger.state.slots.iter() {
-                if !state.slots.contains_key(&key) {
-                    state.set_slot(key, slot.clone());
-                }
-            }
-            log.commit_seen = log.commit_seen.max(state.hard_state.commit);
-            if !log.is_marked_corrupt() {
-                log.expect_loss_in(gap);
-                if !log.has_state() {
-                    log.ledger.lower_start_to(state.first);
-                }
-                // This State is already reported as damaged, so a difference adds nothing.
-                let _ = log.ledger.reconcile(&state);
-            }
-            log.initial = state;
-            log.start = Start::Recorded;
-            log.lose_slot(segment, offset, Class::Promise);
-            self.has_state = Some(true);
-            self.hidden.any = true;
-        }
+        self.hidden.any |= !slots.is_empty();
+        self.bad_slots.extend(slots.iter().map(|&(number, _)| ((number, offset), Class::Promise)));
+        self.omitted_slots = slots.to_vec();
     }
 
-    /// Applies a batch or marker. `bad_slots` lists the groups whose slot values in it are corrupt.
-    fn on_batch(&mut self, batch: &Batch, bad_slots: &[GroupNumber]) {
+    /// Applies a batch or marker. The values of `bad_slots` in it are corrupt.
+    fn on_batch(&mut self, batch: &Batch, bad_slots: &[SlotId]) {
         self.handle_missing_state();
         match &batch.changes {
             GroupChanges::Marker(summary) => self.on_marker(batch.seq, summary, bad_slots),
@@ -163,11 +143,11 @@ impl SegmentReplay<'_> {
             }
             GroupChanges::Writes(groups) => {
                 for group in groups.iter() {
-                    let has_bad_slot = bad_slots.contains(&group.number);
+                    let has_bad_slot = has_group(bad_slots, group.number);
                     self.hidden.observe(&group.changes, batch.is_marker && !has_bad_slot);
                     match batch.is_marker {
                         true => self.log(group.number).observe_marker(&group.changes),
-                        false => self.on_write(batch, group, has_bad_slot),
+                        false => self.on_write(batch, group, bad_slots),
                     }
                     if group.is_destroyed {
                         self.destroy(group.number);
@@ -181,7 +161,7 @@ impl SegmentReplay<'_> {
         &mut self,
         seq: u64,
         summary: &MarkerSummary<GroupHardState>,
-        bad_slots: &[GroupNumber],
+        bad_slots: &[SlotId],
     ) {
         let gap = self.last_gap;
         for &(number, created) in &summary.created {
@@ -199,7 +179,7 @@ impl SegmentReplay<'_> {
             let term = hard_state.term_and_vote.map_or(0, |(term, _)| term);
             let log = self.log(*number);
             log.ledger.confirm_term(term);
-            if bad_slots.contains(number) || log.is_marked_corrupt() {
+            if has_group(bad_slots, *number) || log.is_marked_corrupt() {
                 continue;
             }
             // The marker repeats the `Promise` slots whose values were corrupt.
@@ -215,7 +195,7 @@ impl SegmentReplay<'_> {
         }
     }
 
-    fn on_write(&mut self, batch: &Batch, group: &GroupChange, has_bad_slot: bool) {
+    fn on_write(&mut self, batch: &Batch, group: &GroupChange, bad_slots: &[SlotId]) {
         let GroupChange { number, link, created, changes, .. } = group;
         let segment = self.header.id;
         let gap = self.last_gap;
@@ -241,7 +221,8 @@ impl SegmentReplay<'_> {
         let mut is_consistent = true;
         let mut conflicts = Vec::new();
         // Slot values may be corrupt, but the header checksum covers all other changes.
-        for change in changes.iter().filter(|it| !has_bad_slot || !matches!(it, Change::Meta(..))) {
+        let is_bad = |it: &Change| matches!(it, Change::Meta(key, _) if bad_slots.contains(&(*number, *key)));
+        for change in changes.iter().filter(|it| !is_bad(it)) {
             conflicts.extend(log.conflict_with(change).map(|conflict| (change, conflict)));
             is_consistent &= log.ledger.replay([change], segment, batch.offset);
         }
@@ -249,7 +230,7 @@ impl SegmentReplay<'_> {
         if is_summary {
             log.ledger.summarize();
         }
-        if has_bad_slot {
+        if has_group(bad_slots, *number) {
             let class = if sets_promise(group) { Class::Promise } else { Class::Ordered };
             self.bad_slots.insert((*number, batch.offset), class);
         }
@@ -395,4 +376,8 @@ fn sets_promise(group: &GroupChange) -> bool {
     let is_promise =
         |it: &Change| matches!(it, Change::Meta(_, slot) if slot.class == Class::Promise);
     group.changes.iter().any(is_promise)
+}
+
+fn has_group(slots: &[SlotId], number: GroupNumber) -> bool {
+    slots.iter().any(|(of, _)| *of == number)
 }

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     batch::{
-        BatchHeader, DecodeError, GroupSection, GroupSections, Section,
+        BatchHeader, DecodeError, GroupSection, GroupSections, Section, SlotId,
         change::{AppendedRun, Change, Changes},
         hard_state::GroupHardState,
         one_or_many::OneOrMany,
@@ -79,11 +79,13 @@ impl GroupChanges {
         }
     }
 
-    /// Returns these changes without the slot values of the groups `bad`.
-    pub(crate) fn without_slots_of(mut self, bad: &[GroupNumber]) -> Self {
+    /// Returns these changes without the values of the slots `bad`.
+    pub(crate) fn without_slots(mut self, bad: &[SlotId]) -> Self {
         if let Self::Writes(groups) = &mut self {
-            for group in groups.iter_mut().filter(|group| bad.contains(&group.number)) {
-                group.changes.retain(|change| !matches!(change, Change::Meta(..)));
+            for GroupChange { number, changes, .. } in groups.iter_mut() {
+                changes.retain(
+                    |it| !matches!(it, Change::Meta(key, _) if bad.contains(&(*number, *key))),
+                );
             }
         }
         self

@@ -216,7 +216,8 @@ fn a_damaged_slot_value_costs_its_patches_and_no_promise_also_in_a_copy() {
             damaged[base.start] ^= 1;
             let lost: Vec<_> = all.iter().filter(|it| it.2 == *base).map(|it| it.0).collect();
             let bad = Format::Groups.bad_bodies(Mode::Plain, &header(&damaged), &damaged).unwrap();
-            assert_eq!(bad.slots, lost, "seed {seed}");
+            let groups: Vec<_> = bad.slots.iter().map(|(number, _)| *number).collect();
+            assert_eq!(groups, lost, "seed {seed}");
             assert!(lost.len() == 1 || hit.as_ref().unwrap().class == Class::Ordered);
             shared_count += usize::from(lost.len() > 1);
             for (compressor, omitted) in [(None, 0), (Some(&BlockCompressor::default()), *owner)] {

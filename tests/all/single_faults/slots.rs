@@ -1,0 +1,97 @@
+//! Damages each stored copy of a slot value, beside another slot that is never set again.
+
+use std::sync::Arc;
+
+use hardlog::{
+    Batch, Class, Entry, Groups, Log, Options,
+    fs::{Dir, sim::SimFs},
+    repair::{ApplyOptions, RepairOptions, retry_reads},
+};
+
+use super::{history::Key, procedures::verifies};
+
+const OLD: &[u8] = b"the value that is replaced";
+const NEW: &[u8] = b"the value that replaces it";
+const LASTING: &[u8] = b"the value of the other slot";
+
+fn options() -> Options {
+    Options::new().segment_size(64 << 10).background(false)
+}
+
+fn log_of(groups: &Groups, key: Key) -> hardlog::Result<Log> {
+    key.map_or_else(|| groups.default_log(), |key| groups.get(key))
+}
+
+/// If the log is not `is_closed`, the next open has to copy the batch with the new value.
+fn write(key: Key, class: Class, [rotates, is_closed]: [bool; 2]) -> SimFs {
+    let fs = SimFs::new(1);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options()).unwrap();
+    let mut log = key.map_or_else(|| groups.default_log(), |key| groups.add(key)).unwrap();
+    log.write(Batch::new().save_meta(20, class, OLD).save_meta(21, class, LASTING)).unwrap();
+    log.append(&[Entry::new(1, 1, vec![1; 9000])]).unwrap();
+    log.sync().unwrap();
+    if rotates {
+        log.rotate_now().unwrap();
+    }
+    log.write(Batch::new().save_meta(20, class, NEW)).unwrap();
+    log.sync().unwrap();
+    if is_closed {
+        drop(log);
+        groups.close().unwrap();
+    }
+    fs.kill_image()
+}
+
+/// Returns a directory for each copy of `value`, in which that copy is corrupt.
+fn damage_each(intact: &SimFs, value: &[u8]) -> Vec<SimFs> {
+    let mut all = Vec::new();
+    for name in intact.names(Dir::Root) {
+        let bytes = intact.read_file(Dir::Root, &name).unwrap();
+        for at in (0..bytes.len()).filter(|&at| bytes[at..].starts_with(value)) {
+            let fs = intact.kill_image();
+            fs.flip_bit(Dir::Root, &name, at as u64, 0);
+            all.push(fs);
+        }
+    }
+    assert!(!all.is_empty(), "the value is not stored");
+    all
+}
+
+/// Returns whether the log opens. It must then have lost nothing.
+fn opens(fs: &SimFs, key: Key) -> bool {
+    let Ok((groups, _)) = Groups::open_on(Arc::new(fs.clone()), options()) else { return false };
+    let Ok(log) = log_of(&groups, key) else { return false };
+    assert_eq!([20, 21].map(|slot| log.meta(slot).unwrap()), [NEW, LASTING]);
+    assert_eq!(log.data_loss(), None);
+    log.at(1).is_ok()
+}
+
+#[test]
+fn only_the_latest_value_of_a_slot_is_needed() {
+    for bits in 0..16 {
+        let key = (bits & 1 != 0).then_some(7);
+        let class = if bits & 2 == 0 { Class::Ordered } else { Class::Promise };
+        let intact = write(key, class, [bits & 4 != 0, bits & 8 != 0]);
+        for fs in damage_each(&intact, OLD) {
+            // This replaces the newest segment, and copies the batches of an added group.
+            let repaired = fs.kill_image();
+            let request =
+                RepairOptions { keep_to: Some(key.is_none().into()), ..RepairOptions::default() };
+            let how = ApplyOptions { options: options(), ..ApplyOptions::default() };
+            request.for_group(None).apply(&retry_reads(Arc::new(repaired.clone())), &how).unwrap();
+            assert!(opens(&repaired, key), "{bits:04b}");
+            for round in 0..3 {
+                assert!(verifies(&fs) && opens(&fs, key), "{bits:04b}, round {round}");
+                for name in
+                    fs.names(Dir::Root).iter().filter(|it| round == 1 && it.ends_with(".idx"))
+                {
+                    fs.remove_file(Dir::Root, name);
+                }
+            }
+        }
+        for fs in damage_each(&intact, LASTING) {
+            let is_good = verifies(&fs);
+            assert_eq!([opens(&fs, key), opens(&fs, key)], [is_good; 2], "{bits:04b}");
+        }
+    }
+}
