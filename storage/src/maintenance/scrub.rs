@@ -35,7 +35,7 @@ use crate::{
     layout::segment_name,
     metrics,
     options::ReadMode,
-    read::{faulty::search::read_errors_in, published::PublishedLog},
+    read::{faulty::search::Search, published::PublishedLog},
     segment::{
         Segment,
         header::BATCHES_OFFSET,
@@ -224,7 +224,7 @@ impl<'a> Scrubber<'a> {
                 damage.get_or_insert(found);
                 if scan.offset == offset {
                     self.distrust_caches(segment);
-                    self.read_live_entries(segment, rate);
+                    self.read_live_entries(segment, offset, rate);
                     break;
                 }
             }
@@ -266,18 +266,19 @@ impl<'a> Scrubber<'a> {
         }
     }
 
-    /// Reads the live entries of a segment that cannot be scanned, which records the faulty ones.
-    fn read_live_entries(&self, segment: &Segment, rate: u64) {
+    /// Reads the live entries from the invalid header at `from` on, which records the faulty ones.
+    fn read_live_entries(&self, segment: &Segment, from: u64, rate: u64) {
         // Even if no entry is faulty, only the index file still describes the segment.
         self.core.read_shared.damaged_segments.insert(segment.id());
         let logs: Vec<_> = self.logs().collect();
         let started = Instant::now();
         let is_cancelled = || self.core.scrub_wake.is_stopped() || segment.is_unlinked();
-        let errors = read_errors_in(&logs, segment, |offset| {
-            pause(self.core, started, read_time(offset - offset % IO_STEP, rate), is_cancelled);
+        let search = Search::scan(&logs, segment, from, |offset| {
+            let len = offset.saturating_sub(from);
+            pause(self.core, started, read_time(len - len % IO_STEP, rate), is_cancelled);
             !is_cancelled()
         });
-        errors.take_while(|_| !is_cancelled()).for_each(drop);
+        search.read_others().take_while(|_| !is_cancelled()).for_each(drop);
     }
 
     /// Makes the log's reads of a damaged segment see what the scrubber has seen.

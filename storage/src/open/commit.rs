@@ -20,6 +20,7 @@ use crate::{
     maintenance::quarantine,
     open::{
         Diagnosis,
+        damage::Damage,
         faulty::read_uncommitted,
         report::{GroupReport, RecoveryReport},
         sealed::ChainSegment,
@@ -81,6 +82,13 @@ pub(super) fn commit(
                 .enqueue(Arc::clone(&segment), IndexContents::of(segment.header.format, groups));
         }
     }
+    let logs = wal.logs();
+    for log in logs.iter() {
+        log.faulty.defer_warnings();
+    }
+    if !faulty.search(&wal, &logs) && wal.options.on_damage == OnDamage::Refuse {
+        Damage::new(&*wal.fs, &inventory, wal.codec(), &wal.options).refuse_corrupt_payloads()?;
+    }
     // An error fails the open, because a read-only log becomes writable again at its next write.
     report.removed.extend(truncated_snapshots::remove(&wal, &inventory)?);
     let flagged = &faulty.searched;
@@ -101,10 +109,6 @@ pub(super) fn commit(
         // Without space for the ballast the log still opens, and recreates the ballast files later.
         let _ = wal.writer().restock();
     }
-    let logs = wal.logs();
-    for log in logs.iter() {
-        log.faulty.defer_warnings();
-    }
     faulty.read(&wal, &logs, report.read_only.is_none());
     if wal.options.on_damage == OnDamage::Faulty {
         read_uncommitted(&wal, &wal.group0);
@@ -113,9 +117,15 @@ pub(super) fn commit(
     for log in logs.iter() {
         log.faulty.warn_pending();
     }
+    complete_report(&wal, &logs, &mut report);
+    Ok((wal, report))
+}
+
+/// Adds the state of the groups and of the new segment to `report`.
+fn complete_report(wal: &Wal, logs: &[Arc<PublishedLog>], report: &mut RecoveryReport) {
     if wal.writer().format().lists_groups() {
         report.group_count = Some(logs.len() - 1);
-        report.groups = unhealthy_groups(&wal);
+        report.groups = unhealthy_groups(wal);
     }
     report.losses = logs.iter().filter_map(|log| restricting_loss(log)).collect();
     let mut corrupt = report.groups.iter().filter_map(|group| group.damage.as_ref());
@@ -128,7 +138,6 @@ pub(super) fn commit(
     report.incarnation = active.id;
     report.key_id = key_id;
     report.mode = active.encoding.directory_mode();
-    Ok((wal, report))
 }
 
 /// Returns the key and the recorded loss of a log that has lost more than an unproven tail.

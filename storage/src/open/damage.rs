@@ -118,12 +118,6 @@ impl<'a> Damage<'a> {
             check_batches(&assessment.defects, &with(|index| index == IndexUse::Zeroed))?;
             check_payloads(&assessment.defects)?;
         }
-        // A scan would miss batches that the index file of such a segment describes.
-        let lossy = assessment.defects.iter().filter(|defect| defect.scope.writers().is_some());
-        let lossy = lossy.map(|defect| defect.site.segment);
-        let unscanned = assessment.segments.iter().filter(|segment| segment.counts.is_none());
-        let lossy = lossy.chain(unscanned.map(|segment| segment.header.id));
-        found.segments.extend(lossy.filter(|id| found.searched.contains(id)));
         for (&number, log) in &assessment.logs {
             for (id, location) in log.ledger.faulty_entries() {
                 found.entries.push((number, id));
@@ -131,6 +125,15 @@ impl<'a> Damage<'a> {
             }
         }
         Ok(found)
+    }
+
+    /// Applies `OnDamage::Refuse` after a read of a flagged segment has failed.
+    ///
+    /// # Errors
+    /// `Corrupt` if a live entry has a corrupt payload; as [`Self::assess_if`].
+    pub(super) fn refuse_corrupt_payloads(mut self) -> Result<()> {
+        self.assess_if(true)?;
+        self.assessment.iter().try_for_each(|assessment| check_payloads(&assessment.defects))
     }
 
     /// Adds the damage that has no effect to `report`.

@@ -15,10 +15,9 @@ use crate::{
     error::Error,
     layout::SegmentId,
     read::{
-        faulty::search::{read_errors, read_errors_in},
+        faulty::search::{Search, read_errors},
         published::PublishedLog,
     },
-    segment::Segment,
     write::Wal,
 };
 
@@ -32,8 +31,7 @@ const IO_ERRORS_MAX: u32 = 16;
 pub(super) struct Suspects {
     /// The live entries in which a scan found a corrupt payload, sorted by group number and index.
     pub(super) entries: Vec<(GroupNumber, EntryId)>,
-    /// The segments that must have the damage flag: those that hold these entries, and flagged ones
-    /// that cannot be opened without their index file.
+    /// The segments that hold these entries, and so must have the damage flag.
     pub(super) segments: Vec<SegmentId>,
     /// The segments that are loaded from their index files although they are known to be damaged.
     pub(super) searched: Vec<SegmentId>,
@@ -42,16 +40,32 @@ pub(super) struct Suspects {
 }
 
 impl Suspects {
-    /// Reads the suspected and the abandoned entries of `logs`, which records those that are faulty.
-    /// A flagged segment without any loses its flag, if the log is `is_writable`. Otherwise the
-    /// refills and trims that have replaced its faulty entries may not be durable yet.
-    pub(super) fn read(&self, wal: &Wal, logs: &[Arc<PublishedLog>], is_writable: bool) {
+    /// Reads each `searched` segment once, which records its faulty entries and whether it needs the
+    /// damage flag. Returns whether all their live entries are readable. Writes nothing.
+    pub(super) fn search(&self, wal: &Wal, logs: &[Arc<PublishedLog>]) -> bool {
         let mut searched = wal.sealed_segments();
         searched.retain(|segment| self.searched.contains(&segment.id()));
         // The damage may lie beneath the page cache, which outlives a process.
         for segment in &searched {
             wal.read_shared.bypass_caches(segment);
         }
+        let mut are_all_readable = true;
+        for segment in &searched {
+            let search = Search::scan(logs, segment, 0, |_| true);
+            let has_gap = search.has_gap;
+            let is_readable = are_others_readable(search);
+            if has_gap || !is_readable {
+                wal.read_shared.damaged_segments.insert(segment.id());
+            }
+            are_all_readable &= is_readable;
+        }
+        are_all_readable
+    }
+
+    /// Reads the suspected and the abandoned entries of `logs`, which records those that are faulty.
+    /// A flagged segment without any loses its flag, if the log is `is_writable`. Otherwise the
+    /// refills and trims that have replaced its faulty entries may not be durable yet.
+    pub(super) fn read(&self, wal: &Wal, logs: &[Arc<PublishedLog>], is_writable: bool) {
         for (number, id) in &self.entries {
             if let Ok(at) = logs.binary_search_by_key(number, |log| log.number) {
                 // A read that finds damage records the entry as faulty.
@@ -59,10 +73,8 @@ impl Suspects {
             }
         }
         let damaged = &wal.read_shared.damaged_segments;
-        for segment in &searched {
-            if !(is_segment_readable(logs, segment) && is_writable) {
-                damaged.insert(segment.id());
-            }
+        if !is_writable {
+            self.searched.iter().for_each(|&segment| damaged.insert(segment));
         }
         for &segment in &self.flagged {
             damaged.set_flagged(segment, true);
@@ -71,11 +83,11 @@ impl Suspects {
     }
 }
 
-/// Reads the live entries of a sealed segment, and returns whether all of them are readable.
-fn is_segment_readable(logs: &[Arc<PublishedLog>], segment: &Segment) -> bool {
+/// Completes `search`, and returns whether all of its entries are readable.
+fn are_others_readable(search: Search<'_>) -> bool {
     let mut is_readable = true;
     let mut io_errors = 0;
-    for error in read_errors_in(logs, segment, |_| true) {
+    for error in search.read_others() {
         is_readable = false;
         io_errors += u32::from(matches!(error, Error::Io { .. }));
         if io_errors == IO_ERRORS_MAX {

@@ -92,7 +92,8 @@ pub struct RecoveryReport {
     pub group_count: Option<usize>,
     /// The unhealthy groups of a multi-group store.
     pub groups: Vec<GroupReport>,
-    /// Number of corrupt batches whose entries have been truncated, refilled or trimmed.
+    /// Number of corrupt batches whose entries have been truncated, refilled or trimmed. It may omit
+    /// those in segments that were loaded from their index files.
     pub harmless_damage: usize,
     /// Ranges of the scanned segments in which only markers were lost, newest segment first.
     pub missing_markers: Vec<MissingMarkers>,

@@ -40,7 +40,7 @@ pub(crate) struct Chain {
     pub(crate) segments: Vec<ChainSegment>,
     /// The oldest segment that is missing or entirely unusable.
     pub(crate) oldest_lost: Option<SegmentId>,
-    /// Some segment is lost, damaged or flagged.
+    /// Some segment is lost or damaged. A damage flag does not count, because it stops no group.
     pub(crate) is_damaged: bool,
     /// The first segment file outside the chain that belongs to another log.
     pub(crate) foreign: Option<SegmentId>,
@@ -228,7 +228,7 @@ impl SealedSegment {
                 (number, (index, (rows.first < rows.next).then(lazy)))
             };
             let older_end = file.retention_state(record.sealed_len)?.map_or(0, |state| state.end());
-            let loaded = loaded(older_end, index_use.needs_search());
+            let loaded = loaded(older_end, index_use == IndexUse::Zeroed);
             let indexes = index.groups.into_iter().map(with_rows).collect();
             return Ok((ChainSegment { index: index_use, ..loaded }, indexes));
         }

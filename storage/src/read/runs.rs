@@ -47,6 +47,16 @@ impl RunScan {
         segment: &Segment,
         visit: impl FnOnce(&[SectionRun<'_>], &mut Payloads<'_>),
     ) -> Result<Option<u64>> {
+        self.next_batch_or_gap(segment, &mut false, visit)
+    }
+
+    /// Like [`Self::next_batch`], and sets `has_gap` if it skips any part of a sealed segment.
+    pub(super) fn next_batch_or_gap(
+        &mut self,
+        segment: &Segment,
+        has_gap: &mut bool,
+        visit: impl FnOnce(&[SectionRun<'_>], &mut Payloads<'_>),
+    ) -> Result<Option<u64>> {
         if matches!(self, Self::Start) {
             *self = Self::At(SuspendedScan::at_start(&segment.header));
         }
@@ -56,12 +66,13 @@ impl RunScan {
             loop {
                 match scan.next() {
                     Ok((ScanStep::Batch(at), bytes)) => {
-                        let runs = runs_of(segment, &at, bytes).unwrap_or_default();
-                        visit(&runs, &mut Payloads::of(bytes));
+                        let runs = runs_of(segment, &at, bytes);
+                        *has_gap |= runs.is_none();
+                        visit(&runs.unwrap_or_default(), &mut Payloads::of(bytes));
                         return Ok(Some(at.end()));
                     }
                     Err(e) if is_shortage(&e) => return Err(e),
-                    _ => {}
+                    _ => *has_gap |= scan.offset < context.end,
                 }
                 if segment.sealed().is_none() || !scan.skip_damage()? {
                     return Ok(None);

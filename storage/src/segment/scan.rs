@@ -216,6 +216,11 @@ impl SuspendedScan {
         Self { offset: BATCHES_OFFSET, seq, ..Self::default() }
     }
 
+    /// Returns a scan from `offset`, at which no batch need start; see [`Scan::skip_damage`].
+    pub(crate) fn near(offset: u64) -> Self {
+        Self { offset, ..Self::default() }
+    }
+
     /// Continues the scan for the duration of `read`.
     pub(crate) fn resume<T>(
         &mut self,

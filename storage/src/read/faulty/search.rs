@@ -11,46 +11,98 @@ use crate::{
     entry::Index,
     envelope::{Decoder, Mode},
     error::Error,
-    group::index::extent::LiveExtent,
+    group::{
+        Version,
+        index::{ROW_BYTES, extent::LiveExtent},
+    },
     layout::SegmentId,
     read::{
         LogReader,
         published::PublishedLog,
         runs::{RunScan, SectionRun},
     },
-    segment::Segment,
+    segment::{Segment, header::BATCHES_OFFSET, scan::SuspendedScan},
 };
 
-/// Reads the live entries in a sealed segment, whether they were appended, rewritten or refilled
-/// there, and yields the error of each that fails. `logs` are in the order of their numbers.
-/// `keep_going` receives the offset that the scan has reached, and can cancel the search.
-pub(crate) fn read_errors_in<'a>(
-    logs: &'a [Arc<PublishedLog>],
-    segment: &Segment,
-    mut keep_going: impl FnMut(u64) -> bool,
-) -> impl Iterator<Item = Error> {
-    let mut groups: Vec<Verified<'a>> = logs.iter().map(Verified::new).collect();
-    let mut decoder = None;
-    let mut scan = RunScan::Start;
-    // After a shortage, the remaining entries get ordinary reads.
-    while let Ok(Some(offset)) = scan.next_batch(segment, |runs, payloads| {
-        for run in runs {
-            if let Ok(at) = logs.binary_search_by_key(&run.number, |log| log.number) {
-                let decoder = decoder.get_or_insert_with(|| logs[at].shared.codec.decoder());
-                groups[at].add(run, payloads, decoder);
+/// The result of scanning a sealed segment for its live entries, whether they were appended,
+/// rewritten or refilled there.
+pub(crate) struct Search<'a> {
+    segment: SegmentId,
+    groups: Vec<Verified<'a>>,
+    /// The index rows that start at or before this offset are known to be intact.
+    start: u64,
+    /// A part of the segment was skipped, so only its index file may still describe it.
+    pub(crate) has_gap: bool,
+}
+
+impl<'a> Search<'a> {
+    /// Scans `segment`, of which the caller has checked the batches before `checked_len`. `logs` are
+    /// in the order of their numbers. `keep_going` receives the offset that the scan has reached,
+    /// and can cancel the search.
+    pub(crate) fn scan(
+        logs: &'a [Arc<PublishedLog>],
+        segment: &Segment,
+        checked_len: u64,
+        mut keep_going: impl FnMut(u64) -> bool,
+    ) -> Self {
+        let mut groups: Vec<Verified<'a>> = logs.iter().map(Verified::new).collect();
+        let mut decoder = None;
+        let mut visit = |runs: &[SectionRun<'_>], payloads: &mut Payloads<'_>| {
+            for run in runs {
+                if let Ok(at) = logs.binary_search_by_key(&run.number, |log| log.number) {
+                    let decoder = decoder.get_or_insert_with(|| logs[at].shared.codec.decoder());
+                    groups[at].add(run, payloads, decoder);
+                }
+            }
+        };
+        // All batches of a row start within `ROW_BYTES`.
+        let start = checked_len.saturating_sub(ROW_BYTES.into());
+        let mut scan = match start {
+            ..=BATCHES_OFFSET => RunScan::Start,
+            _ => RunScan::At(SuspendedScan::near(start)),
+        };
+        let mut has_gap = false;
+        // After a shortage, the remaining entries get ordinary reads.
+        while let Ok(Some(offset)) = scan.next_batch_or_gap(segment, &mut has_gap, &mut visit) {
+            if !keep_going(offset) {
+                groups.clear();
+                break;
             }
         }
-    }) {
-        if !keep_going(offset) {
-            groups.clear();
-            break;
-        }
+        has_gap |= !matches!(scan, RunScan::End);
+        Self { segment: segment.id(), groups, start, has_gap }
     }
-    let id = segment.id();
-    groups.into_iter().flat_map(move |group| {
-        let log = group.log;
-        group.others_in(id).into_iter().flat_map(|range| read_errors(log, range, u64::MAX))
-    })
+
+    /// Reads the entries that the scan has not verified, and yields the error of each that fails.
+    pub(crate) fn read_others(self) -> impl Iterator<Item = Error> {
+        self.groups.into_iter().flat_map(move |group| {
+            let log = group.log;
+            group.others_in(self.segment).into_iter().flat_map(move |range| {
+                let range = without_rows_up_to(self.start, &log.version(), range);
+                read_errors(log, range, u64::MAX)
+            })
+        })
+    }
+}
+
+/// Removes the first entries of `range`, as long as their rows start at or before `offset`.
+fn without_rows_up_to(offset: u64, version: &Version, mut range: Range<Index>) -> Range<Index> {
+    range.start = range.start.max(version.state.first);
+    range.end = range.end.min(version.state.next);
+    // No row locates a refill. One in this segment has a range of its own.
+    if range.end <= range.start.saturating_add(1)
+        && version.index.refill_location(range.start).is_some()
+    {
+        return range;
+    }
+    // After an error, the entries get ordinary reads, which report it.
+    while !range.is_empty()
+        && let Ok(Some(location)) = version.index.find(range.start, version.state.next)
+        && u64::from(location.row.offset) <= offset
+    {
+        range.start = location.next.max(range.start + 1);
+    }
+    range
 }
 
 /// The live entries of one group that a scan has found intact.
