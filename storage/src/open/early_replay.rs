@@ -2,7 +2,7 @@
 //!
 //! The correct start of a replay is known only at the end of the scan: damage decides where groups
 //! stop, and trims decide which sealed segments are needed. An early replay assumes that nothing is
-//! lost and that the existing segments are needed. If that is wrong, the caller discards it, and
+//! lost, and drops the obsolete segments afterwards. After a loss, the caller discards it, and
 //! [scans the segment again](SegmentOutline::read_released).
 
 use super::{

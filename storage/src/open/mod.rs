@@ -27,6 +27,7 @@ pub(crate) mod preserved;
 pub(crate) mod replay;
 pub(crate) mod report;
 mod sealed;
+mod tail;
 pub(crate) mod truncated_snapshots;
 mod unmarked_snapshots;
 
@@ -61,6 +62,7 @@ use crate::{
         replay::ReplayState,
         report::RecoveryReport,
         sealed::{Chain, ChainSegment, load_chain},
+        tail::Tail,
     },
     options::{OnDamage, Options},
     read::batch_cache::{BatchCache, CachedBatch, DurablePoint},
@@ -281,8 +283,15 @@ fn read_newest(
         chain = Some(loaded);
         Some(logs)
     })?;
+    let loaded_count = chain.as_ref().map_or(0, |chain| chain.segments.len());
     let chain = chain.and_then(|it| it.confirmed(fs, &inventory.segments, &found.header, &outline));
-    Ok((outline, chain.zip(logs)))
+    let mut early = chain.zip(logs);
+    if let Some((Chain { segments, .. }, logs)) = &mut early
+        && segments.len() < loaded_count
+    {
+        logs.release_before(segments.last().map_or(found.header.id, |it| it.segment.id()));
+    }
+    Ok((outline, early))
 }
 
 /// Loads the chain, and returns the logs at the start of the `newest` segment.
@@ -352,7 +361,9 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
         && outline.ending.row == Some(Row::Zeros)
         && outline.ending.verdict == Verdict::CleanEnd;
     let base_pos = if is_loaded { 0 } else { proven };
-    let (base, tail) = replay_all(&mut newest, &outline, unread, base_pos)?;
+    let proven_end = outline.batches.kept[proven - outline.batches.released_count].end;
+    let tail = Tail::new(if is_small { 0 } else { proven_end }, fs.block());
+    let (base, tail) = replay_all(&mut newest, &outline, unread, (base_pos, tail))?;
     apply_ending(&mut newest, &outline, &codec)?;
     newest.inherit_losses(&options.open_arguments.inherited_losses);
     let mut report = report_of(&chain.segments, &outline, &newest, &inventory);
@@ -458,12 +469,11 @@ fn replay_all(
     replayed: &mut ReplayState,
     outline: &SegmentOutline,
     unread: Option<&SegmentFile>,
-    base_pos: usize,
+    (base_pos, mut tail): (usize, Tail),
 ) -> Result<(DurablePoint, Vec<CachedBatch>)> {
     let newest_segment = Arc::clone(&replayed.segment);
     let mut position = if unread.is_some() { 0 } else { outline.batches.released_count };
     let mut base = DurablePoint { end: outline.ending.valid_end, seq: 0 };
-    let mut tail = Vec::new();
     let mut source = BufferedReader::new(&*newest_segment.file, outline.ending.valid_end);
     let mut replay = |item: &BatchRecord| {
         let BatchRecord { offset, end, seq, .. } = *item;
@@ -504,7 +514,7 @@ fn replay_all(
             version.state.last = version.index.id(next - 1);
         }
     }
-    Ok((base, tail))
+    Ok((base, tail.batches))
 }
 
 fn report_of(

@@ -251,6 +251,8 @@ impl OutlineReader<'_> {
 
     fn state(&mut self, at: &FoundBatch, decoded: DecodedState) {
         let is_last_batch = decoded.is_last_batch();
+        // An early replay needs the oldest segment.
+        self.outline.hard_states.shared = decoded.shared.unwrap_or_default();
         self.outline.rows.extend(decoded.rows.into_iter().map(|row| (row.number, row)));
         // Treat all of State as one record, so that the segment is never sealed in the middle of
         // it.

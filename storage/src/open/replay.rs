@@ -20,8 +20,13 @@ use crate::{
         state::LogState,
     },
     error::{Error, Evidence, Reason, Result},
-    group::{GroupEntry, GroupList, Version, index::SegmentIndex, undo::Undo},
+    group::{
+        GroupEntry, GroupList, Version,
+        index::{SegmentIndex, rewritten::SegmentRelease},
+        undo::Undo,
+    },
     hard_state::data_loss::InheritedLoss,
+    layout::SegmentId,
     open::{batch_list::BatchRecord, index_builders::IndexBuilders, outline::SegmentOutline},
     read::batch_cache::UndoRecords,
     segment::Segment,
@@ -188,6 +193,12 @@ impl ReplayState {
             let state = &mut group.version.state;
             latest.others.get(number).map_or(&latest.group0, |it| &it.hard_state).copy_to(state);
         }
+    }
+
+    /// Drops the references to the segments before `oldest`, whose entries a later batch removes.
+    pub(super) fn release_before(&mut self, oldest: SegmentId) {
+        let mut release = SegmentRelease::before(oldest);
+        self.versions().for_each(|version| version.index.release_before(&mut release));
     }
 
     /// Adds `losses` to the records of the groups with these keys.

@@ -61,23 +61,29 @@ pub(crate) struct ChainSegment {
 }
 
 impl Chain {
-    /// Takes a chain that was loaded before the end of `newest` was known. Returns it if
-    /// [`load_chain`] would load the same segments for the complete `outline`, and miss none.
+    /// Takes a chain that was loaded before the end of `newest` was known. Returns the segments that
+    /// [`load_chain`] would load for the complete `outline`, if it misses none and the others are
+    /// undamaged.
     pub(crate) fn confirmed(
-        self,
+        mut self,
         fs: &dyn Fs,
         files: &BTreeMap<SegmentId, u64>,
         newest: &SegmentHeader,
         outline: &SegmentOutline,
     ) -> Option<Self> {
         let (walk, mut next) = begin_walk(fs, files, newest, outline);
-        for sealed in &self.segments {
-            let id = sealed.segment.id();
-            next.filter(|link| link.record.id == id && self.oldest_lost < Some(id))?;
-            next = sealed.next_link(&walk);
+        let mut count = 0;
+        while let Some(link) = next {
+            let id = link.record.id;
+            let is_named =
+                |it: &&ChainSegment| it.segment.id() == id && self.oldest_lost < Some(id);
+            next = self.segments.get(count).filter(is_named)?.next_link(&walk);
+            count += 1;
         }
-        let is_damaged = self.segments.iter().any(|sealed| sealed.is_damaged);
-        next.is_none().then_some(Self { oldest_lost: None, is_damaged, ..self })
+        let obsolete = self.segments.split_off(count);
+        let has_damage = |all: &[ChainSegment]| all.iter().any(|sealed| sealed.is_damaged);
+        let is_damaged = has_damage(&self.segments);
+        (!has_damage(&obsolete)).then_some(Self { oldest_lost: None, is_damaged, ..self })
     }
 }
 
