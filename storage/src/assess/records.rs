@@ -443,13 +443,12 @@ impl Record {
 impl Batch {
     fn heap_use(&self) -> usize {
         let of_change = |change: &Change| match change {
-            Change::Meta(_, slot) => size_of::<Change>() + slot.value.len(),
-            _ => size_of::<Change>(),
+            Change::Meta(_, slot) => slot.value.len(),
+            _ => 0,
         };
-        let of_group =
-            |it: &GroupChange| size_of_val(it) + it.changes.iter().map(of_change).sum::<usize>();
+        let of_group = |it: &GroupChange| heap_use_of(&it.changes, of_change);
         match &self.changes {
-            GroupChanges::Writes(groups) => groups.iter().map(of_group).sum(),
+            GroupChanges::Writes(groups) => heap_use_of(groups, of_group),
             GroupChanges::Rewritten(records) => size_of_val(&records[..]),
             GroupChanges::Marker(it) => {
                 size_of_val(&**it) + size_of_val(&it.writers[..]) + size_of_val(&it.hard_states[..])
@@ -466,6 +465,16 @@ impl Batch {
         };
         let Changes::One(Change::Entries(run)) = changes else { return None };
         (!self.is_marker).then_some((*number, *link, *run))
+    }
+}
+
+/// Returns the heap memory of a list, given that of each item. A single item is stored inline.
+fn heap_use_of<T>(list: &OneOrMany<T>, of_item: impl Fn(&T) -> usize) -> usize {
+    match list {
+        OneOrMany::One(item) => of_item(item),
+        OneOrMany::Many(items) => {
+            items.capacity() * size_of::<T>() + items.iter().map(of_item).sum::<usize>()
+        }
     }
 }
 
