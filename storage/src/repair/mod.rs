@@ -258,6 +258,9 @@ pub enum Step {
     RebuildGroup(u64),
     /// Drop the group with this internal number, because no record of its key survives.
     DropGroup(u32),
+    /// [Refill](crate::Log::refill) faulty entries from the replica, because the space for a new
+    /// segment is short. The fields are the key of their group, and their first and last index.
+    Refill(Option<u64>, Index, Index),
 }
 
 impl fmt::Display for Step {
@@ -299,6 +302,16 @@ impl fmt::Display for Step {
             Self::Remove(name) => write!(f, "remove {name}"),
             Self::Open => f.write_str("open the log once, and close it"),
             Self::RebuildGroup(key) => write!(f, "rebuild the log of group {key}"),
+            Self::Refill(key, first, last) => {
+                match first == last {
+                    true => write!(f, "refill entry {first}")?,
+                    false => write!(f, "refill entries {first}..{last}")?,
+                }
+                if let Some(key) = key {
+                    write!(f, " of group {key}")?;
+                }
+                f.write_str(" from the replica")
+            }
             Self::DropGroup(number) => {
                 write!(f, "drop the group with internal number {number}, whose key is lost")
             }
@@ -329,7 +342,7 @@ pub struct GroupPlan {
     pub fate: GroupOutcome,
     /// The first index of its log and one past the last, as far as they are known.
     pub window: (Index, Index),
-    /// Whether the repair writes the group's log again.
+    /// Whether the repair writes the group's log again, or [refills](Step::Refill) it.
     pub rebuilt: bool,
     /// Why the group stays damaged, or `None` if it has no damage after the repair.
     pub obstacle: Option<Obstacle>,

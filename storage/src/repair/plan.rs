@@ -519,7 +519,9 @@ impl Plan {
     /// Returns whether the plan copies data from an encrypted replica into an unencrypted log.
     fn stores_decrypted_data(&self) -> bool {
         let is_encrypted = |store: &Assessment| store.codec.mode() == Mode::Encrypted;
-        let is_fetch = |step: &Step| matches!(step, Step::Fetch(..) | Step::FetchSnapshot(..));
+        let is_fetch = |step: &Step| {
+            matches!(step, Step::Fetch(..) | Step::Refill(..) | Step::FetchSnapshot(..))
+        };
         self.steps.iter().any(is_fetch)
             && self.work.as_ref().is_some_and(|work| {
                 !is_encrypted(&work.local) && work.replica.as_ref().is_some_and(is_encrypted)

@@ -37,7 +37,17 @@ pub(super) fn steps(plan: &Plan, out: &mut Out) -> io::Result<()> {
     for (number, line) in (1..).zip(lines) {
         paragraph(&format!("  {number}. "), &line, out)?;
     }
+    if has_refills(plan) {
+        let note = "Space for a new segment is short, so the damaged bytes stay. `verify` reports \
+                    them as harmless until their segment is reclaimed.";
+        paragraph("  ", note, out)?;
+    }
     Ok(())
+}
+
+/// Returns whether `plan` refills entries in place of writing a segment.
+fn has_refills(plan: &Plan) -> bool {
+    matches!(plan.steps[..], [Step::Refill(..), ..])
 }
 
 fn describe_steps(steps: &[Step]) -> Vec<String> {
@@ -77,7 +87,8 @@ fn drops_entries(plan: &Plan, group: &GroupPlan) -> bool {
 }
 
 /// Returns the label, if any, and the description of the plan's effect on a group.
-fn describe_group(group: &GroupPlan, drops_entries: bool) -> (Option<&'static str>, String) {
+fn describe_group(plan: &Plan, group: &GroupPlan) -> (Option<&'static str>, String) {
+    let drops_entries = drops_entries(plan, group);
     let (label, loss) = match (group.obstacle, group.data_loss, group.fate) {
         (Some(why), _, GroupOutcome::Corrupt) => {
             return (Some("CORRUPT"), format!("these logs cannot be opened; {why}"));
@@ -104,6 +115,7 @@ fn describe_group(group: &GroupPlan, drops_entries: bool) -> (Option<&'static st
     let work = match (group.rebuilt, group.trimmed) {
         (true, _) if drops_entries => "rebuilt without the entries above; ",
         (true, Some(_)) => "rebuilt, with a snapshot in place of the first entries; ",
+        (true, None) if has_refills(plan) => "refilled; ",
         (true, None) => "rebuilt; ",
         (false, _) => "",
     };
@@ -128,7 +140,7 @@ pub(super) fn groups(plan: &Plan, out: &mut Out) -> io::Result<()> {
         outcomes.entry((obstacle, loss, group.slots_doubtful, work, fate)).or_default().push(group);
     }
     for same_outcome in outcomes.values().rev() {
-        let (word, message) = describe_group(same_outcome[0], drops_entries(plan, same_outcome[0]));
+        let (word, message) = describe_group(plan, same_outcome[0]);
         let mut keys: Vec<(u64, u64)> = Vec::new();
         for group in same_outcome {
             match keys.last_mut() {

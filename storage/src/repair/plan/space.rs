@@ -80,7 +80,13 @@ impl Plan {
         /// An upper bound on a batch with one refill, apart from its payload.
         const OVERHEAD: u64 = 256;
         self.hopeless = None;
-        self.steps.extend(refills.iter().flat_map(LogPlan::steps).chain([Step::Open]));
+        for log in refills {
+            let runs = log.sources.chunk_by(|a, b| a.last + 1 == b.first);
+            self.steps.extend(
+                runs.map(|run| Step::Refill(log.key, run[0].first, run[run.len() - 1].last)),
+            );
+        }
+        self.steps.push(Step::Open);
         self.bytes = 0;
         read_refills(refills, replica, |_, entry| {
             self.bytes += entry.payload.len() as u64 + OVERHEAD;

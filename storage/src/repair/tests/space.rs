@@ -51,16 +51,20 @@ fn refill_with_segment_size(size: u64) {
     let replica = fs.kill_image();
     let mut bytes = fs.read_file(Dir::Root, &name).unwrap();
     bytes[50_000] ^= 1;
+    bytes[250_000] ^= 1;
     fs.write_file(Dir::Root, &name, &bytes);
     fs.set_capacity(Some(fs.used() + (5 << 20)));
 
     let disk: Arc<dyn Fs> = Arc::new(fs);
     let request = RepairOptions { replica: Some(&replica), ..RepairOptions::default() };
     let options = crate::Options::new().segment_size(size);
-    request
+    let applied = request
         .for_group(None)
         .apply(&disk, &ApplyOptions { options, ..ApplyOptions::default() })
         .unwrap();
+    let refill = |index| Step::Refill(Some(1), index, index);
+    assert_eq!(applied.plan.steps, [refill(1), refill(3), Step::Open]);
+    assert_eq!(refill(3).to_string(), "refill entry 3 of group 1 from the replica");
     let groups = crate::Groups::open_on(disk, own).unwrap().0;
     assert!(groups.get(1).unwrap().at(1).unwrap().payload == vec![7; 100_000]);
 }
