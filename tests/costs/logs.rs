@@ -107,7 +107,8 @@ impl Shape {
         let path = oldest_with_entries(dir);
         let end = fs::read(&path).unwrap().iter().rposition(|byte| *byte != 0).unwrap() as u64;
         let file = fs::File::options().write(true).open(&path).unwrap();
-        file.write_all_at(&noise(1, 16 << 10), end - (64 << 10)).unwrap();
+        // The segment can end with a marker that lists every group.
+        file.write_all_at(&noise(1, 16 << 10), end - (64 << 10) - 16 * self.group_count).unwrap();
         let groups = self.open(dir);
         groups.default_log().unwrap().scrub_now();
         let mut faulty_count = 0;

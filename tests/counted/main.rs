@@ -11,6 +11,8 @@ mod interleaved;
 #[cfg(test)]
 mod large_batch;
 #[cfg(test)]
+mod passes;
+#[cfg(test)]
 mod tables;
 
 use std::sync::Arc;

@@ -259,3 +259,22 @@ fn one_scan_serves_all_groups_whose_index_file_was_deleted_after_the_open() {
     // A scan for each group would add at least one read for each.
     assert!(count_reads(true) < count_reads(false) + GROUP_COUNT - 1);
 }
+
+/// Without the standby files, the open must be able to replace a segment that has no entries.
+#[test]
+fn a_loaded_segment_keeps_few_versions() {
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(on(&fs), options()).unwrap();
+    for value in 0..=u8::MAX {
+        log.write(crate::Batch::new().save_meta(20, Class::Ordered, vec![value; 3000])).unwrap();
+    }
+    log.close().unwrap();
+    fs.names(Dir::Tmp).iter().for_each(|name| fs.remove_file(Dir::Tmp, name));
+    let (_, batches) = super::diagnose(&on(&fs), &options()).unwrap().cache.all(u64::MAX).unwrap();
+    assert_eq!((batches.len(), batches[0].undo.len()), (256, 1));
+    assert!(batches[1..250].iter().all(|batch| batch.undo.is_empty()));
+    for _ in 0..2 {
+        let (log, _) = Log::open_on(on(&fs), options()).unwrap();
+        assert_eq!(log.meta(20).unwrap(), vec![u8::MAX; 3000]);
+    }
+}

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use hardlog::{
-    Batch, Class, Entry, Groups, Log, Options,
+    Batch, Class, DataLoss, Entry, Groups, Log, Options,
     fs::{Dir, sim::SimFs},
     repair::{ApplyOptions, RepairOptions, retry_reads},
 };
@@ -57,12 +57,12 @@ fn damage_each(intact: &SimFs, value: &[u8]) -> Vec<SimFs> {
     all
 }
 
-/// Returns whether the log opens. It must then have lost nothing.
-fn opens(fs: &SimFs, key: Key) -> bool {
+/// Returns whether the log opens. It must then have all its data, and report at most `loss`.
+fn opens(fs: &SimFs, key: Key, loss: Option<DataLoss>) -> bool {
     let Ok((groups, _)) = Groups::open_on(Arc::new(fs.clone()), options()) else { return false };
     let Ok(log) = log_of(&groups, key) else { return false };
     assert_eq!([20, 21].map(|slot| log.meta(slot).unwrap()), [NEW, LASTING]);
-    assert_eq!(log.data_loss(), None);
+    assert!(log.data_loss() <= loss, "{:?}", log.data_loss());
     log.at(1).is_ok()
 }
 
@@ -79,9 +79,9 @@ fn only_the_latest_value_of_a_slot_is_needed() {
                 RepairOptions { keep_to: Some(key.is_none().into()), ..RepairOptions::default() };
             let how = ApplyOptions { options: options(), ..ApplyOptions::default() };
             request.for_group(None).apply(&retry_reads(Arc::new(repaired.clone())), &how).unwrap();
-            assert!(opens(&repaired, key), "{bits:04b}");
+            assert!(opens(&repaired, key, None), "{bits:04b}");
             for round in 0..3 {
-                assert!(verifies(&fs) && opens(&fs, key), "{bits:04b}, round {round}");
+                assert!(verifies(&fs) && opens(&fs, key, None), "{bits:04b}, round {round}");
                 for name in
                     fs.names(Dir::Root).iter().filter(|it| round == 1 && it.ends_with(".idx"))
                 {
@@ -91,7 +91,9 @@ fn only_the_latest_value_of_a_slot_is_needed() {
         }
         for fs in damage_each(&intact, LASTING) {
             let is_good = verifies(&fs);
-            assert_eq!([opens(&fs, key), opens(&fs, key)], [is_good; 2], "{bits:04b}");
+            // Damage to the copy in the last marker looks like a torn write.
+            let loss = (class == Class::Promise).then_some(DataLoss::UnprovenTail);
+            assert_eq!([opens(&fs, key, loss), opens(&fs, key, loss)], [is_good; 2], "{bits:04b}");
         }
     }
 }
