@@ -41,6 +41,11 @@ impl Shape {
         self.group_count * self.rounds
     }
 
+    /// Reclamation writes batches of up to a quarter of the default `batch_max`.
+    pub(crate) fn rewritten_batch_len(&self) -> u64 {
+        if self.past == Past::Rewritten { (self.segment_size / 2).min(32 << 20) / 4 } else { 0 }
+    }
+
     pub(crate) fn options(&self) -> Options {
         let options = Options::new().segment_size(self.segment_size).background(false);
         // An open keeps the unsynced batches, as the writer did.

@@ -41,22 +41,32 @@ struct Bound {
     heap: u64,
     heap_per_group: u64,
     heap_per_entry: u64,
+    /// The batches of rewritten entries that it may hold beside those buffers.
+    rewritten_batches: u64,
     /// How often it may read the length of the segments and index files.
     passes: u64,
 }
 
 const fn bound(name: &'static str, [heap, per_group, per_entry]: [u64; 3], passes: u64) -> Bound {
-    Bound { name, heap, heap_per_group: per_group, heap_per_entry: per_entry, passes }
+    Bound {
+        name,
+        heap,
+        heap_per_group: per_group,
+        heap_per_entry: per_entry,
+        rewritten_batches: 0,
+        passes,
+    }
 }
 
 /// Like a rotation, it takes up to 128 bytes for each index row of the segment that it seals. That
 /// segment has at most half of the entries.
 const OPEN: Bound = bound("open", [2 * MIB, 6 * KIB, 64], 3);
-const REPLAY: Bound = bound("replay", [2 * MIB, KIB, 24], 2);
-const SCRUB: Bound = bound("scrub", [2 * MIB, KIB, 24], 2);
+/// A scan holds a whole batch, and also its entries or the buffer that it has outgrown.
+const REPLAY: Bound = Bound { rewritten_batches: 2, ..bound("replay", [2 * MIB, KIB, 24], 2) };
+const SCRUB: Bound = Bound { name: "scrub", ..REPLAY };
 const STATUS: Bound = bound("status", [2 * MIB, 4 * KIB, 40], 2);
 const VERIFY: Bound = bound("verify", [16 * MIB, 4 * KIB, 40], 2);
-/// A damaged log takes the most passes.
+/// One pass copies. A damaged log is also verified three times, with up to two passes each.
 const BACKUP: Bound = bound("backup", [16 * MIB, 6 * KIB, 40], 7);
 /// These two sort up to 64 MiB of entries in memory.
 const EXPORT: Bound = bound("export", [72 * MIB, 6 * KIB, 40], 6);
@@ -107,6 +117,7 @@ impl Row {
         let read_bytes = bound.passes * self.files_len;
         let max = Cost {
             heap: bound.heap
+                + bound.rewritten_batches * shape.rewritten_batch_len()
                 + bound.heap_per_group * shape.group_count
                 + bound.heap_per_entry * shape.entry_count(),
             read_calls: read_bytes / READ_LEN + is_damaged * DAMAGE_CALLS,
