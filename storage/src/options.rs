@@ -17,9 +17,9 @@ pub use crate::{
 /// An open checks the payloads of the newest segment, but normally not those of older ones. Damage
 /// there is found by the background scrubber or by a read, which then fails.
 ///
-/// An unreadable sector is tried three times, one second apart. After that, `Faulty` treats it as
-/// damaged, and `Refuse` fails with [`Error::Io`](crate::Error::Io), which names the file and the
-/// offset.
+/// An unreadable sector that the open needs is tried three times, one second apart. After that,
+/// `Faulty` treats it as damaged, and `Refuse` fails with [`Error::Io`](crate::Error::Io), which
+/// names the file and the offset.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnDamage {
     /// Open fails with [`Error::Corrupt`](crate::Error::Corrupt); nothing is changed on disk.

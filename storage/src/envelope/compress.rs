@@ -6,6 +6,8 @@
 //! INVARIANT: decompression allocates at most 255 times its input and at most 512 MiB. The current
 //! `batch_max` is no bound, because an entry may have been written with other options.
 
+mod thorough;
+
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use super::{InvalidEnvelope, Settings};
@@ -45,7 +47,8 @@ impl BlockCompressor {
         Self { has_long_blocks: settings.has_long_blocks, ..Self::default() }
     }
 
-    /// Returns a compressor that tries every block, splits no long one, and accepts any saving.
+    /// Returns a compressor that searches every block thoroughly, splits no long one, and accepts any
+    /// saving.
     pub(crate) fn exhaustive() -> Self {
         Self { is_exhaustive: true, has_long_blocks: true, ..Self::default() }
     }
@@ -64,10 +67,12 @@ impl BlockCompressor {
 
     /// Appends the compressed form of `block` to `out`, if that saves enough.
     pub(crate) fn compress(&self, block: &[u8], out: &mut Vec<u8>) {
-        let saving_min = if self.is_exhaustive { 1 } else { block.len() / SAVING_DIVISOR };
+        if self.is_exhaustive {
+            return append_shortest(block, out);
+        }
         // `should_try` has counted this block. If the one before it shrank, a sample is wasted work.
         let is_promising = self.misses.load(Relaxed) <= 1 || may_shrink(block);
-        if is_promising && append_if_shorter(block, saving_min, out) {
+        if is_promising && append_if_shorter(block, block.len() / SAVING_DIVISOR, out) {
             self.misses.store(0, Relaxed);
         }
     }
@@ -81,6 +86,26 @@ pub(super) fn compress(payload: &[u8]) -> Option<Vec<u8>> {
     let mut content = u32::try_from(payload.len()).ok()?.to_le_bytes().to_vec();
     let saving_min = LEN_FIELD + payload.len() / SAVING_DIVISOR;
     append_if_shorter(payload, saving_min, &mut content).then_some(content)
+}
+
+/// Appends the shorter result of the two encoders to `out`, if that saves anything.
+fn append_shortest(plain: &[u8], out: &mut Vec<u8>) {
+    let start = out.len();
+    let usual_len = if append_if_shorter(plain, 1, out) { out.len() - start } else { plain.len() };
+    // A longer block is a single payload, which compresses as it did before.
+    if plain.len() > thorough::INPUT_LEN_MAX {
+        return;
+    }
+    let block = thorough::encode(plain);
+    let mut decoded = Vec::new();
+    // The original is about to be deleted, so the readers' decoder has to confirm the copy.
+    if block.len() < usual_len
+        && decompress_block(&block, plain.len(), &mut decoded).is_ok()
+        && decoded == plain
+    {
+        out.truncate(start);
+        out.extend_from_slice(&block);
+    }
 }
 
 /// Appends the LZ4 block for `plain` to `out` if that saves at least `saving_min` bytes.

@@ -121,9 +121,7 @@ fn a_packed_batch_is_shorter_and_expands_to_the_ordinary_one() {
         );
         let compressor = BlockCompressor::default();
         let part = filter_sections(&packed, Some(&compressor), |number, _| number != 1);
-        // LZ4 searches less after much noise, so it can miss matches that it found in the whole block.
-        let margin = if has_long_blocks(seed) { packed.len() / 16 } else { 0 };
-        assert!(part.is_none_or(|(part, _)| part.len() <= packed.len() + margin), "seed {seed}");
+        assert!(part.is_none_or(|(part, _)| part.len() <= packed.len()), "seed {seed}");
         let blocks = Blocks::of(&packed);
         for (payload, _) in payloads(&packed).into_iter().filter(|_| !blocks.is_empty()) {
             let block = blocks.iter().find(|block| block.plain.contains(&payload.start));
