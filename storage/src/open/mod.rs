@@ -323,13 +323,12 @@ impl TailPlan {
     fn of(fs: &dyn Fs, found: &SegmentFile, outline: &SegmentOutline, options: &Options) -> Self {
         let header = &found.header;
         let is_small = outline.condition == Condition::Intact
+            && !options.open_arguments.seals_all
             && outline.batches.totals.len <= replace_max(options)
             && !(header.confines_damage() && outline.may_record_repair(header.initial_synced_len));
-        let seals_all = must_seal_all(outline);
-        let proven = match seals_all {
-            true => outline.batches.len() - 1,
-            false => outline.last_sealable(header.initial_synced_len, fs.block()),
-        };
+        let sealable = outline.last_sealable(header.initial_synced_len, fs.block());
+        let seals_all = options.open_arguments.seals_all || must_seal_all(outline, sealable);
+        let proven = if seals_all { outline.batches.len() - 1 } else { sealable };
         let is_loaded = !seals_all && (is_small || may_be_standby(fs, outline, found.len));
         Self { is_small, seals_all, proven, is_loaded }
     }
@@ -437,10 +436,13 @@ fn apply_ending(newest: &mut ReplayState, outline: &SegmentOutline, codec: &Code
     Ok(())
 }
 
-/// Returns whether the successor must follow the end of valid data, because [`apply_ending`] may
-/// set an `Ordered` slot. State holds such a slot as of the sealed length, so the new value would
-/// be lost for every group with a copied batch.
-fn must_seal_all(outline: &SegmentOutline) -> bool {
+/// Returns whether the successor must follow the end of valid data, and not the record at position
+/// `sealable`. State holds an `Ordered` slot as of the sealed length. It would therefore lack a
+/// value that [`apply_ending`] sets, or one that is corrupt there and only replaced later.
+fn must_seal_all(outline: &SegmentOutline, sealable: usize) -> bool {
+    if outline.last_replacement > sealable {
+        return true;
+    }
     outline.ending.length == LengthVerdict::Truncated
         && (outline.rows.values().any(|row| row.state.ordered_loss_slot().is_some())
             || outline.batches.totals.sets_ordered_loss_slot)

@@ -3,11 +3,15 @@
 //! The scan uses `segment::walk`, and passes on what is needed to index the batches. It only notes
 //! that there is damage. The caller then asks `assess` what that means.
 
-use std::{collections::BTreeMap, ops::ControlFlow};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::ControlFlow,
+};
 
 use crate::{
     batch::{
-        PAGE,
+        Class, PAGE, SlotId,
+        change::Change,
         groups::{
             GroupNumber,
             changes::GroupChanges,
@@ -46,6 +50,10 @@ pub(crate) struct SegmentOutline {
     pub(crate) condition: Condition,
     /// The groups whose State row is lost. They have a substitute in `rows`.
     pub(crate) lost_rows: Vec<GroupNumber>,
+    /// The position of the last record that replaces a corrupt `Ordered` slot value, or 0.
+    pub(super) last_replacement: usize,
+    /// The slots whose corrupt value the records omit, until an `Ordered` value replaces it.
+    omitted_slots: BTreeSet<SlotId>,
     /// Corrupt groups in addition to those marked in their State rows.
     corrupt_groups: CorruptGroups,
 }
@@ -269,6 +277,23 @@ impl OutlineReader<'_> {
         if !at.state {
             self.add(at.offset, at, Some(changes.without_slots(&slots)));
         }
+        self.outline.omitted_slots.extend(slots);
+    }
+
+    /// Notes whether the newest record replaces a corrupt value.
+    fn note_replacements(&mut self) {
+        let SegmentOutline { batches, omitted_slots, last_replacement, .. } = &mut self.outline;
+        let changes = batches.kept.back().and_then(|record| record.changes.as_ref());
+        for group in changes.into_iter().flat_map(GroupChanges::per_group) {
+            for change in group.changes.iter() {
+                if let Change::Meta(key, slot) = change
+                    && slot.class == Class::Ordered
+                    && omitted_slots.remove(&(group.number, *key))
+                {
+                    *last_replacement = batches.len() - 1;
+                }
+            }
+        }
     }
 
     /// Records a gap. A placeholder without changes takes its position in the batch list.
@@ -295,6 +320,9 @@ impl OutlineReader<'_> {
         let changes = if marker { None } else { changes };
         ending.valid_end = at.end();
         batches.push(BatchRecord { offset, end: at.end(), seq, marker, changes }, rows);
+        if !self.outline.omitted_slots.is_empty() {
+            self.note_replacements();
+        }
     }
 }
 

@@ -66,6 +66,13 @@ fn opens(fs: &SimFs, key: Key, loss: Option<DataLoss>) -> bool {
     log.at(1).is_ok()
 }
 
+/// Applies a repair that drops nothing, and copies the batches of an added group.
+fn replace_newest_segment(fs: &SimFs, key: Key) {
+    let request = RepairOptions { keep_to: Some(key.is_none().into()), ..RepairOptions::default() };
+    let how = ApplyOptions { options: options(), ..ApplyOptions::default() };
+    request.for_group(None).apply(&retry_reads(Arc::new(fs.clone())), &how).unwrap();
+}
+
 #[test]
 fn only_the_latest_value_of_a_slot_is_needed() {
     for bits in 0..16 {
@@ -73,12 +80,8 @@ fn only_the_latest_value_of_a_slot_is_needed() {
         let class = if bits & 2 == 0 { Class::Ordered } else { Class::Promise };
         let intact = write(key, class, [bits & 4 != 0, bits & 8 != 0]);
         for fs in damage_each(&intact, OLD) {
-            // This replaces the newest segment, and copies the batches of an added group.
             let repaired = fs.kill_image();
-            let request =
-                RepairOptions { keep_to: Some(key.is_none().into()), ..RepairOptions::default() };
-            let how = ApplyOptions { options: options(), ..ApplyOptions::default() };
-            request.for_group(None).apply(&retry_reads(Arc::new(repaired.clone())), &how).unwrap();
+            replace_newest_segment(&repaired, key);
             assert!(opens(&repaired, key, None), "{bits:04b}");
             for round in 0..3 {
                 assert!(verifies(&fs) && opens(&fs, key, None), "{bits:04b}, round {round}");
@@ -94,6 +97,37 @@ fn only_the_latest_value_of_a_slot_is_needed() {
             // Damage to the copy in the last marker looks like a torn write.
             let loss = (class == Class::Promise).then_some(DataLoss::UnprovenTail);
             assert_eq!([opens(&fs, key, loss), opens(&fs, key, loss)], [is_good; 2], "{bits:04b}");
+        }
+    }
+}
+
+/// Zeroes the newest segment from each batch on. One batch has set both slots, so a log that opens
+/// must have both or neither.
+fn lose_each_tail(fs: &SimFs, key: Key, context: &str) {
+    let newest = hardlog_tests::evidence::segments(fs).pop().unwrap();
+    for header in &newest.headers {
+        let copy = fs.kill_image();
+        let mut bytes = copy.read_file(Dir::Root, &newest.name).unwrap();
+        bytes[header.end..].fill(0);
+        copy.write_file(Dir::Root, &newest.name, &bytes);
+        let Ok((groups, _)) = Groups::open_on(Arc::new(copy), options()) else { continue };
+        let Ok(log) = log_of(&groups, key) else { continue };
+        let has_value = log.meta(20).is_some_and(|value| value == OLD || value == NEW);
+        assert!(has_value || log.meta(21).is_none(), "{context}, from {}", header.end);
+    }
+}
+
+#[test]
+fn no_segment_starts_between_a_corrupt_value_and_its_replacement() {
+    for bits in 0..16 {
+        let key = (bits & 1 != 0).then_some(7);
+        let intact = write(key, Class::Ordered, [bits & 2 != 0, bits & 4 != 0]);
+        for fs in damage_each(&intact, OLD) {
+            if bits & 8 != 0 {
+                replace_newest_segment(&fs, key);
+            }
+            assert!(opens(&fs, key, None), "{bits:04b}");
+            lose_each_tail(&fs, key, &format!("{bits:04b}"));
         }
     }
 }

@@ -24,6 +24,8 @@ pub(in crate::assess) struct BadSlots {
     latest: BTreeMap<SlotId, u64>,
     /// The positions of the defects that report such batches.
     pub(super) defects: Vec<usize>,
+    /// An `Ordered` value has replaced a corrupt one.
+    pub(in crate::assess) has_replacement: bool,
 }
 
 impl BadSlots {
@@ -58,8 +60,8 @@ impl BadSlots {
                 }
                 if bad.contains(&(group.number, key)) {
                     self.latest.insert((group.number, key), offset);
-                } else {
-                    self.latest.remove(&(group.number, key));
+                } else if self.latest.remove(&(group.number, key)).is_some() {
+                    self.has_replacement |= slot.class == Class::Ordered;
                 }
             }
         }
