@@ -83,9 +83,11 @@ impl World {
 
     /// A trim past the marked snapshot is an operator's mistake, and so counts as a further fault.
     fn several_faults(&self, key: Key) -> Option<Tolerance> {
-        let view = self.history.state().get(&key);
-        let has_gap = view.is_some_and(|view| workload::is_trimmed_past_snapshot(view));
-        self.disk.damage.several().or(has_gap.then_some(Tolerance::SeveralFaults))
+        self.disk.damage.several().or(self.has_gap(key).then_some(Tolerance::SeveralFaults))
+    }
+
+    fn has_gap(&self, key: Key) -> bool {
+        self.history.state().get(&key).is_some_and(|view| workload::is_trimmed_past_snapshot(view))
     }
 
     /// Whether a group has entries for which neither a term nor the commit index confirms a copy.
@@ -156,7 +158,8 @@ impl World {
                 let from = loss.from.map(|from| from.max(first));
                 LogLoss { from, slot: false, vote: false, ..*loss }
             }
-            None => LogLoss { record, ..LogLoss::default() },
+            // Any repair closes a gap after the marked snapshot, if a newer file covers it.
+            None => LogLoss { record, mark: loss.mark && self.has_gap(key), ..LogLoss::default() },
         };
     }
 
