@@ -76,9 +76,11 @@ fn trust_indexes(chain: &mut [AssessedSegment], newest: Option<&SegmentScan>, is
         let has_no_cause = |scan: &SegmentScan| {
             scan.recorded_corrupt.values().all(|cause| cause.segment != segment.header.id)
         };
+        // A lost successor may have replaced entries that the file still lists.
+        let may_be_followed = segment.has_successor && segment.index.needs_search();
         segment.index_trust = Some(if is_sound {
             IndexTrust::Yes
-        } else if segment.index.needs_search() && with_state.is_some_and(has_no_cause) {
+        } else if may_be_followed && with_state.is_some_and(has_no_cause) {
             IndexTrust::WithState
         } else {
             IndexTrust::No

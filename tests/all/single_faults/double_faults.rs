@@ -5,11 +5,12 @@
 use std::{io::Read, sync::Arc};
 
 use hardlog::{
-    Groups, Log,
+    Entry, Groups, Log, Options,
     fs::{
-        Fs,
-        sim::{Rng, SimFs},
+        Dir, Fs,
+        sim::{Call, EIO, Effect, Fault as IoFault, Rng, SimFs, When},
     },
+    layout::segment_name,
     repair::{ApplyOptions, RepairOptions, retry_reads},
 };
 use hardlog_effort::{budget, setting};
@@ -107,4 +108,28 @@ fn check_log(history: &History, key: Key, log: &Log) -> Result<(), String> {
         return Err(format!("has a wrong snapshot {id:?}"));
     }
     Ok(())
+}
+
+#[test]
+fn a_flagged_index_file_does_not_vouch_for_entries_that_a_lost_successor_has_replaced() {
+    let fs = SimFs::new(1);
+    let options = Options::new().segment_size(64 << 10).background(false);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
+    log.append(&[Entry::new(1, 1, "kept"), Entry::new(2, 1, "replaced")]).unwrap();
+    log.rotate_now().unwrap();
+    // Read errors set the flag, although the segment is intact.
+    let next_read = When::Kind(Call::Read, fs.count(Call::Read));
+    fs.inject(IoFault::from_then_on(next_read, Effect::Fail(EIO)));
+    log.scrub_now();
+    fs.clear_faults();
+    log.scrub_now();
+    log.trim_tail(2).unwrap();
+    log.append(&[Entry::new(2, 2, "current"), Entry::new(3, 2, "next")]).unwrap();
+    log.rotate_now().unwrap();
+    log.close().unwrap();
+    let replica = fs.kill_image();
+    fs.remove_file(Dir::Root, &segment_name(2));
+    let request = RepairOptions { replica: Some(&replica), ..RepairOptions::default() };
+    let plan = request.for_group(None).plan(&fs).unwrap();
+    assert_eq!((plan.after, plan.loss), (Some((1, 4)), None));
 }
