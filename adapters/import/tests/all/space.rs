@@ -3,7 +3,7 @@
 use std::{fs, ops::Range, path::Path};
 
 use hardlog::fs::sim::Rng;
-use hardlog_raft_engine::Engine;
+use hardlog_raft_engine::{Config, Engine, convert};
 use serde_json::{Value, json};
 
 use crate::{
@@ -139,4 +139,24 @@ fn an_oversized_entry_is_named() {
     let config = serde_json::from_value(settings(home.path())).unwrap();
     let error = Engine::open_with_options(config, |it| it.batch_max(200 << 10)).unwrap_err();
     assert!(error.to_string().contains("entry 0 of region 1: with its 262"), "{error}");
+}
+
+#[test]
+fn the_forecast_suffices_for_entries_that_are_long_for_their_segments() {
+    let loads = [(60 << 10, 8), (300 << 10, 40), (1100 << 10, 20), (8 << 20, 1), (6 << 20, 3)];
+    for ((len, count), size) in loads.into_iter().flat_map(|it| [(it, "32KB"), (it, "2MB")]) {
+        let Some(volume) = Volume::mount(256 << 20) else { return };
+        let settings = json!({ "dir": volume.path().join("log"), "target-file-size": size });
+        let engine = theirs::Subject::open(&settings).unwrap();
+        let mut entry = random_entry(&mut Rng::new(1), 1, len, false);
+        for index in 1..=count {
+            entry.index = index;
+            engine.write(&[(1, Op::Append(vec![entry.clone()]))], 0, false);
+        }
+        drop(engine);
+        let config: Config = serde_json::from_value(settings.clone()).unwrap();
+        volume.leave(convert::check(&config, &config.to_options()).unwrap().unwrap().needed_len);
+        let error = ours::Subject::open(&settings).err();
+        assert!(error.is_none(), "{count} entries of {len} bytes, {size}: {error:?}");
+    }
 }

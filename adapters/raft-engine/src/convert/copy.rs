@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The bytes that are written at a time.
-const BATCH_LEN: usize = 256 << 10;
+pub(super) const BATCH_LEN: usize = 256 << 10;
 /// The longest entry or key-value. The rest of its batch must fit beside it.
 const ITEM_LEN_MAX: usize = BATCH_LEN_MAX - 4 * BATCH_LEN;
 

@@ -5,7 +5,7 @@ use std::{fmt::Write, fs, io, path::Path};
 use hardlog::{Mode, Options, StoreSize};
 
 use super::{
-    copy::{Summary, check_entry, check_value},
+    copy::{BATCH_LEN, Summary, check_entry, check_value},
     error::SourceError,
     progress::Progress,
     source::Source,
@@ -27,8 +27,14 @@ const ITEM_OVERHEAD: u64 = 16;
 const RUN_OVERHEAD: u64 = 80;
 /// A region's slot takes about this much at most. More key-values need a second group.
 const SLOT_LEN: u64 = 256;
-/// The unused ends of the segments take at most the data divided by this number.
-const SLACK_DIVISOR: u64 = 8;
+/// The unused ends of the segments take at most the data divided by a number in this range.
+const SLACK_DIVISOR_MIN: u64 = 2;
+const SLACK_DIVISOR_MAX: u64 = 8;
+/// The formula assumes short batches. The rewrite pool holds a long one twice, and both it and the
+/// segment have margins.
+const LONG_BATCH_COPIES: u64 = 4;
+/// The pool also holds the start of each segment into which a rewrite may split long batches.
+const POOL_PER_SEGMENT: u64 = 32 << 10;
 /// A padding has room for some new directories, and for the names of the files that replace each
 /// file, or each [`PADDED_PART_LEN`] bytes of a long one.
 const PADDING_LEN_MIN: u64 = 32 << 10;
@@ -86,11 +92,12 @@ pub(super) fn check_spill(directories: &Directories, source: &Source) -> Result<
 /// The space for the log of `source`, with its reserve. This reads and checks every entry.
 pub(super) fn needed_len(source: &Source, config: &Config, options: &Options) -> Result<u64> {
     let mut size = StoreSize::default();
-    let mut live = entries_len(source, options.mode())?;
+    let (mut live, mut longest) = entries_len(source, options.mode())?;
     for region in source.regions() {
         let mut len = 0;
         for (key, value) in source.values(region) {
             check_value(region, key.len() + value.len())?;
+            longest = longest.max(key.len() + value.len());
             len += (key.len() + value.len()) as u64 + ITEM_OVERHEAD;
             live += options.mode().entry_overhead();
         }
@@ -101,14 +108,20 @@ pub(super) fn needed_len(source: &Source, config: &Config, options: &Options) ->
     // The formula allows for garbage, which a new copy lacks. Only the first segment's data counts
     // for the reserve.
     let volume_len = fs2::total_space(&config.dir).ok().filter(|len| *len > 0);
-    size.live_bytes = live.min(config.segment_size(volume_len));
+    let segment_size = config.segment_size(volume_len);
+    size.live_bytes = live.min(segment_size);
     let rest = live - size.live_bytes;
     let directories = Directories::of(config)?;
     let staged_len = install_len(&directories)? * directories.all().count() as u64;
-    Ok(options.space_needed(size) + rest + rest / SLACK_DIVISOR + staged_len)
+    let batch_len = live.min((BATCH_LEN + longest) as u64);
+    // A batch that does not fit leaves the end of a segment unused.
+    let divisor = (segment_size / batch_len.max(1)).clamp(SLACK_DIVISOR_MIN, SLACK_DIVISOR_MAX);
+    let pool_len = LONG_BATCH_COPIES * batch_len + rest / segment_size * POOL_PER_SEGMENT;
+    Ok(options.space_needed(size) + rest + rest / divisor + pool_len + staged_len)
 }
 
-fn entries_len(source: &Source, mode: Mode) -> Result<u64> {
+/// Returns the space for all entries, and the length of the longest one.
+fn entries_len(source: &Source, mode: Mode) -> Result<(u64, usize)> {
     let stored_len = |block: &[u8]| match mode {
         Mode::Compressed => lz4_flex::block::compress(block).len().min(block.len()) as u64,
         _ => block.len() as u64,
@@ -117,9 +130,11 @@ fn entries_len(source: &Source, mode: Mode) -> Result<u64> {
     let mut len = 0;
     let mut block = Vec::new();
     let mut previous = None;
+    let mut longest = 0;
     for (region, index) in source.entries_by_block() {
         let entry = source.entry(region, index).map_err(SourceError::into_error)?;
         check_entry(region, index, entry.len())?;
+        longest = longest.max(entry.len());
         if block.len() + entry.len() > BLOCK_LEN {
             len += stored_len(&block);
             block.clear();
@@ -131,7 +146,7 @@ fn entries_len(source: &Source, mode: Mode) -> Result<u64> {
         }
         progress.advance(1);
     }
-    Ok(len + stored_len(&block))
+    Ok((len + stored_len(&block), longest))
 }
 
 /// The free bytes on the volume of `dir`, unless it reports no size.
