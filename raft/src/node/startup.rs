@@ -5,7 +5,7 @@ use std::path::Path;
 use hardlog::{
     Error as LogError, Log, Options, RecoveryReport,
     fs::Fs,
-    inspect::{self, Outcome, VerifyOptions},
+    inspect::{self, Code, Finding, Outcome, VerifyOptions},
     repair::{DamagedLog, Examined},
 };
 
@@ -159,9 +159,11 @@ fn stored_members(
 ) -> Option<Membership> {
     let quick = VerifyOptions::new().quick(true);
     let report = inspect::verify_with_keys(fs, quick, options.master_keys(), &mut |_| {}).ok()?;
-    // Without the newest State, only the older segments or a snapshot have the members.
+    let newest = report.segments.last().map(|segment| &segment.file);
+    let may_hide_slot = |it: &Finding| it.code == Code::W201 && Some(&it.file) == newest;
+    // Without the newest slots, only the older segments or a snapshot have the members.
     if report.outcome() == Outcome::Damaged
-        && report.summary.window.is_none()
+        && (report.summary.window.is_none() || report.findings.iter().any(may_hide_slot))
         && let Ok(Examined::Patient(damaged)) = examine()
     {
         return boot::salvaged_members(&damaged).ok();
