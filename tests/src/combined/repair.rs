@@ -44,8 +44,7 @@ impl World {
         if self.random.one_in(2) && self.repair_alone()? {
             return Ok(());
         }
-        let model = &self.history.states()[self.history.durable()];
-        let replica = replica_of(model, self.mode.apply(Options::new()));
+        let replica = replica_of(&self.replica_state(), self.mode.apply(Options::new()));
         let replica = replica.map_err(|e| format!("failed to write a replica: {e}"))?;
         let request = RepairOptions { replica: Some(&replica), ..RepairOptions::default() };
         let plan = match self.plan(&request) {
@@ -64,6 +63,22 @@ impl World {
         }
         self.count("repairs from a replica");
         self.apply(&request, &plan)
+    }
+
+    /// The durable state. If an earlier repair has lowered the default log's commit index, a peer
+    /// still has the higher one.
+    fn replica_state(&self) -> State {
+        let states = &self.history.states()[self.history.durable()..];
+        let mut state = states[0].clone();
+        let fs = self.disk.fs.kill_image();
+        let seen = plan_with(&fs, &RepairOptions::default(), &self.options());
+        if let Ok(Plan { commit, .. }) = seen
+            && states.iter().filter_map(|it| it.get(&None)).all(|view| view.commit < commit)
+            && let Some(view) = state.get_mut(&None).map(Arc::make_mut)
+        {
+            view.commit = view.commit.max(commit.min(view.next().saturating_sub(1)));
+        }
+        state
     }
 
     /// Returns false if only a replica can help.
