@@ -136,7 +136,8 @@ impl fmt::Display for Figure {
             None => "",
         };
         let value = if value.is_nan() { "–".into() } else { format!("{value:.2}{unit}") };
-        f.write_str(&row(&[name], &[engine, raw, &value, &limit, mark]))
+        let values: [&str; 5] = [engine, raw, &value, &limit, mark];
+        f.write_str(&row(&[name], &values))
     }
 }
 
