@@ -110,7 +110,7 @@ impl Originals {
                 step()?;
                 fs::remove_file(&file).map_err(Error::io("remove", &file))?;
             }
-            // DURABILITY: a file that returned without the list would stay for good. Some file
+            // DURABILITY: a file that reappeared without the list would never be deleted. Some file
             // systems also reuse the space only after this.
             sync(dir)?;
             if bytes > 0 {

@@ -3,7 +3,7 @@
 //! Such a test cannot wait for a result to learn what is durable. It records each batch beforehand,
 //! under its sequence number, and the ledger compares those numbers with the log's watermark.
 //!
-//! INVARIANT: `batches[n]` produced the history's state `n`. The first stands for the last open.
+//! INVARIANT: `batches[n]` produced the history's state `n`. State 0 is from the last open.
 
 use std::collections::BTreeMap;
 

@@ -282,7 +282,7 @@ fn a_conversion_that_lacks_space_deletes_no_file_beside_a_gap() {
             true => Err(io::ErrorKind::StorageFull.into()),
             false => Ok(()),
         };
-        // After the commit, it goes on in the space of its padding.
+        // After the commit, the conversion uses the space that its padding file has reserved.
         let result = in_place_stepwise(&config, &config.to_options(), &mut step);
         assert_eq!(result.is_ok(), home.join("hardlog.raftlog").exists());
         drop(ours::Subject::open(&settings(&home)).unwrap());

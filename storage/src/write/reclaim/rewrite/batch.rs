@@ -121,7 +121,8 @@ impl RewriteBatch {
         Ok(Self { bytes: encode(core, &items)?, items })
     }
 
-    /// Encodes a window group by group, or in its old batches and blocks if that is shorter.
+    /// Encodes a window group by group, or in its old batches and blocks if that is shorter. While
+    /// the disk has room, it tries the second form only if the first has grown.
     pub(super) fn shortest(core: &Core, window: Window) -> Result<VecDeque<Self>> {
         let one =
             |runs: Vec<_>| Self::new(core, runs.into_iter().map(RewriteItem::of_run).collect());
