@@ -13,6 +13,9 @@
 //! The voter enforces the rule, not the candidate. A majority without `maybe_lost` is therefore
 //! never delayed, and a candidate that runs an earlier release cannot bypass the rule.
 //!
+//! A removed voter reports no entries after its removal, because it is in no quorum for them, and
+//! an empty log once it knows that the removal is committed.
+//!
 //! INVARIANT: a report counts for a vote only if its sender has durably reached the election's term
 //! or a later term than the loss. Otherwise the sender could acknowledge an entry after reporting,
 //! and the old leader could commit it together with an acknowledgement that this node has lost.

@@ -8,7 +8,7 @@
 //! It reads the device, through a handle of its own so that it never blocks a reader. Once it finds
 //! damage, the log's reads of that segment bypass all caches and its mapping too. Otherwise a
 //! cached copy would hide the faulty entries until it is evicted, when the peers may have trimmed
-//! them.
+//! them. That also holds after a restart, but a rewrite still takes a good cached copy.
 //!
 //! Segments take turns with the marked snapshots (`snapshots`), within the same rate.
 
