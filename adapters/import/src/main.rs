@@ -166,7 +166,10 @@ fn check_all(dirs: &[Operand], mut options: ImportOptions) -> io::Result<ExitCod
     }
     for members in volumes.values() {
         let names: Vec<_> = members.iter().map(|(dir, _)| *dir).collect();
-        let needed_len: u64 = members.iter().map(|(_, forecast)| forecast.needed_len).sum();
+        // All but the last conversion may have room to keep their dead files, and any may be last.
+        let taken_len: u64 = members.iter().map(|(_, forecast)| forecast.taken_len).sum();
+        let dead_lens = members.iter().map(|(_, it)| it.taken_len.saturating_sub(it.needed_len));
+        let needed_len = taken_len - dead_lens.min().unwrap_or(0);
         let needed_mib = needed_len.div_ceil(1 << 20);
         write!(out, "space for {}: about {needed_mib} MiB needed, ", names.join(" and "))?;
         match members[0].1.free_len.map(|len| len >> 20) {

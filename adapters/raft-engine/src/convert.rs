@@ -19,7 +19,10 @@ pub mod source;
 mod space;
 mod tail;
 
-use std::{fs, io, mem, path::Path};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
 
 use hardlog::{
     Options,
@@ -37,7 +40,7 @@ use self::{copy::copy_source, source::Source};
 use crate::{
     Config, Error, Result,
     directory::{
-        Directories, LOCK, ORIGINAL, STAGED_LOG, STAGING, Step, check_no_originals, create_dir,
+        Directories, LOCK, ORIGINAL, STAGING, Step, check_no_originals, create_dir,
         remove_emptied_originals, remove_tree, replace_with_dir, staged_name, sync, sync_file,
     },
     originals::{new_list, write_list},
@@ -62,8 +65,8 @@ pub fn copy(config: &Config, _scratch: &Path, to: &Path, options: &Options) -> R
 }
 
 /// Converts raft-engine's files in the directories of `config` into a log in `config.dir`, which is
-/// created with `options`. The files that raft-engine needs, and those before a [`Gap`], move to the
-/// subdirectory `raft-engine-original`. Obsolete ones are deleted.
+/// created with `options`. The files move to the subdirectory `raft-engine-original`. Spare ones
+/// are deleted, and so are those without live data if the copy needs their space.
 ///
 /// Returns `None` if there was nothing to copy. After a crash or an error, call it again.
 ///
@@ -105,8 +108,15 @@ pub fn in_place_stepwise(
     sources.iter().try_for_each(|dir| sync(dir))?;
     let mut staged = stage(&directories, &source, options, step);
     let is_full = staged.as_ref().is_err_and(Error::is_disk_full);
-    if is_full && !source.obsolete.is_empty() {
-        delete_obsolete(&mut source, step)?;
+    if is_full && source.obsolete().next().is_some() {
+        if let Some(last) = source.dead.last() {
+            tracing::warn!(
+                last = %last.display(),
+                "deleting raft-engine's oldest files to free space; they hold no live data, but if \
+                 an older file or a spill-dir was left out, replace the node"
+            );
+        }
+        delete(source.obsolete(), step)?;
         // Entries that both queues had must now be read from the rewrite queue.
         source = Source::read(&sources).map_err(SourceError::into_error)?;
         staged = stage(&directories, &source, options, step);
@@ -116,7 +126,7 @@ pub fn in_place_stepwise(
         return Err(space::explain(&source, config, options, space::free_len(dir)));
     }
     let summary = staged?;
-    delete_obsolete(&mut source, step)?;
+    delete(source.spare.iter(), step)?;
     // This is the commit.
     replace_with_dir(dir, LOCK, step)?;
     directories.install(step)?;
@@ -147,10 +157,10 @@ fn prepare(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-fn delete_obsolete(source: &mut Source, step: Step<'_>) -> Result<()> {
-    for file in mem::take(&mut source.obsolete) {
+fn delete<'a>(files: impl Iterator<Item = &'a PathBuf>, step: Step<'_>) -> Result<()> {
+    for file in files {
         step()?;
-        fs::remove_file(&file).map_err(Error::io("remove", &file))?;
+        fs::remove_file(file).map_err(Error::io("remove", file))?;
         // DURABILITY: a crash must not keep a later deletion without this one, and so leave a gap.
         file.parent().map_or(Ok(()), sync)?;
     }
@@ -167,8 +177,7 @@ fn stage(
     step()?;
     discard(directories)?;
     let mut build = || {
-        let staging = create_dir(&directories.main, STAGING, step)?;
-        let log = create_dir(&staging, STAGED_LOG, step)?;
+        let log = directories.create_staging(step)?;
         secure_install(directories, source, step)?;
         step()?;
         copy_source(source, &log, options)

@@ -44,6 +44,8 @@ pub(crate) const LOCK: &str = "LOCK";
 /// The subdirectory in which a conversion works, and the one in it that holds the new log.
 pub(crate) const STAGING: &str = "converting";
 pub(crate) const STAGED_LOG: &str = "log";
+/// An empty directory in [`STAGING`], which records that a `spill-dir` takes part.
+const USES_SPILL: &str = "uses-spill-dir";
 /// The subdirectory that keeps raft-engine's files after a conversion.
 pub(crate) const ORIGINAL: &str = "raft-engine-original";
 /// The list of the originals that may be deleted; see `originals`.
@@ -66,6 +68,7 @@ impl Drop for FileLock {
 }
 
 /// The directories of a configuration.
+#[derive(Clone)]
 pub(crate) struct Directories {
     pub(crate) main: PathBuf,
     spill: Option<PathBuf>,
@@ -126,14 +129,33 @@ impl Directories {
     /// Whether a committed conversion has left out the files in the `spill-dir`.
     pub(crate) fn is_spill_forgotten(&self) -> Result<bool> {
         let Some(spill) = &self.spill else { return Ok(false) };
-        let has_guard = |dir: &Path| {
-            dir.join(RAFT_ENGINE_GUARD).is_dir()
-                || dir.join(staged_name(RAFT_ENGINE_GUARD)).is_dir()
-        };
-        Ok(has_guard(&self.main)
-            && !has_guard(spill)
+        let guards = [RAFT_ENGINE_GUARD, &staged_name(RAFT_ENGINE_GUARD)];
+        Ok(guards.iter().any(|name| self.main.join(name).is_dir())
+            && !self.has_spill_guard()
             && names(spill)?.iter().any(|name| is_data(name))
             && (self.is_committed() || self.has_log()?))
+    }
+
+    /// Whether the `spill-dir` has a guard. One staged by an abandoned attempt does not count.
+    fn has_spill_guard(&self) -> bool {
+        self.spill.as_ref().is_some_and(|spill| {
+            let is_staged = spill.join(staged_name(RAFT_ENGINE_GUARD)).is_dir();
+            spill.join(RAFT_ENGINE_GUARD).is_dir() || (is_staged && self.spill_record().exists())
+        })
+    }
+
+    fn spill_record(&self) -> PathBuf {
+        self.main.join(STAGING).join(USES_SPILL)
+    }
+
+    /// Creates the staging directory, which the caller syncs. Returns the place for the log in it.
+    #[cfg(feature = "convert")]
+    pub(crate) fn create_staging(&self, step: Step<'_>) -> Result<PathBuf> {
+        let staging = create_dir(&self.main, STAGING, step)?;
+        if self.spill.is_some() {
+            create_dir(&staging, USES_SPILL, step)?;
+        }
+        create_dir(&staging, STAGED_LOG, step)
     }
 
     /// Removes everything that has a staged name.
@@ -299,6 +321,16 @@ impl Directories {
 
     /// Replaces raft-engine's files with the staged log. The caller holds the lock.
     pub(crate) fn install(&self, step: Step<'_>) -> Result<()> {
+        // Any file that stayed in the `spill-dir` would hide those of a later revert.
+        if self.spill_record().exists() && !self.has_spill_guard() {
+            return Err(Error::other(format!(
+                "cannot resume the conversion or revert of {}: the spill-dir with which it began \
+                 is missing; mount it, and set `spill-dir` or pass --spill-dir; if it is \
+                 permanently lost, delete {}, because the log has all data",
+                self.main.display(),
+                self.spill_record().display()
+            )));
+        }
         if self.is_spill_forgotten()? {
             // Those files stay in place, so that an open refuses the incomplete log.
             return Self::only(&self.main).install(step);

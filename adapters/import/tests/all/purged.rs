@@ -37,13 +37,24 @@ fn log_count(dir: &Path) -> usize {
     files(dir).keys().filter(|name| name.contains(".raftlog")).count()
 }
 
+/// Runs a conversion whose copies all find the disk full.
+pub(crate) fn delete_dead_files(dir: &Path) {
+    let config: hardlog_raft_engine::Config = serde_json::from_value(settings(dir)).unwrap();
+    let mut step = || match dir.join("converting").exists() {
+        true => Err(io::ErrorKind::StorageFull.into()),
+        false => Ok(()),
+    };
+    in_place_stepwise(&config, &config.to_options(), &mut step).unwrap_err();
+}
+
 /// Converts a copy of `dir`, and compares it and its originals with what raft-engine finds in another
-/// copy. Returns the number of `.raftlog` files among the originals.
+/// copy. Returns the number of `.raftlog` files that are kept even if space is short.
 fn convert(dir: &Path) -> usize {
     let root = temp_dir();
     let [old, new] = ["old", "new"].map(|name| root.path().join(name));
     [&old, &new].into_iter().for_each(|copy| copy_tree(dir, copy));
     let expected = theirs::Subject::read_directory(&settings(&old));
+    delete_dead_files(&new);
     assert!(ours::Subject::read_directory(&settings(&new)) == expected);
     let original = new.join("raft-engine-original");
     let count = log_count(&original);

@@ -2,7 +2,7 @@
 
 use std::{
     fs, io,
-    os::unix::fs::{MetadataExt, chown},
+    os::unix::fs::{MetadataExt, chown, symlink},
     path::Path,
 };
 
@@ -214,6 +214,21 @@ fn the_originals_of_an_earlier_release_outlast_a_revert_and_the_next_conversion(
         assert!(ours::Subject::read_directory(&settings(home)) == expected);
         assert!(kept("raft-engine-original-1") == originals);
     }
+}
+
+#[test]
+fn a_dangling_link_in_place_of_the_originals_is_set_aside() {
+    let home = temp_dir();
+    let home = home.path();
+    let expected = switch(home);
+    for dir in ["raft", "spill"].map(|name| home.join(name)) {
+        fs::remove_dir_all(dir.join("raft-engine-original")).unwrap();
+        symlink("gone", dir.join("raft-engine-original")).unwrap();
+        symlink("gone", dir.join("raft-engine-original-1")).unwrap();
+    }
+    revert(&home.join("raft"), &options(home)).unwrap();
+    assert!(home.join("raft/raft-engine-original-2").is_symlink());
+    assert!(theirs::Subject::read_directory(&settings(home)) == expected);
 }
 
 #[test]

@@ -81,6 +81,19 @@ fn a_half_switched_node_is_predicted_and_goes_back_without_free_space() {
 }
 
 #[test]
+fn the_forecast_for_two_directories_allows_for_the_dead_files_that_the_first_keeps() {
+    let Some(volume) = Volume::mount(256 << 20) else { return };
+    let dirs = ["dead", "live"].map(|name| volume.path().join(name));
+    dirs.iter().for_each(|dir| write_source(dir, 16));
+    theirs::Subject::open(&settings(&dirs[0])).unwrap().write(&[(1, Op::Compact(44))], 0, true);
+    let (_, text) = run_program(volume.path(), "--check dead live --target-file-size 1MB");
+    volume.leave(needed_len(&text.replace("live: about", "needs about")));
+    for dir in &dirs {
+        ours::Subject::open(&settings(dir)).unwrap();
+    }
+}
+
+#[test]
 fn a_write_takes_the_space_of_verified_originals_and_names_the_others() {
     let Some(volume) = Volume::mount(256 << 20) else { return };
     let dirs = ["own", "other", "gap", "earlier"].map(|name| volume.path().join(name));

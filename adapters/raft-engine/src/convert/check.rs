@@ -20,6 +20,9 @@ pub struct Forecast {
     /// A generous estimate of the free bytes that it needs: the new log with its reserve, less the
     /// obsolete files that it can delete first.
     pub needed_len: u64,
+    /// The free bytes that it takes if there is room to keep the files without live data. This is
+    /// at least `needed_len`.
+    pub taken_len: u64,
     /// The free bytes on the directory's volume, if that reports a size.
     pub free_len: Option<u64>,
     /// A number that is equal for the directories of one volume.
@@ -50,10 +53,11 @@ pub fn check(config: &Config, options: &Options) -> Result<Option<Forecast>> {
     let source = Source::read(&sources).map_err(SourceError::into_error)?;
     let volume = volume_of(dir);
     space::check_spill(&directories, &source)?;
-    let obsolete_len = space::obsolete_len(&source, dir);
+    let log_len = space::needed_len(&source, config, options)?;
     Ok(Some(Forecast {
         summary: Summary::of(&source),
-        needed_len: space::needed_len(&source, config, options)?.saturating_sub(obsolete_len),
+        needed_len: log_len.saturating_sub(space::len_on_volume(source.obsolete(), dir)),
+        taken_len: log_len.saturating_sub(space::len_on_volume(source.spare.iter(), dir)),
         gap: source.gap,
         free_len: space::free_len(dir),
         volume,

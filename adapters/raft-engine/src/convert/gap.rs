@@ -42,6 +42,12 @@ pub struct Gap {
     pub is_incomplete: bool,
 }
 
+impl Gap {
+    pub(super) fn may_hide_data(&self) -> bool {
+        self.is_incomplete || !self.regions.is_empty()
+    }
+}
+
 impl fmt::Display for Gap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(

@@ -31,14 +31,14 @@ use hardlog::{
     layout::{Classified, RAFT_ENGINE_GUARD, RAFT_ENGINE_MARKER, classify},
 };
 
-use self::current::{EmptyRegions, current_originals};
+use self::current::{check_forgotten_spill, current_originals};
 pub use self::log::StoppedLog;
 use super::{copy::Summary, error::SourceError, source, space};
 use crate::{
     Config, Error, Result,
     directory::{
-        Directories, LOCK, ORIGINAL, STAGED_LOG, STAGED_REVERT, STAGING, Step, create_dir, is_data,
-        names, remove_tree, rename, replace_with_dir, staged_name, sync, sync_file,
+        Directories, LOCK, ORIGINAL, STAGED_REVERT, STAGING, Step, create_dir, is_data, names,
+        remove_tree, rename, replace_with_dir, staged_name, sync, sync_file,
     },
     originals::{Originals, new_list, read_list, write_list},
 };
@@ -58,11 +58,10 @@ pub fn revert(
     export: Export<'_>,
     step: &mut dyn FnMut() -> io::Result<()>,
 ) -> Result<Option<Summary>> {
-    let mut directories = Directories::of(config)?;
-    let is_spill_forgotten = directories.is_spill_forgotten()?;
-    if is_spill_forgotten {
-        directories = Directories::only(&directories.main);
-    }
+    let given = Directories::of(config)?;
+    let is_spill_forgotten = given.is_spill_forgotten()?;
+    let directories =
+        if is_spill_forgotten { Directories::only(&given.main) } else { given.clone() };
     let dir = &directories.main;
     let refuse = |why| Err(Error::other(format!("cannot revert {}: {why}", dir.display())));
     directories.resume(step)?;
@@ -100,8 +99,7 @@ pub fn revert(
     directories.remove_leftovers()?;
     let log = StoppedLog::open(dir, options)?;
     let model = log.segment_metadata()?;
-    let empty = if is_spill_forgotten { EmptyRegions::Ignored } else { EmptyRegions::Compared };
-    let summary = match current_originals(&directories, &log, empty)? {
+    let summary = match current_originals(&directories, &log)? {
         Some(summary) => {
             drop(log);
             summary
@@ -114,6 +112,9 @@ pub fn revert(
         }
         None => renew_originals(&directories, log, options, export, step)?,
     };
+    if is_spill_forgotten {
+        check_forgotten_spill(&given)?;
+    }
     // A later conversion takes a spill-dir without this file for one that is not mounted.
     for lock in directories.all().skip(1).map(|dir| dir.join(LOCK)).filter(|it| !it.exists()) {
         let created = fs::File::create_new(&lock).and_then(|_| copy_access(&model, &lock));
@@ -172,9 +173,6 @@ fn renew_originals(
             drop(log);
             return replace_originals(directories, step).map(|()| summary);
         }
-    }
-    if let Some(summary) = current_originals(directories, &log, EmptyRegions::Ignored)? {
-        return Ok(summary);
     }
     // This reads every entry, so the originals of a damaged log stay.
     let needed_len = log.exported_len()? + space::install_len(directories)?;
@@ -268,9 +266,10 @@ fn replace_originals(directories: &Directories, step: Step<'_>) -> Result<()> {
     Originals::of(directories).delete_verified(step)?;
     for dir in directories.all() {
         let original = dir.join(ORIGINAL);
-        if !names(&original)?.is_empty() {
+        if original.is_symlink() || !names(&original)?.is_empty() {
             let mut numbered = (1u64..).map(|number| dir.join(format!("{ORIGINAL}-{number}")));
-            let kept = numbered.find(|path| !path.exists()).expect("most numbers are free");
+            let kept =
+                numbered.find(|it| it.symlink_metadata().is_err()).expect("most numbers are free");
             rename(&original, &kept, step)?;
             let kept = kept.display();
             tracing::warn!(%kept, "keeping old files of raft-engine, which are not in use");
@@ -292,11 +291,10 @@ fn uninstall(directories: &Directories, step: Step<'_>) -> Result<()> {
     directories.guard()?;
     space::pad(dir, space::padding_len(directories)?)?;
     replace_with_dir(dir, LOCK, step)?;
-    let staging = create_dir(dir, STAGING, step)?;
-    let log = create_dir(&staging, STAGED_LOG, step)?;
+    let log = directories.create_staging(step)?;
     // DURABILITY: nothing may start on a part of the log, and its files must not move into a
-    // directory that a crash can undo.
-    sync(&staging)?;
+    // directory that a crash can undo. The record of a `spill-dir` must precede any change there.
+    sync(&dir.join(STAGING))?;
     sync(dir)?;
     let is_log = |name: &str| {
         matches!(classify(Dir::Root, name), Classified::Segment(_) | Classified::Index(_))

@@ -37,8 +37,11 @@ pub struct Source {
     /// Indexed by [`FilePosition`].
     files: Vec<QueueFile>,
     regions: Regions,
-    /// The files without which raft-engine finds the same data, oldest first.
-    pub(super) obsolete: Vec<PathBuf>,
+    /// The files that wait for reuse.
+    pub(super) spare: Vec<PathBuf>,
+    /// The oldest files, which hold no live data. Their deletion leaves a gap if an even older file
+    /// was left out, which nothing reveals.
+    pub(super) dead: Vec<PathBuf>,
     pub(super) gap: Option<Gap>,
     /// The block that was read last, with its file and its bytes.
     cached: Cell<Option<(Block, Reader, Vec<u8>)>>,
@@ -96,23 +99,28 @@ impl Source {
         } else {
             needed.unwrap_or(end - 1) - next
         };
-        let dead = &appended[..dead_count as usize];
-        let obsolete = reserved.iter().chain(dead).map(|file| file.path.clone()).collect();
+        let dead = appended[..dead_count as usize].iter().map(|file| file.path.clone()).collect();
+        let spare = reserved.into_iter().map(|file| file.path).collect();
         let files = [rewritten, appended].concat();
         let cached = Cell::new(None);
-        Ok(Self { files, regions, obsolete, gap, cached, _locks: locks })
+        Ok(Self { files, regions, spare, dead, gap, cached, _locks: locks })
     }
 
     /// The names of the files that a copy replaces, unless a file before the gap has the same one.
     pub(super) fn verified_names(&self) -> Vec<String> {
         // What precedes a gap is of no use without the files after it.
-        if self.gap.as_ref().is_some_and(|gap| gap.is_incomplete || !gap.regions.is_empty()) {
+        if self.gap.as_ref().is_some_and(Gap::may_hide_data) {
             return Vec::new();
         }
         let ignored = self.gap.iter().flat_map(|gap| &gap.files);
         let ignored: HashSet<_> = ignored.filter_map(|path| path.file_name()).collect();
         let names = self.paths().filter_map(Path::file_name).filter(|it| !ignored.contains(it));
         names.map(|name| name.to_string_lossy().into_owned()).collect()
+    }
+
+    /// The files without which raft-engine finds the same data, oldest first.
+    pub(super) fn obsolete(&self) -> impl Iterator<Item = &PathBuf> {
+        self.spare.iter().chain(&self.dead)
     }
 
     /// The files that raft-engine would replay.

@@ -1,6 +1,10 @@
 //! Estimates the disk space of a conversion, and explains a lack of it.
 
-use std::{fmt::Write, fs, io, path::Path};
+use std::{
+    fmt::Write,
+    fs, io,
+    path::{Path, PathBuf},
+};
 
 use hardlog::{Mode, Options, StoreSize};
 
@@ -66,17 +70,18 @@ pub(super) fn pad(dir: &Path, len: u64) -> Result<()> {
     sync_file(&path)
 }
 
-/// The bytes that a conversion can free on the volume of `dir`.
-pub(super) fn obsolete_len(source: &Source, dir: &Path) -> u64 {
+/// The bytes that `files` take on the volume of `dir`.
+pub(super) fn len_on_volume<'a>(files: impl Iterator<Item = &'a PathBuf>, dir: &Path) -> u64 {
     let volume = volume_of(dir);
-    source.obsolete.iter().filter(|file| volume_of(file) == volume).map(|it| file_len(it)).sum()
+    files.filter(|file| volume_of(file) == volume).map(|file| file_len(file)).sum()
 }
 
 /// Fails if the `spill-dir` has a volume of its own, and that is too full.
 pub(super) fn check_spill(directories: &Directories, source: &Source) -> Result<()> {
     let main = &directories.main;
     for spill in directories.all().filter(|dir| volume_of(dir) != volume_of(main)) {
-        let needed_len = install_len(directories)?.saturating_sub(obsolete_len(source, spill));
+        let needed_len =
+            install_len(directories)?.saturating_sub(len_on_volume(source.obsolete(), spill));
         if free_len(spill).is_some_and(|len| len < needed_len) {
             return Err(disk_full(format!(
                 "cannot convert {}: the spill-dir {} is full, and needs about {} MiB; {ADVICE}",

@@ -1,22 +1,14 @@
 //! Decides whether a revert can put the original files back.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::StoppedLog;
 use crate::{
-    Engine, Result,
-    convert::{copy::Summary, source::Source},
+    Engine, Error, Result,
+    convert::{copy::Summary, error::SourceError, gap::Gap, source::Source},
     directory::{Directories, ORIGINAL, VERIFIED, has_originals, is_data, names, sync_file},
     originals::read_list,
 };
-
-/// Like a purge, a conversion may have deleted the last record of a region without entries or keys.
-/// A copy restores such a region, but is not always possible.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum EmptyRegions {
-    Compared,
-    Ignored,
-}
 
 /// Describes the originals, if every entry and key-value in them equals the log's.
 ///
@@ -25,12 +17,14 @@ pub(super) enum EmptyRegions {
 pub(super) fn current_originals(
     directories: &Directories,
     log: &StoppedLog,
-    empty: EmptyRegions,
 ) -> Result<Option<Summary>> {
     let Some(source) = read(directories)? else { return Ok(None) };
     let engine = &log.engine;
     let regions = engine.raft_groups();
-    if empty == EmptyRegions::Compared && !source.regions().eq(regions.iter().copied()) {
+    // Earlier releases, which wrote no list, deleted dead files after the copy. Like a purge, that
+    // can drop a region without entries or keys.
+    let has_list = read_list(&directories.main)?.is_some();
+    if has_list && !source.regions().eq(regions.iter().copied()) {
         return Ok(None);
     }
     for region in source.regions().chain(regions) {
@@ -50,6 +44,26 @@ pub(super) fn current_originals(
     source.paths().try_for_each(sync_file)?;
     tracing::info!("the original files are still current, and will be put back");
     Ok(Some(Summary::of(&source)))
+}
+
+/// Fails if the originals no longer join the files of a `spill-dir` that their conversion left out.
+pub(super) fn check_forgotten_spill(directories: &Directories) -> Result<()> {
+    let original = directories.main.join(ORIGINAL);
+    let all: Vec<_> = [original.as_path()].into_iter().chain(directories.all().skip(1)).collect();
+    let gap_in =
+        |dirs: &[&Path]| Source::read(dirs).map(|it| it.gap).map_err(SourceError::into_error);
+    let Some(gap) = gap_in(&all)?.filter(Gap::may_hide_data) else { return Ok(()) };
+    // A conversion that has seen a gap has deleted none of these files.
+    if gap_in(&[&original])?.is_some() {
+        return Ok(());
+    }
+    Err(Error::other(format!(
+        "cannot revert {}: it was converted without that spill-dir, and raft-engine would ignore \
+         the data of regions {:?} before a gap in the file numbers; check the path, or replace the \
+         node; only if that gap is older than the conversion, revert without --spill-dir",
+        directories.main.display(),
+        gap.regions
+    )))
 }
 
 /// Reads the originals, if they are as one conversion has left them.
