@@ -180,7 +180,7 @@ pub fn key_bytes(number: u64) -> [u8; 32] {
 pub fn noise(seed: u64, len: usize) -> Vec<u8> {
     let (mut rng, mut bytes) = (Rng::new(seed), Vec::with_capacity(len + 8));
     while bytes.len() < len {
-        bytes.extend(rng.next_u64().to_le_bytes());
+        bytes.extend_from_slice(&rng.next_u64().to_le_bytes());
     }
     bytes.truncate(len);
     bytes

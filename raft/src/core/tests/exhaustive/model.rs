@@ -80,6 +80,9 @@ pub(super) struct State {
 /// The nodes after a step, by the step and their fingerprints before it.
 type StepCache = HashMap<(Step, [u64; 2]), [Arc<Image>; 2]>;
 
+/// By a node's fingerprint, the inputs that exchanges have given it, and the node after them.
+type InputCache = HashMap<u64, Vec<(Vec<Input>, Arc<Image>)>>;
+
 /// The result of the progress check, by the nodes' fingerprints and the committed terms.
 type ProgressCache = HashMap<([u64; 3], Vec<Term>), bool>;
 
@@ -88,6 +91,8 @@ pub(super) struct Search {
     broken: Option<BrokenRule>,
     properties: Vec<&'static str>,
     cache: Mutex<StepCache>,
+    /// Different peers often send the same messages, and a fingerprint is expensive.
+    successors: Mutex<InputCache>,
     expanded: AtomicUsize,
     /// States that differ only in their history share one progress check.
     progress: Mutex<ProgressCache>,
@@ -104,6 +109,7 @@ impl Search {
             broken,
             properties: properties.to_vec(),
             cache: Mutex::default(),
+            successors: Mutex::default(),
             expanded: AtomicUsize::new(0),
             progress: Mutex::default(),
         }
@@ -126,7 +132,9 @@ impl Search {
         let before = ids.map(|id| &*state.nodes[id as usize - 1]);
         let key = (step, before.map(|node| node.fingerprint));
         let mut cache = self.cache.lock().unwrap();
-        let after = cache.entry(key).or_insert_with(|| run(step, before));
+        let after = cache
+            .entry(key)
+            .or_insert_with(|| run(step, before, &mut self.successors.lock().unwrap()));
         for (id, node) in ids.into_iter().zip(after) {
             let newly_committed = node.terms.iter().take(node.commit).skip(state.committed.len());
             state.committed.extend(newly_committed.map(|term| (*term, node.term)));
@@ -240,7 +248,7 @@ impl State {
     }
 }
 
-fn run(step: Step, [first, second]: [&Image; 2]) -> [Arc<Image>; 2] {
+fn run(step: Step, [first, second]: [&Image; 2], cache: &mut InputCache) -> [Arc<Image>; 2] {
     let mut node = first.node.clone();
     match step {
         Step::Event(_, event) => {
@@ -258,9 +266,22 @@ fn run(step: Step, [first, second]: [&Image; 2]) -> [Arc<Image>; 2] {
         Step::Exchange(_, _, kind) => {
             let mut pair = [node, second.node.clone()];
             exchange(kind, &mut pair);
-            pair.map(Node::into_image)
+            let [sender, receiver] = pair;
+            [successor(first, sender, cache), successor(second, receiver, cache)]
         }
     }
+}
+
+/// Returns the image of `node`, which differs from `before` only by the inputs that it has handled.
+fn successor(before: &Image, mut node: Node, cache: &mut InputCache) -> Arc<Image> {
+    let inputs = std::mem::take(&mut node.inputs);
+    let known = cache.entry(before.fingerprint).or_default();
+    if let Some((_, image)) = known.iter().find(|(handled, _)| *handled == inputs) {
+        return Arc::clone(image);
+    }
+    let image = node.into_image();
+    known.push((inputs, Arc::clone(&image)));
+    image
 }
 
 fn exchange(kind: Exchange, pair: &mut [Node; 2]) {

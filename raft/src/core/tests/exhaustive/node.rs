@@ -34,7 +34,7 @@ pub(super) enum BrokenRule {
     FullLeaderStays,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) enum Input {
     Message(Message),
     PeerState(NodeId, PeerState),
@@ -67,6 +67,8 @@ pub(super) struct Output {
 pub(super) struct Node {
     pub(super) core: Core<Memory>,
     pub(super) is_full: bool,
+    /// What it has handled since it was last an [`Image`].
+    pub(super) inputs: Vec<Input>,
     broken: Option<BrokenRule>,
 }
 
@@ -91,7 +93,7 @@ impl Node {
         let identity = Identity { id, voters: IDS.into_iter().collect(), seed: 0 };
         let saved = (disk.hard_state, disk.configurations.clone());
         let core = Core::restored(identity, config, disk, saved);
-        let mut node = Self { core, is_full: false, broken };
+        let mut node = Self { core, is_full: false, inputs: Vec::new(), broken };
         node.reset_clocks();
         node
     }
@@ -115,6 +117,7 @@ impl Node {
     }
 
     pub(super) fn handle(&mut self, input: Input) -> Output {
+        self.inputs.push(input.clone());
         let reports = matches!(input, Input::PeerState(..) | Input::SendPeerStates);
         let mut output = Output::default();
         let core = &mut self.core;
@@ -211,6 +214,7 @@ impl Node {
         if self.core.role() == RoleName::Leader {
             self.handle(Input::Resend);
         }
+        self.inputs = Vec::new();
         let disk = self.core.log.base_mut().clone();
         let core = &self.core;
         let mut hasher = DefaultHasher::new();
