@@ -160,8 +160,8 @@ pub(crate) struct AssessedSegment {
     pub(crate) sealed_len: Option<u64>,
     /// The segment has no damage and is consistent with the segments before it.
     pub(crate) is_intact: bool,
-    /// One of its batches replaces a corrupt `Ordered` slot value.
-    pub(crate) has_replaced_slot: bool,
+    /// The groups for which one of its batches replaces a corrupt `Ordered` slot value.
+    pub(crate) groups_with_replaced_slot: BTreeSet<GroupNumber>,
     /// The offset at which its valid data ends.
     pub(crate) end: u64,
     /// The id of the last entry of group 0 at the end of this segment, if there is one.
@@ -250,7 +250,7 @@ impl AssessedSegment {
             follows_index: false,
             sealed_len,
             is_intact: false,
-            has_replaced_slot: false,
+            groups_with_replaced_slot: BTreeSet::new(),
             end: sealed_len.unwrap_or(len),
             last: None,
             counts: None,

@@ -303,7 +303,7 @@ impl<'a> SegmentReplay<'a> {
             let is_whole = self.has_state == Some(true) && scan.has_both_headers;
             segment.is_intact = self.is_intact && is_whole && follows;
             segment.end = scan.ending.valid_end;
-            segment.has_replaced_slot = scan.bad_slots.has_replacement;
+            segment.groups_with_replaced_slot = scan.bad_slots.replaced_in;
             segment.counts = Some(scan.counts);
             segment.groups = scan.groups;
             store.last_seq = store.last_seq.max(scan.ending.seq);

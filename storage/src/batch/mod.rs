@@ -169,6 +169,8 @@ pub(crate) enum Format {
 pub enum Class {
     /// The slot is recovered like entries: it has the value as of the last batch that survived.
     /// The openraft adapter stores the committed log id this way.
+    ///
+    /// A repair keeps the latest readable value, even if earlier entries are lost.
     #[default]
     Ordered,
     /// The slot is hard state, like the term and vote. It is stored twice, and recovery uses the

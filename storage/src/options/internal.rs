@@ -13,8 +13,6 @@ pub(crate) struct OpenArguments {
     pub(crate) keeps_backup_marker: bool,
     /// Leaves the length of the rewrite pool to the application, whose options determine it.
     pub(crate) keeps_rewrite_pool: bool,
-    /// Set by a repair whose segment omits a corrupt slot value, so that only its end is complete.
-    pub(crate) seals_all: bool,
     /// Whether an open fails if the marked snapshot is missing.
     pub(crate) needs_snapshot: bool,
     /// The losses that an open records, by the key of their group.
@@ -26,7 +24,6 @@ impl Default for OpenArguments {
         Self {
             keeps_backup_marker: false,
             keeps_rewrite_pool: false,
-            seals_all: false,
             needs_snapshot: true,
             inherited_losses: BTreeMap::new(),
         }

@@ -66,7 +66,7 @@ pub(super) fn copy_groups(
             let wanted = |number, section: &Section<'_>| {
                 last_writes.contains_key(&number)
                     && !is_lost(section, &store.logs[&number], &bad_slots)
-                    && !is_superseded(section, &store.logs[&number])
+                    && !is_superseded(section, store, &store.logs[&number])
             };
             let compressor = newest.header.encoding.compressor_for_copies();
             if !at.header.is_marker()
@@ -80,12 +80,21 @@ pub(super) fn copy_groups(
     result
 }
 
+/// Returns whether the new State row of `log` has the final value of every slot, like that of a
+/// rebuilt group. The copies omit a corrupt value, so a prefix of them would have a stale one.
+pub(super) fn starts_with_final_slots(store: &Assessment, log: &AssessedLog) -> bool {
+    log.corruption().is_none() && store.newest().groups_with_replaced_slot.contains(&log.number)
+}
+
 /// Returns whether the new State row of `log` already has the final value of what `section` sets.
-/// Replaying the section would then erase the record of a loss.
-fn is_superseded(section: &Section<'_>, log: &AssessedLog) -> bool {
+/// Replaying the section would then restore an older value, or erase the record of a loss.
+fn is_superseded(section: &Section<'_>, store: &Assessment, log: &AssessedLog) -> bool {
     match section {
         Section::AcknowledgeLoss => true,
-        Section::Meta(slot) => is_ordered_loss_slot(slot.key) && log.hidden.any,
+        Section::Meta(slot) => {
+            starts_with_final_slots(store, log)
+                || (is_ordered_loss_slot(slot.key) && log.hidden.any)
+        }
         _ => false,
     }
 }

@@ -43,7 +43,7 @@ pub(super) fn open_once(
     options: &Options,
     lock: Box<dyn Any + Send + Sync>,
 ) -> Result<RecoveryReport, RepairError> {
-    let options = options_after(work, options);
+    let options = offline_options(&work.local.codec.encoding(), options);
     let (groups, report) = Groups::open_locked(Arc::clone(fs), options.clone(), lock)?;
     compare_and_close(fs, work, options, groups).map(|()| report)
 }
@@ -55,7 +55,8 @@ pub(super) fn open_and_refill(
     options: &Options,
     lock: Box<dyn Any + Send + Sync>,
 ) -> Result<RecoveryReport, RepairError> {
-    let mut options = options_after(work, options).on_damage(OnDamage::Faulty);
+    let mut options =
+        offline_options(&work.local.codec.encoding(), options).on_damage(OnDamage::Faulty);
     // A longer pool could take the space that the plan has counted on.
     options.open_arguments.keeps_rewrite_pool = true;
     let (groups, report) = Groups::open_locked(Arc::clone(fs), options.clone(), lock)?;
@@ -70,14 +71,6 @@ pub(super) fn open_and_refill(
     })?;
     drop(logs);
     compare_and_close(fs, work, options, groups).map(|()| report)
-}
-
-/// Returns the options of the open that completes `work`.
-fn options_after(work: &RepairWork, options: &Options) -> Options {
-    let mut options = offline_options(&work.local.codec.encoding(), options);
-    let has_copies = work.write.as_ref().is_some_and(|spec| !spec.copied.is_empty());
-    options.open_arguments.seals_all = has_copies && work.local.newest().has_replaced_slot;
-    options
 }
 
 fn compare_and_close(

@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use hardlog::{
     Batch, Class, DataLoss, Entry, Groups, Log, Options,
-    fs::{Dir, sim::SimFs},
+    fs::{
+        Dir,
+        sim::{Call, SimFs},
+    },
     repair::{ApplyOptions, RepairOptions, retry_reads},
 };
 
@@ -23,12 +26,12 @@ fn log_of(groups: &Groups, key: Key) -> hardlog::Result<Log> {
 }
 
 /// If the log is not `is_closed`, the next open has to copy the batch with the new value.
-fn write(key: Key, class: Class, [rotates, is_closed]: [bool; 2]) -> SimFs {
+fn write(key: Key, class: Class, entry_len: usize, [rotates, is_closed]: [bool; 2]) -> SimFs {
     let fs = SimFs::new(1);
     let groups = Groups::create_on(Arc::new(fs.clone()), options()).unwrap();
     let mut log = key.map_or_else(|| groups.default_log(), |key| groups.add(key)).unwrap();
     log.write(Batch::new().save_meta(20, class, OLD).save_meta(21, class, LASTING)).unwrap();
-    log.append(&[Entry::new(1, 1, vec![1; 9000])]).unwrap();
+    log.append(&[Entry::new(1, 1, vec![1; entry_len])]).unwrap();
     log.sync().unwrap();
     if rotates {
         log.rotate_now().unwrap();
@@ -78,7 +81,7 @@ fn only_the_latest_value_of_a_slot_is_needed() {
     for bits in 0..16 {
         let key = (bits & 1 != 0).then_some(7);
         let class = if bits & 2 == 0 { Class::Ordered } else { Class::Promise };
-        let intact = write(key, class, [bits & 4 != 0, bits & 8 != 0]);
+        let intact = write(key, class, 9000, [bits & 4 != 0, bits & 8 != 0]);
         for fs in damage_each(&intact, OLD) {
             let repaired = fs.kill_image();
             replace_newest_segment(&repaired, key);
@@ -119,12 +122,23 @@ fn lose_each_tail(fs: &SimFs, key: Key, context: &str) {
 
 #[test]
 fn no_segment_starts_between_a_corrupt_value_and_its_replacement() {
-    for bits in 0..16 {
+    for bits in 0..32 {
         let key = (bits & 1 != 0).then_some(7);
-        let intact = write(key, Class::Ordered, [bits & 2 != 0, bits & 4 != 0]);
+        // An open copies all batches of a small segment.
+        let entry_len = if bits & 16 == 0 { 9000 } else { 10 };
+        let intact = write(key, Class::Ordered, entry_len, [bits & 2 != 0, bits & 4 != 0]);
         for fs in damage_each(&intact, OLD) {
             if bits & 8 != 0 {
+                // The repair may be killed after each rename.
+                fs.on_step(move |fs, step| {
+                    if step.call == Call::Rename {
+                        let killed = fs.kill_image();
+                        assert!(opens(&killed, key, None), "{bits:04b}, {step:?}");
+                        lose_each_tail(&killed, key, &format!("{bits:04b}, {step:?}"));
+                    }
+                });
                 replace_newest_segment(&fs, key);
+                fs.clear_hook();
             }
             assert!(opens(&fs, key, None), "{bits:04b}");
             lose_each_tail(&fs, key, &format!("{bits:04b}"));

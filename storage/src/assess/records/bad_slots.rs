@@ -2,7 +2,7 @@
 //!
 //! The header's checksum covers all other changes of their batch, so such damage costs nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     assess::{
@@ -24,8 +24,8 @@ pub(in crate::assess) struct BadSlots {
     latest: BTreeMap<SlotId, u64>,
     /// The positions of the defects that report such batches.
     pub(super) defects: Vec<usize>,
-    /// An `Ordered` value has replaced a corrupt one.
-    pub(in crate::assess) has_replacement: bool,
+    /// The groups in which an `Ordered` value has replaced a corrupt one.
+    pub(in crate::assess) replaced_in: BTreeSet<GroupNumber>,
 }
 
 impl BadSlots {
@@ -60,8 +60,10 @@ impl BadSlots {
                 }
                 if bad.contains(&(group.number, key)) {
                     self.latest.insert((group.number, key), offset);
-                } else if self.latest.remove(&(group.number, key)).is_some() {
-                    self.has_replacement |= slot.class == Class::Ordered;
+                } else if self.latest.remove(&(group.number, key)).is_some()
+                    && slot.class == Class::Ordered
+                {
+                    self.replaced_in.insert(group.number);
                 }
             }
         }

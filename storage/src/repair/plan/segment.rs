@@ -19,7 +19,7 @@ use crate::{
     error::Result,
     inspect::{Finding, Severity},
     layout::{SegmentId, segment_name},
-    repair::format::as_single_log,
+    repair::{copy::starts_with_final_slots, format::as_single_log},
     segment::header::{Predecessor, SegmentHeader},
 };
 
@@ -169,6 +169,9 @@ fn unchanged_row(store: &Assessment, log: &AssessedLog) -> Result<StateRow<LogSt
             // `copy_groups` omits the writes that would replace this value.
             state.set_slot(key, slot.clone());
         }
+    }
+    if starts_with_final_slots(store, log) {
+        state.slots = latest.slots.clone();
     }
     GroupHardState::of(&latest).copy_to(&mut state);
     state.copy_losses_from(&latest);
