@@ -70,6 +70,14 @@ pub fn list_files(fs: &dyn Fs) -> Result<Inventory> {
 }
 
 impl Inventory {
+    /// Returns the directory, the name and the length of each temporary file.
+    pub(crate) fn temporary_files(&self) -> impl Iterator<Item = (Dir, &str, u64)> {
+        self.temporary.iter().map(|(path, len)| match path.split_once('/') {
+            Some((_, name)) => (Dir::Snapshots, name, *len),
+            None => (Dir::Tmp, path.as_str(), *len),
+        })
+    }
+
     /// Lists only the directories in `dirs`.
     pub(crate) fn of(fs: &dyn Fs, lock: LockState, dirs: &[Dir]) -> Result<Self> {
         let mut found = Self {

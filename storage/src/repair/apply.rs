@@ -191,14 +191,12 @@ fn make_room(fs: &dyn Fs, found: &Inventory, needed: u64) -> Result<(), RepairEr
         Err(RepairError::Refused(Refusal::NoRoom { .. })) => {}
         other => return other,
     }
-    for (path, _) in &found.temporary {
-        let (dir, name) =
-            path.split_once('/').map_or((Dir::Tmp, &**path), |it| (Dir::Snapshots, it.1));
+    for (dir, name, _) in found.temporary_files() {
         // DURABILITY: no directory sync. If the file reappears, the next open removes it.
         if let Err(error) = fs.unlink(dir, name)
             && error.kind() != ErrorKind::NotFound
         {
-            tracing::warn!(path, %error, "failed to delete a temporary file");
+            tracing::warn!(name, %error, "failed to delete a temporary file");
         }
     }
     check_free_space(fs, needed)

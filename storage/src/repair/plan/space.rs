@@ -16,7 +16,7 @@ use crate::{
     directory::Inventory,
     entry::Entry,
     error::Result,
-    fs::{Fs, is_known_to_lack},
+    fs::{Access, Fs, is_known_to_lack},
     repair::{Plan, Refusal, Step, backup::FREE_SPACE_MARGIN, replica::Source, salvage::LogSource},
 };
 
@@ -115,7 +115,11 @@ pub(in crate::repair) fn read_refills(
 pub(super) fn lack_of_space(fs: &dyn Fs, found: &Inventory, len: u64) -> Option<Refusal> {
     let needed = len.saturating_add(FREE_SPACE_MARGIN);
     let free = fs.free_space().ok().filter(|&free| is_known_to_lack(free, needed))?;
-    let free = found.temporary.iter().map(|(_, len)| *len).fold(free, u64::saturating_add);
+    // A crash during a rename can leave both names, and deleting one of them frees nothing.
+    let is_sole = |dir, name| fs.open(dir, name, Access::Read)?.is_sole();
+    let freed =
+        found.temporary_files().filter(|&(dir, name, _)| is_sole(dir, name).unwrap_or(true));
+    let free = freed.map(|(.., len)| len).fold(free, u64::saturating_add);
     let place = fs.root().display().to_string();
     (free < needed).then_some(Refusal::NoRoom { place, needed, free })
 }

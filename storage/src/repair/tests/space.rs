@@ -26,9 +26,20 @@ fn the_leftovers_of_a_killed_repair_do_not_take_the_space_of_the_next() {
     let digest = plan(&fs, &RepairOptions::default()).unwrap().digest;
     fs.write_file(Dir::Tmp, &segment_name(2), &vec![1; 6 << 20]);
     fs.set_capacity(Some(9 * MIB));
+    let as_the_tool = retry_reads(Arc::new(fs.clone()));
+    assert_eq!(plan(&*as_the_tool, &RepairOptions::default()).unwrap().hopeless, None);
     let applied = losses::repair(&fs, RepairOptions::default().for_group(None));
     assert_eq!(applied.plan.digest, digest, "the default backup path stays the same");
     assert_eq!(open(&fs, None).next_log_index(), 11);
+}
+
+#[test]
+fn a_plan_does_not_count_on_a_temporary_file_with_a_second_name() {
+    let fs = damaged();
+    fs.write_file(Dir::Tmp, &segment_name(2), &vec![1; 6 << 20]);
+    fs.link((Dir::Tmp, &segment_name(2)), (Dir::Quarantine, "second")).unwrap();
+    fs.set_capacity(Some(9 * MIB));
+    assert!(plan(&fs, &RepairOptions::default()).unwrap().lacks_space);
 }
 
 /// The tool knows neither the application's segment size nor the length of its entries.
