@@ -3,7 +3,11 @@
 //! The source is only read. `Storage::snapshot` is never called, because many stores start to build
 //! a snapshot there. `hardlog_adapter_core::migration` verifies and publishes the copy.
 
-use std::{io::Write, path::Path};
+use std::{
+    io::Write,
+    panic::{AssertUnwindSafe, catch_unwind},
+    path::Path,
+};
 
 use hardlog::{
     Batch, Class, EntryId, HardState, Index, Log, Options, RecoveryReport, SnapshotMark,
@@ -119,7 +123,8 @@ pub fn open_or_migrate(
     copy: impl FnOnce(&mut Migration) -> Result<()>,
 ) -> Result<(Log, RecoveryReport)> {
     let mut once = MigrateOnce::begin(dir.as_ref(), options, old)?;
-    let copied = once.migration().map_or(Ok(()), copy);
+    let copied = catch_unwind(AssertUnwindSafe(|| once.migration().map_or(Ok(()), copy)));
+    let copied = copied.unwrap_or_else(|panic| Err(once.error_of_panic(panic)));
     once.finish_after(copied, |_, _| false)
 }
 

@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | present | missing or marked | open |
 //! | the pending copy | unmarked | discard the log, and continue as if it were missing |
-//! | has this store as its [`Origin`] | unmarked | fail if the old store is ahead or unreadable; otherwise open |
+//! | has this store as its [`Origin`] | unmarked | fail if the old store is ahead, or was marked and is unreadable; otherwise open |
 //! | any other | unmarked | if the old store is empty, mark it and open; otherwise fail |
 //! | missing | marked | fail |
 //! | missing | unmarked, has data | copy, write the pending file, publish, open, and mark |
@@ -19,7 +19,8 @@
 //! found that the log which replaced it is not behind.
 
 use std::{
-    fs,
+    any::Any,
+    fs, panic,
     path::{Path, PathBuf},
 };
 
@@ -88,6 +89,19 @@ impl MigrateOnce {
         }
     }
 
+    /// Returns the result of a copy that has panicked. An application may unwrap what an old store
+    /// must have, but a comparison also runs on members that never had one.
+    ///
+    /// # Panics
+    /// Resumes the panic of any other copy.
+    #[must_use]
+    pub fn error_of_panic(&self, payload: Box<dyn Any + Send>) -> MigrationError {
+        match self.step {
+            Step::Compare(..) => MigrationError::from_source("the function that reads it panicked"),
+            _ => panic::resume_unwind(payload),
+        }
+    }
+
     /// Publishes any copy, marks the old store, and returns the log.
     ///
     /// # Errors
@@ -121,7 +135,8 @@ impl MigrateOnce {
         }
         let step = match (step, copied) {
             (Step::Compare(migration, marker, opened), Err(error)) => {
-                let has_no_store = migration.started_count == 0 && mentions(&error, MISSING);
+                let is_deleted = migration.started_count == 0 && mentions(&error, MISSING);
+                let has_no_store = is_deleted || !origin.was_marked(&opened.0)?;
                 skip_comparison(&dir, marker, error, has_no_store)?;
                 Step::Open(*opened, None)
             }
@@ -151,7 +166,7 @@ impl MigrateOnce {
         // cut would then remove a log on which the node has voted.
         sync_parent(&dir)?;
         marker.as_ref().map_or(Ok(()), Marker::confirm)?;
-        origin.record(&opened.0)?;
+        origin.record(&opened.0, marker.is_some())?;
         Ok(opened)
     }
 }
@@ -175,7 +190,7 @@ fn step_with_log(
         return Ok(match migration {
             Ok(migration) => Step::Compare(migration, marker, Box::new(opened)),
             Err(error) => {
-                skip_comparison(dir, marker, error, false)?;
+                skip_comparison(dir, marker, error, !origin.was_marked(&opened.0)?)?;
                 Step::Open(opened, None)
             }
         });

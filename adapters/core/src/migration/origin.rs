@@ -19,6 +19,8 @@ use super::{OldLog, Result, io_error, sync_parent};
 
 /// The file's name in the log's directory.
 pub(super) const ORIGIN_FILE: &str = "ORIGIN";
+/// The last line, if the old store is known to have existed.
+const MARKED: &[u8] = b"marked\n";
 
 #[derive(Debug)]
 pub(super) struct Origin {
@@ -44,20 +46,34 @@ impl Origin {
 
     /// Whether `log` has replaced this old store. A torn or damaged file records nothing.
     pub(super) fn is_recorded(&self, log: &Log) -> Result<bool> {
+        Ok(self.read()?.starts_with(&self.describe(log)))
+    }
+
+    /// Whether the old store that `log` has replaced once had its marker.
+    pub(super) fn was_marked(&self, log: &Log) -> Result<bool> {
+        Ok(self.read()?.strip_prefix(&*self.describe(log)) == Some(MARKED))
+    }
+
+    fn read(&self) -> Result<Vec<u8>> {
         match fs::read(&self.file) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-            read => Ok(read.map_err(io_error("read", &self.file))? == self.describe(log)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            read => read.map_err(io_error("read", &self.file)),
         }
     }
 
-    /// Records that `log` replaces this old store.
-    pub(super) fn record(&self, log: &Log) -> Result<()> {
-        if self.is_recorded(log)? {
+    /// Records that `log` replaces this old store. A start does not need the file while the store
+    /// `is_marked`, so it can then be rewritten in place.
+    pub(super) fn record(&self, log: &Log, is_marked: bool) -> Result<()> {
+        let mut contents = self.describe(log);
+        if is_marked {
+            contents.extend_from_slice(MARKED);
+        }
+        if self.read()?.starts_with(&contents) {
             return Ok(());
         }
         let write = || {
             let mut file = fs::File::create(&self.file)?;
-            file.write_all(&self.describe(log))?;
+            file.write_all(&contents)?;
             // DURABILITY: the node may create files at the old path from now on. A start after a
             // power cut would take those for a store that was never migrated.
             file.sync_all()

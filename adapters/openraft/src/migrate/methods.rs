@@ -54,7 +54,9 @@ macro_rules! migration_methods {
                 let mut source = open_old().await.map_err(source_error)?;
                 Self::copy_log(&mut source, migration, None).await
             };
-            let copied = copy.await;
+            let copy = std::panic::AssertUnwindSafe(copy);
+            let copied = futures_util::FutureExt::catch_unwind(copy).await;
+            let copied = copied.unwrap_or_else(|panic| Err(once.error_of_panic(panic)));
             once.finish_after(copied, |old, log| has_later_state::<$vote, K>(old, log, $compare))
         }
 

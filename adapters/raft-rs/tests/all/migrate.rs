@@ -196,3 +196,29 @@ fn an_unmarked_store_is_compared_although_the_state_machine_has_passed_its_end()
     storage.wl().set_hardstate(hard_state(8, 2, 0));
     assert!(matches!(reopen(&storage), Err(MigrationError::OldStoreAhead { .. })));
 }
+
+#[test]
+fn a_member_that_never_had_an_old_store_starts_however_its_function_fails() {
+    for has_old_store in [false, true] {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, old) = (root.path().join("log"), root.path().join("old"));
+        let start = |copy: fn(&mut Migration) -> std::result::Result<(), MigrationError>| {
+            hardlog_raft_rs::open_or_migrate(&dir, options().create_if_missing(true), &old, copy)
+        };
+        if has_old_store {
+            fs::create_dir(&old).unwrap();
+        }
+        start(|migration| copy_log(&Source::new(&MemStorage::new(), 0), migration, None)).unwrap();
+        match has_old_store {
+            true => fs::remove_file(old.join("migrated-to-hardlog")).unwrap(),
+            // The state machine keeps its database there.
+            false => fs::create_dir(&old).unwrap(),
+        }
+        let failed = start(|_| Err(MigrationError::from_source("no such table"))).err();
+        let panicked = start(|_| panic!("no such column family")).err();
+        for error in [failed, panicked] {
+            let is_not_compared = error.map(|it| matches!(it, MigrationError::NotCompared { .. }));
+            assert_eq!(is_not_compared, has_old_store.then_some(true));
+        }
+    }
+}
