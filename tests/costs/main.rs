@@ -11,6 +11,7 @@
 
 mod logs;
 mod meter;
+mod scattered;
 
 use std::{ops::ControlFlow, path::Path, sync::Arc};
 
@@ -101,6 +102,7 @@ fn each_operation_stays_within_its_bound() {
     let rows = shapes.into_iter().step_by(setting("HARDLOG_COST_STRIDE", budget(35, 7)));
     let excesses: Vec<_> = rows.flat_map(run).collect();
     assert!(excesses.is_empty(), "{}", excesses.join("\n"));
+    scattered::check_replay();
 }
 
 /// Measures the operations on one directory.

@@ -20,7 +20,7 @@ use std::{
 };
 
 use crate::{
-    batch::{Payloads, groups::GroupNumber, stored::StoredEntry},
+    batch::{PAGE, Payloads, groups::GroupNumber, stored::StoredEntry},
     cpu::prefetch::prefetch_slice,
     entry::{Entry, Index},
     envelope::{Decoder, Mode},
@@ -38,6 +38,9 @@ use crate::{
 /// A disk reads about this many consecutive bytes in the time of one scattered read. A segment with
 /// fewer such reads per byte is not scanned.
 const SCAN_BYTES_PER_READ: u64 = 128 << 10;
+/// Each round of rewrites can add a pass. After this many scans of a segment, another one must read
+/// fewer pages than the reads by index would.
+const USUAL_SCAN_COUNT: u64 = 2;
 /// The disk is kept this far ahead of a scan, by requests of [`READ_AHEAD_STEP`] bytes.
 const READ_AHEAD_LEN: u64 = 4 << 20;
 const READ_AHEAD_STEP: u64 = 1 << 20;
@@ -53,6 +56,7 @@ pub struct Replay {
     /// The number of leading groups whose remaining entries were queued after the last scan.
     finished_count: usize,
     segments: VecDeque<SegmentCursor>,
+    scan_counts: BTreeMap<SegmentId, u64>,
     /// The results of the last batch, each with the position of its group.
     queue: VecDeque<(usize, Queued)>,
     /// The read by index that precedes the queue.
@@ -114,6 +118,7 @@ impl Replay {
             numbers,
             groups,
             segments: VecDeque::new(),
+            scan_counts: BTreeMap::new(),
             queue: VecDeque::new(),
             reading: None,
             refusals,
@@ -136,7 +141,13 @@ impl Replay {
             group.remaining = start..end;
         }
         self.finished_count = self.groups.iter().position(|it| !it.remaining.is_empty())?;
-        self.segments = segments.into_values().filter(SegmentCursor::is_worth_a_scan).collect();
+        for (id, cursor) in segments {
+            let scan_count = self.scan_counts.entry(id).or_default();
+            if cursor.is_worth_a_scan(*scan_count) {
+                *scan_count += 1;
+                self.segments.push_back(cursor);
+            }
+        }
         Some(())
     }
 
@@ -297,8 +308,9 @@ impl SegmentCursor {
         Self { segment, scan: RunScan::Start, wanted_count: 0, read_count: 0, read_ahead_end: 0 }
     }
 
-    fn is_worth_a_scan(&self) -> bool {
-        self.read_count >= scanned_len(&self.segment) / SCAN_BYTES_PER_READ
+    fn is_worth_a_scan(&self, scan_count: u64) -> bool {
+        let bytes_per_read = if scan_count < USUAL_SCAN_COUNT { SCAN_BYTES_PER_READ } else { PAGE };
+        self.read_count >= scanned_len(&self.segment) / bytes_per_read
     }
 
     /// Keeps the disk busy while the application handles the entries before `offset`.

@@ -9,6 +9,7 @@ impl Groups {
     /// Reads the entries of many groups in one pass over the files, as a node does when it restarts.
     /// If groups have written in turns, this is much faster than reading one after the other.
     /// If reclamation has moved a group's older entries past its newer ones, those take another pass.
+    /// Entries that repeated rewrites have scattered further may be read individually.
     ///
     /// `starts` gives the key of each group and the index to start at, or `None` for its first index.
     /// If a key is repeated, its lowest start applies. The entries of each group arrive in index
