@@ -235,6 +235,11 @@ fn no_rows_message(args: &Args, window: Option<(u64, u64)>) -> String {
         }
         None => "nothing to show".to_owned(),
     };
+    let (low, high) = args.indexes.clone().map_or((0, u64::MAX), |range| range.into_inner());
+    let is_in_log = window.is_some_and(|(first, next)| first.max(low) < next && first <= high);
+    if is_in_log && !filtered && !args.live {
+        return format!("{requested}: {contents}; --live also shows rewritten entries");
+    }
     format!("{requested}: {contents}")
 }
 

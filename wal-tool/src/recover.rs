@@ -108,9 +108,17 @@ fn print_result(
         let which = if plan.unproven.is_some() { "all readable" } else { "all" };
         out.line(&format!("  {which} entries were recovered"))?;
     }
-    if args.selector.key.is_none() && matches!(report.outcome(), Outcome::Clean | Outcome::Heals) {
-        let old = args.dir.display();
-        let new = args.output.display();
+    let old = args.dir.display();
+    let new = args.output.display();
+    if let Some(key) = args.selector.key {
+        let text = format!(
+            "{new} is a single log with only the data of group {key}, and must not replace {old}; \
+             to use it there, have the application remove the group, add it again, and copy the \
+             vote, the slots, the snapshot and the entries into it"
+        );
+        return crate::repair::paragraph("ADVICE  ", &text, out);
+    }
+    if matches!(report.outcome(), Outcome::Clean | Outcome::Heals) {
         out.paragraph("  ", &format!("to use it, move {old} away, and move {new} to its place"))?;
     }
     crate::repair::print_advice(plan, report, &args.output, out)

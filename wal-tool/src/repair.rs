@@ -328,12 +328,21 @@ fn human(
         let recover = next::command("recover", dir, GroupSelector { key: plan.group });
         out.line("  without a replica, rebuild the log in a new directory:")?;
         out.line(&format!("    {recover} --output NEW"))?;
-    } else {
-        let text = "if this is the only copy and its data is gone, move it away, and restore a \
-                    backup or create a new log; `dump` and `snapshot export` may read what is left";
-        paragraph("  ", text, out)?;
+    } else if plan.is_data_gone() {
+        print_last_resort(plan, out)?;
     }
     Ok(())
+}
+
+fn print_last_resort(plan: &Plan, out: &mut Out) -> io::Result<()> {
+    let step = match plan.group {
+        Some(_) => "have the application remove this group and add it again",
+        None => "move it away, and restore a backup or create a new log",
+    };
+    let text = format!(
+        "if this is the only copy, {step}; `dump` and `snapshot export` may read what is left"
+    );
+    paragraph("  ", &text, out)
 }
 
 /// Describes a plan without steps.
@@ -469,7 +478,7 @@ fn describe_loss(loss: &Loss) -> String {
 }
 
 /// Prints wrapped text with `prefix` before its first line.
-fn paragraph(prefix: &str, text: &str, out: &mut Out) -> io::Result<()> {
+pub(crate) fn paragraph(prefix: &str, text: &str, out: &mut Out) -> io::Result<()> {
     let width = COLUMNS.saturating_sub(number::columns(prefix)).min(64);
     for (at, line) in number::wrapped(text, width).into_iter().enumerate() {
         let front = if at == 0 { prefix } else { "       " };

@@ -456,6 +456,7 @@ pub struct Plan {
     pub(crate) is_trim_uncovered: bool,
     /// The entries of [`Plan::trimmed`] are already lost, and no snapshot covers them.
     pub(crate) is_start_lost: bool,
+    pub(crate) is_data_gone: bool,
     /// [`Plan::hopeless`] reports only a lack of space.
     pub(crate) lacks_space: bool,
     pub(crate) work: Option<Box<plan::RepairWork>>,

@@ -162,6 +162,7 @@ impl RepairRequest<'_> {
             None => {
                 let why =
                     "no segment has a readable header, so no data in this log can be validated";
+                plan.is_data_gone = plan.hopeless.is_none();
                 plan.hopeless.get_or_insert(why.to_owned());
             }
         }
@@ -250,6 +251,7 @@ impl Planner<'_> {
             plan.slots_doubtful = rebuilt.slots_doubtful;
             plan.unproven = rebuilt.unproven;
             plan.hopeless = rebuilt.hopeless.clone();
+            plan.is_data_gone = plan.hopeless.is_some();
             if plan.hopeless.is_some() {
                 if older_base::untrim(log, self.report).is_some() {
                     plan.hopeless = Some(older_base::NEEDS_RECOVER.to_owned());
@@ -475,6 +477,12 @@ impl Plan {
         self.hopeless.as_deref() == Some(older_base::NEEDS_RECOVER)
     }
 
+    /// Returns whether [`Plan::hopeless`] reports lost data, and not an obstacle such as a full disk.
+    #[must_use]
+    pub fn is_data_gone(&self) -> bool {
+        self.is_data_gone && !self.needs_recover()
+    }
+
     /// Returns a plan that reports the findings and changes nothing.
     fn unchanged(report: &VerifyReport, group: Option<u64>) -> Result<Self> {
         if let Some(ReadFailure::NewerFormat { file, found, supported }) = report.troubles.first() {
@@ -511,6 +519,7 @@ impl Plan {
             dropped: None,
             is_trim_uncovered: false,
             is_start_lost: false,
+            is_data_gone: false,
             lacks_space: false,
             work: None,
         })

@@ -359,6 +359,8 @@ fn each_modifying_command_works_on_a_group() {
     assert_eq!(code(&tool(home, "recover store --output all")), 6);
     let recovered = tool(home, "recover store --group 12 --from-replica peer --output alone");
     assert_eq!(code(&recovered), 0, "{recovered:?}");
+    let advice = text(&recovered.stdout).split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(advice.contains("must not replace store") && !advice.contains("start the node"));
     assert_eq!(export("alone"), export("peer --group 12"));
     let repaired = apply_planned(home, "repair store --from-replica peer");
     assert_eq!((&repaired["groups"][1]["rebuilt"], &repaired["loss"]), (&true.into(), &().into()));

@@ -113,7 +113,8 @@ pub(in crate::repair) fn read_refills(
 /// Returns the refusal of a repair that writes `len` bytes, if they do not fit even without the
 /// temporary files. Only `apply` can find out about a file system that reports no free space.
 pub(super) fn lack_of_space(fs: &dyn Fs, found: &Inventory, len: u64) -> Option<Refusal> {
-    let needed = len.saturating_add(FREE_SPACE_MARGIN);
+    // `apply` writes the lock file before it makes its own check.
+    let needed = len.saturating_add(FREE_SPACE_MARGIN + fs.block());
     let free = fs.free_space().ok().filter(|&free| is_known_to_lack(free, needed))?;
     // A crash during a rename can leave both names, and deleting one of them frees nothing.
     let is_sole = |dir, name| fs.open(dir, name, Access::Read)?.is_sole();

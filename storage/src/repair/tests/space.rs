@@ -39,7 +39,8 @@ fn a_plan_does_not_count_on_a_temporary_file_with_a_second_name() {
     fs.write_file(Dir::Tmp, &segment_name(2), &vec![1; 6 << 20]);
     fs.link((Dir::Tmp, &segment_name(2)), (Dir::Quarantine, "second")).unwrap();
     fs.set_capacity(Some(9 * MIB));
-    assert!(plan(&fs, &RepairOptions::default()).unwrap().lacks_space);
+    let planned = plan(&fs, &RepairOptions::default()).unwrap();
+    assert!(planned.lacks_space && !planned.is_data_gone());
 }
 
 /// The tool knows neither the application's segment size nor the length of its entries.
