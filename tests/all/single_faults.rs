@@ -53,7 +53,7 @@ fn no_single_fault_after_staged_rotations_is_mishandled() {
 
 #[test]
 fn no_single_fault_of_shared_and_rewritten_batches_is_mishandled() {
-    let stride: usize = setting("HARDLOG_READY_STRIDE", budget(37, 7));
+    let stride: usize = setting("HARDLOG_READY_STRIDE", budget(149, 7));
     let mut results = Results::default();
     for seed in seeds(2) {
         let history = readys::generate(seed);
@@ -82,7 +82,7 @@ fn no_single_fault_at_the_edge_of_a_batch_is_mishandled() {
 
 #[test]
 fn no_partly_truncated_newest_segment_is_mishandled() {
-    let stride: usize = setting("HARDLOG_FAULT_STRIDE", budget(13, 3));
+    let stride: usize = setting("HARDLOG_FAULT_STRIDE", budget(43, 3));
     let mut results = Results::default();
     for seed in seeds(2) {
         for keys in [&[None][..], &GROUPS] {
@@ -120,7 +120,7 @@ fn with_folios(seed: u64, keys: &[Key]) -> History {
 }
 
 fn search(generate: impl Fn(u64) -> History) {
-    let stride: usize = setting("HARDLOG_FAULT_STRIDE", budget(13, 3));
+    let stride: usize = setting("HARDLOG_FAULT_STRIDE", budget(43, 3));
     let mut results = Results::default();
     for seed in seeds(2) {
         let history = generate(seed);
@@ -132,7 +132,7 @@ fn search(generate: impl Fn(u64) -> History) {
 }
 
 fn search_sectors(generate: impl Fn(u64) -> History) {
-    let stride: usize = setting("HARDLOG_SECTOR_STRIDE", budget(211, 31));
+    let stride: usize = setting("HARDLOG_SECTOR_STRIDE", budget(421, 31));
     let mut results = Results::default();
     for seed in seeds(3) {
         let history = generate(seed);

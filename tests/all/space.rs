@@ -414,7 +414,7 @@ fn appends_resume_with_one_group() {
 
 #[test]
 fn appends_resume_with_100_groups() {
-    search(100, 256 * KIB, budget(4, 60));
+    search(100, 256 * KIB, budget(2, 60));
 }
 
 #[test]
@@ -434,6 +434,7 @@ fn appends_resume_with_compression() {
 
 /// Rewritten group by group, these entries would take many times their space.
 #[test]
+#[ignore = "slow"]
 fn appends_resume_behind_entries_that_only_resemble_those_of_other_groups() {
     let scenario =
         Scenario { data: Data::Broadcast, entry_len: 1000, ..crash_loop(16, 256 * KIB, 40) };

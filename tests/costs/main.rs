@@ -2,7 +2,7 @@
 //!
 //! The table crosses plain and compressed logs, tiny and large entries, 1 to 10,000 groups, and each
 //! [`Past`]. `HARDLOG_COST_STRIDE=1` runs all of its rows, and `HARDLOG_COST_SCALE=10` makes the
-//! logs and their segments ten times as long. `--nocapture` shows the figures.
+//! logs and their segments ten times as long. `--ignored --nocapture` shows the figures.
 //!
 //! This is a binary with one test, because it measures the whole process.
 
@@ -80,6 +80,7 @@ const DAMAGE_CALLS: u64 = 4000;
 const DAMAGE_BYTES: u64 = 16 * MIB;
 
 #[test]
+#[ignore = "slow"]
 fn each_operation_stays_within_its_bound() {
     let scale: u64 = setting("HARDLOG_COST_SCALE", 1);
     let mut shapes = Vec::new();

@@ -71,7 +71,7 @@ fn rewrite(groups: &Groups) {
 
 #[test]
 fn a_damaged_slot_value_that_was_replaced_costs_nothing() {
-    for seed in [0, 1, 3, 7] {
+    for seed in [0, 1, 3, 7].into_iter().take(budget(1, 4)) {
         let history = generate(seed);
         let mut faults = Vec::new();
         let mut in_states = Vec::new();

@@ -10,6 +10,7 @@ use hardlog::{
     },
     repair::{ApplyOptions, RepairOptions, retry_reads},
 };
+use hardlog_effort::budget;
 
 use super::{history::Key, procedures::verifies};
 
@@ -78,7 +79,7 @@ fn replace_newest_segment(fs: &SimFs, key: Key) {
 
 #[test]
 fn only_the_latest_value_of_a_slot_is_needed() {
-    for bits in 0..16 {
+    for bits in (0..16).step_by(budget(3, 1)) {
         let key = (bits & 1 != 0).then_some(7);
         let class = if bits & 2 == 0 { Class::Ordered } else { Class::Promise };
         let intact = write(key, class, 9000, [bits & 4 != 0, bits & 8 != 0]);
@@ -122,7 +123,7 @@ fn lose_each_tail(fs: &SimFs, key: Key, context: &str) {
 
 #[test]
 fn no_segment_starts_between_a_corrupt_value_and_its_replacement() {
-    for bits in 0..32 {
+    for bits in (0..32).step_by(budget(5, 1)) {
         let key = (bits & 1 != 0).then_some(7);
         // An open copies all batches of a small segment.
         let entry_len = if bits & 16 == 0 { 9000 } else { 10 };

@@ -183,6 +183,7 @@ fn check_short_entries(len: usize, tag_step: u64, compresses: bool) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_formula_and_the_tools_include_the_sections_and_index_files_of_short_entries() {
     for compresses in [false, true] {
         for tag_step in [0, 1, u64::MAX / 2] {

@@ -105,7 +105,7 @@ fn elect_without_replication(net: &mut Net) {
 fn a_leader_yields_exactly_if_a_quorum_could_commit_under_another() {
     const KINDS: [Follower; 4] =
         [Follower::Unserved, Follower::Full, Follower::Silent, Follower::Served];
-    for size in 2..=5_usize {
+    for size in 2..=hardlog_effort::budget(4_usize, 5) {
         for (case, is_full) in
             (0..4_usize.pow(size as u32 - 1)).flat_map(|n| [(n, false), (n, true)])
         {

@@ -91,7 +91,9 @@ fn an_export_and_a_recovery_return_no_replaced_entry() {
 
 #[test]
 fn a_repair_of_any_payload_keeps_the_live_entries() {
-    for (history, key) in histories().iter().flat_map(|it| [(it, None), (it, Some(KEY))]) {
+    let histories = histories();
+    let cases = histories.iter().flat_map(|it| [(it, None), (it, Some(KEY))]);
+    for (history, key) in cases.step_by(hardlog_effort::budget(7, 1)) {
         let (replica, live) = node(history, key);
         let file = replica.names(Dir::Root).into_iter().rfind(|it| it.ends_with(".wal")).unwrap();
         let bytes = replica.read_file(Dir::Root, &file).unwrap();

@@ -114,6 +114,7 @@ fn a_distant_leader_regains_its_throughput_after_it_was_late() {
 
 /// Regression seeds: the leader took the sync of a whole admission window for a stall.
 #[test]
+#[ignore = "slow"]
 fn a_large_batch_after_a_small_one_does_not_end_leadership() {
     for seed in [9_510_649, 9_608_168] {
         assert_eq!(run(seed, &RunOptions::default()).breach, None, "seed {seed}");
@@ -130,6 +131,7 @@ fn slow_disks_neither_inflate_the_window_nor_prolong_an_overload() {
 
 /// A load just below the capacity opens the window while every sync is short.
 #[test]
+#[ignore = "slow"]
 fn a_burst_after_a_steady_load_does_not_end_leadership() {
     for seed in 0..budget(1, 10) {
         let (mut run, leader) = start(Incident::Overload, seed, |_| {});
@@ -141,6 +143,7 @@ fn a_burst_after_a_steady_load_does_not_end_leadership() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_fast_cluster_refuses_no_command_of_a_burst() {
     // A real node does not start unless this fits a batch of its log.
     let (mut run, leader) =

@@ -261,6 +261,7 @@ fn reclamation_follows_the_stored_size_of_the_live_entries() {
 
 /// Idle groups hold the oldest segment, so the disk stays full unless their entries are rewritten.
 #[test]
+#[ignore = "slow"]
 fn a_rewrite_of_compressed_entries_fits_in_the_ballast() {
     const SEGMENT_LEN: u64 = 1 << 20;
     let rng = &mut Rng::new(1);

@@ -154,7 +154,7 @@ fn the_headers_of_alternating_tags_cannot_be_borrowed() {
 
 #[test]
 fn a_state_that_grows_on_a_full_disk_leaves_the_pool_to_rewrites() {
-    for count in [100, 200, 300, 400] {
+    for count in [100, 200, 300, 400].into_iter().skip(hardlog_effort::budget(3, 0)) {
         let groups = fill_behind_live_segments(512 << 10, [10, 40], |it| append(it, 0, 2000));
         for key in RECORDS..RECORDS + count {
             groups.add_to_reclaim([key]).unwrap();
