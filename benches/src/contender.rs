@@ -1,5 +1,5 @@
 //! A store under test, in one of the two states that the benchmarks measure: *growing* (never
-//! trimmed) and *steady* (trimmed as fast as it is written, so that its files are recycled).
+//! trimmed) and *steady* (trimmed as fast as it is written, so that its size stays constant).
 
 use std::{
     fmt, fs,

@@ -1,6 +1,6 @@
 //! Sustained Readys of many groups, as a TiKV-style store writes them after it has run for a while.
 //!
-//! Each store is opened once and warmed up, so that it recycles files. The stores and the raw
+//! Each store is opened once and warmed up until it reclaims files. The stores and the raw
 //! baseline then take turns on each [`Shape`]. At the end, each store is closed, evicted from the
 //! page cache and opened again, and every group's log is read and verified.
 

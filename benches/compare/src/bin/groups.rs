@@ -43,7 +43,7 @@ exist and have 8 GiB free, or 16 GiB for --set many.
   --quick                run a short smoke test
 
 workloads:
-  sustained    Readys on stores that recycle their files; readys is another name for it
+  sustained    Readys on stores that reclaim their files; readys is another name for it
   scale        hardlog's groups are created, written and trimmed; an open follows a kill
   open-memory  the peak memory of an open, after small commands that compress well
 ";
