@@ -113,8 +113,9 @@ fn print_result(
     if let Some(key) = args.selector.key {
         let text = format!(
             "{new} is a single log with only the data of group {key}, and must not replace {old}; \
-             to use it there, have the application remove the group, add it again, and copy the \
-             vote, the slots, the snapshot and the entries into it"
+             in a cluster, repair the group from a replica, or replace it with a new member; only \
+             if this is the only copy, have the application remove the group, add it again, and \
+             copy the vote, the slots, the snapshot and the entries into it"
         );
         return crate::repair::paragraph("ADVICE  ", &text, out);
     }
