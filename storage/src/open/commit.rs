@@ -3,7 +3,7 @@
 //! After `open` has read everything, this module creates the successor segment through
 //! `write::rotation`. Renaming it into place is the commit point. Before that, the only files
 //! deleted are temporary files, snapshots that a truncation has quarantined and, on a full disk,
-//! index files (which can be rebuilt) and segments that a durable successor has replaced.
+//! index files that can be rebuilt, and segments that a durable successor has replaced.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -23,7 +23,7 @@ use crate::{
         damage::Damage,
         faulty::read_uncommitted,
         report::{GroupReport, RecoveryReport},
-        sealed::ChainSegment,
+        sealed::{ChainSegment, is_intact},
         truncated_snapshots, unmarked_snapshots,
     },
     options::{OnDamage, Options},
@@ -248,10 +248,25 @@ impl<'a> Committer<'a> {
             return false;
         }
         let count = self.removed.len();
-        // The index file of a damaged segment may be its only complete description.
-        let flagged = self.flagged;
-        self.remove(self.replaced(), self.found.indexes.keys().filter(|id| !flagged.contains(id)));
+        let needed = self.needed_indexes();
+        self.remove(self.replaced(), self.found.indexes.keys().filter(|id| !needed.contains(id)));
         self.removed.len() > count
+    }
+
+    /// Returns the segments whose index file may be their only complete description, because they
+    /// are damaged or their successor is lost. Only a scan finds damage that nothing has read yet.
+    fn needed_indexes(&self) -> BTreeSet<SegmentId> {
+        let headers: Vec<_> = self.wal.writer().stream.chain().iter().map(|it| it.header).collect();
+        let mut needed: BTreeSet<_> = headers.iter().rev().skip(1).map(|it| it.id).collect();
+        for record in headers.iter().filter_map(|header| header.predecessor) {
+            let is_candidate = needed.contains(&record.id)
+                && self.found.indexes.contains_key(&record.id)
+                && !self.flagged.contains(&record.id);
+            if is_candidate && is_intact(&*self.wal.fs, record) {
+                needed.remove(&record.id);
+            }
+        }
+        needed
     }
 
     /// The segments that the newest one has replaced.

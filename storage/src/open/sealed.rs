@@ -31,7 +31,12 @@ use crate::{
         outline::{Condition, Keep, SegmentOutline},
         replay::ReplayState,
     },
-    segment::{Segment, file::SegmentFile, header::SegmentHeader, segment_path},
+    segment::{
+        Segment,
+        file::SegmentFile,
+        header::{Predecessor, SegmentHeader},
+        segment_path,
+    },
 };
 
 /// The sealed segments that the logs need, newest first.
@@ -149,6 +154,17 @@ pub(crate) fn load_chain(
     let ids: BTreeSet<SegmentId> = ids.chain([newest.id]).collect();
     chain.foreign = walk.foreign(&ids)?.first().copied();
     Ok((chain, builders))
+}
+
+/// Returns whether a scan reads all of the segment that `record` names, and finds no damage.
+pub(super) fn is_intact(fs: &dyn Fs, record: Predecessor) -> bool {
+    let scanned = SegmentFile::open(fs, record.id).and_then(|file| {
+        let file = file.sealed_by(Some(record));
+        read_and_replay(&file, Some(record.sealed_len), Keep::NOTHING, |_| None)
+    });
+    scanned.is_ok_and(|(outline, _)| {
+        outline.condition == Condition::Intact && outline.ending.seq == record.last_seq
+    })
 }
 
 /// A sealed segment whose header matches the record in its successor.

@@ -71,6 +71,18 @@ fn an_open_on_a_full_disk_keeps_the_index_file_of_a_segment_with_a_gap() {
 }
 
 #[test]
+fn an_open_on_a_full_disk_keeps_the_index_file_of_a_gap_that_nothing_has_read() {
+    let fs = single_log();
+    Damage::Header.apply(&fs, 1, 3);
+    fs.names(Dir::Tmp).iter().for_each(|name| fs.remove_file(Dir::Tmp, name));
+    fs.set_capacity(Some(0));
+    drop(open_single(&fs));
+    fs.set_capacity(None);
+    refill_all(open_single(&fs));
+    assert_opens_intact(&fs);
+}
+
+#[test]
 fn a_refill_with_a_damaged_header_is_quarantined_and_does_not_block_reclamation() {
     let mut store = Store::new();
     Damage::Payload.apply(&store.fs, store.old, 2);
