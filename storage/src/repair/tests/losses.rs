@@ -176,3 +176,35 @@ fn a_group_that_lost_a_truncation_that_an_index_file_records_needs_no_repair() {
     assert_eq!((plan.outcome, plan.after), (Outcome::Heals, Some((3, 6))));
     assert_ne!(report.outcome(), Outcome::Damaged, "{report}");
 }
+
+#[test]
+fn the_only_copy_restarts_from_a_snapshot_whose_lost_mark_has_released_the_older_one() {
+    for key in [None, Some(7)] {
+        let fs = SimFs::new(1);
+        let (_groups, mut log) = create(&fs, key);
+        let mark = |log: &mut Log, index| {
+            let snapshot = log.snapshots().begin(log.id_at(index).unwrap(), b"").unwrap();
+            log.mark_snapshot(snapshot.commit().unwrap()).unwrap();
+        };
+        append_ten(&mut log);
+        log.save_commit(4).unwrap();
+        mark(&mut log, 4);
+        log.trim_prefix(5).unwrap();
+        log.save_vote(2, 1).unwrap();
+        log.sync().unwrap();
+        let (file, offset) = position(&log);
+        mark(&mut log, 10);
+        log.append_commands(2, ["of a later leader"; 3]).unwrap();
+        log.sync().unwrap();
+        log.marker_now().unwrap();
+        let fs = fs.kill_image();
+        fs.remove_file(Dir::Snapshots, &fs.names(Dir::Snapshots)[0]);
+        fs.flip_bit(Dir::Root, &file, offset + 20, 3);
+        let loss = repair(&fs, RepairOptions::default().for_group(key)).plan.loss.unwrap();
+        assert_eq!((loss.first, loss.last), (11, Some(13)));
+        let log = open(&fs, key);
+        assert_eq!((log.first_log_index(), log.next_log_index()), (11, 11));
+        assert_eq!(log.snapshot_mark().unwrap().id.index, 10);
+        assert_eq!(log.data_loss(), Some(crate::DataLoss::SyncedData));
+    }
+}

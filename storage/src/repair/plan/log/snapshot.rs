@@ -8,13 +8,19 @@
 
 use super::{LogPlan, LogPlanner};
 use crate::{
-    assess::ledger::{accept::anchor, have_same_leader},
+    assess::ledger::{
+        accept::{accept_snapshot, anchor},
+        have_same_leader,
+    },
     batch::{SnapshotMark, state::LogState},
     entry::{EntryId, Index},
     error::Result,
     inspect::SnapshotReport,
     layout::SnapshotName,
-    repair::{Refusal, Step, replica::known_id},
+    repair::{
+        Refusal, RepairError, Step,
+        replica::{MergedEntries, known_id},
+    },
     snapshot::{Base, is_past_log},
 };
 
@@ -99,6 +105,30 @@ impl LogPlanner<'_> {
             is_past_log(id.index, plan.state.next, plan.state.mark) && self.continues(id)
         });
         confirmed.last().map(|id| Ok(self.ours.open_snapshot(id)?.mark())).transpose()
+    }
+
+    /// Returns `own`, unless that lacks its snapshot, which a lost batch may have replaced with a
+    /// newer one. Nothing shows that the later entries continue that file, so they are dropped.
+    pub(super) fn offer_snapshot_alone(&self, own: LogPlan) -> Result<LogPlan, RepairError> {
+        let ours = self.ours.log;
+        let is_alone = self.theirs.is_none() && self.peer_slots.is_none();
+        let is_needed = own.hopeless.is_some() && is_alone && !self.repair_options.is_manual_edit();
+        let may_be_marked = |id: &EntryId| {
+            ours.slots_doubtful && id.index >= own.state.next && ours.ledger.may_have_held(*id)
+        };
+        let Some(id) = self.intact_snapshots().filter(may_be_marked).last().filter(|_| is_needed)
+        else {
+            return Ok(own);
+        };
+        let old = &ours.ledger.state;
+        let mut log = ours.clone();
+        accept_snapshot(&mut log.ledger, self.ours.open_snapshot(id)?.mark());
+        log.ledger.state.copy_losses_from(old);
+        let mut plan = self.with_log(&log).plan_up_to(old.next, MergedEntries::default())?;
+        plan.commit_through(id.index);
+        plan.trimmed = Some(self.loss(old.first, Some(id.index)));
+        plan.snapshot_step = Some(Step::FallBack(Some(id)));
+        Ok(plan)
     }
 
     /// Returns whether the local entries after the snapshot `id` are shown to continue it. A file
