@@ -84,7 +84,8 @@ fn no_single_fault_at_the_edge_of_a_batch_is_mishandled() {
 fn no_partly_truncated_newest_segment_is_mishandled() {
     let stride: usize = setting("HARDLOG_FAULT_STRIDE", budget(43, 3));
     let mut results = Results::default();
-    for seed in seeds(2) {
+    // In history 51012, a cut takes the mark of a snapshot that no term or commit index confirms.
+    for (seed, stride) in seeds(2).map(|seed| (seed, stride)).chain([(51_012, budget(39, 13))]) {
         for keys in [&[None][..], &GROUPS] {
             let history = History::generate(seed, keys);
             for fault in Fault::cuts_of_newest(&history.fs).iter().rev().step_by(stride) {

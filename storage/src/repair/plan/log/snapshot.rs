@@ -107,19 +107,19 @@ impl LogPlanner<'_> {
         confirmed.last().map(|id| Ok(self.ours.open_snapshot(id)?.mark())).transpose()
     }
 
-    /// Returns `own`, unless that lacks its snapshot, which a lost batch may have replaced with a
-    /// newer one. Nothing shows that the later entries continue that file, so they are dropped.
+    /// Returns `own`, unless that ends before a snapshot whose mark was cut off, or was lost after it
+    /// had released the older one. Nothing shows that later entries continue it, so they are dropped.
     pub(super) fn offer_snapshot_alone(&self, own: LogPlan) -> Result<LogPlan, RepairError> {
         let ours = self.ours.log;
         let is_alone = self.theirs.is_none() && self.peer_slots.is_none();
-        let is_needed = own.hopeless.is_some() && is_alone && !self.repair_options.is_manual_edit();
-        let may_be_marked = |id: &EntryId| {
-            ours.slots_doubtful && id.index >= own.state.next && ours.ledger.may_have_held(*id)
-        };
-        let Some(id) = self.intact_snapshots().filter(may_be_marked).last().filter(|_| is_needed)
-        else {
+        let may_lack_mark = self.is_truncated || own.hopeless.is_some() && ours.slots_doubtful;
+        if !is_alone || !may_lack_mark || self.repair_options.is_manual_edit() {
             return Ok(own);
+        }
+        let is_better = |id: &EntryId| {
+            is_past_log(id.index, own.state.next, own.state.mark) && ours.ledger.may_have_held(*id)
         };
+        let Some(id) = self.intact_snapshots().filter(is_better).last() else { return Ok(own) };
         let old = &ours.ledger.state;
         let mut log = ours.clone();
         accept_snapshot(&mut log.ledger, self.ours.open_snapshot(id)?.mark());
