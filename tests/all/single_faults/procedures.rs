@@ -140,7 +140,12 @@ impl<'a> Trial<'a> {
         let first = log.first_log_index();
         if first > 1 && covered + 1 >= first {
             let prev = model.entry(key, first - 1).map(|entry| entry.id);
-            ensure!(log.prev_id() == prev, "{key:?} starts after {:?}", log.prev_id());
+            // Without a snapshot or another segment, only the damaged State may have had that id.
+            let is_lost = log.prev_id().is_none()
+                && mark.is_none()
+                && log.data_loss() >= Some(DataLoss::SyncedData)
+                && hardlog_tests::evidence::segments(&self.history.fs).len() == 1;
+            ensure!(log.prev_id() == prev || is_lost, "{key:?} starts after {:?}", log.prev_id());
         }
         Ok(if covered + 1 < log.first_log_index() { 0 } else { end })
     }
