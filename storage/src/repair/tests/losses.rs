@@ -208,3 +208,23 @@ fn the_only_copy_restarts_from_a_snapshot_whose_lost_mark_has_released_the_older
         assert_eq!(log.data_loss(), Some(crate::DataLoss::SyncedData));
     }
 }
+
+#[test]
+fn a_log_without_terms_restarts_from_a_snapshot_whose_mark_is_cut_off() {
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+    log.append_commands(0, ["intact"; 10]).unwrap();
+    let [_, (file, offset)] = [4, 8].map(|index| {
+        let start = position(&log);
+        let snapshot = log.snapshots().begin(log.id_at(index).unwrap(), b"").unwrap();
+        log.mark_snapshot(snapshot.commit().unwrap()).unwrap();
+        log.trim_prefix(index + 1).unwrap();
+        log.sync().unwrap();
+        start
+    });
+    let fs = fs.kill_image();
+    fs.remove_file(Dir::Snapshots, &fs.names(Dir::Snapshots)[0]);
+    fs.truncate_file(Dir::Root, &file, offset + 21);
+    let loss = repair(&fs, RepairOptions::default().for_group(None)).plan.loss.unwrap();
+    assert_eq!((loss.first, open(&fs, None).snapshot_mark().unwrap().id.index), (9, 8));
+}

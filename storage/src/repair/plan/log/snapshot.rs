@@ -107,8 +107,9 @@ impl LogPlanner<'_> {
         confirmed.last().map(|id| Ok(self.ours.open_snapshot(id)?.mark())).transpose()
     }
 
-    /// Returns `own`, unless that ends before a snapshot whose mark was cut off, or was lost after it
-    /// had released the older one. Nothing shows that later entries continue it, so they are dropped.
+    /// Returns `own`, unless it cannot rebuild the state of a snapshot whose mark was cut off, or
+    /// was lost after it had released the older one. Nothing shows that the later entries continue
+    /// that snapshot, so they are dropped.
     pub(super) fn offer_snapshot_alone(&self, own: LogPlan) -> Result<LogPlan, RepairError> {
         let ours = self.ours.log;
         let is_alone = self.theirs.is_none() && self.peer_slots.is_none();
@@ -117,7 +118,9 @@ impl LogPlanner<'_> {
             return Ok(own);
         }
         let is_better = |id: &EntryId| {
-            is_past_log(id.index, own.state.next, own.state.mark) && ours.ledger.may_have_held(*id)
+            let LogState { first, next, mark, .. } = own.state;
+            let rebuilt_end = if own.hopeless.is_some() { first } else { next };
+            is_past_log(id.index, rebuilt_end, mark) && ours.ledger.may_have_held(*id)
         };
         let Some(id) = self.intact_snapshots().filter(is_better).last() else { return Ok(own) };
         let old = &ours.ledger.state;
