@@ -17,7 +17,7 @@ use crate::{
     batch::groups::{GroupNumber, corruption::CorruptGroups},
     entry::Index,
     error::{Error, Evidence, Reason, Result},
-    fs::{Fs, lock_unpoisoned},
+    fs::{Fs, Uncached, lock_unpoisoned},
     group::index::{
         IndexRow, SegmentIndex,
         file::{GroupListing, IndexFile, RowsInfo},
@@ -156,9 +156,10 @@ pub(crate) fn load_chain(
     Ok((chain, builders))
 }
 
-/// Returns whether a scan reads all of the segment that `record` names, and finds no damage.
+/// Returns whether a scan reads all of the segment that `record` names, and finds no damage. It
+/// reads the device, because a cached page can hide a bad sector until the next reboot.
 pub(super) fn is_intact(fs: &dyn Fs, record: Predecessor) -> bool {
-    let scanned = SegmentFile::open(fs, record.id).and_then(|file| {
+    let scanned = SegmentFile::open(&Uncached::new(fs), record.id).and_then(|file| {
         let file = file.sealed_by(Some(record));
         read_and_replay(&file, Some(record.sealed_len), Keep::NOTHING, |_| None)
     });

@@ -72,14 +72,21 @@ fn an_open_on_a_full_disk_keeps_the_index_file_of_a_segment_with_a_gap() {
 
 #[test]
 fn an_open_on_a_full_disk_keeps_the_index_file_of_a_gap_that_nothing_has_read() {
-    let fs = single_log();
-    Damage::Header.apply(&fs, 1, 3);
-    fs.names(Dir::Tmp).iter().for_each(|name| fs.remove_file(Dir::Tmp, name));
-    fs.set_capacity(Some(0));
-    drop(open_single(&fs));
-    fs.set_capacity(None);
-    refill_all(open_single(&fs));
-    assert_opens_intact(&fs);
+    for is_good_copy_cached in [false, true] {
+        let fs = single_log();
+        let header_byte = offset_of(&fs, 1, &entry(3).payload) - 1;
+        fs.corrupt_below_cache(Dir::Root, &segment_name(1), header_byte);
+        if !is_good_copy_cached {
+            fs.evict_clean();
+        }
+        fs.names(Dir::Tmp).iter().for_each(|name| fs.remove_file(Dir::Tmp, name));
+        fs.set_capacity(Some(0));
+        drop(open_single(&fs));
+        fs.set_capacity(None);
+        fs.evict_clean();
+        refill_all(open_single(&fs));
+        assert_opens_intact(&fs);
+    }
 }
 
 #[test]
