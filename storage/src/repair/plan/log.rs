@@ -299,7 +299,7 @@ impl LogPlanner<'_> {
             .mark
             .filter(|mark| untrimmed.hopeless.is_none() && mark.id.index >= untrimmed.state.next);
         let Some(mark) = installed.or(marked) else { return Ok(untrimmed) };
-        let mut plan = self.plan_after_snapshot(self.ours.log.clone(), mark)?;
+        let mut plan = self.plan_after_snapshot(self.ours.log.clone(), mark, |it| it.plan())?;
         // As in the lost batch, the installation commits the entries that it covers.
         plan.commit_through(installed.map_or(0, |mark| mark.id.index));
         let marking = installed.map(|mark| Step::FallBack(Some(mark.id)));
@@ -309,16 +309,18 @@ impl LogPlanner<'_> {
     }
 
     /// Plans `log` with `mark` as its snapshot, and without the entries that this covers.
+    /// `plan_rest` plans the entries after it.
     fn plan_after_snapshot(
         &self,
         mut log: AssessedLog,
         mark: SnapshotMark,
+        plan_rest: impl FnOnce(&LogPlanner<'_>) -> Result<LogPlan, RepairError>,
     ) -> Result<LogPlan, RepairError> {
         let old = &self.ours.log.ledger.state;
         accept_snapshot(&mut log.ledger, mark);
         // Unlike the application's trim, this one does not clear `maybe_lost`.
         log.ledger.state.copy_losses_from(old);
-        let mut plan = self.with_log(&log).plan()?;
+        let mut plan = plan_rest(&self.with_log(&log))?;
         plan.trimmed = Some(self.loss(old.first, Some(mark.id.index)));
         Ok(plan)
     }

@@ -97,7 +97,7 @@ impl LogPlanner<'_> {
         if !is_shown_to_continue(self.ours, theirs, mark.id)? {
             log.ledger.mark_missing(mark.id.index + 1..Index::MAX);
         }
-        let mut plan = self.plan_after_snapshot(log, mark)?;
+        let mut plan = self.plan_after_snapshot(log, mark, |it| it.plan())?;
         plan.snapshot_step.get_or_insert(Step::FallBack(Some(mark.id)));
         plan.commit_through(mark.id.index);
         Ok(plan)

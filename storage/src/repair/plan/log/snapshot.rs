@@ -8,10 +8,7 @@
 
 use super::{LogPlan, LogPlanner};
 use crate::{
-    assess::ledger::{
-        accept::{accept_snapshot, anchor},
-        have_same_leader,
-    },
+    assess::ledger::{accept::anchor, have_same_leader},
     batch::{SnapshotMark, state::LogState},
     entry::{EntryId, Index},
     error::Result,
@@ -123,13 +120,13 @@ impl LogPlanner<'_> {
             is_past_log(id.index, rebuilt_end, mark) && ours.ledger.may_have_held(*id)
         };
         let Some(id) = self.intact_snapshots().filter(is_better).last() else { return Ok(own) };
-        let old = &ours.ledger.state;
-        let mut log = ours.clone();
-        accept_snapshot(&mut log.ledger, self.ours.open_snapshot(id)?.mark());
-        log.ledger.state.copy_losses_from(old);
-        let mut plan = self.with_log(&log).plan_up_to(old.next, MergedEntries::default())?;
+        let mark = self.ours.open_snapshot(id)?.mark();
+        let mut plan = self.plan_after_snapshot(ours.clone(), mark, |planner| {
+            let plan = planner.plan_up_to(ours.ledger.state.next, MergedEntries::default())?;
+            planner.assert_invariants(&plan);
+            Ok(plan)
+        })?;
         plan.commit_through(id.index);
-        plan.trimmed = Some(self.loss(old.first, Some(id.index)));
         plan.snapshot_step = Some(Step::FallBack(Some(id)));
         Ok(plan)
     }
