@@ -337,7 +337,12 @@ fn human(
 fn print_last_resort(plan: &Plan, out: &mut Out) -> io::Result<()> {
     let step = match plan.group {
         Some(_) => "have the application remove this group and add it again",
-        None => "move it away, and restore a backup or create a new log",
+        None if plan.groups.is_empty() => {
+            "move the directory away, and restore a backup or create a new log"
+        }
+        None => {
+            "keep the directory, because it also holds the groups, which `recover --group` can copy"
+        }
     };
     let text = format!(
         "if this is the only copy, {step}; `dump` and `snapshot export` may read what is left"

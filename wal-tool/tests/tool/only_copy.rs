@@ -190,3 +190,33 @@ fn no_snapshot_is_foreign_to_a_log_whose_id_is_lost() {
     let printed = text(&tool(home.path(), "verify n1").stdout);
     assert!(printed.contains("W304") && !printed.contains("W303"), "{printed}");
 }
+
+#[test]
+fn a_lost_default_log_does_not_cost_the_groups_beside_it() {
+    for has_group in [false, true] {
+        let home = set_up(&[]);
+        let dir = home.path().join("n1");
+        let groups = Groups::create(&dir, logs::options()).expect("create it");
+        if has_group {
+            groups.add(7).expect("add the group").append_commands(1, ["kept"]).expect("append");
+        }
+        let mut log = groups.default_log().expect("get the log");
+        let id = EntryId::new(10, 1);
+        let file = log.snapshots().begin(id, b"").expect("begin it");
+        log.mark_snapshot(file.commit().expect("commit it")).expect("mark the snapshot");
+        log.trim_prefix(11).expect("trim the log");
+        drop(log);
+        groups.close().expect("close cleanly");
+        for file in fs::read_dir(dir.join("snapshots")).expect("list the snapshots") {
+            fs::remove_file(file.expect("list the snapshot").path()).expect("delete it");
+        }
+
+        let plan = text(&tool(home.path(), "repair n1").stdout);
+        assert_eq!(plan.contains("keep the directory"), has_group, "{plan}");
+        assert_eq!(plan.contains("move the directory away"), !has_group, "{plan}");
+        if has_group {
+            succeed(home.path(), "recover n1 --group 7 --output NEW");
+            assert!(succeed(home.path(), "get NEW 1").contains("kept"));
+        }
+    }
+}
