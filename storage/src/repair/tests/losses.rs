@@ -228,3 +228,47 @@ fn a_log_without_terms_restarts_from_a_snapshot_whose_mark_is_cut_off() {
     let loss = repair(&fs, RepairOptions::default().for_group(None)).plan.loss.unwrap();
     assert_eq!((loss.first, open(&fs, None).snapshot_mark().unwrap().id.index), (9, 8));
 }
+
+fn snapshot_at(log: &mut Log, index: u64) {
+    let snapshot = log.snapshots().begin(log.id_at(index).unwrap(), b"").unwrap();
+    log.mark_snapshot(snapshot.commit().unwrap()).unwrap();
+    log.sync().unwrap();
+}
+
+#[test]
+fn a_log_without_terms_keeps_the_snapshot_whose_mark_is_destroyed() {
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+    log.append_commands(0, ["covered"; 9]).unwrap();
+    let (file, offset) = position(&log);
+    snapshot_at(&mut log, 9);
+    log.append_commands(0, ["unconfirmed"; 3]).unwrap();
+    log.close().unwrap();
+    fs.flip_bit(Dir::Root, &file, offset + 21, 0);
+    let loss = repair(&fs, RepairOptions::default().for_group(None)).plan.loss.unwrap();
+    assert_eq!((loss.first, loss.last), (10, Some(12)));
+    assert_eq!(open(&fs, None).snapshot_mark().unwrap().id.index, 9);
+}
+
+#[test]
+fn a_shortened_log_restarts_from_the_snapshot_of_a_later_leader() {
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+    log.save_vote(1, 1).unwrap();
+    log.append_commands(1, ["old"; 12]).unwrap();
+    snapshot_at(&mut log, 9);
+    log.trim_prefix(10).unwrap();
+    let (file, offset) = position(&log);
+    log.save_vote(2, 2).unwrap();
+    log.trim_tail(12).unwrap();
+    log.append_commands(2, ["new"; 3]).unwrap();
+    snapshot_at(&mut log, 12);
+    let fs = fs.kill_image();
+    fs.remove_file(Dir::Snapshots, &fs.names(Dir::Snapshots)[0]);
+    fs.truncate_file(Dir::Root, &file, offset + 21);
+    repair(&fs, RepairOptions::default().for_group(None));
+    let log = open(&fs, None);
+    let ids = [log.snapshot_mark().map(|mark| mark.id), log.last_id()];
+    assert_eq!(ids, [Some(crate::EntryId::new(12, 2)); 2]);
+    assert_eq!((log.hard_state().term, log.data_loss()), (2, Some(crate::DataLoss::Vote)));
+}

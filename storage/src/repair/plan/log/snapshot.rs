@@ -104,20 +104,22 @@ impl LogPlanner<'_> {
         confirmed.last().map(|id| Ok(self.ours.open_snapshot(id)?.mark())).transpose()
     }
 
-    /// Returns `own`, unless it cannot rebuild the state of a snapshot whose mark was cut off, or
-    /// was lost after it had released the older one. Nothing shows that the later entries continue
-    /// that snapshot, so they are dropped.
+    /// Returns `own`, unless it cannot rebuild the state of a snapshot whose mark may be lost.
+    /// Nothing shows that the later entries continue that snapshot, so they are dropped.
     pub(super) fn offer_snapshot_alone(&self, own: LogPlan) -> Result<LogPlan, RepairError> {
         let ours = self.ours.log;
         let is_alone = self.theirs.is_none() && self.peer_slots.is_none();
-        let may_lack_mark = self.is_truncated || own.hopeless.is_some() && ours.slots_doubtful;
+        let may_lack_mark = self.is_truncated || ours.slots_doubtful;
         if !is_alone || !may_lack_mark || self.repair_options.is_manual_edit() {
             return Ok(own);
         }
         let is_better = |id: &EntryId| {
             let LogState { first, next, mark, .. } = own.state;
             let rebuilt_end = if own.hopeless.is_some() { first } else { next };
-            is_past_log(id.index, rebuilt_end, mark) && ours.ledger.may_have_held(*id)
+            // The lost end may have replaced surviving entries with those of a later leader.
+            let may_be_cut_off = self.is_truncated && id.term > ours.ledger.state.last_term();
+            is_past_log(id.index, rebuilt_end, mark)
+                && (may_be_cut_off || ours.ledger.may_have_held(*id))
         };
         let Some(id) = self.intact_snapshots().filter(is_better).last() else { return Ok(own) };
         let mark = self.ours.open_snapshot(id)?.mark();
