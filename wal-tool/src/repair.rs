@@ -336,16 +336,17 @@ fn human(
 
 fn print_last_resort(plan: &Plan, out: &mut Out) -> io::Result<()> {
     let step = match plan.group {
-        Some(_) => "have the application remove this group and add it again",
-        None if plan.groups.is_empty() => {
+        _ if plan.groups.is_empty() => {
             "move the directory away, and restore a backup or create a new log"
         }
+        Some(_) => "have the application remove this group and add it again",
         None => {
             "keep the directory, because it also holds the groups, which `recover --group` can copy"
         }
     };
     let text = format!(
-        "if this is the only copy, {step}; `dump` and `snapshot export` may read what is left"
+        "if this is the only copy, {step}; `dump` and `snapshot export DIR INDEX` may read what is \
+         left"
     );
     paragraph("  ", &text, out)
 }

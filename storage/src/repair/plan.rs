@@ -253,7 +253,7 @@ impl Planner<'_> {
             plan.hopeless = rebuilt.hopeless.clone();
             plan.is_data_gone = plan.hopeless.is_some();
             if plan.hopeless.is_some() {
-                if older_base::untrim(log, self.report).is_some() {
+                if self.can_recover() && older_base::untrim(log, self.report).is_some() {
                     plan.hopeless = Some(older_base::NEEDS_RECOVER.to_owned());
                 }
                 return Ok(None);
@@ -323,13 +323,19 @@ impl Planner<'_> {
         theirs.difference(&ours).copied().collect()
     }
 
+    /// Returns whether `recover` accepts the selected log. Without a key, the operator would expect
+    /// the new directory to hold all groups, including any that the damage hides.
+    fn can_recover(&self) -> bool {
+        let LogSource { store, log, .. } = self.selected;
+        log.number != 0 || !store.newest().header.format.lists_groups()
+    }
+
     /// Returns whether the selected log must be written again, because an open cannot repair it or
     /// because the caller requests that.
     fn must_rebuild_selected(&self) -> Result<bool, Refusal> {
         let LogSource { store, log, .. } = self.selected;
         let refuse = |why: &str| Err(Refusal::Hopeless(why.to_owned()));
-        // The new directory would lack the other groups, including any that the damage hides.
-        if self.mode.rewrite_all && log.number == 0 && store.newest().header.format.lists_groups() {
+        if self.mode.rewrite_all && !self.can_recover() {
             return refuse(
                 "cannot recover a whole multi-group store into a new directory; select one group \
                  with --group KEY, or use `repair`, which backs the store up and repairs it \

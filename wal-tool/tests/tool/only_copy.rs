@@ -197,10 +197,12 @@ fn a_lost_default_log_does_not_cost_the_groups_beside_it() {
         let home = set_up(&[]);
         let dir = home.path().join("n1");
         let groups = Groups::create(&dir, logs::options()).expect("create it");
+        let mut log = groups.default_log().expect("get the log");
         if has_group {
             groups.add(7).expect("add the group").append_commands(1, ["kept"]).expect("append");
+            // In a single log, `recover` would rebuild the state from these entries.
+            log.append_commands(1, ["trimmed"; 10]).expect("append");
         }
-        let mut log = groups.default_log().expect("get the log");
         let id = EntryId::new(10, 1);
         let file = log.snapshots().begin(id, b"").expect("begin it");
         log.mark_snapshot(file.commit().expect("commit it")).expect("mark the snapshot");
