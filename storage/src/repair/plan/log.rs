@@ -284,7 +284,7 @@ impl LogPlanner<'_> {
     /// Like [`Self::plan`]. If the log would end before its snapshot does, trims the entries that
     /// the snapshot covers instead, so that damage among them costs no later entry.
     fn plan_with_trim(&self) -> Result<LogPlan, RepairError> {
-        let untrimmed = self.plan()?;
+        let untrimmed = self.confirm_new_mark(self.plan()?)?;
         let old = &self.ours.log.ledger;
         if untrimmed.loss.is_none() && !old.is_end_lost && !self.is_cut_short() {
             return Ok(untrimmed);

@@ -272,3 +272,60 @@ fn a_shortened_log_restarts_from_the_snapshot_of_a_later_leader() {
     assert_eq!(ids, [Some(crate::EntryId::new(12, 2)); 2]);
     assert_eq!((log.hard_state().term, log.data_loss()), (2, Some(crate::DataLoss::Vote)));
 }
+
+/// After an open, only the recorded loss shows that the newest segment was cut.
+#[test]
+fn an_open_of_a_shortened_store_does_not_cost_its_snapshot() {
+    for (key, term) in [(None, 0), (None, 1), (Some(7), 0), (Some(7), 1)] {
+        let fs = SimFs::new(1);
+        let groups = Groups::create_on(Arc::new(fs.clone()), options()).unwrap();
+        groups.add(8).unwrap();
+        let mut log = key.map_or_else(|| groups.default_log(), |key| groups.add(key)).unwrap();
+        log.append_commands(term, ["old"; 12]).unwrap();
+        snapshot_at(&mut log, 4);
+        log.trim_prefix(5).unwrap();
+        log.sync().unwrap();
+        let (file, offset) = position(&log);
+        log.trim_tail(8).unwrap();
+        log.append_commands(2 * term, ["new"; 5]).unwrap();
+        snapshot_at(&mut log, 10);
+        let fs = fs.kill_image();
+        fs.remove_file(Dir::Snapshots, &fs.names(Dir::Snapshots)[0]);
+        fs.truncate_file(Dir::Root, &file, offset + 21);
+        Groups::open_on(Arc::new(fs.clone()), options()).unwrap().0.close().unwrap();
+
+        repair(&fs, RepairOptions::default().for_group(key));
+        let log = open(&fs, key);
+        let ids = [log.snapshot_mark().map(|mark| mark.id), log.last_id()];
+        assert_eq!(ids, [Some(crate::EntryId::new(10, 2 * term)); 2], "{key:?}");
+        assert_eq!(log.data_loss(), Some(crate::DataLoss::Vote));
+    }
+}
+
+/// The node has received a later leader's snapshot, and has stopped before installing it.
+#[test]
+fn without_terms_only_committed_entries_stay_after_a_snapshot_that_a_repair_marks() {
+    for (key, commit, next) in [(None, 2, 6), (None, 7, 8), (Some(7), 2, 6), (Some(7), 7, 8)] {
+        let fs = SimFs::new(1);
+        let groups = Groups::create_on(Arc::new(fs.clone()), options()).unwrap();
+        let mut log = key.map_or_else(|| groups.default_log(), |key| groups.add(key)).unwrap();
+        log.append_commands(0, ["applied"; 2]).unwrap();
+        log.trim_prefix(3).unwrap();
+        log.sync().unwrap();
+        let (file, offset) = position(&log);
+        log.save_meta(1, Class::Ordered, &b"destroyed"[..]).unwrap();
+        log.sync().unwrap();
+        log.append_commands(0, ["of any leader"; 5]).unwrap();
+        log.save_commit(commit).unwrap();
+        log.sync().unwrap();
+        log.snapshots().begin(log.id_at(5).unwrap(), b"").unwrap().commit().unwrap();
+        log.marker_now().unwrap();
+        let fs = fs.kill_image();
+        fs.flip_bit(Dir::Root, &file, offset + 21, 0);
+
+        let loss = repair(&fs, RepairOptions::default().for_group(key)).plan.loss;
+        let log = open(&fs, key);
+        assert_eq!((log.snapshot_mark().unwrap().id.index, log.next_log_index()), (5, next));
+        assert_eq!(loss.map(|loss| (loss.first, loss.last)), (next == 6).then_some((6, Some(7))));
+    }
+}

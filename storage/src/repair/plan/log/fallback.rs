@@ -93,8 +93,33 @@ impl LogPlanner<'_> {
         theirs: LogSource<'_>,
     ) -> Result<LogPlan, RepairError> {
         check_may_follow(self.ours.log, mark.id)?;
+        self.plan_continuing(mark, is_shown_to_continue(self.ours, theirs, mark.id)?)
+    }
+
+    /// Returns `own`, unless it marks a newer local snapshot that the log may contradict. Such a
+    /// file may never have been installed, and then the later entries are a deposed leader's.
+    pub(super) fn confirm_new_mark(&self, own: LogPlan) -> Result<LogPlan, RepairError> {
+        let marked = self.ours.log.ledger.state.mark.map(|mark| mark.id.index);
+        let is_unconfirmed =
+            |mark: &SnapshotMark| marked < Some(mark.id.index) && self.may_contradict(mark.id);
+        let Some(mark) = own.state.mark.filter(is_unconfirmed) else { return Ok(own) };
+        if let Some(theirs) = self.offline_replica()
+            && is_shown_to_continue(self.ours, theirs, mark.id)?
+        {
+            return Ok(own);
+        }
+        self.plan_continuing(mark, false)
+    }
+
+    /// Plans the log after the snapshot `mark`. The local entries after it stay only if
+    /// `is_continued`.
+    fn plan_continuing(
+        &self,
+        mark: SnapshotMark,
+        is_continued: bool,
+    ) -> Result<LogPlan, RepairError> {
         let mut log = self.ours.log.clone();
-        if !is_shown_to_continue(self.ours, theirs, mark.id)? {
+        if !is_continued {
             log.ledger.mark_missing(mark.id.index + 1..Index::MAX);
         }
         let mut plan = self.plan_after_snapshot(log, mark, |it| it.plan())?;

@@ -77,7 +77,7 @@ impl LogPlanner<'_> {
 
     /// Returns the snapshot to mark if no marked one covers the trimmed entries, and the damage may
     /// have destroyed its mark. This is the oldest snapshot from which the log can be replayed.
-    /// Marking it drops no entry.
+    /// Without terms, the caller must still check the later entries ([`Self::confirm_new_mark`]).
     fn find_lost_mark(&self, plan: &LogPlan) -> Option<EntryId> {
         let LogState { first, next, prev, mark, .. } = &plan.state;
         let log = self.ours.log;
@@ -109,7 +109,7 @@ impl LogPlanner<'_> {
     pub(super) fn offer_snapshot_alone(&self, own: LogPlan) -> Result<LogPlan, RepairError> {
         let ours = self.ours.log;
         let is_alone = self.theirs.is_none() && self.peer_slots.is_none();
-        let may_lack_mark = self.is_truncated || ours.slots_doubtful;
+        let may_lack_mark = self.is_cut_short() || ours.slots_doubtful;
         if !is_alone || !may_lack_mark || self.repair_options.is_manual_edit() {
             return Ok(own);
         }
@@ -117,7 +117,7 @@ impl LogPlanner<'_> {
             let LogState { first, next, mark, .. } = own.state;
             let rebuilt_end = if own.hopeless.is_some() { first } else { next };
             // The lost end may have replaced surviving entries with those of a later leader.
-            let may_be_cut_off = self.is_truncated && id.term > ours.ledger.state.last_term();
+            let may_be_cut_off = self.is_cut_short() && id.term > ours.ledger.state.last_term();
             is_past_log(id.index, rebuilt_end, mark)
                 && (may_be_cut_off || ours.ledger.may_have_held(*id))
         };
