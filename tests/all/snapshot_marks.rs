@@ -115,6 +115,28 @@ fn no_snapshot_of_lost_entries_outlives_the_record_of_the_loss() {
     }
 }
 
+/// Its id would match an entry that it has replaced, and that now stays in the log.
+#[test]
+fn no_snapshot_of_a_lost_installation_outlives_the_record_in_a_log_without_terms() {
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+    log.append_commands(0, ["replaced"; 5]).unwrap();
+    let kept = snapshot(&log, 1, 0);
+    log.mark_snapshot(kept).unwrap();
+    log.append_commands(0, ["cut here"]).unwrap();
+    let lost = snapshot(&log, 3, 0);
+    log.write(Batch::new().reset(4, Some(lost.id)).mark_snapshot(lost)).unwrap();
+    log.close().unwrap();
+    let bytes = fs.read_file(Dir::Root, &segment_name(1)).unwrap();
+    let at = bytes.windows(8).position(|found| found == b"cut here").unwrap();
+    fs.write_file(Dir::Root, &segment_name(1), &bytes[..at | 1]);
+
+    let (groups, _) = Groups::open_on(Arc::new(fs.clone()), options()).unwrap();
+    groups.acknowledge_loss().unwrap();
+    assert_eq!(fs.names(Dir::Snapshots), [snapshot_name(1, 0)]);
+    assert!(fs.names(Dir::Quarantine).contains(&snapshot_name(3, 0)));
+}
+
 #[test]
 fn a_log_that_is_trimmed_past_its_end_has_the_last_id_of_its_snapshot() {
     for order in [[0, 1], [1, 0], [0, 2], [2, 0]] {
