@@ -23,7 +23,7 @@ use crate::{
         damage::Damage,
         faulty::read_uncommitted,
         report::{GroupReport, RecoveryReport},
-        sealed::{ChainSegment, is_intact},
+        sealed::{ChainSegment, rebuild_index},
         truncated_snapshots, unmarked_snapshots,
     },
     options::{OnDamage, Options},
@@ -248,22 +248,26 @@ impl<'a> Committer<'a> {
             return false;
         }
         let count = self.removed.len();
-        let needed = self.needed_indexes();
+        let needed = self.queue_rebuilt_indexes();
         self.remove(self.replaced(), self.found.indexes.keys().filter(|id| !needed.contains(id)));
         self.removed.len() > count
     }
 
-    /// Returns the segments whose index file may be their only complete description, because they
-    /// are damaged or their successor is lost. Only a scan finds damage that nothing has read yet.
-    fn needed_indexes(&self) -> BTreeSet<SegmentId> {
-        let headers: Vec<_> = self.wal.writer().stream.chain().iter().map(|it| it.header).collect();
-        let mut needed: BTreeSet<_> = headers.iter().rev().skip(1).map(|it| it.id).collect();
-        for record in headers.iter().filter_map(|header| header.predecessor) {
-            let is_candidate = needed.contains(&record.id)
-                && self.found.indexes.contains_key(&record.id)
-                && !self.flagged.contains(&record.id);
-            if is_candidate && is_intact(&*self.wal.fs, record) {
-                needed.remove(&record.id);
+    /// Queues each index file that a scan can rebuild, so that it returns once there is room.
+    ///
+    /// Returns the other segments. Their index file may be their only complete description, because
+    /// they are damaged or their successor is lost.
+    fn queue_rebuilt_indexes(&self) -> BTreeSet<SegmentId> {
+        let chain = self.wal.writer().stream.chain().to_vec();
+        let mut needed = BTreeSet::new();
+        for (segment, successor) in chain.iter().zip(chain.iter().skip(1)) {
+            let id = segment.id();
+            let is_candidate = self.found.indexes.contains_key(&id) && !self.flagged.contains(&id);
+            let record = successor.header.predecessor.filter(|it| is_candidate && it.id == id);
+            if let Some(contents) = record.and_then(|it| rebuild_index(&*self.wal.fs, it)) {
+                self.wal.indexes.enqueue(Arc::clone(segment), contents);
+            } else {
+                needed.insert(id);
             }
         }
         needed

@@ -20,7 +20,7 @@ use crate::{
     fs::{Fs, Uncached, lock_unpoisoned},
     group::index::{
         IndexRow, SegmentIndex,
-        file::{GroupListing, IndexFile, RowsInfo},
+        file::{GroupListing, IndexContents, IndexFile, RowsInfo},
         lazy_rows::{LazyRows, LoadRows},
         load::RowPages,
     },
@@ -156,16 +156,44 @@ pub(crate) fn load_chain(
     Ok((chain, builders))
 }
 
-/// Returns whether a scan reads all of the segment that `record` names, and finds no damage. It
-/// reads the device, because a cached page can hide a bad sector until the next reboot.
-pub(super) fn is_intact(fs: &dyn Fs, record: Predecessor) -> bool {
-    let scanned = SegmentFile::open(&Uncached::new(fs), record.id).and_then(|file| {
-        let file = file.sealed_by(Some(record));
-        read_and_replay(&file, Some(record.sealed_len), Keep::NOTHING, |_| None)
-    });
-    scanned.is_ok_and(|(outline, _)| {
-        outline.condition == Condition::Intact && outline.ending.seq == record.last_seq
-    })
+/// Returns the contents of the index file of the segment that `record` names, if a scan reads all
+/// of it and finds no damage. It reads the device, because a cached page can hide a bad sector
+/// until the next reboot.
+pub(super) fn rebuild_index(fs: &dyn Fs, record: Predecessor) -> Option<IndexContents> {
+    let file = SegmentFile::open(&Uncached::new(fs), record.id).ok()?.sealed_by(Some(record));
+    let (outline, mut replayed) = scan(&file, record, |_| Ok(())).ok()?;
+    (outline.condition == Condition::Intact)
+        .then(|| IndexContents::of(file.header.format, replayed.take_indexes().collect()))
+}
+
+/// Scans `file` up to its sealed length and replays it in isolation from older segments. If changes
+/// are lost, `mark_corrupt` first names the groups whose replay must stop.
+fn scan(
+    file: &SegmentFile,
+    record: Predecessor,
+    mark_corrupt: impl FnOnce(&mut SegmentOutline) -> Result<()>,
+) -> Result<(SegmentOutline, ReplayState)> {
+    let sealed = Some(record.sealed_len);
+    let begin = |outline: &SegmentOutline| {
+        let isolated = Arc::new(file.clone().into_segment(outline.group0().end()));
+        ReplayState::begin(outline, IndexBuilders::of(outline), isolated)
+    };
+    let (mut outline, mut early) =
+        read_and_replay(file, sealed, Keep::NOTHING, |outline| Some(begin(outline)))?;
+    if outline.ending.seq != record.last_seq {
+        outline.condition = Condition::LostChanges;
+        early = None;
+    }
+    if outline.condition == Condition::LostChanges {
+        mark_corrupt(&mut outline)?;
+    }
+    let is_early = early.is_some();
+    let mut replayed = early.unwrap_or_else(|| begin(&outline));
+    if !is_early {
+        outline.read_released(file, sealed, |batch| replayed.replay(batch))?;
+    }
+    outline.batches.kept.iter().try_for_each(|batch| replayed.replay(batch))?;
+    Ok((outline, replayed))
 }
 
 /// A sealed segment whose header matches the record in its successor.
@@ -270,32 +298,13 @@ impl SealedSegment {
         Arc::new(self.file.clone().into_segment(older_end))
     }
 
-    /// Scans the segment up to its sealed length and replays it in isolation from older segments.
     fn scan(&self) -> Result<(SegmentOutline, ReplayState)> {
-        let file = &self.file;
-        let record = &self.link.record;
-        let sealed = Some(record.sealed_len);
-        let begin = |outline: &SegmentOutline| {
-            let isolated = self.segment(outline.group0().end());
-            ReplayState::begin(outline, IndexBuilders::of(outline), isolated)
-        };
-        let (mut outline, mut early) =
-            read_and_replay(file, sealed, Keep::NOTHING, |outline| Some(begin(outline)))?;
-        if outline.ending.seq != record.last_seq {
-            outline.condition = Condition::LostChanges;
-            early = None;
-        }
-        if outline.condition == Condition::LostChanges {
+        let record = self.link.record;
+        scan(&self.file, record, |outline| {
             outline.mark_corrupt(record.id, self.corrupt_groups.clone());
-            outline.mark_corrupt(record.id, losses_in(&*self.fs, file, Some(self.link))?);
-        }
-        let is_early = early.is_some();
-        let mut replayed = early.unwrap_or_else(|| begin(&outline));
-        if !is_early {
-            outline.read_released(file, sealed, |batch| replayed.replay(batch))?;
-        }
-        outline.batches.kept.iter().try_for_each(|batch| replayed.replay(batch))?;
-        Ok((outline, replayed))
+            outline.mark_corrupt(record.id, losses_in(&*self.fs, &self.file, Some(self.link))?);
+            Ok(())
+        })
     }
 
     fn read_rows(&self, rows: &RowsInfo) -> Result<Option<Vec<IndexRow>>> {

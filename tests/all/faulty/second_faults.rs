@@ -90,6 +90,25 @@ fn an_open_on_a_full_disk_keeps_the_index_file_of_a_gap_that_nothing_has_read() 
 }
 
 #[test]
+fn the_index_files_that_a_full_disk_has_cost_return_without_another_open() {
+    let fs = single_log();
+    drop(open_single(&fs));
+    let index_files = || {
+        let names = fs.names(Dir::Root).into_iter().filter(|name| name.ends_with(".idx"));
+        names.map(|name| (fs.read_file(Dir::Root, &name).unwrap(), name)).collect::<Vec<_>>()
+    };
+    let before = index_files();
+    fs.names(Dir::Tmp).iter().for_each(|name| fs.remove_file(Dir::Tmp, name));
+    fs.set_capacity(Some(0));
+    let mut log = open_single(&fs);
+    assert!(!before.is_empty() && index_files().is_empty());
+    fs.set_capacity(None);
+    log.save_vote(5, 2).unwrap();
+    log.close().unwrap();
+    assert!(index_files().starts_with(&before));
+}
+
+#[test]
 fn a_refill_with_a_damaged_header_is_quarantined_and_does_not_block_reclamation() {
     let mut store = Store::new();
     Damage::Payload.apply(&store.fs, store.old, 2);
