@@ -344,9 +344,10 @@ fn print_last_resort(plan: &Plan, out: &mut Out) -> io::Result<()> {
             "keep the directory, because it also holds the groups, which `recover --group` can copy"
         }
     };
+    let group = plan.group.map_or_else(String::new, |key| format!(" --group {key}"));
     let text = format!(
-        "if this is the only copy, {step}; `dump` and `snapshot export DIR INDEX` may read what is \
-         left"
+        "if this is the only copy, save what `dump DIR{group}` and `snapshot export DIR \
+         INDEX{group}` can still read; then {step}"
     );
     paragraph("  ", &text, out)
 }

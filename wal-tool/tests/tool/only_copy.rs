@@ -192,6 +192,28 @@ fn no_snapshot_is_foreign_to_a_log_whose_id_is_lost() {
 }
 
 #[test]
+fn the_last_resort_for_a_group_first_saves_what_is_left_of_it() {
+    let home = set_up(&[]);
+    let dir = home.path().join("n1");
+    let groups = Groups::create(&dir, logs::options()).expect("create it");
+    let mut log = groups.add(7).expect("add the group");
+    let file = log.snapshots().begin(EntryId::new(10, 1), b"").expect("begin it");
+    log.mark_snapshot(file.commit().expect("commit it")).expect("mark the snapshot");
+    log.trim_prefix(11).expect("trim the log");
+    drop(log);
+    groups.close().expect("close cleanly");
+    for file in fs::read_dir(dir.join("snapshots")).expect("list the snapshots") {
+        fs::remove_file(file.expect("list the snapshot").path()).expect("delete it");
+    }
+
+    let plan = text(&tool(home.path(), "repair n1 --group 7").stdout);
+    let plan = plan.split_whitespace().collect::<Vec<_>>().join(" ");
+    let steps = ["dump DIR --group 7", "export DIR INDEX --group 7", "remove this group"];
+    let places = steps.map(|step| plan.find(step).unwrap_or_else(|| panic!("{step}: {plan}")));
+    assert!(places.is_sorted(), "{plan}");
+}
+
+#[test]
 fn a_lost_default_log_does_not_cost_the_groups_beside_it() {
     for has_group in [false, true] {
         let home = set_up(&[]);
