@@ -22,6 +22,7 @@ mod sectors;
 mod slots;
 mod successes;
 mod twin;
+mod uninstalled;
 
 use hardlog::OnDamage;
 use hardlog_effort::{budget, setting};

@@ -15,7 +15,7 @@ use crate::{
     batch::{Class, change::Change, state::LogState},
     clients::{losses::is_ordered_loss_slot, openraft::OpenraftSlots},
     directory::{Inventory, list_files},
-    entry::{EntryId, LogId},
+    entry::{EntryId, Index, LogId},
     envelope::{Codec, Mode},
     error::{Error, Evidence, Reason, Result, unless_lost},
     fs::Fs,
@@ -132,7 +132,8 @@ impl Assessment {
     /// from peers nor reported as a loss. Planning restores other lost marks without a trim.
     ///
     /// A snapshot file can exist without ever having been marked, so one that the log contradicts
-    /// is ignored. Accepting it would drop the entries after it.
+    /// is ignored. Accepting it would drop the entries after it. If that cannot be told, those
+    /// entries count as missing.
     fn adopt_snapshot(&mut self, fs: &dyn Fs, names: &Inventory) -> Result<()> {
         let log = self.group0();
         let state = &log.ledger.state;
@@ -145,6 +146,9 @@ impl Assessment {
             let mark = source.intact_snapshot(EntryId::new(index, term))?.map(|it| it.mark());
             if let Some(mark) = mark.filter(|mark| log.ledger.may_have_held(mark.id)) {
                 let log = self.logs.get_mut(&0).expect("group 0 always exists");
+                if log.may_contradict(mark.id) {
+                    log.ledger.mark_missing(index.saturating_add(1)..Index::MAX);
+                }
                 accept_snapshot(&mut log.ledger, mark);
                 break;
             }
@@ -154,6 +158,12 @@ impl Assessment {
 }
 
 impl AssessedLog {
+    /// Returns whether the entry at the end of the snapshot `id` may be that of a deposed leader
+    /// although it has the same id.
+    pub(super) fn may_contradict(&self, id: EntryId) -> bool {
+        id.term == 0 && id.index >= self.ledger.state.first && !self.has_committed(id.index)
+    }
+
     /// Drops the slots whose values fail authentication. `store_id` is the id of the directory.
     /// The group then counts as corrupt in the segment `newest`.
     fn drop_invalid_slots(

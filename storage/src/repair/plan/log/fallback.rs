@@ -46,20 +46,15 @@ impl LogPlanner<'_> {
         let plan = match mark {
             Some(mark) if start > own.state.next => self.plan_replacing(mark, theirs),
             _ if start > own.state.next || !own.lacks_base() => return Ok(own),
-            Some(mark) if self.may_contradict(mark.id) => self.plan_replacing(mark, theirs),
+            Some(mark) if self.ours.log.may_contradict(mark.id) => {
+                self.plan_replacing(mark, theirs)
+            }
             // The log reaches the snapshot, which therefore only needs to be marked.
             _ => self.plan_marking(mark, start.min(first)),
         }?;
         let is_better = plan.state.next > own.state.next
             || plan.state.next == own.state.next && own.lacks_base();
         Ok(if is_better && !plan.lacks_base() { plan } else { own })
-    }
-
-    /// Returns whether the local entry at the end of the snapshot `id` may be that of a deposed
-    /// leader although it has the same id.
-    fn may_contradict(&self, id: EntryId) -> bool {
-        let log = self.ours.log;
-        id.term == 0 && id.index >= log.ledger.state.first && !log.has_committed(id.index)
     }
 
     /// Plans the log with `mark` in place of its own, and with the replica's entries from `first`
@@ -99,9 +94,10 @@ impl LogPlanner<'_> {
     /// Returns `own`, unless it marks a newer local snapshot that the log may contradict. Such a
     /// file may never have been installed, and then the later entries are a deposed leader's.
     pub(super) fn confirm_new_mark(&self, own: LogPlan) -> Result<LogPlan, RepairError> {
-        let marked = self.ours.log.ledger.state.mark.map(|mark| mark.id.index);
+        let ours = self.ours.log;
+        let marked = ours.ledger.state.mark.map(|mark| mark.id.index);
         let is_unconfirmed =
-            |mark: &SnapshotMark| marked < Some(mark.id.index) && self.may_contradict(mark.id);
+            |mark: &SnapshotMark| marked < Some(mark.id.index) && ours.may_contradict(mark.id);
         let Some(mark) = own.state.mark.filter(is_unconfirmed) else { return Ok(own) };
         if let Some(theirs) = self.offline_replica()
             && is_shown_to_continue(self.ours, theirs, mark.id)?
