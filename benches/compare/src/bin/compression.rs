@@ -4,6 +4,9 @@
 //!
 //! One writer syncs every batch, and trims the log so that it stays in steady state. hardlog
 //! compresses each batch in blocks, and raft-engine as a whole if it has at least 8 KiB.
+//!
+//! The trials are short, so the zeros that hardlog writes in the background can count towards the
+//! next store, and flatter hardlog. `groups --only sustained --compression yes` waits for them.
 
 use std::{
     io::{self, Write},
