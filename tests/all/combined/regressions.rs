@@ -7,11 +7,11 @@ use std::{
 };
 
 use hardlog::{
-    Class, DataLoss, EntryId, Groups, HardState, Log, Options,
+    Class, DataLoss, EntryId, Error, Groups, HardState, Log, Options,
     backup::backup,
     fs::{Dir, sim::SimFs},
     layout::{index_name, segment_name},
-    repair::RepairOptions,
+    repair::{Obstacle, RepairOptions},
 };
 use hardlog_tests::{evidence, intercept::Intercepted, repair::repair};
 
@@ -191,4 +191,30 @@ fn the_advice_for_a_quarantined_segment_names_the_directory_of_the_log() {
     let error = groups.get(1).unwrap_err().to_string();
     assert!(error.contains("quarantine"), "{error}");
     assert!(error.ends_with("wal-tool repair sim --from-replica OTHER"), "{error}");
+}
+
+/// A truncated segment undoes the removal of a group, so the replica has another one with its key.
+#[test]
+fn a_replica_does_not_restore_the_removed_group_that_had_its_key() {
+    let disk = SimFs::new(1);
+    let groups = Groups::create_on(Arc::new(disk.clone()), options()).unwrap();
+    let mut log = groups.add(1).unwrap();
+    log.append_commands(0, ["removed"; 3]).unwrap();
+    log.save_commit(3).unwrap();
+    log.rotate_now().unwrap();
+    drop(log);
+    groups.remove(1).unwrap();
+    groups.add(1).unwrap().append_commands(0, ["current"; 5]).unwrap();
+    let replica = SimFs::new(2);
+    groups.default_log().unwrap().sync().unwrap();
+    backup(&disk, &replica, &mut |_| {}).unwrap();
+    let disk = disk.kill_image();
+    let newest = evidence::segments(&disk).pop().unwrap();
+    disk.truncate_file(Dir::Root, &newest.name, newest.headers[0].at as u64 + 100);
+
+    let request = RepairOptions { replica: Some(&replica), ..RepairOptions::default() };
+    let (plan, _) = repair(&disk, &request).unwrap();
+    assert_eq!(plan.groups[0].obstacle, Some(Obstacle::ReplicaConflicts(1)));
+    let (groups, _) = Groups::open_on(Arc::new(disk), options()).unwrap();
+    assert!(matches!(groups.get(1), Err(Error::Corrupt(_))));
 }

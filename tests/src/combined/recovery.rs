@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     history::{
-        Recovered, State,
+        Key, Recovered, State,
         losses::{Losses, first_missing},
     },
     store::{Store, reads::Part},
@@ -59,6 +59,10 @@ impl World {
         self.history.push(state);
         self.corrupt = found.iter().filter(|(_, it)| it.is_none()).map(|(key, _)| *key).collect();
         self.disk.damage.extend_to(&self.corrupt);
+        if let Some(position) = losses.rollback.filter(|_| losses.votes) {
+            let is_revived = |key: &&Key| self.history.is_removed_after(**key, position);
+            self.disk.damage.revived.extend(self.corrupt.iter().filter(is_revived));
+        }
         // The next batches reuse the numbers of the dropped ones, and a repair renumbers them all.
         let next = store.default_log().durable().sequence() + 1;
         self.disk.positions.retain(|seq, _| *seq < next);

@@ -204,6 +204,9 @@ impl World {
                     Some(_) => false,
                 };
                 let unconfirmed = is_unconfirmed.then_some(Tolerance::PlannedLoss);
+                let is_other_group = matches!(obstacle, Some(Obstacle::ReplicaConflicts(_)))
+                    && self.disk.damage.revived.contains(&key);
+                let rollback = rollback.or(is_other_group.then_some(Tolerance::TruncatedSegment));
                 let excuse = rollback.or(vote).or(unconfirmed).or(self.several_faults(key));
                 self.require(excuse, || {
                     let model = summary(&model);
