@@ -1,5 +1,5 @@
-//! Damages each batch of a log without terms that has received a snapshot, but has not installed it.
-//! The snapshot contradicts the uncommitted entries, although their ids agree.
+//! Damages each batch of a log without terms that has received a snapshot, but has not installed
+//! it. The snapshot contradicts the uncommitted entries, although their ids agree.
 
 use hardlog::EntryId;
 use hardlog_effort::budget;
