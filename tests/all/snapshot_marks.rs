@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use hardlog::{
-    Batch, Class, EntryId, Error, Groups, Log, Options, SnapshotMark,
+    Batch, Class, Entry, EntryId, Error, Groups, Log, Options, SnapshotMark,
     error::InvalidBatch,
     fs::{Dir, Fs, sim::SimFs},
     layout::{segment_name, snapshot_name},
@@ -251,8 +251,12 @@ fn without_terms_a_replica_shows_whether_entries_continue_an_unmarked_snapshot()
             let replica = replica.map(|it| it as &dyn Fs);
             RepairOptions { replica, ..RepairOptions::default() }.for_group(key).plan(&fs)
         };
-        let alone = plan(None).unwrap();
-        assert_eq!(alone.loss.map(|loss| (loss.first, loss.last)), Some((6, Some(7))));
+        let follower = SimFs::new(3);
+        drop(with_entries_of(&follower, key, "local leader"));
+        for replica in [None, Some(&follower)] {
+            let loss = plan(replica).unwrap().loss.unwrap();
+            assert_eq!((loss.first, loss.last, loss.complete), (6, Some(7), 2), "{key:?}");
+        }
 
         let confirmed = plan(Some(&replica_with_snapshot(key, "local leader", first))).unwrap();
         assert_eq!((confirmed.after, confirmed.loss), (Some((3, 8)), None), "{key:?}");
@@ -261,4 +265,30 @@ fn without_terms_a_replica_shows_whether_entries_continue_an_unmarked_snapshot()
         let refused = plan(Some(&replica_with_snapshot(key, "later leader", first))).unwrap_err();
         assert!(matches!(refused, RepairError::Refused(Refusal::ReplicaConflicts { .. })));
     }
+}
+
+#[test]
+fn without_terms_a_lost_state_does_not_let_a_replica_replace_intact_entries() {
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+    log.append_commands(0, ["applied"; 2]).unwrap();
+    log.trim_prefix(3).unwrap();
+    log.close().unwrap();
+    let mut log = open(&fs);
+    log.append_commands(0, ["local leader"; 5]).unwrap();
+    log.sync().unwrap();
+    snapshot(&log, 5, 0);
+    log.marker_now().unwrap();
+    let fs = fs.kill_image();
+    let newest = evidence::segments(&fs).pop().unwrap();
+    let state = newest.headers.iter().find(|header| header.state).unwrap();
+    fs.flip_bit(Dir::Root, &newest.name, state.at as u64 + 21, 0);
+
+    let replica = SimFs::new(2);
+    let mut log = with_entries_of(&replica, None, "local leader");
+    log.write(Batch::new().trim_tail(7).append([Entry::new(7, 0, "other leader")])).unwrap();
+    log.sync().unwrap();
+    let request = RepairOptions { replica: Some(&replica), ..RepairOptions::default() };
+    let refused = repair::plan(&fs, &request).unwrap_err();
+    assert!(matches!(refused, RepairError::Refused(Refusal::ReplicaConflicts { index: 7, .. })));
 }

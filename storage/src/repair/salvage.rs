@@ -15,7 +15,7 @@ use crate::{
     batch::{Class, change::Change, state::LogState},
     clients::{losses::is_ordered_loss_slot, openraft::OpenraftSlots},
     directory::{Inventory, list_files},
-    entry::{EntryId, Index, LogId},
+    entry::{EntryId, LogId},
     envelope::{Codec, Mode},
     error::{Error, Evidence, Reason, Result, unless_lost},
     fs::Fs,
@@ -132,8 +132,8 @@ impl Assessment {
     /// from peers nor reported as a loss. Planning restores other lost marks without a trim.
     ///
     /// A snapshot file can exist without ever having been marked, so one that the log contradicts
-    /// is ignored. Accepting it would drop the entries after it. If that cannot be told, those
-    /// entries count as missing.
+    /// is ignored. Accepting it would drop the entries after it. If that cannot be told without a
+    /// replica, the planning decides.
     fn adopt_snapshot(&mut self, fs: &dyn Fs, names: &Inventory) -> Result<()> {
         let log = self.group0();
         let state = &log.ledger.state;
@@ -144,11 +144,11 @@ impl Assessment {
         let source = LogSource::new(fs, self, log);
         for (&(index, term), _) in names.snapshots.range((state.first - 1, 0)..).rev() {
             let mark = source.intact_snapshot(EntryId::new(index, term))?.map(|it| it.mark());
-            if let Some(mark) = mark.filter(|mark| log.ledger.may_have_held(mark.id)) {
+            if let Some(mark) = mark
+                && log.ledger.may_have_held(mark.id)
+                && !log.may_contradict(mark.id)
+            {
                 let log = self.logs.get_mut(&0).expect("group 0 always exists");
-                if log.may_contradict(mark.id) {
-                    log.ledger.mark_missing(index.saturating_add(1)..Index::MAX);
-                }
                 accept_snapshot(&mut log.ledger, mark);
                 break;
             }

@@ -178,7 +178,7 @@ impl LogPlanner<'_> {
     }
 
     fn plan(&self) -> Result<LogPlan, RepairError> {
-        match self.plan_from(Cow::Borrowed(self.ours.log)) {
+        let plan = match self.plan_from(Cow::Borrowed(self.ours.log)) {
             Err(RepairError::Refused(Refusal::ReplicaConflicts { index, .. }))
                 if self.was_replaced_in_lost_term(index) =>
             {
@@ -191,7 +191,8 @@ impl LogPlanner<'_> {
                 self.plan_before_divergence(index)?.ok_or(conflict)
             }
             result => result,
-        }
+        };
+        self.confirm_new_mark(plan?)
     }
 
     /// Returns whether the replica has committed its entry at `index` and ends with a later
@@ -284,7 +285,7 @@ impl LogPlanner<'_> {
     /// Like [`Self::plan`]. If the log would end before its snapshot does, trims the entries that
     /// the snapshot covers instead, so that damage among them costs no later entry.
     fn plan_with_trim(&self) -> Result<LogPlan, RepairError> {
-        let untrimmed = self.confirm_new_mark(self.plan()?)?;
+        let untrimmed = self.plan()?;
         let old = &self.ours.log.ledger;
         if untrimmed.loss.is_none() && !old.is_end_lost && !self.is_cut_short() {
             return Ok(untrimmed);

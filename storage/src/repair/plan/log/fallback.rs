@@ -81,44 +81,21 @@ impl LogPlanner<'_> {
         Ok(plan)
     }
 
-    /// Plans the log after the replica's snapshot `mark`, without the entries that it covers.
-    fn plan_replacing(
+    /// Plans the log after the snapshot `mark`, which is of the replica's history, without the
+    /// entries that it covers.
+    pub(super) fn plan_replacing(
         &self,
         mark: SnapshotMark,
         theirs: LogSource<'_>,
     ) -> Result<LogPlan, RepairError> {
         check_may_follow(self.ours.log, mark.id)?;
-        self.plan_continuing(mark, is_shown_to_continue(self.ours, theirs, mark.id)?)
-    }
-
-    /// Returns `own`, unless it marks a newer local snapshot that the log may contradict. Such a
-    /// file may never have been installed, and then the later entries are a deposed leader's.
-    pub(super) fn confirm_new_mark(&self, own: LogPlan) -> Result<LogPlan, RepairError> {
-        let ours = self.ours.log;
-        let marked = ours.ledger.state.mark.map(|mark| mark.id.index);
-        let is_unconfirmed =
-            |mark: &SnapshotMark| marked < Some(mark.id.index) && ours.may_contradict(mark.id);
-        let Some(mark) = own.state.mark.filter(is_unconfirmed) else { return Ok(own) };
-        if let Some(theirs) = self.offline_replica()
-            && is_shown_to_continue(self.ours, theirs, mark.id)?
-        {
-            return Ok(own);
-        }
-        self.plan_continuing(mark, false)
-    }
-
-    /// Plans the log after the snapshot `mark`. The local entries after it stay only if
-    /// `is_continued`.
-    fn plan_continuing(
-        &self,
-        mark: SnapshotMark,
-        is_continued: bool,
-    ) -> Result<LogPlan, RepairError> {
         let mut log = self.ours.log.clone();
-        if !is_continued {
+        if !is_shown_to_continue(self.ours, theirs, mark.id)? {
             log.ledger.mark_missing(mark.id.index + 1..Index::MAX);
         }
         let mut plan = self.plan_after_snapshot(log, mark, |it| it.plan())?;
+        // Entries that were only marked as missing are still readable.
+        plan.loss = plan.loss.map(|loss| self.loss(loss.first, loss.last));
         plan.snapshot_step.get_or_insert(Step::FallBack(Some(mark.id)));
         plan.commit_through(mark.id.index);
         Ok(plan)

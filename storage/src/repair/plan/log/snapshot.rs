@@ -6,7 +6,7 @@
 //! A truncation then moves it to `quarantine/`, and marks the newest older snapshot from which the
 //! log can be replayed. A log that was never trimmed needs no snapshot.
 
-use super::{LogPlan, LogPlanner};
+use super::{LogPlan, LogPlanner, fallback::is_shown_to_continue};
 use crate::{
     assess::ledger::{accept::anchor, have_same_leader},
     batch::{SnapshotMark, state::LogState},
@@ -17,6 +17,7 @@ use crate::{
     repair::{
         Refusal, RepairError, Step,
         replica::{MergedEntries, known_id},
+        salvage::LogSource,
     },
     snapshot::{Base, is_past_log},
 };
@@ -104,6 +105,26 @@ impl LogPlanner<'_> {
         confirmed.last().map(|id| Ok(self.ours.open_snapshot(id)?.mark())).transpose()
     }
 
+    /// Returns `own`, unless it marks a newer local snapshot that the log may contradict. Such a
+    /// file may never have been installed, and then the later entries are a deposed leader's.
+    pub(super) fn confirm_new_mark(&self, own: LogPlan) -> Result<LogPlan, RepairError> {
+        let ours = self.ours.log;
+        let marked = ours.ledger.state.mark.map(|mark| mark.id.index);
+        let is_unconfirmed =
+            |mark: &SnapshotMark| marked < Some(mark.id.index) && ours.may_contradict(mark.id);
+        let Some(mark) = own.state.mark.filter(is_unconfirmed) else { return Ok(own) };
+        // A replica that has not committed that far may have followed the same deposed leader.
+        let has_committed = |theirs: &LogSource<'_>| {
+            let marked = theirs.log.ledger.state.mark.map(|mark| mark.id.index);
+            theirs.log.has_committed(mark.id.index) || marked >= Some(mark.id.index)
+        };
+        match self.offline_replica().filter(has_committed) {
+            Some(theirs) if is_shown_to_continue(self.ours, theirs, mark.id)? => Ok(own),
+            Some(theirs) => self.plan_replacing(mark, theirs),
+            None => self.plan_snapshot_alone(mark),
+        }
+    }
+
     /// Returns `own`, unless it cannot rebuild the state of a snapshot whose mark may be lost.
     /// Nothing shows that the later entries continue that snapshot, so they are dropped.
     pub(super) fn offer_snapshot_alone(&self, own: LogPlan) -> Result<LogPlan, RepairError> {
@@ -115,21 +136,26 @@ impl LogPlanner<'_> {
         }
         let is_better = |id: &EntryId| {
             let LogState { first, next, mark, .. } = own.state;
-            let rebuilt_end = if own.hopeless.is_some() { first } else { next };
+            let rebuilt_end = if own.lacks_base() { first } else { next };
             // The lost end may have replaced surviving entries with those of a later leader.
             let may_be_cut_off = self.is_cut_short() && id.term > ours.ledger.state.last_term();
             is_past_log(id.index, rebuilt_end, mark)
                 && (may_be_cut_off || ours.ledger.may_have_held(*id))
         };
         let Some(id) = self.intact_snapshots().filter(is_better).last() else { return Ok(own) };
-        let mark = self.ours.open_snapshot(id)?.mark();
+        self.plan_snapshot_alone(self.ours.open_snapshot(id)?.mark())
+    }
+
+    /// Plans an empty log after the local snapshot `mark`, and reports the later entries as lost.
+    fn plan_snapshot_alone(&self, mark: SnapshotMark) -> Result<LogPlan, RepairError> {
+        let ours = self.ours.log;
         let mut plan = self.plan_after_snapshot(ours.clone(), mark, |planner| {
             let plan = planner.plan_up_to(ours.ledger.state.next, MergedEntries::default())?;
             planner.assert_invariants(&plan);
             Ok(plan)
         })?;
-        plan.commit_through(id.index);
-        plan.snapshot_step = Some(Step::FallBack(Some(id)));
+        plan.commit_through(mark.id.index);
+        plan.snapshot_step = Some(Step::FallBack(Some(mark.id)));
         Ok(plan)
     }
 
