@@ -14,7 +14,7 @@ use std::{
 use hardlog::{
     DataLoss, MasterKey,
     fs::disk::DiskFs,
-    inspect::{Code, Finding, Severity, Summary, VerifyOptions, VerifyReport},
+    inspect::{Code, Finding, Severity, SnapshotReport, Summary, VerifyOptions, VerifyReport},
     repair::{Refusal, acknowledge_losses},
 };
 use serde_json::json;
@@ -55,6 +55,8 @@ pub(crate) struct Args {
 /// The logs whose losses are acknowledged, by key.
 struct Plan<'a> {
     logs: Vec<(Option<u64>, &'a Summary)>,
+    /// The files that are moved to `quarantine/`, in all logs.
+    snapshots: Vec<&'a SnapshotReport>,
     digest: String,
 }
 
@@ -130,7 +132,8 @@ impl<'a> Plan<'a> {
         let end = report.segments.last().map(|newest| (newest.id, newest.end));
         let mut hasher = DefaultHasher::new();
         (end, format!("{logs:?}")).hash(&mut hasher);
-        Self { logs, digest: format!("{:016x}", hasher.finish()) }
+        let snapshots = report.snapshots_to_quarantine().collect();
+        Self { logs, snapshots, digest: format!("{:016x}", hasher.finish()) }
     }
 
     fn confirm(&self, args: &Args, out: &mut Out) -> Result<(), Failure> {
@@ -165,6 +168,12 @@ impl<'a> Plan<'a> {
             };
             let state = hard_state::phrases(log).join(", ");
             out.paragraph("    ", &format!("what is left: entries {entries}, {state}"))?;
+            for file in self.snapshots.iter().filter(|file| file.group == *key) {
+                let index = file.id.index;
+                let why = "it is not marked, and may cover lost entries";
+                let step = format!("move the snapshot of entry {index} to quarantine/: {why}");
+                out.paragraph("    ", &step)?;
+            }
         }
         if let more @ 1.. = self.logs.len().saturating_sub(LOGS_MAX) {
             out.line(&format!("  … and {more} more (--json lists all)"))?;

@@ -22,7 +22,7 @@ use crate::{
     clients::is_raft_node,
     hard_state::data_loss::DataLoss,
     layout::SnapshotName,
-    snapshot::is_past_log,
+    snapshot::{is_past_log, may_cover_lost_entries},
 };
 
 /// What to do with the node that owns a directory.
@@ -102,6 +102,17 @@ impl VerifyReport {
             name.and_then(|name| self.log_with_lost_end(name.group)).is_some_and(|log| {
                 log.window.is_some_and(|(_, next)| is_past_log(file.id.index, next, log.mark))
             })
+        })
+    }
+
+    /// Returns the snapshots that an acknowledgement of the losses moves to `quarantine/`.
+    #[doc(hidden)]
+    pub fn snapshots_to_quarantine(&self) -> impl Iterator<Item = &SnapshotReport> {
+        self.snapshots.iter().filter(|file| {
+            let name = SnapshotName::parse(&file.name);
+            let log = name.and_then(|name| self.log_with_lost_end(name.group));
+            let Some(Summary { window: Some((first, next)), mark, .. }) = log else { return false };
+            may_cover_lost_entries(file.id, *first..*next, *mark)
         })
     }
 

@@ -12,7 +12,7 @@ use crate::{
     layout::SnapshotName,
     maintenance::{delete::old_snapshots::marks_in, quarantine::quarantine_file},
     read::published::PublishedLog,
-    snapshot::is_past_log,
+    snapshot::{is_past_log, may_cover_lost_entries},
     write::Wal,
 };
 
@@ -35,8 +35,8 @@ pub(super) fn remove(wal: &Wal, found: &Inventory) -> Result<Vec<String>> {
     Ok(removed)
 }
 
-/// Removes the snapshots that may cover lost entries of a log that records a lost vote, before `ops`
-/// acknowledge that. Until then a repair can continue from them. After a lesser loss the node
+/// Removes the snapshots that may cover lost entries of a log that records a lost vote, before
+/// `ops` acknowledge that. Until then a repair can continue from them. After a lesser loss the node
 /// follows a leader, and may be installing such a file.
 #[cold]
 pub(crate) fn remove_lost(wal: &Wal, log: &PublishedLog, ops: &[Op<'_>]) -> Result<()> {
@@ -47,9 +47,7 @@ pub(crate) fn remove_lost(wal: &Wal, log: &PublishedLog, ops: &[Op<'_>]) -> Resu
     }
     let mark = marks_in(ops).chain(state.mark).max_by_key(|mark| mark.id.index);
     for file in wal.snapshots.of_group(log.number).list()? {
-        // Without terms, no id shows whether a file continues the entries that have survived.
-        let confirmed_end = if file.id.term == 0 { state.first } else { state.next };
-        if is_past_log(file.id.index, confirmed_end, mark) {
+        if may_cover_lost_entries(file.id, state.first..state.next, mark) {
             tracing::warn!(id = ?file.id, "moving a snapshot of lost entries to quarantine/");
             wal.fs.make_dirs().map_err(|e| Error::io("make directories in", wal.fs.root(), e))?;
             move_to_quarantine(wal, SnapshotName::new(log.number, file.id))?;

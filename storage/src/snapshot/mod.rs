@@ -64,7 +64,7 @@ pub(crate) mod store;
 mod tests;
 mod writer;
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
 
@@ -109,4 +109,15 @@ pub struct SnapshotInfo {
 /// `next`, and than its `mark`. Once the log has grown, it would pass for one of the new entries.
 pub(crate) fn is_past_log(index: Index, next: Index, mark: Option<SnapshotMark>) -> bool {
     index >= next && mark.is_none_or(|mark| index > mark.id.index)
+}
+
+/// Returns whether the snapshot `id` may cover entries that a log has lost with its end. Without
+/// terms, no id shows whether a file continues the `surviving` entries.
+pub(crate) fn may_cover_lost_entries(
+    id: EntryId,
+    surviving: Range<Index>,
+    mark: Option<SnapshotMark>,
+) -> bool {
+    let confirmed_end = if id.term == 0 { surviving.start } else { surviving.end };
+    is_past_log(id.index, confirmed_end, mark)
 }

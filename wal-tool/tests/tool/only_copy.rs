@@ -244,3 +244,29 @@ fn a_lost_default_log_does_not_cost_the_groups_beside_it() {
         }
     }
 }
+
+#[test]
+fn the_plan_names_a_snapshot_that_an_acknowledgement_quarantines() {
+    for (key, term) in [(None, 0), (None, 1), (Some(7), 0), (Some(7), 1)] {
+        let home = set_up(&[]);
+        let dir = home.path().join("n1");
+        let groups = Groups::create(&dir, logs::options()).expect("create it");
+        let log = key.map_or_else(|| groups.default_log(), |key| groups.add(key));
+        let mut log = log.expect("get the log");
+        log.append_commands(term, ["x"; 5]).expect("append");
+        let file = log.snapshots().begin(EntryId::new(3, term), b"").expect("begin it");
+        file.commit().expect("commit it");
+        log.append_commands(term, [PAYLOAD]).expect("append");
+        let newest = segment_name(log.incarnation());
+        drop(log);
+        groups.close().expect("close cleanly");
+        cut_in_payload(&dir.join(newest));
+        drop(Groups::open(&dir, logs::options()).expect("record the loss"));
+
+        let plan = succeed(home.path(), "acknowledge-loss n1");
+        apply(home.path(), "acknowledge-loss n1");
+        let is_moved = fs::read_dir(dir.join("snapshots")).expect("list them").count() == 0;
+        assert_eq!(is_moved, term == 0, "{key:?}");
+        assert_eq!(plan.contains("move the snapshot of entry 3"), is_moved, "{plan}");
+    }
+}
