@@ -76,6 +76,8 @@ mod repair;
 #[cfg(test)]
 mod single_faults;
 #[cfg(test)]
+mod snapshot_joins;
+#[cfg(test)]
 mod snapshot_marks;
 #[cfg(test)]
 mod space;

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use hardlog::{
-    Batch, Class, Entry, EntryId, Error, Groups, Log, Options, SnapshotMark,
+    Batch, EntryId, Error, Groups, Log, Options, SnapshotMark,
     error::InvalidBatch,
     fs::{Dir, Fs, sim::SimFs},
     layout::{segment_name, snapshot_name},
-    repair::{self, ApplyOptions, Refusal, RepairError, RepairOptions, Step},
+    repair::{self, ApplyOptions, RepairOptions},
 };
-use hardlog_tests::evidence;
 
 fn options() -> Options {
     Options::new().segment_size(64 << 10).background(false)
@@ -202,93 +201,4 @@ fn recover_does_not_revive_entries_that_an_installed_snapshot_has_replaced() {
     let mark = snapshot(&log, 11, 2);
     log.write(Batch::new().mark_snapshot(mark).trim_prefix(12)).unwrap();
     assert!(recover_without_snapshot(&fs, log).is_none());
-}
-
-/// Writes a log without terms whose uncommitted entries 3 to 7 are those of `leader`.
-fn with_entries_of(fs: &SimFs, key: Option<u64>, leader: &str) -> Log {
-    let groups = Groups::create_on(Arc::new(fs.clone()), options()).unwrap();
-    let mut log = key.map_or_else(|| groups.default_log(), |key| groups.add(key)).unwrap();
-    log.append_commands(0, ["applied"; 2]).unwrap();
-    log.trim_prefix(3).unwrap();
-    log.save_meta(1, Class::Ordered, &b"destroyed"[..]).unwrap();
-    log.sync().unwrap();
-    log.append_commands(0, vec![leader.to_owned(); 5]).unwrap();
-    log.sync().unwrap();
-    log
-}
-
-/// Returns a log whose trim is not covered by a marked snapshot, and which may have lost a mark.
-fn with_unmarked_snapshot(key: Option<u64>) -> SimFs {
-    let fs = SimFs::new(1);
-    let mut log = with_entries_of(&fs, key, "local leader");
-    snapshot(&log, 5, 0);
-    log.marker_now().unwrap();
-    let fs = fs.kill_image();
-    let newest = evidence::segments(&fs).pop().unwrap();
-    let bytes = fs.read_file(Dir::Root, &newest.name).unwrap();
-    let slot = bytes.windows(9).position(|bytes| bytes == b"destroyed").unwrap();
-    let header = newest.headers.iter().rfind(|header| header.at < slot).unwrap();
-    fs.flip_bit(Dir::Root, &newest.name, header.at as u64 + 21, 0);
-    fs
-}
-
-/// Returns a replica that has marked the snapshot of entry 5, and starts at `first`.
-fn replica_with_snapshot(key: Option<u64>, leader: &str, first: u64) -> SimFs {
-    let fs = SimFs::new(2);
-    let mut log = with_entries_of(&fs, key, leader);
-    log.save_commit(5).unwrap();
-    log.mark_snapshot(snapshot(&log, 5, 0)).unwrap();
-    log.trim_prefix(first).unwrap();
-    log.sync().unwrap();
-    fs.kill_image()
-}
-
-#[test]
-fn without_terms_a_replica_shows_whether_entries_continue_an_unmarked_snapshot() {
-    for (key, first) in [(None, 3), (None, 6), (Some(7), 3), (Some(7), 6)] {
-        let fs = with_unmarked_snapshot(key);
-        let plan = |replica: Option<&SimFs>| {
-            let replica = replica.map(|it| it as &dyn Fs);
-            RepairOptions { replica, ..RepairOptions::default() }.for_group(key).plan(&fs)
-        };
-        let follower = SimFs::new(3);
-        drop(with_entries_of(&follower, key, "local leader"));
-        for replica in [None, Some(&follower)] {
-            let loss = plan(replica).unwrap().loss.unwrap();
-            assert_eq!((loss.first, loss.last, loss.complete), (6, Some(7), 2), "{key:?}");
-        }
-
-        let confirmed = plan(Some(&replica_with_snapshot(key, "local leader", first))).unwrap();
-        assert_eq!((confirmed.after, confirmed.loss), (Some((3, 8)), None), "{key:?}");
-        assert!(confirmed.steps.contains(&Step::FallBack(Some(EntryId::new(5, 0)))));
-
-        let refused = plan(Some(&replica_with_snapshot(key, "later leader", first))).unwrap_err();
-        assert!(matches!(refused, RepairError::Refused(Refusal::ReplicaConflicts { .. })));
-    }
-}
-
-#[test]
-fn without_terms_a_lost_state_does_not_let_a_replica_replace_intact_entries() {
-    let fs = SimFs::new(1);
-    let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
-    log.append_commands(0, ["applied"; 2]).unwrap();
-    log.trim_prefix(3).unwrap();
-    log.close().unwrap();
-    let mut log = open(&fs);
-    log.append_commands(0, ["local leader"; 5]).unwrap();
-    log.sync().unwrap();
-    snapshot(&log, 5, 0);
-    log.marker_now().unwrap();
-    let fs = fs.kill_image();
-    let newest = evidence::segments(&fs).pop().unwrap();
-    let state = newest.headers.iter().find(|header| header.state).unwrap();
-    fs.flip_bit(Dir::Root, &newest.name, state.at as u64 + 21, 0);
-
-    let replica = SimFs::new(2);
-    let mut log = with_entries_of(&replica, None, "local leader");
-    log.write(Batch::new().trim_tail(7).append([Entry::new(7, 0, "other leader")])).unwrap();
-    log.sync().unwrap();
-    let request = RepairOptions { replica: Some(&replica), ..RepairOptions::default() };
-    let refused = repair::plan(&fs, &request).unwrap_err();
-    assert!(matches!(refused, RepairError::Refused(Refusal::ReplicaConflicts { index: 7, .. })));
 }

@@ -64,6 +64,8 @@ pub(crate) struct AssessedLog {
     pub(super) unmarked_in: Option<SegmentId>,
     /// The newest segment in which the group lost a batch that no index file describes.
     pub(crate) lost_in: Option<SegmentId>,
+    /// The first index is only inferred, and a lost batch may have held the entries before it.
+    pub(crate) may_lack_first_entries: bool,
     /// The group may have lost a batch that an index file describes.
     pub(crate) has_indexed_loss: bool,
     /// A synced batch of the newest segment is lost, and nothing shows whether it was this group's.

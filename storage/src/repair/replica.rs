@@ -229,7 +229,7 @@ fn first_doubtful(
     // Within a source, neither log changes its term.
     let unconfirmed = unconfirmed_starts(merged).find(|&at| {
         last_local.is_some_and(|source| at < source.first)
-            || (may_lack_committed && local.has_committed(at))
+            || (may_lack_committed && local.has_committed_or_marked(at))
             || ends_differently
             || (!may_replace && ours.id(at).is_some_and(|own| Some(own) != theirs.id(at)))
     });

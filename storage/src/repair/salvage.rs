@@ -9,13 +9,17 @@ mod waiting;
 pub(crate) use crate::assess::entries::LogSource;
 use crate::{
     assess::{
-        AssessedLog, Assessment, Depth, Request, headers::SegmentHeaders,
-        ledger::accept::accept_snapshot,
+        AssessedLog, Assessment, Depth, Request,
+        headers::SegmentHeaders,
+        ledger::{
+            accept::{accept_snapshot, anchor},
+            have_same_leader,
+        },
     },
     batch::{Class, change::Change, state::LogState},
     clients::{losses::is_ordered_loss_slot, openraft::OpenraftSlots},
     directory::{Inventory, list_files},
-    entry::{EntryId, LogId},
+    entry::{EntryId, Index, LogId},
     envelope::{Codec, Mode},
     error::{Error, Evidence, Reason, Result, unless_lost},
     fs::Fs,
@@ -158,10 +162,25 @@ impl Assessment {
 }
 
 impl AssessedLog {
-    /// Returns whether the entry at the end of the snapshot `id` may be that of a deposed leader
-    /// although it has the same id.
+    /// Returns whether the log's entry at the end of the snapshot `id` may be, or may have been,
+    /// that of a deposed leader although no id shows it.
     pub(super) fn may_contradict(&self, id: EntryId) -> bool {
-        id.term == 0 && id.index >= self.ledger.state.first && !self.has_committed(id.index)
+        let first = self.ledger.state.first;
+        if self.has_committed(id.index) {
+            return false;
+        }
+        if id.index >= first {
+            return id.term == 0;
+        }
+        // A trimmed entry was committed, but a lost one need not have been.
+        let may_be_lost = id.index + 1 == first && self.may_lack_first_entries;
+        may_be_lost && anchor(&self.ledger, first).is_some_and(|next| !have_same_leader(id, next))
+    }
+
+    /// Returns whether the commit index or the marked snapshot shows `index` as committed.
+    pub(super) fn has_committed_or_marked(&self, index: Index) -> bool {
+        let mark = self.ledger.state.mark;
+        self.has_committed(index) || mark.is_some_and(|mark| index <= mark.id.index)
     }
 
     /// Drops the slots whose values fail authentication. `store_id` is the id of the directory.

@@ -105,6 +105,7 @@ impl SegmentReplay<'_> {
         } else {
             InNewest::Unknown
         };
+        log.may_lack_first_entries = !log.has_state() && self.store.has_lost_batches;
         let mut tail = tail_loss(ending, latest, number, log.last_write_seq.unwrap_or(ending.seq));
         if records_writers {
             let may_have_written = self.attribute_damage(log, attribution, chain);

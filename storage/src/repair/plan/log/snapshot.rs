@@ -17,7 +17,6 @@ use crate::{
     repair::{
         Refusal, RepairError, Step,
         replica::{MergedEntries, known_id},
-        salvage::LogSource,
     },
     snapshot::{Base, is_past_log},
 };
@@ -114,11 +113,7 @@ impl LogPlanner<'_> {
             |mark: &SnapshotMark| marked < Some(mark.id.index) && ours.may_contradict(mark.id);
         let Some(mark) = own.state.mark.filter(is_unconfirmed) else { return Ok(own) };
         // A replica that has not committed that far may have followed the same deposed leader.
-        let has_committed = |theirs: &LogSource<'_>| {
-            let marked = theirs.log.ledger.state.mark.map(|mark| mark.id.index);
-            theirs.log.has_committed(mark.id.index) || marked >= Some(mark.id.index)
-        };
-        match self.offline_replica().filter(has_committed) {
+        match self.offline_replica().filter(|it| it.log.has_committed_or_marked(mark.id.index)) {
             Some(theirs) if is_shown_to_continue(self.ours, theirs, mark.id)? => Ok(own),
             Some(theirs) => self.plan_replacing(mark, theirs),
             None => self.plan_snapshot_alone(mark),

@@ -70,7 +70,7 @@ impl LogPlanner<'_> {
             Err(error) => return Err(error),
         };
         let first = own.trimmed.map_or(ours.ledger.state.first, |lost| lost.first);
-        let trimmed = Some(self.loss(first, Some(prev.index)));
+        let trimmed = Some(self.loss(first, Some(plan.state.first - 1)));
         Ok(LogPlan { trimmed, trims_without_snapshot: true, ..plan })
     }
 }
