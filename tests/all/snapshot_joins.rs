@@ -186,6 +186,26 @@ fn a_lost_state_alone_costs_no_entry_after_a_snapshot() {
     }
 }
 
+#[test]
+fn after_a_lost_start_a_term_or_the_commit_index_keeps_the_entries_after_a_snapshot() {
+    for key in [None, Some(7)] {
+        for (term, commit, end) in [(0, 0, 8), (0, 9, 11), (1, 0, 11), (1, 9, 11)] {
+            let fs = SimFs::new(1);
+            let mut log = create(&fs, key);
+            log.append_commands(term, ["entry"; 4]).unwrap();
+            log.sync().unwrap();
+            log.append_commands(term, ["entry"; 6]).unwrap();
+            log.save_commit(commit).unwrap();
+            snapshot(&log, 7, term);
+            log.close().unwrap();
+            restart_and_destroy_state(&fs, true);
+
+            let after = plan(&fs, key, None).unwrap().after;
+            assert_eq!(after, Some((8, end)), "{key:?}, term {term}, commit {commit}");
+        }
+    }
+}
+
 /// A leader never corrects the entries that a snapshot covers.
 #[test]
 fn no_unconfirmed_copy_replaces_an_entry_that_the_marked_snapshot_covers() {

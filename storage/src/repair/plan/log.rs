@@ -154,7 +154,7 @@ impl LogPlanner<'_> {
             Err(conflict @ RepairError::Refused(Refusal::ReplicaConflicts { index, .. })) => {
                 self.plan_without_replaced(index)?.ok_or(conflict)?
             }
-            own => self.offer_snapshot_alone(self.offer_lost_trim(self.fall_back(own?)?)?)?,
+            own => self.offer_local_snapshot(self.offer_lost_trim(self.fall_back(own?)?)?)?,
         };
         // A trim that the caller requests loses nothing that the application needs.
         let is_start_lost = plan.lacks_base() && self.repair_options.keep_from.is_none();

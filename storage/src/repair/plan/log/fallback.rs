@@ -93,11 +93,9 @@ impl LogPlanner<'_> {
         if !is_shown_to_continue(self.ours, theirs, mark.id)? {
             log.ledger.mark_missing(mark.id.index + 1..Index::MAX);
         }
-        let mut plan = self.plan_after_snapshot(log, mark, |it| it.plan())?;
+        let mut plan = self.plan_after_new_mark(log, mark, |it| it.plan())?;
         // Entries that were only marked as missing are still readable.
         plan.loss = plan.loss.map(|loss| self.loss(loss.first, loss.last));
-        plan.snapshot_step.get_or_insert(Step::FallBack(Some(mark.id)));
-        plan.commit_through(mark.id.index);
         Ok(plan)
     }
 

@@ -8,7 +8,10 @@
 
 use super::{LogPlan, LogPlanner, fallback::is_shown_to_continue};
 use crate::{
-    assess::ledger::{accept::anchor, have_same_leader},
+    assess::{
+        AssessedLog,
+        ledger::{accept::anchor, have_same_leader},
+    },
     batch::{SnapshotMark, state::LogState},
     entry::{EntryId, Index},
     error::Result,
@@ -121,8 +124,8 @@ impl LogPlanner<'_> {
     }
 
     /// Returns `own`, unless it cannot rebuild the state of a snapshot whose mark may be lost.
-    /// Nothing shows that the later entries continue that snapshot, so they are dropped.
-    pub(super) fn offer_snapshot_alone(&self, own: LogPlan) -> Result<LogPlan, RepairError> {
+    /// The later entries are dropped unless they are shown to continue that snapshot.
+    pub(super) fn offer_local_snapshot(&self, own: LogPlan) -> Result<LogPlan, RepairError> {
         let ours = self.ours.log;
         let is_alone = self.theirs.is_none() && self.peer_slots.is_none();
         let may_lack_mark = self.is_cut_short() || ours.slots_doubtful;
@@ -138,19 +141,33 @@ impl LogPlanner<'_> {
                 && (may_be_cut_off || ours.ledger.may_have_held(*id))
         };
         let Some(id) = self.intact_snapshots().filter(is_better).last() else { return Ok(own) };
-        self.plan_snapshot_alone(self.ours.open_snapshot(id)?.mark())
+        let mark = self.ours.open_snapshot(id)?.mark();
+        if !self.continues(id) {
+            return self.plan_snapshot_alone(mark);
+        }
+        self.plan_after_new_mark(ours.clone(), mark, |planner| planner.plan())
     }
 
     /// Plans an empty log after the local snapshot `mark`, and reports the later entries as lost.
     fn plan_snapshot_alone(&self, mark: SnapshotMark) -> Result<LogPlan, RepairError> {
         let ours = self.ours.log;
-        let mut plan = self.plan_after_snapshot(ours.clone(), mark, |planner| {
+        self.plan_after_new_mark(ours.clone(), mark, |planner| {
             let plan = planner.plan_up_to(ours.ledger.state.next, MergedEntries::default())?;
             planner.assert_invariants(&plan);
             Ok(plan)
-        })?;
+        })
+    }
+
+    /// Like [`Self::plan_after_snapshot`], and also commits `mark` and adds the step that sets it.
+    pub(super) fn plan_after_new_mark(
+        &self,
+        log: AssessedLog,
+        mark: SnapshotMark,
+        plan_rest: impl FnOnce(&LogPlanner<'_>) -> Result<LogPlan, RepairError>,
+    ) -> Result<LogPlan, RepairError> {
+        let mut plan = self.plan_after_snapshot(log, mark, plan_rest)?;
+        plan.snapshot_step.get_or_insert(Step::FallBack(Some(mark.id)));
         plan.commit_through(mark.id.index);
-        plan.snapshot_step = Some(Step::FallBack(Some(mark.id)));
         Ok(plan)
     }
 
