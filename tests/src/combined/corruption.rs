@@ -219,6 +219,19 @@ impl World {
         if self.random.one_in(2) && fs.names(Dir::Root).contains(&index) {
             self.trace(format_args!("  deleted {index}"));
             fs.remove_file(Dir::Root, &index);
+            self.record_lost_end_of(segment);
+        }
+    }
+
+    /// Records the loss of a segment's index file. Only that file tells where the predecessor of a
+    /// lost segment ends.
+    fn record_lost_end_of(&mut self, segment: u64) {
+        let names = self.disk.fs.names(Dir::Root);
+        let name = segment_name(segment);
+        let next = names.iter().filter(|it| it.ends_with(".wal") && **it > name).min();
+        for fault in &mut self.disk.damage.faults {
+            let is_successor = name < fault.file && next.is_none_or(|next| fault.file < *next);
+            fault.lacks_index |= fault.is_in_chain && is_successor;
         }
     }
 
@@ -231,14 +244,12 @@ impl World {
         let file = self.random.pick(&files);
         self.trace(format_args!("  damaging {}", file.name));
         let segment = file.name.strip_suffix(".idx").and_then(|id| id.parse::<u64>().ok());
-        self.disk.corrupted_indexes.extend(segment);
-        let names = self.disk.fs.names(Dir::Root);
-        for fault in &mut self.disk.damage.faults {
-            // Only its index file tells where the predecessor of a lost segment ends.
-            let is_lost = fault.is_in_chain && !names.contains(&fault.file);
-            fault.lacks_index |= segment
-                .map(segment_name)
-                .is_some_and(|name| name == fault.file || is_lost && name < fault.file);
+        if let Some(segment) = segment {
+            self.disk.corrupted_indexes.insert(segment);
+            for fault in &mut self.disk.damage.faults {
+                fault.lacks_index |= fault.file == segment_name(segment);
+            }
+            self.record_lost_end_of(segment);
         }
         if dir == Dir::Snapshots {
             self.record_fault(self.scope_of_snapshot(&file.name));

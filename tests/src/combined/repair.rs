@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use hardlog::{
-    DataLoss, Entry, Error, Groups, Options,
-    fs::{Fs, sim::SimFs},
+    DataLoss, Entry, Error, Groups, Index, Options,
+    fs::{Dir, Fs, sim::SimFs},
     repair::{
         ApplyOptions, GroupOutcome, Obstacle, Plan, Refusal, RepairError, RepairOptions, Step,
         apply,
@@ -105,6 +105,12 @@ impl World {
         self.history.state().get(&key).is_some_and(|view| workload::is_trimmed_past_snapshot(view))
     }
 
+    fn has_snapshot_file(&self, key: Key, index: Index) -> bool {
+        let names = self.disk.fs.names(Dir::Snapshots);
+        let mut files = names.iter().filter_map(|name| self.scope_of_snapshot(name).snapshot);
+        files.any(|(owner, last, _)| (owner, last) == (key, index))
+    }
+
     /// Whether a group has entries for which neither a term nor the commit index confirms a copy.
     fn lacks_terms(&self, key: Key) -> bool {
         let view = self.history.state().get(&key);
@@ -195,6 +201,12 @@ impl World {
                     // Only the operator can confirm a lost trim that no snapshot covers.
                     Some(Obstacle::EntriesLost(index)) if index < model.first => {
                         model.mark.is_none()
+                    }
+                    // The lost batch may have installed a snapshot that is newer than the replica.
+                    Some(Obstacle::EntriesLost(index))
+                        if index > model.next() && self.has_snapshot_file(key, index - 1) =>
+                    {
+                        true
                     }
                     None | Some(Obstacle::EntriesLost(_)) => self.lacks_terms(key),
                     // A replica never supplies metadata.

@@ -75,7 +75,7 @@ tolerances! {
     TruncatedSegment: "durability.md", "If the newest segment is cut short";
     /// A repair may lose what its plan names, in the groups that the damage has touched, and the trim,
     /// commit index and snapshot mark of a lost batch. With a replica, it may lose entries only beside
-    /// a hidden vote, a lost trim, a lost State or a term of 0.
+    /// a hidden vote, a lost trim, a lost State, a term of 0 or a snapshot beyond the replica's end.
     PlannedLoss: "recovery.md", "the plan has to drop the damaged entry and all later ones";
     /// With several unrepaired faults, an open or a repair may refuse any group.
     SeveralFaults: "durability.md", "It may refuse to open or to be repaired";
