@@ -117,8 +117,8 @@ pub(crate) struct Assessment {
     pub(crate) is_newest_lost: bool,
     /// Some lost batches cannot be attributed to a group, so an open refuses all groups.
     pub(crate) has_unattributed_gap: bool,
-    /// A batch other than State is lost.
-    has_lost_batches: bool,
+    /// The segments that have lost a batch other than State.
+    segments_with_gaps: BTreeSet<SegmentId>,
     /// The groups that batches or snapshot files name, but whose keys were lost in an unattributed
     /// gap. They are not in `logs`, although nothing shows that they were removed.
     pub(crate) keyless_groups: BTreeSet<GroupNumber>,

@@ -9,7 +9,7 @@ use std::{
 use hardlog::{
     Class, DataLoss, EntryId, Error, Groups, HardState, Log, Options,
     backup::backup,
-    fs::{Dir, sim::SimFs},
+    fs::{Dir, Fs, sim::SimFs},
     layout::{index_name, segment_name},
     repair::{Obstacle, RepairOptions},
 };
@@ -217,4 +217,35 @@ fn a_replica_does_not_restore_the_removed_group_that_had_its_key() {
     assert_eq!(plan.groups[0].obstacle, Some(Obstacle::ReplicaConflicts(1)));
     let (groups, _) = Groups::open_on(Arc::new(disk), options()).unwrap();
     assert!(matches!(groups.get(1), Err(Error::Corrupt(_))));
+}
+
+/// A sealed segment's last marker is ignored, so only the next State tells who wrote in its gap.
+#[test]
+fn a_lost_state_does_not_hide_the_loss_that_it_recorded() {
+    for (has_replica, is_opened) in [(false, false), (false, true), (true, false), (true, true)] {
+        let disk = SimFs::new(1);
+        let open = || Groups::open_on(Arc::new(disk.clone()), options()).unwrap().0;
+        let groups = Groups::create_on(Arc::new(disk.clone()), options()).unwrap();
+        let mut log = groups.add(1).unwrap();
+        log.save_term(1).unwrap();
+        log.append_commands(1, ["kept"]).unwrap();
+        log.rotate_now().unwrap();
+        groups.add(2).unwrap().append_commands(1, [vec![0; 12 << 10]]).unwrap();
+        log.append_commands(1, ["lost"]).unwrap();
+        drop(log);
+        groups.close().unwrap();
+        let replica = disk.kill_image();
+        damage_header(&disk, |header| !header.marker);
+        open().close().unwrap();
+        damage_header(&disk, |header| header.state);
+        if is_opened {
+            open().close().unwrap();
+        }
+
+        let replica = has_replica.then_some(&replica as &dyn Fs);
+        let request = RepairOptions { replica, ..RepairOptions::default() };
+        let plan = request.for_group(Some(1)).plan(&disk).unwrap();
+        let wanted = if has_replica { ((1, 3), None) } else { ((1, 2), Some(2)) };
+        assert_eq!((plan.after.unwrap(), plan.loss.map(|loss| loss.first)), wanted);
+    }
 }

@@ -348,7 +348,7 @@ impl SegmentReplay<'_> {
         let gap = Some(self.gap_at(offsets.start));
         self.is_intact = false;
         self.last_gap = gap;
-        self.store.has_lost_batches = true;
+        self.store.segments_with_gaps.insert(self.header.id);
         // Otherwise the links in later records show which groups lost a batch.
         if !self.header.format.records_writers() {
             let log = self.log(0);

@@ -105,7 +105,7 @@ impl SegmentReplay<'_> {
         } else {
             InNewest::Unknown
         };
-        log.may_lack_first_entries = !log.has_state() && self.store.has_lost_batches;
+        log.may_lack_first_entries = !log.has_state() && !self.store.segments_with_gaps.is_empty();
         let mut tail = tail_loss(ending, latest, number, log.last_write_seq.unwrap_or(ending.seq));
         if records_writers {
             let may_have_written = self.attribute_damage(log, attribution, chain);
@@ -162,7 +162,7 @@ impl SegmentReplay<'_> {
             }
             GapImpact::Unknown(_) | GapImpact::Unaffected => {}
         }
-        if is_end_lost {
+        if is_end_lost || self.may_end_in_older_gap(log) {
             log.add_gap(None);
         }
         let newest = self.header.id;
@@ -189,5 +189,14 @@ impl SegmentReplay<'_> {
             log.slots_doubtful = true;
         }
         matches!(impact, GapImpact::Unknown(_))
+    }
+
+    /// Returns whether the group's row is lost, and may have been the only record that its last
+    /// batches lay in a gap of the predecessor.
+    fn may_end_in_older_gap(&self, log: &AssessedLog) -> bool {
+        let is_row_lost = self.state_gap.is_some() && !self.rows_read.contains(&log.number);
+        let Some(older) = self.header.predecessor.filter(|_| is_row_lost) else { return false };
+        self.store.segments_with_gaps.contains(&older.id)
+            && log.last_write_seq.is_some_and(|seq| seq <= older.last_seq)
     }
 }
