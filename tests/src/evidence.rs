@@ -41,6 +41,8 @@ pub struct BatchHeader {
     pub state: bool,
     /// The numbers of the groups that its sections belong to, with their keys if it records them.
     pub groups: BTreeMap<u32, Option<u64>>,
+    /// Whether it has an unpacked section of the default log without a link.
+    pub is_unlinked: bool,
 }
 
 /// A segment's header fields and valid batch headers.
@@ -127,6 +129,7 @@ fn parse_header(bytes: &[u8], salt: u64, at: usize) -> Option<BatchHeader> {
         return None;
     }
     let (mut kind, mut groups) = (None, BTreeMap::new());
+    let mut is_unlinked = false;
     let (mut section, end) = (at + BATCH_HEADER_LEN, at + BATCH_HEADER_LEN + sections);
     while section < end {
         let word = u32_at(bytes, section)?;
@@ -137,6 +140,7 @@ fn parse_header(bytes: &[u8], salt: u64, at: usize) -> Option<BatchHeader> {
             groups = packed_groups(bytes.get(content..end)?)?;
             break;
         }
+        is_unlinked |= group == 0 && u32_at(bytes, section + 12)? == 0;
         let key = match u16::try_from(word) {
             Ok(KIND_STATE) if group > 0 => u64_at(bytes, content + 128),
             Ok(KIND_CREATE) => u64_at(bytes, content),
@@ -154,6 +158,7 @@ fn parse_header(bytes: &[u8], salt: u64, at: usize) -> Option<BatchHeader> {
         marker: u64_at(bytes, at + 32)? & 1 == 1,
         state: kind == Some(KIND_STATE.into()),
         groups,
+        is_unlinked,
     })
 }
 

@@ -90,12 +90,6 @@ impl History {
         self.durable = self.durable.max(position);
     }
 
-    /// Whether the group was removed after the state at `position`.
-    pub(crate) fn is_removed_after(&self, key: Key, position: usize) -> bool {
-        let mut changes = self.states[position..].windows(2);
-        changes.any(|pair| pair[0].contains_key(&key) && !pair[1].contains_key(&key))
-    }
-
     /// Every version of a group, newest first.
     fn versions(&self, key: Key) -> impl Iterator<Item = &View> {
         self.states.iter().rev().filter_map(move |state| state.get(&key)).map(Arc::as_ref)

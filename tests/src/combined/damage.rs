@@ -79,9 +79,9 @@ pub(super) struct Damage {
     pub(super) faults: Vec<MediaFault>,
     /// Damaged snapshots that the store has deleted, and that a power cut can bring back.
     deleted: Vec<MediaFault>,
-    /// Corrupt groups whose removal a truncated segment may have undone. The model, and so the
-    /// replica, may then hold a later group with the same key.
-    pub(super) revived: BTreeSet<Key>,
+    /// The groups that were corrupt when an open or a repair dropped the last batches. These may
+    /// have replaced a group's entries or the group itself, as the model and the replica have.
+    pub(super) rolled_back: BTreeMap<Key, Tolerance>,
 }
 
 impl Damage {
@@ -130,7 +130,7 @@ impl Damage {
 
     /// Records that a group was repaired or removed.
     pub(super) fn end_for_group(&mut self, key: Key) {
-        self.revived.remove(&key);
+        self.rolled_back.remove(&key);
         self.update(|fault| {
             fault.entries.retain(|(owner, _), _| *owner != key);
             fault.groups.remove(&key);

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     history::{
-        Key, Recovered, State,
+        Recovered, State,
         losses::{Losses, first_missing},
     },
     store::{Store, reads::Part},
@@ -59,9 +59,8 @@ impl World {
         self.history.push(state);
         self.corrupt = found.iter().filter(|(_, it)| it.is_none()).map(|(key, _)| *key).collect();
         self.disk.damage.extend_to(&self.corrupt);
-        if let Some(position) = losses.rollback.filter(|_| losses.votes) {
-            let is_revived = |key: &&Key| self.history.is_removed_after(**key, position);
-            self.disk.damage.revived.extend(self.corrupt.iter().filter(is_revived));
+        if let Some((tolerance, _)) = damage.rollback() {
+            self.disk.damage.rolled_back.extend(self.corrupt.iter().map(|key| (*key, tolerance)));
         }
         // The next batches reuse the numbers of the dropped ones, and a repair renumbers them all.
         let next = store.default_log().durable().sequence() + 1;

@@ -208,6 +208,10 @@ impl World {
                     {
                         true
                     }
+                    // Only a lost State has recorded where the empty default log starts.
+                    None if key.is_none() && model.entries.is_empty() && model.mark.is_none() => {
+                        self.disk.damage.faults.iter().any(|it| it.is_in_state)
+                    }
                     None | Some(Obstacle::EntriesLost(_)) => self.lacks_terms(key),
                     // A replica never supplies metadata.
                     Some(Obstacle::StateLost) => {
@@ -216,9 +220,9 @@ impl World {
                     Some(_) => false,
                 };
                 let unconfirmed = is_unconfirmed.then_some(Tolerance::PlannedLoss);
-                let is_other_group = matches!(obstacle, Some(Obstacle::ReplicaConflicts(_)))
-                    && self.disk.damage.revived.contains(&key);
-                let rollback = rollback.or(is_other_group.then_some(Tolerance::TruncatedSegment));
+                let conflicts = matches!(obstacle, Some(Obstacle::ReplicaConflicts(_)));
+                let earlier = self.disk.damage.rolled_back.get(&key).filter(|_| conflicts);
+                let rollback = rollback.or(earlier.copied());
                 let excuse = rollback.or(vote).or(unconfirmed).or(self.several_faults(key));
                 self.require(excuse, || {
                     let model = summary(&model);

@@ -21,6 +21,16 @@ fn overlap(a: &Range<u64>, b: &Range<u64>) -> bool {
     a.start < b.end && b.start < a.end
 }
 
+/// Whether a reader must assume that the lost batch was copied from a single log: no added group has
+/// written before it, and a batch of the default log without a link follows.
+fn may_precede_copy(segments: &[evidence::Segment], fault: &MediaFault) -> bool {
+    let headers = segments.iter().filter(|it| it.name == fault.file).flat_map(|it| &it.headers);
+    let mut writes = headers.filter(|header| !header.state && !header.marker);
+    let mut before = writes.clone().filter(|header| header.end as u64 <= fault.bytes.start);
+    before.all(|header| header.groups.keys().all(|number| *number == 0))
+        && writes.any(|header| header.at as u64 >= fault.bytes.end && header.is_unlinked)
+}
+
 /// Returns the group's number, the index and the term in `[NUMBER-]INDEX-TERM.snap`.
 pub(super) fn parse_snapshot_name(name: &str) -> [u64; 3] {
     let mut numbers = [0; 3];
@@ -60,6 +70,7 @@ impl World {
             fault.entries.retain(|entry, _| payloads.contains(entry));
         } else if affected.is_marked || segments.last().is_some_and(|it| it.name != fault.file) {
             fault.groups = affected.keys;
+            fault.groups.extend(may_precede_copy(&segments, &fault).then_some(None));
         } else {
             // Only a marker or the next segment tells which groups a lost batch has written to.
             fault.groups = self.history.states().iter().flat_map(State::keys).copied().collect();
