@@ -84,7 +84,10 @@ impl Layout {
                     member.append(2 + rng.next_u64() % 3);
                     member.replace_tail(1 + rng.next_u64() % 2);
                 }
-                3..6 if self.is_state_on_disk => member.trim_applied(kept),
+                // The entries after an installed snapshot must stay until another one covers them.
+                3..6 if self.is_state_on_disk && member.log.snapshot_mark().is_none() => {
+                    member.trim_applied(kept);
+                }
                 3..5 => member.compact(kept),
                 5 | 6 => member.set_slot(member.model.payloads().distinct(rng.next_u64(), 30)),
                 7 if rng.below(2) == 0 => member.install(),
