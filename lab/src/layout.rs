@@ -66,7 +66,7 @@ impl Layout {
             let text = format!("{} ━━ {message} ", "━".repeat(self.time.saturating_sub(1)));
             let rest = (self.time + 3 + self.full_width).saturating_sub(text.width());
             let mut line = String::new();
-            depth.paint(&mut line, colour, true, &(text + &"━".repeat(rest)));
+            depth.paint(&mut line, colour, true, &[text, "━".repeat(rest)].concat());
             return vec![line];
         }
         let pieces = wrapped(&message, width);

@@ -219,7 +219,7 @@ impl Out {
                 line.push_str(&lines.next().unwrap_or_default());
                 for next in lines {
                     self.line(line.trim_end())?;
-                    line = " ".repeat(indent) + &next;
+                    line = format!("{}{next}", " ".repeat(indent));
                 }
             } else {
                 line.push_str(piece);

@@ -68,7 +68,7 @@ impl Originals {
     pub(crate) fn explain(&self, error: Error) -> Error {
         let mut advice = String::new();
         if error.is_disk_full() {
-            self.for_each_on_volume(|originals| advice += &originals.advice());
+            self.for_each_on_volume(|originals| advice.push_str(&originals.advice()));
         }
         match error {
             Error::Io(source) if !advice.is_empty() => {

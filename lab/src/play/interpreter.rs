@@ -203,7 +203,7 @@ impl Interpreter {
         };
         let world = self.world()?;
         let views = world.views(false);
-        Ok(text + &show::table(world.micros(), &views, full_reports))
+        Ok([text, show::table(world.micros(), &views, full_reports)].concat())
     }
 
     fn create(&mut self, create_args: CreateArgs) -> Result<String, String> {

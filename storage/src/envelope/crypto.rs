@@ -150,7 +150,7 @@ mod tests {
             let key = Xaes::new(&Secret::take(&mut [byte; 32]).unwrap()).subkey(b"ABCDEFGHIJKL");
             let (nonce, mut data) = (*b"MNOPQRSTUVWX", *b"XAES-256-GCM");
             let tag = key.encrypt(nonce, associated.as_bytes(), &mut data);
-            assert_eq!(hex(&data) + &hex(&tag), expected);
+            assert_eq!([hex(&data), hex(&tag)].concat(), expected);
             assert!(!key.decrypt(nonce, b"other", &mut data.clone(), tag));
             assert!(key.decrypt(nonce, associated.as_bytes(), &mut data, tag));
             assert_eq!(&data, b"XAES-256-GCM");

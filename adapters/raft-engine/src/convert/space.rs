@@ -186,7 +186,8 @@ pub(super) fn explain(
         if let Some(gap) = &source.gap {
             let _ = write!(text, "; {gap}");
         }
-        Result::Ok(text + &Originals::of(&Directories::of(config)?).advice())
+        text.push_str(&Originals::of(&Directories::of(config)?).advice());
+        Result::Ok(text)
     };
     describe().map_or_else(|error| error, disk_full)
 }

@@ -293,7 +293,7 @@ fn describe_other(kind: &str, f: &Fields) -> String {
             let known = ["t", "n", "q", "e"];
             let others = f.iter().filter(|(key, _)| !known.contains(&key.as_str()));
             let pairs = others.map(|(key, value)| format!(" {key}={}", display_value(value)));
-            return unknown.to_owned() + &pairs.collect::<String>();
+            return format!("{unknown}{}", pairs.collect::<String>());
         }
     };
     let unit = if kind == "sync" && f.contains_key("us") { " µs" } else { "" };
