@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use crate::{
     batch::{
-        Format, HeaderParams, Op, PAGE, complete_header, encode, encode_marker, end_mark::EndMark,
-        marker_offset, state::LogState,
+        Format, HeaderParams, Op, PAGE, complete_header, digest, encode, encode_marker,
+        end_mark::EndMark, marker_offset, state::LogState,
     },
     entry::{Entry, LogId},
     envelope::Encoding,
@@ -40,6 +40,14 @@ fn check(name: &str, bytes: &[u8]) {
     assert!(found.trim() == expected, "docs/format.md must show for {name}:\n{expected}\n");
 }
 
+/// Completes the header of the first batch after the example marker.
+fn complete_batch(bytes: &mut [u8]) {
+    let digest = digest::of(SALT, &[bytes]);
+    let offset = 12_376;
+    let params = HeaderParams { salt: SALT, offset, seq: 8, durable: 7, marker: false, digest };
+    complete_header(bytes, params);
+}
+
 #[test]
 fn the_header_is_as_documented() {
     let header = SegmentHeader {
@@ -57,6 +65,7 @@ fn the_header_is_as_documented() {
         initial_synced_len: 12_376,
         recycled: false,
         has_sound_rows: false,
+        has_digests: true,
         format: Format::SingleLog,
         encoding: Encoding::Plain,
     };
@@ -68,8 +77,7 @@ fn a_batch_of_entries_is_as_documented() {
     let entries = [Entry::new(5, 3, "set x 1"), Entry::new(6, 3, Bytes::new())];
     let mut bytes = encode(&[Op::Entries(entries.as_slice().into())], 1 << 20)
         .expect("the batch is below the limit");
-    let params = HeaderParams { salt: SALT, offset: 12_376, seq: 8, durable: 7, marker: false };
-    complete_header(&mut bytes, params);
+    complete_batch(&mut bytes);
     check("batch", &bytes);
 }
 
@@ -86,8 +94,7 @@ fn a_packed_batch_is_as_documented() {
     let batch = encode_groups(&[part], 1 << 20, Some(&compressor));
     let mut bytes = batch.expect("the batch is below the limit").into_vec();
     relink(&mut bytes, |_| 2);
-    let params = HeaderParams { salt: SALT, offset: 12_376, seq: 8, durable: 7, marker: false };
-    complete_header(&mut bytes, params);
+    complete_batch(&mut bytes);
     check("packed batch", &bytes);
 }
 
@@ -102,8 +109,7 @@ fn a_batch_with_envelopes_is_as_documented() {
     let mut stored = Vec::new();
     op.push_stored(&codec, LOG_ID, &mut stored).expect("needs no random bytes");
     let mut bytes = encode(&stored, 1 << 20).expect("the batch is below the limit");
-    let params = HeaderParams { salt: SALT, offset: 12_376, seq: 8, durable: 7, marker: false };
-    complete_header(&mut bytes, params);
+    complete_batch(&mut bytes);
     check("compressed batch", &bytes);
 }
 
@@ -114,9 +120,10 @@ fn a_marker_is_as_documented() {
     let mut bytes = encode_marker(&state);
     let offset = marker_offset(BATCHES_OFFSET + 224);
     assert_eq!(offset, 3 * PAGE);
+    let digest = digest::of(SALT, &[&bytes]);
     complete_header(
         &mut bytes,
-        HeaderParams { salt: SALT, offset, seq: 7, durable: 7, marker: true },
+        HeaderParams { salt: SALT, offset, seq: 7, durable: 7, marker: true, digest },
     );
     // `docs/format.md` uses the end of this marker as the initial synced length and the next batch
     // offset.
@@ -127,7 +134,7 @@ fn a_marker_is_as_documented() {
 #[test]
 fn an_end_mark_is_as_documented() {
     // The mark follows the 112-byte batch at offset 12376 and the 40-byte zero header.
-    check("end mark", &EndMark { seq: 8, tail_checksum: 0 }.encode(SALT, 12_376 + 112 + 40));
+    check("end mark", &EndMark { seq: 8 }.encode(SALT, 12_376 + 112 + 40));
 }
 
 #[test]

@@ -58,6 +58,7 @@ const HEADER: SegmentHeader = SegmentHeader {
     initial_synced_len: 0,
     recycled: false,
     has_sound_rows: false,
+    has_digests: false,
     format: Format::SingleLog,
     encoding: Encoding::Plain,
 };
@@ -68,7 +69,7 @@ pub fn batch(data: &[u8]) {
     let offset = OFFSET;
     let mut bytes = data.to_vec();
     if fixes_checksums(data) && bytes.len() >= BATCH_HEADER_LEN {
-        fix_batch_header(&mut bytes, salt, offset);
+        fix_batch_header(&mut bytes, &SegmentHeader { salt, ..HEADER }, offset);
     }
     let Some(batch_header) = BatchHeader::peek(&bytes, salt, offset) else { return };
     let sections = bytes.get(BATCH_HEADER_LEN..batch_header.metadata_len());
@@ -420,15 +421,18 @@ fn fixes_checksums(data: &[u8]) -> bool {
     data.last().is_some_and(|last| last & 1 == 1)
 }
 
-/// Limits the sections length to the input, then recomputes the header's magic and CRC.
-fn fix_batch_header(bytes: &mut [u8], salt: u64, offset: u64) {
+/// Limits the sections length to the input, then recomputes the header's magic, CRC and digest.
+fn fix_batch_header(bytes: &mut [u8], segment: &SegmentHeader, offset: u64) {
     let available = u32::try_from(bytes.len() - BATCH_HEADER_LEN).unwrap_or(u32::MAX);
     let sections_len = LE::read_u32(&bytes[8..12]);
     LE::write_u32(&mut bytes[8..12], sections_len % (available + 1));
     let seq = LE::read_u64(&bytes[16..24]);
     let durable = LE::read_u64(&bytes[24..32]);
     let marker = bytes[32] & 1 == 1;
-    complete_header(bytes, HeaderParams { salt, offset, seq, durable, marker });
+    let batch = BatchHeader::peek_any(bytes).and_then(|header| bytes.get(..header.len()));
+    let digest = batch.map_or(0, |batch| segment.digest(&[batch]));
+    let salt = segment.salt;
+    complete_header(bytes, HeaderParams { salt, offset, seq, durable, marker, digest });
 }
 
 /// Recomputes the CRCs of the segment header and of every batch header with a valid magic.
@@ -445,7 +449,7 @@ fn fix_segment_checksums(bytes: &mut [u8]) {
         let offset = at as u64;
         let batch_header = BatchHeader::peek(rest, header.salt, offset);
         if batch_header.is_some_and(|found| found.metadata_len() <= rest.len()) {
-            fix_batch_header(rest, header.salt, offset);
+            fix_batch_header(rest, &header, offset);
         }
         at += 8;
     }

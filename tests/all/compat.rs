@@ -5,6 +5,7 @@
 //! read what the engine writes today. Fixtures are added but never changed: `cargo test -p
 //! hardlog-tests make_fixtures -- --ignored` writes the missing ones.
 
+mod digests;
 mod envelopes;
 mod groups;
 mod packed;
@@ -117,6 +118,12 @@ fn make_missing(kind: &str, builders: &[FixtureBuilder], dump: fn(&SimFs) -> Str
 fn read_by_python(script: &str, dir: &Path) -> Option<String> {
     let script = hardlog_tests::repository().join("tests/fixtures").join(script);
     match Command::new("python3").arg("-B").arg(script).arg(dir).output() {
+        Ok(output)
+            if String::from_utf8_lossy(&output.stderr).contains("No module named 'xxhash'") =>
+        {
+            hardlog_tests::skipped("compat", "python3 lacks the module xxhash");
+            None
+        }
         Ok(output) => {
             let stderr = String::from_utf8_lossy(&output.stderr);
             assert!(output.status.success(), "{}: {stderr}", dir.display());
@@ -245,10 +252,10 @@ const BUILDERS: [FixtureBuilder; 15] = [
     ("missing-marker", missing_marker),
     ("rotten-payload", rotten_payload),
     ("rotten-head", rotten_head),
-    // The stored fixture of this name predates end marks.
+    // The stored fixture of this name predates end marks, and those of the next have a checksum.
     ("reused-file", reused_file),
     ("end-mark", reused_file),
-    ("end-mark-without-sum", unread_file),
+    ("end-mark-without-sum", reused_file),
     ("lost-vote", lost_vote),
 ];
 
@@ -465,17 +472,8 @@ fn rotten_head() -> SimFs {
 
 /// Killed while the active segment was a recycled file, with stale batches that include a vote.
 fn reused_file() -> SimFs {
-    used_again(true)
-}
-
-/// Like [`reused_file`], but the stale pages have no checksums yet.
-fn unread_file() -> SimFs {
-    used_again(false)
-}
-
-fn used_again(summed: bool) -> SimFs {
     let sim = SimFs::new(11);
-    let options = options().reuse_files(1).sum_files(summed);
+    let options = options().reuse_files(1);
     let mut log = Log::create_on(Arc::new(sim.clone()), options).unwrap();
     append(&mut log, 1..10, 1, 900);
     log.save_hard_state(HardState { term: 2, vote: Some(7), commit: 3 }).unwrap();

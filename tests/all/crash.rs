@@ -6,7 +6,7 @@
 
 mod agreement;
 mod histories;
-mod stale_records;
+mod torn_records;
 
 use hardlog::fs::SyncPoint;
 use hardlog_effort::{budget, is_full, setting};

@@ -97,14 +97,6 @@ fn recycled_segments_survive_every_crash() {
     assert_passes("model --reuse", &["--reuse", "--depth", "2", "--ops", "ebvgsfirTkohH"], 2_000);
 }
 
-/// Covers recycled segments whose stale pages have no checksums yet.
-#[test]
-#[ignore = "slow"]
-fn recycled_segments_survive_without_page_checksums() {
-    let unsummed = ["--reuse", "--unsummed", "--rot", "--depth", "1"];
-    assert_passes("model --reuse --unsummed", &unsummed, 4_000);
-}
-
 /// Groups are created, removed, written together, and rewritten to newer segments.
 #[test]
 #[ignore = "slow"]

@@ -14,7 +14,6 @@ model --depth 2 --nested
 model --depth 2 --journal
 model --depth 2 --carry --nested
 model --depth 1 --reuse --rot --nested
-model --depth 1 --reuse --rot --nested --unsummed
 model --depth 2 --groups --ops ebvsfrkADcj1
 model --depth 1 --groups --rot --nested --ops ebvsfrkADcj1
 case ${1-} in
@@ -23,7 +22,6 @@ full)
     model --depth 3 --journal
     model --depth 2 --journal --nested
     model --depth 2 --reuse --rot
-    model --depth 2 --reuse --rot --unsummed
     model --depth 2 --reuse --nested
     model --depth 2 --groups --rot --ops ebvtsfrGWkxADcj12
     model --depth 3 --groups --ops evsfrkADcj1

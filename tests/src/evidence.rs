@@ -11,6 +11,9 @@ use std::{
 
 use hardlog::fs::{Dir, sim::SimFs};
 
+/// The incompatible feature bit of a segment whose batches have digests.
+pub const DIGESTS: u64 = 16;
+
 const BATCHES_AT: usize = 8192;
 const SEGMENT_HEADER_LEN: usize = 132;
 const BATCH_HEADER_LEN: usize = 40;
@@ -37,6 +40,8 @@ pub struct BatchHeader {
     pub durable: u64,
     /// Whether it is a marker.
     pub marker: bool,
+    /// Its digest, or 0 if the segment has none.
+    pub digest: u64,
     /// Whether its first section is State.
     pub state: bool,
     /// The numbers of the groups that its sections belong to, with their keys if it records them.
@@ -113,6 +118,34 @@ fn segment(bytes: &[u8], name: String) -> Option<Segment> {
     Some(Segment { name, pred_seq, initial_synced_len, headers })
 }
 
+fn header_crc(bytes: &[u8], salt: u64, at: usize) -> Option<u32> {
+    let sections = usize::try_from(u32_at(bytes, at + 8)?).ok()?;
+    let mut crc = crc32fast::Hasher::new();
+    crc.update(&salt.to_le_bytes());
+    crc.update(&(at as u64).to_le_bytes());
+    crc.update(bytes.get(at + 8..at + BATCH_HEADER_LEN + sections)?);
+    Some(crc.finalize())
+}
+
+/// Turns a segment into one of a release before digests, so that only its CRCs are checked.
+///
+/// # Panics
+/// If it has no valid header.
+pub fn remove_digests(bytes: &mut [u8]) {
+    let salt = header(bytes).and_then(|header| u64_at(header, 64)).expect("the header is valid");
+    let found = segment(bytes, String::new()).expect("the header is valid");
+    for BatchHeader { at, .. } in found.headers {
+        bytes[at + 33..at + BATCH_HEADER_LEN].fill(0);
+        let crc = header_crc(bytes, salt, at).expect("the batch header was valid");
+        bytes[at + 4..at + 8].copy_from_slice(&crc.to_le_bytes());
+    }
+    for copy in bytes[..BATCHES_AT].chunks_mut(4096) {
+        copy[24] &= !DIGESTS.to_le_bytes()[0];
+        let crc = crc32fast::hash(&copy[..128]);
+        copy[128..SEGMENT_HEADER_LEN].copy_from_slice(&crc.to_le_bytes());
+    }
+}
+
 fn parse_header(bytes: &[u8], salt: u64, at: usize) -> Option<BatchHeader> {
     let mixed = (salt ^ at as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15);
     let high = u32::try_from(mixed >> 32).ok()?;
@@ -121,11 +154,7 @@ fn parse_header(bytes: &[u8], salt: u64, at: usize) -> Option<BatchHeader> {
     }
     let sections = usize::try_from(u32_at(bytes, at + 8)?).ok()?;
     let body = usize::try_from(u32_at(bytes, at + 12)?).ok()?;
-    let mut crc = crc32fast::Hasher::new();
-    crc.update(&salt.to_le_bytes());
-    crc.update(&(at as u64).to_le_bytes());
-    crc.update(bytes.get(at + 8..at + BATCH_HEADER_LEN + sections)?);
-    if crc.finalize() != u32_at(bytes, at + 4)? {
+    if header_crc(bytes, salt, at)? != u32_at(bytes, at + 4)? {
         return None;
     }
     let (mut kind, mut groups) = (None, BTreeMap::new());
@@ -156,6 +185,7 @@ fn parse_header(bytes: &[u8], salt: u64, at: usize) -> Option<BatchHeader> {
         seq: u64_at(bytes, at + 16)?,
         durable: u64_at(bytes, at + 24)?,
         marker: u64_at(bytes, at + 32)? & 1 == 1,
+        digest: u64_at(bytes, at + 32)? >> 8,
         state: kind == Some(KIND_STATE.into()),
         groups,
         is_unlinked,

@@ -262,6 +262,9 @@ impl Finding {
             GapCause::Checksum(stored, computed) => {
                 error(Code::W201, &format!("stored {stored:08x} computed {computed:08x}"))
             }
+            GapCause::Digest => {
+                error(Code::W201, "the CRCs match but the digest does not; the disk lost a write")
+            }
             GapCause::Numbers => error(Code::W201, "invalid values in the batch header"),
         };
         finding.at(gap.from, gap.to - gap.from).with_verdict(Verdict::Corrupt, gap.evidence)

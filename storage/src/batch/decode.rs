@@ -42,7 +42,8 @@ pub(crate) struct BatchHeader {
     pub(crate) body_len: u32,
     pub(crate) seq: u64,
     pub(crate) durable: u64,
-    pub(crate) flags: u64,
+    pub(crate) flags: u8,
+    pub(crate) digest: u64,
 }
 
 impl BatchHeader {
@@ -63,7 +64,8 @@ impl BatchHeader {
             body_len: LE::read_u32(&fixed[header_field::BODY_LEN]),
             seq: LE::read_u64(&fixed[header_field::SEQ]),
             durable: LE::read_u64(&fixed[header_field::DURABLE]),
-            flags: LE::read_u64(&fixed[header_field::FLAGS]),
+            flags: fixed[header_field::FLAGS],
+            digest: LE::read_uint(&fixed[header_field::DIGEST], header_field::DIGEST.len()),
         })
     }
 

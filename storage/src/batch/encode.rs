@@ -208,11 +208,12 @@ pub(crate) fn pad_to_block(marker: &mut Vec<u8>, at: u64, block: u64) {
 /// Completes the header of an encoded batch for one file offset. Calling it again prepares the
 /// batch for a different offset or file.
 pub(crate) fn complete_header(buf: &mut [u8], params: HeaderParams) {
-    let HeaderParams { salt, offset, seq, durable, marker } = params;
+    let HeaderParams { salt, offset, seq, durable, marker, digest } = params;
     LE::write_u32(&mut buf[header_field::MAGIC], magic_at(salt, offset));
     LE::write_u64(&mut buf[header_field::SEQ], seq);
     LE::write_u64(&mut buf[header_field::DURABLE], durable);
-    LE::write_u64(&mut buf[header_field::FLAGS], if marker { MARKER } else { 0 });
+    buf[header_field::FLAGS] = if marker { MARKER } else { 0 };
+    LE::write_uint(&mut buf[header_field::DIGEST], digest, header_field::DIGEST.len());
     let sections_len = LE::read_u32(&buf[header_field::SECTIONS_LEN]) as usize;
     let crc =
         crc::header_crc(salt, offset, &buf[header_field::CRC.end..BATCH_HEADER_LEN + sections_len]);

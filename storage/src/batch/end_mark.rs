@@ -5,8 +5,8 @@
 //! ```
 //!
 //! In a new file, zeros up to the end prove that nothing was written after the last batch. A
-//! recycled file has stale data there, so the mark records the last sequence number and a checksum
-//! of the remaining pages instead. See "End mark" in `docs/format.md`.
+//! recycled file has stale data there, so the mark records the last sequence number instead. See
+//! "End mark" in `docs/format.md`.
 //!
 //! `stream` and `segment::build` write the mark, and `segment::evidence` checks it.
 
@@ -26,7 +26,6 @@ mod field {
     pub(super) const MAGIC: Range<usize> = 0..4;
     pub(super) const CRC: Range<usize> = 4..8;
     pub(super) const SEQ: Range<usize> = 8..16;
-    pub(super) const TAIL_CHECKSUM: Range<usize> = 16..20;
 }
 
 /// The contents of an end mark.
@@ -34,8 +33,6 @@ mod field {
 pub(crate) struct EndMark {
     /// The sequence number of the last batch.
     pub(crate) seq: u64,
-    /// The checksum of all pages after the one in which the mark ends, or 0 if it is unknown.
-    pub(crate) tail_checksum: u32,
 }
 
 impl EndMark {
@@ -44,7 +41,6 @@ impl EndMark {
         let mut out = [0; END_MARK_LEN];
         LE::write_u32(&mut out[field::MAGIC], !magic_at(salt, offset));
         LE::write_u64(&mut out[field::SEQ], self.seq);
-        LE::write_u32(&mut out[field::TAIL_CHECKSUM], self.tail_checksum);
         let crc = header_crc(salt, offset, &out[field::CRC.end..]);
         LE::write_u32(&mut out[field::CRC], crc);
         out
@@ -56,10 +52,7 @@ impl EndMark {
         if LE::read_u32(&bytes[field::MAGIC]) != !magic_at(salt, offset) {
             return None;
         }
-        let mark = Self {
-            seq: LE::read_u64(&bytes[field::SEQ]),
-            tail_checksum: LE::read_u32(&bytes[field::TAIL_CHECKSUM]),
-        };
+        let mark = Self { seq: LE::read_u64(&bytes[field::SEQ]) };
         let is_valid =
             LE::read_u32(&bytes[field::CRC]) == header_crc(salt, offset, &bytes[field::CRC.end..]);
         is_valid.then_some(mark)
@@ -77,7 +70,7 @@ mod tests {
 
     #[test]
     fn end_mark_is_bound_to_its_offset_and_salt_and_detects_bit_flips() {
-        let mark = EndMark { seq: 7, tail_checksum: 0xdead_beef };
+        let mark = EndMark { seq: 7 };
         let bytes = mark.encode(11, 12_416);
         assert_eq!(EndMark::decode(&bytes, 11, 12_416), Some(mark));
         assert_eq!(EndMark::decode(&bytes, 12, 12_416), None);

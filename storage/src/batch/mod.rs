@@ -5,7 +5,7 @@
 //!          ┌────────┬─────────────┬─────────────┬─────────┐
 //!          │ header │ sections    │ bodies      │ padding │ zero header …
 //!          └────────┴─────────────┴─────────────┴─────────┘
-//!          magic, header CRC, S, B, sequence, durable, flags
+//!          magic, header CRC, S, B, sequence, durable, flags, digest
 //! ```
 //!
 //! Each section describes one operation. The bodies are the entry payloads and metadata values. The
@@ -21,6 +21,7 @@
 //! INVARIANT: the header CRC covers the header and the sections, and is seeded with the segment's
 //! salt and the batch's offset, so a batch is valid at exactly one offset of one file. Each body
 //! has its own CRC in its section, so the entry that a corrupt payload belongs to is still known.
+//! The `digest` detects the torn writes that these CRCs miss.
 //!
 //! The magic also depends on the salt and the offset. Clients do not know the salt, so they cannot
 //! slow down recovery's search for headers by filling payloads with forged ones.
@@ -32,6 +33,7 @@ pub(crate) mod change;
 pub(crate) mod compact;
 pub(crate) mod crc;
 mod decode;
+pub(crate) mod digest;
 mod encode;
 pub(crate) mod end_mark;
 pub(crate) mod filter;
@@ -97,7 +99,7 @@ pub(crate) const PAGE: u64 = 4096;
 /// The constant from which [`magic_at`] derives the first word of a batch header.
 pub(crate) const MAGIC: u32 = 0x4C47_4F48;
 /// The header flag that identifies a marker.
-pub(crate) const MARKER: u64 = 1;
+pub(crate) const MARKER: u8 = 1;
 /// The maximum number of metadata slots in a log.
 pub const META_SLOTS_MAX: usize = 16;
 /// The maximum length of a metadata slot's value, in bytes.
@@ -113,7 +115,8 @@ pub(crate) mod header_field {
     pub(crate) const BODY_LEN: Range<usize> = 12..16;
     pub(crate) const SEQ: Range<usize> = 16..24;
     pub(crate) const DURABLE: Range<usize> = 24..32;
-    pub(crate) const FLAGS: Range<usize> = 32..40;
+    pub(crate) const FLAGS: usize = 32;
+    pub(crate) const DIGEST: Range<usize> = 33..40;
 }
 
 /// The positions of the fields in a section header.
@@ -382,6 +385,8 @@ pub(crate) struct HeaderParams {
     /// The highest sequence number known to be durable when the batch is written.
     pub(crate) durable: u64,
     pub(crate) marker: bool,
+    /// The [`digest`] of the batch, or 0 in a segment without digests.
+    pub(crate) digest: u64,
 }
 
 /// Rounds up to a multiple of 8.

@@ -21,7 +21,7 @@ use crate::{
 
 const MAX: u64 = 1 << 20;
 const PARAMS: HeaderParams =
-    HeaderParams { salt: 77, offset: 8416, seq: 9, durable: 8, marker: false };
+    HeaderParams { salt: 77, offset: 8416, seq: 9, durable: 8, marker: false, digest: 0 };
 
 /// Encodes `ops` for group 0, without links, which makes the batch valid in both formats.
 pub(crate) fn encode(ops: &[Op<'_>], max: u64) -> Result<Vec<u8>, Error> {

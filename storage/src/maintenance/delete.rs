@@ -1,7 +1,7 @@
 //! Deletes the segments and index files that `group::retention` has declared obsolete.
 //!
-//! Obsolete segments stay in the chain until they are deleted. A large file takes long to unlink,
-//! so the background worker does that without the writer lock.
+//! Obsolete segments stay in the chain until they are deleted. A large file takes long to free,
+//! so the background worker does that without the writer lock, and in steps.
 //!
 //! It also frees the *unused space* at the end of a segment that was sealed early, by an open or an
 //! I/O error. Otherwise each of those would cost a whole segment.
@@ -29,7 +29,10 @@ use crate::{
     layout::{index_name, segment_name},
     maintenance::{index_files::IndexWriter, leftovers::Leftovers},
     segment::Segment,
-    stream::stall::IoSlot,
+    stream::{
+        file_pool::{FREE_STEP, TrimmedFile},
+        stall::IoSlot,
+    },
 };
 
 /// A sealed segment is shortened if its unused space exceeds its length divided by this number. A
@@ -42,6 +45,13 @@ const CLOSE_PAUSE: Duration = Duration::from_millis(1);
 
 /// A sealed segment that is worth shortening, and the bytes to keep after its sealed length.
 type Oversized = (Arc<Segment>, u64);
+
+/// Whether other threads can write while a segment is deleted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Writes {
+    Continue,
+    Wait,
+}
 
 /// Deletes obsolete segments and snapshots, and decides when deletions must wait.
 #[derive(Debug)]
@@ -114,7 +124,7 @@ impl Deleter {
         let mut len = 0;
         while continues(len)
             && self.has_deletable_segment()
-            && let Some(deleted) = self.delete_next(self.core.slow_writer())
+            && let Some(deleted) = self.delete_next(self.core.slow_writer(), Writes::Continue)
         {
             len = deleted;
         }
@@ -196,12 +206,16 @@ impl Deleter {
     pub(crate) fn delete_all(&self, writer: &mut Writer) {
         let _io = self.core.read_shared.pending_io.begin(IoSlot::Writer);
         self.retry_failed(writer.space.is_full());
-        while self.delete_next(&mut *writer).is_some() {}
+        while self.delete_next(&mut *writer, Writes::Wait).is_some() {}
     }
 
     /// Removes the oldest segment from the chain if it is obsolete, and recycles or deletes its
     /// file. Drops `writer` before it unlinks the segment. Returns the segment's length.
-    fn delete_next(&self, mut writer: impl DerefMut<Target = Writer>) -> Option<u64> {
+    fn delete_next(
+        &self,
+        mut writer: impl DerefMut<Target = Writer>,
+        writes: Writes,
+    ) -> Option<u64> {
         let io = self.core.read_shared.pending_io.begin(IoSlot::Writer);
         let mut failed = lock(&self.deleting);
         if !has_obsolete(&writer) || self.is_deferred(writer.space.is_full()) {
@@ -216,15 +230,17 @@ impl Deleter {
         let versions = (!self.indexes.has_unfinished_rotations())
             .then(|| self.core.read_shared.recent().take_versions());
         let segment = stream.pop_oldest();
-        let is_recycled = !writer.space.is_full()
-            && segment.mark_unlinked().is_ok()
-            && writer.file_pool().recycle(&segment);
+        let len = segment.disk_len();
+        let may_move = !writer.space.is_full() && segment.mark_unlinked().is_ok();
+        let is_recycled = may_move && writer.file_pool().recycle(&segment);
         self.is_unlinking.store(true, Ordering::Release);
         drop(io);
         drop(writer);
         drop(versions);
-        let len = segment.disk_len();
-        if let Err(e) = self.unlink(&segment, is_recycled) {
+        let Core { fs, options, .. } = &*self.core;
+        let needs_steps = may_move && !is_recycled && writes == Writes::Continue && len > FREE_STEP;
+        let moved = needs_steps.then(|| TrimmedFile::new(&**fs, options, &segment)).flatten();
+        if let Err(e) = self.unlink(&segment, is_recycled || moved.is_some()) {
             report(&*self.core.fs, "delete a segment", &e);
             failed.push(segment);
         } else {
@@ -234,6 +250,9 @@ impl Deleter {
             drop(unclosed);
             // Closing the file frees its space.
             drop(segment);
+        }
+        if let Some(file) = moved {
+            file.delete(&**fs);
         }
         self.is_unlinking.store(false, Ordering::Release);
         Some(len)
@@ -266,8 +285,8 @@ impl Deleter {
         })
     }
 
-    /// Unlinks a segment's index file, and the segment itself unless it was moved for recycling.
-    fn unlink(&self, segment: &Segment, is_recycled: bool) -> Result<()> {
+    /// Unlinks a segment's index file, and the segment itself unless it was moved to `tmp/`.
+    fn unlink(&self, segment: &Segment, is_moved: bool) -> Result<()> {
         assert!(
             segment.sealed().is_some(),
             "segment {} is deleted before it has a durable successor",
@@ -279,7 +298,7 @@ impl Deleter {
         }
         // DURABILITY: no directory sync: if the name reappears, the next open finds that the chain
         // does not include it and deletes it again.
-        if !is_recycled
+        if !is_moved
             && let Err(e) = self.core.fs.unlink(Dir::Root, &segment_name(segment.id()))
             && e.kind() != ErrorKind::NotFound
         {

@@ -34,7 +34,7 @@ pub struct Options {
     pub(crate) snapshot_chunk: u32,
     pub(crate) create_if_missing: bool,
     pub(crate) reuse_files: usize,
-    pub(crate) is_reuse_files_set: bool,
+    pub(crate) digests: bool,
     pub(crate) weak_sync: bool,
     pub(crate) write_through: bool,
     pub(crate) envelope: Settings,
@@ -65,8 +65,8 @@ impl Default for Options {
             snapshots_kept: 2,
             snapshot_chunk: 1 << 20,
             create_if_missing: false,
-            reuse_files: 0,
-            is_reuse_files_set: false,
+            reuse_files: 2,
+            digests: true,
             weak_sync: false,
             write_through: false,
             envelope: Settings::default(),
@@ -170,6 +170,25 @@ impl Options {
         /// Otherwise, small batches that arrive during a sync stay in memory until that sync ends,
         /// and are then written with one call. That is faster with many writing threads.
         write_through: bool,
+        /// The number of files that may wait in `tmp/` to become segments, including the next one;
+        /// 2 by default, and at most 64. With 0, each trimmed file is deleted, but the file for the
+        /// next segment is still preallocated. Without [digests](Self::digests), only an encrypted
+        /// log recycles files.
+        ///
+        /// Syncs in a new file are slower or, if it is zero-filled first, every byte is written
+        /// twice. Recycling the file of a trimmed segment avoids both. 2 files are enough if about
+        /// one segment is trimmed at a time.
+        ///
+        /// Waiting files occupy space that a trim would otherwise free, and trimmed payloads remain
+        /// in recycled files until they are overwritten.
+        reuse_files: usize,
+        /// Whether the batches of new segments have digests; true by default. Recovery needs them to
+        /// detect every torn write of payloads or slot values that contain their own CRC-32.
+        ///
+        /// Releases before 0.1.7 refuse a log that has such a segment. Turn this off only while you
+        /// may have to go back to one of them; see `docs/upgrading.md` in the repository. The option
+        /// can change at any open.
+        digests: bool,
     }
 
     /// The largest batch, and therefore the largest entry, in bytes: at least 4 KiB, and lowered to
@@ -179,27 +198,6 @@ impl Options {
     pub fn batch_max(mut self, batch_max: u64) -> Self {
         self.batch_max = batch_max;
         self.is_batch_max_set = true;
-        self
-    }
-
-    /// The number of files that may wait in `tmp/` to become segments, including the next one; at
-    /// most 64. The default is 2 with [keys](Self::keys), and otherwise 0, which deletes each trimmed
-    /// file. The file for the next segment is then still preallocated.
-    ///
-    /// Syncs in a new file are slower or, if it is zero-filled first, every byte is written twice.
-    /// Recycling the file of a trimmed segment avoids both. 2 files are enough if about one segment
-    /// is trimmed at a time.
-    ///
-    /// **Without encryption, recycle files only if no payload or slot value contains a CRC-32 of its
-    /// own bytes.** Such records all have the same CRC, so a power cut can leave an old one in place
-    /// of a new one, and the log then returns it.
-    ///
-    /// Waiting files occupy space that a trim would otherwise free, and trimmed payloads remain in
-    /// recycled files until they are overwritten.
-    #[must_use]
-    pub fn reuse_files(mut self, reuse_files: usize) -> Self {
-        self.reuse_files = reuse_files;
-        self.is_reuse_files_set = true;
         self
     }
 
@@ -293,10 +291,6 @@ impl Options {
         }
         if !(4096..=16 << 20).contains(&self.snapshot_chunk) {
             return bad("snapshot_chunk must be between 4 KiB and 16 MiB");
-        }
-        if !self.is_reuse_files_set {
-            // Stale ciphertext matches a new payload's CRC only by chance.
-            self.reuse_files = if self.master_keys().is_empty() { 0 } else { 2 };
         }
         if self.reuse_files > 64 {
             return bad("reuse_files must be at most 64");

@@ -13,6 +13,8 @@ pub(crate) struct OpenArguments {
     pub(crate) keeps_backup_marker: bool,
     /// Leaves the length of the rewrite pool to the application, whose options determine it.
     pub(crate) keeps_rewrite_pool: bool,
+    /// See [`Options::keep_digests`].
+    pub(crate) keeps_digests: bool,
     /// Whether an open fails if the marked snapshot is missing.
     pub(crate) needs_snapshot: bool,
     /// The losses that an open records, by the key of their group.
@@ -24,6 +26,7 @@ impl Default for OpenArguments {
         Self {
             keeps_backup_marker: false,
             keeps_rewrite_pool: false,
+            keeps_digests: false,
             needs_snapshot: true,
             inherited_losses: BTreeMap::new(),
         }
@@ -35,7 +38,6 @@ impl Default for OpenArguments {
 pub(crate) struct TestSwitches {
     pub(crate) omitted_sync: OmittedSync,
     pub(crate) gather_always: bool,
-    pub(crate) sum_files: bool,
     pub(crate) carry: bool,
     pub(crate) shrink_slack: u64,
     pub(crate) manual_worker: bool,
@@ -46,7 +48,6 @@ impl Default for TestSwitches {
         Self {
             omitted_sync: OmittedSync(None),
             gather_always: false,
-            sum_files: true,
             carry: true,
             shrink_slack: 1 << 20,
             manual_worker: false,
@@ -55,6 +56,15 @@ impl Default for TestSwitches {
 }
 
 impl Options {
+    /// For tools: an open takes [`Options::digests`] from the newest segment. Only the application
+    /// knows whether the log must stay readable for an earlier release.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn keep_digests(mut self) -> Self {
+        self.open_arguments.keeps_digests = true;
+        self
+    }
+
     /// Omits one sync, so that crash tests can show that they detect the resulting loss. It has no
     /// effect without the Cargo feature `sim`.
     #[doc(hidden)]
@@ -73,13 +83,10 @@ impl Options {
         self
     }
 
-    /// Whether a recycled file is read before use, so that end marks include a checksum of its old
-    /// contents. Crash tests cover both cases, because the file may be needed before the background
-    /// worker has read it.
+    /// Has no effect, because end marks no longer include a checksum of a file's old contents.
     #[doc(hidden)]
     #[must_use]
-    pub fn sum_files(mut self, sum: bool) -> Self {
-        self.test_switches.sum_files = sum;
+    pub const fn sum_files(self, _sum: bool) -> Self {
         self
     }
 

@@ -221,6 +221,9 @@ impl RunCursor {
     pub(super) fn verify(&mut self, index: Index, end: Index) {
         self.verified = index;
         let Some(start) = self.start_of(index) else { return };
+        if self.segment.rejected.contains(start) {
+            return;
+        }
         self.start = start;
         let end = end.min(self.position.next).min(index.saturating_add(VERIFY_AHEAD));
         let hash = crc::hasher();

@@ -88,6 +88,9 @@ impl PublishedLog {
                 .sealed_at(index)
                 .filter(|_| version.index.refill_location(index).is_none())?;
             let cached = self.locations()?.get(segment.id(), index)?;
+            if segment.rejected.contains(cached.start.into()) {
+                return None;
+            }
             let range = cached.start as usize..cached.start as usize + cached.len as usize;
             let mapped = segment.mapped().filter(|map| range.end <= map.len());
             let found = mapped.map(|map| map.slice(range)).ok_or_else(|| Arc::clone(segment));
@@ -354,15 +357,7 @@ impl PublishedLog {
             .min(segment.preallocated_len())
             .max(segment.header.batch_max);
         let max = usize::try_from(max).unwrap_or(usize::MAX).max(STRIDE);
-        // Do not read past the sealed length. That data is not part of the log, and a failed
-        // writeback may have made it unreadable. A read that starts past the sealed length is not
-        // limited, because an earlier version may still point into a segment that was replaced.
-        let left = match segment.sealed() {
-            Some(sealed) if base < sealed.len => {
-                usize::try_from(sealed.len - base).unwrap_or(usize::MAX)
-            }
-            _ => usize::MAX,
-        };
+        let left = usize::try_from(segment.readable_len(base)).unwrap_or(usize::MAX);
         let mut bytes = vec![0; len.min(max).min(left)];
         let read = read_full(&*segment.file, &mut bytes, base)
             .map_err(|e| Error::io("read", &segment.path, e))?;
@@ -403,8 +398,9 @@ impl PublishedLog {
                 last.take(in_block)
             }
         };
+        let is_rejected = len > 0 && segment.rejected.contains(range.start);
         match payload {
-            Some(payload) if crc::hash(&payload) == crc => {
+            Some(payload) if crc::hash(&payload) == crc && !is_rejected => {
                 Ok(StoredEntry { entry: Entry { id, payload }, checksum })
             }
             _ => Err(corrupt_entry(segment, range.start, id.index, Reason::Payload)),

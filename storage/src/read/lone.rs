@@ -41,6 +41,9 @@ impl PublishedLog {
         location: &RowLocation<'_>,
     ) -> Option<StoredEntry> {
         let lone = location.lone()?;
+        if location.segment.rejected.contains(location.row.offset.into()) {
+            return None;
+        }
         let (payload, payload_crc) = if lone.plain().is_empty() {
             (Bytes::new(), crc::hash(&[]))
         } else if lone.has_blocks() {

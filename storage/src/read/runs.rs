@@ -4,9 +4,9 @@
 //! faulty or refilled, or have a damaged header. The caller reads those in the usual way.
 //!
 //! INVARIANT: an entry is taken only from the section in which a read would find it, and only if its
-//! payload matches its CRC.
+//! payload matches its CRC. If the batch does not match its digest, a CRC must show why.
 
-use std::{fmt, ops::Range};
+use std::{fmt, io, ops::Range};
 
 use bytes::Bytes;
 
@@ -23,7 +23,7 @@ use crate::{
     read::published::PublishedLog,
     segment::{
         Segment,
-        scan::{FoundBatch, ScanStep, SuspendedScan},
+        scan::{FoundBatch, ScanStep, SuspendedScan, fails_only_digest},
     },
 };
 
@@ -66,7 +66,9 @@ impl RunScan {
             loop {
                 match scan.next() {
                     Ok((ScanStep::Batch(at), bytes)) => {
-                        let runs = runs_of(segment, &at, bytes);
+                        let is_usable = context.matches_digest(&at.header, bytes)
+                            || has_other_damage(segment, &at, bytes)?;
+                        let runs = is_usable.then(|| runs_of(segment, &at, bytes)).flatten();
                         *has_gap |= runs.is_none();
                         visit(&runs.unwrap_or_default(), &mut Payloads::of(bytes));
                         return Ok(Some(at.end()));
@@ -100,6 +102,28 @@ impl fmt::Debug for RunScan {
 /// The most bytes that a scan of `segment` reads.
 pub(super) fn scanned_len(segment: &Segment) -> u64 {
     segment.sealed().map_or_else(|| segment.preallocated_len(), |sealed| sealed.len)
+}
+
+/// Returns whether a CRC locates the damage in a batch that does not match its digest. If none does,
+/// the segment rejects the batch, and reads of its entries fail from then on.
+///
+/// # Errors
+/// A shortage.
+#[cold]
+fn has_other_damage(segment: &Segment, at: &FoundBatch, bytes: &[u8]) -> io::Result<bool> {
+    let header = &segment.header;
+    if header.format.verify_bodies(header.mode(), &at.header, bytes).is_err() {
+        return Ok(true);
+    }
+    // The scan may have read the batch while it was being written, so read it again.
+    let context = segment.read_context(segment.readable_len(0));
+    match fails_only_digest(&*segment.file, context, at.offset) {
+        Ok(true) => segment.rejected.insert(at.offset..at.end()),
+        Err(e) if is_shortage(&e) => return Err(e),
+        // The ordinary reads of its entries report any other error.
+        Ok(false) | Err(_) => {}
+    }
+    Ok(false)
 }
 
 /// An Entries or Rewrite section, and the position of its batch.

@@ -2,6 +2,7 @@
 
 mod batches;
 mod replaced;
+mod unwritten;
 
 use std::{
     fs::OpenOptions,

@@ -21,6 +21,7 @@ use crate::{
         groups::rows,
         marker_offset, pad_to_block,
     },
+    envelope::Mode,
     error::{Error, Result},
     fs::{
         Access, Dir, File, Fs,
@@ -30,9 +31,14 @@ use crate::{
     segment::{
         fill,
         header::{BATCHES_OFFSET, SegmentHeader},
-        page_checksums::PageChecksums,
     },
 };
+
+/// Returns whether a segment may use a recycled file. A torn write there can leave old bodies with
+/// the CRCs of the new ones. A digest reveals that, and ciphertexts have equal CRCs only by chance.
+pub(crate) fn may_recycle(has_digests: bool, mode: Mode) -> bool {
+    has_digests || mode == Mode::Encrypted
+}
 
 /// A file in `tmp/` that will become a segment.
 #[derive(Debug)]
@@ -44,8 +50,6 @@ pub(crate) struct BlankFile {
     /// Whether the file held an earlier segment, and so has stale data instead of zeros. See
     /// `stream::file_pool`.
     pub(crate) recycled: bool,
-    /// The checksums of the stale data, once it has been read.
-    pub(crate) page_checksums: Option<Arc<PageChecksums>>,
 }
 
 impl BlankFile {
@@ -64,7 +68,7 @@ impl BlankFile {
             other => other,
         };
         let file = created.map_err(|e| Error::io("create", path(), e))?;
-        Ok(Self { name, file, len: 0, recycled: false, page_checksums: None })
+        Ok(Self { name, file, len: 0, recycled: false })
     }
 
     /// Gives the file another name in `tmp/`, or else deletes it.
@@ -96,25 +100,6 @@ impl BlankFile {
         }
         Ok(())
     }
-
-    /// Computes the checksums of a recycled file's stale data, for the new segment's end marks.
-    /// They remain unknown if the callback returns `false` to cancel the read.
-    ///
-    /// # Errors
-    /// `Io`. The file must not be used afterwards.
-    pub(crate) fn read_page_checksums(
-        &mut self,
-        fs: &dyn Fs,
-        keep_going: impl FnMut(u64) -> bool,
-    ) -> Result<()> {
-        let read = self
-            .file
-            .len()
-            .and_then(|len| PageChecksums::read(&*self.file, BATCHES_OFFSET, len, keep_going));
-        let path = || fs.file_path(Dir::Tmp, &self.name);
-        self.page_checksums = read.map_err(|e| Error::io("read", path(), e))?.map(Arc::new);
-        Ok(())
-    }
 }
 
 /// A segment file that is being built.
@@ -126,7 +111,6 @@ pub(crate) struct NewSegment {
     path: PathBuf,
     /// The length of the file's preallocated space.
     len: u64,
-    page_checksums: Option<Arc<PageChecksums>>,
     header: SegmentHeader,
     /// The sequence number that the next header records as durable.
     durable: u64,
@@ -177,6 +161,9 @@ impl NewSegment {
 
     /// Starts a segment that follows the batch `seq`. The creation time, the compatible features
     /// and the initial synced length in `header` are replaced.
+    ///
+    /// # Panics
+    /// If `blank` is recycled, and such a segment [may not](may_recycle) use it.
     pub(crate) fn empty(
         fs: &dyn Fs,
         blank: &BlankFile,
@@ -186,9 +173,13 @@ impl NewSegment {
     ) -> Self {
         let file = Arc::clone(&blank.file);
         let len = blank.len;
-        let page_checksums = blank.page_checksums.clone();
         let created = u64::try_from(fs.now().as_nanos()).unwrap_or(u64::MAX);
         let recycled = blank.recycled;
+        assert!(
+            !recycled || may_recycle(header.has_digests, header.mode()),
+            "segment {} could not tell its batches from those of a recycled file",
+            header.id
+        );
         let has_sound_rows = header.confines_damage();
         let header =
             SegmentHeader { created, recycled, has_sound_rows, initial_synced_len: 0, ..header };
@@ -197,7 +188,6 @@ impl NewSegment {
             file,
             path,
             len,
-            page_checksums,
             header,
             durable: seq,
             seq,
@@ -271,7 +261,8 @@ impl NewSegment {
         let salt = self.header.salt;
         let offset = self.end;
         let durable = self.durable;
-        complete_header(batch, HeaderParams { salt, offset, seq, durable, marker });
+        let digest = self.header.digest(&[batch]);
+        complete_header(batch, HeaderParams { salt, offset, seq, durable, marker, digest });
         if !self.header.format.is_decodable(self.header.mode(), batch) {
             self.undecodable.get_or_insert(offset);
         }
@@ -340,9 +331,7 @@ impl NewSegment {
             zeros(before, at)?;
             written = untouched_from(end);
             zeros(end, written)?;
-            let tail_checksum =
-                self.page_checksums.as_ref().map_or(0, |page_checksums| page_checksums.at(written));
-            let mark = EndMark { seq: self.seq, tail_checksum };
+            let mark = EndMark { seq: self.seq };
             let at = end + BATCH_HEADER_LEN as u64;
             self.write(&mark.encode(self.header.salt, at), at)?;
         }

@@ -16,7 +16,6 @@ use crate::{
     fs::sectors::ranges_between,
     segment::{
         file::SegmentFile,
-        page_checksums::PageChecksums,
         scan::{FoundBatch, ReadContext, SearchHit, content_end, search},
         unreadable::UnreadableTail,
         verdict::{Observed, Row, Verdict, classify},
@@ -76,7 +75,7 @@ impl SegmentFile {
             _ => at.valid_end,
         };
         let mut tail = TailScan { end: known_data_end, ..TailScan::default() };
-        if matches!(tail_content, TailContent::NoChecksum | TailContent::Other(_)) {
+        if matches!(tail_content, TailContent::EndMark | TailContent::Other(_)) {
             search(&*self.file, context, at.valid_end, at.seq, |found| {
                 tail.observe(&context, at, found);
                 if known_durable && tail.first.is_some() {
@@ -90,8 +89,7 @@ impl SegmentFile {
         let untouched = match tail_content {
             // A writer only creates files of whole pages, so any other length means truncation.
             TailContent::Zeros => self.len.is_multiple_of(PAGE),
-            TailContent::MatchesMark => true,
-            TailContent::NoChecksum => tail.highest_seq.is_none_or(|seq| seq < at.seq),
+            TailContent::EndMark => tail.highest_seq.is_none_or(|seq| seq < at.seq),
             TailContent::Other(_) => false,
         };
         // Only now has every sector of the tail been read.
@@ -176,7 +174,7 @@ impl SegmentFile {
         }
         // The bad sectors are in unused space, unless the readable ones show a write.
         if self.end_mark(context, at)?.is_some() {
-            return Ok(TailContent::NoChecksum);
+            return Ok(TailContent::EndMark);
         }
         for part in ranges_between(at.valid_end..context.end, &unreadable.ranges) {
             if content_end(&*self.file, part.start, part.end).map_err(|e| self.io(e))? > part.start
@@ -189,38 +187,25 @@ impl SegmentFile {
 
     /// Like [`Self::tail_content`], but takes unreadable sectors for garbage.
     fn content_as_read(&self, context: &ReadContext, at: SuspectPoint) -> Result<TailContent> {
-        let io = |e| self.io(e);
-        if at.zero_header
-            && let Some((mark, is_rest_zero)) = self.end_mark(context, at)?
-            && (mark.tail_checksum == 0 || is_rest_zero)
-        {
-            if mark.tail_checksum == 0 {
-                return Ok(TailContent::NoChecksum);
-            }
-            let page = untouched_from(at.valid_end);
-            let sums = PageChecksums::read(&*self.file, page, context.end, |_| true).map_err(io)?;
-            let same = sums.is_some_and(|sums| sums.at(page) == mark.tail_checksum);
-            return Ok(if same {
-                TailContent::MatchesMark
-            } else {
-                TailContent::Other(at.valid_end)
-            });
+        if at.zero_header && self.end_mark(context, at)? == Some(true) {
+            return Ok(TailContent::EndMark);
         }
-        let content = content_end(&*self.file, at.valid_end, context.end).map_err(io)?;
+        let content =
+            content_end(&*self.file, at.valid_end, context.end).map_err(|e| self.io(e))?;
         let empty = at.zero_header && content == at.valid_end;
         Ok(if empty { TailContent::Zeros } else { TailContent::Other(content) })
     }
 
-    /// Returns the end mark after the zero header, if it belongs to the last valid batch, and
-    /// whether the rest of its page is zero.
-    fn end_mark(&self, context: &ReadContext, at: SuspectPoint) -> Result<Option<(EndMark, bool)>> {
+    /// Returns `None` unless the end mark of the last valid batch follows the zero header, and
+    /// otherwise whether the rest of its page is zero.
+    fn end_mark(&self, context: &ReadContext, at: SuspectPoint) -> Result<Option<bool>> {
         let from = at.valid_end + BATCH_HEADER_LEN as u64;
         let to = untouched_from(at.valid_end).min(context.end);
         let bytes =
             self.read(from, usize::try_from(to.saturating_sub(from)).unwrap_or_default())?;
         let mark = EndMark::decode(&bytes, context.salt, from);
         let mark = mark.filter(|mark| mark.seq.wrapping_add(1) == at.seq);
-        Ok(mark.map(|mark| (mark, is_zero(&bytes[END_MARK_LEN..]))))
+        Ok(mark.map(|_| is_zero(&bytes[END_MARK_LEN..])))
     }
 }
 
@@ -228,10 +213,8 @@ impl SegmentFile {
 enum TailContent {
     /// Only zeros.
     Zeros,
-    /// The last batch's end mark, followed by pages that match its checksum.
-    MatchesMark,
-    /// The last batch's end mark, which has no checksum of the following pages.
-    NoChecksum,
+    /// The last batch's end mark and zeros to the end of its page. Stale data may follow.
+    EndMark,
     /// Anything else. The offset is the end of the data that is known to be present.
     Other(u64),
 }

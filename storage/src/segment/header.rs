@@ -8,7 +8,7 @@
 use byteorder::{ByteOrder, LittleEndian as LE};
 
 use crate::{
-    batch::{Format, PAGE, groups::SharedState},
+    batch::{Format, PAGE, digest, groups::SharedState},
     entry::LogId,
     envelope::{Encoding, KEY_BLOCK_LEN, Mode, SUPPORTED_FEATURES},
     error::Error,
@@ -40,6 +40,8 @@ const RECYCLED: u64 = 1;
 const SOUND_ROWS: u64 = 2;
 /// The incompatible feature bit for [`Format::Groups`].
 pub(crate) const GROUPS: u64 = 1;
+/// The incompatible feature bit for [`SegmentHeader::has_digests`].
+pub(crate) const DIGESTS: u64 = 1 << 4;
 
 /// The positions of the fields in a header copy. The CRC covers all bytes before it.
 mod field {
@@ -89,6 +91,8 @@ pub(crate) struct SegmentHeader {
     /// repeats no such record, so it can replace a lost row only if there was none. Earlier
     /// releases leave this unset, and so does a single log.
     pub(crate) has_sound_rows: bool,
+    /// Whether every batch has a [`digest`]. The segments of one chain may differ in this.
+    pub(crate) has_digests: bool,
     /// The format of the batches.
     pub(crate) format: Format,
     /// How payloads and slot values are stored, and the wrapped data key if they are encrypted.
@@ -122,6 +126,12 @@ impl SegmentHeader {
         if self.format.can_rewrite() { REWRITE_LEN_MAX } else { self.batch_max }
     }
 
+    /// Returns the digest field of the batch that consists of `pieces`.
+    #[inline(always)]
+    pub(crate) fn digest(&self, pieces: &[&[u8]]) -> u64 {
+        if self.has_digests { digest::of(self.salt, pieces) } else { 0 }
+    }
+
     /// Returns whether the format can mark a group as corrupt in State, which lets the other groups
     /// open. In the single-log format, any damage beyond a payload stops the whole directory.
     pub(crate) const fn confines_damage(&self) -> bool {
@@ -152,7 +162,8 @@ impl SegmentHeader {
         let sound_rows = if self.has_sound_rows { SOUND_ROWS } else { 0 };
         LE::write_u64(&mut out[field::COMPAT], recycled | sound_rows);
         let groups = if self.format == Format::Groups { GROUPS } else { 0 };
-        LE::write_u64(&mut out[field::INCOMPAT], groups | self.encoding.features());
+        let digests = if self.has_digests { DIGESTS } else { 0 };
+        LE::write_u64(&mut out[field::INCOMPAT], groups | digests | self.encoding.features());
         out[field::LOG_ID].copy_from_slice(&self.log_id.0);
         let pred = self.predecessor.unwrap_or_default();
         let words = [
@@ -214,8 +225,8 @@ fn decode_copy(copy: &[u8]) -> Result<SegmentHeader, HeaderError> {
     let minor = LE::read_u16(&copy[field::MINOR]);
     // Opening a log writes to it, so unknown read-only compatible features are rejected too.
     let features = LE::read_u64(&copy[field::INCOMPAT]);
-    let incompat =
-        features & !(GROUPS | SUPPORTED_FEATURES) | LE::read_u64(&copy[field::READ_ONLY_COMPAT]);
+    let unknown = features & !(GROUPS | DIGESTS | SUPPORTED_FEATURES);
+    let incompat = unknown | LE::read_u64(&copy[field::READ_ONLY_COMPAT]);
     if major != FORMAT_MAJOR
         || incompat != 0
         || LE::read_u16(&copy[field::CHECKSUM_KIND]) != CHECKSUM_CRC32
@@ -259,6 +270,7 @@ fn decode_copy(copy: &[u8]) -> Result<SegmentHeader, HeaderError> {
         initial_synced_len,
         recycled: compat & RECYCLED != 0,
         has_sound_rows: compat & SOUND_ROWS != 0,
+        has_digests: features & DIGESTS != 0,
         format,
         encoding,
     })
@@ -280,6 +292,7 @@ mod tests {
             initial_synced_len: 8200,
             recycled: false,
             has_sound_rows: false,
+            has_digests: false,
             format: Format::SingleLog,
             encoding: Encoding::Plain,
         }
@@ -333,6 +346,14 @@ mod tests {
     }
 
     #[test]
+    fn digests_set_an_incompatible_feature_bit() {
+        let with_digests = SegmentHeader { has_digests: true, ..header() };
+        let copy = with_digests.encode();
+        assert_eq!(LE::read_u64(&copy[field::INCOMPAT]), 16);
+        assert_eq!(SegmentHeader::decode(&copy), Ok(with_digests));
+    }
+
+    #[test]
     fn newer_format_is_distinguished_from_corruption() {
         let mut copy = header().encode();
         copy[8] = 2;
@@ -342,10 +363,10 @@ mod tests {
         assert_eq!(SegmentHeader::decode(&copy), Err(newer));
         for (feature, refused) in [(16, false), (24, true), (32, true)] {
             let mut copy = header().encode();
-            copy[feature] = 16;
+            copy[feature] = 32;
             let crc = crc32fast::hash(&copy[..128]);
             LE::write_u32(&mut copy[128..132], crc);
-            let newer = HeaderError::Newer { major: 1, minor: 0, incompat: 16 };
+            let newer = HeaderError::Newer { major: 1, minor: 0, incompat: 32 };
             let wanted = if refused { Err(newer) } else { Ok(header()) };
             assert_eq!(SegmentHeader::decode(&copy), wanted, "features at {feature}");
         }

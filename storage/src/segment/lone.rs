@@ -12,7 +12,10 @@ use bytes::Bytes;
 use crate::{
     batch::{BATCH_HEADER_LEN, BLOCK_LEN_MAX, BatchHeader, crc, lone::LoneEntry, packed::Blocks},
     fs::{File, disk::is_unreadable, read_full},
-    segment::header::SegmentHeader,
+    segment::{
+        header::SegmentHeader,
+        scan::{ReadContext, fails_only_digest},
+    },
 };
 
 /// Returns the payload of `lone`, which is in the batch at `offset`, unless it is damaged.
@@ -43,6 +46,7 @@ impl DamagedBatch<'_> {
         if plain.is_empty() {
             return Some(Bytes::new());
         }
+        self.check_digest()?;
         if !lone.has_blocks() {
             if self.header.recycled {
                 self.prefix(BATCH_HEADER_LEN)?;
@@ -55,6 +59,21 @@ impl DamagedBatch<'_> {
         match extent.in_block {
             None => self.verified(extent.stored, payload_crc),
             Some(in_block) => Some(in_block.extract(&self.get(extent.stored)?, payload_crc, 0)?.0),
+        }
+    }
+
+    /// Returns `None` if the batch counts as damaged although all its CRCs match.
+    fn check_digest(&mut self) -> Option<()> {
+        let read =
+            |len| fails_only_digest(self.file, ReadContext::of(self.header, len), self.offset);
+        match self.file.len().and_then(read) {
+            Ok(is_wrong) => (!is_wrong).then_some(()),
+            // The batch has a bad sector, which explains its damage.
+            Err(error) if is_unreadable(&error) => Some(()),
+            Err(error) => {
+                self.error = Some(error);
+                None
+            }
         }
     }
 

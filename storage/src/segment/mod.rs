@@ -22,8 +22,8 @@ pub(crate) mod file;
 pub(crate) mod header;
 pub(crate) mod length;
 pub(crate) mod lone;
-pub(crate) mod page_checksums;
 mod read_ahead;
+mod rejected;
 pub(crate) mod scan;
 mod unreadable;
 pub(crate) mod verdict;
@@ -46,8 +46,8 @@ use crate::{
     fs::{Access, Dir, File, Fs, write_full},
     layout::{SegmentId, segment_name},
     segment::{
-        build::BlankFile, header::SegmentHeader, page_checksums::PageChecksums,
-        read_ahead::ScatteredReads, scan::ReadContext,
+        build::BlankFile, header::SegmentHeader, read_ahead::ScatteredReads,
+        rejected::RejectedBatches, scan::ReadContext,
     },
 };
 
@@ -80,8 +80,9 @@ pub(crate) struct Segment {
     /// Whether reads must go to the device, and so may not use `map`.
     bypasses_cache: AtomicBool,
     scattered_reads: ScatteredReads,
-    /// The checksums of a recycled file's stale data, once it has been read.
-    pub(crate) page_checksums: OnceLock<Arc<PageChecksums>>,
+    /// See [`Self::readable_len`].
+    written_len: AtomicU64,
+    pub(crate) rejected: RejectedBatches,
     /// Whether this process created the segment, and so prepared all of its preallocated space.
     pub(crate) created_by_process: bool,
     /// Whether the segment was trimmed and its name is being removed. The scrubber skips it.
@@ -121,7 +122,8 @@ impl Segment {
             map: OnceLock::new(),
             bypasses_cache: AtomicBool::new(false),
             scattered_reads: ScatteredReads::default(),
-            page_checksums: OnceLock::new(),
+            written_len: AtomicU64::new(u64::MAX),
+            rejected: RejectedBatches::default(),
             created_by_process: false,
             unlinked: AtomicBool::new(false),
             suspect: AtomicBool::new(false),
@@ -136,9 +138,7 @@ impl Segment {
         older_end: u64,
     ) -> Self {
         let segment = Self::new(header, Arc::clone(&blank.file), path, older_end, blank.len);
-        let page_checksums =
-            blank.page_checksums.clone().map_or_else(OnceLock::new, OnceLock::from);
-        Self { created_by_process: true, page_checksums, ..segment }
+        Self { created_by_process: true, ..segment }
     }
 
     /// Records the space that was prepared while the file was built.
@@ -245,7 +245,8 @@ impl Segment {
         let file = file.map_err(|e| Error::io("open", &self.path, e))?;
         let path = self.path.clone();
         let reopened = Self::new(self.header, file, path, self.older_end, self.preallocated_len());
-        Ok(Some(Arc::new(Self { sealed_end: self.sealed_end.clone(), ..reopened })))
+        let sealed_end = self.sealed_end.clone();
+        Ok(Some(Arc::new(Self { sealed_end, rejected: self.rejected.clone(), ..reopened })))
     }
 
     /// Lets reads map the sealed file. The caller must have read all of its data.
@@ -304,9 +305,23 @@ impl Segment {
         }
     }
 
-    /// Returns the end mark checksum of the stale pages from `offset` on, or 0 if it is unknown.
-    pub(crate) fn tail_checksum(&self, offset: u64) -> u32 {
-        self.page_checksums.get().map_or(0, |sums| sums.at(offset))
+    /// Records that the batches and markers before `end` are in the file, and no later one is.
+    pub(crate) fn record_written(&self, end: u64) {
+        self.written_len.store(end, Ordering::Release);
+    }
+
+    /// Returns how many bytes a read at `offset` may return.
+    ///
+    /// It stops at the sealed length, because later data is not part of the log, and a failed
+    /// writeback may have made it unreadable. A read can still start there, because an earlier
+    /// version may point into a tail that was copied. Any other read stops before a write that is in
+    /// progress or has failed. It could see the header of such a batch together with older bytes in
+    /// place of its payloads, and those can have the same CRCs.
+    pub(crate) fn readable_len(&self, offset: u64) -> u64 {
+        match self.sealed() {
+            Some(sealed) if offset < sealed.len => sealed.len - offset,
+            _ => self.written_len.load(Ordering::Acquire).saturating_sub(offset),
+        }
     }
 
     /// Returns the offset up to which batches may be written.

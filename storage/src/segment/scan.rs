@@ -17,7 +17,7 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 
 use crate::{
     batch::{
-        BATCH_HEADER_LEN, BadBodies, BatchHeader, DecodeError, Format, PlainAppend,
+        BATCH_HEADER_LEN, BadBodies, BatchHeader, DecodeError, Format, PlainAppend, digest,
         end_mark::{END_MARK_LEN, EndMark},
         is_rewrite, is_state, is_zero, magic_at, marker_offset,
     },
@@ -130,13 +130,14 @@ pub(crate) struct ReadContext {
     pub(crate) end: u64,
     pub(crate) format: Format,
     pub(crate) mode: Mode,
-    /// If false, all bodies count as valid, and the caller must verify those that it uses.
+    pub(crate) has_digests: bool,
+    /// If false, all bodies and digests count as valid, and the caller must verify what it uses.
     verifies_bodies: bool,
 }
 
 impl ReadContext {
     pub(crate) fn of(header: &SegmentHeader, end: u64) -> Self {
-        let SegmentHeader { salt, batch_max, format, .. } = *header;
+        let SegmentHeader { salt, batch_max, format, has_digests, .. } = *header;
         Self {
             salt,
             batch_max,
@@ -144,6 +145,7 @@ impl ReadContext {
             end,
             format,
             mode: header.mode(),
+            has_digests,
             verifies_bodies: true,
         }
     }
@@ -155,6 +157,11 @@ impl ReadContext {
     /// The length limit for a batch that starts with these `sections`. Two bytes of them suffice.
     pub(crate) fn len_max(&self, sections: &[u8]) -> u64 {
         if is_rewrite(sections) { self.rewrite_max } else { self.batch_max }
+    }
+
+    /// Returns whether the complete batch `bytes` matches its digest, if the segment has digests.
+    pub(crate) fn matches_digest(&self, header: &BatchHeader, bytes: &[u8]) -> bool {
+        !self.has_digests || header.digest == digest::of(self.salt, &[bytes])
     }
 
     /// See [`Format::bad_bodies`].
@@ -332,35 +339,74 @@ impl<'a> Scan<'a> {
 }
 
 /// Reads the batch at `offset` and verifies its bodies. Returns `None` if the header is invalid.
+///
+/// That includes a batch that [fails only its digest](fails_only_digest), because nothing shows which
+/// of its bytes are wrong.
 pub(crate) fn batch_at(
     reader: &mut BufferedReader<'_>,
     context: &ReadContext,
     offset: u64,
 ) -> io::Result<Option<FoundBatch>> {
+    Ok(match check_batch(reader, context, offset)? {
+        Checked::Batch(at) => Some(at),
+        Checked::InvalidHeader | Checked::WrongDigest => None,
+    })
+}
+
+/// Returns whether the batch at `offset` matches all its CRCs, but not its digest. Some of its
+/// sectors then hold what the file had before, and no CRC shows that one of its payloads is intact.
+pub(crate) fn fails_only_digest(
+    file: &dyn File,
+    context: ReadContext,
+    offset: u64,
+) -> io::Result<bool> {
+    let mut reader = BufferedReader::new(file, context.end);
+    // Read no more than the batch.
+    reader.step = Some(0);
+    let checked = context.has_digests.then(|| check_batch(&mut reader, &context, offset));
+    Ok(matches!(checked.transpose()?, Some(Checked::WrongDigest)))
+}
+
+/// What is at an offset of a segment.
+enum Checked {
+    Batch(FoundBatch),
+    InvalidHeader,
+    WrongDigest,
+}
+
+#[inline(always)]
+fn check_batch(
+    reader: &mut BufferedReader<'_>,
+    context: &ReadContext,
+    offset: u64,
+) -> io::Result<Checked> {
     let Some(header) =
         BatchHeader::peek(reader.get(offset, BATCH_HEADER_LEN)?, context.salt, offset)
     else {
-        return Ok(None);
+        return Ok(Checked::InvalidHeader);
     };
     let len = header.len() as u64;
     let is_too_long = len > context.batch_max
         && len > context.len_max(reader.get(offset + BATCH_HEADER_LEN as u64, 2)?);
-    if is_too_long || offset + len > context.end {
-        return Ok(None);
+    if is_too_long || offset + len > context.end || header.digest != 0 && !context.has_digests {
+        return Ok(Checked::InvalidHeader);
     }
     // Verify the header CRC first, so that a forged length cannot cause a large read of bodies.
     let sections = reader.get(offset, header.metadata_len())?;
     let plausible = sections.get(BATCH_HEADER_LEN..).is_some_and(|s| header.is_plausible(s));
     if !plausible || !header.is_crc_valid(sections, context.salt, offset) {
-        return Ok(None);
+        return Ok(Checked::InvalidHeader);
     }
     let state = is_state(&sections[BATCH_HEADER_LEN..]);
     let bytes = reader.get(offset, header.len())?;
-    let bodies = match context.verifies_bodies {
-        true => context.format.verify_bodies(context.mode, &header, bytes),
-        false => Ok(None),
-    };
-    Ok(Some(FoundBatch { offset, header, state, bodies }))
+    if !context.verifies_bodies {
+        return Ok(Checked::Batch(FoundBatch { offset, header, state, bodies: Ok(None) }));
+    }
+    let bodies = context.format.verify_bodies(context.mode, &header, bytes);
+    if bodies.is_ok() && !context.matches_digest(&header, bytes) {
+        return Ok(Checked::WrongDigest);
+    }
+    Ok(Checked::Batch(FoundBatch { offset, header, state, bodies }))
 }
 
 /// Returns the first batch with a valid header at or after `offset`, whatever its sequence number.

@@ -18,7 +18,7 @@ pub(crate) struct Observed {
     /// The corruption affects only markers and their padding.
     pub(crate) only_markers_missing: bool,
     /// The position holds a zero header and nothing was written after it: the rest of the file is
-    /// zero or matches the last batch's end mark.
+    /// zero, or has the last batch's end mark and no trace of a later write.
     pub(crate) untouched: bool,
     /// The position directly follows State or a batch that changed the hard state. A marker was
     /// part of the same write, so zeros here mean that data is missing.
@@ -54,7 +54,7 @@ pub enum Row {
     /// A later batch header records the missing batch as durable.
     StatedDurable = 3,
     /// No marker had to follow the last batch, and nothing was written after the last batch: the
-    /// rest of the file is zero or, in a recycled file, matches the end mark.
+    /// rest of the file is zero or, in a recycled file, starts with the end mark.
     Zeros = 4,
     /// No other row matches.
     Otherwise = 5,

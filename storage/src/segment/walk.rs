@@ -35,7 +35,7 @@ use crate::{
         file::SegmentFile,
         header::BATCHES_OFFSET,
         length::{LengthCheck, LengthVerdict},
-        scan::{FoundBatch, ReadContext, Scan, ScanEnd, ScanStep},
+        scan::{FoundBatch, ReadContext, Scan, ScanEnd, ScanStep, fails_only_digest},
         verdict::{Row, Verdict},
     },
 };
@@ -145,6 +145,8 @@ pub(crate) enum GapCause {
     Checksum(u32, u32),
     /// The CRC matches, but the flags or sequence numbers are invalid.
     Numbers,
+    /// All CRCs of the batch match, but its digest does not.
+    Digest,
 }
 
 /// The position at which a walk ended, and the reason.
@@ -529,6 +531,10 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
         let len = header.len() as u64;
         if len > self.context.len_max(sections) || len > end.saturating_sub(offset) {
             return Ok(GapCause::Length(len));
+        }
+        let file = &*self.segment.file;
+        if fails_only_digest(file, self.context, offset).map_err(|e| self.segment.io(e))? {
+            return Ok(GapCause::Digest);
         }
         let metadata = self.segment.read(offset, header.metadata_len())?;
         Ok(match header.checksums(&metadata, salt, offset) {

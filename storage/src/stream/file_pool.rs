@@ -7,13 +7,14 @@
 //!
 //! Every block of a recycled file has been written before, so it needs no zero-filling, which
 //! halves the bytes written. Old batches cannot pass for new ones, because each batch header's
-//! checksum includes the segment's salt. An end mark identifies the end of the valid data (see
-//! docs/format.md). Old payloads can, if they have the same CRC, so only an encrypted log recycles
-//! files by default.
+//! checksum includes the segment's salt, and old payloads cannot because of the batch's digest. An
+//! end mark identifies the end of the valid data (see docs/format.md).
 //!
-//! INVARIANT: a file is overwritten only after the removal of its old name is durable. Otherwise a
+//! A long file that the pool has no room for takes the same path, and is then freed in steps.
+//!
+//! INVARIANT: a file is changed only after the removal of its old name is durable. Otherwise a
 //! crash could leave a segment's name on another segment's data.
-//! INVARIANT: a file is not overwritten while this process can read it. Readers, the scrubber and
+//! INVARIANT: a file is not changed while this process can read it. Readers, the scrubber and
 //! the index writer keep a reference to the `Segment`, and `File::is_sole` detects mapped payloads.
 //! It also detects a second hard link, which belongs to a copy of the log. Mapped payloads can
 //! outlive the log and a later open cannot detect them, so it never adopts a file that may have any.
@@ -28,8 +29,18 @@ use crate::{
     layout::{PoolFile, SegmentId, segment_name},
     metrics,
     options::{Options, ReadMode},
-    segment::{Segment, build::BlankFile, header::BATCHES_OFFSET, zeros},
+    segment::{
+        Segment,
+        build::{BlankFile, may_recycle},
+        header::BATCHES_OFFSET,
+        zeros,
+    },
 };
+
+/// The most space that is freed at a time, unless the disk is full.
+///
+/// A sync waits while the file system frees blocks, above all if it discards them on the device.
+pub(crate) const FREE_STEP: u64 = 4 << 20;
 
 /// Files in `tmp/` that may become segments.
 #[derive(Debug)]
@@ -90,8 +101,50 @@ pub(crate) struct TrimmedFile {
 }
 
 impl TrimmedFile {
+    /// Moves a trimmed segment's file to `tmp/`. Returns `None` if the file may not be changed, or
+    /// cannot be moved. The caller then deletes it.
+    pub(crate) fn new(fs: &dyn Fs, options: &Options, segment: &Arc<Segment>) -> Option<Self> {
+        if !is_changeable(segment) {
+            return None;
+        }
+        let id = segment.id();
+        let may_be_mapped = options.read_mode == ReadMode::Mapped;
+        let name = if may_be_mapped { PoolFile::Mapped } else { PoolFile::Trimmed }.name(id);
+        // DURABILITY: no sync here: the file is changed only after one.
+        if let Err(e) = fs.rename((Dir::Root, &segment_name(id)), (Dir::Tmp, &name)) {
+            report(fs, "recycle a segment", &e);
+            remove(fs, &name);
+            return None;
+        }
+        Some(Self { name, segment: Arc::clone(segment), is_synced: false })
+    }
+
+    /// Deletes the file. If nothing else uses it, its space is first freed in steps.
     pub(crate) fn delete(self, fs: &dyn Fs) {
-        remove(fs, &self.name);
+        let name = self.name.clone();
+        if let Err(e) = self.shorten_in_steps(fs) {
+            tracing::debug!(name, error = %e, "cannot free a file in steps; deleting it at once");
+        }
+        remove(fs, &name);
+    }
+
+    fn shorten_in_steps(self, fs: &dyn Fs) -> io::Result<()> {
+        if self.segment.disk_len() <= FREE_STEP || self.has_reader() {
+            return Ok(());
+        }
+        if !self.is_synced {
+            // DURABILITY: the removal of the old name, before the file is changed.
+            fs.sync_dir(Dir::Root)?;
+        }
+        let Some(BlankFile { file, .. }) = recycle_segment(&self.name, self.segment)? else {
+            return Ok(());
+        };
+        for step in (1..file.len()?.div_ceil(FREE_STEP)).rev() {
+            file.truncate(step * FREE_STEP)?;
+            // DURABILITY: for performance only. A journal would otherwise free all steps together.
+            file.sync()?;
+        }
+        Ok(())
     }
 
     fn has_reader(&self) -> bool {
@@ -101,9 +154,11 @@ impl TrimmedFile {
 
 impl FilePool {
     pub(crate) fn new(fs: &Arc<dyn Fs>, options: &Options) -> Self {
+        let reuse_files =
+            if may_recycle(options.digests, options.mode()) { options.reuse_files } else { 0 };
         Self {
             fs: Arc::clone(fs),
-            options: options.clone(),
+            options: options.clone().reuse_files(reuse_files),
             file_len_max: options.segment_size,
             ready: Vec::new(),
             waiting: Vec::new(),
@@ -176,10 +231,7 @@ impl FilePool {
     /// Moves a trimmed segment's file to `tmp/` for recycling.
     /// Returns false if the caller should delete the file instead.
     pub(crate) fn recycle(&mut self, segment: &Arc<Segment>) -> bool {
-        // A file of another size or from an earlier process may have unwritten blocks. A suspect
-        // file, such as one whose sync failed, may have unreadable blocks.
-        let fits = segment.created_by_process && segment.preallocated_len() <= self.file_len_max;
-        let fits = fits && !segment.is_suspect();
+        let fits = is_changeable(segment) && segment.preallocated_len() <= self.file_len_max;
         if self.options.reuse_files == 0 || !fits {
             return false;
         }
@@ -191,16 +243,8 @@ impl FilePool {
             };
             remove(&*self.fs, &self.waiting.remove(at).name);
         }
-        let id = segment.id();
-        let may_be_mapped = self.options.read_mode == ReadMode::Mapped;
-        let name = if may_be_mapped { PoolFile::Mapped } else { PoolFile::Trimmed }.name(id);
-        // DURABILITY: no sync here: `take_recyclable` waits for one before the file is overwritten.
-        if let Err(e) = self.fs.rename((Dir::Root, &segment_name(id)), (Dir::Tmp, &name)) {
-            report(&*self.fs, "recycle a segment", &e);
-            remove(&*self.fs, &name);
-            return false;
-        }
-        self.waiting.push(TrimmedFile { name, segment: Arc::clone(segment), is_synced: false });
+        let Some(file) = TrimmedFile::new(&*self.fs, &self.options, segment) else { return false };
+        self.waiting.push(file);
         let count = self.waiting.len();
         debug_assert!(count <= self.options.reuse_files, "{count} trimmed files exceed the limit");
         true
@@ -256,8 +300,8 @@ impl FilePool {
     pub(crate) fn take(&mut self) -> Option<BlankFile> {
         let fs = Arc::clone(&self.fs);
         let ready = self.ready.pop();
-        let mut blank = ready.or_else(|| reuse(&*fs, || self.take_recyclable()))?;
-        if let Err(e) = self.prepare(&mut blank) {
+        let blank = ready.or_else(|| reuse(&*fs, || self.take_recyclable()))?;
+        if let Err(e) = self.prepare(&blank) {
             tracing::warn!(name = blank.name, error = %e, "cannot use a prepared file; deleting it");
             remove(&*fs, &blank.name);
             return None;
@@ -267,18 +311,20 @@ impl FilePool {
 
     /// Checks that no other program has replaced or truncated a file, and reserves any holes in it.
     /// An open would take a segment without its preallocated length for an incomplete copy.
-    fn prepare(&self, blank: &mut BlankFile) -> io::Result<()> {
+    fn prepare(&self, blank: &BlankFile) -> io::Result<()> {
         blank.check_unchanged(&*self.fs, blank.len)?;
         if blank.file.allocated()? < blank.len {
             blank.file.allocate(blank.len)?;
         }
-        // End marks need the checksums of a recycled file's stale pages. If there is a background
-        // worker, it computes them instead.
-        if blank.recycled && self.options.test_switches.sum_files && !self.options.background {
-            blank.read_page_checksums(&*self.fs, |_| true).map_err(io::Error::other)?;
-        }
         Ok(())
     }
+}
+
+/// Whether the file of `segment` may be overwritten or shortened once nothing reads it. One from an
+/// earlier open may have unwritten blocks, or payloads that are still mapped. A suspect file, such as
+/// one whose sync failed, may have unreadable blocks.
+fn is_changeable(segment: &Segment) -> bool {
+    segment.created_by_process && !segment.is_suspect()
 }
 
 /// Recycles the first file from `next` that is not in use elsewhere, and deletes those before it.
@@ -288,7 +334,10 @@ pub(crate) fn reuse(
 ) -> Option<BlankFile> {
     while let Some(TrimmedFile { name, segment, .. }) = next() {
         match recycle_segment(&name, segment) {
-            Ok(Some(blank)) => return Some(blank),
+            Ok(Some(blank)) => {
+                metrics::file_reused();
+                return Some(blank);
+            }
             Ok(None) => {}
             Err(e) => report(fs, "recycle a segment", &e),
         }
@@ -311,8 +360,7 @@ fn recycle_segment(name: &str, segment: Arc<Segment>) -> io::Result<Option<Blank
     let Some(segment) = Arc::into_inner(segment) else { return Ok(None) };
     let len = segment.preallocated_len();
     let file = segment.into_file();
-    let blank = if Arc::strong_count(&file) > 1 { None } else { clear_headers(name, file, len)? };
-    Ok(blank.inspect(|_| metrics::file_reused()))
+    if Arc::strong_count(&file) > 1 { Ok(None) } else { clear_headers(name, file, len) }
 }
 
 /// Zeroes the headers, so that a process that opened the file under its old name detects the reuse.
@@ -324,7 +372,7 @@ fn clear_headers(name: &str, file: Arc<dyn File>, len: u64) -> io::Result<Option
         return Ok(None);
     }
     write_full(&*file, zeros(usize::try_from(BATCHES_OFFSET).expect("two pages fit in usize")), 0)?;
-    Ok(Some(BlankFile { name: name.to_owned(), file, len, recycled: true, page_checksums: None }))
+    Ok(Some(BlankFile { name: name.to_owned(), file, len, recycled: true }))
 }
 
 fn remove(fs: &dyn Fs, name: &str) {

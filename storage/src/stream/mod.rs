@@ -4,7 +4,7 @@
 //! module refers to the other. `write` holds the locks and creates the files.
 //!
 //! Each write ends with a *trailer*, which the next write overwrites: a zeroed batch header and, in
-//! a recycled file, an end mark.
+//! a recycled file, an end mark. Zeros follow to the end of the page.
 //!
 //! INVARIANT: after a failed write or sync, the active segment receives no new batch.
 
@@ -31,7 +31,7 @@ use self::{
 use crate::{
     batch::{
         BATCH_HEADER_LEN, HeaderParams, LARGE_BATCH_LEN, PAGE, complete_header,
-        end_mark::{EndMark, untouched_from},
+        end_mark::{END_TRAILER_LEN, EndMark, untouched_from},
         marker_offset, pad_to_block,
         vectored::{CachedBytes, EncodedBatch},
     },
@@ -100,6 +100,16 @@ pub(crate) struct WrittenBatch {
     pub(crate) bytes: CachedBytes,
 }
 
+/// What a header introduces.
+#[derive(Clone, Copy)]
+enum Stamp {
+    /// It may reference its payloads, so the caller computes its digest.
+    Batch {
+        digest: u64,
+    },
+    Marker,
+}
+
 impl Stream {
     /// Creates a stream positioned at `offsets` in the last segment of the non-empty `chain`.
     pub(crate) fn new(options: &Options, chain: Vec<Arc<Segment>>, offsets: WriteOffsets) -> Self {
@@ -107,6 +117,9 @@ impl Stream {
             Some(segment.sealed()?.len.saturating_sub(segment.header.initial_synced_len))
         };
         let sealed_len = chain.iter().filter_map(data_len).fold(0, u64::saturating_add);
+        if let Some(active) = chain.last().filter(|active| active.created_by_process) {
+            active.record_written(offsets.end());
+        }
         Self {
             options: options.clone(),
             sizing: Sizing::new(options.segment_size, sealed_len),
@@ -206,7 +219,8 @@ impl Stream {
         let segment = self.active().id();
         let offset = self.offsets.end();
         let seq = self.offsets.seq() + 1;
-        self.stamp(bytes.prefix_mut(), offset, seq, false);
+        let digest = bytes.with_slices(&[], |slices| self.active().header.digest(slices));
+        self.stamp(bytes.prefix_mut(), offset, seq, Stamp::Batch { digest });
         let len = bytes.len();
         let limit = self.active().header.batch_max;
         debug_assert!(len as u64 <= limit, "a batch of {len} bytes exceeds the limit of {limit}");
@@ -216,7 +230,7 @@ impl Stream {
             let at = marker_offset(end);
             // Pad, so that no later write touches the block that holds the hard state.
             pad_to_block(&mut marker, at, self.offsets.block());
-            self.stamp(&mut marker, at, seq, true);
+            self.stamp(&mut marker, at, seq, Stamp::Marker);
             bytes.fill_to(usize::try_from(at - offset).expect("within a segment"));
             bytes.extend(&marker);
             last = at + marker.len() as u64;
@@ -234,12 +248,17 @@ impl Stream {
         Ok(WrittenBatch { segment, offset, end, seq, bytes: bytes.into_cached(len) })
     }
 
-    /// Completes the header of a batch or a `marker` for `offset` in the active segment.
+    /// Completes the header at the start of `bytes` for `offset` in the active segment.
     #[inline(always)]
-    fn stamp(&self, bytes: &mut [u8], offset: u64, seq: u64, marker: bool) {
-        let salt = self.active().header.salt;
+    fn stamp(&self, bytes: &mut [u8], offset: u64, seq: u64, stamp: Stamp) {
+        let header = &self.active().header;
+        let (marker, digest) = match stamp {
+            Stamp::Batch { digest } => (false, digest),
+            Stamp::Marker => (true, header.digest(&[bytes])),
+        };
+        let salt = header.salt;
         let durable = self.offsets.durable();
-        complete_header(bytes, HeaderParams { salt, offset, seq, durable, marker });
+        complete_header(bytes, HeaderParams { salt, offset, seq, durable, marker, digest });
     }
 
     /// Whether the next batch will probably have a sync to itself.
@@ -283,7 +302,7 @@ impl Stream {
         }
         let offset = marker_offset(self.offsets.end());
         let seq = self.offsets.seq();
-        self.stamp(&mut marker, offset, seq, true);
+        self.stamp(&mut marker, offset, seq, Stamp::Marker);
         let end = offset + marker.len() as u64;
         let need = self.written_to(end);
         let size = self.segment_len();
@@ -321,28 +340,30 @@ impl Stream {
         );
         self.offsets.mark_dirty(offset);
         let segment = self.active();
-        let recycled = segment.header.recycled;
         bytes.fill_to(bytes.len() + BATCH_HEADER_LEN);
-        if recycled {
-            let mark = EndMark { seq, tail_checksum: segment.tail_checksum(untouched_from(end)) };
-            let mark = mark.encode(segment.header.salt, end + BATCH_HEADER_LEN as u64);
+        if segment.header.recycled {
+            let mark = EndMark { seq }.encode(segment.header.salt, end + BATCH_HEADER_LEN as u64);
             bytes.extend(&mark);
         }
         let keep = syncing && !self.options.write_through && self.buffer.accepts(bytes.len());
+        let padded_len = padded_len(segment, bytes.len(), offset);
         // Pad small writes in the write buffer, because the batch's own allocation is cached.
-        if keep || bytes.len() < LARGE_BATCH_LEN && (recycled || !self.buffer.is_empty()) {
+        let needs_buffer = padded_len > bytes.len() || !self.buffer.is_empty();
+        if keep || bytes.len() < LARGE_BATCH_LEN && needs_buffer {
             self.buffer.add(bytes.as_contiguous(), offset);
             return if keep { Ok(()) } else { self.flush() };
         }
-        let segment = Arc::clone(segment);
-        bytes.fill_to(written_len(&segment, bytes.len(), offset));
+        bytes.fill_to(padded_len);
+        let segment = self.chain.last().expect("a chain has a last segment");
         let before = self.buffer.up_to(offset);
         let written = bytes.with_slices(before, |all| {
             let _io = self.pending_io.begin(IoSlot::Writer);
             segment.write(all, offset - before.len() as u64)
         });
         self.buffer.clear();
-        written.inspect_err(|e| self.health.mark_unwritable(e.to_string()))
+        written.inspect_err(|e| self.health.mark_unwritable(e.to_string()))?;
+        segment.record_written(end);
+        Ok(())
     }
 
     /// Writes the buffered batches, or discards them if the stream is halted.
@@ -355,9 +376,12 @@ impl Stream {
         }
         let segment = Arc::clone(self.active());
         let written = self.buffer.flush(|bytes, at| {
-            bytes.resize(written_len(&segment, bytes.len(), at), 0);
+            let trailer_len =
+                if segment.header.recycled { END_TRAILER_LEN } else { BATCH_HEADER_LEN };
+            let end = at + (bytes.len() - trailer_len) as u64;
+            bytes.resize(padded_len(&segment, bytes.len(), at), 0);
             let _io = self.pending_io.begin(IoSlot::Writer);
-            segment.write(&[bytes], at)
+            segment.write(&[bytes], at).map(|()| segment.record_written(end))
         });
         written.inspect_err(|e| self.health.mark_unwritable(e.to_string()))
     }
@@ -420,6 +444,7 @@ impl Stream {
         self.writeback_end = self.offsets.end();
         self.write_window = self.options.write_window;
         self.initial_end = end;
+        next.record_written(end);
         self.chain.push(next);
         self.health.mark_writable();
         self.syncing = false;
@@ -438,12 +463,15 @@ impl Stream {
     }
 }
 
-/// The length of a write of `len` bytes at `offset`. In a recycled file it is padded to a page
-/// boundary: otherwise the kernel would read the page first, and zeros must follow an end mark.
-fn written_len(segment: &Segment, len: usize, offset: u64) -> usize {
-    if !segment.header.recycled {
+/// The length of a write of `len` bytes at `offset`. The first write to a page is padded to its end:
+/// otherwise the kernel would read an uncached page first, and zeros must follow an end mark.
+#[inline(always)]
+fn padded_len(segment: &Segment, len: usize, offset: u64) -> usize {
+    let end = offset + len as u64;
+    if end <= offset.next_multiple_of(PAGE) {
         return len;
     }
-    let end = (offset + len as u64).next_multiple_of(PAGE);
-    usize::try_from(end - offset).expect("within a segment")
+    // Zero-filling can stop within a page of a new file.
+    let padded = end.next_multiple_of(PAGE).min(segment.preallocated_len()).max(end);
+    usize::try_from(padded - offset).expect("within a segment")
 }

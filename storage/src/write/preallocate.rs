@@ -17,20 +17,16 @@
 use std::sync::{Arc, Mutex};
 
 use crate::{
-    batch::end_mark::untouched_from,
     core::{Core, Writer},
-    cpu::yielding::yield_if_due,
     error::{Error, Result},
     fs::{Dir, SyncPoint, lock_unpoisoned as lock, paced::IO_STEP},
-    group::SpaceClass,
     layout::{PoolFile, SegmentId},
-    segment::{FILL_STEP, build::BlankFile, fill, page_checksums::PageChecksums},
+    segment::{FILL_STEP, build::BlankFile, fill},
     space::disk::DiskState,
     stream::{
         file_pool::{FilePool, reuse},
         zeros::{FILL_RATE_MAX, ZERO_STEP_MAX},
     },
-    write::rotation::Rotation,
 };
 
 /// Work on the next file starts when this many eighths of the active segment's room are used. A
@@ -39,30 +35,27 @@ const FILL_START_EIGHTHS: u64 = 3;
 /// The next file should be complete when this many sixteenths of the room are used.
 const FILL_DEADLINE_SIXTEENTHS: u64 = 15;
 
-/// A long read checks on the active segment's zeros whenever it has read this many bytes.
-const READ_STRIDE: u64 = 1 << 20;
-
 /// Prepares disk space before the writer needs it. It does its I/O without the writer lock.
 #[derive(Debug)]
 pub(super) struct Preallocation {
-    rotation: Arc<Rotation>,
+    core: Arc<Core>,
     /// Locked while a thread works on the file for the next segment.
     preallocator: Mutex<Preallocator>,
 }
 
 impl Preallocation {
-    pub(super) fn new(rotation: Arc<Rotation>) -> Self {
-        Self { rotation, preallocator: Mutex::default() }
+    pub(super) fn new(core: Arc<Core>) -> Self {
+        Self { core, preallocator: Mutex::default() }
     }
 
     /// See [`Preallocator::run`].
     pub(super) fn run(&self, idle_after: Option<u64>) {
-        lock(&self.preallocator).run(&self.rotation, idle_after);
+        lock(&self.preallocator).run(&self.core, idle_after);
     }
 
     /// Frees the space of a partial file, which the worker may have allocated just now.
     pub(super) fn release(&self) {
-        let core = self.rotation.core();
+        let core = &*self.core;
         let mut preallocator = lock(&self.preallocator);
         // An appender can outlive the directory lock, and its write then fails too.
         let _ = core.snapshots.permit().run(|| {
@@ -94,8 +87,7 @@ struct Preallocator {
 impl Preallocator {
     /// Runs all preallocation tasks. If the log is idle, `idle_after` is the number of writes so
     /// far, from which this call detects that writes have resumed.
-    fn run(&mut self, rotation: &Rotation, idle_after: Option<u64>) {
-        let core = rotation.core();
+    fn run(&mut self, core: &Core, idle_after: Option<u64>) {
         if core.writer().space.is_full() {
             self.release(core);
             return;
@@ -116,7 +108,6 @@ impl Preallocator {
         let is_idle =
             is_idle && std::mem::replace(&mut self.completed_after, idle_after) != idle_after;
         core.report("preallocate the next segment", self.prepare_next_file(core, is_idle));
-        core.report("checksum a recycled segment", checksum_active(rotation));
     }
 
     /// Prepares the next file from a trimmed segment, if there is one, to avoid zero-filling.
@@ -129,34 +120,39 @@ impl Preallocator {
             }
             core.writer().space.file_pool.synced(newest);
         }
-        // Complete a partial file first, if zero-filling continues and the pool has room for it.
-        // The pool is then one file ahead of the trims, wherever in a segment they happen.
-        let is_filling = {
-            let Writer { space, stream, .. } = &mut *core.writer();
-            !stream.has_large_syncs() && space.file_pool.has_room()
-        };
-        let keeps_partial = self.partial.as_ref().is_some_and(|file| file.recycled || is_filling);
-        if keeps_partial || core.writer().space.file_pool.is_ready() {
+        if self.has_recycled_partial() || core.writer().space.file_pool.is_ready() {
             return Ok(());
         }
         let next = || core.writer().space.file_pool.take_recyclable();
         let Some(blank) = reuse(&*core.fs, next) else { return Ok(()) };
-        let blank = self.replace_partial(core, blank);
-        let read = blank.read_page_checksums(&*core.fs, keep_reading(core));
-        self.finish_or_discard(core, read)?;
+        let mut writer = core.writer();
         // Nothing is zero-filled while syncs are large, so a short file is ready as it is.
-        let Writer { space, stream, .. } = &mut *core.writer();
-        if stream.has_large_syncs() {
-            self.finish(&mut space.file_pool);
+        if blank.len >= writer.stream.segment_len() || writer.stream.has_large_syncs() {
+            writer.space.file_pool.put(blank);
+        } else {
+            drop(writer);
+            self.replace_partial(core, blank);
         }
         Ok(())
     }
 
+    fn has_recycled_partial(&self) -> bool {
+        self.partial.as_ref().is_some_and(|file| file.recycled)
+    }
+
     /// Enforces `Options::reuse_files`. The pool accepts trimmed files without knowing of the
-    /// partial file. A new partial file needs no room: [`Self::recycle_trimmed`] replaces it.
-    fn delete_excess(&self, core: &Core) {
-        let preparing = usize::from(self.partial.as_ref().is_some_and(|file| file.recycled));
-        let excess = core.writer().space.file_pool.take_excess(preparing);
+    /// partial file. A new one stays while there is room for it, so that a log whose trims come late
+    /// in each segment continues it instead of starting another.
+    fn delete_excess(&mut self, core: &Core) {
+        let is_recycled = self.has_recycled_partial();
+        let mut writer = core.writer();
+        let pool = &mut writer.space.file_pool;
+        let excess = pool.take_excess(usize::from(is_recycled));
+        let is_displaced = !is_recycled && pool.is_ready() && !pool.has_room();
+        drop(writer);
+        if is_displaced {
+            self.release(core);
+        }
         for file in excess {
             file.delete(&*core.fs);
         }
@@ -349,60 +345,9 @@ fn fill_active(core: &Core) -> Result<()> {
     Ok(())
 }
 
-/// Computes the checksums of the stale pages after the write offset, if the active segment is a
-/// recycled file that has not been read yet.
-fn checksum_active(rotation: &Rotation) -> Result<()> {
-    let core = rotation.core();
-    let (segment, end) = {
-        let stream = &core.writer().stream;
-        (Arc::clone(stream.active()), stream.offsets().end())
-    };
-    if !segment.header.recycled || segment.page_checksums.get().is_some() {
-        return Ok(());
-    }
-    // The writer continues meanwhile. No end mark includes the checksum of a page that the writer
-    // has overwritten, so a stale value for such a page is harmless.
-    let file = &*segment.file;
-    let from = untouched_from(end);
-    let read = |len| PageChecksums::read(file, from, len, keep_reading(core));
-    match file.len().and_then(read) {
-        Ok(sums) => {
-            if let Some(sums) = sums {
-                segment.page_checksums.get_or_init(|| Arc::new(sums));
-            }
-            Ok(())
-        }
-        Err(e) => {
-            // The next open would fail on the same unreadable page.
-            let e = Error::io("read", &segment.path, e);
-            tracing::error!(error = %e, "failed to read the active segment; rotating");
-            let writer = core.writer();
-            if writer.stream.active().id() == segment.id() {
-                writer.stream.health.mark_unwritable(e.to_string());
-            }
-            drop(writer);
-            rotation.rotator().rotate_if_active(segment.id(), SpaceClass::Vote)
-        }
-    }
-}
-
 /// Keeps the active segment's zeros ahead of the writer during a long task.
 pub(super) fn zero_fill_active(core: &Core) {
     core.report("zero-fill the active segment", fill_active(core));
-}
-
-/// Returns the callback of a long read, which gets the offset that the read has reached. It calls
-/// [`zero_fill_active`], and returns false if the worker should stop.
-fn keep_reading(core: &Core) -> impl FnMut(u64) -> bool {
-    let mut due_at = 0;
-    move |offset| {
-        yield_if_due();
-        if offset >= due_at {
-            due_at = offset + READ_STRIDE;
-            zero_fill_active(core);
-        }
-        !core.worker_wake.is_stopped()
-    }
 }
 
 #[cfg(test)]

@@ -76,14 +76,14 @@ fn each_fixture_has_its_feature_bits_and_its_contents() {
 }
 
 #[test]
-fn a_compressed_directory_of_an_earlier_release_keeps_its_format() {
+fn a_compressed_directory_of_an_earlier_release_keeps_its_envelopes() {
     let sim = load(&fixtures("envelopes").join("compressed/data"));
     let (mut log, _) = Log::open_on(Arc::new(sim.clone()), options().compression(true)).unwrap();
     let before = log.live_bytes();
     append(&mut log, 8..9, 1, 3000);
     assert!(log.live_bytes() - before < 300);
     log.close().unwrap();
-    assert_eq!(features(&sim), ENVELOPES);
+    assert_eq!(features(&sim), ENVELOPES | evidence::DIGESTS);
     let (log, _) = Log::open_on(Arc::new(sim), options()).unwrap();
     assert_eq!(log.at(8).unwrap(), entry(8, 1, 3000));
 }
@@ -100,7 +100,7 @@ pub(super) fn features(sim: &SimFs) -> u64 {
     evidence::incompatible_features(&sim.read_file(Dir::Root, &newest.name).unwrap()).unwrap()
 }
 
-fn options_for(features: u64) -> Options {
+pub(super) fn options_for(features: u64) -> Options {
     options().keys((features & ENCRYPTED != 0).then(|| MasterKey::new(CURRENT_KEY)))
 }
 
@@ -155,7 +155,7 @@ fn single_log(seed: u64, first: Options, second: Options) -> SimFs {
 }
 
 /// The first segment and the snapshot have the key block of a master key that was rotated out.
-fn encrypted() -> SimFs {
+pub(super) fn encrypted() -> SimFs {
     single_log(32, with_keys(&[FIRST_KEY]), with_keys(&[CURRENT_KEY, FIRST_KEY]))
 }
 

@@ -110,7 +110,7 @@ fn created(seed: u64) -> (SimFs, Groups, [Log; 3]) {
 
 /// Every kind of section, entries rewritten from deleted segments, a removed group, and a group
 /// that was removed and added again under the same key.
-fn all_kinds() -> SimFs {
+pub(super) fn all_kinds() -> SimFs {
     let (sim, groups, [mut own, mut left, mut right]) = created(21);
     append(&mut right, 1..6, 1, 200);
     left.save_hard_state(HardState { term: 2, vote: Some(3), commit: 0 }).unwrap();

@@ -123,7 +123,7 @@ fn created(seed: u64) -> (SimFs, Groups) {
 
 /// Every kind of compact section that an undamaged log has, in batches with compressed and
 /// uncompressed blocks and without blocks.
-fn all_kinds() -> SimFs {
+pub(super) fn all_kinds() -> SimFs {
     let (sim, groups) = created(42);
     let mut batch = GroupBatch::new();
     for key in 1..=12 {

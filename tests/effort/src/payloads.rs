@@ -61,6 +61,9 @@ enum Framing {
     Records,
     /// At the start.
     Header,
+    /// At the end, with the initial value 0 and no final inversion. Zeros are such a payload too, so
+    /// no read notices if a media fault zeroes one. No seed therefore selects this.
+    Unconditioned,
 }
 
 const FRAMINGS: [Framing; 8] = [
@@ -103,10 +106,17 @@ impl Payloads {
         }
     }
 
-    /// Whether the payloads contain their own CRC-32, so that a plain log must not recycle files.
+    /// Like [`Self::colliding`], but the payloads also have the CRC-32 of as many zeros.
     #[must_use]
-    pub fn are_framed(&self) -> bool {
-        self.framing != Framing::None
+    pub fn unconditioned(seed: u64) -> Self {
+        Self { framing: Framing::Unconditioned, ..Self::new(seed) }
+    }
+
+    /// Like [`Self::new`], with each of the framings.
+    pub fn each_framing(seed: u64) -> impl Iterator<Item = Self> {
+        let framings = FRAMINGS.into_iter().filter(|framing| *framing != Framing::None);
+        let framings = framings.chain([Framing::None, Framing::Unconditioned]);
+        framings.map(move |framing| Self { framing, ..Self::new(seed) })
     }
 
     /// Takes the copies of batches from `segment`, a file of the log under test.
@@ -212,6 +222,9 @@ impl Framing {
                 end_with_crc(body, 0);
             }
             Self::Records => bytes.chunks_mut(RECORD_LEN).for_each(|it| end_with_crc(it, 0)),
+            Self::Unconditioned => {
+                end_with_crc(&mut bytes, crc32fast::hash(&vec![0; len - CRC_LEN]));
+            }
             Self::Header => {
                 let (header, body) = bytes.split_at_mut(CRC_LEN);
                 header.copy_from_slice(&crc32fast::hash(body).to_le_bytes());
@@ -295,6 +308,13 @@ mod tests {
             }
             assert!(all_crcs.len() >= 4, "{all_crcs:x?}");
         }
+    }
+
+    #[test]
+    fn unconditioned_payloads_have_the_crc_of_zeros() {
+        let payload = Payloads::unconditioned(1).distinct(1, 40);
+        assert_ne!(payload, [0; 40]);
+        assert_eq!(crc32fast::hash(&payload), crc32fast::hash(&[0; 40]));
     }
 
     #[test]

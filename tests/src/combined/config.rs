@@ -3,8 +3,6 @@
 use hardlog::{OnDamage, Options, ReadMode, fs::sim::Rng};
 use hardlog_effort::payloads::Payloads;
 
-use crate::mode::Mode;
-
 /// A seeded source of random choices and payloads.
 pub(super) struct Random {
     pub(super) rng: Rng,
@@ -158,15 +156,13 @@ pub(super) struct Features {
     pub(super) changes_options: bool,
     /// Whether corruption is limited to structures that recovery does not need.
     pub(super) corrupts_only_redundant: bool,
-    /// Whether the payloads meet the condition of `Options::reuse_files`.
-    may_recycle: bool,
     /// Whether a batch may be longer than a segment.
     has_long_batches: bool,
     segment_sizes: &'static [u64],
 }
 
 impl Features {
-    pub(super) fn draw(random: &mut Random, mode: Mode) -> Self {
+    pub(super) fn draw(random: &mut Random) -> Self {
         let enabled = STEPS.into_iter().filter(|(.., percent)| random.below(100) < *percent);
         let steps = enabled.flat_map(|(step, weight, _)| vec![step; weight]).collect();
         let groups_max = random.pick(&[0, 0, 0, 1, 3, 3, 8, 8, 40, 200]);
@@ -183,7 +179,6 @@ impl Features {
             groups_max,
             changes_options: random.one_in(2),
             corrupts_only_redundant: random.one_in(2),
-            may_recycle: mode.is_encrypted() || !random.payloads.are_framed(),
             has_long_batches: random.one_in(4) && step_count > 50,
             segment_sizes,
         }
@@ -223,7 +218,6 @@ impl Config {
         let (snapshots_kept, has_worker) = (random.pick(&[1, 2, 3]), !random.one_in(3));
         let recent_max = random.pick(&[0, 8 << 10, 64 << 10, 16 << 20]);
         let reuse_files = random.pick(&[0, 1, 2, 2, 4]);
-        let reuse_files = if features.may_recycle { reuse_files } else { 0 };
         let read_mode = random.pick(&[ReadMode::Positioned, ReadMode::Mapped]);
         let half = segment_size.next_multiple_of(4096) / 2;
         let batch_max = random.pick(&[8 << 10, half / 2, half, half, features.batch_len_max()]);

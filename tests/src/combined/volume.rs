@@ -75,7 +75,6 @@ pub fn run(seed: u64, volume: &mut dyn Volume) -> Check<Coverage> {
     let mut random = Random::new(seed);
     let keys: Vec<u64> = (0..random.pick(&[0, 2, 5])).collect();
     let options = Options::new().segment_size(random.pick(&[64 << 10, 256 << 10, 1 << 20]));
-    let options = if random.payloads.are_framed() { options } else { options.reuse_files(2) };
     let created = Groups::create_on(volume.fs(), options.clone());
     created.and_then(|groups| groups.add_all(keys.clone())).map_err(|e| e.to_string())?;
     let history = |key| (key, History::new([(key, Arc::new(View::new(1)))].into()));

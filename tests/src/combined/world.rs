@@ -122,7 +122,7 @@ impl World {
         let (mut mode, mode_dice) = (ModeOptions::new(mode, 0), Random::new(!seed));
         // Some directories are plain until a later open turns compression on.
         mode.set_compression(seed % 4 != 3);
-        let features = Features::draw(&mut random, mode.mode);
+        let features = Features::draw(&mut random);
         let config = Config::draw(&mut random, &features);
         let fs = SimFs::new(seed);
         let as_groups = features.groups_max > 0 && !random.one_in(4);

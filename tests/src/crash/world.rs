@@ -99,7 +99,6 @@ pub struct World {
     /// The checker shares these settings, because it needs the keys to open the crash states.
     pub(super) mode: Arc<Mutex<ModeOptions>>,
     buffers: bool,
-    recycles: bool,
     replaces_tail: bool,
     ledger: Arc<Mutex<Ledger>>,
     hook: Hook,
@@ -108,7 +107,6 @@ pub struct World {
     payloads: u64,
     /// Whether a fault was injected since the last open.
     fault_injected: bool,
-    /// With an even seed, the log computes the page checksums of recycled files.
     seed: u64,
 }
 
@@ -130,7 +128,6 @@ impl World {
             options: options(),
             mode: Arc::default(),
             buffers: false,
-            recycles: false,
             replaces_tail: false,
             ledger,
             hook,
@@ -146,11 +143,8 @@ impl World {
     /// are recycled, and whether an open replaces a nearly empty last segment.
     pub fn configure(&mut self, buffer: bool, recycle: bool, replace_tail: bool) {
         (self.buffers, self.replaces_tail) = (buffer, replace_tail);
-        self.recycles = recycle;
         let reuse_files = usize::from(recycle) * 2;
-        let options = options().gather_always(buffer).reuse_files(reuse_files);
-        // Both cases occur in production, since the background worker computes the checksums late.
-        self.options = options.sum_files(self.seed.is_multiple_of(2));
+        self.options = options().gather_always(buffer).reuse_files(reuse_files);
     }
 
     /// Sets the actual and the reported block size, and makes a segment hold at least four blocks.

@@ -37,7 +37,7 @@ use crate::{
 
 const MAX: u64 = 1 << 20;
 const PARAMS: HeaderParams =
-    HeaderParams { salt: 77, offset: 8416, seq: 9, durable: 8, marker: false };
+    HeaderParams { salt: 77, offset: 8416, seq: 9, durable: 8, marker: false, digest: 0 };
 
 /// Completes the header of the batch, asserts that it is valid, and returns it.
 fn checked(bytes: &mut [u8]) -> BatchHeader {

@@ -5,7 +5,10 @@ use std::io;
 
 use super::{Field, FieldCollector, FieldValidity, compare_crc, packed, read, read_le};
 use crate::{
-    batch::{BATCH_HEADER_LEN, BatchHeader, SECTION_HEADER_LEN, is_zero, kind, magic_at, pad8},
+    batch::{
+        BATCH_HEADER_LEN, BatchHeader, SECTION_HEADER_LEN, header_field, is_zero, kind, magic_at,
+        pad8,
+    },
     entry::Index,
     envelope::Mode,
     fs::File,
@@ -50,11 +53,7 @@ pub(super) fn fields(
     let bodies_len = at.number(4, "bodies, bytes");
     at.number(8, "sequence");
     at.number(8, "durable");
-    at.push(8, "flags", |flags| match read_le(flags) {
-        0 => ("0".to_owned(), FieldValidity::Yes),
-        1 => ("1: a marker".to_owned(), FieldValidity::Yes),
-        other => (format!("{other:#x}: unknown flags"), FieldValidity::No),
-    });
+    flags_and_digest(&mut at, context, &bytes);
     let limit = context.map_or(u64::MAX, |context| context.len_max(at.bytes));
     let total = pad8(BATCH_HEADER_LEN) as u64 + sections_len + bodies_len;
     if total > limit {
@@ -86,6 +85,29 @@ pub(super) fn fields(
         });
     }
     Ok(at.out)
+}
+
+/// Annotates the last word of the header. `batch` starts with that header, and may be cut off.
+fn flags_and_digest(at: &mut FieldCollector<'_>, context: Option<ReadContext>, batch: &[u8]) {
+    let digest_len = header_field::DIGEST.len();
+    // Without a segment header, only the field itself shows whether there is a digest.
+    let has_digest = context.map_or(at.peek(1, digest_len) != 0, |context| context.has_digests);
+    at.push(if has_digest { 1 } else { 1 + digest_len }, "flags", |flags| match read_le(flags) {
+        0 => ("0".to_owned(), FieldValidity::Yes),
+        1 => ("1: a marker".to_owned(), FieldValidity::Yes),
+        other => (format!("{other:#x}: unknown flags"), FieldValidity::No),
+    });
+    if !has_digest {
+        return;
+    }
+    let matches = context.zip(BatchHeader::peek_any(batch)).and_then(|(context, header)| {
+        Some(context.matches_digest(&header, batch.get(..header.len())?))
+    });
+    at.push(digest_len, "digest", |_| match matches {
+        Some(true) => ("matches the batch".to_owned(), FieldValidity::Yes),
+        Some(false) => ("does not match the batch".to_owned(), FieldValidity::No),
+        None => ("not checked".to_owned(), FieldValidity::Unknown),
+    });
 }
 
 /// A payload or slot value declared by a section.

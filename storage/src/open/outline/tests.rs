@@ -318,6 +318,7 @@ fn a_malformed_batch_with_a_valid_checksum_is_rejected() {
         seq: 1,
         durable: 0,
         marker: false,
+        digest: segment.header.digest(&[&bytes]),
     };
     crate::batch::complete_header(&mut bytes, params);
     segment.bytes[usize::try_from(at).expect("small")..][..96].copy_from_slice(&bytes);

@@ -33,7 +33,6 @@ use crate::{
     segment::{
         file::SegmentFile,
         header::{BATCHES_OFFSET, HEADER_LEN, Predecessor, SegmentHeader},
-        page_checksums::PageChecksums,
     },
 };
 
@@ -103,6 +102,7 @@ impl TestSegment {
             initial_synced_len: 0,
             recycled: false,
             has_sound_rows: false,
+            has_digests: true,
             encoding: crate::envelope::Encoding::Plain,
             format: if GROUPED.get() { Format::Groups } else { Format::SingleLog },
         };
@@ -222,7 +222,8 @@ impl TestSegment {
 
     pub(crate) fn put(&mut self, mut bytes: Vec<u8>, seq: u64, marker: bool) {
         let (salt, offset, durable) = (self.header.salt, self.at, self.durable);
-        complete_header(&mut bytes, HeaderParams { salt, offset, seq, durable, marker });
+        let digest = self.header.digest(&[&bytes]);
+        complete_header(&mut bytes, HeaderParams { salt, offset, seq, durable, marker, digest });
         let at = usize::try_from(offset).expect("small");
         self.bytes[at..at + bytes.len()].copy_from_slice(&bytes);
         self.at += bytes.len() as u64;
@@ -238,20 +239,11 @@ impl TestSegment {
         self.header.recycled = true;
     }
 
-    /// Writes the zero header and the end mark. The mark includes a checksum if `checksum` is set.
-    pub(crate) fn end_mark(&mut self, checksum: bool) {
-        let tail_start = untouched_from(self.at);
-        let sums = PageChecksums::read(
-            &CountingFile::of(self),
-            tail_start,
-            self.bytes.len() as u64,
-            |_| true,
-        );
-        let sums = sums.expect("readable").expect("not stopped");
-        let tail_checksum = if checksum { sums.at(tail_start) } else { 0 };
-        self.zero(self.at, tail_start);
+    /// Writes the zero header and the end mark.
+    pub(crate) fn end_mark(&mut self) {
+        self.zero(self.at, untouched_from(self.at));
         let at = self.at + BATCH_HEADER_LEN as u64;
-        let mark = EndMark { seq: self.seq, tail_checksum }.encode(self.header.salt, at);
+        let mark = EndMark { seq: self.seq }.encode(self.header.salt, at);
         let at = usize::try_from(at).expect("small");
         self.bytes[at..at + mark.len()].copy_from_slice(&mark);
     }

@@ -196,13 +196,7 @@ impl BallastFile {
         cleared.ok()?;
         let file = self.file.take()?;
         let len = std::mem::take(&mut self.len);
-        Some(BlankFile {
-            name: self.name.to_owned(),
-            file,
-            len,
-            recycled: false,
-            page_checksums: None,
-        })
+        Some(BlankFile { name: self.name.to_owned(), file, len, recycled: false })
     }
 
     /// Checks that the name still refers to the open file, and fills the file with zeros.

@@ -8,7 +8,6 @@ use std::{
 use crate::{
     Entry, Error, Log, Options, Verdict,
     backup::backup,
-    batch::{BATCH_HEADER_LEN, end_mark::EndMark},
     fs::{
         Access, Dir, Fs,
         disk::DiskFs,
@@ -329,39 +328,31 @@ fn a_full_disk_empties_the_pool() {
     assert_readable(&log);
 }
 
-/// The end mark after the last batch of the newest segment.
-fn end_mark(fs: &SimFs, log: &Log) -> EndMark {
-    let header = header(fs, active_id(log));
-    let end = log.wal().writer().stream.offsets().end() + BATCH_HEADER_LEN as u64;
-    let bytes = fs.read_file(Dir::Root, &segment_name(header.id)).unwrap();
-    let at = usize::try_from(end).unwrap();
-    EndMark::decode(&bytes[at..], header.salt, end).unwrap()
-}
-
 #[test]
-fn end_marks_include_the_checksum_of_the_stale_pages() {
-    for has_checksums in [false, true] {
+fn a_file_is_recycled_only_into_a_segment_with_digests_or_encryption() {
+    for digests in [false, true] {
         let fs = SimFs::new(1);
-        let mut log = create(&fs, options().sum_files(has_checksums));
+        let mut log = create(&fs, options());
         fill(&mut log);
         fill(&mut log);
         trim(&mut log);
-        log.rotate_now().unwrap();
-        log.rotate_now().unwrap();
-        assert_eq!(end_mark(&fs, &log).tail_checksum != 0, has_checksums, "the initial end mark");
-        let next = log.next_log_index();
-        log.append(&[Entry::new(next, 1, vec![b'a' + (next % 26) as u8; 3000])]).unwrap();
-        assert_eq!(end_mark(&fs, &log).tail_checksum != 0, has_checksums);
-        // The checksum detects a change to one stale byte.
-        let name = segment_name(active_id(&log));
-        let killed = fs.kill_image();
-        killed.flip_bit(Dir::Root, &name, 60_000, 1);
-        let (_, report) = Log::open_on(Arc::new(killed), options()).unwrap();
-        assert_eq!(report.is_clean(), !has_checksums, "{report}");
+        drop(log);
+        // The pool of the earlier open is not adopted, and later trims do not refill it.
+        let (mut log, _) = Log::open_on(Arc::new(fs.clone()), options().digests(digests)).unwrap();
+        let mut recycled_count = 0;
+        for _ in 0..5 {
+            let header = header(&fs, active_id(&log));
+            assert_eq!(header.has_digests, digests);
+            recycled_count += usize::from(header.recycled);
+            fill(&mut log);
+            trim(&mut log);
+        }
+        assert_eq!(recycled_count > 0, digests);
+        assert_eq!(pool_files(&fs).is_empty(), !digests);
     }
 }
 
-/// The background worker promptly recycles a trimmed file and computes its checksums.
+/// The background worker promptly recycles a trimmed file.
 #[test]
 fn the_next_segment_after_a_trim_uses_the_trimmed_file() {
     let fs = SimFs::new(1);
@@ -380,7 +371,7 @@ fn the_next_segment_after_a_trim_uses_the_trimmed_file() {
         log.run_worker(Duration::from_millis(5));
     }
     log.rotate_now().unwrap();
-    assert!(header(&fs, active_id(&log)).recycled && end_mark(&fs, &log).tail_checksum != 0);
+    assert!(header(&fs, active_id(&log)).recycled);
     let next = log.next_log_index();
     drop(log);
     let (log, report) = Log::open_on(Arc::new(fs), options).unwrap();

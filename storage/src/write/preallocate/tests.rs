@@ -47,7 +47,7 @@ fn fill_next_file(fs: &SimFs, log: &mut Log, preallocator: &mut Preallocator) ->
         append_synced(log, SMALL, 1);
         fill_active(log.wal()).unwrap();
         let before = (fs.count(Call::Write), fs.count(Call::Sync));
-        preallocator.run(&log.wal().rotation, None);
+        preallocator.run(log.wal(), None);
         most = most.max(fs.count(Call::Write) - before.0);
         syncs += fs.count(Call::Sync) - before.1;
     }
@@ -72,7 +72,7 @@ fn a_start_after_large_syncs_raises_the_pace_without_a_burst() {
     let (fs, mut log) = create();
     let mut preallocator = Preallocator::default();
     append_synced(&mut log, LARGE, 14);
-    preallocator.run(&log.wal().rotation, None);
+    preallocator.run(log.wal(), None);
     assert!(preallocator.partial.is_none());
     append_synced(&mut log, 100, 16);
     let (most, syncs) = fill_next_file(&fs, &mut log, &mut preallocator);
@@ -85,10 +85,10 @@ fn a_start_near_the_end_of_the_segment_causes_no_burst() {
     let mut preallocator = Preallocator::default();
     append_synced(&mut log, LARGE, 25);
     append_synced(&mut log, 100, 16);
-    preallocator.run(&log.wal().rotation, None);
+    preallocator.run(log.wal(), None);
     while log.incarnation() == 1 {
         let before = fs.count(Call::Write);
-        preallocator.run(&log.wal().rotation, None);
+        preallocator.run(log.wal(), None);
         assert!(fs.count(Call::Write) - before <= WRITES_PER_STEP);
         append_synced(&mut log, SMALL, 1);
     }
@@ -138,7 +138,7 @@ fn the_worker_writes_at_most_one_step_of_zeros_per_sync() {
             let count = if log.next_log_index().is_multiple_of(64) { 24 } else { 1 };
             append_synced(&mut log, kib << 10, count);
             written.store(0, Ordering::Relaxed);
-            (0..3).for_each(|_| preallocator.run(&log.wal().rotation, None));
+            (0..3).for_each(|_| preallocator.run(log.wal(), None));
             most = most.max(written.load(Ordering::Relaxed));
         }
         assert_eq!(most, step_kib << 10, "syncs of {kib} KiB in {micros} µs");

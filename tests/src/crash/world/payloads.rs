@@ -20,13 +20,7 @@ impl World {
     /// Returns what `generate` makes of a new payload id.
     pub(super) fn draw(&mut self, generate: impl FnOnce(&Payloads, u64) -> Vec<u8>) -> Bytes {
         self.payloads += 1;
-        let mut bytes = generate(&Payloads::colliding(self.seed), self.payloads);
-        if self.recycles {
-            // A lost sector of a recycled file can leave old records with the CRC of the new ones.
-            // `docs/durability.md` lists that as undetectable. Reversal makes the CRCs differ.
-            bytes.reverse();
-        }
-        bytes.into()
+        generate(&Payloads::colliding(self.seed), self.payloads).into()
     }
 
     pub(super) fn entry_of(&self, payload: Bytes) -> Op {

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::*;
 use crate::{
-    batch::{HeaderParams, Section, complete_header, crc},
+    batch::{HeaderParams, Section, complete_header, crc, digest},
     entry::FaultyEntry,
     error::Reason,
     layout::segment_name,
@@ -63,7 +63,8 @@ impl Body {
             batch[field..field + 4].copy_from_slice(&after);
             let (salt, offset, marker) = (context.salt, at.offset, at.header.is_marker());
             let (seq, durable) = (at.header.seq, at.header.durable);
-            complete_header(batch, HeaderParams { salt, offset, seq, durable, marker });
+            let digest = digest::of(salt, &[&batch[..at.header.len()]]);
+            complete_header(batch, HeaderParams { salt, offset, seq, durable, marker, digest });
         }
         fs.write_file(Dir::Root, &segment_name(segment), &all);
         old

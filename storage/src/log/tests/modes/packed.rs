@@ -7,7 +7,7 @@ use hardlog_effort::payloads::Payloads;
 use super::{assert_entries, create, entry, plain};
 use crate::{
     Batch, Entry, Error, GroupBatch, Groups, HardState, Log, Mode, ReadMode,
-    batch::{BatchHeader, Format, HeaderParams, complete_header, crc, packed::Blocks},
+    batch::{BatchHeader, Format, HeaderParams, complete_header, crc, digest, packed::Blocks},
     fs::{
         Dir,
         sim::{Model, Rng, SimFs},
@@ -191,7 +191,8 @@ fn a_block_that_was_wrong_before_its_checksum_is_found_by_a_read_and_by_verify()
     let header = BatchHeader::peek_any(&bytes).unwrap();
     let salt = SegmentFile::open(&*fs, 1).unwrap().header.salt;
     let BatchHeader { seq, durable, .. } = header;
-    complete_header(&mut bytes, HeaderParams { salt, offset, seq, durable, marker: false });
+    let digest = digest::of(salt, &[&bytes]);
+    complete_header(&mut bytes, HeaderParams { salt, offset, seq, durable, marker: false, digest });
     assert!(Format::SingleLog.verify_bodies(Mode::Plain, &header, &bytes).is_ok());
     let mut file = fs.read_file(Dir::Root, &segment_name(1)).unwrap();
     file[usize::try_from(offset).unwrap()..][..bytes.len()].copy_from_slice(&bytes);

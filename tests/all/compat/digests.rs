@@ -1,0 +1,211 @@
+//! Format compatibility for digests: their fixtures in `tests/fixtures/digests/`, the first segment
+//! with digests in a log of an earlier release, and the way back.
+//!
+//! `cargo test -p hardlog-tests make_fixtures -- --ignored` writes the missing fixtures.
+
+use std::{fs, sync::Arc};
+
+use hardlog::{
+    Batch, Class, Entry, Groups, Log, OnDamage,
+    fs::{
+        Dir,
+        sim::{Model, Rng, SimFs},
+    },
+    repair::{ApplyOptions, RepairOptions, acknowledge_losses, apply},
+};
+use hardlog_effort::{budget, payloads::Payloads};
+use hardlog_tests::evidence::{self, DIGESTS};
+
+use super::{
+    FixtureBuilder, append, entries, entry,
+    envelopes::{features, options_for},
+    find, groups, list_fixtures, load, make_missing, options, read_by_python,
+};
+
+const BUILDERS: [FixtureBuilder; 7] = [
+    ("all-kinds", super::all_kinds),
+    ("recycled", super::reused_file),
+    ("groups", groups::all_kinds),
+    ("packed", super::packed::all_kinds),
+    ("encrypted", super::envelopes::encrypted),
+    ("switched", switched),
+    ("torn-with-equal-crcs", torn_with_equal_crcs),
+];
+
+/// The kinds of fixtures that earlier releases have written.
+const EARLIER_KINDS: [&str; 4] = ["v1", "groups", "envelopes", "packed"];
+
+const GROUPS: u64 = 1;
+const ENCRYPTED: u64 = 4;
+
+#[test]
+fn the_engine_and_a_second_reader_read_each_fixture_as_it_was_written() {
+    for (name, path) in list_fixtures("digests", &BUILDERS) {
+        let expected = fs::read_to_string(path.join("expected.txt")).unwrap();
+        let sim = load(&path.join("data"));
+        assert_eq!(features(&sim) & DIGESTS, DIGESTS, "{name}");
+        assert_eq!(dump(&sim), expected, "{name}");
+        let script = if features(&sim) & GROUPS == 0 { "reader.py" } else { "groups.py" };
+        if features(&sim) & ENCRYPTED == 0
+            && let Some(read) = read_by_python(script, &path.join("data"))
+        {
+            assert_eq!(read, expected, "{name}");
+        }
+    }
+}
+
+/// Returns the entries of each log that opens, the default log first.
+fn contents(groups: &Groups) -> Vec<Vec<String>> {
+    let added = groups.list().into_iter().map(|info| groups.get(info.key));
+    let logs = std::iter::once(groups.default_log()).chain(added);
+    logs.map(|log| log.map(|log| entries(&log)).unwrap_or_default()).collect()
+}
+
+fn open(sim: &SimFs) -> hardlog::Result<Groups> {
+    let options = options_for(features(sim)).on_damage(OnDamage::Faulty);
+    Groups::open_on(Arc::new(sim.clone()), options).map(|(groups, _)| groups)
+}
+
+/// Opens the directory, and appends one entry to its default log.
+fn open_and_append(sim: &SimFs) -> hardlog::Result<()> {
+    let groups = open(sim)?;
+    let mut log = groups.default_log()?;
+    log.append(&[entry(log.next_log_index(), u64::MAX, 700)])?;
+    log.sync()
+}
+
+#[test]
+fn every_earlier_fixture_gets_digests_and_survives_a_power_cut_at_each_step() {
+    let mut upgraded_count = 0;
+    for (name, path) in EARLIER_KINDS.into_iter().flat_map(|kind| list_fixtures(kind, &[])) {
+        let original = load(&path.join("data"));
+        assert_eq!(features(&original) & DIGESTS, 0, "{name}");
+        let Ok(before) = open(&original.kill_image()).map(|groups| contents(&groups)) else {
+            assert_eq!(name, "rotten-head");
+            continue;
+        };
+        let finished = original.kill_image();
+        let first_call = finished.ops();
+        open_and_append(&finished).unwrap();
+        let end = finished.ops();
+        assert_eq!(features(&finished), features(&original) | DIGESTS, "{name}");
+        let after = contents(&open(&finished).unwrap());
+        assert_eq!(after[0][..after[0].len() - 1], before[0], "{name}");
+        assert_eq!(after[1..], before[1..], "{name}");
+        for cut in (first_call..=end).rev().step_by(budget(9, 1)) {
+            let sim = original.kill_image();
+            sim.cut_at(cut);
+            let is_acknowledged = open_and_append(&sim).is_ok();
+            for image in sim.crash_images(Model::Strict, budget(2, 12), &mut Rng::new(cut)) {
+                let found = contents(&open(&image.fs).unwrap());
+                let is_right = found == after || found == before && !is_acknowledged;
+                assert!(is_right, "{name}, call {cut}: {found:?}");
+            }
+        }
+        upgraded_count += 1;
+    }
+    assert!(upgraded_count >= 27, "{upgraded_count}");
+}
+
+/// Whether no segment has the feature bit, and no batch header has anything in its digest field.
+fn is_readable_by_earlier_releases(sim: &SimFs) -> bool {
+    evidence::segments(sim).iter().all(|segment| {
+        let bytes = sim.read_file(Dir::Root, &segment.name).unwrap();
+        let has_bit = evidence::incompatible_features(&bytes).unwrap() & DIGESTS != 0;
+        assert!(segment.headers.iter().all(|header| (header.digest != 0) == has_bit));
+        !has_bit
+    })
+}
+
+#[test]
+fn without_the_option_a_log_loses_its_digests_as_it_is_trimmed() {
+    let sim = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(sim.clone()), options()).unwrap();
+    append(&mut log, 1..60, 1, 900);
+    // The open copies the unsynced batches.
+    let sim = sim.kill_image();
+    let (mut log, report) = Log::open_on(Arc::new(sim.clone()), options().digests(false)).unwrap();
+    assert!(report.batches_again > 0 && features(&sim) & DIGESTS == 0, "{report}");
+    assert!(!is_readable_by_earlier_releases(&sim));
+    append(&mut log, 60..120, 1, 900);
+    log.trim_prefix(100).unwrap();
+    log.close().unwrap();
+    assert!(is_readable_by_earlier_releases(&sim));
+    let (log, _) = Log::open_on(Arc::new(sim), options()).unwrap();
+    assert!((100..120).all(|index| log.at(index).unwrap() == entry(index, 1, 900)));
+}
+
+#[test]
+fn the_offline_tools_neither_add_nor_remove_digests() {
+    for digests in [false, true] {
+        let sim = SimFs::new(1);
+        let shared = Arc::new(sim.clone());
+        let mut log = Log::create_on(shared.clone(), options().digests(digests)).unwrap();
+        append(&mut log, 1..6, 1, 100);
+        log.close().unwrap();
+        let (name, at) = find(&sim, &entry(5, 1, 100));
+        sim.flip_bit(Dir::Root, &name, at, 0);
+        let options = options().digests(!digests);
+        let how = ApplyOptions {
+            accept: Some(5..=5),
+            options: options.clone(),
+            ..ApplyOptions::default()
+        };
+        apply(&(shared.clone() as _), &RepairOptions::default(), &how).unwrap();
+        assert_eq!(is_readable_by_earlier_releases(&sim), !digests, "after a repair");
+        acknowledge_losses(shared, &options, &[None]).unwrap();
+        assert_eq!(features(&sim) & DIGESTS != 0, digests);
+        assert_eq!(is_readable_by_earlier_releases(&sim), !digests);
+    }
+}
+
+#[test]
+#[ignore = "writes fixtures that are missing"]
+fn make_fixtures() {
+    make_missing("digests", &BUILDERS, dump);
+}
+
+fn dump(sim: &SimFs) -> String {
+    let dump_with = if features(sim) & GROUPS == 0 { super::dump_with } else { groups::dump_with };
+    dump_with(Arc::new(sim.kill_image()), options_for(features(sim)))
+}
+
+// ---- fixture generators
+
+/// A single log whose segments alternately have digests and have none.
+fn switched() -> SimFs {
+    let sim = SimFs::new(51);
+    Log::create_on(Arc::new(sim.clone()), options().digests(false)).unwrap().close().unwrap();
+    for (first, digests) in [(1, true), (4, false), (7, true)] {
+        let options = options().carry(false).digests(digests);
+        let (mut log, _) = Log::open_on(Arc::new(sim.clone()), options).unwrap();
+        append(&mut log, first..first + 3, 1, 900);
+        log.close().unwrap();
+    }
+    sim
+}
+
+/// An entry and both copies of a promise in the last write have other bytes with the same CRC.
+fn torn_with_equal_crcs() -> SimFs {
+    let record = |id| Payloads::colliding(52).incompressible(id, 48);
+    let sim = SimFs::new(52);
+    let groups = Groups::create_on(Arc::new(sim.clone()), options()).unwrap();
+    let mut log = groups.add(1).unwrap();
+    for index in 1..=2 {
+        log.sync().unwrap();
+        let mut batch = Batch::new();
+        batch.append([Entry::new(index, 1, record(index))]);
+        log.write(batch.save_meta(1, Class::Promise, record(10 + index))).unwrap();
+    }
+    let killed = sim.kill_image();
+    let (name, _) = find(&killed, &Entry::new(2, 1, record(2)));
+    let mut bytes = killed.read_file(Dir::Root, &name).unwrap();
+    for written in [record(2), record(12)] {
+        let offsets: Vec<_> = hardlog_tests::files::find_all(&bytes, &written).collect();
+        for at in offsets {
+            bytes[at..at + written.len()].copy_from_slice(&record(0));
+        }
+    }
+    killed.write_file(Dir::Root, &name, &bytes);
+    killed
+}
