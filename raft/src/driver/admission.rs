@@ -86,15 +86,6 @@ impl Admission {
         firsts.map(|first| now - first.tick).max().unwrap_or(0)
     }
 
-    /// Drops the queued commands whose callers have left.
-    pub(super) fn drop_abandoned(&mut self) {
-        for queue in &mut self.queues {
-            queue.retain(|queued| !queued.proposal.call.has_ended(Cutoff(0)));
-        }
-        let remaining = self.queues.iter().flatten();
-        self.queued_bytes = remaining.map(|queued| queued.proposal.data.len() as u64).sum();
-    }
-
     fn has_waiting(&self) -> bool {
         self.queues.iter().any(|queue| !queue.is_empty())
     }

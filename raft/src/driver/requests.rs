@@ -3,6 +3,7 @@
 //!
 //! A proposal that ends here stays in the log, so its outcome is unknown. A read has no effect, so
 //! it fails with `Busy`. The timeout of a command restarts while its entry is arriving at a voter.
+//! A command that waits for admission never ends here, because its caller may rely on its effect.
 
 use std::time::Duration;
 
@@ -43,7 +44,6 @@ impl Driver {
 
     fn end_requests(&mut self, cutoff: Cutoff) {
         self.waiting.retain(|proposal| !proposal.call.has_ended(cutoff));
-        self.admission.drop_abandoned();
         self.admin.end_changes(cutoff);
         let ended = self.reads.iter().filter(|(_, call)| call.has_ended(cutoff));
         let tokens: Vec<_> = ended.map(|(token, _)| *token).collect();

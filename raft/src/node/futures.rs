@@ -18,8 +18,8 @@ use crate::{AdminError, Error, NodeId, ProposeError};
 /// The future result of a request.
 ///
 /// The request is submitted when this value is created, so requests keep their order however they
-/// are polled. Dropping it does not cancel the request, but the node soon stops counting a command or
-/// read against [`Config::pending_max`](crate::Config::pending_max).
+/// are polled. Dropping it does not cancel the request, but a read, or a command that is in the
+/// log, soon stops counting against [`Config::pending_max`](crate::Config::pending_max).
 #[derive(Debug)]
 #[must_use = "the request was submitted, but only its result shows whether it succeeded"]
 pub struct Response<T, E = ProposeError> {

@@ -70,6 +70,26 @@ fn a_request_is_released_once_its_caller_has_left() {
     assert_eq!(pending.load(Ordering::Relaxed), 0);
 }
 
+/// The commands that still waited for admission were dropped with their futures.
+#[test]
+fn a_command_is_applied_although_its_caller_has_left() {
+    const COUNT: usize = 3000;
+    let mut cluster = TestCluster::new(1, 1, 1 << 30);
+    cluster.settle("first");
+    cluster.machine(1).applier_is_late = true;
+    let commands: Vec<_> = (0..COUNT).map(|number| number.to_string()).collect();
+    for command in &commands {
+        let call = Call::new(&Arc::default(), |_| {}).awaited_by(&Arc::new(()));
+        cluster.machine(1).driver.propose(&command.clone().into(), call);
+    }
+    cluster.rounds(20);
+    assert!(cluster.machine(1).core().last_id().index < COUNT as u64, "no command is queued");
+    cluster.machine(1).applier_is_late = false;
+    cluster.rounds(20);
+    assert_eq!(cluster.state(1).len(), 1 + COUNT);
+    assert_eq!(cluster.state(1)[1..], commands);
+}
+
 #[test]
 fn a_new_leader_whose_followers_are_full_fails_its_reads() {
     let mut cluster = TestCluster::new(3, 1, 1 << 30);
