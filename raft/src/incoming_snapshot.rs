@@ -1,36 +1,43 @@
 //! Stores the chunks of a snapshot that a leader sends, or that a repair fetches.
 //!
-//! INVARIANT: all chunks of a snapshot come from one node. Two nodes can write the same state in
-//! different orders, and their offers are still equal if each record ends in its own CRC-32. A
-//! mixture of their files could then match that CRC too.
+//! INVARIANT: all chunks of a snapshot come from one file. Two files can hold the same state in
+//! different orders, and have the same CRC-32 if each record ends in its own. A mixture of them
+//! would match that CRC too. A transfer therefore starts over if the sender or the offer changes,
+//! which includes the [id of the file](crate::snapshot_file).
 //!
-//! A first chunk always starts a new transfer, because that node may have replaced its file. The
-//! module `outgoing_snapshots` takes the later chunks from the same file as the first.
+//! Earlier releases send no such id, so their first chunk always starts a new transfer.
 
 use hardlog::{EntryId, Error as LogError, SnapshotOffer, SnapshotReceiver};
 
 use crate::message::{NodeId, SnapshotChunk};
 
-/// The transfer in progress, if any, and its sender.
+/// The transfer in progress, if any.
 #[derive(Debug, Default)]
-pub(crate) struct IncomingSnapshot(Option<(NodeId, SnapshotReceiver)>);
+pub(crate) struct IncomingSnapshot(Option<Transfer>);
+
+#[derive(Debug)]
+struct Transfer {
+    sender: NodeId,
+    /// As it was sent, with the id of its file.
+    offer: SnapshotOffer,
+    receiver: SnapshotReceiver,
+}
 
 impl IncomingSnapshot {
     pub(crate) fn id(&self) -> Option<EntryId> {
-        self.0.as_ref().map(|(_, receiver)| receiver.offer().id)
+        self.0.as_ref().map(|open| open.offer.id)
     }
 
     /// The offset of the next chunk.
     pub(crate) fn offset(&self) -> u64 {
-        self.0.as_ref().map_or(0, |(_, receiver)| receiver.accepted())
+        self.0.as_ref().map_or(0, |open| open.receiver.accepted())
     }
 
     pub(crate) fn is_continued_by(&self, from: NodeId, chunk: &SnapshotChunk) -> bool {
         let is_first = chunk.offset == 0 && !chunk.data.is_empty();
-        self.0.as_ref().is_some_and(|(sender, open)| {
-            let starts_over = is_first && open.accepted() > 0;
-            (*sender, open.offer()) == (from, &chunk.offer) && !starts_over
-        })
+        let starts_over = !chunk.has_file_id() && is_first && self.offset() > 0;
+        let is_same = |open: &Transfer| open.sender == from && open.offer == chunk.offer;
+        self.0.as_ref().is_some_and(is_same) && !starts_over
     }
 
     /// Stores a chunk. Unless it continues the transfer, `begin` starts a new one. Returns the
@@ -45,8 +52,8 @@ impl IncomingSnapshot {
             self.abandon();
         }
         let mut receiver = match self.0.take() {
-            Some((_, receiver)) => receiver,
-            None => begin(chunk.offer.clone())?,
+            Some(open) => open.receiver,
+            None => begin(chunk.offer_without_file_id())?,
         };
         match receiver.write_chunk(chunk.offset, &chunk.data) {
             // After a chunk that is out of order or too long, the sender continues at `offset`.
@@ -56,7 +63,7 @@ impl IncomingSnapshot {
         if receiver.is_complete() {
             return Ok(Some(receiver));
         }
-        self.0 = Some((from, receiver));
+        self.0 = Some(Transfer { sender: from, offer: chunk.offer.clone(), receiver });
         Ok(None)
     }
 

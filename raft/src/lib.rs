@@ -79,7 +79,6 @@ pub mod metrics;
 #[doc(hidden)]
 pub mod node;
 mod origin;
-mod outgoing_snapshots;
 #[doc(hidden)]
 pub mod payload;
 #[doc(hidden)]
@@ -94,6 +93,7 @@ pub mod sessions;
 #[doc(hidden)]
 #[cfg(feature = "sim")]
 pub mod sim;
+mod snapshot_file;
 mod snapshot_transfer;
 #[doc(hidden)]
 pub mod state_machine;

@@ -116,9 +116,9 @@ pub enum AppendReply {
 /// One chunk of a snapshot.
 ///
 /// An empty chunk at offset 0 offers the snapshot. The reply gives the offset to continue from,
-/// which resumes an interrupted transfer. Every chunk repeats the offer, including the length and
-/// checksum, because two leaders may hold different snapshots of the same entry and their chunks
-/// must not be mixed. An empty chunk without the checksum makes the receiver start over.
+/// which resumes an interrupted transfer. Every chunk repeats the offer, and a different one makes
+/// the receiver start over, because two snapshots of the same entry must not be mixed. A
+/// [`Node`](crate::Node) puts an id of its file before the offer's metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotChunk {
     /// Identifies the snapshot.

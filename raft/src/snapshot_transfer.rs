@@ -4,7 +4,7 @@
 //! It uses only the snapshot store, not the network or the log. The driver decides which snapshot
 //! to send to whom, and whether to install a received one.
 //!
-//! A transfer resumes if the same process offers the same file again. Only one snapshot is received
+//! A transfer resumes if the same node offers the same file again. Only one snapshot is received
 //! at a time, so the driver must not run two downloads at once.
 
 use std::{
@@ -15,7 +15,6 @@ use std::{
     },
 };
 
-use bytes::Bytes;
 use hardlog::{
     EntryId, Error as LogError, SnapshotMark, SnapshotOffer, SnapshotReader, SnapshotStore,
 };
@@ -25,7 +24,7 @@ use crate::{
     inbox::Inbox,
     incoming_snapshot::IncomingSnapshot,
     message::{NodeId, SnapshotChunk},
-    outgoing_snapshots::OutgoingSnapshots,
+    snapshot_file,
     tasks::{Report, TransferTask},
 };
 
@@ -71,7 +70,8 @@ impl TransferReceiver {
 pub(crate) struct SnapshotTransferWorker {
     store: SnapshotStore,
     inbox: Arc<Inbox>,
-    outgoing: OutgoingSnapshots,
+    /// The maximum length of a chunk.
+    chunk_bytes: u64,
     sending: BTreeMap<NodeId, SnapshotReader>,
     receiving: IncomingSnapshot,
     /// Whether a repair fetched the last received chunk.
@@ -85,7 +85,7 @@ impl SnapshotTransferWorker {
         Self {
             store,
             inbox,
-            outgoing: OutgoingSnapshots::new(chunk_bytes),
+            chunk_bytes,
             sending: BTreeMap::new(),
             receiving: IncomingSnapshot::default(),
             is_repair: false,
@@ -107,8 +107,10 @@ impl SnapshotTransferWorker {
             TransferTask::SendChunk { to, id, offset } => self.read_chunk(to, id, offset),
             TransferTask::Close { to } => drop(self.sending.remove(&to)),
             TransferTask::Received { from, chunk, is_repair } => {
-                // A leader's transfer and its repair server can have different files open.
-                if std::mem::replace(&mut self.is_repair, is_repair) != is_repair {
+                // A leader's transfer and its repair server can have different files open, and an
+                // earlier release does not name them.
+                let has_switched = std::mem::replace(&mut self.is_repair, is_repair) != is_repair;
+                if has_switched && !chunk.has_file_id() {
                     self.receiving.abandon();
                 }
                 self.received(from, &chunk);
@@ -126,17 +128,19 @@ impl SnapshotTransferWorker {
                 Err(error) => return self.unreadable(to, &error),
             };
         }
-        let Some(snapshot) = self.sending.get(&to) else { return };
-        let chunk = SnapshotChunk { offer: snapshot.offer(), offset: 0, data: Bytes::new() };
-        self.inbox.report(Report::ChunkRead { to, chunk });
+        self.send_chunk(to, 0, 0);
     }
 
     fn read_chunk(&mut self, to: NodeId, id: EntryId, offset: u64) {
-        let Some(snapshot) = self.sending.get_mut(&to).filter(|s| s.id() == id) else { return };
-        if offset >= snapshot.len() {
-            return; // The follower has every chunk, and acknowledges after installing.
+        // A follower that has every chunk acknowledges after installing.
+        if self.sending.get(&to).is_some_and(|open| open.id() == id && offset < open.len()) {
+            self.send_chunk(to, offset, self.chunk_bytes);
         }
-        match self.outgoing.read_chunk(to, snapshot, offset) {
+    }
+
+    fn send_chunk(&mut self, to: NodeId, offset: u64, len_max: u64) {
+        let Some(snapshot) = self.sending.get_mut(&to) else { return };
+        match snapshot_file::read_chunk(snapshot, offset, len_max) {
             Ok(chunk) => self.inbox.report(Report::ChunkRead { to, chunk }),
             Err(error) => self.unreadable(to, &error),
         }
@@ -152,7 +156,7 @@ impl SnapshotTransferWorker {
 
     fn received(&mut self, from: NodeId, chunk: &SnapshotChunk) {
         // Check this before storing anything: a snapshot without a configuration is unusable.
-        let configuration = match configuration_of(&chunk.offer.meta, chunk.offer.id.index) {
+        let configuration = match configuration_of(&chunk.meta(), chunk.offer.id.index) {
             Ok(configuration) => configuration,
             Err(error) => return tracing::error!(from, %error, "rejected a received snapshot"),
         };
@@ -201,6 +205,8 @@ mod replacement_tests;
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
 
     #[test]

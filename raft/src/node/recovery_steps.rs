@@ -148,7 +148,7 @@ impl SnapshotFetch {
             return Ok(false);
         };
         // Check this before storing anything: a snapshot without a configuration is unusable.
-        configuration_of(&chunk.offer.meta, chunk.offer.id.index)?;
+        configuration_of(&chunk.meta(), chunk.offer.id.index)?;
         let begin = |offer| log.snapshots().receive(offer);
         let complete = self.open.store(from, &chunk, begin).map_err(Error::Log)?;
         let Some(complete) = complete else { return Ok(false) };

@@ -118,7 +118,7 @@ impl RepairService {
                 .server
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
-                .answer(from, &request, applied);
+                .answer(&request, applied);
             if peer_needs_new_snapshot(&request, &response, applied) {
                 self.inbox.admin_request(AdminRequest::Snapshot);
             }

@@ -8,11 +8,7 @@ use hardlog::{
 };
 
 use super::{RepairData, RepairRequest, RepairResponse, Unavailable, message::rules_out};
-use crate::{
-    log_view::SizeLimit,
-    message::{NodeId, SnapshotChunk},
-    outgoing_snapshots::OutgoingSnapshots,
-};
+use crate::{log_view::SizeLimit, message::SnapshotChunk, snapshot_file};
 
 /// Reads the data that peers request. Use it only on a thread that may block on disk I/O.
 #[derive(Debug)]
@@ -21,7 +17,8 @@ pub(crate) struct RepairServer {
     snapshots: SnapshotStore,
     /// The maximum bytes of entries in one response, unless a single entry is larger.
     entries_bytes: u64,
-    outgoing: OutgoingSnapshots,
+    /// The maximum length of a snapshot chunk.
+    chunk_bytes: u64,
     /// The most recently requested snapshot, kept open for its next chunk.
     cached_snapshot: Option<SnapshotReader>,
     /// The offset at which a read of each snapshot last failed.
@@ -39,7 +36,7 @@ impl RepairServer {
             log,
             snapshots,
             entries_bytes,
-            outgoing: OutgoingSnapshots::new(chunk_bytes),
+            chunk_bytes,
             cached_snapshot: None,
             failed_reads: BTreeMap::new(),
         }
@@ -54,12 +51,7 @@ impl RepairServer {
     /// [`RepairData::Nothing`], because only a leader's driver can answer it.
     /// `applied` is the node's applied index. The stored commit index lags behind it while the
     /// cluster is idle.
-    pub(crate) fn answer(
-        &mut self,
-        peer: NodeId,
-        request: &RepairRequest,
-        applied: Index,
-    ) -> RepairResponse {
+    pub(crate) fn answer(&mut self, request: &RepairRequest, applied: Index) -> RepairResponse {
         // Read the commit index before the entries. Committed entries never change, so any entry up
         // to that index that is read afterwards is the committed one.
         let commit = self.log.hard_state().commit.max(applied);
@@ -68,9 +60,7 @@ impl RepairServer {
             RepairRequest::Between { from, anchor } => self.between(*from, *anchor, commit),
             RepairRequest::Snapshot { min_index, id, offset } => self
                 .snapshot(*min_index, *id)
-                .and_then(|found| {
-                    found.map_or(Ok(None), |open| self.read_chunk(peer, open, *offset))
-                })
+                .and_then(|found| found.map_or(Ok(None), |open| self.read_chunk(open, *offset)))
                 .inspect_err(|error| tracing::warn!(%error, "cannot read a snapshot for a peer"))
                 .ok()
                 .flatten()
@@ -161,14 +151,14 @@ impl RepairServer {
 
     fn read_chunk(
         &mut self,
-        peer: NodeId,
         mut snapshot: SnapshotReader,
         offset: u64,
     ) -> Result<Option<SnapshotChunk>, LogError> {
         let Some(left) = snapshot.len().checked_sub(offset) else { return Ok(None) };
-        let chunk = self.outgoing.read_chunk(peer, &mut snapshot, offset).inspect_err(|_| {
-            self.failed_reads.insert(snapshot.id(), offset);
-        })?;
+        let chunk = snapshot_file::read_chunk(&mut snapshot, offset, self.chunk_bytes)
+            .inspect_err(|_| {
+                self.failed_reads.insert(snapshot.id(), offset);
+            })?;
         if (chunk.data.len() as u64) < left {
             self.cached_snapshot = Some(snapshot);
         }
@@ -268,7 +258,7 @@ mod tests {
             wanted(7, 1, None),
             wanted(12, 1, None),
         ]);
-        let response = server(&log).answer(2, &request, 0);
+        let response = server(&log).answer(&request, 0);
         assert!(request.is_answered_by(&response));
         let unavailable = [
             (1, Unavailable::Trimmed(Some(mark.id))),
@@ -279,7 +269,7 @@ mod tests {
         assert_eq!(indexes(&response), (vec![3, 6], unavailable.to_vec()));
         let rest = RepairRequest::Entries(vec![wanted(7, 1, None), wanted(12, 1, None)]);
         assert_eq!(
-            indexes(&server(&log).answer(2, &rest, 0)),
+            indexes(&server(&log).answer(&rest, 0)),
             (vec![7], vec![(12, Unavailable::Never)])
         );
     }
@@ -290,7 +280,7 @@ mod tests {
         let log = log(&dir);
         let between = |from, anchor| {
             let request = RepairRequest::Between { from, anchor };
-            let response = server(&log).answer(2, &request, 0);
+            let response = server(&log).answer(&request, 0);
             assert!(request.is_answered_by(&response), "{response:?}");
             indexes(&response)
         };
@@ -310,7 +300,7 @@ mod tests {
         let (mut id, mut bytes) = (None, Vec::new());
         while bytes.len() < 10 {
             let request = RepairRequest::Snapshot { min_index: 4, id, offset: bytes.len() as u64 };
-            let response = server.answer(2, &request, 0);
+            let response = server.answer(&request, 0);
             assert!(request.is_answered_by(&response), "{response:?}");
             let RepairData::Snapshot(chunk) = response.data else { panic!("{response:?}") };
             assert_eq!(chunk.offer.id, mark.id);
@@ -324,7 +314,7 @@ mod tests {
             RepairRequest::Snapshot { min_index: 4, id, offset: 11 },
             RepairRequest::Snapshot { min_index: 4, id: Some(EntryId::new(4, 1)), offset: 0 },
         ] {
-            assert_eq!(server.answer(2, &request, 0).data, RepairData::Nothing, "{request:?}");
+            assert_eq!(server.answer(&request, 0).data, RepairData::Nothing, "{request:?}");
         }
     }
 
@@ -351,7 +341,7 @@ mod tests {
 
         let mut server = RepairServer::new(log.reader(), log.snapshots(), 150, 4096);
         let mut served = |min_index, id, offset| match server
-            .answer(2, &RepairRequest::Snapshot { min_index, id, offset }, 0)
+            .answer(&RepairRequest::Snapshot { min_index, id, offset }, 0)
             .data
         {
             RepairData::Snapshot(chunk) => Some(chunk.offer.id),

@@ -404,7 +404,7 @@ impl NodeProcess {
         if matches!(request, RepairRequest::End { .. }) {
             return self.inbox.report(Report::RepairRequest { from, request: request.clone() });
         }
-        let response = self.repair_server.answer(from, request, self.applied());
+        let response = self.repair_server.answer(request, self.applied());
         if peer_needs_new_snapshot(request, &response, self.applied()) {
             self.admin_request(AdminRequest::Snapshot);
         }

@@ -22,6 +22,8 @@ struct Node {
     log: Log,
     worker: SnapshotTransferWorker,
     server: RepairServer,
+    /// False for an earlier release.
+    sends_file_ids: bool,
 }
 
 impl Node {
@@ -37,7 +39,7 @@ impl Node {
         let inbox = Arc::new(Inbox::new(1 << 20));
         let worker = SnapshotTransferWorker::new(log.snapshots(), inbox, RECORD_LEN);
         let server = RepairServer::new(log.reader(), log.snapshots(), 0, RECORD_LEN);
-        Self { id, log, worker, server }
+        Self { id, log, worker, server, sends_file_ids: true }
     }
 
     /// Writes a snapshot in which each key is followed by its CRC-32.
@@ -71,7 +73,7 @@ impl Node {
     fn chunk(&mut self, to: NodeId, offset: u64, is_repair: bool) -> SnapshotChunk {
         if is_repair {
             let request = RepairRequest::Snapshot { min_index: 1, id: Some(ID), offset };
-            let response = self.server.answer(to, &request, 0);
+            let response = self.server.answer(&request, 0);
             assert!(request.is_answered_by(&response));
             let RepairData::Snapshot(chunk) = response.data else { panic!("{response:?}") };
             return chunk;
@@ -84,7 +86,10 @@ impl Node {
 
     /// Sends one chunk. Returns the offset that `to` wants next, unless it has the whole snapshot.
     fn send(&mut self, to: &mut Self, offset: u64, is_repair: bool) -> Option<u64> {
-        let chunk = self.chunk(to.id, offset, is_repair);
+        let mut chunk = self.chunk(to.id, offset, is_repair);
+        if !self.sends_file_ids {
+            chunk.remove_file_id();
+        }
         match to.work(TransferTask::Received { from: self.id, chunk, is_repair }) {
             Report::ChunkStored { offset, .. } => Some(offset),
             _ => None,
@@ -95,13 +100,20 @@ impl Node {
     fn finish(&mut self, to: &mut Self, offset: u64, is_repair: bool) -> String {
         let unfinished = (0..4).try_fold(offset, |offset, _| self.send(to, offset, is_repair));
         assert_eq!(unfinished, None);
+        let meta = |node: &Self| node.log.snapshots().open(ID).unwrap().offer().meta;
+        assert_eq!(meta(to), meta(self), "the id of the file is not stored");
         to.keys()
     }
 }
 
 /// Returns a sender of "abc", and a receiver that has the first record.
 fn begin(is_repair: bool) -> [Node; 2] {
+    begin_with(is_repair, true)
+}
+
+fn begin_with(is_repair: bool, sends_file_ids: bool) -> [Node; 2] {
     let [mut sender, mut receiver] = [1, 2].map(Node::new);
+    sender.sends_file_ids = sends_file_ids;
     sender.write("abc");
     assert_eq!(sender.send(&mut receiver, 0, is_repair), Some(RECORD_LEN));
     [sender, receiver]
@@ -124,22 +136,48 @@ fn a_transfer_starts_over_if_the_file_was_replaced() {
     assert_eq!(received, ["cba"; 4]);
 }
 
+/// The sender took a first chunk that it had sent for one that the receiver had stored.
+#[test]
+fn a_transfer_starts_over_if_the_first_chunk_of_the_new_file_is_lost() {
+    for is_repair in [false, true] {
+        let [mut sender, mut receiver] = begin(is_repair);
+        sender.close_files();
+        sender.write("cba");
+        let _lost = sender.chunk(receiver.id, 0, is_repair);
+        assert_eq!(sender.finish(&mut receiver, RECORD_LEN, is_repair), "cba");
+    }
+}
+
 /// After a refusal, a repair requests offset 0 while the worker still has the partial file.
 #[test]
 fn a_first_chunk_discards_the_partial_file() {
-    let [mut sender, mut receiver] = begin(true);
-    sender.close_files();
-    sender.write("cba");
-    assert_eq!(sender.finish(&mut receiver, 0, true), "cba");
+    for sends_file_ids in [true, false] {
+        let [mut sender, mut receiver] = begin_with(true, sends_file_ids);
+        sender.close_files();
+        sender.write("cba");
+        assert_eq!(sender.finish(&mut receiver, 0, true), "cba");
+    }
 }
 
 #[test]
 fn a_leaders_transfer_does_not_continue_a_repairs_download() {
+    for sends_file_ids in [true, false] {
+        let [mut sender, mut receiver] = begin_with(false, sends_file_ids);
+        sender.write("acb");
+        sender.send(&mut receiver, 0, true);
+        sender.send(&mut receiver, RECORD_LEN, true);
+        assert_eq!(sender.finish(&mut receiver, 2 * RECORD_LEN, false), "abc");
+    }
+}
+
+#[test]
+fn a_transfer_resumes_after_a_repeated_first_chunk_and_a_restart_of_the_sender() {
     let [mut sender, mut receiver] = begin(false);
-    sender.write("acb");
-    sender.send(&mut receiver, 0, true);
-    sender.send(&mut receiver, RECORD_LEN, true);
-    assert_eq!(sender.finish(&mut receiver, 2 * RECORD_LEN, false), "abc");
+    sender.send(&mut receiver, RECORD_LEN, false);
+    let mut sender = Node::start(sender.id, sender.log);
+    assert_eq!(sender.send(&mut receiver, 0, false), Some(2 * RECORD_LEN));
+    assert_eq!(sender.send(&mut receiver, 2 * RECORD_LEN, false), None);
+    assert_eq!(receiver.keys(), "abc");
 }
 
 #[test]

@@ -34,6 +34,7 @@ const HAS_COMMIT: u8 = 1;
 const REPAIRS_ONLY: u8 = 2;
 const REJECTS_YOUR_LOG: u8 = 4;
 const DIALLED_STORED_ADDRESS: u8 = 8;
+const READS_FILE_IDS: u8 = 16;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Greeting {
@@ -53,6 +54,8 @@ pub(crate) struct SenderStatus {
     pub(super) rejects_your_log: bool,
     /// The sender has dialled the address that its log holds for the receiver.
     pub(super) dialled_stored_address: bool,
+    /// The sender accepts snapshot chunks with the id of their file: see `snapshot_file`.
+    pub(super) reads_file_ids: bool,
 }
 
 impl SenderStatus {
@@ -61,7 +64,8 @@ impl SenderStatus {
             flag(self.history.has_commit, HAS_COMMIT)
                 | flag(self.repairs_only, REPAIRS_ONLY)
                 | flag(self.rejects_your_log, REJECTS_YOUR_LOG)
-                | flag(self.dialled_stored_address, DIALLED_STORED_ADDRESS),
+                | flag(self.dialled_stored_address, DIALLED_STORED_ADDRESS)
+                | flag(self.reads_file_ids, READS_FILE_IDS),
         );
         body.extend(self.history.identity.into_iter().flat_map(ClusterIdentity::encode));
         body.resize(KNOWN_LEN.into(), 0);
@@ -78,6 +82,7 @@ impl SenderStatus {
             repairs_only: flags & REPAIRS_ONLY != 0,
             rejects_your_log: flags & REJECTS_YOUR_LOG != 0,
             dialled_stored_address: flags & DIALLED_STORED_ADDRESS != 0,
+            reads_file_ids: flags & READS_FILE_IDS != 0,
         })
     }
 }
@@ -158,6 +163,7 @@ mod tests {
         repairs_only: false,
         rejects_your_log: true,
         dialled_stored_address: true,
+        reads_file_ids: true,
     };
 
     #[test]

@@ -89,6 +89,7 @@ impl Default for PeerContext {
 pub(super) struct PeerInfo {
     pub(super) incarnation: u64,
     pub(super) supports_v4: bool,
+    pub(super) reads_file_ids: bool,
     pub(super) access: Access,
 }
 
@@ -286,6 +287,7 @@ impl Handshaker {
             rejects_your_log: verdict == Verdict::Log,
             dialled_stored_address: dialled
                 .is_some_and(|address| admission.addresses.get(&peer) == Some(&address)),
+            reads_file_ids: true,
         };
         Greeting { counters, founding: Some(founding), status: Some(status) }
     }
@@ -421,13 +423,12 @@ impl Handshaker {
             _ => {}
         }
         refusal(verdict, to)?;
-        let access = self.finish(&Exchange { hello, has_dialled: true, sent, received })?;
-        Ok(PeerInfo { incarnation: hello.incarnation, supports_v4, access })
+        self.finish_connection(&Exchange { hello, has_dialled: true, sent, received })
     }
 
     /// Performs the acceptor's side of the handshake. Returns the peer's hello, with `version` set
     /// to the negotiated version.
-    pub(super) fn accept(&self, stream: &mut Box<dyn Wire>) -> io::Result<(Hello, Access)> {
+    pub(super) fn accept(&self, stream: &mut Box<dyn Wire>) -> io::Result<(Hello, PeerInfo)> {
         let received = Hello::read(stream)?;
         let version = if received.verdict == SUPPORTS_V4 { VERSION } else { VERSION_3 };
         let hello = Hello { version, verdict: Verdict::Welcome, ..received };
@@ -444,8 +445,18 @@ impl Handshaker {
         refusal(verdict, hello.from)?;
         written?;
         let received = greets.then(|| Greeting::read(stream)).transpose()?;
-        let access = self.finish(&Exchange { hello, has_dialled: false, sent, received })?;
-        Ok((hello, access))
+        let peer =
+            self.finish_connection(&Exchange { hello, has_dialled: false, sent, received })?;
+        Ok((hello, peer))
+    }
+
+    fn finish_connection(&self, exchange: &Exchange) -> io::Result<PeerInfo> {
+        Ok(PeerInfo {
+            incarnation: exchange.hello.incarnation,
+            supports_v4: exchange.hello.version >= VERSION,
+            reads_file_ids: exchange.status().is_some_and(|status| status.reads_file_ids),
+            access: self.finish(exchange)?,
+        })
     }
 }
 

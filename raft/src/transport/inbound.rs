@@ -26,7 +26,7 @@ use super::{
     arrival::Arrival,
     decision::Access,
     frame,
-    handshake::Handshaker,
+    handshake::{Handshaker, PeerInfo},
     hello::Hello,
     notice::{self, Notice},
     probe,
@@ -243,7 +243,8 @@ fn spawn_connection(inbound: &Arc<Inbound>, stream: TcpStream) -> io::Result<()>
 fn serve(inbound: &Inbound, stream: TcpStream, number: u64) -> io::Result<()> {
     let result = run_handshake(inbound, stream);
     inbound.remove_pending(number);
-    let (hello, access, mut wire) = result.inspect_err(|error| inbound.refuse(None, error))?;
+    let (hello, peer, mut wire) = result.inspect_err(|error| inbound.refuse(None, error))?;
+    let access = peer.access;
     let key = ConnectionKey { peer: hello.from, purpose: hello.purpose, access };
     wire.socket().finish_handshake(WRITE_TIMEOUT)?;
     if !inbound.register(key, number, wire.socket().handle()?) {
@@ -257,7 +258,7 @@ fn serve(inbound: &Inbound, stream: TcpStream, number: u64) -> io::Result<()> {
     }
     let ended = match hello.purpose {
         Purpose::Messages(_) => receive(inbound, &hello, access, wire, &incoming),
-        Purpose::Repair => repair_server::serve(wire, inbound.message_bytes_max, |request| {
+        Purpose::Repair => repair_server::serve(wire, peer, inbound.message_bytes_max, |request| {
             (!inbound.is_stopped()).then(|| (inbound.hooks.on_repair_request)(hello.from, request))
         }),
     };
@@ -276,14 +277,14 @@ fn serve(inbound: &Inbound, stream: TcpStream, number: u64) -> io::Result<()> {
 fn run_handshake(
     inbound: &Inbound,
     stream: TcpStream,
-) -> io::Result<(Hello, Access, Box<dyn Wire>)> {
+) -> io::Result<(Hello, PeerInfo, Box<dyn Wire>)> {
     let socket = Socket::new(stream, HELLO_TIMEOUT)?;
     let mut wire: Box<dyn Wire> = match &inbound.security {
         Some(security) => security.accept(socket)?,
         None => Box::new(socket),
     };
-    let (hello, access) = inbound.handshaker.accept(&mut wire)?;
-    Ok((hello, access, wire))
+    let (hello, peer) = inbound.handshaker.accept(&mut wire)?;
+    Ok((hello, peer, wire))
 }
 
 fn receive(

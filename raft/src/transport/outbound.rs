@@ -26,6 +26,7 @@ use super::{
 };
 use crate::{
     codec::{Bincode, Codec},
+    message::Body,
     rollback::Connected,
 };
 
@@ -123,7 +124,12 @@ impl Sender {
         for notice in notices {
             self.append_notice(&notice);
         }
-        for Numbered { number, message } in messages {
+        for Numbered { number, mut message } in messages {
+            // If the frame is retried after a downgrade of the peer, that only rejects this chunk.
+            let reads_file_ids = self.open.as_ref().is_some_and(|open| open.to.peer.reads_file_ids);
+            if let (Body::Snapshot(chunk), false) = (&mut message.body, reads_file_ids) {
+                chunk.remove_file_id();
+            }
             let codec = self.link.codec;
             if let Err(error) =
                 frame::append(&mut self.buffer, number, |to| codec.encode(&message, to))

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{Wire, frame};
+use super::{Wire, frame, handshake::PeerInfo};
 use crate::{
     message::NodeId,
     repair::{REQUEST_BYTES_MAX, RepairData, RepairRequest, RepairResponse},
@@ -30,6 +30,7 @@ pub(super) fn write(wire: &mut Box<dyn Wire>, number: u64, bytes: &[u8]) -> io::
 /// Serves requests until the connection closes or the handler returns `None`.
 pub(super) fn serve(
     mut wire: Box<dyn Wire>,
+    peer: PeerInfo,
     bytes_max: u32,
     mut handler: impl FnMut(RepairRequest) -> Option<RepairResponse>,
 ) -> io::Result<()> {
@@ -38,7 +39,10 @@ pub(super) fn serve(
         let request = RepairRequest::decode(&body);
         let request =
             request.ok_or_else(|| frame::invalid_data("invalid repair request".to_owned()))?;
-        let Some(response) = handler(request) else { return Ok(()) };
+        let Some(mut response) = handler(request) else { return Ok(()) };
+        if let (RepairData::Snapshot(chunk), false) = (&mut response.data, peer.reads_file_ids) {
+            chunk.remove_file_id();
+        }
         let nothing = RepairResponse { commit: response.commit, data: RepairData::Nothing };
         let bytes = response.encode(u64::from(bytes_max)).or_else(|| {
             tracing::warn!("repair response exceeds the message size limit; sending an empty one");

@@ -14,6 +14,7 @@ use super::*;
 use crate::{tasks::Report, trace::Tracer};
 
 mod dead_connections;
+mod file_ids;
 mod hostile;
 pub(crate) mod ports;
 mod reconnect;

@@ -521,7 +521,7 @@ impl Machine {
 
     fn answer(&mut self, from: NodeId, request: &RepairRequest) -> RepairResponse {
         if !matches!(request, RepairRequest::End { .. }) {
-            return self.repair_server.answer(from, request, 0);
+            return self.repair_server.answer(request, 0);
         }
         let (mut out, request) = (Output::default(), request.clone());
         self.driver

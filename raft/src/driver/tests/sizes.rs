@@ -42,6 +42,6 @@ fn messages_with_empty_commands_fit_the_size_limit() {
         (3..200).map(|index| hardlog::types::FaultyEntry::new(log.id_at(index).unwrap(), None));
     let faulty = RepairRequest::Entries(faulty.collect());
     for request in [RepairRequest::Between { from: 1, anchor }, faulty] {
-        assert!(server.answer(2, &request, 0).encode(BYTES_MAX).is_some(), "{request:?}");
+        assert!(server.answer(&request, 0).encode(BYTES_MAX).is_some(), "{request:?}");
     }
 }

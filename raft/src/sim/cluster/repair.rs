@@ -57,7 +57,7 @@ impl SimCluster {
             return;
         }
         if let Some(recovery) = self.hosts.get_mut(&id).and_then(|host| host.recovery.as_mut()) {
-            let response = recovery.server.answer(by.node, request, 0);
+            let response = recovery.server.answer(request, 0);
             return self.send_repair_responses(id, vec![(by, response)]);
         }
         let skips_anchor_check = self.setting.patient_bug == Some(PatientBug::AnyStretch);

@@ -20,7 +20,7 @@ fn response(index: u64) -> RepairResponse {
     RepairResponse { commit: 4, data: RepairData::Entries { entries, unavailable: vec![] } }
 }
 
-fn start_with_handler(
+pub(super) fn start_with_handler(
     settings: &Settings,
     listener: TcpListener,
     on_repair_request: RequestHandler,
@@ -70,7 +70,7 @@ fn repair_requests_are_served_before_and_after_the_server_restarts() {
     assert!(responses.recv_timeout(Duration::from_millis(50)).is_err(), "node 9 is not a peer");
 }
 
-fn framed(number: u64, body: &[u8]) -> Vec<u8> {
+pub(super) fn framed(number: u64, body: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     let fill = |to: &mut Vec<u8>| -> Result<(), ()> {
         to.extend(body);
