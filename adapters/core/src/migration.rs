@@ -12,6 +12,8 @@ pub mod access;
 mod marker;
 mod once;
 mod origin;
+mod record;
+mod unrecorded;
 
 use std::{
     fs,
@@ -28,7 +30,7 @@ use hardlog::{
 
 pub use self::marker::OldLog;
 #[doc(hidden)]
-pub use self::once::{MigrateOnce, lacks_entry};
+pub use self::{once::MigrateOnce, record::StoreState, unrecorded::lacks_entry};
 
 /// Bytes of entries read at a time during verification.
 const CHUNK_LEN: u64 = 4 << 20;
@@ -113,12 +115,12 @@ pub enum MigrationError {
          group, or use Migration for many groups"
     )]
     NotSingleLog,
-    /// `open_or_migrate` found that the old store was restored and used after its migration.
+    /// `open_or_migrate` found that the old store has changed since its migration.
     #[error(
-        "cannot open {}: the old store that it replaced has entries or a vote that it lacks, as \
-         after a rollback; if the node never reached its peers or clients on this log, move the log \
-         away and start again, and if it has not run on the old store since the migration, create \
-         the empty file {}; otherwise replace this member",
+        "cannot open {}: the old store that it replaced has other entries or another vote than \
+         were copied, as after a rollback; if the node never reached its peers or clients on this \
+         log, move the log away and start again, and if it has not run on the old store since the \
+         migration, create the empty file {}; otherwise replace this member",
         dir.display(), marker.display()
     )]
     OldStoreAhead {
@@ -127,11 +129,11 @@ pub enum MigrationError {
         /// The missing file that would record the migration.
         marker: PathBuf,
     },
-    /// `open_or_migrate` could not check whether an unmarked old store is ahead of the log.
+    /// `open_or_migrate` could not check whether an unmarked old store has changed.
     #[error(
         "cannot compare {} with the old store that it replaced: {source}; remove the cause and start \
-         again, or, if the node has not run on the old store since the migration, create the empty \
-         file {}",
+         again, or, if the old store is deleted or the node has not run on it since the migration, \
+         create the empty file {}; otherwise replace this member",
         dir.display(), marker.display()
     )]
     NotCompared {
@@ -139,7 +141,7 @@ pub enum MigrationError {
         dir: PathBuf,
         /// The missing file that would record the migration.
         marker: PathBuf,
-        /// Why the old store could not be copied.
+        /// Why the old store could not be read or compared.
         source: BoxError,
     },
 }
@@ -155,15 +157,51 @@ impl MigrationError {
 /// [`finish`](Self::finish). Dropping it discards the copy. All methods block on the disk.
 #[derive(Debug)]
 pub struct Migration {
+    /// A comparison creates this only if it needs a copy, so that it works on a full disk.
+    staged: Option<Staged>,
+    target: PathBuf,
+    options: Options,
+    /// The number of copies that were begun. If it exceeds the length of `finished`, one failed.
+    started_count: usize,
+    finished: Vec<CopiedLog>,
+    /// The state of the single log's source.
+    source: Option<StoreState>,
+    purpose: Purpose,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Purpose {
+    /// The copy becomes the log.
+    Publish,
+    /// The copy is compared with an existing log, and then discarded.
+    CompareCopy,
+    /// Only the source's state is needed.
+    CompareState,
+}
+
+/// The copy in its temporary directory.
+#[derive(Debug)]
+struct Staged {
     /// Declared before `staging`, so that the files are closed before they are removed.
     groups: Groups,
     staging: Staging,
-    target: PathBuf,
-    options: Options,
-    /// The number of calls to `start_log`. If it exceeds the length of `finished`, a copy failed.
-    started_count: usize,
-    finished: Vec<CopiedLog>,
-    is_comparison: bool,
+}
+
+impl Staged {
+    fn create(target: &Path, options: &Options) -> Result<Self> {
+        let staging = staging_of(target);
+        if staging.exists() {
+            discard_unfinished(&staging)?;
+        }
+        access::create_log_dir(&staging, target).map_err(io_error("create", &staging))?;
+        let groups = Groups::create(&staging, options.clone()).inspect_err(|error| {
+            // A node may start after all, and need the space. Other errors include a rival's lock.
+            if error.is_shortage() {
+                drop(Staging(staging.clone()));
+            }
+        })?;
+        Ok(Self { groups, staging: Staging(staging) })
+    }
 }
 
 /// What a migration has copied from one source.
@@ -205,39 +243,44 @@ impl Migration {
             Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(io_error("list", dir)(e)),
             _ => {}
         }
-        Ok(Self { is_comparison: false, ..Self::beside(target, options)? })
+        let mut migration = Self::new(target, options, Purpose::Publish);
+        migration.staged()?;
+        Ok(migration)
     }
 
-    /// Starts a copy in the sibling of `target`, to compare it with the log there.
-    fn beside(target: PathBuf, options: Options) -> Result<Self> {
-        let staging = staging_of(&target);
-        if staging.exists() {
-            discard_unfinished(&staging)?;
-        }
-        access::create_log_dir(&staging, &target).map_err(io_error("create", &staging))?;
-        let groups = Groups::create(&staging, options.clone()).inspect_err(|error| {
-            // A node may start after all, and need the space. Other errors include a rival's lock.
-            if error.is_shortage() {
-                drop(Staging(staging.clone()));
-            }
-        })?;
-        let staging = Staging(staging);
-        Ok(Self {
-            groups,
-            staging,
-            target,
-            options,
-            started_count: 0,
-            finished: Vec::new(),
-            is_comparison: true,
-        })
+    fn new(target: PathBuf, options: Options, purpose: Purpose) -> Self {
+        let finished = Vec::new();
+        Self { staged: None, target, options, started_count: 0, finished, source: None, purpose }
+    }
+
+    fn staged(&mut self) -> Result<&Staged> {
+        let staged = match self.staged.take() {
+            Some(staged) => staged,
+            None => Staged::create(&self.target, &self.options)?,
+        };
+        Ok(self.staged.insert(staged))
     }
 
     /// For adapters: whether the copy is only compared with an existing log, and then discarded.
     #[doc(hidden)]
     #[must_use]
     pub const fn is_comparison(&self) -> bool {
-        self.is_comparison
+        !matches!(self.purpose, Purpose::Publish)
+    }
+
+    /// For adapters: takes the result of reading a source's state, before [`Self::start_log`].
+    /// Returns whether the source must be copied too.
+    ///
+    /// # Errors
+    /// That of `state`.
+    #[doc(hidden)]
+    pub fn note_source(&mut self, group: Option<u64>, state: Result<StoreState>) -> Result<bool> {
+        let state = state.inspect_err(|_| self.started_count += 1)?;
+        if group.is_some() {
+            return Ok(true);
+        }
+        self.source = Some(state);
+        Ok(self.purpose != Purpose::CompareState)
     }
 
     /// For adapters: starts the copy of one group, or of the directory's single log for `None`.
@@ -247,7 +290,8 @@ impl Migration {
     #[doc(hidden)]
     pub fn start_log(&mut self, group: Option<u64>) -> Result<LogCopy<'_>> {
         self.started_count += 1;
-        let log = group.map_or_else(|| self.groups.default_log(), |key| self.groups.add(key))?;
+        let groups = &self.staged()?.groups;
+        let log = group.map_or_else(|| groups.default_log(), |key| groups.add(key))?;
         Ok(LogCopy { migration: self, group, log, hasher: DefaultHasher::new() })
     }
 
@@ -280,7 +324,8 @@ impl Migration {
     /// final directory sync failed, in which case it is complete.
     pub fn finish(self) -> Result<()> {
         self.check_complete()?;
-        let Self { groups, staging, target, options, finished, .. } = self;
+        let Self { staged, target, options, finished, .. } = self;
+        let Staged { groups, staging } = staged.ok_or(MigrationError::Incomplete)?;
         // DURABILITY: syncs every group before the directory gets its name.
         groups.close()?;
         let (groups, _) = Groups::open(&staging.0, options)?;

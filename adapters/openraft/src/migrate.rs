@@ -9,7 +9,7 @@ mod methods;
 use std::{cmp::Ordering, ops::Range};
 
 use hardlog::{Batch, Class, Entry, EntryId, Index, Log};
-use hardlog_adapter_core::migration::{LogCopy, MigrationError, lacks_entry};
+use hardlog_adapter_core::migration::{LogCopy, Migration, MigrationError, StoreState};
 
 pub(crate) use self::methods::migration_methods;
 use crate::{
@@ -41,7 +41,25 @@ pub(crate) struct Copier<'a> {
 }
 
 impl<'a> Copier<'a> {
-    pub(crate) fn new(mut copy: LogCopy<'a>, state: SourceState) -> Result<Self> {
+    /// Takes the result of reading the source's state. Returns `None` if `migration` needs no more.
+    pub(crate) fn start(
+        migration: &'a mut Migration,
+        group: Option<u64>,
+        state: Result<SourceState>,
+    ) -> Result<Option<Self>> {
+        let state = match state {
+            Ok(state) => state,
+            Err(error) => return migration.note_source(group, Err(error)).map(|_| None),
+        };
+        let stored = StoreState {
+            last: state.last.or(state.purged),
+            vote: state.vote.clone(),
+            commit: state.committed.map(|id| id.index),
+        };
+        if !migration.note_source(group, Ok(stored))? {
+            return Ok(None);
+        }
+        let mut copy = migration.start_log(group)?;
         let mut batch = Batch::new();
         batch.reset(0, None);
         if let Some(purged) = state.purged {
@@ -52,7 +70,7 @@ impl<'a> Copier<'a> {
         }
         batch.save_meta(COMMITTED, Class::Ordered, codec::encode_id(state.committed));
         copy.log().write(&batch)?;
-        Ok(Self { copy, state, chunk: Vec::new(), chunk_len: 0 })
+        Ok(Some(Self { copy, state, chunk: Vec::new(), chunk_len: 0 }))
     }
 
     /// The entries to read next, or `None` once all are copied. A source cannot be asked for a
@@ -97,17 +115,12 @@ impl<'a> Copier<'a> {
     }
 }
 
-/// Whether `old` has a vote that is later than that of `log`, or conflicts with it, or has committed
-/// an entry that `log` lacks.
-pub(crate) fn has_later_state<V, K: Codec<V>>(
+/// Whether `old` has a vote that is later than that of `log`, or conflicts with it.
+pub(crate) fn has_later_vote<V, K: Codec<V>>(
     old: &Log,
     log: &Log,
     compare: fn(&V, &V) -> Option<Ordering>,
 ) -> bool {
-    let committed = old.meta(COMMITTED).and_then(|bytes| codec::decode_id(&bytes).ok().flatten());
-    if committed.is_some_and(|id| lacks_entry(old, log, id.index)) {
-        return true;
-    }
     match [old, log].map(|log| K::decode(&log.meta(VOTE)?).ok()) {
         [Some(old), Some(vote)] => compare(&old, &vote).is_none_or(Ordering::is_gt),
         [old, _] => old.is_some(),

@@ -12,7 +12,7 @@ use std::{
 use hardlog::{
     Batch, Class, EntryId, HardState, Index, Log, Options, RecoveryReport, SnapshotMark,
 };
-use hardlog_adapter_core::migration::{MigrateOnce, Migration, MigrationError, OldLog};
+use hardlog_adapter_core::migration::{MigrateOnce, Migration, MigrationError, OldLog, StoreState};
 use tikv_raft::{
     GetEntriesContext, Storage, StorageError,
     eraftpb::{ConfState, Snapshot},
@@ -57,6 +57,23 @@ impl<'a, S: Storage> Source<'a, S> {
 
     fn snapshot_id(&self) -> Option<EntryId> {
         self.snapshot.map(Snapshot::get_metadata).map(|meta| EntryId::new(meta.index, meta.term))
+    }
+
+    /// Unlike [`Self::state`], this does not depend on the state machine, which runs on after the
+    /// migration.
+    fn store_state(&self) -> tikv_raft::Result<StoreState> {
+        let stored = self.storage.initial_state()?.hard_state;
+        let index = self.storage.last_index()?;
+        let term = match (index > 0).then(|| self.storage.term(index)).transpose() {
+            Err(tikv_raft::Error::Store(StorageError::Compacted)) => Some(0),
+            term => term?,
+        };
+        let vote = [stored.term, stored.vote];
+        Ok(StoreState {
+            last: term.map(|term| EntryId::new(index, term)),
+            vote: (vote != [0, 0]).then(|| vote.map(u64::to_le_bytes).concat()),
+            commit: Some(stored.commit).filter(|commit| *commit > 0),
+        })
     }
 
     fn state(&self) -> tikv_raft::Result<State> {
@@ -105,7 +122,8 @@ pub fn migrate<S: Storage>(
 
 /// As [`open_log`](crate::open_log), but first migrates the old store if `dir` holds no log yet. Call
 /// it at every start. `old` is the old store's file or directory. `copy` is called only while
-/// that is unmarked; it opens that store and passes it to [`copy_log`], with `None` as the group.
+/// that is unmarked; it opens that store and passes it to [`copy_log`], with `None` as the group. If
+/// it finds no store, it returns `Ok` without that call.
 ///
 /// The call can be killed at any step. Before it returns, it creates the file `migrated-to-hardlog`
 /// in `old`, or with that suffix beside it, and then never copies that store again. Until then
@@ -137,6 +155,9 @@ pub fn copy_log<S: Storage>(
     migration: &mut Migration,
     group: Option<u64>,
 ) -> Result<()> {
+    if !migration.note_source(group, source.store_state().map_err(MigrationError::from_source))? {
+        return Ok(());
+    }
     let is_comparison = migration.is_comparison();
     let mut copy = migration.start_log(group)?;
     let source = if is_comparison { &source.for_comparison()? } else { source };

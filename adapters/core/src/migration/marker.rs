@@ -65,6 +65,12 @@ impl Marker {
         self.path.try_exists().map_err(io_error("look for", &self.path))
     }
 
+    /// Whether the old store's path is a directory without any file.
+    pub(super) fn is_in_empty_directory(&self) -> bool {
+        let names = self.path.parent().and_then(|dir| fs::read_dir(dir).ok());
+        names.is_some_and(|mut names| names.next().is_none())
+    }
+
     /// Whether `log` is the pending copy, and has not gained an entry or a vote since.
     pub(super) fn is_pending(&self, log: &Log) -> Result<bool> {
         match fs::read(&self.pending) {

@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | present | missing or marked | open |
 //! | the pending copy | unmarked | discard the log, and continue as if it were missing |
-//! | has this store as its [`Origin`] | unmarked | fail if the old store is ahead, or was marked and is unreadable; otherwise open |
+//! | has this store as its [`Origin`] | unmarked | open if the old store is empty, is as its [`Record`] says, or never existed; otherwise fail |
 //! | any other | unmarked | if the old store is empty, mark it and open; otherwise fail |
 //! | missing | marked | fail |
 //! | missing | unmarked, has data | copy, write the pending file, publish, open, and mark |
@@ -16,7 +16,7 @@
 //! INVARIANT: the log is returned only once its name and the marker are durable.
 //!
 //! INVARIANT: an old store with data is marked only by the call that has copied it, or has
-//! found that the log which replaced it is not behind.
+//! found it unchanged.
 
 use std::{
     any::Any,
@@ -24,17 +24,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use hardlog::{Error, Index, Log, Options, RecoveryReport};
+use hardlog::{Error, Log, Options, RecoveryReport};
 
 use super::{
-    Migration, MigrationError, OldLog, Result, io_error, marker::Marker, origin::Origin, resolve,
-    staging_of, sync_parent,
+    Migration, MigrationError, OldLog, Purpose, Result, io_error,
+    marker::Marker,
+    origin::Origin,
+    record::{Record, StoreState},
+    resolve, staging_of, sync_parent,
+    unrecorded::{self, Relation},
 };
 use crate::open::open_log;
-
-/// How stores and operating systems report a missing store, and a full disk.
-const MISSING: &[&str] = &["no such file", "not found", "does not exist", "cannot find"];
-const FULL: &[&str] = &["no space left", "not enough space", "quota exceeded", "disk is full"];
 
 type Opened = (Log, RecoveryReport);
 
@@ -55,8 +55,16 @@ enum Step {
     Copy(Migration, Marker),
     /// The copy only shows whether the old store is empty, for a log that was not made in its place.
     Inspect(Migration, Marker, Box<Opened>),
-    /// The copy only shows whether the old store is ahead of the log that has replaced it.
-    Compare(Migration, Marker, Box<Opened>),
+    /// The old store is only compared with what the log has replaced.
+    Compare(Box<Comparison>),
+}
+
+#[derive(Debug)]
+struct Comparison {
+    migration: Migration,
+    marker: Marker,
+    record: Option<Record>,
+    opened: Opened,
 }
 
 impl MigrateOnce {
@@ -83,9 +91,8 @@ impl MigrateOnce {
     pub fn migration(&mut self) -> Option<&mut Migration> {
         match &mut self.step {
             Step::Open(..) => None,
-            Step::Copy(migration, _)
-            | Step::Inspect(migration, ..)
-            | Step::Compare(migration, ..) => Some(migration),
+            Step::Copy(migration, _) | Step::Inspect(migration, ..) => Some(migration),
+            Step::Compare(comparison) => Some(&mut comparison.migration),
         }
     }
 
@@ -111,56 +118,34 @@ impl MigrateOnce {
         self.finish_after(Ok(()), |_, _| false)
     }
 
-    /// As [`Self::finish`], given the result of the copy. `has_later_state` compares the copy with the
-    /// log, for an adapter whose vote and commit index are not in the hard state.
+    /// As [`Self::finish`], given the result of the copy. For a log without a record of its old
+    /// store, `has_later_vote` compares the copy with the log, if the vote is not in the hard state.
     ///
     /// # Errors
     /// Those of [`Self::finish`]; `OldStoreAhead`; `NotCompared`; that of the copy.
     pub fn finish_after(
         self,
         copied: Result<()>,
-        has_later_state: fn(&Log, &Log) -> bool,
+        has_later_vote: fn(&Log, &Log) -> bool,
     ) -> Result<Opened> {
         let Self { dir, options, origin, step } = self;
-        if let Step::Compare(migration, marker, opened) = &step {
-            // Even a partial copy may show this.
-            let is_later = match migration.groups.default_log() {
-                Ok(old) => is_ahead(&old, &opened.0) || has_later_state(&old, &opened.0),
-                Err(_) if copied.is_err() => false,
-                Err(error) => return Err(error.into()),
-            };
-            if is_later {
-                return Err(MigrationError::OldStoreAhead { dir, marker: marker.path.clone() });
-            }
-        }
-        let step = match (step, copied) {
-            (Step::Compare(migration, marker, opened), Err(error)) => {
-                let is_deleted = migration.started_count == 0 && mentions(&error, MISSING);
-                let has_no_store = is_deleted || !origin.was_marked(&opened.0)?;
-                skip_comparison(&dir, marker, error, has_no_store)?;
-                Step::Open(*opened, None)
-            }
-            (step, copied) => copied.map(|()| step)?,
-        };
         let (opened, marker) = match step {
             Step::Open(opened, marker) => (opened, marker),
             Step::Copy(migration, marker) => {
-                publish(migration, &marker)?;
+                copied?;
+                publish(migration, Some(&marker))?;
                 (open(&dir, &options).map_err(MigrationError::Open)?, Some(marker))
             }
             Step::Inspect(migration, marker, opened) => {
+                copied?;
                 check_single_log(&migration)?;
-                if migration.copied().iter().any(|copied| !copied.is_empty) {
+                if migration.check_not_empty().is_ok() {
                     return Err(MigrationError::NotMigrated { dir, marker: marker.path });
                 }
                 marker.create()?;
                 (*opened, Some(marker))
             }
-            Step::Compare(migration, marker, opened) => {
-                check_single_log(&migration)?;
-                // This marker only saves the next start a comparison, so the disk may be full.
-                (*opened, marker.create().is_ok().then_some(marker))
-            }
+            Step::Compare(comparison) => comparison.finish(copied, &origin, has_later_vote)?,
         };
         // DURABILITY: an earlier start may have been killed between the rename and its sync. A power
         // cut would then remove a log on which the node has voted.
@@ -168,6 +153,79 @@ impl MigrateOnce {
         marker.as_ref().map_or(Ok(()), Marker::confirm)?;
         origin.record(&opened.0, marker.is_some())?;
         Ok(opened)
+    }
+}
+
+impl Comparison {
+    /// Returns the log, and the marker if the old store has one now.
+    fn finish(
+        mut self,
+        copied: Result<()>,
+        origin: &Origin,
+        has_later_vote: fn(&Log, &Log) -> bool,
+    ) -> Result<(Opened, Option<Marker>)> {
+        if let Err(error) = copied {
+            // The error itself shows nothing: a damaged store also reports missing files or keys.
+            if self.may_have_store(origin)? {
+                return Err(self.not_compared(error));
+            }
+            tracing::warn!(
+                dir = %self.migration.target.display(),
+                %error,
+                "cannot read an old store, and opens the log because none is known to exist; if the \
+                 node has run on one since this log was created, stop it and replace it with a new \
+                 member"
+            );
+            return Ok((self.opened, None));
+        }
+        check_single_log(&self.migration)?;
+        match self.relation(has_later_vote)? {
+            // This marker only saves the next start a comparison, so the disk may be full.
+            Relation::Continued => {
+                Ok((self.opened, self.marker.create().is_ok().then_some(self.marker)))
+            }
+            Relation::Diverged => Err(MigrationError::OldStoreAhead {
+                dir: self.migration.target,
+                marker: self.marker.path,
+            }),
+            Relation::Compacted(index) => Err(self.not_compared(format!(
+                "entry {index}, the old store's last, is compacted, and the release that migrated \
+                 the store kept no record of it"
+            ))),
+        }
+    }
+
+    /// False if the log has never had an old store, or if nothing is left at its path.
+    fn may_have_store(&self, origin: &Origin) -> Result<bool> {
+        let log = &self.opened.0;
+        let is_used = |record: &Record| !record.matches(log, &StoreState::default());
+        let had_store = self.record.as_ref().is_some_and(is_used) || origin.was_marked(log)?;
+        Ok(had_store && !self.marker.is_in_empty_directory())
+    }
+
+    fn relation(&mut self, has_later_vote: fn(&Log, &Log) -> bool) -> Result<Relation> {
+        let log = &self.opened.0;
+        if let (Some(record), Some(state)) = (&self.record, &self.migration.source) {
+            // Many stores are created empty when they are opened after their deletion.
+            let is_unchanged = state.is_unused() || record.matches(log, state);
+            return Ok(if is_unchanged { Relation::Continued } else { Relation::Diverged });
+        }
+        if self.migration.check_not_empty().is_err() {
+            return Ok(Relation::Continued);
+        }
+        let old = self.migration.staged()?.groups.default_log()?;
+        if has_later_vote(&old, log) {
+            return Ok(Relation::Diverged);
+        }
+        Ok(unrecorded::relation(&old, log))
+    }
+
+    fn not_compared(self, cause: impl Into<super::BoxError>) -> MigrationError {
+        MigrationError::NotCompared {
+            dir: self.migration.target,
+            marker: self.marker.path,
+            source: cause.into(),
+        }
     }
 }
 
@@ -183,17 +241,14 @@ fn step_with_log(
         marked_or_missing => return Ok(Step::Open(opened, marked_or_missing)),
     };
     if !marker.is_pending(&opened.0)? {
-        let migration = Migration::beside(dir.to_owned(), options.clone());
+        let migration = |purpose| Migration::new(dir.to_owned(), options.clone(), purpose);
         if !origin.is_recorded(&opened.0)? {
-            return Ok(Step::Inspect(migration?, marker, Box::new(opened)));
+            return Ok(Step::Inspect(migration(Purpose::CompareCopy), marker, Box::new(opened)));
         }
-        return Ok(match migration {
-            Ok(migration) => Step::Compare(migration, marker, Box::new(opened)),
-            Err(error) => {
-                skip_comparison(dir, marker, error, !origin.was_marked(&opened.0)?)?;
-                Step::Open(opened, None)
-            }
-        });
+        let record = Record::read(dir)?;
+        let purpose = if record.is_some() { Purpose::CompareState } else { Purpose::CompareCopy };
+        let migration = migration(purpose);
+        return Ok(Step::Compare(Box::new(Comparison { migration, marker, record, opened })));
     }
     tracing::info!(dir = %dir.display(), "the last migration did not finish; copying again");
     drop(opened);
@@ -202,66 +257,6 @@ fn step_with_log(
     // DURABILITY: the copy must not return after it was emptied, or its pending file replaced.
     sync_parent(dir)?;
     Ok(Step::Copy(Migration::begin(dir, options.clone())?, marker))
-}
-
-/// A node must start on a full disk, and if only its state machine has files at the old path.
-/// Any other error may hide a store that is ahead.
-fn skip_comparison(
-    dir: &Path,
-    marker: Marker,
-    error: MigrationError,
-    has_no_store: bool,
-) -> Result<()> {
-    let is_full =
-        matches!(error, MigrationError::Target(Error::Full { .. })) || mentions(&error, FULL);
-    if !is_full && !has_no_store {
-        let source = Box::new(error);
-        return Err(MigrationError::NotCompared {
-            dir: dir.to_owned(),
-            marker: marker.path,
-            source,
-        });
-    }
-    tracing::warn!(
-        dir = %dir.display(),
-        %error,
-        "cannot compare the log with the unmarked old store, and opens the log; if the node has run \
-         on the old store since its migration, stop it and replace it with a new member"
-    );
-    Ok(())
-}
-
-/// The error of an old store may be only a text.
-fn mentions(error: &MigrationError, phrases: &[&str]) -> bool {
-    let text = error.to_string().to_lowercase();
-    phrases.iter().any(|phrase| text.contains(phrase))
-}
-
-/// Whether `old` has a term, a vote or an entry that `log` should have, and lacks.
-fn is_ahead(old: &Log, log: &Log) -> bool {
-    let [old_state, state] = [old, log].map(Log::hard_state);
-    let has_other_vote = old_state.vote.is_some() && old_state.vote != state.vote;
-    if old_state.term > state.term || old_state.term == state.term && has_other_vote {
-        return true;
-    }
-    if old_state.commit > 0 && lacks_entry(old, log, old_state.commit) {
-        return true;
-    }
-    let Some(old_last) = old.last_id() else { return false };
-    // A later leader may have overwritten the uncommitted entries.
-    log.last_id().is_none_or(|last| {
-        old_last.term > last.term
-            || old_last.term == last.term && lacks_entry(old, log, old_last.index)
-    })
-}
-
-/// For adapters: whether `log` ends before the entry of `old` at `index`, or has another one there.
-#[must_use]
-pub fn lacks_entry(old: &Log, log: &Log, index: Index) -> bool {
-    match (old.at(index), log.at(index)) {
-        (Ok(old_entry), Ok(entry)) => old_entry != entry,
-        _ => index >= log.next_log_index(),
-    }
 }
 
 fn step_without_log(
@@ -276,25 +271,32 @@ fn step_without_log(
         }
         Some(marker) => Ok(Step::Copy(Migration::begin(dir, options.clone())?, marker)),
         None if options.creates_if_missing() => {
-            warn_of_empty_start(dir);
             // A new log is published like a copy. The leftovers of an interrupted `Log::create`
             // would keep a later start from migrating into the directory.
-            let mut migration = Migration::begin(dir, options.clone())?;
-            migration.start_log(None)?.finish();
-            migration.finish()?;
+            publish(Migration::begin(dir, options.clone())?, None)?;
             Ok(Step::Open(open(dir, options).map_err(MigrationError::Open)?, None))
         }
         None => Err(MigrationError::Open(missing)),
     }
 }
 
-fn publish(migration: Migration, marker: &Marker) -> Result<()> {
+/// `marker` is `None` if there is no old store.
+fn publish(mut migration: Migration, marker: Option<&Marker>) -> Result<()> {
     check_single_log(&migration)?;
+    if migration.started_count == 0 {
+        migration.source = Some(StoreState::default());
+        migration.start_log(None)?.finish();
+    }
     match migration.check_not_empty() {
         Err(_) if migration.options.creates_if_missing() => warn_of_empty_start(&migration.target),
         checked => checked?,
     }
-    marker.set_pending(&migration.groups.default_log()?)?;
+    let source = migration.source.take();
+    let staged = migration.staged()?;
+    let log = staged.groups.default_log()?;
+    source.map_or(Ok(()), |state| Record::write(&staged.staging.0, &log, &state))?;
+    marker.map_or(Ok(()), |marker| marker.set_pending(&log))?;
+    drop(log);
     migration.finish()
 }
 
@@ -308,8 +310,11 @@ fn warn_of_empty_start(dir: &Path) {
     );
 }
 
+/// A function that succeeds without a copy has found no old store, which equals an empty one.
 fn check_single_log(migration: &Migration) -> Result<()> {
-    migration.check_complete()?;
+    if migration.started_count > 0 {
+        migration.check_complete()?;
+    }
     let has_group = migration.copied().iter().any(|copied| copied.group.is_some());
     if has_group { Err(MigrationError::NotSingleLog) } else { Ok(()) }
 }

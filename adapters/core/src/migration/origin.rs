@@ -2,7 +2,7 @@
 //!
 //! The old path may outlive the old log and its marker, or appear only after a new member has
 //! started, because the state machine keeps its files there. Data at that path is therefore an
-//! error only if it is ahead of the log. The record names the path, so that a start with a corrected
+//! error only if it is a store that has changed. The record names the path, so that a start with a corrected
 //! one still finds the store that a wrong one has missed.
 //!
 //! It is a file because applications may use all the metadata slots that the adapters leave free.

@@ -1,6 +1,10 @@
 //! A migration publishes a complete, verified directory or nothing.
 
+use hardlog::EntryId;
+
 use super::*;
+
+mod rollback;
 
 fn options() -> Options {
     Options::new().segment_size(1 << 20)
@@ -42,10 +46,10 @@ fn one_failed_copy_fails_the_whole_migration() {
 #[test]
 fn a_copy_that_reads_back_differently_is_not_published() {
     let root = tempfile::tempdir().unwrap();
-    let migration = copied(&root.path().join("log"));
+    let mut migration = copied(&root.path().join("log"));
     let mut batch = hardlog::Batch::new();
     batch.trim_tail(1).append([Entry::new(1, 1, "other")]);
-    migration.groups.default_log().unwrap().write(&batch).unwrap();
+    migration.staged().unwrap().groups.default_log().unwrap().write(&batch).unwrap();
     assert!(matches!(migration.finish(), Err(MigrationError::Mismatch(None))));
     assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
 }
@@ -103,7 +107,11 @@ fn start(
 ) -> Result<(Log, bool)> {
     let mut once = MigrateOnce::begin(dir, options, old)?;
     let is_copied = once.migration().is_some();
-    if let Some(migration) = once.migration() {
+    let state =
+        StoreState { last: has_data.then_some(EntryId::new(1, 1)), ..StoreState::default() };
+    if let Some(migration) = once.migration()
+        && migration.note_source(None, Ok(state))?
+    {
         let mut copy = migration.start_log(None)?;
         if has_data {
             copy.append(&[Entry::new(1, 1, "copied")])?;
@@ -312,91 +320,4 @@ fn a_start_that_copies_a_group_changes_nothing() {
     copy.finish();
     assert!(matches!(once.finish(), Err(MigrationError::NotSingleLog)));
     assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
-}
-
-/// An operator has restored the old store from before its migration, and run the old release on it.
-#[test]
-fn a_restored_old_store_is_refused_if_it_is_ahead_of_the_log() {
-    // The term, the vote, the commands after the copied one, and whether that is ahead.
-    let stores: [(u64, u64, &[&str], bool); 6] = [
-        (1, 2, &[], false),
-        (2, 1, &["new"], false),
-        (2, 1, &["new", "more"], true),
-        (2, 1, &["other"], true),
-        (2, 3, &[], true),
-        (3, 1, &[], true),
-    ];
-    for (term, vote, commands, is_ahead) in stores {
-        let root = tempfile::tempdir().unwrap();
-        let (dir, old) = (root.path().join("log"), root.path().join("old"));
-        fs::create_dir(&old).unwrap();
-        let (mut log, _) = start(&dir, options(), &old, true).unwrap();
-        log.save_vote(2, 1).unwrap();
-        log.append_commands(2, ["new"]).unwrap();
-        log.close().unwrap();
-        let marker = marker::Marker::of(&(&old).into()).unwrap().unwrap().path;
-        fs::remove_file(&marker).unwrap();
-
-        let mut once = MigrateOnce::begin(&dir, options(), &old).unwrap();
-        let mut copy = once.migration().unwrap().start_log(None).unwrap();
-        copy.log().save_vote(term, vote).unwrap();
-        copy.append(&[Entry::new(1, 1, "copied")]).unwrap();
-        for (index, command) in (2..).zip(commands) {
-            copy.append(&[Entry::new(index, term, *command)]).unwrap();
-        }
-        copy.finish();
-        let is_refused = matches!(once.finish(), Err(MigrationError::OldStoreAhead { .. }));
-        assert_eq!((is_refused, marker.exists()), (is_ahead, !is_ahead), "{term} {commands:?}");
-    }
-}
-
-/// Returns a migrated log, and the marker that its old store has lost.
-fn migrate_and_unmark(dir: &Path, old: &Path) -> (Log, PathBuf) {
-    fs::create_dir(old).unwrap();
-    let (log, _) = start(dir, options(), old, true).unwrap();
-    let marker = marker::Marker::of(&old.into()).unwrap().unwrap().path;
-    fs::remove_file(&marker).unwrap();
-    (log, marker)
-}
-
-#[test]
-fn a_comparison_that_fails_stops_the_start_unless_the_disk_is_full() {
-    let root = tempfile::tempdir().unwrap();
-    let (dir, old) = (root.path().join("log"), root.path().join("old"));
-    let (log, marker) = migrate_and_unmark(&dir, &old);
-    log.close().unwrap();
-    for cause in ["Permission denied", "Too many open files", "the lock is held"] {
-        let once = MigrateOnce::begin(&dir, options(), &old).unwrap();
-        let refused = once.finish_after(Err(MigrationError::from_source(cause)), |_, _| false);
-        let text = refused.unwrap_err().to_string();
-        assert!(text.contains(cause) && text.contains(marker.to_str().unwrap()), "{text}");
-    }
-    for (command, opens) in [("copied", true), ("other", false)] {
-        let mut once = MigrateOnce::begin(&dir, options(), &old).unwrap();
-        let mut copy = once.migration().unwrap().start_log(None).unwrap();
-        copy.append(&[Entry::new(1, 1, command)]).unwrap();
-        drop(copy);
-        let full = hardlog::Error::from(io::Error::from(io::ErrorKind::StorageFull));
-        assert_eq!(once.finish_after(Err(full.into()), |_, _| false).is_ok(), opens);
-        assert!(!marker.exists() && !staging_of(&dir).exists());
-    }
-}
-
-#[test]
-fn a_tail_that_a_later_leader_has_overwritten_is_ahead_only_if_it_was_committed() {
-    for (last, commit) in [(2, 1), (3, 1), (2, 2), (3, 3)] {
-        let root = tempfile::tempdir().unwrap();
-        let (dir, old) = (root.path().join("log"), root.path().join("old"));
-        let (mut log, _) = migrate_and_unmark(&dir, &old);
-        log.save_vote(2, 1).unwrap();
-        log.append_commands(2, ["new"]).unwrap();
-        log.close().unwrap();
-
-        let mut once = MigrateOnce::begin(&dir, options(), &old).unwrap();
-        let mut copy = once.migration().unwrap().start_log(None).unwrap();
-        (1..=last).for_each(|index| copy.append(&[Entry::new(index, 1, "copied")]).unwrap());
-        copy.log().save_commit(commit).unwrap();
-        copy.finish();
-        assert_eq!(once.finish().is_ok(), commit == 1, "{last} {commit}");
-    }
 }

@@ -57,7 +57,7 @@ macro_rules! migration_methods {
             let copy = std::panic::AssertUnwindSafe(copy);
             let copied = futures_util::FutureExt::catch_unwind(copy).await;
             let copied = copied.unwrap_or_else(|panic| Err(once.error_of_panic(panic)));
-            once.finish_after(copied, |old, log| has_later_state::<$vote, K>(old, log, $compare))
+            once.finish_after(copied, |old, log| has_later_vote::<$vote, K>(old, log, $compare))
         }
 
         /// Adds one log to a migration: as the group with this key, or as the single log for
@@ -72,8 +72,8 @@ macro_rules! migration_methods {
             group: Option<u64>,
         ) -> Result<()> {
             codec::warn_if_positional::<K>();
-            let mut copier =
-                Copier::new(migration.start_log(group)?, Self::state_of(source).await?)?;
+            let state = Self::state_of(source).await;
+            let Some(mut copier) = Copier::start(migration, group, state)? else { return Ok(()) };
             let mut reader = source.get_log_reader().await;
             while let Some(range) = copier.next_range() {
                 let entries = reader.try_get_log_entries(range).await.map_err(source_error)?;

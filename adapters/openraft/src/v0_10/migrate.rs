@@ -12,7 +12,7 @@ use openraft::{
 use super::{Codecs, Config, LogStore, log::entry_id};
 use crate::{
     Migration, OldLog, ValueKind, codec,
-    migrate::{Copier, Result, SourceState, has_later_state, migration_methods, source_error},
+    migrate::{Copier, Result, SourceState, has_later_vote, migration_methods, source_error},
 };
 
 impl<C: Config, K: Codecs<C>> LogStore<C, K> {

@@ -9,7 +9,7 @@ use openraft09::{LogId, LogState, RaftLogId, RaftLogReader, Vote, storage::RaftL
 use super::{Codecs, Config, LogStore, log::entry_id};
 use crate::{
     Migration, OldLog, ValueKind, codec,
-    migrate::{Copier, Result, SourceState, has_later_state, migration_methods, source_error},
+    migrate::{Copier, Result, SourceState, has_later_vote, migration_methods, source_error},
 };
 
 impl<C: Config, K: Codecs<C>> LogStore<C, K> {
@@ -26,8 +26,8 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
         group: Option<u64>,
     ) -> Result<()> {
         codec::warn_if_positional::<K>();
-        let mut copier =
-            Copier::new(migration.start_log(group)?, Self::state_of_v1(source).await?)?;
+        let state = Self::state_of_v1(source).await;
+        let Some(mut copier) = Copier::start(migration, group, state)? else { return Ok(()) };
         while let Some(range) = copier.next_range() {
             let entries = source.try_get_log_entries(range).await.map_err(source_error)?;
             copier.append(entries.iter().map(Self::encode_unchanged))?;

@@ -3,7 +3,7 @@
 use std::{
     fs,
     io::Result,
-    ops::{Bound, RangeBounds},
+    ops::{Bound, RangeBounds, RangeInclusive},
     path::Path,
     sync::Arc,
 };
@@ -213,14 +213,47 @@ async fn a_migration_at_start_up_opens_the_old_store_only_once() {
 }
 
 #[tokio::test]
-async fn a_restored_old_store_is_refused_only_if_it_has_voted_since() {
-    let root = tempfile::tempdir().unwrap();
-    let (dir, old) = (root.path().join("log"), root.path().join("old.redb"));
-    let source = RedbLog::create(&old, None, 0..=200);
-    for term in [7, 7, 6, 8] {
-        let open_old = async || Result::Ok(RedbLog { term, ..source.clone() });
-        let opened = Store::open_or_migrate(&dir, options(), &old, open_old).await;
-        let was_marked = fs::remove_file(root.path().join("old.redb.migrated-to-hardlog")).is_ok();
-        assert_eq!([opened.is_ok(), was_marked], [term < 8; 2], "term {term}");
+async fn a_restored_old_store_is_refused_if_its_vote_has_changed() {
+    for has_record in [true, false] {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, old) = (root.path().join("log"), root.path().join("old.redb"));
+        let marker = root.path().join("old.redb.migrated-to-hardlog");
+        let source = RedbLog::create(&old, None, 0..=200);
+        for (turn, term) in [7, 7, 6, 8].into_iter().enumerate() {
+            let open_old = async || Result::Ok(RedbLog { term, ..source.clone() });
+            let opened = Store::open_or_migrate(&dir, options(), &old, open_old).await;
+            if turn == 0 && !has_record {
+                fs::remove_file(dir.join("SOURCE")).unwrap();
+            }
+            let was_marked = fs::remove_file(&marker).is_ok();
+            let opens = term == 7 || term == 6 && !has_record;
+            assert_eq!([opened.is_ok(), was_marked], [opens; 2], "term {term}, {has_record}");
+        }
     }
+}
+
+/// The comparison took an entry that the log had purged for an equal one.
+#[tokio::test]
+async fn a_restored_old_store_with_new_entries_is_refused_after_a_purge() {
+    let root = tempfile::tempdir().unwrap();
+    let (dir, old) = (root.path().join("log"), root.path().join("old"));
+    Log::create(&old, options()).unwrap().close().unwrap();
+    let open_old = async || Store::open(hardlog_openraft::open_log(&old, options()).unwrap().0);
+    let append = async |indexes: RangeInclusive<u64>, term| {
+        let entries = indexes.map(|index| entry(term, 2, index));
+        open_old().await.unwrap().blocking_append(entries).await.unwrap();
+    };
+    append(0..=10, 1).await;
+    let (mut log, _) = Store::open_or_migrate(&dir, options(), &old, open_old).await.unwrap();
+    log.append_commands(3, ["trial"; 90]).unwrap();
+    log.trim_prefix(90).unwrap();
+    log.close().unwrap();
+
+    let marker = old.join("migrated-to-hardlog");
+    fs::remove_file(&marker).unwrap();
+    Store::open_or_migrate(&dir, options(), &old, open_old).await.unwrap();
+    fs::remove_file(&marker).unwrap();
+    append(11..=50, 2).await;
+    let error = Store::open_or_migrate(&dir, options(), &old, open_old).await.unwrap_err();
+    assert!(matches!(error, hardlog_openraft::MigrationError::OldStoreAhead { .. }), "{error}");
 }

@@ -1,6 +1,6 @@
 //! Migration from a store in redb and from raft-rs's `MemStorage`.
 
-use std::{fs, path::Path};
+use std::{fs, ops::RangeInclusive, path::Path};
 
 use hardlog::{Groups, Log, Options};
 use hardlog_raft_rs::{
@@ -211,14 +211,71 @@ fn a_member_that_never_had_an_old_store_starts_however_its_function_fails() {
         start(|migration| copy_log(&Source::new(&MemStorage::new(), 0), migration, None)).unwrap();
         match has_old_store {
             true => fs::remove_file(old.join("migrated-to-hardlog")).unwrap(),
-            // The state machine keeps its database there.
             false => fs::create_dir(&old).unwrap(),
         }
+        // The state machine keeps its database there.
+        fs::write(old.join("database"), "").unwrap();
         let failed = start(|_| Err(MigrationError::from_source("no such table"))).err();
         let panicked = start(|_| panic!("no such column family")).err();
         for error in [failed, panicked] {
             let is_not_compared = error.map(|it| matches!(it, MigrationError::NotCompared { .. }));
             assert_eq!(is_not_compared, has_old_store.then_some(true));
         }
+    }
+}
+
+/// The comparison took an entry that one side had compacted for an equal one.
+#[test]
+fn a_rollback_is_refused_whichever_side_has_compacted() {
+    for (compacts_old, has_record) in [(false, true), (true, true), (false, false), (true, false)] {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, old) = (root.path().join("log"), root.path().join("old"));
+        fs::create_dir(&old).unwrap();
+        let storage = MemStorage::new_with_conf_state(voters(&[1]));
+        let append = |indexes: RangeInclusive<u64>, term| {
+            storage.wl().set_hardstate(hard_state(term, 1, *indexes.end()));
+            let entries: Vec<_> = indexes.map(|index| with_data(index, term, "old")).collect();
+            storage.wl().append(&entries).unwrap();
+        };
+        let upgrade = || {
+            hardlog_raft_rs::open_or_migrate(&dir, options(), &old, |migration| {
+                copy_log(&Source::new(&storage, 0), migration, None)
+            })
+        };
+        append(1..=10, 1);
+        let (mut log, _) = upgrade().unwrap();
+        log.save_vote(3, 1).unwrap();
+        log.append_commands(3, ["trial"; 90]).unwrap();
+        if !compacts_old {
+            log.trim_prefix(90).unwrap();
+        }
+        log.close().unwrap();
+        if !has_record {
+            fs::remove_file(dir.join("SOURCE")).unwrap();
+        }
+        fs::remove_file(old.join("migrated-to-hardlog")).unwrap();
+        append(11..=50, 2);
+        if compacts_old {
+            storage.wl().apply_snapshot(snapshot(50, 2, &[1], "state")).unwrap();
+        }
+        match upgrade().map(drop) {
+            Err(MigrationError::OldStoreAhead { .. }) if has_record => {}
+            Err(MigrationError::NotCompared { .. }) if !has_record => {}
+            other => panic!("{other:?}; compacts old: {compacts_old}, record: {has_record}"),
+        }
+    }
+}
+
+#[test]
+fn an_unchanged_store_is_accepted_whatever_the_state_machine_has_applied() {
+    let root = tempfile::tempdir().unwrap();
+    let (dir, old) = (root.path().join("log"), root.path().join("old.redb"));
+    let redb = RedbStorage::create(&old, &entries(100));
+    for applied in [110, 200, 9000] {
+        let copy = |migration: &mut _| copy_log(&Source::new(&redb, applied), migration, None);
+        let (mut log, _) = hardlog_raft_rs::open_or_migrate(&dir, options(), &old, copy).unwrap();
+        log.trim_prefix(301).unwrap();
+        log.close().unwrap();
+        fs::remove_file(root.path().join("old.redb.migrated-to-hardlog")).unwrap();
     }
 }

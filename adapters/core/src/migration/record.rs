@@ -1,0 +1,84 @@
+//! The file with which a log records the state of the old store that it was copied from.
+//!
+//! A node that runs on the old store changes its vote, its last entry or its commit index. The
+//! record shows that, whatever the store and the log have compacted since.
+//!
+//! It is written before the log is published, and never changes. It is separate from the
+//! [`Origin`](super::origin::Origin), because earlier releases compare all of that file.
+
+use std::{
+    fs,
+    io::{self, Write},
+    path::Path,
+};
+
+use hardlog::{EntryId, Index, Log};
+
+use super::{Result, io_error, sync_parent};
+
+/// The file's name in the log's directory.
+pub(super) const RECORD_FILE: &str = "SOURCE";
+
+/// For adapters: what a store itself reports, without anything that the state machine knows. The
+/// default is a store that was never used.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StoreState {
+    /// The last entry, even if it is compacted.
+    pub last: Option<EntryId>,
+    /// The term and the vote, in the adapter's encoding.
+    pub vote: Option<Vec<u8>>,
+    /// The stored commit index.
+    pub commit: Option<Index>,
+}
+
+impl StoreState {
+    pub(super) fn is_unused(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// The record of this state. Later releases must produce the same text.
+    fn describe(&self, log: &Log) -> String {
+        let last = self.last.map(|id| format!(" {} {} {}", id.index, id.term, id.tag));
+        let vote: String = self.vote.iter().flatten().map(|byte| format!(" {byte:02x}")).collect();
+        let commit = self.commit.map(|index| format!(" {index}"));
+        format!(
+            "log {}\nlast entry{}\nvote{vote}\ncommit{}\n",
+            log.log_id(),
+            last.unwrap_or_default(),
+            commit.unwrap_or_default()
+        )
+    }
+}
+
+/// The contents of the file. A damaged one matches no state.
+#[derive(Debug)]
+pub(super) struct Record(Vec<u8>);
+
+impl Record {
+    /// Records `state` in `dir`, which holds the unpublished `log`.
+    pub(super) fn write(dir: &Path, log: &Log, state: &StoreState) -> Result<()> {
+        let path = dir.join(RECORD_FILE);
+        let write = || {
+            let mut file = fs::File::create(&path)?;
+            file.write_all(state.describe(log).as_bytes())?;
+            // DURABILITY: a published log without the contents or the name of this file would
+            // refuse an unchanged old store.
+            file.sync_all()
+        };
+        write().map_err(io_error("write", &path))?;
+        sync_parent(&path)
+    }
+
+    /// Returns `None` if an earlier release, or a separate command, has created the log in `dir`.
+    pub(super) fn read(dir: &Path) -> Result<Option<Self>> {
+        let path = dir.join(RECORD_FILE);
+        match fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            read => Ok(Some(Self(read.map_err(io_error("read", &path))?))),
+        }
+    }
+
+    pub(super) fn matches(&self, log: &Log, state: &StoreState) -> bool {
+        self.0 == state.describe(log).as_bytes()
+    }
+}
