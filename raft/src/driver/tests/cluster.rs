@@ -27,7 +27,7 @@ use crate::{
     core::{Change, Core, Identity, Membership, PeerState},
     identity,
     inbox::Inbox,
-    message::{Message, NodeId},
+    message::{Message, NodeId, RoomNotice},
     repair::{RepairData, RepairRate, RepairRequest, RepairResponse, RepairServer},
     rollback::{Connected, CounterConfig, RollbackCounters},
     snapshot_transfer::SnapshotTransferWorker,
@@ -101,6 +101,7 @@ pub(super) struct Machine {
     pub(super) applier_is_late: bool,
     requests: Vec<(NodeId, RepairRequest)>,
     states: Vec<(NodeId, PeerState)>,
+    room: Vec<(NodeId, RoomNotice)>,
     /// Keeps the peers registered as connected, so that they get repair requests.
     _connected: Vec<Connected>,
     /// Why it stopped.
@@ -115,6 +116,7 @@ pub(super) struct TestCluster {
     pub(super) cut: Vec<NodeId>,
     /// Two nodes between which no Raft message arrives.
     pub(super) cut_link: Option<[NodeId; 2]>,
+    pub(super) loses_room_notices: bool,
     pub(super) history: History,
     /// Commands that were acknowledged to their callers.
     pub(super) done: Arc<Mutex<Vec<String>>>,
@@ -142,6 +144,7 @@ impl TestCluster {
             wire: Vec::new(),
             cut: Vec::new(),
             cut_link: None,
+            loses_room_notices: false,
             history: History::default(),
             done: Arc::default(),
             refused: Arc::default(),
@@ -255,6 +258,7 @@ impl TestCluster {
             applier_is_late: false,
             requests: Vec::new(),
             states: Vec::new(),
+            room: Vec::new(),
             _connected: connected,
             failed: None,
         };
@@ -418,9 +422,15 @@ impl TestCluster {
         self.answer();
     }
 
-    /// Delivers peer states and answers repair requests.
+    /// Delivers notices and answers repair requests.
     pub(super) fn answer(&mut self) {
         for id in 1..=self.size {
+            for (to, notice) in std::mem::take(&mut self.machine(id).room) {
+                if self.is_link_up(id, to) && !self.loses_room_notices {
+                    self.machine(to).driver.on_room_notice(id, notice);
+                    self.pump(to);
+                }
+            }
             for (to, state) in std::mem::take(&mut self.machine(id).states) {
                 if !self.cut.contains(&id) && !self.cut.contains(&to) {
                     self.machine(to).driver.peer_state(id, state);
@@ -556,6 +566,7 @@ impl Machine {
     fn dispatch_output(&mut self, out: Output) -> Vec<Message> {
         self.requests.extend(out.repair_requests);
         self.states.extend(out.states);
+        self.room.extend(out.room);
         self.run_workers(out.transfer_tasks);
         out.send
     }
