@@ -3,7 +3,7 @@
 //! INVARIANT: all chunks of a snapshot come from one file. Two files can hold the same state in
 //! different orders, and have the same CRC-32 if each record ends in its own. A mixture of them
 //! would match that CRC too. A transfer therefore starts over if the sender or the offer changes,
-//! which includes the [id of the file](crate::snapshot_file).
+//! which includes the [id of the file](SnapshotChunk::with_file_id).
 //!
 //! Earlier releases send no such id, so their first chunk always starts a new transfer.
 

@@ -79,6 +79,7 @@ pub mod metrics;
 #[doc(hidden)]
 pub mod node;
 mod origin;
+mod outgoing_snapshots;
 #[doc(hidden)]
 pub mod payload;
 #[doc(hidden)]
@@ -93,7 +94,6 @@ pub mod sessions;
 #[doc(hidden)]
 #[cfg(feature = "sim")]
 pub mod sim;
-mod snapshot_file;
 mod snapshot_transfer;
 #[doc(hidden)]
 pub mod state_machine;

@@ -129,6 +129,46 @@ pub struct SnapshotChunk {
     pub data: Bytes,
 }
 
+/// Starts the metadata of an offer that names its file. A snapshot's own metadata starts with an
+/// index, which is never that high.
+const FILE_ID_MAGIC: [u8; 8] = [0xff; 8];
+const FILE_ID_PREFIX_LEN: usize = FILE_ID_MAGIC.len() + size_of::<u64>();
+
+impl SnapshotChunk {
+    /// Names the file from which the chunk was read.
+    ///
+    /// ```text
+    ///                0          8         16
+    ///   offer.meta   │ 8 × 0xff │ file id │ the snapshot's own metadata …
+    /// ```
+    /// The id is part of the metadata because the fields of a chunk are public API. Earlier releases
+    /// would reject it, so the transport removes it for them.
+    pub(crate) fn with_file_id(mut self, id: u64) -> Self {
+        self.offer.meta = [&FILE_ID_MAGIC[..], &id.to_le_bytes(), &self.offer.meta].concat().into();
+        self
+    }
+
+    /// False if an earlier release has sent the chunk.
+    pub(crate) fn has_file_id(&self) -> bool {
+        self.offer.meta.len() >= FILE_ID_PREFIX_LEN && self.offer.meta.starts_with(&FILE_ID_MAGIC)
+    }
+
+    /// The snapshot's own metadata.
+    pub(crate) fn meta(&self) -> Bytes {
+        self.offer.meta.slice(if self.has_file_id() { FILE_ID_PREFIX_LEN } else { 0 }..)
+    }
+
+    /// The offer from which the receiver creates its file.
+    pub(crate) fn offer_without_file_id(&self) -> SnapshotOffer {
+        SnapshotOffer { meta: self.meta(), ..self.offer }
+    }
+
+    /// Makes the chunk readable for an earlier release.
+    pub(crate) fn remove_file_id(&mut self) {
+        self.offer.meta = self.meta();
+    }
+}
+
 /// What nodes exchange before a slow leader transfers its leadership: see `driver::handover`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum HandoverNotice {

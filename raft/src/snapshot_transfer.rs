@@ -24,7 +24,7 @@ use crate::{
     inbox::Inbox,
     incoming_snapshot::IncomingSnapshot,
     message::{NodeId, SnapshotChunk},
-    snapshot_file,
+    outgoing_snapshots,
     tasks::{Report, TransferTask},
 };
 
@@ -140,7 +140,7 @@ impl SnapshotTransferWorker {
 
     fn send_chunk(&mut self, to: NodeId, offset: u64, len_max: u64) {
         let Some(snapshot) = self.sending.get_mut(&to) else { return };
-        match snapshot_file::read_chunk(snapshot, offset, len_max) {
+        match outgoing_snapshots::read_chunk(snapshot, offset, len_max) {
             Ok(chunk) => self.inbox.report(Report::ChunkRead { to, chunk }),
             Err(error) => self.unreadable(to, &error),
         }

@@ -8,7 +8,7 @@ use hardlog::{
 };
 
 use super::{RepairData, RepairRequest, RepairResponse, Unavailable, message::rules_out};
-use crate::{log_view::SizeLimit, message::SnapshotChunk, snapshot_file};
+use crate::{log_view::SizeLimit, message::SnapshotChunk, outgoing_snapshots};
 
 /// Reads the data that peers request. Use it only on a thread that may block on disk I/O.
 #[derive(Debug)]
@@ -155,7 +155,7 @@ impl RepairServer {
         offset: u64,
     ) -> Result<Option<SnapshotChunk>, LogError> {
         let Some(left) = snapshot.len().checked_sub(offset) else { return Ok(None) };
-        let chunk = snapshot_file::read_chunk(&mut snapshot, offset, self.chunk_bytes)
+        let chunk = outgoing_snapshots::read_chunk(&mut snapshot, offset, self.chunk_bytes)
             .inspect_err(|_| {
                 self.failed_reads.insert(snapshot.id(), offset);
             })?;

@@ -54,7 +54,7 @@ pub(crate) struct SenderStatus {
     pub(super) rejects_your_log: bool,
     /// The sender has dialled the address that its log holds for the receiver.
     pub(super) dialled_stored_address: bool,
-    /// The sender accepts snapshot chunks with the id of their file: see `snapshot_file`.
+    /// The sender accepts snapshot chunks with the id of their file.
     pub(super) reads_file_ids: bool,
 }
 

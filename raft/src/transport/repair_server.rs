@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{Wire, frame, handshake::PeerInfo};
+use super::{Wire, frame};
 use crate::{
     message::NodeId,
     repair::{REQUEST_BYTES_MAX, RepairData, RepairRequest, RepairResponse},
@@ -27,10 +27,11 @@ pub(super) fn write(wire: &mut Box<dyn Wire>, number: u64, bytes: &[u8]) -> io::
     wire.flush()
 }
 
-/// Serves requests until the connection closes or the handler returns `None`.
+/// Serves requests until the connection closes or the handler returns `None`. `reads_file_ids` is
+/// whether the peer accepts a snapshot chunk with the id of its file.
 pub(super) fn serve(
     mut wire: Box<dyn Wire>,
-    peer: PeerInfo,
+    reads_file_ids: bool,
     bytes_max: u32,
     mut handler: impl FnMut(RepairRequest) -> Option<RepairResponse>,
 ) -> io::Result<()> {
@@ -40,7 +41,7 @@ pub(super) fn serve(
         let request =
             request.ok_or_else(|| frame::invalid_data("invalid repair request".to_owned()))?;
         let Some(mut response) = handler(request) else { return Ok(()) };
-        if let (RepairData::Snapshot(chunk), false) = (&mut response.data, peer.reads_file_ids) {
+        if let (RepairData::Snapshot(chunk), false) = (&mut response.data, reads_file_ids) {
             chunk.remove_file_id();
         }
         let nothing = RepairResponse { commit: response.commit, data: RepairData::Nothing };
