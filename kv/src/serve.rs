@@ -3,6 +3,7 @@
 //! It prints the recovery report, the listening addresses and the reason for stopping.
 
 use std::{
+    collections::BTreeMap,
     future::Future,
     io::{self, Read},
     net::SocketAddr,
@@ -15,6 +16,7 @@ use hardlog_kv::{
     certificates::{Certificates, Purpose, check_loaded_for_clients},
     http,
     limits::PENDING_EXTRA,
+    members::Member,
     meters::Scrape,
     replica::raft::RaftReplica,
     server::Server,
@@ -87,6 +89,8 @@ fn serve(
         tracing::warn!("{warning}");
     }
 
+    check_founders(&settings)?;
+
     let store = Store::new();
     let view = store.view();
     let store = Machine::new(store, settings.bounds.client_memory);
@@ -148,6 +152,41 @@ fn serve(
     node.shutdown()?;
     output.print("stopped");
     Ok(())
+}
+
+/// Refuses to found a cluster in which two members share an address. The list of any other node may
+/// still name a member that was replaced at its address.
+fn check_founders(settings: &NodeSettings) -> Result<(), Failure> {
+    let Some((ids, address)) = shared_address(settings) else { return Ok(()) };
+    let files = hardlog::inspect::list_files(&hardlog::fs::disk::DiskFs::new(&settings.dir));
+    let is_new = matches!(files, Err(hardlog::Error::NotALog { .. }));
+    if !is_new || !settings.create || settings.join {
+        return Ok(());
+    }
+    let [first, second] = ids;
+    Err(format!(
+        "cannot create a cluster: peers lists the address {address} for both node {first} and node \
+         {second}; give each node its own address"
+    )
+    .into())
+}
+
+/// Returns two nodes that have the same host and port. Unresolved names are compared as text.
+fn shared_address(settings: &NodeSettings) -> Option<([u64; 2], String)> {
+    let mut owners = BTreeMap::new();
+    for (id, host) in settings.hosts.iter() {
+        let placed = settings.peers.get(id).filter(Member::is_placed);
+        for port in [host.client_port, host.raft_port] {
+            let address = match placed {
+                Some(member) => SocketAddr::new(member.ip, port).to_string(),
+                None => format!("{}:{port}", host.name.to_ascii_lowercase()),
+            };
+            if let Some(other) = owners.insert(address.clone(), id).filter(|other| *other != id) {
+                return Some(([other, id], address));
+            }
+        }
+    }
+    None
 }
 
 /// Adds the operator's next step to a startup error, if one is known.

@@ -78,7 +78,7 @@ pub(crate) struct Settings {
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = values::boolean)]
     heal: Option<bool>,
     /// Maximum number of connected clients [default: 1024]
-    #[arg(long, value_parser = values::count)]
+    #[arg(long, value_parser = values::positive_count)]
     max_clients: Option<u64>,
     /// Memory limit in MiB for the large requests and unread replies of all clients [default: 256]
     #[arg(long, value_parser = values::mebibytes(16..=1 << 20))]
@@ -407,13 +407,18 @@ fn parse(name: &str, value: &str) -> Result<Settings, String> {
     if name == "encryption-key" || name == "previous-encryption-key" {
         return Err(format!("{name} cannot be set: put the key in a file, and set {name}-file"));
     }
-    let parsed =
-        SettingsParser::try_parse_from([format!("--{name}={value}")]).map_err(|error| {
-            let text = error.to_string();
-            let first = text.lines().next().unwrap_or_default();
-            first.strip_prefix("error: ").unwrap_or(first).to_owned()
-        })?;
-    Ok(parsed.settings)
+    let parsed = SettingsParser::try_parse_from([format!("--{name}={value}")]);
+    parsed.map(|parsed| parsed.settings).map_err(|error| {
+        // The report continues with advice for a command line.
+        let report = error.to_string();
+        let first = report.lines().next().unwrap_or_default();
+        let first = first.strip_prefix("error: ").unwrap_or(first);
+        match std::error::Error::source(&error) {
+            // The first line then ends within the quoted value.
+            Some(cause) if value.contains('\n') => format!("{first}…' for '--{name}': {cause}"),
+            _ => first.to_owned(),
+        }
+    })
 }
 
 #[cfg(test)]

@@ -1,12 +1,19 @@
 //! The production [`Replica`]: a hardlog-raft node with the store as its state machine.
 
-use std::{io, net::SocketAddr};
+use std::{
+    io,
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
 use bytes::Bytes;
 use hardlog::{KeyId, Mode};
 use hardlog_raft::{
     AdminError, Change, ChangeError, ChangeRequest, Cluster, Command, FrozenSnapshot, Handle,
-    ProposeError, RoleName, StateMachine, core::Refused,
+    ProposeError, RoleName, StateMachine, core::Refused, sessions::Request,
 };
 
 use super::{
@@ -15,6 +22,7 @@ use super::{
 };
 use crate::{
     members::{Member, Members},
+    op::Op,
     store::{Frozen, Store},
 };
 
@@ -24,13 +32,15 @@ pub struct RaftReplica {
     handle: Handle,
     /// See [`RaftReplica::with_broken_reads`].
     broken_reads: bool,
+    /// The index of the last entry that was appended only to take another snapshot.
+    empty_write_index: Arc<AtomicU64>,
 }
 
 impl RaftReplica {
     /// Wraps a node's handle. The node's state machine must be a [`Store`].
     #[must_use]
     pub fn new(handle: Handle) -> Self {
-        Self { handle, broken_reads: false }
+        Self { handle, broken_reads: false, empty_write_index: Arc::default() }
     }
 
     /// Injects a bug to test the linearizability checker: a node that believes it is the leader
@@ -167,8 +177,23 @@ impl Replica for RaftReplica {
         self.handle.status().last_leader
     }
 
+    /// The log keeps the snapshots of two indexes, so on a quiet store the older one would keep
+    /// deleted values forever. A write without effect gives the same state a second index.
     fn take_snapshot(&self) {
-        self.handle.take_snapshot();
+        let status = self.handle.status();
+        let is_kept_twice = status.snapshot == self.empty_write_index.load(Ordering::Relaxed);
+        if status.snapshot < status.applied || is_kept_twice {
+            return self.handle.take_snapshot();
+        }
+        let entry = Request::Plain(Op::Del { keys: Vec::new() }.encode()).encode();
+        let index = Arc::clone(&self.empty_write_index);
+        let handle = self.handle.clone();
+        // A node that cannot write, such as a follower, still replaces its newest snapshot.
+        self.handle.submit(
+            entry,
+            move |id| index.store(id.index, Ordering::Relaxed),
+            move |_| handle.take_snapshot(),
+        );
     }
 
     fn health(&self) -> Health {

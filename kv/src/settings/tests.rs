@@ -278,3 +278,20 @@ fn the_log_level_is_info_unless_another_known_one_is_set() {
     assert_eq!(set("DEBUG").unwrap().log_level, Level::DEBUG);
     assert!(set("verbose").unwrap_err().contains("error, warn, info or debug"));
 }
+
+#[test]
+fn a_node_must_accept_at_least_one_client() {
+    assert!(SettingsParser::try_parse_from(["--max-clients=0"]).is_err());
+    let error = with("max-clients = 0", &[], &[]).unwrap_err();
+    assert!(error.contains("max-clients") && error.contains("at least 1"), "{error}");
+}
+
+#[test]
+fn the_error_for_a_value_of_several_lines_keeps_its_cause() {
+    let peers = PEERS.replace(',', "\n\n");
+    let from_variable = with("", &[("HARDLOG_KV_PEERS", &peers)], &[]).unwrap_err();
+    let from_file = with(&format!("peers = {peers:?}"), &[], &[]).unwrap_err();
+    for error in [from_variable, from_file] {
+        assert!(error.contains("'--peers'") && error.contains("comma-separated"), "{error}");
+    }
+}

@@ -79,6 +79,12 @@ pub(crate) fn count(text: &str) -> Result<u64, String> {
         .ok_or_else(|| "expected a whole number, such as 4096".to_owned())
 }
 
+/// Parses a count of at least 1.
+pub(super) fn positive_count(text: &str) -> Result<u64, String> {
+    let positive = count(text).ok().filter(|count| *count > 0);
+    positive.ok_or_else(|| "expected a whole number of at least 1, such as 4096".to_owned())
+}
+
 /// Parses a boolean in any common spelling.
 pub(crate) fn boolean(text: &str) -> Result<bool, String> {
     match bare(text).to_ascii_lowercase().as_str() {

@@ -273,3 +273,61 @@ fn a_joining_node_is_not_added_under_the_id_of_a_member() {
     restore_address();
     assert_eq!(peer_field(&cluster, id, "client"), Some(cluster.address(id).to_string()));
 }
+
+/// The older of the two snapshots kept the values, because no entry followed the newer one.
+#[test]
+fn two_requested_snapshots_free_the_deleted_values_of_a_quiet_store() {
+    const VALUE_LEN: u64 = 100_000;
+    let cluster = TestCluster::start();
+    let leader = cluster.leader();
+    let number = |id, name| info(cluster.address(id), name).unwrap().parse::<u64>().unwrap();
+    let snapshot = |id, index_min| {
+        until("a snapshot", || {
+            Connection::open(cluster.address(id)).ok()?.call(&["RAFT", "SNAPSHOT"]).ok()?;
+            (number(id, "snapshot") >= index_min).then_some(())
+        });
+    };
+    let snapshot_all = |index_min| {
+        snapshot(leader, index_min);
+        (1..=3).filter(|id| *id != leader).for_each(|id| snapshot(id, index_min));
+    };
+    let has_value = |id| {
+        let files = std::fs::read_dir(cluster.nodes.node_dir(id).join("snapshots")).unwrap();
+        files.filter_map(|file| file.ok()?.metadata().ok()).any(|file| file.len() > VALUE_LEN)
+    };
+    let value = "x".repeat(VALUE_LEN.try_into().unwrap());
+    write_with_retry(&mut cluster.client(), &["SET", "k", &value]);
+    snapshot_all(number(leader, "last"));
+    assert!((1..=3).all(has_value));
+
+    assert_eq!(cluster.client().call(&["DEL", "k"]).unwrap(), Reply::Integer(1));
+    let deleted = number(leader, "last");
+    (1..=3).filter(|id| *id != leader).for_each(|id| snapshot(id, deleted));
+    snapshot_all(deleted + 1);
+    until("the old snapshots to be deleted", || (!(1..=3).any(has_value)).then_some(()));
+}
+
+#[test]
+fn only_a_founder_refuses_two_nodes_at_one_address() {
+    let dir = temp_dir();
+    let serve = |name: &str, others: &str, flags: &[&str]| {
+        let mut command = Command::new(PROGRAM);
+        command.args(["serve", "--id=1", "--create", "--stop-with-stdin", "--dir"]);
+        command.arg(dir.path().join(name)).args(flags);
+        command.args(["--listen=127.0.0.1:0", "--raft-listen=127.0.0.1:0"]);
+        let output = command.arg(format!("--peers=1=127.0.0.1:1@2{others}")).output().unwrap();
+        (output.status.success(), String::from_utf8(output.stderr).unwrap())
+    };
+    let held = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = held.local_addr().unwrap().port();
+    let shared = format!(",2=127.0.0.1:3@{port},3=localhost:4@{port}");
+    let (has_run, error) = serve("new", &shared, &[]);
+    assert!(!has_run && error.contains("both node 2 and node 3"), "{error}");
+    assert!(!dir.path().join("new").exists());
+    for (name, others, flags) in
+        [("joins", &*shared, &["--join"][..]), ("old", "", &[]), ("old", &shared, &[])]
+    {
+        let (has_run, error) = serve(name, others, flags);
+        assert!(has_run, "{name}: {error}");
+    }
+}
