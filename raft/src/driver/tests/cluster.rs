@@ -24,10 +24,10 @@ use crate::{
     apply_queue::ApplyQueue,
     boot::Boot,
     call::{AdminRequest, Call},
-    core::{Change, Core, Identity, Membership, PeerState},
+    core::{Change, Core, Identity, Membership},
     identity,
     inbox::Inbox,
-    message::{Message, NodeId, RoomNotice},
+    message::{Message, NodeId},
     repair::{RepairData, RepairRate, RepairRequest, RepairResponse, RepairServer},
     rollback::{Connected, CounterConfig, RollbackCounters},
     snapshot_transfer::SnapshotTransferWorker,
@@ -99,9 +99,8 @@ pub(super) struct Machine {
     busy: Arc<AtomicBool>,
     /// While this is set, the state machine is busy and does no work.
     pub(super) applier_is_late: bool,
-    requests: Vec<(NodeId, RepairRequest)>,
-    states: Vec<(NodeId, PeerState)>,
-    room: Vec<(NodeId, RoomNotice)>,
+    /// The repair requests and notices that have not been delivered.
+    unsent: Output,
     /// Keeps the peers registered as connected, so that they get repair requests.
     _connected: Vec<Connected>,
     /// Why it stopped.
@@ -256,9 +255,7 @@ impl TestCluster {
             snapshot_jobs,
             busy,
             applier_is_late: false,
-            requests: Vec::new(),
-            states: Vec::new(),
-            room: Vec::new(),
+            unsent: Output::default(),
             _connected: connected,
             failed: None,
         };
@@ -425,18 +422,18 @@ impl TestCluster {
     /// Delivers notices and answers repair requests.
     pub(super) fn answer(&mut self) {
         for id in 1..=self.size {
-            for (to, notice) in std::mem::take(&mut self.machine(id).room) {
+            for (to, notice) in std::mem::take(&mut self.machine(id).unsent.room) {
                 if self.is_link_up(id, to) && !self.loses_room_notices {
                     self.machine(to).driver.on_room_notice(id, notice);
                     self.pump(to);
                 }
             }
-            for (to, state) in std::mem::take(&mut self.machine(id).states) {
+            for (to, state) in std::mem::take(&mut self.machine(id).unsent.states) {
                 if !self.cut.contains(&id) && !self.cut.contains(&to) {
                     self.machine(to).driver.peer_state(id, state);
                 }
             }
-            for (to, request) in std::mem::take(&mut self.machine(id).requests) {
+            for (to, request) in std::mem::take(&mut self.machine(id).unsent.repair_requests) {
                 if !self.cut.contains(&id) && !self.cut.contains(&to) {
                     let response = self.machine(to).answer(id, &request);
                     self.pump(to);
@@ -564,9 +561,9 @@ impl Machine {
     }
 
     fn dispatch_output(&mut self, out: Output) -> Vec<Message> {
-        self.requests.extend(out.repair_requests);
-        self.states.extend(out.states);
-        self.room.extend(out.room);
+        self.unsent.repair_requests.extend(out.repair_requests);
+        self.unsent.states.extend(out.states);
+        self.unsent.room.extend(out.room);
         self.run_workers(out.transfer_tasks);
         out.send
     }
