@@ -8,6 +8,8 @@
 //! ```
 
 use std::{
+    fs::Permissions,
+    os::unix::fs::PermissionsExt,
     path::Path,
     sync::atomic::{AtomicBool, Ordering},
     time::Duration,
@@ -169,8 +171,12 @@ fn a_rolling_upgrade_over_a_slow_link_keeps_committing() {
 #[test]
 #[ignore = "needs HARDLOG_EARLIER_KV, the path of the previous release's hardlog-kv"]
 fn going_back_halfway_through_an_upgrade_loses_no_write() {
+    let dir = tempfile::tempdir().unwrap();
+    let current = &dir.path().join("without-digests");
+    let script = format!("#!/bin/sh\nHARDLOG_KV_DIGESTS=false exec '{PROGRAM}' \"$@\"\n");
+    std::fs::write(current, script).unwrap();
+    std::fs::set_permissions(current, Permissions::from_mode(0o755)).unwrap();
     run_under_load(|cluster, previous| {
-        let current = Path::new(PROGRAM);
         cluster.lead(3);
         cluster.restart(1, current);
         cluster.restart(2, current);
