@@ -186,9 +186,13 @@ fn the_repair_of_a_truncated_copy_never_suggests_voting_again() {
 
 /// Writes a log with 31 committed entries to `n1`. Returns the path of its only segment.
 fn elections(home: &std::path::Path) -> std::path::PathBuf {
+    elections_with(home, true)
+}
+
+fn elections_with(home: &std::path::Path, digests: bool) -> std::path::PathBuf {
     // The offsets in a real file would depend on the size of the system's pages.
     let disk = SimFs::new(1);
-    let options = Options::new().segment_size(256 << 10).background(false);
+    let options = Options::new().segment_size(256 << 10).background(false).digests(digests);
     let mut log = hardlog::Log::create_on(Arc::new(disk.clone()), options).expect("create the log");
     for term in 1..=31 {
         log.save_vote(term, 1).expect("save the vote");
@@ -230,8 +234,13 @@ pub(crate) fn cut_in_payload(segment: &std::path::Path) {
 
 /// Creates `n1` with a group, and lets an open record that both logs may have lost their votes.
 pub(crate) fn record_lost_votes(home: &std::path::Path) {
-    elections(home);
-    let (groups, _) = Groups::open(home.join("n1"), logs::options()).expect("open the log");
+    record_lost_votes_with(home, true);
+}
+
+fn record_lost_votes_with(home: &std::path::Path, digests: bool) {
+    let options = || logs::options().digests(digests);
+    elections_with(home, digests);
+    let (groups, _) = Groups::open(home.join("n1"), options()).expect("open the log");
     let mut group = groups.add(7).expect("add a group");
     group.append_commands(1, [PAYLOAD]).expect("append an entry");
     drop(group);
@@ -240,7 +249,7 @@ pub(crate) fn record_lost_votes(home: &std::path::Path) {
     let paths = files.map(|file| file.expect("list the directory").path());
     let newest = paths.filter(|path| path.extension().is_some_and(|it| it == "wal")).max();
     cut_in_payload(&newest.expect("a segment exists"));
-    let (groups, report) = Groups::open(home.join("n1"), logs::options()).expect("open the log");
+    let (groups, report) = Groups::open(home.join("n1"), options()).expect("open the log");
     assert!(report.vote_maybe_lost() && report.group_count == Some(1), "{report}");
     groups.close().expect("close cleanly");
 }
@@ -269,7 +278,7 @@ fn a_downgrade_keeps_a_log_with_a_recorded_loss() {
     let program = std::env::var_os("HARDLOG_EARLIER_TOOL").expect("set HARDLOG_EARLIER_TOOL");
     let home = tempfile::tempdir().expect("create a temporary directory");
     let home = home.path();
-    record_lost_votes(home);
+    record_lost_votes_with(home, false);
     let entries = |export: &[u8]| {
         let rows = text(export).lines().map(str::to_owned).collect::<Vec<_>>();
         rows.into_iter().filter(|row| row.contains(r#""row":"entry""#)).collect::<Vec<_>>()

@@ -3,6 +3,7 @@
 //! Most logs are built on the simulated disk, which makes them deterministic, and then copied to
 //! the real file system.
 
+mod before_digests;
 mod codes;
 mod copies;
 mod directories;
