@@ -1,5 +1,11 @@
 //! Configuration files. `adapters/import` also compares their meaning with raft-engine's.
 
+use std::sync::Arc;
+
+use hardlog::{
+    Log,
+    fs::{Dir, sim::SimFs},
+};
 use hardlog_raft_engine::{Config, ReadableSize, RecoveryMode, Version};
 
 #[test]
@@ -23,6 +29,22 @@ fn a_file_of_raft_engine_parses_and_round_trips() {
     assert_eq!([2, 3].map(Version::from_u64), [Some(Version::V2), None]);
     assert_eq!(toml::from_str::<Config>(&toml::to_string(&config).unwrap()).unwrap(), config);
     assert!(Config { enable_log_recycle: true, ..config }.sanitize().is_err());
+}
+
+#[test]
+fn obsolete_files_are_recycled_only_with_enable_log_recycle() {
+    for enable_log_recycle in [true, false] {
+        let config = Config { enable_log_recycle, ..Config::default() };
+        let options = config.to_options().segment_size(1 << 20).background(false);
+        let disk = SimFs::new(1);
+        let mut log = Log::create_on(Arc::new(disk.clone()), options).unwrap();
+        log.append_commands(1, ["trimmed"]).unwrap();
+        log.rotate_now().unwrap();
+        log.trim_prefix(2).unwrap();
+        log.reclaim().unwrap();
+        let has_spare = disk.names(Dir::Tmp).iter().any(|name| name.starts_with("spare-of-"));
+        assert_eq!(has_spare, enable_log_recycle);
+    }
 }
 
 #[test]
