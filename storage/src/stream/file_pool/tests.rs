@@ -1,5 +1,7 @@
 //! Which files are recycled and when, and that readers never see a recycled file's new contents.
 
+mod steps;
+
 use std::{
     sync::Arc,
     time::{Duration, Instant},

@@ -1,0 +1,117 @@
+//! A large file is freed in steps, unless something still uses it.
+
+use std::sync::{Arc, Mutex};
+
+use super::{active_id, create, options, trim};
+use crate::{
+    Entry, Groups, Log, Options,
+    fs::{
+        Access, Dir, Fs,
+        sim::{Call, Model, Rng, SimFs},
+    },
+    layout::segment_name,
+    stream::file_pool::FREE_STEP,
+};
+
+const PAYLOAD_LEN: usize = 256 << 10;
+
+fn large_options() -> Options {
+    options().segment_size(3 * FREE_STEP).reuse_files(0).recent_max(4096)
+}
+
+fn payload(index: u64) -> Vec<u8> {
+    vec![index.to_le_bytes()[0]; PAYLOAD_LEN]
+}
+
+/// Appends until the second segment has an entry.
+fn fill_first_segment(log: &mut Log) {
+    while active_id(log) == 1 {
+        let next = log.next_log_index();
+        log.append(&[Entry::new(next, 1, payload(next))]).unwrap();
+        log.sync().unwrap();
+    }
+}
+
+/// What else refers to the first segment when it is deleted.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum User {
+    Nothing,
+    Iterator,
+    HardLink,
+    Hold,
+}
+
+#[test]
+fn a_deleted_segment_is_shortened_only_if_nothing_uses_it() {
+    for user in [User::Nothing, User::Iterator, User::HardLink, User::Hold] {
+        let fs = SimFs::new(1);
+        let groups = Groups::create_on(Arc::new(fs.clone()), large_options()).unwrap();
+        let mut log = groups.default_log().unwrap();
+        fill_first_segment(&mut log);
+        let name = segment_name(1);
+        let entries = (user == User::Iterator).then(|| log.entries(3..5, u64::MAX));
+        let _hold = (user == User::Hold).then(|| groups.hold());
+        if user == User::HardLink {
+            fs.link((Dir::Root, &name), (Dir::Quarantine, "copy")).unwrap();
+        }
+        // The log does not know about this handle, so the test can watch the file through it.
+        let file = fs.open(Dir::Root, &name, Access::Read).unwrap();
+        let len = file.len().unwrap();
+        assert!(len > 2 * FREE_STEP);
+        trim(&mut log);
+        assert_eq!(fs.names(Dir::Root).contains(&name), user == User::Hold, "{user:?}");
+        assert!(!fs.names(Dir::Tmp).iter().any(|it| it.ends_with(&name)), "{user:?}");
+        let expected = if user == User::Nothing { FREE_STEP } else { len };
+        assert_eq!(file.len().unwrap(), expected, "{user:?}");
+        for (entry, index) in entries.into_iter().flatten().zip(3..5) {
+            assert!(entry.unwrap().payload == payload(index));
+        }
+    }
+}
+
+/// A mapped payload outlives its segment's reader, and would fault on a shortened file.
+#[cfg(target_pointer_width = "64")]
+#[test]
+fn a_mapped_payload_stays_readable_after_its_segment_is_deleted() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = large_options().read_mode(crate::ReadMode::Mapped);
+    let mut log = Log::create(dir.path().join("log"), options).unwrap();
+    fill_first_segment(&mut log);
+    let oldest = log.wal().sealed_segments().remove(0);
+    log.wal().scrub(&oldest, u64::MAX).unwrap();
+    assert!(oldest.mapped().is_some());
+    drop(oldest);
+    let index = 2 * FREE_STEP / PAYLOAD_LEN as u64;
+    let mapped = log.at(index).unwrap().payload;
+    trim(&mut log);
+    assert!(!dir.path().join("log").join(segment_name(1)).exists());
+    assert!(mapped == payload(index));
+}
+
+#[test]
+fn a_power_cut_during_the_steps_leaves_no_shortened_segment() {
+    let fs = SimFs::new(1);
+    let mut log = create(&fs, large_options());
+    fill_first_segment(&mut log);
+    let last = log.last_log_index().unwrap();
+    let name = segment_name(1);
+    let len = fs.read_file(Dir::Root, &name).unwrap().len();
+    let images = Arc::new(Mutex::new(Vec::new()));
+    let (found, trimmed_name) = (Arc::clone(&images), name.clone());
+    fs.on_step(move |fs, step| {
+        if step.call == Call::Sync && step.name.ends_with(&trimmed_name) {
+            let mut rng = Rng::new(step.number);
+            found.lock().unwrap().extend(fs.crash_images(Model::Strict, 4, &mut rng));
+        }
+    });
+    trim(&mut log);
+    fs.clear_hook();
+    let images = std::mem::take(&mut *images.lock().unwrap());
+    assert!(images.len() >= 2);
+    for image in images {
+        let disk = image.fs;
+        assert!(disk.read_file(Dir::Root, &name).is_none_or(|bytes| bytes.len() == len));
+        let (log, _) = Log::open_on(Arc::new(disk), large_options()).unwrap();
+        assert!(log.at(last).unwrap().payload == payload(last));
+    }
+}
