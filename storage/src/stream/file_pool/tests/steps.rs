@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use super::{active_id, create, options, trim};
+use super::{active_id, create, options};
 use crate::{
     Entry, Groups, Log, Options,
     fs::{
@@ -30,6 +30,15 @@ fn fill_first_segment(log: &mut Log) {
         log.append(&[Entry::new(next, 1, payload(next))]).unwrap();
         log.sync().unwrap();
     }
+}
+
+/// Trims all entries but the last, and deletes the first segment as the background worker would.
+/// Without a worker, the writer would delete it at once, under its lock.
+fn trim(log: &mut Log) {
+    let hold = log.wal().hold();
+    super::trim(log);
+    drop(hold);
+    log.wal().deleter.delete_obsolete();
 }
 
 /// What else refers to the first segment when it is deleted.
