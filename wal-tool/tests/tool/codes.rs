@@ -105,7 +105,7 @@ fn unknown_section() -> SimFs {
     forged(2, |forge| {
         let at = middle_batch(forge);
         forge.put(at + 40, 2, 77);
-        forge.update_header_crc(at);
+        forge.update_header(at);
     })
 }
 
@@ -114,7 +114,7 @@ fn wrong_sequence_number() -> SimFs {
     forged(2, |forge| {
         let at = middle_batch(forge);
         forge.put(at + 16, 8, forge.number(at + 16, 8) + 3);
-        forge.update_header_crc(at);
+        forge.update_header(at);
     })
 }
 
@@ -130,7 +130,7 @@ fn index_gap() -> SimFs {
     forged(2, |forge| {
         let at = middle_batch(forge);
         forge.put(at + 56, 8, forge.number(at + 56, 8) + 3);
-        forge.update_header_crc(at);
+        forge.update_header(at);
     })
 }
 
@@ -139,7 +139,7 @@ fn decreasing_term() -> SimFs {
     forged(4, |forge| {
         let at = middle_batch(forge);
         forge.put(at + 64, 8, 4);
-        forge.update_header_crc(at);
+        forge.update_header(at);
     })
 }
 
@@ -148,7 +148,7 @@ fn commit_past_the_end() -> SimFs {
     forged(5, |forge| {
         let at = *forge.of_kind(2, false).last().expect("the segment has a hard state batch");
         forge.put(at + 72, 8, 700);
-        forge.update_header_crc(at);
+        forge.update_header(at);
     })
 }
 
@@ -159,7 +159,7 @@ fn stale_hard_state() -> SimFs {
         let all = [forge.of_kind(2, false), forge.of_kind(2, true)].concat();
         for at in all.into_iter().filter(|at| *at > synced_len) {
             forge.put(at + 56, 8, 5);
-            forge.update_header_crc(at);
+            forge.update_header(at);
         }
     })
 }

@@ -7,6 +7,7 @@ use hardlog::{
     fs::{Dir, sim::SimFs},
     layout::segment_name,
 };
+use twox_hash::XxHash3_64;
 
 /// A segment loaded into memory for editing.
 pub(crate) struct Forge {
@@ -44,7 +45,7 @@ impl Forge {
     /// entries, 2 for a hard state.
     pub(crate) fn of_kind(&self, kind: u64, marker: bool) -> Vec<usize> {
         let is_match = |at: &usize| {
-            self.number(at + 40, 2) == kind && (self.number(at + 32, 8) == 1) == marker
+            self.number(at + 40, 2) == kind && (self.number(at + 32, 1) == 1) == marker
         };
         self.batches().into_iter().filter(is_match).collect()
     }
@@ -79,13 +80,16 @@ impl Forge {
         let crc = crc32fast::hash(body);
         if let Some(crc_at) = crc_at {
             self.put(crc_at, 4, crc.into());
-            self.update_header_crc(at);
+            self.update_header(at);
         }
     }
 
-    /// Recomputes the header checksum of the batch at offset `at`.
-    pub(crate) fn update_header_crc(&mut self, at: usize) {
-        let sections = usize::try_from(self.number(at + 8, 4)).expect("the value fits in usize");
+    /// Recomputes the digest and the header checksum of the batch at offset `at`.
+    pub(crate) fn update_header(&mut self, at: usize) {
+        let size = |value| usize::try_from(value).expect("the value fits in usize");
+        let sections = size(self.number(at + 8, 4));
+        let end = (at + 40 + sections + size(self.number(at + 12, 4))).next_multiple_of(8);
+        self.put(at + 33, 7, XxHash3_64::oneshot_with_seed(self.salt, &self.bytes[at + 40..end]));
         let mut crc = crc32fast::Hasher::new();
         crc.update(&self.salt.to_le_bytes());
         crc.update(&(at as u64).to_le_bytes());
