@@ -132,11 +132,11 @@ impl Load {
                 |at: usize| (0..round).any(|it| old[at..].starts_with(&self.record(it, nth)));
             offsets.pop().is_some_and(is_old)
         };
-        // The previous write has zeroed the rest of its page, which may be where this one starts. The
-        // records of an encrypted log cannot be found in its files.
-        is_recycled
-            && (self.mode.is_encrypted()
-                || [0, RECORD_COUNT - 1].into_iter().all(has_replaced_its_like))
+        // Records cannot be located if they are encrypted, or in a packed batch's compressed sections.
+        let is_hidden = self.mode.is_encrypted()
+            || self.mode == Mode::Compressed && matches!(self.shape, Shape::Slots(_));
+        // The previous write has zeroed the rest of its page, which may be where this one starts.
+        is_recycled && (is_hidden || [0, RECORD_COUNT - 1].into_iter().all(has_replaced_its_like))
     }
 
     /// Runs the load until it has the wanted background, and returns its next `count` writes.

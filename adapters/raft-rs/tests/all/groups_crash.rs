@@ -140,6 +140,10 @@ fn campaign(seed: u64, options: &Options) -> usize {
     let [acked, started, opened] = &*shared;
     let (counters, expected) = (Arc::clone(&shared), known.clone());
     disk.on_step(move |disk, step| {
+        // The log writes when a failed check drops it, and a second panic would abort the process.
+        if std::thread::panicking() {
+            return;
+        }
         let [acked, started, opened] = &*counters;
         for image in disk.crash_images(Model::Strict, 12, &mut Rng::new(seed ^ step.number << 8)) {
             // Skips images with a failed writeback, which the engine's own campaigns cover.
