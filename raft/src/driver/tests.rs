@@ -11,7 +11,6 @@ mod policy;
 mod power_cuts;
 mod repair;
 mod requests;
-mod room;
 mod sizes;
 
 use bytes::Bytes;

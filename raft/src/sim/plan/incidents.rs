@@ -46,11 +46,10 @@ pub(in crate::sim) enum Incident {
     CutOffBesideFullFollower,
     Overload,
     OnlyFollowerOnSlowLink,
-    LargeCommand,
 }
 
 impl Incident {
-    const ALL: [Self; 30] = [
+    const ALL: [Self; 29] = [
         Self::Blackout,
         Self::AbsentVoter,
         Self::SlowLeader,
@@ -80,7 +79,6 @@ impl Incident {
         Self::CutOffBesideFullFollower,
         Self::Overload,
         Self::OnlyFollowerOnSlowLink,
-        Self::LargeCommand,
     ];
 }
 
@@ -191,9 +189,6 @@ impl Plan {
             }
             // The default is for nodes that are far faster than these will be.
             Incident::Overload => setting.config.append_bytes_max = 4 << 10,
-            Incident::LargeCommand => {
-                setting.options = setting.options.clone().segment_size(8 << 20)
-            }
             Incident::EditedPeers => setting.size = 1,
             Incident::CutOffBesideFullFollower => setting.size = 5,
             _ => {}

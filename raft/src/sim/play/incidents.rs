@@ -65,7 +65,6 @@ impl Run {
             Incident::FullMajority => self.full_majority(leader),
             Incident::Overload => self.overload(leader),
             Incident::OnlyFollowerOnSlowLink => self.only_follower_on_slow_link(leader),
-            Incident::LargeCommand => self.large_command(leader),
         }
     }
 

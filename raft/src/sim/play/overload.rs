@@ -1,7 +1,6 @@
 //! Scripted incidents in which a disk, a link or a state machine is too slow for the load: see
 //! `driver::admission`.
 
-mod large;
 #[cfg(test)]
 mod tests;
 

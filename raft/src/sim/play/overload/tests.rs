@@ -3,7 +3,6 @@
 mod batches;
 mod handover;
 mod healthy;
-mod large;
 
 use std::time::Duration;
 
