@@ -8,10 +8,10 @@ use std::{
 
 use hardlog::{
     Groups, Log, Options,
-    fs::sim::{Call, Model, Rng, SimFs},
+    fs::sim::{Call, Model, Rng, SimFs, Step},
 };
 
-/// The length of a command that spans enough sectors to be torn.
+/// The length of a command that spans enough sectors to be torn. It repeats one nonzero byte.
 pub(crate) const LARGE_LEN: usize = 3000;
 
 /// Opens a node's directory. Group 0 is the directory's own log, as `Log::open` returns it.
@@ -34,6 +34,17 @@ fn options() -> Options {
     Options::new().segment_size(1 << 20).background(false)
 }
 
+/// Writes are padded to whole pages, so only their contents tell them apart.
+fn writes_large_command(disk: &SimFs, step: &Step) -> bool {
+    if step.call != Call::Write || step.len < LARGE_LEN as u64 {
+        return false;
+    }
+    let file = disk.read_file(step.dir, &step.name).unwrap();
+    let written =
+        &file[usize::try_from(step.offset).unwrap()..][..usize::try_from(step.len).unwrap()];
+    written.chunk_by(PartialEq::eq).any(|run| run[0] != 0 && run.len() >= LARGE_LEN)
+}
+
 /// Captures the states that a power cut during the append of the next large command may leave.
 pub(crate) struct PowerCut(mpsc::Receiver<SimFs>);
 
@@ -41,8 +52,7 @@ impl PowerCut {
     pub(crate) fn during_next_append(disk: &SimFs) -> Self {
         let (sender, captured) = mpsc::channel();
         disk.on_step(move |disk, step| {
-            // The upper bound excludes the writes of markers, which fill whole pages.
-            if step.call == Call::Write && (LARGE_LEN as u64..4000).contains(&step.len) {
+            if writes_large_command(disk, step) {
                 let _ = sender.send(disk.kill_image());
             }
         });
