@@ -85,7 +85,7 @@ fn one_header_copy_with_an_intact_key_block_suffices() {
     let fs = two_segments(&with_keys(&[1]));
     let front = fs.read_file(Dir::Root, &segment_name(2)).unwrap()[..8192].to_vec();
     let header = SegmentHeader::decode(&front).unwrap();
-    assert_eq!((front[24], header.len()), (0b110, 220));
+    assert_eq!((front[24], header.len()), (0b1_0110, 220));
     for at in 136..220 {
         let mut front = front.clone();
         front[at] ^= 1;
