@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     apply_queue::PendingProposal,
-    call::{Cutoff, Proposal, ProposalKind, ProposeError},
+    call::{Proposal, ProposalKind, ProposeError},
     config::{Mutation, REQUEST_TIMEOUT},
     core::{Refused, RoleName},
 };
