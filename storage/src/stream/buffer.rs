@@ -15,7 +15,9 @@
 //! INVARIANT: the buffer is empty whenever no sync is running or awaited. A sync covers only the
 //! batches that reached the file before it started.
 
-use crate::batch::{LARGE_BATCH_LEN, end_mark::END_TRAILER_LEN};
+use std::ops::Range;
+
+use crate::batch::LARGE_BATCH_LEN;
 
 /// The most bytes that are buffered.
 const BUFFER_MAX: usize = 256 << 10;
@@ -25,6 +27,8 @@ const BUFFER_MAX: usize = 256 << 10;
 pub(crate) struct WriteBuffer {
     /// The file offset of the first byte.
     from: u64,
+    /// The file offset at which the last batch or marker ends.
+    end: u64,
     /// The batches, followed by a zeroed header and, in a recycled file, an end mark.
     bytes: Vec<u8>,
 }
@@ -44,13 +48,14 @@ impl WriteBuffer {
         len < LARGE_BATCH_LEN && self.bytes.len() + len <= BUFFER_MAX
     }
 
-    /// Adds a batch and its trailer at file offset `offset`. It overwrites the previous batch's
-    /// trailer, and the buffer is padded with zeros up to `offset` if necessary.
+    /// Adds the batch with the file range `batch`, and its trailer. It overwrites the previous
+    /// batch's trailer, and the buffer is padded with zeros up to its start if necessary.
     ///
     /// # Panics
-    /// If `offset` is before the end of the buffered batches.
-    pub(crate) fn add(&mut self, bytes: &[u8], offset: u64) {
-        self.up_to(offset);
+    /// If it starts before the end of the buffered batches.
+    pub(crate) fn add(&mut self, bytes: &[u8], batch: Range<u64>) {
+        self.up_to(batch.start);
+        self.end = batch.end;
         self.bytes.extend_from_slice(bytes);
     }
 
@@ -61,27 +66,27 @@ impl WriteBuffer {
     pub(crate) fn up_to(&mut self, offset: u64) -> &[u8] {
         if self.bytes.is_empty() {
             self.from = offset;
+            self.end = offset;
         }
-        let at = offset.checked_sub(self.from).and_then(|at| usize::try_from(at).ok());
-        let at = at.filter(|&at| at + END_TRAILER_LEN >= self.bytes.len());
-        let at = at.expect("the write offset only increases");
+        assert!(offset >= self.end, "the write offset only increases");
+        let at = usize::try_from(offset - self.from).expect("within a segment");
         self.bytes.resize(at, 0);
         &self.bytes
     }
 
-    /// Passes the contents to `write` and clears the buffer, even after an error: the batches are
-    /// then copied from the batch cache to a new segment.
+    /// Passes the contents and the file range of the batches to `write`. Clears the buffer, even
+    /// after an error: the batches are then copied from the batch cache to a new segment.
     ///
     /// # Errors
     /// Those of `write`.
     pub(crate) fn flush<E>(
         &mut self,
-        write: impl FnOnce(&mut Vec<u8>, u64) -> Result<(), E>,
+        write: impl FnOnce(&mut Vec<u8>, Range<u64>) -> Result<(), E>,
     ) -> Result<(), E> {
         if self.bytes.is_empty() {
             return Ok(());
         }
-        let result = write(&mut self.bytes, self.from);
+        let result = write(&mut self.bytes, self.from..self.end);
         self.clear();
         result
     }

@@ -31,7 +31,7 @@ use self::{
 use crate::{
     batch::{
         BATCH_HEADER_LEN, HeaderParams, LARGE_BATCH_LEN, PAGE, complete_header,
-        end_mark::{END_TRAILER_LEN, EndMark, untouched_from},
+        end_mark::{EndMark, untouched_from},
         marker_offset, pad_to_block,
         vectored::{CachedBytes, EncodedBatch},
     },
@@ -350,7 +350,7 @@ impl Stream {
         // Pad small writes in the write buffer, because the batch's own allocation is cached.
         let needs_buffer = padded_len > bytes.len() || !self.buffer.is_empty();
         if keep || bytes.len() < LARGE_BATCH_LEN && needs_buffer {
-            self.buffer.add(bytes.as_contiguous(), offset);
+            self.buffer.add(bytes.as_contiguous(), offset..end);
             return if keep { Ok(()) } else { self.flush() };
         }
         bytes.fill_to(padded_len);
@@ -375,13 +375,10 @@ impl Stream {
             self.buffer.clear();
         }
         let segment = Arc::clone(self.active());
-        let written = self.buffer.flush(|bytes, at| {
-            let trailer_len =
-                if segment.header.recycled { END_TRAILER_LEN } else { BATCH_HEADER_LEN };
-            let end = at + (bytes.len() - trailer_len) as u64;
-            bytes.resize(padded_len(&segment, bytes.len(), at), 0);
+        let written = self.buffer.flush(|bytes, Range { start, end }| {
+            bytes.resize(padded_len(&segment, bytes.len(), start), 0);
             let _io = self.pending_io.begin(IoSlot::Writer);
-            segment.write(&[bytes], at).map(|()| segment.record_written(end))
+            segment.write(&[bytes], start).map(|()| segment.record_written(end))
         });
         written.inspect_err(|e| self.health.mark_unwritable(e.to_string()))
     }

@@ -3,6 +3,7 @@ use std::sync::{Arc, Mutex};
 use super::*;
 use crate::{
     Entry, Log, LogReader, Options, Syncer,
+    batch::end_mark::END_TRAILER_LEN,
     fs::sim::{Call, EIO, Effect, Fault, SimFs, When},
 };
 
@@ -12,17 +13,22 @@ fn batch(fill: u8, len: usize) -> Vec<u8> {
     bytes
 }
 
+fn add(buffer: &mut WriteBuffer, fill: u8, len: usize, offset: u64) {
+    buffer.add(&batch(fill, len), offset..offset + len as u64);
+}
+
 #[test]
 fn batches_overwrite_the_previous_trailer_and_markers_follow_it() {
     let mut buffer = WriteBuffer::default();
-    buffer.add(&batch(1, 8), 4000);
-    buffer.add(&batch(2, 16), 4008);
-    buffer.add(&batch(3, 8), 8192);
+    add(&mut buffer, 1, 8, 4000);
+    add(&mut buffer, 2, 16, 4008);
+    add(&mut buffer, 3, 8, 8192);
     let mut file = vec![7; 9000];
     let mut calls = 0;
-    let written: Result<(), ()> = buffer.flush(|bytes, at| {
+    let written: Result<(), ()> = buffer.flush(|bytes, batches| {
         calls += 1;
-        file[usize::try_from(at).unwrap()..][..bytes.len()].copy_from_slice(bytes);
+        assert_eq!(batches, 4000..8200);
+        file[usize::try_from(batches.start).unwrap()..][..bytes.len()].copy_from_slice(bytes);
         Ok(())
     });
     assert_eq!((written, calls, buffer.is_empty()), (Ok(()), 1, true));
@@ -38,10 +44,10 @@ fn batches_overwrite_the_previous_trailer_and_markers_follow_it() {
 #[test]
 fn a_failed_flush_clears_the_buffer_and_an_empty_buffer_writes_nothing() {
     let mut buffer = WriteBuffer::default();
-    buffer.add(&batch(1, 8), 64);
+    add(&mut buffer, 1, 8, 64);
     assert_eq!(buffer.flush(|_, _| Err("no")), Err("no"));
     assert_eq!(buffer.flush(|_, _| Err("never called")), Ok(()));
-    buffer.add(&batch(2, 8), 128);
+    add(&mut buffer, 2, 8, 128);
     buffer.clear();
     assert_eq!(buffer.flush(|_, _| Err("never called")), Ok(()));
 }
@@ -52,7 +58,7 @@ fn large_batches_and_batches_beyond_the_limit_are_not_buffered() {
     assert!(buffer.accepts(LARGE_BATCH_LEN - 1) && !buffer.accepts(LARGE_BATCH_LEN));
     let mut at = 0;
     while buffer.accepts(4096) {
-        buffer.add(&batch(1, 4096 - END_TRAILER_LEN), at);
+        add(&mut buffer, 1, 4096 - END_TRAILER_LEN, at);
         at += 4096;
     }
     assert!(at <= BUFFER_MAX as u64 && at > (BUFFER_MAX - 2 * 4096) as u64);
@@ -62,8 +68,8 @@ fn large_batches_and_batches_beyond_the_limit_are_not_buffered() {
 #[should_panic(expected = "only increases")]
 fn overlapping_batches_panic() {
     let mut buffer = WriteBuffer::default();
-    buffer.add(&batch(1, 64), 64);
-    buffer.add(&batch(2, 8), 96);
+    add(&mut buffer, 1, 64, 64);
+    add(&mut buffer, 2, 8, 96);
 }
 
 /// A log that a hook can use during a call to the simulated disk.
