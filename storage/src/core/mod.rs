@@ -106,6 +106,8 @@ pub(crate) struct Reclaimed {
 pub(crate) struct Shortfall {
     pub(crate) len: usize,
     pub(crate) reclaimed: Reclaimed,
+    /// See [`SpaceReserve::admitted_len`].
+    pub(crate) admitted_len: u64,
 }
 
 /// Whether a write may wait for a sync, a rotation or other I/O.

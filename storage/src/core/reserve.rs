@@ -60,6 +60,8 @@ pub(crate) struct SpaceReserve {
     entry_len: u64,
     /// The value of `entry_len` up to which the rewrite pool is long enough.
     entry_len_max: u64,
+    /// The bytes of all batches with new entries that were given room since the open.
+    pub(crate) admitted_len: u64,
     /// Only [`Self::record`] changes this.
     disk: DiskState,
     /// Reset when the disk is no longer full.
@@ -132,6 +134,7 @@ impl SpaceReserve {
             pass_count: 0,
             entry_len: if has_entries { u64::MAX } else { 0 },
             entry_len_max: 0,
+            admitted_len: 0,
             is_filling: false,
         }
     }
@@ -206,6 +209,7 @@ impl SpaceReserve {
                 stream.offsets()
             );
             self.entry_len = self.entry_len.saturating_add(request.len.batch as u64);
+            self.admitted_len += request.len.batch as u64;
         }
         Ok(room)
     }

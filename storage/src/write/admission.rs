@@ -129,7 +129,11 @@ fn admit(write: &mut PendingWrite<'_>, writer: &mut Writer, request: SpaceReques
         }
         Ok(Room::AfterReclaim) => after_reclaiming(ReclaimStep::EndOfPass),
         Err(full @ Error::Full { .. }) if request.class == SpaceClass::Entries => {
-            let shortfall = Shortfall { len: request.len.batch, reclaimed: writer.reclaimed() };
+            let shortfall = Shortfall {
+                len: request.len.batch,
+                reclaimed: writer.reclaimed(),
+                admitted_len: writer.space.admitted_len,
+            };
             writer.space.record_shortfall(&mut writer.stream, shortfall.len);
             if write.awaits_pass(writer, shortfall, is_freeing) {
                 after_reclaiming(ReclaimStep::Pass(shortfall))
@@ -162,11 +166,13 @@ impl PendingWrite<'_> {
             Wait::No => &mut writer.queued_shortfall,
             Wait::Yes | Wait::UnlessFull => &mut self.history.shortfall,
         };
-        // Other writers can take what a pass has freed, so a write may need several. But their
-        // trims must not keep a batch waiting that can never fit, so each pass must free a segment.
+        // Other writers can take the room that a pass has left, so a write may need several. But
+        // their trims must not keep a batch waiting that can never fit. Each pass must therefore
+        // free a segment, or leave room that would have sufficed.
         let was_futile = earlier.is_some_and(|it| {
             it.reclaimed.pass_count < now.reclaimed.pass_count
                 && it.reclaimed.oldest == now.reclaimed.oldest
+                && now.admitted_len - it.admitted_len < now.len as u64
         });
         *earlier = (can_help && !was_futile).then_some(now);
         earlier.is_some()

@@ -1,6 +1,17 @@
-//! A write that waits for a pass, while another thread closes the log or reads it.
+//! A write that waits for a pass, while another thread closes the log, reads or writes.
+
+use std::cell::{Cell, RefCell};
 
 use super::*;
+use crate::{
+    core::{
+        Wait, Writer,
+        reserve::{SpaceRequest, SpaceReserve},
+    },
+    group::SpaceClass,
+    stream::WriteLen,
+    write::admission::{Step as AdmissionStep, lock_when_admitted},
+};
 
 const LEN: usize = 100_000;
 
@@ -47,4 +58,51 @@ fn a_pass_waits_for_a_reader_to_close_the_deleted_segments() {
             log.append_commands(1, [vec![7; LEN]]).unwrap();
         }
     });
+}
+
+/// Appends until an allocation fails, without running a pass.
+fn append_until_full(log: &mut Log) {
+    while !log.wal().is_full() {
+        if try_append(log, LEN).is_err() {
+            let _ = log.wal().requests.run_segment_steps();
+        }
+    }
+}
+
+/// The first pass deletes no segment, because it finds enough free space. The writer then loses the
+/// processor for long enough that another group takes all of it.
+#[test]
+fn a_write_waits_for_another_pass_if_others_took_the_room_after_the_first() {
+    let fs = SimFs::new(1);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options(256 << 10)).unwrap();
+    let mut other = groups.add(1).unwrap();
+    let capacity = fs.used() + (2 << 20);
+    fs.set_capacity(Some(capacity));
+    append_until_full(&mut other);
+    let wal = groups.engine.wal();
+    let other = RefCell::new(other);
+    let pass_count = Cell::new(0);
+    let request = |_: &mut Writer| {
+        let len = WriteLen { batch: LEN, marker: None };
+        Ok(Some(SpaceRequest::new(SpaceClass::Entries, len)))
+    };
+    let admitted = lock_when_admitted(&wal.rotation, Wait::Yes, request, |writer, step| {
+        let step = match step {
+            AdmissionStep::Segment(step) => return step.unlock_and_run(&wal.rotation, writer),
+            AdmissionStep::Reclaim(step) => step,
+        };
+        drop(writer);
+        fs.set_capacity(Some(capacity + (2 << 20)));
+        wal.reclamation.run_step(step)?;
+        if pass_count.replace(pass_count.get() + 1) == 0 {
+            let mut other = other.borrow_mut();
+            wal.with_space(SpaceReserve::resume_if_room);
+            append_until_full(&mut other);
+            let next = other.next_log_index();
+            other.trim_prefix(next)?;
+        }
+        Ok(())
+    });
+    assert_eq!(admitted.map(drop).map_err(|e| e.to_string()), Ok(()));
+    assert_eq!(pass_count.get(), 2);
 }
