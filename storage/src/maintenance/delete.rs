@@ -61,7 +61,7 @@ pub(crate) struct Deleter {
     leftovers: Arc<Leftovers>,
     /// Shared by the writes that mark an older snapshot, and exclusive while snapshots are deleted.
     late_marks: RwLock<()>,
-    /// Deleted segments that a reader may still have open.
+    /// Deleted or recycled segments that a reader may still have open.
     unclosed: Mutex<Vec<Weak<Segment>>>,
     /// Locked during each deletion. Has the segments that have left the chain but are not deleted.
     deleting: Mutex<Vec<Arc<Segment>>>,
@@ -146,7 +146,11 @@ impl Deleter {
     /// Waits until the deleted segments are closed, which frees their space. The scrubber or a read
     /// lets go at once. An iterator may not, so each segment is awaited only once and briefly.
     pub(crate) fn await_closes(&self) {
-        let unclosed = std::mem::take(&mut *lock(&self.unclosed));
+        let writer = self.core.writer();
+        // The file of a recycled segment is deleted only if the pool releases it.
+        let is_deleted = |it: &mut Weak<Segment>| !writer.space.file_pool.has(it);
+        let unclosed: Vec<_> = lock(&self.unclosed).extract_if(.., is_deleted).collect();
+        drop(writer);
         // With the last reference here, the close has ended when this returns.
         let open: Vec<_> = unclosed.iter().filter_map(Weak::upgrade).collect();
         // A deletion during an unfinished rotation has left versions that refer to its segment.
@@ -246,7 +250,7 @@ impl Deleter {
         } else {
             let mut unclosed = lock(&self.unclosed);
             unclosed.retain(|earlier| earlier.strong_count() > 0);
-            unclosed.extend((!is_recycled).then(|| Arc::downgrade(&segment)));
+            unclosed.push(Arc::downgrade(&segment));
             drop(unclosed);
             // Closing the file frees its space.
             drop(segment);

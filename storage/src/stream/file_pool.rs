@@ -21,7 +21,10 @@
 //! INVARIANT: the headers are zeroed first, so that another process that has the file open can
 //! detect the reuse (see `backup`).
 
-use std::{io, sync::Arc};
+use std::{
+    io,
+    sync::{Arc, Weak},
+};
 
 use crate::{
     failures::report,
@@ -123,7 +126,7 @@ impl TrimmedFile {
     pub(crate) fn delete(self, fs: &dyn Fs) {
         let name = self.name.clone();
         if let Err(e) = self.shorten_in_steps(fs) {
-            tracing::debug!(name, error = %e, "cannot free a file in steps; deleting it at once");
+            tracing::warn!(name, error = %e, "cannot free a file in steps; deleting it at once");
         }
         remove(fs, &name);
     }
@@ -191,6 +194,11 @@ impl FilePool {
     /// Whether the pool holds fewer files than it may.
     pub(crate) fn has_room(&self) -> bool {
         self.waiting.len() + self.ready.len() < self.capacity()
+    }
+
+    /// Whether the file of the trimmed `segment` is waiting to be recycled.
+    pub(crate) fn has(&self, segment: &Weak<Segment>) -> bool {
+        self.waiting.iter().any(|file| Arc::as_ptr(&file.segment) == segment.as_ptr())
     }
 
     /// Adds a prepared file.

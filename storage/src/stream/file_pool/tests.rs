@@ -3,7 +3,10 @@
 mod steps;
 
 use std::{
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -378,6 +381,34 @@ fn the_next_segment_after_a_trim_uses_the_trimmed_file() {
     drop(log);
     let (log, report) = Log::open_on(Arc::new(fs), options).unwrap();
     assert!(report.is_clean() && log.next_log_index() == next, "{report}");
+}
+
+/// The scrubber may still be reading a trimmed segment when a full disk empties the pool.
+#[test]
+fn a_pass_waits_for_the_reader_of_a_spare_file_that_was_deleted() {
+    let fs = SimFs::new(1);
+    let mut log = create(&fs, options().background(true).scrub_rate(0));
+    fill(&mut log);
+    let segment = log.wal().sealed_segments().remove(0);
+    let weak = Arc::downgrade(&segment);
+    trim(&mut log);
+    assert_eq!(pool_files(&fs).len(), 1);
+    // A pass leaves a file that is still in the pool to a later one.
+    log.wal().deleter.await_closes();
+    log.wal().writer().space.file_pool.release_all();
+    let has_returned = &AtomicBool::new(false);
+    let handle_count = std::thread::scope(|scope| {
+        scope.spawn(move || {
+            while Arc::strong_count(&segment) == 1 && !has_returned.load(Ordering::Relaxed) {
+                std::thread::yield_now();
+            }
+        });
+        log.wal().deleter.await_closes();
+        let handle_count = weak.strong_count();
+        has_returned.store(true, Ordering::Relaxed);
+        handle_count
+    });
+    assert_eq!(handle_count, 0);
 }
 
 #[test]
