@@ -246,6 +246,7 @@ impl Segment {
         let path = self.path.clone();
         let reopened = Self::new(self.header, file, path, self.older_end, self.preallocated_len());
         let sealed_end = self.sealed_end.clone();
+        // A rejected batch stays so: its cached pages can be evicted, and no CRC would show that.
         Ok(Some(Arc::new(Self { sealed_end, rejected: self.rejected.clone(), ..reopened })))
     }
 

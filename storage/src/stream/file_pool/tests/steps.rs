@@ -5,10 +5,12 @@ use std::sync::{Arc, Mutex};
 use super::{active_id, create, options};
 use crate::{
     Entry, Groups, Log, Options,
+    backup::backup,
     fs::{
         Access, Dir, Fs,
-        sim::{Call, Model, Rng, SimFs},
+        sim::{Call, EIO, Effect, Fault, Model, Rng, SimFs, When},
     },
+    inspect::Outcome,
     layout::segment_name,
     stream::file_pool::FREE_STEP,
 };
@@ -122,5 +124,53 @@ fn a_power_cut_during_the_steps_leaves_no_shortened_segment() {
         assert!(disk.read_file(Dir::Root, &name).is_none_or(|bytes| bytes.len() == len));
         let (log, _) = Log::open_on(Arc::new(disk), large_options()).unwrap();
         assert!(log.at(last).unwrap().payload == payload(last));
+    }
+}
+
+#[test]
+fn a_backup_during_the_steps_is_complete() {
+    let fs = SimFs::new(1);
+    let mut log = create(&fs, large_options());
+    fill_first_segment(&mut log);
+    let last = log.last_log_index().unwrap();
+    let copies = Arc::new(Mutex::new(Vec::new()));
+    let found = Arc::clone(&copies);
+    fs.on_step(move |fs, step| {
+        if step.call == Call::Sync && step.name.ends_with(&segment_name(1)) {
+            let copy = SimFs::new(2);
+            let report = backup(fs, &copy, &mut |_| {}).unwrap().report;
+            assert_eq!(report.outcome(), Outcome::Clean);
+            found.lock().unwrap().push(copy);
+        }
+    });
+    trim(&mut log);
+    fs.clear_hook();
+    let copies = std::mem::take(&mut *copies.lock().unwrap());
+    assert!(copies.len() >= 2);
+    for copy in copies {
+        let (log, _) = Log::open_on(Arc::new(copy), large_options()).unwrap();
+        assert!(log.at(last).unwrap().payload == payload(last));
+    }
+}
+
+#[test]
+fn a_failed_step_deletes_the_file_at_once() {
+    for call in [Call::SyncDir, Call::Allocate] {
+        let fs = SimFs::new(1);
+        let mut log = create(&fs, large_options());
+        fill_first_segment(&mut log);
+        let name = segment_name(1);
+        let file = fs.open(Dir::Root, &name, Access::Read).unwrap();
+        let len = file.len().unwrap();
+        let hold = log.wal().hold();
+        super::trim(&mut log);
+        drop(hold);
+        fs.inject(Fault::once(When::Kind(call, fs.count(call)), Effect::Fail(EIO)));
+        log.wal().deleter.delete_segments(|_| true);
+        let names = [fs.names(Dir::Root), fs.names(Dir::Tmp)].concat();
+        assert!(!names.iter().any(|it| it.ends_with(&name)), "{call:?}");
+        assert_eq!(file.len().unwrap(), len, "{call:?}");
+        log.append_commands(1, ["next"]).unwrap();
+        log.sync().unwrap();
     }
 }
