@@ -71,6 +71,20 @@ impl Syncer {
         fs.free_space().map_err(|e| Error::io("free space of", fs.root(), e))
     }
 
+    /// For `hardlog-raft`: the disk space of the segments and of the files for future ones. That
+    /// includes preallocated space and trimmed entries, which a full disk makes the log reuse or
+    /// free. It excludes snapshots and the ballast, which entries cannot use.
+    ///
+    /// # Errors
+    /// `WouldBlock` instead of waiting for the disk; `Poisoned` in a forked child.
+    #[doc(hidden)]
+    pub fn try_disk_len(&self) -> Result<u64> {
+        self.wal.check_process()?;
+        let writer = self.wal.writer_lock.unless_slow()?;
+        let len: u64 = writer.stream.chain().iter().map(|segment| segment.disk_len()).sum();
+        Ok(len + writer.space.file_pool.disk_len())
+    }
+
     /// For adapters: tells how much space a large write would need. Does not wait for the disk.
     #[doc(hidden)]
     #[must_use]
