@@ -8,11 +8,6 @@ use hardlog::SnapshotReader;
 
 use crate::message::SnapshotChunk;
 
-/// A value that the file's random salt determines, so that no payload can make two of them equal.
-fn file_id(snapshot: &SnapshotReader) -> u64 {
-    snapshot.mark().crc.into()
-}
-
 /// Reads at most `len_max` bytes at `offset`.
 pub(crate) fn read_chunk(
     snapshot: &mut SnapshotReader,
@@ -24,5 +19,5 @@ pub(crate) fn read_chunk(
     let mut data = vec![0; usize::try_from(len).unwrap_or(0)];
     let read = snapshot.read_at(&mut data, offset)?;
     data.truncate(read);
-    Ok(SnapshotChunk { offer, offset, data: data.into() }.with_file_id(file_id(snapshot)))
+    Ok(SnapshotChunk { offer, offset, data: data.into() }.with_file_id(snapshot.file_id()))
 }

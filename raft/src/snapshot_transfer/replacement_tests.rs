@@ -5,7 +5,10 @@ use std::{
     time::Instant,
 };
 
-use hardlog::{Entry, Log, Options, fs::sim::SimFs};
+use hardlog::{
+    Entry, Log, Options,
+    fs::{Dir, sim::SimFs},
+};
 
 use super::*;
 use crate::{
@@ -28,8 +31,12 @@ struct Node {
 
 impl Node {
     fn new(id: NodeId) -> Self {
+        Self::create_on(id, SimFs::new(id))
+    }
+
+    fn create_on(id: NodeId, disk: SimFs) -> Self {
         let options = Options::new().background(false).segment_size(64 << 10);
-        let disk = Arc::new(SimFs::new(id));
+        let disk = Arc::new(disk);
         let (mut log, _) = Log::open_on(disk, options.create_if_missing(true)).unwrap();
         log.append(&[Entry::new(1, 1, "")]).unwrap();
         Self::start(id, log)
@@ -145,6 +152,30 @@ fn a_transfer_starts_over_if_the_first_chunk_of_the_new_file_is_lost() {
         sender.write("cba");
         let _lost = sender.chunk(receiver.id, 0, is_repair);
         assert_eq!(sender.finish(&mut receiver, RECORD_LEN, is_repair), "cba");
+    }
+}
+
+/// The id of a file was its CRC.
+#[test]
+fn a_transfer_starts_over_if_the_new_file_has_the_same_crc() {
+    const SALT_OFFSET: usize = 80;
+    /// Adding the polynomial to a field leaves every CRC-32 of it unchanged.
+    const POLYNOMIAL: u64 = 0x1_db71_0641;
+    for is_repair in [false, true] {
+        let [sender, mut receiver] = begin(is_repair);
+        // A disk with the same seed draws the same salt.
+        let disk = SimFs::new(sender.id);
+        let mut twin = Node::create_on(sender.id, disk.clone());
+        twin.write("cba");
+        let name = disk.names(Dir::Snapshots).remove(0);
+        let mut file = disk.read_file(Dir::Snapshots, &name).unwrap();
+        for (byte, change) in file[SALT_OFFSET..].iter_mut().zip(POLYNOMIAL.to_le_bytes()) {
+            *byte ^= change;
+        }
+        disk.write_file(Dir::Snapshots, &name, &file);
+        let mark = |node: &Node| node.log.snapshots().open(ID).unwrap().mark();
+        assert_eq!(mark(&twin), mark(&sender));
+        assert_eq!(twin.finish(&mut receiver, RECORD_LEN, is_repair), "cba");
     }
 }
 

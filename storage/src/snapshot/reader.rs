@@ -15,6 +15,7 @@ use std::{
 
 use bytes::Bytes;
 use crc32fast::Hasher;
+use twox_hash::XxHash3_64;
 
 use super::{
     SnapshotInfo, SnapshotOffer,
@@ -251,6 +252,18 @@ impl SnapshotReader {
         let size = self.layout.file_len;
         let crc = self.trailer.file_crc;
         SnapshotMark { id: self.header.id, size, crc }
+    }
+
+    /// Returns a value that tells this file from other snapshots, even of the same entry and with
+    /// the same CRCs. Continue a transfer only while it stays the same.
+    ///
+    /// It is a 64-bit hash that covers the file's random salt, which every release has written. A
+    /// restart and a byte-for-byte copy keep it. A file that is written anew gets another one, even
+    /// if it has the same payload.
+    #[must_use]
+    pub fn file_id(&self) -> u64 {
+        // The seed separates most files even if `Fs::random` has repeated a salt.
+        XxHash3_64::oneshot_with_seed(self.trailer.file_crc.into(), &self.header.encode().0)
     }
 
     /// Returns the description that a peer needs to start receiving this snapshot.

@@ -103,6 +103,18 @@ fn payload_round_trips_at_chunk_boundaries() {
 }
 
 #[test]
+fn a_copy_has_the_same_file_id_and_a_new_file_has_another() {
+    let (fs, copy) = (disk(), disk());
+    let id = EntryId::new(40, 5);
+    let file_id = |fs: &SimFs| store(fs).open(id).unwrap().file_id();
+    put(&store(&fs), id, b"payload");
+    copy.write_file(Dir::Snapshots, &name(id), &contents(&fs, &name(id)));
+    assert_eq!(file_id(&fs), file_id(&copy));
+    put(&store(&fs), id, b"payload");
+    assert_ne!(file_id(&fs), file_id(&copy));
+}
+
+#[test]
 fn short_writes_are_continued() {
     let fs = disk();
     fs.inject(Fault::from_then_on(When::Kind(Call::Write, 0), Effect::Short(50)));
