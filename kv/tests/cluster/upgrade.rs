@@ -4,6 +4,7 @@
 //! ```sh
 //! export HARDLOG_EARLIER_KV=PATH
 //! cargo test -p hardlog-kv --test cluster upgrade::a_rolling -- --ignored
+//! cargo test -p hardlog-kv --test cluster upgrade::snapshots -- --ignored
 //! cargo test -p hardlog-kv --test cluster upgrade::going_back -- --ignored
 //! ```
 
@@ -88,16 +89,39 @@ impl MixedCluster<'_> {
         self.lead(id);
         id
     }
+
+    /// Adds a node that can get the earlier writes only in a snapshot from the leader.
+    fn add_by_snapshot(&mut self, leader: u64, program: &Path) -> u64 {
+        let index = |cluster: &Self, id, name| -> u64 {
+            until(name, || cluster.field(id, name)?.parse().ok())
+        };
+        self.lead(leader);
+        let commit = index(self, leader, "commit");
+        let mut client = Client::new(vec![self.nodes.members().client(leader).unwrap()], TIMEOUT);
+        until("a trim", || {
+            let _may_fail = client.call(&["RAFT", "SNAPSHOT"]);
+            std::thread::sleep(Duration::from_millis(100));
+            (index(self, leader, "first") > commit).then_some(())
+        });
+        let id = self.add(program);
+        assert!(index(self, id, "first") > commit, "node {id} got the entries instead");
+        id
+    }
 }
 
 /// Starts three nodes of the earlier release, and runs `steps` with the path of its program
 /// while a client writes. Checks that no acknowledged write is lost.
 fn run_under_load(steps: impl FnOnce(&mut MixedCluster<'_>, &Path)) {
+    run_under_load_with(&[], steps);
+}
+
+fn run_under_load_with(arguments: &[&str], steps: impl FnOnce(&mut MixedCluster<'_>, &Path)) {
     let earlier = std::fs::canonicalize(std::env::var("HARDLOG_EARLIER_KV").unwrap()).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let program = dir.path().join("hardlog-kv");
     std::os::unix::fs::symlink(&earlier, &program).unwrap();
-    let options = NodeOptions { program: program.clone(), arguments: Vec::new() };
+    let arguments = arguments.iter().map(|&argument| argument.to_owned()).collect();
+    let options = NodeOptions { program: program.clone(), arguments };
     let mut nodes = LocalCluster::open(&dir.path().join("cluster"), 3, options).unwrap();
     let mut proxy = Proxy::default();
     for (id, member) in nodes.members().iter() {
@@ -164,6 +188,27 @@ fn a_rolling_upgrade_over_a_slow_link_keeps_committing() {
         cluster.lead(2);
         cluster.restart(3, current);
         let mut client = Client::new(cluster.nodes.addresses(), TIMEOUT);
+        assert!(client.call(&["GET", "large"]).unwrap() == Reply::Bulk(large.into()));
+    });
+}
+
+/// The last leader has the first writes from a snapshot that has crossed the releases twice.
+#[test]
+#[ignore = "needs HARDLOG_EARLIER_KV, the path of an earlier release's hardlog-kv"]
+fn snapshots_in_both_directions_lose_no_write() {
+    run_under_load_with(&["--keep-behind", "0"], |cluster, earlier| {
+        let current = Path::new(PROGRAM);
+        // The snapshot takes several chunks.
+        let large: String = (0..400_000).map(|n| format!("{n:07} ")).collect();
+        let mut client = Client::new(cluster.nodes.addresses(), TIMEOUT);
+        write_with_retry(&mut client, &["SET", "large", &large]);
+        cluster.restart(1, current);
+        let old_joiner = cluster.add_by_snapshot(1, earlier);
+        let new_joiner = cluster.add_by_snapshot(old_joiner, current);
+        for id in [2, 3, old_joiner] {
+            cluster.restart(id, current);
+        }
+        cluster.lead(new_joiner);
         assert!(client.call(&["GET", "large"]).unwrap() == Reply::Bulk(large.into()));
     });
 }
