@@ -348,8 +348,8 @@ impl Refusal {
             (Self::TooLarge, _) => Reply::error("ERR the command does not fit a log entry"),
             (Self::NotKept, _) => not_kept(),
             (Self::Busy, _) => Reply::error(
-                "TRYAGAIN too many requests in flight, or they take too long; this attempt was \
-                 not applied",
+                "TRYAGAIN too many requests in flight, or they take too long, or the disks lack room \
+                 for so large a write; this attempt was not applied",
             ),
             (Self::Stopped, _) => {
                 Reply::error("CLUSTERDOWN this node is stopping; this attempt was not applied")

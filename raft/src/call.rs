@@ -30,7 +30,8 @@ pub enum ProposeError {
     /// The command exceeds the size limit or is too large for a voter's log, and was not proposed.
     #[error("the command is too large")]
     TooLarge,
-    /// The node is overloaded or cannot commit, or a read has timed out. The request had no effect.
+    /// The node is overloaded or cannot commit, the disks lack room for this large command, or a read
+    /// has timed out. The request had no effect.
     /// [`Status::write_block`](crate::Status::write_block) names a lasting cause.
     #[error("too many requests are pending, or the node cannot serve them now")]
     Busy,

@@ -159,7 +159,8 @@ pub enum Mutation {
     VotesTwice,
     /// Logs are compared by their length alone.
     LongerLogWins,
-    /// A leader accepts commands however long they will have to wait.
+    /// A leader accepts commands however long they will have to wait, and whatever room its
+    /// disks have.
     NoAdmissionControl,
 }
 

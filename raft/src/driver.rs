@@ -35,6 +35,7 @@ mod requests;
 mod restriction;
 mod retention;
 mod rollback_guard;
+mod room;
 mod save;
 mod sizes;
 mod snapshot_retry;
@@ -55,7 +56,7 @@ pub(crate) use self::output::Output;
 use self::{
     admin::PendingAdmin, admission::Admission, backlog::Backlog, handover::Handover,
     monitor::Monitor, peer_records::PeerRecords, repair::RepairState, replies::DeferredReplies,
-    retention::Retention, rollback_guard::RollbackGuard, sizes::LogSizeEstimator,
+    retention::Retention, rollback_guard::RollbackGuard, room::Room, sizes::LogSizeEstimator,
     snapshot_retry::SnapshotRetry, trace_events::Unsynced, transfer::Transfers,
 };
 use crate::{
@@ -157,6 +158,7 @@ pub(crate) struct Driver {
     monitor: Monitor,
     backlog: Backlog,
     admission: Admission,
+    room: Room,
     handover: Handover,
     /// The log may record a voting restriction, although the core may have ended it.
     restriction_is_stored: bool,
@@ -190,6 +192,7 @@ impl Driver {
             monitor: Monitor::new(Arc::clone(&parts.status_cell)),
             backlog: Backlog::new(Arc::clone(&parts.status_cell), log.next_log_index()),
             admission: Admission::default(),
+            room: Room::default(),
             handover: Handover::default(),
             restriction_is_stored,
             last_index_retry_ticks: 0,
@@ -458,6 +461,7 @@ impl Driver {
         out.counters.extend(self.rollback_guard.durable(self.syncer.durable()));
         self.core.durable(proof);
         self.admit_queued(out);
+        self.send_room_notices(out);
         let Ready { save, send, promises, apply_to, reads, reads_lost, snapshots } =
             self.core.ready();
         self.trace_core_events();

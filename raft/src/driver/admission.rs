@@ -1,5 +1,5 @@
-//! Admission control: a leader refuses a command only if it would miss its deadline, or exceed the
-//! memory bound.
+//! Admission control: a leader refuses a command only if it would miss its deadline, exceed the
+//! memory bound, or not fit on the disks (see `room`).
 //!
 //! An entry cannot be withdrawn, so a command that times out after it was appended still costs its
 //! full work. Commands therefore wait in a queue until the `window` predicts that they will finish
@@ -18,6 +18,7 @@ use hardlog::{Index, Term};
 
 use super::{
     Driver, Output,
+    room::Fit,
     window::{Window, Work},
 };
 use crate::{
@@ -210,8 +211,17 @@ impl Driver {
         let mut has_appended = false;
         while let Some(queued) = self.admission.queues[queue].pop_front() {
             let len = queued.proposal.data.len() as u64;
-            match self.judge(&queued, times, has_appended) {
-                Verdict::Append if !must_wait => {
+            let verdict = match self.judge(&queued, times, has_appended) {
+                Verdict::Append if must_wait => Verdict::Wait,
+                Verdict::Append => match self.check_room(len) {
+                    Fit::Assumed => Verdict::Append,
+                    Fit::Awaited => Verdict::Wait,
+                    Fit::Lacking => Verdict::Refuse(Refused::Busy),
+                },
+                verdict => verdict,
+            };
+            match verdict {
+                Verdict::Append => {
                     if queued.proposal.kind != ProposalKind::Paced {
                         let longest = &mut self.admission.batch_wait_ticks;
                         *longest = (now - queued.tick).max(*longest);
@@ -220,7 +230,7 @@ impl Driver {
                     self.admission.turn = 1 - queue;
                     has_appended = true;
                 }
-                Verdict::Append | Verdict::Wait => {
+                Verdict::Wait => {
                     self.admission.queues[queue].push_front(queued);
                     return false;
                 }

@@ -189,15 +189,25 @@ impl Driver {
         let kept = kept.min(self.retention.floor());
         // A faulty entry cannot be sent, so there is no point in retaining it or earlier ones.
         let kept = kept.max(self.last_faulty(index).map_or(0, |faulty| faulty + 1));
-        let from = if self.full_ticks.is_some() { end } else { kept };
+        let from = if self.needs_space(self.log.first_log_index()) { end } else { kept };
         from.min(self.transfers.floor())
     }
 
-    /// Recovers from a full disk: trims the entries that the newest snapshot covers, and requests a
-    /// newer snapshot, which may fit in the freed space.
+    /// Whether a log that starts at index `first` must give up the entries that it only retains.
+    fn needs_space(&self, first: Index) -> bool {
+        self.full_ticks.is_some() || self.room.trim_through.is_some_and(|index| first <= index)
+    }
+
+    /// Recovers from a full disk.
     pub(super) fn free_disk_space(&mut self) {
         let Some(ticks) = self.full_ticks else { return };
         self.full_ticks = Some(ticks.saturating_add(1));
+        self.trim_applied_entries();
+    }
+
+    /// Trims the entries that the newest snapshot covers, and requests a newer snapshot, which may
+    /// fit in the freed space.
+    pub(super) fn trim_applied_entries(&mut self) {
         let marked = self.snapshot_index();
         if self.dispatched > marked {
             self.request_needed_snapshot();
@@ -241,10 +251,10 @@ impl Driver {
         self.sizes.trim(new_first);
         // The log would reject the refill of an entry that it no longer has.
         self.refresh_faulty_entries();
-        if self.full_ticks.is_some() {
+        if self.needs_space(first) {
             tracing::info!(
                 first = new_first,
-                "the disk is full; trimmed the entries that the snapshot covers"
+                "the disk is short of space; trimmed the entries that the snapshot covers"
             );
             // DURABILITY: files are deleted only once the trim is durable; no other sync may come.
             self.request_sync(ticket);

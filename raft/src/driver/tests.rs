@@ -11,6 +11,7 @@ mod policy;
 mod power_cuts;
 mod repair;
 mod requests;
+mod room;
 mod sizes;
 
 use bytes::Bytes;

@@ -12,7 +12,7 @@ use crate::{
     codec::{decode_small, encode_small},
     core::PeerState,
     member::Member,
-    message::{HandoverNotice, NodeId},
+    message::{HandoverNotice, NodeId, RoomNotice},
 };
 
 /// The frame number that is reserved for notices.
@@ -49,6 +49,8 @@ pub(crate) enum Notice {
     ReportsArrivals,
     /// An offer of leadership, or the reply to one.
     Handover(HandoverNotice),
+    /// A request for the receiver's free space, or the reply to one.
+    Room(RoomNotice),
 }
 
 impl Notice {
@@ -67,6 +69,7 @@ impl Notice {
             Self::Arriving => 9,
             Self::ReportsArrivals => 10,
             Self::Handover(_) => 11,
+            Self::Room(_) => 12,
         }
     }
 
@@ -101,12 +104,13 @@ mod tests {
             Notice::Arriving,
             Notice::ReportsArrivals,
             Notice::Handover(HandoverNotice::Rate(9)),
+            Notice::Room(RoomNotice::Request { len: 9 }),
         ];
         for (kind, notice) in (0..).zip(notices) {
             let mut bytes = notice.encode().unwrap();
             assert_eq!((bytes[0], notice.kind()), (kind, kind), "the kinds keep their numbers");
             assert_eq!(Notice::decode(&bytes), Some(notice));
-            bytes[0] = 12;
+            bytes[0] = 13;
             assert_eq!(Notice::decode(&bytes), None);
         }
     }

@@ -24,7 +24,7 @@ use crate::{
     apply_queue::ApplyQueue,
     boot::Boot,
     call::{AdminRequest, Call},
-    core::{Change, Core, Identity, Membership, PeerState},
+    core::{Change, Core, Identity, Membership},
     identity,
     inbox::Inbox,
     message::{Message, NodeId},
@@ -99,8 +99,8 @@ pub(super) struct Machine {
     busy: Arc<AtomicBool>,
     /// While this is set, the state machine is busy and does no work.
     pub(super) applier_is_late: bool,
-    requests: Vec<(NodeId, RepairRequest)>,
-    states: Vec<(NodeId, PeerState)>,
+    /// The repair requests and notices that have not been delivered.
+    unsent: Output,
     /// Keeps the peers registered as connected, so that they get repair requests.
     _connected: Vec<Connected>,
     /// Why it stopped.
@@ -115,6 +115,7 @@ pub(super) struct TestCluster {
     pub(super) cut: Vec<NodeId>,
     /// Two nodes between which no Raft message arrives.
     pub(super) cut_link: Option<[NodeId; 2]>,
+    pub(super) loses_room_notices: bool,
     pub(super) history: History,
     /// Commands that were acknowledged to their callers.
     pub(super) done: Arc<Mutex<Vec<String>>>,
@@ -142,6 +143,7 @@ impl TestCluster {
             wire: Vec::new(),
             cut: Vec::new(),
             cut_link: None,
+            loses_room_notices: false,
             history: History::default(),
             done: Arc::default(),
             refused: Arc::default(),
@@ -253,8 +255,7 @@ impl TestCluster {
             snapshot_jobs,
             busy,
             applier_is_late: false,
-            requests: Vec::new(),
-            states: Vec::new(),
+            unsent: Output::default(),
             _connected: connected,
             failed: None,
         };
@@ -418,15 +419,21 @@ impl TestCluster {
         self.answer();
     }
 
-    /// Delivers peer states and answers repair requests.
+    /// Delivers notices and answers repair requests.
     pub(super) fn answer(&mut self) {
         for id in 1..=self.size {
-            for (to, state) in std::mem::take(&mut self.machine(id).states) {
+            for (to, notice) in std::mem::take(&mut self.machine(id).unsent.room) {
+                if self.is_link_up(id, to) && !self.loses_room_notices {
+                    self.machine(to).driver.on_room_notice(id, notice);
+                    self.pump(to);
+                }
+            }
+            for (to, state) in std::mem::take(&mut self.machine(id).unsent.states) {
                 if !self.cut.contains(&id) && !self.cut.contains(&to) {
                     self.machine(to).driver.peer_state(id, state);
                 }
             }
-            for (to, request) in std::mem::take(&mut self.machine(id).requests) {
+            for (to, request) in std::mem::take(&mut self.machine(id).unsent.repair_requests) {
                 if !self.cut.contains(&id) && !self.cut.contains(&to) {
                     let response = self.machine(to).answer(id, &request);
                     self.pump(to);
@@ -554,8 +561,9 @@ impl Machine {
     }
 
     fn dispatch_output(&mut self, out: Output) -> Vec<Message> {
-        self.requests.extend(out.repair_requests);
-        self.states.extend(out.states);
+        self.unsent.repair_requests.extend(out.repair_requests);
+        self.unsent.states.extend(out.states);
+        self.unsent.room.extend(out.room);
         self.run_workers(out.transfer_tasks);
         out.send
     }

@@ -46,10 +46,11 @@ pub(in crate::sim) enum Incident {
     CutOffBesideFullFollower,
     Overload,
     OnlyFollowerOnSlowLink,
+    LargeCommand,
 }
 
 impl Incident {
-    const ALL: [Self; 29] = [
+    const ALL: [Self; 30] = [
         Self::Blackout,
         Self::AbsentVoter,
         Self::SlowLeader,
@@ -79,6 +80,7 @@ impl Incident {
         Self::CutOffBesideFullFollower,
         Self::Overload,
         Self::OnlyFollowerOnSlowLink,
+        Self::LargeCommand,
     ];
 }
 
@@ -189,6 +191,9 @@ impl Plan {
             }
             // The default is for nodes that are far faster than these will be.
             Incident::Overload => setting.config.append_bytes_max = 4 << 10,
+            Incident::LargeCommand => {
+                setting.options = setting.options.clone().segment_size(8 << 20)
+            }
             Incident::EditedPeers => setting.size = 1,
             Incident::CutOffBesideFullFollower => setting.size = 5,
             _ => {}

@@ -65,6 +65,7 @@ impl Run {
             Incident::FullMajority => self.full_majority(leader),
             Incident::Overload => self.overload(leader),
             Incident::OnlyFollowerOnSlowLink => self.only_follower_on_slow_link(leader),
+            Incident::LargeCommand => self.large_command(leader),
         }
     }
 

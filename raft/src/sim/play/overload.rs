@@ -1,6 +1,7 @@
 //! Scripted incidents in which a disk, a link or a state machine is too slow for the load: see
 //! `driver::admission`.
 
+mod large;
 #[cfg(test)]
 mod tests;
 

@@ -3,6 +3,7 @@
 mod batches;
 mod handover;
 mod healthy;
+mod large;
 
 use std::time::Duration;
 

@@ -1,0 +1,153 @@
+//! Commands that are large for the free space of their disks.
+
+use super::cluster::{REPLACED, TestCluster};
+use crate::{ProposeError, message::NodeId};
+
+const MIB: u64 = 1 << 20;
+
+fn start(size: u64) -> (TestCluster, NodeId) {
+    let mut cluster = TestCluster::new(size, 1, 1 << 30);
+    cluster.segment_size = 8 * MIB;
+    (1..=size).for_each(|id| cluster.kill(id));
+    cluster.settle("first");
+    let leader = cluster.leader().unwrap();
+    (cluster, leader)
+}
+
+fn set_free(cluster: &mut TestCluster, id: NodeId, free: u64) {
+    let disk = &cluster.machine(id).disk;
+    disk.set_capacity(Some(disk.used() + free));
+}
+
+fn command(len: u64) -> String {
+    format!("{REPLACED}{}", "x".repeat(usize::try_from(len).unwrap()))
+}
+
+/// Returns whether a command was acknowledged within a few rounds, or else refused.
+fn write(cluster: &mut TestCluster, leader: NodeId, len: u64) -> bool {
+    cluster.propose(leader, command(len));
+    cluster.rounds(6);
+    let refused = std::mem::take(&mut *cluster.refused.lock().unwrap());
+    let done = std::mem::take(&mut *cluster.done.lock().unwrap());
+    let is_done = done.last().is_some_and(|done| done.len() as u64 > len);
+    assert_eq!(refused, if is_done { vec![] } else { vec![ProposeError::Busy] }, "{len} bytes");
+    is_done
+}
+
+/// How many commands of 1000 KiB precede a large one, and its length in MiB.
+fn histories() -> impl Iterator<Item = (u64, u64)> {
+    let cases = [(7, 1), (0, 1), (0, 3), (3, 3), (5, 3), (6, 1), (6, 2), (7, 3), (8, 1), (14, 2)];
+    cases.into_iter().take(hardlog_effort::budget(2, cases.len()))
+}
+
+fn start_after(size: u64, earlier_count: u64) -> (TestCluster, NodeId) {
+    let (mut cluster, leader) = start(size);
+    (0..earlier_count).for_each(|_| assert!(write(&mut cluster, leader, 1000 << 10)));
+    (cluster, leader)
+}
+
+#[test]
+fn with_the_headroom_free_a_command_and_later_ones_are_written_at_once() {
+    for (earlier_count, len) in histories() {
+        let (mut cluster, leader) = start_after(1, earlier_count);
+        set_free(&mut cluster, leader, len * MIB + 5 * MIB / 2 + MIB / 8);
+        assert!(write(&mut cluster, leader, len * MIB), "{len} MiB after {earlier_count}");
+        (0..8).for_each(|_| assert!(write(&mut cluster, leader, 100)));
+    }
+}
+
+/// The log may first have to give up its spare space, as it does on a full disk.
+#[test]
+fn with_the_least_space_that_is_accepted_a_command_and_later_ones_are_written() {
+    for (earlier_count, len) in histories() {
+        let (mut cluster, leader) = start_after(1, earlier_count);
+        let last_index = cluster.machine(leader).core().last_id().index;
+        let mut free = 0;
+        while cluster.machine(leader).core().last_id().index == last_index {
+            free += MIB / 8;
+            assert!(free <= (len + 3) * MIB, "{len} MiB after {earlier_count} are refused");
+            cluster.refused.lock().unwrap().clear();
+            set_free(&mut cluster, leader, free);
+            cluster.propose(leader, command(len * MIB));
+        }
+        cluster.rounds(60);
+        let what = format!("{len} MiB after {earlier_count}, {free} free");
+        assert_eq!(*cluster.refused.lock().unwrap(), [], "{what}");
+        assert!(cluster.done.lock().unwrap().last() == Some(&command(len * MIB)), "{what}");
+        (0..8).for_each(|_| assert!(write(&mut cluster, leader, 100), "{what}"));
+    }
+}
+
+#[test]
+fn a_command_that_fits_in_preallocated_space_needs_no_free_space() {
+    for size in [1, 3] {
+        let (mut cluster, leader) = start_after(size, 3);
+        (1..=size).for_each(|id| set_free(&mut cluster, id, 4096));
+        assert!(write(&mut cluster, leader, 2 * MIB), "{size} nodes");
+    }
+}
+
+/// No trim frees the active segment, and a refused command causes no rotation.
+#[test]
+fn trimmed_entries_in_the_active_segment_count_as_room() {
+    let (mut cluster, leader) = start_after(1, 7);
+    set_free(&mut cluster, leader, MIB / 2);
+    assert!(!write(&mut cluster, leader, 3 * MIB));
+    assert!(write(&mut cluster, leader, 100));
+    cluster.propose(leader, command(3 * MIB));
+    cluster.rounds(60);
+    assert!(cluster.done.lock().unwrap().last() == Some(&command(3 * MIB)));
+}
+
+#[test]
+fn a_command_needs_room_for_those_that_are_on_their_way() {
+    let (mut cluster, leader) = start(3);
+    (1..=3).filter(|id| *id != leader).for_each(|id| set_free(&mut cluster, id, 4 * MIB));
+    (0..4).for_each(|_| cluster.propose(leader, command(2 * MIB)));
+    cluster.rounds(30);
+    assert_eq!(*cluster.refused.lock().unwrap(), [ProposeError::Busy; 3]);
+    cluster.settle("small");
+    cluster.check();
+}
+
+#[test]
+fn a_stale_reply_refuses_nothing_and_a_silent_voter_is_awaited_only_once() {
+    let (mut cluster, leader) = start(3);
+    (1..=3).filter(|id| *id != leader).for_each(|id| set_free(&mut cluster, id, MIB));
+    assert!(!write(&mut cluster, leader, MIB));
+    (1..=3).for_each(|id| cluster.machine(id).disk.set_capacity(None));
+    cluster.loses_room_notices = true;
+    cluster.rounds(20);
+    cluster.propose(leader, command(MIB));
+    cluster.propose(leader, "after".to_owned());
+    cluster.rounds(30);
+    assert_eq!(*cluster.done.lock().unwrap(), [command(MIB), "after".to_owned()]);
+    assert!(write(&mut cluster, leader, MIB));
+}
+
+/// A refused command never makes the disk full, which is what otherwise starts a trim.
+#[test]
+fn nodes_trim_their_logs_to_make_room_for_a_refused_command() {
+    for size in [1, 3] {
+        let (mut cluster, leader) = start_after(size, 14);
+        let tight: Vec<_> = (1..=size).filter(|id| size == 1 || *id != leader).collect();
+        tight.iter().for_each(|id| set_free(&mut cluster, *id, MIB / 2));
+        assert!(!write(&mut cluster, leader, MIB));
+        // These logs have no background worker that would recycle the trimmed segments.
+        for id in tight {
+            let log = cluster.machine(id).driver.log_mut();
+            assert_eq!(log.first_log_index(), log.next_log_index());
+            log.reclaim().unwrap();
+        }
+        cluster.rounds(20);
+        assert!(write(&mut cluster, leader, MIB), "{size} nodes");
+    }
+}
+
+#[test]
+fn a_command_that_no_trim_would_make_room_for_causes_no_snapshot() {
+    let (mut cluster, leader) = start(1);
+    set_free(&mut cluster, leader, MIB);
+    assert!(!write(&mut cluster, leader, 3 * MIB));
+    assert_eq!(cluster.machine(leader).driver.log().snapshot_mark(), None);
+}
