@@ -110,6 +110,7 @@ impl Drop for Engine {
         self.monitor_wake.stop();
         drop(std::mem::take(&mut self.threads));
         self.wal.snapshots.permit().revoke();
+        self.wal.deleter.delete_spare_files_in_use();
         debug_assert!(
             self.wal.health.check_poison().is_err(),
             "{} still accepts writes as its lock is released",

@@ -26,7 +26,7 @@ use crate::{
     error::{Error, Result},
     failures::report,
     fs::{Dir, lock_unpoisoned as lock},
-    layout::{index_name, segment_name},
+    layout::{PoolFile, index_name, segment_name},
     maintenance::{index_files::IndexWriter, leftovers::Leftovers},
     segment::Segment,
     stream::{
@@ -53,6 +53,13 @@ enum Writes {
     Wait,
 }
 
+/// A segment that has left the chain, and may still have a reader.
+#[derive(Debug)]
+struct Unclosed {
+    segment: Weak<Segment>,
+    was_awaited: bool,
+}
+
 /// Deletes obsolete segments and snapshots, and decides when deletions must wait.
 #[derive(Debug)]
 pub(crate) struct Deleter {
@@ -62,7 +69,7 @@ pub(crate) struct Deleter {
     /// Shared by the writes that mark an older snapshot, and exclusive while snapshots are deleted.
     late_marks: RwLock<()>,
     /// Deleted or recycled segments that a reader may still have open.
-    unclosed: Mutex<Vec<Weak<Segment>>>,
+    unclosed: Mutex<Vec<Unclosed>>,
     /// Locked during each deletion. Has the segments that have left the chain but are not deleted.
     deleting: Mutex<Vec<Arc<Segment>>>,
     /// A segment has left the chain, and its space is not free yet.
@@ -148,11 +155,15 @@ impl Deleter {
     pub(crate) fn await_closes(&self) {
         let writer = self.core.writer();
         // The file of a recycled segment is deleted only if the pool releases it.
-        let is_deleted = |it: &mut Weak<Segment>| !writer.space.file_pool.has(it);
-        let unclosed: Vec<_> = lock(&self.unclosed).extract_if(.., is_deleted).collect();
-        drop(writer);
+        let is_due =
+            |it: &&mut Unclosed| !it.was_awaited && !writer.space.file_pool.has(&it.segment);
         // With the last reference here, the close has ended when this returns.
-        let open: Vec<_> = unclosed.iter().filter_map(Weak::upgrade).collect();
+        let mut open = Vec::new();
+        for unclosed in lock(&self.unclosed).iter_mut().filter(is_due) {
+            unclosed.was_awaited = true;
+            open.extend(unclosed.segment.upgrade());
+        }
+        drop(writer);
         // A deletion during an unfinished rotation has left versions that refer to its segment.
         self.indexes.finish_rotations();
         let versions = self.core.read_shared.recent().take_versions();
@@ -162,6 +173,29 @@ impl Deleter {
             (0..CLOSE_WAITS)
                 .take_while(|_| is_read())
                 .for_each(|_| std::thread::sleep(CLOSE_PAUSE));
+        }
+    }
+
+    /// Deletes the files in `tmp/` that still have a reader. An iterator can outlive the log, and the
+    /// next open would recycle its file. The caller still holds the directory lock.
+    pub(crate) fn delete_spare_files_in_use(&self) {
+        let writer = self.core.writer();
+        let unclosed = lock(&self.unclosed);
+        let has_reader =
+            |it: &&Weak<Segment>| it.strong_count() > usize::from(writer.space.file_pool.has(it));
+        let in_use = unclosed.iter().map(|it| &it.segment).filter(has_reader);
+        let in_use: Vec<_> = in_use.filter_map(Weak::upgrade).collect();
+        drop(unclosed);
+        drop(writer);
+        for segment in in_use {
+            // DURABILITY: no sync, because no reader survives a crash.
+            if let Err(e) = self.core.fs.unlink(Dir::Tmp, &PoolFile::Trimmed.name(segment.id()))
+                && e.kind() != ErrorKind::NotFound
+            {
+                report(&*self.core.fs, "delete a segment", &e);
+                // A CRC may not reveal that the file was overwritten, so its reads must fail.
+                segment.rejected.insert(0..u64::MAX);
+            }
         }
     }
 
@@ -249,8 +283,8 @@ impl Deleter {
             failed.push(segment);
         } else {
             let mut unclosed = lock(&self.unclosed);
-            unclosed.retain(|earlier| earlier.strong_count() > 0);
-            unclosed.push(Arc::downgrade(&segment));
+            unclosed.retain(|earlier| earlier.segment.strong_count() > 0);
+            unclosed.push(Unclosed { segment: Arc::downgrade(&segment), was_awaited: false });
             drop(unclosed);
             // Closing the file frees its space.
             drop(segment);

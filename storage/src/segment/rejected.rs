@@ -29,5 +29,5 @@ impl RejectedBatches {
 
 #[cold]
 fn search(batches: &Mutex<BTreeMap<u64, u64>>, offset: u64) -> bool {
-    lock(batches).range(..=offset).next_back().is_some_and(|(_, &end)| offset < end)
+    lock(batches).range(..=offset).rev().any(|(_, &end)| offset < end)
 }

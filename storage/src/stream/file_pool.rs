@@ -18,6 +18,7 @@
 //! the index writer keep a reference to the `Segment`, and `File::is_sole` detects mapped payloads.
 //! It also detects a second hard link, which belongs to a copy of the log. Mapped payloads can
 //! outlive the log and a later open cannot detect them, so it never adopts a file that may have any.
+//! Iterators can outlive it too, so a close deletes the files that they still read.
 //! INVARIANT: the headers are zeroed first, so that another process that has the file open can
 //! detect the reuse (see `backup`).
 

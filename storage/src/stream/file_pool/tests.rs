@@ -10,6 +10,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use hardlog_effort::payloads::Payloads;
+
 use crate::{
     Entry, Error, Log, Options, Verdict,
     backup::backup,
@@ -251,6 +253,47 @@ fn an_open_recycles_a_file_that_was_left_in_tmp() {
         let (log, report) = Log::open_on(Arc::new(fs), options).unwrap();
         assert!(report.is_clean() && log.next_log_index() == next, "{report}");
         assert_readable(&log);
+    }
+}
+
+/// An iterator checks a batch's header once, and these payloads all have the same CRC.
+#[test]
+fn an_open_does_not_recycle_a_file_that_an_iterator_of_an_earlier_open_reads() {
+    const COUNT: u64 = 300;
+    let payload = |index| Payloads::colliding(1).distinct(index, 1024);
+    let options = options().segment_size(1 << 20).recent_max(4096);
+    let append_until = |log: &mut Log, segment| {
+        while active_id(log) < segment {
+            let next = log.next_log_index();
+            log.append_commands(1, (next..next + COUNT).map(payload)).unwrap();
+            log.sync().unwrap();
+        }
+    };
+    for unlink_fails in [false, true] {
+        let fs = SimFs::new(1);
+        let mut log = create(&fs, options.clone());
+        append_until(&mut log, 2);
+        let kept = log.next_log_index();
+        append_until(&mut log, 4);
+        let mut entries = log.entries(1..kept, u64::MAX).zip(1..);
+        assert!(entries.next().unwrap().0.is_ok());
+        log.trim_prefix(kept).unwrap();
+        log.reclaim().unwrap();
+        assert_eq!(pool_files(&fs).len(), 1);
+        if unlink_fails {
+            let when = When::Kind(Call::Unlink, fs.count(Call::Unlink));
+            fs.inject(Fault::once(when, Effect::Fail(EIO)));
+        }
+        drop(log);
+        assert_eq!(pool_files(&fs).len(), usize::from(unlink_fails));
+        let (mut log, _) = Log::open_on(Arc::new(fs), options.clone()).unwrap();
+        append_until(&mut log, 8);
+        let mut next = 2;
+        for (entry, index) in entries.map_while(|(entry, index)| Some((entry.ok()?, index))) {
+            assert!(entry.payload == payload(index), "entry {index}");
+            next += 1;
+        }
+        assert_eq!(next < kept, unlink_fails);
     }
 }
 
