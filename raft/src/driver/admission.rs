@@ -209,14 +209,20 @@ impl Driver {
     fn drain_batch(&mut self, queue: usize, times: Times, must_wait: bool) -> bool {
         let now = self.core.ticks();
         let mut has_appended = false;
+        let mut lacks_room = false;
         while let Some(queued) = self.admission.queues[queue].pop_front() {
             let len = queued.proposal.data.len() as u64;
             let verdict = match self.judge(&queued, times, has_appended) {
+                // The accepted commands of a batch must form a prefix.
+                _ if lacks_room => Verdict::Refuse(Refused::Busy),
                 Verdict::Append if must_wait => Verdict::Wait,
                 Verdict::Append => match self.check_room(len) {
                     Fit::Assumed => Verdict::Append,
                     Fit::Awaited => Verdict::Wait,
-                    Fit::Lacking => Verdict::Refuse(Refused::Busy),
+                    Fit::Lacking => {
+                        lacks_room = true;
+                        Verdict::Refuse(Refused::Busy)
+                    }
                 },
                 verdict => verdict,
             };
@@ -231,6 +237,7 @@ impl Driver {
                     has_appended = true;
                 }
                 Verdict::Wait => {
+                    self.prepare_room_check(len);
                     self.admission.queues[queue].push_front(queued);
                     return false;
                 }

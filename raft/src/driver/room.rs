@@ -64,7 +64,7 @@ pub(super) enum Fit {
 impl Driver {
     /// Whether the leader may append a command of `len` bytes.
     pub(super) fn check_room(&mut self, len: u64) -> Fit {
-        if len < LARGE_LEN_MIN || self.core.config().has(Mutation::NoAdmissionControl) {
+        if !self.needs_room_check(len) {
             return Fit::Assumed;
         }
         self.ask_voters(len);
@@ -88,6 +88,18 @@ impl Driver {
             return Fit::Lacking;
         }
         if agreed == Fit::Awaited as u64 { Fit::Awaited } else { Fit::Assumed }
+    }
+
+    /// Keeps the replies recent while a command of `len` bytes waits for its turn. If it asked only
+    /// then, the other queue would take that turn, and the replies could expire before the next.
+    pub(super) fn prepare_room_check(&mut self, len: u64) {
+        if self.needs_room_check(len) {
+            self.ask_voters(len);
+        }
+    }
+
+    fn needs_room_check(&self, len: u64) -> bool {
+        len >= LARGE_LEN_MIN && !self.core.config().has(Mutation::NoAdmissionControl)
     }
 
     pub(crate) fn on_room_notice(&mut self, from: NodeId, notice: RoomNotice) {

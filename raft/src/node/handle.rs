@@ -96,9 +96,9 @@ impl Handle {
     /// [`Config::unsaved_bytes_max`](crate::Config::unsaved_bytes_max) and to what the state
     /// machine's recent rate allows in half the request timeout. Each `done` is called once.
     ///
-    /// If the limit on pending requests is reached, or an overloaded leader could not finish a
-    /// command in time, that command and all later ones fail with [`ProposeError::Busy`]. The
-    /// accepted commands therefore form a prefix.
+    /// If the limit on pending requests is reached, an overloaded leader could not finish a command
+    /// in time, or the disks lack room for it, that command and all later ones fail with
+    /// [`ProposeError::Busy`]. The accepted commands therefore form a prefix.
     pub fn propose_all<D>(&self, commands: impl IntoIterator<Item = (Bytes, D)>)
     where
         D: FnOnce(Result<Bytes, ProposeError>) + Send + 'static,

@@ -1,7 +1,13 @@
 //! Commands that are large for the free space of their disks.
 
+use std::sync::{Arc, mpsc::channel};
+
 use super::cluster::{REPLACED, TestCluster};
-use crate::{ProposeError, message::NodeId};
+use crate::{
+    ProposeError,
+    call::{Call, Proposal, ProposalKind},
+    message::NodeId,
+};
 
 const MIB: u64 = 1 << 20;
 
@@ -150,4 +156,41 @@ fn a_command_that_no_trim_would_make_room_for_causes_no_snapshot() {
     set_free(&mut cluster, leader, MIB);
     assert!(!write(&mut cluster, leader, 3 * MIB));
     assert_eq!(cluster.machine(leader).driver.log().snapshot_mark(), None);
+}
+
+#[test]
+fn a_refused_command_ends_its_batch() {
+    let (mut cluster, leader) = start(1);
+    set_free(&mut cluster, leader, MIB);
+    let (sender, results) = channel();
+    let (first, same) = (ProposalKind::First, ProposalKind::SameBatch);
+    let commands = [(1, first), (3 * MIB, same), (2, same), (3, first)];
+    let proposals = commands.map(|(len, kind)| {
+        let sender = sender.clone();
+        let done = move |result: Result<_, _>| sender.send((len, result.err())).unwrap();
+        Proposal { data: command(len).into(), call: Call::new(&Arc::default(), done), kind }
+    });
+    cluster.machine(leader).driver.propose_all(proposals);
+    cluster.rounds(6);
+    let busy = Some(ProposeError::Busy);
+    assert_eq!(
+        Vec::from_iter(results.try_iter()),
+        [(3 * MIB, busy), (2, busy), (1, None), (3, None)]
+    );
+}
+
+/// The other queue would take the room in the window while the command waited for replies.
+#[test]
+fn a_command_that_has_waited_for_the_window_needs_no_further_reply() {
+    let (mut cluster, leader) = start(3);
+    cluster.machine(leader).applier_is_late = true;
+    cluster.propose(leader, command(2 * MIB));
+    cluster.rounds(6);
+    let last_index = cluster.machine(leader).core().last_id().index;
+    cluster.propose(leader, command(MIB));
+    cluster.rounds(2 * cluster.config.election_ticks_min);
+    assert_eq!(cluster.machine(leader).core().last_id().index, last_index);
+    cluster.machine(leader).applier_is_late = false;
+    (0..2).for_each(|_| cluster.pump(leader));
+    assert_eq!(cluster.machine(leader).core().last_id().index, last_index + 1);
 }
