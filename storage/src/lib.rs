@@ -285,6 +285,9 @@ pub use {
 // For the adapters.
 #[doc(hidden)]
 pub use space::sizing::GrowthForecast;
+// For `hardlog-raft`.
+#[doc(hidden)]
+pub use log::DiskUse;
 
 // Released paths.
 #[doc(hidden)]

@@ -11,11 +11,12 @@
 //! A log holds on to space that it does not need: it preallocates, recycles files, and frees trimmed
 //! entries only with their whole segment. A full disk makes it give all of that up, but a refused
 //! command never fills the disk. That space therefore counts as free, or the refusal would last.
-//! For the same reason, a node trims its log if the space of its live entries would suffice.
+//! For the same reason, a node trims its log if the space of its live entries would suffice. Trimmed
+//! entries count only if there is room for the snapshot that may be needed to free them.
 
 use std::collections::BTreeMap;
 
-use hardlog::{Index, Mode};
+use hardlog::{DiskUse, Index, Mode};
 
 use super::{Driver, Output};
 use crate::{
@@ -28,6 +29,8 @@ use crate::{
 const LARGE_LEN_MIN: u64 = 1 << 20;
 /// What a log needs beyond the entries: the reserve of a new segment, and room for later writes.
 const HEADROOM: u64 = 5 << 19;
+/// The `FreeSpace::bytes` of a node that cannot tell.
+const UNKNOWN: u64 = 0;
 
 #[derive(Debug, Default)]
 pub(super) struct Room {
@@ -69,12 +72,8 @@ impl Driver {
         }
         self.ask_voters(len);
         let own = self.core.id();
-        let spare_len = self.spare_len();
-        let space = self.free_space(spare_len.unwrap_or(0));
+        let Some(space) = self.free_space(len) else { return Fit::Awaited };
         if self.lacks_room(space, len) {
-            if spare_len.is_none() {
-                return Fit::Awaited;
-            }
             self.make_room(space, len);
             self.log_refusal(len, &[own]);
             return Fit::Lacking;
@@ -128,8 +127,7 @@ impl Driver {
     /// Leaves the request for a later round while the log waits for its disk.
     fn answer_request(&mut self) {
         let Some((leader, len)) = self.room.request else { return };
-        let Some(spare_len) = self.spare_len() else { return };
-        let space = self.free_space(spare_len);
+        let Some(space) = self.free_space(len) else { return };
         if self.lacks_room(space, len) {
             self.make_room(space, len);
         }
@@ -163,34 +161,36 @@ impl Driver {
         }
     }
 
-    /// The space that the log holds beyond its live entries, or `None` while it waits for its disk.
-    fn spare_len(&self) -> Option<u64> {
-        Some(self.syncer.try_disk_len().ok()?.saturating_sub(self.live_len()))
-    }
-
     /// An estimate, because `Log::live_bytes` may read from the disk.
     fn live_len(&self) -> u64 {
         let end = self.log.next_log_index();
         self.sizes.bytes_in(self.log.first_log_index()..end, end)
     }
 
-    /// This asks the file system, but only for a write that will take far longer.
-    fn free_space(&self, spare_len: u64) -> FreeSpace {
-        let bytes = match self.syncer.free_space() {
-            // A command's length does not tell how much space it takes once it is compressed.
-            Ok(free) if free > 0 && self.log.mode() != Mode::Compressed => {
-                free.saturating_add(spare_len)
-            }
-            _ => 0,
+    /// Measures the room for a command of `len` bytes, or returns `None` if that would wait for the
+    /// log. This asks the file system, but only for a write that will take far longer.
+    fn free_space(&self, len: u64) -> Option<FreeSpace> {
+        let space = |bytes| FreeSpace { bytes, next_index: self.log.next_log_index() };
+        // A command's length does not tell how much space it takes once it is compressed.
+        if self.log.mode() == Mode::Compressed {
+            return Some(space(UNKNOWN));
+        }
+        let Ok(DiskUse { free, unused, written }) = self.syncer.try_disk_use() else {
+            let space = space(self.syncer.free_space().unwrap_or(UNKNOWN));
+            return (space.bytes != UNKNOWN && !self.lacks_room(space, len)).then_some(space);
         };
-        FreeSpace { bytes, next_index: self.log.next_log_index() }
+        let Some(free) = free else { return Some(space(UNKNOWN)) };
+        // One live entry keeps its whole segment until another snapshot covers it.
+        let fits_snapshot = self.log.snapshot_mark().is_none_or(|mark| mark.size <= free);
+        let trimmed = if fits_snapshot { written.saturating_sub(self.live_len()) } else { 0 };
+        Some(space(free.saturating_add(unused + trimmed).max(UNKNOWN + 1)))
     }
 
     /// Whether `space` is too little for the entries that its log lacks, and then for a command.
     fn lacks_room(&self, space: FreeSpace, len: u64) -> bool {
         let end = self.log.next_log_index();
         let earlier = self.sizes.bytes_in(space.next_index..end, end) + self.core.unsaved_bytes();
-        space.bytes > 0 && space.bytes < len.saturating_add(earlier + HEADROOM)
+        space.bytes != UNKNOWN && space.bytes < len.saturating_add(earlier + HEADROOM)
     }
 
     /// Takes a snapshot and trims the log, if that could add to `space` what the command needs.

@@ -27,7 +27,11 @@ mod damage;
 use std::{fmt, sync::Arc};
 
 use self::engine::Engine;
-pub use self::{appender::Appender, future::Durable, syncer::Syncer};
+pub use self::{
+    appender::Appender,
+    future::Durable,
+    syncer::{DiskUse, Syncer},
+};
 use crate::{
     batch::{Op, groups::GroupNumber},
     core::{Wait, registry::HandleToken},

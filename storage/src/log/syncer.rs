@@ -6,10 +6,26 @@ use std::{fmt, sync::Arc};
 
 use super::{Ticket, engine::spawn};
 use crate::{
+    directory::lacks_space,
     error::{Error, Result},
     space::sizing::GrowthForecast,
     write::Wal,
 };
+
+/// A disk that reports no free space is full if it cannot allocate this much.
+const PROBE_LEN: u64 = 128 << 10;
+
+/// The disk space of a log in bytes, without its snapshots and its ballast.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct DiskUse {
+    /// The free space of the file system, if that is known.
+    pub free: Option<u64>,
+    /// Preallocated space, including the files for future segments.
+    pub unused: u64,
+    /// The rest of the segments, including trimmed entries.
+    pub written: u64,
+}
 
 /// Lets any thread wait for durability. Concurrent waiters share one fdatasync.
 #[derive(Clone)]
@@ -71,18 +87,25 @@ impl Syncer {
         fs.free_space().map_err(|e| Error::io("free space of", fs.root(), e))
     }
 
-    /// For `hardlog-raft`: the disk space of the segments and of the files for future ones. That
-    /// includes preallocated space and trimmed entries, which a full disk makes the log reuse or
-    /// free. It excludes snapshots and the ballast, which entries cannot use.
+    /// For `hardlog-raft`: measures the space that entries take, and that new ones could use.
     ///
     /// # Errors
-    /// `WouldBlock` instead of waiting for the disk; `Poisoned` in a forked child.
+    /// `WouldBlock` instead of waiting for another thread's I/O; `Poisoned`.
     #[doc(hidden)]
-    pub fn try_disk_len(&self) -> Result<u64> {
+    pub fn try_disk_use(&self) -> Result<DiskUse> {
         self.wal.check_process()?;
+        let fs = &*self.wal.fs;
+        let reported = fs.free_space().ok();
         let writer = self.wal.writer_lock.unless_slow()?;
+        self.wal.health.check_poison()?;
         let len: u64 = writer.stream.chain().iter().map(|segment| segment.disk_len()).sum();
-        Ok(len + writer.space.file_pool.disk_len())
+        let preallocated = writer.stream.unused_len();
+        Ok(DiskUse {
+            // A file system that cannot tell reports 0 too.
+            free: reported.filter(|free| *free > 0 || lacks_space(fs, PROBE_LEN)),
+            unused: preallocated + writer.space.file_pool.disk_len(),
+            written: len.saturating_sub(preallocated),
+        })
     }
 
     /// For adapters: tells how much space a large write would need. Does not wait for the disk.

@@ -106,6 +106,29 @@ fn trimmed_entries_in_the_active_segment_count_as_room() {
 }
 
 #[test]
+fn trimmed_entries_do_not_count_without_room_for_the_snapshot_that_frees_them() {
+    let (mut cluster, leader) = start_after(1, 7);
+    set_free(&mut cluster, leader, MIB / 2);
+    assert!(!write(&mut cluster, leader, 3 * MIB));
+    assert!(write(&mut cluster, leader, 100));
+    let mark = cluster.machine(leader).driver.log().snapshot_mark().unwrap();
+    set_free(&mut cluster, leader, mark.size - 1);
+    assert!(!write(&mut cluster, leader, 3 * MIB));
+    assert!(write(&mut cluster, leader, 100));
+}
+
+#[test]
+fn a_disk_without_any_free_space_is_not_taken_for_one_of_unknown_size() {
+    for size in [1, 3] {
+        let (mut cluster, leader) = start_after(size, 1);
+        let full = (1..=size).filter(|id| size == 1 || *id != leader);
+        full.for_each(|id| set_free(&mut cluster, id, 0));
+        assert!(!write(&mut cluster, leader, 7 * MIB), "{size} nodes");
+        assert!(write(&mut cluster, leader, 100), "{size} nodes");
+    }
+}
+
+#[test]
 fn a_command_needs_room_for_those_that_are_on_their_way() {
     let (mut cluster, leader) = start(3);
     (1..=3).filter(|id| *id != leader).for_each(|id| set_free(&mut cluster, id, 4 * MIB));
