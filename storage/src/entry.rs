@@ -13,7 +13,8 @@ pub const INDEX_MAX: Index = u64::MAX - 1;
 
 /// Uniquely identifies an entry by its index, its term and an application-defined tag.
 ///
-/// `tag` is 0 in standard Raft. The openraft adapter stores the leader's node id in it.
+/// `tag` is 0 in standard Raft. The openraft adapter stores the leader's node id in it. The
+/// id of a snapshot may have tag 0 in place of the tag of its last entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct EntryId {

@@ -136,8 +136,7 @@ impl LogStorage {
 
     /// The `marked` snapshot or, if that is corrupt, an older one of the log's own entries.
     fn usable_snapshot(&self, marked: EntryId) -> Result<hardlog::snapshot::SnapshotInfo> {
-        // The id of a snapshot lacks the entry's tag.
-        let id_at = |index| Some(EntryId::new(index, self.log.term_at(index).ok()?));
+        let id_at = |index| self.log.id_at(index).ok();
         Ok(self.log.snapshots().usable_matching(marked, self.log.first_log_index(), id_at)?)
     }
 }

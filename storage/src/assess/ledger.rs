@@ -24,6 +24,7 @@ mod listings;
 mod lost_removals;
 mod range;
 mod rewrites;
+mod snapshots;
 mod trimmed;
 
 use std::ops::Range;
@@ -38,16 +39,15 @@ use crate::{
     },
     entry::{EntryId, Index, Term},
     layout::SegmentId,
-    snapshot::LogStart,
+    snapshot::continuity::{KnownId, Tags},
 };
 
 /// A summary keeps the ids of at least this many of the newest ranges.
 const EXACT_RANGES: usize = 2048;
 
-/// Returns whether one leader created both entries, which then belong to one history. An
-/// application without terms gives every entry term 0, so that term shows nothing.
+/// Returns whether one leader created both of these stored entries.
 pub(crate) fn have_same_leader(a: EntryId, b: EntryId) -> bool {
-    a.term > 0 && (a.term, a.tag) == (b.term, b.tag)
+    Tags::Exact.have_same_leader(KnownId::Stored(a), KnownId::Stored(b))
 }
 
 /// The entries `low..high`, which the lost batches of one gap may have replaced.
@@ -135,13 +135,6 @@ impl Ledger {
         self.range_at(index)?.status.id(index)
     }
 
-    /// Describes the start of the log once it is trimmed to `first`, for the choice of a snapshot.
-    pub(crate) fn start(&self, first: Index) -> LogStart<impl Fn(Index) -> Option<EntryId>> {
-        let prev = self.state.prev;
-        let id_at = move |index| prev.filter(|prev| prev.index == index).or_else(|| self.id(index));
-        LogStart { first, marked: self.state.mark.map(|mark| mark.id), id_at }
-    }
-
     /// Returns the status of the entry at `index`. A suspect entry counts as missing.
     fn certain_status(&self, index: Index) -> EntryStatus {
         if self.may_be_replaced(index) {
@@ -168,17 +161,6 @@ impl Ledger {
         };
         let first = range_from(from.max(self.state.first));
         std::iter::successors(first, move |range| range_from(range.last.checked_add(1)?))
-    }
-
-    /// Returns whether the surviving records allow that the log holds or has trimmed `id`.
-    pub(crate) fn may_have_held(&self, id: EntryId) -> bool {
-        let prev = self.state.prev.filter(|prev| prev.index == id.index);
-        let next = self.certain_id(id.index.saturating_add(1));
-        match prev.or_else(|| self.certain_id(id.index)) {
-            Some(own) => own == id,
-            None if id.index >= self.state.next => self.is_end_lost,
-            None => next.is_none_or(|next| id.term <= next.term),
-        }
     }
 
     /// Returns whether the entry at `index` is intact and not suspect.

@@ -27,7 +27,7 @@ use crate::{
         Classified, RAFT_ENGINE_MARKER, SegmentId, SnapshotName, classify, index_name, segment_name,
     },
     segment::header::SegmentHeader,
-    snapshot::is_past_log,
+    snapshot::continuity::is_past_log,
 };
 
 /// The state of one attempt.

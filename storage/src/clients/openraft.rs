@@ -28,8 +28,9 @@ impl OpenraftSlots {
         hard_state: HardState,
         slot: impl Fn(u64) -> Option<(Class, Bytes)>,
     ) -> Option<Self> {
-        let HardState { term: 0, vote: None, .. } = hard_state else { return None };
-        let (Class::Promise, _) = slot(Self::VOTE)? else { return None };
+        if !Self::has_vote(hard_state, |key| Some(slot(key)?.0)) {
+            return None;
+        }
         let (Class::Ordered, id) = slot(Self::COMMITTED).unwrap_or((Class::Ordered, Bytes::new()))
         else {
             return None;
@@ -43,6 +44,12 @@ impl OpenraftSlots {
             _ => return None,
         };
         Some(Self { committed })
+    }
+
+    /// Whether a log keeps its vote as the adapter does. `class_of` returns the class of a slot.
+    pub(crate) fn has_vote(hard_state: HardState, class_of: impl Fn(u64) -> Option<Class>) -> bool {
+        matches!(hard_state, HardState { term: 0, vote: None, .. })
+            && class_of(Self::VOTE) == Some(Class::Promise)
     }
 
     /// Whether every replica's entry with this id is the same entry, whatever its bytes.

@@ -22,7 +22,7 @@ use crate::{
     clients::is_raft_node,
     hard_state::data_loss::DataLoss,
     layout::SnapshotName,
-    snapshot::{is_past_log, may_cover_lost_entries},
+    snapshot::continuity::{is_past_log, may_cover_lost_entries},
 };
 
 /// What to do with the node that owns a directory.

@@ -34,6 +34,7 @@ use crate::{
         live_entries::{LiveEntries, LiveItem, Plaintext},
         report::{Outcome, VerifyReport},
     },
+    snapshot::continuity::{KnownId, Tags},
 };
 
 /// The maximum number of replicas in one comparison.
@@ -188,14 +189,18 @@ pub fn diff_with_keys(
 
 /// The parts of an entry that are compared.
 struct ComparedEntry {
-    id: EntryId,
+    known: KnownId,
     recorded: Plaintext,
     payload: Option<Box<[u8]>>,
 }
 
 impl ComparedEntry {
-    fn without_payload(id: EntryId) -> Self {
-        Self { id, recorded: Plaintext::default(), payload: None }
+    fn without_payload(known: KnownId) -> Self {
+        Self { known, recorded: Plaintext::default(), payload: None }
+    }
+
+    const fn index(&self) -> Index {
+        self.known.id().index
     }
 
     fn has_other_payload(&self, other: &Self) -> bool {
@@ -244,7 +249,7 @@ fn read(
                 if !entry.sound {
                     unreadable.add((entry.id.index, entry.id.index), true);
                 }
-                let mut compared = ComparedEntry::without_payload(entry.id);
+                let mut compared = ComparedEntry::without_payload(KnownId::Stored(entry.id));
                 if !slots.is_some_and(|slots| slots.id_decides(entry.id)) {
                     compared.recorded = entry.plaintext;
                     compared.payload = entry.sound.then(|| entry.payload.into());
@@ -274,6 +279,7 @@ type EntryStream = Peekable<Flatten<mpsc::IntoIter<Vec<ComparedEntry>>>>;
 
 struct Comparison {
     replicas: Vec<Replica>,
+    tags: Tags,
     /// For each replica, whether it is undamaged.
     undamaged: Vec<bool>,
     /// For each replica, the ids known without a payload: `prev` and the snapshot mark.
@@ -297,12 +303,14 @@ impl Comparison {
         let ids_only = windows.iter().map(|window| {
             let summary = &window.report().summary;
             let known = summary.prev.into_iter().chain(summary.mark.map(|mark| mark.id));
-            known.map(|id| (id.index, ComparedEntry::without_payload(id))).collect()
+            known.map(|id| (id.index, ComparedEntry::without_payload(KnownId::Covered(id)))).collect()
         });
         let is_undamaged =
             |window: &LiveEntries| window.report().outcome().code() <= Outcome::Heals.code();
+        let is_exact = windows.iter().any(|window| window.report().summary.tags() == Tags::Exact);
         Self {
             replicas: windows.iter().map(replica).collect(),
+            tags: if is_exact { Tags::Exact } else { Tags::Optional },
             undamaged: windows.iter().map(is_undamaged).collect(),
             ids_only: ids_only.collect(),
             differences: BTreeMap::new(),
@@ -316,7 +324,7 @@ impl Comparison {
         let mut previous = None;
         loop {
             let fronts = streams.iter_mut().filter_map(|stream| stream.peek());
-            let fronts = fronts.map(|entry| entry.id.index);
+            let fronts = fronts.map(|entry| entry.index());
             let known = self.ids_only.iter().filter_map(|ids| ids.keys().next().copied());
             let Some(index) = fronts.chain(known).min() else { return };
             debug_assert!(previous < Some(index), "index {index} is compared after {previous:?}");
@@ -326,7 +334,7 @@ impl Comparison {
                 .zip(&mut self.ids_only)
                 .map(|(stream, ids)| {
                     let known = ids.remove(&index);
-                    stream.next_if(|entry| entry.id.index == index).or(known)
+                    stream.next_if(|entry| entry.index() == index).or(known)
                 })
                 .collect();
             self.row(index, &row);
@@ -359,8 +367,8 @@ impl Comparison {
         right: &ComparedEntry,
     ) {
         let replicas = (left_replica, right_replica);
-        let index = left.id.index;
-        let same_id = (left.id.term, left.id.tag) == (right.id.term, right.id.tag);
+        let index = left.index();
+        let same_id = self.tags.is_same_entry(left.known, right.known);
         let are_undamaged = self.undamaged[left_replica] && self.undamaged[right_replica];
         if same_id && !left.has_other_payload(right) {
             if let Some(difference) = self.differences.get_mut(&replicas).filter(|_| are_undamaged)
@@ -374,7 +382,7 @@ impl Comparison {
         let difference = self.differences.entry(replicas).or_insert(Difference {
             replicas,
             index,
-            ids: (left.id, right.id),
+            ids: (left.known.id(), right.known.id()),
             last: index,
             committed,
             breaks: None,

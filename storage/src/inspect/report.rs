@@ -17,6 +17,7 @@ use crate::{
     fs::LockState,
     hard_state::{HardState, data_loss::DataLoss},
     layout::SegmentId,
+    snapshot::continuity::{KnownId, Tags},
 };
 
 /// The state of a log, as an open would recover it.
@@ -55,6 +56,18 @@ impl Summary {
     #[must_use]
     pub fn slot(&self, key: u64) -> Option<Bytes> {
         self.meta.iter().find(|(found, ..)| *found == key).map(|(.., value)| value.clone())
+    }
+
+    /// Returns whether `own`, an id of this log, is that of the last entry of `snapshot`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_entry_of(&self, snapshot: EntryId, own: EntryId) -> bool {
+        let own = KnownId::in_log(own, self.window.map_or(0, |(first, _)| first));
+        self.tags().is_same_entry(KnownId::Covered(snapshot), own)
+    }
+
+    pub(super) fn tags(&self) -> Tags {
+        Tags::of(self.hard_state, |key| Some(self.meta.iter().find(|slot| slot.0 == key)?.1))
     }
 
     /// Returns what [`Log::data_loss`](crate::Log::data_loss) will be after the next open. A loss

@@ -12,7 +12,7 @@ use crate::{
     layout::SnapshotName,
     maintenance::{delete::old_snapshots::marks_in, quarantine::quarantine_file},
     read::published::PublishedLog,
-    snapshot::{is_past_log, may_cover_lost_entries},
+    snapshot::continuity::{is_past_log, may_cover_lost_entries},
     write::Wal,
 };
 

@@ -51,7 +51,7 @@ use crate::{
         retry_reads,
         salvage::salvage,
     },
-    snapshot::{SnapshotOffer, SnapshotReceiver, SnapshotStore},
+    snapshot::{SnapshotOffer, SnapshotReceiver, SnapshotStore, continuity::{KnownId, leaves_gap}},
 };
 
 /// The result of [`Log::examine`].
@@ -274,11 +274,11 @@ impl DamagedLog {
         let mark = if is_needed { state.mark } else { None };
         let is_lost = match mark {
             // A trim has survived, but not the newer mark that preceded it.
-            Some(mark) if mark.id.index.saturating_add(1) < state.first => {
+            Some(mark) if leaves_gap(mark.id, state.first) => {
                 !self.has_covering_snapshot(names)?
             }
             Some(mark) => {
-                let id_at = |index| super::replica::known_id(&self.ledger, index);
+                let id_at = |index| self.ledger.known_id(index).map(KnownId::id);
                 let usable = self.snapshots().usable_matching(mark.id, state.first, id_at);
                 unless_lost(usable)?.is_none()
             }
@@ -322,7 +322,7 @@ impl DamagedLog {
             }
             self.stage_local_entries(id.index)?;
             self.staging_log(id.index)?.append(std::slice::from_ref(entry))?;
-            accept_entry(&mut self.ledger, id);
+            accept_entry(&mut self.ledger, KnownId::Stored(id));
         }
         let next = self.staged.as_ref().map_or(0, Log::next_log_index);
         if let Some(committed) = self.committed.take_if(|id| id.index < next) {

@@ -19,6 +19,7 @@ use crate::{
     },
     clients::openraft::OpenraftSlots,
     entry::{EntryId, FaultyEntry, Index},
+    snapshot::continuity::KnownId,
 };
 
 /// The next data that a damaged log needs from its peers.
@@ -77,7 +78,7 @@ pub(crate) fn accept(ours: &mut Ledger, theirs: &Ledger) {
     while at < theirs.state.next.min(ours.state.next) {
         let last = theirs.same_status_until(at).min(ours.same_status_until(at));
         if let Some(id) = theirs.id(at) {
-            accept_entry(ours, id);
+            accept_entry(ours, KnownId::Stored(id));
         }
         at = last + 1;
     }

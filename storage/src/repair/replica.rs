@@ -33,6 +33,7 @@ use crate::{
     envelope::Mode,
     error::Result,
     repair::{Refusal, RepairError, fingerprints::fingerprints, salvage::LogSource},
+    snapshot::continuity::KnownId,
 };
 
 /// How many entries before the first unusable one are also compared by payload.
@@ -142,21 +143,16 @@ pub(crate) fn merge(
     Ok(merged)
 }
 
-/// Returns the id of the entry at `index`, which may also be the one just before the log's first.
-pub(super) fn known_id(log: &Ledger, index: Index) -> Option<EntryId> {
-    log.certain_id(index).or(log.state.prev.filter(|prev| prev.index == index))
-}
-
 /// Returns whether the replica is shown to hold, or to have just trimmed, the local entry `own`.
 pub(super) fn is_in_replica(
     local: LogSource<'_>,
     replica: LogSource<'_>,
-    own: EntryId,
+    own: KnownId,
 ) -> Result<bool> {
-    let at = own.index;
+    let EntryId { index: at, term, .. } = own.id();
     let theirs = &replica.log.ledger;
-    let has_same_id = known_id(theirs, at) == Some(own);
-    if !has_same_id || own.term > 0 {
+    let has_same_id = theirs.has_entry(own) == Some(true);
+    if !has_same_id || term > 0 {
         return Ok(has_same_id);
     }
     let are_readable = local.log.ledger.is_usable(at) && theirs.is_usable(at);
@@ -166,10 +162,10 @@ pub(super) fn is_in_replica(
 /// Checks that the logs agree on the entry just before the first one of each.
 fn check_starts(ours: &Ledger, theirs: &Ledger) -> Result<(), Refusal> {
     for index in [ours, theirs].into_iter().filter_map(|log| log.state.first.checked_sub(1)) {
-        if let Some((own, other)) = known_id(ours, index).zip(known_id(theirs, index))
-            && own != other
+        if let Some((own, other)) = ours.known_id(index).zip(theirs.known_id(index))
+            && theirs.has_entry(own) == Some(false)
         {
-            return Err(term_conflict(own, other));
+            return Err(term_conflict(own.id(), other.id()));
         }
     }
     Ok(())
@@ -179,9 +175,9 @@ fn check_starts(ours: &Ledger, theirs: &Ledger) -> Result<(), Refusal> {
 fn check_mark(ours: &Ledger, theirs: &Ledger) -> Result<(), Refusal> {
     let Some(SnapshotMark { id, .. }) = ours.state.mark else { return Ok(()) };
     let is_uncertain = id.index >= ours.state.first && ours.certain_id(id.index).is_none();
-    // The id of a snapshot may lack the entry's tag.
-    match known_id(theirs, id.index) {
-        Some(other) if is_uncertain && other.term != id.term => Err(term_conflict(id, other)),
+    let is_other = theirs.has_entry(KnownId::Covered(id)) == Some(false);
+    match theirs.known_id(id.index) {
+        Some(other) if is_uncertain && is_other => Err(term_conflict(id, other.id())),
         _ => Ok(()),
     }
 }
@@ -275,7 +271,7 @@ fn has_current_leader(ours: &Ledger, theirs: &Ledger) -> bool {
 fn follows_local(ours: &Ledger, theirs: &Ledger, index: Index, agreement: Agreement) -> bool {
     let Some(before) = index.checked_sub(1).and_then(|at| ours.id(at)) else { return true };
     let committed = ours.state.hard_state.commit.min(theirs.state.hard_state.commit);
-    let is_shared = |id: EntryId| id.term > 0 && known_id(theirs, id.index).is_some();
+    let is_shared = |id: EntryId| id.term > 0 && theirs.known_id(id.index).is_some();
     is_shared(before)
         || before.index <= committed
         || agreement.last_equal >= Some(before.index)

@@ -11,10 +11,7 @@ use crate::{
     assess::{
         AssessedLog, Assessment, Depth, Request,
         headers::SegmentHeaders,
-        ledger::{
-            accept::{accept_snapshot, anchor},
-            have_same_leader,
-        },
+        ledger::accept::{accept_snapshot, anchor},
     },
     batch::{Class, change::Change, state::LogState},
     clients::{losses::is_ordered_loss_slot, openraft::OpenraftSlots},
@@ -27,7 +24,7 @@ use crate::{
     layout::{SegmentId, SnapshotName},
     options::Options,
     segment::{header::BATCHES_OFFSET, segment_path},
-    snapshot::SnapshotReader,
+    snapshot::{SnapshotReader, continuity::Continuation},
 };
 
 /// Reads the directory `fs`. Returns `Ok(None)` if no segment has a readable header.
@@ -174,7 +171,14 @@ impl AssessedLog {
         }
         // A trimmed entry was committed, but a lost one need not have been.
         let may_be_lost = id.index + 1 == first && self.may_lack_first_entries;
-        may_be_lost && anchor(&self.ledger, first).is_some_and(|next| !have_same_leader(id, next))
+        may_be_lost && self.ledger.continuation(id) != Continuation::Shown
+    }
+
+    /// Returns whether the log itself shows that its entries after the snapshot `id`, if any,
+    /// continue that. Any two committed entries belong to one history.
+    pub(super) fn is_shown_to_continue(&self, id: EntryId) -> bool {
+        self.ledger.continuation(id) == Continuation::Shown
+            || anchor(&self.ledger, id.index).is_some_and(|next| self.has_committed(next.index))
     }
 
     /// Returns whether the commit index or the marked snapshot shows `index` as committed.

@@ -52,7 +52,7 @@
 // INVARIANT: file names are formatted from the group, index and term. They never include a string
 // from a peer or a file.
 
-mod base;
+pub(crate) mod continuity;
 mod files;
 pub(crate) mod format;
 mod keys;
@@ -64,13 +64,13 @@ pub(crate) mod store;
 mod tests;
 mod writer;
 
-use std::{ops::Range, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 #[doc(hidden)]
 pub use self::{
-    base::{Base, LogStart},
+    continuity::{Base, LogStart},
     store::SnapshotStore,
 };
 pub use self::{
@@ -81,10 +81,7 @@ pub use self::{
 };
 #[doc(inline)]
 pub use crate::batch::SnapshotMark;
-use crate::{
-    entry::{EntryId, Index},
-    error::Error,
-};
+use crate::{entry::EntryId, error::Error};
 
 /// A description of one snapshot file.
 #[derive(Clone, Debug)]
@@ -103,21 +100,4 @@ pub struct SnapshotInfo {
     pub mark: Option<SnapshotMark>,
     /// The error that makes the file unusable, if any.
     pub damage: Option<Arc<Error>>,
-}
-
-/// Returns whether a snapshot of entry `index` is newer than a log's entries, which end before
-/// `next`, and than its `mark`. Once the log has grown, it would pass for one of the new entries.
-pub(crate) fn is_past_log(index: Index, next: Index, mark: Option<SnapshotMark>) -> bool {
-    index >= next && mark.is_none_or(|mark| index > mark.id.index)
-}
-
-/// Returns whether the snapshot `id` may cover entries that a log has lost with its end. Without
-/// terms, no id shows whether a file continues the `surviving` entries.
-pub(crate) fn may_cover_lost_entries(
-    id: EntryId,
-    surviving: Range<Index>,
-    mark: Option<SnapshotMark>,
-) -> bool {
-    let confirmed_end = if id.term == 0 { surviving.start } else { surviving.end };
-    is_past_log(id.index, confirmed_end, mark)
 }

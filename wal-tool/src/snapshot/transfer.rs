@@ -294,7 +294,7 @@ fn import_into_log(
             return Err(vote_maybe_lost(dir));
         }
         let id_in_log = stored_id(&disk, summary, id.index, options.master_keys())?;
-        check_history(id, summary.mark, summary.hard_state.commit, id_in_log)?;
+        check_history(id, summary, id_in_log)?;
     }
     disk.make_dirs().map_err(|e| Failure::Io(format!("{}: {e}", dir.display())))?;
     let name = snapshot_name(id.index, id.term);
@@ -317,7 +317,11 @@ fn import_into_log(
     if report.vote_maybe_lost() {
         return Err(vote_maybe_lost(dir));
     }
-    check_history(id, log.snapshot_mark(), log.hard_state().commit, log.id_at(id.index).ok())?;
+    let mut opened = summary.clone();
+    opened.window = Some((log.first_log_index(), log.next_log_index()));
+    opened.mark = log.snapshot_mark();
+    opened.hard_state = log.hard_state();
+    check_history(id, &opened, log.id_at(id.index).ok())?;
     log.mark_snapshot(mark)?;
     log.close()?;
     Ok(ImportOutcome::Marked)
@@ -357,15 +361,11 @@ fn locked(disk: &DiskFs, error: &std::io::Error) -> Failure {
     Failure::Io(format!("lock {}: {error}", path.display()))
 }
 
-/// Fails unless a log with this mark, commit index and entry can accept a snapshot ending at `id`.
-fn check_history(
-    id: EntryId,
-    mark: Option<SnapshotMark>,
-    commit: u64,
-    id_in_log: Option<EntryId>,
-) -> Result<(), Failure> {
+/// Fails unless `log`, which has `id_in_log` at that index, can accept a snapshot ending at `id`.
+fn check_history(id: EntryId, log: &Summary, id_in_log: Option<EntryId>) -> Result<(), Failure> {
     let index = id.index;
-    let why = match (mark.filter(|mark| mark.id.index >= id.index), id_in_log) {
+    let commit = log.hard_state.commit;
+    let why = match (log.mark.filter(|mark| mark.id.index >= id.index), id_in_log) {
         (Some(newer), _) => {
             format!("the log already has a snapshot at index {}", newer.id.index)
         }
@@ -374,7 +374,7 @@ fn check_history(
              the snapshot, or import it into a new directory",
             commit
         ),
-        (None, Some(id_in_log)) if id_in_log == id => return Ok(()),
+        (None, Some(id_in_log)) if log.is_entry_of(id, id_in_log) => return Ok(()),
         (None, Some(id_in_log)) => format!(
             "entry {index} has term {} in the log but term {} in the snapshot, so their histories \
              differ",

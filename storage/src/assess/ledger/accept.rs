@@ -4,6 +4,7 @@ use super::{EntryStatus, Ledger};
 use crate::{
     batch::{SnapshotMark, change::Change},
     entry::{EntryId, Index},
+    snapshot::continuity::{Continuation, KnownId},
 };
 
 impl Ledger {
@@ -28,18 +29,18 @@ pub(crate) fn missing_last_id(ours: &Ledger) -> Option<EntryId> {
 
 /// Applies a snapshot and trims the entries that it covers.
 pub(crate) fn accept_snapshot(ours: &mut Ledger, mark: SnapshotMark) {
-    accept_entry(ours, mark.id);
+    accept_entry(ours, KnownId::Covered(mark.id));
     let trim = Change::Trim(mark.id.index.saturating_add(1), Some(mark.id));
     ours.edit(&[trim, Change::Mark(mark)]);
 }
 
-/// Truncates `ours` at `id.index` if it holds a different entry there, or one of an earlier term
-/// after it. This is safe because a peer supplies a conflicting entry only if that is committed.
-pub(crate) fn accept_entry(ours: &mut Ledger, id: EntryId) {
-    let conflicts =
-        |own: EntryId| if own.index == id.index { own != id } else { own.term < id.term };
-    if anchor(ours, id.index).is_some_and(conflicts) {
-        truncate(ours, id.index);
+/// Truncates `ours` at the index of `id` if it contradicts that entry. This is safe because a peer
+/// supplies a conflicting entry only if that is committed.
+pub(crate) fn accept_entry(ours: &mut Ledger, id: KnownId) {
+    let index = id.id().index;
+    let next = anchor(ours, index).map(KnownId::Stored);
+    if ours.tags().continuation(id, next) == Continuation::Contradicted {
+        truncate(ours, index);
     }
 }
 

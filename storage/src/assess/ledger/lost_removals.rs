@@ -6,18 +6,21 @@ use crate::{
     batch::{BATCH_HEADER_LEN, change::Change, entry_len},
     entry::{EntryId, Index},
     layout::SegmentId,
+    snapshot::continuity::KnownId,
 };
 
 impl Ledger {
     /// Returns whether the log ends with suspect entries that cannot follow `id`. They are then a
     /// deposed leader's, if the repaired log holds `id`.
-    pub(crate) fn ends_with_replaced(&self, id: EntryId) -> bool {
+    pub(crate) fn ends_with_replaced(&self, known: KnownId) -> bool {
+        let id = known.id();
         let last = self.state.next.checked_sub(1).filter(|last| *last > id.index);
         // The truncation may have released the last entry's segment, but State still has its id.
         let recorded = |last| self.state.last.filter(|id| id.index == last);
         let last = last.and_then(|last| self.id(last).or_else(|| recorded(last)));
         let Some(last) = last else { return false };
-        let is_replaced = |own: EntryId| own != id && have_same_leader(own, last);
+        let is_replaced = |own| {
+!self.tags().is_same_entry(known, KnownId::Stored(own)) && have_same_leader(own, last)};
         self.is_end_lost
             && anchor(self, id.index).is_none()
             && (last.term < id.term || self.id(id.index).is_some_and(is_replaced))
@@ -51,8 +54,9 @@ impl Ledger {
         let last_gone = self.last_before_chain.filter(|id| id.index == gone.last);
         let through = if theirs.index <= gone.last { theirs } else { last_gone? };
         // If one leader wrote both entries, the log had the earlier one, which is committed.
-        let is_committed =
-            last_gone.is_some_and(|id| (id.term, id.tag) == (theirs.term, theirs.tag));
+        let is_committed = last_gone.is_some_and(|id| {
+            self.tags().have_same_term_and_tag(KnownId::Covered(theirs), KnownId::Stored(id))
+        });
         let is_certain = is_committed || !self.may_be_replaced(through.index);
         (is_certain && through.index >= gone.first).then_some(through)
     }

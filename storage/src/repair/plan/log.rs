@@ -25,9 +25,10 @@ use crate::{
     repair::{
         Loss, Refusal, RepairError, RepairOptions, Step,
         peer_entries::accept,
-        replica::{MergedEntries, Source, known_id, merge},
+        replica::{MergedEntries, Source, merge},
         salvage::LogSource,
     },
+    snapshot::continuity::leaves_gap,
 };
 
 /// The planned contents of one log. For the undocumented fields, see the fields of the same name in
@@ -91,7 +92,7 @@ impl LogPlan {
 
     /// Returns whether entries are missing between the marked snapshot and the log.
     pub(super) fn has_snapshot_gap(&self) -> bool {
-        self.state.mark.is_some_and(|mark| mark.id.index.saturating_add(1) < self.state.first)
+        self.state.mark.is_some_and(|mark| leaves_gap(mark.id, self.state.first))
     }
 
     /// Returns whether no state remains from which the log could be replayed.
@@ -251,7 +252,7 @@ impl LogPlanner<'_> {
     fn find_lost_truncation(&self, ours: &Ledger, merged: &MergedEntries) -> Option<Index> {
         let theirs = &self.offline_replica().filter(|_| !self.ours.log.hidden.vote)?.log.ledger;
         let last = merged.end.checked_sub(1)?;
-        let id = known_id(ours, last).or_else(|| known_id(theirs, last))?;
+        let id = ours.known_id(last).or_else(|| theirs.known_id(last))?;
         let copies = merged.sources.iter().rev().take_while(|source| source.theirs);
         let from = copies.last().map_or(merged.end, |source| source.first).min(merged.end);
         ours.ends_with_replaced(id).then_some(from)
@@ -442,7 +443,7 @@ impl LogPlanner<'_> {
         if from < first || from > next {
             return Err(not_in_log(from, first, next));
         }
-        match mark.map(|mark| mark.id.index).filter(|last| from > last.saturating_add(1)) {
+        match mark.filter(|mark| leaves_gap(mark.id, from)).map(|mark| mark.id.index) {
             Some(last) => Err(Refusal::Hopeless(format!(
                 "the newest snapshot ends with entry {last}: later entries are still needed"
             ))),

@@ -31,7 +31,7 @@ pub(super) fn untrim(log: &AssessedLog, report: &VerifyReport) -> Option<Ledger>
         ledger.edit(&[Change::Trim(id.index + 1, Some(id))]);
     }
     // By Log Matching, the snapshot's last entry confirms the ones before it.
-    let is_complete = ledger.id(marked.index) == Some(marked)
+    let is_complete = ledger.entry_of(marked).is_some()
         && ledger.are_usable(ledger.state.first, marked.index.max(first - 1));
     let hard_state = &mut ledger.state.hard_state;
     // With term 0, the application keeps its commit index elsewhere.

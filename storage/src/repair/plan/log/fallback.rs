@@ -17,7 +17,6 @@ use crate::{
         ledger::{
             Ledger,
             accept::{anchor, truncate},
-            have_same_leader,
         },
     },
     batch::SnapshotMark,
@@ -25,10 +24,10 @@ use crate::{
     error::Result,
     repair::{
         Refusal, RepairError, Step,
-        replica::{is_in_replica, known_id},
+        replica::is_in_replica,
         salvage::LogSource,
     },
-    snapshot::Base,
+    snapshot::{Base, continuity::KnownId},
 };
 
 impl LogPlanner<'_> {
@@ -201,9 +200,9 @@ impl LogPlanner<'_> {
 /// are shown to share the entry before.
 fn diverges_at(ours: LogSource<'_>, theirs: LogSource<'_>, index: Index) -> Result<bool> {
     let ledgers = [&ours.log.ledger, &theirs.log.ledger];
-    let differs = ledgers.iter().all(|ledger| known_id(ledger, index).is_some())
+    let differs = ledgers.iter().all(|ledger| ledger.known_id(index).is_some())
         && !is_same_write(ledgers[0], ledgers[1], index);
-    match index.checked_sub(1).and_then(|at| known_id(ledgers[0], at)) {
+    match index.checked_sub(1).and_then(|at| ledgers[0].known_id(at)) {
         Some(shared) if differs => is_in_replica(ours, theirs, shared),
         _ => Ok(false),
     }
@@ -212,8 +211,8 @@ fn diverges_at(ours: LogSource<'_>, theirs: LogSource<'_>, index: Index) -> Resu
 /// Returns whether one leader wrote the entry at `index` of both logs. If they conflict there, the
 /// replica belongs to another cluster. Without terms, the payloads of two leaders' entries differ.
 fn is_same_write(ours: &Ledger, theirs: &Ledger, index: Index) -> bool {
-    let ids = ours.id(index).zip(known_id(theirs, index));
-    ids.is_some_and(|(own, other)| have_same_leader(own, other))
+    let ids = ours.id(index).map(KnownId::Stored).zip(theirs.known_id(index));
+    ids.is_some_and(|(own, other)| theirs.tags().have_same_leader(own, other))
 }
 
 /// Returns the newest state from which the replica's log can be replayed.
@@ -234,8 +233,8 @@ pub(super) fn check_may_follow(ours: &AssessedLog, id: EntryId) -> Result<(), Re
         .into_iter()
         .map(|index| index.min(id.index))
         .filter(|index| ours.has_committed(*index))
-        .filter_map(|index| known_id(&ours.ledger, index));
-    match committed.map(|own| own.term).max() {
+        .filter_map(|index| ours.ledger.known_id(index));
+    match committed.map(|own| own.id().term).max() {
         Some(term) if term > id.term => Err(Refusal::ReplicaConflicts {
             index: id.index,
             ours: format!("of term {term} or higher"),
@@ -253,15 +252,13 @@ pub(super) fn is_shown_to_continue(
     id: EntryId,
 ) -> Result<bool> {
     let ledger = &ours.log.ledger;
-    let Some(next) = anchor(ledger, id.index) else { return Ok(true) };
-    if ours.log.has_committed(next.index) || have_same_leader(id, next) {
-        return Ok(true);
-    }
+    let unconfirmed = anchor(ledger, id.index).filter(|_| !ours.log.is_shown_to_continue(id));
+    let Some(next) = unconfirmed else { return Ok(true) };
     if next.term == 0
         && let Some(later) = anchor(ledger, id.index.saturating_add(1))
     {
         // The replica may have trimmed the snapshot's last entry, and then has no payload for it.
-        return is_in_replica(ours, theirs, later);
+        return is_in_replica(ours, theirs, KnownId::Stored(later));
     }
-    is_in_replica(ours, theirs, next)
+    is_in_replica(ours, theirs, KnownId::Stored(next))
 }

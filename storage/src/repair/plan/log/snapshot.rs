@@ -8,10 +8,7 @@
 
 use super::{LogPlan, LogPlanner, fallback::is_shown_to_continue};
 use crate::{
-    assess::{
-        AssessedLog,
-        ledger::{accept::anchor, have_same_leader},
-    },
+    assess::{AssessedLog, ledger::accept::anchor},
     batch::{SnapshotMark, state::LogState},
     entry::{EntryId, Index},
     error::Result,
@@ -19,9 +16,9 @@ use crate::{
     layout::SnapshotName,
     repair::{
         Refusal, RepairError, Step,
-        replica::{MergedEntries, known_id},
+        replica::MergedEntries,
     },
-    snapshot::{Base, is_past_log},
+    snapshot::continuity::{Base, KnownId, is_past_log},
 };
 
 impl LogPlanner<'_> {
@@ -93,7 +90,7 @@ impl LogPlanner<'_> {
         let has_gap = plan.has_snapshot_gap();
         let may_be_lost = log.slots_doubtful && (mark.is_none() || has_gap);
         // Earlier releases let a late snapshot replace the mark of a newer one.
-        let is_prev = |id: &EntryId| prev.map_or(id.index < *first, |prev| prev == *id);
+        let is_prev = |id: &EntryId| id.index < *first;
         let may_be_replaced =
             |id: &EntryId| has_gap && (is_prev(id) || log.has_committed(id.index));
         oldest_first.find(|id| id.index < *next && (may_be_lost || may_be_replaced(id)))
@@ -175,18 +172,11 @@ impl LogPlanner<'_> {
     /// holds committed state, but it can exist without ever having been installed.
     fn continues(&self, id: EntryId) -> bool {
         let log = self.ours.log;
-        let next = anchor(&log.ledger, id.index);
-        let is_in_replica = |id: EntryId| {
-            let other = self.theirs.and_then(|it| known_id(&it.log.ledger, id.index));
-            other.is_some_and(|other| have_same_leader(id, other))
+        let next = anchor(&log.ledger, id.index).map(KnownId::Stored);
+        let is_in_replica = |id: KnownId| {
+            id.id().term > 0 && self.theirs.and_then(|it| it.log.ledger.has_entry(id)) == Some(true)
         };
-        let is_shown_locally = match next {
-            Some(next) if log.has_committed(next.index) => true,
-            Some(next) if have_same_leader(id, next) => true,
-            Some(_) => log.has_committed(id.index),
-            // No entry can contradict the file.
-            None => true,
-        };
+        let is_shown_locally = log.is_shown_to_continue(id) || log.has_committed(id.index);
         // Unless a batch is lost, the log itself shows that it never marked the file.
         let is_cut_short = self.is_cut_short();
         let may_be_marked =
@@ -196,7 +186,7 @@ impl LogPlanner<'_> {
         (may_be_cut_off || log.ledger.may_have_held(id))
             && !self.is_truncated(id)
             && (may_be_marked && is_shown_locally
-                || is_in_replica(id) && next.is_none_or(is_in_replica))
+                || is_in_replica(KnownId::Covered(id)) && next.is_none_or(is_in_replica))
     }
 
     /// Returns whether the plan must make up for a shortened segment, which leaves no gap in the
@@ -261,7 +251,10 @@ impl LogPlanner<'_> {
 
     /// The intact snapshots that a log that starts at `first` follows, even if they are unmarked.
     fn replayable_snapshots(&self, first: Index) -> impl Iterator<Item = EntryId> {
-        let start = self.ours.log.ledger.start(first);
-        self.intact_snapshots().filter(move |id| start.follows(*id))
+        let ledger = &self.ours.log.ledger;
+        let start = ledger.start(first);
+        // Unlike a base, an unmarked file may meet a deposed leader's entry.
+        let is_other = |id: EntryId| ledger.has_entry(KnownId::Covered(id)) == Some(false);
+        self.intact_snapshots().filter(move |id| start.follows(*id) && !is_other(*id))
     }
 }

@@ -12,6 +12,7 @@ use crate::{
     assess::{AssessedLog, ledger::accept::accept_entry},
     entry::EntryId,
     repair::{RepairError, salvage::LogSource},
+    snapshot::continuity::KnownId,
 };
 
 impl LogPlanner<'_> {
@@ -25,7 +26,7 @@ impl LogPlanner<'_> {
         let Some(prev) = uncovered_prev(theirs.log) else { return Ok(own) };
         let mut log = self.ours.log.clone();
         // The replica has committed `prev`, which by Log Matching confirms the entries up to there.
-        let confirmed = Some(prev).filter(|prev| prev.term > 0);
+        let confirmed = log.ledger.entry_of(prev).filter(|own| own.term > 0);
         if let Some(id) = confirmed {
             log.ledger.confirm_through(id);
         }
@@ -62,7 +63,7 @@ impl LogPlanner<'_> {
             return Ok(own);
         }
         let mut log = ours.clone();
-        accept_entry(&mut log.ledger, prev);
+        accept_entry(&mut log.ledger, KnownId::Covered(prev));
         log.ledger.repeat_trim(prev);
         let plan = match self.with_log(&log).plan() {
             Ok(plan) if plan.loss.is_none() && plan.hopeless.is_none() => plan,
