@@ -303,7 +303,9 @@ impl Comparison {
         let ids_only = windows.iter().map(|window| {
             let summary = &window.report().summary;
             let known = summary.prev.into_iter().chain(summary.mark.map(|mark| mark.id));
-            known.map(|id| (id.index, ComparedEntry::without_payload(KnownId::Covered(id)))).collect()
+            known
+                .map(|id| (id.index, ComparedEntry::without_payload(KnownId::Covered(id))))
+                .collect()
         });
         let is_undamaged =
             |window: &LiveEntries| window.report().outcome().code() <= Outcome::Heals.code();

@@ -103,6 +103,10 @@ fn check_file(
     file.marked = marked == Some(named);
     let log_id = group.log.log_id.unwrap_or_default();
     let checked = SnapshotReader::open(fs, log_id, &file.name).and_then(|mut reader| {
+        // The application opens the file by the id in the mark, which includes a tag.
+        if file.marked && group.log.mark.is_some_and(|mark| mark.id != reader.id()) {
+            return Err(Error::corrupt(&path, 0, Reason::Snapshot, Evidence::Marked));
+        }
         file.id = reader.id();
         file.len = Some(reader.len());
         if !report.unauthenticated {

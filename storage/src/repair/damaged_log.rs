@@ -51,7 +51,10 @@ use crate::{
         retry_reads,
         salvage::salvage,
     },
-    snapshot::{SnapshotOffer, SnapshotReceiver, SnapshotStore, continuity::{KnownId, leaves_gap}},
+    snapshot::{
+        SnapshotOffer, SnapshotReceiver, SnapshotStore,
+        continuity::{KnownId, leaves_gap},
+    },
 };
 
 /// The result of [`Log::examine`].
@@ -274,9 +277,7 @@ impl DamagedLog {
         let mark = if is_needed { state.mark } else { None };
         let is_lost = match mark {
             // A trim has survived, but not the newer mark that preceded it.
-            Some(mark) if leaves_gap(mark.id, state.first) => {
-                !self.has_covering_snapshot(names)?
-            }
+            Some(mark) if leaves_gap(mark.id, state.first) => !self.has_covering_snapshot(names)?,
             Some(mark) => {
                 let id_at = |index| self.ledger.known_id(index).map(KnownId::id);
                 let usable = self.snapshots().usable_matching(mark.id, state.first, id_at);

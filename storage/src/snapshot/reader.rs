@@ -70,7 +70,8 @@ struct Plaintext {
 
 impl SnapshotReader {
     /// Opens the file `name` and verifies its header, metadata and trailer. This needs no key, but
-    /// an encrypted file has empty metadata and an unreadable payload until [`Self::unlock`].
+    /// an encrypted file has empty metadata and an unreadable payload until [`Self::unlock`]. The
+    /// file is corrupt if its header has another index or term than its name.
     pub(crate) fn open(fs: &dyn Fs, log_id: LogId, name: &str) -> Result<Self> {
         Self::open_in(fs, Dir::Snapshots, name, Some(log_id))
     }
@@ -111,7 +112,9 @@ impl SnapshotReader {
     ) -> Result<Self> {
         let path = fs.file_path(dir, name);
         let file = fs.open(dir, name, Access::Read).map_err(|e| Error::io("open", &path, e))?;
-        Self::from_file(file, path, log_id)
+        // Outside `snapshots/`, an operator may have given the file any name.
+        let name = SnapshotName::parse(name).filter(|_| dir == Dir::Snapshots);
+        Self::from_file(file, path, log_id, name)
     }
 
     /// Like [`Self::open_in`], for a file that is already open.
@@ -119,6 +122,7 @@ impl SnapshotReader {
         file: Arc<dyn File>,
         path: PathBuf,
         log_id: Option<LogId>,
+        name: Option<SnapshotName>,
     ) -> Result<Self> {
         let file_len = file.len().map_err(|e| Error::io("stat", &path, e))?;
         let read = |buf: &mut [u8], offset| {
@@ -140,6 +144,9 @@ impl SnapshotReader {
             })?;
         if log_id.is_some_and(|log_id| header.log_id != log_id) {
             return Err(damage(header_field::LOG_ID.start as u64, Reason::ForeignLog));
+        }
+        if name.is_some_and(|name| name != SnapshotName::new(name.group, header.id)) {
+            return Err(damage(header_field::ID_AND_SALT.start as u64, Reason::Snapshot));
         }
 
         // Decoding the header checked that this is at most about 64 KiB.

@@ -5,11 +5,11 @@
 
 use std::{collections::BTreeMap, sync::Mutex, time::Instant};
 
-use super::{SnapshotReader, SnapshotStore, format::header_field, reader::damage};
+use super::{SnapshotReader, SnapshotStore};
 use crate::{
     batch::groups::GroupNumber,
     entry::EntryId,
-    error::{Error, Reason, Result},
+    error::{Error, Result},
     fs::{Access, Dir, lock_unpoisoned},
     layout::SnapshotName,
 };
@@ -74,11 +74,6 @@ impl SnapshotStore {
         let file = self.files.fs.open(Dir::Snapshots, &name.file_name(), Access::Read);
         let file = file.map_err(|e| Error::io("open", &path, e))?;
         file.bypass_cache();
-        let reader = SnapshotReader::from_file(file, path, Some(self.log_id))?;
-        if self.name(reader.id()) != name {
-            let offset = header_field::ID_AND_SALT.start as u64;
-            return Err(damage(self.path(name), offset, Reason::Snapshot));
-        }
-        Ok(reader)
+        SnapshotReader::from_file(file, path, Some(self.log_id), Some(name))
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{
     Base, LogStart, SnapshotInfo, SnapshotOffer, SnapshotReader, SnapshotReceiver, SnapshotWriter,
     files::{Listing, SnapshotFiles},
-    format, reader,
+    format,
 };
 use crate::{
     batch::groups::GroupNumber,
@@ -391,14 +391,10 @@ impl SnapshotStore {
         })
     }
 
-    /// Opens a snapshot by name. It is corrupt if its header has a different index or term.
+    /// Opens a snapshot by name.
     pub(super) fn open_named(&self, name: SnapshotName) -> Result<SnapshotReader> {
         let mut reader = SnapshotReader::open(&*self.files.fs, self.log_id, &name.file_name())?;
         self.files.record_found(name);
-        if self.name(reader.id()) != name {
-            let offset = format::header_field::ID_AND_SALT.start as u64;
-            return Err(reader::damage(self.path(name), offset, Reason::Snapshot));
-        }
         let codec = self.codec_for_reading(&reader, &self.path(name))?;
         reader.unlock(&codec)?;
         Ok(reader)

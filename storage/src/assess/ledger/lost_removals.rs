@@ -20,7 +20,8 @@ impl Ledger {
         let last = last.and_then(|last| self.id(last).or_else(|| recorded(last)));
         let Some(last) = last else { return false };
         let is_replaced = |own| {
-!self.tags().is_same_entry(known, KnownId::Stored(own)) && have_same_leader(own, last)};
+            !self.tags().is_same_entry(known, KnownId::Stored(own)) && have_same_leader(own, last)
+        };
         self.is_end_lost
             && anchor(self, id.index).is_none()
             && (last.term < id.term || self.id(id.index).is_some_and(is_replaced))

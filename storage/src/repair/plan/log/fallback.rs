@@ -22,11 +22,7 @@ use crate::{
     batch::SnapshotMark,
     entry::{EntryId, Index},
     error::Result,
-    repair::{
-        Refusal, RepairError, Step,
-        replica::is_in_replica,
-        salvage::LogSource,
-    },
+    repair::{Refusal, RepairError, Step, replica::is_in_replica, salvage::LogSource},
     snapshot::{Base, continuity::KnownId},
 };
 

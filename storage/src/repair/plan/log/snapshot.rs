@@ -14,10 +14,7 @@ use crate::{
     error::Result,
     inspect::SnapshotReport,
     layout::SnapshotName,
-    repair::{
-        Refusal, RepairError, Step,
-        replica::MergedEntries,
-    },
+    repair::{Refusal, RepairError, Step, replica::MergedEntries},
     snapshot::continuity::{Base, KnownId, is_past_log},
 };
 
