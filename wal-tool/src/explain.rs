@@ -320,9 +320,10 @@ fn snapshots(code: Code) -> Explanation {
         ),
         Code::W504 => page(
             "The entries between the newest marked snapshot and the start of the log are missing.",
-            "The state machine cannot be brought up to date from this disk.",
-            "Run wal-tool repair DIR, which uses a newer snapshot file if there is one. Otherwise \
-             let the leader send a snapshot, or replace the node.",
+            "A state machine that is durable by itself does not need them. Any other cannot be \
+             brought up to date from this disk.",
+            "If the application needs them, run wal-tool repair DIR, which uses a newer snapshot \
+             file if there is one. Otherwise let the leader send a snapshot, or replace the node.",
         ),
         _ => page(
             "A snapshot file does not match its checksums.",

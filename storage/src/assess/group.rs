@@ -28,6 +28,7 @@ use crate::{
     hard_state::data_loss::DataLoss,
     layout::SegmentId,
     segment::{header::BATCHES_OFFSET, walk::Gap},
+    snapshot::continuity::leaves_gap,
 };
 
 /// The assessed log of one group.
@@ -365,6 +366,14 @@ impl AssessedLog {
         let has_metadata =
             state.hard_state.term > 0 || state.mark.is_some() || state.slots.len() > 0;
         has_metadata || state.first < state.next || self.last_write_seq.is_some_and(|seq| seq > 0)
+    }
+
+    /// Returns whether the application has trimmed entries that its marked snapshot does not cover.
+    /// A gap that arose after lost batches does not show that, because those may have held a mark.
+    pub(crate) fn trims_past_snapshots(&self) -> bool {
+        let has_gap =
+            |state: &LogState| state.mark.is_some_and(|it| leaves_gap(it.id, state.first));
+        has_gap(&self.initial) || !self.slots_doubtful && has_gap(&self.ledger.state)
     }
 
     /// Records that the group lost batches at the current position.

@@ -18,8 +18,7 @@
 use super::report::{Condition, GroupSummary, Outcome, SnapshotReport, Summary, VerifyReport};
 use crate::{
     assess::finding::{Code, Finding, ReadFailure, Severity},
-    batch::{Class, groups::GroupNumber},
-    clients::is_raft_node,
+    batch::groups::GroupNumber,
     hard_state::data_loss::DataLoss,
     layout::SnapshotName,
     snapshot::continuity::{is_past_log, may_cover_lost_entries},
@@ -197,11 +196,7 @@ impl VerifyReport {
     #[doc(hidden)]
     #[must_use]
     pub fn is_raft_node(&self) -> bool {
-        let slot = |key| {
-            let mut slots = self.summary.meta.iter();
-            slots.find(|slot| (slot.0, slot.1) == (key, Class::Ordered)).map(|slot| &slot.2)
-        };
-        self.groups.is_empty() && is_raft_node(slot)
+        self.groups.is_empty() && self.summary.is_raft_node()
     }
 
     /// With any other error, an operator should investigate before the node starts.

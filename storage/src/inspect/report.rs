@@ -12,11 +12,12 @@ use crate::{
         group::HiddenHardState,
     },
     batch::{Class, SnapshotMark, groups::GroupNumber},
+    clients::is_raft_node,
     entry::{EntryId, Index, LogId},
     envelope::{KeyId, Mode},
     fs::LockState,
     hard_state::{HardState, data_loss::DataLoss},
-    layout::SegmentId,
+    layout::{SegmentId, SnapshotName},
     snapshot::continuity::{KnownId, Tags},
 };
 
@@ -64,6 +65,13 @@ impl Summary {
     pub fn is_entry_of(&self, snapshot: EntryId, own: EntryId) -> bool {
         let own = KnownId::in_log(own, self.window.map_or(0, |(first, _)| first));
         self.tags().is_same_entry(KnownId::Covered(snapshot), own)
+    }
+
+    pub(super) fn is_raft_node(&self) -> bool {
+        is_raft_node(|key| {
+            let slot = self.meta.iter().find(|slot| (slot.0, slot.1) == (key, Class::Ordered));
+            slot.map(|slot| &slot.2)
+        })
     }
 
     pub(super) fn tags(&self) -> Tags {
@@ -380,6 +388,17 @@ impl VerifyReport {
     /// Returns all groups except the default log (group 0).
     pub fn added(&self) -> impl Iterator<Item = &GroupSummary> {
         self.groups.iter().filter(|group| group.number > 0)
+    }
+
+    /// Returns the snapshot files of the group `number`, oldest first.
+    pub(crate) fn snapshots_of(
+        &self,
+        number: GroupNumber,
+    ) -> impl Iterator<Item = &SnapshotReport> {
+        let group = |file: &SnapshotReport| SnapshotName::parse(&file.name).map(|name| name.group);
+        // The files are sorted by group.
+        let from = self.snapshots.partition_point(|file| group(file) < Some(number));
+        self.snapshots[from..].iter().take_while(move |file| group(file) == Some(number))
     }
 
     /// Returns the number of the group with this key, or 0 for `None` or an unknown key.

@@ -25,6 +25,7 @@ use crate::{
     error::{Error, GroupError, Result},
     fs::Fs,
     segment::{length::LengthVerdict, segment_path, verdict::Verdict},
+    snapshot::continuity::leaves_gap,
 };
 
 /// The maximum number of findings in a report. Further findings are only counted.
@@ -59,12 +60,14 @@ pub(super) fn summarize(
     let mut groups = Vec::new();
     for (&number, log) in &store.logs {
         let state = if is_live { log.live_state() } else { log.recovered_state() };
+        let group = group_summary(store, log, &state);
         if let Some(cause) = store.recorded_corrupt.get(&number) {
             findings.push(corrupt_group(number, cause, &newest));
         } else if log.is_current() && log.corruption().is_none() && !log.ledger.is_end_lost {
             check_consistency(number, &state, &newest, &mut findings);
+            findings.extend(gap_after_snapshot(log, &group.log, &newest));
         }
-        groups.push(group_summary(store, log, &state));
+        groups.push(group);
     }
     if groups.is_empty() {
         groups.push(group_summary(store, &AssessedLog::default(), &LogState::default()));
@@ -124,7 +127,7 @@ fn corrupt_group(number: GroupNumber, cause: &GroupCorruption, path: &Path) -> F
     Finding::new(Code::W106, severity, path, detail).for_group(number)
 }
 
-/// Checks that the commit index, term and snapshot mark are consistent with the entries.
+/// Checks that the commit index and the term are consistent with the entries.
 fn check_consistency(
     number: GroupNumber,
     state: &LogState,
@@ -148,16 +151,22 @@ fn check_consistency(
         );
         findings.push(finding(Code::W404, detail).entry(last));
     }
-    if let Some(mark) = state.mark
-        && mark.id.index.saturating_add(1) < state.first
-    {
-        let detail = format!(
-            "the marked snapshot ends at entry {} but the log starts at {}",
-            mark.id.index, state.first
-        );
-        let indexes = Some((mark.id.index + 1, state.first - 1));
-        findings.push(finding(Code::W504, detail).entries(indexes, None));
+}
+
+/// Reports the entries between the marked snapshot and the log. An application whose state is
+/// durable by itself may have trimmed them, which `hardlog-raft` never does.
+fn gap_after_snapshot(log: &AssessedLog, summary: &Summary, path: &Path) -> Option<Finding> {
+    let (first, _) = summary.window?;
+    let last = summary.mark.filter(|mark| leaves_gap(mark.id, first))?.id.index;
+    let mut detail =
+        format!("the marked snapshot ends at entry {last} but the log starts at {first}");
+    let mut severity = Severity::Error;
+    if log.trims_past_snapshots() && !summary.is_raft_node() {
+        severity = Severity::Note;
+        detail.push_str("; this is sound only if the application's state is durable by itself");
     }
+    let finding = Finding::new(Code::W504, severity, path, detail).for_group(log.number);
+    Some(finding.entries(Some((last + 1, first - 1)), None))
 }
 
 /// Describes a group, which an open recovers in `state`.

@@ -354,7 +354,9 @@ impl Planner<'_> {
                  repair could restore; repair the directory without --group first",
             );
         }
+        let mut snapshots = self.report.snapshots_of(log.number);
         Ok(self.diagnosis.needs_rebuild
+            || snapshots.any(|file| file.sound && log.is_gap_closed_by(file.id))
             || self.report.snapshots_of_lost_entries().any(|file| file.group == log.key)
             || self.repair_options.is_manual_edit()
             || self.mode.rewrite_all)

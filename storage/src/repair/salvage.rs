@@ -24,7 +24,10 @@ use crate::{
     layout::{SegmentId, SnapshotName},
     options::Options,
     segment::{header::BATCHES_OFFSET, segment_path},
-    snapshot::{SnapshotReader, continuity::Continuation},
+    snapshot::{
+        SnapshotReader,
+        continuity::{Continuation, leaves_gap},
+    },
 };
 
 /// Reads the directory `fs`. Returns `Ok(None)` if no segment has a readable header.
@@ -179,6 +182,15 @@ impl AssessedLog {
     pub(super) fn is_shown_to_continue(&self, id: EntryId) -> bool {
         self.ledger.continuation(id) == Continuation::Shown
             || anchor(&self.ledger, id.index).is_some_and(|next| self.has_committed(next.index))
+    }
+
+    /// Returns whether the log follows the snapshot `id`, but not its marked one. Earlier releases
+    /// let a late snapshot replace the mark of a newer one.
+    pub(super) fn is_gap_closed_by(&self, id: EntryId) -> bool {
+        let LogState { first, next, mark, .. } = self.ledger.state;
+        mark.is_some_and(|mark| leaves_gap(mark.id, first))
+            && self.ledger.start(first).follows(id)
+            && (id.index < first || id.index < next && self.has_committed(id.index))
     }
 
     /// Returns whether the commit index or the marked snapshot shows `index` as committed.

@@ -43,7 +43,7 @@ const CASES: [Case; 25] = [
     ("W501", 3, logs::bad_snapshot),
     ("W502", 3, logs::missing_snapshot),
     ("W503", 3, logs::short_snapshot),
-    ("W504", 3, gap_after_snapshot),
+    ("W504", 0, gap_after_snapshot),
 ];
 
 /// Returns the offset of the batch of entries in the middle of a segment.

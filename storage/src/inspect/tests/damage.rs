@@ -225,6 +225,7 @@ fn non_zero_padding_is_a_warning() {
 fn an_inconsistent_state_is_reported_although_the_writer_rotates_between_passes() {
     let fs = SimFs::new(1);
     let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+    log.save_as_raft_node(b"members");
     log.append(&entries(1..10, 1)).unwrap();
     let mark = log.snapshots().begin(log.id_at(3).unwrap(), b"").unwrap().commit().unwrap();
     log.mark_snapshot(mark).unwrap();

@@ -63,7 +63,7 @@ pub(crate) struct LogPlan {
     pub(crate) slots_doubtful: bool,
     /// See [`GroupPlan::replaced_from`](crate::repair::GroupPlan::replaced_from).
     pub(crate) replaced_from: Option<Index>,
-    /// The replica shows that the application trims entries that no snapshot covers.
+    /// The log or the replica shows that the application trims entries that no snapshot covers.
     pub(super) trims_without_snapshot: bool,
     pub(crate) hopeless: Option<String>,
 }
@@ -385,6 +385,7 @@ impl LogPlanner<'_> {
         let replica_number = self.theirs.map(|theirs| theirs.log.number);
         let mut plan =
             LogPlan { number, new_number: number, key, replica_number, ..LogPlan::default() };
+        plan.trims_without_snapshot = log.trims_past_snapshots() && !self.report.is_raft_node();
         // A replica makes up for a lost end only if it has all the entries known to be committed,
         // has not trimmed the next one, and was copied to its end.
         let continues = self.theirs.is_some_and(|theirs| {

@@ -5,8 +5,7 @@
 use crate::{
     assess::{AssessedLog, ledger::Ledger},
     batch::change::Change,
-    inspect::{SnapshotReport, VerifyReport},
-    layout::SnapshotName,
+    inspect::VerifyReport,
 };
 
 /// The reason for which a repair in place is refused if [`untrim`] succeeds.
@@ -18,10 +17,8 @@ pub(super) const NEEDS_RECOVER: &str = "the current snapshot is lost, but the tr
 pub(super) fn untrim(log: &AssessedLog, report: &VerifyReport) -> Option<Ledger> {
     let first = log.ledger.state.first;
     let marked = log.ledger.state.mark?.id;
-    let is_usable = |file: &&SnapshotReport| {
-        file.sound && SnapshotName::parse(&file.name).is_some_and(|name| name.group == log.number)
-    };
-    let files: Vec<_> = report.snapshots.iter().filter(is_usable).map(|file| file.id).collect();
+    let intact = report.snapshots_of(log.number).filter(|file| file.sound);
+    let files: Vec<_> = intact.map(|file| file.id).collect();
     if files.contains(&marked) || !log.ledger.start(first).bases(&files).is_empty() {
         return None;
     }

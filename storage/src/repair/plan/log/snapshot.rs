@@ -13,7 +13,6 @@ use crate::{
     entry::{EntryId, Index},
     error::Result,
     inspect::SnapshotReport,
-    layout::SnapshotName,
     repair::{Refusal, RepairError, Step, replica::MergedEntries},
     snapshot::continuity::{Base, KnownId, is_past_log},
 };
@@ -84,13 +83,8 @@ impl LogPlanner<'_> {
             let first = log.ledger.id(*first)?;
             return oldest_first.find(|id| id.index < first.index && id.term <= first.term);
         }
-        let has_gap = plan.has_snapshot_gap();
-        let may_be_lost = log.slots_doubtful && (mark.is_none() || has_gap);
-        // Earlier releases let a late snapshot replace the mark of a newer one.
-        let is_prev = |id: &EntryId| id.index < *first;
-        let may_be_replaced =
-            |id: &EntryId| has_gap && (is_prev(id) || log.has_committed(id.index));
-        oldest_first.find(|id| id.index < *next && (may_be_lost || may_be_replaced(id)))
+        let may_be_lost = log.slots_doubtful && (mark.is_none() || plan.has_snapshot_gap());
+        oldest_first.find(|id| id.index < *next && (may_be_lost || log.is_gap_closed_by(*id)))
     }
 
     /// Returns the mark of a snapshot past the end of `plan` that a lost batch may have marked.
@@ -228,12 +222,7 @@ impl LogPlanner<'_> {
 
     /// The group's snapshot files, oldest first.
     fn snapshots(&self) -> impl Iterator<Item = &SnapshotReport> {
-        let group = |file: &SnapshotReport| SnapshotName::parse(&file.name).map(|name| name.group);
-        let number = Some(self.ours.log.number);
-        // The report is sorted by group.
-        let all = &self.report.snapshots;
-        let from = all.partition_point(|file| group(file) < number);
-        all[from..].iter().take_while(move |file| group(file) == number)
+        self.report.snapshots_of(self.ours.log.number)
     }
 
     /// The intact snapshots, oldest first.
