@@ -22,6 +22,8 @@ impl OpenraftSlots {
     pub const VOTE: u64 = 1;
     /// The `Ordered` slot of the committed id: empty, or index, term and tag as little-endian `u64`.
     pub const COMMITTED: u64 = 2;
+    /// The id under which the adapter stores an unverified transfer, which no log may mark.
+    pub(crate) const STAGED_SNAPSHOT: EntryId = EntryId::new(0, u64::MAX);
 
     /// Returns `None` unless a log has the adapter's layout. `slot` returns a slot by its key.
     pub fn detect(

@@ -10,6 +10,7 @@ use super::{LogPlan, LogPlanner, fallback::is_shown_to_continue};
 use crate::{
     assess::{AssessedLog, ledger::accept::anchor},
     batch::{SnapshotMark, state::LogState},
+    clients::openraft::OpenraftSlots,
     entry::{EntryId, Index},
     error::Result,
     inspect::SnapshotReport,
@@ -79,9 +80,11 @@ impl LogPlanner<'_> {
         let log = self.ours.log;
         let mut oldest_first = self.replayable_snapshots(*first);
         if mark.is_none() && prev.is_none() {
-            // The mark was lost with the only State, so only the first entry can confirm a file.
-            let first = log.ledger.id(*first)?;
-            return oldest_first.find(|id| id.index < first.index && id.term <= first.term);
+            // The mark was lost with the only State, so only the first entry can contradict a file.
+            let source = plan.sources.first().and_then(|source| self.log_of(source));
+            let entry = log.ledger.id(*first).or_else(|| source?.log.ledger.id(*first));
+            let fits = |id: &EntryId| entry.is_none_or(|entry| id.term <= entry.term);
+            return oldest_first.find(|id| id.index < *first && fits(id));
         }
         let may_be_lost = log.slots_doubtful && (mark.is_none() || plan.has_snapshot_gap());
         oldest_first.find(|id| id.index < *next && (may_be_lost || log.is_gap_closed_by(*id)))
@@ -227,7 +230,8 @@ impl LogPlanner<'_> {
 
     /// The intact snapshots, oldest first.
     fn intact_snapshots(&self) -> impl Iterator<Item = EntryId> {
-        self.snapshots().filter(|file| file.sound).map(|file| file.id)
+        let ids = self.snapshots().filter(|file| file.sound).map(|file| file.id);
+        ids.filter(|id| *id != OpenraftSlots::STAGED_SNAPSHOT)
     }
 
     /// The states from which a log that starts at `first` can be replayed, newest first.
