@@ -90,7 +90,7 @@ fn check_file(
             let is_loss = finding.is_gap() || finding.is_lost_file();
             is_loss && finding.severity == Severity::Error && finding.numbers.is_empty()
         });
-        let detail = match may_be_lost {
+        let detail = match may_be_lost || report.log_with_lost_end(0).is_some() {
             true => "its group was removed, or the damage destroyed the record of the group",
             false => "its group was removed; the file will be deleted automatically",
         };

@@ -91,6 +91,7 @@ pub(super) fn commit(
     }
     // An error fails the open, because a read-only log becomes writable again at its next write.
     report.removed.extend(truncated_snapshots::remove(&wal, &inventory)?);
+    truncated_snapshots::keep_of_lost_groups(&wal, &inventory, next_group.unwrap_or(0));
     let flagged = &faulty.searched;
     let mut committer =
         Committer { wal: &wal, found: &inventory, flagged, removed: &mut report.removed };

@@ -4,7 +4,7 @@
 use std::io::ErrorKind;
 
 use crate::{
-    batch::Op,
+    batch::{Op, groups::GroupNumber},
     directory::Inventory,
     error::{Error, Result},
     fs::{Access, Dir},
@@ -49,11 +49,37 @@ pub(crate) fn remove_lost(wal: &Wal, log: &PublishedLog, ops: &[Op<'_>]) -> Resu
     for file in wal.snapshots.of_group(log.number).list()? {
         if may_cover_lost_entries(file.id, state.first..state.next, mark) {
             tracing::warn!(id = ?file.id, "moving a snapshot of lost entries to quarantine/");
-            wal.fs.make_dirs().map_err(|e| Error::io("make directories in", wal.fs.root(), e))?;
+            make_dirs(wal)?;
             move_to_quarantine(wal, SnapshotName::new(log.number, file.id))?;
         }
     }
     Ok(())
+}
+
+/// Moves the snapshots of the groups from number `next_group` on, if a lost vote is recorded. The lost
+/// end of the log may have added those groups, and a later open would take them for removed ones.
+pub(super) fn keep_of_lost_groups(wal: &Wal, found: &Inventory, next_group: GroupNumber) {
+    let files = found.snapshot_files().map(|(name, _)| name);
+    let names: Vec<_> = files.filter(|name| name.group >= next_group.max(1)).collect();
+    let has_lost_vote = || {
+        let writer = wal.writer();
+        let default_log = writer.groups.log(0);
+        default_log.is_some_and(|log| log.version().state.data_loss() == Some(DataLoss::Vote))
+    };
+    if names.is_empty() || !has_lost_vote() {
+        return;
+    }
+    for name in names {
+        tracing::warn!(file = name.file_name(), "moving a snapshot of a lost group to quarantine/");
+        // The other groups must open even if the disk is full.
+        if let Err(error) = make_dirs(wal).and_then(|()| move_to_quarantine(wal, name)) {
+            tracing::warn!(%error, "cannot quarantine the snapshot; copy it before the next open");
+        }
+    }
+}
+
+fn make_dirs(wal: &Wal) -> Result<()> {
+    wal.fs.make_dirs().map_err(|e| Error::io("make directories in", wal.fs.root(), e))
 }
 
 fn move_to_quarantine(wal: &Wal, name: SnapshotName) -> Result<()> {
