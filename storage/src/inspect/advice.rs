@@ -173,10 +173,8 @@ impl VerifyReport {
         if is_truncated || self.summary.log_id.is_none() {
             return true;
         }
-        let default_log = self.groups.first().map_or(&self.summary, |group| &group.log);
         let added_count = self.added().count();
-        let is_default_in_use = added_count == 0 || default_log.is_used;
-        (is_default_in_use && self.has_lost_vote(default_log))
+        self.default_log_in_use().is_some_and(|log| self.has_lost_vote(log))
             || (added_count > 0 && self.groups_to_replace().count() == added_count)
     }
 
@@ -184,12 +182,6 @@ impl VerifyReport {
         // A repair from peers rebuilds the `Promise` slots of `hardlog-raft`.
         let is_hidden = if self.is_raft_node() { log.hidden.vote } else { log.hidden.any };
         is_hidden || log.data_loss() == Some(DataLoss::Vote)
-    }
-
-    /// Returns all logs, except a default log that the application of a multi-group store ignores.
-    fn logs_in_use(&self) -> impl Iterator<Item = &Summary> {
-        let groups = self.groups.iter().filter(|group| group.number > 0 || group.log.is_used);
-        groups.map(|group| &group.log).chain(self.groups.is_empty().then_some(&self.summary))
     }
 
     /// Returns whether the log is that of a node of `hardlog-raft`.

@@ -345,11 +345,11 @@ impl VerifyReport {
         self.findings.iter().filter(|finding| matches!(finding.code, Code::W106 | Code::W107))
     }
 
-    /// Returns the most severe [loss](Summary::data_loss) of any log in the directory.
+    /// Returns the most severe [loss](Summary::data_loss) of any log in the directory. The
+    /// default log of a multi-group store counts only if it was ever written to.
     #[must_use]
     pub fn data_loss(&self) -> Option<DataLoss> {
-        let logs = self.groups.iter().map(|group| &group.log).chain([&self.summary]);
-        let recorded = logs.filter_map(Summary::data_loss).max();
+        let recorded = self.logs_in_use().filter_map(Summary::data_loss).max();
         if self.findings.iter().any(|finding| finding.code == Code::W107) {
             // The missing end of the newest segment may have held a vote.
             return recorded.max(Some(DataLoss::Vote));
@@ -374,6 +374,17 @@ impl VerifyReport {
             Outcome::Clean | Outcome::Heals if has_loss => Outcome::Damaged,
             outcome => outcome,
         }
+    }
+
+    /// Returns the default log, unless the application of a multi-group store ignores it.
+    pub(super) fn default_log_in_use(&self) -> Option<&Summary> {
+        let log = self.groups.first().map_or(&self.summary, |group| &group.log);
+        (log.is_used || self.added().next().is_none()).then_some(log)
+    }
+
+    /// Returns the logs whose losses matter.
+    pub(super) fn logs_in_use(&self) -> impl Iterator<Item = &Summary> {
+        self.default_log_in_use().into_iter().chain(self.added().map(|group| &group.log))
     }
 
     /// Returns whether a batch of this group may be lost, or could not be read.
