@@ -9,6 +9,7 @@ use std::{
 
 use hardlog::{
     Mode, Options,
+    backup::location,
     fs::Dir,
     layout::{Classified, classify},
 };
@@ -181,10 +182,12 @@ struct Source {
 
 /// The log directory of a backup, after its files have been compared with the manifest. The log's
 /// own checksums are not enough: a backup that lost its end looks like a shorter log.
-fn verified_log(backup: &Path) -> Result<Source, Failure> {
-    let (log, path) = (backup.join("log"), backup.join("manifest.json"));
+fn verified_log(from: &Path) -> Result<Source, Failure> {
+    let backup = location::backup_dir(from);
+    let log = backup.join(location::FILES);
+    let path = backup.join(location::MANIFEST);
     if !log.exists() && !path.exists() {
-        return Ok(Source { log: backup.to_owned(), is_damaged: false });
+        return Ok(Source { log: backup, is_damaged: false });
     }
     let unreadable = |why: &dyn std::fmt::Display| format!("{}: {why}", path.display());
     let file = File::open(&path).map_err(|why| unreadable(&why))?;

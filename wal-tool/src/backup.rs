@@ -16,7 +16,11 @@ use std::{
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use hardlog::{
     MasterKey, Mode,
-    backup::{Backup, BaseBackup, CopiedFile, backup_since, restore},
+    backup::{
+        Backup, BaseBackup, CopiedFile, backup_since,
+        location::{self, FILES, MANIFEST, is_backup},
+        restore,
+    },
     fs::{Access, Dir, Fs, disk::DiskFs},
     inspect::{self, Outcome, VerifyOptions, VerifyReport},
 };
@@ -26,16 +30,12 @@ use crate::{
     exit::{self, CommandResult, DAMAGED, Failure},
     json,
     keys::{self, KeyFiles},
-    nearby, next, number,
+    next, number,
     out::{Out, note},
     staging::StagedDir,
     verify,
 };
 
-/// File name of the manifest.
-const MANIFEST: &str = "manifest.json";
-/// Subdirectory that contains the copied files.
-const FILES: &str = "log";
 /// Maximum size of a manifest, in bytes.
 const MANIFEST_MAX: u64 = 256 << 20;
 
@@ -75,19 +75,7 @@ pub(crate) fn log_dir() -> impl TypedValueParser<Value = PathBuf> {
 
 /// Parses the path of a backup. Also accepts its `log` directory.
 fn backup_dir() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().map(|path| {
-        let parent = match path.parent() {
-            Some(parent) if path.ends_with(FILES) && parent != Path::new("") => parent.to_owned(),
-            _ => path.join(".."),
-        };
-        let real = |path: &Path| fs::canonicalize(path).ok();
-        let is_its_log = is_backup(&parent) && real(&parent.join(FILES)) == real(&path);
-        if is_its_log && !is_backup(&path) { parent } else { path }
-    })
-}
-
-fn is_backup(dir: &Path) -> bool {
-    dir.join(MANIFEST).is_file() && dir.join(FILES).is_dir() && !nearby::is_log(dir)
+    PathBufValueParser::new().map(|path| location::backup_dir(&path))
 }
 
 /// Runs `backup`.

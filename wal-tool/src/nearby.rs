@@ -123,7 +123,7 @@ fn below(dir: &Path) -> Vec<PathBuf> {
 }
 
 /// Returns whether `dir` holds a segment.
-pub(crate) fn is_log(dir: &Path) -> bool {
+fn is_log(dir: &Path) -> bool {
     let is_segment = |entry: fs::DirEntry| {
         let name = entry.file_name();
         matches!(classify(Dir::Root, &name.to_string_lossy()), Classified::Segment(_))

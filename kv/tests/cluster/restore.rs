@@ -78,4 +78,7 @@ fn a_deleted_key_is_restored_into_a_new_cluster_that_can_grow() {
     let file = fs::File::options().write(true).open(root.join("backup/log").join(&segment.name));
     file.unwrap().set_len(segment.len - 1).unwrap();
     assert!(restore(root, &["--dir=3"]).unwrap_err().contains("differs from the manifest"));
+    let arguments = ["restore", "--from=backup/log", "--dir=3"];
+    let output = Command::new(PROGRAM).current_dir(root).args(arguments).output().unwrap();
+    assert!(String::from_utf8(output.stderr).unwrap().contains("differs from the manifest"));
 }

@@ -24,6 +24,8 @@
 
 mod completeness;
 pub(crate) mod copy;
+#[doc(hidden)]
+pub mod location;
 mod transfer;
 
 use std::{

@@ -1,0 +1,44 @@
+//! Recognizes the backups that wal-tool writes, for every program that reads them.
+//!
+//! ```text
+//!   BACKUP/manifest.json    name, length and CRC-32 of every file
+//!   BACKUP/log/             the files, in their original layout
+//! ```
+//!
+//! An operator may name either `BACKUP` or `BACKUP/log`. These paths lie around a log's directory,
+//! so no [`Fs`] can resolve them.
+
+use std::path::{Path, PathBuf};
+
+use crate::{
+    fs::{Dir, Fs, disk::DiskFs},
+    layout::{Classified, classify},
+};
+
+/// The file name of the manifest.
+pub const MANIFEST: &str = "manifest.json";
+/// The subdirectory that contains the copied files.
+pub const FILES: &str = "log";
+
+/// Returns whether `dir` is a backup, and not a log with foreign files of the same names.
+#[must_use]
+pub fn is_backup(dir: &Path) -> bool {
+    let is_segment = |name: &str| matches!(classify(Dir::Root, name), Classified::Segment(_));
+    let is_log = || {
+        let found = DiskFs::new(dir).list(Dir::Root);
+        found.is_ok_and(|found| found.iter().any(|file| is_segment(&file.name)))
+    };
+    dir.join(MANIFEST).is_file() && dir.join(FILES).is_dir() && !is_log()
+}
+
+/// Returns the backup whose files are in `path`, if there is one, and otherwise `path`.
+#[must_use]
+pub fn backup_dir(path: &Path) -> PathBuf {
+    let parent = match path.parent() {
+        Some(parent) if path.ends_with(FILES) && parent != Path::new("") => parent.to_owned(),
+        _ => path.join(".."),
+    };
+    let real = |path: &Path| path.canonicalize().ok();
+    let is_its_log = is_backup(&parent) && real(&parent.join(FILES)) == real(path);
+    if is_its_log && !is_backup(path) { parent } else { path.to_owned() }
+}
