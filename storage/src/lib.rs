@@ -84,7 +84,8 @@
 //!
 //! /// Saves this node's snapshot or the leader's. `id` is the last entry that it covers.
 //! fn save_snapshot(log: &mut Log, id: EntryId, state: &[u8]) -> Result<()> {
-//!     if log.snapshot_mark().is_some_and(|mark| mark.id.index >= id.index) {
+//!     let older = log.snapshot_mark().map(|mark| mark.id.index);
+//!     if older >= Some(id.index) {
 //!         return Ok(()); // the current snapshot is at least as new
 //!     }
 //!     let mut writer = log.snapshots().begin(id, b"metadata, such as the membership")?;
@@ -92,7 +93,8 @@
 //!     let mut batch = Batch::new(); // the mark and the trim are one atomic write
 //!     batch.mark_snapshot(writer.commit()?);
 //!     if log.id_at(id.index).is_ok_and(|found| found == id) {
-//!         batch.trim_prefix(id.index + 1); // keeps the later entries
+//!         // Keeps the entries after the older snapshot, so that a repair can fall back to it.
+//!         batch.trim_prefix(older.map_or(log.first_log_index(), |index| index + 1));
 //!     } else {
 //!         batch.reset(id.index + 1, Some(id)); // drops all entries
 //!     }
@@ -133,9 +135,12 @@
 //! let log = start(&dir, false)?;
 //! assert!(may_vote(&log));
 //! assert_eq!(restore(&log)?, (b"x=1 y=2".to_vec(), vec![Entry::new(3, 2, "z=4")]));
-//! assert_eq!((log.first_log_index(), log.last_log_index()), (3, Some(3)));
+//! assert_eq!((log.first_log_index(), log.last_log_index()), (1, Some(3)));
 //! assert_eq!(log.hard_state().term, 2);
 //! assert_eq!(log.at(3)?.payload, "z=4");
+//! # let mut log = log;
+//! # save_snapshot(&mut log, EntryId::new(3, 2), b"x=1 y=2 z=4")?;
+//! # assert_eq!(log.first_log_index(), 3);
 //! # // Check the branches that the story above does not reach.
 //! # let mut other = start(&temp_dir.path().join("n2"), true)?;
 //! # assert_eq!(restore(&other)?, (Vec::new(), Vec::new()));

@@ -62,7 +62,8 @@ fn follow(log: &mut Log, term: u64, prev: EntryId, entries: Vec<Entry>) -> Resul
 
 /// Saves this node's snapshot or the leader's. `id` is the last entry that it covers.
 fn save_snapshot(log: &mut Log, id: EntryId, state: &[u8]) -> Result<()> {
-    if log.snapshot_mark().is_some_and(|mark| mark.id.index >= id.index) {
+    let older = log.snapshot_mark().map(|mark| mark.id.index);
+    if older >= Some(id.index) {
         return Ok(()); // the current snapshot is at least as new
     }
     let mut writer = log.snapshots().begin(id, b"metadata, such as the membership")?;
@@ -70,7 +71,8 @@ fn save_snapshot(log: &mut Log, id: EntryId, state: &[u8]) -> Result<()> {
     let mut batch = Batch::new(); // the mark and the trim are one atomic write
     batch.mark_snapshot(writer.commit()?);
     if log.id_at(id.index).is_ok_and(|found| found == id) {
-        batch.trim_prefix(id.index + 1); // keeps the later entries
+        // Keeps the entries after the older snapshot, so that a repair can fall back to it.
+        batch.trim_prefix(older.map_or(log.first_log_index(), |index| index + 1));
     } else {
         batch.reset(id.index + 1, Some(id)); // drops all entries
     }
