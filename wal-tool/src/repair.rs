@@ -390,10 +390,16 @@ fn losses(plan: &Plan, out: &mut Out) -> io::Result<()> {
         out.line(&format!("  {log} {} becomes {}", window(plan.before), window(plan.after)))?;
     }
     dropped(plan, out)?;
+    // The row of an added group says the same.
+    if let Some(from) = plan.replaced_from.filter(|_| plan.group.is_none()) {
+        let text = format!("from entry {from} on, the replica's replace those of a deposed leader");
+        paragraph("  ", &text, out)?;
+    }
     missing_groups(plan, out)?;
     if plan.to_accept().is_none() && plan.hopeless.is_none() {
         let trims = plan.groups.iter().any(|group| group.trimmed.is_some());
-        let replaces = plan.groups.iter().any(|group| group.replaced_from.is_some());
+        let replaces = plan.replaced_from.is_some()
+            || plan.groups.iter().any(|group| group.replaced_from.is_some());
         let but = match (trims, replaces) {
             (true, true) => ", except those of a deposed leader or that a snapshot covers",
             (true, false) => ", except those that a snapshot covers",

@@ -7,9 +7,9 @@
 //! |---|---|
 //! | Vote | It has not gone back |
 //! | Rebuilt log | It has the planned range, and every entry is usable |
-//! | Usable committed entry | It has the same id and payload, or its loss was announced |
+//! | Usable entry | It has the same id and payload, or its loss was announced. If it is not committed, its replacement may be announced instead |
 //! | Entry that was not usable | It is committed only if the replica supplied it |
-//! | Any other group | It still exists, and has all of its usable committed entries |
+//! | Any other group | It still exists, and has its usable entries. If it had lost a batch, only the committed ones count |
 
 use std::{
     borrow::Cow,
@@ -45,7 +45,7 @@ pub(super) struct Check<'a> {
     pub(super) to: &'a dyn Fs,
 }
 
-/// Committed entries that the repair has written again, in the old and in the new log.
+/// Entries that the repair has written again, in the old and in the new log.
 type Moved<'a> = Vec<[Wanted<'a>; 2]>;
 
 impl Check<'_> {
@@ -103,9 +103,13 @@ impl Check<'_> {
         if !(after.same_promise(&before) || is_later) {
             return Some(format!("lose its vote of term {}", before.term));
         }
+        let first_uncommitted = old.log.ledger.state.first_uncommitted();
         let Some(planned) = planned else {
+            // After a gap, `old` may owe its uncommitted entries to what only a repair assumes.
+            let has_gap = old.log.ledger.commit_before_gap.is_some();
+            let end = if has_gap { first_uncommitted } else { Index::MAX };
             return match (old.log.corruption(), new.log.corruption()) {
-                (None, None) => first_lost(old, new, 0..Index::MAX, moved),
+                (None, None) => first_lost(old, new, 0..end, moved),
                 (Some(_), Some(_)) => None,
                 (None, Some(_)) => Some("become corrupt".to_owned()),
                 (Some(_), None) => Some("open although it is corrupt".to_owned()),
@@ -130,7 +134,9 @@ impl Check<'_> {
         let is_covered =
             ledger.state.mark.is_some_and(|mark| mark.id.index >= first.saturating_sub(1));
         let start = if is_covered || planned.trimmed.is_some() { first } else { 0 };
-        first_lost(old, new, start..planned.loss.map_or(Index::MAX, |loss| loss.first), moved)
+        let replaced = planned.replaced_from.map(|from| from.max(first_uncommitted));
+        let end = planned.loss.map(|loss| loss.first).into_iter().chain(replaced).min();
+        first_lost(old, new, start..end.unwrap_or(Index::MAX), moved)
     }
 }
 
@@ -147,7 +153,7 @@ fn first_unfounded(new: &Ledger, old: &Ledger, replica: Option<&Ledger>) -> Opti
     None
 }
 
-/// Describes the first usable committed entries of `old` within `kept` that `new` lacks. Adds those
+/// Describes the first usable entries of `old` within `kept` that `new` lacks. Adds those
 /// that have another location to `moved`.
 fn first_lost<'a>(
     old: LogSource<'a>,
@@ -157,13 +163,13 @@ fn first_lost<'a>(
 ) -> Option<String> {
     let before = &old.log.ledger;
     let after = &new.log.ledger;
-    let end = kept.end.min(before.state.first_uncommitted());
+    let end = kept.end;
     let ranges = before.certain_ranges(kept.start).take_while(|range| range.first < end);
     let ranges = ranges.filter(|range| range.is_intact());
     for range in ranges {
         let last = range.last.min(end - 1);
         if !after.are_usable(range.first, last) {
-            return Some(format!("lose committed entries among {}..{last}", range.first));
+            return Some(format!("lose intact entries among {}..{last}", range.first));
         }
         let now = after.range_at(range.first);
         if now.is_none_or(|now| now.status != range.status || now.last < last) {
@@ -187,7 +193,7 @@ fn compare_moved(moved: &Moved<'_>) -> Result<(), RepairError> {
     let Some(at) = digests.iter().position(|[old, new]| old != new) else { return Ok(()) };
     let [old, _] = &moved[at];
     let (first, last) = old.indexes.clone().into_inner();
-    Err(refusal(old.source, &format!("change committed entries among {first}..{last}")))
+    Err(refusal(old.source, &format!("change intact entries among {first}..{last}")))
 }
 
 fn refusal(old: LogSource<'_>, violation: &str) -> RepairError {

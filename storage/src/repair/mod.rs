@@ -30,9 +30,9 @@
 //! intact. It is either fetched from a replica or dropped and reported. The exception is a group
 //! whose vote is lost too, which keeps an earlier state of its log and reports `maybe_lost`.
 //!
-//! INVARIANT: a readable entry is dropped only if the caller accepts the exact range. A group that
-//! is not selected may also drop those that its snapshot covers, and uncommitted ones in whose place
-//! the replica has committed others.
+//! INVARIANT: a readable entry is dropped only if the caller accepts the exact range, or if it is
+//! uncommitted and the plan names it as replaced by the replica's. A group that is not selected may
+//! also drop those that its snapshot covers.
 //!
 //! Repair cannot make a node safe again after it has lost acknowledged entries. In that case the
 //! log records the [loss](crate::Log::data_loss), and [`Plan::next_steps`] lists the options.
@@ -418,6 +418,8 @@ pub struct Plan {
     /// [`RepairOptions::keep_from`], because the snapshot covers them and some are damaged, or
     /// because they may have been lost together with the record of the log's first index.
     pub trimmed: Option<Loss>,
+    /// The index from which the replica's entries replace uncommitted ones of a deposed leader.
+    pub replaced_from: Option<Index>,
     /// The index from which entries may have been lost: either the tail is unproven, or nothing
     /// shows that the replica has all the lost entries.
     pub unproven: Option<Index>,

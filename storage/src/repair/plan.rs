@@ -244,6 +244,7 @@ impl Planner<'_> {
             let rebuilt = planner.plan_selected()?;
             plan.loss = rebuilt.loss;
             plan.trimmed = rebuilt.trimmed;
+            plan.replaced_from = rebuilt.replaced_from;
             let is_uncovered = rebuilt.trims_uncovered();
             plan.is_trim_uncovered = is_uncovered && self.repair_options.keep_from.is_some();
             plan.is_start_lost = is_uncovered && self.repair_options.keep_from.is_none();
@@ -512,6 +513,7 @@ impl Plan {
             commit: 0,
             loss: None,
             trimmed: None,
+            replaced_from: None,
             unproven: None,
             maybe_lost: None,
             data_loss: None,

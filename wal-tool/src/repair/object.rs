@@ -70,6 +70,9 @@ pub(super) fn object(plan: &Plan, dir: &Path) -> Value {
         object["groups"] = plan.groups.iter().map(group).collect();
         object["group"] = json!(plan.group);
     }
+    if let Some(from) = plan.replaced_from {
+        object["replaced_from"] = json!(from);
+    }
     if plan.differing_entries > 0 {
         object["differing_entries"] = json!(plan.differing_entries);
     }

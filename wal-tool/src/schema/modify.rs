@@ -135,6 +135,8 @@ fn plan() -> Fields {
         ("group?", or_null(count())),
         // The keys that only the replica has, if the damage may have destroyed them here.
         ("replica_only_groups?", list(count())),
+        // The index from which the replica's entries replace uncommitted ones.
+        ("replaced_from?", count()),
         // The compared entries of openraft logs that have another checksum in the replica.
         ("differing_entries?", count()),
     ])

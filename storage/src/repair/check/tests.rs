@@ -41,7 +41,23 @@ fn a_repair_that_reverts_the_vote_is_refused() {
 #[test]
 fn a_repair_that_drops_more_than_it_announced_is_refused() {
     let why = refusal(|log, _| log.sources[0].last = 3);
-    assert!(why.contains("lose committed entries among 1..4"), "{why}");
+    assert!(why.contains("lose intact entries among 1..4"), "{why}");
+}
+
+#[test]
+fn a_repair_that_drops_an_uncommitted_entry_without_naming_it_is_refused() {
+    let why = refusal(|log, ledger| {
+        ledger.state.hard_state.commit = 2;
+        log.state.hard_state.commit = 2;
+        log.loss = None;
+    });
+    assert!(why.contains("lose intact entries among 1..5"), "{why}");
+}
+
+#[test]
+fn a_repair_that_names_a_committed_entry_as_replaced_is_refused() {
+    let why = refusal(|log, _| log.replaced_from = log.loss.take().map(|loss| loss.first));
+    assert!(why.contains("lose intact entries among 1..5"), "{why}");
 }
 
 #[test]
@@ -83,5 +99,5 @@ fn moved_entries_whose_payloads_are_swapped_are_refused() {
     let logs = disks.each_ref().map(|(store, fs)| store.find(fs, None).unwrap());
     let moved = [1..=1, 2..=3].map(|indexes| logs.map(|log| log.entries(indexes.clone())));
     let why = compare_moved(&moved.into()).unwrap_err().to_string();
-    assert!(why.contains("change committed entries among 2..3"), "{why}");
+    assert!(why.contains("change intact entries among 2..3"), "{why}");
 }

@@ -157,6 +157,7 @@ impl LogPlanner<'_> {
             }
             own => self.offer_local_snapshot(self.offer_lost_trim(self.fall_back(own?)?)?)?,
         };
+        self.name_dropped(&mut plan);
         // A trim that the caller requests loses nothing that the application needs.
         let is_start_lost = plan.lacks_base() && self.repair_options.keep_from.is_none();
         if plan.loss.is_some() || is_start_lost {
@@ -170,11 +171,41 @@ impl LogPlanner<'_> {
     /// # Errors
     /// As [`Self::plan_selected`].
     pub(super) fn plan_unselected(&self) -> Result<LogPlan, RepairError> {
-        match self.plan_with_trim().and_then(|own| self.fall_back(own)) {
+        let mut plan = match self.plan_with_trim().and_then(|own| self.fall_back(own)) {
             Err(conflict @ RepairError::Refused(Refusal::ReplicaConflicts { index, .. })) => {
                 self.plan_with_committed_tail(index)?.ok_or(conflict)
             }
             result => result,
+        }?;
+        self.name_dropped(&mut plan);
+        Ok(plan)
+    }
+
+    /// Names the usable local entries that `plan` does not keep, because they do not continue its
+    /// snapshot. No strategy can then shorten a log without the caller's consent.
+    fn name_dropped(&self, plan: &mut LogPlan) {
+        let ledger = &self.ours.log.ledger;
+        let first_usable = |from| ledger.certain_ranges(from).find(|range| range.is_intact());
+        let mut dropped = first_usable(plan.state.next).map(|range| range.first);
+        // A node that repairs itself drops only what its peers have replaced.
+        if self.peer_slots.is_none() && plan.replaced_from.is_none() && dropped.take().is_some() {
+            self.report_shortened(plan);
+        }
+        let mut copies = plan.sources.iter().filter(|source| source.theirs);
+        let replaced = copies
+            .find_map(|it| first_usable(it.first).map(|own| own.first).filter(|at| *at <= it.last));
+        plan.replaced_from = [plan.replaced_from, replaced, dropped].into_iter().flatten().min();
+    }
+
+    /// Reports the local entries after the end of `plan` as lost.
+    fn report_shortened(&self, plan: &mut LogPlan) {
+        let Ledger { state: old, is_end_lost, .. } = &self.ours.log.ledger;
+        let next = plan.state.next;
+        if next < old.next {
+            // The commit index may show that the log had further entries.
+            let last = plan.loss.map_or(Some(0), |loss| loss.last).filter(|_| !is_end_lost);
+            plan.loss = Some(self.loss(next, last.map(|last| last.max(old.next - 1))));
+            plan.state.maybe_lost = plan.state.maybe_lost.into_iter().chain([next]).min();
         }
     }
 

@@ -113,13 +113,7 @@ impl LogPlanner<'_> {
         truncate(&mut log.ledger, index);
         let planner = self.with_log(&log);
         let mut plan = planner.fall_back(planner.plan_with_trim()?)?;
-        let Ledger { state: old, is_end_lost, .. } = &ours.ledger;
-        let next = plan.state.next;
-        if next < old.next {
-            let last = if *is_end_lost { None } else { Some(old.next - 1) };
-            plan.loss = Some(self.loss(next, last));
-            plan.state.maybe_lost = plan.state.maybe_lost.into_iter().chain([next]).min();
-        }
+        self.report_shortened(&mut plan);
         Ok(Some(plan))
     }
 
