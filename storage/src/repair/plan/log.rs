@@ -4,12 +4,14 @@
 mod estimate;
 mod fallback;
 mod snapshot;
+mod strategies;
 mod without_snapshot;
 
 use std::borrow::Cow;
 
 use bytes::Bytes;
 
+use self::strategies::Scope;
 use crate::{
     assess::{
         AssessedLog,
@@ -152,10 +154,8 @@ impl LogPlanner<'_> {
     /// `Refused` if the replica conflicts with the log, or a trim or truncation is invalid; `Io`.
     pub(super) fn plan_selected(&self) -> Result<LogPlan, RepairError> {
         let mut plan = match self.plan_with_trim() {
-            Err(conflict @ RepairError::Refused(Refusal::ReplicaConflicts { index, .. })) => {
-                self.plan_without_replaced(index)?.ok_or(conflict)?
-            }
-            own => self.offer_local_snapshot(self.offer_lost_trim(self.fall_back(own?)?)?)?,
+            Ok(own) => self.improve(Scope::Selected, own)?,
+            refused => self.resolve(Scope::Selected, refused)?,
         };
         self.name_dropped(&mut plan);
         // A trim that the caller requests loses nothing that the application needs.
@@ -171,12 +171,7 @@ impl LogPlanner<'_> {
     /// # Errors
     /// As [`Self::plan_selected`].
     pub(super) fn plan_unselected(&self) -> Result<LogPlan, RepairError> {
-        let mut plan = match self.plan_with_trim().and_then(|own| self.fall_back(own)) {
-            Err(conflict @ RepairError::Refused(Refusal::ReplicaConflicts { index, .. })) => {
-                self.plan_with_committed_tail(index)?.ok_or(conflict)
-            }
-            result => result,
-        }?;
+        let mut plan = self.resolve(Scope::Unselected, self.plan_improved())?;
         self.name_dropped(&mut plan);
         Ok(plan)
     }
@@ -209,22 +204,22 @@ impl LogPlanner<'_> {
         }
     }
 
+    /// Plans with every strategy that needs no consent to a loss.
+    fn plan_improved(&self) -> Result<LogPlan, RepairError> {
+        self.improve(Scope::Any, self.plan_with_trim()?)
+    }
+
     fn plan(&self) -> Result<LogPlan, RepairError> {
-        let plan = match self.plan_from(Cow::Borrowed(self.ours.log)) {
-            Err(RepairError::Refused(Refusal::ReplicaConflicts { index, .. }))
-                if self.was_replaced_in_lost_term(index) =>
-            {
-                // The salvage has kept the entries that the leader of that term may have replaced.
-                let mut log = self.ours.log.clone();
-                log.ledger.add_gap();
-                self.plan_from(Cow::Owned(log))
-            }
-            Err(conflict @ RepairError::Refused(Refusal::ReplicaConflicts { index, .. })) => {
-                self.plan_before_divergence(index)?.ok_or(conflict)
-            }
-            result => result,
-        };
-        self.confirm_new_mark(plan?)
+        let direct = self.plan_from(Cow::Borrowed(self.ours.log));
+        self.confirm_new_mark(self.resolve(Scope::Any, direct)?)
+    }
+
+    /// Plans without trusting the uncommitted entries, which the salvage has kept although the
+    /// leader of a lost term may have replaced them.
+    fn plan_with_doubted_tail(&self) -> Result<LogPlan, RepairError> {
+        let mut log = self.ours.log.clone();
+        log.ledger.add_gap();
+        self.plan_from(Cow::Owned(log))
     }
 
     /// Returns whether the replica has committed its entry at `index` and ends with a later

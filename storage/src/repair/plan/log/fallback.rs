@@ -8,9 +8,9 @@
 //! INVARIANT: the fallback keeps at least the entries that the plan without it keeps, apart from
 //! those that the new snapshot covers or contradicts.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, ops::RangeInclusive};
 
-use super::{LogPlan, LogPlanner};
+use super::{LogPlan, LogPlanner, Scope};
 use crate::{
     assess::{
         AssessedLog,
@@ -29,10 +29,6 @@ use crate::{
 impl LogPlanner<'_> {
     /// Returns `own`, or a better plan that continues the replica's snapshot.
     pub(super) fn fall_back(&self, own: LogPlan) -> Result<LogPlan, RepairError> {
-        if !own.lacks_base() && own.loss.is_none() {
-            // The local plan is complete.
-            return Ok(own);
-        }
         let Some(theirs) = self.offline_replica() else { return Ok(own) };
         let Some(base) = base_of(theirs)? else { return self.plan_without_snapshot(own, theirs) };
         let first = self.ours.log.ledger.state.first;
@@ -94,85 +90,86 @@ impl LogPlanner<'_> {
         Ok(plan)
     }
 
-    /// Plans the log without its entries from `index` on, if they are those of a deposed leader:
-    /// the logs agree on the entry before, and the replica has committed another one at `index`.
-    pub(super) fn plan_without_replaced(
-        &self,
-        index: Index,
-    ) -> Result<Option<LogPlan>, RepairError> {
-        let Some(theirs) = self.offline_replica() else { return Ok(None) };
+    /// Returns whether the local entries from `index` on are those of a deposed leader: the logs
+    /// agree on the entry before, and the replica has committed another one at `index`.
+    pub(super) fn is_deposed_from(&self, index: Index) -> Result<bool> {
+        let Some(theirs) = self.offline_replica() else { return Ok(false) };
         let ours = self.ours.log;
-        let is_replaced = ours.commit_seen > 0
+        Ok(ours.commit_seen > 0
+            && index >= ours.ledger.state.first
             && !ours.has_committed(index)
             && theirs.log.has_committed(index)
-            && diverges_at(self.ours, theirs, index)?;
-        if !is_replaced || index < ours.ledger.state.first {
-            return Ok(None);
-        }
-        let mut log = ours.clone();
-        truncate(&mut log.ledger, index);
-        let planner = self.with_log(&log);
-        let mut plan = planner.fall_back(planner.plan_with_trim()?)?;
-        self.report_shortened(&mut plan);
-        Ok(Some(plan))
+            && diverges_at(self.ours, theirs, index)?)
     }
 
-    /// Plans the log with the replica's committed entries in place of its uncommitted ones, if the
-    /// logs conflict at `index`, which only the replica has committed.
-    ///
-    /// This loses nothing: the entries before `index` are replaced by committed ones, and those from
-    /// `index` on can never be committed. It need not be known where the logs begin to differ.
-    pub(super) fn plan_with_committed_tail(
-        &self,
-        index: Index,
-    ) -> Result<Option<LogPlan>, RepairError> {
-        let Some(theirs) = self.offline_replica() else { return Ok(None) };
+    /// Plans the log without its entries from `index` on.
+    pub(super) fn plan_without_replaced(&self, index: Index) -> Result<LogPlan, RepairError> {
+        let mut log = self.ours.log.clone();
+        truncate(&mut log.ledger, index);
+        let mut plan = self.with_log(&log).plan_improved()?;
+        self.report_shortened(&mut plan);
+        Ok(plan)
+    }
+
+    /// Returns the indexes of the local entries that only the replica has committed.
+    fn committed_by_replica(&self) -> RangeInclusive<Index> {
         let ours = self.ours.log;
-        let Ledger { state, is_end_lost, .. } = &ours.ledger;
+        let state = &ours.ledger.state;
         let committed = ours.commit_seen.max(state.mark.map_or(0, |mark| mark.id.index));
-        let from = committed.saturating_add(1).max(state.first);
-        let last = theirs.log.commit().min(state.next.saturating_sub(1));
-        let is_replaced = ours.commit_seen > 0
-            && (from..=last).contains(&index)
-            && !is_same_write(&ours.ledger, &theirs.log.ledger, index);
-        // The entries of a lost end may be newer than the replica's.
-        if !is_replaced || *is_end_lost {
-            return Ok(None);
-        }
-        let mut log = ours.clone();
+        let last = self.offline_replica().map_or(0, |theirs| theirs.log.commit());
+        committed.saturating_add(1).max(state.first)..=last.min(state.next.saturating_sub(1))
+    }
+
+    /// Returns whether only the replica has committed `index`, with another leader's entry.
+    pub(super) fn is_replaced_by_committed(&self, index: Index) -> bool {
+        let Some(theirs) = self.offline_replica() else { return false };
+        let ours = self.ours.log;
+        ours.commit_seen > 0
+            && self.committed_by_replica().contains(&index)
+            && !is_same_write(&ours.ledger, &theirs.log.ledger, index)
+            // The entries of a lost end may be newer than the replica's.
+            && !ours.ledger.is_end_lost
+    }
+
+    /// Plans the log with the replica's committed entries in place of its uncommitted ones.
+    ///
+    /// This loses nothing: the entries before the conflict are replaced by committed ones, and those
+    /// from there on can never be committed. It need not be known where the logs begin to differ.
+    pub(super) fn plan_with_committed_tail(&self) -> Result<LogPlan, RepairError> {
+        let (from, last) = self.committed_by_replica().into_inner();
+        let mut log = self.ours.log.clone();
         truncate(&mut log.ledger, from);
         // The planning copies the committed entries that a log lacks.
         log.ledger.state.hard_state.commit = last;
-        let planner = self.with_log(&log);
-        let plan = planner.fall_back(planner.plan_with_trim()?)?;
-        Ok(Some(LogPlan { replaced_from: Some(from), ..plan }))
+        Ok(LogPlan { replaced_from: Some(from), ..self.with_log(&log).plan_improved()? })
     }
 
-    /// Plans the log as if the replica ended before `index`, if the logs diverge there, after all
-    /// damage. The local entries from `index` on stay until a leader replaces them.
+    /// Returns whether the logs diverge at the uncommitted `index`, after all damage.
+    pub(super) fn diverges_after_damage(&self, index: Index) -> Result<bool> {
+        let Some(theirs) = self.offline_replica() else { return Ok(false) };
+        let ours = self.ours.log;
+        let Ledger { state, is_end_lost, .. } = &ours.ledger;
+        Ok(ours.ledger.first_unusable() < index
+            && ours.ledger.are_usable(index - 1, state.next.saturating_sub(1))
+            && !is_end_lost
+            && !ours.has_committed_or_marked(index)
+            && diverges_at(self.ours, theirs, index)?)
+    }
+
+    /// Plans the log as if the replica ended before `index`, unless that loses data. The local
+    /// entries from `index` on stay until a leader replaces them.
     pub(super) fn plan_before_divergence(
         &self,
         index: Index,
     ) -> Result<Option<LogPlan>, RepairError> {
         let Some(theirs) = self.offline_replica() else { return Ok(None) };
-        let ours = self.ours.log;
-        let Ledger { state, is_end_lost, .. } = &ours.ledger;
-        let Some(shared) = index.checked_sub(1) else { return Ok(None) };
-        let is_after_damage = ours.ledger.first_unusable() < index
-            && ours.ledger.are_usable(shared, state.next.saturating_sub(1))
-            && !is_end_lost;
-        let is_uncommitted =
-            !ours.has_committed(index) && state.mark.is_none_or(|mark| mark.id.index < index);
-        if !(is_after_damage && is_uncommitted && diverges_at(self.ours, theirs, index)?) {
-            return Ok(None);
-        }
         let mut log = theirs.log.clone();
         truncate(&mut log.ledger, index);
         let planner = LogPlanner { theirs: Some(LogSource { log: &log, ..theirs }), ..*self };
-        let own = planner.plan_from(Cow::Borrowed(ours))?;
+        let own = planner.plan_from(Cow::Borrowed(self.ours.log))?;
         // Only a snapshot of shared entries leaves the local ones from `index` on in place.
         let is_snapshot_shared = log.ledger.state.mark.is_some_and(|mark| mark.id.index < index);
-        let plan = if is_snapshot_shared { planner.fall_back(own)? } else { own };
+        let plan = if is_snapshot_shared { planner.improve(Scope::Any, own)? } else { own };
         Ok(Some(plan).filter(|plan| plan.loss.is_none() && !plan.lacks_base()))
     }
 

@@ -114,15 +114,17 @@ impl LogPlanner<'_> {
         }
     }
 
+    /// Returns whether the damage may have destroyed a mark, and no other log can help.
+    pub(super) fn is_alone_and_may_lack_mark(&self) -> bool {
+        let is_alone = self.theirs.is_none() && self.peer_slots.is_none();
+        let may_lack_mark = self.is_cut_short() || self.ours.log.slots_doubtful;
+        is_alone && may_lack_mark && !self.repair_options.is_manual_edit()
+    }
+
     /// Returns `own`, unless it cannot rebuild the state of a snapshot whose mark may be lost.
     /// The later entries are dropped unless they are shown to continue that snapshot.
     pub(super) fn offer_local_snapshot(&self, own: LogPlan) -> Result<LogPlan, RepairError> {
         let ours = self.ours.log;
-        let is_alone = self.theirs.is_none() && self.peer_slots.is_none();
-        let may_lack_mark = self.is_cut_short() || ours.slots_doubtful;
-        if !is_alone || !may_lack_mark || self.repair_options.is_manual_edit() {
-            return Ok(own);
-        }
         let is_better = |id: &EntryId| {
             let LogState { first, next, mark, .. } = own.state;
             let rebuilt_end = if own.lacks_base() { first } else { next };
