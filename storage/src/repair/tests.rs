@@ -1,6 +1,7 @@
 //! Which damage may hide a vote and how the repaired log records it; truncation below a snapshot.
 
 mod backups;
+mod continuity;
 mod deposed;
 mod dropped;
 mod equal_crcs;
