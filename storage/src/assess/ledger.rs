@@ -16,8 +16,8 @@
 //! - The commit index at the time of the gap. Only a repair drops committed entries, and it removes
 //!   them from the chain or records that in two segments.
 //! - A later entry or hard state of the same leader. Only a newer leader replaces entries, and by
-//!   Log Matching a confirmed entry confirms all entries before it. Tags tell the leaders of one
-//!   term apart, so a hard state confirms only entries without a tag.
+//!   Log Matching a confirmed entry confirms all entries before it. Except under raft-rs, tags may
+//!   tell the leaders of one term apart, so a hard state confirms only entries without a tag.
 
 pub(crate) mod accept;
 mod listings;
@@ -39,16 +39,10 @@ use crate::{
     },
     entry::{EntryId, Index, Term},
     layout::SegmentId,
-    snapshot::continuity::{KnownId, Tags},
 };
 
 /// A summary keeps the ids of at least this many of the newest ranges.
 const EXACT_RANGES: usize = 2048;
-
-/// Returns whether one leader created both of these stored entries.
-pub(crate) fn have_same_leader(a: EntryId, b: EntryId) -> bool {
-    Tags::Exact.have_same_leader(KnownId::Stored(a), KnownId::Stored(b))
-}
 
 /// The entries `low..high`, which the lost batches of one gap may have replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -458,7 +452,7 @@ impl Ledger {
             let newest = self.ranges.iter().rev().find_map(|range| {
                 let last = range.last.min(high - 1);
                 let inside = range.first < high && last >= low;
-                let same = range.status.id(last).is_some_and(|id| have_same_leader(id, later));
+                let same = range.status.id(last).is_some_and(|id| self.have_same_leader(id, later));
                 (inside && same).then_some(last)
             });
             if let Some(last) = newest {

@@ -6,13 +6,28 @@
 pub(crate) mod losses;
 pub(crate) mod openraft;
 
-use crate::hard_state::slots::{FIRST_MEMBERS_SLOT, NODE_SLOT, REPAIRED_SLOT};
+use crate::{
+    batch::Class,
+    hard_state::{
+        HardState,
+        slots::{FIRST_MEMBERS_SLOT, NODE_SLOT, REPAIRED_SLOT},
+    },
+};
+
+/// The `Ordered` slot in which the raft-rs adapter stores the membership.
+const CONF_STATE_SLOT: u64 = 1;
 
 /// Whether a log is that of a node of hardlog-raft. `ordered` returns the plaintext of the slot with
 /// a key, if it has that class.
 pub(crate) fn is_raft_node<V: AsRef<[u8]>>(ordered: impl Fn(u64) -> Option<V>) -> bool {
     ordered(NODE_SLOT).is_some_and(|value| is_identity(value.as_ref()))
         && ordered(FIRST_MEMBERS_SLOT).is_some()
+}
+
+/// Whether a log is that of the raft-rs adapter. `class_of` returns the class of a slot.
+pub(crate) fn is_raft_rs(hard_state: HardState, class_of: impl Fn(u64) -> Option<Class>) -> bool {
+    let mut keys = [CONF_STATE_SLOT, losses::RECOVERY_SLOT].into_iter();
+    hard_state.term > 0 && keys.all(|key| class_of(key) == Some(Class::Ordered))
 }
 
 /// Whether a caller that sets the slot `key` in a repair thereby records that its other slots may be

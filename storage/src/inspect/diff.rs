@@ -309,10 +309,10 @@ impl Comparison {
         });
         let is_undamaged =
             |window: &LiveEntries| window.report().outcome().code() <= Outcome::Heals.code();
-        let is_exact = windows.iter().any(|window| window.report().summary.tags() == Tags::Exact);
+        let has_leaders = windows.iter().any(|it| it.report().summary.tags() == Tags::Leaders);
         Self {
             replicas: windows.iter().map(replica).collect(),
-            tags: if is_exact { Tags::Exact } else { Tags::Optional },
+            tags: if has_leaders { Tags::Leaders } else { Tags::Unknown },
             undamaged: windows.iter().map(is_undamaged).collect(),
             ids_only: ids_only.collect(),
             differences: BTreeMap::new(),

@@ -25,7 +25,6 @@ use crate::{
         ledger::{
             EntryLocation, EntryStatus, Ledger,
             accept::{anchor, missing_last_id},
-            have_same_leader,
         },
     },
     batch::SnapshotMark,
@@ -262,7 +261,7 @@ fn has_current_leader(ours: &Ledger, theirs: &Ledger) -> bool {
         // The application has no terms, or stores its hard state elsewhere.
         0 => false,
         // Tags distinguish several leaders of one term.
-        _ => last.term > term || (last.term == term && last.tag == 0),
+        _ => last.term > term || (last.term == term && ours.tags().leader_tag(last) == 0),
     })
 }
 
@@ -275,7 +274,7 @@ fn follows_local(ours: &Ledger, theirs: &Ledger, index: Index, agreement: Agreem
     is_shared(before)
         || before.index <= committed
         || agreement.last_equal >= Some(before.index)
-        || theirs.id(index).is_some_and(|copied| have_same_leader(before, copied))
+        || theirs.id(index).is_some_and(|copied| ours.have_same_leader(before, copied))
         || anchor(ours, index).is_some_and(is_shared)
 }
 
@@ -300,9 +299,10 @@ fn last_confirmed(ours: &Ledger, replica: &AssessedLog, agreement: Agreement) ->
     let last_ids =
         |log| Ledger::certain_ranges(log, from).filter_map(|range| range.status.id(range.last));
     let own_ids = last_ids(ours).chain(missing_last_id(ours)).filter(|id| id.term > 0);
-    let last_by_leader: BTreeMap<_, _> = own_ids.map(|id| ((id.term, id.tag), id.index)).collect();
+    let leader = |id: EntryId| (id.term, ours.tags().leader_tag(id));
+    let last_by_leader: BTreeMap<_, _> = own_ids.map(|id| (leader(id), id.index)).collect();
     last_ids(theirs)
-        .filter_map(|id| Some(id.index.min(*last_by_leader.get(&(id.term, id.tag))?)))
+        .filter_map(|id| Some(id.index.min(*last_by_leader.get(&leader(id))?)))
         .chain(agreement.last_equal.filter(|index| *index >= from))
         .fold(replica.commit(), Index::max)
 }

@@ -13,7 +13,7 @@ use std::ops::Range;
 
 use crate::{
     batch::{Class, SnapshotMark},
-    clients::openraft::OpenraftSlots,
+    clients::{is_raft_rs, openraft::OpenraftSlots},
     entry::{EntryId, Index},
     hard_state::HardState,
 };
@@ -44,13 +44,16 @@ impl KnownId {
     }
 }
 
-/// Whether the snapshots of a log repeat the tags of their last entries.
+/// What the tags of a log's entries mean.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tags {
-    /// They do. Under openraft, tag 0 names a leader like any other tag.
-    Exact,
-    /// They may have tag 0 instead, as under raft-rs, whose tags describe the kind of an entry.
-    Optional,
+    /// Under openraft, each names a leader of the entry's term. So does tag 0, even in a snapshot.
+    Leaders,
+    /// Under raft-rs, each describes the kind of an entry. A term has one leader, and a snapshot has
+    /// tag 0.
+    Kinds,
+    /// Either is possible: tags may name leaders, and a snapshot may omit its tag.
+    Unknown,
 }
 
 /// What the entries at and after a snapshot's index show about their history.
@@ -67,24 +70,44 @@ pub(crate) enum Continuation {
 impl Tags {
     /// `class_of` returns the class of a slot, which needs no key in an encrypted log.
     pub(crate) fn of(hard_state: HardState, class_of: impl Fn(u64) -> Option<Class>) -> Self {
-        if OpenraftSlots::has_vote(hard_state, class_of) { Self::Exact } else { Self::Optional }
+        if OpenraftSlots::has_vote(hard_state, &class_of) {
+            Self::Leaders
+        } else if is_raft_rs(hard_state, class_of) {
+            Self::Kinds
+        } else {
+            Self::Unknown
+        }
+    }
+
+    /// Returns the part of a stored entry's tag that may tell the leaders of one term apart.
+    pub(crate) const fn leader_tag(self, id: EntryId) -> u64 {
+        match self {
+            Self::Kinds => 0,
+            Self::Leaders | Self::Unknown => id.tag,
+        }
     }
 
     /// Returns whether both ids describe one entry, as far as ids can show that.
     pub(crate) fn is_same_entry(self, a: KnownId, b: KnownId) -> bool {
-        a.id().index == b.id().index && self.have_same_term_and_tag(a, b)
+        let [left, right] = [a.id(), b.id()];
+        (left.index, left.term) == (right.index, right.term)
+            && (left.tag == right.tag || self.is_tag_omitted(a, b))
     }
 
     /// Returns whether one leader created both entries, which then belong to one history. An
     /// application without terms gives every entry term 0, so that term shows nothing.
     pub(crate) fn have_same_leader(self, a: KnownId, b: KnownId) -> bool {
-        a.id().term > 0 && self.have_same_term_and_tag(a, b)
+        a.id().term > 0 && self.may_have_same_leader(a, b)
     }
 
     /// Like [`Self::have_same_leader`], but term 0 counts like any other.
-    pub(crate) fn have_same_term_and_tag(self, a: KnownId, b: KnownId) -> bool {
-        let is_omitted = self == Self::Optional && (a.may_lack_tag() || b.may_lack_tag());
-        a.id().term == b.id().term && (a.id().tag == b.id().tag || is_omitted)
+    pub(crate) fn may_have_same_leader(self, a: KnownId, b: KnownId) -> bool {
+        a.id().term == b.id().term
+            && (self.leader_tag(a.id()) == self.leader_tag(b.id()) || self.is_tag_omitted(a, b))
+    }
+
+    fn is_tag_omitted(self, a: KnownId, b: KnownId) -> bool {
+        self != Self::Leaders && (a.may_lack_tag() || b.may_lack_tag())
     }
 
     /// Compares the committed entry `id` with `next`, the log's first known id at or after its
@@ -186,7 +209,7 @@ impl<F: Fn(Index) -> Option<EntryId>> LogStart<F> {
     /// a deposed leader.
     fn has_entry_of(&self, id: EntryId) -> Option<bool> {
         let own = KnownId::in_log((self.id_at)(id.index)?, self.first);
-        Some(Tags::Optional.is_same_entry(KnownId::Covered(id), own))
+        Some(Tags::Unknown.is_same_entry(KnownId::Covered(id), own))
     }
 
     /// Returns whether the log has every entry from its very first one to the marked snapshot's.
@@ -261,8 +284,10 @@ mod tests {
             (Covered(EntryId::new(3, 2)), Stored(one), false),
         ] {
             for (a, b) in [(a, b), (b, a)] {
-                assert_eq!(Tags::Optional.is_same_entry(a, b), is_same, "{a:?} {b:?}");
-                assert!(!Tags::Exact.is_same_entry(a, b), "{a:?} {b:?}");
+                assert_eq!(Tags::Unknown.is_same_entry(a, b), is_same, "{a:?} {b:?}");
+                assert_eq!(Tags::Kinds.is_same_entry(a, b), is_same, "{a:?} {b:?}");
+                assert_eq!(Tags::Kinds.have_same_leader(a, b), a.id().term == b.id().term);
+                assert!(!Tags::Leaders.is_same_entry(a, b), "{a:?} {b:?}");
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Recognizes the truncations and trims that a lost batch made, so that a repair does not ask a
 //! replica for entries that the log no longer held.
 
-use super::{EntryStatus, Ledger, accept::anchor, have_same_leader};
+use super::{EntryStatus, Ledger, accept::anchor};
 use crate::{
     batch::{BATCH_HEADER_LEN, change::Change, entry_len},
     entry::{EntryId, Index},
@@ -20,7 +20,8 @@ impl Ledger {
         let last = last.and_then(|last| self.id(last).or_else(|| recorded(last)));
         let Some(last) = last else { return false };
         let is_replaced = |own| {
-            !self.tags().is_same_entry(known, KnownId::Stored(own)) && have_same_leader(own, last)
+            !self.tags().is_same_entry(known, KnownId::Stored(own))
+                && self.have_same_leader(own, last)
         };
         self.is_end_lost
             && anchor(self, id.index).is_none()
@@ -56,7 +57,7 @@ impl Ledger {
         let through = if theirs.index <= gone.last { theirs } else { last_gone? };
         // If one leader wrote both entries, the log had the earlier one, which is committed.
         let is_committed = last_gone.is_some_and(|id| {
-            self.tags().have_same_term_and_tag(KnownId::Covered(theirs), KnownId::Stored(id))
+            self.tags().may_have_same_leader(KnownId::Covered(theirs), KnownId::Stored(id))
         });
         let is_certain = is_committed || !self.may_be_replaced(through.index);
         (is_certain && through.index >= gone.first).then_some(through)

@@ -1,9 +1,6 @@
 //! Applies the rewrites of reclamation to a ledger.
 
-use super::{
-    EntryLocation, EntryRange, EntryStatus, Ledger, Origin, PayloadSize, SuspectRange,
-    have_same_leader,
-};
+use super::{EntryLocation, EntryRange, EntryStatus, Ledger, Origin, PayloadSize, SuspectRange};
 use crate::{
     batch::{change::AppendedRun, state::LogState},
     layout::SegmentId,
@@ -68,7 +65,7 @@ impl Ledger {
         let high = last.index.saturating_add(1);
         // Each leader needs its own range, because these leaders may come from different histories.
         let before = low.checked_sub(1).and_then(|index| self.id(index));
-        let continues_leader = before.is_some_and(|id| have_same_leader(id, last));
+        let continues_leader = before.is_some_and(|id| self.have_same_leader(id, last));
         match self.suspects.last_mut() {
             Some(suspect) if continues_leader && suspect.high == low => suspect.high = high,
             _ => self.suspects.push(SuspectRange { low, high }),

@@ -12,6 +12,11 @@ impl Ledger {
         Tags::of(self.state.hard_state, |key| Some(self.state.slots.get(&key)?.class))
     }
 
+    /// Returns whether one leader created both of these stored entries.
+    pub(crate) fn have_same_leader(&self, a: EntryId, b: EntryId) -> bool {
+        self.tags().have_same_leader(KnownId::Stored(a), KnownId::Stored(b))
+    }
+
     /// Returns the certain id at `index`, which may also be the one before the first entry.
     pub(crate) fn known_id(&self, index: Index) -> Option<KnownId> {
         let prev = self.state.prev.filter(|prev| prev.index == index);

@@ -183,8 +183,9 @@ impl LogPlanner<'_> {
         let first_usable = |from| ledger.certain_ranges(from).find(|range| range.is_intact());
         let mut dropped = first_usable(plan.state.next).map(|range| range.first);
         // A node that repairs itself drops only what its peers have replaced.
-        if self.peer_slots.is_none() && plan.replaced_from.is_none() && dropped.take().is_some() {
+        if dropped.is_some() && plan.replaced_from.is_none() && self.peer_slots.is_none() {
             self.report_shortened(plan);
+            dropped = None;
         }
         let mut copies = plan.sources.iter().filter(|source| source.theirs);
         let replaced = copies
@@ -229,7 +230,8 @@ impl LogPlanner<'_> {
         let is_later = |theirs: LogSource<'_>| {
             let state = &theirs.log.ledger.state;
             // Tags distinguish several leaders of one term.
-            let may_share_term = state.last.is_some_and(|last| last.tag != 0);
+            let may_share_term =
+                state.last.is_some_and(|last| theirs.log.ledger.tags().leader_tag(last) != 0);
             theirs.log.has_committed(index)
                 && (state.last_term() > ours.latest_term()
                     || may_share_term && state.last_term() == ours.latest_term())
