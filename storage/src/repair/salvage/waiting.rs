@@ -13,6 +13,7 @@ use crate::{
         Dir, Fs,
         overlay::{Overlay, RootFiles},
     },
+    hard_state::data_loss::DataLoss,
     layout::segment_name,
     open::preserved::Preserved,
 };
@@ -54,6 +55,10 @@ fn adopt(log: &mut AssessedLog, mut earlier: AssessedLog) {
     // An open or a repair may have recorded a loss since.
     let state = &mut earlier.ledger.state;
     GroupHardState::of(&log.ledger.state).copy_to(state);
+    if earlier.unproven.is_some() && log.initial.data_loss().is_none() {
+        // The open that preserved the files found their end intact, so this is no torn write.
+        state.record_loss(DataLoss::SyncedData);
+    }
     state.maybe_lost = state.maybe_lost.into_iter().chain(log.initial.maybe_lost).min();
     state.loss = state.loss.max(log.initial.loss);
     earlier.take_place_of(log);

@@ -1,7 +1,7 @@
 //! A group's possibly lost vote is remembered even if the State row that recorded it is lost.
 
 use super::*;
-use crate::Groups;
+use crate::{DataLoss, Groups};
 
 fn open(fs: &SimFs) -> Groups {
     Groups::open_on(Arc::new(fs.clone()), options()).unwrap().0
@@ -108,4 +108,34 @@ fn a_store_with_a_corrupt_group_is_not_clean() {
     fs.zero(Dir::Root, &newest(&fs), 0..BATCHES_OFFSET);
     assert_eq!(repair(&fs), Some(Obstacle::VoteMayBeLost));
     assert_eq!(plan(&fs, &RepairOptions::default()).unwrap().outcome, Outcome::Heals);
+}
+
+/// The preserved files end with that batch, so its damage looks like a torn write in them.
+#[test]
+fn later_damage_to_the_last_preserved_batch_is_lost_synced_data() {
+    for (is_later, loss) in [(true, DataLoss::SyncedData), (false, DataLoss::UnprovenTail)] {
+        let fs = SimFs::new(1);
+        let (_groups, mut log) = losses::create(&fs, Some(7));
+        let (sealed, header, _) = losses::append_ten(&mut log);
+        log.rotate_now().unwrap();
+        losses::append_ten(&mut log);
+        let replica = fs.kill_image();
+        let (newest, _, payload) = losses::append_ten(&mut log);
+        let fs = fs.kill_image();
+        fs.flip_bit(Dir::Root, &sealed, header + 20, 3);
+        fs.remove_file(Dir::Root, &sealed.replace(".wal", ".idx"));
+        if !is_later {
+            fs.flip_bit(Dir::Root, &newest, payload, 3);
+        }
+        open(&fs).close().unwrap();
+        if is_later {
+            let mut preserved = fs.names(Dir::Quarantine).into_iter();
+            let name = preserved.find(|name| name.starts_with(&format!("{newest}.at-"))).unwrap();
+            fs.flip_bit(Dir::Quarantine, &name, payload, 3);
+        }
+        let request = RepairOptions { replica: Some(&replica), ..RepairOptions::default() };
+        losses::repair(&fs, request.for_group(None));
+        let log = losses::open(&fs, Some(7));
+        assert_eq!((log.next_log_index(), log.data_loss()), (21, Some(loss)));
+    }
 }
