@@ -25,6 +25,8 @@ pub(super) struct MediaFault {
     pub(super) entries: BTreeMap<(Key, Index), EntryId>,
     /// The groups that may have lost more than payloads.
     pub(super) groups: BTreeSet<Key>,
+    /// Those for which a repair had nothing to do, because an index file confined the damage.
+    pub(super) indexed_groups: BTreeSet<Key>,
     pub(super) snapshot: Option<(Key, Index, Term)>,
     /// Set if the next open may take the damage for the end of the log. It has the position in the
     /// history of the last state before the damage.
@@ -41,12 +43,13 @@ pub(super) struct MediaFault {
 impl MediaFault {
     fn excuse(&self, key: Key, part: Part) -> Option<Tolerance> {
         let snapshot = self.snapshot.filter(|(owner, ..)| *owner == key);
+        let is_indexed = self.is_in_chain && self.indexed_groups.contains(&key);
         match part {
             Part::Entry(id) if self.entries.get(&(key, id.index)) == Some(&id) => {
                 Some(Tolerance::FaultyEntry)
             }
             // Without the index, a scan cannot tell which entries the lost batch has replaced.
-            Part::Entry(_) if self.lacks_index && self.groups.contains(&key) => {
+            Part::Entry(_) if self.lacks_index && (is_indexed || self.groups.contains(&key)) => {
                 Some(Tolerance::SeveralFaults)
             }
             Part::Snapshot(id) if snapshot == Some((key, id.index, id.term)) => {
@@ -126,6 +129,13 @@ impl Damage {
         self.update(|fault| {
             fault.entries.remove(&(key, index));
         });
+    }
+
+    /// Records that a repair had nothing to do, and so left all damage on the disk.
+    pub(super) fn keep_indexed(&mut self) {
+        for fault in self.faults.iter_mut().filter(|fault| !fault.lacks_index) {
+            fault.indexed_groups.extend(&fault.groups);
+        }
     }
 
     /// Records that a group was repaired or removed.

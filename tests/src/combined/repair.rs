@@ -150,6 +150,9 @@ impl World {
         if request.replica.is_some() {
             self.check_replica_was_used(plan, &store)?;
         }
+        if plan.is_empty() {
+            self.disk.damage.keep_indexed();
+        }
         let repaired = plan.groups.iter().filter(|group| group.obstacle.is_none());
         let repaired = repaired.filter(|group| group.fate != GroupOutcome::Corrupt);
         for key in repaired.map(|group| Some(group.key)).chain([None]) {
