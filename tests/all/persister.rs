@@ -3,6 +3,11 @@
 //! `persister/page.rs` is that code, verbatim. Here the name `Log` refers to a wrapper that opens a
 //! simulated disk in place of a directory.
 
+#[path = "../../adapters/core/tests/tools/matrix.rs"]
+mod matrix;
+#[path = "../../adapters/core/tests/tools/mod.rs"]
+mod tools;
+
 use std::{
     cell::RefCell,
     io::{Read, Write},
@@ -138,7 +143,45 @@ fn a_cluster_elects_a_leader_after_every_power_cut_of_all_nodes() {
         nodes = cuts.into_iter().map(|(disk, _)| (disk.clone(), start_on(&disk, false))).collect();
     }
     elect(&mut nodes, 13);
+    tools::assert_sound(nodes.iter().map(|(disk, _)| disk));
     assert!(total_tear_count > 0, "no power cut has torn a write on every node");
+}
+
+impl matrix::Client for Log {
+    fn create(disk: &SimFs) -> Self {
+        let mut log = start_on(disk, true);
+        assert!(follow(&mut log, 1, EntryId::default(), vec![Entry::new(1, 1, "first")]).unwrap());
+        log
+    }
+
+    fn append(&mut self, id: EntryId, command: String, committed: u64) {
+        vote(self, id.term, 1).unwrap();
+        let prev = self.last_id().unwrap();
+        assert!(follow(self, id.term, prev, vec![Entry::with_id(id, command)]).unwrap());
+        commit(self, committed).unwrap();
+    }
+
+    fn take_snapshot(&mut self, id: EntryId) {
+        save_snapshot(self, id, b"state").unwrap();
+    }
+
+    fn install(&mut self, id: EntryId) {
+        advance_term(self, id.term).unwrap();
+        save_snapshot(self, id, b"state").unwrap();
+    }
+
+    fn close(self) {
+        self.0.close().unwrap();
+    }
+
+    fn start(disk: &SimFs) -> std::result::Result<(), String> {
+        restore(&start_on(disk, false)).map(drop).map_err(|e| e.to_string())
+    }
+}
+
+#[test]
+fn after_any_single_fault_the_advice_keeps_or_names_every_entry() {
+    matrix::run::<Log>();
 }
 
 #[test]

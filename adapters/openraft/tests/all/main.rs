@@ -13,6 +13,8 @@ mod idle_recovery_0_9;
 mod installs;
 mod log;
 mod machine;
+#[path = "../../../core/tests/tools/matrix.rs"]
+mod matrix;
 mod migrate;
 #[path = "../../../core/tests/power/mod.rs"]
 mod power;
@@ -24,9 +26,12 @@ mod restarts_0_9;
 mod shortages;
 mod simulation_0_10;
 mod simulation_0_9;
+mod single_faults;
 mod stalls;
 mod suite_0_10;
 mod suite_0_9;
+#[path = "../../../core/tests/tools/mod.rs"]
+mod tools;
 mod transfers;
 mod workers;
 

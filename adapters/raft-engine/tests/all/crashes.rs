@@ -69,6 +69,7 @@ impl History {
     fn check(mut self, limit: usize, rng: &mut Rng) -> usize {
         self.engine = None;
         self.fs.clear_hook();
+        crate::tools::assert_sound([&self.fs]);
         let mut count = 0;
         for (call, (killed, progress)) in self.images.try_iter().enumerate() {
             let Progress { synced, written, started } = progress;

@@ -15,4 +15,6 @@ mod full_disk;
 mod many_regions;
 mod model;
 mod space;
+#[path = "../../../core/tests/tools/mod.rs"]
+mod tools;
 mod values;

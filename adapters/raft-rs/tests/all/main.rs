@@ -14,6 +14,8 @@ mod example;
 mod fixtures;
 mod groups;
 mod groups_crash;
+#[path = "../../../core/tests/tools/matrix.rs"]
+mod matrix;
 mod memory;
 mod migrate;
 mod plain;
@@ -23,5 +25,8 @@ mod recovery;
 mod released;
 mod shared;
 mod simulation;
+mod single_faults;
 mod snapshots;
+#[path = "../../../core/tests/tools/mod.rs"]
+mod tools;
 mod unsynced;

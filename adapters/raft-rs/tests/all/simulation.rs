@@ -43,6 +43,7 @@ use crate::{
     control,
     counter::program::Result,
     fixtures::{is_shortage, migrate_founders, open, voters},
+    tools,
 };
 
 const IDS: RangeInclusive<u64> = 1..=5;
@@ -433,6 +434,7 @@ impl Cluster {
         if !has_caught_up {
             self.require_library_stall();
         }
+        tools::assert_sound(self.disks.values());
         self.counts
     }
 

@@ -1,0 +1,230 @@
+//! The single-fault matrix over the logs of a real client.
+//!
+//! Each seed lets the client write a member's log and a replica's. After each fault, the test
+//! follows the advice of a verification, with and without the replica, and starts the client again.
+//! Every entry must survive, or be named in the plan. The replica must prevent any loss.
+//!
+//! `HARDLOG_SEED` sets the first seed, and `HARDLOG_MATRIX_SECONDS` how long further ones are tried.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use hardlog::{
+    DataLoss, Entry, EntryId, Index, Log,
+    fs::{
+        Dir, Fs,
+        sim::{Rng, SimFs},
+    },
+    inspect::Outcome,
+    repair::{self, ApplyOptions, Plan, RepairOptions},
+};
+use hardlog_effort::{budget, setting};
+
+use super::tools::{assert_sound, options, verify};
+
+const LAST: Index = 40;
+const PAGE: u64 = 4096;
+
+/// A follower that stores its log through the client.
+pub(crate) trait Client: Sized {
+    /// Creates a log that ends with entry 1 of term 1.
+    fn create(disk: &SimFs) -> Self;
+    /// Appends a command, votes if its term is new, and commits and applies up to `commit`.
+    fn append(&mut self, id: EntryId, command: String, commit: Index);
+    /// Takes a snapshot of the last committed entry `id`, and trims as the client usually does.
+    fn take_snapshot(&mut self, id: EntryId);
+    /// Installs the leader's snapshot of a later entry than the last.
+    fn install(&mut self, id: EntryId);
+    /// Trims the entries before `first` without a snapshot, if the client supports that.
+    fn trim_applied(&mut self, _first: Index) {}
+    fn close(self);
+    /// Starts on an existing log and reads its snapshot, as the application would.
+    fn start(disk: &SimFs) -> Result<(), String>;
+}
+
+fn id(index: Index) -> EntryId {
+    EntryId::new(index, 2 + index / 15)
+}
+
+fn below(rng: &mut Rng, end: u64) -> u64 {
+    rng.next_u64() % end
+}
+
+/// Writes the entries up to [`LAST`]. With `is_durable`, the state machine needs no snapshot.
+fn write<C: Client>(rng: &mut Rng, is_durable: bool) -> SimFs {
+    let disk = SimFs::new(rng.next_u64());
+    let mut client = C::create(&disk);
+    let mut index = 2;
+    let mut commit = 1;
+    let mut marked = 1;
+    // The commit index may stop early, so that the later entries are only acknowledged.
+    let commit_max = LAST - below(rng, 15);
+    while index <= LAST {
+        match below(rng, 16) {
+            0 if index + 4 < commit_max => {
+                marked = index + 4;
+                commit = marked;
+                index = marked + 1;
+                client.install(id(marked));
+            }
+            1 | 2 if commit > marked => {
+                marked = commit;
+                client.take_snapshot(id(marked));
+            }
+            3..6 if is_durable && commit > marked => client.trim_applied(commit),
+            _ => {
+                commit = commit.max(index.saturating_sub(below(rng, 4))).min(commit_max);
+                client.append(id(index), format!("command {index:02};").repeat(90), commit);
+                index += 1;
+            }
+        }
+    }
+    client.close();
+    disk.settle();
+    disk
+}
+
+#[derive(Clone, Debug)]
+enum Fault {
+    Deleted,
+    /// The length is odd, because a segment of whole pages can pass for an earlier state.
+    Truncated(u64),
+    ZeroedPage(u64),
+    FlippedBit(u64),
+    /// A snapshot has the contents of this other one.
+    Overwritten(String),
+}
+
+fn faults(disk: &SimFs, rng: &mut Rng) -> Vec<(Dir, String, Fault)> {
+    let mut all = Vec::new();
+    for dir in [Dir::Root, Dir::Snapshots] {
+        for name in disk.names(dir).into_iter().filter(|name| name != "LOCK") {
+            let bytes = disk.read_file(dir, &name).unwrap();
+            let used: Vec<u64> = (0..).zip(bytes).filter(|it| it.1 != 0).map(|it| it.0).collect();
+            let mut offset = || used[rng.below(used.len())];
+            let mut faults = vec![Fault::Deleted, Fault::Truncated((offset() | 1).max(3) - 2)];
+            let mut pages: Vec<_> = used.iter().map(|at| at / PAGE * PAGE).collect();
+            pages.dedup();
+            for page in pages {
+                faults.extend([Fault::ZeroedPage(page), Fault::FlippedBit(offset())]);
+            }
+            let others = disk.names(Dir::Snapshots).into_iter().filter(|other| *other != name);
+            faults.extend(others.filter(|_| dir == Dir::Snapshots).map(Fault::Overwritten));
+            all.extend(faults.into_iter().map(|fault| (dir, name.clone(), fault)));
+        }
+    }
+    all
+}
+
+fn damaged(intact: &SimFs, (dir, name, fault): &(Dir, String, Fault)) -> SimFs {
+    let disk = intact.kill_image();
+    let len = disk.read_file(*dir, name).unwrap().len() as u64;
+    match fault {
+        Fault::Deleted => disk.remove_file(*dir, name),
+        Fault::Truncated(len) => disk.truncate_file(*dir, name, *len),
+        Fault::ZeroedPage(at) => disk.zero(*dir, name, *at..len.min(at + PAGE)),
+        Fault::FlippedBit(at) => disk.flip_bit(*dir, name, *at, 0),
+        Fault::Overwritten(other) => {
+            disk.write_file(*dir, name, &disk.read_file(*dir, other).unwrap());
+        }
+    }
+    disk
+}
+
+fn open(disk: &SimFs) -> hardlog::Result<Log> {
+    Log::open_on(Arc::new(disk.kill_image()), options()).map(|(log, _)| log)
+}
+
+/// Repairs the log if it is damaged. Returns `Ok(None)` if it was not.
+fn repair(disk: &SimFs, replica: Option<&SimFs>) -> Result<Option<Plan>, String> {
+    let report = inspect_or_refuse(disk)?;
+    if report.outcome() != Outcome::Damaged && !report.vote_maybe_lost() {
+        return Ok(None);
+    }
+    let replica = replica.map(|disk| disk as &dyn Fs);
+    let request = RepairOptions { replica, ..RepairOptions::default() };
+    let plan = repair::plan(disk, &request).unwrap();
+    if let Some(why) = plan.hopeless {
+        return Err(why);
+    }
+    let accept = plan.to_accept().map(|loss| loss.first..=loss.last.unwrap_or(u64::MAX));
+    let how = ApplyOptions { accept, options: options(), ..ApplyOptions::default() };
+    let report = repair::apply(&(Arc::new(disk.clone()) as _), &request, &how).unwrap().report;
+    assert_ne!(report.outcome(), Outcome::Damaged, "{report} after {:?}", plan.steps);
+    Ok(Some(plan))
+}
+
+fn inspect_or_refuse(disk: &SimFs) -> Result<hardlog::inspect::VerifyReport, String> {
+    let has_segment = disk.names(Dir::Root).iter().any(|name| name.ends_with(".wal"));
+    has_segment.then(|| verify(disk)).ok_or_else(|| "no segment is left".to_owned())
+}
+
+/// Asserts that each of `entries` is in `log`, or that the operator has been told of its loss.
+fn assert_kept_or_named(entries: &[Entry], log: &Log, plan: Option<&Plan>) {
+    let loss = plan.and_then(|plan| plan.loss).map(|loss| loss.first);
+    let lost_from = loss.into_iter().chain(log.maybe_lost()).min().unwrap_or(Index::MAX);
+    let covered = log.snapshot_mark().map_or(0, |mark| mark.id.index);
+    let trimmed = plan.and_then(|plan| plan.trimmed?.last).unwrap_or(0);
+    for entry in entries {
+        match log.at(entry.index()) {
+            Ok(found) => assert_eq!(found, *entry),
+            Err(_) if !(covered.max(trimmed) + 1..lost_from).contains(&entry.index()) => {}
+            Err(error) => panic!("entry {} is lost silently: {error}, {plan:?}", entry.index()),
+        }
+    }
+    assert!(loss.is_none() || log.data_loss() >= Some(DataLoss::SyncedData), "{plan:?}");
+}
+
+fn check<C: Client>(intact: &SimFs, fault: &(Dir, String, Fault), replica: Option<&SimFs>) {
+    let original = open(intact).unwrap();
+    let entries = original.entries(original.first_log_index()..LAST + 1, u64::MAX);
+    let entries: Vec<_> = entries.map(Result::unwrap).collect();
+    let disk = damaged(intact, fault);
+    let plan = match repair(&disk, replica) {
+        Ok(plan) => plan,
+        // Only a replica can make up for a snapshot, and nothing for the only header.
+        Err(why) if why.starts_with("no segment") => return,
+        Err(why) => return assert!(replica.is_none() && why.contains("snapshot"), "{why}"),
+    };
+    let log = open(&disk).unwrap();
+    assert_kept_or_named(&entries, &log, plan.as_ref());
+    let loss = log.data_loss();
+    if replica.is_some() && loss != Some(DataLoss::Vote) {
+        assert_eq!(plan.as_ref().and_then(|plan| plan.loss), None, "{plan:?}");
+    }
+    if fault.0 == Dir::Snapshots {
+        assert_eq!((log.next_log_index(), loss), (LAST + 1, None), "{plan:?}");
+    }
+    if loss > Some(DataLoss::UnprovenTail) {
+        repair::acknowledge_losses(Arc::new(disk.clone()), &options(), &[None]).unwrap();
+    }
+    // The plan has said that the state machine cannot be rebuilt.
+    let is_start_lost = plan.as_ref().is_some_and(|plan| plan.trimmed.is_some())
+        && loss > Some(DataLoss::UnprovenTail)
+        && log.snapshot_mark().is_none_or(|mark| mark.id.index + 1 < log.first_log_index());
+    if !is_start_lost {
+        C::start(&disk).unwrap_or_else(|why| panic!("no start: {why}, after {plan:?}"));
+    }
+}
+
+pub(crate) fn run<C: Client>() {
+    let first = setting("HARDLOG_SEED", 0);
+    let deadline = Instant::now() + Duration::from_secs(setting("HARDLOG_MATRIX_SECONDS", 0));
+    let seeds = (first..).take_while(|it| *it < first + budget(2, 6) || Instant::now() < deadline);
+    for seed in seeds {
+        let mut rng = Rng::new(seed);
+        let intact = write::<C>(&mut rng, seed % 2 == 1);
+        let replica = write::<C>(&mut rng, false);
+        eprintln!("seed {seed}");
+        assert_sound([&intact, &replica]);
+        C::start(&intact.kill_image()).unwrap();
+        for fault in faults(&intact, &mut rng) {
+            for replica in [None, Some(&replica)] {
+                eprintln!("seed {seed}: {fault:?}, with a replica: {}", replica.is_some());
+                check::<C>(&intact, &fault, replica);
+            }
+        }
+    }
+}
