@@ -97,6 +97,8 @@ fn run(seed: u64, mode: Mode, counts: &mut Counts) -> Outcome {
         let has_caught_up = cluster.catches_up().await;
         if has_caught_up && mode != Mode::Control {
             cluster.survive_outages().await;
+            let logs = cluster.storages.values().filter(|storage| storage.memory.is_none());
+            crate::tools::assert_sound(logs.map(|storage| &storage.disk));
             if seed.is_multiple_of(CORRUPTION_INTERVAL) {
                 cluster.survive_corrupt_snapshot().await;
             }
