@@ -110,8 +110,9 @@ impl SimCluster {
         if let EventKind::Recover { verdict, detail, .. } = EventKind::recovered(report) {
             host.verdict = (verdict.into_owned(), detail.map(Into::into));
         }
+        let last_stop = host.last_stop;
         let check = match is_checked {
-            true => self.checks.started(id, &process, durability, host.last_stop),
+            true => self.checks.started(id, &process, durability, last_stop),
             false => Ok(Started::Fine),
         };
         host.process = Some(process);
@@ -122,7 +123,11 @@ impl SimCluster {
         match check {
             Ok(Started::Fine) => self.after(id),
             Ok(Started::Lost) => self.retire(id, "it lost durable state"),
-            Ok(Started::Failed) => self.stop_process(id, End::Kill),
+            Ok(Started::Failed) => {
+                self.stop_process(id, End::Kill);
+                // This recovery was not checked, so the next one answers for the earlier crash.
+                self.hosts.entry(id).and_modify(|host| host.last_stop = last_stop);
+            }
             Err(violation) => self.record_check(Err(violation)),
         }
     }
