@@ -2,6 +2,7 @@
 //!
 //! A read of one entry checks only its CRC, because the digest covers the whole batch. A scan that
 //! finds such a batch therefore records it here, so that reads treat its payloads as damaged.
+//! A close also records a whole trimmed segment if the next open could recycle it under a reader.
 
 use std::{
     collections::BTreeMap,

@@ -205,7 +205,7 @@ impl<F: Fn(Index) -> Option<EntryId>> LogStart<F> {
 
     /// Returns whether the log has the last entry of the snapshot `id`, if its id there is known.
     ///
-    /// A base is not newer than the mark, so both entries are committed, and tag 0 cannot stand for
+    /// A base is not newer than the mark, so both entries are committed, and tag 0 cannot denote
     /// a deposed leader.
     fn has_entry_of(&self, id: EntryId) -> Option<bool> {
         let own = KnownId::in_log((self.id_at)(id.index)?, self.first);
@@ -213,7 +213,7 @@ impl<F: Fn(Index) -> Option<EntryId>> LogStart<F> {
     }
 
     /// Returns whether the log has every entry from its very first one to the marked snapshot's.
-    /// Even entry 0 of term 0 may have been trimmed, or stand for a snapshot of initial data.
+    /// Even entry 0 of term 0 may have been trimmed, or represent a snapshot of initial data.
     fn is_complete(&self) -> bool {
         self.first <= 1
             && self.first.checked_sub(1).and_then(&self.id_at).is_none()

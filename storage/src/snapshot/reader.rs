@@ -265,8 +265,8 @@ impl SnapshotReader {
     /// the same CRCs. Continue a transfer only while it stays the same.
     ///
     /// It is a 64-bit hash that covers the file's random salt, which every release has written. A
-    /// restart and a byte-for-byte copy keep it. A file that is written anew gets another one, even
-    /// if it has the same payload.
+    /// restart and a byte-for-byte copy keep it. A newly written file gets another one, even if
+    /// it has the same payload.
     #[must_use]
     pub fn file_id(&self) -> u64 {
         // The seed separates most files even if `Fs::random` has repeated a salt.

@@ -200,7 +200,7 @@ fn check<C: Client>(intact: &SimFs, fault: &(Dir, String, Fault), replica: Optio
     if loss > Some(DataLoss::UnprovenTail) {
         repair::acknowledge_losses(Arc::new(disk.clone()), &options(), &[None]).unwrap();
     }
-    // The plan has said that the state machine cannot be rebuilt.
+    // The plan reports that the state machine cannot be rebuilt.
     let is_start_lost = plan.as_ref().is_some_and(|plan| plan.trimmed.is_some())
         && loss > Some(DataLoss::UnprovenTail)
         && log.snapshot_mark().is_none_or(|mark| mark.id.index + 1 < log.first_log_index());

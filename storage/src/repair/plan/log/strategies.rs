@@ -31,7 +31,7 @@ struct Resolution {
     name: &'static str,
     scope: Scope,
     applies: fn(&LogPlanner<'_>, Index) -> Result<bool>,
-    /// Returns `None` if the conflict stands.
+    /// Returns `None` if this strategy cannot resolve the conflict.
     plan: fn(&LogPlanner<'_>, Index) -> Result<Option<LogPlan>, RepairError>,
 }
 
