@@ -316,8 +316,13 @@ impl Stream {
         if need > self.active().preallocated_len() {
             return Ok(false);
         }
+        // The last end mark must not outlast this write. If the marker's page were lost, it would
+        // hide the batches that follow there.
+        let start = if self.active().header.recycled { self.offsets.end() } else { offset };
+        let mut bytes = vec![0; usize::try_from(offset - start).expect("within a segment")];
+        bytes.extend(marker);
         // DURABILITY: no sync here: the marker only adds evidence about what is durable already.
-        self.write_or_buffer(&mut marker.into(), offset, end, seq)?;
+        self.write_or_buffer(&mut bytes.into(), start, end, seq)?;
         self.offsets.record_marker(end);
         Ok(true)
     }

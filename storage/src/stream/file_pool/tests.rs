@@ -15,10 +15,12 @@ use hardlog_effort::payloads::Payloads;
 use crate::{
     Entry, Error, Log, Options, Verdict,
     backup::backup,
+    batch::marker_offset,
     fs::{
         Access, Dir, Fs,
         disk::DiskFs,
         sim::{Call, EIO, Effect, Fault, SimFs, When},
+        write_full,
     },
     inspect::{VerifyOptions, verify},
     layout::{PoolFile, segment_name},
@@ -229,6 +231,23 @@ fn the_end_is_clean_after_a_kill_and_after_a_close() {
         assert!(report.reused_file || close);
         assert!(report.is_clean() && report.verdict == Some(Verdict::CleanEnd), "{report}");
     }
+}
+
+#[test]
+fn a_corrupt_page_after_a_marker_is_no_clean_end() {
+    let fs = SimFs::new(1);
+    let mut log = log_in_recycled_file(&fs);
+    let page = marker_offset(log.wal().writer().stream.offsets().end());
+    assert!(log.wal().writer().write_marker().unwrap());
+    let index = log.next_log_index();
+    log.append_commands(1, ["in the marker's page"]).unwrap();
+    log.sync().unwrap();
+    let disk = fs.kill_image();
+    let file = disk.open(Dir::Root, &segment_name(active_id(&log)), Access::ReadWrite).unwrap();
+    write_full(&*file, &[0xa5; 4096], page).unwrap();
+    drop(file);
+    let (_log, report) = Log::open_on(Arc::new(disk), options()).unwrap();
+    assert!(report.maybe_lost.is_some_and(|from| from <= index), "{report}");
 }
 
 #[test]
