@@ -175,14 +175,20 @@ impl Driver {
         if self.log.mode() == Mode::Compressed {
             return Some(space(UNKNOWN));
         }
-        let Ok(DiskUse { free, unused, written }) = self.syncer.try_disk_use() else {
+        let Ok(DiskUse { free, unused, sealing, written }) = self.syncer.try_disk_use() else {
             let space = space(self.syncer.free_space().unwrap_or(UNKNOWN));
             return (space.bytes != UNKNOWN && !self.lacks_room(space, len)).then_some(space);
         };
         let Some(free) = free else { return Some(space(UNKNOWN)) };
         // One live entry keeps its whole segment until another snapshot covers it.
-        let fits_snapshot = self.log.snapshot_mark().is_none_or(|mark| mark.size <= free);
+        let fits_snapshot = self.log.snapshot_mark().is_none_or(|mark| {
+            // Each later entry may have added to the state.
+            let end = self.log.next_log_index();
+            mark.size.saturating_add(self.sizes.bytes_in(mark.id.index + 1..end, end)) <= free
+        });
         let trimmed = if fits_snapshot { written.saturating_sub(self.live_len()) } else { 0 };
+        // With less free space, only a command that fits in the active segment passes.
+        let free = free.saturating_sub(sealing);
         Some(space(free.saturating_add(unused + trimmed).max(UNKNOWN + 1)))
     }
 

@@ -14,6 +14,10 @@ use crate::{
 
 /// A disk that reports no free space is full if it cannot allocate this much.
 const PROBE_LEN: u64 = 128 << 10;
+/// An upper bound for the headers of a single log's segment and index file.
+const SEALING_LEN_MIN: u64 = 64 << 10;
+/// A single log's index file takes about its segment's length divided by this number, at most.
+const INDEX_DIVISOR: u64 = 128;
 
 /// The disk space of a log in bytes, without its snapshots and its ballast.
 #[doc(hidden)]
@@ -23,6 +27,9 @@ pub struct DiskUse {
     pub free: Option<u64>,
     /// Preallocated space, including the files for future segments.
     pub unused: u64,
+    /// The free space that is lost if an entry does not fit in the active segment: that keeps its
+    /// reserve, and gets an index file and a successor.
+    pub sealing: u64,
     /// The rest of the segments, including trimmed entries.
     pub written: u64,
 }
@@ -104,6 +111,9 @@ impl Syncer {
             // A file system that cannot tell reports 0 too.
             free: reported.filter(|free| *free > 0 || lacks_space(fs, PROBE_LEN)),
             unused: preallocated + writer.space.file_pool.disk_len(),
+            sealing: writer.stream.reserve()
+                + SEALING_LEN_MIN
+                + writer.stream.offsets().end() / INDEX_DIVISOR,
             written: len.saturating_sub(preallocated),
         })
     }

@@ -360,9 +360,13 @@ impl Deleter {
         let fallback_len = writer.stream.initial_end() + self.core.options.reserve();
         let keeps = std::iter::once(fallback_len).chain(std::iter::repeat(0));
         let sealed = writer.stream.chain().iter().rev().skip(1).take(count);
+        let is_full = writer.space.is_full();
         let oversized = sealed.zip(keeps).filter(|(segment, keep)| {
+            // A long batch that has ended the predecessor may need all of that space.
+            let is_needed = is_full && *keep > 0;
+            let tolerated = if is_needed { 0 } else { segment.disk_len() / UNUSED_DIVISOR };
             segment.id() >= writer.retention.oldest()
-                && segment.unused_len(&*self.core.fs, *keep) > segment.disk_len() / UNUSED_DIVISOR
+                && segment.unused_len(&*self.core.fs, *keep) > tolerated
         });
         oversized.map(|(segment, keep)| (Arc::clone(segment), keep)).collect()
     }

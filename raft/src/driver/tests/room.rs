@@ -84,6 +84,30 @@ fn with_the_least_space_that_is_accepted_a_command_and_later_ones_are_written() 
     }
 }
 
+/// No trim can help here, because the disk has no room for a snapshot either.
+#[test]
+fn a_command_that_ends_its_segment_gets_the_unused_space_of_that() {
+    for state_count in hardlog_effort::budget(5..6, 3..8) {
+        let (mut cluster, leader) = start(1);
+        for _ in 0..state_count {
+            cluster.propose(leader, "x".repeat(1000 << 10));
+            cluster.rounds(6);
+        }
+        let last_index = cluster.machine(leader).core().last_id().index;
+        let mut free = 0;
+        while cluster.machine(leader).core().last_id().index == last_index {
+            free += MIB / 8;
+            cluster.refused.lock().unwrap().clear();
+            set_free(&mut cluster, leader, free);
+            cluster.propose(leader, command(3 * MIB));
+        }
+        cluster.rounds(60);
+        let what = format!("{free} free after {state_count} commands");
+        assert!(cluster.done.lock().unwrap().last() == Some(&command(3 * MIB)), "{what}");
+        (0..8).for_each(|_| assert!(write(&mut cluster, leader, 100), "{what}"));
+    }
+}
+
 #[test]
 fn a_command_that_fits_in_preallocated_space_needs_no_free_space() {
     for size in [1, 3] {
