@@ -84,8 +84,10 @@ impl Allocator {
             return Err(Errno::NOSPC);
         }
         let repeated = lock_unpoisoned(&self.last_failure).filter(|last| {
+            // Other users' files can hide that this user has freed space, so any change counts.
             requested >= last.requested
-                && (1..=last.free).contains(&free)
+                && free > 0
+                && free == last.free
                 && last.at.elapsed() < RETRY_PAUSE
         });
         repeated.map_or(Ok(()), |last| Err(last.errno))
