@@ -163,6 +163,8 @@ impl Preallocator {
     fn prepare_next_file(&mut self, core: &Core, idle: bool) -> Result<()> {
         let Some(target) = self.advance_due_len(core, idle) else { return Ok(()) };
         let len = core.segment_len();
+        // A long segment's file is allocated as the zeros reach it, in steps of the usual length.
+        let allocated_for = |end: u64| end.next_multiple_of(core.options.segment_size).min(len);
         let mut result = Ok(());
         let next = match &mut self.partial {
             Some(next) => next,
@@ -170,7 +172,7 @@ impl Preallocator {
                 let name = PoolFile::Preallocated.name(core.writer().stream.active().id() + 1);
                 // DURABILITY: no directory sync: the next open cleans up leftovers in tmp/.
                 let next = self.replace_partial(core, BlankFile::create(&*core.fs, name)?);
-                result = next.file.allocate(len);
+                result = next.file.allocate(allocated_for(1));
                 next
             }
         };
@@ -180,7 +182,10 @@ impl Preallocator {
             let Some(piece_len) = claim_piece(core, idle.then_some(writes)) else { break };
             let from = next.len;
             let to = len.min(from + piece_len);
-            result = fill(&*next.file, from, to).and_then(|()| {
+            if allocated_for(to) > allocated_for(from.max(1)) {
+                result = next.file.allocate(allocated_for(to));
+            }
+            result = result.and_then(|()| fill(&*next.file, from, to)).and_then(|()| {
                 if idle || to == len {
                     // DURABILITY: for performance only: the blocks are recorded as written before
                     // batches replace the zeros, and a resumed writer finds at most one step.
