@@ -177,15 +177,22 @@ pub(crate) fn is_log(fs: &dyn Fs) -> Result<bool> {
 /// Whether `len` bytes cannot be allocated. This tries it, because the reported free space omits
 /// quotas and may be unknown. No other process may be writing to the directory.
 pub(crate) fn lacks_space(fs: &dyn Fs, len: u64) -> bool {
-    if fs.free_space().is_ok_and(|free| is_known_to_lack(free, len)) {
-        return true;
-    }
+    is_reported_to_lack(fs, len) || try_allocation(fs, len).is_err_and(|e| is_shortage(&e))
+}
+
+/// Whether the file system reports less than `len` free bytes. Its reserved blocks may still do.
+pub(crate) fn is_reported_to_lack(fs: &dyn Fs, len: u64) -> bool {
+    fs.free_space().is_ok_and(|free| is_known_to_lack(free, len))
+}
+
+/// Allocates `len` bytes and frees them again. No other process may be writing to the directory.
+pub(crate) fn try_allocation(fs: &dyn Fs, len: u64) -> io::Result<()> {
     // DURABILITY: no sync: the next open deletes leftovers in tmp/.
     let _ = fs.unlink(Dir::Tmp, BALLAST_SCRATCH);
     let allocated = fs.create(Dir::Tmp, BALLAST_SCRATCH).and_then(|file| file.allocate(len));
     // If the file stays, the next probe or open deletes it.
     let _ = fs.unlink(Dir::Tmp, BALLAST_SCRATCH);
-    allocated.is_err_and(|e| is_shortage(&e))
+    allocated
 }
 
 /// Takes the exclusive directory lock.

@@ -3,6 +3,7 @@
 //!
 //! Each scenario fills a volume, and then trims only until the formula is satisfied.
 
+mod admission;
 mod clients;
 mod scripted;
 

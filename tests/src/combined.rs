@@ -19,8 +19,9 @@
 //! affects a run, and a failure says so if it does not repeat.
 //! [`run_threads`] applies the same model to real threads on a real file system, [`volume`] to
 //! one that fills up and loses power, [`run_shared_writer`] to threads that write to the same
-//! groups, and [`shortage`] to a shortage at every call.
+//! groups, and [`shortage`] to a shortage at every call. [`admission`] checks when writes fail.
 
+pub mod admission;
 mod backup;
 mod config;
 mod corruption;
@@ -52,6 +53,8 @@ use std::{
     sync::mpsc,
     time::{Duration, Instant},
 };
+
+use hardlog::fs::sim::SimFs;
 
 pub use self::heap::CountingAllocator;
 use self::world::World;
@@ -106,6 +109,14 @@ fn simulate_with(
          random nonces or on the clock)"
     );
     Err(failure)
+}
+
+/// Runs one seed of [`admission`] on a simulated disk.
+///
+/// # Errors
+/// As [`simulate`].
+pub fn simulate_admission(seed: u64) -> Check<Coverage> {
+    supervise(seed, Mode::of_seed(seed / 4), move || admission::run(seed, &mut SimFs::new(seed)))
 }
 
 /// Runs one seed with real threads. `dir` must be an empty directory.

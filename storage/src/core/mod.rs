@@ -90,8 +90,6 @@ pub(crate) struct Writer {
     pub(crate) staged_tail: Option<StagedTail>,
     /// The segment with the application's last batch, or the newest one that the open found.
     pub(crate) last_written: SegmentId,
-    /// When `try_write` last asked for a pass. Its calls keep no state of their own.
-    pub(crate) queued_shortfall: Option<Shortfall>,
 }
 
 /// Changes whenever reclamation may have freed space.
@@ -101,21 +99,14 @@ pub(crate) struct Reclaimed {
     pub(crate) pass_count: u64,
 }
 
-/// A batch of entries with this length did not fit after this much reclamation.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Shortfall {
-    pub(crate) len: usize,
-    pub(crate) reclaimed: Reclaimed,
-    /// See [`SpaceReserve::admitted_len`].
-    pub(crate) admitted_len: u64,
-}
-
 /// Whether a write may wait for a sync, a rotation or other I/O.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Wait {
     Yes,
     /// Like `Yes`, but it fails with `Full` instead of waiting for a pass on a full disk.
     UnlessFull,
+    /// Like `Yes`, but it fails with `WouldBlock` instead of waiting for any reclamation.
+    UnlessReclaiming,
     /// It requests the step from another thread instead, and fails with `WouldBlock`.
     No,
 }
@@ -153,7 +144,6 @@ impl Core {
             throttle: Throttle::default(),
             activity: Activity::default(),
             staged_tail: None,
-            queued_shortfall: None,
             last_written: stream.active().id(),
             stream,
             groups,

@@ -16,14 +16,17 @@
 //! in the other one, and all of them stay in memory. A successor can therefore always replace it.
 //! INVARIANT: entries are admitted only while the rewrite pool can move all entries, including them.
 
+mod demand;
 mod restock;
 mod transitions;
+pub(crate) mod waiters;
 
 use std::{
     io::{self, ErrorKind},
     sync::Arc,
 };
 
+use self::waiters::Waiters;
 use crate::{
     batch::{PAGE, groups::GroupNumber},
     core::{Wait, wake::Wake},
@@ -60,8 +63,10 @@ pub(crate) struct SpaceReserve {
     entry_len: u64,
     /// The value of `entry_len` up to which the rewrite pool is long enough.
     entry_len_max: u64,
-    /// The bytes of all batches with new entries that were given room since the open.
-    pub(crate) admitted_len: u64,
+    /// The bytes that writes have made garbage since the last complete pass began. They are counted
+    /// only until there is [enough for another pass](Self::has_new_garbage).
+    garbage_len: u64,
+    pub(crate) waiters: Waiters,
     /// Only [`Self::record`] changes this.
     disk: DiskState,
     /// Reset when the disk is no longer full.
@@ -83,8 +88,6 @@ struct FullDiskUse {
     /// During a pass: the bytes that other writes may still use. The limit keeps them from
     /// consuming the space that the pass needs.
     pass_allowance: u64,
-    /// The longest batch of entries that did not fit.
-    wanted_len: u64,
     /// Says why the last pass could not make room, and what to do about it.
     advice: Option<String>,
     /// The free space that the file system reported when an attempt to resume last failed.
@@ -96,6 +99,8 @@ struct FullDiskUse {
 pub(crate) struct SpaceRequest {
     pub(crate) class: SpaceClass,
     pub(crate) len: WriteLen,
+    /// The first group that it writes to.
+    pub(crate) group: GroupNumber,
     /// A group whose obsolete snapshots must be deleted before the write may mark another one.
     pub(crate) held_mark: Option<GroupNumber>,
     /// The bytes by which it lengthens State.
@@ -107,7 +112,12 @@ pub(crate) struct SpaceRequest {
 impl SpaceRequest {
     /// A request that leaves State and the snapshots as they are.
     pub(crate) const fn new(class: SpaceClass, len: WriteLen) -> Self {
-        Self { class, len, held_mark: None, state_growth: 0, adds_groups: false }
+        Self { class, len, group: 0, held_mark: None, state_growth: 0, adds_groups: false }
+    }
+
+    /// The request once the standby files have been sized for it.
+    const fn without_growth(self) -> Self {
+        Self { state_growth: 0, ..self }
     }
 }
 
@@ -134,7 +144,8 @@ impl SpaceReserve {
             pass_count: 0,
             entry_len: if has_entries { u64::MAX } else { 0 },
             entry_len_max: 0,
-            admitted_len: 0,
+            garbage_len: u64::MAX,
+            waiters: Waiters::default(),
             is_filling: false,
         }
     }
@@ -171,7 +182,7 @@ impl SpaceReserve {
 
     /// Decides whether a write fits in the active segment, or what has to happen first. This does
     /// no I/O unless the disk is full or State grows. A caller that cannot wait may get space that
-    /// is allocated but not zero-filled.
+    /// is allocated but not zero-filled. The space stays unused until [`Self::charge`].
     ///
     /// # Errors
     /// `Full` or `Io`; nothing was written.
@@ -185,7 +196,7 @@ impl SpaceReserve {
         if request.state_growth > 0 {
             self.reserve_state(stream, request)?;
         }
-        let room = match self.is_full() {
+        Ok(match self.is_full() {
             true => self.claim_on_full_disk(stream, request)?,
             false => match stream.check_room(request.len, keep_free(stream, request)) {
                 Room::Here | Room::AfterExtension(_) if !self.covers(request) => {
@@ -199,8 +210,13 @@ impl SpaceReserve {
                 }
                 room => room,
             },
-        };
-        if room == Room::Here && request.class > SpaceClass::Rewrite {
+        })
+    }
+
+    /// Accounts for a write for which [`Self::claim`] has just found room.
+    #[inline(always)]
+    pub(crate) fn charge(&mut self, stream: &Stream, request: SpaceRequest) {
+        if request.class > SpaceClass::Rewrite {
             // `segment::length` relies on this.
             debug_assert!(
                 stream.offsets().end() + request.len.batch as u64 + stream.options.reserve()
@@ -209,16 +225,30 @@ impl SpaceReserve {
                 stream.offsets()
             );
             self.entry_len = self.entry_len.saturating_add(request.len.batch as u64);
-            self.admitted_len += request.len.batch as u64;
+        } else if request.class < SpaceClass::Rewrite {
+            self.charge_metadata(stream, request.len);
         }
-        Ok(room)
+    }
+
+    fn charge_metadata(&mut self, stream: &Stream, len: WriteLen) {
+        let batch = len.batch as u64;
+        let written = batch + len.marker.map_or(0, |len| len as u64 + self.block);
+        // The next State replaces all of it.
+        self.record_garbage(written);
+        self.full.standby_used = self.full.standby_used.map(|used| used + batch);
+        self.full.pass_allowance = self.full.pass_allowance.saturating_sub(written);
+        debug_assert!(
+            self.standby_used().is_none_or(|used| used <= self.layout(stream).standby_capacity()),
+            "the other standby file is too short for {:?}",
+            self.full
+        );
     }
 
     /// Whether the rewrite pool is long enough for a write.
     #[inline(always)]
     fn covers(&self, request: SpaceRequest) -> bool {
         request.class != SpaceClass::Entries
-            || self.entry_len.saturating_add(request.len.batch as u64) <= self.entry_len_max
+            || self.entry_len.saturating_add(request.len.with_reserved()) <= self.entry_len_max
     }
 
     /// Extends the rewrite pool and the active segment for a write, or enters the full-disk state.
@@ -239,7 +269,8 @@ impl SpaceReserve {
 
     fn try_extend_for(&mut self, stream: &mut Stream, request: SpaceRequest) -> Result<Room> {
         if !self.covers(request) {
-            self.restock_pool(stream, request.len.batch as u64)?;
+            self.check_reported_space(self.missing_len(stream, request.without_growth()))?;
+            self.restock_pool(stream, request.len.with_reserved())?;
         }
         let keep_free = keep_free(stream, request);
         match self.or_release(|_| stream.room(request.len, keep_free)) {
@@ -272,7 +303,7 @@ impl SpaceReserve {
                 Err(Error::io("write to", self.fs.root(), cause))
             }
             SpaceClass::Rewrite | SpaceClass::Entries => {
-                self.claim_for_entries(stream, request.len)
+                self.claim_for_entries(stream, request.without_growth())
             }
         }
     }
@@ -291,11 +322,18 @@ impl SpaceReserve {
 
     /// Finds room for entries, and leaves the full-disk state, if the ballast can be allocated and
     /// the active segment can grow by a step.
-    fn claim_for_entries(&mut self, stream: &mut Stream, len: WriteLen) -> Result<Room> {
-        self.restock_for(stream, len.batch as u64)?;
+    fn claim_for_entries(&mut self, stream: &mut Stream, request: SpaceRequest) -> Result<Room> {
+        self.restock(stream)?;
+        let len = request.len;
         let keep_free = stream.reserve_after(len);
+        let grows_in_place = stream.growth_for(len, keep_free).is_some();
+        let extends_pool = len.with_reserved() > self.layout(stream).pool_step();
+        if extends_pool || !grows_in_place {
+            self.check_space(self.missing_len(stream, request))?;
+            self.restock_pool(stream, len.with_reserved())?;
+        }
         let room = self.or_release(|_| {
-            if !stream.health.is_halted() {
+            if grows_in_place {
                 stream.allocate_step(len, keep_free)?;
             }
             stream.room(len, keep_free)
@@ -362,24 +400,12 @@ impl SpaceReserve {
             true => self.room_from_pool(stream, len, 0),
             false => self.or_release(|_| stream.room(len, keep_free)),
         };
-        let room = match room {
+        match room {
             Err(Error::Full { .. }) if stream.has_writes() || !self.full.has_rotated => {
-                Room::InSuccessor
+                Ok(Room::InSuccessor)
             }
-            room => room?,
-        };
-        if room == Room::Here {
-            let marker = len.marker.map_or(0, |len| len as u64 + self.block);
-            let full = &mut self.full;
-            let batch = len.batch as u64;
-            full.standby_used = full.standby_used.map(|used| used + batch);
-            debug_assert!(
-                full.standby_used.is_none_or(|used| used <= capacity),
-                "the other standby file holds only {capacity} bytes: {full:?}"
-            );
-            full.pass_allowance = full.pass_allowance.saturating_sub(batch + marker);
+            room => room,
         }
-        Ok(room)
     }
 
     /// Checks that State stays within its limit after a write, and grows the standby files to hold
@@ -460,7 +486,9 @@ impl SpaceReserve {
         self.set_standby_used(stream, used);
         self.resize_segments(stream);
         let is_restocked = self.restock(stream).is_ok();
-        if !is_restocked {
+        if is_restocked {
+            self.restore_reserved_room(stream);
+        } else {
             self.record(stream, DiskEvent::AllocationFailed);
         }
         is_restocked
@@ -468,10 +496,11 @@ impl SpaceReserve {
 }
 
 /// The bytes at the end of a segment that a write may not use: the segment reserve for new and
-/// rewritten entries, and none for other writes.
+/// rewritten entries and for the room of waiting writes, and none for other writes.
 #[inline(always)]
 fn keep_free(stream: &Stream, request: SpaceRequest) -> u64 {
-    if request.class >= SpaceClass::Rewrite { stream.reserve_after(request.len) } else { 0 }
+    let keeps_reserve = request.class >= SpaceClass::Rewrite || request.len.reserved > 0;
+    if keeps_reserve { stream.reserve_after(request.len) } else { 0 }
 }
 
 #[cfg(test)]

@@ -79,7 +79,7 @@ impl Throttle {
         if !self.is_exceeded || self.passes(class, cost(len)) {
             return None;
         }
-        Some(cost(len)).filter(|cost| *cost > self.credit)
+        Some(cost(len)).filter(|cost| cost + COST_FACTOR * len.reserved > self.credit)
     }
 
     /// Records the admission of a write for which [`Self::owed`] has returned `None`.

@@ -171,6 +171,12 @@ impl SimFs {
         self.state().counts.of(call)
     }
 
+    /// Returns the bytes that ordinary reads have asked for so far.
+    #[must_use]
+    pub fn read_len(&self) -> u64 {
+        self.state().counts.read_len
+    }
+
     /// Starts recording mutating calls for [`SimFs::steps`].
     pub fn record_steps(&self) {
         self.state().steps = Some(Vec::new());

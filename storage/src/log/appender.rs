@@ -14,6 +14,7 @@ use bytes::Bytes;
 use super::Log;
 use crate::{
     batch::{RUN_OVERHEAD_MAX, entry_len},
+    core::Wait,
     entry::{EntryId, Term},
     envelope::{Content, Mode},
     error::{Error, Result},
@@ -75,7 +76,8 @@ use crate::{
 ///
 /// # Errors
 ///
-/// `Ok` always means durable. If a write fails, the whole write group gets the error.
+/// `Ok` always means durable. If a write fails, the whole write group gets the error. If it has to
+/// wait for reclamation, each thread waits and writes by itself, so that other syncs continue.
 ///
 /// | event | result of `commit` |
 /// |---|---|
@@ -125,8 +127,16 @@ impl Appender {
         // Each thread compresses its own entry. The leader of the write group encrypts it,
         // because the envelope is bound to the index.
         let entry = wal.codec().compress(payload);
-        let index = wal.watermark.commit(&self.0, entry, &|| poison_on_panic(wal, || wal.sync()));
-        index.map(|index| EntryId::new(index, *term)).map_err(|e| e.duplicate())
+        let sync = || poison_on_panic(wal, || wal.sync());
+        let index = match wal.watermark.commit(&self.0, entry.clone(), &sync) {
+            // Every sync waits for the leader of a commit group, so that never waits for reclamation.
+            Err(e) if matches!(*e, Error::WouldBlock) => {
+                let written = self.0.write_entries(vec![entry], Wait::Yes)?;
+                wal.watermark.wait(written.seq, &sync).map(|()| written.first_index)
+            }
+            index => index.map_err(|e| e.duplicate()),
+        };
+        index.map(|index| EntryId::new(index, *term))
     }
 
     /// The term of its entries.
@@ -156,10 +166,16 @@ impl EntryWriter for AppenderInner {
     }
 
     fn write(&self, entries: Vec<Content>) -> Result<WrittenEntries> {
+        self.write_entries(entries, Wait::UnlessReclaiming)
+    }
+}
+
+impl AppenderInner {
+    fn write_entries(&self, entries: Vec<Content>, wait: Wait) -> Result<WrittenEntries> {
         let Self { wal, log, owner, term } = self;
         let entries = Unindexed::new(log.mode, entries);
         let (seq, first_index) =
-            poison_on_panic(wal, || wal.write_next(log, owner, *term, entries))?;
+            poison_on_panic(wal, || wal.write_next(log, owner, *term, entries, wait))?;
         Ok(WrittenEntries { seq, first_index })
     }
 }

@@ -181,6 +181,20 @@ impl Log {
     /// block on a sync or a rotation. An empty batch writes nothing. While another thread is
     /// syncing, a small batch is buffered in memory until that sync ends or the next one starts.
     ///
+    /// # Waiting and failing
+    ///
+    /// 1. A write that fits beside the live data succeeds, whether it has entries, slots, votes or
+    ///    new groups. It may first wait for reclamation. See
+    ///    [`Options::space_needed`](crate::Options::space_needed) for what fits.
+    /// 2. `Full` means that reclamation cannot help now. A closed log gives `Poisoned` instead.
+    /// 3. [`Log::try_write`] is this call without the waiting. Repeated at any pace, and whatever
+    ///    other writers do, it reaches the same result in a bounded number of attempts.
+    /// 4. A refused write takes no space from other files, and costs no scan of the log.
+    /// 5. A vote does not wait for another group's reclamation, unless it has no room itself.
+    ///
+    /// A write waits for at most eight attempts to reclaim space. If other groups keep releasing
+    /// data, it can therefore get `Full` although a ninth would have made room.
+    ///
     /// # Errors
     /// After `Invalid`, `HardState` or `TooLarge`, the batch is not in the log. After `Io` it is not
     /// visible, but may appear after a crash. The same holds for `Full`, if the file system failed
@@ -216,17 +230,18 @@ impl Log {
     ///
     /// It can still block in the `write` call of its own batch or another thread's, and while another
     /// thread starts the writeback of a batch for many groups. It also waits
-    /// for attempts to allocate space if the disk is full, or if the groups' metadata has outgrown
+    /// for attempts to allocate space, and a trim for reads of index files, if the disk is full, or if the groups' metadata has outgrown
     /// the space that is reserved for a full disk. A mark that is older than the current one opens its
     /// snapshot's file.
     ///
     /// # Errors
     /// As [`Log::write`]. After `WouldBlock`, nothing was written; another thread is making room or
     /// maintaining the files, so retry later. If that work fails, every call that needs it returns
-    /// its error until another attempt succeeds. On a full disk, entries get `WouldBlock` for as long
-    /// as reclamation may make room for them, and `Full` after an attempt has freed nothing. The
-    /// disk does not count as full while shorter batches fit, so a batch that is too long for it can
-    /// keep getting `WouldBlock`.
+    /// its error until another attempt succeeds. On a full disk, a write gets `WouldBlock` for as long
+    /// as [`Log::write`] would wait for reclamation.
+    ///
+    /// The calls for one log count as attempts of one write, until its entries are written or refused.
+    /// After a few attempts, other writes leave room for it, and it may exceed the write window.
     pub fn try_write(&mut self, batch: &Batch) -> Result<Ticket> {
         if batch.is_empty() {
             return Ok(self.written());

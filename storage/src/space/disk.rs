@@ -18,7 +18,7 @@
 //!
 //! Any other event changes nothing. `core::reserve` holds the state, and reports all events.
 //!
-//! INVARIANT: entries are refused only after a pass has seen the disk as it is. The state is not
+//! INVARIANT: a write is refused only after a pass has seen the disk as it is. The state is not
 //! stored, so each process runs that pass, however soon it exits after a refusal.
 
 use super::plan::Free;
@@ -114,8 +114,8 @@ impl DiskState {
         matches!(self, Self::Reclaiming { .. })
     }
 
-    /// Whether a pass may free space. If so, the worker runs one, and entries that do not fit wait
-    /// for it. Otherwise the worker rests, and they are refused.
+    /// Whether a pass may free space. If so, the worker runs one, and writes that do not fit wait
+    /// for it. Otherwise the worker rests.
     pub(crate) const fn needs_pass(self, now: Circumstances) -> bool {
         match self {
             Self::Available | Self::Low | Self::Tight | Self::Exhausted(_) => false,

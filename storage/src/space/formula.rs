@@ -47,8 +47,8 @@ pub struct StoreSize {
 }
 
 impl Options {
-    /// The disk space with which no append to a directory of this size fails with `Full`, however
-    /// often the process restarts. An append may have to wait for reclamation.
+    /// The disk space with which no write to a directory of this size fails with `Full`, however
+    /// often the process restarts. A write may have to wait for reclamation.
     ///
     /// This is an upper bound that includes the reserve, and assumes blocks of 4 KiB. Snapshots and
     /// batches of more than 128 KiB need more; see `docs/disk-space.md` in the repository.

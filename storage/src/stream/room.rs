@@ -74,6 +74,19 @@ pub(crate) enum Growth {
 pub(crate) struct WriteLen {
     pub(crate) batch: usize,
     pub(crate) marker: Option<usize>,
+    /// The room that the write must leave for others, which have waited for it.
+    pub(crate) reserved: u64,
+}
+
+impl WriteLen {
+    pub(crate) const fn new(batch: usize, marker: Option<usize>) -> Self {
+        Self { batch, marker, reserved: 0 }
+    }
+
+    /// The length of the batch and of the room that it must leave.
+    pub(crate) const fn with_reserved(self) -> u64 {
+        self.batch as u64 + self.reserved
+    }
 }
 
 impl Stream {
@@ -157,7 +170,7 @@ impl Stream {
     /// The offset up to which the next write changes the file, if it has this length.
     #[inline(always)]
     fn end_of(&self, len: WriteLen) -> u64 {
-        let end = self.offsets.end() + len.batch as u64;
+        let end = self.offsets.end() + len.with_reserved();
         let marked = |len| padded_end(marker_offset(end), len as u64, self.offsets.block());
         self.written_to(len.marker.map_or(end, marked))
     }
@@ -242,9 +255,40 @@ impl Stream {
     /// # Errors
     /// `Full` or `Io`.
     pub(crate) fn allocate_step(&self, len: WriteLen, keep_free: u64) -> Result<()> {
-        let end = self.end_of(len) + keep_free + GROWTH_MIN;
         let _io = self.pending_io.begin(IoSlot::Writer);
-        self.active().reserve(end.next_multiple_of(PAGE).min(self.segment_len()), 0)
+        self.active().reserve(self.step_end(self.end_of(len) + keep_free), 0)
+    }
+
+    fn step_end(&self, needed: u64) -> u64 {
+        (needed + GROWTH_MIN).next_multiple_of(PAGE).min(self.segment_len())
+    }
+
+    /// The bytes by which the active segment's file must grow for a write and for
+    /// [`Self::allocate_step`], or `None` if the write needs a successor.
+    pub(crate) fn growth_for(&self, len: WriteLen, keep_free: u64) -> Option<u64> {
+        let needed = self.end_of(len) + keep_free;
+        let ends_segment = needed > self.active().preallocated_len().max(self.len_max())
+            && self.offsets.end() > self.new_until(len);
+        let growth = self.step_end(needed).max(needed).saturating_sub(self.active().disk_len());
+        (!ends_segment && !self.health.is_halted()).then_some(growth)
+    }
+
+    /// The length beyond which only a new segment is extended.
+    fn len_max(&self) -> u64 {
+        self.segment_len().max(self.long_segment_len)
+    }
+
+    /// The write offset up to which the active segment is new for a write.
+    fn new_until(&self, len: WriteLen) -> u64 {
+        self.active().header.initial_synced_len + len.with_reserved() / NEW_SEGMENT_DIVISOR
+    }
+
+    /// Calls `check` as if the write window had no limit.
+    pub(crate) fn without_window<T>(&mut self, check: impl FnOnce(&mut Self) -> T) -> T {
+        let window = std::mem::replace(&mut self.write_window, u64::MAX);
+        let result = check(self);
+        self.write_window = window;
+        result
     }
 
     /// The preallocated bytes after the write offset.
@@ -264,7 +308,7 @@ impl Stream {
     /// Whether a write fits in the active segment and leaves `keep_free` bytes after it.
     #[inline(always)]
     pub(crate) fn check_room(&mut self, len: WriteLen, keep_free: u64) -> Room {
-        let WriteLen { batch, marker } = len;
+        let WriteLen { batch, marker, .. } = len;
         if self.health.is_halted() {
             return Room::InSuccessor;
         }
@@ -285,9 +329,8 @@ impl Stream {
         }
         let mut needed = end + keep_free;
         if needed > self.active().preallocated_len() {
-            if needed > self.segment_len().max(self.long_segment_len) {
-                let new_until =
-                    self.active().header.initial_synced_len + batch as u64 / NEW_SEGMENT_DIVISOR;
+            if needed > self.len_max() {
+                let new_until = self.new_until(len);
                 if at > new_until {
                     return Room::InSuccessor;
                 }

@@ -1,15 +1,23 @@
-//! Decides whether a batch is written now, refused, or has to wait for a step.
+//! Takes a batch through the steps that must precede it, until it is admitted or refused.
 //!
-//! [`admit`] makes that decision for every batch, and [`lock_when_admitted`] repeats it after each
-//! step. A blocking write runs the step itself. `try_write` queues it, and returns `WouldBlock`.
-//!
-//! INVARIANT: entries are refused for lack of space only after a pass that could not help. The
-//! exception is `Wait::UnlessFull`, whose callers have another attempt.
+//! [`lock_when_admitted`] observes the log, lets [`rule`] decide, and repeats that after each step.
+//! Callers differ only in who runs the step: a blocking write runs it itself, and `try_write` queues
+//! it and returns `WouldBlock`. Its next call continues the same history (`core::reserve::waiters`).
+
+mod rule;
 
 use std::sync::MutexGuard;
 
+use self::rule::{Admission, Obstacle, Prospect, Situation, decide};
 use crate::{
-    core::{Reclaimed, Shortfall, Wait, Writer, reserve::SpaceRequest, throttle::Backlog},
+    core::{
+        Reclaimed, Wait, Writer,
+        reserve::{
+            SpaceRequest,
+            waiters::{History, OWN_STEPS_MAX, Verdict, WaiterId},
+        },
+        throttle::Backlog,
+    },
     error::{Error, Result},
     fs::SyncPoint,
     group::SpaceClass,
@@ -17,17 +25,6 @@ use crate::{
     stream::Room,
     write::rotation::{Rotation, Rotator},
 };
-
-/// The steps that a write takes to make room before it keeps other writers out. On its own, it needs
-/// at most a sync, a rotation and an extension.
-const SHARED_STEPS_MAX: u32 = 3;
-
-enum Admission {
-    /// The batch has its space, and must be written before the lock is released.
-    Ready,
-    Refused(Error),
-    After(Step),
-}
 
 /// Work that must precede a write.
 #[derive(Clone, Copy, Debug)]
@@ -53,129 +50,225 @@ pub(super) enum SegmentStep {
 }
 
 /// Reclamation. The batches of reclamation itself never need such a step.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReclaimStep {
     /// The write is throttled.
     Backlog(Backlog),
-    /// Writes without entries have used up their allowance during the running pass.
+    /// The running pass holds the write back.
     EndOfPass,
-    /// Entries do not fit, and a pass may change that.
-    Pass(Shortfall),
+    /// The write does not fit, and a pass may change that.
+    Pass,
 }
 
-/// What one write has done so far, so that it does not ask for the same step forever.
-#[derive(Default)]
-struct History {
-    /// It has done the reclamation that the throttle demands of it.
-    has_paid: bool,
-    /// When it last asked for a pass.
-    shortfall: Option<Shortfall>,
-    /// Its last step has found the disk full, and had started after this much reclamation.
-    failure: Option<(Error, Reclaimed)>,
-    step_count: u32,
-}
-
-/// One write on its way to admission.
+/// One call on its way to admission.
 struct PendingWrite<'a> {
     rotation: &'a Rotation,
     wait: Wait,
-    history: History,
+    /// Set once a blocking call is listed among the waiters.
+    call: Option<WaiterId>,
+    /// It has done the reclamation that the throttle demands of it.
+    has_paid: bool,
+    failure: Option<Box<FailedStep>>,
+    /// The steps that it has taken to make room.
+    step_count: u32,
 }
 
-/// Decides on a write. This does no I/O unless the disk is full or State grows.
-#[inline(always)]
-fn admit(write: &mut PendingWrite<'_>, writer: &mut Writer, request: SpaceRequest) -> Admission {
-    let after = |step| Admission::After(Step::Segment(step));
-    let after_reclaiming = |step| Admission::After(Step::Reclaim(step));
-    let history = &mut write.history;
-    if let Some(group) = request.held_mark {
-        return after_reclaiming(ReclaimStep::Backlog(Backlog::Snapshots(group)));
-    }
-    // A write pays once, even if that fails. On a full disk, passes reclaim the space instead.
-    if let Some(cost) = writer.throttle.owed(&writer.stream, request)
-        && !history.has_paid
-        && !writer.space.is_full()
-    {
-        history.has_paid = true;
-        return after_reclaiming(ReclaimStep::Backlog(Backlog::Segments(cost)));
-    }
-    if write.rotation.is_ahead_of_staging(writer) {
-        return after(SegmentStep::Staging);
-    }
-    // Ask before the allocation, during which a running deletion may end.
-    let is_freeing = write.rotation.deleter().is_freeing(writer);
-    let room = match history.failure.take() {
-        // The answer would be the step that has just failed.
-        Some((full, reclaimed)) if reclaimed == writer.reclaimed() => Err(full),
-        _ => writer.space.claim(&mut writer.stream, request, write.wait),
-    };
-    match room {
-        Ok(Room::Here) => {
-            if !history.has_paid {
-                writer.throttle.charge(request.class, request.len);
-            }
-            if request.class == SpaceClass::Entries {
-                // The next shortfall is a new one, and deserves its own pass.
-                writer.queued_shortfall = None;
-            }
-            Admission::Ready
-        }
-        Ok(Room::AfterSync) => after(SegmentStep::Sync),
-        Ok(Room::AfterExtension(_)) => after(SegmentStep::Extension(request)),
-        // Another rotation would discard the State that the staged one has written.
-        Ok(Room::InSuccessor) if writer.live_tail().is_some() => after(SegmentStep::Staging),
-        Ok(Room::InSuccessor) => {
-            after(SegmentStep::Rotation(writer.stream.active().id(), request.class))
-        }
-        Ok(Room::AfterReclaim) => after_reclaiming(ReclaimStep::EndOfPass),
-        Err(full @ Error::Full { .. }) if request.class == SpaceClass::Entries => {
-            let shortfall = Shortfall {
-                len: request.len.batch,
-                reclaimed: writer.reclaimed(),
-                admitted_len: writer.space.admitted_len,
-            };
-            writer.space.record_shortfall(&mut writer.stream, shortfall.len);
-            if write.awaits_pass(writer, shortfall, is_freeing) {
-                after_reclaiming(ReclaimStep::Pass(shortfall))
-            } else {
-                Admission::Refused(writer.space.with_advice(full))
-            }
-        }
-        Err(error) => Admission::Refused(error),
-    }
+/// The last step, which has found the disk full.
+struct FailedStep {
+    error: Error,
+    request: SpaceRequest,
+    /// How much had been reclaimed when it started.
+    reclaimed: Reclaimed,
 }
 
 impl PendingWrite<'_> {
-    /// Whether entries that do not fit wait for a pass. If the log `is_freeing` a segment, that
-    /// helps even though the planner has nothing more to do.
-    #[cold]
-    fn awaits_pass(&mut self, writer: &mut Writer, now: Shortfall, is_freeing: bool) -> bool {
-        if self.wait == Wait::UnlessFull {
-            return false;
-        }
-        // During a pass, entries are held back whether or not they would fit.
-        if writer.space.disk().is_reclaiming() {
-            return true;
-        }
-        // A pass for each call would make `try_write` block on a lasting error.
-        let retries_errors = self.wait != Wait::No;
-        let is_held = self.rotation.deleter().is_held();
-        let can_help =
-            is_freeing || writer.space.needs_pass(&writer.stream, is_held, retries_errors);
-        let earlier = match self.wait {
-            Wait::No => &mut writer.queued_shortfall,
-            Wait::Yes | Wait::UnlessFull => &mut self.history.shortfall,
+    /// Decides on a write, and records the result. This does no I/O unless the disk is full or State
+    /// grows.
+    #[inline(always)]
+    fn admit(&mut self, writer: &mut Writer, request: &mut SpaceRequest) -> Admission {
+        let room = match writer.space.waiters.is_empty() && self.failure.is_none() {
+            true => self.find_room(writer, *request, |writer| self.claim(writer, *request)),
+            false => self.find_room_among_waiters(writer, request),
         };
-        // Other writers can take the room that a pass has left, so a write may need several. But
-        // their trims must not keep a batch waiting that can never fit. Each pass must therefore
-        // free a segment, or leave room that would have sufficed.
-        let was_futile = earlier.is_some_and(|it| {
-            it.reclaimed.pass_count < now.reclaimed.pass_count
-                && it.reclaimed.oldest == now.reclaimed.oldest
-                && now.admitted_len - it.admitted_len < now.len as u64
-        });
-        *earlier = (can_help && !was_futile).then_some(now);
-        earlier.is_some()
+        let request = *request;
+        let situation = Situation {
+            room,
+            backlog: self.backlog(writer, request),
+            is_ahead_of_staging: self.rotation.is_ahead_of_staging(writer),
+            is_staging: writer.live_tail().is_some(),
+            active: writer.stream.active().id(),
+        };
+        let admission = decide(request, situation);
+        match admission {
+            Admission::Write => {
+                writer.space.charge(&writer.stream, request);
+                if !self.has_paid {
+                    writer.throttle.charge(request.class, request.len);
+                }
+                if let Some(call) = self.call.take() {
+                    writer.space.waiters.remove(call);
+                }
+            }
+            Admission::After(step) => self.record_step(writer, request, step),
+            Admission::Refuse(_) => {
+                writer.space.waiters.refuse(self.id(request));
+                self.call = None;
+            }
+        }
+        admission
+    }
+
+    fn id(&self, request: SpaceRequest) -> Option<WaiterId> {
+        match self.wait {
+            Wait::No => Some(WaiterId::of_attempts(request.group, request.class)),
+            Wait::Yes | Wait::UnlessFull | Wait::UnlessReclaiming => self.call,
+        }
+    }
+
+    fn history(&self, writer: &Writer, request: SpaceRequest) -> History {
+        self.id(request).map(|id| writer.space.waiters.history(id)).unwrap_or_default()
+    }
+
+    /// Whether the write may wait for a pass.
+    fn may_wait(&self, request: SpaceRequest) -> bool {
+        let is_reclamation = matches!(request.class, SpaceClass::Rewrite | SpaceClass::Borrowing);
+        self.wait != Wait::UnlessFull && !is_reclamation
+    }
+
+    #[inline(always)]
+    fn claim(&self, writer: &mut Writer, request: SpaceRequest) -> Result<Room> {
+        writer.space.claim(&mut writer.stream, request, self.wait)
+    }
+
+    #[inline(always)]
+    fn find_room(
+        &self,
+        writer: &mut Writer,
+        request: SpaceRequest,
+        claim: impl FnOnce(&mut Writer) -> Result<Room>,
+    ) -> Result<Room, Box<Obstacle>> {
+        // Ask before the allocation, during which a running deletion may end.
+        let is_freeing = self.rotation.deleter().is_freeing(writer);
+        claim(writer).map_err(|error| self.obstacle(writer, request, error, is_freeing))
+    }
+
+    /// Like [`Self::find_room`], for a write that has a history or must respect that of others. Adds
+    /// the room that it has to leave to `request`.
+    #[cold]
+    fn find_room_among_waiters(
+        &mut self,
+        writer: &mut Writer,
+        request: &mut SpaceRequest,
+    ) -> Result<Room, Box<Obstacle>> {
+        let history = self.history(writer, *request);
+        let is_full = writer.space.is_full();
+        // On a full disk, only new entries compete for the space that a pass has freed.
+        let competes = !is_full || request.class == SpaceClass::Entries && self.may_wait(*request);
+        if competes && !history.has_priority() {
+            request.len.reserved = writer.space.reserved_len(&writer.stream);
+        }
+        let request = *request;
+        let failure = self.failure.take();
+        let failure =
+            failure.filter(|it| (it.request, it.reclaimed) == (request, writer.reclaimed()));
+        let has_had_sync = writer.stream.offsets().durable() > history.first_durable;
+        self.find_room(writer, request, |writer| {
+            if let Some(failure) = failure {
+                // The answer would be the step that has just failed.
+                return Err(failure.error);
+            }
+            let Writer { space, stream, .. } = &mut *writer;
+            let room = match history.attempt_count > OWN_STEPS_MAX && has_had_sync {
+                // No reservation could keep the write window open.
+                true => stream.without_window(|stream| space.claim(stream, request, self.wait))?,
+                false => space.claim(stream, request, self.wait)?,
+            };
+            // The step would fail again, and other writes could hide that before the next attempt.
+            if history.verdict == Verdict::NoRoom && room != Room::Here && !is_full {
+                space.check_demand(stream, request)?;
+            }
+            Ok(room)
+        })
+    }
+
+    #[cold]
+    fn obstacle(
+        &self,
+        writer: &mut Writer,
+        request: SpaceRequest,
+        error: Error,
+        is_freeing: bool,
+    ) -> Box<Obstacle> {
+        if !matches!(error, Error::Full { .. }) {
+            return Box::new(Obstacle::Failure(error));
+        }
+        let history = self.history(writer, request);
+        let Writer { space, stream, .. } = writer;
+        if !matches!(request.class, SpaceClass::Rewrite | SpaceClass::Borrowing) {
+            space.record_shortfall(stream, request);
+        }
+        // Nothing announces the end of an error, so each write gets one attempt.
+        let retries_errors = history.verdict == Verdict::None;
+        let prospect = Prospect {
+            may_wait: self.may_wait(request),
+            is_closing: self.rotation.core().worker_wake.is_stopped(),
+            is_reclaiming: space.disk().is_reclaiming(),
+            has_changed: space.needs_pass(
+                stream,
+                self.rotation.deleter().is_held(),
+                retries_errors,
+            ),
+            has_much_garbage: is_freeing || space.has_new_garbage(stream),
+            history,
+        };
+        Box::new(Obstacle::NoSpace(space.with_advice(error), prospect))
+    }
+
+    /// The reclamation that the throttle demands. A write pays once, even if that fails. On a full
+    /// disk, passes reclaim the space instead.
+    #[inline(always)]
+    fn backlog(&self, writer: &mut Writer, request: SpaceRequest) -> Option<Backlog> {
+        if let Some(group) = request.held_mark {
+            return Some(Backlog::Snapshots(group));
+        }
+        let cost = writer.throttle.owed(&writer.stream, request)?;
+        (!self.has_paid && !writer.space.is_full()).then_some(Backlog::Segments(cost))
+    }
+
+    /// Adds a step to the write's history.
+    #[cold]
+    fn record_step(&mut self, writer: &mut Writer, request: SpaceRequest, step: Step) {
+        let mut history = self.history(writer, request);
+        match step {
+            Step::Reclaim(ReclaimStep::Backlog(Backlog::Segments(_))) => self.has_paid = true,
+            Step::Reclaim(ReclaimStep::Pass) if history.verdict != Verdict::Pending => {
+                history.verdict = Verdict::Pending;
+                history.pass_count += 1;
+            }
+            _ => {}
+        }
+        let waiters = &mut writer.space.waiters;
+        if self.wait == Wait::No {
+            if history.attempt_count == 0 {
+                history.first_durable = writer.stream.offsets().durable();
+            }
+            history.attempt_count = history.attempt_count.saturating_add(1);
+        } else if matches!(step, Step::Reclaim(ReclaimStep::Pass | ReclaimStep::EndOfPass)) {
+            self.call.get_or_insert_with(|| waiters.new_call());
+        }
+        if let Some(id) = self.id(request) {
+            waiters.insert(id, request, history);
+        }
+    }
+}
+
+impl Drop for PendingWrite<'_> {
+    #[inline(always)]
+    fn drop(&mut self) {
+        // The call has failed while it waited, and holds no lock.
+        if let Some(call) = self.call {
+            self.rotation.core().writer().space.waiters.remove(call);
+        }
     }
 }
 
@@ -217,7 +310,8 @@ pub(super) fn lock_when_admitted<'a>(
     run: impl Fn(MutexGuard<'a, Writer>, Step) -> Result<()>,
 ) -> Result<Option<MutexGuard<'a, Writer>>> {
     let core = rotation.core();
-    let mut write = PendingWrite { rotation, wait, history: History::default() };
+    let mut write =
+        PendingWrite { rotation, wait, call: None, has_paid: false, failure: None, step_count: 0 };
     let mut rotator = None;
     loop {
         let mut locked = match rotator.take() {
@@ -227,21 +321,17 @@ pub(super) fn lock_when_admitted<'a>(
         };
         let writer = locked.writer();
         writer.stream.health.check_poison()?;
-        let Some(request) = make_request(writer)? else { return Ok(None) };
-        let step = match admit(&mut write, writer, request) {
-            Admission::Ready => return Ok(Some(locked.into_writer())),
-            Admission::Refused(error) => return Err(error),
+        let Some(mut request) = make_request(writer)? else { return Ok(None) };
+        let step = match write.admit(writer, &mut request) {
+            Admission::Write => return Ok(Some(locked.into_writer())),
+            Admission::Refuse(error) => return Err(error),
             Admission::After(step) => step,
         };
         let reclaimed = writer.reclaimed();
-        // A queued step that finds no space makes the disk full. Without that, the error is a lasting
-        // one of the writes themselves, which every `try_write` must report.
-        let may_reclaim =
-            request.class == SpaceClass::Entries && (wait != Wait::No || writer.space.is_full());
         match write.take_step(locked, step, &run) {
             Ok(kept) => rotator = kept,
-            Err(full @ Error::Full { .. }) if may_reclaim => {
-                write.history.failure = Some((full, reclaimed));
+            Err(error @ Error::Full { .. }) => {
+                write.failure = Some(Box::new(FailedStep { error, request, reclaimed }));
             }
             Err(error) => return Err(error),
         }
@@ -261,8 +351,8 @@ impl<'a> PendingWrite<'a> {
         use SegmentStep::{Extension, Rotation, Sync};
         // The other steps need locks that precede those of a rotator.
         let makes_room = matches!(step, Step::Segment(Sync | Rotation(..) | Extension(_)));
-        self.history.step_count += u32::from(makes_room);
-        if !makes_room || self.wait == Wait::No || self.history.step_count <= SHARED_STEPS_MAX {
+        self.step_count += u32::from(makes_room);
+        if !makes_room || self.wait == Wait::No || self.step_count <= OWN_STEPS_MAX {
             return run(locked.into_writer(), step).map(|()| None);
         }
         let mut rotator = match locked {

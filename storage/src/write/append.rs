@@ -80,7 +80,8 @@ impl Wal {
             if write.parts.iter().all(|part| part.created.is_some()) {
                 // The trims that the new groups prepare for would count in the batch's favour, but
                 // are not known yet. A standby file usually has room, and costs the pool nothing.
-                match self.write_planned(write, Wait::Yes, None, || plan_as(SpaceClass::Trim)) {
+                let plan = || plan_as(SpaceClass::Trim);
+                match self.write_planned(write, Wait::UnlessFull, None, plan) {
                     Err(Error::Full { .. }) => {}
                     written => return written.map(Some),
                 }
@@ -118,10 +119,11 @@ impl Wal {
         owner: &Weak<()>,
         term: Term,
         mut entries: Unindexed,
+        wait: Wait,
     ) -> Result<(u64, Index)> {
         let write = BatchWrite { logs: &[log], parts: &[group_ops(log, &[])] };
         let mut first = 0;
-        let seq = self.write_planned(write, Wait::Yes, Some(owner), || {
+        let seq = self.write_planned(write, wait, Some(owner), || {
             let version = log.version();
             let state = &version.state;
             let before = state.hard_state.term.max(state.last_term());
@@ -146,7 +148,7 @@ impl Wal {
         mut plan: impl FnMut() -> Result<PlannedBatch>,
     ) -> Result<u64> {
         // Without a background worker, no other thread would make room.
-        let wait = if self.options.background { wait } else { Wait::Yes };
+        let wait = if wait == Wait::No && !self.options.background { Wait::Yes } else { wait };
         // Encode and checksum outside the writer lock. If planning fails, or another thread writes
         // to one of the groups meanwhile, the batch is planned again under the lock.
         let mut planned = plan();
@@ -160,9 +162,15 @@ impl Wal {
             planned.as_mut().ok().map(|batch| writer.prepare(write, batch)).transpose()
         };
         let run = |writer, step| self.run_or_queue(writer, step, wait);
-        let writer = lock_when_admitted(&self.rotation, wait, make_request, run)?;
+        let writer = match lock_when_admitted(&self.rotation, wait, make_request, run) {
+            Err(Error::WouldBlock) if wait == Wait::No => return Err(self.requests.answer()),
+            admitted => admitted?,
+        };
         let batch = planned?;
         let mut writer = writer.expect("a valid plan has been given room");
+        if !writer.space.waiters.is_empty() {
+            writer.space.waiters.supersede(write.parts, batch.space_class);
+        }
         match write.commit(self, &mut writer, batch) {
             Ok(appended) => {
                 writer.last_written = writer.stream.active().id();
@@ -191,6 +199,7 @@ impl Wal {
         match step {
             _ if wait == Wait::No => Err(self.requests.queue(&writer, step)),
             Step::Segment(step) => step.unlock_and_run(&self.rotation, writer),
+            Step::Reclaim(_) if wait == Wait::UnlessReclaiming => Err(Error::WouldBlock),
             Step::Reclaim(step) => {
                 drop(writer);
                 self.reclamation.run_step(step)

@@ -224,9 +224,10 @@ impl Writer {
             let oldest = self.retention.oldest();
             batch.marker = Some(self.groups.encode_marker(format, seq, oldest, &changes));
         }
-        let len =
-            WriteLen { batch: batch.bytes.len(), marker: batch.marker.as_ref().map(Vec::len) };
-        Ok(SpaceRequest { len, class: batch.space_class, held_mark, state_growth, adds_groups })
+        let len = WriteLen::new(batch.bytes.len(), batch.marker.as_ref().map(Vec::len));
+        let group = write.parts[0].number;
+        let class = batch.space_class;
+        Ok(SpaceRequest { class, len, group, held_mark, state_growth, adds_groups })
     }
 
     /// Publishes the version of group `at` after the last batch, which was written at `offset`.
@@ -237,13 +238,19 @@ impl Writer {
         let part = &write.parts[at];
         let seq = self.stream.offsets().seq();
         let mut drops_entries = part.is_destroyed;
-        if !effect.is_plain_append() {
+        let mut live_before = None;
+        if drops_entries || !effect.is_plain_append() {
             drops_entries |= effect.drops_entries();
+            if drops_entries && self.space.measures_releases(&self.stream) {
+                live_before = Some(live_len(log));
+            }
             let is_new = |mark: &_| Some(*mark) != log.newest().state.mark;
             if let Some(mark) = effect.after.mark.filter(is_new) {
                 self.retention.record(seq, Release::Mark(log.number, mark.id));
                 self.throttle.record_mark(log.number);
-                self.space.record_release(&mut self.stream);
+                // The older snapshots are about as long.
+                let len = log.newest().state.mark.map_or(0, |old| old.size).max(mark.size);
+                self.space.record_release(&mut self.stream, len);
             }
         }
         self.groups.record_write(log, seq);
@@ -258,7 +265,21 @@ impl Writer {
         }
         if drops_entries {
             self.record_garbage();
-            self.space.record_release(&mut self.stream);
+            // A segment or a group's snapshots can be far longer than the dropped entries.
+            let frees_files = part.is_destroyed || self.retention.has_unproven_segments();
+            let live_before = live_before.filter(|_| !frees_files);
+            let len = live_before.map_or(u64::MAX, |before| before.saturating_sub(live_len(log)));
+            self.space.record_release(&mut self.stream, len);
         }
     }
+}
+
+/// About how many bytes the entries of a log take. This may read index files.
+#[cold]
+fn live_len(log: &PublishedLog) -> u64 {
+    let Version { state, index, .. } = &*log.version();
+    let mut total = 0_u64;
+    index
+        .live_bytes(state.first..state.next, &|_| None, |_, len| total = total.saturating_add(len));
+    total
 }

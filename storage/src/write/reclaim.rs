@@ -36,7 +36,7 @@ use std::{
     ops::RangeInclusive,
     sync::{
         Arc, Mutex, MutexGuard,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
+        atomic::{AtomicUsize, Ordering},
     },
     time::Instant,
 };
@@ -66,7 +66,6 @@ use crate::{
         Usage,
         plan::{Action, Goal},
     },
-    stream::health::CLOSED,
     write::{admission::ReclaimStep, preallocate::Preallocation, rotation::Rotation},
 };
 
@@ -94,8 +93,6 @@ pub(super) struct Reclamation {
     waiter_count: AtomicUsize,
     /// What throttled calls of `try_write` wait for. No other lock is taken while this is held.
     requested: Mutex<BTreeSet<Backlog>>,
-    /// A call of `try_write` waits for a pass, so the worker must not put that off.
-    is_pass_requested: AtomicBool,
 }
 
 impl Reclamation {
@@ -111,7 +108,6 @@ impl Reclamation {
             rewriter: Mutex::default(),
             waiter_count: AtomicUsize::new(0),
             requested: Mutex::default(),
-            is_pass_requested: AtomicBool::new(false),
         }
     }
 
@@ -129,7 +125,7 @@ impl Reclamation {
     /// `Poisoned`. Other errors are only reported, and admission then decides on the write.
     pub(super) fn run_step(&self, step: ReclaimStep) -> Result<()> {
         let core = self.rotation.core();
-        if matches!(step, ReclaimStep::Pass(_)) {
+        if step == ReclaimStep::Pass {
             self.preallocation.release();
         }
         let mut reclaimer = self.reclaimer();
@@ -139,25 +135,17 @@ impl Reclamation {
             ReclaimStep::Backlog(backlog) => reclaimer.reduce_backlog(backlog, Instant::now()),
             // Taking the lock has waited for it.
             ReclaimStep::EndOfPass => Ok(()),
-            ReclaimStep::Pass(shortfall) => reclaimer.run_pass_for_write(shortfall, Instant::now()),
+            // Another thread may have run the pass while this one waited for the lock.
+            ReclaimStep::Pass => reclaimer.run_requested_pass(Instant::now()).unwrap_or(Ok(())),
         };
         core.report("reclaim space", result);
-        // A close ends a pass early, which says nothing about the disk.
-        if core.worker_wake.is_stopped() {
-            return Err(Error::Poisoned { why: CLOSED.to_owned() });
-        }
         Ok(())
     }
 
-    /// Records the step that `try_write` waits for.
+    /// Records the step that `try_write` waits for. The worker learns of a pass from the waiters.
     pub(super) fn request(&self, step: ReclaimStep) {
-        match step {
-            ReclaimStep::Backlog(backlog) => {
-                lock(&self.requested).insert(backlog);
-            }
-            // The pass is already running.
-            ReclaimStep::EndOfPass => {}
-            ReclaimStep::Pass(_) => self.is_pass_requested.store(true, Ordering::Relaxed),
+        if let ReclaimStep::Backlog(backlog) = step {
+            lock(&self.requested).insert(backlog);
         }
     }
 

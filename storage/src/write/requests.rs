@@ -75,10 +75,7 @@ impl Requests {
     /// Leaves a step to the background threads, and returns the error for the caller of `try_write`.
     pub(super) fn queue(&self, writer: &Writer, step: Step) -> Error {
         let error = match step {
-            Step::Segment(step) => {
-                let failed_writes = self.failed_writes.load(Ordering::Relaxed);
-                lock(&self.pending).request(step, Conditions::of(writer), failed_writes)
-            }
+            Step::Segment(step) => lock(&self.pending).request(step, Conditions::of(writer)),
             Step::Reclaim(step) => {
                 self.reclamation.request(step);
                 Error::WouldBlock
@@ -87,6 +84,16 @@ impl Requests {
         self.wake.now();
         self.rotation.core().worker_wake.now();
         error
+    }
+
+    /// The error for a `try_write` that would block. If each rotation succeeds, and the first write
+    /// after it fails again, that is the error of those writes.
+    #[cold]
+    pub(super) fn answer(&self) -> Error {
+        let is_lasting = self.failed_writes.load(Ordering::Relaxed) >= LASTING_FAILURES;
+        let pending = lock(&self.pending);
+        let failure = pending.write_failure.as_ref().filter(|_| is_lasting);
+        failure.map_or(Error::WouldBlock, Error::duplicate)
     }
 
     pub(super) fn record_write(&self) {
@@ -140,11 +147,8 @@ impl Requests {
         let reclaimed = core.writer().reclaimed();
         let result = step.run(&self.rotation);
         let conditions = Conditions { reclaimed, ..Conditions::of(&core.writer()) };
-        // If entries have resumed or the worker is about to free space, `try_write` asks again.
-        let will_pass = matches!(result, Err(Error::Full { .. }))
-            && (!conditions.is_full || self.rotation.deleter().has_deletable_segment());
         let failures = &mut lock(&self.pending).failures;
-        match result.err().filter(|_| !will_pass) {
+        match result.err() {
             Some(error) => failures.insert(class, Failure { step, conditions, error }),
             None => failures.remove(&class),
         };
@@ -196,13 +200,11 @@ struct Pending {
 impl Pending {
     /// Requests a step, and returns the error for the caller of `try_write`: that of the last
     /// attempt if it has failed, and otherwise `WouldBlock`.
-    fn request(&mut self, step: SegmentStep, now: Conditions, failed_writes: u32) -> Error {
-        if let SegmentStep::Extension(new) = step {
-            // Only the last write of each class counts, which bounds the set on a stalled disk.
-            self.steps
-                .retain(|it| !matches!(it, SegmentStep::Extension(old) if old.class == new.class));
-        }
+    fn request(&mut self, step: SegmentStep, now: Conditions) -> Error {
         self.steps.insert(step);
+        if let SegmentStep::Extension(new) = step {
+            self.keep_longest_extension(new);
+        }
         let class = match step {
             SegmentStep::Sync | SegmentStep::Staging => return Error::WouldBlock,
             SegmentStep::DamageRecord => {
@@ -213,12 +215,19 @@ impl Pending {
         };
         let failure = self.failures.get(&class).filter(|failure| failure.conditions == now);
         let failure = failure.filter(|failure| discriminant(&failure.step) == discriminant(&step));
-        match (failure, &self.write_failure) {
-            (Some(failure), _) => failure.error.duplicate(),
-            // Each rotation succeeds, and the first write after it fails again.
-            (None, Some(error)) if failed_writes >= LASTING_FAILURES => error.duplicate(),
-            (None, _) => Error::WouldBlock,
-        }
+        failure.map_or(Error::WouldBlock, |failure| failure.error.duplicate())
+    }
+
+    /// Merges the extensions that resemble `new`, which bounds their number on a stalled disk. A much
+    /// shorter one stays, because the disk may have room only for that.
+    fn keep_longest_extension(&mut self, new: SpaceRequest) {
+        let kind = |it: SpaceRequest| (it.class, it.len.with_reserved().checked_ilog2());
+        let similar = |step: &SegmentStep| match *step {
+            SegmentStep::Extension(it) if kind(it) == kind(new) => Some(it),
+            _ => None,
+        };
+        let longest = self.steps.iter().filter_map(similar).max_by_key(|it| it.len.with_reserved());
+        self.steps.retain(|step| similar(step).is_none_or(|it| Some(it) == longest));
     }
 
     /// For a full disk, the conditions already show whether it still is.

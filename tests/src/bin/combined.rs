@@ -10,7 +10,7 @@ use hardlog_tests::{
     Check,
     combined::{
         CountingAllocator, Coverage, add_coverage, run_shared_writer, run_threads, simulate,
-        simulate_backups, simulate_damage, tolerance::Tolerance,
+        simulate_admission, simulate_backups, simulate_damage, tolerance::Tolerance,
     },
     mode::Mode,
 };
@@ -20,7 +20,7 @@ static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 const USAGE: &str = "\
 usage: combined [--from SEED] [--count N] [--seconds N] [--mode MODE] [--threads-every N]
-                [--backups | --damage] [--verbose]
+                [--backups | --damage | --admission] [--verbose]
   --from SEED        the first seed (default 0)
   --count N          stop after N seeds (default 1000, or no limit with --seconds)
   --seconds N        stop after N seconds
@@ -29,6 +29,7 @@ usage: combined [--from SEED] [--count N] [--seconds N] [--mode MODE] [--threads
   --threads-every N  also run each Nth seed with real threads in a temporary directory
   --backups          make about every tenth simulated step a concurrent backup
   --damage           make about every eighth simulated step a corruption
+  --admission        check when writes wait or fail, on a volume of `space_needed`
   --verbose          print each simulated step";
 
 type Simulation = fn(u64, Mode, bool) -> Check<Coverage>;
@@ -56,6 +57,7 @@ fn parse() -> Option<Args> {
             "--mode" => args.mode = Some(words.next()?.parse().ok()?),
             "--backups" => args.simulate = Some(simulate_backups),
             "--damage" => args.simulate = Some(simulate_damage),
+            "--admission" => args.simulate = Some(|seed, _, _| simulate_admission(seed)),
             "--verbose" => args.verbose = true,
             _ => return None,
         }

@@ -13,7 +13,7 @@ use hardlog::fs::{DiskFs, Fs};
 use hardlog_device::{Mount, run};
 use hardlog_tests::{
     Check,
-    combined::volume::Volume,
+    combined::{admission::SizedVolume, volume::Volume},
     files::take_free_space,
     intercept::{Intercepted, Skip},
 };
@@ -88,6 +88,20 @@ impl Volume for Machine {
         self.mount.unmount()?;
         self.drive.send(&format!("boot {seed}"))?;
         self.mount.mount()
+    }
+}
+
+impl SizedVolume for Machine {
+    fn with_free_space(&mut self, len: u64) -> Check<Arc<dyn Fs>> {
+        self.fill()?;
+        let shorten = || {
+            let filler = fs::File::options().write(true).open(self.filler())?;
+            filler.set_len(filler.metadata()?.len().saturating_sub(len))
+        };
+        shorten().map_err(|e| format!("cannot free space: {e}"))?;
+        // Some file systems free the blocks only with their next commit.
+        run(Command::new("sync").arg("-f").arg(self.filler()))?;
+        Ok(self.fs())
     }
 }
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use hardlog_tests::combined::{
-    Coverage, add_coverage,
+    Coverage, add_coverage, admission,
     volume::{self, DATA_LOST},
 };
 
@@ -30,6 +30,9 @@ pub(crate) fn run(system: &str, seconds: &str, first_seed: &str) -> Result<(), B
     for seed in first_seed.. {
         let result = volume::run(seed, &mut Machine::new(system)?);
         add_coverage(&mut coverage, result.map_err(|why| format!("{system}, seed {seed}: {why}"))?);
+        let result = admission::run(seed, &mut Machine::new(system)?);
+        let failed = |why| format!("{system}, admission, seed {seed}: {why}");
+        add_coverage(&mut coverage, result.map_err(failed)?);
         *coverage.entry("seeds").or_default() += 1;
         if started.elapsed() >= duration {
             break;

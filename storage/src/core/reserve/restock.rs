@@ -5,13 +5,11 @@ use std::sync::Arc;
 use super::SpaceReserve;
 use crate::{
     batch::PAGE,
-    directory::lacks_space,
     error::Result,
     segment::Segment,
     space::{
         Layout,
         disk::{DiskEvent, DiskState},
-        plan::Free,
         reserve::Pass,
     },
     stream::{Growth, Stream, stall::IoSlot},
@@ -26,14 +24,9 @@ impl SpaceReserve {
     /// # Errors
     /// `Full`.
     pub(crate) fn restock(&mut self, stream: &mut Stream) -> Result<()> {
-        self.restock_for(stream, 0)
-    }
-
-    /// Like [`Self::restock`], before a batch with `len` bytes of entries.
-    pub(super) fn restock_for(&mut self, stream: &mut Stream, len: u64) -> Result<()> {
-        self.shrink_pool(stream, len);
+        self.shrink_pool(stream);
         let standby = self.restock_standby(stream, self.state_len);
-        let pool = self.restock_pool(stream, len);
+        let pool = self.restock_pool(stream, 0);
         if standby.is_err() {
             self.record(stream, DiskEvent::BallastShort);
         }
@@ -61,26 +54,17 @@ impl SpaceReserve {
         self.ballast.audit();
     }
 
-    /// Asks the kernel how much space there is beside the complete ballast.
-    pub(crate) fn probe(&mut self, stream: &mut Stream) -> Free {
-        let least = self.layout(stream).resume_len().saturating_sub(stream.unused_len());
-        // A large batch takes a segment of its own, and as much again in the rewrite pool.
-        let ample = (2 * stream.segment_len()).max(3 * self.full.wanted_len);
-        if self.restock(stream).is_err() || least > 0 && lacks_space(&*self.fs, least) {
-            Free::TooLittle
-        } else if lacks_space(&*self.fs, ample) {
-            Free::Enough
-        } else {
-            Free::Ample
-        }
-    }
-
     /// The bytes of the rewrite pool and the active segment that remain once both standby files
     /// exist. Negative if they do not suffice for that.
     pub(crate) fn spare_len(&self, stream: &Stream) -> i64 {
         let missing = (2 - self.ballast.standby_count() as u64) * self.ballast.standby_len();
         (self.ballast.pool_len() + stream.unused_len()).cast_signed()
             - (missing + self.ballast.rename_len()).cast_signed()
+    }
+
+    /// An upper bound for the bytes of live entries.
+    pub(crate) const fn entry_len(&self) -> u64 {
+        self.entry_len
     }
 
     /// Records that the live entries take at most `len` bytes. None may have been written since.
@@ -96,7 +80,9 @@ impl SpaceReserve {
 
     /// The bytes of future entries that the pool must cover before a batch of `len` bytes, and those
     /// that it should cover.
-    fn pool_lead(&self, stream: &Stream, len: u64) -> (u64, u64) {
+    pub(super) fn pool_lead(&self, stream: &Stream, len: u64) -> (u64, u64) {
+        // On a full disk, each write extends the pool itself.
+        let len = if self.is_full() { len } else { len.max(self.reserved_len(stream)) };
         if len == 0 && self.entry_len == 0 && self.ballast.standby_len() > EAGER_POOL_STANDBY_MAX {
             return (0, 0);
         }
@@ -105,14 +91,15 @@ impl SpaceReserve {
         let room = stream.segment_len().saturating_sub(stream.offsets().end());
         // The pool doubles with the entries, except in a small log, whose size matters more.
         let doubled = self.entry_len.saturating_sub(4 * step).min(room);
+        let doubled = doubled.min(stream.options.segment_size);
         (least, if self.is_full() { least } else { doubled.max(least) })
     }
 
-    fn shrink_pool(&mut self, stream: &Stream, len: u64) {
+    fn shrink_pool(&mut self, stream: &Stream) {
         let overhead = self.layout(stream).overhead();
         let written = stream.chain().iter().map(|segment| data_len(stream, segment, overhead));
         self.entry_len = self.entry_len.min(written.sum::<u64>().max(1));
-        let target = self.pool_target(stream, self.layout(stream), self.pool_lead(stream, len).1);
+        let target = self.pool_target(stream, self.layout(stream), self.pool_lead(stream, 0).1);
         // The target of a large log varies with its segments, and its pool does not follow each dip.
         if self.is_full() || !stream.is_large() || self.ballast.pool_len() > 2 * target {
             self.ballast.shrink_pool(target);
@@ -134,8 +121,9 @@ impl SpaceReserve {
             lead = least;
             let target = self.pool_target(stream, layout, lead);
             // What a pass has freed must return to the pool, even if that stays short.
+            let usual = self.pool_target(stream, layout, lead.min(layout.pool_step()));
             self.or_release(|space| space.ballast.grow_pool(target))
-                .inspect_err(|_| self.ballast.grow_pool_toward(target))?;
+                .inspect_err(|_| self.ballast.grow_pool_toward(usual))?;
         }
         self.entry_len_max = self.entry_len_max.max(self.entry_len.saturating_add(lead));
         if layout.can_rewrite {
@@ -146,7 +134,7 @@ impl SpaceReserve {
 
     /// The length of a pool with which a pass can rewrite all segments after `added` more bytes of
     /// entries, whatever is trimmed by then.
-    fn pool_target(&self, stream: &Stream, layout: Layout, added: u64) -> u64 {
+    pub(super) fn pool_target(&self, stream: &Stream, layout: Layout, added: u64) -> u64 {
         if stream.options.open_arguments.keeps_rewrite_pool {
             return self.ballast.pool_len().max(self.ballast.rename_len());
         }
@@ -219,13 +207,15 @@ impl SpaceReserve {
             let for_entries = if self.is_full() { resized.resume_len() } else { 0 };
             let target = self.pool_target(stream, resized, self.pool_lead(stream, 0).0);
             let pool_len = self.ballast.pool_len();
+            let growth = 2 * (resized.standby_len - before);
+            self.check_reported_space((target + for_entries).saturating_sub(pool_len) + growth)?;
             self.ballast.grow_pool(target + for_entries)?;
             let grown = self.ballast.resize_standby(resized.standby_len);
             if self.ballast.standby_len() == before {
                 // A write repeats this attempt after each step, so it must not undo the pool's growth.
                 self.ballast.shrink_pool(pool_len);
             } else {
-                self.shrink_pool(stream, 0);
+                self.shrink_pool(stream);
                 self.entry_len_max = self.entry_len_max.min(self.entry_len);
             }
             return grown;

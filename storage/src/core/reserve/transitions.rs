@@ -1,6 +1,6 @@
 //! Changes the state of the disk, by the table in `space::disk`.
 
-use super::{FullDiskUse, SpaceReserve};
+use super::{FullDiskUse, SpaceRequest, SpaceReserve};
 use crate::{
     directory::lacks_space,
     space::{
@@ -24,6 +24,10 @@ impl SpaceReserve {
         let next = self.disk.after(event);
         if next.is_full() && !self.is_full() {
             stream.growth = Growth::AsNeeded;
+            if event == DiskEvent::AllocationFailed {
+                // A shorter write may end this state before the one that has caused it returns.
+                self.waiters.request_pass();
+            }
             self.worker_wake.now();
         } else if self.is_full() && !next.is_full() {
             let count = self.ballast.standby_count();
@@ -39,15 +43,31 @@ impl SpaceReserve {
         self.disk = next;
     }
 
-    /// Records that a batch has released entries or snapshots, which another pass may free.
-    pub(crate) fn record_release(&mut self, stream: &mut Stream) {
+    /// Records that a batch has released `len` bytes of entries or snapshots, which another pass
+    /// may free.
+    pub(crate) fn record_release(&mut self, stream: &mut Stream, len: u64) {
         self.record(stream, DiskEvent::Changed);
+        self.record_garbage(len);
     }
 
-    /// Records that a batch of entries has found no room.
-    pub(crate) fn record_shortfall(&mut self, stream: &mut Stream, len: usize) {
+    pub(super) const fn record_garbage(&mut self, len: u64) {
+        self.garbage_len = self.garbage_len.saturating_add(len);
+    }
+
+    /// Whether writes have left so much garbage since the last pass that another one is worthwhile.
+    pub(crate) fn has_new_garbage(&self, stream: &Stream) -> bool {
+        self.garbage_len >= self.layout(stream).pool_step()
+    }
+
+    /// Whether a decision may depend on the exact length of a release.
+    pub(crate) fn measures_releases(&self, stream: &Stream) -> bool {
+        !self.waiters.is_empty() && !self.has_new_garbage(stream)
+    }
+
+    /// Records that a write has found no room.
+    pub(crate) fn record_shortfall(&mut self, stream: &mut Stream, request: SpaceRequest) {
         self.record(stream, DiskEvent::AllocationFailed);
-        self.full.wanted_len = self.full.wanted_len.max(len as u64);
+        self.waiters.record_demand(request);
         // The planner leaves garbage if there is enough free space. Since then, votes or another
         // program may have taken that, or this batch may need more.
         if let DiskState::Exhausted(assumed @ (Free::Enough | Free::Ample)) = self.disk
@@ -73,6 +93,22 @@ impl SpaceReserve {
         is_tight
     }
 
+    /// Returns whether a write waits for a pass, and if so makes sure that the disk counts as full.
+    pub(crate) fn enter_requested_pass(&mut self, stream: &mut Stream) -> bool {
+        let is_requested = self.waiters.is_pass_requested();
+        if is_requested {
+            self.record(stream, DiskEvent::AllocationFailed);
+        }
+        is_requested
+    }
+
+    /// Like [`Self::begin_pass`], for a pass that frees all that it can.
+    pub(crate) fn begin_complete_pass(&mut self, stream: &mut Stream) {
+        self.begin_pass(stream);
+        self.garbage_len = 0;
+        self.waiters.update_demand();
+    }
+
     /// Holds back entries and limits other writes until [`Self::end_pass`].
     pub(crate) fn begin_pass(&mut self, stream: &mut Stream) {
         self.record(stream, DiskEvent::PassBegan);
@@ -93,6 +129,7 @@ impl SpaceReserve {
         self.full.advice = advice;
         self.full.probed_free = None;
         self.pass_count += 1;
+        self.assess_waiters(stream);
     }
 
     /// Ends a pass that has only served a borrowing batch, so that a complete one is still due.

@@ -146,6 +146,8 @@ impl Fault {
 pub(super) struct Counts {
     pub(super) all: u64,
     pub(super) mutating: u64,
+    /// The bytes that ordinary reads have asked for.
+    pub(super) read_len: u64,
     by_kind: [u64; Call::ALL.len()],
 }
 

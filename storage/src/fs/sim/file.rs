@@ -116,6 +116,7 @@ impl SimFile {
 
 impl File for SimFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.fs.state().counts.read_len += buf.len() as u64;
         let bypasses_cache = self.bypasses_cache.load(Ordering::Relaxed);
         let unit = match self.fs.state().folio_len {
             None => SECTOR,

@@ -3,8 +3,7 @@
 //! The entries of one appender form a *write group*, which becomes one batch. That saves a batch
 //! header, a turn under the writer lock and a new version of the log for every entry.
 //!
-//! In return, a member that leads may have to wait for a rotation or for reclamation on behalf of
-//! an appender.
+//! In return, a member that leads may have to wait for a rotation on behalf of an appender.
 
 use std::sync::Arc;
 

@@ -47,7 +47,7 @@ impl Reclaimer<'_> {
         // Under the lock, so that no rewrite moves the entries while they are measured.
         let request = Request::of(self.core, write, &batch);
         drop(batch);
-        self.begin_pass();
+        self.begin_pass(SpaceReserve::begin_pass);
         let written =
             self.restock_pool_for(&request).and_then(|fits| fits.then(append).transpose());
         self.core.with_space(SpaceReserve::end_partial_pass);

@@ -9,17 +9,20 @@ use super::{
     usage::Trims,
 };
 use crate::{
-    core::{Shortfall, reserve::SpaceReserve},
+    core::reserve::SpaceReserve,
     error::{Error, Result},
     space::{
         Usage,
         disk::Obstacle,
         plan::{Action, Free, FullDisk, Goal, Refusal, small_len_max},
     },
+    stream::Stream,
 };
 
 /// A concurrent trim can outdate a plan, which ends the executor's run. A pass has this many runs.
 const RUNS_MAX: u32 = 16;
+/// A scan must be able to shorten the rewrite pool by the live data divided by this number.
+const SCAN_GAIN_DIVISOR: u64 = 16;
 
 impl Reclaimer<'_> {
     /// Runs a pass before the application can write, if an earlier process has used the margin of
@@ -34,21 +37,12 @@ impl Reclaimer<'_> {
         }
     }
 
-    /// Frees what can be freed for entries that do not fit.
-    pub(super) fn run_pass_for_write(&mut self, shortfall: Shortfall, now: Instant) -> Result<()> {
-        self.core.with_space(|space, stream| {
-            // A shorter batch may have fitted since, which has made no room for this one.
-            if !space.is_full() && space.pass_count() == shortfall.reclaimed.pass_count {
-                space.record_shortfall(stream, shortfall.len);
-            }
-        });
-        // Another thread may have run the pass while this one waited for the lock.
-        if self.needs_pass(true) {
-            return self.delete_and_run_pass(now);
-        }
-        self.deleter.delete_segments(|_| true);
-        self.deleter.await_closes();
-        Ok(())
+    /// Frees what can be freed for the writes that wait for a pass. Returns `None` if none does.
+    pub(super) fn run_requested_pass(&mut self, now: Instant) -> Option<Result<()>> {
+        // The first test spares `try_write` the lock for slow I/O.
+        let may_be_requested = self.core.writer().space.waiters.is_pass_requested();
+        (may_be_requested && self.core.with_space(SpaceReserve::enter_requested_pass))
+            .then(|| self.delete_and_run_pass(now))
     }
 
     pub(super) fn needs_pass(&self, retries_errors: bool) -> bool {
@@ -62,16 +56,16 @@ impl Reclaimer<'_> {
         self.run_pass(now).and(proven)
     }
 
-    /// Holds back entries and lets rewrites use the ballast, until `SpaceReserve::end_pass`.
-    pub(super) fn begin_pass(&mut self) {
+    /// Holds back entries and lets rewrites use the ballast. `begin` changes the state of the disk.
+    pub(super) fn begin_pass(&mut self, begin: fn(&mut SpaceReserve, &mut Stream)) {
         self.owner.indexes.finish_rotations();
         self.rewriter.source = None;
-        self.core.with_space(SpaceReserve::begin_pass);
+        self.core.with_space(begin);
     }
 
     /// Frees segments using the ballast until there is ample room or nothing is left to gain.
     pub(super) fn run_pass(&mut self, now: Instant) -> Result<()> {
-        self.begin_pass();
+        self.begin_pass(SpaceReserve::begin_complete_pass);
         self.rewriter.writes_at_pass = self.core.write_count();
         let mut basis = Err(Obstacle::Error);
         let mut runs = (0..RUNS_MAX).map(|_| {
@@ -117,26 +111,42 @@ impl Reclaimer<'_> {
 
     /// Plans the next step. Sets `basis` to the free space that the plan assumes, or to an obstacle
     /// if the measurement was incomplete.
-    fn plan_resumption(&self, basis: &mut Result<Free, Obstacle>) -> Action {
+    fn plan_resumption(&mut self, basis: &mut Result<Free, Obstacle>) -> Action {
         self.deleter.await_closes();
-        let mut plan = |usage: Usage| {
-            let disk = self.full_disk(self.core.with_space(SpaceReserve::probe));
-            *basis = if usage.has_failed_read { Err(Obstacle::Error) } else { Ok(disk.free) };
-            (usage.plan(Goal::Resume(disk)), usage.layout.can_rewrite && disk.free != Free::Ample)
-        };
-        match plan(Usage::measure(self.core)) {
+        match self.plan_from(&Usage::measure(self.core), basis) {
             (Action::Done | Action::Refuse(Refusal::TooLittleGarbage), true) => {
                 // An estimate that is too high must not keep the disk full, or the pool long.
-                let usage = Usage::measure_exactly(self.core);
-                // More live entries than this hardly limit the pool, so they are not worth a scan.
-                let len = usage.layout.first_release_len();
-                let scan_len = if usage.live() <= len { 2 * len } else { 0 };
-                let worst = usage.clone().worst_case(self.core, &Trims::new(), scan_len);
-                self.core.writer().space.limit_entries(worst.live());
-                plan(Usage { has_failed_read: worst.has_failed_read, ..usage }).0
+                let mut usage = Usage::measure_exactly(self.core);
+                usage.has_failed_read |= !self.limit_pool(&usage);
+                self.plan_from(&usage, basis).0
             }
             (action, _) => action,
         }
+    }
+
+    /// Also returns whether an exact measurement could give another plan.
+    fn plan_from(&self, usage: &Usage, basis: &mut Result<Free, Obstacle>) -> (Action, bool) {
+        let disk = self.full_disk(self.core.with_space(SpaceReserve::probe));
+        *basis = if usage.has_failed_read { Err(Obstacle::Error) } else { Ok(disk.free) };
+        (usage.plan(Goal::Resume(disk)), usage.layout.can_rewrite && disk.free != Free::Ample)
+    }
+
+    /// Lets the rewrite pool shrink to what the live entries need. Returns false if a read failed.
+    fn limit_pool(&mut self, usage: &Usage) -> bool {
+        let core = self.core;
+        let live = usage.live();
+        let excess = || core.writer().space.entry_len().saturating_sub(live);
+        self.rewriter.scanned_excess = self.rewriter.scanned_excess.min(excess());
+        let gain = excess().saturating_sub(self.rewriter.scanned_excess);
+        // More live entries than this hardly limit the pool, so they are not worth a scan.
+        let len = usage.layout.first_release_len();
+        let scans = live <= len && gain >= live / SCAN_GAIN_DIVISOR;
+        let worst = usage.clone().worst_case(core, &Trims::new(), if scans { 2 * len } else { 0 });
+        core.writer().space.limit_entries(worst.live());
+        if scans && !worst.has_failed_read {
+            self.rewriter.scanned_excess = excess();
+        }
+        !worst.has_failed_read
     }
 
     pub(super) fn full_disk(&self, free: Free) -> FullDisk {

@@ -92,6 +92,8 @@ pub(super) struct Rewriter {
     pub(super) borrowing_usage: Option<Usage>,
     /// The number of writes at the start of the last pass.
     pub(super) writes_at_pass: u64,
+    /// The bytes by which the last scan of the packed segments has found the live data understated.
+    pub(super) scanned_excess: u64,
 }
 
 /// The progress of rewriting one segment.

@@ -1,9 +1,6 @@
 //! Decides what the background worker reclaims in one of its rounds.
 
-use std::{
-    sync::atomic::Ordering,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use super::{
     Pacer, Proof, Reclaimer,
@@ -42,10 +39,12 @@ impl Reclaimer<'_> {
             let _ = self.core.with_space(SpaceReserve::restock);
         }
         let deleted = self.delete_paced(pacer, now, interval);
-        let rewritten = if self.core.is_full() {
+        let rewritten = if let Some(result) = self.run_requested_pass(now) {
+            pacer.last_pass = Some(now);
+            result
+        } else if self.core.is_full() {
             // Without a waiting write, the trims of a scan interval share one pass.
-            let is_due = self.owner.is_pass_requested.swap(false, Ordering::Relaxed) || is_scan_due;
-            if is_due { self.run_pass_if_needed(pacer, now, interval) } else { Ok(()) }
+            if is_scan_due { self.run_pass_if_needed(pacer, now, interval) } else { Ok(()) }
         } else if is_scan_due || self.rewriter.source.is_some() {
             self.tidy_unless_settled(pacer, now)
         } else {

@@ -74,7 +74,7 @@ fn a_waiting_write_gets_room_although_others_use_it_up_after_each_step() {
             if !wal.is_sync_locked() {
                 interfere(writer);
             }
-            let len = WriteLen { batch: 4096, marker: None };
+            let len = WriteLen::new(4096, None);
             Ok(Some(SpaceRequest::new(SpaceClass::Entries, len)))
         });
         let writer = room.unwrap().unwrap();

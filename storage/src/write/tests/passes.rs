@@ -70,9 +70,9 @@ fn append_until_full(log: &mut Log) {
 }
 
 /// The first pass deletes no segment, because it finds enough free space. The writer then loses the
-/// processor for long enough that another group takes all of it.
+/// processor for long enough that another group fills the disk.
 #[test]
-fn a_write_waits_for_another_pass_if_others_took_the_room_after_the_first() {
+fn other_writes_leave_the_room_that_a_pass_has_found_for_a_write() {
     let fs = SimFs::new(1);
     let groups = Groups::create_on(Arc::new(fs.clone()), options(256 << 10)).unwrap();
     let mut other = groups.add(1).unwrap();
@@ -83,7 +83,7 @@ fn a_write_waits_for_another_pass_if_others_took_the_room_after_the_first() {
     let other = RefCell::new(other);
     let pass_count = Cell::new(0);
     let request = |_: &mut Writer| {
-        let len = WriteLen { batch: LEN, marker: None };
+        let len = WriteLen::new(LEN, None);
         Ok(Some(SpaceRequest::new(SpaceClass::Entries, len)))
     };
     let admitted = lock_when_admitted(&wal.rotation, Wait::Yes, request, |writer, step| {
@@ -104,5 +104,5 @@ fn a_write_waits_for_another_pass_if_others_took_the_room_after_the_first() {
         Ok(())
     });
     assert_eq!(admitted.map(drop).map_err(|e| e.to_string()), Ok(()));
-    assert_eq!(pass_count.get(), 2);
+    assert_eq!(pass_count.get(), 1);
 }

@@ -27,9 +27,14 @@ fn every_caller_gets_a_lasting_error_until_its_cause_is_gone() {
             results
         };
         (0..3).for_each(|_| drop(tick()));
-        for result in (0..3).flat_map(|_| tick()) {
-            let is_reported = matches!(result, Err(Error::Io { .. } | Error::Full { .. }));
-            assert!(is_reported, "{call:?} {effect:?}: {result:?}");
+        let is_reported =
+            |it: &crate::Result<()>| matches!(it, Err(Error::Io { .. } | Error::Full { .. }));
+        for _ in 0..3 {
+            // Each write gets its own pass before `Full`, and then repeats the rotation.
+            let ticks: Vec<_> =
+                (0..if call == Call::Rename { 3 } else { 1 }).map(|_| tick()).collect();
+            let is_told = |at: usize| ticks.iter().any(|results| is_reported(&results[at]));
+            assert!((0..4).all(is_told), "{call:?} {effect:?}: {ticks:?}");
         }
         // No caller has to absorb the outdated error.
         fs.clear_faults();

@@ -153,7 +153,7 @@ impl RewriteBatch {
                 // Without the lock, a group that keeps trimming would outdate every attempt.
                 bytes = encode(core, &items)?;
             }
-            let len = WriteLen { batch: bytes.len(), marker: None };
+            let len = WriteLen::new(bytes.len(), None);
             Ok(Some(SpaceRequest::new(SpaceClass::Rewrite, len)))
         })?;
         // The application has dropped or refilled these entries, which is progress too.

@@ -1,0 +1,205 @@
+//! The writes that wait for room, and the room that is reserved for them. This module does no I/O.
+//!
+//! A call of `try_write` keeps no state, so the log treats a group's calls as attempts of one write,
+//! until that is written or refused. Entries have a history of their own, which the group's votes do
+//! not end. A blocking write is listed only while it waits for a pass.
+//!
+//! A *reservation* makes other writes leave room for a write, in the active segment, the rewrite pool
+//! and the throttle. They then take the steps that it would need. It never gets another write
+//! refused, so a caller may give up without telling the log.
+
+use std::collections::BTreeMap;
+
+use super::SpaceRequest;
+use crate::{
+    batch::{
+        PAGE,
+        groups::{GroupNumber, write::GroupOps},
+    },
+    fs::BLOCK_MAX,
+    group::SpaceClass,
+};
+
+/// A write needs at most this many steps to make room if no other one takes that room: a sync, a
+/// rotation and an extension.
+pub(crate) const OWN_STEPS_MAX: u32 = 3;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum WaiterId {
+    /// The calls of `try_write` for a group.
+    Attempts { group: GroupNumber, has_entries: bool },
+    /// One blocking call.
+    Call(u64),
+}
+
+impl WaiterId {
+    pub(crate) fn of_attempts(group: GroupNumber, class: SpaceClass) -> Self {
+        Self::Attempts { group, has_entries: class > SpaceClass::Rewrite }
+    }
+}
+
+/// What the last pass has found for a write.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// No pass has ended since its first attempt.
+    #[default]
+    None,
+    /// It has asked for a pass that has not ended yet.
+    Pending,
+    Room,
+    NoRoom,
+}
+
+/// What has been done for a write so far.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct History {
+    /// The calls of `try_write` that have had to wait for a step.
+    pub(crate) attempt_count: u32,
+    /// The durable sequence number at the first of them.
+    pub(crate) first_durable: u64,
+    /// The passes that it has asked for.
+    pub(crate) pass_count: u32,
+    pub(crate) verdict: Verdict,
+}
+
+impl History {
+    /// Whether the write has waited for so long that it may use the reserved room.
+    pub(crate) fn has_priority(self) -> bool {
+        self.attempt_count > OWN_STEPS_MAX || self.verdict != Verdict::None
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Waiter {
+    request: SpaceRequest,
+    history: History,
+}
+
+impl Waiter {
+    fn reserved_len(&self) -> u64 {
+        let len = self.request.len;
+        let may_fit = matches!(self.history.verdict, Verdict::None | Verdict::Room);
+        // A marker starts in a new block, and another write can change that alignment.
+        let padded = len.batch as u64 + len.marker.map_or(0, |len| len as u64 + BLOCK_MAX);
+        if may_fit && self.history.has_priority() { padded + PAGE } else { 0 }
+    }
+}
+
+/// The writer lock protects this state.
+#[derive(Debug, Default)]
+pub(crate) struct Waiters {
+    all: BTreeMap<WaiterId, Waiter>,
+    call_count: u64,
+    /// The sum of the reservations.
+    reserved_len: u64,
+    /// At least the longest of them.
+    longest_len: u64,
+    /// The largest request that has found no room, since the last pass began.
+    demand: Option<SpaceRequest>,
+    is_pass_requested: bool,
+}
+
+impl Waiters {
+    #[inline(always)]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    pub(crate) const fn new_call(&mut self) -> WaiterId {
+        self.call_count += 1;
+        WaiterId::Call(self.call_count)
+    }
+
+    pub(crate) fn history(&self, id: WaiterId) -> History {
+        self.all.get(&id).map(|waiter| waiter.history).unwrap_or_default()
+    }
+
+    /// Adds a write, or updates it.
+    pub(crate) fn insert(&mut self, id: WaiterId, mut request: SpaceRequest, history: History) {
+        request.len.reserved = 0;
+        let waiter = Waiter { request, history };
+        self.reserve(waiter.reserved_len());
+        let replaced = self.all.insert(id, waiter);
+        self.release(replaced);
+        self.is_pass_requested |= history.verdict == Verdict::Pending;
+    }
+
+    pub(crate) fn remove(&mut self, id: WaiterId) {
+        self.refuse(Some(id));
+    }
+
+    /// Forgets a write that has recorded its demand, and may not have been added.
+    pub(crate) fn refuse(&mut self, id: Option<WaiterId>) {
+        let removed = id.and_then(|id| self.all.remove(&id));
+        self.release(removed);
+        if self.is_empty() {
+            self.demand = None;
+            self.is_pass_requested = false;
+        }
+    }
+
+    /// Ends the attempts that another write to their groups has made obsolete.
+    #[cold]
+    pub(crate) fn supersede(&mut self, parts: &[GroupOps<'_>], class: SpaceClass) {
+        for part in parts {
+            self.remove(WaiterId::of_attempts(part.number, class));
+            if part.is_destroyed {
+                self.remove(WaiterId::of_attempts(part.number, SpaceClass::Entries));
+            }
+        }
+    }
+
+    fn reserve(&mut self, len: u64) {
+        self.reserved_len += len;
+        self.longest_len = self.longest_len.max(len);
+    }
+
+    fn release(&mut self, waiter: Option<Waiter>) {
+        self.reserved_len -= waiter.map_or(0, |waiter| waiter.reserved_len());
+        self.longest_len = self.longest_len.min(self.reserved_len);
+    }
+
+    /// The sum of the reservations, but at most `limit` or the longest one.
+    pub(super) fn reserved_len(&self, limit: u64) -> u64 {
+        self.reserved_len.min(limit.max(self.longest_len))
+    }
+
+    /// Requests a pass if any write waits.
+    pub(super) fn request_pass(&mut self) {
+        self.is_pass_requested |= !self.is_empty();
+    }
+
+    pub(crate) const fn is_pass_requested(&self) -> bool {
+        self.is_pass_requested
+    }
+
+    pub(super) const fn demand(&self) -> Option<SpaceRequest> {
+        self.demand
+    }
+
+    pub(super) fn record_demand(&mut self, request: SpaceRequest) {
+        self.demand = largest(self.demand.into_iter().chain([request]));
+    }
+
+    /// Forgets the demand of the writes that no longer wait.
+    pub(super) fn update_demand(&mut self) {
+        self.demand = largest(self.all.values().map(|waiter| waiter.request));
+    }
+
+    /// Gives each write its verdict at the end of a pass.
+    pub(super) fn assess(&mut self, mut has_room: impl FnMut(SpaceRequest) -> bool) {
+        for waiter in self.all.values_mut() {
+            let has_room = has_room(waiter.request);
+            waiter.history.verdict = if has_room { Verdict::Room } else { Verdict::NoRoom };
+        }
+        self.reserved_len = self.all.values().map(Waiter::reserved_len).sum();
+        self.longest_len = self.all.values().map(Waiter::reserved_len).max().unwrap_or(0);
+        self.is_pass_requested = false;
+    }
+}
+
+/// The request that needs the most space. Each byte of State lengthens both standby files severalfold.
+fn largest(requests: impl Iterator<Item = SpaceRequest>) -> Option<SpaceRequest> {
+    const STATE_FACTOR: u64 = 8;
+    requests.max_by_key(|it| it.len.with_reserved() + STATE_FACTOR * it.state_growth)
+}

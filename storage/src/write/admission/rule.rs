@@ -1,0 +1,120 @@
+//! The rule that decides whether a batch is written, waits or fails. It is a pure function, and the
+//! same for every kind of write and every caller.
+//!
+//! A write gets `Full` only if the kernel has just refused its space, and one of these holds:
+//!
+//! | Reason | Condition |
+//! |---|---|
+//! | No pass can help | The last one has seen the disk as it is, and no segment is being freed |
+//! | Its passes have not helped | [`PASSES_MIN`] have left no room, and there is little new garbage |
+//! | Other writers keep changing the disk | It has had [`PASSES_MAX`] passes |
+//! | It cannot wait for a pass | It is a part of one, or its caller has another way to write it |
+//!
+//! A *pass* is one attempt to reclaim space on a full disk (`write::reclaim`).
+
+use super::{ReclaimStep, SegmentStep, Step};
+use crate::{
+    core::{
+        reserve::{
+            SpaceRequest,
+            waiters::{History, Verdict},
+        },
+        throttle::Backlog,
+    },
+    error::Error,
+    layout::SegmentId,
+    stream::{Room, health::CLOSED},
+};
+
+/// Any change of the disk gets a write this many passes.
+const PASSES_MIN: u32 = 2;
+/// No write gets more, so that other groups' trims cannot keep one waiting that never fits.
+const PASSES_MAX: u32 = 8;
+
+/// The state of the log, as far as it concerns one write.
+pub(super) struct Situation {
+    pub(super) room: Result<Room, Box<Obstacle>>,
+    /// The reclamation that the throttle demands first.
+    pub(super) backlog: Option<Backlog>,
+    pub(super) is_ahead_of_staging: bool,
+    pub(super) is_staging: bool,
+    pub(super) active: SegmentId,
+}
+
+/// Why a write has no room.
+pub(super) enum Obstacle {
+    /// The kernel has refused the space, with this error.
+    NoSpace(Error, Prospect),
+    Failure(Error),
+}
+
+/// What reclamation could do for a write that has no space.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Prospect {
+    pub(super) may_wait: bool,
+    pub(super) is_closing: bool,
+    pub(super) is_reclaiming: bool,
+    /// The last pass has not seen the disk as it is.
+    pub(super) has_changed: bool,
+    /// That change is large: a segment is being freed, or there is much new garbage.
+    pub(super) has_much_garbage: bool,
+    pub(super) history: History,
+}
+
+pub(super) enum Admission {
+    /// The batch has its space, and must be written before the lock is released.
+    Write,
+    After(Step),
+    Refuse(Error),
+}
+
+/// Decides on a write.
+#[inline(always)]
+pub(super) fn decide(request: SpaceRequest, now: Situation) -> Admission {
+    let after = |step| Admission::After(Step::Segment(step));
+    if let Some(backlog) = now.backlog {
+        return after_reclaiming(ReclaimStep::Backlog(backlog));
+    }
+    match now.room {
+        _ if now.is_ahead_of_staging => after(SegmentStep::Staging),
+        Ok(Room::Here) => Admission::Write,
+        Ok(Room::AfterSync) => after(SegmentStep::Sync),
+        Ok(Room::AfterExtension(_)) => after(SegmentStep::Extension(request)),
+        // Another rotation would discard the State that the staged one has written.
+        Ok(Room::InSuccessor) if now.is_staging => after(SegmentStep::Staging),
+        Ok(Room::InSuccessor) => after(SegmentStep::Rotation(now.active, request.class)),
+        Ok(Room::AfterReclaim) => after_reclaiming(ReclaimStep::EndOfPass),
+        Err(obstacle) => match *obstacle {
+            Obstacle::NoSpace(full, prospect) => decide_without_space(request, full, prospect),
+            Obstacle::Failure(error) => Admission::Refuse(error),
+        },
+    }
+}
+
+#[cold]
+fn decide_without_space(request: SpaceRequest, full: Error, prospect: Prospect) -> Admission {
+    let Prospect { history, has_much_garbage, .. } = prospect;
+    if !prospect.may_wait {
+        return Admission::Refuse(full);
+    }
+    // A close ends a pass early, which says nothing about the disk.
+    if prospect.is_closing {
+        return Admission::Refuse(Error::Poisoned { why: CLOSED.to_owned() });
+    }
+    // During a pass, entries are held back whether or not they would fit.
+    if prospect.is_reclaiming {
+        return after_reclaiming(ReclaimStep::EndOfPass);
+    }
+    let is_promising = has_much_garbage || history.verdict == Verdict::Room;
+    let passes_max = if is_promising { PASSES_MAX } else { PASSES_MIN };
+    let may_help = (prospect.has_changed || has_much_garbage) && history.pass_count < passes_max;
+    // After a pass, the write no longer has to leave room for others.
+    if may_help || history.verdict == Verdict::Pending || request.len.reserved > 0 {
+        return after_reclaiming(ReclaimStep::Pass);
+    }
+    Admission::Refuse(full)
+}
+
+const fn after_reclaiming(step: ReclaimStep) -> Admission {
+    Admission::After(Step::Reclaim(step))
+}

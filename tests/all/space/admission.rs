@@ -1,0 +1,218 @@
+//! The contract of `Log::write`: when a write waits, and when it fails.
+
+use std::sync::{
+    Mutex,
+    atomic::{AtomicU64, Ordering::SeqCst},
+    mpsc::{Receiver, Sender, channel},
+};
+
+use hardlog::{
+    Batch, Class, Log,
+    fs::sim::{EIO, Effect, Fault, When},
+};
+use hardlog_tests::{
+    combined::{Coverage, add_coverage, simulate_admission},
+    intercept::{CallKind, Intercepted},
+};
+
+use super::*;
+
+fn manual() -> Options {
+    Options::new().manual_worker(true)
+}
+
+fn create(options: Options, capacity: Option<u64>, count: u64) -> (SimFs, Groups, Vec<Log>) {
+    let fs = SimFs::new(1);
+    fs.set_capacity(capacity);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
+    let logs = groups.add_all(0..count).unwrap();
+    (fs, groups, logs)
+}
+
+fn batch(log: &Log, len: u64) -> Batch {
+    let index = log.next_log_index();
+    let payload = Payloads::new(1).incompressible(index, len.try_into().unwrap());
+    Batch::new().append([Entry::new(index, 1, payload)]).clone()
+}
+
+fn append(log: &mut Log, len: u64) -> hardlog::Result<()> {
+    log.write(&batch(log, len)).map(drop)
+}
+
+fn try_append(log: &mut Log, len: u64) -> hardlog::Result<()> {
+    log.try_write(&batch(log, len)).map(drop)
+}
+
+/// Repeats `try_write` while the worker makes room.
+fn settle(log: &mut Log, len: u64) -> hardlog::Result<()> {
+    for _ in 0..10 {
+        match try_append(log, len) {
+            Err(Error::WouldBlock) => log.run_worker(Duration::ZERO),
+            result => return result,
+        }
+    }
+    panic!("try_write neither succeeds nor fails");
+}
+
+#[test]
+fn each_write_api_keeps_the_contract_on_a_volume_of_the_formula() {
+    let mut coverage = Coverage::new();
+    for seed in 0..budget(2, 96) {
+        add_coverage(&mut coverage, simulate_admission(seed).unwrap());
+    }
+    assert!(coverage.contains_key("long batches written"), "{coverage:?}");
+    assert!(coverage.contains_key("attempts that would block"), "{coverage:?}");
+    assert!(coverage.contains_key("long batches refused"), "{coverage:?}");
+}
+
+#[test]
+fn try_write_gets_its_room_at_any_pace_whatever_another_group_writes() {
+    for (segment_size, window) in [(64 * MIB, 16 * MIB), (MIB / 4, 16 * MIB), (4 * MIB, 0)] {
+        for (other_len, other_count) in [(0, 0), (100, 1), (100_000, 9)] {
+            let options = manual().segment_size(segment_size).write_window(window);
+            let (_fs, _groups, mut logs) = create(options.batch_max(2 * MIB), None, 2);
+            let is_written = (0..8).any(|_| {
+                (0..other_count).for_each(|_| append(&mut logs[1], other_len).unwrap());
+                let result = try_append(&mut logs[0], MIB);
+                (0..2).for_each(|_| logs[0].run_worker(Duration::from_secs(2)));
+                result.is_ok()
+            });
+            assert!(is_written, "{segment_size}, {window}, {other_count} times {other_len}");
+        }
+    }
+}
+
+#[test]
+fn no_group_starves_while_earlier_ones_fill_the_window_on_every_tick() {
+    let (_fs, _groups, mut logs) = create(manual().write_window(64 * KIB), None, 20);
+    for _ in 0..12 {
+        logs.iter_mut().for_each(|log| drop(try_append(log, 30_000)));
+        logs[0].serve_requests();
+    }
+    assert!(logs.iter().all(|log| log.last_log_index().is_some()));
+}
+
+#[test]
+fn a_reservation_that_its_caller_has_abandoned_refuses_no_other_write() {
+    let (fs, _groups, mut logs) = create(manual().segment_size(4 * MIB), Some(12 * MIB), 2);
+    (0..5).for_each(|_| assert!(matches!(try_append(&mut logs[0], MIB), Err(Error::WouldBlock))));
+    let count = (0..).take_while(|_| append(&mut logs[1], 50_000).is_ok()).count();
+    assert!(fs.free_space().unwrap() < MIB, "{count} batches");
+    let (_fs, _groups, mut logs) = create(manual().segment_size(4 * MIB), Some(12 * MIB), 2);
+    let alone = (0..).take_while(|_| append(&mut logs[1], 50_000).is_ok()).count();
+    assert!(count + 10 >= alone, "{count} batches instead of {alone}");
+}
+
+#[test]
+fn try_write_does_not_remember_a_refusal_after_a_large_trim() {
+    for small_trims in 0..6 {
+        let (_fs, _groups, mut logs) = create(manual().segment_size(MIB), Some(8 * MIB), 2);
+        logs[1].append_commands(1, ["x"; 10]).unwrap();
+        while append(&mut logs[1], 50_000).is_ok() {}
+        for first in 0..=small_trims {
+            logs[1].trim_prefix(2 + first).unwrap();
+            assert!(try_append(&mut logs[0], 400_000).is_err());
+            logs[0].run_worker(Duration::ZERO);
+        }
+        let next = logs[1].next_log_index();
+        logs[1].trim_prefix(next).unwrap();
+        settle(&mut logs[0], 400_000).unwrap_or_else(|e| panic!("{small_trims}: {e}"));
+    }
+}
+
+#[test]
+fn try_write_resumes_as_soon_as_reclamation_can_read_again() {
+    let (fs, _groups, mut logs) = create(manual().segment_size(MIB), Some(8 * MIB), 2);
+    append(&mut logs[1], 1000).unwrap();
+    while append(&mut logs[0], 50_000).is_ok() {}
+    (0..2).for_each(|_| logs[0].run_worker(Duration::from_secs(3)));
+    let when = When::Kind(Call::Read, fs.count(Call::Read));
+    fs.inject(Fault::from_then_on(when, Effect::Fail(EIO)));
+    let next = logs[0].next_log_index();
+    logs[0].trim_prefix(next).unwrap();
+    let refusal = (0..100).find_map(|_| settle(&mut logs[0], 50_000).err());
+    assert!(matches!(refusal, Some(Error::Full { .. })), "{refusal:?}");
+    fs.clear_faults();
+    // The log spaces its reads of an unreadable entry by the real clock.
+    logs[1].at(1).unwrap();
+    settle(&mut logs[0], 50_000).unwrap();
+}
+
+#[test]
+fn groups_and_slots_wait_for_the_reclamation_of_garbage() {
+    let size = StoreSize { live_bytes: MIB, group_count: 1000, slot_bytes: 4100 };
+    let (fs, groups, mut logs) = create(manual(), Some(manual().space_needed(size)), 1);
+    let log = &mut logs[0];
+    while fs.free_space().unwrap() > MIB / 2 {
+        append(log, 50_000).unwrap();
+        log.trim_prefix(log.next_log_index() - 1).unwrap();
+    }
+    groups.add_all(1..1000).unwrap();
+    for round in 0..=u8::MAX {
+        (0..16).for_each(|_| _ = log.save_meta(1, Class::Ordered, &[round; 4000]).unwrap());
+    }
+}
+
+#[test]
+fn a_refused_batch_takes_no_space_from_other_files() {
+    for len in [13 * MIB, 20 * MIB, 30 * MIB] {
+        let (fs, _groups, mut logs) = create(manual(), Some(28 * MIB), 2);
+        append(&mut logs[1], 100).unwrap();
+        let before = fs.used();
+        let peak = Arc::new(AtomicU64::new(0));
+        let recorded = Arc::clone(&peak);
+        fs.on_step(move |fs, _| _ = recorded.fetch_max(fs.used(), SeqCst));
+        assert!(matches!(append(&mut logs[0], len), Err(Error::Full { .. })), "{len}");
+        fs.clear_hook();
+        assert!(peak.load(SeqCst) <= before + MIB / 4, "{len}: {peak:?} after {before}");
+    }
+}
+
+#[test]
+fn refusals_between_small_trims_do_not_scan_the_segments() {
+    let options = manual().segment_size(4 * MIB).compression(true);
+    let (fs, _groups, mut logs) = create(options, Some(8 * MIB), 4);
+    while logs.iter_mut().all(|log| append(log, 4000).is_ok()) {}
+    let before = fs.read_len();
+    for first in 2..12 {
+        logs[0].trim_prefix(first).unwrap();
+        assert!(matches!(append(&mut logs[0], MIB), Err(Error::Full { .. })));
+    }
+    let read = fs.read_len() - before;
+    assert!(read < MIB, "{read} bytes were read");
+}
+
+#[test]
+fn a_vote_becomes_durable_while_an_appender_reclaims_space() {
+    let (start, started) = channel();
+    let (done, is_done) = channel();
+    let armed = Arc::new(Mutex::new(None::<(Sender<()>, Receiver<hardlog::Result<()>>)>));
+    let trap = Arc::clone(&armed);
+    let disk = SimFs::new(1);
+    disk.set_capacity(Some(8 * MIB));
+    // A pass reads the entry that it rewrites without any lock that a vote needs.
+    let fs = Intercepted::new(disk, move |call| {
+        let trap = trap.lock().unwrap().take_if(|_| call == CallKind::Read);
+        if let Some((start, is_done)) = trap {
+            start.send(()).unwrap();
+            is_done.recv_timeout(Duration::from_secs(300)).expect("the vote waits").unwrap();
+        }
+        Ok(())
+    });
+    let groups = Groups::create_on(Arc::new(fs), manual().segment_size(MIB)).unwrap();
+    let [mut busy, mut lagging, mut voter] = [0, 1, 2].map(|key| groups.add(key).unwrap());
+    append(&mut lagging, 1000).unwrap();
+    while append(&mut busy, 50_000).is_ok() {}
+    (0..2).for_each(|_| busy.run_worker(Duration::from_secs(3)));
+    busy.trim_prefix(busy.next_log_index()).unwrap();
+    let voting = std::thread::spawn(move || {
+        started.recv().unwrap();
+        let ticket = voter.save_vote(5, 1).unwrap();
+        done.send(voter.syncer().wait(ticket)).unwrap();
+    });
+    *armed.lock().unwrap() = Some((start, is_done));
+    let appender = busy.appender();
+    (0..40).for_each(|_| _ = appender.commit(vec![7; 50_000]).unwrap());
+    assert!(armed.lock().unwrap().is_none(), "no pass has read an entry");
+    voting.join().unwrap();
+}
