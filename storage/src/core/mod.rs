@@ -205,6 +205,11 @@ impl Core {
         self.writer().space.is_full()
     }
 
+    /// Whether a pass is running, whose rewrites have only the ballast for their space.
+    pub(crate) fn is_in_pass(&self) -> bool {
+        self.writer().space.disk().is_reclaiming()
+    }
+
     /// The length at which a segment is full.
     pub(crate) fn segment_len(&self) -> u64 {
         self.writer().stream.segment_len()
@@ -238,6 +243,11 @@ impl Core {
 impl Writer {
     pub(crate) fn reclaimed(&self) -> Reclaimed {
         Reclaimed { oldest: self.stream.chain()[0].id(), pass_count: self.space.pass_count() }
+    }
+
+    /// Whether work that can wait may take disk space, such as preallocation or a staged rotation.
+    pub(crate) fn allows_upkeep(&self) -> bool {
+        !self.space.is_full() && !self.stream.health.is_halted()
     }
 
     /// The format of the active segment.

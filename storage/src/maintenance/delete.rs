@@ -211,8 +211,12 @@ impl Deleter {
 
     /// Whether obsolete files must be kept for now. A backup's pin is ignored on a full disk, but a
     /// hold (`Groups::hold`) is not.
-    pub(crate) fn is_deferred(&self, is_full: bool) -> bool {
-        self.is_held() || !is_full && self.core.fs.is_pinned()
+    fn is_deferred(&self, is_full: bool) -> bool {
+        if is_full { self.is_held() } else { self.is_held_or_pinned() }
+    }
+
+    pub(crate) fn is_held_or_pinned(&self) -> bool {
+        self.is_held() || self.core.fs.is_pinned()
     }
 
     /// Whether the disk is full, but a segment is being deleted or is about to be. Deletions start
@@ -377,7 +381,7 @@ impl Deleter {
             let _deleting = lock(&self.deleting);
             // A backup notices a deleted file, but would take a shortened one for a shorter log,
             // so its pin counts on a full disk too.
-            if self.is_deferred(false) {
+            if self.is_held_or_pinned() {
                 return;
             }
             if let Err(e) = segment.release_tail(&*self.core.fs, keep) {

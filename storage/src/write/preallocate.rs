@@ -322,12 +322,15 @@ fn claim_piece(core: &Core, idle_after: Option<u64>) -> Option<u64> {
 /// Zero-fills one step of the active segment, if few zeros are left for the writer.
 fn fill_active(core: &Core) -> Result<()> {
     let mut writer = core.writer();
+    if !writer.allows_upkeep() {
+        return Ok(());
+    }
     let Writer { stream, space, .. } = &mut *writer;
     let segment = Arc::clone(stream.active());
     let from = segment.preallocated_len();
     let end = stream.offsets().end();
     let due = stream.segment_len().min(end + stream.reserve() + stream.zero_lead());
-    if from >= due || !stream.fills_active(0) || space.is_full() || stream.health.is_halted() {
+    if from >= due || !stream.fills_active(0) {
         return Ok(());
     }
     let step = stream.zero_step();

@@ -52,7 +52,7 @@ impl SealedEntries {
         let mut planned = None;
         let writer = lock_for_rewrite(rotation, |writer| {
             // On a full disk, the batch could take the segment reserve, as rewrites may.
-            if writer.space.is_full() {
+            if !writer.allows_upkeep() {
                 return Ok(None);
             }
             if !planned.as_ref().is_some_and(|batch| write.is_unchanged_since(batch)) {

@@ -123,7 +123,7 @@ impl Progress {
             && let Some(segment) =
                 self.file(core).filter(|it| it.header.encoding == Encoding::Packed)
             && let Some(sealed) = segment.sealed()
-            && (core.is_full() || self.written >= sealed.len / BY_GROUP_DIVISOR)
+            && (core.is_in_pass() || self.written >= sealed.len / BY_GROUP_DIVISOR)
         {
             self.scanned = None;
             let keep_going = || !core.worker_wake.is_stopped();
@@ -223,7 +223,7 @@ impl Rewriter {
 
     /// The most bytes that the next batch rewrites. On a full disk, it must fit in the ballast.
     fn batch_len(&self, core: &Core) -> u64 {
-        let is_large = self.is_behind && !core.is_full();
+        let is_large = self.is_behind && !core.is_in_pass();
         // A batch can exceed this length, and needs a new segment if it exceeds `batch_max` too.
         let len = if is_large { BATCH.max(core.options.batch_max / 4) } else { BATCH };
         len.min(core.options.segment_size / BATCH_DIVISOR)
@@ -254,15 +254,15 @@ impl Rewriter {
                 tracing::warn!(segment = from, "failed to rewrite a segment: {entry}");
             }
         }
-        let is_full = core.is_full();
-        if attempts.tries < TRIES || !(is_full || Usage::measure(core).is_behind()) {
+        let is_in_pass = core.is_in_pass();
+        if attempts.tries < TRIES || !(is_in_pass || Usage::measure(core).is_behind()) {
             return Ok(0);
         }
         // The live copy of a refilled entry can be in another segment.
         let segment_of = |faulty: &FaultRecord| faulty.segment().unwrap_or(from);
         // Skip the quarantine on a full disk: the quarantined file would keep occupying the space
         // that this rewrite is meant to free.
-        if !is_full {
+        if !is_in_pass {
             let faults =
                 live_ranges(core, from, 0).filter_map(|(log, _, live)| log.read_fault(live.start));
             let segments: BTreeSet<SegmentId> = faults.map(|faulty| segment_of(&faulty)).collect();

@@ -34,7 +34,7 @@ impl Reclaimer<'_> {
         if rate.is_none() && !pacer.is_shrinking {
             return Ok(());
         }
-        if core.is_full() || core.health.is_halted() || self.deleter.is_deferred(false) {
+        if !core.writer().allows_upkeep() || self.deleter.is_held_or_pinned() {
             pacer.is_shrinking = false;
             return Ok(());
         }

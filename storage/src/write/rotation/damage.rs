@@ -17,7 +17,7 @@ impl Rotation {
     pub(crate) fn mark_damaged(&self) {
         let has_urgent = !self.core.read_shared.damaged_segments.urgent().is_empty();
         // Only a refill is worth an attempt to create a segment on a full or failing disk.
-        if has_urgent && !self.core.is_full() && !self.core.health.is_halted() {
+        if has_urgent && self.core.writer().allows_upkeep() {
             self.core.report("record damage", self.record_urgent_damage());
         }
         self.core.report("flag index files", self.indexes.update_flags());

@@ -75,7 +75,7 @@ impl Stager {
     fn can_stage(&self, writer: &Writer) -> bool {
         writer.stream.rotation_lead() > 0
             && self.attempted.load(Ordering::Relaxed) != writer.stream.active().id()
-            && writer.is_writable()
+            && writer.allows_upkeep()
     }
 
     fn is_due(&self, writer: &Writer) -> bool {
@@ -85,13 +85,9 @@ impl Stager {
 }
 
 impl Writer {
-    fn is_writable(&self) -> bool {
-        !self.stream.health.is_halted() && !self.space.is_full()
-    }
-
     /// The tail of the staged rotation, unless nothing is left but to cancel it.
     pub(in crate::write) fn live_tail(&mut self) -> Option<&mut StagedTail> {
-        if !self.is_writable() || !self.space.file_pool.staged.exists() {
+        if !self.allows_upkeep() || !self.space.file_pool.staged.exists() {
             // The pool releases the staged file when the disk needs its space.
             return None;
         }

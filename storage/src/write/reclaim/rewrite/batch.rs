@@ -130,7 +130,7 @@ impl RewriteBatch {
         let len = |all: &VecDeque<Self>| all.iter().map(|batch| batch.bytes.len()).sum::<usize>();
         let by_group = all(window.by_group())?;
         // While the disk has room, a small gain does not repay compressing everything twice.
-        if !core.is_full() && len(&by_group) as u64 <= window.len + window.len / GROWTH_DIVISOR {
+        if !core.is_in_pass() && len(&by_group) as u64 <= window.len + window.len / GROWTH_DIVISOR {
             return Ok(by_group);
         }
         Ok(cmp::min_by_key(by_group, all(window.batches)?, len))
