@@ -7,7 +7,7 @@
 //! time at which it began.
 
 use super::{
-    AssessedSegment, Assessment, Depth, IndexTrust, IndexUse, Request,
+    AssessedSegment, Assessment, Depth, IndexUse, Request,
     chain::{ChainBreak, ChainWalk, Link, Mismatch, OlderEntries, Writers, end_without_successor},
     contents::GroupContents,
     defect::{Defect, Scope},
@@ -59,7 +59,7 @@ pub(super) fn discover(
     Some(Chain { segments, newest })
 }
 
-/// Decides which index files the replay may follow. An open that finds a group corrupt rebuilds such
+/// Decides whether the replay may follow index files. An open that finds a group corrupt rebuilds such
 /// a file from the damaged segment, so the `newest` segment must show that this has not happened.
 /// No index file makes up for a lost segment.
 fn trust_indexes(chain: &mut [AssessedSegment], newest: Option<&SegmentScan>, is_lost: bool) {
@@ -71,20 +71,8 @@ fn trust_indexes(chain: &mut [AssessedSegment], newest: Option<&SegmentScan>, is
     let is_sound = !is_lost
         && newest.is_some_and(has_sound_groups)
         && sealed.iter().all(|segment| segment.has_successor);
-    let with_state = newest.filter(|it| it.groups.get(&0).is_some_and(|it| it.initial.is_some()));
     for segment in sealed {
-        let has_no_cause = |scan: &SegmentScan| {
-            scan.recorded_corrupt.values().all(|cause| cause.segment != segment.header.id)
-        };
-        // A lost successor may have replaced entries that the file still lists.
-        let may_be_followed = segment.has_successor && segment.index.needs_search();
-        segment.index_trust = Some(if is_sound {
-            IndexTrust::Yes
-        } else if may_be_followed && with_state.is_some_and(has_no_cause) {
-            IndexTrust::WithState
-        } else {
-            IndexTrust::No
-        });
+        segment.is_index_trusted = Some(is_sound);
     }
 }
 

@@ -132,14 +132,8 @@ impl RowCheck {
     }
 }
 
-/// The result of comparing a segment with its index file.
-pub(super) struct CheckedRows {
-    pub(super) losses: IndexedLosses,
-    pub(super) has_state: bool,
-}
-
 /// Walks the segment. Returns `None` if its end or a part of its index file is lost.
-pub(super) fn check_rows(fs: &dyn Fs, segment: &AssessedSegment) -> Result<Option<CheckedRows>> {
+pub(super) fn check_rows(fs: &dyn Fs, segment: &AssessedSegment) -> Result<Option<IndexedLosses>> {
     if segment.index == IndexUse::None {
         return Ok(None);
     }
@@ -175,13 +169,11 @@ pub(super) fn check_rows(fs: &dyn Fs, segment: &AssessedSegment) -> Result<Optio
             }
         }
     };
-    let mut has_state = true;
     let walked = file.walk(Some(sealed.sealed_len), WalkChecks::Thorough, |event| {
         match event {
             WalkEvent::Batch(at, _, changes) => observe(at.offset, &changes),
             // The scan reports corrupt payloads and slot values itself.
             WalkEvent::BadBody(bad) => observe(bad.at.offset, &bad.changes),
-            WalkEvent::Gap(gap) => has_state &= !gap.in_state,
             _ => {}
         }
         ControlFlow::Continue(())
@@ -194,5 +186,5 @@ pub(super) fn check_rows(fs: &dyn Fs, segment: &AssessedSegment) -> Result<Optio
     for (number, check) in checks {
         losses.insert(number, check.into_loss(&file, &readable)?);
     }
-    Ok(Some(CheckedRows { losses, has_state }))
+    Ok(Some(losses))
 }

@@ -152,8 +152,9 @@ pub(crate) struct AssessedSegment {
     pub(crate) index: IndexUse,
     /// The index file is valid, as far as it was read.
     pub(crate) has_valid_index: bool,
-    /// When the replay may follow the index file. It takes this at the first damage.
-    index_trust: Option<IndexTrust>,
+    /// Whether the index file is known to have been written from the undamaged log, and to account
+    /// for every missing batch. The replay takes this at the first damage.
+    is_index_trusted: Option<bool>,
     /// What each group has lost in unreadable batches, according to the index file.
     indexed_losses: Option<IndexedLosses>,
     /// The replay takes `indexed_losses` to be all that was lost.
@@ -172,16 +173,6 @@ pub(crate) struct AssessedSegment {
     pub(crate) counts: Option<Contents>,
     /// The contents for group 0 and for each group whose entries the segment changes.
     pub(crate) groups: BTreeMap<GroupNumber, GroupContents>,
-}
-
-/// Whether an index file is known to have been written from the undamaged log, and to account for
-/// every batch that the replay of its segment finds missing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum IndexTrust {
-    No,
-    /// Only the segment's State can show that no earlier batch is missing too.
-    WithState,
-    Yes,
 }
 
 impl<'a> Request<'a> {
@@ -247,7 +238,7 @@ impl AssessedSegment {
             is_cut_off: false,
             index: IndexUse::None,
             has_valid_index: false,
-            index_trust: None,
+            is_index_trusted: None,
             indexed_losses: None,
             follows_index: false,
             sealed_len,

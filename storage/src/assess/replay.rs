@@ -14,14 +14,14 @@ mod ending;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    AssessedLog, AssessedSegment, Assessment, Depth, IndexTrust, IndexUse, Request,
+    AssessedLog, AssessedSegment, Assessment, Depth, IndexUse, Request,
     chain::Writers,
     contents::GroupContents,
     defect::Defect,
     discover::{Chain, NewestSegment},
     finding::ReadFailure,
     group::{GapSite, HiddenHardState},
-    indexed_gaps::{CheckedRows, check_rows},
+    indexed_gaps::check_rows,
     prefetch::{Prefetcher, with_prefetch},
     records::{DEFECTS_MAX, SegmentScan, cut_short},
     site::Site,
@@ -327,13 +327,11 @@ impl<'a> SegmentReplay<'a> {
 
     /// Learns from the index file what a damaged segment has lost. Only the first call reads.
     fn consult_index(&mut self) {
-        let Some(trust) = self.segment.index_trust.take() else { return };
+        let Some(is_trusted) = self.segment.is_index_trusted.take() else { return };
         let fs = self.request.fs;
-        let checked = self.store.troubles.value(fs, check_rows(fs, &self.segment)).flatten();
-        let Some(CheckedRows { losses, has_state }) = checked else { return };
-        self.segment.indexed_losses = Some(losses);
-        self.segment.follows_index =
-            trust == IndexTrust::Yes || trust == IndexTrust::WithState && has_state;
+        let losses = self.store.troubles.value(fs, check_rows(fs, &self.segment)).flatten();
+        self.segment.follows_index = is_trusted && losses.is_some();
+        self.segment.indexed_losses = losses;
     }
 
     fn locate_lost_rewrites(&mut self) {
