@@ -22,7 +22,7 @@ use crate::{
         hard_state::GroupHardState,
         state::LogState,
     },
-    entry::{Index, Term},
+    entry::Index,
     error::Reason,
     fs::overlay::RootFiles,
     hard_state::data_loss::DataLoss,
@@ -436,12 +436,6 @@ impl AssessedLog {
         } else {
             self.ledger.confirm_term(state.hard_state.term);
         }
-    }
-
-    /// Returns the latest term that the hard state or an entry shows.
-    pub(crate) fn latest_term(&self) -> Term {
-        let state = &self.ledger.state;
-        state.hard_state.term.max(state.last_term())
     }
 
     /// Returns the commit index that the log ends with, wherever it is stored.

@@ -211,32 +211,7 @@ impl LogPlanner<'_> {
     }
 
     fn plan(&self) -> Result<LogPlan, RepairError> {
-        let direct = self.plan_from(Cow::Borrowed(self.ours.log));
-        self.confirm_new_mark(self.resolve(Scope::Any, direct)?)
-    }
-
-    /// Plans without trusting the uncommitted entries, which the salvage has kept although the
-    /// leader of a lost term may have replaced them.
-    fn plan_with_doubted_tail(&self) -> Result<LogPlan, RepairError> {
-        let mut log = self.ours.log.clone();
-        log.ledger.add_gap();
-        self.plan_from(Cow::Owned(log))
-    }
-
-    /// Returns whether the replica has committed its entry at `index` and ends with a later
-    /// leader, which the lost tail may have recorded.
-    fn was_replaced_in_lost_term(&self, index: Index) -> bool {
-        let ours = self.ours.log;
-        let is_later = |theirs: LogSource<'_>| {
-            let state = &theirs.log.ledger.state;
-            // Tags distinguish several leaders of one term.
-            let may_share_term =
-                state.last.is_some_and(|last| theirs.log.ledger.tags().leader_tag(last) != 0);
-            theirs.log.has_committed(index)
-                && (state.last_term() > ours.latest_term()
-                    || may_share_term && state.last_term() == ours.latest_term())
-        };
-        ours.hidden.vote && ours.ledger.is_end_lost && self.theirs.is_some_and(is_later)
+        self.confirm_new_mark(self.resolve(Scope::Any, self.plan_direct())?)
     }
 
     /// Returns a planner for an edited copy of the salvaged local log.
@@ -244,8 +219,9 @@ impl LogPlanner<'_> {
         LogPlanner { ours: LogSource { log, ..self.ours }, ..*self }
     }
 
-    /// Plans with `log` in place of the salvaged local log.
-    fn plan_from(&self, mut log: Cow<'_, AssessedLog>) -> Result<LogPlan, RepairError> {
+    /// Keeps the usable local entries, and copies the others from the replica.
+    fn plan_direct(&self) -> Result<LogPlan, RepairError> {
+        let mut log = Cow::Borrowed(self.ours.log);
         let mut staged_end = None;
         if self.peer_slots.is_some()
             && let Some(staged) = self.theirs

@@ -8,7 +8,7 @@
 //! INVARIANT: the fallback keeps at least the entries that the plan without it keeps, apart from
 //! those that the new snapshot covers or contradicts.
 
-use std::{borrow::Cow, ops::RangeInclusive};
+use std::ops::RangeInclusive;
 
 use super::{LogPlan, LogPlanner, Scope};
 use crate::{
@@ -166,7 +166,7 @@ impl LogPlanner<'_> {
         let mut log = theirs.log.clone();
         truncate(&mut log.ledger, index);
         let planner = LogPlanner { theirs: Some(LogSource { log: &log, ..theirs }), ..*self };
-        let own = planner.plan_from(Cow::Borrowed(self.ours.log))?;
+        let own = planner.plan_direct()?;
         // Only a snapshot of shared entries leaves the local ones from `index` on in place.
         let is_snapshot_shared = log.ledger.state.mark.is_some_and(|mark| mark.id.index < index);
         let plan = if is_snapshot_shared { planner.improve(Scope::Any, own)? } else { own };

@@ -35,13 +35,7 @@ struct Resolution {
     plan: fn(&LogPlanner<'_>, Index) -> Result<Option<LogPlan>, RepairError>,
 }
 
-const RESOLUTIONS: [Resolution; 4] = [
-    Resolution {
-        name: "doubt the entries that a lost term may have replaced",
-        scope: Scope::Any,
-        applies: |it, index| Ok(it.was_replaced_in_lost_term(index)),
-        plan: |it, _| it.plan_with_doubted_tail().map(Some),
-    },
+const RESOLUTIONS: [Resolution; 3] = [
     Resolution {
         name: "use the replica only up to the divergence",
         scope: Scope::Any,
