@@ -136,11 +136,7 @@ impl Wanted<'_> {
     /// Returns the wanted part of each range of the ledger.
     pub(crate) fn ranges(&self) -> impl Iterator<Item = EntryRange> {
         let (first, last) = self.indexes.clone().into_inner();
-        let ranges = &self.source.log.ledger.ranges;
-        let from = ranges.partition_point(|range| range.last < first);
-        let parts =
-            ranges[from..].iter().map(move |it| it.part(it.first.max(first), it.last.min(last)));
-        parts.take_while(|part| part.first <= part.last)
+        self.source.log.ledger.parts(first..last.saturating_add(1))
     }
 }
 

@@ -450,12 +450,8 @@ impl AssessedLog {
 
     /// Returns the segments that hold the intact entries up to and including `last`.
     pub(crate) fn segments_up_to(&self, last: Index) -> BTreeSet<SegmentId> {
-        let ranges = self.ledger.ranges.iter().take_while(|range| range.first <= last);
-        let segments = ranges.filter_map(|range| match range.status {
-            EntryStatus::Intact { location, .. } => Some(location.segment),
-            EntryStatus::BadPayload { .. } | EntryStatus::Missing => None,
-        });
-        segments.collect()
+        let intact = self.ledger.parts(0..last.saturating_add(1)).filter(|it| it.is_intact());
+        intact.filter_map(|range| Some(range.status.location()?.segment)).collect()
     }
 
     /// Returns a commit index that covers no entry that a lost batch may have replaced.

@@ -125,6 +125,14 @@ impl Ledger {
         self.ranges.get(at).filter(|range| range.first <= index)
     }
 
+    /// Returns the part of each range that lies within `indexes`.
+    pub(crate) fn parts(&self, indexes: Range<Index>) -> impl Iterator<Item = EntryRange> {
+        let Range { start, end } = indexes;
+        let from = self.ranges.partition_point(|range| range.last < start);
+        let ranges = self.ranges[from..].iter().take_while(move |it| it.first.max(start) < end);
+        ranges.map(move |it| it.part(it.first.max(start), it.last.min(end - 1)))
+    }
+
     pub(crate) fn id(&self, index: Index) -> Option<EntryId> {
         self.range_at(index)?.status.id(index)
     }
@@ -240,12 +248,10 @@ impl Ledger {
 
     /// Returns whether one of `indexes` is live, not lone, and not written again after `segment`.
     pub(super) fn has_written_by(&self, indexes: Range<Index>, segment: SegmentId) -> bool {
-        let from = self.ranges.partition_point(|range| range.last < indexes.start);
-        let mut ranges = self.ranges[from..].iter().take_while(|range| range.first < indexes.end);
         let written_in = |range: &EntryRange| {
             range.status.location().map_or(range.home.segment, |it| it.segment)
         };
-        !indexes.is_empty() && ranges.any(|range| written_in(range) <= segment && !range.is_lone())
+        self.parts(indexes).any(|range| written_in(&range) <= segment && !range.is_lone())
     }
 
     /// Joins old ranges that differ only in their ids, so that their number does not grow with the
@@ -312,7 +318,9 @@ impl Ledger {
         self.start_new_range = true;
     }
 
-    fn truncate(&mut self, from: Index) {
+    /// Drops the entries from `from` on. Unlike a replayed truncation, this does not show where the
+    /// log ends, so it can repeat a lost one.
+    pub(crate) fn truncate(&mut self, from: Index) {
         self.start_new_range = true;
         if from >= self.state.next {
             return;

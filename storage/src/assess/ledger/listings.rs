@@ -57,17 +57,9 @@ impl Ledger {
     /// `gap`. An open looks for them there, whatever older segments hold.
     pub(crate) fn locate_lost_rewrites(&mut self, listing: &GroupListing, gap: Site) {
         for run in &listing.index.rewritten {
-            let from = self.ranges.partition_point(|range| range.last < run.first.index);
-            let ranges = self.ranges[from..].iter().take_while(|range| range.first < run.next);
-            let lost = ranges.filter(|range| range.home.segment < gap.segment);
-            let moved = |range: &EntryRange| EntryRange {
-                first: range.first.max(run.first.index),
-                last: range.last.min(run.next - 1),
-                home: gap,
-                ..*range
-            };
-            let moved: Vec<_> = lost.map(moved).filter(|range| range.first <= range.last).collect();
-            moved.into_iter().for_each(|range| self.put(range));
+            let parts = self.parts(run.first.index..run.next);
+            let lost: Vec<_> = parts.filter(|range| range.home.segment < gap.segment).collect();
+            lost.into_iter().for_each(|range| self.put(EntryRange { home: gap, ..range }));
         }
     }
 

@@ -4,7 +4,7 @@
 use super::{EntryStatus, Ledger, accept::anchor};
 use crate::{
     batch::{BATCH_HEADER_LEN, change::Change, entry_len},
-    entry::{EntryId, Index},
+    entry::EntryId,
     layout::SegmentId,
     snapshot::continuity::KnownId,
 };
@@ -26,11 +26,6 @@ impl Ledger {
         self.is_end_lost
             && anchor(self, id.index).is_none()
             && (last.term < id.term || self.id(id.index).is_some_and(is_replaced))
-    }
-
-    /// Repeats a lost truncation. Unlike a readable one, it does not show where the log ends.
-    pub(crate) fn repeat_truncation(&mut self, from: Index) {
-        self.truncate(from);
     }
 
     /// Records that a single log has lost batches of at most `len` bytes in all.

@@ -242,7 +242,7 @@ impl LogPlanner<'_> {
         let replaced_from = self.find_lost_truncation(&log.ledger, &merged);
         if replaced_from.is_some() {
             end = merged.end;
-            log.to_mut().ledger.repeat_truncation(end);
+            log.to_mut().ledger.truncate(end);
         }
         let planner = self.with_log(&log);
         let plan = LogPlan { confirmed_suspect, replaced_from, ..planner.plan_up_to(end, merged)? };
@@ -459,12 +459,11 @@ impl LogPlanner<'_> {
     /// Describes the loss of the entries `first..=last`. `None` stands for an unknown end.
     fn loss(&self, first: Index, last: Option<Index>) -> Loss {
         let log = self.ours.log;
-        let count = |from: Index, to: Index| {
-            to.min(last.unwrap_or(Index::MAX)).saturating_add(1).saturating_sub(from.max(first))
-        };
-        let intact = log.ledger.ranges.iter().filter(|range| range.is_intact());
-        let complete = intact.map(|range| count(range.first, range.last)).sum();
-        Loss { first, last, complete, committed: count(0, log.commit_seen) }
+        let end = last.unwrap_or(Index::MAX).saturating_add(1);
+        let intact = log.ledger.parts(first..end).filter(|range| range.is_intact());
+        let complete = intact.map(|range| range.count()).sum();
+        let committed = end.min(log.commit_seen.saturating_add(1)).saturating_sub(first);
+        Loss { first, last, complete, committed }
     }
 
     /// Returns whether a repair from peers may leave an ordered slot at an older value, and the
