@@ -28,12 +28,11 @@ use crate::{
     open::{preserved::preserve, report::RecoveryReport},
     options::Options,
     repair::{
-        Plan, Refusal, RepairError, RepairOptions, RepairRequest, Step,
+        Loss, Plan, Refusal, RepairError, RepairOptions, RepairRequest, Step,
         backup::{Destination, Linker, backup, check_free_space, quarantine_with_note},
         build::SegmentWriter,
-        check::Check,
         copy::copy_groups,
-        opened::{open_and_refill, open_once},
+        opened::open_once,
         plan::{LogPlan, PlanMode, RepairWork, SegmentSpec, findings_by_file},
         salvage::LogSource,
     },
@@ -119,10 +118,10 @@ impl RepairRequest<'_> {
         let mut plan = self.plan_with(&*device, options, PlanMode::default())?;
         check_preconditions(&plan, how)?;
         let lock = execute(&device, &self.repair_options, &plan, how)?;
-        let opened = plan.work.as_deref().map(|work| match work.refills.is_empty() {
-            true => open_once(fs, work, options, lock),
-            // The log must see the damage that the plan has seen, in order to record it.
-            false => open_and_refill(&device, (work, self.repair_options.replica), options, lock),
+        let opened = plan.work.as_deref().map(|work| {
+            // The log must see the damage that the plan has seen, in order to record a refill.
+            let fs = if work.refills.is_empty() { fs } else { &device };
+            open_once(fs, work, self.repair_options.replica, options, lock)
         });
         let opened = opened.transpose()?;
         // No later open repeats this report.
@@ -145,7 +144,7 @@ pub(crate) fn execute(
     let Some(work) = &plan.work else { return Ok(lock) };
     let found = list_files(&**fs)?;
     // Planning ran without the lock. An open in the meantime would have created a new segment.
-    if found.segments.keys().next_back() != work.newest.as_ref() {
+    if found.segments.keys().next_back() != Some(&work.local.headers.newest) {
         let given = plan.digest.clone();
         return Err(Refusal::PlanChanged { given, now: "unknown".to_owned() }.into());
     }
@@ -213,16 +212,14 @@ fn check_preconditions(plan: &Plan, how: &ApplyOptions<'_>) -> Result<(), Refusa
         return Err(Refusal::Hopeless(why.clone()));
     }
     let planned = plan.to_accept();
-    let range = || planned.map_or_else(|| "nothing".to_owned(), super::Loss::range);
+    let range = || planned.map_or_else(|| "nothing".to_owned(), Loss::range);
     match (planned, &how.accept) {
         (None, None) => Ok(()),
         (Some(loss), Some(accepted)) if loss.is(accepted) => Ok(()),
         (Some(_), None) => Err(Refusal::LossNotAccepted(range())),
         (_, Some(accepted)) => {
-            let low = accepted.start();
-            let high = accepted.end();
-            let given =
-                if *high == Index::MAX { format!("{low}..") } else { format!("{low}..{high}") };
+            let last = Some(*accepted.end()).filter(|last| *last < Index::MAX);
+            let given = Loss { first: *accepted.start(), last, complete: 0, committed: 0 }.range();
             Err(Refusal::OtherLoss { planned: range(), given })
         }
     }
@@ -290,11 +287,12 @@ impl Rebuild<'_> {
         let stores = self.work.replica.iter().chain([local]);
         let limits = stores.flat_map(|store| &store.segments).map(|old| old.header.batch_max);
         spec.header.batch_max = limits.fold(BATCH_MAX_FLOOR, u64::max);
+        let has_groups = spec.header.confines_damage();
         let mut names = Vec::new();
         while names.is_empty() || spec.logs.iter().any(|log| !log.sources.is_empty()) {
             let rows = spec.state_rows(local)?;
             debug_assert!(
-                !spec.resets_logs || rows.iter().map(|row| &row.number).eq(local.logs.keys()),
+                !has_groups || rows.iter().map(|row| &row.number).eq(local.logs.keys()),
                 "the new segment must keep all {} groups, but has {} rows",
                 local.logs.len(),
                 rows.len()
@@ -307,7 +305,9 @@ impl Rebuild<'_> {
             for log in &mut spec.logs {
                 if let Some(from) = log.truncation() {
                     writer.write(log.new_number, Op::TruncateFrom(from))?;
-                } else if spec.resets_logs {
+                } else if has_groups {
+                    // The kept segments may be damaged, and may hold entries whose truncation was
+                    // in a lost batch.
                     let LogState { first, prev, hard_state, .. } = log.state;
                     writer.write(log.new_number, Op::Reset { first, prev })?;
                     // A reset raises the commit index to `prev`, which a trim does not.
@@ -321,11 +321,11 @@ impl Rebuild<'_> {
             spec.header.predecessor = Some(writer.finish()?);
             spec.header.id += 1;
         }
-        Check { plan: self.plan, work: self.work, from: self.from, to: &**self.to }.run(&names)?;
+        self.check(&names)?;
         Ok(rename_segments(&**self.to, &names)?)
     }
 
-    fn in_replica(&self, log: &LogPlan) -> Option<LogSource<'_>> {
+    pub(super) fn in_replica(&self, log: &LogPlan) -> Option<LogSource<'_>> {
         let store = self.work.replica.as_ref()?;
         Some(LogSource::new(self.replica?, store, store.logs.get(&log.replica_number?)?))
     }

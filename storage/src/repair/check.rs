@@ -26,36 +26,29 @@ use crate::{
     entry::Index,
     error::Result,
     fs::{
-        Dir, Fs, Kind,
+        Dir, Kind,
         overlay::{Overlay, RootFiles},
     },
     layout::{Classified, classify},
     repair::{
-        Plan, Refusal, RepairError, Step,
+        Refusal, RepairError, Step,
+        apply::Rebuild,
         plan::{LogPlan, RepairWork},
         salvage::{LogSource, read_store},
     },
 };
 
-/// The directories of a repair. `to` is `from` for a repair in place.
-pub(super) struct Check<'a> {
-    pub(super) plan: &'a Plan,
-    pub(super) work: &'a RepairWork,
-    pub(super) from: &'a dyn Fs,
-    pub(super) to: &'a dyn Fs,
-}
-
 /// Entries that the repair has written again, in the old and in the new log.
 type Moved<'a> = Vec<[Wanted<'a>; 2]>;
 
-impl Check<'_> {
+impl Rebuild<'_> {
     /// Checks the directory that results if the segments `staged` are moved out of `tmp/`.
     ///
     /// # Errors
     /// `Refused` if a requirement is not met; `Io`.
-    pub(super) fn run(&self, staged: &[String]) -> Result<(), RepairError> {
+    pub(super) fn check(&self, staged: &[String]) -> Result<(), RepairError> {
         let RepairWork { local, write: Some(spec), .. } = self.work else { return Ok(()) };
-        let fs = &Overlay { fs: self.to, files: &self.files_after(staged)? };
+        let fs = &Overlay { fs: &**self.to, files: &self.files_after(staged)? };
         let store = &read_store(fs, &local.codec)?;
         let rebuilt = spec.logs.iter().map(|log| (log.number, log.new_number, Some(log)));
         let copied = spec.copied.iter().map(|&number| (number, number, None));
@@ -75,7 +68,8 @@ impl Check<'_> {
 
     fn files_after(&self, staged: &[String]) -> Result<RootFiles> {
         let mut files = RootFiles::new();
-        for file in list(self.to, Dir::Root)?.into_iter().filter(|file| file.kind == Kind::File) {
+        for file in list(&**self.to, Dir::Root)?.into_iter().filter(|file| file.kind == Kind::File)
+        {
             if let Classified::Segment(_) | Classified::Index(_) = classify(Dir::Root, &file.name) {
                 files.insert(file.name.clone(), (Dir::Root, file.name));
             }
@@ -121,8 +115,7 @@ impl Check<'_> {
         if (ledger.state.first, ledger.state.next, ledger.first_unusable()) != (first, next, next) {
             return Some(format!("not hold the planned entries from {first} to before {next}"));
         }
-        let theirs = self.work.replica.as_ref().zip(planned.replica_number);
-        let replica = theirs.map(|(store, number)| &store.logs[&number].ledger);
+        let replica = self.in_replica(planned).map(|theirs| &theirs.log.ledger);
         let mut ours = Cow::Borrowed(&old.log.ledger);
         if let Some(id) = planned.confirmed_suspect {
             ours.to_mut().confirm_through(id);

@@ -32,33 +32,25 @@ use crate::{
     },
 };
 
-/// Opens and closes the directory that `work` has produced, which runs normal recovery. Takes over
-/// the repair's `lock`, so that no other process opens the log before the comparison.
+/// Opens the directory that `work` has produced, which runs normal recovery, writes its refills from
+/// `replica`, and closes it. Takes over the repair's `lock`, so that no other process opens the log
+/// before the comparison.
 ///
 /// # Errors
 /// `Diverged` if a log is not as planned; as [`Groups::open_on`].
 pub(super) fn open_once(
     fs: &Arc<dyn Fs>,
     work: &RepairWork,
+    replica: Option<&dyn Fs>,
     options: &Options,
     lock: Box<dyn Any + Send + Sync>,
 ) -> Result<RecoveryReport, RepairError> {
-    let options = offline_options(&work.local.codec.encoding(), options);
-    let (groups, report) = Groups::open_locked(Arc::clone(fs), options.clone(), lock)?;
-    compare_and_close(fs, work, options, groups).map(|()| report)
-}
-
-/// Like [`open_once`], and writes the refills of `work` before the comparison.
-pub(super) fn open_and_refill(
-    fs: &Arc<dyn Fs>,
-    (work, replica): (&RepairWork, Option<&dyn Fs>),
-    options: &Options,
-    lock: Box<dyn Any + Send + Sync>,
-) -> Result<RecoveryReport, RepairError> {
-    let mut options =
-        offline_options(&work.local.codec.encoding(), options).on_damage(OnDamage::Faulty);
-    // A longer pool could take the space that the plan has counted on.
-    options.open_arguments.keeps_rewrite_pool = true;
+    let mut options = offline_options(&work.local.codec.encoding(), options);
+    if !work.refills.is_empty() {
+        options = options.on_damage(OnDamage::Faulty);
+        // A longer pool could take the space that the plan has counted on.
+        options.open_arguments.keeps_rewrite_pool = true;
+    }
     let (groups, report) = Groups::open_locked(Arc::clone(fs), options.clone(), lock)?;
     let mut logs = BTreeMap::new();
     for &LogPlan { key, .. } in &work.refills {
@@ -70,15 +62,6 @@ pub(super) fn open_and_refill(
         log.write_large(Batch::new().refill(entry)).map(drop)
     })?;
     drop(logs);
-    compare_and_close(fs, work, options, groups).map(|()| report)
-}
-
-fn compare_and_close(
-    fs: &Arc<dyn Fs>,
-    work: &RepairWork,
-    options: Options,
-    groups: Groups,
-) -> Result<(), RepairError> {
     let mut differences = Vec::new();
     for planned in planned_logs(work) {
         let log = planned.key.map_or_else(|| groups.default_log(), |key| groups.get(key));
@@ -91,7 +74,7 @@ fn compare_and_close(
         });
     }
     groups.close()?;
-    if differences.is_empty() { Ok(()) } else { Err(diverged(fs, options, &differences)) }
+    if differences.is_empty() { Ok(report) } else { Err(diverged(fs, options, &differences)) }
 }
 
 /// Opens the single log that `work` has produced, for the application.

@@ -62,14 +62,12 @@ pub(crate) struct RepairWork {
     pub(crate) write: Option<SegmentSpec>,
     /// The logs whose `sources` are refilled after the open, in place of a new segment.
     pub(crate) refills: Vec<LogPlan>,
-    /// The newest segment at planning time, used to detect a concurrent open.
-    pub(crate) newest: Option<SegmentId>,
 }
 
 impl fmt::Debug for RepairWork {
     /// Omits the salvaged states, which hold the application's data.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RepairWork").field("newest", &self.newest).finish_non_exhaustive()
+        f.debug_struct("RepairWork").finish_non_exhaustive()
     }
 }
 
@@ -155,8 +153,7 @@ impl RepairRequest<'_> {
                     is_truncated,
                 };
                 if let Some(work) = planner.run(&mut plan)? {
-                    let newest = inventory.segments.keys().next_back().copied();
-                    plan.work = Some(Box::new(RepairWork { local, newest, ..work }));
+                    plan.work = Some(Box::new(RepairWork { local, ..work }));
                 }
             }
             None => {
@@ -208,8 +205,7 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    /// Fills in `plan`. Returns the work to do, if any. The caller fills in its fields `local` and
-    /// `newest`.
+    /// Fills in `plan`. Returns the work to do, if any. The caller fills in its field `local`.
     fn run(&self, plan: &mut Plan) -> Result<Option<RepairWork>, RepairError> {
         let LogSource { store, log, .. } = self.selected;
         let diagnosis = &self.diagnosis;
@@ -494,10 +490,8 @@ impl Plan {
 
     /// Returns a plan that reports the findings and changes nothing.
     fn unchanged(report: &VerifyReport, group: Option<u64>) -> Result<Self> {
-        if let Some(ReadFailure::NewerFormat { file, found, supported }) = report.troubles.first() {
-            let path = file.clone();
-            let found = found.clone();
-            let supported = supported.clone();
+        let trouble = report.troubles.first().cloned();
+        if let Some(ReadFailure::NewerFormat { file: path, found, supported }) = trouble {
             return Err(Error::NewerFormat { path, found, supported });
         }
         Ok(Self {

@@ -90,20 +90,13 @@ impl RepairRequest<'_> {
             needed = needed.saturating_add(open(FileLocation::new(from, dir_of(name), name))?.1);
         }
         check_free_space(&**to, needed)?;
-        for name in &quarantined {
-            copy(
-                FileLocation::new(from, dir_of(name), name),
-                FileLocation::new(&**to, Dir::Quarantine, name),
-                None,
-            )?;
-        }
-        for file in snapshots {
-            let name = snapshot_name(file.id.index, file.id.term);
-            copy(
-                FileLocation::new(from, Dir::Snapshots, &file.name),
-                FileLocation::new(&**to, Dir::Snapshots, &name),
-                None,
-            )?;
+        let damaged = quarantined.iter().map(|name| (name, Dir::Quarantine, name.clone()));
+        let usable = snapshots
+            .iter()
+            .map(|file| (&file.name, Dir::Snapshots, snapshot_name(file.id.index, file.id.term)));
+        for (name, dir, new_name) in damaged.chain(usable) {
+            let source = FileLocation::new(from, dir_of(name), name);
+            copy(source, FileLocation::new(&**to, dir, &new_name), None)?;
         }
         for dir in [Dir::Quarantine, Dir::Snapshots] {
             // DURABILITY: snapshots must be durable before the segments that need them are visible.
@@ -114,7 +107,7 @@ impl RepairRequest<'_> {
         }
         let rebuild = Rebuild { plan: &plan, work, from, replica: self.repair_options.replica, to };
         rebuild.run(write.clone(), options, options.segment_size)?;
-        open_once(to, work, options, lock)?;
+        open_once(to, work, None, options, lock)?;
         let report =
             verify_with_keys(&**to, VerifyOptions::new(), options.master_keys(), &mut |_| {})?;
         Ok(Recovered { plan, report, quarantined })

@@ -114,14 +114,9 @@ impl DamagedGroups {
         found
     }
 
-    /// Returns whether the group has lost more than payloads.
-    fn is_broken(&self, log: &AssessedLog) -> bool {
-        self.broken.contains(&log.number)
-    }
-
     /// Returns whether the group has lost any data.
     pub(super) fn contains(&self, log: &AssessedLog) -> bool {
-        self.is_broken(log) || log.ledger.first_unusable() < log.ledger.state.next
+        self.broken.contains(&log.number) || log.ledger.first_unusable() < log.ledger.state.next
     }
 
     /// Describes an added group as it will be if the repair does not rebuild it.

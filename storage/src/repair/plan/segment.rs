@@ -33,9 +33,6 @@ pub(crate) struct SegmentSpec {
     pub(crate) shared: SharedState,
     /// The groups that are not rebuilt. Their batches are copied from the replaced segment.
     pub(crate) copied: Vec<GroupNumber>,
-    /// Each rebuilt log starts with a reset, unless it starts with a truncation. The kept segments
-    /// may be damaged, and may hold entries whose truncation was in a lost batch.
-    pub(crate) resets_logs: bool,
     /// The logs to rebuild. The `state` of each has the index range as of the end of the
     /// predecessor segment, before the entries that the repair writes.
     pub(crate) logs: Vec<LogPlan>,
@@ -49,7 +46,6 @@ impl SegmentSpec {
             kept,
             shared: SharedState::default(),
             copied: Vec::new(),
-            resets_logs: false,
             logs: vec![LogPlan { new_number: 0, ..log }],
         }
     }
@@ -126,7 +122,7 @@ impl SegmentSpec {
         let rebuilt: BTreeSet<GroupNumber> = logs.iter().map(|log| log.number).collect();
         let copied = store.logs.keys().copied().filter(|n| !rebuilt.contains(n)).collect();
         let header = new_header(store, id, predecessor);
-        Self { header, kept, shared, copied, resets_logs: true, logs }
+        Self { header, kept, shared, copied, logs }
     }
 
     /// Returns the segment's State rows, sorted by group number. Each has the group's index range
@@ -185,13 +181,8 @@ impl LogPlan {
     /// with the entry `last`. The entries that the repair writes start at the log's first index.
     fn start_after(&mut self, next: Index, last: Option<EntryId>) {
         let first = self.state.first;
-        if next > first {
-            self.state.next = next;
-            self.state.last = last;
-        } else {
-            self.state.next = first;
-            self.state.last = None;
-        }
+        self.state.next = next.max(first);
+        self.state.last = last.filter(|_| next > first);
         self.write_from = first;
     }
 
