@@ -49,7 +49,7 @@ use crate::{
         plan::PlanMode,
         reader::reader,
         retry_reads,
-        salvage::salvage,
+        salvage::{LogSource, salvage},
     },
     snapshot::{
         SnapshotOffer, SnapshotReceiver, SnapshotStore,
@@ -277,7 +277,10 @@ impl DamagedLog {
         let mark = if is_needed { state.mark } else { None };
         let is_lost = match mark {
             // A trim has survived, but not the newer mark that preceded it.
-            Some(mark) if leaves_gap(mark.id, state.first) => !self.has_covering_snapshot(names)?,
+            Some(mark) if leaves_gap(mark.id, state.first) => {
+                let source = LogSource::new(&*self.fs, &self.salvaged, self.salvaged.group0());
+                source.covering_snapshot(names, |id| id.index < state.next)?.is_none()
+            }
             Some(mark) => {
                 let id_at = |index| self.ledger.known_id(index).map(KnownId::id);
                 let usable = self.snapshots().usable_matching(mark.id, state.first, id_at);
@@ -286,20 +289,6 @@ impl DamagedLog {
             None => self.salvaged.group0().is_stateless(),
         };
         Ok(is_needed && is_lost)
-    }
-
-    /// Returns whether the repair can mark an intact snapshot that covers the trimmed entries.
-    fn has_covering_snapshot(&self, names: &Inventory) -> Result<bool> {
-        let source = self.salvaged.find(&*self.fs, None).expect("group 0 always exists");
-        let ledger = &source.log.ledger;
-        let covering = ledger.state.first.saturating_sub(1)..ledger.state.next;
-        for &(index, term) in names.snapshots.keys().filter(|(index, _)| covering.contains(index)) {
-            let reader = source.intact_snapshot(EntryId::new(index, term))?;
-            if reader.is_some_and(|reader| ledger.may_have_held(reader.id())) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 
     /// Stores entries received from a peer. They must be in order, starting at the first requested
@@ -355,13 +344,9 @@ impl DamagedLog {
     /// Drops the uncommitted and unusable entries, and makes `committed` the anchor. A peer that
     /// holds it can supply all entries before it.
     fn roll_back_for(&mut self, committed: EntryId) {
-        self.ledger = self.salvaged.group0().ledger.clone();
-        let first_dropped = self
-            .salvaged
-            .group0()
-            .safe_commit()
-            .saturating_add(1)
-            .min(self.ledger.first_unusable());
+        let log = self.salvaged.group0();
+        self.ledger = log.ledger.clone();
+        let first_dropped = log.safe_commit().saturating_add(1).min(self.ledger.first_unusable());
         truncate(&mut self.ledger, first_dropped);
         self.committed = Some(committed);
     }

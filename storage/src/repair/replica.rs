@@ -27,7 +27,6 @@ use crate::{
             accept::{anchor, missing_last_id},
         },
     },
-    batch::SnapshotMark,
     entry::{EntryId, Index},
     envelope::Mode,
     error::Result,
@@ -101,8 +100,7 @@ pub(crate) fn merge(
     let theirs = &replica.log.ledger;
     let first_unusable = ours.first_unusable();
     let agreement = check_agreement(local, replica)?;
-    check_starts(ours, theirs)?;
-    check_mark(ours, theirs)?;
+    check_bases(ours, theirs)?;
     check_committed_last(local.log, replica.log)?;
     // A log cannot have held an entry whose term is higher than the term in its hard state. Term 0
     // means that the application stores its hard state elsewhere.
@@ -129,10 +127,7 @@ pub(crate) fn merge(
     merged.end = at;
     merged.differing_entries = agreement.differing_entries;
     check_term_order(ours, theirs, &merged.sources)?;
-    merged.replica_end = first_later;
-    if first_later.is_none() && !theirs.is_end_lost {
-        merged.replica_end = Some(theirs.state.next);
-    }
+    merged.replica_end = first_later.or((!theirs.is_end_lost).then_some(theirs.state.next));
     merged.confirmed = last_confirmed(ours, replica.log, agreement);
     let shared =
         agreement.first_equal_suspect.filter(|at| (merged.end..=merged.confirmed).contains(at));
@@ -158,27 +153,21 @@ pub(super) fn is_in_replica(
     Ok(are_readable && fingerprints(local, at..=at)? == fingerprints(replica, at..=at)?)
 }
 
-/// Checks that the logs agree on the entry just before the first one of each.
-fn check_starts(ours: &Ledger, theirs: &Ledger) -> Result<(), Refusal> {
-    for index in [ours, theirs].into_iter().filter_map(|log| log.state.first.checked_sub(1)) {
-        if let Some((own, other)) = ours.known_id(index).zip(theirs.known_id(index))
+/// Checks that the logs agree on the entry just before the first one of each, and that the replica
+/// agrees with the local snapshot if the local entry cannot be compared.
+fn check_bases(ours: &Ledger, theirs: &Ledger) -> Result<(), Refusal> {
+    let starts = [ours, theirs].map(|log| ours.known_id(log.state.first.checked_sub(1)?));
+    let is_uncertain =
+        |id: &EntryId| id.index >= ours.state.first && ours.certain_id(id.index).is_none();
+    let marked = ours.state.mark.map(|mark| mark.id).filter(is_uncertain).map(KnownId::Covered);
+    for own in starts.into_iter().flatten().chain(marked) {
+        if let Some(other) = theirs.known_id(own.id().index)
             && theirs.has_entry(own) == Some(false)
         {
             return Err(term_conflict(own.id(), other.id()));
         }
     }
     Ok(())
-}
-
-/// Checks that the replica agrees with the local snapshot, if the local entry cannot be compared.
-fn check_mark(ours: &Ledger, theirs: &Ledger) -> Result<(), Refusal> {
-    let Some(SnapshotMark { id, .. }) = ours.state.mark else { return Ok(()) };
-    let is_uncertain = id.index >= ours.state.first && ours.certain_id(id.index).is_none();
-    let is_other = theirs.has_entry(KnownId::Covered(id)) == Some(false);
-    match theirs.known_id(id.index) {
-        Some(other) if is_uncertain && is_other => Err(term_conflict(id, other.id())),
-        _ => Ok(()),
-    }
 }
 
 /// Checks that the logs have not committed different entries at the index of a missing last entry.
@@ -222,7 +211,7 @@ fn first_doubtful(
     let ends_differently = missing_last_id(ours)
         .is_some_and(|own| theirs.id(own.index).is_some_and(|other| other != own));
     // Within a source, neither log changes its term.
-    let unconfirmed = unconfirmed_starts(merged).find(|&at| {
+    let unconfirmed = unconfirmed_sources(merged).map(|source| source.first).find(|&at| {
         last_local.is_some_and(|source| at < source.first)
             || (may_lack_committed && local.has_committed_or_marked(at))
             || ends_differently
@@ -315,16 +304,11 @@ fn unconfirmed_sources(merged: &MergedEntries) -> impl Iterator<Item = Source> {
         .map(|source| Source { first: source.first.max(merged.confirmed + 1), ..*source })
 }
 
-/// Returns the first unconfirmed index of each copied range that has one.
-fn unconfirmed_starts(merged: &MergedEntries) -> impl Iterator<Item = Index> {
-    unconfirmed_sources(merged).map(|source| source.first)
-}
-
 /// Returns the first unconfirmed index among the copied entries and, if the local tail is lost, the
 /// indexes after them.
 fn unproven(ours: &Ledger, merged: &MergedEntries) -> Option<Index> {
     let in_tail = ours.is_end_lost.then(|| merged.end.min(merged.confirmed.saturating_add(1)));
-    unconfirmed_starts(merged).chain(in_tail).min()
+    unconfirmed_sources(merged).map(|source| source.first).chain(in_tail).min()
 }
 
 /// Checks that the logs agree on the id of every entry that both know, and on the payloads from

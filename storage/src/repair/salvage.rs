@@ -13,7 +13,7 @@ use crate::{
         headers::SegmentHeaders,
         ledger::accept::{accept_snapshot, anchor},
     },
-    batch::{Class, change::Change, state::LogState},
+    batch::{Class, SnapshotMark, change::Change, state::LogState},
     clients::{losses::is_ordered_loss_slot, openraft::OpenraftSlots},
     directory::{Inventory, list_files},
     entry::{EntryId, Index, LogId},
@@ -146,16 +146,9 @@ impl Assessment {
             return Ok(());
         }
         let source = LogSource::new(fs, self, log);
-        for (&(index, term), _) in names.snapshots.range((state.first - 1, 0)..).rev() {
-            let mark = source.intact_snapshot(EntryId::new(index, term))?.map(|it| it.mark());
-            if let Some(mark) = mark
-                && log.ledger.may_have_held(mark.id)
-                && !log.may_contradict(mark.id)
-            {
-                let log = self.logs.get_mut(&0).expect("group 0 always exists");
-                accept_snapshot(&mut log.ledger, mark);
-                break;
-            }
+        if let Some(mark) = source.covering_snapshot(names, |id| !log.may_contradict(id))? {
+            let log = self.logs.get_mut(&0).expect("group 0 always exists");
+            accept_snapshot(&mut log.ledger, mark);
         }
         Ok(())
     }
@@ -272,6 +265,24 @@ impl LogSource<'_> {
     pub(crate) fn open_snapshot(&self, id: EntryId) -> Result<SnapshotReader> {
         let mut reader = SnapshotReader::open(self.fs, self.log_id(), &self.snapshot_name(id))?;
         reader.unlock(&self.store.codec).map(|()| reader)
+    }
+
+    /// Returns the newest intact snapshot of a single log that leaves no gap before the first entry,
+    /// whose last entry the log may have held, and that `is_wanted`.
+    pub(super) fn covering_snapshot(
+        &self,
+        names: &Inventory,
+        is_wanted: impl Fn(EntryId) -> bool,
+    ) -> Result<Option<SnapshotMark>> {
+        let ledger = &self.log.ledger;
+        let named = names.snapshots.keys().rev().map(|&(index, term)| EntryId::new(index, term));
+        for id in named.filter(|id| !leaves_gap(*id, ledger.state.first)) {
+            let mark = self.intact_snapshot(id)?.map(|reader| reader.mark());
+            if mark.is_some_and(|mark| ledger.may_have_held(mark.id) && is_wanted(mark.id)) {
+                return Ok(mark);
+            }
+        }
+        Ok(None)
     }
 
     /// Opens a snapshot if its file exists and all of its checksums match.

@@ -108,10 +108,13 @@ impl LogPlan {
         self.trimmed.is_some() && (self.state.mark.is_none() || self.has_snapshot_gap())
     }
 
-    /// Raises the commit index to `index`, which a newly marked snapshot covers.
-    fn commit_through(&mut self, index: Index) {
+    /// Completes a plan whose ledger was edited to have the new `mark`: adds the step that sets it,
+    /// and commits the entries that it covers.
+    fn with_new_mark(mut self, mark: Option<SnapshotMark>) -> Self {
+        self.snapshot_step.get_or_insert(Step::FallBack(mark.map(|mark| mark.id)));
         let commit = &mut self.state.hard_state.commit;
-        *commit = index.max(*commit);
+        *commit = mark.map_or(0, |mark| mark.id.index).max(*commit);
+        self
     }
 
     /// Returns the snapshot to copy from the replica, and its payload length.
@@ -295,22 +298,19 @@ impl LogPlanner<'_> {
         if untrimmed.loss.is_none() && !old.is_end_lost && !self.is_cut_short() {
             return Ok(untrimmed);
         }
-        let mut installed = self.find_lost_install(&untrimmed)?;
-        if self.peer_slots.is_some() {
-            // A node that repairs from its peers gets a later snapshot from its leader.
-            installed = None;
-        }
+        let installed = self.find_lost_install(&untrimmed)?;
         let marked = untrimmed
             .state
             .mark
             .filter(|mark| untrimmed.hopeless.is_none() && mark.id.index >= untrimmed.state.next);
         let Some(mark) = installed.or(marked) else { return Ok(untrimmed) };
         let mut plan = self.plan_after_snapshot(self.ours.log.clone(), mark, |it| it.plan())?;
-        // As in the lost batch, the installation commits the entries that it covers.
-        plan.commit_through(installed.map_or(0, |mark| mark.id.index));
-        let marking = installed.map(|mark| Step::FallBack(Some(mark.id)));
+        if installed.is_some() {
+            // As in the lost batch, the installation commits the entries that it covers.
+            plan = plan.with_new_mark(installed);
+        }
         plan.differing_entries = plan.differing_entries.max(untrimmed.differing_entries);
-        plan.snapshot_step = plan.snapshot_step.or(marking).or(untrimmed.snapshot_step);
+        plan.snapshot_step = plan.snapshot_step.or(untrimmed.snapshot_step);
         Ok(plan)
     }
 

@@ -22,7 +22,7 @@ use crate::{
     batch::SnapshotMark,
     entry::{EntryId, Index},
     error::Result,
-    repair::{Refusal, RepairError, Step, replica::is_in_replica, salvage::LogSource},
+    repair::{Refusal, RepairError, replica::is_in_replica, salvage::LogSource},
     snapshot::{Base, continuity::KnownId},
 };
 
@@ -66,10 +66,7 @@ impl LogPlanner<'_> {
         if !log.has_state() {
             log.restore_prev();
         }
-        let mut plan = self.with_log(&log).plan()?;
-        plan.snapshot_step.get_or_insert(Step::FallBack(mark.map(|mark| mark.id)));
-        plan.commit_through(mark.map_or(0, |mark| mark.id.index));
-        Ok(plan)
+        Ok(self.with_log(&log).plan()?.with_new_mark(mark))
     }
 
     /// Plans the log after the snapshot `mark`, which is of the replica's history, without the
@@ -84,10 +81,10 @@ impl LogPlanner<'_> {
         if !is_shown_to_continue(self.ours, theirs, mark.id)? {
             log.ledger.mark_missing(mark.id.index + 1..Index::MAX);
         }
-        let mut plan = self.plan_after_new_mark(log, mark, |it| it.plan())?;
+        let mut plan = self.plan_after_snapshot(log, mark, |it| it.plan())?;
         // Entries that were only marked as missing are still readable.
         plan.loss = plan.loss.map(|loss| self.loss(loss.first, loss.last));
-        Ok(plan)
+        Ok(plan.with_new_mark(Some(mark)))
     }
 
     /// Returns whether the local entries from `index` on are those of a deposed leader: the logs

@@ -8,7 +8,7 @@
 
 use super::{LogPlan, LogPlanner, fallback::is_shown_to_continue};
 use crate::{
-    assess::{AssessedLog, ledger::accept::anchor},
+    assess::ledger::accept::anchor,
     batch::{SnapshotMark, state::LogState},
     clients::openraft::OpenraftSlots,
     entry::{EntryId, Index},
@@ -92,7 +92,9 @@ impl LogPlanner<'_> {
 
     /// Returns the mark of a snapshot past the end of `plan` that a lost batch may have marked.
     pub(super) fn find_lost_install(&self, plan: &LogPlan) -> Result<Option<SnapshotMark>> {
-        let confirmed = self.intact_snapshots().filter(|&id| {
+        // A node that repairs from its peers gets a later snapshot from its leader.
+        let files = self.intact_snapshots().filter(|_| self.peer_slots.is_none());
+        let confirmed = files.filter(|&id| {
             is_past_log(id.index, plan.state.next, plan.state.mark) && self.continues(id)
         });
         confirmed.last().map(|id| Ok(self.ours.open_snapshot(id)?.mark())).transpose()
@@ -138,30 +140,17 @@ impl LogPlanner<'_> {
         if !self.continues(id) {
             return self.plan_snapshot_alone(mark);
         }
-        self.plan_after_new_mark(ours.clone(), mark, |planner| planner.plan())
+        Ok(self.plan_after_snapshot(ours.clone(), mark, |it| it.plan())?.with_new_mark(Some(mark)))
     }
 
     /// Plans an empty log after the local snapshot `mark`, and reports the later entries as lost.
     fn plan_snapshot_alone(&self, mark: SnapshotMark) -> Result<LogPlan, RepairError> {
         let ours = self.ours.log;
-        self.plan_after_new_mark(ours.clone(), mark, |planner| {
+        self.plan_after_snapshot(ours.clone(), mark, |planner| {
             let plan = planner.plan_up_to(ours.ledger.state.next, MergedEntries::default())?;
             planner.assert_invariants(&plan);
-            Ok(plan)
+            Ok(plan.with_new_mark(Some(mark)))
         })
-    }
-
-    /// Like [`Self::plan_after_snapshot`], and also commits `mark` and adds the step that sets it.
-    pub(super) fn plan_after_new_mark(
-        &self,
-        log: AssessedLog,
-        mark: SnapshotMark,
-        plan_rest: impl FnOnce(&LogPlanner<'_>) -> Result<LogPlan, RepairError>,
-    ) -> Result<LogPlan, RepairError> {
-        let mut plan = self.plan_after_snapshot(log, mark, plan_rest)?;
-        plan.snapshot_step.get_or_insert(Step::FallBack(Some(mark.id)));
-        plan.commit_through(mark.id.index);
-        Ok(plan)
     }
 
     /// Returns whether the local entries after the snapshot `id` are shown to continue it. A file
