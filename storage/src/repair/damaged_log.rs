@@ -148,11 +148,9 @@ impl DamagedLog {
         let lock = directory::lock(&*fs)?;
         let names = list_files(&*fs)?;
         let Some(salvaged) = salvage(&*fs, &names, &options)? else { return Err(why) };
-        if salvaged.newest().header.confines_damage() {
-            // The repair could mark other groups as corrupt, which an operator has to review.
-            return Err(why.needs_offline_repair());
-        }
-        if depends_on_termless_id(&salvaged.group0().ledger) {
+        // With groups, the repair could mark others as corrupt, which an operator has to review.
+        let has_groups = salvaged.newest().header.confines_damage();
+        if has_groups || depends_on_termless_id(&salvaged.group0().ledger) {
             return Err(why.needs_offline_repair());
         }
         let salvaged = salvaged.readable()?;

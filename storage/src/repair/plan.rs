@@ -169,11 +169,8 @@ impl RepairRequest<'_> {
         // The replica may show that the log had entries.
         plan.is_unused_default_log &= plan.after == plan.before && plan.loss.is_none();
         plan.vows_doubtful |= is_truncated || plan.data_loss == Some(DataLoss::Vote);
-        let mut groups = None;
-        if plan.dropped_group_count() > 0 {
-            // The entries of these groups are unknown, so the loss extends to both ends.
-            groups = Some(Loss::WHOLE_GROUPS);
-        }
+        // The entries of dropped groups are unknown, so the loss extends to both ends.
+        let groups = (plan.dropped_group_count() > 0).then_some(Loss::WHOLE_GROUPS);
         let losses = [groups, plan.trimmed, plan.loss, groups];
         plan.dropped = losses.into_iter().flatten().reduce(Loss::through);
         plan.compute_digest(inventory);
@@ -210,7 +207,7 @@ impl Planner<'_> {
         let LogSource { store, log, .. } = self.selected;
         let diagnosis = &self.diagnosis;
         self.describe_unchanged(plan);
-        if diagnosis.foreign.contains(&store.newest().header.id) {
+        if store.foreign.contains(&store.newest().header.id) {
             let why = "the newest segment belongs to another log than most others: move the files \
                        of the other log out of the directory";
             plan.hopeless = Some(why.to_owned());
@@ -301,7 +298,7 @@ impl Planner<'_> {
         plan.before = Some((state.first, state.next));
         plan.maybe_lost = state.maybe_lost;
         plan.after = plan.before;
-        plan.unproven = self.diagnosis.unproven;
+        plan.unproven = log.unproven.filter(|_| store.newest().header.confines_damage());
         plan.data_loss = state.data_loss().filter(|_| log.may_be_in_gap);
         plan.slots_doubtful = log.may_be_in_gap;
         plan.groups =
@@ -386,7 +383,7 @@ impl Planner<'_> {
         } else if store.newest().header.confines_damage() {
             SegmentSpec::replacing_newest(id, store, logs)
         } else {
-            SegmentSpec::after_intact(id, store, logs.remove(0), &self.report.findings)
+            SegmentSpec::after_intact(id, store, logs.remove(0))
         };
         let replaced = store.segments.iter().filter(|segment| Some(segment.header.id) > write.kept);
         let mut sources = None;
@@ -413,15 +410,16 @@ impl Planner<'_> {
     /// Lists the steps, which include the files to quarantine and to remove.
     fn plan_steps(&self, plan: &mut Plan, write: &SegmentSpec) {
         let Inventory { segments, indexes, .. } = self.inventory;
-        let oldest = self.selected.store.segments.first().map_or(0, |oldest| oldest.header.id);
+        let store = self.selected.store;
+        let oldest = store.segments.first().map_or(0, |oldest| oldest.header.id);
         let is_replaced = |id: &SegmentId| {
-            (*id >= oldest && Some(*id) > write.kept) || self.diagnosis.foreign.contains(id)
+            (*id >= oldest && Some(*id) > write.kept) || store.foreign.contains(id)
         };
         let keyless = if self.mode.rewrite_all {
             // `recover` leaves the directory as it is, and so drops no group.
             BTreeSet::new()
         } else {
-            self.selected.store.keyless_groups.iter().copied().collect()
+            store.keyless_groups.clone()
         };
         let files = self.inventory.snapshot_files().map(|(name, _)| name);
         let orphans = files.filter(|name| keyless.contains(&name.group));

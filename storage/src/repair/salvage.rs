@@ -258,12 +258,9 @@ impl AssessedLog {
 }
 
 impl LogSource<'_> {
-    pub(crate) fn snapshot_name(&self, id: EntryId) -> String {
-        SnapshotName::new(self.log.number, id).file_name()
-    }
-
     pub(crate) fn open_snapshot(&self, id: EntryId) -> Result<SnapshotReader> {
-        let mut reader = SnapshotReader::open(self.fs, self.log_id(), &self.snapshot_name(id))?;
+        let name = SnapshotName::new(self.log.number, id).file_name();
+        let mut reader = SnapshotReader::open(self.fs, self.log_id(), &name)?;
         reader.unlock(&self.store.codec).map(|()| reader)
     }
 

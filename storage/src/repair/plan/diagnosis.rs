@@ -11,11 +11,8 @@ use std::collections::BTreeSet;
 use crate::{
     assess::{AssessedLog, Assessment},
     batch::groups::{GroupNumber, corruption::GroupCorruption},
-    entry::Index,
-    fs::Dir,
     hard_state::data_loss::DataLoss,
     inspect::{Code, Finding, Outcome, Severity, VerifyReport},
-    layout::{Classified, SegmentId, classify},
     repair::{GroupOutcome, GroupPlan, Obstacle, salvage::LogSource},
 };
 
@@ -30,10 +27,6 @@ pub(super) struct Diagnosis {
     pub(super) needs_segment: bool,
     /// An open would repair something or newly mark a group as corrupt.
     pub(super) needs_open: bool,
-    /// The value of [`Plan::unproven`](crate::repair::Plan::unproven) if no log is rebuilt.
-    pub(super) unproven: Option<Index>,
-    /// The segment files that belong to another log. They make every open fail.
-    pub(super) foreign: BTreeSet<SegmentId>,
     pub(super) groups: DamagedGroups,
 }
 
@@ -41,10 +34,8 @@ impl Diagnosis {
     pub(super) fn of(selected: LogSource<'_>, report: &VerifyReport) -> Self {
         let LogSource { store, log, .. } = selected;
         let findings = &report.findings;
-        let foreign = findings.iter().filter(|f| f.code == Code::W303).filter_map(segment_of);
-        let foreign: BTreeSet<SegmentId> = foreign.collect();
         if !store.newest().header.confines_damage() {
-            return Self { foreign, ..Self::of_whole_directory(report) };
+            return Self::of_whole_directory(report);
         }
         let groups = DamagedGroups::of(store, report);
         let newest = store.newest().header.id;
@@ -56,10 +47,10 @@ impl Diagnosis {
         Self {
             is_damaged: groups.contains(log) || store.has_unattributed_gap,
             needs_rebuild: groups.contains(log),
-            needs_segment: store.has_unattributed_gap || is_newest_refused || !foreign.is_empty(),
+            needs_segment: store.has_unattributed_gap
+                || is_newest_refused
+                || !store.foreign.is_empty(),
             needs_open: findings.iter().any(is_fixed_by_open) || !groups.unrecorded.is_empty(),
-            unproven: log.unproven,
-            foreign,
             groups,
         }
     }
@@ -142,13 +133,5 @@ impl DamagedGroups {
             slots_doubtful: log.may_be_in_gap,
             replaced_from: None,
         })
-    }
-}
-
-/// Returns the segment that a finding concerns, unless it concerns another kind of file.
-fn segment_of(finding: &Finding) -> Option<SegmentId> {
-    match classify(Dir::Root, &finding.file_name()) {
-        Classified::Segment(id) => Some(id),
-        _ => None,
     }
 }

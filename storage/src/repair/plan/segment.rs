@@ -17,8 +17,7 @@ use crate::{
     },
     entry::{EntryId, Index},
     error::Result,
-    inspect::{Finding, Severity},
-    layout::{SegmentId, segment_name},
+    layout::SegmentId,
     repair::{copy::starts_with_final_slots, format::as_single_log},
     segment::header::{Predecessor, SegmentHeader},
 };
@@ -65,20 +64,13 @@ impl SegmentSpec {
 
     /// Plans a single-log segment that follows the newest intact segment with live entries and
     /// without dropped ones.
-    pub(super) fn after_intact(
-        id: SegmentId,
-        store: &Assessment,
-        mut log: LogPlan,
-        findings: &[Finding],
-    ) -> Self {
+    pub(super) fn after_intact(id: SegmentId, store: &Assessment, mut log: LogPlan) -> Self {
         let LogState { first, next, .. } = log.state;
         // The chain still requires the predecessor of its oldest readable segment, even if those
         // entries have since been refilled elsewhere. If that file is damaged, keep no segment.
         let oldest = store.segments.first().and_then(|segment| segment.header.predecessor);
-        let is_broken = findings.iter().any(|finding| {
-            finding.severity == Severity::Error
-                && oldest.is_some_and(|before| finding.file_name() == segment_name(before.id))
-        });
+        let is_lost = |id| store.lost_segments.contains(&id) || store.foreign.contains(&id);
+        let is_broken = oldest.is_some_and(|before| is_lost(before.id));
         let intact = store.segments.iter().take_while(|segment| segment.is_intact && !is_broken);
         let sealed = intact.map_while(|segment| Some((segment.sealed()?, segment.last)));
         let live =

@@ -34,7 +34,7 @@ impl Planner<'_> {
         let is_possible = !self.mode.rewrite_all
             && self.mode.peer_slots.is_none()
             && !self.diagnosis.needs_segment
-            && self.diagnosis.foreign.is_empty()
+            && store.foreign.is_empty()
             && !store.is_newest_lost
             && logs.iter().flat_map(|log| &log.sources).any(|source| source.theirs)
             && store.defects.iter().all(is_refillable);

@@ -14,6 +14,7 @@ use crate::{
     entry::{EntryId, Index},
     error::Result,
     inspect::SnapshotReport,
+    layout::SnapshotName,
     repair::{Refusal, RepairError, Step, replica::MergedEntries},
     snapshot::continuity::{Base, KnownId, is_past_log},
 };
@@ -44,7 +45,7 @@ impl LogPlanner<'_> {
         }
         let Some(mark) = plan.state.mark else { return Ok(()) };
         if !self.is_truncated(mark.id) {
-            let name = self.ours.snapshot_name(mark.id);
+            let name = SnapshotName::new(plan.number, mark.id).file_name();
             if self.snapshots().any(|file| file.sound && file.name == name) {
                 return Ok(());
             }
