@@ -22,7 +22,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use hardlog::{Entry, EntryId, Error as LogError, Index, LogReader, SnapshotStore};
+use hardlog::{
+    Entry, EntryId, Error as LogError, Index, LogReader, SnapshotStore, snapshot::leaves_gap,
+};
 
 use crate::{
     apply_queue::ApplyQueue,
@@ -191,7 +193,7 @@ impl<S: StateMachine> Applier<S> {
     /// Returns false if the snapshot is beyond `target`, or if the restore must be retried.
     fn restore_marked_snapshot(&mut self, target: Index) -> Result<bool, Error> {
         let first = self.reader.first_log_index();
-        let mark = self.reader.snapshot_mark().filter(|mark| mark.id.index + 1 >= first);
+        let mark = self.reader.snapshot_mark().filter(|mark| !leaves_gap(mark.id, first));
         let id = mark.ok_or(Error::NoSnapshot { first })?.id;
         // DURABILITY: the mark is visible before its sync, and the target reaches it only
         // afterwards. A power cut could otherwise leave a state on disk ahead of the log.

@@ -224,7 +224,7 @@ impl Boot {
         let marked = log.snapshot_mark().map(|mark| mark.id);
         for id in marked.into_iter().chain(self.resume.last_applied()) {
             // A log without that entry may hold others before it, which a leader has replaced.
-            if log.term_at(id.index).is_ok_and(|term| term == id.term) {
+            if snapshot::has_entry_of(log, id) {
                 commit = commit.max(id.index);
             }
         }

@@ -28,6 +28,13 @@ pub(crate) fn usable_snapshot(
     base.map(Base::id).ok_or(Error::NoSnapshot { first })
 }
 
+/// Whether the log holds, or has just trimmed, `id`, the last entry of a snapshot or a state machine.
+pub(super) fn has_entry_of(log: &Log, id: EntryId) -> bool {
+    let marked = log.snapshot_mark().map(|mark| mark.id);
+    let id_at = |index| log.id_at(index).ok();
+    LogStart { first: log.first_log_index(), marked, id_at }.has_entry_of(id) == Some(true)
+}
+
 /// Restores the state machine from snapshot `id`, and replaces `configuration` with the snapshot's.
 ///
 /// Earlier releases wrote snapshots that name no members. No membership entry precedes those, so
@@ -70,7 +77,7 @@ pub(crate) fn adopt_snapshot(
     if let Some(restriction) = Restriction::of(log) {
         restriction.store(&mut batch, log);
     }
-    if log.id_at(id.index).ok() != Some(id) {
+    if !has_entry_of(log, id) {
         batch.reset(id.index + 1, Some(id));
     }
     let mut hard_state = log.hard_state();

@@ -36,6 +36,7 @@ use crate::{
         plan::{LogPlan, RepairWork},
         salvage::{LogSource, read_store},
     },
+    snapshot::continuity::leaves_gap,
 };
 
 /// Entries that the repair has written again, in the old and in the new log.
@@ -124,8 +125,7 @@ impl Rebuild<'_> {
             return Some(format!("commit entry {index}, which is in doubt"));
         }
         // A snapshot from a peer replaces the entries that it covers without an announcement.
-        let is_covered =
-            ledger.state.mark.is_some_and(|mark| mark.id.index >= first.saturating_sub(1));
+        let is_covered = ledger.state.mark.is_some_and(|mark| !leaves_gap(mark.id, first));
         let start = if is_covered || planned.trimmed.is_some() { first } else { 0 };
         let replaced = planned.replaced_from.map(|from| from.max(first_uncommitted));
         let end = planned.loss.map(|loss| loss.first).into_iter().chain(replaced).min();

@@ -130,7 +130,8 @@ impl Tags {
 
 /// Returns whether entries are missing between the snapshot `id` and a log that starts at `first`.
 /// That is no damage if the application's state is durable by itself.
-pub(crate) const fn leaves_gap(id: EntryId, first: Index) -> bool {
+#[must_use]
+pub const fn leaves_gap(id: EntryId, first: Index) -> bool {
     id.index.saturating_add(1) < first
 }
 
@@ -205,9 +206,9 @@ impl<F: Fn(Index) -> Option<EntryId>> LogStart<F> {
 
     /// Returns whether the log has the last entry of the snapshot `id`, if its id there is known.
     ///
-    /// A base is not newer than the mark, so both entries are committed, and tag 0 cannot denote
-    /// a deposed leader.
-    fn has_entry_of(&self, id: EntryId) -> Option<bool> {
+    /// It must be impossible that tag 0 denotes a deposed leader. That holds for a base, because both
+    /// entries are then committed, and under hardlog-raft, which has no tags.
+    pub fn has_entry_of(&self, id: EntryId) -> Option<bool> {
         let own = KnownId::in_log((self.id_at)(id.index)?, self.first);
         Some(Tags::Unknown.is_same_entry(KnownId::Covered(id), own))
     }

@@ -70,7 +70,7 @@ use bytes::Bytes;
 
 #[doc(hidden)]
 pub use self::{
-    continuity::{Base, LogStart},
+    continuity::{Base, LogStart, leaves_gap},
     store::SnapshotStore,
 };
 pub use self::{

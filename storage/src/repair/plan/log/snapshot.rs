@@ -16,7 +16,7 @@ use crate::{
     inspect::SnapshotReport,
     layout::SnapshotName,
     repair::{Refusal, RepairError, Step, replica::MergedEntries},
-    snapshot::continuity::{Base, KnownId, is_past_log},
+    snapshot::continuity::{Base, Continuation::Contradicted, KnownId, is_past_log},
 };
 
 impl LogPlanner<'_> {
@@ -84,8 +84,10 @@ impl LogPlanner<'_> {
             // The mark was lost with the only State, so only the first entry can contradict a file.
             let source = plan.sources.first().and_then(|source| self.log_of(source));
             let entry = log.ledger.id(*first).or_else(|| source?.log.ledger.id(*first));
-            let fits = |id: &EntryId| entry.is_none_or(|entry| id.term <= entry.term);
-            return oldest_first.find(|id| id.index < *first && fits(id));
+            let verdict = |id| {
+                log.ledger.tags().continuation(KnownId::Covered(id), entry.map(KnownId::Stored))
+            };
+            return oldest_first.find(|&id| id.index < *first && verdict(id) != Contradicted);
         }
         let may_be_lost = log.slots_doubtful && (mark.is_none() || plan.has_snapshot_gap());
         oldest_first.find(|id| id.index < *next && (may_be_lost || log.is_gap_closed_by(*id)))

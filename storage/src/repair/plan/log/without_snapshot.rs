@@ -12,7 +12,7 @@ use crate::{
     assess::{AssessedLog, ledger::accept::accept_entry},
     entry::EntryId,
     repair::{RepairError, salvage::LogSource},
-    snapshot::continuity::KnownId,
+    snapshot::continuity::{KnownId, leaves_gap},
 };
 
 impl LogPlanner<'_> {
@@ -79,7 +79,7 @@ impl LogPlanner<'_> {
 /// Returns the last entry that `log` has trimmed, unless its snapshot covers that.
 fn uncovered_prev(log: &AssessedLog) -> Option<EntryId> {
     let state = &log.ledger.state;
-    state.prev.filter(|prev| state.mark.is_none_or(|mark| mark.id.index < prev.index))
+    state.prev.filter(|_| state.mark.is_none_or(|mark| leaves_gap(mark.id, state.first)))
 }
 
 /// Returns whether a lost batch may have trimmed `log`. A later State would have repeated the trim,
