@@ -11,9 +11,9 @@ use std::{
 
 use hardlog::{
     Error, MasterKey,
-    fs::{Dir, disk::DiskFs},
+    backup::location::has_segment,
+    fs::disk::DiskFs,
     inspect::{self, VerifyOptions, VerifyReport},
-    layout::{Classified, classify},
 };
 
 use crate::{
@@ -84,7 +84,7 @@ fn summary(report: &VerifyReport) -> String {
 
 /// Returns a hint about nearby logs, to append to the error for a path that is not a log.
 pub(crate) fn hint(path: &Path) -> Option<String> {
-    let inside = path.ancestors().skip(1).take(2).map(current).find(|dir| is_log(dir));
+    let inside = path.ancestors().skip(1).take(2).map(current).find(|dir| has_segment(dir));
     if let Some(log) = inside {
         return Some(format!("it is inside the log {}", next::shell_quote(&log)));
     }
@@ -113,20 +113,11 @@ fn below(dir: &Path) -> Vec<PathBuf> {
                 // Print `node-1` rather than `./node-1`.
                 let here = dir == Path::new(".");
                 let path = if here { entry.file_name().into() } else { entry.path() };
-                if is_log(&path) { logs.push(path) } else { deeper.push(path) }
+                if has_segment(&path) { logs.push(path) } else { deeper.push(path) }
             }
         }
         level = deeper;
     }
     logs.sort();
     logs
-}
-
-/// Returns whether `dir` holds a segment.
-fn is_log(dir: &Path) -> bool {
-    let is_segment = |entry: fs::DirEntry| {
-        let name = entry.file_name();
-        matches!(classify(Dir::Root, &name.to_string_lossy()), Classified::Segment(_))
-    };
-    fs::read_dir(dir).is_ok_and(|mut found| found.any(|entry| entry.is_ok_and(is_segment)))
 }

@@ -6,12 +6,12 @@
 //! ```
 //!
 //! An operator may name either `BACKUP` or `BACKUP/log`. These paths lie around a log's directory,
-//! so no [`Fs`] can resolve them.
+//! so no [`Fs`](crate::fs::Fs) can resolve them.
 
 use std::path::{Path, PathBuf};
 
 use crate::{
-    fs::{Dir, Fs, disk::DiskFs},
+    fs::Dir,
     layout::{Classified, classify},
 };
 
@@ -23,12 +23,15 @@ pub const FILES: &str = "log";
 /// Returns whether `dir` is a backup, and not a log with foreign files of the same names.
 #[must_use]
 pub fn is_backup(dir: &Path) -> bool {
+    dir.join(MANIFEST).is_file() && dir.join(FILES).is_dir() && !has_segment(dir)
+}
+
+/// Returns whether `dir` holds a segment, and so is a log. It reads only names.
+#[must_use]
+pub fn has_segment(dir: &Path) -> bool {
     let is_segment = |name: &str| matches!(classify(Dir::Root, name), Classified::Segment(_));
-    let is_log = || {
-        let found = DiskFs::new(dir).list(Dir::Root);
-        found.is_ok_and(|found| found.iter().any(|file| is_segment(&file.name)))
-    };
-    dir.join(MANIFEST).is_file() && dir.join(FILES).is_dir() && !is_log()
+    let mut found = dir.read_dir().into_iter().flatten().flatten();
+    found.any(|entry| is_segment(&entry.file_name().to_string_lossy()))
 }
 
 /// Returns the backup whose files are in `path`, if there is one, and otherwise `path`.
