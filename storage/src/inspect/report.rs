@@ -59,12 +59,12 @@ impl Summary {
         self.meta.iter().find(|(found, ..)| *found == key).map(|(.., value)| value.clone())
     }
 
-    /// Returns whether `own`, an id of this log, is that of the last entry of `snapshot`.
+    /// Returns whether `own` is the id of the last entry of `snapshot`. It was read from this log
+    /// when that started at `first`.
     #[doc(hidden)]
     #[must_use]
-    pub fn is_entry_of(&self, snapshot: EntryId, own: EntryId) -> bool {
-        let own = KnownId::in_log(own, self.window.map_or(0, |(first, _)| first));
-        self.tags().is_same_entry(KnownId::Covered(snapshot), own)
+    pub fn is_entry_of(&self, snapshot: EntryId, own: EntryId, first: Index) -> bool {
+        self.tags().is_same_entry(KnownId::Covered(snapshot), KnownId::in_log(own, first))
     }
 
     pub(super) fn is_raft_node(&self) -> bool {

@@ -294,7 +294,9 @@ fn import_into_log(
             return Err(vote_maybe_lost(dir));
         }
         let id_in_log = stored_id(&disk, summary, id.index, options.master_keys())?;
-        check_history(id, summary, id_in_log)?;
+        let first = summary.window.map_or(0, |(first, _)| first);
+        let entry = id_in_log.map(|own| (own, summary.is_entry_of(id, own, first)));
+        check_history(id, summary.mark, summary.hard_state.commit, entry)?;
     }
     disk.make_dirs().map_err(|e| Failure::Io(format!("{}: {e}", dir.display())))?;
     let name = snapshot_name(id.index, id.term);
@@ -317,11 +319,9 @@ fn import_into_log(
     if report.vote_maybe_lost() {
         return Err(vote_maybe_lost(dir));
     }
-    let mut opened = summary.clone();
-    opened.window = Some((log.first_log_index(), log.next_log_index()));
-    opened.mark = log.snapshot_mark();
-    opened.hard_state = log.hard_state();
-    check_history(id, &opened, log.id_at(id.index).ok())?;
+    let id_in_log = log.id_at(id.index).ok();
+    let entry = id_in_log.map(|own| (own, summary.is_entry_of(id, own, log.first_log_index())));
+    check_history(id, log.snapshot_mark(), log.hard_state().commit, entry)?;
     log.mark_snapshot(mark)?;
     log.close()?;
     Ok(ImportOutcome::Marked)
@@ -361,11 +361,16 @@ fn locked(disk: &DiskFs, error: &std::io::Error) -> Failure {
     Failure::Io(format!("lock {}: {error}", path.display()))
 }
 
-/// Fails unless `log`, which has `id_in_log` at that index, can accept a snapshot ending at `id`.
-fn check_history(id: EntryId, log: &Summary, id_in_log: Option<EntryId>) -> Result<(), Failure> {
+/// Fails unless a log with this `mark` and `commit` index can accept a snapshot ending at `id`.
+/// `entry` is the log's id at that index, and whether that is the snapshot's entry.
+fn check_history(
+    id: EntryId,
+    mark: Option<SnapshotMark>,
+    commit: u64,
+    entry: Option<(EntryId, bool)>,
+) -> Result<(), Failure> {
     let index = id.index;
-    let commit = log.hard_state.commit;
-    let why = match (log.mark.filter(|mark| mark.id.index >= id.index), id_in_log) {
+    let why = match (mark.filter(|mark| mark.id.index >= id.index), entry) {
         (Some(newer), _) => {
             format!("the log already has a snapshot at index {}", newer.id.index)
         }
@@ -374,8 +379,8 @@ fn check_history(id: EntryId, log: &Summary, id_in_log: Option<EntryId>) -> Resu
              the snapshot, or import it into a new directory",
             commit
         ),
-        (None, Some(id_in_log)) if log.is_entry_of(id, id_in_log) => return Ok(()),
-        (None, Some(id_in_log)) => format!(
+        (None, Some((_, true))) => return Ok(()),
+        (None, Some((id_in_log, false))) => format!(
             "entry {index} has term {} in the log but term {} in the snapshot, so their histories \
              differ",
             id_in_log.term, id.term
