@@ -386,13 +386,9 @@ impl Planner<'_> {
             SegmentSpec::after_intact(id, store, logs.remove(0))
         };
         let replaced = store.segments.iter().filter(|segment| Some(segment.header.id) > write.kept);
-        let mut sources = None;
-        if !write.header.confines_damage()
-            && let Some(last) = self.repair_options.keep_to
-        {
-            // A truncation of a single log copies nothing from a segment of only dropped entries.
-            sources = Some(self.selected.log.segments_up_to(last));
-        }
+        // A truncation of a single log copies nothing from a segment of only dropped entries.
+        let last_kept = self.repair_options.keep_to.filter(|_| !write.header.confines_damage());
+        let sources = last_kept.map(|last| self.selected.log.segments_up_to(last));
         let is_source = |id| sources.as_ref().is_none_or(|sources| sources.contains(&id));
         let copied = replaced.filter(|segment| is_source(segment.header.id));
         plan.bytes += copied.map(|segment| segment.end).sum::<u64>();

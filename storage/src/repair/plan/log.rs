@@ -119,11 +119,8 @@ impl LogPlan {
 
     /// Returns the snapshot to copy from the replica, and its payload length.
     pub(crate) const fn fetched_snapshot(&self) -> Option<(EntryId, u64)> {
-        if let Some(Step::FetchSnapshot(id, len)) = self.snapshot_step {
-            Some((id, len))
-        } else {
-            None
-        }
+        let Some(Step::FetchSnapshot(id, len)) = self.snapshot_step else { return None };
+        Some((id, len))
     }
 
     /// Returns the snapshot files to remove. A snapshot fetched from the replica takes the name of

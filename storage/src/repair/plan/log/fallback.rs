@@ -173,10 +173,7 @@ impl LogPlanner<'_> {
     /// Returns the replica of an offline repair. A node that repairs from its peers asks them for a
     /// snapshot itself, and a trim or truncation must drop nothing else.
     pub(super) fn offline_replica(&self) -> Option<LogSource<'_>> {
-        if self.peer_slots.is_some() || self.repair_options.is_manual_edit() {
-            return None;
-        }
-        self.theirs
+        self.theirs.filter(|_| self.peer_slots.is_none() && !self.repair_options.is_manual_edit())
     }
 }
 
