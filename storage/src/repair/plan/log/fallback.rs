@@ -102,7 +102,8 @@ impl LogPlanner<'_> {
     /// Plans the log without its entries from `index` on.
     pub(super) fn plan_without_replaced(&self, index: Index) -> Result<LogPlan, RepairError> {
         let mut log = self.ours.log.clone();
-        truncate(&mut log.ledger, index);
+        // A lost end stays lost, because it may have held the entries that replaced these.
+        log.ledger.truncate(index);
         let mut plan = self.with_log(&log).plan_improved()?;
         self.report_shortened(&mut plan);
         Ok(plan)
