@@ -139,6 +139,29 @@ fn a_log_that_is_trimmed_past_its_snapshot_is_sound_and_a_repair_records_no_loss
     }
 }
 
+/// The log could not be replayed from that snapshot anyway, yet the repair asked for a replica.
+#[test]
+fn a_lost_snapshot_needs_no_replica_if_the_log_is_trimmed_past_it() {
+    for (key, first) in [(None, 4), (Some(7), 4), (None, 3), (Some(7), 3)] {
+        let fs = SimFs::new(1);
+        let (groups, mut log) = create(&fs, key);
+        append_ten(&mut log);
+        log.write(Batch::new().mark_snapshot(snapshot(&log, 2, 1)).trim_prefix(first)).unwrap();
+        drop(log);
+        groups.close().unwrap();
+        fs.remove_file(Dir::Snapshots, &fs.names(Dir::Snapshots)[0]);
+        let request = RepairOptions::default().for_group(key);
+        let is_needed = first == 3;
+        assert_eq!(request.plan(&fs).unwrap().hopeless.is_some(), is_needed, "{key:?}");
+        if !is_needed {
+            assert_eq!(repair(&fs, request).plan.to_accept(), None);
+            let log = open(&fs, key);
+            assert_eq!((log.snapshot_mark(), log.data_loss()), (None, None));
+            assert_eq!((log.first_log_index(), log.next_log_index()), (4, 11));
+        }
+    }
+}
+
 #[test]
 fn no_entries_can_rebuild_a_lost_snapshot_of_initial_data() {
     let fs = SimFs::new(1);

@@ -65,6 +65,10 @@ impl LogPlanner<'_> {
         if let Some(id) = newer.find(|&id| id.index < plan.state.next && self.continues(id)) {
             return self.mark(plan, Some(id));
         }
+        if plan.has_snapshot_gap() && plan.trims_without_snapshot {
+            // The log could not be replayed from the lost snapshot either.
+            return self.mark(plan, None);
+        }
         plan.hopeless = Some(format!(
             "the snapshot of entry {} is lost and the entries it covers were trimmed, \
              so the state machine cannot be rebuilt; only a replica or a backup can help",
