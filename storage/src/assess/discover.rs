@@ -59,8 +59,8 @@ pub(super) fn discover(
     Some(Chain { segments, newest })
 }
 
-/// Decides whether the replay may follow index files. An open that finds a group corrupt rebuilds such
-/// a file from the damaged segment, so the `newest` segment must show that this has not happened.
+/// Decides whether the replay may follow index files. An open that finds a group corrupt rebuilds
+/// one from the damaged segment, so the `newest` segment must show that this has not happened.
 /// No index file makes up for a lost segment.
 fn trust_indexes(chain: &mut [AssessedSegment], newest: Option<&SegmentScan>, is_lost: bool) {
     let Some((last, sealed)) = chain.split_last_mut() else { return };

@@ -19,7 +19,7 @@ use std::{
     sync::LazyLock,
 };
 
-use super::{AssessedLog, Assessment, ledger::EntryRange};
+use super::{AssessedLog, AssessedSegment, Assessment, ledger::EntryRange};
 use crate::{
     batch::stored::StoredEntry,
     entry::{Entry, Index, LogId},
@@ -96,17 +96,18 @@ impl<'a> LogSource<'a> {
         self.store.log_id.of_group(self.log.number)
     }
 
-    /// Opens a segment in which the ledger locates entries. Also returns its sealed length.
+    /// Returns a segment in which the ledger locates entries.
+    pub(crate) fn segment(&self, id: SegmentId) -> Option<&'a AssessedSegment> {
+        let chain = self.log.preserved.as_ref().map_or(&self.store.segments, |it| &it.segments);
+        Some(&chain[chain.binary_search_by_key(&id, |segment| segment.header.id).ok()?])
+    }
+
+    /// Opens such a segment. Also returns its sealed length.
     fn open_segment(&self, id: SegmentId) -> Result<(SegmentFile, Option<u64>)> {
-        let (file, sealed_len) = match &self.log.preserved {
-            None => {
-                let sealed_len = self.store.segment(id).and_then(|segment| segment.sealed_len);
-                (SegmentFile::open(self.fs, id)?, sealed_len)
-            }
-            Some(preserved) => {
-                let fs = Overlay { fs: self.fs, files: &preserved.files };
-                (SegmentFile::open(&fs, id)?, preserved.sealed_lens.get(&id).copied())
-            }
+        let sealed_len = self.segment(id).and_then(|segment| segment.sealed_len);
+        let file = match &self.log.preserved {
+            None => SegmentFile::open(self.fs, id)?,
+            Some(it) => SegmentFile::open(&Overlay { fs: self.fs, files: &it.files }, id)?,
         };
         Ok((file.zero_extended(sealed_len), sealed_len))
     }

@@ -1,11 +1,9 @@
 //! What the assessment knows about one group, and the effect of each record on it. Does no I/O.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use super::{
+    AssessedSegment,
     finding::Code,
     indexed_gaps::IndexedLoss,
     ledger::{EntryLocation, EntryStatus, Ledger, Origin},
@@ -79,7 +77,8 @@ pub(crate) struct AssessedLog {
 #[derive(Debug)]
 pub(crate) struct PreservedFiles {
     pub(crate) files: RootFiles,
-    pub(crate) sealed_lens: BTreeMap<SegmentId, u64>,
+    /// Their chain, oldest first.
+    pub(crate) segments: Vec<AssessedSegment>,
 }
 
 /// A place at which batches are lost.

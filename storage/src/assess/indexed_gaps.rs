@@ -182,9 +182,6 @@ pub(super) fn check_rows(fs: &dyn Fs, segment: &AssessedSegment) -> Result<Optio
         // The walk has not seen the whole segment.
         return Ok(None);
     }
-    let mut losses = IndexedLosses::new();
-    for (number, check) in checks {
-        losses.insert(number, check.into_loss(&file, &readable)?);
-    }
-    Ok(Some(losses))
+    let loss = |(number, check): (_, RowCheck)| Ok((number, check.into_loss(&file, &readable)?));
+    checks.into_iter().map(loss).collect::<Result<_>>().map(Some)
 }

@@ -425,7 +425,7 @@ fn has_from_same_batch(
     index: Index,
     own: EntryLocation,
 ) -> bool {
-    let segments = local.store.segment(own.segment).zip(replica.store.segment(own.segment));
+    let segments = local.segment(own.segment).zip(replica.segment(own.segment));
     let start = replica.log.ledger.range_at(index).and_then(|range| range.status.location());
     // A header has the log's id and a random salt.
     segments.is_some_and(|(ours, theirs)| ours.header == theirs.header && own.offset < theirs.end)

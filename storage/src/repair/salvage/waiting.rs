@@ -26,8 +26,7 @@ pub(super) fn reassess(fs: &dyn Fs, names: &Inventory, store: &mut Assessment) -
     for state in Preserved::all(fs)? {
         let files = root_files(&state, names);
         let mut then = read_store(&Overlay { fs, files: &files }, &store.codec)?;
-        let lens = then.segments.iter().filter_map(|it| Some((it.header.id, it.sealed_len?)));
-        let preserved = Arc::new(PreservedFiles { files, sealed_lens: lens.collect() });
+        let preserved = Arc::new(PreservedFiles { files, segments: then.segments });
         for log in store.logs.values_mut().filter(|log| log.is_marked_corrupt()) {
             let hard_state = log.ledger.state.hard_state;
             if then.log_id == store.log_id

@@ -155,6 +155,32 @@ fn a_backup_restores_the_last_entry_only_if_it_has_the_same_batch() {
     }
 }
 
+/// The repair of another group replaces the damaged segment, which then exists only among the
+/// preserved files. The backup's copy of it went unrecognized, and the entries were dropped.
+#[test]
+fn a_backup_also_has_the_same_batch_as_a_preserved_segment() {
+    let fs = SimFs::new(1);
+    let groups = crate::Groups::create_on(Arc::new(fs.clone()), options()).unwrap();
+    let [mut log, mut other] = [7, 8].map(|key| groups.add(key).unwrap());
+    let ends = [&mut other, &mut log].map(|log| {
+        log.append_commands(0, [vec![1; PAYLOAD_LEN]]).unwrap();
+        position(log).1
+    });
+    let (file, start) = position(&log);
+    log.append_commands(0, ["last"]).unwrap();
+    drop((log, other));
+    groups.close().unwrap();
+    let backup = fs.kill_image();
+    for offset in [IN_PAYLOAD(0, ends[0]), IN_PAYLOAD(0, ends[1]), IN_HEADER(start, 0)] {
+        fs.flip_bit(Dir::Root, &file, offset, 3);
+    }
+    let request = RepairOptions { replica: Some(&backup), ..RepairOptions::default() };
+    losses::repair(&fs, request.for_group(Some(8)));
+    assert!(!fs.names(Dir::Root).contains(&file));
+    let plan = losses::repair(&fs, request.for_group(Some(7))).plan;
+    assert_eq!((plan.after, plan.loss), (Some((1, 3)), None));
+}
+
 #[test]
 fn peers_are_not_asked_for_a_payload_that_only_its_crc_identifies() {
     let fs = SimFs::new(1);
