@@ -42,8 +42,11 @@ pub fn open_groups(dir: impl AsRef<Path>, options: Options) -> Result<(Groups, R
         return Ok((groups, report));
     }
     let added = groups.list().into_iter().map(|group| groups.get(group.key));
+    // A slot would make an unused default log count as used, and its loss would then fail every
+    // backup. Should the application use that log later, the engine's own record still stops it.
+    let default_log = Some(groups.default_log()).filter(|log| !log.as_ref().is_ok_and(is_blank));
     let mut last = None;
-    for log in added.chain([groups.default_log()]) {
+    for log in added.chain(default_log) {
         let mut log = match log {
             // No node can start on a corrupt group.
             Err(Error::Corrupt(_)) => continue,
@@ -55,6 +58,14 @@ pub fn open_groups(dir: impl AsRef<Path>, options: Options) -> Result<(Groups, R
     // DURABILITY: the next open does not set the slots. One sync covers all groups.
     last.map_or(Ok(()), |log| log.sync())?;
     Ok((groups, report))
+}
+
+/// Whether a log stores nothing.
+fn is_blank(log: &Log) -> bool {
+    log.last_id().is_none()
+        && log.hard_state().term == 0
+        && log.snapshot_mark().is_none()
+        && log.reader().metas().is_empty()
 }
 
 /// Lets a node start on a log that may have lost a vote. Does nothing on other logs.

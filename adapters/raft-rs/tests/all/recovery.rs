@@ -3,12 +3,13 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use hardlog::{
-    Groups, Options,
+    DataLoss, Groups, Options,
     fs::{
         Fs,
         disk::DiskFs,
         sim::{Model, Rng, SimFs},
     },
+    inspect::{Advice, VerifyOptions, verify},
     repair::{self, ApplyOptions, RepairOptions},
 };
 use hardlog_raft_rs::{
@@ -294,6 +295,19 @@ fn no_node_starts_on_a_log_that_may_have_lost_a_vote_until_that_is_accepted() {
     accept_lost_vote(&mut log).unwrap();
     let node = Node::new(&Config::new(1), LogStorage::new(log).unwrap(), &logger()).unwrap();
     assert_eq!(node.recovery(), None);
+}
+
+/// The record of the lost vote made the default log count as used, and nothing ever cleared it.
+#[test]
+fn a_directory_is_sound_once_the_groups_that_may_have_lost_a_vote_are_replaced() {
+    let dir = directory_with_lost_votes();
+    let (groups, _) = open_groups(&dir, options()).unwrap();
+    assert_eq!(groups.default_log().unwrap().data_loss(), Some(DataLoss::Vote));
+    groups.remove_all([7, 8]).unwrap();
+    LogStorage::new(groups.add(9).unwrap()).unwrap().bootstrap(voters(&[1])).unwrap();
+    groups.close().unwrap();
+    let report = verify(&DiskFs::new(dir.path()), VerifyOptions::new(), &mut |_| {}).unwrap();
+    assert_eq!((report.advice(), report.data_loss()), (Advice::Start, None));
 }
 
 #[test]
