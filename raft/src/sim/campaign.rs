@@ -14,7 +14,7 @@ use std::{
 
 use super::{
     lock,
-    play::{Outcome, RunOptions, Tally, run_into},
+    play::{FinalCheck, Outcome, RunOptions, Tally, run_into},
     watch::Violation,
 };
 use crate::trace::Recording;
@@ -31,6 +31,7 @@ pub struct Campaign {
     pub threads: usize,
     /// The options for every run.
     pub ask: RunOptions,
+    final_check: Option<FinalCheck>,
     next: AtomicU64,
     done: AtomicU64,
     stop: AtomicBool,
@@ -59,10 +60,17 @@ impl Campaign {
             seeds,
             threads,
             ask: options,
+            final_check: None,
             done: AtomicU64::new(0),
             stop: AtomicBool::new(false),
             state: Mutex::default(),
         }
+    }
+
+    /// Adds a check to the end of every run. Its panic violates rule 0.
+    #[must_use]
+    pub fn with_final_check(self, check: FinalCheck) -> Self {
+        Self { final_check: Some(check), ..self }
     }
 
     /// Runs seeds until all are done, one fails or [`Self::stop`] is called.
@@ -96,7 +104,7 @@ impl Campaign {
             if seed >= self.seeds.end {
                 return;
             }
-            let outcome = run_caught(seed, &self.ask);
+            let outcome = run_checked(seed, &self.ask, self.final_check);
             self.done.fetch_add(1, Ordering::Relaxed);
             let mut summary = lock(&self.state);
             summary.tally.add(&outcome.tally);
@@ -112,8 +120,12 @@ impl Campaign {
 /// Runs one seed, and converts a panic into a rule violation.
 #[must_use]
 pub fn run_caught(seed: u64, options: &RunOptions) -> Outcome {
+    run_checked(seed, options, None)
+}
+
+fn run_checked(seed: u64, options: &RunOptions, check: Option<FinalCheck>) -> Outcome {
     let mut recording = None;
-    let caught = catch_unwind(AssertUnwindSafe(|| run_into(seed, options, &mut recording)));
+    let caught = catch_unwind(AssertUnwindSafe(|| run_into(seed, options, check, &mut recording)));
     caught.unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));

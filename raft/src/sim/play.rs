@@ -89,6 +89,10 @@ pub struct Outcome {
 /// Each node's files, as paths relative to its directory and contents.
 pub type Disks = BTreeMap<NodeId, Vec<(String, Vec<u8>)>>;
 
+/// Checks the disks that only ordinary use has touched at the end of a run, and panics if one is
+/// wrong. Their nodes are still running.
+pub type FinalCheck = fn(&[&SimFs]);
+
 /// Statistics of one or more runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
@@ -171,13 +175,14 @@ struct Run {
 /// Runs the simulation for one seed.
 #[must_use]
 pub fn run(seed: u64, options: &RunOptions) -> Outcome {
-    run_into(seed, options, &mut None)
+    run_into(seed, options, None, &mut None)
 }
 
 /// Like [`run`], but stores the trace in `recording` so that it survives a panic.
 pub(super) fn run_into(
     seed: u64,
     options: &RunOptions,
+    final_check: Option<FinalCheck>,
     recording: &mut Option<Recording>,
 ) -> Outcome {
     let mut rng = Rng::new(seed);
@@ -215,6 +220,9 @@ pub(super) fn run_into(
     }
     if play.cluster.violation.is_none() && !play.cluster.is_forked {
         play.converge();
+    }
+    if let Some(check) = final_check {
+        check(&play.undamaged_disks());
     }
     let outcome = play.outcome(seed);
     Outcome { events: recording.as_ref().map(Recording::bytes).unwrap_or_default(), ..outcome }
@@ -291,6 +299,17 @@ impl Run {
         if let Some(violation) = lock(&self.applied_history).violation.take() {
             self.cluster.record_check(Err(violation));
         }
+    }
+
+    /// Returns the disks of the running nodes, unless data was damaged or the cluster was forked.
+    fn undamaged_disks(&self) -> Vec<&SimFs> {
+        let SimCluster { hosts, rotten, lost_ends, torn, torn_tails, .. } = &self.cluster;
+        let has_damage = rotten + lost_ends + torn + torn_tails > 0;
+        if has_damage || self.cluster.is_forked || self.cluster.violation.is_some() {
+            return Vec::new();
+        }
+        let running = hosts.values().filter(|host| host.process.is_some());
+        running.filter(|host| !host.damaged && !host.lost_state).map(|host| &host.disk).collect()
     }
 
     fn outcome(mut self, seed: u64) -> Outcome {

@@ -22,4 +22,7 @@ mod linear;
 mod misuse;
 mod replicas;
 mod suites;
+#[expect(clippy::unwrap_used, reason = "tests report failures by panicking")]
+#[path = "../../../adapters/core/tests/tools/mod.rs"]
+mod tools;
 mod trace;

@@ -109,6 +109,7 @@ fn random_batches_on_a_full_disk_are_applied_whole_or_not_at_all() {
         assert!((1..60).contains(&refused_count), "seed {seed}: {refused_count} refused");
         fs.set_capacity(None);
         expected.write(&engine, &[(9, append(1..9, 2000))]);
+        crate::tools::assert_sound([&fs]);
     }
 }
 

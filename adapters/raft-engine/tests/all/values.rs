@@ -51,6 +51,7 @@ fn random_batches_and_scans_match_the_model() {
             assert!(scan(&engine, 1, range, false).iter().eq(keys.clone().take(5)));
             assert!(scan(&engine, 1, range, true).iter().eq(keys.rev().take(5)));
         }
+        crate::tools::assert_sound([&fs]);
     }
 }
 
