@@ -56,6 +56,9 @@ mod disk_machine;
 mod durability;
 mod faults;
 pub mod lab;
+#[cfg(test)]
+#[path = "../../adapters/core/tests/tools/matrix.rs"]
+mod matrix;
 mod memberships;
 mod mirror;
 pub mod network;
@@ -68,6 +71,11 @@ mod recovery;
 mod register_machine;
 #[cfg(test)]
 mod scenario;
+#[cfg(test)]
+mod single_faults;
+#[cfg(test)]
+#[path = "../../adapters/core/tests/tools/mod.rs"]
+mod tools;
 mod trace;
 mod trace_events;
 pub mod watch;

@@ -493,6 +493,12 @@ impl NodeProcess {
         }
     }
 
+    /// Shuts the node down in an orderly way.
+    #[cfg(test)]
+    pub(super) fn shut_down(self) -> hardlog::Result<()> {
+        self.driver.into_log().close()
+    }
+
     /// Accepts no write before the next sync, which therefore covers only the earlier ones.
     pub(super) fn block_writes(&mut self) {
         self.driver.disk_is_busy = true;

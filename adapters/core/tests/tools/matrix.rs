@@ -4,6 +4,9 @@
 //! follows the advice of a verification, with and without the replica, and starts the client again.
 //! Every entry must survive, or be named in the plan. The replica must prevent any loss.
 //!
+//! Without terms or snapshots, a peer can neither confirm the last entry nor make up for those that
+//! it has trimmed. Such a client is therefore also repaired from a backup, which must lose nothing.
+//!
 //! `HARDLOG_SEED` sets the first seed, and `HARDLOG_MATRIX_SECONDS` how long further ones are tried.
 
 use std::{
@@ -12,12 +15,12 @@ use std::{
 };
 
 use hardlog::{
-    DataLoss, Entry, EntryId, Index, Log,
+    DataLoss, Entry, EntryId, Groups, Index, Log,
     fs::{
         Dir, Fs,
         sim::{Rng, SimFs},
     },
-    inspect::Outcome,
+    inspect::{Advice, OnlyCopyStep, Outcome},
     repair::{self, ApplyOptions, Plan, RepairOptions},
 };
 use hardlog_effort::{budget, setting};
@@ -25,10 +28,15 @@ use hardlog_effort::{budget, setting};
 use super::tools::{assert_sound, options, verify};
 
 const LAST: Index = 40;
+/// Every member has committed and applied this entry.
+pub(crate) const COMMITTED: Index = 25;
 const PAGE: u64 = 4096;
 
 /// A follower that stores its log through the client.
 pub(crate) trait Client: Sized {
+    /// The key of the group that holds the log, unless that is a single log.
+    const GROUP: Option<u64> = None;
+
     /// Creates a log that ends with entry 1 of term 1.
     fn create(disk: &SimFs) -> Self;
     /// Appends a command, votes if its term is new, and commits and applies up to `commit`.
@@ -42,9 +50,18 @@ pub(crate) trait Client: Sized {
     fn close(self);
     /// Starts on an existing log and reads its snapshot, as the application would.
     fn start(disk: &SimFs) -> Result<(), String>;
+    /// Follows the advice for an only copy that has lost synced data.
+    fn accept_loss(disk: &SimFs) {
+        repair::acknowledge_losses(Arc::new(disk.clone()), &options(), &[Self::GROUP]).unwrap();
+    }
+    /// Starts on a damaged log, fetches the damaged data from `peer`, and stops.
+    fn start_and_fetch(_disk: &SimFs, _peer: &SimFs) -> Result<(), String> {
+        Err("the client cannot fetch data".to_owned())
+    }
 }
 
-fn id(index: Index) -> EntryId {
+/// Returns the id that every member has at `index`, which must be above 1.
+pub(crate) fn id(index: Index) -> EntryId {
     EntryId::new(index, 2 + index / 15)
 }
 
@@ -60,7 +77,7 @@ fn write<C: Client>(rng: &mut Rng, is_durable: bool) -> SimFs {
     let mut commit = 1;
     let mut marked = 1;
     // The commit index may stop early, so that the later entries are only acknowledged.
-    let commit_max = LAST - below(rng, 15);
+    let commit_max = LAST - below(rng, LAST - COMMITTED);
     while index <= LAST {
         match below(rng, 16) {
             0 if index + 4 < commit_max => {
@@ -133,27 +150,41 @@ fn damaged(intact: &SimFs, (dir, name, fault): &(Dir, String, Fault)) -> SimFs {
     disk
 }
 
-fn open(disk: &SimFs) -> hardlog::Result<Log> {
-    Log::open_on(Arc::new(disk.kill_image()), options()).map(|(log, _)| log)
+/// Opens the client's log in a copy of `disk`.
+fn open<C: Client>(disk: &SimFs) -> hardlog::Result<Log> {
+    let fs = Arc::new(disk.kill_image());
+    match C::GROUP {
+        None => Ok(Log::open_on(fs, options())?.0),
+        Some(key) => Groups::open_on(fs, options())?.0.get(key),
+    }
 }
 
-/// Repairs the log if it is damaged. Returns `Ok(None)` if it was not.
-fn repair(disk: &SimFs, replica: Option<&SimFs>) -> Result<Option<Plan>, String> {
-    let report = inspect_or_refuse(disk)?;
-    if report.outcome() != Outcome::Damaged && !report.vote_maybe_lost() {
-        return Ok(None);
+/// Repairs the directory if it is damaged, and then each group that needs its own repair. Returns
+/// the plan that selected the client's log, if there was one.
+fn repair<C: Client>(disk: &SimFs, replica: Option<&SimFs>) -> Result<Option<Plan>, String> {
+    let mut report = inspect_or_refuse(disk)?;
+    let mut next =
+        (report.outcome() == Outcome::Damaged || report.vote_maybe_lost()).then_some(None);
+    let mut plans: Vec<Plan> = Vec::new();
+    while let Some(group) = next {
+        assert!(plans.iter().all(|plan| plan.group != group), "{report} after {plans:?}");
+        let replica = replica.map(|disk| disk as &dyn Fs);
+        let request = RepairOptions { replica, ..RepairOptions::default() }.for_group(group);
+        let plan = request.plan(disk).unwrap();
+        if let Some(why) = plan.hopeless {
+            return Err(why);
+        }
+        let accept = plan.to_accept().map(|loss| loss.first..=loss.last.unwrap_or(u64::MAX));
+        let how = ApplyOptions { accept, options: options(), ..ApplyOptions::default() };
+        report = request.apply(&(Arc::new(disk.clone()) as _), &how).unwrap().report;
+        plans.push(plan);
+        next = match report.only_copy_step() {
+            Some(OnlyCopyStep::Repair(group)) if C::GROUP.is_some() => Some(group),
+            _ => None,
+        };
     }
-    let replica = replica.map(|disk| disk as &dyn Fs);
-    let request = RepairOptions { replica, ..RepairOptions::default() };
-    let plan = repair::plan(disk, &request).unwrap();
-    if let Some(why) = plan.hopeless {
-        return Err(why);
-    }
-    let accept = plan.to_accept().map(|loss| loss.first..=loss.last.unwrap_or(u64::MAX));
-    let how = ApplyOptions { accept, options: options(), ..ApplyOptions::default() };
-    let report = repair::apply(&(Arc::new(disk.clone()) as _), &request, &how).unwrap().report;
-    assert_ne!(report.outcome(), Outcome::Damaged, "{report} after {:?}", plan.steps);
-    Ok(Some(plan))
+    assert_ne!(report.outcome(), Outcome::Damaged, "{report} after {plans:?}");
+    Ok(plans.into_iter().find(|plan| plan.group == C::GROUP))
 }
 
 fn inspect_or_refuse(disk: &SimFs) -> Result<hardlog::inspect::VerifyReport, String> {
@@ -177,34 +208,73 @@ fn assert_kept_or_named(entries: &[Entry], log: &Log, plan: Option<&Plan>) {
     assert!(loss.is_none() || log.data_loss() >= Some(DataLoss::SyncedData), "{plan:?}");
 }
 
-fn check<C: Client>(intact: &SimFs, fault: &(Dir, String, Fault), replica: Option<&SimFs>) {
-    let original = open(intact).unwrap();
-    let entries = original.entries(original.first_log_index()..LAST + 1, u64::MAX);
-    let entries: Vec<_> = entries.map(Result::unwrap).collect();
+fn entries_of(log: &Log) -> Vec<Entry> {
+    log.entries(log.first_log_index()..LAST + 1, u64::MAX).map(Result::unwrap).collect()
+}
+
+/// Follows the advice to start a node that repairs itself, if the verification gives it.
+fn check_fetch<C: Client>(intact: &SimFs, fault: &(Dir, String, Fault), peer: &SimFs) {
     let disk = damaged(intact, fault);
-    let plan = match repair(&disk, replica) {
+    if !inspect_or_refuse(&disk).is_ok_and(|report| report.advice() == Advice::StartAndFetch) {
+        return;
+    }
+    C::start_and_fetch(&disk, &peer.kill_image()).unwrap();
+    let report = verify(&disk);
+    assert!(matches!(report.advice(), Advice::Start | Advice::StartWithoutVoting), "{report}");
+    assert_kept_or_named(
+        &entries_of(&open::<C>(intact).unwrap()),
+        &open::<C>(&disk).unwrap(),
+        None,
+    );
+}
+
+/// The copy that a repair may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Replica {
+    None,
+    Peer,
+    Backup,
+}
+
+fn check<C: Client>(intact: &SimFs, fault: &(Dir, String, Fault), peer: &SimFs, kind: Replica) {
+    let original = open::<C>(intact).unwrap();
+    let entries = entries_of(&original);
+    let marked = original.snapshot_mark().map(|mark| mark.id.index);
+    let needs_snapshot = marked.is_some_and(|index| index + 1 >= original.first_log_index());
+    let replica = match kind {
+        Replica::None => None,
+        Replica::Peer => Some(peer),
+        Replica::Backup => Some(intact),
+    };
+    let disk = damaged(intact, fault);
+    let plan = match repair::<C>(&disk, replica) {
         Ok(plan) => plan,
         // Only a replica can make up for a snapshot, and nothing for the only header.
         Err(why) if why.starts_with("no segment") => return,
-        Err(why) => return assert!(replica.is_none() && why.contains("snapshot"), "{why}"),
+        Err(why) => {
+            let is_excused = needs_snapshot || fault.0 != Dir::Snapshots;
+            return assert!(is_excused && replica.is_none() && why.contains("snapshot"), "{why}");
+        }
     };
-    let log = open(&disk).unwrap();
+    let log = open::<C>(&disk).unwrap();
     assert_kept_or_named(&entries, &log, plan.as_ref());
     let loss = log.data_loss();
-    if replica.is_some() && loss != Some(DataLoss::Vote) {
+    let has_all = kind == Replica::Backup || kind == Replica::Peer && C::GROUP.is_none();
+    if has_all && loss != Some(DataLoss::Vote) {
         assert_eq!(plan.as_ref().and_then(|plan| plan.loss), None, "{plan:?}");
     }
     if fault.0 == Dir::Snapshots {
         assert_eq!((log.next_log_index(), loss), (LAST + 1, None), "{plan:?}");
     }
-    if loss > Some(DataLoss::UnprovenTail) {
-        repair::acknowledge_losses(Arc::new(disk.clone()), &options(), &[None]).unwrap();
-    }
     // The plan reports that the state machine cannot be rebuilt.
     let is_start_lost = plan.as_ref().is_some_and(|plan| plan.trimmed.is_some())
         && loss > Some(DataLoss::UnprovenTail)
         && log.snapshot_mark().is_none_or(|mark| mark.id.index + 1 < log.first_log_index());
-    if !is_start_lost {
+    if verify(&disk).logs_with_loss().next().is_some() {
+        C::accept_loss(&disk);
+    }
+    // A group has no snapshot from which its state machine could be rebuilt anyway.
+    if !is_start_lost || C::GROUP.is_some() {
         C::start(&disk).unwrap_or_else(|why| panic!("no start: {why}, after {plan:?}"));
     }
 }
@@ -212,7 +282,9 @@ fn check<C: Client>(intact: &SimFs, fault: &(Dir, String, Fault), replica: Optio
 pub(crate) fn run<C: Client>() {
     let first = setting("HARDLOG_SEED", 0);
     let deadline = Instant::now() + Duration::from_secs(setting("HARDLOG_MATRIX_SECONDS", 0));
-    let seeds = (first..).take_while(|it| *it < first + budget(2, 6) || Instant::now() < deadline);
+    // Groups have longer logs and a further kind of replica.
+    let count = if C::GROUP.is_some() { budget(1, 4) } else { budget(2, 6) };
+    let seeds = (first..).take_while(|it| *it < first + count || Instant::now() < deadline);
     for seed in seeds {
         let mut rng = Rng::new(seed);
         let intact = write::<C>(&mut rng, seed % 2 == 1);
@@ -220,10 +292,16 @@ pub(crate) fn run<C: Client>() {
         eprintln!("seed {seed}");
         assert_sound([&intact, &replica]);
         C::start(&intact.kill_image()).unwrap();
+        let can_fetch = verify(&intact).is_raft_node();
         for fault in faults(&intact, &mut rng) {
-            for replica in [None, Some(&replica)] {
-                eprintln!("seed {seed}: {fault:?}, with a replica: {}", replica.is_some());
-                check::<C>(&intact, &fault, replica);
+            let kinds = [Replica::None, Replica::Peer].into_iter();
+            for kind in kinds.chain(C::GROUP.map(|_| Replica::Backup)) {
+                eprintln!("seed {seed}: {fault:?}, replica: {kind:?}");
+                check::<C>(&intact, &fault, &replica, kind);
+            }
+            if can_fetch {
+                eprintln!("seed {seed}: {fault:?}, repair from peers");
+                check_fetch::<C>(&intact, &fault, &replica);
             }
         }
     }

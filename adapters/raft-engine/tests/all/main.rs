@@ -13,7 +13,10 @@ mod directories;
 mod faults;
 mod full_disk;
 mod many_regions;
+#[path = "../../../core/tests/tools/matrix.rs"]
+mod matrix;
 mod model;
+mod single_faults;
 mod space;
 #[path = "../../../core/tests/tools/mod.rs"]
 mod tools;
