@@ -54,9 +54,9 @@ impl SpaceReserve {
         self.garbage_len = self.garbage_len.saturating_add(len);
     }
 
-    /// Whether writes have left so much garbage since the last pass that another one is worthwhile.
+    /// Whether the garbage since the last pass would repay the rotation that frees it.
     pub(crate) fn has_new_garbage(&self, stream: &Stream) -> bool {
-        self.garbage_len >= self.layout(stream).pool_step()
+        self.garbage_len >= self.layout(stream).rotation_cost()
     }
 
     /// Whether a decision may depend on the exact length of a release.
