@@ -6,7 +6,7 @@
 use std::{
     fmt,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
-    sync::{Arc, Weak},
+    sync::Arc,
 };
 
 use bytes::Bytes;
@@ -18,10 +18,10 @@ use crate::{
     entry::{EntryId, Term},
     envelope::{Content, Mode},
     error::{Error, Result},
-    read::published::PublishedLog,
     stream::watermark::{EntryWriter, WrittenEntries},
     write::{
         Wal,
+        append::AppendTarget,
         encode::{ALWAYS_STORABLE_LEN, Unindexed},
     },
 };
@@ -93,10 +93,7 @@ pub struct Appender(Arc<AppenderInner>);
 
 struct AppenderInner {
     wal: Arc<Wal>,
-    log: Arc<PublishedLog>,
-    /// Refers to the token in the log's handle. Commits fail once that handle is closed or dropped.
-    owner: Weak<()>,
-    term: Term,
+    target: AppendTarget,
 }
 
 impl Appender {
@@ -107,7 +104,7 @@ impl Appender {
         let wal = Arc::clone(log.wal());
         let owner = Arc::downgrade(&log.owner);
         let log = Arc::clone(&log.reader.published);
-        Self(Arc::new(AppenderInner { wal, log, owner, term }))
+        Self(Arc::new(AppenderInner { wal, target: AppendTarget { log, owner, term } }))
     }
 
     /// Appends an entry, waits until it is durable, and returns its id.
@@ -116,7 +113,7 @@ impl Appender {
     /// `TooLarge` if the entry exceeds the batch limit, or `Invalid` if the log is in a later term;
     /// nothing was written. After `Full`, `Io` or `Poisoned`, the entry may or may not survive.
     pub fn commit(&self, payload: impl Into<Bytes>) -> Result<EntryId> {
-        let AppenderInner { wal, term, .. } = &*self.0;
+        let wal = &self.0.wal;
         wal.check_process()?;
         let payload = payload.into();
         let len = RUN_OVERHEAD_MAX + entry_len(payload.len());
@@ -136,21 +133,21 @@ impl Appender {
             }
             index => index.map_err(|e| e.duplicate()),
         };
-        index.map(|index| EntryId::new(index, *term))
+        index.map(|index| EntryId::new(index, self.term()))
     }
 
     /// The term of its entries.
     #[must_use]
     pub fn term(&self) -> Term {
-        self.0.term
+        self.0.target.term
     }
 }
 
 impl fmt::Debug for Appender {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Appender")
-            .field("log", &self.0.log)
-            .field("term", &self.0.term)
+            .field("log", &self.0.target.log)
+            .field("term", &self.0.target.term)
             .finish_non_exhaustive()
     }
 }
@@ -161,7 +158,8 @@ impl EntryWriter for AppenderInner {
     }
 
     fn len_max(&self) -> u64 {
-        let storable = if self.log.mode == Mode::Plain { u64::MAX } else { ALWAYS_STORABLE_LEN };
+        let storable =
+            if self.target.log.mode == Mode::Plain { u64::MAX } else { ALWAYS_STORABLE_LEN };
         self.wal.options.batch_max.min(storable) - RUN_OVERHEAD_MAX
     }
 
@@ -172,10 +170,9 @@ impl EntryWriter for AppenderInner {
 
 impl AppenderInner {
     fn write_entries(&self, entries: Vec<Content>, wait: Wait) -> Result<WrittenEntries> {
-        let Self { wal, log, owner, term } = self;
-        let entries = Unindexed::new(log.mode, entries);
-        let (seq, first_index) =
-            poison_on_panic(wal, || wal.write_next(log, owner, *term, entries, wait))?;
+        let Self { wal, target } = self;
+        let entries = Unindexed::new(target.log.mode, entries);
+        let (seq, first_index) = poison_on_panic(wal, || wal.write_next(target, entries, wait))?;
         Ok(WrittenEntries { seq, first_index })
     }
 }

@@ -24,6 +24,14 @@ use crate::{
     },
 };
 
+/// The log and the term of an appender.
+pub(crate) struct AppendTarget {
+    pub(crate) log: Arc<PublishedLog>,
+    /// Refers to the token in the log's handle. Writes fail once that handle is closed or dropped.
+    pub(crate) owner: Weak<()>,
+    pub(crate) term: Term,
+}
+
 impl Wal {
     /// Writes a batch to one group and returns its sequence number. With `Wait::No`, this
     /// returns `WouldBlock` instead of waiting for a sync, a rotation or preallocation.
@@ -110,17 +118,16 @@ impl Wal {
         Err(self.requests.queue(&writer, Step::Segment(SegmentStep::DamageRecord)))
     }
 
-    /// Writes `entries` at the next indexes, in `term`. Returns the sequence number and the first
+    /// Writes `entries` at the next indexes of `target`. Returns the sequence number and the first
     /// entry's index. Fails if the log is in a later term or its handle was dropped. Any thread may
     /// call this concurrently with the log's owner.
     pub(crate) fn write_next(
         &self,
-        log: &Arc<PublishedLog>,
-        owner: &Weak<()>,
-        term: Term,
+        target: &AppendTarget,
         mut entries: Unindexed,
         wait: Wait,
     ) -> Result<(u64, Index)> {
+        let AppendTarget { ref log, ref owner, term } = *target;
         let write = BatchWrite { logs: &[log], parts: &[group_ops(log, &[])] };
         let mut first = 0;
         let seq = self.write_planned(write, wait, Some(owner), || {

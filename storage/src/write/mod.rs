@@ -19,7 +19,7 @@
 //! Only [`append`] and [`worker`] see all of them. docs/architecture.md has the order of the locks.
 
 mod admission;
-mod append;
+pub(crate) mod append;
 pub(crate) mod batch;
 pub(crate) mod encode;
 mod preallocate;
