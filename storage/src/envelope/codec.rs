@@ -41,7 +41,7 @@ pub(crate) struct Codec {
 enum Scheme {
     #[default]
     Plain,
-    Packed(Arc<BlockCompressor>),
+    Packed(BlockCompressor),
     Compressed,
     Encrypted(Arc<Keys>),
 }
@@ -66,7 +66,7 @@ impl Codec {
                 Scheme::encrypted(&data_key, KeyBlock::wrap(&data_key, master, log_id)?)
             }
             None if settings.compression && settings.creates_envelopes => Scheme::Compressed,
-            None if settings.compression => Scheme::Packed(BlockCompressor::new(settings).into()),
+            None if settings.compression => Scheme::Packed(BlockCompressor::new(settings)),
             None => Scheme::Plain,
         };
         Ok(Self { scheme, compression: settings.compression })
@@ -111,7 +111,7 @@ impl Codec {
             Encoding::Plain if !settings.compression => Scheme::Plain,
             Encoding::Plain | Encoding::Packed => {
                 check_supported(settings)?;
-                Scheme::Packed(BlockCompressor::new(settings).into())
+                Scheme::Packed(BlockCompressor::new(settings))
             }
             Encoding::Compressed => Scheme::Compressed,
         };

@@ -8,8 +8,6 @@
 
 mod thorough;
 
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
-
 use super::{InvalidEnvelope, Settings};
 
 /// Shorter payloads rarely shrink, and are stored as they are.
@@ -21,22 +19,10 @@ const EXPANSION_MAX: usize = 255;
 const LEN_FIELD: usize = 4;
 /// A saving of less than the length divided by this number is not worth a decompression per read.
 const SAVING_DIVISOR: usize = 8;
-/// From this length on, compressing a sample costs much less than a failed attempt on the payload.
-const SAMPLED_LEN_MIN: usize = 32 << 10;
-const SAMPLE_PIECES: usize = 8;
-const SAMPLE_PIECE_LEN: usize = 192;
-/// After this many blocks in a row that did not shrink, the data counts as incompressible. Mixed
-/// data rarely has such a run.
-const MISSES_MAX: u32 = 8;
-/// Of incompressible data, one block in this many is still tried. That costs about one percent of
-/// the time of a write. It is a prime, so that it does not lock on to a pattern of the application.
-const RETRY_PERIOD: u32 = 31;
 
-/// Compresses the blocks of one directory, and mostly stops trying while they do not shrink.
-#[derive(Debug, Default)]
+/// Compresses the blocks of one directory. The result depends only on the block.
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct BlockCompressor {
-    /// The number of blocks since the last one that shrank.
-    misses: AtomicU32,
     is_exhaustive: bool,
     /// Whether a few payloads may share a block of more than the usual length.
     pub(crate) has_long_blocks: bool,
@@ -50,19 +36,12 @@ impl BlockCompressor {
     /// Returns a compressor that searches every block thoroughly, splits no long one, and accepts any
     /// saving.
     pub(crate) fn exhaustive() -> Self {
-        Self { is_exhaustive: true, has_long_blocks: true, ..Self::default() }
+        Self { is_exhaustive: true, has_long_blocks: true }
     }
 
-    /// Returns whether to call [`Self::compress`] for the next block, which has `len` bytes.
-    pub(crate) fn should_try(&self, len: usize) -> bool {
-        if self.is_exhaustive {
-            return len > 0;
-        }
-        if len < COMPRESS_LEN_MIN {
-            return false;
-        }
-        let misses = self.misses.fetch_add(1, Relaxed);
-        misses < MISSES_MAX || misses.is_multiple_of(RETRY_PERIOD)
+    /// Returns whether to call [`Self::compress`] for a block of `len` bytes.
+    pub(crate) const fn should_try(&self, len: usize) -> bool {
+        len >= if self.is_exhaustive { 1 } else { COMPRESS_LEN_MIN }
     }
 
     /// Appends the compressed form of `block` to `out`, if that saves enough.
@@ -70,17 +49,13 @@ impl BlockCompressor {
         if self.is_exhaustive {
             return append_shortest(block, out);
         }
-        // `should_try` has counted this block. If the one before it shrank, a sample is wasted work.
-        let is_promising = self.misses.load(Relaxed) <= 1 || may_shrink(block);
-        if is_promising && append_if_shorter(block, block.len() / SAVING_DIVISOR, out) {
-            self.misses.store(0, Relaxed);
-        }
+        append_if_shorter(block, block.len() / SAVING_DIVISOR, out);
     }
 }
 
 /// Returns the compressed content, if compression saves at least an eighth of `payload`.
 pub(super) fn compress(payload: &[u8]) -> Option<Vec<u8>> {
-    if payload.len() < COMPRESS_LEN_MIN || !may_shrink(payload) {
+    if payload.len() < COMPRESS_LEN_MIN {
         return None;
     }
     let mut content = u32::try_from(payload.len()).ok()?.to_le_bytes().to_vec();
@@ -122,21 +97,6 @@ fn append_if_shorter(plain: &[u8], saving_min: usize, out: &mut Vec<u8>) -> bool
     );
     out.truncate(start + len.unwrap_or(0));
     len.is_some()
-}
-
-/// Returns false if evenly spaced pieces of a long `payload` do not shrink at all, as with encrypted
-/// or compressed data. The sample can miss repetition that occurs only over long distances.
-fn may_shrink(payload: &[u8]) -> bool {
-    if payload.len() < SAMPLED_LEN_MIN {
-        return true;
-    }
-    let mut sample = [[0; SAMPLE_PIECE_LEN]; SAMPLE_PIECES];
-    for (piece, part) in sample.iter_mut().zip(payload.chunks_exact(payload.len() / SAMPLE_PIECES))
-    {
-        piece.copy_from_slice(&part[part.len() / 2..][..SAMPLE_PIECE_LEN]);
-    }
-    let sample = sample.as_flattened();
-    lz4::append(sample, &mut Vec::new()).is_some_and(|len| len < sample.len())
 }
 
 /// Returns the most bytes that `stored_len` bytes may decompress to.

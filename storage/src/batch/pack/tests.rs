@@ -274,17 +274,28 @@ fn a_directory_with_envelopes_has_no_packed_batches() {
     assert_eq!(verify(Mode::Encrypted), Err(DecodeError::Malformed));
 }
 
+/// Returns the length of a batch with one entry for each of `payloads`.
+fn packed_len(compressor: &BlockCompressor, payloads: Vec<Vec<u8>>) -> usize {
+    let entries = (1..).zip(payloads).map(|(index, payload)| Entry::new(index, 1, payload));
+    let ops = [Op::Entries(entries.collect::<Vec<_>>().into())];
+    let part = GroupOps { number: 1, created: None, ops: &ops, is_destroyed: false };
+    encode_groups(&[part], u64::MAX, Some(compressor)).unwrap().len()
+}
+
 #[test]
-fn few_incompressible_blocks_are_tried_and_compression_resumes() {
+fn incompressible_blocks_do_not_keep_later_ones_from_shrinking() {
+    let rng = &mut Rng::new(1);
     let compressor = BlockCompressor::default();
-    let block = noise(&mut Rng::new(1), 4096);
-    let mut out = Vec::new();
-    let mut tries = |block: &[u8], count| {
-        let tried = (0..count).filter(|_| compressor.should_try(block.len()));
-        tried.map(|_| compressor.compress(block, &mut out)).count()
-    };
-    assert!((30..50).contains(&tries(&block, 1000)));
-    assert!(tries(&text(1, 4096), 1000) > 960);
+    // The second payload repeats itself only over a distance that a sample would miss.
+    for payload in [text(1, 250_000), noise(rng, 10_007).repeat(25)] {
+        for count in 0..40 {
+            for _ in 0..count {
+                packed_len(&compressor, vec![noise(rng, 700)]);
+            }
+            let len = packed_len(&compressor, vec![payload.clone()]);
+            assert!(len < 15_000, "{len} bytes after {count} incompressible blocks");
+        }
+    }
 }
 
 #[test]
