@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::{
     BATCH_HEADER_LEN, Class, HeaderParams, MARKER, Op, SECTION_HEADER_LEN, STATE_LOSS_SHIFT, crc,
     header_field, kind, magic_at,
-    pack::Unpacked,
+    pack::{SourceBlock, Unpacked},
     packed::PACKED_PREFIX_LEN,
     pad8, padded_end, section_field,
     section_writer::{
@@ -42,7 +42,7 @@ pub(super) enum Body<'a> {
     /// A slot value, or the start of an envelope. It is always copied.
     Short(&'a [u8]),
     /// In a packed batch, the next payload starts a block; see `Unpacked::block_starts`.
-    BlockStart,
+    BlockStart(&'a SourceBlock),
 }
 
 /// The bodies of a batch, in order.
@@ -134,7 +134,7 @@ pub(super) fn encode_parts(
         parts.for_each_body(&mut |body| match body {
             Body::Payload(payload) => out.payload(payload),
             Body::Short(bytes) => out.extend(bytes),
-            Body::BlockStart => {}
+            Body::BlockStart(_) => {}
         });
     });
     debug_assert_eq!(batch.len(), len, "the length that was checked against the limit is wrong");
@@ -154,7 +154,7 @@ fn pack(parts: &[impl Part], len: usize, compressor: &BlockCompressor) -> Option
             unpacked.values_len += value.len();
             unpacked.sections_len -= value.len();
         }
-        Body::BlockStart => unpacked.block_starts.push(unpacked.payloads.len()),
+        Body::BlockStart(source) => unpacked.block_starts.push((unpacked.payloads.len(), source)),
     });
     unpacked.pack(compressor, |out| {
         parts.iter().for_each(|part| part.write_sections(out));

@@ -10,7 +10,7 @@ use super::{
     decode::{BatchHeader, Section},
     groups::GroupNumber,
     header_field,
-    pack::Unpacked,
+    pack::{SourceBlock, Unpacked},
     packed::Payloads,
     pad8,
     sections::{GroupSection, GroupSections},
@@ -27,7 +27,7 @@ enum Body {
         is_corrupt: bool,
     },
     /// The next payload is from another block.
-    BlockStart,
+    BlockStart(SourceBlock),
 }
 
 /// Builds a batch from the wanted sections of `bytes`, which is a complete batch with valid
@@ -48,8 +48,10 @@ pub(crate) fn filter_sections(
     let mut payloads = Payloads::of(bytes);
     let mut block = None;
     let mut add_payload = |bodies: &mut Vec<Body>, (range, stored_crc): (Range<usize>, u32)| {
-        if payloads.block_of(&range).is_some_and(|own| block.replace(own) != Some(own)) {
-            bodies.push(Body::BlockStart);
+        if let Some(own) = payloads.block_of(&range)
+            && block.replace(own.stored.start) != Some(own.stored.start)
+        {
+            bodies.push(Body::BlockStart(payloads.as_source(&own)));
         }
         let found = payloads.get(range.clone()).map(Bytes::copy_from_slice);
         let payload = found.unwrap_or_else(|| vec![0; range.len()].into());
@@ -104,7 +106,7 @@ fn pack(
             Body::Payload(payload) => unpacked.payloads.push(payload),
             Body::Corrupt(payload) => {
                 let at = unpacked.payloads.len();
-                unpacked.block_starts.extend([at, at + 1]);
+                unpacked.block_starts.extend([at, at + 1].map(|at| (at, &SourceBlock::UNKNOWN)));
                 unpacked.corrupt.push(at);
                 unpacked.payloads.push(payload);
             }
@@ -112,7 +114,9 @@ fn pack(
                 unpacked.values_len += value.len();
                 values.push((&value[..], *is_corrupt));
             }
-            Body::BlockStart => unpacked.block_starts.push(unpacked.payloads.len()),
+            Body::BlockStart(source) => {
+                unpacked.block_starts.push((unpacked.payloads.len(), source))
+            }
         }
     }
     Some(unpacked.pack(compressor, |out| out.copy(sections, values.into_iter()))?.into_vec())
@@ -125,7 +129,7 @@ fn with_bodies(mut batch: Vec<u8>, bodies: &[Body]) -> Vec<u8> {
         batch.extend_from_slice(match body {
             Body::Payload(payload) | Body::Corrupt(payload) => payload,
             Body::SlotValue { value, .. } => value,
-            Body::BlockStart => continue,
+            Body::BlockStart(_) => continue,
         });
     }
     let narrow = |len: usize| u32::try_from(len).expect("a reader limits the length of a batch");

@@ -3,7 +3,7 @@
 //! INVARIANT: a packed batch is shorter than the ordinary one, so every limit and every estimate
 //! that holds for that one still holds.
 
-use std::ops::Range;
+use std::{borrow::Cow, ops::Range};
 
 use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::Bytes;
@@ -16,7 +16,10 @@ use super::{
     pad8, section_field,
     vectored::{EncodedBatch, is_large_payload, spare_capacity},
 };
-use crate::envelope::{BlockCompressor, is_plausible_block};
+use crate::envelope::{
+    BlockCompressor, COMPRESS_LEN_MIN, compress_block, compress_copy, compress_part,
+    is_plausible_block,
+};
 
 /// Shorter sections are not packed for their own sake, because that saves only a few bytes.
 const SECTIONS_LEN_MIN: usize = 256;
@@ -25,6 +28,22 @@ const SECTIONS_LEN_MIN: usize = 256;
 /// TUNING: batches of up to eight entries with 4 KB of metrics rows write a tenth more with four,
 /// and a fifth more without long blocks.
 const LONG_BLOCK_PAYLOADS_MAX: usize = 8;
+
+/// The block from which a copy takes its next payloads.
+#[derive(Clone, Debug)]
+pub(crate) enum SourceBlock {
+    /// It is not compressed, so no copy of its payloads can outgrow it.
+    Uncompressed,
+    /// Its compressed length. The copy has only some of its payloads.
+    Part(usize),
+    /// Its compressed bytes. The copy uses those if it has all of its payloads.
+    Whole(Bytes),
+}
+
+impl SourceBlock {
+    /// Makes the copy as short as possible.
+    pub(crate) const UNKNOWN: Self = Self::Part(0);
+}
 
 /// The contents of an ordinary batch.
 #[derive(Default)]
@@ -35,8 +54,8 @@ pub(super) struct Unpacked<'a> {
     pub(super) payloads: Vec<&'a Bytes>,
     /// The positions in `payloads` at which a block must start, in order. A copy of stored payloads
     /// keeps their blocks in this way, so that it does not outgrow the original. For the same
-    /// reason, it is packed and compressed however little that saves.
-    pub(super) block_starts: Vec<usize>,
+    /// reason, it is packed however little that saves.
+    pub(super) block_starts: Vec<(usize, &'a SourceBlock)>,
     /// The positions of the corrupt payloads, in order. Each is alone in its block, which gets a
     /// wrong CRC, because a valid block would hide it from a scan.
     pub(super) corrupt: Vec<usize>,
@@ -63,16 +82,20 @@ impl Unpacked<'_> {
     ) -> Option<EncodedBatch> {
         let mut compressed = Vec::new();
         let mut blocks = Vec::new();
-        let mut start = 0;
         let is_copy = !self.block_starts.is_empty();
-        let compressor = if is_copy { &BlockCompressor::exhaustive() } else { compressor };
-        for end in self.block_starts.iter().copied().chain([self.payloads.len()]) {
+        // A copy splits no block, whatever the options were when that was written.
+        let may_be_long = is_copy || compressor.has_long_blocks;
+        // The start of a copy's first block may have been dropped with its entry.
+        let (mut start, mut source) = (0, is_copy.then_some(&SourceBlock::UNKNOWN));
+        let end_of_all = (self.payloads.len(), &SourceBlock::UNKNOWN);
+        for (end, next_source) in self.block_starts.iter().copied().chain([end_of_all]) {
             let count = blocks.len();
-            plan_blocks(&self.payloads[start..end], compressor, &mut compressed, &mut blocks);
+            let payloads = &self.payloads[start..end];
+            plan_blocks(payloads, may_be_long, source, &mut compressed, &mut blocks);
             if let Some(block) = blocks.get_mut(count) {
                 block.is_corrupt = self.corrupt.binary_search(&start).is_ok();
             }
-            start = end;
+            (start, source) = (end, Some(next_source));
         }
         let saves_little = compressed.is_empty() && self.sections_len < SECTIONS_LEN_MIN;
         if saves_little && !is_copy && !self.was_packed {
@@ -123,19 +146,25 @@ impl Unpacked<'_> {
 /// Divides `payloads` into `blocks`, and appends those that shrink to `compressed`.
 fn plan_blocks<'a>(
     mut payloads: &'a [&'a Bytes],
-    compressor: &BlockCompressor,
+    may_be_long: bool,
+    source: Option<&SourceBlock>,
     compressed: &mut Vec<u8>,
     blocks: &mut Vec<PlannedBlock<'a>>,
 ) {
     while !payloads.is_empty() {
-        let (count, plain_len) = first_block(payloads, compressor.has_long_blocks);
+        let (count, plain_len) = first_block(payloads, may_be_long);
         let (own, rest) = payloads.split_at(count);
         payloads = rest;
         let start = compressed.len();
-        if compressor.should_try(plain_len) {
-            match own {
-                [only] => compressor.compress(only, compressed),
-                _ => compressor.compress(&join(own, plain_len), compressed),
+        match source {
+            _ if plain_len == 0 => {}
+            Some(SourceBlock::Whole(original)) => {
+                compress_copy(&join(own, plain_len), original, compressed);
+            }
+            Some(SourceBlock::Part(len)) => compress_part(&join(own, plain_len), *len, compressed),
+            _ if plain_len < COMPRESS_LEN_MIN => {}
+            Some(SourceBlock::Uncompressed) | None => {
+                compress_block(&join(own, plain_len), compressed);
             }
         }
         let range = Some(start..compressed.len()).filter(|range| !range.is_empty());
@@ -169,10 +198,13 @@ fn first_block(payloads: &[&Bytes], may_be_long: bool) -> (usize, usize) {
     (payloads.len(), len)
 }
 
-fn join(payloads: &[&Bytes], len: usize) -> Vec<u8> {
+fn join<'a>(payloads: &[&'a Bytes], len: usize) -> Cow<'a, [u8]> {
+    if let [only] = *payloads {
+        return Cow::Borrowed(only);
+    }
     let mut joined = Vec::with_capacity(len);
     payloads.iter().for_each(|payload| joined.extend_from_slice(payload));
-    joined
+    joined.into()
 }
 
 fn write_table(blocks: &[PlannedBlock<'_>], compressed: &[u8], out: &mut Vec<u8>) {

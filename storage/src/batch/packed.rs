@@ -20,7 +20,7 @@ use bytes::Bytes;
 
 use super::{
     BATCH_HEADER_LEN, BLOCK_LEN, BLOCK_LEN_MAX, SECTION_HEADER_LEN, crc, header_field, kind,
-    section_field,
+    pack::SourceBlock, section_field,
 };
 use crate::envelope::{decompress_block, decompress_exact, is_plausible_block};
 
@@ -76,6 +76,10 @@ pub(crate) struct Block {
 }
 
 impl Block {
+    pub(crate) fn is_compressed(&self) -> bool {
+        self.plain.len() != self.stored.len()
+    }
+
     /// Like [`Blocks::locate`], for a payload of this block.
     #[inline(always)]
     pub(crate) fn locate(&self, payload: Range<usize>) -> Extent {
@@ -322,11 +326,19 @@ impl<'a> Payloads<'a> {
         if self.has_blocks() { self.blocks.share(plain).into() } else { plain.len() as u64 }
     }
 
-    /// Returns the offset of the block that holds the payload at `plain`. Returns `None` if the
-    /// payload is empty or the batch has no blocks.
-    pub(crate) fn block_of(&self, plain: &Range<usize>) -> Option<usize> {
-        let block = self.blocks.containing(plain.start).filter(|_| !plain.is_empty());
-        block.map(|block| block.stored.start)
+    /// Returns the block that holds the payload at `plain`. Returns `None` if the payload is empty
+    /// or the batch has no blocks.
+    pub(crate) fn block_of(&self, plain: &Range<usize>) -> Option<Block> {
+        self.blocks.containing(plain.start).filter(|_| !plain.is_empty())
+    }
+
+    /// Returns `block` as the source of a copy that may have all of its payloads.
+    pub(crate) fn as_source(&self, block: &Block) -> SourceBlock {
+        match self.batch.get(block.stored.clone()) {
+            _ if !block.is_compressed() => SourceBlock::Uncompressed,
+            Some(stored) => SourceBlock::Whole(Bytes::copy_from_slice(stored)),
+            None => SourceBlock::UNKNOWN,
+        }
     }
 
     /// Returns the payload that a section places at `plain`, without checking its CRC. Returns

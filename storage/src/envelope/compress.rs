@@ -20,37 +20,22 @@ const LEN_FIELD: usize = 4;
 /// A saving of less than the length divided by this number is not worth a decompression per read.
 const SAVING_DIVISOR: usize = 8;
 
-/// Compresses the blocks of one directory. The result depends only on the block.
+/// Compresses the new blocks of one directory. The result depends only on the block.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct BlockCompressor {
-    is_exhaustive: bool,
-    /// Whether a few payloads may share a block of more than the usual length.
+    /// Whether payloads may share a block of more than the usual length.
     pub(crate) has_long_blocks: bool,
 }
 
 impl BlockCompressor {
-    pub(crate) fn new(settings: &Settings) -> Self {
-        Self { has_long_blocks: settings.has_long_blocks, ..Self::default() }
+    pub(crate) const fn new(settings: &Settings) -> Self {
+        Self { has_long_blocks: settings.has_long_blocks }
     }
+}
 
-    /// Returns a compressor that searches every block thoroughly, splits no long one, and accepts any
-    /// saving.
-    pub(crate) fn exhaustive() -> Self {
-        Self { is_exhaustive: true, has_long_blocks: true }
-    }
-
-    /// Returns whether to call [`Self::compress`] for a block of `len` bytes.
-    pub(crate) const fn should_try(&self, len: usize) -> bool {
-        len >= if self.is_exhaustive { 1 } else { COMPRESS_LEN_MIN }
-    }
-
-    /// Appends the compressed form of `block` to `out`, if that saves enough.
-    pub(crate) fn compress(&self, block: &[u8], out: &mut Vec<u8>) {
-        if self.is_exhaustive {
-            return append_shortest(block, out);
-        }
-        append_if_shorter(block, block.len() / SAVING_DIVISOR, out);
-    }
+/// Appends the compressed form of a new `block` to `out`, if that saves enough.
+pub(crate) fn compress_block(block: &[u8], out: &mut Vec<u8>) {
+    append_if_shorter(block, block.len() / SAVING_DIVISOR, out);
 }
 
 /// Returns the compressed content, if compression saves at least an eighth of `payload`.
@@ -63,24 +48,39 @@ pub(super) fn compress(payload: &[u8]) -> Option<Vec<u8>> {
     append_if_shorter(payload, saving_min, &mut content).then_some(content)
 }
 
-/// Appends the shorter result of the two encoders to `out`, if that saves anything.
-fn append_shortest(plain: &[u8], out: &mut Vec<u8>) {
+/// Appends the compressed form of `plain` to `out`, if that saves anything. It has payloads of the
+/// compressed block `original`.
+///
+/// A copy of all of them keeps those bytes, because no encoder promises to match the output of
+/// another version.
+pub(crate) fn compress_copy(plain: &[u8], original: &[u8], out: &mut Vec<u8>) {
+    if decodes_to(original, plain) {
+        return out.extend_from_slice(original);
+    }
+    compress_part(plain, original.len(), out);
+}
+
+/// Like [`compress_copy`], for some of the payloads of a block with `original_len` stored bytes.
+pub(crate) fn compress_part(plain: &[u8], original_len: usize, out: &mut Vec<u8>) {
     let start = out.len();
     let usual_len = if append_if_shorter(plain, 1, out) { out.len() - start } else { plain.len() };
-    // A longer block is a single payload, which compresses as it did before.
-    if plain.len() > thorough::INPUT_LEN_MAX {
+    // A longer block has a single payload, and so has no parts.
+    if usual_len <= original_len || plain.len() > thorough::INPUT_LEN_MAX {
         return;
     }
     let block = thorough::encode(plain);
-    let mut decoded = Vec::new();
-    // The original is about to be deleted, so the readers' decoder has to confirm the copy.
-    if block.len() < usual_len
-        && decompress_block(&block, plain.len(), &mut decoded).is_ok()
-        && decoded == plain
-    {
+    if block.len() < usual_len && decodes_to(&block, plain) {
         out.truncate(start);
         out.extend_from_slice(&block);
     }
+}
+
+/// The original of a copy is about to be deleted, so the readers' decoder has to confirm the copy.
+fn decodes_to(block: &[u8], plain: &[u8]) -> bool {
+    let mut decoded = Vec::new();
+    block.len() < plain.len()
+        && decompress_block(block, plain.len(), &mut decoded).is_ok()
+        && decoded == plain
 }
 
 /// Appends the LZ4 block for `plain` to `out` if that saves at least `saving_min` bytes.

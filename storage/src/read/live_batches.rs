@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use crate::{
     batch::{
-        PACKED_RUN_LEN, Payloads,
+        PACKED_RUN_LEN, Payloads, SourceBlock,
+        packed::Block,
         stored::{StoredEntries, StoredEntry},
     },
     entry::Index,
@@ -36,7 +37,7 @@ pub(crate) struct LiveRun {
     pub(crate) log: Arc<PublishedLog>,
     pub(crate) entries: StoredEntries,
     /// The entries that are in another block than the live entry before them.
-    pub(crate) block_starts: Vec<Index>,
+    pub(crate) block_starts: Vec<(Index, SourceBlock)>,
 }
 
 /// The live entries of one batch, or of some of its blocks. It has at most one run of each group.
@@ -86,6 +87,8 @@ pub(crate) struct Window {
     current: LiveBatch,
     /// The block of the last payload in `current`.
     block: Option<usize>,
+    /// The length of that block's payloads in `current`.
+    block_live_len: usize,
     /// The bytes on disk of all entries, and of those before `current`.
     pub(crate) len: u64,
     finished_len: u64,
@@ -137,11 +140,27 @@ impl Window {
                 && version.index.id(index) == Some(stored.entry.id)
             {
                 let range = section.payload_range(index);
-                let block = payloads.block_of(&range).or(self.block);
-                self.push(log, stored, payloads.share(range), block);
+                let block = payloads.block_of(&range);
+                let offset = block.as_ref().map(|block| block.stored.start).or(self.block);
+                self.push(log, stored, payloads.share(range), offset);
+                if let Some(block) = block {
+                    self.update_source(&block, payloads);
+                }
             }
         }
         Ok(())
+    }
+
+    /// Records what a copy can reuse of `block`, which has the last payload in `current`.
+    fn update_source(&mut self, block: &Block, payloads: &Payloads<'_>) {
+        let start = self.current.iter_mut().rev().find_map(|run| run.block_starts.last_mut());
+        let (_, source) = start.expect("the first live payload of a block starts it");
+        let is_part = block.is_compressed() && self.block_live_len < block.plain.len();
+        *source =
+            if is_part { SourceBlock::Part(block.stored.len()) } else { payloads.as_source(block) };
+        if let SourceBlock::Whole(stored) = source {
+            self.memory += stored.len() as u64;
+        }
     }
 
     /// Adds an entry whose payload takes `len` bytes on disk.
@@ -172,8 +191,10 @@ impl Window {
         }
         let run = self.current.last_mut().expect("pushed above if it was missing");
         if std::mem::replace(&mut self.block, block) != block {
-            run.block_starts.push(index);
+            run.block_starts.push((index, SourceBlock::UNKNOWN));
+            self.block_live_len = 0;
         }
+        self.block_live_len += stored.entry.payload.len();
         let plain_len = stored.entry.payload.len() as u64;
         self.len += len + TABLE_ROW_LEN;
         self.plain_len += plain_len;

@@ -8,6 +8,7 @@ use crate::{
         BATCH_HEADER_LEN, Op, SECTION_HEADER_LEN, compact,
         encode::{Bodies, Body, Part, batch_len, encode_parts, op_len, stored_len},
         header_field, kind,
+        pack::SourceBlock,
         packed::Packed,
         section_field,
         section_writer::SectionWriter,
@@ -32,7 +33,7 @@ pub(crate) struct GroupOps<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RewriteOp<'a> {
     /// Consecutive entries, and the sorted indexes of those that must start a block.
-    Entries(GroupNumber, &'a StoredEntries, &'a [Index]),
+    Entries(GroupNumber, &'a StoredEntries, &'a [(Index, SourceBlock)]),
     /// An entry whose payload is unreadable.
     Lost(GroupNumber, EntryId, Lost),
 }
@@ -48,8 +49,8 @@ impl Bodies for RewriteOp<'_> {
     fn for_each_body<'a>(&'a self, visit: &mut impl FnMut(Body<'a>)) {
         let Self::Entries(_, stored, block_starts) = self else { return };
         for entry in stored.entries() {
-            if block_starts.binary_search(&entry.id.index).is_ok() {
-                visit(Body::BlockStart);
+            if let Ok(at) = block_starts.binary_search_by_key(&entry.id.index, |start| start.0) {
+                visit(Body::BlockStart(&block_starts[at].1));
             }
             entry.for_each_body(visit);
         }

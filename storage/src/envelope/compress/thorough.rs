@@ -1,4 +1,4 @@
-//! Encodes an LZ4 block with a search at every position.
+//! Encodes an LZ4 block with a search at every position, for a copy of a partly live block.
 //!
 //! The usual encoder skips positions after a run without matches, so it can store a part of a block
 //! in a tenth more bytes than the whole. Over many segments, such copies would use up the rewrite
@@ -92,7 +92,7 @@ fn push_rest_of_len(out: &mut Vec<u8>, len: usize) {
 #[cfg(all(test, feature = "compression"))]
 mod tests {
     use crate::{
-        envelope::{BlockCompressor, decompress_exact},
+        envelope::{compress_block, compress_part, decompress_exact},
         fs::sim::Rng,
     };
 
@@ -126,8 +126,8 @@ mod tests {
             }
             block.extend([0; 2000]);
             let (mut whole, mut copy) = (Vec::new(), Vec::new());
-            BlockCompressor::default().compress(&block, &mut whole);
-            BlockCompressor::exhaustive().compress(&block[dead.len()..], &mut copy);
+            compress_block(&block, &mut whole);
+            compress_part(&block[dead.len()..], whole.len(), &mut copy);
             assert!((1..=whole.len()).contains(&copy.len()), "seed {seed}");
         }
     }

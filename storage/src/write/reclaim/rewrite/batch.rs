@@ -4,7 +4,7 @@ use std::{cmp, collections::VecDeque, ops::Range, sync::Arc};
 
 use crate::{
     batch::{
-        BatchHeader,
+        BatchHeader, SourceBlock,
         groups::{
             changes::{GroupChanges, decode_changes},
             write::{RewriteOp, encode_rewrite},
@@ -42,7 +42,7 @@ pub(super) struct RewriteItem {
 #[derive(Debug)]
 pub(super) enum RewriteContent {
     /// At least one entry, and the indexes of those that must start a block.
-    Entries(StoredEntries, Vec<Index>),
+    Entries(StoredEntries, Vec<(Index, SourceBlock)>),
     /// At least one faulty entry, with consecutive indexes.
     Abandoned(Vec<FaultRecord>),
 }

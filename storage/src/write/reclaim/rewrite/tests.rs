@@ -393,6 +393,63 @@ fn the_size_of_rewritten_entries_is_known_without_reading_them() {
     assert_eq!(fs.count(Call::Read), reads);
 }
 
+/// Another version of the library may have compressed a block better than this one does.
+#[test]
+#[cfg(feature = "compression")]
+fn a_wholly_live_block_is_copied_as_another_encoder_stored_it() {
+    use super::{RewriteContent, RewriteItem};
+    use crate::{
+        batch::{
+            SourceBlock,
+            stored::{StoredEntries, StoredEntry},
+        },
+        envelope::{Mode, compress_block, compress_part},
+        fs::sim::Rng,
+    };
+
+    let rng = &mut Rng::new(1);
+    let names: Vec<_> = (0..300).map(|_| rng.next_u64().to_le_bytes()).collect();
+    let column: Vec<u8> = (0..8000).flat_map(|_| names[rng.below(300)][..4].to_vec()).collect();
+    let (mut usual, mut other) = (Vec::new(), Vec::new());
+    compress_part(&column, 0, &mut other);
+    // The other encoder needs two matches for the zeros, and each of ours only one.
+    let zeros = [0x1f, 0, 1, 0, 0, 0x0f, 1, 0, 0];
+    let other = [&zeros[..], &other].concat();
+    let column = [&[0; 39][..], &column].concat();
+    compress_block(&column, &mut usual);
+    assert!(usual.is_empty() && other.len() < column.len() / 4 * 3, "{} bytes", other.len());
+
+    let fs = SimFs::new(1);
+    let options = Options::new().segment_size(4 << 20).background(false).compression(true);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
+    let mut log = groups.add(1).unwrap();
+    log.append_commands(1, vec![column.clone(); 64]).unwrap();
+    let seal = |log: &mut Log| {
+        let segment = Arc::clone(log.wal().writer().stream.active());
+        log.rotate_now().unwrap();
+        segment
+    };
+    let first = seal(&mut log);
+    let published = Arc::clone(&log.wal().logs()[1]);
+    for index in 1..=64 {
+        let mut entries = StoredEntries::new(Mode::Plain);
+        entries.push(StoredEntry::plain(log.at(index).unwrap()));
+        let starts = vec![(index, SourceBlock::Whole(other.clone().into()))];
+        let content = RewriteContent::Entries(entries, starts);
+        let item = RewriteItem::new(Arc::clone(&published), &published.version(), content);
+        let batch = RewriteBatch::new(log.wal(), vec![item]).unwrap();
+        batch.write(&log.wal().rotation, first.id()).unwrap();
+    }
+    let second = seal(&mut log);
+    while log.wal().reclaimer().rewrite_readable(second.id()).unwrap() > 0 {}
+    let third = seal(&mut log);
+    let bytes = fs.read_file(Dir::Root, &segment_name(third.id())).unwrap();
+    let kept_count = bytes.windows(other.len()).filter(|it| *it == other).count();
+    // While the disk has room, the first sixteenth is compressed again.
+    assert!(kept_count >= 58, "{kept_count} blocks were kept");
+    assert!((1..=64).all(|index| log.at(index).unwrap().payload == column));
+}
+
 /// Similar payloads shrink only in their old blocks, so a rewrite keeps a section for each entry.
 #[test]
 #[cfg(feature = "compression")]
