@@ -43,7 +43,15 @@ pub(crate) struct LiveRun {
 /// The live entries of one batch, or of some of its blocks. It has at most one run of each group.
 pub(crate) type LiveBatch = Vec<LiveRun>;
 
-impl RunScan {
+/// The start of the next window of a segment.
+#[derive(Debug, Default)]
+pub(crate) struct WindowScan {
+    scan: RunScan,
+    /// Where the last window ended within the next batch: the position of a run, and an index.
+    within: (usize, Index),
+}
+
+impl WindowScan {
     /// Reads the next window, and divides each batch whose live entries exceed `max` bytes on disk.
     /// It is empty only at the end, or once `keep_going` returns false. `logs` are in the order of
     /// their numbers.
@@ -57,15 +65,19 @@ impl RunScan {
         max: u64,
         keep_going: impl Fn() -> bool,
     ) -> Result<Window> {
-        let mut found = Window { max, ..Window::default() };
-        while found.memory < WINDOW_MEMORY.max(scanned_len(segment) / 4) && keep_going() {
-            let mut added = Ok(());
-            let end = self.next_batch(segment, |runs, payloads| {
-                added = runs.iter().try_for_each(|run| found.add_run(logs, run, payloads));
+        let memory_max = WINDOW_MEMORY.max(scanned_len(segment) / 4);
+        let mut found = Window { max, memory_max, ..Window::default() };
+        while !found.is_full() && keep_going() {
+            let before = self.scan.without_buffer();
+            let start = std::mem::take(&mut self.within);
+            let mut rest = Ok(None);
+            let end = self.scan.next_batch(segment, |runs, payloads| {
+                rest = found.add_runs(logs, runs, start, payloads);
             })?;
-            added?;
             found.end_batch();
-            if end.is_none() {
+            if let Some(within) = rest? {
+                *self = Self { scan: before, within };
+            } else if end.is_none() {
                 break;
             }
         }
@@ -94,9 +106,14 @@ pub(crate) struct Window {
     finished_len: u64,
     plain_len: u64,
     memory: u64,
+    memory_max: u64,
 }
 
 impl Window {
+    const fn is_full(&self) -> bool {
+        self.memory >= self.memory_max
+    }
+
     /// Returns the same entries in the order of their groups and indexes, without their blocks.
     pub(crate) fn by_group(&self) -> Vec<LiveBatch> {
         let mut runs: Vec<&LiveRun> = self.batches.iter().flatten().collect();
@@ -116,18 +133,38 @@ impl Window {
         sorted.batches
     }
 
+    /// Adds the live entries of a batch from `start` on. Returns the start of the rest, if the window
+    /// is full before its end.
+    fn add_runs(
+        &mut self,
+        logs: &[Arc<PublishedLog>],
+        runs: &[SectionRun<'_>],
+        start: (usize, Index),
+        payloads: &mut Payloads<'_>,
+    ) -> Result<Option<(usize, Index)>> {
+        for (position, run) in runs.iter().enumerate().skip(start.0) {
+            let from = if position == start.0 { start.1 } else { 0 };
+            if let Some(index) = self.add_run(logs, run, from, payloads)? {
+                return Ok(Some((position, index)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Like [`Self::add_runs`], for one run. It stops only between blocks.
     fn add_run(
         &mut self,
         logs: &[Arc<PublishedLog>],
         section: &SectionRun<'_>,
+        from: Index,
         payloads: &mut Payloads<'_>,
-    ) -> Result<()> {
+    ) -> Result<Option<Index>> {
         let Ok(position) = logs.binary_search_by_key(&section.number, |log| log.number) else {
-            return Ok(());
+            return Ok(None);
         };
         let log = &logs[position];
         let version = log.version();
-        let first = section.indexes.start.max(version.state.first);
+        let first = section.indexes.start.max(version.state.first).max(from);
         for index in first..section.indexes.end.min(version.state.next) {
             let extent = match log.extent(&version, index) {
                 Ok(extent) => extent,
@@ -142,13 +179,21 @@ impl Window {
                 let range = section.payload_range(index);
                 let block = payloads.block_of(&range);
                 let offset = block.as_ref().map(|block| block.stored.start).or(self.block);
+                if self.is_full() && !self.is_in_block(offset) {
+                    return Ok(Some(index));
+                }
                 self.push(log, stored, payloads.share(range), offset);
                 if let Some(block) = block {
                     self.update_source(&block, payloads);
                 }
             }
         }
-        Ok(())
+        Ok(None)
+    }
+
+    /// Whether `block` has the last payload in `current`.
+    fn is_in_block(&self, block: Option<usize>) -> bool {
+        block.is_some() && block == self.block
     }
 
     /// Records what a copy can reuse of `block`, which has the last payload in `current`.
@@ -175,9 +220,8 @@ impl Window {
         let is_own = |run: &LiveRun| run.log.number == log.number;
         let skips_entries =
             self.current.last().is_some_and(|run| is_own(run) && !run.is_followed_by(index));
-        let is_inside_block = block.is_some() && block == self.block;
         let is_complete = self.len - self.finished_len >= self.max || len >= self.max;
-        if skips_entries || is_complete && !is_inside_block {
+        if skips_entries || is_complete && !self.is_in_block(block) {
             self.end_batch();
         }
         if !self.current.last().is_some_and(is_own) {

@@ -37,6 +37,15 @@ pub(crate) enum RunScan {
 }
 
 impl RunScan {
+    /// Returns a scan at the same position.
+    pub(super) fn without_buffer(&self) -> Self {
+        match self {
+            Self::Start => Self::Start,
+            Self::At(position) => Self::At(position.without_buffer()),
+            Self::End => Self::End,
+        }
+    }
+
     /// Passes the runs and the payloads of the next batch to `visit`. Returns the end of that batch,
     /// or `None` once there is no further batch with a readable, valid header.
     ///

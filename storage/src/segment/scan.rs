@@ -228,6 +228,11 @@ impl SuspendedScan {
         Self { offset, ..Self::default() }
     }
 
+    /// Returns a scan at the same position.
+    pub(crate) fn without_buffer(&self) -> Self {
+        Self { offset: self.offset, seq: self.seq, ..Self::default() }
+    }
+
     /// Continues the scan for the duration of `read`.
     pub(crate) fn resume<T>(
         &mut self,

@@ -86,7 +86,7 @@ fn assert_reopens(fs: Arc<SimFs>, groups: Groups, expected: &[Vec<Entry>]) {
 fn the_file_order_has_exactly_the_entries_that_reads_return() {
     for (seed, max) in [(1, 1), (2, 3000), (3, 1 << 20)] {
         let (_, groups, segment) = write_segment(seed);
-        let window = RunScan::Start
+        let window = WindowScan::default()
             .next_window(&segment, &groups.engine.wal().logs(), max, || true)
             .unwrap();
         for batches in [&window.batches, &window.by_group()] {
@@ -102,9 +102,9 @@ fn the_file_order_has_exactly_the_entries_that_reads_return() {
 #[test]
 fn a_window_starts_where_the_last_one_ended() {
     let (_, groups, segment) = write_segment(6);
-    let mut position = RunScan::Start;
+    let mut position = WindowScan::default();
     let mut count = 0;
-    while !matches!(position, RunScan::End) {
+    while !matches!(position.scan, RunScan::End) {
         let is_first = std::cell::Cell::new(true);
         let window = position
             .next_window(&segment, &groups.engine.wal().logs(), 1, || is_first.take())
@@ -169,7 +169,8 @@ fn a_shortage_does_not_end_the_scan() {
         let when = When::Kind(Call::Read, fs.count(Call::Read) + later);
         fs.inject(Fault::once(when, Effect::Fail(EMFILE)));
     }
-    let window = RunScan::Start.next_window(&segment, &groups.engine.wal().logs(), 1, || true);
+    let window =
+        WindowScan::default().next_window(&segment, &groups.engine.wal().logs(), 1, || true);
     assert!(window.is_err_and(|e| e.is_shortage()));
 }
 
@@ -181,11 +182,35 @@ fn a_window_of_entries_that_compress_well_has_bounded_memory() {
         log.append_commands(1, [vec![0; 1 << 20]]).unwrap();
     }
     let segment = seal(&groups);
-    let mut scan = RunScan::Start;
+    let mut scan = WindowScan::default();
     for expected in [16, 4, 0] {
         let window = scan.next_window(&segment, &groups.engine.wal().logs(), 1, || true).unwrap();
         assert_eq!(window.plain_len, expected << 20);
     }
+}
+
+#[test]
+fn a_window_ends_between_the_blocks_of_a_batch_that_exceeds_its_memory() {
+    let groups = Groups::create_on(Arc::new(SimFs::new(1)), options()).unwrap();
+    groups.add_unsynced(0..GROUP_COUNT).unwrap();
+    let mut batch = GroupBatch::new();
+    for key in 0..GROUP_COUNT {
+        batch.group(key).append((1..=35_000).map(|at| Entry::new(at, 1, format!("{at:020}"))));
+    }
+    groups.writer().write(&batch).unwrap();
+    let segment = seal(&groups);
+    let mut scan = WindowScan::default();
+    let mut found = BTreeMap::<_, Vec<_>>::new();
+    for is_empty in [false, false, false, true] {
+        let window = scan.next_window(&segment, &groups.engine.wal().logs(), 1, || true).unwrap();
+        assert!(window.memory < WINDOW_MEMORY + (100 << 10), "{} bytes", window.memory);
+        assert_eq!(window.batches.is_empty(), is_empty);
+        for run in window.batches.iter().flatten() {
+            assert!(run.block_starts.iter().all(|it| matches!(it.1, SourceBlock::Whole(_))));
+            found.entry(run.log.key).or_default().extend_from_slice(run.entries.entries());
+        }
+    }
+    assert!(found.into_values().eq(contents(&groups)));
 }
 
 #[test]
@@ -194,7 +219,8 @@ fn the_scan_continues_after_a_corrupt_or_unreadable_header() {
         let (fs, groups, segment) = write_segment(8);
         let count = || {
             let window =
-                RunScan::Start.next_window(&segment, &groups.engine.wal().logs(), 1, || true);
+                WindowScan::default()
+                    .next_window(&segment, &groups.engine.wal().logs(), 1, || true);
             window.unwrap().plain_len
         };
         let before = count();
@@ -233,7 +259,7 @@ fn check_corrupt_groups(loses_state: bool) {
     assert!(wal.logs()[1..].iter().all(|log| log.corruption.is_some()));
     let mut found = BTreeMap::<_, Vec<_>>::new();
     for segment in wal.sealed_segments() {
-        let window = RunScan::Start.next_window(&segment, &wal.logs(), 1, || true).unwrap();
+        let window = WindowScan::default().next_window(&segment, &wal.logs(), 1, || true).unwrap();
         for run in window.batches.iter().flatten() {
             found.entry(run.log.key).or_default().extend_from_slice(run.entries.entries());
         }

@@ -41,9 +41,8 @@ use crate::{
     read::{
         LogReader,
         faulty::{FaultCause, FaultRecord},
-        live_batches::BATCH_GROUPS_MAX,
+        live_batches::{BATCH_GROUPS_MAX, WindowScan},
         published::PublishedLog,
-        runs::RunScan,
         scanned::ScannedEntries,
     },
     segment::Segment,
@@ -106,7 +105,7 @@ struct Progress {
     scanned: Option<ScannedEntries>,
     written: u64,
     /// The start of the next window, and the remaining batches of the last one.
-    position: RunScan,
+    position: WindowScan,
     pending: VecDeque<RewriteBatch>,
     /// The segments in quarantine, if the next batch may abandon faulty entries.
     quarantined: Option<BTreeSet<SegmentId>>,

@@ -454,7 +454,7 @@ fn a_wholly_live_block_is_copied_as_another_encoder_stored_it() {
 #[test]
 #[cfg(feature = "compression")]
 fn the_worst_case_of_a_pass_includes_the_headers_that_it_keeps() {
-    use super::{BATCH, RunScan, Usage};
+    use super::{BATCH, Usage, WindowScan};
     use crate::{EntryId, GroupBatch, fs::sim::Rng, write::reclaim::usage::Trims};
 
     let rng = &mut Rng::new(1);
@@ -479,7 +479,8 @@ fn the_worst_case_of_a_pass_includes_the_headers_that_it_keeps() {
         log.rotate_now().unwrap();
         let wal = log.wal();
         let worst = Usage::measure_exactly(wal).worst_case(wal, &Trims::new(), u64::MAX).live();
-        let window = RunScan::Start.next_window(&segment, &wal.logs(), BATCH, || true).unwrap();
+        let window =
+            WindowScan::default().next_window(&segment, &wal.logs(), BATCH, || true).unwrap();
         let batches = RewriteBatch::shortest(wal, window).unwrap();
         let written: u64 =
             batches.into_iter().map(|it| it.write(&wal.rotation, segment.id()).unwrap()).sum();
