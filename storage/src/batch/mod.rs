@@ -85,11 +85,11 @@ use crate::{
 
 /// The length of a batch header.
 pub(crate) const BATCH_HEADER_LEN: usize = 40;
-/// A block holds whole payloads of at most this many bytes together, or a few longer ones. A read
+/// A block holds whole payloads of at most this many bytes together, unless it is a long one. A read
 /// decompresses up to a block. With half of this, LZ4 would store a tenth more of typical JSON.
 pub(crate) const BLOCK_LEN: usize = 8 << 10;
-/// The longest block with more than one payload.
-pub(crate) const BLOCK_LEN_MAX: usize = 32 << 10;
+/// The longest block that a read takes without the sections of its batch.
+pub(crate) const LONE_BLOCK_LEN_MAX: usize = 32 << 10;
 /// The length of a section header.
 pub(crate) const SECTION_HEADER_LEN: usize = 16;
 /// State records a log's losses in the top byte of the word that also holds its corruption's cause.

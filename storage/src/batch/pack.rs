@@ -9,7 +9,7 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::Bytes;
 
 use super::{
-    BATCH_HEADER_LEN, BLOCK_LEN, BLOCK_LEN_MAX, SECTION_HEADER_LEN,
+    BATCH_HEADER_LEN, BLOCK_LEN, SECTION_HEADER_LEN,
     compact::CompactWriter,
     crc, header_field, kind,
     packed::{BLOCK_ROW_LEN, PACKED_PREFIX_LEN},
@@ -17,17 +17,15 @@ use super::{
     vectored::{EncodedBatch, is_large_payload, spare_capacity},
 };
 use crate::envelope::{
-    BlockCompressor, COMPRESS_LEN_MIN, compress_block, compress_copy, compress_part,
-    is_plausible_block,
+    BlockCompressor, COMPRESS_LEN_MIN, LONG_BLOCK_LEN_MAX, compress_block, compress_copy,
+    compress_part, is_plausible_block,
 };
 
 /// Shorter sections are not packed for their own sake, because that saves only a few bytes.
 const SECTIONS_LEN_MIN: usize = 256;
-/// This many payloads may share a block that exceeds [`BLOCK_LEN`].
-///
-/// TUNING: batches of up to eight entries with 4 KB of metrics rows write a tenth more with four,
-/// and a fifth more without long blocks.
-const LONG_BLOCK_PAYLOADS_MAX: usize = 8;
+/// This many payloads may share a block that exceeds [`BLOCK_LEN`]. A rewrite keeps all of them in
+/// memory.
+const LONG_BLOCK_PAYLOADS_MAX: usize = 1024;
 
 /// The block from which a copy takes its next payloads.
 #[derive(Clone, Debug)]
@@ -189,7 +187,7 @@ fn first_block(payloads: &[&Bytes], may_be_long: bool) -> (usize, usize) {
     for (at, payload) in payloads.iter().enumerate() {
         nonempty_count += usize::from(!payload.is_empty());
         let is_long = may_be_long && nonempty_count <= LONG_BLOCK_PAYLOADS_MAX;
-        let len_max = if is_long { BLOCK_LEN_MAX } else { BLOCK_LEN };
+        let len_max = if is_long { LONG_BLOCK_LEN_MAX } else { BLOCK_LEN };
         if len > 0 && len + payload.len() > len_max {
             return (at, len);
         }

@@ -19,7 +19,7 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::Bytes;
 
 use super::{
-    BATCH_HEADER_LEN, BLOCK_LEN, BLOCK_LEN_MAX, SECTION_HEADER_LEN, crc, header_field, kind,
+    BATCH_HEADER_LEN, BLOCK_LEN, LONE_BLOCK_LEN_MAX, SECTION_HEADER_LEN, crc, header_field, kind,
     pack::SourceBlock, section_field,
 };
 use crate::envelope::{decompress_block, decompress_exact, is_plausible_block};
@@ -229,7 +229,7 @@ impl InBlock {
     }
 
     /// Returns the payload from its `stored` block, if both match their CRCs and the block is no longer
-    /// than [`BLOCK_LEN_MAX`].
+    /// than [`LONE_BLOCK_LEN_MAX`].
     ///
     /// Also returns up to `more` of the following bytes, which the caller must verify.
     pub(crate) fn extract(
@@ -241,7 +241,7 @@ impl InBlock {
         if crc::hash(stored) != self.crc {
             return None;
         }
-        let len = Some(self.plain_len as usize).filter(|len| *len <= BLOCK_LEN_MAX)?;
+        let len = Some(self.plain_len as usize).filter(|len| *len <= LONE_BLOCK_LEN_MAX)?;
         let plain =
             if len <= BLOCK_LEN { &mut [0; BLOCK_LEN][..len] } else { &mut vec![0; len][..] };
         let range = self.from as usize..self.from.checked_add(self.len)? as usize;

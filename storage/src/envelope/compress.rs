@@ -12,6 +12,9 @@ use super::{InvalidEnvelope, Settings};
 
 /// Shorter payloads rarely shrink, and are stored as they are.
 pub(crate) const COMPRESS_LEN_MIN: usize = 512;
+/// The longest block with several payloads. Similar payloads store what they share once per block, so
+/// it should hold a usual batch. A read of one of them decompresses all of it.
+pub(crate) const LONG_BLOCK_LEN_MAX: usize = 1 << 20;
 /// The length of the largest payload, which is that of the largest batch.
 const PLAIN_LEN_MAX: usize = 512 << 20;
 /// One byte of an LZ4 block produces at most this many bytes.
@@ -65,7 +68,7 @@ pub(crate) fn compress_part(plain: &[u8], original_len: usize, out: &mut Vec<u8>
     let start = out.len();
     let usual_len = if append_if_shorter(plain, 1, out) { out.len() - start } else { plain.len() };
     // A longer block has a single payload, and so has no parts.
-    if usual_len <= original_len || plain.len() > thorough::INPUT_LEN_MAX {
+    if usual_len <= original_len || plain.len() > LONG_BLOCK_LEN_MAX {
         return;
     }
     let block = thorough::encode(plain);

@@ -216,8 +216,8 @@ impl Options {
         self
     }
 
-    /// For adapters: whether up to eight entries may share a compressed block of 32 KiB, instead of
-    /// the usual 8 KiB. Entries of a few KiB then shrink more, and are slower to read one by one.
+    /// For adapters: whether the entries of a batch may share a compressed block of 1 MiB, instead of
+    /// the usual 8 KiB. Similar entries then shrink more, and are slower to read one by one.
     #[doc(hidden)]
     #[must_use]
     pub fn long_blocks(mut self, long_blocks: bool) -> Self {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use crate::{
     batch::{
-        BATCH_HEADER_LEN, BLOCK_LEN_MAX, BatchHeader, crc,
+        BATCH_HEADER_LEN, BatchHeader, LONE_BLOCK_LEN_MAX, crc,
         lone::LoneEntry,
         packed::{Block, Blocks},
         stored::{StoredEntry, plain_checksum},
@@ -122,7 +122,7 @@ impl BatchBytes<'_> {
 
     /// Returns a `range` of the batch that is no longer than a block.
     fn get(&self, range: Range<usize>) -> Option<Cow<'_, [u8]>> {
-        let len = Some(range.len()).filter(|&len| len <= BLOCK_LEN_MAX)?;
+        let len = Some(range.len()).filter(|&len| len <= LONE_BLOCK_LEN_MAX)?;
         if let Some(cached) = &self.cached {
             return Some(cached.payload(range.start, len)?.to_vec().into());
         }

@@ -10,7 +10,9 @@ use std::{io, ops::Range};
 use bytes::Bytes;
 
 use crate::{
-    batch::{BATCH_HEADER_LEN, BLOCK_LEN_MAX, BatchHeader, crc, lone::LoneEntry, packed::Blocks},
+    batch::{
+        BATCH_HEADER_LEN, BatchHeader, LONE_BLOCK_LEN_MAX, crc, lone::LoneEntry, packed::Blocks,
+    },
     fs::{File, disk::is_unreadable, read_full},
     segment::{
         header::SegmentHeader,
@@ -89,7 +91,7 @@ impl DamagedBatch<'_> {
     }
 
     fn get(&mut self, range: Range<usize>) -> Option<Bytes> {
-        let mut bytes = vec![0; Some(range.len()).filter(|&len| len <= BLOCK_LEN_MAX)?];
+        let mut bytes = vec![0; Some(range.len()).filter(|&len| len <= LONE_BLOCK_LEN_MAX)?];
         match read_full(self.file, &mut bytes, self.offset + range.start as u64) {
             Ok(len) => (len == bytes.len()).then(|| bytes.into()),
             Err(error) => {

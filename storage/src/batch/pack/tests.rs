@@ -127,7 +127,7 @@ fn a_packed_batch_is_shorter_and_expands_to_the_ordinary_one() {
             let block = blocks.iter().find(|block| block.plain.contains(&payload.start));
             let Some(block) = block.filter(|_| !payload.is_empty()) else { continue };
             assert!(payload.end <= block.plain.end, "seed {seed}: a payload spans two blocks");
-            let len_max = if has_long_blocks(seed) { BLOCK_LEN_MAX } else { BLOCK_LEN };
+            let len_max = if has_long_blocks(seed) { LONG_BLOCK_LEN_MAX } else { BLOCK_LEN };
             assert!(block.plain.len() <= len_max.max(payload.len()), "seed {seed}");
         }
         with_blocks += u32::from(!blocks.is_empty());
@@ -299,9 +299,21 @@ fn incompressible_blocks_do_not_keep_later_ones_from_shrinking() {
 }
 
 #[test]
+fn a_long_block_stores_once_what_wide_rows_share() {
+    let rng = &mut Rng::new(1);
+    let compressor = BlockCompressor { has_long_blocks: true };
+    for (count, shared_len) in [(64, 2000), (16, 20_000), (16, 60_000)] {
+        let shared = noise(rng, shared_len);
+        let rows = (0..count).map(|_| [&shared[..], &noise(rng, 100)].concat()).collect();
+        let len = packed_len(&compressor, rows);
+        assert!(len < 2 * shared_len + count * 200, "{count} rows of {shared_len} take {len}");
+    }
+}
+
+#[test]
 fn every_selection_from_a_block_is_one_block_again() {
     let rng = &mut Rng::new(1);
-    let choices = [0, 100, 900, 5000, 9000].map(|len| Bytes::from(vec![0; len]));
+    let choices = [0, 100, 900, 9000, 300_000].map(|len| Bytes::from(vec![0; len]));
     for _ in 0..2000 {
         let mut payloads: Vec<_> = (0..20).map(|_| &choices[rng.below(5)]).collect();
         payloads.truncate(first_block(&payloads, rng.below(2) == 0).0);

@@ -4,8 +4,9 @@
 //! in a tenth more bytes than the whole. Over many segments, such copies would use up the rewrite
 //! pool of a full disk. lz4_flex has no setting for a longer search.
 
-/// Positions in a block of this length fit in 16 bits.
-pub(super) const INPUT_LEN_MAX: usize = 32 << 10;
+use super::LONG_BLOCK_LEN_MAX;
+
+const DISTANCE_MAX: usize = u16::MAX as usize;
 const MATCH_LEN_MIN: usize = 4;
 /// By the LZ4 format, no match starts in the last 12 bytes, or covers any of the last five.
 const LAST_MATCH_DISTANCE: usize = 12;
@@ -14,11 +15,11 @@ const LAST_LITERALS_LEN: usize = 5;
 const TOKEN_LEN_MAX: usize = 15;
 /// The earlier positions with the same hash that a search compares.
 const CANDIDATES_MAX: usize = 16;
-const NO_POSITION: u16 = u16::MAX;
+const NO_POSITION: u32 = u32::MAX;
 
 /// Returns the LZ4 block for `input`.
 pub(super) fn encode(input: &[u8]) -> Vec<u8> {
-    assert!(input.len() <= INPUT_LEN_MAX, "a block of {} bytes is too long", input.len());
+    assert!(input.len() <= LONG_BLOCK_LEN_MAX, "a block of {} bytes is too long", input.len());
     let earlier = link_positions(input);
     let mut out = Vec::with_capacity(input.len());
     let mut literals_from = 0;
@@ -40,13 +41,13 @@ pub(super) fn encode(input: &[u8]) -> Vec<u8> {
 }
 
 /// For each position at which a match may start, returns the previous one with the same hash.
-fn link_positions(input: &[u8]) -> Vec<u16> {
+fn link_positions(input: &[u8]) -> Vec<u32> {
     /// 2³² divided by the golden ratio.
     const MULTIPLIER: u32 = 0x9e37_79b1;
     let count = input.len().saturating_sub(LAST_MATCH_DISTANCE);
-    let bits = count.max(1).ilog2() + 1;
+    let bits = count.clamp(1, DISTANCE_MAX).ilog2() + 1;
     let mut newest = vec![NO_POSITION; 1 << bits];
-    let link = |(bytes, at): (&[u8], u16)| {
+    let link = |(bytes, at): (&[u8], u32)| {
         let word = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
         let hash = word.wrapping_mul(MULTIPLIER) >> (u32::BITS - bits);
         std::mem::replace(&mut newest[hash as usize], at)
@@ -55,7 +56,7 @@ fn link_positions(input: &[u8]) -> Vec<u16> {
 }
 
 /// Returns the start and the length of the longest earlier copy of the bytes from `at` on.
-fn longest_match(input: &[u8], earlier: &[u16], at: usize) -> (usize, usize) {
+fn longest_match(input: &[u8], earlier: &[u32], at: usize) -> (usize, usize) {
     let rest = &input[at..input.len() - LAST_LITERALS_LEN];
     let mut best = (0, 0);
     let mut from = at;
@@ -63,7 +64,10 @@ fn longest_match(input: &[u8], earlier: &[u16], at: usize) -> (usize, usize) {
         if earlier[from] == NO_POSITION || best.1 == rest.len() {
             break;
         }
-        from = earlier[from].into();
+        from = earlier[from] as usize;
+        if at - from > DISTANCE_MAX {
+            break;
+        }
         // Only a candidate that agrees here can be longer.
         if input[from + best.1] == rest[best.1] {
             let len = rest.iter().zip(&input[from..]).take_while(|(a, b)| a == b).count();
@@ -103,13 +107,26 @@ mod tests {
     #[test]
     fn blocks_of_any_length_decode_to_their_input() {
         let rng = &mut Rng::new(1);
-        for len in (1..300).chain([super::INPUT_LEN_MAX]) {
+        for len in (1..300).chain([100_000]) {
             for mask in [0, 1, 7, 255] {
                 let input = noise(rng, len, mask);
                 let mut decoded = vec![0; len];
                 decompress_exact(&super::encode(&input), &mut decoded).unwrap();
                 assert_eq!(decoded, input);
             }
+        }
+    }
+
+    #[test]
+    fn no_match_is_farther_away_than_the_format_allows() {
+        let rng = &mut Rng::new(1);
+        for (period, shrinks) in [(super::DISTANCE_MAX, true), (super::DISTANCE_MAX + 1, false)] {
+            let input = noise(rng, period, 255).repeat(3);
+            let block = super::encode(&input);
+            let mut decoded = vec![0; input.len()];
+            decompress_exact(&block, &mut decoded).unwrap();
+            assert!(decoded == input);
+            assert_eq!(block.len() < 2 * period, shrinks);
         }
     }
 
