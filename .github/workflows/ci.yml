@@ -86,6 +86,14 @@ jobs:
       - run: cargo test --locked --profile ci -p hardlog-tests --test all compat
       - run: cargo check --locked -p hardlog-raft
 
+  minimums:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v7
+      - run: sudo apt-get update && sudo apt-get install -y --no-install-recommends protobuf-compiler
+      - run: .ci/minimums
+
   freebsd:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
