@@ -64,6 +64,14 @@ pub(crate) const fn untouched_from(end: u64) -> u64 {
     (end + END_TRAILER_LEN as u64).next_multiple_of(PAGE)
 }
 
+/// Returns where the write of a batch or marker at `offset` starts, if the data before it ends at `end`.
+///
+/// In a recycled file, it erases the last end mark. If a marker's page were lost, that mark would
+/// hide the batches that follow there.
+pub(crate) const fn write_start(end: u64, offset: u64, is_recycled: bool) -> u64 {
+    if is_recycled { end } else { offset }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

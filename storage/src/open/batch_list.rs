@@ -10,6 +10,7 @@ use crate::{
     batch::{
         block_start,
         change::Change,
+        end_mark::write_start,
         groups::{GroupNumber, changes::GroupChanges, rows::StateRow},
         state::LogState,
     },
@@ -90,16 +91,19 @@ impl BatchList {
         self.released_count += count;
     }
 
-    /// Returns the position of the last record that ends before the block in which the records that
-    /// follow the last proven one start. The data ends at `end`. More records never lower it.
+    /// Returns the position of the last record that ends before the block in which the writes after
+    /// the last proven record start. The data ends at `end`. More records never lower it.
     pub(crate) fn last_sealable(
         &self,
         is_proven: impl Fn(&BatchRecord) -> bool,
+        is_recycled: bool,
         end: u64,
         block: u64,
     ) -> usize {
         let proven = self.kept.iter().rposition(is_proven).unwrap_or(0);
-        let floor = block_start(self.kept.get(proven + 1).map_or(end, |it| it.offset), block);
+        let start_of =
+            |next: &BatchRecord| write_start(self.kept[proven].end, next.offset, is_recycled);
+        let floor = block_start(self.kept.get(proven + 1).map_or(end, start_of), block);
         let last = self.kept.partition_point(|item| item.end <= floor).saturating_sub(1);
         // The batches to copy must be contiguous, so never seal before a gap.
         (self.released_count + last).max(self.last_gap)

@@ -28,7 +28,7 @@ use crate::{
     open::batch_list::{BatchList, BatchRecord},
     segment::{
         file::SegmentFile,
-        header::BATCHES_OFFSET,
+        header::{BATCHES_OFFSET, SegmentHeader},
         scan::FoundBatch,
         walk::{BadBody, Gap, WalkChecks, WalkEnd, WalkEvent},
     },
@@ -124,11 +124,11 @@ impl SegmentOutline {
     /// Returns the position of the record at whose end the segment can be sealed. That is the last
     /// record that is proven durable and ends before the block containing the first unproven
     /// record. See "Succession" in docs/format.md.
-    pub(crate) fn last_sealable(&self, initial_synced_len: u64, block: u64) -> usize {
+    pub(crate) fn last_sealable(&self, header: &SegmentHeader, block: u64) -> usize {
         let is_proven = |item: &BatchRecord| {
-            item.end <= initial_synced_len || (item.seq <= self.durable && !item.marker)
+            item.end <= header.initial_synced_len || (item.seq <= self.durable && !item.marker)
         };
-        self.batches.last_sealable(is_proven, self.ending.valid_end, block)
+        self.batches.last_sealable(is_proven, header.recycled, self.ending.valid_end, block)
     }
 
     /// Passes the released records of `segment` to `each`, by scanning it again.
@@ -230,7 +230,7 @@ impl OutlineReader<'_> {
     fn release(&mut self, keep: Keep, mut each: impl FnMut(&SegmentOutline, &BatchRecord)) {
         let outline = &mut self.outline;
         let first_kept = match keep.block {
-            Some(block) => outline.last_sealable(self.segment.header.initial_synced_len, block),
+            Some(block) => outline.last_sealable(&self.segment.header, block),
             None => outline.batches.len() - 1,
         };
         let count = first_kept - outline.batches.released_count;

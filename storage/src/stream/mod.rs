@@ -31,7 +31,7 @@ use self::{
 use crate::{
     batch::{
         BATCH_HEADER_LEN, HeaderParams, LARGE_BATCH_LEN, PAGE, complete_header,
-        end_mark::{EndMark, untouched_from},
+        end_mark::{EndMark, untouched_from, write_start},
         marker_offset, pad_to_block,
         vectored::{CachedBytes, EncodedBatch},
     },
@@ -316,9 +316,8 @@ impl Stream {
         if need > self.active().preallocated_len() {
             return Ok(false);
         }
-        // The last end mark must not outlast this write. If the marker's page were lost, it would
-        // hide the batches that follow there.
-        let start = if self.active().header.recycled { self.offsets.end() } else { offset };
+        let start =
+            write_start(self.offsets.end(), offset, self.active().header.recycled);
         let mut bytes = vec![0; usize::try_from(offset - start).expect("within a segment")];
         bytes.extend(marker);
         // DURABILITY: no sync here: the marker only adds evidence about what is durable already.

@@ -329,7 +329,7 @@ fn a_malformed_batch_with_a_valid_checksum_is_rejected() {
 fn the_sealed_length_ends_before_the_page_of_the_first_unproven_byte() {
     let sealed_len_of = |segment: &TestSegment| {
         let outline = open(segment);
-        outline.batches.kept[outline.last_sealable(segment.header.initial_synced_len, PAGE)].end
+        outline.batches.kept[outline.last_sealable(&segment.header, PAGE)].end
     };
     // Only the initially synced part is proven: State, and its marker if that ends early enough.
     let mut segment = TestSegment::fresh();

@@ -19,7 +19,7 @@ use crate::{
     fs::{
         Access, Dir, Fs,
         disk::DiskFs,
-        sim::{Call, EIO, Effect, Fault, SimFs, When},
+        sim::{Call, EIO, Effect, Fault, Model, Rng, SimFs, When},
         write_full,
     },
     inspect::{VerifyOptions, verify},
@@ -248,6 +248,31 @@ fn a_corrupt_page_after_a_marker_is_no_clean_end() {
     drop(file);
     let (_log, report) = Log::open_on(Arc::new(disk), options()).unwrap();
     assert!(report.maybe_lost.is_some_and(|from| from <= index), "{report}");
+}
+
+#[test]
+fn an_open_copies_the_batches_in_the_block_whose_writeback_a_marker_has_caused() {
+    let fs = SimFs::new(1);
+    let mut log = log_in_recycled_file(&fs);
+    // An open would copy all batches of a small segment.
+    for len in [3000; 7].into_iter().chain([100; 3]) {
+        log.append_commands(1, [vec![7; len]]).unwrap();
+        log.sync().unwrap();
+    }
+    assert!(header(&fs, active_id(&log)).recycled);
+    let entries = |log: &Log| log.entries(log.first_log_index()..u64::MAX, u64::MAX).collect();
+    let expected: Result<Vec<_>, _> = entries(&log);
+    assert!(log.wal().writer().write_marker().unwrap());
+    fs.fail_writeback(Dir::Root, &segment_name(active_id(&log)));
+    let disk = fs.kill_image();
+    Log::open_on(Arc::new(disk.clone()), options()).unwrap().0.close().unwrap();
+    let images = disk.crash_images(Model::Journal, 200, &mut Rng::new(1));
+    let harmed: Vec<_> = images.filter(|image| image.harmed.is_some()).collect();
+    assert!(!harmed.is_empty());
+    for image in harmed {
+        let (log, _) = Log::open_on(Arc::new(image.fs), options()).unwrap();
+        assert!(entries(&log).unwrap() == *expected.as_ref().unwrap());
+    }
 }
 
 #[test]
