@@ -3,7 +3,10 @@
 //! Only the batch's digest shows this. Once a scan has seen that, no read, rewrite or repair may
 //! pass the old bytes on.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::SeqCst},
+};
 
 use hardlog::{
     Entry, Error, GroupBatch, Groups, HardState, Log, OnDamage, Options,
@@ -13,7 +16,11 @@ use hardlog::{
     repair::RepairOptions,
 };
 use hardlog_effort::payloads::Payloads;
-use hardlog_tests::{files, repair::repair};
+use hardlog_tests::{
+    files,
+    intercept::{CallKind, Intercepted},
+    repair::repair,
+};
 
 const PAYLOAD_LEN: usize = 200;
 const ROUNDS: u64 = 3;
@@ -192,5 +199,48 @@ fn a_repair_takes_the_whole_batch_from_the_replica() {
         repair(&fs, &RepairOptions { replica: Some(&replica), ..RepairOptions::default() })
             .unwrap();
         store.assert_intact(&store.open(&fs));
+    }
+}
+
+/// After a failed writeback, the scan of an open can see pages that are gone when it copies them.
+#[test]
+fn an_open_copies_no_unsynced_batch_that_changes_between_its_reads() {
+    let options = Options::new().background(false);
+    for replacement in [payload(100), vec![0; PAYLOAD_LEN]] {
+        let fs = SimFs::new(1);
+        let mut log = Log::create_on(Arc::new(fs.clone()), options.clone()).unwrap();
+        log.append_commands(1, (1..=8).map(payload)).unwrap();
+        let name = segment_name(log.incarnation());
+        let mut stale = fs.read_file(Dir::Root, &name).unwrap();
+        let at = stale.windows(PAYLOAD_LEN).position(|it| it == payload(4)).unwrap();
+        stale[at..at + PAYLOAD_LEN].copy_from_slice(&replacement);
+        let mut failure_count = 0;
+        for evicted_at in 0.. {
+            let disk = fs.kill_image();
+            let read_count = Arc::new(AtomicU64::new(0));
+            let state = (disk.clone(), name.clone(), stale.clone(), Arc::clone(&read_count));
+            let evicting = Intercepted::new(disk.clone(), move |call| {
+                let (disk, name, stale, read_count) = &state;
+                let is_due =
+                    call == CallKind::Read && read_count.fetch_add(1, SeqCst) == evicted_at;
+                if is_due
+                    && disk.read_file(Dir::Root, name).is_some_and(|it| it.len() == stale.len())
+                {
+                    disk.write_file(Dir::Root, name, stale);
+                }
+                Ok(())
+            });
+            let opened = Log::open_on(Arc::new(evicting), options.clone());
+            failure_count += u32::from(opened.is_err());
+            drop(opened);
+            if read_count.load(SeqCst) <= evicted_at {
+                break;
+            }
+            let (log, _) = Log::open_on(Arc::new(disk.kill_image()), options.clone()).unwrap();
+            for index in 1..log.next_log_index() {
+                assert!(log.at(index).unwrap().payload == payload(index), "read {evicted_at}");
+            }
+        }
+        assert!(failure_count > 0, "no open has noticed the change");
     }
 }

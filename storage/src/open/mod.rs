@@ -35,8 +35,6 @@ pub(crate) use self::faulty::read_uncommitted;
 
 use std::{any::Any, collections::BTreeSet, sync::Arc, time::Instant};
 
-use bytes::Bytes;
-
 use crate::{
     assess::{effect::tail_loss, records::losses_in},
     batch::{
@@ -62,7 +60,7 @@ use crate::{
         replay::ReplayState,
         report::RecoveryReport,
         sealed::{Chain, ChainSegment, load_chain},
-        tail::Tail,
+        tail::{Tail, read_again},
     },
     options::{OnDamage, Options},
     read::batch_cache::{BatchCache, CachedBatch, DurablePoint},
@@ -350,7 +348,7 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let TailPlan { is_small, seals_all, proven, is_loaded } =
         TailPlan::of(fs, &found, &outline, options);
     let early = early.filter(|_| !is_loaded);
-    let unread = early.is_none().then_some(&found);
+    let is_unread = early.is_none();
     let (chain, mut newest) =
         early.map_or_else(|| begin_replay(shared, &inventory, &found, &outline), Ok)?;
     damage.assess_if(chain.is_damaged)?;
@@ -364,7 +362,7 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let base_pos = if is_loaded { 0 } else { proven };
     let proven_end = outline.batches.kept[proven - outline.batches.released_count].end;
     let tail = Tail::new(if is_small { 0 } else { proven_end }, fs.block());
-    let (base, tail) = replay_all(&mut newest, &outline, unread, (base_pos, tail))?;
+    let (base, tail) = replay_all(&mut newest, &outline, (&found, is_unread), (base_pos, tail))?;
     apply_ending(&mut newest, &outline, &codec)?;
     newest.inherit_losses(&options.open_arguments.inherited_losses);
     let mut report = report_of(&chain.segments, &outline, &newest, &inventory);
@@ -467,16 +465,16 @@ fn may_be_standby(fs: &dyn Fs, outline: &SegmentOutline, file_len: u64) -> bool 
 }
 
 /// Replays the batches of the newest segment. Returns the end of the record at position `base_pos`,
-/// and the batches after it, which the successor may have to copy. `unread` is the segment's file,
-/// unless the released records have been replayed.
+/// and the batches after it, which the successor may have to copy. `is_unread` is set unless the
+/// released records of `file` have been replayed.
 fn replay_all(
     replayed: &mut ReplayState,
     outline: &SegmentOutline,
-    unread: Option<&SegmentFile>,
+    (file, is_unread): (&SegmentFile, bool),
     (base_pos, mut tail): (usize, Tail),
 ) -> Result<(DurablePoint, Vec<CachedBatch>)> {
     let newest_segment = Arc::clone(&replayed.segment);
-    let mut position = if unread.is_some() { 0 } else { outline.batches.released_count };
+    let mut position = if is_unread { 0 } else { outline.batches.released_count };
     let mut base = DurablePoint { end: outline.ending.valid_end, seq: 0 };
     let mut source = BufferedReader::new(&*newest_segment.file, outline.ending.valid_end);
     let mut replay = |item: &BatchRecord| {
@@ -491,10 +489,7 @@ fn replay_all(
         }
         let undo = replayed.versions_before(item);
         replayed.replay(item)?;
-        let len = usize::try_from(end - offset).unwrap_or(usize::MAX);
-        let bytes =
-            source.get(offset, len).map_err(|e| Error::io("read", &newest_segment.path, e))?;
-        let bytes = CachedBytes::Contiguous(Bytes::copy_from_slice(bytes));
+        let bytes = CachedBytes::Contiguous(read_again(&mut source, file, outline, item)?);
         tail.push(CachedBatch {
             segment: newest_segment.id(),
             offset,
@@ -506,7 +501,7 @@ fn replay_all(
         });
         Ok(())
     };
-    if let Some(file) = unread {
+    if is_unread {
         outline.read_released(file, None, &mut replay)?;
     }
     outline.batches.kept.iter().try_for_each(replay)?;

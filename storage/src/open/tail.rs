@@ -1,4 +1,4 @@
-//! Collects the batches of the newest segment that its successor may have to copy. Does no I/O.
+//! Collects the batches of the newest segment that its successor may have to copy.
 //!
 //! A successor needs each group's version before its first copied batch. It copies either all of
 //! these batches, or those from the block of the last proven one on. The versions in between would
@@ -6,9 +6,20 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
+
 use crate::{
     batch::{block_start, groups::GroupNumber},
+    error::Result,
+    open::{
+        batch_list::BatchRecord,
+        outline::{Condition, SegmentOutline},
+    },
     read::batch_cache::CachedBatch,
+    segment::{
+        file::SegmentFile,
+        scan::{BufferedReader, batch_at},
+    },
 };
 
 /// The batches, in the order of the file.
@@ -42,4 +53,27 @@ impl Tail {
         }
         self.batches.push(batch);
     }
+}
+
+/// Returns the bytes of a batch that the scan for `outline` has found.
+///
+/// After a failed writeback, the scan may have seen pages that have since left the cache. The copy
+/// gets a new digest, so it must be verified again.
+///
+/// # Errors
+/// `Io`, also if the batch has changed.
+pub(super) fn read_again(
+    source: &mut BufferedReader<'_>,
+    file: &SegmentFile,
+    outline: &SegmentOutline,
+    record: &BatchRecord,
+) -> Result<Bytes> {
+    let context = file.read_context(Some(outline.ending.valid_end));
+    let found = batch_at(source, &context, record.offset).map_err(|e| file.io(e))?;
+    // A corrupt payload keeps its CRC in the copy, and so stays faulty.
+    let may_be_corrupt = outline.condition >= Condition::BadBodies;
+    let found = found.filter(|at| (at.header.seq, at.end()) == (record.seq, record.end));
+    let found = found.filter(|at| at.bodies.is_ok() || may_be_corrupt);
+    let len = found.ok_or_else(|| file.changed())?.header.len();
+    Ok(Bytes::copy_from_slice(source.get(record.offset, len).map_err(|e| file.io(e))?))
 }

@@ -316,8 +316,7 @@ impl Stream {
         if need > self.active().preallocated_len() {
             return Ok(false);
         }
-        let start =
-            write_start(self.offsets.end(), offset, self.active().header.recycled);
+        let start = write_start(self.offsets.end(), offset, self.active().header.recycled);
         let mut bytes = vec![0; usize::try_from(offset - start).expect("within a segment")];
         bytes.extend(marker);
         // DURABILITY: no sync here: the marker only adds evidence about what is durable already.
