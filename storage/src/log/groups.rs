@@ -243,7 +243,8 @@ impl Groups {
             let mut writer = wal.writer();
             let number = writer.groups.allocate_numbers(keys.len());
             let exhausted = Error::Options { what: "the group numbers are exhausted" };
-            (number.ok_or(exhausted)?, writer.stream.active().clone())
+            // The write may wait for a pass that deletes this segment. It attaches the real one.
+            (number.ok_or(exhausted)?, Arc::new(writer.stream.active().detached()))
         };
         let log = |(&key, number)| {
             let version = Arc::new(Version::empty(first, Arc::clone(&active)));

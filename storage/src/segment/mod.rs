@@ -17,6 +17,7 @@
 
 pub(crate) mod build;
 mod cut_short;
+mod detached;
 pub(crate) mod evidence;
 pub(crate) mod file;
 pub(crate) mod header;

@@ -145,7 +145,7 @@ impl<'a> BatchWrite<'a> {
         let log = self.logs[at];
         let part = &self.parts[at];
         if let Some(NewGroup { first, .. }) = part.created {
-            // A rotation may have happened since the new group's log was constructed.
+            // The new group's log was constructed with a detached segment.
             log.publish(Arc::new(Version::empty(first, Arc::clone(active))));
         }
         let before = log.newest_in(active);

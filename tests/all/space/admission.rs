@@ -154,6 +154,16 @@ fn groups_and_slots_wait_for_the_reclamation_of_garbage() {
 }
 
 #[test]
+fn a_new_group_does_not_keep_the_segment_open_that_its_pass_deletes() {
+    let size = StoreSize { live_bytes: 2 * MIB, group_count: 1000, slot_bytes: 4100 };
+    let (fs, groups, mut logs) = create(manual(), Some(manual().space_needed(size)), 1);
+    for round in (0..=u8::MAX).cycle().take_while(|_| fs.free_space().unwrap() > MIB / 2) {
+        logs[0].save_meta(1, Class::Ordered, &[round; 4000]).unwrap();
+    }
+    groups.add_all(1..1000).unwrap();
+}
+
+#[test]
 fn a_refused_batch_takes_no_space_from_other_files() {
     for len in [13 * MIB, 20 * MIB, 30 * MIB] {
         let (fs, _groups, mut logs) = create(manual(), Some(28 * MIB), 2);
