@@ -104,6 +104,21 @@ fn a_reservation_that_its_caller_has_abandoned_refuses_no_other_write() {
 }
 
 #[test]
+fn a_quiet_log_does_not_rotate_to_free_the_room_of_a_reservation() {
+    let (_fs, _groups, mut logs) = create(manual(), None, 2);
+    for _ in 0..5 {
+        assert!(matches!(try_append(&mut logs[0], 30 * MIB), Err(Error::WouldBlock)));
+    }
+    let first = logs[1].incarnation();
+    for _ in 0..40 {
+        append(&mut logs[1], 100).unwrap();
+        logs[1].run_worker(Duration::from_secs(10));
+    }
+    let rotation_count = logs[1].incarnation() - first;
+    assert!(rotation_count <= 2, "{rotation_count} rotations");
+}
+
+#[test]
 fn try_write_does_not_remember_a_refusal_after_a_large_trim() {
     for small_trims in 0..6 {
         let (_fs, _groups, mut logs) = create(manual().segment_size(MIB), Some(8 * MIB), 2);

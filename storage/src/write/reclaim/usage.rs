@@ -144,12 +144,14 @@ impl Usage {
         });
         let is_copied =
             space.is_using_standby() || end <= layout.overhead() + layout.copied_len_max();
+        let reserved_len = if space.is_full() { 0 } else { space.reserved_len(stream) };
         let usage = Self {
             layout,
             segments: segments.collect(),
             last_written: *last_written,
             budget: 0,
-            unused: stream.unused_len(),
+            // A successor would be extended for the waiting writes again.
+            unused: stream.unused_len().saturating_sub(reserved_len),
             can_seal: !space.is_full() || !is_copied,
             has_new_garbage: retention.awaits_rotation(),
             has_failed_read: false,
