@@ -290,6 +290,12 @@ impl SpaceReserve {
         let _io = pending_io.begin(IoSlot::Writer);
         let is_in_pass = self.disk.is_reclaiming();
         match request.class {
+            // Using the ballast would leave the waiting write without room too.
+            SpaceClass::Vote
+                if request.len.reserved > 0 && self.competes_on_full_disk(request.class) =>
+            {
+                self.claim_for_entries(stream, request.without_growth())
+            }
             SpaceClass::Vote | SpaceClass::Trim | SpaceClass::Reclaim => {
                 self.claim_for_metadata(stream, request)
             }

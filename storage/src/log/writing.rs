@@ -190,7 +190,8 @@ impl Log {
     /// 3. [`Log::try_write`] is this call without the waiting. Repeated at any pace, and whatever
     ///    other writers do, it reaches the same result in a bounded number of attempts.
     /// 4. A refused write takes no space from other files, and costs no scan of the log.
-    /// 5. A vote does not wait for another group's reclamation, unless it has no room itself.
+    /// 5. A vote does not wait for another group's reclamation, unless it has no room itself. Votes
+    ///    and slots share that room, and must leave some for a write that they keep overtaking.
     ///
     /// A write waits for at most eight attempts to reclaim space. If other groups keep releasing
     /// data, it can therefore get `Full` although a ninth would have made room.

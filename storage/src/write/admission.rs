@@ -162,8 +162,8 @@ impl PendingWrite<'_> {
     ) -> Result<Room, Box<Obstacle>> {
         let history = self.history(writer, *request);
         let is_full = writer.space.is_full();
-        // On a full disk, only new entries compete for the space that a pass has freed.
-        let competes = !is_full || request.class == SpaceClass::Entries && self.may_wait(*request);
+        let competes = !is_full
+            || writer.space.competes_on_full_disk(request.class) && self.may_wait(*request);
         if competes && !history.has_priority() {
             request.len.reserved = writer.space.reserved_len(&writer.stream);
         }

@@ -83,6 +83,28 @@ fn try_write_gets_its_room_at_any_pace_whatever_another_group_writes() {
 }
 
 #[test]
+fn try_write_gets_its_room_although_slots_fill_the_disk_on_every_tick() {
+    let size = StoreSize { live_bytes: MIB / 8, group_count: 2, slot_bytes: 4100 };
+    let options = manual().segment_size(MIB);
+    let (_fs, _groups, mut logs) = create(options.clone(), Some(options.space_needed(size)), 2);
+    let mut rounds = (0..=u8::MAX).cycle();
+    for _ in 0..24 {
+        loop {
+            let mut slot = Batch::new();
+            slot.save_meta(1, Class::Ordered, &[rounds.next().unwrap(); 4000]);
+            match logs[1].try_write(&slot) {
+                Err(Error::WouldBlock) if logs[1].stats().is_full => break,
+                Err(Error::WouldBlock) => logs[1].serve_requests(),
+                result => drop(result.unwrap()),
+            }
+        }
+        assert!(matches!(try_append(&mut logs[0], 4000), Ok(()) | Err(Error::WouldBlock)));
+        logs[0].run_worker(Duration::ZERO);
+    }
+    assert!(logs[0].last_log_index() >= Some(3), "{:?}", logs[0].last_log_index());
+}
+
+#[test]
 fn no_group_starves_while_earlier_ones_fill_the_window_on_every_tick() {
     let (_fs, _groups, mut logs) = create(manual().write_window(64 * KIB), None, 20);
     for _ in 0..12 {

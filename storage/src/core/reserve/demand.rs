@@ -114,6 +114,16 @@ impl SpaceReserve {
         self.waiters.reserved_len(shared)
     }
 
+    /// Whether a write of `class` has to leave that room on a full disk. Usually only new entries
+    /// compete for the space that a pass has freed.
+    pub(crate) fn competes_on_full_disk(&self, class: SpaceClass) -> bool {
+        match class {
+            SpaceClass::Entries => true,
+            SpaceClass::Vote => self.waiters.has_starved() && !self.disk.is_reclaiming(),
+            _ => false,
+        }
+    }
+
     /// Extends a new segment for the waiting writes, whose room the rotation has taken.
     pub(super) fn restore_reserved_room(&mut self, stream: &mut Stream) {
         let len = WriteLen { reserved: self.reserved_len(stream), ..WriteLen::new(0, None) };

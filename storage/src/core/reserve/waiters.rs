@@ -23,6 +23,9 @@ use crate::{
 /// A write needs at most this many steps to make room if no other one takes that room: a sync, a
 /// rotation and an extension.
 pub(crate) const OWN_STEPS_MAX: u32 = 3;
+/// A write that has room after this many of its passes is *starved*: votes and slots, which may
+/// otherwise ignore reservations on a full disk, keep taking that room.
+const STARVED_PASS_COUNT: u32 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum WaiterId {
@@ -76,6 +79,10 @@ struct Waiter {
 }
 
 impl Waiter {
+    fn is_starved(&self) -> bool {
+        self.history.verdict == Verdict::Room && self.history.pass_count >= STARVED_PASS_COUNT
+    }
+
     fn reserved_len(&self) -> u64 {
         let len = self.request.len;
         let may_fit = matches!(self.history.verdict, Verdict::None | Verdict::Room);
@@ -94,6 +101,7 @@ pub(crate) struct Waiters {
     reserved_len: u64,
     /// At least the longest of them.
     longest_len: u64,
+    starved_count: usize,
     /// The largest request that has found no room, since the last pass began.
     demand: Option<SpaceRequest>,
     is_pass_requested: bool,
@@ -118,7 +126,7 @@ impl Waiters {
     pub(crate) fn insert(&mut self, id: WaiterId, mut request: SpaceRequest, history: History) {
         request.len.reserved = 0;
         let waiter = Waiter { request, history };
-        self.reserve(waiter.reserved_len());
+        self.reserve(waiter);
         let replaced = self.all.insert(id, waiter);
         self.release(replaced);
         self.is_pass_requested |= history.verdict == Verdict::Pending;
@@ -149,12 +157,15 @@ impl Waiters {
         }
     }
 
-    fn reserve(&mut self, len: u64) {
+    fn reserve(&mut self, waiter: Waiter) {
+        let len = waiter.reserved_len();
+        self.starved_count += usize::from(waiter.is_starved());
         self.reserved_len += len;
         self.longest_len = self.longest_len.max(len);
     }
 
     fn release(&mut self, waiter: Option<Waiter>) {
+        self.starved_count -= usize::from(waiter.is_some_and(|waiter| waiter.is_starved()));
         self.reserved_len -= waiter.map_or(0, |waiter| waiter.reserved_len());
         self.longest_len = self.longest_len.min(self.reserved_len);
     }
@@ -162,6 +173,10 @@ impl Waiters {
     /// The sum of the reservations, but at most `limit` or the longest one.
     pub(super) fn reserved_len(&self, limit: u64) -> u64 {
         self.reserved_len.min(limit.max(self.longest_len))
+    }
+
+    pub(super) const fn has_starved(&self) -> bool {
+        self.starved_count > 0
     }
 
     /// Requests a pass if any write waits.
@@ -194,6 +209,7 @@ impl Waiters {
         }
         self.reserved_len = self.all.values().map(Waiter::reserved_len).sum();
         self.longest_len = self.all.values().map(Waiter::reserved_len).max().unwrap_or(0);
+        self.starved_count = self.all.values().filter(|waiter| waiter.is_starved()).count();
         self.is_pass_requested = false;
     }
 }
