@@ -230,6 +230,24 @@ fn refusals_between_small_trims_do_not_scan_the_segments() {
 }
 
 #[test]
+fn refusals_between_short_appends_do_not_read_the_partly_trimmed_batches_again() {
+    let (fs, _groups, mut logs) = create(manual().cache_bytes(0), Some(40 * MIB), 52);
+    for log in &mut logs[2..] {
+        log.append_commands(1, vec![vec![7; 1000]; 120]).unwrap();
+        log.trim_prefix(2).unwrap();
+    }
+    let mut refuse = || {
+        append(&mut logs[0], 100).unwrap();
+        assert!(matches!(append(&mut logs[1], 30 * MIB), Err(Error::Full { .. })));
+    };
+    refuse();
+    let before = fs.read_len();
+    (0..4).for_each(|_| refuse());
+    let read = fs.read_len() - before;
+    assert!(read < MIB, "{read} bytes were read");
+}
+
+#[test]
 fn a_vote_becomes_durable_while_an_appender_reclaims_space() {
     let (start, started) = channel();
     let (done, is_done) = channel();

@@ -116,7 +116,7 @@ impl Reclaimer<'_> {
         match self.plan_from(&Usage::measure(self.core), basis) {
             (Action::Done | Action::Refuse(Refusal::TooLittleGarbage), true) => {
                 // An estimate that is too high must not keep the disk full, or the pool long.
-                let mut usage = Usage::measure_exactly(self.core);
+                let mut usage = Usage::measure_again(self.core, &mut self.rewriter.row_lens);
                 usage.has_failed_read |= !self.limit_pool(&usage);
                 self.plan_from(&usage, basis).0
             }

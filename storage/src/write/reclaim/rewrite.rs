@@ -26,6 +26,7 @@ use std::{
 };
 
 use self::batch::{RewriteBatch, RewriteContent, RewriteItem};
+use super::usage::RowLens;
 use crate::{
     batch::{
         groups::GroupNumber,
@@ -93,6 +94,8 @@ pub(super) struct Rewriter {
     pub(super) writes_at_pass: u64,
     /// The bytes by which the last scan of the packed segments has found the live data understated.
     pub(super) scanned_excess: u64,
+    /// What the last pass has read, so that a refused write does not read it again.
+    pub(super) row_lens: RowLens,
 }
 
 /// The progress of rewriting one segment.

@@ -1,6 +1,11 @@
 //! Measures the live data in each segment, for the planner (`space::plan`).
 
-use std::{cell::Cell, collections::BTreeMap, sync::Arc};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    ops::Range,
+    sync::Arc,
+};
 
 use crate::{
     batch::groups::GroupNumber,
@@ -21,6 +26,10 @@ const PREFETCHED_GROUPS: usize = 32;
 /// The first index that each of some groups would keep.
 pub(super) type Trims = BTreeMap<GroupNumber, Index>;
 
+/// The live bytes of the partly trimmed batches that the last measurement has read, by group, the
+/// sequence number of its version, and index range.
+pub(super) type RowLens = BTreeMap<(GroupNumber, u64, Index, Index), u64>;
+
 impl Usage {
     /// Measures all groups. This takes milliseconds with many groups, so it runs without the lock.
     pub(crate) fn measure(core: &Core) -> Self {
@@ -35,7 +44,14 @@ impl Usage {
     /// Like [`Self::measure`], but reads the live entries of each partly trimmed batch instead of
     /// estimating their size.
     pub(super) fn measure_exactly(core: &Core) -> Self {
-        Self::measure_after_trims(core, &Trims::new()).recorded(core)
+        Self::measure_again(core, &mut RowLens::new())
+    }
+
+    /// Like [`Self::measure_exactly`], but reads only the batches that `known` lacks, and updates it.
+    pub(super) fn measure_again(core: &Core, known: &mut RowLens) -> Self {
+        // In this order, no group with entries in those segments is missed.
+        let usage = Self::without_live_data(core);
+        usage.with_known_entries(&core.logs(), &Trims::new(), known).recorded(core)
     }
 
     /// Like [`Self::measure_exactly`], as if the `trims` had been written.
@@ -95,7 +111,17 @@ impl Usage {
         self
     }
 
-    fn with_exact_entries(mut self, logs: &[Arc<PublishedLog>], trims: &Trims) -> Self {
+    fn with_exact_entries(self, logs: &[Arc<PublishedLog>], trims: &Trims) -> Self {
+        self.with_known_entries(logs, trims, &mut RowLens::new())
+    }
+
+    fn with_known_entries(
+        mut self,
+        logs: &[Arc<PublishedLog>],
+        trims: &Trims,
+        known: &mut RowLens,
+    ) -> Self {
+        let current = RefCell::new(RowLens::new());
         let has_failed_read = Cell::new(false);
         let record = |error: &Error| {
             has_failed_read.set(has_failed_read.get() || matches!(error, Error::Io { .. }))
@@ -105,12 +131,18 @@ impl Usage {
             let first = trims.get(&log.number).map_or(state.first, |first| state.first.max(*first));
             let reader = LogReader { published: Arc::clone(log) };
             // After an error, the row counts with its estimate.
-            let read_row =
-                |indexes| reader.stored_lens(indexes).sum::<Result<u64>>().inspect_err(record).ok();
+            let read_row = |indexes: Range<Index>| {
+                let key = (log.number, version.seq, indexes.start, indexes.end);
+                let read = || reader.stored_lens(indexes).sum::<Result<u64>>();
+                let len = known.get(&key).copied().or_else(|| read().inspect_err(record).ok())?;
+                current.borrow_mut().insert(key, len);
+                Some(len)
+            };
             let live = first.min(state.next)..state.next;
             index.live_bytes(live, &read_row, |id, len| self.add(id, len));
         }
         self.has_failed_read |= has_failed_read.get();
+        *known = current.into_inner();
         self
     }
 
