@@ -75,7 +75,10 @@ impl Requests {
     /// Leaves a step to the background threads, and returns the error for the caller of `try_write`.
     pub(super) fn queue(&self, writer: &Writer, step: Step) -> Error {
         let error = match step {
-            Step::Segment(step) => lock(&self.pending).request(step, Conditions::of(writer)),
+            Step::Segment(step) => {
+                let free_len = || self.free_len();
+                lock(&self.pending).request(step, Conditions::of(writer), free_len)
+            }
             Step::Reclaim(step) => {
                 self.reclamation.request(step);
                 Error::WouldBlock
@@ -84,6 +87,10 @@ impl Requests {
         self.wake.now();
         self.rotation.core().worker_wake.now();
         error
+    }
+
+    fn free_len(&self) -> u64 {
+        self.rotation.core().fs.free_space().unwrap_or(0)
     }
 
     /// The error for a `try_write` that would block. If each rotation succeeds, and the first write
@@ -145,11 +152,13 @@ impl Requests {
         let core = self.rotation.core();
         // Space that is freed while the step runs outdates its error too.
         let reclaimed = core.writer().reclaimed();
-        let result = step.run(&self.rotation);
+        let failure = step.run(&self.rotation).err().map(|error| (error, self.free_len()));
         let conditions = Conditions { reclaimed, ..Conditions::of(&core.writer()) };
         let failures = &mut lock(&self.pending).failures;
-        match result.err() {
-            Some(error) => failures.insert(class, Failure { step, conditions, error }),
+        match failure {
+            Some((error, free_len)) => {
+                failures.insert(class, Failure { step, conditions, free_len, error })
+            }
             None => failures.remove(&class),
         };
     }
@@ -182,6 +191,8 @@ impl Conditions {
 struct Failure {
     step: SegmentStep,
     conditions: Conditions,
+    /// The free space of the disk afterwards. If another program adds to it, `Full` is outdated.
+    free_len: u64,
     error: Error,
 }
 
@@ -200,7 +211,7 @@ struct Pending {
 impl Pending {
     /// Requests a step, and returns the error for the caller of `try_write`: that of the last
     /// attempt if it has failed, and otherwise `WouldBlock`.
-    fn request(&mut self, step: SegmentStep, now: Conditions) -> Error {
+    fn request(&mut self, step: SegmentStep, now: Conditions, free_len: impl Fn() -> u64) -> Error {
         self.steps.insert(step);
         if let SegmentStep::Extension(new) = step {
             self.keep_longest_extension(new);
@@ -215,6 +226,9 @@ impl Pending {
         };
         let failure = self.failures.get(&class).filter(|failure| failure.conditions == now);
         let failure = failure.filter(|failure| discriminant(&failure.step) == discriminant(&step));
+        let is_outdated =
+            |it: &Failure| matches!(it.error, Error::Full { .. }) && free_len() > it.free_len;
+        let failure = failure.filter(|failure| !is_outdated(failure));
         failure.map_or(Error::WouldBlock, |failure| failure.error.duplicate())
     }
 

@@ -7,7 +7,7 @@ use std::sync::{
 };
 
 use hardlog::{
-    Batch, Class, Log,
+    Batch, Class, HardState, Log,
     fs::sim::{EIO, Effect, Fault, When},
 };
 use hardlog_tests::{
@@ -155,6 +155,27 @@ fn try_write_does_not_remember_a_refusal_after_a_large_trim() {
         logs[1].trim_prefix(next).unwrap();
         settle(&mut logs[0], 400_000).unwrap_or_else(|e| panic!("{small_trims}: {e}"));
     }
+}
+
+#[test]
+fn try_write_does_not_remember_the_refusal_of_a_vote_after_another_program_frees_space() {
+    let (fs, groups, mut logs) = create(manual().segment_size(MIB), None, 1);
+    let _hold = groups.hold();
+    append(&mut logs[0], 4000).unwrap();
+    fs.set_capacity(Some(fs.used()));
+    let mut vote = |term| {
+        let mut batch = Batch::new();
+        batch.save_hard_state(HardState { term, vote: Some(1), commit: 0 });
+        let mut attempts = (0..10).map(|_| {
+            let result = logs[0].try_write(&batch).map(drop);
+            logs[0].run_worker(Duration::ZERO);
+            result
+        });
+        attempts.find(|result| !matches!(result, Err(Error::WouldBlock))).unwrap()
+    };
+    let refused = (1..5000).find(|term| vote(*term).is_err()).unwrap();
+    fs.set_capacity(None);
+    vote(refused).unwrap();
 }
 
 #[test]
