@@ -12,7 +12,7 @@
 //! entries only with their whole segment. A full disk makes it give all of that up, but a refused
 //! command never fills the disk. That space therefore counts as free, or the refusal would last.
 //! For the same reason, a node trims its log if the space of its live entries would suffice. Trimmed
-//! entries count only if there is room for the snapshot that may be needed to free them.
+//! entries count only beyond the size of the snapshot that may be needed to free them, and if that fits.
 
 use std::collections::BTreeMap;
 
@@ -167,6 +167,10 @@ impl Driver {
         self.sizes.bytes_in(self.log.first_log_index()..end, end)
     }
 
+    fn snapshot_len(&self) -> u64 {
+        self.log.snapshot_mark().map_or(0, |mark| mark.size)
+    }
+
     /// Measures the room for a command of `len` bytes, or returns `None` if that would wait for the
     /// log. This asks the file system, but only for a write that will take far longer.
     fn free_space(&self, len: u64) -> Option<FreeSpace> {
@@ -180,13 +184,12 @@ impl Driver {
             return (space.bytes != UNKNOWN && !self.lacks_room(space, len)).then_some(space);
         };
         let Some(free) = free else { return Some(space(UNKNOWN)) };
-        // One live entry keeps its whole segment until another snapshot covers it.
-        let fits_snapshot = self.log.snapshot_mark().is_none_or(|mark| {
-            // Each later entry may have added to the state.
-            let end = self.log.next_log_index();
-            mark.size.saturating_add(self.sizes.bytes_in(mark.id.index + 1..end, end)) <= free
-        });
-        let trimmed = if fits_snapshot { written.saturating_sub(self.live_len()) } else { 0 };
+        // One live entry keeps its whole segment until another snapshot covers it. Each entry after
+        // the last snapshot may have added to the state.
+        let added = self.sizes.bytes_from(self.snapshot_index() + 1, self.log.next_log_index());
+        let snapshot_len = self.snapshot_len().saturating_add(added);
+        let kept = snapshot_len.max(self.live_len());
+        let trimmed = if snapshot_len <= free { written.saturating_sub(kept) } else { 0 };
         // With less free space, only a command that fits in the active segment passes.
         let free = free.saturating_sub(sealing);
         Some(space(free.saturating_add(unused + trimmed).max(UNKNOWN + 1)))
@@ -199,14 +202,21 @@ impl Driver {
         space.bytes != UNKNOWN && space.bytes < len.saturating_add(earlier + HEADROOM)
     }
 
-    /// Takes a snapshot and trims the log, if that could add to `space` what the command needs.
+    /// Trims the log, after a new snapshot if necessary, if that could add to `space` what the command
+    /// needs. A snapshot that gains too little would only take space from smaller commands.
     fn make_room(&mut self, space: FreeSpace, len: u64) {
-        let bytes = space.bytes.saturating_add(self.live_len());
-        if self.lacks_room(FreeSpace { bytes, ..space }, len) {
-            return;
+        let suffices = |gain: u64| {
+            !self.lacks_room(FreeSpace { bytes: space.bytes.saturating_add(gain), ..space }, len)
+        };
+        let marked = self.snapshot_index();
+        let covered = self.log.first_log_index()..marked + 1;
+        if suffices(self.live_len().saturating_sub(self.snapshot_len())) {
+            self.room.trim_through = Some(self.dispatched);
+            self.trim_applied_entries();
+        } else if suffices(self.sizes.bytes_in(covered, self.log.next_log_index())) {
+            self.room.trim_through = Some(marked);
+            self.trim_to_snapshot();
         }
-        self.room.trim_through = Some(self.dispatched);
-        self.trim_applied_entries();
     }
 
     fn log_refusal(&mut self, len: u64, nodes: &[NodeId]) {

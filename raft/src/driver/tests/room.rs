@@ -89,10 +89,7 @@ fn with_the_least_space_that_is_accepted_a_command_and_later_ones_are_written() 
 fn a_command_that_ends_its_segment_gets_the_unused_space_of_that() {
     for state_count in hardlog_effort::budget(5..6, 3..8) {
         let (mut cluster, leader) = start(1);
-        for _ in 0..state_count {
-            cluster.propose(leader, "x".repeat(1000 << 10));
-            cluster.rounds(6);
-        }
+        add_state(&mut cluster, leader, state_count);
         let last_index = cluster.machine(leader).core().last_id().index;
         let mut free = 0;
         while cluster.machine(leader).core().last_id().index == last_index {
@@ -155,7 +152,7 @@ fn a_disk_without_any_free_space_is_not_taken_for_one_of_unknown_size() {
 #[test]
 fn a_command_needs_room_for_those_that_are_on_their_way() {
     let (mut cluster, leader) = start(3);
-    (1..=3).filter(|id| *id != leader).for_each(|id| set_free(&mut cluster, id, 4 * MIB));
+    (1..=3).filter(|id| *id != leader).for_each(|id| set_free(&mut cluster, id, 5 * MIB));
     (0..4).for_each(|_| cluster.propose(leader, command(2 * MIB)));
     cluster.rounds(30);
     assert_eq!(*cluster.refused.lock().unwrap(), [ProposeError::Busy; 3]);
@@ -203,6 +200,51 @@ fn a_command_that_no_trim_would_make_room_for_causes_no_snapshot() {
     set_free(&mut cluster, leader, MIB);
     assert!(!write(&mut cluster, leader, 3 * MIB));
     assert_eq!(cluster.machine(leader).driver.log().snapshot_mark(), None);
+}
+
+fn add_state(cluster: &mut TestCluster, leader: NodeId, count: u64) {
+    for _ in 0..count {
+        cluster.propose(leader, "x".repeat(1000 << 10));
+        cluster.rounds(6);
+    }
+}
+
+#[test]
+fn a_refusal_takes_no_snapshot_that_costs_more_than_the_trim_frees() {
+    let (mut cluster, leader) = start_after(1, 4);
+    add_state(&mut cluster, leader, 3);
+    set_free(&mut cluster, leader, 7 * MIB / 2);
+    assert!(!write(&mut cluster, leader, 7 * MIB));
+    let mark = cluster.machine(leader).driver.log().snapshot_mark();
+    assert!(mark.is_some_and(|mark| mark.size > 2 * MIB), "{mark:?}");
+    cluster.machine(leader).disk.set_capacity(None);
+    (0..2).for_each(|_| assert!(write(&mut cluster, leader, 1000 << 10)));
+    let last_index = cluster.machine(leader).core().last_id().index;
+    for free in (8..).map(|step| step * MIB / 2) {
+        set_free(&mut cluster, leader, free);
+        cluster.propose(leader, command(7 * MIB));
+        if cluster.machine(leader).core().last_id().index > last_index {
+            assert!(free > 4 * MIB, "the command was never refused");
+            break;
+        }
+        cluster.rounds(6);
+        assert_eq!(cluster.machine(leader).driver.log().snapshot_mark(), mark, "{free} free");
+    }
+}
+
+#[test]
+fn the_overhead_of_short_writes_does_not_count_as_trimmed_entries() {
+    let (mut cluster, leader) = start(1);
+    add_state(&mut cluster, leader, 3);
+    for _ in 0..600 {
+        cluster.propose(leader, command(1));
+        cluster.rounds(2);
+        // It starts a page, as it does whenever the log is idle.
+        cluster.machine(leader).driver.log_mut().marker_now().unwrap();
+    }
+    set_free(&mut cluster, leader, MIB);
+    assert!(!write(&mut cluster, leader, MIB));
+    assert!(write(&mut cluster, leader, 100));
 }
 
 #[test]
