@@ -6,7 +6,7 @@ use super::{
     losses::{open, position, repair},
     *,
 };
-use crate::{DataLoss, Entry, Groups, HardState};
+use crate::{Class, DataLoss, Entry, Groups, HardState};
 
 const PAYLOAD_LEN: usize = 96;
 const DAMAGED: Index = 3;
@@ -85,6 +85,28 @@ fn the_entry_of_a_deposed_leader_does_not_replace_a_damaged_one() {
             let expected = (cluster.entries(&[1, 1]), Some(DataLoss::SyncedData));
             assert_eq!(cluster.repaired(&fs, &replica), Some(expected), "{cluster:?} {leaders:?}");
         }
+    }
+}
+
+#[test]
+fn only_a_backup_supplies_a_lost_end_that_a_later_slot_may_have_committed() {
+    for (cluster, is_backup) in clusters().zip([false, false, true, true]) {
+        let fs = SimFs::new(1);
+        let groups = Groups::create_on(Arc::new(fs.clone()), options()).unwrap();
+        let mut log =
+            cluster.key.map_or_else(|| groups.default_log(), |key| groups.add(key)).unwrap();
+        let entries = cluster.entries(&[1, 1, 2, 2]);
+        log.append(&entries[..2]).unwrap();
+        log.save_commit(2).unwrap();
+        let (file, start) = position(&log);
+        log.append(&entries[2..]).unwrap();
+        log.save_meta(1, Class::Ordered, b"commit 4").unwrap();
+        drop(log);
+        groups.close().unwrap();
+        let replica = if is_backup { fs.kill_image() } else { cluster.replica(&[1; 4], 2) };
+        fs.flip_bit(Dir::Root, &file, IN_HEADER(start, 0), 3);
+        let (found, _) = cluster.repaired(&fs, &replica).unwrap();
+        assert_eq!(found, entries[..if is_backup { 4 } else { 2 }], "{cluster:?}");
     }
 }
 
