@@ -276,7 +276,7 @@ impl fmt::Display for Step {
                 write!(f, "use the snapshot of entry {} (term {})", id.index, id.term)
             }
             Self::FallBack(None) => {
-                f.write_str("use no snapshot: the log is replayed from its first entry")
+                f.write_str("use no snapshot: the log is replayed from its first entry, so any earlier state must be durable elsewhere")
             }
             Self::Write(id, after, entries) => {
                 write!(f, "write segment {id}")?;

@@ -105,6 +105,7 @@ impl LogPlanner<'_> {
         // A lost end stays lost, because it may have held the entries that replaced these.
         log.ledger.truncate(index);
         let mut plan = self.with_log(&log).plan_improved()?;
+        plan.trimmed = plan.trimmed.map(|loss| self.loss(loss.first, loss.last));
         self.report_shortened(&mut plan);
         Ok(plan)
     }
