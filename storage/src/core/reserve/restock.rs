@@ -191,6 +191,11 @@ impl SpaceReserve {
     fn resize_standby(&mut self, stream: &Stream, state_len: u64) -> Result<()> {
         let _io = stream.pending_io.begin(IoSlot::Writer);
         let layout = Layout { state_len, ..self.layout(stream) };
+        // Only a complete pair can shrink, and the disk may have no room to complete it otherwise.
+        let is_too_long = layout.with_resized_standby().standby_len < self.ballast.standby_len();
+        if is_too_long && !self.has_both_standby_files() {
+            self.ballast.pay_from_pool(|ballast| ballast.create_standby(0).is_ok());
+        }
         // The disk may be nearly full, and two short files are more useful than one long file.
         let least = layout.base_len + state_len - state_len % PAGE;
         self.ballast.create_standby(least.min(layout.standby_len_min()))?;
