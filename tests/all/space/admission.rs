@@ -88,15 +88,14 @@ fn try_write_gets_its_room_although_slots_fill_the_disk_on_every_tick() {
     let options = manual().segment_size(MIB);
     let (_fs, _groups, mut logs) = create(options.clone(), Some(options.space_needed(size)), 2);
     let mut rounds = (0..=u8::MAX).cycle();
-    for _ in 0..24 {
-        loop {
-            let mut slot = Batch::new();
-            slot.save_meta(1, Class::Ordered, &[rounds.next().unwrap(); 4000]);
-            match logs[1].try_write(&slot) {
-                Err(Error::WouldBlock) if logs[1].stats().is_full => break,
-                Err(Error::WouldBlock) => logs[1].serve_requests(),
-                result => drop(result.unwrap()),
-            }
+    for _ in 0..60 {
+        for _ in 0..2 {
+            logs[1].serve_requests();
+            let mut write_slot = || {
+                let value = [rounds.next().unwrap(); 4000];
+                logs[1].try_write(Batch::new().save_meta_from_slice(1, Class::Ordered, &value))
+            };
+            assert!(matches!((0..).find_map(|_| write_slot().err()), Some(Error::WouldBlock)));
         }
         assert!(matches!(try_append(&mut logs[0], 4000), Ok(()) | Err(Error::WouldBlock)));
         logs[0].run_worker(Duration::ZERO);
@@ -252,7 +251,7 @@ fn refusals_between_small_trims_do_not_scan_the_segments() {
 
 #[test]
 fn refusals_between_short_appends_do_not_read_the_partly_trimmed_batches_again() {
-    let (fs, _groups, mut logs) = create(manual().cache_bytes(0), Some(40 * MIB), 52);
+    let (fs, _groups, mut logs) = create(manual().recent_max(0), Some(40 * MIB), 52);
     for log in &mut logs[2..] {
         log.append_commands(1, vec![vec![7; 1000]; 120]).unwrap();
         log.trim_prefix(2).unwrap();
