@@ -15,12 +15,9 @@ use crate::{
     perf,
     purge::Purger,
     region::{Region, Scan},
-    store::Store,
+    store::{Store, UNUSED_GROUPS_MAX},
     write::{self, Failure},
 };
-
-/// A write removes the groups of cleaned regions once there are this many. That takes two syncs.
-const UNUSED_GROUPS_MAX: usize = 1024;
 
 /// The logs and key-values of many Raft groups, called regions, in one directory.
 ///
@@ -244,10 +241,13 @@ impl<F: FileSystem> Engine<F> {
         max_size: Option<usize>,
         vec: &mut Vec<M::Entry>,
     ) -> Result<usize> {
-        let Some((region, indexes)) = self.find(region_id) else { return Ok(0) };
         if begin >= end {
             return Ok(0);
         }
+        let Some((region, indexes)) = self.find(region_id) else {
+            let is_evicted = self.store().empty.evicted().contains(&region_id);
+            return if is_evicted { Err(Error::EntryNotFound) } else { Ok(0) };
+        };
         if !indexes.is_empty() && begin < indexes.start {
             return Err(Error::EntryCompacted);
         }
@@ -306,7 +306,8 @@ impl<F: FileSystem> Engine<F> {
     /// do not count.
     ///
     /// The log also frees space without this call. Call it regularly all the same, because it
-    /// rewrites any key-values that the log has found damaged.
+    /// rewrites any key-values that the log has found damaged, and frees the space of
+    /// [empty regions](Self::raft_groups).
     ///
     /// # Errors
     /// `Io`.
@@ -315,17 +316,21 @@ impl<F: FileSystem> Engine<F> {
     }
 
     /// Returns the ids of all regions, in ascending order. A region exists from its first write
-    /// until it is cleaned, even without entries and keys.
+    /// until it is cleaned, even without entries and keys. If a purge or a full disk finds 1,024 or
+    /// more such empty regions, they exist only until the engine is closed.
     pub fn raft_groups(&self) -> Vec<u64> {
         let regions = self.store().regions().into_iter();
         let mut ids: Vec<u64> = regions.filter(|it| it.view().exists()).map(|it| it.id).collect();
+        ids.extend(self.store().empty.evicted().iter());
         ids.sort_unstable();
+        ids.dedup();
         ids
     }
 
     /// Returns whether there are no regions.
     pub fn is_empty(&self) -> bool {
         !self.store().table().values().any(|region| region.view().exists())
+            && self.store().empty.evicted().is_empty()
     }
 
     /// Returns the bytes of the log's files, including those that wait to be reused and the reserve

@@ -38,6 +38,7 @@ mod config;
 #[cfg(feature = "convert")]
 pub mod convert;
 mod directory;
+mod empty;
 mod engine;
 pub mod env;
 mod error;

@@ -53,7 +53,7 @@ pub(crate) enum Overflow {
 /// Builds one batch of the log.
 pub(crate) struct Planner<'a> {
     store: &'a Store,
-    payloads: Payloads<'a>,
+    pub(crate) payloads: Payloads<'a>,
     overflow: Overflow,
     pub(crate) space: Space,
     /// The buffer in which a head is encoded, and the one that all finished heads share.

@@ -16,7 +16,7 @@ use hardlog::{Log, Ticket, fs::Fs};
 use crate::{
     Config, Error, LogBatch, Result, clean,
     region::Region,
-    store::Store,
+    store::{Store, UNUSED_GROUPS_MAX},
     write::{self, Failure},
 };
 
@@ -29,6 +29,8 @@ const SHARE_DIVISOR: u64 = 16;
 const ENTRY_COUNT_MIN: u64 = 32;
 /// Entries are large if they take a segment's size divided by this number.
 const LARGE_DIVISOR: u64 = 16;
+/// The regions that one batch evicts. Their writers wait meanwhile.
+const EVICTED_PER_BATCH_MAX: usize = 128;
 
 /// A directory that is too large for the purge threshold or for its volume.
 #[derive(Clone, Copy)]
@@ -59,6 +61,7 @@ impl Purger {
     pub(crate) fn purge(&self, store: &Store, config: &Config) -> Result<Vec<u64>> {
         let mut log = self.log();
         clean::replace_damaged(store);
+        evict_empty(store);
         store.remove_unused(1);
         let excess = || {
             let used = store.groups.disk_usage().map_err(Error::from_log)?;
@@ -92,6 +95,7 @@ impl Purger {
         failure: &Failure,
     ) -> Result<Ticket> {
         let mut log = self.log();
+        evict_empty(store);
         // Without threads, the log has reclaimed before it refused the write.
         if !failure.awaits_reclamation && store.take_has_written() && log.has_threads() {
             reclaim(&mut log)?;
@@ -102,6 +106,26 @@ impl Purger {
         }
         written
     }
+}
+
+/// Removes the groups of the empty regions, if there are many; see `empty`. A failure is only logged,
+/// because they cost nothing but space.
+fn evict_empty(store: &Store) {
+    if !store.empty.take_needs_search() {
+        return;
+    }
+    let mut regions: Vec<_> =
+        store.table().values().filter(|region| region.view().is_empty()).cloned().collect();
+    if regions.len() < UNUSED_GROUPS_MAX {
+        return;
+    }
+    regions.sort_unstable_by_key(|region| region.id);
+    let mut batches = regions.chunks(EVICTED_PER_BATCH_MAX);
+    if let Err(error) = batches.try_for_each(|regions| write::evict(store, regions)) {
+        store.empty.request_search();
+        tracing::warn!(%error, "failed to free the space of empty regions; will retry");
+    }
+    store.remove_unused(1);
 }
 
 fn reclaim(log: &mut Log) -> Result<()> {

@@ -142,6 +142,14 @@ impl View {
     pub(crate) fn exists(&self) -> bool {
         !self.head.is_empty()
     }
+
+    /// Whether the region exists, but has neither entries nor keys.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.indexes.is_empty()
+            && Header::split(&self.head).is_some_and(|(header, mut records)| {
+                header.companion.is_none() && records.next().is_none()
+            })
+    }
 }
 
 /// The records of a head that was validated at the open, or built since.

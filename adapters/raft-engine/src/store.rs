@@ -22,10 +22,13 @@ use smallvec::SmallVec;
 use crate::{
     Error, Result,
     companion::Companion,
+    empty::EmptyRegions,
     garbage::GarbageIndex,
     region::{Region, WriterState},
 };
 
+/// The groups that store nothing are removed once there are this many, because that takes two syncs.
+pub(crate) const UNUSED_GROUPS_MAX: usize = 1024;
 /// The groups that one batch creates or removes.
 const GROUPS_PER_BATCH_MAX: usize = 10_000;
 
@@ -51,6 +54,7 @@ pub(crate) struct Store {
     /// Whether creations may share a marker. A kill can then look like an incomplete write.
     shares_markers: bool,
     pub(crate) garbage: GarbageIndex,
+    pub(crate) empty: EmptyRegions,
 }
 
 /// The disk space that a write may use.
@@ -87,6 +91,7 @@ impl Store {
             needs_space: AtomicBool::new(false),
             has_written: AtomicBool::new(true),
             shares_markers,
+            empty: EmptyRegions::new(),
         }
     }
 

@@ -24,7 +24,7 @@ use hardlog::{
 };
 
 use crate::{
-    Error, LogBatch, Result,
+    Command, Error, LogBatch, Result,
     batch::{Change, Item},
     companion::Cleaning,
     perf,
@@ -69,7 +69,10 @@ pub(crate) fn write(store: &Store, batch: &mut LogBatch) -> Written {
         batch.payloads = bytes.into();
     }
     match &written {
-        Ok(_) => batch.clear(),
+        Ok(_) => {
+            store.empty.record_write(&batch.items);
+            batch.clear();
+        }
         Err(failure) if failure.error.is_disk_full() => store.record_full_disk(),
         Err(_) => {}
     }
@@ -93,22 +96,27 @@ fn write_items(store: &Store, items: &[Item], payloads: Payloads<'_>) -> Written
         }
         let mut planner = Planner::new(store, payloads, USUAL);
         perf::record(|totals| totals.write_wait_duration += planner.started - started);
-        let written = match attempt(store, &mut parts, &mut planner) {
-            Err(failure) if failure.error.is_too_large() => {
-                write_other_form(store, &mut parts, payloads, failure)
-            }
-            written => written,
-        };
-        // A failed write may have created groups.
-        let may_be_unused = |part: &&Part<'_>| {
-            written.is_err()
-                || ends_with_clean(part.items)
-                || part.state.companion.as_ref().is_some_and(|companion| companion.is_empty())
-        };
-        let is_unused = |part: &&Part<'_>| part.region.has_unused_group(&part.state);
-        store.count_unused(parts.iter().filter(may_be_unused).filter(is_unused).count());
-        return written;
+        return write_parts(store, &mut parts, &mut planner);
     }
+}
+
+/// Writes parts in the first form that fits. `planner` has the usual one.
+fn write_parts(store: &Store, parts: &mut [Part<'_>], planner: &mut Planner<'_>) -> Written {
+    let written = match attempt(store, parts, planner) {
+        Err(failure) if failure.error.is_too_large() => {
+            write_other_form(store, parts, planner.payloads, failure)
+        }
+        written => written,
+    };
+    // A failed write may have created groups.
+    let may_be_unused = |part: &&Part<'_>| {
+        written.is_err()
+            || ends_with_clean(part.items)
+            || part.state.companion.as_ref().is_some_and(|companion| companion.is_empty())
+    };
+    let is_unused = |part: &&Part<'_>| part.region.has_unused_group(&part.state);
+    store.count_unused(parts.iter().filter(may_be_unused).filter(is_unused).count());
+    written
 }
 
 /// Sorts the items, but keeps those of a region in order. Also returns the number of their runs.
@@ -236,6 +244,21 @@ pub(crate) fn clean_step<'a>(
         Form { overflow: Overflow::Companion(Cleaning::Through(last)), space: Space::Borrowed };
     let part = Part { region, state, items: &[] };
     let written = attempt(store, &mut [part], &mut Planner::new(store, payloads, form));
+    written.map(drop).map_err(|failure| failure.error)
+}
+
+/// Cleans those of `regions` that are still empty, and records them as evicted. Their ids ascend.
+///
+/// # Errors
+/// Those of a write.
+pub(crate) fn evict(store: &Store, regions: &[Arc<Region>]) -> Result<()> {
+    // A part applies its items to its own region, so all can share one.
+    let items = &[&Item { region: 0, change: Change::Command(Command::Clean) }];
+    let locked = regions.iter().map(|region| Part { region, state: region.lock(), items });
+    let mut parts: Vec<_> = locked.filter(|part| part.region.view().is_empty()).collect();
+    store.empty.evicted().extend(parts.iter().map(|part| part.region.id));
+    let payloads = Payloads { bytes: &Bytes::new(), ends: &[], values: &[] };
+    let written = write_parts(store, &mut parts, &mut Planner::new(store, payloads, USUAL));
     written.map(drop).map_err(|failure| failure.error)
 }
 

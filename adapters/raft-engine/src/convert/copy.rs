@@ -82,7 +82,9 @@ pub(super) fn copy_source(source: &Source, to: &Path, options: &Options) -> Resu
     let written = write(source, open(true)?, Progress::start("copying keys and entries", count))?;
     let copy = open(false)?;
     let found = read(&copy, Progress::start("verifying keys and entries", count))?;
-    let digest = |digests: &Digests, region| digests.get(region).map(Hasher::finish);
+    // A full disk evicts empty regions, so a missing one equals an empty one.
+    let digest =
+        |digests: &Digests, region| digests.get(region).cloned().unwrap_or_default().finish();
     let mut regions = written.keys().chain(found.keys());
     if let Some(region) =
         regions.find(|region| digest(&written, *region) != digest(&found, *region))

@@ -8,6 +8,7 @@ mod config;
 mod crashes;
 mod damage;
 mod directories;
+mod empty_regions;
 #[path = "../../../../tests/all/single_faults/faults.rs"]
 #[expect(dead_code, reason = "the engine's own matrix uses the rest")]
 mod faults;
