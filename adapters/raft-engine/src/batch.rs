@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use hardlog::types::INDEX_MAX;
 use protobuf::Message;
+use smallvec::SmallVec;
 
 use crate::{Error, MessageExt, ProtobufCodec, Result, ValueCodec, codec::CodecOf};
 
@@ -34,11 +35,12 @@ pub enum Command {
 /// atomically and in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogBatch {
-    pub(crate) items: Vec<Item>,
+    /// This and `ends` need no allocation for a few entries and a put.
+    pub(crate) items: SmallVec<[Item; 2]>,
     /// The encoded entries of all items.
     pub(crate) payloads: Vec<u8>,
     /// The offset in `payloads` at which each entry ends.
-    pub(crate) ends: Vec<usize>,
+    pub(crate) ends: SmallVec<[usize; 4]>,
     /// Copies of all keys and values. To free the caller's vectors at once is cheaper than to free
     /// them together later, because the allocator then reuses them for the next put.
     pub(crate) values: Vec<u8>,
@@ -73,7 +75,7 @@ impl LogBatch {
     /// Creates an empty batch with room for `cap` changes.
     #[must_use]
     pub fn with_capacity(cap: usize) -> Self {
-        Self { items: Vec::with_capacity(cap), ..Self::default() }
+        Self { items: SmallVec::with_capacity(cap), ..Self::default() }
     }
 
     /// Appends protobuf entries to a region. They replace its entries from the first one's index
@@ -102,6 +104,7 @@ impl LogBatch {
         let Some(first) = entries.first().map(M::index) else { return Ok(()) };
         let start = self.ends.len();
         let payloads_len = self.payloads.len();
+        self.ends.reserve(entries.len());
         let added = entries.iter().zip(0..).try_for_each(|(entry, position)| {
             check_index(region_id, M::index(entry), first.saturating_add(position))?;
             CodecOf::<M, C>::encode_to(entry, &mut self.payloads)?;
@@ -151,6 +154,7 @@ impl LogBatch {
                 "cannot put the key \"{key}\" in region {region_id}: it is reserved; use another"
             )));
         }
+        self.values.reserve(key.len() + value.len());
         let key = self.copy(&key);
         let value = self.copy(&value);
         self.push(region_id, Change::Put { key, value });

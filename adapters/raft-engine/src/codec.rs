@@ -59,6 +59,10 @@ pub struct ProtobufCodec;
 
 impl<T: Message> ValueCodec<T> for ProtobufCodec {
     fn encode_to(v: &T, buf: &mut Vec<u8>) -> Result<()> {
+        // protobuf grows an empty buffer in several steps, and finally asks for one spare byte.
+        if buf.is_empty() {
+            buf.reserve(v.compute_size() as usize + 1);
+        }
         Ok(v.write_to_vec(buf)?)
     }
 

@@ -58,7 +58,7 @@ pub(crate) struct Planner<'a> {
     pub(crate) space: Space,
     /// The buffer in which a head is encoded, and the one that all finished heads share.
     head: Vec<u8>,
-    pub(crate) heads: Vec<u8>,
+    pub(crate) heads: SmallVec<[u8; 64]>,
     pub(crate) started: Instant,
 }
 
@@ -104,7 +104,7 @@ impl<'a> Planner<'a> {
             overflow,
             space,
             head: Vec::new(),
-            heads: Vec::new(),
+            heads: SmallVec::new(),
             started: Instant::now(),
         }
     }

@@ -7,7 +7,7 @@ use hardlog_effort::budget;
 use hardlog_raft_engine::{
     Engine, Error, LogBatch, MessageExt, Resolution, Result, get_perf_context, take_perf_context,
 };
-use protobuf::well_known_types::UInt64Value;
+use protobuf::well_known_types::{BytesValue, UInt64Value};
 
 use crate::model::{self, Model, Op, Raw, append, create, open, put};
 
@@ -185,4 +185,26 @@ fn merged_batches_equal_one_batch_with_all_changes() {
     add(&mut second, 2);
     first.merge(&mut second).unwrap();
     assert_eq!((first, second), (whole, LogBatch::default()));
+}
+
+#[test]
+fn a_batch_with_an_entry_and_a_put_allocates_only_their_two_buffers() {
+    struct Values;
+    impl MessageExt for Values {
+        type Entry = BytesValue;
+
+        fn index(_: &BytesValue) -> u64 {
+            1
+        }
+    }
+    for len in [1, 300, 100_000] {
+        let entries = [BytesValue { value: vec![7; len], ..BytesValue::default() }];
+        let [key, value] = [5, 30].map(|len| vec![7; len]);
+        let allocations = allocation_counter::measure(|| {
+            let mut batch = LogBatch::default();
+            batch.add_entries::<Values>(1, &entries).unwrap();
+            batch.put(1, key, value).unwrap();
+        });
+        assert_eq!(allocations.count_total, 2, "{len}");
+    }
 }
