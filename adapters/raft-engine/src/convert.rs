@@ -10,6 +10,12 @@ mod error;
 mod file;
 mod gap;
 mod items;
+#[cfg(not(unix))]
+mod non_unix;
+#[cfg(unix)]
+mod obstacles;
+#[cfg(unix)]
+mod owner;
 mod progress;
 mod replay;
 #[doc(hidden)]
@@ -36,12 +42,18 @@ pub use self::{
     error::SourceError,
     gap::Gap,
 };
-use self::{copy::copy_source, source::Source};
+use self::{
+    copy::copy_source,
+    owner::{Caller, Owner},
+    source::Source,
+};
+#[cfg(not(unix))]
+use self::{non_unix as obstacles, non_unix as owner};
 use crate::{
     Config, Error, Result,
     directory::{
-        Directories, LOCK, ORIGINAL, STAGING, Step, check_no_originals, create_dir,
-        remove_emptied_originals, remove_tree, replace_with_dir, staged_name, sync, sync_file,
+        Directories, LOCK, ORIGINAL, STAGING, Step, VERIFIED, remove_emptied_originals,
+        remove_tree, replace_with_dir, staged_name, sync, sync_file,
     },
     originals::{new_list, write_list},
 };
@@ -66,12 +78,14 @@ pub fn copy(config: &Config, _scratch: &Path, to: &Path, options: &Options) -> R
 
 /// Converts raft-engine's files in the directories of `config` into a log in `config.dir`, which is
 /// created with `options`. The files move to the subdirectory `raft-engine-original`. Spare ones
-/// are deleted, and so are those without live data if the copy needs their space.
+/// are deleted, and so are those without live data if the copy needs their space. The log gets the
+/// owner of the newest file.
 ///
 /// Returns `None` if there was nothing to copy. After a crash or an error, call it again.
 ///
 /// # Errors
 /// As [`copy()`]; `Other` if the directory also holds a log, or the files of an earlier conversion.
+/// `Io` if that owner could not open the log, or the files cannot move.
 pub fn in_place(config: &Config, options: &Options) -> Result<Option<Summary>> {
     in_place_stepwise(config, options, &mut || Ok(()))
 }
@@ -86,6 +100,20 @@ pub fn in_place_stepwise(
     options: &Options,
     step: &mut dyn FnMut() -> io::Result<()>,
 ) -> Result<Option<Summary>> {
+    convert(config, options, Caller::Tool, step)
+}
+
+/// Like [`in_place`], in the process that will use the log.
+pub(crate) fn at_open(config: &Config, options: &Options) -> Result<()> {
+    convert(config, options, Caller::Service, &mut || Ok(())).map(drop)
+}
+
+fn convert(
+    config: &Config,
+    options: &Options,
+    caller: Caller,
+    step: Step<'_>,
+) -> Result<Option<Summary>> {
     let directories = Directories::of(config)?;
     directories.resume(step)?;
     if directories.find_unconverted()?.is_none() {
@@ -98,7 +126,9 @@ pub fn in_place_stepwise(
         return Ok(None);
     }
     let sources = directories.sources()?;
-    sources.iter().try_for_each(|dir| prepare(dir))?;
+    let owner = Owner::of_source(&directories, caller)?;
+    obstacles::check(&directories, &owner)?;
+    sources.iter().try_for_each(|dir| prepare(dir, &owner))?;
     let dir = &directories.main;
     let _span = tracing::info_span!("convert", dir = %dir.display()).entered();
     let mut source = Source::open(&sources, config).map_err(SourceError::into_error)?;
@@ -106,7 +136,7 @@ pub fn in_place_stepwise(
     // the page cache. They and the names of their files must be durable before it is deleted.
     source.paths().try_for_each(sync_file)?;
     sources.iter().try_for_each(|dir| sync(dir))?;
-    let mut staged = stage(&directories, &source, options, step);
+    let mut staged = stage(&directories, &source, &owner, options, step);
     let is_full = staged.as_ref().is_err_and(Error::is_disk_full);
     if is_full && source.obsolete().next().is_some() {
         if let Some(last) = source.dead.last() {
@@ -119,7 +149,7 @@ pub fn in_place_stepwise(
         delete(source.obsolete(), step)?;
         // Entries that both queues had must now be read from the rewrite queue.
         source = Source::read(&sources).map_err(SourceError::into_error)?;
-        staged = stage(&directories, &source, options, step);
+        staged = stage(&directories, &source, &owner, options, step);
     }
     if staged.as_ref().is_err_and(Error::is_disk_full) {
         space::check_spill(&directories, &source)?;
@@ -145,14 +175,14 @@ pub fn guard(dir: &Path) -> Result<()> {
     Directories::only(dir).guard()
 }
 
-/// Checks that raft-engine's files can be kept in `dir`, and creates the file that locks it out.
-fn prepare(dir: &Path) -> Result<()> {
-    check_no_originals(dir)?;
+/// Frees the name for raft-engine's files in `dir`, and creates the file that locks it out.
+fn prepare(dir: &Path, owner: &Owner) -> Result<()> {
     remove_emptied_originals(dir, &mut || Ok(()))?;
     let lock = dir.join(LOCK);
     if !lock.exists() {
-        // This gives it the owner of the directory. raft-engine could not open one of root.
         DiskFs::new(dir).create(Dir::Root, LOCK).map_err(Error::io("create", &lock))?;
+        // raft-engine could not open one of root.
+        owner.give(&lock).inspect_err(|_| drop(remove_tree(&lock)))?;
     }
     Ok(())
 }
@@ -171,16 +201,18 @@ fn delete<'a>(files: impl Iterator<Item = &'a PathBuf>, step: Step<'_>) -> Resul
 fn stage(
     directories: &Directories,
     source: &Source,
+    owner: &Owner,
     options: &Options,
     step: Step<'_>,
 ) -> Result<Summary> {
     step()?;
     discard(directories)?;
     let mut build = || {
-        let log = directories.create_staging(step)?;
-        secure_install(directories, source, step)?;
+        let log = owner.create_staging(directories, step)?;
+        secure_install(directories, source, owner, step)?;
         step()?;
-        copy_source(source, &log, options)
+        let summary = copy_source(source, &log, options)?;
+        owner.give_log(&log).map(|()| summary)
     };
     // A partial copy is useless, and may be the reason why the disk is full.
     let summary = build().inspect_err(|_| drop(discard(directories)))?;
@@ -191,19 +223,29 @@ fn stage(
 }
 
 /// Creates everything that the commit and the later steps need space for.
-fn secure_install(directories: &Directories, source: &Source, step: Step<'_>) -> Result<()> {
+fn secure_install(
+    directories: &Directories,
+    source: &Source,
+    owner: &Owner,
+    step: Step<'_>,
+) -> Result<()> {
     let main = &directories.main;
     let list = new_list(main, &source.verified_names())?;
     let padding_len = space::padding_len(directories)?;
     for dir in directories.all() {
-        write_list(&create_dir(dir, &staged_name(ORIGINAL), step)?, &list)?;
-        create_dir(dir, &staged_name(RAFT_ENGINE_GUARD), step)?;
+        let original = owner.create_dir(dir, &staged_name(ORIGINAL), step)?;
+        write_list(&original, &list)?;
+        owner.give(&original.join(VERIFIED))?;
+        owner.create_dir(dir, &staged_name(RAFT_ENGINE_GUARD), step)?;
         space::pad(dir, padding_len)?;
     }
-    create_dir(main, &staged_name(LOCK), step)?;
+    space::copy_up(directories)?;
+    owner.create_dir(main, &staged_name(LOCK), step)?;
     let marker = staged_name(RAFT_ENGINE_MARKER);
     let created = DiskFs::new(main).create(Dir::Root, &marker);
-    created.map(drop).map_err(Error::io("create", &main.join(marker)))
+    let marker = main.join(marker);
+    created.map_err(Error::io("create", &marker))?;
+    owner.give(&marker)
 }
 
 /// Removes what [`stage`] has built.

@@ -92,16 +92,22 @@ impl Directories {
         [&self.main].into_iter().chain(&self.spill).map(PathBuf::as_path)
     }
 
+    /// raft-engine's files, without its spare ones and the originals.
+    pub(crate) fn data_files(&self) -> Result<Vec<PathBuf>> {
+        let mut files = Vec::new();
+        for dir in self.all() {
+            files.extend(names(dir)?.iter().filter(|it| is_data(it)).map(|name| dir.join(name)));
+        }
+        files.retain(|path| !path.is_dir());
+        Ok(files)
+    }
+
     /// Returns one of raft-engine's files that await a conversion, if there are any.
     ///
     /// # Errors
     /// `Other` if the directory also holds a log; `Io`.
     pub(crate) fn find_unconverted(&self) -> Result<Option<PathBuf>> {
-        let mut files = Vec::new();
-        for dir in self.all() {
-            files.extend(names(dir)?.iter().filter(|it| is_data(it)).map(|name| dir.join(name)));
-        }
-        let Some(file) = files.into_iter().filter(|path| !path.is_dir()).min() else {
+        let Some(file) = self.data_files()?.into_iter().min() else {
             return Ok(None);
         };
         if !self.has_log()? {
@@ -482,9 +488,29 @@ pub(crate) fn replace_with_dir(dir: &Path, name: &str, step: Step<'_>) -> Result
     fs::create_dir(&path).map_err(Error::io("create", &path))
 }
 
+/// Moves a file or a directory. overlayfs cannot rename a directory of a lower layer, so that is
+/// rebuilt, and a crash can leave its contents divided between both names.
 pub(crate) fn rename(from: &Path, to: &Path, step: Step<'_>) -> Result<()> {
     step()?;
-    fs::rename(from, to).map_err(Error::io("move", from))
+    match fs::rename(from, to) {
+        Err(e) if e.kind() == ErrorKind::CrossesDevices => {}
+        renamed => return renamed.map_err(Error::io("move", from)),
+    }
+    if !from.is_dir() {
+        let why = format!("{} is on a separate mount; unmount it, and try again", to.display());
+        return Err(Error::io("move", from)(io::Error::new(ErrorKind::CrossesDevices, why)));
+    }
+    create_log_dir(to, from).map_err(Error::io("create", to))?;
+    // DURABILITY: a crash must leave at least one of the names, and files must not move into a
+    // directory that it can undo.
+    to.parent().map_or(Ok(()), sync)?;
+    for name in names(from)? {
+        rename(&from.join(&name), &to.join(name), step)?;
+    }
+    // DURABILITY: `from` is deleted next.
+    sync(to)?;
+    step()?;
+    fs::remove_dir(from).map_err(Error::io("remove", from))
 }
 
 /// The names in a directory, sorted. A missing directory has none.

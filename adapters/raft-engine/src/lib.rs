@@ -51,6 +51,7 @@ mod purge;
 mod region;
 mod size;
 mod store;
+mod volume;
 mod write;
 
 pub use hardlog;

@@ -11,12 +11,13 @@ use std::{
     fmt::Write,
     fs, io,
     path::{self, Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak},
 };
 
 use crate::{
     Error, Result,
     directory::{Directories, ORIGINAL, Step, VERIFIED, is_data, names, remove_tree, sync},
+    volume::volume_of,
 };
 
 /// Those of the open engines, because one engine's originals can take the space that another needs.
@@ -25,6 +26,8 @@ static OPEN: Mutex<Vec<Weak<Originals>>> = Mutex::new(Vec::new());
 pub(crate) struct Originals {
     /// The directories that may have the subdirectory [`ORIGINAL`], the main one first.
     dirs: Vec<PathBuf>,
+    /// The volume of each. Every refused write needs them.
+    volumes: OnceLock<Vec<Option<u64>>>,
 }
 
 /// A full disk, and the files that only an operator may remove from it.
@@ -38,7 +41,7 @@ struct Crowded {
 impl Originals {
     pub(crate) fn of(directories: &Directories) -> Self {
         let absolute = |dir: &Path| path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
-        Self { dirs: directories.all().map(absolute).collect() }
+        Self { dirs: directories.all().map(absolute).collect(), volumes: OnceLock::new() }
     }
 
     /// Lets all engines of this process delete these files, until the result is dropped.
@@ -78,11 +81,15 @@ impl Originals {
         }
     }
 
+    fn volumes(&self) -> &[Option<u64>] {
+        self.volumes.get_or_init(|| self.dirs.iter().map(|dir| volume_of(dir)).collect())
+    }
+
     fn for_each_on_volume(&self, mut visit: impl FnMut(&Self)) {
-        let volume = volume_of(&self.dirs[0]);
+        let volume = self.volumes()[0];
         // The lock also makes other writers wait until the space is free.
         for other in lock_open().iter().filter_map(Weak::upgrade) {
-            if other.dirs.iter().any(|dir| volume_of(dir) == volume) {
+            if other.volumes().contains(&volume) {
                 visit(&other);
             }
         }
@@ -203,15 +210,4 @@ pub(crate) fn file_len(path: &Path) -> u64 {
 /// Bytes as MiB, rounded up.
 pub(crate) const fn mib(len: u64) -> u64 {
     len.div_ceil(1 << 20)
-}
-
-/// Identifies the file system that holds `path`.
-#[cfg(unix)]
-pub(crate) fn volume_of(path: &Path) -> Option<u64> {
-    fs::metadata(path).ok().as_ref().map(std::os::unix::fs::MetadataExt::dev)
-}
-
-#[cfg(not(unix))]
-pub(crate) fn volume_of(_path: &Path) -> Option<u64> {
-    None
 }

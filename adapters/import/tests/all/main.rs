@@ -4,6 +4,8 @@
 
 mod conversion;
 mod differential;
+#[cfg(target_os = "linux")]
+mod directories;
 mod encryption;
 mod fixtures;
 mod import;

@@ -1,13 +1,39 @@
 //! A small file system that a test can fill.
 
-use std::{fs, path::Path, process::Command};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use hardlog::fs::{DiskFs, Fs};
 
 use crate::subject::temp_dir;
 
+/// A mount point, which is unmounted on drop.
+pub(crate) struct Mount(PathBuf);
+
+impl Mount {
+    /// Returns `None` unless this process may run `mount` with these arguments.
+    pub(crate) fn new(args: &[&str], path: &Path) -> Option<Self> {
+        let output = Command::new("mount").args(args).arg(path).output();
+        let is_mounted = output.is_ok_and(|output| output.status.success());
+        if !is_mounted {
+            eprintln!("a test is skipped, because `mount {}` needs root on Linux", args.join(" "));
+        }
+        is_mounted.then(|| Self(path.to_owned()))
+    }
+}
+
+impl Drop for Mount {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg(&self.0).status();
+    }
+}
+
 /// A tmpfs, which is unmounted on drop.
 pub(crate) struct Volume {
+    _mount: Mount,
     dir: tempfile::TempDir,
     len: u64,
 }
@@ -17,12 +43,7 @@ impl Volume {
     pub(crate) fn mount(len: u64) -> Option<Self> {
         let dir = temp_dir();
         let args = ["-t", "tmpfs", "-o", &format!("size={len}"), "tmpfs"];
-        let output = Command::new("mount").args(args).arg(dir.path()).output();
-        let is_mounted = output.is_ok_and(|output| output.status.success());
-        if !is_mounted {
-            eprintln!("no full disk is tested, because mounting needs root on Linux");
-        }
-        is_mounted.then(|| Self { dir, len })
+        Some(Self { _mount: Mount::new(&args, dir.path())?, dir, len })
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -46,11 +67,5 @@ impl Volume {
     fn resize(&self, len: u64) -> bool {
         let args = ["-o", &format!("remount,size={len}")];
         Command::new("mount").args(args).arg(self.path()).output().unwrap().status.success()
-    }
-}
-
-impl Drop for Volume {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg(self.path()).status();
     }
 }

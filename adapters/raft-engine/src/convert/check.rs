@@ -2,12 +2,16 @@
 
 use hardlog::Options;
 
-use super::{copy::Summary, error::SourceError, gap::Gap, source::Source, space};
-use crate::{
-    Config, Error, Result,
-    directory::{Directories, check_no_originals},
-    originals::volume_of,
+use super::{
+    copy::Summary,
+    error::SourceError,
+    gap::Gap,
+    obstacles,
+    owner::{Caller, Owner},
+    source::Source,
+    space,
 };
+use crate::{Config, Error, Result, directory::Directories, volume::volume_of};
 
 /// The result of [`check`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +29,7 @@ pub struct Forecast {
     pub taken_len: u64,
     /// The free bytes on the directory's volume, if that reports a size.
     pub free_len: Option<u64>,
-    /// A number that is equal for the directories of one volume.
+    /// A number that is equal for the directories that share their free space.
     pub volume: Option<u64>,
 }
 
@@ -33,7 +37,7 @@ pub struct Forecast {
 /// already converted.
 ///
 /// # Errors
-/// Those for which a conversion would refuse the files; `Other` if there are none, or a conversion
+/// Those for which a conversion would refuse the files or the directories; `Other` if there are none, or a conversion
 /// or a revert is unfinished; `Io` if the `spill-dir` is full.
 pub fn check(config: &Config, options: &Options) -> Result<Option<Forecast>> {
     let directories = Directories::of(config)?;
@@ -49,7 +53,7 @@ pub fn check(config: &Config, options: &Options) -> Result<Option<Forecast>> {
         return Ok(None);
     }
     let sources = directories.sources()?;
-    sources.iter().try_for_each(|dir| check_no_originals(dir))?;
+    obstacles::check(&directories, &Owner::of_source(&directories, Caller::Tool)?)?;
     let source = Source::read(&sources).map_err(SourceError::into_error)?;
     let volume = volume_of(dir);
     space::check_spill(&directories, &source)?;

@@ -33,11 +33,16 @@ use hardlog::{
 
 use self::current::{check_forgotten_spill, current_originals};
 pub use self::log::StoppedLog;
-use super::{copy::Summary, error::SourceError, source, space};
+use super::{
+    copy::Summary,
+    error::SourceError,
+    owner::{Caller, Owner},
+    source, space,
+};
 use crate::{
     Config, Error, Result,
     directory::{
-        Directories, LOCK, ORIGINAL, STAGED_REVERT, STAGING, Step, create_dir, is_data, names,
+        Directories, LOCK, ORIGINAL, STAGED_REVERT, STAGING, Step, VERIFIED, is_data, names,
         remove_tree, rename, replace_with_dir, staged_name, sync, sync_file,
     },
     originals::{Originals, new_list, read_list, write_list},
@@ -98,7 +103,7 @@ pub fn revert(
     directories.resume_locked(step)?;
     directories.remove_leftovers()?;
     let log = StoppedLog::open(dir, options)?;
-    let model = log.segment_metadata()?;
+    let owner = owner_of(&log)?;
     let summary = match current_originals(&directories, &log)? {
         Some(summary) => {
             drop(log);
@@ -117,13 +122,17 @@ pub fn revert(
     }
     // A later conversion takes a spill-dir without this file for one that is not mounted.
     for lock in directories.all().skip(1).map(|dir| dir.join(LOCK)).filter(|it| !it.exists()) {
-        let created = fs::File::create_new(&lock).and_then(|_| copy_access(&model, &lock));
-        created.map_err(Error::io("create", &lock))?;
+        fs::File::create_new(&lock).map_err(Error::io("create", &lock))?;
+        owner.give_like_model(&lock)?;
     }
-    uninstall(&directories, step)?;
+    uninstall(&directories, &owner, step)?;
     // This is the commit.
     replace_with_dir(dir, RAFT_ENGINE_MARKER, step)?;
     directories.finish_revert(step).map(|()| Some(summary))
+}
+
+fn owner_of(log: &StoppedLog) -> Result<Owner> {
+    Owner::of(&log.newest_segment()?, log.engine.path().as_ref(), Caller::Tool)
 }
 
 /// Names what a revert without the `spill-dir` has left there. Nothing shows any more whose it is.
@@ -207,7 +216,8 @@ fn stage(
     step: Step<'_>,
 ) -> Result<Summary> {
     let dir = &directories.main;
-    let staged = create_dir(dir, STAGED_REVERT, step)?;
+    let owner = owner_of(log)?;
+    let staged = owner.create_dir(dir, STAGED_REVERT, step)?;
     // This keeps the space for the later steps while the copy is written.
     space::pad(&staged, space::install_len(directories)?)?;
     let summary = export(log, &staged)?;
@@ -215,38 +225,14 @@ fn stage(
     for path in others.iter().map(|name| staged.join(name)) {
         fs::remove_file(&path).map_err(Error::io("remove", &path))?;
     }
-    let model = log.segment_metadata()?;
     for path in files.iter().map(|name| staged.join(name)) {
         step()?;
-        copy_access(&model, &path).map_err(Error::io("set the owner of", &path))?;
+        owner.give_like_model(&path)?;
         // DURABILITY: these files become the only copy. `write_list` syncs their names.
         sync_file(&path)?;
     }
-    write_list(&staged, &new_list(dir, &files)?).map(|()| summary)
-}
-
-/// Gives a new file the owner and the mode of `model`, so that the service can use what root wrote.
-#[cfg(unix)]
-fn copy_access(model: &fs::Metadata, path: &Path) -> io::Result<()> {
-    use std::os::unix::fs::{MetadataExt, fchown};
-
-    let file = fs::File::open(path)?;
-    let opened = file.metadata()?;
-    let named = fs::symlink_metadata(path)?;
-    // The owner of the directory could have planted a link to a file that it wants to own.
-    if (named.dev(), named.ino(), 1) != (opened.dev(), opened.ino(), opened.nlink()) {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is a link"));
-    }
-    // Some file systems have no modes or owners, and a user who shares the log through its group
-    // may not give files away.
-    let _ = file.set_permissions(model.permissions());
-    let _ = fchown(&file, Some(model.uid()), Some(model.gid()));
-    Ok(())
-}
-
-#[cfg(not(unix))]
-fn copy_access(_model: &fs::Metadata, _path: &Path) -> io::Result<()> {
-    Ok(())
+    write_list(&staged, &new_list(dir, &files)?)?;
+    owner.give(&staged.join(VERIFIED)).map(|()| summary)
 }
 
 /// Deletes the ballast and the spare files of the closed log, which an open creates again.
@@ -284,14 +270,14 @@ fn replace_originals(directories: &Directories, step: Step<'_>) -> Result<()> {
 }
 
 /// Reverses `Directories::install`.
-fn uninstall(directories: &Directories, step: Step<'_>) -> Result<()> {
+fn uninstall(directories: &Directories, owner: &Owner, step: Step<'_>) -> Result<()> {
     let dir = &directories.main;
     delete_reserve(dir, step)?;
     // A restored backup lacks the guard.
     directories.guard()?;
     space::pad(dir, space::padding_len(directories)?)?;
     replace_with_dir(dir, LOCK, step)?;
-    let log = directories.create_staging(step)?;
+    let log = owner.create_staging(directories, step)?;
     // DURABILITY: nothing may start on a part of the log, and its files must not move into a
     // directory that a crash can undo. The record of a `spill-dir` must precede any change there.
     sync(&dir.join(STAGING))?;

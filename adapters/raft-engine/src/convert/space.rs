@@ -17,7 +17,8 @@ use super::{
 use crate::{
     Config, Error, Result,
     directory::{Directories, PADDING, names, staged_name, sync_file},
-    originals::{Originals, file_len, mib, volume_of},
+    originals::{Originals, file_len, mib},
+    volume::{is_layered, volume_of},
 };
 
 const ADVICE: &str = "add space and try again, or go back to raft-engine, which still opens this \
@@ -73,15 +74,38 @@ pub(super) fn pad(dir: &Path, len: u64) -> Result<()> {
 /// The bytes that `files` take on the volume of `dir`.
 pub(super) fn len_on_volume<'a>(files: impl Iterator<Item = &'a PathBuf>, dir: &Path) -> u64 {
     let volume = volume_of(dir);
-    files.filter(|file| volume_of(file) == volume).map(|file| file_len(file)).sum()
+    let is_on_volume = |file: &&PathBuf| file.parent().and_then(volume_of) == volume;
+    files.filter(is_on_volume).map(|file| file_len(file)).sum()
+}
+
+/// The files of raft-engine that may be in a lower layer of overlayfs. Nothing shows which are.
+fn layered_files(directories: &Directories) -> Result<Vec<PathBuf>> {
+    let layered: Vec<_> = directories.all().filter(|dir| is_layered(dir)).collect();
+    let mut files = directories.data_files()?;
+    files.retain(|file| file.parent().is_some_and(|dir| layered.contains(&dir)));
+    Ok(files)
+}
+
+/// Makes overlayfs copy raft-engine's files to its upper layer now, and not when they move.
+pub(super) fn copy_up(directories: &Directories) -> Result<()> {
+    for path in layered_files(directories)? {
+        let opened = fs::File::options().write(true).open(&path);
+        opened.map_err(Error::io("copy up", &path))?;
+    }
+    Ok(())
+}
+
+/// The most space that [`copy_up`] takes on the volume of `dir`.
+fn copy_up_len(directories: &Directories, dir: &Path) -> Result<u64> {
+    Ok(len_on_volume(layered_files(directories)?.iter(), dir))
 }
 
 /// Fails if the `spill-dir` has a volume of its own, and that is too full.
 pub(super) fn check_spill(directories: &Directories, source: &Source) -> Result<()> {
     let main = &directories.main;
     for spill in directories.all().filter(|dir| volume_of(dir) != volume_of(main)) {
-        let needed_len =
-            install_len(directories)?.saturating_sub(len_on_volume(source.obsolete(), spill));
+        let taken_len = install_len(directories)? + copy_up_len(directories, spill)?;
+        let needed_len = taken_len.saturating_sub(len_on_volume(source.obsolete(), spill));
         if free_len(spill).is_some_and(|len| len < needed_len) {
             return Err(disk_full(format!(
                 "cannot convert {}: the spill-dir {} is full, and needs about {} MiB; {ADVICE}",
@@ -117,7 +141,8 @@ pub(super) fn needed_len(source: &Source, config: &Config, options: &Options) ->
     size.live_bytes = live.min(segment_size);
     let rest = live - size.live_bytes;
     let directories = Directories::of(config)?;
-    let staged_len = install_len(&directories)? * directories.all().count() as u64;
+    let staged_len = install_len(&directories)? * directories.all().count() as u64
+        + copy_up_len(&directories, &directories.main)?;
     let batch_len = live.min((BATCH_LEN + longest) as u64);
     // A batch that does not fit leaves the end of a segment unused.
     let divisor = (segment_size / batch_len.max(1)).clamp(SLACK_DIVISOR_MIN, SLACK_DIVISOR_MAX);

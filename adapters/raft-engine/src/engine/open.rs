@@ -75,7 +75,7 @@ impl<F: FileSystem> Engine<F> {
         let directories = Directories::of(&cfg)?;
         directories.resume(&mut || Ok(()))?;
         #[cfg(feature = "convert")]
-        crate::convert::in_place(&cfg, &options)?;
+        crate::convert::at_open(&cfg, &options)?;
         #[cfg(not(feature = "convert"))]
         if let Some(file) = directories.find_unconverted()? {
             return Err(directories.needs_conversion(&file));

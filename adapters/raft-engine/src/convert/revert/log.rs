@@ -1,6 +1,9 @@
 //! The log that a revert reads.
 
-use std::{fs, path::Path, sync::Arc};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use hardlog::{
     Options,
@@ -10,7 +13,7 @@ use hardlog::{
 
 use super::held::HeldFs;
 use crate::{
-    Config, Engine, Error, Resolution, Result,
+    Config, Engine, Resolution, Result,
     convert::{copy::for_each_entry, progress::Progress},
     directory::names,
 };
@@ -89,13 +92,12 @@ impl StoppedLog {
         Ok(len + compressed_len(&batch))
     }
 
-    /// The metadata of the newest segment, which has the log's owner.
-    pub(super) fn segment_metadata(&self) -> Result<fs::Metadata> {
+    /// The newest segment, which has the log's owner.
+    pub(super) fn newest_segment(&self) -> Result<PathBuf> {
         let dir = Path::new(self.engine.path());
         let is_segment =
             |name: &String| matches!(classify(Dir::Root, name), Classified::Segment(_));
-        let path = dir.join(names(dir)?.into_iter().rfind(is_segment).unwrap_or_default());
-        fs::metadata(&path).map_err(Error::io("read", &path))
+        Ok(dir.join(names(dir)?.into_iter().rfind(is_segment).unwrap_or_default()))
     }
 }
 
