@@ -1,0 +1,100 @@
+//! Measures what this process costs, with the counters of Linux.
+
+use std::{fmt, fs, os::unix::fs::MetadataExt, path::Path};
+
+use crate::Result;
+
+/// The unit of a file's block count.
+const BLOCK_LEN: u64 = 512;
+/// The unit of the times in `/proc/self/stat`.
+const TICK_MILLIS: u64 = 10;
+
+pub(crate) struct Costs {
+    /// The bytes that were passed to write calls.
+    pub(crate) written: u64,
+    /// The most allocated bytes of the directory in any sample.
+    pub(crate) disk: u64,
+    /// By how many bytes the peak resident memory has grown.
+    pub(crate) memory: u64,
+    /// The user and system time of all threads.
+    pub(crate) cpu_millis: u64,
+}
+
+impl Costs {
+    /// The counters of this process since its start.
+    fn read(disk: u64) -> Result<Self> {
+        Ok(Self {
+            written: field("/proc/self/io", "wchar:")?,
+            disk,
+            memory: field("/proc/self/status", "VmHWM:")? << 10,
+            cpu_millis: cpu_millis()?,
+        })
+    }
+
+    /// Reverses `Display`.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let mut numbers = text.split_whitespace().map(str::parse);
+        let mut next = || numbers.next()?.ok();
+        Some(Self { written: next()?, disk: next()?, memory: next()?, cpu_millis: next()? })
+    }
+}
+
+impl fmt::Display for Costs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {} {} {}", self.written, self.disk, self.memory, self.cpu_millis)
+    }
+}
+
+pub(crate) struct Meter<'a> {
+    dir: &'a Path,
+    before: Costs,
+    disk_peak: u64,
+}
+
+impl<'a> Meter<'a> {
+    pub(crate) fn start(dir: &'a Path) -> Result<Self> {
+        Ok(Self { dir, before: Costs::read(0)?, disk_peak: 0 })
+    }
+
+    pub(crate) fn sample_disk(&mut self) {
+        self.disk_peak = self.disk_peak.max(disk_usage(self.dir));
+    }
+
+    pub(crate) fn finish(mut self) -> Result<Costs> {
+        self.sample_disk();
+        let after = Costs::read(self.disk_peak)?;
+        Ok(Costs {
+            written: after.written - self.before.written,
+            disk: after.disk,
+            memory: after.memory.saturating_sub(self.before.memory),
+            cpu_millis: after.cpu_millis - self.before.cpu_millis,
+        })
+    }
+}
+
+/// A file that a background thread deletes meanwhile counts as empty.
+fn disk_usage(path: &Path) -> u64 {
+    let inner = fs::read_dir(path).into_iter().flatten().flatten().map(|it| disk_usage(&it.path()));
+    fs::metadata(path).map_or(0, |it| it.blocks() * BLOCK_LEN) + inner.sum::<u64>()
+}
+
+fn read(path: &str) -> Result<String> {
+    let text = fs::read_to_string(path);
+    Ok(text.map_err(|error| format!("cannot read {path}: {error}; run this on Linux"))?)
+}
+
+/// The number that follows `name` in a file.
+fn field(path: &str, name: &str) -> Result<u64> {
+    let text = read(path)?;
+    let value = text.split_whitespace().skip_while(|word| *word != name).nth(1);
+    Ok(value.ok_or_else(|| format!("cannot find {name} in {path}; use another kernel"))?.parse()?)
+}
+
+fn cpu_millis() -> Result<u64> {
+    /// The fields between the program's name and its user time.
+    const SKIPPED_COUNT: usize = 11;
+    let text = read("/proc/self/stat")?;
+    let after_name = text.rsplit(')').next().unwrap_or_default();
+    let times = after_name.split_whitespace().skip(SKIPPED_COUNT).take(2);
+    times.map(|ticks| Ok(TICK_MILLIS * ticks.parse::<u64>()?)).sum()
+}
