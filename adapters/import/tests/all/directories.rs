@@ -169,7 +169,7 @@ fn what_the_service_cannot_use_or_move_is_refused() {
 }
 
 #[test]
-fn a_file_or_a_link_in_place_of_a_subdirectory_is_refused() {
+fn a_name_of_the_log_that_has_the_wrong_type_is_refused() {
     let home = temp_dir();
     let home = home.path();
     let expected = write_source(home);
@@ -182,7 +182,10 @@ fn a_file_or_a_link_in_place_of_a_subdirectory_is_refused() {
         assert_refused(home, &format!("raft/{name}: "));
         fs::remove_file(&path).unwrap();
     }
-    fs::create_dir(home.join("raft/tmp")).unwrap();
+    let ballast = home.join("raft/tmp/spare-ballast-1");
+    fs::create_dir_all(&ballast).unwrap();
+    assert_refused(home, "the log needs this name for a file");
+    fs::remove_dir(ballast).unwrap();
     fs::write(home.join("raft/tmp/own"), "the application's").unwrap();
     serve(home, &expected);
     assert!(home.join("raft/tmp/own").exists());

@@ -11,7 +11,10 @@ use std::{
     path::Path,
 };
 
-use hardlog::fs::{Dir, DiskFs, Fs};
+use hardlog::{
+    fs::{Dir, DiskFs, Fs},
+    layout::{Classified, classify},
+};
 use rustix::{
     fs::{Access, AtFlags, CWD},
     io::Errno,
@@ -57,6 +60,20 @@ pub(super) fn check(directories: &Directories, owner: &Owner) -> Result<()> {
         let advice = "; the log needs a directory of this name, so correct that, or move it away";
         check_subdir(main, subdir, owner)
             .map_err(|error| refuse(&main.join(subdir.name()), advice, error))?;
+    }
+    for dir in [Dir::Root, Dir::Tmp] {
+        let parent = main.join(dir.name());
+        let is_log_file = |name: &&String| {
+            let kind = classify(dir, name);
+            matches!(kind, Classified::Segment(_) | Classified::Index(_) | Classified::Temporary)
+        };
+        for path in names(&parent)?.iter().filter(is_log_file).map(|name| parent.join(name)) {
+            if path.is_dir() {
+                let advice = "; the log needs this name for a file, so move it away";
+                return Err(refuse(&path, advice, ErrorKind::IsADirectory.into()));
+            }
+            check_movable(&path, &parent).map_err(|error| refuse(&path, "", error))?;
+        }
     }
     Ok(())
 }
