@@ -25,7 +25,7 @@ pub(crate) fn is_layered(dir: &Path) -> bool {
 }
 
 /// Whether `path` is a mount or a subvolume of its own, and not a plain part of its parent `dir`.
-#[cfg(feature = "convert")]
+#[cfg(all(feature = "convert", unix))]
 pub(crate) fn is_separate(path: &Path, dir: &Path) -> bool {
     // On overlayfs, a file has the device of its layer.
     let is_other_device = path.is_dir() && device_of(path) != device_of(dir);
