@@ -78,14 +78,16 @@ fn a_few_are_kept_and_those_of_earlier_runs_count() {
 
 #[test]
 fn they_do_not_fill_a_disk_even_without_a_purge() {
-    let fs = SimFs::new(1);
-    let engine = open(&fs);
-    // This holds the reserve for about 5,500 groups.
-    fs.set_capacity(Some(24 << 20));
-    for first in (0..7000).step_by(500) {
-        drop_regions(&engine, first..first + 500);
+    // The smaller disk is so full that the removal takes a standby file.
+    for capacity in [12 << 20, 24 << 20] {
+        let fs = SimFs::new(1);
+        let engine = open(&fs);
+        fs.set_capacity(Some(capacity));
+        for first in (0..7000).step_by(500) {
+            drop_regions(&engine, first..first + 500);
+        }
+        assert!(model::group_keys(&fs).len() < 7000);
     }
-    assert!(model::group_keys(&fs).len() < 7000);
 }
 
 #[test]
