@@ -1,12 +1,35 @@
 //! Opens the format fixtures, which were written on Linux, on the host's real file system.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use hardlog::{Entry, Error, Log, OnDamage, Options};
 
 use crate::{code, text, tool};
 
-fn copy(from: &Path, to: &Path) {
+/// The master key of the encrypted fixtures.
+pub(crate) const KEY: &str = "the second key of the fixtures..";
+
+/// Returns the name and the log directory of each fixture.
+pub(crate) fn all() -> Vec<(String, PathBuf)> {
+    let list = |dir: &Path| {
+        let entries = fs::read_dir(dir).expect("list the directory");
+        let paths = entries.map(|entry| entry.expect("read the directory entry").path());
+        paths.filter(|path| path.is_dir()).collect::<Vec<_>>()
+    };
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures");
+    let mut all = Vec::new();
+    for fixture in list(&root).iter().flat_map(|family| list(family)) {
+        let name = fixture.strip_prefix(&root).expect("it is below the root").to_string_lossy();
+        all.push((name.replace(['/', '\\'], "-"), fixture.join("data")));
+    }
+    all.sort();
+    all
+}
+
+pub(crate) fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("create the directory");
     for entry in fs::read_dir(from).expect("list the directory") {
         let entry = entry.expect("read the directory entry");

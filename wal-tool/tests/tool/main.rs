@@ -31,6 +31,8 @@ mod values;
 #[cfg(unix)]
 mod bundle;
 #[cfg(unix)]
+mod comparison;
+#[cfg(unix)]
 mod decoder;
 #[cfg(unix)]
 mod meta;

@@ -46,20 +46,29 @@ pub(crate) fn validate_output(arguments: &str, stdout: &[u8]) {
 /// Validates an object against the definition that its `schema` field names or, without that field,
 /// against the row definitions.
 fn check(object: &Value) -> Result<(), String> {
-    let defs = schema()["$defs"].as_object().expect("the JSON value is an object");
+    definition_of(object).map(|_| ())
+}
+
+/// Returns the names of the objects that the tool can print.
+pub(crate) fn top_level_names() -> impl Iterator<Item = &'static str> {
+    let parts = schema()["anyOf"].as_array().expect("the JSON value is an array");
+    parts.iter().map(|part| {
+        let name = part["$ref"].as_str().and_then(|at| at.strip_prefix("#/$defs/"));
+        name.expect("the reference names a definition")
+    })
+}
+
+/// Returns the name of the definition that `object` conforms to.
+pub(crate) fn definition_of(object: &Value) -> Result<&'static str, String> {
+    let defs = &schema()["$defs"];
     let named = |definition: &Value| match &object["schema"] {
         Value::String(_) => definition["properties"]["schema"]["const"] == object["schema"],
         _ => definition["properties"]["schema"].is_null(),
     };
-    let top_level = schema()["anyOf"].as_array().expect("the JSON value is an array");
-    let top_level = top_level.iter().map(|part| {
-        let name = part["$ref"].as_str().and_then(|at| at.strip_prefix("#/$defs/"));
-        &defs[name.expect("the reference names a definition")]
-    });
     let mut why = "no definition matches".to_owned();
-    for definition in top_level.filter(|definition| named(definition)) {
-        match fits(object, definition, "") {
-            Ok(()) => return Ok(()),
+    for name in top_level_names().filter(|name| named(&defs[name])) {
+        match fits(object, &defs[name], "") {
+            Ok(()) => return Ok(name),
             Err(e) => why = e,
         }
     }

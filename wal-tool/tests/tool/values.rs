@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::{code, drills, keys, text, tool};
 
 /// Region 1 fits its slot. Region 2 has a companion, and later changes in its slot.
-fn write(dir: &Path) -> Engine {
+pub(crate) fn write(dir: &Path) -> Engine {
     let mut config = Config { dir: dir.to_string_lossy().into_owned(), ..Config::default() };
     // Some tests look for a value in the files.
     config.batch_compression_threshold = ReadableSize(0);
