@@ -1,0 +1,246 @@
+//! `diff`: compares the logs of several replicas entry by entry.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+use hardlog::{
+    MasterKey,
+    fs::Fs,
+    inspect::{self, Conflict, DiffReport, Difference, Replica},
+};
+use serde_json::{Value, json};
+
+use crate::{
+    base::{
+        exit::{CommandResult, DAMAGED},
+        number,
+        out::{Format, Out, Style},
+        table::{Align, Table},
+    },
+    input::{
+        log_path::log_dir,
+        options::GroupSelector,
+        source::{Source, title},
+    },
+    report::{group_text, json, next},
+};
+
+/// Compare the logs of replicas and check Raft's Log Matching property.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The directories of two to sixteen replicas.
+    #[arg(required = true, num_args = 2..=inspect::REPLICAS_MAX, value_name = "DIR")]
+    #[arg(value_parser = log_dir())]
+    pub(crate) dirs: Vec<PathBuf>,
+    #[command(flatten)]
+    pub(crate) selector: GroupSelector,
+}
+
+pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
+    let sources = args.dirs.iter().map(|dir| Source::open(dir)).collect::<Result<Vec<_>, _>>()?;
+    let all: Vec<&dyn Fs> = sources.iter().map(Source::fs).collect();
+    out.spinner("comparing");
+    let compared = inspect::diff_with_keys(&all, args.selector.key, keys);
+    out.clear_progress();
+    let report = compared?;
+    let code = report.outcome().code();
+    if out.format == Format::Human {
+        human(&report, args, out)?;
+        let hints = report.replicas.iter().zip(&args.dirs);
+        if let Some(hint) = hints.filter_map(|(r, dir)| group_text::hint(&r.report, dir)).next() {
+            out.line(&format!("  {hint}"))?;
+        }
+        return Ok(code);
+    }
+    let differences = report.differences.iter().map(|d| difference(d, &args.dirs));
+    let mut object = json!({
+        "schema": "wal-tool.diff/1",
+        "exit": code,
+        "verdict": if report.is_consistent() { "consistent" } else { "inconsistent" },
+        "common": report.common,
+        "compared": report.compared,
+        "replicas": replicas(&report, &args.dirs),
+        "differences": differences.collect::<Value>(),
+        "findings": findings(&report, &args.dirs),
+    });
+    if out.format == Format::Ndjson {
+        for list in ["replica", "difference", "finding"] {
+            let rows = object[format!("{list}s")].take();
+            let rows = rows.as_array().cloned().unwrap_or_default();
+            object[format!("{list}s")] = json!(rows.len());
+            let schema = match list {
+                "finding" => "wal-tool.finding/1".to_owned(),
+                list => format!("wal-tool.diff.{list}/1"),
+            };
+            for row in rows {
+                out.object(&json::tagged(&schema, row))?;
+            }
+        }
+    }
+    out.object(&object)?;
+    Ok(code)
+}
+
+fn replicas(report: &DiffReport, dirs: &[PathBuf]) -> Value {
+    let row = |(replica, dir): (&Replica, &PathBuf)| {
+        let hs = replica.report.summary.hard_state;
+        json!({
+            "dir": dir.display().to_string(),
+            "log": replica.report.summary.log_id.map(|id| id.to_string()),
+            "verdict": replica.outcome().name().to_lowercase(),
+            "indexes": replica.span,
+            "term": hs.term,
+            "vote": hs.vote,
+            "commit": hs.commit,
+            "behind": lag(replica, report),
+            "missing": replica.missing,
+        })
+    };
+    report.replicas.iter().zip(dirs).map(row).collect()
+}
+
+fn difference(difference: &Difference, dirs: &[PathBuf]) -> Value {
+    let (a, b) = difference.replicas;
+    let (left, right) = difference.ids;
+    let breaks = difference.breaks.map(|broken| {
+        let (what, index) = match broken {
+            Conflict::Bytes(index) => ("log matching: other bytes", index),
+            Conflict::Behind(index) => ("log matching: equal behind a difference", index),
+            Conflict::Committed(index) => ("state machine safety", index),
+            _ => ("unknown violation", difference.index),
+        };
+        json!({ "what": what, "index": index, "says": broken.to_string() })
+    });
+    json!({
+        "dirs": [dirs[a].display().to_string(), dirs[b].display().to_string()],
+        "index": difference.index,
+        "last": difference.last,
+        "terms": [left.term, right.term],
+        "committed": difference.committed,
+        "breaks": breaks,
+    })
+}
+
+fn findings(report: &DiffReport, dirs: &[PathBuf]) -> Value {
+    let rows = report.findings.iter().zip(&report.differences);
+    rows.map(|(finding, difference)| json::finding(finding, &dirs[difference.replicas.1])).collect()
+}
+
+/// Returns the number of entries by which a replica trails the most advanced one.
+fn lag(replica: &Replica, report: &DiffReport) -> u64 {
+    let next = |replica: &Replica| replica.report.summary.window.map_or(0, |(_, next)| next);
+    let longest = report.replicas.iter().map(next).max().unwrap_or(0);
+    longest.saturating_sub(next(replica))
+}
+
+fn human(report: &DiffReport, args: &Args, out: &mut Out) -> io::Result<()> {
+    let dirs = &args.dirs;
+    use Align::{Left, Right};
+    let mut table = Table::new(&[
+        ("replica", Left),
+        ("log", Left),
+        ("term", Right),
+        ("vote", Right),
+        ("commit", Right),
+        ("lag", Right),
+        ("", Left),
+    ]);
+    for (replica, dir) in report.replicas.iter().zip(dirs) {
+        let hs = replica.report.summary.hard_state;
+        let outcome = replica.outcome();
+        table.row(vec![
+            name_among(dirs, dir),
+            replica.span.map_or("empty".to_owned(), |(first, last)| number::span(first, last)),
+            hs.term.to_string(),
+            hs.vote.map_or("none".to_owned(), |vote| format!("n{vote}")),
+            hs.commit.to_string(),
+            lag(replica, report).to_string(),
+            if outcome.code() == 0 { String::new() } else { outcome.name().to_lowercase() },
+        ]);
+    }
+    table.print(out)?;
+    let common = report.common.map_or("none".to_owned(), |(first, last)| number::span(first, last));
+    out.line(&format!("  identical in all replicas: {common}"))?;
+    for difference in &report.differences {
+        print_difference(difference, dirs, out)?;
+    }
+    for (replica, dir) in report.replicas.iter().zip(dirs).filter(|(r, _)| r.missing > 0) {
+        let missing = number::count_of(replica.missing, "entry", "entries");
+        out.line(&format!(
+            "  ? {missing} of {} could not be read or compared",
+            name_among(dirs, dir)
+        ))?;
+    }
+    let (style, word) = match report.is_consistent() {
+        true => (Style::Good, "CONSISTENT"),
+        false => (Style::Bad, "INCONSISTENT"),
+    };
+    let word = out.styled(style, word);
+    let compared = number::count_of(report.compared, "index", "indexes");
+    let violates_matching = |broken| matches!(broken, Conflict::Bytes(_) | Conflict::Behind(_));
+    let breaks = report.differences.iter().filter_map(|difference| difference.breaks);
+    let matching =
+        if breaks.into_iter().any(violates_matching) { "does not hold" } else { "holds" };
+    out.line(&format!("RESULT  {word}  {compared} compared; Log Matching {matching}"))?;
+    next(report, args, out)
+}
+
+fn print_difference(difference: &Difference, dirs: &[PathBuf], out: &mut Out) -> io::Result<()> {
+    let (a, b) = difference.replicas;
+    let (left, right) = difference.ids;
+    let (style, sign) = match difference.breaks {
+        Some(_) => (Style::Bad, "✘"),
+        None => (Style::Quiet, "·"),
+    };
+    let code = if difference.committed { "W601" } else { "W602" };
+    let (sign, code) = (out.styled(style, sign), out.styled(Style::Strong, code));
+    let (a, b) = (name_among(dirs, &dirs[a]), name_among(dirs, &dirs[b]));
+    let span = number::span(difference.index, difference.last);
+    let noun = if difference.index == difference.last { "entry" } else { "entries" };
+    out.line(&format!("  {sign} {code} {noun} {span} of {a} and {b} differ"))?;
+    let (left, right) = (left.term.to_string(), right.term.to_string());
+    let index = difference.index;
+    out.line(&format!("      entry {index} has term {left} in {a} and term {right} in {b}"))?;
+    match difference.breaks {
+        None => out.line("      not committed on both: the next leader will resolve this"),
+        Some(broken) => out.paragraph("      ", &broken.to_string()),
+    }
+}
+
+fn next(report: &DiffReport, args: &Args, out: &mut Out) -> io::Result<()> {
+    let dirs = &args.dirs;
+    let broken = report.differences.iter().find(|difference| difference.breaks.is_some());
+    if let Some(difference) = broken {
+        let code = if difference.committed { "W601" } else { "W602" };
+        let get = next::command("get", &dirs[difference.replicas.1], args.selector);
+        return out.next(&[next::explain(code), format!("{get} {}", difference.index)]);
+    }
+    if report.outcome().code() >= DAMAGED {
+        let bad = report.replicas.iter().zip(dirs);
+        let bad = bad.filter(|(replica, _)| replica.outcome().code() >= DAMAGED);
+        let dirs: Vec<&Path> = bad.map(|(_, dir)| dir.as_path()).collect();
+        if let Some(dir) = dirs.first() {
+            return out.line(&format!("  next: {}", next::verify(dir)));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the name of `dir`, or its path if names repeat, as they do among backups.
+fn name_among(dirs: &[PathBuf], dir: &Path) -> String {
+    let is_unique = dirs.iter().filter(|other| title(other) == title(dir)).count() == 1;
+    if is_unique { title(dir) } else { dir.display().to_string() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directories_with_one_name_are_shown_by_their_paths() {
+        let dirs = ["n1/log", "n2/log", "nodes/n3"].map(PathBuf::from);
+        assert_eq!(dirs.each_ref().map(|dir| name_among(&dirs, dir)), ["n1/log", "n2/log", "n3"]);
+    }
+}

@@ -1,0 +1,294 @@
+//! `export`: writes the log as newline-delimited JSON, from which `import` can recreate it.
+//!
+//! An export has the log's logical contents but no physical details such as the log id, segments or
+//! salts. Exporting an imported log therefore reproduces the same text.
+//!
+//! `--all-groups` makes two passes over the log, and sorts the entries in a temporary file, in
+//! which encrypted ones stay encrypted. If `TMPDIR` lacks twice their uncompressed size, or the
+//! output needs that space, it makes more passes: up to one per 64 MiB.
+
+use std::{
+    io::{Read, Write},
+    ops::ControlFlow,
+    path::{Path, PathBuf},
+};
+
+use hardlog::{
+    Class, Error, MasterKey, Options, SnapshotStore,
+    fs::{Fs, LockState, disk::DiskFs},
+    inspect::{Code, LiveEntries, LogItem, Outcome, Severity, Summary, VerifyReport},
+};
+use serde_json::{Value, json};
+
+use crate::{
+    base::{
+        exit::{self, CommandResult, DAMAGED, Failure},
+        number,
+        out::{Out, note},
+        staging::{self, StagedFile},
+    },
+    formats::export::{GROUPS_SCHEMA, writer::LineWriter},
+    input::{
+        keys,
+        log_path::log_dir,
+        options::GroupSelector,
+        source::{Visitor, in_order, pin_briefly, read_log, store},
+    },
+    report::{group_text, json, next},
+};
+
+/// Snapshot payload bytes per line.
+const CHUNK_LEN: usize = 192 << 10;
+
+/// Export a log, or all groups, as newline-delimited JSON.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The log's directory.
+    #[arg(value_parser = log_dir())]
+    pub(crate) dir: PathBuf,
+    /// Write to this file, which must not exist, instead of standard output.
+    #[arg(long, short, value_name = "FILE")]
+    pub(crate) output: Option<PathBuf>,
+    /// Allow exporting an encrypted log. The export is NOT encrypted.
+    #[arg(long)]
+    pub(crate) plaintext: bool,
+    /// Export the default log and every group. No process may have the directory open.
+    #[arg(long, conflicts_with = "key")]
+    pub(crate) all_groups: bool,
+    #[command(flatten)]
+    pub(crate) selector: GroupSelector,
+}
+
+pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
+    let fs = DiskFs::new(&args.dir);
+    pin_briefly(&fs);
+    let options = keys::unlock_for_export(&fs, keys, args.plaintext)?;
+    match args.output {
+        Some(_) => out.spinner("exporting"),
+        None => out.spinner_if_redirected("exporting"),
+    }
+    let window = LiveEntries::with_keys(&fs, args.selector.key, keys)?;
+    let report = window.report();
+    check_header(&report.summary, &args.dir)?;
+    if args.all_groups {
+        check_whole(&fs, report)?;
+    }
+    args.output.iter().try_for_each(|to| staging::outside_snapshots(&args.dir, to))?;
+    let mut file = args.output.as_deref().map(StagedFile::new).transpose()?;
+    let to: Box<dyn Write + '_> = match &mut file {
+        Some(file) => Box::new(file),
+        None => Box::new(out.writer()),
+    };
+    let mut exporter =
+        Exporter { fs: &fs, report, options, lines: LineWriter::new(to), is_damaged: false };
+    let written = match args.all_groups {
+        true => exporter.all_groups(&window),
+        false => exporter.one_log(&window, args.selector),
+    };
+    let is_damaged = exporter.is_damaged;
+    drop(exporter);
+    written.or_else(|e| if e.is_closed_pipe() { Ok(()) } else { Err(e) })?;
+    if let Some(file) = file {
+        file.commit()?;
+    }
+    out.clear_progress();
+    if is_damaged {
+        note(&format!("the export is incomplete; run {}", next::verify(&args.dir)));
+    }
+    if !args.all_groups && args.selector.key.is_none() {
+        note_omitted_groups(report, &args.dir);
+    }
+    Ok(if is_damaged { DAMAGED } else { exit::CLEAN })
+}
+
+fn note_omitted_groups(report: &VerifyReport, dir: &Path) {
+    let keys: Vec<_> = report.added().map(|group| group.key).collect();
+    if let Some(omitted) = group_text::describe_affected(&keys) {
+        note(&format!(
+            "the export holds only the default log and omits {omitted}; pass --all-groups to \
+             include them"
+        ));
+    }
+    if let Some(hint) = group_text::hint(report, dir) {
+        note(&format!("the log is empty; {hint}"));
+    }
+}
+
+/// Fails unless the groups can be exported as of one moment, and none is known to have lost data.
+/// The import would turn a corrupt group into a healthy one.
+fn check_whole(fs: &DiskFs, report: &VerifyReport) -> Result<(), Failure> {
+    if matches!(report.lock, LockState::Held(_)) {
+        return Err(Error::Locked { path: fs.root().into(), holder: fs.lock_holder() }.into());
+    }
+    // A recorded loss is no obstacle, because the export has that record.
+    if matches!(report.outcome(), Outcome::Clean | Outcome::Heals) && report.losses().count() == 0 {
+        return Ok(());
+    }
+    Err(Failure::Damaged(format!(
+        "cannot export all groups of {}: some data is damaged, lost or unreadable; run {}",
+        fs.root().display(),
+        next::verify(fs.root())
+    )))
+}
+
+/// Returns whether the log with this key may lack entries or state that it once had. No row of the
+/// export shows that.
+fn has_lost_data(report: &VerifyReport, key: Option<u64>) -> bool {
+    let errors = report.findings.iter().filter(|finding| match finding.code {
+        // Only the marked snapshot is exported, and reading it finds its damage.
+        Code::W501 | Code::W503 => false,
+        // The application wrote such a log, and an export reproduces it.
+        Code::W404 | Code::W504 => false,
+        _ => finding.severity == Severity::Error,
+    });
+    let mut all = errors.chain(report.losses());
+    all.any(|finding| finding.groups.is_empty() || finding.groups.contains(&key))
+}
+
+/// Writes the logs of one directory.
+struct Exporter<'a> {
+    fs: &'a DiskFs,
+    report: &'a VerifyReport,
+    options: Options,
+    lines: LineWriter<'a>,
+    /// Whether a log has lost data, or an entry or a snapshot could not be read.
+    is_damaged: bool,
+}
+
+impl Exporter<'_> {
+    fn all_groups(&mut self, default_log: &LiveEntries) -> Result<(), Failure> {
+        let groups: Vec<_> = self.report.groups.iter().collect();
+        let count = self.report.added().count();
+        self.lines.object(&json!({ "schema": GROUPS_SCHEMA, "row": "groups", "count": count }))?;
+        if count == 0 {
+            return self.one_log(default_log, GroupSelector::default());
+        }
+        let all = default_log.all_logs(self.fs)?;
+        let mut logs = in_order(&all, &groups);
+        let snapshots = store(self.fs.root(), GroupSelector::default(), self.report, &self.options);
+        for group in groups {
+            if let Some(key) = group.key {
+                check_header(&group.log, self.fs.root())?;
+                self.lines.object(&json!({ "row": "group", "key": key }))?;
+            }
+            let snapshots = snapshots.as_ref().map(|store| store.of_group(group.number));
+            self.log(&group.log, snapshots, |each| logs.next_log(each))?;
+        }
+        Ok(())
+    }
+
+    fn one_log(&mut self, window: &LiveEntries, selector: GroupSelector) -> Result<(), Failure> {
+        let Self { fs, report, .. } = *self;
+        self.is_damaged = has_lost_data(report, selector.key);
+        if self.is_damaged {
+            report.check_unchanged(fs)?;
+        }
+        let snapshots = store(fs.root(), selector, report, &self.options);
+        self.log(&report.summary, snapshots, |each| read_log(fs, window, each))
+    }
+
+    fn log(
+        &mut self,
+        summary: &Summary,
+        snapshots: Option<SnapshotStore>,
+        read: impl FnOnce(Visitor<'_>) -> Result<(), Error>,
+    ) -> Result<(), Failure> {
+        let Self { fs, report, lines, is_damaged, .. } = self;
+        lines.object(&header(summary))?;
+        let mut is_complete = snapshot(snapshots, summary, lines)?;
+        let mut entries = 0;
+        let mut written = Ok(());
+        let read = read(&mut |item| {
+            written = match item {
+                LogItem::Entry(id, payload) => {
+                    entries += 1;
+                    lines.entry(id, payload)
+                }
+                LogItem::Missing(first, last) => {
+                    is_complete = false;
+                    lines.object(&missing(first, last))
+                }
+            };
+            if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        *is_damaged |= !is_complete;
+        written?;
+        if !is_complete || read.is_err() {
+            report.check_unchanged(*fs)?;
+        }
+        read?;
+        let code = if *is_damaged { DAMAGED } else { exit::CLEAN };
+        Ok(lines.end("wal-tool.export.end/1", Some(entries), code)?)
+    }
+}
+
+/// Fails if damage hides a part of the export's first row.
+fn check_header(summary: &Summary, dir: &Path) -> Result<(), Failure> {
+    let why = if summary.window.is_none() {
+        "the log's index range is unknown"
+    } else if summary.meta.len() < summary.slots {
+        "a metadata slot cannot be decrypted"
+    } else {
+        return Ok(());
+    };
+    let next = next::verify(dir);
+    Err(Failure::Damaged(format!("cannot export {}: {why}; run {next}", dir.display())))
+}
+
+fn missing(first: u64, last: u64) -> Value {
+    json!({ "row": "missing", "first": first, "last": last })
+}
+
+fn header(summary: &Summary) -> Value {
+    let hs = summary.hard_state;
+    let slot = |(key, class, value): &(u64, Class, bytes::Bytes)| {
+        let promise = *class == Class::Promise;
+        json!({ "key": key, "promise": promise, "base64": number::base64(value) })
+    };
+    let mut header = json!({
+        "schema": "wal-tool.export/1",
+        "row": "header",
+        "first": summary.window.map(|(first, _)| first),
+        "next": summary.window.map(|(_, next)| next),
+        "prev": summary.prev.as_ref().map(json::id),
+        "term": hs.term,
+        "vote": hs.vote,
+        "commit": hs.commit,
+        "meta": summary.meta.iter().map(slot).collect::<Vec<_>>(),
+        "snapshot": summary.mark.map(|mark| json::id(&mark.id)),
+        "maybe_lost": summary.maybe_lost,
+    });
+    if let Some(loss) = summary.data_loss() {
+        header["data_loss"] = json::loss_name(loss).into();
+    }
+    header
+}
+
+/// Writes the marked snapshot, if there is one. Returns `false` if it cannot be read completely.
+fn snapshot(
+    store: Option<SnapshotStore>,
+    summary: &Summary,
+    lines: &mut LineWriter<'_>,
+) -> Result<bool, Failure> {
+    let Some((mark, store)) = summary.mark.zip(store) else {
+        return Ok(true);
+    };
+    let Ok(mut reader) = store.open(mark.id) else { return Ok(false) };
+    let (len, meta) = (reader.len(), number::base64(reader.meta()));
+    lines.object(&json!({ "row": "snapshot", "len": len, "meta": meta }))?;
+    let mut piece = vec![0; CHUNK_LEN];
+    loop {
+        let mut got = 0;
+        while got < CHUNK_LEN {
+            match reader.read(&mut piece[got..]) {
+                Ok(0) => break,
+                Ok(n) => got += n,
+                Err(_) => return Ok(false),
+            }
+        }
+        if got == 0 {
+            return Ok(true);
+        }
+        lines.object(&json!({ "row": "piece", "base64": number::base64(&piece[..got]) }))?;
+    }
+}

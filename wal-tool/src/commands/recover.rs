@@ -1,0 +1,133 @@
+//! `recover`: salvages a log into a new directory without modifying the source.
+//!
+//! The output is staged under a `.partial` name and moved into place when it is complete.
+
+use std::{path::PathBuf, sync::Arc};
+
+use hardlog::{
+    MasterKey, Options,
+    fs::{Fs, disk::DiskFs},
+    inspect::{self, Outcome},
+    repair::{self, Loss, Recovered, RepairOptions, Step},
+};
+use serde_json::json;
+
+use crate::{
+    base::{
+        exit::{self, CommandResult},
+        number,
+        out::{Format, Out, Style},
+        staging::{self, StagedDir},
+    },
+    input::{log_path::log_dir, options::GroupSelector},
+    plan::{
+        outcome::print_advice,
+        paragraph,
+        text::{dropped, warnings},
+    },
+    report::advice,
+};
+
+/// Copy the entries before the first damaged one to a new directory, leaving the source
+/// unchanged.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The log's directory, which is not modified.
+    #[arg(value_parser = log_dir())]
+    pub(crate) dir: PathBuf,
+    /// The new directory; it must be missing or empty.
+    #[arg(long, value_name = "NEW")]
+    pub(crate) output: PathBuf,
+    /// The log directory or a backup of a healthy peer, from which to copy lost entries.
+    #[arg(long, value_name = "DIR", value_parser = log_dir())]
+    pub(crate) from_replica: Option<PathBuf>,
+    /// Allow copying data from an encrypted replica into a log that is NOT encrypted.
+    #[arg(long, requires = "from_replica")]
+    pub(crate) plaintext: bool,
+    #[command(flatten)]
+    pub(crate) selector: GroupSelector,
+}
+
+pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
+    let from = repair::retry_reads(Arc::new(DiskFs::new(&args.dir)));
+    inspect::check_keys(&*from, keys)?;
+    staging::outside_snapshots(&args.dir, &args.output)?;
+    let staged = StagedDir::new(&args.output)?;
+    let to: Arc<dyn Fs> = Arc::new(DiskFs::new(staged.path()));
+    let peer =
+        args.from_replica.as_ref().map(|dir| repair::retry_reads(Arc::new(DiskFs::new(dir))));
+    let repair_options = RepairOptions { replica: peer.as_deref(), ..RepairOptions::default() };
+    out.spinner("recovering");
+    let request =
+        repair_options.for_group(args.selector.key).with_keys(keys).allow_plaintext(args.plaintext);
+    let recovered = request.recover(&*from, &to, &Options::default());
+    out.clear_progress();
+    let recovered = recovered?;
+    drop(to);
+    staged.commit()?;
+    let code = match recovered.plan.to_accept() {
+        Some(_) => exit::DAMAGED,
+        None => recovered.report.outcome().code(),
+    };
+    print_result(&recovered, args, code, out)?;
+    Ok(code)
+}
+
+fn print_result(
+    recovered: &Recovered,
+    args: &Args,
+    code: u8,
+    out: &mut Out,
+) -> std::io::Result<()> {
+    let Recovered { plan, report, quarantined, .. } = recovered;
+    if out.format != Format::Human {
+        return out.object(&json!({
+            "schema": "wal-tool.recovered/1",
+            "exit": code,
+            "dir": args.dir.display().to_string(),
+            "output": args.output.display().to_string(),
+            "first": report.summary.window.map(|(first, _)| first),
+            "next": report.summary.window.map(|(_, next)| next),
+            "loss": plan.loss.as_ref().map(Loss::range),
+            "trimmed": plan.trimmed.as_ref().map(Loss::range),
+            "unproven": plan.unproven,
+            "vows_doubtful": plan.vows_doubtful,
+            "slots_doubtful": plan.slots_doubtful,
+            "quarantined": quarantined,
+            "verdict": report.outcome().name().to_lowercase(),
+        }));
+    }
+    let title = out.styled(Style::Strong, &args.output.display().to_string());
+    let window = match report.summary.window {
+        Some((first, next)) if first < next => number::span(first, next - 1),
+        _ => "no entries".to_owned(),
+    };
+    out.line(&format!("{title}  {window}  {}", advice::verdict(report)))?;
+    for name in quarantined {
+        out.line(&format!("  {name}: copied unchanged to quarantine/"))?;
+    }
+    for step in plan.steps.iter().filter(|step| matches!(step, Step::FallBack(_))) {
+        out.line(&format!("  {step}"))?;
+    }
+    dropped(plan, out)?;
+    warnings(plan, out)?;
+    if plan.to_accept().is_none() {
+        let which = if plan.unproven.is_some() { "all readable" } else { "all" };
+        out.line(&format!("  {which} entries were recovered"))?;
+    }
+    let old = args.dir.display();
+    let new = args.output.display();
+    if let Some(key) = args.selector.key {
+        let text = format!(
+            "{new} is a single log with only the data of group {key}, and must not replace {old}; \
+             in a cluster, repair the group from a replica, or replace it with a new member; only \
+             if this is the only copy, have the application remove the group, add it again, and \
+             copy the vote, the slots, the snapshot and the entries into it"
+        );
+        return paragraph("ADVICE  ", &text, out);
+    }
+    if matches!(report.outcome(), Outcome::Clean | Outcome::Heals) {
+        out.paragraph("  ", &format!("to use it, move {old} away, and move {new} to its place"))?;
+    }
+    print_advice(plan, report, &args.output, out)
+}

@@ -1,0 +1,155 @@
+//! `restore`: copies a backup into a new directory, and checks it against its manifest.
+
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
+
+use hardlog::{
+    MasterKey, Mode,
+    backup::{
+        Backup, CopiedFile,
+        location::{FILES, MANIFEST},
+        restore,
+    },
+    fs::disk::DiskFs,
+    inspect::{Outcome, VerifyOptions},
+};
+use serde_json::json;
+
+use crate::{
+    base::{
+        exit::{CommandResult, DAMAGED, Failure},
+        out::{Out, note},
+        staging::StagedDir,
+    },
+    formats::manifest,
+    input::{
+        keys::{self, KeyFiles},
+        log_path::backup_dir,
+    },
+    report::{
+        copy::{print_damage, print_summary, with_progress},
+        mode, next,
+    },
+};
+
+/// Restore a backup into a new directory and verify it.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// A directory created by `wal-tool backup`.
+    #[arg(value_parser = backup_dir())]
+    pub(crate) backup: PathBuf,
+    /// The log directory to create; it must be missing or empty.
+    pub(crate) dir: PathBuf,
+    /// Restore nothing unless the backup is encrypted and a given master key authenticates it.
+    #[arg(long)]
+    pub(crate) require_encrypted: bool,
+}
+
+pub(crate) fn run(args: &Args, keys: &KeyFiles, out: &mut Out) -> CommandResult {
+    let keys = &load_keys(args, keys)?;
+    let path = args.backup.join(MANIFEST);
+    let listed = manifest::read(&path)?;
+    let staged = StagedDir::new(&args.dir)?;
+    let from = DiskFs::new(args.backup.join(FILES));
+    let total = listed["files"].as_array().into_iter().flatten();
+    let total = total.filter_map(|file| file["len"].as_u64()).fold(0, u64::saturating_add);
+    let mut backup =
+        with_progress(total, out, |step| restore(&from, &DiskFs::new(staged.path()), step))?;
+    let identity = |file: CopiedFile| (file.name, file.dir, file.len, file.crc);
+    let copied: BTreeSet<_> = backup.files.iter().cloned().map(identity).collect();
+    let wanted: BTreeSet<_> = manifest::files(&listed).into_iter().map(identity).collect();
+    if let Some((name, ..)) = copied.symmetric_difference(&wanted).next() {
+        return Err(Failure::Damaged(format!(
+            "the backup has changed since it was made: {name} does not match {}; nothing was \
+             restored; use another backup, or copy this one's `log` directory and repair the copy",
+            path.display()
+        )));
+    }
+    let is_authenticated = authenticate(args, &mut backup, staged.path(), keys)?;
+    staged.commit()?;
+    for finding in &mut backup.report.findings {
+        let name = finding.file.strip_prefix(&backup.report.path).unwrap_or(&finding.file);
+        finding.file = args.dir.join(name);
+    }
+    let report = &backup.report;
+    // An earlier release could leave the evidence of damage out of the copy.
+    let was_damaged = listed["verdict"] == Outcome::Damaged.name().to_lowercase();
+    let outcome = match report.outcome_as_copy() {
+        Outcome::Clean | Outcome::Heals if was_damaged => Outcome::Damaged,
+        outcome => outcome,
+    };
+    let code = outcome.code();
+    if out.human() {
+        print_summary(&backup, "restored to", &args.dir, out)?;
+        if is_authenticated && let Some(id) = report.key_id {
+            out.line(&format!("  authenticated with master key {id}"))?;
+        } else if report.mode != Mode::Encrypted && !keys.is_empty() {
+            out.line("  not authenticated: the backup is not encrypted, so the key was not used")?;
+        }
+        out.line(&format!("  {}", outcome.name().to_lowercase()))?;
+        if outcome != report.outcome_as_copy() {
+            out.line("  The log was damaged when it was backed up, so this copy may lack data.")?;
+        } else if code == DAMAGED {
+            print_damage(report, &args.dir, out)?;
+        }
+        out.line("  This copy lacks all votes and entries written since the backup. While the")?;
+        out.line("  cluster runs, do not start it under its old id: add a new node instead.")?;
+        out.line("  If the log is from hardlog-kv, `hardlog-kv restore` starts a new cluster.")?;
+    } else {
+        let mut object = json!({
+            "schema": "wal-tool.restore/1",
+            "exit": code,
+            "dir": args.dir.display().to_string(),
+            "verdict": outcome.name().to_lowercase(),
+            "authenticated": is_authenticated,
+            "files": backup.files.len(),
+            "bytes": backup.bytes(),
+        });
+        mode::add_mode(&mut object, report);
+        out.object(&object)?;
+    }
+    Ok(code)
+}
+
+/// Reads the keys for a restore. Only `--require-encrypted` needs one, and a replacement machine
+/// may not have its key file yet.
+fn load_keys(args: &Args, files: &KeyFiles) -> Result<Vec<MasterKey>, Failure> {
+    match files.load() {
+        Err(Failure::Key(why)) if !args.require_encrypted => {
+            note(&format!("warning: {why}; the backup will not be authenticated"));
+            Ok(Vec::new())
+        }
+        other => other,
+    }
+}
+
+/// Verifies the staged `copy` again if one of `keys` is its master key, and returns whether it
+/// passed. Enforces `--require-encrypted`.
+fn authenticate(
+    args: &Args,
+    backup: &mut Backup,
+    copy: &Path,
+    keys: &[MasterKey],
+) -> Result<bool, Failure> {
+    let has_key = keys.iter().any(|key| Some(key.id()) == backup.report.key_id);
+    if has_key {
+        backup.report = keys::verify(&DiskFs::new(copy), VerifyOptions::new(), keys, &mut |_| {})?;
+    }
+    let passed = has_key && matches!(backup.report.outcome(), Outcome::Clean | Outcome::Heals);
+    if passed || !args.require_encrypted {
+        return Ok(passed);
+    }
+    let text = |why: &str| format!("cannot restore {}: {why}", args.backup.display());
+    Err(match backup.report.key_id {
+        None => Failure::Refused(text("it is not encrypted, but --require-encrypted was given")),
+        Some(id) if !has_key => {
+            Failure::Key(text(&format!("pass master key {id} with --key-file")))
+        }
+        Some(_) => {
+            let next = next::verify(&args.backup.join(FILES));
+            Failure::Damaged(text(&format!("it fails the check with its key; run {next}")))
+        }
+    })
+}

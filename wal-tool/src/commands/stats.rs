@@ -1,0 +1,201 @@
+//! `stats`: counts a log's entries and bytes by term, kind and size.
+
+use std::{io, path::PathBuf};
+
+use hardlog::inspect::{self, Count, Stats, VerifyReport};
+use serde_json::{Value, json};
+
+use crate::{
+    base::{
+        exit::CommandResult,
+        number,
+        out::{Format, Out},
+        table::{Align, Table, bar},
+    },
+    input::{log_path::log_dir, options::GroupSelector, source::Source},
+    report::{group_text, hard_state, json, mode, next},
+};
+
+/// Number of recent terms listed in text output. Older terms are summed in one row.
+const LISTED_TERMS_MAX: usize = 12;
+
+/// Count entries and bytes by term and kind, and estimate the space that a trim would free.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The log's directory, or a single segment file.
+    #[arg(value_parser = log_dir())]
+    pub(crate) dir: PathBuf,
+    #[command(flatten)]
+    pub(crate) selector: GroupSelector,
+}
+
+pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
+    let source = Source::open(&args.dir)?;
+    out.spinner("reading");
+    let counted = inspect::stats_of_group(source.fs(), args.selector.key);
+    out.clear_progress();
+    let (stats, report) = counted?;
+    let code = report.outcome().code();
+    if out.format == Format::Human {
+        human(&stats, &report, out)?;
+        if let Some(ratio) = describe_compression(&stats) {
+            out.paragraph("  ", &ratio)?;
+        } else if let Some(mode) = mode::describe(&report) {
+            out.paragraph("  ", &format!("sizes count stored bytes: the log is {mode}"))?;
+        }
+        mode::print_unchecked(&report, out)?;
+        if let Some(hint) = group_text::hint(&report, &args.dir) {
+            out.line(&format!("  {hint}"))?;
+        }
+        return Ok(code);
+    }
+    let sizes = stats.sizes.iter().map(|(bits, count)| (json!(below(*bits)), *count));
+    let mut summary = json!({
+        "schema": "wal-tool.stats/1",
+        "exit": code,
+        "dir": args.dir.display().to_string(),
+        "terms": rows("term", stats.terms.iter().map(|(term, count)| (json!(term), *count))),
+        "older_terms": object(stats.older_terms),
+        "kinds": rows("kind", stats.kinds.iter().map(|(kind, count)| (json!(kind), *count))),
+        "sizes": rows("below", sizes),
+        "dropped": stats.dropped,
+        "damage": stats.damage,
+        "batch_bytes": stats.batch_bytes(),
+        "uncompressed_batch_bytes": stats.uncompressed_batch_bytes,
+        "trims": trims(&report).into_iter().map(|trim| trim.object()).collect::<Vec<_>>(),
+    });
+    mode::add_mode(&mut summary, &report);
+    if out.format == Format::Ndjson {
+        for (list, name) in
+            [("terms", "term"), ("kinds", "kind"), ("sizes", "size"), ("trims", "trim")]
+        {
+            for row in summary[list].as_array().into_iter().flatten() {
+                out.object(&json::tagged(&format!("wal-tool.stats.{name}/1"), row.clone()))?;
+            }
+        }
+        let mut closing = summary;
+        for list in ["terms", "kinds", "sizes", "trims"] {
+            closing[list] = json!(closing[list].as_array().map_or(0, Vec::len));
+        }
+        out.object(&closing)?;
+        return Ok(code);
+    }
+    out.object(&summary)?;
+    Ok(code)
+}
+
+/// Returns what packing has saved, if any batch is packed.
+fn describe_compression(stats: &Stats) -> Option<String> {
+    let stored = stats.batch_bytes();
+    let uncompressed = stats.uncompressed_batch_bytes;
+    let hundredths = uncompressed.saturating_mul(100).checked_div(stored)?;
+    (stored < uncompressed).then(|| {
+        format!(
+            "compression ratio {}.{:02}: the batches take {}, and would take {} uncompressed",
+            hundredths / 100,
+            hundredths % 100,
+            number::size(stored),
+            number::size(uncompressed)
+        )
+    })
+}
+
+fn object(count: Count) -> Value {
+    json!({ "count": count.count, "bytes": count.bytes })
+}
+
+fn rows(key: &str, all: impl Iterator<Item = (Value, Count)>) -> Vec<Value> {
+    let row = |(name, count): (Value, Count)| {
+        let mut row = object(count);
+        row[key] = name;
+        row
+    };
+    all.map(row).collect()
+}
+
+/// Returns the exclusive upper bound of a size histogram bucket, in bytes.
+fn below(bits: u32) -> u64 {
+    1_u64.checked_shl(bits).unwrap_or(u64::MAX)
+}
+
+/// The space that a trim would free.
+struct Trim {
+    up_to: &'static str,
+    before: u64,
+    segments: usize,
+    bytes: u64,
+}
+
+impl Trim {
+    fn object(&self) -> Value {
+        let Self { up_to, before, segments, bytes } = *self;
+        json!({ "up_to": up_to, "before": before, "segments": segments, "bytes": bytes })
+    }
+}
+
+fn trims(report: &VerifyReport) -> Vec<Trim> {
+    let summary = &report.summary;
+    let mark = summary.mark.map(|mark| ("the newest mark", mark.id.index.saturating_add(1)));
+    let commit = hard_state::commit(summary);
+    let commit = (commit > 0).then(|| ("the commit index", commit.saturating_add(1)));
+    let trim = |(up_to, before)| {
+        let (segments, bytes) = report.freed_by_trim(before);
+        Trim { up_to, before, segments, bytes }
+    };
+    mark.into_iter().chain(commit).map(trim).collect()
+}
+
+fn human(stats: &Stats, report: &VerifyReport, out: &mut Out) -> io::Result<()> {
+    use Align::{Left, Right};
+    let columns = |name| [(name, Left), ("count", Right), ("bytes", Right)];
+    let cells = |name: String, count: &Count| {
+        vec![name, count.count.to_string(), number::size(count.bytes)]
+    };
+    let mut kinds = Table::new(&columns("kind"));
+    for (kind, count) in &stats.kinds {
+        kinds.row(cells((*kind).to_owned(), count));
+    }
+    kinds.print(out)?;
+    out.line("")?;
+    let mut terms = Table::new(&columns("term"));
+    let hidden = stats.terms.len().saturating_sub(LISTED_TERMS_MAX);
+    let older = stats.terms.values().take(hidden).fold(stats.older_terms, |mut sum, count| {
+        sum.count += count.count;
+        sum.bytes += count.bytes;
+        sum
+    });
+    if older.count > 0 {
+        terms.row(cells("older".to_owned(), &older));
+    }
+    for (term, count) in stats.terms.iter().skip(hidden) {
+        terms.row(cells(term.to_string(), count));
+    }
+    terms.print(out)?;
+    out.line("")?;
+    let largest_count = stats.sizes.values().map(|count| count.count).max().unwrap_or(0);
+    let mut sizes = Table::new(&[("entries below", Right), ("count", Right), ("", Left)]);
+    for (bits, count) in &stats.sizes {
+        let bar = bar(count.count, largest_count, 40);
+        sizes.row(vec![number::size(below(*bits)), count.count.to_string(), bar]);
+    }
+    sizes.print(out)?;
+    out.line("")?;
+    let dropped = number::count_of(stats.dropped, "entry", "entries");
+    out.line(&format!("  {dropped} discarded by truncations and resets"))?;
+    if stats.damage > 0 {
+        out.line(&format!(
+            "  {} found; run {}",
+            number::count(stats.damage, "damaged region"),
+            next::verify(&report.path)
+        ))?;
+    }
+    for Trim { up_to, segments, bytes, before } in trims(report) {
+        out.line(&format!(
+            "  a trim up to {up_to} ({}) would free {} in {}",
+            before - 1,
+            number::size(bytes),
+            number::count(segments as u64, "segment")
+        ))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,36 @@
+//! `trim`: plans and applies the removal of entries from the start of a log.
+
+use std::path::PathBuf;
+
+use hardlog::{MasterKey, repair::RepairOptions};
+
+use crate::{
+    base::{exit::CommandResult, out::Out},
+    input::options::{GroupSelector, number},
+    plan::{Apply, PlanCommand},
+};
+
+/// Drop the entries before an index. Shows a plan; writes only with --apply.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The log's directory.
+    pub(crate) dir: PathBuf,
+    /// The first entry to keep; at most the newest snapshot's index plus one.
+    #[arg(long, value_parser = number, value_name = "N")]
+    pub(crate) before: u64,
+    #[command(flatten)]
+    pub(crate) apply: Apply,
+    #[command(flatten)]
+    pub(crate) selector: GroupSelector,
+}
+
+pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
+    let repair_options = RepairOptions { keep_from: Some(args.before), ..RepairOptions::default() };
+    let options = format!(" --before {}", args.before);
+    PlanCommand::new("trim", &args.dir, args.selector, &options).run(
+        repair_options,
+        keys,
+        &args.apply,
+        out,
+    )
+}

@@ -1,0 +1,255 @@
+//! `values`: lists the key-values of the regions that `hardlog-raft-engine` has written.
+//!
+//! `hardlog_adapter_core::key_values` describes how they are stored. Like the adapter, this shows a
+//! region's values only if they are known to be current.
+
+use std::{collections::BTreeMap, io, ops::ControlFlow, path::PathBuf};
+
+use hardlog::{
+    DataLoss, Error, MasterKey,
+    fs::Fs,
+    inspect::{Condition, GroupSummary, LiveEntries, LiveItem, LogItem, Outcome},
+};
+use hardlog_adapter_core::key_values::{
+    Header, OWNER_SLOT, Record, UnreadableEntries, digest, join_head,
+};
+use serde_json::{Value as Json, json};
+
+use crate::{
+    base::{
+        exit::{CLEAN, CommandResult, DAMAGED, Failure},
+        number,
+        out::{Format, Out},
+    },
+    input::{
+        log_path::log_dir,
+        options,
+        source::{Source, in_order, pin_briefly},
+    },
+    report::{
+        next,
+        payload::{self, Encoding},
+    },
+};
+
+/// List the keys and values of regions that hardlog-raft-engine has written.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The log's directory.
+    #[arg(value_parser = log_dir())]
+    pub(crate) dir: PathBuf,
+    /// List only the region with this id.
+    #[arg(long, visible_alias = "group", value_name = "ID", value_parser = options::number)]
+    pub(crate) region: Option<u64>,
+    /// Value encoding. Defaults to text, or to base64 in JSON.
+    #[arg(long, value_enum)]
+    pub(crate) value: Option<Encoding>,
+}
+
+type Map = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// What has been listed so far.
+#[derive(Default)]
+struct Listing {
+    region_count: u64,
+    value_count: u64,
+    /// The rows of a single JSON object.
+    rows: Vec<Json>,
+    damaged: Vec<u64>,
+}
+
+pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
+    let source = Source::open(&args.dir)?;
+    pin_briefly(source.fs());
+    let view = LiveEntries::with_keys(source.fs(), None, keys)?;
+    let mut regions: Vec<_> =
+        view.report().added().filter_map(|group| Some((region_id(group)?, group))).collect();
+    regions.retain(|(id, _)| args.region.is_none_or(|selected| selected == *id));
+    regions.sort_by_key(|(id, _)| *id);
+    let is_sound = matches!(view.report().outcome(), Outcome::Clean | Outcome::Heals);
+    // In a damaged log, a region that is not listed may still exist.
+    if let Some(id) = args.region
+        && regions.is_empty()
+        && is_sound
+    {
+        let dir = args.dir.display();
+        return Err(Failure::Usage(format!("{dir} has no region {id}; omit --region to list all")));
+    }
+    let mut listing = Listing::default();
+    let by_key: BTreeMap<_, _> = view.report().added().map(|group| (group.key, group)).collect();
+    let companion_of = |group| by_key.get(&Some(companion_key(group)?)).copied();
+    let companions: Vec<_> = regions.iter().filter_map(|&(_, group)| companion_of(group)).collect();
+    // The companions are read together. If that fails, as it may on a running node, `read` tries
+    // again for each affected region, and reports the error.
+    let all = if companions.len() > 1 { view.all_logs(source.fs()).ok() } else { None };
+    let mut logs = all.as_ref().map(|all| in_order(all, &companions));
+    for (id, group) in regions {
+        let mut values = None;
+        if let Some(logs) = &mut logs
+            && companion_of(group).is_some()
+        {
+            let mut companion = Companion::default();
+            if logs.next_log(&mut |item| companion.replay(item)).is_ok() {
+                values = combine(&head_of(group), Some(companion));
+            }
+        }
+        if is_damaged(group) || companion_of(group).is_some_and(is_damaged) {
+            values = None;
+        } else if values.is_none() {
+            values = read(source.fs(), group, keys)?;
+        }
+        match values {
+            Some(map) => listing.add(id, &map, args, out)?,
+            None => listing.damaged.push(id),
+        }
+    }
+    let code = if is_sound && listing.damaged.is_empty() { CLEAN } else { DAMAGED };
+    listing.finish(code, args, out)?;
+    Ok(code)
+}
+
+/// Returns the id of a group that is a region, or may be one whose head is lost.
+fn region_id(group: &GroupSummary) -> Option<u64> {
+    match Header::decode(&head_of(group)) {
+        Some((header, _)) => header.id.or(group.key),
+        None if is_damaged(group) && group.log.slot(OWNER_SLOT).is_none() => group.key,
+        None => None,
+    }
+}
+
+fn head_of(group: &GroupSummary) -> Vec<u8> {
+    join_head(|slot| group.log.slot(slot))
+}
+
+fn is_damaged(group: &GroupSummary) -> bool {
+    group.condition == Condition::Corrupt || group.log.data_loss() > Some(DataLoss::UnprovenTail)
+}
+
+fn companion_key(group: &GroupSummary) -> Option<u64> {
+    let (header, _) = Header::decode(&head_of(group))?;
+    Some(header.companion?.key)
+}
+
+/// Returns a region's key-values, or `None` if damage hides any of them.
+fn read(fs: &dyn Fs, group: &GroupSummary, keys: &[MasterKey]) -> Result<Option<Map>, Error> {
+    let Some(key) = companion_key(group) else { return Ok(combine(&head_of(group), None)) };
+    let view = match LiveEntries::with_keys(fs, Some(key), keys) {
+        Err(Error::Group { .. }) => return Ok(None),
+        view => view?,
+    };
+    let mut companion = Companion::default();
+    view.entries(fs, 0..=u64::MAX, &mut |item| match item {
+        LiveItem::Entry(it) if it.sound => companion.replay(LogItem::Entry(it.id, it.payload)),
+        LiveItem::Entry(it) => {
+            companion.unreadable.push(it.id.index, it.plaintext_crc());
+            ControlFlow::Continue(())
+        }
+        LiveItem::Missing((first, last), _) => companion.replay(LogItem::Missing(first, last)),
+        _ => ControlFlow::Continue(()),
+    })?;
+    // On a running node, only the head of the same moment matches the companion.
+    let same = view.report().added().find(|other| other.key == group.key);
+    Ok(combine(&same.map(head_of).unwrap_or_default(), Some(companion)))
+}
+
+/// Adds the records of a head to its companion's values, or returns `None` if the two do not match.
+fn combine(head: &[u8], companion: Option<Companion>) -> Option<Map> {
+    let (header, records) = Header::decode(head)?;
+    let has_companion = companion.is_some();
+    let mut companion = companion.unwrap_or_default();
+    for record in records.clone() {
+        companion.puts.remove(record.key);
+    }
+    let is_current = match header.companion {
+        Some(link) => has_companion && companion.digest() == Some(link.digest),
+        None => !has_companion,
+    };
+    let older = companion.puts.into_iter().map(|(key, (_, value))| (key, value));
+    let newer = records.filter_map(|record| Some((record.key.to_vec(), record.value?.to_vec())));
+    is_current.then(|| older.chain(newer).collect())
+}
+
+/// The replay of a companion.
+#[derive(Default)]
+struct Companion {
+    /// The index and the value of each key's last readable put.
+    puts: BTreeMap<Vec<u8>, (u64, Vec<u8>)>,
+    unreadable: UnreadableEntries,
+}
+
+impl Companion {
+    fn replay(&mut self, item: LogItem<'_>) -> ControlFlow<()> {
+        match item {
+            LogItem::Entry(id, payload) => match Record::decode(payload) {
+                Some(Record { key, value: Some(value) }) => {
+                    self.puts.insert(key.to_vec(), (id.index, value.to_vec()));
+                }
+                Some(Record { key, value: None }) => _ = self.puts.remove(key),
+                None => self.unreadable.push(id.index, None),
+            },
+            LogItem::Missing(_, last) => self.unreadable.push(last, None),
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Returns the digest of the puts, unless it could be that of newer ones too.
+    fn digest(&self) -> Option<u64> {
+        let mut encoded = Vec::new();
+        self.puts.iter().try_fold(0, |sum: u64, (key, (index, value))| {
+            encoded.clear();
+            Record { key, value: Some(value) }.encode(&mut encoded);
+            let is_certain = !self.unreadable.may_replace(*index, &encoded);
+            is_certain.then(|| sum.wrapping_add(digest(&encoded)))
+        })
+    }
+}
+
+impl Listing {
+    fn add(&mut self, region: u64, map: &Map, args: &Args, out: &mut Out) -> io::Result<()> {
+        self.region_count += 1;
+        self.value_count += map.len() as u64;
+        if out.human() {
+            out.line(&format!("region {region}: {}", number::count(map.len() as u64, "key")))?;
+        }
+        for (key, value) in map {
+            if out.human() {
+                let len = number::count(value.len() as u64, "byte");
+                let shown = payload::text(args.value.unwrap_or(Encoding::Utf8), value);
+                out.line(format!("  \"{}\"  {len}  {shown}", number::text(key)).trim_end())?;
+                continue;
+            }
+            let mut row =
+                json!({ "region": region, "key": number::base64(key), "len": value.len() });
+            if let Some((name, text)) = payload::json_field(args.value, value) {
+                row[name] = Json::String(text);
+            }
+            if out.format == Format::Ndjson {
+                row["schema"] = json!("wal-tool.value/1");
+                out.object(&row)?;
+            } else {
+                self.rows.push(row);
+            }
+        }
+        Ok(())
+    }
+
+    fn finish(self, code: u8, args: &Args, out: &mut Out) -> io::Result<()> {
+        if !out.human() {
+            let is_stream = out.format == Format::Ndjson;
+            return out.object(&json!({
+                "schema": "wal-tool.values/1",
+                "exit": code,
+                "dir": args.dir.display().to_string(),
+                "regions": self.region_count,
+                "values": if is_stream { json!(self.value_count) } else { Json::Array(self.rows) },
+                "damaged": self.damaged,
+            }));
+        }
+        for id in &self.damaged {
+            out.line(&format!("region {id}: damaged, so its values are unknown"))?;
+        }
+        let regions = number::count(self.region_count, "region");
+        out.line(&format!("{regions}, {}", number::count(self.value_count, "key")))?;
+        if code == CLEAN { Ok(()) } else { out.next(&[next::verify(&args.dir)]) }
+    }
+}

@@ -1,0 +1,216 @@
+//! Reads an export for `import` and `snapshot import`, tolerating the formatting changes that
+//! editors and mail programs make. Only one line is held in memory at a time.
+//!
+//! It accepts LF, CRLF and CR line endings, a byte order mark and UTF-16, and ignores key order and
+//! spacing within a line. It rejects a line that exceeds 48 MiB or 4096 JSON values.
+
+use std::{
+    fs,
+    io::{self, BufRead, BufReader, Read, Write},
+    path::Path,
+};
+
+use crc32fast::Hasher;
+use encoding_rs_io::DecodeReaderBytesBuilder;
+use hardlog::{Entry, EntryId, SnapshotStore, SnapshotWriter};
+use serde_json::Value;
+
+use crate::base::{exit::Failure, number};
+
+/// The longest line, in bytes. The largest entry that an import can write, 32 MiB, takes 43 MiB.
+const LINE_MAX: u64 = 48 << 20;
+/// The most JSON values in a line. A parsed value takes far more memory than its text.
+const VALUES_MAX: usize = 4096;
+/// The size of one read of the input.
+const BUFFER_LEN: usize = 1 << 20;
+/// The UTF-8 byte order mark.
+const UTF8_BOM: &[u8] = b"\xEF\xBB\xBF";
+
+/// Converts input that starts with a UTF-16 byte order mark, as PowerShell redirection produces it,
+/// to UTF-8. Other input passes through unchanged.
+fn decoded(input: impl Read) -> impl BufRead {
+    let decoder = DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(input);
+    BufReader::with_capacity(BUFFER_LEN, decoder)
+}
+
+/// Appends the next line and its end to `line`. Returns whether the line has an end.
+///
+/// LF and CRLF end a line. So does CR, unless it is spacing within a JSON object. No string in an
+/// export contains a brace, so counting them is enough to tell.
+fn read_line(input: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<bool> {
+    let mut depth = 0_u64;
+    let mut is_after_cr = false;
+    loop {
+        let buffer = match input.fill_buf() {
+            Err(e) if e.kind() == io::ErrorKind::Interrupted => continue,
+            buffer => buffer?,
+        };
+        if buffer.is_empty() || is_after_cr && buffer[0] != b'\n' {
+            return Ok(is_after_cr);
+        }
+        let at = buffer.iter().position(|byte| matches!(byte, b'\n' | b'\r' | b'{' | b'}'));
+        let len = at.map_or(buffer.len(), |at| at + 1);
+        line.extend_from_slice(&buffer[..len]);
+        input.consume(len);
+        match line.last() {
+            Some(b'\n') => return Ok(true),
+            Some(b'\r') => is_after_cr = depth == 0,
+            Some(b'{') => depth += 1,
+            Some(b'}') => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+    }
+}
+
+/// Parses the lines of an export and maintains their checksum.
+///
+/// Line endings, a missing final newline, blank lines and byte order marks are ignored. The
+/// checksum covers each line as `export` formats it, so key order, spacing and escapes do not
+/// matter either.
+pub(crate) struct Lines<'a> {
+    input: Box<dyn BufRead + 'a>,
+    line: Vec<u8>,
+    /// Checksum of all lines before the current one.
+    checksum: Hasher,
+    /// Total length of the lines that `checksum` covers.
+    bytes: u64,
+    /// The number of the current line, for error messages.
+    number: u64,
+}
+
+impl Lines<'_> {
+    /// Opens a file, or standard input for `-`.
+    pub(crate) fn open(path: &Path) -> Result<Self, Failure> {
+        let input: Box<dyn BufRead> = if path == Path::new("-") {
+            Box::new(decoded(io::stdin().lock()))
+        } else {
+            let file = fs::File::open(path);
+            let file = file.map_err(|e| Failure::Io(format!("open {}: {e}", path.display())))?;
+            Box::new(decoded(file))
+        };
+        Ok(Self { input, line: Vec::new(), checksum: Hasher::new(), number: 0, bytes: 0 })
+    }
+
+    pub(crate) fn next(&mut self) -> Result<Value, Failure> {
+        self.checksum.update(&self.line);
+        self.bytes += self.line.len() as u64;
+        let has_newline = loop {
+            self.line.clear();
+            self.number += 1;
+            let mut input = Read::take(&mut self.input, LINE_MAX + 1);
+            let read = read_line(&mut input, &mut self.line);
+            let has_newline = read.map_err(|e| Failure::Io(format!("read the export: {e}")))?;
+            if self.line.is_empty() {
+                return Err(self.invalid("the export is truncated"));
+            }
+            if self.line.len() as u64 > LINE_MAX {
+                return Err(self.over_limit(&format!("{} MiB", LINE_MAX >> 20)));
+            }
+            self.line.truncate(self.line.trim_ascii_end().len());
+            if self.line.starts_with(UTF8_BOM) {
+                self.line.drain(..UTF8_BOM.len());
+            }
+            if !self.line.is_empty() {
+                break has_newline;
+            }
+        };
+        // One of the characters counted here precedes every nested JSON value, and none of them
+        // occurs in base64. Their number is therefore an upper bound on the number of nested
+        // values.
+        if self.line.iter().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count() > VALUES_MAX {
+            return Err(self.over_limit(&format!("{VALUES_MAX} JSON values")));
+        }
+        let row: Value = serde_json::from_slice(&self.line).map_err(|e| {
+            // Invalid JSON in an unterminated last line indicates truncation.
+            if has_newline {
+                self.invalid(&e.to_string())
+            } else {
+                self.invalid("the export is truncated")
+            }
+        })?;
+        self.line.clear();
+        serde_json::to_writer(&mut self.line, &row).map_err(|e| self.invalid(&e.to_string()))?;
+        self.line.push(b'\n');
+        Ok(row)
+    }
+
+    fn over_limit(&self, limit: &str) -> Failure {
+        self.invalid(&format!(
+            "cannot import a line that exceeds the limit of {limit}; check that the input is an \
+             export, with one JSON object per line"
+        ))
+    }
+
+    pub(crate) fn invalid(&self, what: &str) -> Failure {
+        Failure::Refused(format!("line {}: {what}", self.number))
+    }
+
+    pub(crate) fn number(&self, of: &Value, name: &str) -> Result<u64, Failure> {
+        of[name].as_u64().ok_or_else(|| self.invalid(&format!("{name} is missing or not a number")))
+    }
+
+    pub(crate) fn id(&self, of: &Value) -> Result<Option<EntryId>, Failure> {
+        if of.is_null() {
+            return Ok(None);
+        }
+        let (index, term) = (self.number(of, "index")?, self.number(of, "term")?);
+        Ok(Some(EntryId { index, term, tag: self.number(of, "tag")? }))
+    }
+
+    pub(crate) fn entry(&self, row: &Value) -> Result<Entry, Failure> {
+        let id = self.id(row)?.ok_or_else(|| self.invalid("the entry has no id"))?;
+        let payload = row["base64"].as_str().and_then(number::decode_base64);
+        let payload =
+            payload.ok_or_else(|| self.invalid("the entry has no valid base64 payload"))?;
+        Ok(Entry { id, payload: payload.into() })
+    }
+
+    /// Checks the checksum, byte count and entry count in the final line.
+    pub(crate) fn check_end(&self, end: &Value, entries: Option<u64>) -> Result<(), Failure> {
+        let crc = format!("{:08x}", self.checksum.clone().finalize());
+        if end["crc"] != crc || end["bytes"] != self.bytes || entries != end["entries"].as_u64() {
+            return Err(self.invalid("checksum mismatch: the export was modified or damaged"));
+        }
+        Ok(())
+    }
+}
+
+/// Copies the payload of the snapshot described by `row` into an uncommitted snapshot file.
+pub(crate) fn pieces(
+    lines: &mut Lines<'_>,
+    row: &Value,
+    store: &SnapshotStore,
+    id: EntryId,
+) -> Result<SnapshotWriter, Failure> {
+    let meta = row["meta"].as_str().and_then(number::decode_base64);
+    let meta = meta.ok_or_else(|| lines.invalid("the snapshot has no valid base64 metadata"))?;
+    let len = lines.number(row, "len")?;
+    let mut writer = store.begin(id, &meta)?;
+    while writer.len() < len {
+        let piece = lines.next()?;
+        let bytes = piece["base64"].as_str().filter(|_| piece["row"] == "piece");
+        let bytes = bytes.and_then(number::decode_base64).filter(|bytes| !bytes.is_empty());
+        let bytes = bytes.ok_or_else(|| lines.invalid("the snapshot payload is truncated"))?;
+        writer.write_all(&bytes).map_err(|e| Failure::Io(e.to_string()))?;
+    }
+    Ok(writer)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_ends_at_lf_or_crlf_or_at_a_cr_outside_an_object() {
+        let expected = ["{}\r\n", "{{}\r,\r}\r", "\r", "{\n", "}\r", "{}"];
+        let text = expected.concat();
+        for capacity in [1, 2, 64] {
+            let mut input = BufReader::with_capacity(capacity, text.as_bytes());
+            for expected in expected {
+                let mut line = Vec::new();
+                let has_end = read_line(&mut input, &mut line).unwrap();
+                assert_eq!((&line[..], has_end), (expected.as_bytes(), expected != "{}"));
+            }
+        }
+    }
+}

@@ -1,0 +1,284 @@
+//! Prints the [`Advice`] for a node. `status`, `verify` and `repair` all end with it.
+//!
+//! The first line gives the outcome for the node, the next ones the reasons, and the last ones the
+//! commands to run.
+
+use std::{io, path::Path};
+
+use hardlog::{
+    DataLoss,
+    fs::LockState,
+    inspect::{Advice, Code, Finding, OnlyCopyStep, Outcome, Severity, Summary, VerifyReport},
+    layout::RAFT_ENGINE_MARKER,
+};
+
+use crate::{
+    base::{
+        number,
+        out::{Out, Style},
+    },
+    input::options::GroupSelector,
+    report::{group_text, next},
+};
+
+/// Follows the verdict if a term or vote may be lost, because the verdict alone can look harmless.
+pub(crate) const VOTE_WARNING: &str =
+    "  A vote may be lost: do not let this node vote under its old id.";
+
+const WITH_LOSS: &str = "OPENS WITH A LOSS";
+
+const BACKUP_WARNING: &str = "It comes from a backup, and lacks all later votes and entries. If \
+    other nodes survive, add a node with a new id instead. Start it only if the log has no \
+    replicas, or as the first node of a new cluster.";
+
+/// hardlog-raft-engine cannot keep a region from voting, so it refuses the whole directory.
+pub(crate) const RESOLVE_FIRST: &str = "hardlog-raft-engine does not start while a region is corrupt or has \
+    lost writes. Run hardlog-resolve DIR, which names those regions and the choices.";
+
+/// hardlog-raft keeps its own record of a loss, and knows its voters.
+pub(crate) const RESCUE: &str = "A node that is its cluster's only voter can start as it is. If the \
+    other voters are permanently lost, run hardlog-kv rescue --dir DIR, or use \
+    hardlog_raft::rescue::Rescue in your own service.";
+
+/// The values of the JSON field `advice`.
+pub(crate) const NAMES: [&str; 9] = [
+    "start",
+    "start without voting",
+    "start and fetch",
+    "repair",
+    "replace groups",
+    "replace",
+    "restore access",
+    "upgrade",
+    "backup copy",
+];
+
+/// Returns the name of `advice` in JSON.
+pub(crate) const fn name(advice: Advice) -> &'static str {
+    match advice {
+        Advice::Start => "start",
+        Advice::StartWithoutVoting => "start without voting",
+        Advice::StartAndFetch => "start and fetch",
+        Advice::Repair => "repair",
+        Advice::ReplaceGroups => "replace groups",
+        Advice::RestoreAccess => "restore access",
+        Advice::Upgrade => "upgrade",
+        Advice::BackupCopy => "backup copy",
+        _ => "replace",
+    }
+}
+
+/// Returns whether a finding only reports that an added group is recorded as corrupt.
+pub(crate) fn is_group_warning(finding: &Finding) -> bool {
+    finding.code == Code::W106 && finding.severity == Severity::Warning
+}
+
+/// Returns the verdict in text output.
+pub(crate) fn verdict(report: &VerifyReport) -> &'static str {
+    verdict_on(report.outcome(), &report.findings, has_only_recorded_loss(report))
+}
+
+/// Returns whether the log is undamaged, but has lost synced data.
+pub(crate) fn has_only_recorded_loss(report: &VerifyReport) -> bool {
+    let opens = matches!(report.outcome(), Outcome::Clean | Outcome::Heals);
+    matches!(report.only_copy_step(), Some(OnlyCopyStep::Acknowledge | OnlyCopyStep::Rescue))
+        || opens && report.snapshots_of_lost_entries().next().is_some()
+}
+
+/// Like [`verdict`], without a report. A directory with corrupt groups, a recorded loss or a
+/// truncated segment opens, but does not heal.
+pub(crate) fn verdict_on(outcome: Outcome, findings: &[Finding], has_loss: bool) -> &'static str {
+    match outcome {
+        Outcome::Heals if findings.iter().any(is_group_warning) => "CORRUPT GROUPS",
+        Outcome::Heals if findings.iter().any(|finding| finding.code == Code::W107) => WITH_LOSS,
+        Outcome::Heals if has_loss => WITH_LOSS,
+        _ => outcome.name(),
+    }
+}
+
+/// Prints `advice` and its reasons. A single segment file shows too little of its node for that.
+pub(crate) fn print(
+    advice: Advice,
+    report: &VerifyReport,
+    dir: &Path,
+    out: &mut Out,
+) -> io::Result<()> {
+    if dir.is_file() {
+        return Ok(());
+    }
+    let is_live = matches!(report.lock, LockState::Held(_));
+    let start = if is_live { "keep the node running" } else { "start the node" };
+    let (style, action) = match advice {
+        Advice::Start => (Style::Good, start.to_owned()),
+        Advice::StartWithoutVoting => {
+            (Style::Warn, format!("{start}, but do not let it vote until it has caught up"))
+        }
+        Advice::StartAndFetch => {
+            (Style::Warn, format!("{start}: it repairs itself from its peers"))
+        }
+        Advice::Repair => (Style::Bad, "repair the node from a replica".to_owned()),
+        Advice::ReplaceGroups => {
+            let count = number::count(report.groups_to_replace().count() as u64, "group");
+            (Style::Bad, format!("replace {count}, and {start}"))
+        }
+        Advice::RestoreAccess => {
+            (Style::Bad, "make the files readable, and check again".to_owned())
+        }
+        Advice::Upgrade => (Style::Bad, "check the node with a newer release".to_owned()),
+        Advice::BackupCopy => {
+            (Style::Warn, "do not start this copy under its old id while the cluster runs".into())
+        }
+        _ => (Style::Bad, "replace the node".to_owned()),
+    };
+    let action = out.styled(style, &action);
+    out.line(&format!("ADVICE  {action}"))?;
+    for reason in reasons(advice, report) {
+        out.paragraph("  ", &reason)?;
+    }
+    if matches!(advice, Advice::StartWithoutVoting | Advice::ReplaceGroups) && has_regions(dir) {
+        out.paragraph("  ", RESOLVE_FIRST)?;
+    }
+    if advice == Advice::Repair {
+        let text = "Stop the node, and run repair with --from-replica OTHER, where OTHER is a copy \
+                    of a healthy node's log.";
+        out.paragraph("  ", text)?;
+    }
+    print_for_only_copy(report, dir, out)
+}
+
+/// Prints the way on for a log that has no replica.
+fn print_for_only_copy(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
+    let (text, command) = match report.only_copy_step() {
+        None => return Ok(()),
+        Some(OnlyCopyStep::Rescue) => return out.paragraph("  ", RESCUE),
+        Some(OnlyCopyStep::Acknowledge) if has_regions(dir) => {
+            return out.paragraph("  ", "If this is the only copy, run hardlog-resolve DIR.");
+        }
+        Some(OnlyCopyStep::Acknowledge) => (
+            "acknowledge the loss to use what is left",
+            next::with_key("acknowledge-loss", dir, GroupSelector::default()),
+        ),
+        Some(OnlyCopyStep::Repair(key)) => {
+            ("this shows what can be saved", next::with_key("repair", dir, GroupSelector { key }))
+        }
+    };
+    out.paragraph("  ", &format!("If this is the only copy, {text}:"))?;
+    out.line(&format!("    {command}"))
+}
+
+/// Prints [`Advice::Repair`] after a repair whose replica could not restore some groups.
+pub(crate) fn print_for_remaining_groups(
+    report: &VerifyReport,
+    dir: &Path,
+    out: &mut Out,
+) -> io::Result<()> {
+    let action = "repair the remaining groups from another replica, or replace them";
+    let action = out.styled(Style::Bad, action);
+    out.line(&format!("ADVICE  {action}"))?;
+    for reason in reasons(Advice::Repair, report) {
+        out.paragraph("  ", &reason)?;
+    }
+    if has_regions(dir) {
+        return out.paragraph("  ", RESOLVE_FIRST);
+    }
+    out.paragraph("  ", "The other groups can run in the meantime.")
+}
+
+/// Whether hardlog-raft-engine uses the directory.
+pub(crate) fn has_regions(dir: &Path) -> bool {
+    dir.join(RAFT_ENGINE_MARKER).is_file()
+}
+
+fn reasons(advice: Advice, report: &VerifyReport) -> Vec<String> {
+    let mut reasons = Vec::new();
+    if report.unreadable_bytes > 0 {
+        reasons.push("The disk has unreadable sectors, and should be replaced.".to_owned());
+    }
+    if advice == Advice::Replace {
+        reasons
+            .push("Add a node with a new id and an empty directory, then remove this one.".into());
+        if report.vote_maybe_lost() || report.outcome() == Outcome::Damaged {
+            reasons.push(VOTE_WARNING.trim_start().to_owned());
+        }
+        return reasons;
+    }
+    if report.is_backup_copy {
+        reasons.push(BACKUP_WARNING.to_owned());
+    }
+    if advice == Advice::StartAndFetch {
+        let text = "That holds for hardlog-kv and Node::builder, unless repair from peers is turned \
+                    off. It is off with Node::start: repair such a node from a replica.";
+        reasons.push(text.to_owned());
+    }
+    let corrupt_count = report.findings.iter().filter(|finding| is_group_warning(finding)).count();
+    if corrupt_count > 0 {
+        let groups = number::count(corrupt_count as u64, "group");
+        reasons.push(format!("{groups} still corrupt: a restart does not repair a group."));
+    }
+    reasons.extend(acknowledged(report));
+    let lost: Vec<_> = report.groups_to_replace().map(|group| group.key).collect();
+    // After a failed read, a vote may only appear to be lost.
+    if report.troubles.is_empty()
+        && let Some(groups) = group_text::describe_affected(&lost)
+    {
+        reasons.push(format!(
+            "A vote may be lost in {groups}. Remove each such group, add it again, and let it join \
+             its peers as a new member."
+        ));
+    }
+    let doubtful = report.added().filter(|group| group.log.maybe_lost.is_some());
+    let doubtful: Vec<_> = doubtful.map(|group| group.key).collect();
+    if let Some(groups) = group_text::describe_affected(&doubtful) {
+        reasons.push(format!("maybe lost: the last entries of {groups}"));
+    }
+    if !group_text::is_unused(report)
+        && let Some(lost) = describe_maybe_lost(&report.summary)
+    {
+        reasons.push(format!("maybe lost: {lost}"));
+    }
+    if advice == Advice::StartWithoutVoting {
+        reasons.push("Synced data was lost. For hardlog-kv, pass --abstain.".to_owned());
+    } else if report.data_loss() == Some(DataLoss::SyncedData) {
+        reasons
+            .push("Synced data was lost: do not let this node vote until it has caught up.".into());
+    }
+    reasons
+}
+
+/// Describes `maybe_lost`, which can be the index of an entry that the log has.
+pub(crate) fn describe_maybe_lost(log: &Summary) -> Option<String> {
+    let index = log.maybe_lost?;
+    Some(match log.window {
+        Some((_, next)) if index < next => {
+            let span = number::span(index, next - 1);
+            format!("writes that followed or replaced {span}, which the log has")
+        }
+        _ => format!("entries from {index} on"),
+    })
+}
+
+/// Describes the first damaged entries that were committed.
+fn acknowledged(report: &VerifyReport) -> Option<String> {
+    let finding = report.acknowledged().next()?;
+    let (first, last) = finding.indexes?;
+    let (noun, is, was) =
+        if first == last { ("Entry", "is", "it was") } else { ("Entries", "are", "they were") };
+    let of = group_text::describe_affected(&finding.groups)
+        .map_or(String::new(), |group| format!(" of {group}"));
+    let span = number::span(first, last);
+    let commit = report.commit_of(finding);
+    Some(format!(
+        "{noun} {span}{of} {is} at or below commit index {commit}: {was} acknowledged. Do not \
+         truncate here if another copy exists."
+    ))
+}
+
+/// Returns the command that follows from `advice`, if there is one.
+pub(crate) fn command(advice: Advice, dir: &Path) -> Option<String> {
+    if !matches!(advice, Advice::Repair | Advice::StartAndFetch) {
+        return None;
+    }
+    // A placeholder for the replica would make the command fail when it is pasted.
+    let note = "(shows a plan; add --from-replica OTHER)";
+    next::repair(dir).map(|command| format!("{command}   {note}"))
+}

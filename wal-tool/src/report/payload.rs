@@ -1,0 +1,52 @@
+//! Shows payloads in the encoding that `--value` selects.
+
+use clap::ValueEnum;
+
+use crate::base::number;
+
+/// How a payload is shown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Encoding {
+    /// Omit the payload.
+    None,
+    /// Text, with non-printable bytes escaped.
+    Utf8,
+    /// Hexadecimal.
+    Hex,
+    /// Base64 (RFC 4648).
+    Base64,
+}
+
+/// Appends a payload to `line` in the requested encoding.
+pub(crate) fn encode_into(line: &mut Vec<u8>, requested: Encoding, payload: &[u8]) {
+    match requested {
+        Encoding::None => {}
+        Encoding::Utf8 => {
+            line.push(b'"');
+            number::text_into(line, payload);
+            line.push(b'"');
+        }
+        Encoding::Hex => number::hex_into(line, payload),
+        Encoding::Base64 => number::base64_into(line, payload),
+    }
+}
+
+/// Formats a payload for text output.
+pub(crate) fn text(requested: Encoding, payload: &[u8]) -> String {
+    let mut line = Vec::new();
+    encode_into(&mut line, requested, payload);
+    String::from_utf8(line).expect("every payload encoding produces UTF-8")
+}
+
+/// Returns the JSON field name and value for a payload, or `None` if it is omitted.
+pub(crate) fn json_field(
+    value: Option<Encoding>,
+    payload: &[u8],
+) -> Option<(&'static str, String)> {
+    match value.unwrap_or(Encoding::Base64) {
+        Encoding::None => None,
+        Encoding::Utf8 => Some(("utf8", String::from_utf8_lossy(payload).into_owned())),
+        Encoding::Hex => Some(("hex", number::hex(payload))),
+        Encoding::Base64 => Some(("base64", number::base64(payload))),
+    }
+}
