@@ -14,8 +14,6 @@ use std::{
 use hardlog_kv::members::{Host, Hosts, Member, Members};
 use hardlog_raft::Handle;
 
-use crate::settings::NodeSettings;
-
 /// The pause between lookups of the node's name.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a starting node waits for its name to resolve to an address that it can listen on.
@@ -44,16 +42,24 @@ pub(crate) fn look_up(hosts: &Hosts, id: u64, listens_at_name: bool) -> Result<M
     }
 }
 
+/// The addresses with which a node has started.
+pub(crate) struct Addresses<'a> {
+    pub(crate) hosts: &'a Hosts,
+    pub(crate) peers: &'a Members,
+    pub(crate) client_listener: IpAddr,
+    pub(crate) raft_listener: IpAddr,
+}
+
 /// Starts a thread that resolves the node's name until the process exits, and announces changes.
-pub(crate) fn follow(settings: &NodeSettings, node: Handle) -> io::Result<()> {
-    let id = settings.id;
-    let (Some(host), Some(own)) = (named(&settings.hosts, id), settings.peers.get(id)) else {
+pub(crate) fn follow(id: u64, addresses: &Addresses<'_>, node: Handle) -> io::Result<()> {
+    let Addresses { hosts, peers, client_listener, raft_listener } = *addresses;
+    let (Some(host), Some(own)) = (named(hosts, id), peers.get(id)) else {
         return Ok(());
     };
-    let listeners = [settings.listen.ip(), settings.raft_listen.ip()];
+    let listeners = [client_listener, raft_listener];
     let mut tracker = Tracker { host: host.clone(), own, listeners, reported: own.ip };
-    let hosts = settings.hosts.clone();
-    if own.ip.is_loopback() && !settings.listen.ip().is_loopback() {
+    let hosts = hosts.clone();
+    if own.ip.is_loopback() && !client_listener.is_loopback() {
         tracing::warn!(
             "this node's name {} resolves to the loopback address {}, so clients on other machines \
              cannot follow a redirect to it; correct /etc/hosts, or put an IP address in peers",

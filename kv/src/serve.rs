@@ -122,7 +122,7 @@ fn serve(
     let server = Arc::new(server.with_certificates(certificates.clone()));
     server.watch_disk(settings.dir.clone(), settings.segment_bytes + BALLAST_BYTES)?;
     runtime.spawn(certificates.watch());
-    own_address::follow(&settings, node.handle())?;
+    own_address::follow(settings.id, &settings.addresses(), node.handle())?;
     let watched = Arc::clone(&server);
     runtime.spawn(async move { watched.watch_leader().await });
     let monitoring = monitoring.zip(scrape).map(|((runtime, listener), scrape)| {

@@ -251,6 +251,16 @@ pub(crate) fn from_sources(
 }
 
 impl NodeSettings {
+    /// Returns the addresses with which the node starts.
+    pub(crate) fn addresses(&self) -> own_address::Addresses<'_> {
+        own_address::Addresses {
+            hosts: &self.hosts,
+            peers: &self.peers,
+            client_listener: self.listen.ip(),
+            raft_listener: self.raft_listen.ip(),
+        }
+    }
+
     /// The maximum command size. Its sum with [`Self::unsaved_bytes_max`] and
     /// [`Self::append_bytes_max`] must fit in a batch, which is limited to half a segment and to 32
     /// MiB.

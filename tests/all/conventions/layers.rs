@@ -1,5 +1,6 @@
-//! Checks the layering of the engine and hardlog-raft. Each top-level module is a layer, and may use
-//! only itself and lower layers. Neither there nor in the adapters may siblings import each other.
+//! Checks the layering of the engine, hardlog-raft and wal-tool. Each top-level module is a layer,
+//! and may use only itself and lower layers. Neither there nor in hardlog-kv or the adapters may
+//! siblings import each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,6 +8,8 @@ use super::{Source, assert_none, sources};
 
 const ENGINE: &str = "storage/src/";
 const RAFT: &str = "raft/src/";
+const TOOL: &str = "wal-tool/src/";
+const KV: &str = "kv/src/";
 const ADAPTERS: [&str; 5] = [
     "adapters/core/src/",
     "adapters/import/src/",
@@ -94,10 +97,13 @@ const RAFT_LAYERS: &[&str] = &[
     "sim",
 ];
 
+/// The layers of wal-tool, lowest first.
+const TOOL_LAYERS: &[&str] = &["base", "input", "report", "formats", "plan", "commands", "cli"];
+
 #[test]
 fn modules_use_only_lower_layers() {
     let all = sources();
-    for (root, layers) in [(ENGINE, &LAYERS[..]), (RAFT, RAFT_LAYERS)] {
+    for (root, layers) in [(ENGINE, &LAYERS[..]), (RAFT, RAFT_LAYERS), (TOOL, TOOL_LAYERS)] {
         let found = Imports::of(&all, root).upward(layers);
         let violation = |(file, layer)| format!("{root}{file}: may not use the layer `{layer}`");
         assert_none(found.into_iter().map(violation).collect());
@@ -107,12 +113,26 @@ fn modules_use_only_lower_layers() {
 #[test]
 fn sibling_modules_have_no_import_cycles() {
     let all = sources();
-    for root in [ENGINE, RAFT].into_iter().chain(ADAPTERS) {
+    for root in [ENGINE, RAFT, TOOL, KV].into_iter().chain(ADAPTERS) {
         let imports = Imports::of(&all, root);
         assert!(!imports.files.is_empty(), "{root} has no modules");
         let violation = |file| format!("{root}{file}: is in an import cycle");
         assert_none(imports.cycles().into_iter().map(violation).collect());
     }
+}
+
+#[test]
+fn the_commands_of_wal_tool_share_code_only_through_lower_layers() {
+    fn command(module: &str) -> Option<&str> {
+        module.strip_prefix("commands::").map(layer)
+    }
+    let imports = Imports::of(&sources(), TOOL);
+    let pairs = imports.named.iter().flat_map(|(from, all)| all.iter().map(move |to| (from, to)));
+    let pairs = pairs.filter_map(|(from, to)| command(from).zip(command(to)));
+    // These two print the output of other commands.
+    let is_allowed = |pair| matches!(pair, ("bundle", _) | ("snapshot", "ls"));
+    let forbidden = pairs.filter(|&(from, to)| from != to && !is_allowed((from, to)));
+    assert_none(forbidden.map(|(from, to)| format!("{from}: may not use `{to}`")).collect());
 }
 
 /// The modules of `write/`, lowest first. Only the last two may see `Wal`, and with it every job.
@@ -168,8 +188,9 @@ impl Imports {
             || all.iter().filter(|file| !file.is_test()).filter_map(|file| module(file, root));
         let files = modules().map(|(path, file)| (path, file.path[root.len()..].into()));
         let files: BTreeMap<String, String> = files.collect();
-        let lib = all.iter().find(|file| file.path == format!("{root}lib.rs"));
-        let exports = lib.map_or_else(Vec::new, |lib| paths(lib, "pub use "));
+        let find = |name| all.iter().find(|file| file.path == format!("{root}{name}.rs"));
+        let roots: Vec<&Source> = ["lib", "main"].into_iter().filter_map(find).collect();
+        let exports: Vec<String> = roots.iter().flat_map(|lib| paths(lib, "pub use ")).collect();
         let named = modules().map(|(path, file)| {
             // In a top-level file, only an inline module uses `super`.
             let parent = path.rsplit_once("::").map_or(&*path, |(parent, _)| parent);
@@ -188,7 +209,7 @@ impl Imports {
                     ["const", "enum", "fn", "mod", "struct", "type"].into_iter().any(defines)
                 };
                 if !files.contains_key(layer(module))
-                    && (export.is_some() || lib.is_some_and(is_defined))
+                    && (export.is_some() || roots.iter().copied().any(is_defined))
                 {
                     // It is an item of another crate, or of the parent of all modules.
                     return None;
@@ -250,7 +271,7 @@ impl Imports {
 fn module<'a>(file: &'a Source, root: &str) -> Option<(String, &'a Source)> {
     let path = file.path.strip_prefix(root)?.strip_suffix(".rs")?;
     let path = path.strip_suffix("/mod").unwrap_or(path);
-    let is_part = !["lib", "format_examples"].contains(&path);
+    let is_part = !["lib", "main", "format_examples"].contains(&path);
     is_part.then(|| (path.replace('/', "::"), file))
 }
 
