@@ -15,6 +15,7 @@ use std::{
 use clap::ValueEnum;
 use hardlog::inspect::Progress;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use serde::Serialize;
 use serde_json::Value;
 
 use crate::base::number;
@@ -233,7 +234,8 @@ impl Out {
     }
 
     /// Prints a JSON object: on one line for ndjson, pretty-printed otherwise.
-    pub(crate) fn object(&mut self, object: &Value) -> io::Result<()> {
+    pub(crate) fn object(&mut self, object: &impl Serialize) -> io::Result<()> {
+        let object = to_json(object);
         match self.format {
             Format::Ndjson => self.unless_closed(|to| writeln!(to, "{object}")),
             Format::Json | Format::Human => self.unless_closed(|to| writeln!(to, "{object:#}")),
@@ -305,6 +307,12 @@ impl Out {
         self.clear_progress();
         self.unless_closed(|to| to.flush())
     }
+}
+
+/// Converts `object` to JSON. All JSON is written from such values, because their keys are sorted.
+/// The checksum of an export depends on that.
+pub(crate) fn to_json(object: &impl Serialize) -> Value {
+    serde_json::to_value(object).expect("all keys are strings")
 }
 
 /// Prints a message on standard error. Unlike `eprintln!`, this does not panic if that is closed.

@@ -13,7 +13,7 @@ use hardlog::{
     fs::{Dir, disk::DiskFs},
     inspect,
 };
-use serde_json::json;
+use serde::Serialize;
 
 use crate::{
     base::{
@@ -22,11 +22,12 @@ use crate::{
         out::Out,
         staging::{self, StagedDir},
     },
-    formats::manifest,
+    formats::manifest::{self, Manifest},
     input::log_path::{backup_dir, log_dir},
     report::{
         copy::{print_damage, print_summary, with_progress},
-        json, mode, next,
+        json::ModeFields,
+        next,
     },
 };
 
@@ -44,6 +45,20 @@ pub(crate) struct Args {
     pub(crate) since: Option<PathBuf>,
 }
 
+/// The JSON output.
+#[derive(Serialize)]
+struct Written {
+    schema: &'static str,
+    exit: u8,
+    dir: String,
+    to: String,
+    shared: usize,
+    #[serde(flatten)]
+    manifest: Manifest,
+    #[serde(flatten)]
+    mode: ModeFields,
+}
+
 pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     staging::outside_snapshots(&args.dir, &args.to)?;
     let staged = StagedDir::new(&args.to)?;
@@ -53,7 +68,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let backup = match &args.since {
         None => with_progress(total, out, |step| backup_since(&from, &target, None, step))?,
         Some(since) => {
-            let files = manifest::files(&manifest::read(&since.join(MANIFEST))?);
+            let files = manifest::read(&since.join(MANIFEST))?.files();
             let old = since.join(FILES);
             let link = |dir: Dir, name: &str| {
                 let path_in = |root: &Path| root.join(dir.name()).join(name);
@@ -64,14 +79,8 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
             with_progress(total, out, |step| backup_since(&from, &target, Some(earlier), step))?
         }
     };
-    let outcome = backup.report.outcome_as_copy();
-    let code = outcome.code();
-    let manifest = json!({
-        "schema": "wal-tool.manifest/1",
-        "log": backup.report.summary.log_id.map(|id| id.to_string()),
-        "verdict": outcome.name().to_lowercase(),
-        "files": backup.files.iter().map(manifest::file).collect::<Vec<_>>(),
-    });
+    let code = backup.report.outcome_as_copy().code();
+    let manifest = Manifest::new(&backup);
     manifest::write(staged.path(), &manifest)?;
     staged.commit()?;
     if out.human() {
@@ -92,14 +101,15 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
             "  to restore: {program} restore {to} NEW-DIRECTORY   (never over {dir})"
         ))?;
     } else {
-        let mut object = json::tagged("wal-tool.backup/1", manifest);
-        object["schema"] = json!("wal-tool.backup/1");
-        object["exit"] = json!(code);
-        mode::add_mode(&mut object, &backup.report);
-        object["shared"] = json!(backup.shared);
-        object["dir"] = json!(args.dir.display().to_string());
-        object["to"] = json!(args.to.display().to_string());
-        out.object(&object)?;
+        out.object(&Written {
+            schema: "wal-tool.backup/1",
+            exit: code,
+            dir: args.dir.display().to_string(),
+            to: args.to.display().to_string(),
+            shared: backup.shared,
+            manifest,
+            mode: ModeFields::new(&backup.report),
+        })?;
     }
     Ok(code)
 }

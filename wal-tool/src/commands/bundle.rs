@@ -27,13 +27,14 @@ use hardlog::{
     fs::{Access, Dir, File, Fs, disk::DiskFs},
     inspect::{self, Severity, VerifyOptions, VerifyReport},
 };
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::{
     base::{
         exit::{CommandResult, Failure},
         number,
-        out::{Format, Out},
+        out::{Format, Out, to_json},
         staging::{self, StagedFile},
     },
     commands::{dump, groups, hex, ls, snapshot, stats, status, verify},
@@ -42,7 +43,10 @@ use crate::{
         log_path::log_dir,
         options::{GroupSelector, number as parse},
     },
-    report::{mode, next},
+    report::{
+        json::{self, ModeFields},
+        mode, next,
+    },
 };
 
 /// Number of entries from the end of the log to include in the dump.
@@ -77,6 +81,25 @@ struct BundleListing {
     left_out: Vec<String>,
 }
 
+/// `bundle.json`, and the JSON output.
+#[derive(Serialize)]
+struct Contents<'a> {
+    schema: &'static str,
+    exit: u8,
+    verdict: String,
+    dir: String,
+    file: String,
+    version: &'static str,
+    redacted: bool,
+    files: Vec<Value>,
+    left_out: &'a [String],
+    /// The size of the archive, which the copy inside it cannot have.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bytes: Option<u64>,
+    #[serde(flatten)]
+    mode: ModeFields,
+}
+
 pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let disk = DiskFs::new(&args.dir);
     let options = VerifyOptions::new();
@@ -100,21 +123,22 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     }
     let code = report.outcome().code();
     let listed = |(name, len): &(String, u64)| json!({ "name": name, "len": len });
-    let mut manifest = json!({
-        "schema": "wal-tool.bundle/1",
-        "exit": code,
-        "verdict": report.outcome().name().to_lowercase(),
-        "dir": args.dir.display().to_string(),
-        "file": output.display().to_string(),
-        "version": env!("CARGO_PKG_VERSION"),
-        "redacted": args.redact,
-        "files": list.files.iter().map(listed).collect::<Vec<_>>(),
-        "left_out": list.left_out,
-    });
-    mode::add_mode(&mut manifest, &report);
+    let manifest = Contents {
+        schema: "wal-tool.bundle/1",
+        exit: code,
+        verdict: json::verdict(report.outcome()),
+        dir: args.dir.display().to_string(),
+        file: output.display().to_string(),
+        version: env!("CARGO_PKG_VERSION"),
+        redacted: args.redact,
+        files: list.files.iter().map(listed).collect(),
+        left_out: &list.left_out,
+        bytes: None,
+        mode: ModeFields::new(&report),
+    };
     let note = privacy_note(args.redact, report.mode);
-    tar.file("bundle.json", format!("{manifest:#}\n").as_bytes())?;
-    tar.file("README.txt", readme(note, &manifest).as_bytes())?;
+    tar.file("bundle.json", format!("{:#}\n", to_json(&manifest)).as_bytes())?;
+    tar.file("README.txt", readme(note, &manifest.verdict).as_bytes())?;
     let bytes = tar.end()?;
     out.clear_progress();
     file.commit()?;
@@ -131,8 +155,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
         let unpack = format!("tar xf {}", next::shell_quote(&Path::new(here).join(&output)));
         out.next(&[unpack, format!("less {}/README.txt", next::shell_quote(Path::new(&root)))])?;
     } else {
-        manifest["bytes"] = json!(bytes);
-        out.object(&manifest)?;
+        out.object(&Contents { bytes: Some(bytes), ..manifest })?;
     }
     Ok(code)
 }
@@ -164,11 +187,10 @@ fn privacy_note(redacted: bool, mode: Mode) -> &'static str {
     }
 }
 
-fn readme(privacy_note: &str, manifest: &Value) -> String {
+fn readme(privacy_note: &str, verdict: &str) -> String {
     let mut text = format!(
-        "Diagnostic bundle created by wal-tool {}. Verification result: {}.\n\n",
+        "Diagnostic bundle created by wal-tool {}. Verification result: {verdict}.\n\n",
         env!("CARGO_PKG_VERSION"),
-        manifest["verdict"].as_str().unwrap_or_default()
     );
     for line in number::wrapped(privacy_note, 76) {
         text.push_str(&line);

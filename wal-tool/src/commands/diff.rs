@@ -10,6 +10,7 @@ use hardlog::{
     fs::Fs,
     inspect::{self, Conflict, DiffReport, Difference, Replica},
 };
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::{
@@ -24,7 +25,11 @@ use crate::{
         options::GroupSelector,
         source::{Source, title},
     },
-    report::{group_text, json, next},
+    report::{
+        group_text,
+        json::{self, Rows},
+        next,
+    },
 };
 
 /// Compare the logs of replicas and check Raft's Log Matching property.
@@ -36,6 +41,19 @@ pub(crate) struct Args {
     pub(crate) dirs: Vec<PathBuf>,
     #[command(flatten)]
     pub(crate) selector: GroupSelector,
+}
+
+/// The JSON output.
+#[derive(Serialize)]
+struct Comparison {
+    schema: &'static str,
+    exit: u8,
+    verdict: &'static str,
+    common: Option<(u64, u64)>,
+    compared: u64,
+    replicas: Rows,
+    differences: Rows,
+    findings: Rows,
 }
 
 pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
@@ -55,41 +73,30 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
         return Ok(code);
     }
     let differences = report.differences.iter().map(|d| difference(d, &args.dirs));
-    let mut object = json!({
-        "schema": "wal-tool.diff/1",
-        "exit": code,
-        "verdict": if report.is_consistent() { "consistent" } else { "inconsistent" },
-        "common": report.common,
-        "compared": report.compared,
-        "replicas": replicas(&report, &args.dirs),
-        "differences": differences.collect::<Value>(),
-        "findings": findings(&report, &args.dirs),
-    });
-    if out.format == Format::Ndjson {
-        for list in ["replica", "difference", "finding"] {
-            let rows = object[format!("{list}s")].take();
-            let rows = rows.as_array().cloned().unwrap_or_default();
-            object[format!("{list}s")] = json!(rows.len());
-            let schema = match list {
-                "finding" => "wal-tool.finding/1".to_owned(),
-                list => format!("wal-tool.diff.{list}/1"),
-            };
-            for row in rows {
-                out.object(&json::tagged(&schema, row))?;
-            }
-        }
-    }
-    out.object(&object)?;
+    let mut comparison = Comparison {
+        schema: "wal-tool.diff/1",
+        exit: code,
+        verdict: if report.is_consistent() { "consistent" } else { "inconsistent" },
+        common: report.common,
+        compared: report.compared,
+        replicas: replicas(&report, &args.dirs),
+        differences: differences.collect(),
+        findings: findings(&report, &args.dirs),
+    };
+    comparison.replicas.stream("wal-tool.diff.replica/1", out)?;
+    comparison.differences.stream("wal-tool.diff.difference/1", out)?;
+    comparison.findings.stream("wal-tool.finding/1", out)?;
+    out.object(&comparison)?;
     Ok(code)
 }
 
-fn replicas(report: &DiffReport, dirs: &[PathBuf]) -> Value {
+fn replicas(report: &DiffReport, dirs: &[PathBuf]) -> Rows {
     let row = |(replica, dir): (&Replica, &PathBuf)| {
         let hs = replica.report.summary.hard_state;
         json!({
             "dir": dir.display().to_string(),
             "log": replica.report.summary.log_id.map(|id| id.to_string()),
-            "verdict": replica.outcome().name().to_lowercase(),
+            "verdict": json::verdict(replica.outcome()),
             "indexes": replica.span,
             "term": hs.term,
             "vote": hs.vote,
@@ -123,9 +130,10 @@ fn difference(difference: &Difference, dirs: &[PathBuf]) -> Value {
     })
 }
 
-fn findings(report: &DiffReport, dirs: &[PathBuf]) -> Value {
+fn findings(report: &DiffReport, dirs: &[PathBuf]) -> Rows {
     let rows = report.findings.iter().zip(&report.differences);
-    rows.map(|(finding, difference)| json::finding(finding, &dirs[difference.replicas.1])).collect()
+    rows.map(|(finding, difference)| json::Finding::new(finding, &dirs[difference.replicas.1]))
+        .collect()
 }
 
 /// Returns the number of entries by which a replica trails the most advanced one.

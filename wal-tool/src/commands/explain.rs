@@ -1,6 +1,7 @@
 //! `explain`: describes the cause, risk and remedy of each finding code.
 
 use hardlog::inspect::Code;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::{
@@ -9,7 +10,7 @@ use crate::{
         number,
         out::{Format, Out, Style},
     },
-    report::{json, next},
+    report::next,
 };
 
 /// The explanation of one code. The first sentence of `cause` also appears in docs/wal-tool.md.
@@ -35,6 +36,15 @@ const REMEDIES: &str = "A node of hardlog-raft or hardlog-kv may repair itself f
 pub(crate) struct Args {
     /// A code such as W202, or `all`.
     pub(crate) code: String,
+}
+
+/// The JSON output for one code.
+#[derive(Serialize)]
+struct OnePage {
+    schema: &'static str,
+    exit: u8,
+    #[serde(flatten)]
+    page: Value,
 }
 
 pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
@@ -88,9 +98,7 @@ fn objects(codes: &[Code], out: &mut Out) -> CommandResult {
         return out.object(&all).map(|()| CLEAN).map_err(Failure::Output);
     }
     for code in codes {
-        let mut one = json::tagged("wal-tool.explain/1", page(code));
-        one["exit"] = json!(CLEAN);
-        out.object(&one)?;
+        out.object(&OnePage { schema: "wal-tool.explain/1", exit: CLEAN, page: page(code) })?;
     }
     Ok(CLEAN)
 }

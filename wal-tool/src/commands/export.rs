@@ -8,37 +8,32 @@
 //! output needs that space, it makes more passes: up to one per 64 MiB.
 
 use std::{
-    io::{Read, Write},
+    io::Write,
     ops::ControlFlow,
     path::{Path, PathBuf},
 };
 
 use hardlog::{
-    Class, Error, MasterKey, Options, SnapshotStore,
+    Error, MasterKey, Options, SnapshotStore,
     fs::{Fs, LockState, disk::DiskFs},
     inspect::{Code, LiveEntries, LogItem, Outcome, Severity, Summary, VerifyReport},
 };
-use serde_json::{Value, json};
 
 use crate::{
     base::{
         exit::{self, CommandResult, DAMAGED, Failure},
-        number,
         out::{Out, note},
         staging::{self, StagedFile},
     },
-    formats::export::{GROUPS_SCHEMA, writer::LineWriter},
+    formats::export::{GroupsHeader, LogHeader, Opening, Row, writer::LineWriter},
     input::{
         keys,
         log_path::log_dir,
         options::GroupSelector,
         source::{Visitor, in_order, pin_briefly, read_log, store},
     },
-    report::{group_text, json, next},
+    report::{group_text, next},
 };
-
-/// Snapshot payload bytes per line.
-const CHUNK_LEN: usize = 192 << 10;
 
 /// Export a log, or all groups, as newline-delimited JSON.
 #[derive(Debug, clap::Args)]
@@ -69,7 +64,7 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     }
     let window = LiveEntries::with_keys(&fs, args.selector.key, keys)?;
     let report = window.report();
-    check_header(&report.summary, &args.dir)?;
+    header(&report.summary, &args.dir)?;
     if args.all_groups {
         check_whole(&fs, report)?;
     }
@@ -158,8 +153,8 @@ struct Exporter<'a> {
 impl Exporter<'_> {
     fn all_groups(&mut self, default_log: &LiveEntries) -> Result<(), Failure> {
         let groups: Vec<_> = self.report.groups.iter().collect();
-        let count = self.report.added().count();
-        self.lines.object(&json!({ "schema": GROUPS_SCHEMA, "row": "groups", "count": count }))?;
+        let count = self.report.added().count() as u64;
+        self.lines.opening(&Opening::Groups(GroupsHeader { count }))?;
         if count == 0 {
             return self.one_log(default_log, GroupSelector::default());
         }
@@ -168,8 +163,7 @@ impl Exporter<'_> {
         let snapshots = store(self.fs.root(), GroupSelector::default(), self.report, &self.options);
         for group in groups {
             if let Some(key) = group.key {
-                check_header(&group.log, self.fs.root())?;
-                self.lines.object(&json!({ "row": "group", "key": key }))?;
+                self.lines.row(&Row::Group { key })?;
             }
             let snapshots = snapshots.as_ref().map(|store| store.of_group(group.number));
             self.log(&group.log, snapshots, |each| logs.next_log(each))?;
@@ -194,7 +188,7 @@ impl Exporter<'_> {
         read: impl FnOnce(Visitor<'_>) -> Result<(), Error>,
     ) -> Result<(), Failure> {
         let Self { fs, report, lines, is_damaged, .. } = self;
-        lines.object(&header(summary))?;
+        lines.opening(&Opening::Log(header(summary, fs.root())?))?;
         let mut is_complete = snapshot(snapshots, summary, lines)?;
         let mut entries = 0;
         let mut written = Ok(());
@@ -206,7 +200,7 @@ impl Exporter<'_> {
                 }
                 LogItem::Missing(first, last) => {
                     is_complete = false;
-                    lines.object(&missing(first, last))
+                    lines.row(&Row::Missing { first, last })
                 }
             };
             if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -218,50 +212,19 @@ impl Exporter<'_> {
         }
         read?;
         let code = if *is_damaged { DAMAGED } else { exit::CLEAN };
-        Ok(lines.end("wal-tool.export.end/1", Some(entries), code)?)
+        Ok(lines.end(Some(entries), code)?)
     }
 }
 
-/// Fails if damage hides a part of the export's first row.
-fn check_header(summary: &Summary, dir: &Path) -> Result<(), Failure> {
-    let why = if summary.window.is_none() {
-        "the log's index range is unknown"
-    } else if summary.meta.len() < summary.slots {
-        "a metadata slot cannot be decrypted"
-    } else {
-        return Ok(());
+/// Returns the first row of a log's export. Fails if damage hides a part of it.
+fn header(summary: &Summary, dir: &Path) -> Result<LogHeader, Failure> {
+    let why = match summary.window {
+        None => "the log's index range is unknown",
+        Some(_) if summary.meta.len() < summary.slots => "a metadata slot cannot be decrypted",
+        Some(window) => return Ok(LogHeader::new(summary, window)),
     };
     let next = next::verify(dir);
     Err(Failure::Damaged(format!("cannot export {}: {why}; run {next}", dir.display())))
-}
-
-fn missing(first: u64, last: u64) -> Value {
-    json!({ "row": "missing", "first": first, "last": last })
-}
-
-fn header(summary: &Summary) -> Value {
-    let hs = summary.hard_state;
-    let slot = |(key, class, value): &(u64, Class, bytes::Bytes)| {
-        let promise = *class == Class::Promise;
-        json!({ "key": key, "promise": promise, "base64": number::base64(value) })
-    };
-    let mut header = json!({
-        "schema": "wal-tool.export/1",
-        "row": "header",
-        "first": summary.window.map(|(first, _)| first),
-        "next": summary.window.map(|(_, next)| next),
-        "prev": summary.prev.as_ref().map(json::id),
-        "term": hs.term,
-        "vote": hs.vote,
-        "commit": hs.commit,
-        "meta": summary.meta.iter().map(slot).collect::<Vec<_>>(),
-        "snapshot": summary.mark.map(|mark| json::id(&mark.id)),
-        "maybe_lost": summary.maybe_lost,
-    });
-    if let Some(loss) = summary.data_loss() {
-        header["data_loss"] = json::loss_name(loss).into();
-    }
-    header
 }
 
 /// Writes the marked snapshot, if there is one. Returns `false` if it cannot be read completely.
@@ -274,21 +237,8 @@ fn snapshot(
         return Ok(true);
     };
     let Ok(mut reader) = store.open(mark.id) else { return Ok(false) };
-    let (len, meta) = (reader.len(), number::base64(reader.meta()));
-    lines.object(&json!({ "row": "snapshot", "len": len, "meta": meta }))?;
-    let mut piece = vec![0; CHUNK_LEN];
-    loop {
-        let mut got = 0;
-        while got < CHUNK_LEN {
-            match reader.read(&mut piece[got..]) {
-                Ok(0) => break,
-                Ok(n) => got += n,
-                Err(_) => return Ok(false),
-            }
-        }
-        if got == 0 {
-            return Ok(true);
-        }
-        lines.object(&json!({ "row": "piece", "base64": number::base64(&piece[..got]) }))?;
+    match lines.snapshot(&mut reader) {
+        Err(failure @ Failure::Output(_)) => Err(failure),
+        written => Ok(written.is_ok()),
     }
 }

@@ -6,6 +6,7 @@ use hardlog::{
     MasterKey,
     inspect::{Finding, LiveEntries, LiveEntry, LiveItem},
 };
+use serde::Serialize;
 use serde_json::{Value as Json, json};
 
 use crate::{
@@ -21,7 +22,9 @@ use crate::{
         source::{Source, pin_briefly},
     },
     report::{
-        findings, group_text, hard_state, json, next,
+        findings, group_text, hard_state,
+        json::{self, Crc, Id},
+        next,
         payload::{self, Encoding},
     },
 };
@@ -42,6 +45,27 @@ pub(crate) struct Args {
     pub(crate) decode: DecodeArgs,
     #[command(flatten)]
     pub(crate) selector: GroupSelector,
+}
+
+/// The JSON output for an entry that can be read.
+#[derive(Serialize)]
+struct FoundEntry {
+    schema: &'static str,
+    exit: u8,
+    dir: String,
+    id: Id,
+    segment: u64,
+    offset: u64,
+    sequence: u64,
+    len: usize,
+    crc: Json,
+    sound: bool,
+    refilled: bool,
+    committed: bool,
+    #[serde(flatten)]
+    payload: Option<payload::Field>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    decoded: Option<String>,
 }
 
 pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
@@ -103,27 +127,23 @@ fn entry_found(
     let decoded = decoder.decode(entry.payload, entry.sound)?;
     decoder.finish()?;
     if out.format != Format::Human {
-        let mut object = json!({
-            "schema": "wal-tool.get/1",
-            "exit": code,
-            "dir": args.dir.display().to_string(),
-            "id": json::id(&entry.id),
-            "segment": entry.segment,
-            "offset": entry.offset,
-            "sequence": entry.sequence,
-            "len": entry.payload.len(),
-            "crc": { "stored": hex(entry.crc), "computed": hex(crc32fast::hash(entry.payload)) },
-            "sound": entry.sound,
-            "refilled": entry.refilled,
-            "committed": committed,
-        });
-        if let Some((name, text)) = payload::json_field(args.value, entry.payload) {
-            object[name] = Json::String(text);
-        }
-        if let Some(decoded) = decoded {
-            object["decoded"] = Json::String(decoded);
-        }
-        out.object(&object)?;
+        let computed = Crc(crc32fast::hash(entry.payload));
+        out.object(&FoundEntry {
+            schema: "wal-tool.get/1",
+            exit: code,
+            dir: args.dir.display().to_string(),
+            id: entry.id.into(),
+            segment: entry.segment,
+            offset: entry.offset,
+            sequence: entry.sequence,
+            len: entry.payload.len(),
+            crc: json!({ "stored": Crc(entry.crc), "computed": computed }),
+            sound: entry.sound,
+            refilled: entry.refilled,
+            committed,
+            payload: payload::Field::new(args.value, entry.payload),
+            decoded,
+        })?;
         return Ok(code);
     }
     let mut row = |name: &str, text: String| out.line(&format!("  {name:<10} {text}"));
@@ -176,7 +196,7 @@ fn missing(args: &Args, why: Option<Finding>, out: &mut Out) -> io::Result<()> {
             "exit": DAMAGED,
             "dir": args.dir.display().to_string(),
             "missing": args.index,
-            "finding": why.map(|why| json::finding(&why, &args.dir)),
+            "finding": why.as_ref().map(|why| json::Finding::new(why, &args.dir)),
         }));
     }
     out.line(&format!("  entry {} cannot be read", args.index))?;

@@ -11,17 +11,21 @@ use hardlog::{
     MasterKey,
     inspect::{Condition, GroupSummary, VerifyOptions, VerifyReport},
 };
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::{
     base::{
         exit::CommandResult,
         number,
-        out::{Format, Out},
+        out::Out,
         table::{Align, Table},
     },
     input::{keys, log_path::log_dir, source::Source},
-    report::{group_text, json, mode, next},
+    report::{
+        group_text,
+        json::{self, ModeFields, Rows},
+        mode, next,
+    },
 };
 
 /// List the groups in a multi-group directory.
@@ -38,6 +42,18 @@ pub(crate) struct Args {
     pub(crate) quick: bool,
 }
 
+/// The JSON output.
+#[derive(Serialize)]
+struct Listing {
+    schema: &'static str,
+    exit: u8,
+    verdict: String,
+    dir: String,
+    groups: Rows,
+    #[serde(flatten)]
+    mode: ModeFields,
+}
+
 pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
     let source = Source::open(&args.dir)?;
     let options = VerifyOptions::new().quick(args.quick);
@@ -46,27 +62,20 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     let code = report.outcome().code();
     let is_listed = |group: &&GroupSummary| !args.damaged || group.condition != Condition::Whole;
     let rows: Vec<&GroupSummary> = report.groups.iter().filter(is_listed).collect();
-    let mut object = json!({
-        "schema": "wal-tool.groups/1",
-        "exit": code,
-        "verdict": report.outcome().name().to_lowercase(),
-        "dir": args.dir.display().to_string(),
-        "groups": rows.len(),
-    });
-    mode::add_mode(&mut object, &report);
-    match out.format {
-        Format::Human => human(&report, &rows, &args.dir, out)?,
-        Format::Json => {
-            object["groups"] = rows.iter().map(|group| json::group(group)).collect::<Value>();
-            out.object(&object)?;
-        }
-        Format::Ndjson => {
-            for group in rows {
-                out.object(&json::tagged("wal-tool.group/1", json::group(group)))?;
-            }
-            out.object(&object)?;
-        }
+    if out.human() {
+        human(&report, &rows, &args.dir, out)?;
+        return Ok(code);
     }
+    let mut groups: Rows = rows.into_iter().map(json::group).collect();
+    groups.stream("wal-tool.group/1", out)?;
+    out.object(&Listing {
+        schema: "wal-tool.groups/1",
+        exit: code,
+        verdict: json::verdict(report.outcome()),
+        dir: args.dir.display().to_string(),
+        groups,
+        mode: ModeFields::new(&report),
+    })?;
     Ok(code)
 }
 

@@ -9,10 +9,10 @@ use crate::{
     base::{
         exit::{CLEAN, CommandResult, DAMAGED, Failure},
         number,
-        out::{COLUMNS, Format, Out, Style},
+        out::{COLUMNS, Out, Style},
     },
     input::{log_path::log_dir, source::Source},
-    report::json,
+    report::json::Rows,
 };
 
 /// Show an annotated hex dump of a segment header or batch.
@@ -52,25 +52,19 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let fields = inspect::hex(source.fs(), segment, offset)?;
     let bad = fields.iter().any(|field| field.good == FieldValidity::No);
     let code = if bad { DAMAGED } else { CLEAN };
-    let summary = |fields: Value| {
-        json!({
-            "schema": "wal-tool.hex/1",
-            "exit": code,
-            "dir": args.dir.display().to_string(),
-            "segment": segment,
-            "fields": fields,
-        })
-    };
-    match out.format {
-        Format::Human => human(&fields, out)?,
-        Format::Json => out.object(&summary(fields.iter().map(object).collect()))?,
-        Format::Ndjson => {
-            for field in &fields {
-                out.object(&json::tagged("wal-tool.field/1", object(field)))?;
-            }
-            out.object(&summary(json!(fields.len())))?;
-        }
+    if out.human() {
+        human(&fields, out)?;
+        return Ok(code);
     }
+    let mut fields: Rows = fields.iter().map(object).collect();
+    fields.stream("wal-tool.field/1", out)?;
+    out.object(&json!({
+        "schema": "wal-tool.hex/1",
+        "exit": code,
+        "dir": args.dir.display().to_string(),
+        "segment": segment,
+        "fields": fields,
+    }))?;
     Ok(code)
 }
 

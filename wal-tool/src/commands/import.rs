@@ -13,7 +13,7 @@ use hardlog::{
     Batch, Class, DataLoss, Entry, EntryId, Groups, HardState, Log, MasterKey, Mode, Options,
     SnapshotMark, fs::DiskFs, hard_state::InheritedLoss, repair::inherit_losses,
 };
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::{
     base::{
@@ -22,16 +22,15 @@ use crate::{
         out::{Out, note},
         staging::StagedDir,
     },
-    formats::export::{
-        GROUPS_SCHEMA,
-        reader::{Lines, pieces},
-    },
+    formats::export::{GroupsHeader, LogHeader, Opening, Row, reader::Lines},
     input::keys::NewLogMode,
     report::{group_text::describe_affected, json, next},
 };
 
 /// Bytes of entries that are buffered before they are appended.
 const BATCH: usize = 1 << 20;
+
+const NOT_AN_EXPORT: &str = "not an export, or an unsupported export version";
 
 /// The losses to record, by the key of their group.
 type Losses = BTreeMap<Option<u64>, InheritedLoss>;
@@ -81,20 +80,22 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
 
 /// Creates the directory, and returns the number of entries in all its logs.
 fn import(lines: &mut Lines<'_>, dir: &Path, options: Options) -> Result<u64, Failure> {
-    let first_row = lines.next()?;
     let mut losses = Losses::new();
-    let entries = if first_row["schema"] == GROUPS_SCHEMA {
-        let count = lines.number(&first_row, "count")?;
-        import_groups(lines, count, Groups::create(dir, options.clone())?, &mut losses)?
-    } else {
-        let mut log = Log::create(dir, options.clone().first_index(begin(lines, &first_row)?))?;
-        let entries = import_log(lines, &first_row, &mut log)?;
-        losses.extend(missing_loss(lines, &first_row, &log)?.map(|loss| (None, loss)));
-        log.close()?;
-        entries
+    let entries = match lines.opening()? {
+        Opening::Groups(GroupsHeader { count }) => {
+            import_groups(lines, count, Groups::create(dir, options.clone())?, &mut losses)?
+        }
+        Opening::Log(header) => {
+            let mut log = Log::create(dir, options.clone().first_index(begin(&header)))?;
+            let entries = import_log(lines, &header, &mut log)?;
+            losses.extend(missing_loss(lines, &header, &log)?.map(|loss| (None, loss)));
+            log.close()?;
+            entries
+        }
+        Opening::Snapshot(_) | Opening::Unknown => return Err(lines.invalid(NOT_AN_EXPORT)),
     };
     // Other text, such as the signature of a mail, may follow.
-    if lines.next().is_ok_and(|row| row["row"].is_string()) {
+    if lines.row().is_ok() {
         return Err(lines.invalid("a second export follows the first; use export --all-groups"));
     }
     if let Some(named) = describe_affected(&losses.keys().copied().collect::<Vec<_>>()) {
@@ -117,9 +118,14 @@ fn import_groups(
     for number in 0..=count {
         let key = match number {
             0 => None,
-            _ => Some(lines.next().and_then(|row| lines.number(&row, "key"))?),
+            _ => match lines.row()? {
+                Row::Group { key } => Some(key),
+                _ => return Err(lines.invalid("the key of the next group is missing")),
+            },
         };
-        let header = lines.next()?;
+        let Opening::Log(header) = lines.opening()? else {
+            return Err(lines.invalid(NOT_AN_EXPORT));
+        };
         let mut log = key.map_or_else(|| groups.default_log(), |key| groups.add(key))?;
         entries += import_log(lines, &header, &mut log)?;
         losses.extend(missing_loss(lines, &header, &log)?.map(|loss| (key, loss)));
@@ -131,12 +137,12 @@ fn import_groups(
 /// Returns the loss that `header` records, unless the imported slots of `log` already do.
 fn missing_loss(
     lines: &Lines<'_>,
-    header: &Value,
+    header: &LogHeader,
     log: &Log,
 ) -> Result<Option<InheritedLoss>, Failure> {
-    let maybe_lost = header["maybe_lost"].as_u64();
-    let named = json::LOSSES.iter().find(|(name, _)| header["data_loss"] == *name);
-    if named.is_none() && !header["data_loss"].is_null() {
+    let maybe_lost = header.maybe_lost;
+    let named = json::LOSSES.iter().find(|(name, _)| header.data_loss.as_deref() == Some(name));
+    if named.is_none() && header.data_loss.is_some() {
         return Err(lines.invalid("the header has an unknown data_loss"));
     }
     let loss = named.map(|(_, loss)| *loss).or(maybe_lost.map(|_| DataLoss::UnprovenTail));
@@ -145,37 +151,38 @@ fn missing_loss(
 }
 
 /// Returns the index at which the import of the log with this header starts to append.
-fn begin(lines: &Lines<'_>, header: &Value) -> Result<u64, Failure> {
-    if header["schema"] != "wal-tool.export/1" {
-        return Err(lines.invalid("not an export, or an unsupported export version"));
-    }
-    let first = lines.number(header, "first")?;
-    Ok(lines.id(&header["prev"])?.map_or(first, |prev| prev.index))
+fn begin(header: &LogHeader) -> u64 {
+    header.prev.map_or(header.first, |prev| EntryId::from(prev).index)
 }
 
 /// Fills the empty `log` with the rows from `header` to the next "end" row.
-fn import_log(lines: &mut Lines<'_>, header: &Value, log: &mut Log) -> Result<u64, Failure> {
-    let begin = begin(lines, header)?;
+fn import_log(lines: &mut Lines<'_>, header: &LogHeader, log: &mut Log) -> Result<u64, Failure> {
+    let begin = begin(header);
     if log.next_log_index() != begin {
         log.reset(begin, None)?;
     }
-    let first = lines.number(header, "first")?;
-    let prev = lines.id(&header["prev"])?;
     // To restore the id that precedes the first entry, append a placeholder and trim it at once.
-    if let Some(prev) = prev {
+    if let Some(prev) = header.prev {
         let mut batch = Batch::new();
-        batch.append([Entry { id: prev, payload: bytes::Bytes::new() }]).trim_prefix(first);
+        batch.append([Entry::with_id(prev.into(), Vec::new())]).trim_prefix(header.first);
         log.write(&batch)?;
     }
-    let mark_id = lines.id(&header["snapshot"])?;
-    let (mut mark, mut entries) = (None, 0_u64);
-    let (mut pending, mut size) = (Vec::new(), 0);
+    let mut mark = None;
+    let mut entries = 0_u64;
+    let mut pending = Vec::new();
+    let mut size = 0;
     let end = loop {
-        let row = lines.next()?;
-        match row["row"].as_str() {
-            Some("snapshot") => mark = Some(snapshot(lines, &row, log, mark_id)?),
-            Some("entry") => {
-                let entry = lines.entry(&row)?;
+        match lines.row()? {
+            Row::Snapshot { len, meta } => {
+                let Some(id) = header.snapshot else {
+                    return Err(lines.invalid("the header does not refer to this snapshot"));
+                };
+                let mut writer = log.snapshots().begin(id.into(), &meta.0)?;
+                lines.copy_pieces(len, &mut writer)?;
+                mark = Some(writer.commit()?);
+            }
+            Row::Entry { index, term, tag, base64 } => {
+                let entry = Entry::with_id(EntryId { index, term, tag }, base64.0);
                 size += size_of::<Entry>() + entry.payload.len();
                 pending.push(entry);
                 entries += 1;
@@ -185,8 +192,8 @@ fn import_log(lines: &mut Lines<'_>, header: &Value, log: &mut Log) -> Result<u6
                     size = 0;
                 }
             }
-            Some("end") => break row,
-            Some("missing") => {
+            Row::End(end) => break end,
+            Row::Missing { .. } => {
                 return Err(lines.invalid("cannot import an export with missing entries"));
             }
             _ => return Err(lines.invalid("unknown row type")),
@@ -194,39 +201,30 @@ fn import_log(lines: &mut Lines<'_>, header: &Value, log: &mut Log) -> Result<u6
     };
     log.append(&pending)?;
     lines.check_end(&end, Some(entries))?;
-    if mark_id.is_some() && mark.is_none() {
+    if header.snapshot.is_some() && mark.is_none() {
         return Err(lines.invalid("the export lacks the snapshot that its header refers to"));
     }
-    if end["exit"] == exit::DAMAGED {
+    if end.exit == exit::DAMAGED {
         return Err(lines.invalid("cannot import the export of a damaged log; repair it first"));
     }
-    finish(log, lines, header, mark)?;
-    if log.next_log_index() != lines.number(header, "next")? {
+    finish(log, header, mark)?;
+    if log.next_log_index() != header.next {
         return Err(lines.invalid("entries are missing"));
     }
     Ok(entries)
 }
 
 /// Writes the metadata, snapshot mark and hard state in one final batch, and syncs the log.
-fn finish(
-    log: &mut Log,
-    lines: &Lines<'_>,
-    header: &Value,
-    mark: Option<SnapshotMark>,
-) -> Result<(), Failure> {
+fn finish(log: &mut Log, header: &LogHeader, mark: Option<SnapshotMark>) -> Result<(), Failure> {
     let mut batch = Batch::new();
-    for slot in header["meta"].as_array().into_iter().flatten() {
-        let class = if slot["promise"] == true { Class::Promise } else { Class::Ordered };
-        let value = slot["base64"].as_str().and_then(number::decode_base64);
-        let value =
-            value.ok_or_else(|| lines.invalid("a metadata slot has no valid base64 value"))?;
-        batch.meta(lines.number(slot, "key")?, class, value);
+    for slot in &header.meta {
+        let class = if slot.promise { Class::Promise } else { Class::Ordered };
+        batch.meta(slot.key, class, slot.base64.0.clone());
     }
     if let Some(mark) = mark {
         batch.mark_snapshot(mark);
     }
-    let (term, commit) = (lines.number(header, "term")?, lines.number(header, "commit")?);
-    let vote = header["vote"].as_u64();
+    let LogHeader { term, vote, commit, .. } = *header;
     let hard_state = HardState { term, vote, commit };
     if hard_state != HardState::default() {
         batch.save_hard_state(hard_state);
@@ -236,14 +234,4 @@ fn finish(
     }
     log.sync()?;
     Ok(())
-}
-
-fn snapshot(
-    lines: &mut Lines<'_>,
-    row: &Value,
-    log: &Log,
-    id: Option<EntryId>,
-) -> Result<SnapshotMark, Failure> {
-    let id = id.ok_or_else(|| lines.invalid("the header does not refer to this snapshot"))?;
-    Ok(pieces(lines, row, &log.snapshots(), id)?.commit()?)
 }

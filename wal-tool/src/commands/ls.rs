@@ -6,17 +6,22 @@ use hardlog::{
     MasterKey,
     inspect::{Role, SegmentReport, SnapshotReport, VerifyOptions, VerifyReport},
 };
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::{
     base::{
         exit::{self, CommandResult},
         number,
-        out::{Format, Out},
+        out::Out,
         table::{Align, Table},
     },
     input::{keys, log_path::log_dir, options::GroupSelector, source::Source},
-    report::{advice, findings, group_text, json, mode, next},
+    report::{
+        advice, findings, group_text,
+        json::{self, ModeFields, Rows},
+        mode, next,
+    },
 };
 
 /// A sealed segment that was filled has less unused space than its length divided by this number.
@@ -41,6 +46,25 @@ pub(crate) struct Args {
     pub(crate) selector: GroupSelector,
 }
 
+/// The JSON output.
+#[derive(Serialize)]
+struct Listing<'a> {
+    schema: &'static str,
+    exit: u8,
+    verdict: String,
+    dir: String,
+    quick: bool,
+    first: Option<u64>,
+    next: Option<u64>,
+    rows: usize,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    segments: Option<&'a [Value]>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    snapshots: Option<&'a [Value]>,
+    #[serde(flatten)]
+    mode: ModeFields,
+}
+
 pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
     let source = Source::open(&args.dir)?;
     let options = VerifyOptions::new().quick(args.quick || args.snapshots).group(args.selector.key);
@@ -48,47 +72,45 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     let report = keys::verify(source.fs(), options, keys, &mut |at| out.progress(at))?;
     out.clear_progress();
     let code = report.outcome().code();
-    let rows: Vec<Value> = match args.snapshots {
-        true => listed(&report, args).map(json::snapshot).collect(),
-        false => report.segments.iter().map(|s| json::segment(s, &report)).collect(),
-    };
-    let (list, row) = match args.snapshots {
-        true => ("snapshots", "wal-tool.snapshot/1"),
-        false => ("segments", "wal-tool.segment/1"),
-    };
-    let mut object = json!({
-        "schema": "wal-tool.ls/1",
-        "exit": code,
-        "verdict": report.outcome().name().to_lowercase(),
-        "dir": args.dir.display().to_string(),
-        "quick": args.quick,
-        "first": report.summary.window.map(|(first, _)| first),
-        "next": report.summary.window.map(|(_, next)| next),
-        "rows": rows.len(),
-    });
-    mode::add_mode(&mut object, &report);
-    match out.format {
-        Format::Human => {
-            if args.snapshots {
-                snapshots(&report, args, out)?;
-            } else {
-                segments(&report, args, out)?;
-            }
-            mode::print_unchecked(&report, out)?;
-            next_command(&report, args, out)?;
-        }
-        Format::Json => {
-            object[list] = Value::Array(rows);
-            out.object(&object)?;
-        }
-        Format::Ndjson => {
-            for object in rows {
-                out.object(&json::tagged(row, object))?;
-            }
-            out.object(&object)?;
-        }
+    if !out.human() {
+        print_json(&report, args, out)?;
+        return Ok(code);
     }
+    if args.snapshots {
+        snapshots(&report, args, out)?;
+    } else {
+        segments(&report, args, out)?;
+    }
+    mode::print_unchecked(&report, out)?;
+    next_command(&report, args, out)?;
     Ok(code)
+}
+
+fn print_json(report: &VerifyReport, args: &Args, out: &mut Out) -> io::Result<()> {
+    let (schema, mut rows): (_, Rows) = if args.snapshots {
+        ("wal-tool.snapshot/1", listed(report, args).map(json::Snapshot::new).collect())
+    } else {
+        let segments = report.segments.iter().map(|it| json::Segment::new(it, report));
+        ("wal-tool.segment/1", segments.collect())
+    };
+    rows.stream(schema, out)?;
+    let (count, list) = match &rows {
+        Rows::List(list) => (list.len(), Some(&list[..])),
+        Rows::Count(count) => (*count, None),
+    };
+    out.object(&Listing {
+        schema: "wal-tool.ls/1",
+        exit: report.outcome().code(),
+        verdict: json::verdict(report.outcome()),
+        dir: args.dir.display().to_string(),
+        quick: args.quick,
+        first: report.summary.window.map(|(first, _)| first),
+        next: report.summary.window.map(|(_, next)| next),
+        rows: count,
+        segments: list.filter(|_| !args.snapshots),
+        snapshots: list.filter(|_| args.snapshots),
+        mode: ModeFields::new(report),
+    })
 }
 
 /// Returns the snapshots of the selected group, or all snapshots if no group is selected.

@@ -25,7 +25,7 @@ use crate::{
         paragraph,
         text::{dropped, warnings},
     },
-    report::advice,
+    report::{advice, json},
 };
 
 /// Copy the entries before the first damaged one to a new directory, leaving the source
@@ -94,7 +94,7 @@ fn print_result(
             "vows_doubtful": plan.vows_doubtful,
             "slots_doubtful": plan.slots_doubtful,
             "quarantined": quarantined,
-            "verdict": report.outcome().name().to_lowercase(),
+            "verdict": json::verdict(report.outcome()),
         }));
     }
     let title = out.styled(Style::Strong, &args.output.display().to_string());

@@ -15,7 +15,7 @@ use hardlog::{
     fs::disk::DiskFs,
     inspect::{Outcome, VerifyOptions},
 };
-use serde_json::json;
+use serde::Serialize;
 
 use crate::{
     base::{
@@ -30,7 +30,8 @@ use crate::{
     },
     report::{
         copy::{print_damage, print_summary, with_progress},
-        mode, next,
+        json::{self, ModeFields},
+        next,
     },
 };
 
@@ -47,19 +48,32 @@ pub(crate) struct Args {
     pub(crate) require_encrypted: bool,
 }
 
+/// The JSON output.
+#[derive(Serialize)]
+struct Restored {
+    schema: &'static str,
+    exit: u8,
+    dir: String,
+    verdict: String,
+    authenticated: bool,
+    files: usize,
+    bytes: u64,
+    #[serde(flatten)]
+    mode: ModeFields,
+}
+
 pub(crate) fn run(args: &Args, keys: &KeyFiles, out: &mut Out) -> CommandResult {
     let keys = &load_keys(args, keys)?;
     let path = args.backup.join(MANIFEST);
     let listed = manifest::read(&path)?;
     let staged = StagedDir::new(&args.dir)?;
     let from = DiskFs::new(args.backup.join(FILES));
-    let total = listed["files"].as_array().into_iter().flatten();
-    let total = total.filter_map(|file| file["len"].as_u64()).fold(0, u64::saturating_add);
+    let total = listed.files().iter().map(|file| file.len).fold(0, u64::saturating_add);
     let mut backup =
         with_progress(total, out, |step| restore(&from, &DiskFs::new(staged.path()), step))?;
     let identity = |file: CopiedFile| (file.name, file.dir, file.len, file.crc);
     let copied: BTreeSet<_> = backup.files.iter().cloned().map(identity).collect();
-    let wanted: BTreeSet<_> = manifest::files(&listed).into_iter().map(identity).collect();
+    let wanted: BTreeSet<_> = listed.files().into_iter().map(identity).collect();
     if let Some((name, ..)) = copied.symmetric_difference(&wanted).next() {
         return Err(Failure::Damaged(format!(
             "the backup has changed since it was made: {name} does not match {}; nothing was \
@@ -75,9 +89,8 @@ pub(crate) fn run(args: &Args, keys: &KeyFiles, out: &mut Out) -> CommandResult 
     }
     let report = &backup.report;
     // An earlier release could leave the evidence of damage out of the copy.
-    let was_damaged = listed["verdict"] == Outcome::Damaged.name().to_lowercase();
     let outcome = match report.outcome_as_copy() {
-        Outcome::Clean | Outcome::Heals if was_damaged => Outcome::Damaged,
+        Outcome::Clean | Outcome::Heals if listed.was_damaged() => Outcome::Damaged,
         outcome => outcome,
     };
     let code = outcome.code();
@@ -98,17 +111,16 @@ pub(crate) fn run(args: &Args, keys: &KeyFiles, out: &mut Out) -> CommandResult 
         out.line("  cluster runs, do not start it under its old id: add a new node instead.")?;
         out.line("  If the log is from hardlog-kv, `hardlog-kv restore` starts a new cluster.")?;
     } else {
-        let mut object = json!({
-            "schema": "wal-tool.restore/1",
-            "exit": code,
-            "dir": args.dir.display().to_string(),
-            "verdict": outcome.name().to_lowercase(),
-            "authenticated": is_authenticated,
-            "files": backup.files.len(),
-            "bytes": backup.bytes(),
-        });
-        mode::add_mode(&mut object, report);
-        out.object(&object)?;
+        out.object(&Restored {
+            schema: "wal-tool.restore/1",
+            exit: code,
+            dir: args.dir.display().to_string(),
+            verdict: json::verdict(outcome),
+            authenticated: is_authenticated,
+            files: backup.files.len(),
+            bytes: backup.bytes(),
+            mode: ModeFields::new(report),
+        })?;
     }
     Ok(code)
 }

@@ -18,7 +18,8 @@ use hardlog::{
     layout::snapshot_name,
     snapshot::{SnapshotInfo, SnapshotStore},
 };
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 
 use crate::{
     base::{
@@ -35,7 +36,9 @@ use crate::{
         source::store,
     },
     report::{
-        findings, json, mode, next,
+        findings,
+        json::{self, ModeFields, Rows},
+        mode, next,
         snapshot_file::{self, PREVIEW_LEN, format_preview},
     },
 };
@@ -212,7 +215,7 @@ fn show(args: &SnapshotArgs, keys: &[MasterKey], out: &mut Out) -> CommandResult
             "exit": code,
             "dir": args.dir.display().to_string(),
             "file": file,
-            "id": json::id(&info.id),
+            "id": json::Id::from(info.id),
             "marked": marked,
             "bytes": info.file_len,
             "payload_bytes": info.mark.map(|_| info.len),
@@ -270,6 +273,19 @@ fn concerns(finding: &Finding, listed: &[&SnapshotReport], all: bool) -> bool {
     is_listed || (all && name.ends_with(".snap"))
 }
 
+/// The JSON output of `snapshot verify`.
+#[derive(Serialize)]
+struct Verified {
+    schema: &'static str,
+    exit: u8,
+    dir: String,
+    verdict: String,
+    snapshots: Rows,
+    findings: Rows,
+    #[serde(flatten)]
+    mode: ModeFields,
+}
+
 fn check(args: &SnapshotArgs, keys: &[MasterKey], out: &mut Out) -> CommandResult {
     let fs = DiskFs::new(&args.dir);
     let key = args.selector.key;
@@ -299,17 +315,15 @@ fn check(args: &SnapshotArgs, keys: &[MasterKey], out: &mut Out) -> CommandResul
         Some(Severity::Note) | None => (CLEAN, "CLEAN", Style::Good),
     };
     if out.format != Format::Human {
-        let list = |all: Vec<Value>| Value::Array(all);
-        let mut object = json!({
-            "schema": "wal-tool.snapshot.verify/1",
-            "exit": code,
-            "dir": args.dir.display().to_string(),
-            "verdict": verdict.to_lowercase(),
-            "snapshots": list(rows.iter().map(|row| json::snapshot(row)).collect()),
-            "findings": list(found.iter().map(|f| json::finding(f, &args.dir)).collect()),
-        });
-        mode::add_mode(&mut object, &report);
-        out.object(&object)?;
+        out.object(&Verified {
+            schema: "wal-tool.snapshot.verify/1",
+            exit: code,
+            dir: args.dir.display().to_string(),
+            verdict: verdict.to_lowercase(),
+            snapshots: rows.iter().map(|row| json::Snapshot::new(row)).collect(),
+            findings: found.iter().map(|it| json::Finding::new(it, &args.dir)).collect(),
+            mode: ModeFields::new(&report),
+        })?;
         return Ok(code);
     }
     for row in rows.iter().filter(|row| row.sound) {

@@ -3,6 +3,7 @@
 use std::{io, path::PathBuf};
 
 use hardlog::inspect::{self, Count, Stats, VerifyReport};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::{
@@ -13,7 +14,11 @@ use crate::{
         table::{Align, Table, bar},
     },
     input::{log_path::log_dir, options::GroupSelector, source::Source},
-    report::{group_text, hard_state, json, mode, next},
+    report::{
+        group_text, hard_state,
+        json::{ModeFields, Rows},
+        mode, next,
+    },
 };
 
 /// Number of recent terms listed in text output. Older terms are summed in one row.
@@ -27,6 +32,25 @@ pub(crate) struct Args {
     pub(crate) dir: PathBuf,
     #[command(flatten)]
     pub(crate) selector: GroupSelector,
+}
+
+/// The JSON output.
+#[derive(Serialize)]
+struct Totals {
+    schema: &'static str,
+    exit: u8,
+    dir: String,
+    terms: Rows,
+    older_terms: Value,
+    kinds: Rows,
+    sizes: Rows,
+    dropped: u64,
+    damage: u64,
+    batch_bytes: u64,
+    uncompressed_batch_bytes: u64,
+    trims: Rows,
+    #[serde(flatten)]
+    mode: ModeFields,
 }
 
 pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
@@ -49,38 +73,27 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
         }
         return Ok(code);
     }
-    let sizes = stats.sizes.iter().map(|(bits, count)| (json!(below(*bits)), *count));
-    let mut summary = json!({
-        "schema": "wal-tool.stats/1",
-        "exit": code,
-        "dir": args.dir.display().to_string(),
-        "terms": rows("term", stats.terms.iter().map(|(term, count)| (json!(term), *count))),
-        "older_terms": object(stats.older_terms),
-        "kinds": rows("kind", stats.kinds.iter().map(|(kind, count)| (json!(kind), *count))),
-        "sizes": rows("below", sizes),
-        "dropped": stats.dropped,
-        "damage": stats.damage,
-        "batch_bytes": stats.batch_bytes(),
-        "uncompressed_batch_bytes": stats.uncompressed_batch_bytes,
-        "trims": trims(&report).into_iter().map(|trim| trim.object()).collect::<Vec<_>>(),
-    });
-    mode::add_mode(&mut summary, &report);
-    if out.format == Format::Ndjson {
-        for (list, name) in
-            [("terms", "term"), ("kinds", "kind"), ("sizes", "size"), ("trims", "trim")]
-        {
-            for row in summary[list].as_array().into_iter().flatten() {
-                out.object(&json::tagged(&format!("wal-tool.stats.{name}/1"), row.clone()))?;
-            }
-        }
-        let mut closing = summary;
-        for list in ["terms", "kinds", "sizes", "trims"] {
-            closing[list] = json!(closing[list].as_array().map_or(0, Vec::len));
-        }
-        out.object(&closing)?;
-        return Ok(code);
-    }
-    out.object(&summary)?;
+    let sizes = stats.sizes.iter().map(|(bits, count)| (below(*bits), count));
+    let mut totals = Totals {
+        schema: "wal-tool.stats/1",
+        exit: code,
+        dir: args.dir.display().to_string(),
+        terms: rows("term", stats.terms.iter()),
+        older_terms: json!({ "count": stats.older_terms.count, "bytes": stats.older_terms.bytes }),
+        kinds: rows("kind", stats.kinds.iter()),
+        sizes: rows("below", sizes),
+        dropped: stats.dropped,
+        damage: stats.damage,
+        batch_bytes: stats.batch_bytes(),
+        uncompressed_batch_bytes: stats.uncompressed_batch_bytes,
+        trims: trims(&report).into_iter().collect(),
+        mode: ModeFields::new(&report),
+    };
+    totals.terms.stream("wal-tool.stats.term/1", out)?;
+    totals.kinds.stream("wal-tool.stats.kind/1", out)?;
+    totals.sizes.stream("wal-tool.stats.size/1", out)?;
+    totals.trims.stream("wal-tool.stats.trim/1", out)?;
+    out.object(&totals)?;
     Ok(code)
 }
 
@@ -100,17 +113,9 @@ fn describe_compression(stats: &Stats) -> Option<String> {
     })
 }
 
-fn object(count: Count) -> Value {
-    json!({ "count": count.count, "bytes": count.bytes })
-}
-
-fn rows(key: &str, all: impl Iterator<Item = (Value, Count)>) -> Vec<Value> {
-    let row = |(name, count): (Value, Count)| {
-        let mut row = object(count);
-        row[key] = name;
-        row
-    };
-    all.map(row).collect()
+/// Returns a row for each value of the field `key`.
+fn rows<'a, T: Serialize>(key: &str, all: impl Iterator<Item = (T, &'a Count)>) -> Rows {
+    all.map(|(name, it)| json!({ key: name, "count": it.count, "bytes": it.bytes })).collect()
 }
 
 /// Returns the exclusive upper bound of a size histogram bucket, in bytes.
@@ -119,18 +124,12 @@ fn below(bits: u32) -> u64 {
 }
 
 /// The space that a trim would free.
+#[derive(Serialize)]
 struct Trim {
     up_to: &'static str,
     before: u64,
     segments: usize,
     bytes: u64,
-}
-
-impl Trim {
-    fn object(&self) -> Value {
-        let Self { up_to, before, segments, bytes } = *self;
-        json!({ "up_to": up_to, "before": before, "segments": segments, "bytes": bytes })
-    }
 }
 
 fn trims(report: &VerifyReport) -> Vec<Trim> {

@@ -12,7 +12,8 @@ use hardlog::{
     fs::{Dir, Fs, LockState, holder_for_people},
     inspect::{self, Finding, Inventory, Outcome, Role, Severity, VerifyOptions, VerifyReport},
 };
-use serde_json::json;
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::{
     base::{
@@ -35,6 +36,23 @@ pub(crate) struct Args {
     pub(crate) dir: PathBuf,
     #[command(flatten)]
     pub(crate) selector: GroupSelector,
+}
+
+/// The JSON output.
+#[derive(Serialize)]
+struct Status<'a> {
+    #[serde(flatten)]
+    report: json::Report<'a>,
+    adapter: Value,
+    lacks: usize,
+    free_bytes: Option<u64>,
+    free_bytes_snapshots: Option<u64>,
+    directory_bytes: u64,
+    needed_bytes: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    out_of_inodes: Option<bool>,
+    quarantined: usize,
+    temporary: usize,
 }
 
 pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
@@ -63,21 +81,18 @@ pub(super) fn summarize(
     if out.format == Format::Human {
         human(&report, &found, &free, dir, out)?;
     } else {
-        let mut object = json::report("wal-tool.status/1", &report, dir);
-        if let Some(fields) = object.as_object_mut() {
-            fields.insert("adapter".to_owned(), hard_state::adapter_json(&report.summary));
-            fields.insert("lacks".to_owned(), json!(faulty_findings(&report).count()));
-            fields.insert("free_bytes".to_owned(), json!(free.log));
-            fields.insert("free_bytes_snapshots".to_owned(), json!(free.snapshots));
-            fields.insert("directory_bytes".to_owned(), json!(free.used));
-            fields.insert("needed_bytes".to_owned(), json!(free.needed));
-            if free.is_out_of_inodes {
-                fields.insert("out_of_inodes".to_owned(), json!(true));
-            }
-            fields.insert("quarantined".to_owned(), json!(found.quarantined.len()));
-            fields.insert("temporary".to_owned(), json!(found.temporary.len()));
-        }
-        out.object(&object)?;
+        out.object(&Status {
+            report: json::Report::new("wal-tool.status/1", &report, dir),
+            adapter: hard_state::adapter_json(&report.summary),
+            lacks: faulty_findings(&report).count(),
+            free_bytes: free.log,
+            free_bytes_snapshots: free.snapshots,
+            directory_bytes: free.used,
+            needed_bytes: free.needed,
+            out_of_inodes: free.is_out_of_inodes.then_some(true),
+            quarantined: found.quarantined.len(),
+            temporary: found.temporary.len(),
+        })?;
     }
     Ok(report.outcome().code())
 }

@@ -13,7 +13,8 @@ use hardlog::{
 use hardlog_adapter_core::key_values::{
     Header, OWNER_SLOT, Record, UnreadableEntries, digest, join_head,
 };
-use serde_json::{Value as Json, json};
+use serde::Serialize;
+use serde_json::json;
 
 use crate::{
     base::{
@@ -27,6 +28,7 @@ use crate::{
         source::{Source, in_order, pin_briefly},
     },
     report::{
+        json::Tagged,
         next,
         payload::{self, Encoding},
     },
@@ -54,8 +56,18 @@ struct Listing {
     region_count: u64,
     value_count: u64,
     /// The rows of a single JSON object.
-    rows: Vec<Json>,
+    rows: Vec<KeyValue>,
     damaged: Vec<u64>,
+}
+
+/// One key of a region in the JSON output.
+#[derive(Serialize)]
+struct KeyValue {
+    region: u64,
+    key: String,
+    len: usize,
+    #[serde(flatten)]
+    value: Option<payload::Field>,
 }
 
 pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
@@ -218,14 +230,14 @@ impl Listing {
                 out.line(format!("  \"{}\"  {len}  {shown}", number::text(key)).trim_end())?;
                 continue;
             }
-            let mut row =
-                json!({ "region": region, "key": number::base64(key), "len": value.len() });
-            if let Some((name, text)) = payload::json_field(args.value, value) {
-                row[name] = Json::String(text);
-            }
+            let row = KeyValue {
+                region,
+                key: number::base64(key),
+                len: value.len(),
+                value: payload::Field::new(args.value, value),
+            };
             if out.format == Format::Ndjson {
-                row["schema"] = json!("wal-tool.value/1");
-                out.object(&row)?;
+                out.object(&Tagged { schema: "wal-tool.value/1", fields: row })?;
             } else {
                 self.rows.push(row);
             }
@@ -241,7 +253,7 @@ impl Listing {
                 "exit": code,
                 "dir": args.dir.display().to_string(),
                 "regions": self.region_count,
-                "values": if is_stream { json!(self.value_count) } else { Json::Array(self.rows) },
+                "values": if is_stream { json!(self.value_count) } else { json!(self.rows) },
                 "damaged": self.damaged,
             }));
         }

@@ -12,13 +12,12 @@ use hardlog::{
         Advice, Code, Finding, Outcome, Role, SegmentReport, Severity, VerifyOptions, VerifyReport,
     },
 };
-use serde_json::json;
 
 use crate::{
     base::{
         exit::CommandResult,
         number,
-        out::{Format, Out, Style},
+        out::{Out, Style},
     },
     input::{
         keys,
@@ -68,30 +67,10 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
 
 /// Prints a verification report in the requested format.
 pub(crate) fn show(report: &VerifyReport, dir: &Path, out: &mut Out) -> CommandResult {
-    match out.format {
-        Format::Human => human(report, dir, out)?,
-        Format::Json => out.object(&json::report("wal-tool.verify/1", report, dir))?,
-        Format::Ndjson => {
-            for segment in &report.segments {
-                let row = json::segment(segment, report);
-                out.object(&json::tagged("wal-tool.segment/1", row))?;
-            }
-            for snapshot in &report.snapshots {
-                out.object(&json::tagged("wal-tool.snapshot/1", json::snapshot(snapshot)))?;
-            }
-            for finding in &report.findings {
-                let row = json::finding(finding, dir);
-                out.object(&json::tagged("wal-tool.finding/1", row))?;
-            }
-            let mut summary = json::report("wal-tool.verify/1", report, dir);
-            if let Some(fields) = summary.as_object_mut() {
-                for list in ["segments", "snapshots", "findings"] {
-                    let count = fields.get(list).and_then(|v| v.as_array()).map_or(0, Vec::len);
-                    fields.insert(list.to_owned(), json!(count));
-                }
-            }
-            out.object(&summary)?;
-        }
+    if out.human() {
+        human(report, dir, out)?;
+    } else {
+        json::Report::new("wal-tool.verify/1", report, dir).print(out)?;
     }
     Ok(report.outcome().code())
 }

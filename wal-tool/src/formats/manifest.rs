@@ -10,38 +10,83 @@
 use std::{fs, path::Path};
 
 use hardlog::{
-    backup::{CopiedFile, location::MANIFEST},
+    backup::{Backup, CopiedFile, location::MANIFEST},
     fs::{Access, Dir, Fs, disk::DiskFs},
+    inspect::Outcome,
 };
-use serde_json::{Value, json};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
 
-use crate::base::exit::Failure;
+use crate::{
+    base::{exit::Failure, out::to_json},
+    report::json::{self, Crc, Tagged},
+};
 
 /// Maximum size of a manifest, in bytes.
 const MANIFEST_MAX: u64 = 256 << 20;
 
-pub(crate) fn file(file: &CopiedFile) -> Value {
-    json!({
-        "dir": file.dir.name(),
-        "name": file.name,
-        "len": file.len,
-        "crc": format!("{:08x}", file.crc),
-    })
+const SCHEMA: &str = "wal-tool.manifest/1";
+
+/// The contents of a manifest.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Manifest {
+    /// The id of the log.
+    log: Option<String>,
+    /// The state of the log when it was copied.
+    #[serde(default)]
+    verdict: String,
+    /// A malformed row is skipped, so that its file counts as changed.
+    #[serde(default, deserialize_with = "well_formed")]
+    files: Vec<FileRow>,
 }
 
-/// Returns the files listed in a manifest, skipping malformed rows.
-pub(crate) fn files(manifest: &Value) -> Vec<CopiedFile> {
-    let file = |row: &Value| {
-        let dir = Dir::ALL.into_iter().find(|dir| row["dir"] == dir.name())?;
-        let crc = u32::from_str_radix(row["crc"].as_str()?, 16).ok()?;
-        Some(CopiedFile::new(dir, row["name"].as_str()?, row["len"].as_u64()?, crc))
-    };
-    manifest["files"].as_array().into_iter().flatten().filter_map(file).collect()
+#[derive(Serialize, Deserialize)]
+struct FileRow {
+    dir: String,
+    name: String,
+    len: u64,
+    crc: Crc,
 }
 
-pub(crate) fn write(dir: &Path, manifest: &Value) -> Result<(), Failure> {
+fn well_formed<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<FileRow>, D::Error> {
+    let rows = Value::deserialize(deserializer)?;
+    let rows = rows.as_array().into_iter().flatten();
+    Ok(rows.filter_map(|row| FileRow::deserialize(row).ok()).collect())
+}
+
+impl Manifest {
+    pub(crate) fn new(backup: &Backup) -> Self {
+        let row = |file: &CopiedFile| FileRow {
+            dir: file.dir.name().to_owned(),
+            name: file.name.clone(),
+            len: file.len,
+            crc: Crc(file.crc),
+        };
+        Self {
+            log: backup.report.summary.log_id.map(|id| id.to_string()),
+            verdict: json::verdict(backup.report.outcome_as_copy()),
+            files: backup.files.iter().map(row).collect(),
+        }
+    }
+
+    pub(crate) fn files(&self) -> Vec<CopiedFile> {
+        let file = |row: &FileRow| {
+            let dir = Dir::ALL.into_iter().find(|dir| row.dir == dir.name())?;
+            Some(CopiedFile::new(dir, &row.name, row.len, row.crc.0))
+        };
+        self.files.iter().filter_map(file).collect()
+    }
+
+    /// Returns whether the log was damaged when it was copied.
+    pub(crate) fn was_damaged(&self) -> bool {
+        self.verdict == json::verdict(Outcome::Damaged)
+    }
+}
+
+/// Writes the manifest of the backup in `dir`, and reads it back.
+pub(crate) fn write(dir: &Path, manifest: &Manifest) -> Result<(), Failure> {
     let path = &dir.join(MANIFEST);
-    let text = format!("{manifest:#}\n");
+    let text = format!("{:#}\n", to_json(&Tagged { schema: SCHEMA, fields: manifest }));
     let failed = |e| Failure::Io(format!("write {}: {e}", path.display()));
     // The engine gives the file the owner of its directory.
     let to = DiskFs::new(dir).create(Dir::Root, MANIFEST).map_err(failed)?;
@@ -68,7 +113,7 @@ pub(crate) fn write(dir: &Path, manifest: &Value) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(crate) fn read(path: &Path) -> Result<Value, Failure> {
+pub(crate) fn read(path: &Path) -> Result<Manifest, Failure> {
     let failed = |e: &dyn std::fmt::Display| Failure::Io(format!("read {}: {e}", path.display()));
     let found = fs::symlink_metadata(path).map_err(|e| failed(&e))?;
     if !found.is_file() || found.len() > MANIFEST_MAX {
@@ -76,8 +121,8 @@ pub(crate) fn read(path: &Path) -> Result<Value, Failure> {
     }
     let text = fs::read(path).map_err(|e| failed(&e))?;
     let manifest: Value = serde_json::from_slice(&text).map_err(|e| failed(&e))?;
-    if manifest["schema"] != "wal-tool.manifest/1" {
+    if manifest["schema"] != SCHEMA {
         return Err(failed(&"not a backup manifest, or an unsupported version of one"));
     }
-    Ok(manifest)
+    Manifest::deserialize(manifest).map_err(|e| failed(&e))
 }

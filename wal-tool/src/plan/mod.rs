@@ -28,7 +28,7 @@ use hardlog::{
     repair::{self, ApplyOptions, Plan, RepairOptions, RepairRequest, Step},
 };
 
-use self::object::object;
+use self::object::PlanObject;
 use crate::{
     base::{
         exit::{CommandResult, Failure},
@@ -168,7 +168,8 @@ fn show(
     out: &mut Out,
 ) -> Result<(), Failure> {
     if !out.human() {
-        return Ok(out.object(&object(plan, command.dir))?);
+        let object = PlanObject::new("wal-tool.plan/1", plan, plan.outcome, command.dir);
+        return Ok(out.object(&object)?);
     }
     let mut report = None;
     // A plan describes the recorded loss only of a log that it rebuilds.

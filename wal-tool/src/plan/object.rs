@@ -2,10 +2,82 @@
 
 use std::path::Path;
 
-use hardlog::repair::{GroupOutcome, GroupPlan, Loss, Plan};
+use hardlog::{
+    inspect::Outcome,
+    repair::{GroupOutcome, GroupPlan, Loss, Plan},
+};
+use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::report::json;
+use crate::report::json::{self, Rows};
+
+/// A plan, before or after it is applied.
+#[derive(Serialize)]
+pub(super) struct PlanObject<'a> {
+    schema: &'static str,
+    exit: u8,
+    verdict: String,
+    dir: String,
+    digest: &'a str,
+    steps: Vec<String>,
+    hopeless: Option<&'a str>,
+    before: Option<Value>,
+    after: Option<Value>,
+    commit: u64,
+    loss: Option<Value>,
+    trimmed: Option<Value>,
+    accept_loss: Option<String>,
+    unproven: Option<u64>,
+    maybe_lost: Option<u64>,
+    data_loss: Option<&'static str>,
+    vows_doubtful: bool,
+    slots_doubtful: bool,
+    ways_out: Vec<&'a str>,
+    bytes: u64,
+    findings: Rows,
+    #[serde(flatten)]
+    groups: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replaced_from: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    differing_entries: Option<u64>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    replica_only_groups: &'a [u64],
+}
+
+impl<'a> PlanObject<'a> {
+    /// `outcome` is that of the log as it is now.
+    pub(super) fn new(schema: &'static str, plan: &'a Plan, outcome: Outcome, dir: &Path) -> Self {
+        let groups: Vec<Value> = plan.groups.iter().map(group).collect();
+        Self {
+            schema,
+            exit: outcome.code(),
+            verdict: json::verdict(outcome),
+            dir: dir.display().to_string(),
+            digest: &plan.digest,
+            steps: plan.steps.iter().map(ToString::to_string).collect(),
+            hopeless: plan.hopeless.as_deref(),
+            before: plan.before.map(window),
+            after: plan.after.map(window),
+            commit: plan.commit,
+            loss: plan.loss.as_ref().map(loss),
+            trimmed: plan.trimmed.as_ref().map(loss),
+            accept_loss: plan.to_accept().map(Loss::range),
+            unproven: plan.unproven,
+            maybe_lost: plan.maybe_lost,
+            data_loss: plan.data_loss.map(json::loss_name),
+            vows_doubtful: plan.vows_doubtful,
+            slots_doubtful: plan.slots_doubtful,
+            ways_out: plan.next_steps(),
+            bytes: plan.bytes,
+            findings: plan.findings.iter().map(|it| json::Finding::new(it, dir)).collect(),
+            groups: (!groups.is_empty()).then(|| json!({ "groups": groups, "group": plan.group })),
+            replaced_from: plan.replaced_from,
+            differing_entries: Some(plan.differing_entries).filter(|count| *count > 0),
+            replica_only_groups: &plan.replica_only_groups,
+        }
+    }
+}
 
 const fn fate(fate: GroupOutcome) -> &'static str {
     match fate {
@@ -25,59 +97,20 @@ fn loss(loss: &Loss) -> Value {
     })
 }
 
-pub(super) fn object(plan: &Plan, dir: &Path) -> Value {
-    let window = |window: Option<(u64, u64)>| {
-        window.map(|(first, next)| json!({ "first": first, "next": next }))
-    };
-    let group = |group: &GroupPlan| {
-        let range = window(Some(group.window));
-        json!({
-            "key": group.key,
-            "fate": fate(group.fate),
-            "window": range,
-            "rebuilt": group.rebuilt,
-            "obstacle": group.obstacle.map(|obstacle| obstacle.to_string()),
-            "trimmed": group.trimmed.as_ref().map(loss),
-            "data_loss": group.data_loss.map(json::loss_name),
-            "slots_doubtful": group.slots_doubtful,
-            "replaced_from": group.replaced_from,
-        })
-    };
-    let mut object = json!({
-        "schema": "wal-tool.plan/1",
-        "exit": plan.outcome.code(),
-        "verdict": plan.outcome.name().to_lowercase(),
-        "dir": dir.display().to_string(),
-        "digest": plan.digest,
-        "steps": plan.steps.iter().map(ToString::to_string).collect::<Vec<_>>(),
-        "hopeless": plan.hopeless,
-        "before": window(plan.before),
-        "after": window(plan.after),
-        "commit": plan.commit,
-        "loss": plan.loss.as_ref().map(loss),
-        "trimmed": plan.trimmed.as_ref().map(loss),
-        "accept_loss": plan.to_accept().map(Loss::range),
-        "unproven": plan.unproven,
-        "maybe_lost": plan.maybe_lost,
-        "data_loss": plan.data_loss.map(json::loss_name),
-        "vows_doubtful": plan.vows_doubtful,
-        "slots_doubtful": plan.slots_doubtful,
-        "ways_out": plan.next_steps(),
-        "bytes": plan.bytes,
-        "findings": plan.findings.iter().map(|f| json::finding(f, dir)).collect::<Vec<_>>(),
-    });
-    if !plan.groups.is_empty() {
-        object["groups"] = plan.groups.iter().map(group).collect();
-        object["group"] = json!(plan.group);
-    }
-    if let Some(from) = plan.replaced_from {
-        object["replaced_from"] = json!(from);
-    }
-    if plan.differing_entries > 0 {
-        object["differing_entries"] = json!(plan.differing_entries);
-    }
-    if !plan.replica_only_groups.is_empty() {
-        object["replica_only_groups"] = json!(plan.replica_only_groups);
-    }
-    object
+fn window((first, next): (u64, u64)) -> Value {
+    json!({ "first": first, "next": next })
+}
+
+fn group(group: &GroupPlan) -> Value {
+    json!({
+        "key": group.key,
+        "fate": fate(group.fate),
+        "window": window(group.window),
+        "rebuilt": group.rebuilt,
+        "obstacle": group.obstacle.map(|obstacle| obstacle.to_string()),
+        "trimmed": group.trimmed.as_ref().map(loss),
+        "data_loss": group.data_loss.map(json::loss_name),
+        "slots_doubtful": group.slots_doubtful,
+        "replaced_from": group.replaced_from,
+    })
 }

@@ -7,10 +7,10 @@ use hardlog::{
     inspect::{Advice, VerifyReport},
     repair::{Applied, Plan},
 };
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::{
-    object::object,
+    object::PlanObject,
     summary,
     text::{describe_empty, losses, print_options, print_recorded_loss},
 };
@@ -18,6 +18,15 @@ use crate::{
     base::out::{Format, Out, Style},
     report::{advice, group_text, next},
 };
+
+/// The JSON output.
+#[derive(Serialize)]
+struct Repaired<'a> {
+    #[serde(flatten)]
+    plan: PlanObject<'a>,
+    advice: &'static str,
+    backup: Option<String>,
+}
 
 pub(super) fn print_applied(
     applied: &Applied,
@@ -27,14 +36,11 @@ pub(super) fn print_applied(
 ) -> io::Result<()> {
     let Applied { plan, report, .. } = applied;
     if out.format != Format::Human {
-        let mut object = object(plan, dir);
-        object["schema"] = json!("wal-tool.repaired/1");
-        object["exit"] = json!(report.outcome().code());
-        object["verdict"] = json!(report.outcome().name().to_lowercase());
-        object["advice"] = json!(advice::name(advice_after(plan, report)));
-        object["backup"] =
-            if plan.is_empty() { Value::Null } else { json!(backup.display().to_string()) };
-        return out.object(&object);
+        return out.object(&Repaired {
+            plan: PlanObject::new("wal-tool.repaired/1", plan, report.outcome(), dir),
+            advice: advice::name(advice_after(plan, report)),
+            backup: (!plan.is_empty()).then(|| backup.display().to_string()),
+        });
     }
     if plan.is_empty() {
         out.line(&describe_empty(plan))?;

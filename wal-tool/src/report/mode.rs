@@ -3,7 +3,6 @@
 use std::io;
 
 use hardlog::{Mode, inspect::VerifyReport};
-use serde_json::{Value, json};
 
 use crate::base::out::Out;
 
@@ -29,19 +28,4 @@ pub(crate) fn print_cached(report: &VerifyReport, out: &mut Out) -> io::Result<(
         out.line("  cached: no direct reads on this system; damage under cached pages is missed")?;
     }
     Ok(())
-}
-
-/// Adds the mode of a compressed or encrypted directory to a JSON object, and the limits of the
-/// verification.
-pub(crate) fn add_mode(object: &mut Value, report: &VerifyReport) {
-    if report.cached {
-        object["cached"] = json!(true);
-    }
-    if report.mode != Mode::Plain {
-        object["mode"] = json!(report.mode.to_string());
-    }
-    if let Some(id) = report.key_id {
-        object["key_id"] = json!(id.to_string());
-        object["unauthenticated"] = json!(report.unauthenticated);
-    }
 }

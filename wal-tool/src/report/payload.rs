@@ -1,6 +1,7 @@
 //! Shows payloads in the encoding that `--value` selects.
 
 use clap::ValueEnum;
+use serde::Serialize;
 
 use crate::base::number;
 
@@ -38,15 +39,23 @@ pub(crate) fn text(requested: Encoding, payload: &[u8]) -> String {
     String::from_utf8(line).expect("every payload encoding produces UTF-8")
 }
 
-/// Returns the JSON field name and value for a payload, or `None` if it is omitted.
-pub(crate) fn json_field(
-    value: Option<Encoding>,
-    payload: &[u8],
-) -> Option<(&'static str, String)> {
-    match value.unwrap_or(Encoding::Base64) {
-        Encoding::None => None,
-        Encoding::Utf8 => Some(("utf8", String::from_utf8_lossy(payload).into_owned())),
-        Encoding::Hex => Some(("hex", number::hex(payload))),
-        Encoding::Base64 => Some(("base64", number::base64(payload))),
+/// A payload in JSON: one field that is named after its encoding.
+#[derive(Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Field {
+    Utf8(String),
+    Hex(String),
+    Base64(String),
+}
+
+impl Field {
+    /// Returns `None` if the payload is omitted.
+    pub(crate) fn new(requested: Option<Encoding>, payload: &[u8]) -> Option<Self> {
+        match requested.unwrap_or(Encoding::Base64) {
+            Encoding::None => None,
+            Encoding::Utf8 => Some(Self::Utf8(String::from_utf8_lossy(payload).into_owned())),
+            Encoding::Hex => Some(Self::Hex(number::hex(payload))),
+            Encoding::Base64 => Some(Self::Base64(number::base64(payload))),
+        }
     }
 }

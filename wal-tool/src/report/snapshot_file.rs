@@ -36,7 +36,7 @@ pub(crate) fn show(path: &Path, keys: &[MasterKey], out: &mut Out) -> CommandRes
             "exit": CLEAN,
             "dir": path.display().to_string(),
             "file": title(path),
-            "id": json::id(&id),
+            "id": json::Id::from(id),
             "marked": false,
             "bytes": len,
             "payload_bytes": reader.len(),
@@ -72,7 +72,7 @@ pub(crate) fn verify(path: &Path, keys: &[MasterKey], out: &mut Out) -> CommandR
             "verdict": "clean",
             "cached": true,
             "snapshots": [{
-                "id": json::id(&id),
+                "id": json::Id::from(id),
                 "bytes": len,
                 "payload_bytes": reader.len(),
                 "marked": false,

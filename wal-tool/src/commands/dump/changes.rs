@@ -3,9 +3,13 @@
 use std::path::Path;
 
 use hardlog::inspect::{ChangeRow, DumpRow};
+use serde::Serialize;
 use serde_json::{Value as Json, json};
 
-use crate::{base::number, report::json};
+use crate::{
+    base::{number, out::to_json},
+    report::json,
+};
 
 pub(super) fn describe_change(change: &ChangeRow) -> String {
     match change {
@@ -43,6 +47,22 @@ pub(super) fn describe_change(change: &ChangeRow) -> String {
     }
 }
 
+/// A row with the location of its batch.
+#[derive(Serialize)]
+struct Located {
+    segment: u64,
+    offset: u64,
+    #[serde(flatten)]
+    change: Json,
+}
+
+#[derive(Serialize)]
+#[serde(tag = "row", rename = "damage")]
+struct Damage<'a> {
+    #[serde(flatten)]
+    finding: json::Finding<'a>,
+}
+
 pub(super) fn as_json(row: &DumpRow<'_>, dir: &Path) -> Json {
     match row {
         DumpRow::Batch(batch) => json!({
@@ -54,22 +74,11 @@ pub(super) fn as_json(row: &DumpRow<'_>, dir: &Path) -> Json {
             "durable": batch.durable,
             "sound": batch.sound,
         }),
-        DumpRow::Change(segment, offset, change) => {
-            let mut object = change_json(change);
-            if let Some(fields) = object.as_object_mut() {
-                fields.insert("segment".to_owned(), json!(segment));
-                fields.insert("offset".to_owned(), json!(offset));
-            }
-            object
+        &DumpRow::Change(segment, offset, change) => {
+            to_json(&Located { segment, offset, change: change_json(&change) })
         }
+        DumpRow::Damage(finding) => to_json(&Damage { finding: json::Finding::new(finding, dir) }),
         // Entries are formatted by `Printer::entry_json`.
-        DumpRow::Damage(finding) => {
-            let mut object = json::finding(finding, dir);
-            if let Some(fields) = object.as_object_mut() {
-                fields.insert("row".to_owned(), json!("damage"));
-            }
-            object
-        }
         _ => json!({ "row": "unknown" }),
     }
 }
@@ -87,11 +96,11 @@ fn change_json(change: &ChangeRow) -> Json {
         ChangeRow::Reset(first) => json!({ "row": "reset", "first": first }),
         ChangeRow::SnapshotMark(mark) => json!({
             "row": "snapshot mark",
-            "id": json::id(&mark.id),
+            "id": json::Id::from(mark.id),
             "size": mark.size,
             "crc": format!("{:08x}", mark.crc),
         }),
-        ChangeRow::Refill(id) => json!({ "row": "refill", "id": json::id(id) }),
+        ChangeRow::Refill(id) => json!({ "row": "refill", "id": json::Id::from(*id) }),
         ChangeRow::AcknowledgeLoss => json!({ "row": "loss acknowledged" }),
         ChangeRow::Created(first) => json!({ "row": "created", "first": first }),
         ChangeRow::Destroyed => json!({ "row": "destroyed" }),

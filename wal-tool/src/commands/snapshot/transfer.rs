@@ -1,12 +1,5 @@
 //! `snapshot export` and `snapshot import`, which use the same line format as `export`.
 //!
-//! ```text
-//!   "header"     id of the last entry that the snapshot covers
-//!   "snapshot"   payload length and application metadata
-//!   "piece"      one row for each chunk of the payload
-//!   "end"        checksum of all preceding bytes
-//! ```
-//!
 //! Importing into a missing or empty directory creates a log that starts after the snapshot.
 //!
 //! INVARIANT: an existing log accepts a snapshot only if the log itself shows that they share a
@@ -15,7 +8,7 @@
 
 use std::{
     fs,
-    io::{Read, Write},
+    io::Write,
     ops::ControlFlow,
     path::{Path, PathBuf},
 };
@@ -28,19 +21,19 @@ use hardlog::{
     layout::snapshot_name,
     snapshot::{SnapshotReader, SnapshotStore},
 };
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::SnapshotCatalog;
 use crate::{
     base::{
         exit::{CLEAN, CommandResult, Failure},
-        number,
         out::{Out, note},
         staging::{self, LOST_AND_FOUND, StagedDir, StagedFile},
     },
     formats::export::{
-        reader::{Lines, pieces},
-        writer::LineWriter,
+        Opening, Row, SnapshotHeader,
+        reader::Lines,
+        writer::{LineWriter, read_piece},
     },
     input::{
         keys::{self, NewLogMode},
@@ -50,9 +43,6 @@ use crate::{
     },
     report::{json, next},
 };
-
-/// Size of the copy buffer, in bytes.
-const CHUNK_LEN: usize = 192 << 10;
 
 /// Arguments of `snapshot export`.
 #[derive(Debug, clap::Args)]
@@ -116,12 +106,8 @@ pub(super) fn export(args: &ExportArgs, keys: &[MasterKey], out: &mut Out) -> Co
         None => Box::new(out.writer()),
     };
     if args.payload {
-        let mut piece = vec![0; CHUNK_LEN];
-        loop {
-            match fill(&mut reader, &mut piece)? {
-                0 => break,
-                got => to.write_all(&piece[..got])?,
-            }
+        while let Some(piece) = read_piece(&mut reader)? {
+            to.write_all(&piece)?;
         }
         to.flush()?;
         drop(to);
@@ -135,41 +121,9 @@ pub(super) fn export(args: &ExportArgs, keys: &[MasterKey], out: &mut Out) -> Co
 }
 
 fn lines(reader: &mut SnapshotReader, mut lines: LineWriter<'_>) -> Result<(), Failure> {
-    lines.object(&json!({
-        "schema": "wal-tool.snapshot.export/1",
-        "row": "header",
-        "id": json::id(&reader.id()),
-    }))?;
-    let (len, meta) = (reader.len(), number::base64(reader.meta()));
-    lines.object(&json!({ "row": "snapshot", "len": len, "meta": meta }))?;
-    let mut piece = vec![0; CHUNK_LEN];
-    loop {
-        match fill(reader, &mut piece)? {
-            0 => break,
-            got => {
-                let base64 = number::base64(&piece[..got]);
-                lines.object(&json!({ "row": "piece", "base64": base64 }))?;
-            }
-        }
-    }
-    lines.end("wal-tool.snapshot.export.end/1", None, CLEAN)?;
-    Ok(())
-}
-
-/// Reads until `piece` is full or the payload ends. Returns the number of bytes read.
-fn fill(reader: &mut SnapshotReader, piece: &mut [u8]) -> Result<usize, Failure> {
-    let mut got = 0;
-    while got < piece.len() {
-        match reader.read(&mut piece[got..]) {
-            Ok(0) => break,
-            Ok(n) => got += n,
-            Err(e) if e.kind() == std::io::ErrorKind::InvalidData => {
-                return Err(Failure::Damaged(e.to_string()));
-            }
-            Err(e) => return Err(Failure::Io(e.to_string())),
-        }
-    }
-    Ok(got)
+    lines.opening(&Opening::Snapshot(SnapshotHeader { id: reader.id().into() }))?;
+    lines.snapshot(reader)?;
+    Ok(lines.end(None, CLEAN)?)
 }
 
 /// The outcome of a snapshot import.
@@ -222,12 +176,10 @@ pub(super) fn import(args: &ImportArgs, keys: &[MasterKey], out: &mut Out) -> Co
         keys::unlock(&DiskFs::new(&args.dir), keys)?
     };
     let mut lines = Lines::open(&args.input)?;
-    let header = lines.next()?;
-    if header["schema"] != "wal-tool.snapshot.export/1" {
+    let Opening::Snapshot(header) = lines.opening()? else {
         return Err(lines.invalid("not a snapshot export, or an unsupported export version"));
-    }
-    let id = lines.id(&header["id"])?;
-    let id = id.ok_or_else(|| lines.invalid("the header has no entry id"))?;
+    };
+    let id = EntryId::from(header.id);
     out.spinner("importing");
     let outcome = match is_new {
         true => new(&args.dir, options, id, &mut lines),
@@ -245,7 +197,7 @@ pub(super) fn import(args: &ImportArgs, keys: &[MasterKey], out: &mut Out) -> Co
             "schema": "wal-tool.snapshot.import/1",
             "exit": CLEAN,
             "dir": args.dir.display().to_string(),
-            "id": json::id(&id),
+            "id": json::Id::from(id),
             "became": outcome.word(),
         }))?;
     }
@@ -406,12 +358,14 @@ fn copy(
     id: EntryId,
     lines: &mut Lines<'_>,
 ) -> Result<SnapshotMark, Failure> {
-    let row = lines.next()?;
-    if row["row"] != "snapshot" {
+    let Row::Snapshot { len, meta } = lines.row()? else {
         return Err(lines.invalid("the snapshot is missing"));
-    }
-    let writer = pieces(lines, &row, store, id)?;
-    let end: Value = lines.next()?;
+    };
+    let mut writer = store.begin(id, &meta.0)?;
+    lines.copy_pieces(len, &mut writer)?;
+    let Row::End(end) = lines.row()? else {
+        return Err(lines.invalid("the snapshot is longer than its header says"));
+    };
     lines.check_end(&end, None)?;
     Ok(writer.commit()?)
 }

@@ -12,10 +12,15 @@ use std::{
 
 use crc32fast::Hasher;
 use encoding_rs_io::DecodeReaderBytesBuilder;
-use hardlog::{Entry, EntryId, SnapshotStore, SnapshotWriter};
+use hardlog::SnapshotWriter;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::base::{exit::Failure, number};
+use super::{End, Opening, Row};
+use crate::{
+    base::exit::Failure,
+    report::json::{Base64, Crc},
+};
 
 /// The longest line, in bytes. The largest entry that an import can write, 32 MiB, takes 43 MiB.
 const LINE_MAX: u64 = 48 << 20;
@@ -91,7 +96,35 @@ impl Lines<'_> {
         Ok(Self { input, line: Vec::new(), checksum: Hasher::new(), number: 0, bytes: 0 })
     }
 
-    pub(crate) fn next(&mut self) -> Result<Value, Failure> {
+    pub(crate) fn opening(&mut self) -> Result<Opening, Failure> {
+        match self.next()? {
+            row if row["schema"].is_string() => self.parse(row),
+            _ => Ok(Opening::Unknown),
+        }
+    }
+
+    pub(crate) fn row(&mut self) -> Result<Row, Failure> {
+        let row = self.next()?;
+        self.parse(row)
+    }
+
+    fn parse<T: DeserializeOwned>(&self, row: Value) -> Result<T, Failure> {
+        T::deserialize(row).map_err(|e| self.invalid(&e.to_string()))
+    }
+
+    /// Copies the `len` bytes of the following pieces into an uncommitted snapshot file.
+    pub(crate) fn copy_pieces(&mut self, len: u64, to: &mut SnapshotWriter) -> Result<(), Failure> {
+        while to.len() < len {
+            let piece = match self.row()? {
+                Row::Piece { base64: Base64(piece) } if !piece.is_empty() => piece,
+                _ => return Err(self.invalid("the snapshot payload is truncated")),
+            };
+            to.write_all(&piece).map_err(|e| Failure::Io(e.to_string()))?;
+        }
+        Ok(())
+    }
+
+    fn next(&mut self) -> Result<Value, Failure> {
         self.checksum.update(&self.line);
         self.bytes += self.line.len() as u64;
         let has_newline = loop {
@@ -145,55 +178,14 @@ impl Lines<'_> {
         Failure::Refused(format!("line {}: {what}", self.number))
     }
 
-    pub(crate) fn number(&self, of: &Value, name: &str) -> Result<u64, Failure> {
-        of[name].as_u64().ok_or_else(|| self.invalid(&format!("{name} is missing or not a number")))
-    }
-
-    pub(crate) fn id(&self, of: &Value) -> Result<Option<EntryId>, Failure> {
-        if of.is_null() {
-            return Ok(None);
-        }
-        let (index, term) = (self.number(of, "index")?, self.number(of, "term")?);
-        Ok(Some(EntryId { index, term, tag: self.number(of, "tag")? }))
-    }
-
-    pub(crate) fn entry(&self, row: &Value) -> Result<Entry, Failure> {
-        let id = self.id(row)?.ok_or_else(|| self.invalid("the entry has no id"))?;
-        let payload = row["base64"].as_str().and_then(number::decode_base64);
-        let payload =
-            payload.ok_or_else(|| self.invalid("the entry has no valid base64 payload"))?;
-        Ok(Entry { id, payload: payload.into() })
-    }
-
     /// Checks the checksum, byte count and entry count in the final line.
-    pub(crate) fn check_end(&self, end: &Value, entries: Option<u64>) -> Result<(), Failure> {
-        let crc = format!("{:08x}", self.checksum.clone().finalize());
-        if end["crc"] != crc || end["bytes"] != self.bytes || entries != end["entries"].as_u64() {
+    pub(crate) fn check_end(&self, end: &End, entries: Option<u64>) -> Result<(), Failure> {
+        let crc = Crc(self.checksum.clone().finalize());
+        if end.crc != crc || end.bytes != self.bytes || end.entries != entries {
             return Err(self.invalid("checksum mismatch: the export was modified or damaged"));
         }
         Ok(())
     }
-}
-
-/// Copies the payload of the snapshot described by `row` into an uncommitted snapshot file.
-pub(crate) fn pieces(
-    lines: &mut Lines<'_>,
-    row: &Value,
-    store: &SnapshotStore,
-    id: EntryId,
-) -> Result<SnapshotWriter, Failure> {
-    let meta = row["meta"].as_str().and_then(number::decode_base64);
-    let meta = meta.ok_or_else(|| lines.invalid("the snapshot has no valid base64 metadata"))?;
-    let len = lines.number(row, "len")?;
-    let mut writer = store.begin(id, &meta)?;
-    while writer.len() < len {
-        let piece = lines.next()?;
-        let bytes = piece["base64"].as_str().filter(|_| piece["row"] == "piece");
-        let bytes = bytes.and_then(number::decode_base64).filter(|bytes| !bytes.is_empty());
-        let bytes = bytes.ok_or_else(|| lines.invalid("the snapshot payload is truncated"))?;
-        writer.write_all(&bytes).map_err(|e| Failure::Io(e.to_string()))?;
-    }
-    Ok(writer)
 }
 
 #[cfg(test)]

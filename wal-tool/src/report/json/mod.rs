@@ -3,58 +3,118 @@
 //!
 //! This module has the objects that several commands print. [`schema`] defines all objects.
 
+mod rows;
+mod scalars;
 pub(crate) mod schema;
 
-use std::path::Path;
+use std::{io, path::Path};
 
 use hardlog::{
-    DataLoss, EntryId, Verdict,
+    DataLoss, Mode, Verdict,
     fs::LockState,
     inspect::{
-        Contents, Finding, GroupSummary, ReadFailure, SegmentReport, SnapshotReport, Summary,
+        self, Contents, GroupSummary, Outcome, ReadFailure, SegmentReport, SnapshotReport, Summary,
         VerifyReport,
     },
 };
+use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::report::{advice, group_text, hard_state, mode, next};
+use crate::{
+    base::out::Out,
+    report::{advice, group_text, hard_state, next},
+};
 
-/// Adds a `schema` field to `object`.
-pub(crate) fn tagged(schema: &str, object: Value) -> Value {
-    let mut out = serde_json::Map::new();
-    out.insert("schema".to_owned(), json!(schema));
-    if let Value::Object(fields) = object {
-        out.extend(fields);
-    }
-    Value::Object(out)
+pub(crate) use self::{
+    rows::{Rows, Tagged},
+    scalars::{Base64, Crc, Id},
+};
+
+/// A complete verification report.
+#[derive(Serialize)]
+pub(crate) struct Report<'a> {
+    schema: &'static str,
+    exit: u8,
+    verdict: String,
+    advice: Option<&'static str>,
+    dir: String,
+    quick: bool,
+    lock: Value,
+    log: Value,
+    bytes: u64,
+    seconds: f64,
+    segments: Rows,
+    snapshots: Rows,
+    findings: Rows,
+    omitted: u64,
+    troubles: Vec<Value>,
+    foreign: &'a [String],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    groups: Option<usize>,
+    #[serde(flatten)]
+    mode: ModeFields,
 }
 
-/// Converts a complete verification report.
-pub(crate) fn report(schema: &str, report: &VerifyReport, dir: &Path) -> Value {
-    let all = |items: Vec<Value>| Value::Array(items);
-    let mut object = json!({
-        "schema": schema,
-        "exit": report.outcome().code(),
-        "verdict": report.outcome().name().to_lowercase(),
-        "advice": (!dir.is_file()).then(|| advice::name(report.advice())),
-        "dir": dir.display().to_string(),
-        "quick": report.quick,
-        "lock": lock(&report.lock),
-        "log": summary(&report.summary),
-        "bytes": report.bytes,
-        "seconds": report.took.as_secs_f64(),
-        "segments": all(report.segments.iter().map(|s| segment(s, report)).collect()),
-        "snapshots": all(report.snapshots.iter().map(snapshot).collect()),
-        "findings": all(report.findings.iter().map(|f| finding(f, dir)).collect()),
-        "omitted": report.omitted,
-        "troubles": all(report.troubles.iter().map(trouble).collect()),
-        "foreign": report.foreign,
-    });
-    if !report.groups.is_empty() {
-        object["groups"] = json!(report.added().count());
+impl<'a> Report<'a> {
+    pub(crate) fn new(schema: &'static str, report: &'a VerifyReport, dir: &Path) -> Self {
+        Self {
+            schema,
+            exit: report.outcome().code(),
+            verdict: verdict(report.outcome()),
+            advice: (!dir.is_file()).then(|| advice::name(report.advice())),
+            dir: dir.display().to_string(),
+            quick: report.quick,
+            lock: lock(&report.lock),
+            log: summary(&report.summary),
+            bytes: report.bytes,
+            seconds: report.took.as_secs_f64(),
+            segments: report.segments.iter().map(|it| Segment::new(it, report)).collect(),
+            snapshots: report.snapshots.iter().map(Snapshot::new).collect(),
+            findings: report.findings.iter().map(|it| Finding::new(it, dir)).collect(),
+            omitted: report.omitted,
+            troubles: report.troubles.iter().map(trouble).collect(),
+            foreign: &report.foreign,
+            groups: (!report.groups.is_empty()).then(|| report.added().count()),
+            mode: ModeFields::new(report),
+        }
     }
-    mode::add_mode(&mut object, report);
-    object
+
+    /// Prints the report. In ndjson, the elements of its lists come first.
+    pub(crate) fn print(mut self, out: &mut Out) -> io::Result<()> {
+        self.segments.stream("wal-tool.segment/1", out)?;
+        self.snapshots.stream("wal-tool.snapshot/1", out)?;
+        self.findings.stream("wal-tool.finding/1", out)?;
+        out.object(&self)
+    }
+}
+
+/// The mode of a compressed or encrypted directory, and the limits of its verification.
+#[derive(Serialize)]
+pub(crate) struct ModeFields {
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    cached: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mode: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unauthenticated: Option<bool>,
+}
+
+impl ModeFields {
+    pub(crate) fn new(report: &VerifyReport) -> Self {
+        Self {
+            cached: report.cached,
+            mode: (report.mode != Mode::Plain).then(|| report.mode.to_string()),
+            key_id: report.key_id.map(|id| id.to_string()),
+            unauthenticated: report.key_id.map(|_| report.unauthenticated),
+        }
+    }
+}
+
+/// Returns the value of a `verdict` field.
+pub(crate) fn verdict(outcome: Outcome) -> String {
+    outcome.name().to_lowercase()
 }
 
 /// Converts one group of a multi-group directory.
@@ -79,21 +139,17 @@ fn lock(lock: &LockState) -> Value {
     json!({ "state": state, "holder": holder })
 }
 
-pub(crate) fn id(id: &EntryId) -> Value {
-    json!({ "index": id.index, "term": id.term, "tag": id.tag })
-}
-
 fn summary(summary: &Summary) -> Value {
     let hs = summary.hard_state;
-    let mark = summary.mark.map(
-        |mark| json!({ "id": id(&mark.id), "size": mark.size, "crc": format!("{:08x}", mark.crc) }),
-    );
+    let mark = summary
+        .mark
+        .map(|mark| json!({ "id": Id::from(mark.id), "size": mark.size, "crc": Crc(mark.crc) }));
     json!({
         "id": summary.log_id.map(|id| id.to_string()),
         "format": 1,
         "first": summary.window.map(|(first, _)| first),
         "next": summary.window.map(|(_, next)| next),
-        "last": summary.last.as_ref().map(id),
+        "last": summary.last.map(Id::from),
         "term": hs.term,
         "vote": hs.vote,
         "commit": hard_state::commit(summary),
@@ -115,25 +171,41 @@ pub(crate) fn loss_name(loss: DataLoss) -> &'static str {
     LOSSES.iter().find(|(_, known)| *known == loss).map_or("vote", |(name, _)| name)
 }
 
-/// Converts one segment of the report `of`.
-pub(crate) fn segment(segment: &SegmentReport, of: &VerifyReport) -> Value {
-    let mut object = json!({
-        "id": segment.id,
-        "file": segment.file.display().to_string(),
-        "role": segment.role.name(),
-        "bytes": segment.len,
-        "end": segment.end,
-        "created": segment.created.as_secs(),
-        "begins": segment.begins,
-        "indexed": segment.indexed,
-        "live": segment.live,
-        "contents": segment.contents.map(contents),
-    });
-    if !of.groups.is_empty() {
+/// One segment.
+#[derive(Serialize)]
+pub(crate) struct Segment {
+    id: u64,
+    file: String,
+    role: &'static str,
+    bytes: u64,
+    end: u64,
+    created: u64,
+    begins: Option<u64>,
+    indexed: bool,
+    live: Option<(u64, u64)>,
+    contents: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    needed: Option<Value>,
+}
+
+impl Segment {
+    pub(crate) fn new(segment: &SegmentReport, of: &VerifyReport) -> Self {
         let (groups, entries) = segment.needed;
-        object["needed"] = json!({ "groups": groups, "entries": entries });
+        Self {
+            id: segment.id,
+            file: segment.file.display().to_string(),
+            role: segment.role.name(),
+            bytes: segment.len,
+            end: segment.end,
+            created: segment.created.as_secs(),
+            begins: segment.begins,
+            indexed: segment.indexed,
+            live: segment.live,
+            contents: segment.contents.map(contents),
+            needed: (!of.groups.is_empty())
+                .then(|| json!({ "groups": groups, "entries": entries })),
+        }
     }
-    object
 }
 
 fn contents(contents: Contents) -> Value {
@@ -147,45 +219,74 @@ fn contents(contents: Contents) -> Value {
     })
 }
 
-pub(crate) fn snapshot(snapshot: &SnapshotReport) -> Value {
-    let mut object = json!({
-        "id": id(&snapshot.id),
-        "bytes": snapshot.file_len,
-        "payload_bytes": snapshot.len,
-        "marked": snapshot.marked,
-        "sound": snapshot.sound,
-    });
-    if let Some(key) = snapshot.group {
-        object["group"] = json!(key);
-    }
-    object
+/// One snapshot file.
+#[derive(Serialize)]
+pub(crate) struct Snapshot {
+    id: Id,
+    bytes: u64,
+    payload_bytes: Option<u64>,
+    marked: bool,
+    sound: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    group: Option<u64>,
 }
 
-pub(crate) fn finding(finding: &Finding, dir: &Path) -> Value {
-    let verdict = finding.verdict.map(|verdict| match verdict {
-        Verdict::CleanEnd => "clean end",
-        Verdict::Unproven => "unproven",
-        Verdict::MarkersMissing => "markers missing",
-        Verdict::Corrupt => "corrupt",
-    });
-    let mut object = json!({
-        "code": finding.code.name(),
-        "title": finding.code.title(),
-        "severity": finding.severity.name(),
-        "file": finding.file.display().to_string(),
-        "offset": finding.offset,
-        "len": finding.len,
-        "indexes": finding.indexes,
-        "term": finding.term,
-        "verdict": verdict,
-        "evidence": finding.evidence.map(|evidence| evidence.to_string()),
-        "detail": finding.detail,
-        "next": next::about(finding, dir),
-    });
-    if !finding.groups.is_empty() {
-        object["groups"] = json!(finding.groups);
+impl Snapshot {
+    pub(crate) fn new(snapshot: &SnapshotReport) -> Self {
+        Self {
+            id: snapshot.id.into(),
+            bytes: snapshot.file_len,
+            payload_bytes: snapshot.len,
+            marked: snapshot.marked,
+            sound: snapshot.sound,
+            group: snapshot.group,
+        }
     }
-    object
+}
+
+/// One finding, with the commands to run next.
+#[derive(Serialize)]
+pub(crate) struct Finding<'a> {
+    code: &'static str,
+    title: &'static str,
+    severity: &'static str,
+    file: String,
+    offset: u64,
+    len: u64,
+    indexes: Option<(u64, u64)>,
+    term: Option<u64>,
+    verdict: Option<&'static str>,
+    evidence: Option<String>,
+    detail: &'a str,
+    next: Vec<String>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    groups: &'a [Option<u64>],
+}
+
+impl<'a> Finding<'a> {
+    pub(crate) fn new(finding: &'a inspect::Finding, dir: &Path) -> Self {
+        let verdict = finding.verdict.map(|verdict| match verdict {
+            Verdict::CleanEnd => "clean end",
+            Verdict::Unproven => "unproven",
+            Verdict::MarkersMissing => "markers missing",
+            Verdict::Corrupt => "corrupt",
+        });
+        Self {
+            code: finding.code.name(),
+            title: finding.code.title(),
+            severity: finding.severity.name(),
+            file: finding.file.display().to_string(),
+            offset: finding.offset,
+            len: finding.len,
+            indexes: finding.indexes,
+            term: finding.term,
+            verdict,
+            evidence: finding.evidence.map(|evidence| evidence.to_string()),
+            detail: &finding.detail,
+            next: next::about(finding, dir),
+            groups: &finding.groups,
+        }
+    }
 }
 
 fn trouble(trouble: &ReadFailure) -> Value {
