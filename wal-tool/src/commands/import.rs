@@ -13,6 +13,7 @@ use hardlog::{
     Batch, Class, DataLoss, Entry, EntryId, Groups, HardState, Log, MasterKey, Mode, Options,
     SnapshotMark, fs::DiskFs, hard_state::InheritedLoss, repair::inherit_losses,
 };
+use hardlog_adapter_core::append_any_size;
 use serde_json::json;
 
 use crate::{
@@ -172,7 +173,7 @@ fn import_log(lines: &mut Lines<'_>, header: &LogHeader, log: &mut Log) -> Resul
     let mut pending = Vec::new();
     let mut size = 0;
     let end = loop {
-        match lines.row()? {
+        match lines.row_of_log()? {
             Row::Snapshot { len, meta } => {
                 let Some(id) = header.snapshot else {
                     return Err(lines.invalid("the header does not refer to this snapshot"));
@@ -187,7 +188,7 @@ fn import_log(lines: &mut Lines<'_>, header: &LogHeader, log: &mut Log) -> Resul
                 pending.push(entry);
                 entries += 1;
                 if size >= BATCH {
-                    log.append(&pending)?;
+                    append_any_size(log, &pending)?;
                     pending.clear();
                     size = 0;
                 }
@@ -199,7 +200,7 @@ fn import_log(lines: &mut Lines<'_>, header: &LogHeader, log: &mut Log) -> Resul
             _ => return Err(lines.invalid("unknown row type")),
         }
     };
-    log.append(&pending)?;
+    append_any_size(log, &pending)?;
     lines.check_end(&end, Some(entries))?;
     if header.snapshot.is_some() && mark.is_none() {
         return Err(lines.invalid("the export lacks the snapshot that its header refers to"));

@@ -3,7 +3,7 @@
 
 use std::{fs, path::Path};
 
-use crate::{code, directories as logs, text, tool};
+use crate::{code, directories as logs, fixtures, keys::succeed, text, tool};
 
 fn write_to(home: &Path, name: &str, disk: &hardlog::fs::sim::SimFs) {
     logs::write_to(disk, &home.join(name));
@@ -17,7 +17,7 @@ fn export_and_import_round_trip() {
     write_to(home, "n1", &logs::cluster()[0]);
     for fixture in ["all-kinds", "reset", "trimmed", "trimmed-past-the-end", "empty"] {
         let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/v1").join(fixture);
-        copy_dir(&data.join("data"), &home.join(fixture));
+        fixtures::copy(&data.join("data"), &home.join(fixture));
     }
     let all = ["healthy", "n1", "all-kinds", "reset", "trimmed", "trimmed-past-the-end", "empty"];
     for name in all {
@@ -32,19 +32,6 @@ fn export_and_import_round_trip() {
         assert_eq!(code(&verified), 0, "{name}: {}", text(&verified.stdout));
         let compared = tool(home, &format!("diff {name} {name}-again"));
         assert!(text(&compared.stdout).contains("CONSISTENT"), "{name}: {compared:?}");
-    }
-}
-
-fn copy_dir(from: &Path, to: &Path) {
-    fs::create_dir_all(to).expect("create the directory");
-    for entry in fs::read_dir(from).expect("list the directory") {
-        let entry = entry.expect("read the directory entry");
-        let target = to.join(entry.file_name());
-        if entry.path().is_dir() {
-            copy_dir(&entry.path(), &target);
-        } else {
-            fs::copy(entry.path(), target).expect("copy the file");
-        }
     }
 }
 
@@ -220,4 +207,45 @@ fn an_export_with_reordered_keys_is_imported() {
         assert_eq!(code(&output), 0, "{output:?}");
         assert_eq!(text(&tool(home, &format!("{kind} export new{kind}")).stdout), export);
     }
+}
+
+/// Exports a log with an entry of `len` bytes between small ones, and imports it with `options`.
+fn round_trip_entry_of(len: usize, options: &str) {
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    let home = home.path();
+    let large = logs::options().batch_max(512 << 20);
+    let mut log = hardlog::Log::create(home.join("n1"), large).expect("create the log");
+    log.append_commands(1, [vec![1; 9], vec![2; len], vec![3; 9]]).expect("append the entries");
+    log.close().expect("close cleanly");
+    succeed(home, "export n1 -o rows");
+    succeed(home, &format!("import n2 rows {options}"));
+    assert!(succeed(home, "diff n1 n2").contains("identical in all replicas: 1..3"));
+}
+
+#[test]
+fn an_entry_that_is_larger_than_a_segment_is_imported() {
+    round_trip_entry_of(100_000, "--segment-size 65536");
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_entry_whose_line_is_longer_than_any_other_row_may_be_is_imported() {
+    round_trip_entry_of(37 << 20, "");
+}
+
+#[test]
+fn every_successful_export_of_a_fixture_is_imported() {
+    let mut imported_count = 0;
+    for (name, data) in fixtures::all() {
+        let home = tempfile::tempdir().expect("create a temporary directory");
+        let home = home.path();
+        fixtures::copy(&data, &home.join("n1"));
+        fs::write(home.join("key"), fixtures::KEY).expect("write the key");
+        if code(&tool(home, "export n1 --all-groups --key-file key --plaintext -o rows")) == 0 {
+            let output = tool(home, "import n2 rows --segment-size 32768");
+            assert_eq!(code(&output), 0, "{name}: {output:?}");
+            imported_count += 1;
+        }
+    }
+    assert!(imported_count >= 20, "only {imported_count}");
 }

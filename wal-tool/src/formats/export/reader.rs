@@ -2,7 +2,7 @@
 //! editors and mail programs make. Only one line is held in memory at a time.
 //!
 //! It accepts LF, CRLF and CR line endings, a byte order mark and UTF-16, and ignores key order and
-//! spacing within a line. It rejects a line that exceeds 48 MiB or 4096 JSON values.
+//! spacing within a line. It limits the length of a line and the number of its values.
 
 use std::{
     fs,
@@ -22,8 +22,10 @@ use crate::{
     report::json::{Base64, Crc},
 };
 
-/// The longest line, in bytes. The largest entry that an import can write, 32 MiB, takes 43 MiB.
+/// The longest line that holds no entry, in bytes.
 const LINE_MAX: u64 = 48 << 20;
+/// The longest line that may hold an entry: the engine's limit of 512 MiB, in base64.
+const ENTRY_LINE_MAX: u64 = 684 << 20;
 /// The most JSON values in a line. A parsed value takes far more memory than its text.
 const VALUES_MAX: usize = 4096;
 /// The size of one read of the input.
@@ -97,14 +99,20 @@ impl Lines<'_> {
     }
 
     pub(crate) fn opening(&mut self) -> Result<Opening, Failure> {
-        match self.next()? {
+        match self.next(LINE_MAX)? {
             row if row["schema"].is_string() => self.parse(row),
             _ => Ok(Opening::Unknown),
         }
     }
 
     pub(crate) fn row(&mut self) -> Result<Row, Failure> {
-        let row = self.next()?;
+        let row = self.next(LINE_MAX)?;
+        self.parse(row)
+    }
+
+    /// Like [`Self::row`], where an entry may follow.
+    pub(crate) fn row_of_log(&mut self) -> Result<Row, Failure> {
+        let row = self.next(ENTRY_LINE_MAX)?;
         self.parse(row)
     }
 
@@ -124,20 +132,20 @@ impl Lines<'_> {
         Ok(())
     }
 
-    fn next(&mut self) -> Result<Value, Failure> {
+    fn next(&mut self, len_max: u64) -> Result<Value, Failure> {
         self.checksum.update(&self.line);
         self.bytes += self.line.len() as u64;
         let has_newline = loop {
             self.line.clear();
             self.number += 1;
-            let mut input = Read::take(&mut self.input, LINE_MAX + 1);
+            let mut input = Read::take(&mut self.input, len_max + 1);
             let read = read_line(&mut input, &mut self.line);
             let has_newline = read.map_err(|e| Failure::Io(format!("read the export: {e}")))?;
             if self.line.is_empty() {
                 return Err(self.invalid("the export is truncated"));
             }
-            if self.line.len() as u64 > LINE_MAX {
-                return Err(self.over_limit(&format!("{} MiB", LINE_MAX >> 20)));
+            if self.line.len() as u64 > len_max {
+                return Err(self.over_limit(&format!("{} MiB", len_max >> 20)));
             }
             self.line.truncate(self.line.trim_ascii_end().len());
             if self.line.starts_with(UTF8_BOM) {
