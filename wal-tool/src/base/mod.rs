@@ -3,6 +3,7 @@
 
 pub(crate) mod exit;
 pub(crate) mod interrupt;
+pub(crate) mod json_value;
 pub(crate) mod number;
 pub(crate) mod out;
 pub(crate) mod staging;

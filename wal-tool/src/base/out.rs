@@ -16,9 +16,8 @@ use clap::ValueEnum;
 use hardlog::inspect::Progress;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
-use serde_json::Value;
 
-use crate::base::number;
+use crate::base::{json_value::to_result, number};
 
 /// Progress bar template: percentage, bytes, throughput and the current file.
 const BAR: &str =
@@ -235,7 +234,7 @@ impl Out {
 
     /// Prints a JSON object: on one line for ndjson, pretty-printed otherwise.
     pub(crate) fn object(&mut self, object: &impl Serialize) -> io::Result<()> {
-        let object = to_json(object);
+        let object = to_result(object);
         match self.format {
             Format::Ndjson => self.unless_closed(|to| writeln!(to, "{object}")),
             Format::Json | Format::Human => self.unless_closed(|to| writeln!(to, "{object:#}")),
@@ -307,12 +306,6 @@ impl Out {
         self.clear_progress();
         self.unless_closed(|to| to.flush())
     }
-}
-
-/// Converts `object` to JSON. All JSON is written from such values, because their keys are sorted.
-/// The checksum of an export depends on that.
-pub(crate) fn to_json(object: &impl Serialize) -> Value {
-    serde_json::to_value(object).expect("all keys are strings")
 }
 
 /// Prints a message on standard error. Unlike `eprintln!`, this does not panic if that is closed.

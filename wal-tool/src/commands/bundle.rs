@@ -33,8 +33,9 @@ use serde_json::{Value, json};
 use crate::{
     base::{
         exit::{CommandResult, Failure},
+        json_value::to_json,
         number,
-        out::{Format, Out, to_json},
+        out::{Format, Out},
         staging::{self, StagedFile},
     },
     commands::{dump, groups, hex, ls, snapshot, stats, status, verify},

@@ -23,6 +23,7 @@ use self::changes::{as_json, describe_change};
 use crate::{
     base::{
         exit::{self, CommandResult, Failure},
+        json_value::{EXACT_MAX, to_result},
         number,
         out::{Format, Out, Style, note},
     },
@@ -393,7 +394,7 @@ impl Printer<'_> {
             }
             Format::Json => {
                 let comma = if self.rows == 1 { "" } else { "," };
-                let object = as_json(row, &self.args.dir);
+                let object = to_result(&as_json(row, &self.args.dir));
                 self.out.raw(&format!("{comma}\n  {object}"))
             }
         }
@@ -456,6 +457,11 @@ impl Printer<'_> {
             "\"index\":{index},\"len\":{len},\"offset\":{offset},\"row\":\"entry\",\
              \"segment\":{segment},\"sound\":{sound},\"tag\":{tag},\"term\":{term}"
         )?;
+        for (name, id) in [("index", index), ("tag", tag), ("term", term)] {
+            if id > EXACT_MAX {
+                write!(line, ",\"{name}_text\":\"{id}\"")?;
+            }
+        }
         match liveness {
             Liveness::Live => line.extend_from_slice(b",\"live\":true"),
             _ => write!(line, ",\"live\":false,\"removed\":\"{}\"", liveness.name())?,

@@ -18,7 +18,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
 use crate::{
-    base::{exit::Failure, out::to_json},
+    base::{exit::Failure, json_value::to_json},
     report::json::{self, Crc, Tagged},
 };
 

@@ -34,13 +34,33 @@ pub(crate) fn validate_output(arguments: &str, stdout: &[u8]) {
     }
     let mut count = 0;
     for object in Deserializer::from_slice(stdout).into_iter::<Value>() {
-        let object = object.unwrap_or_else(|e| panic!("{arguments}: {e}"));
+        let mut object = object.unwrap_or_else(|e| panic!("{arguments}: {e}"));
+        if !words.contains(&"export") {
+            remove_twins(&mut object);
+        }
         if let Err(why) = check(&object) {
             panic!("{arguments}: schema violation: {why}\n{object:#}");
         }
         count += 1;
     }
     assert!(stream || count <= 1, "{arguments}: {count} objects");
+}
+
+/// Removes the fields `NAME_text`. Panics unless each field with a large integer has the right one.
+fn remove_twins(value: &mut Value) {
+    if let Value::Object(fields) = value {
+        for (name, field) in fields.clone() {
+            let items = field.as_array().cloned().unwrap_or_else(|| vec![field.clone()]);
+            if items.iter().any(|item| item.as_u64() >= Some(1 << 53)) {
+                let twin = fields.remove(&format!("{name}_text")).unwrap_or_default();
+                let texts = twin.as_array().cloned().unwrap_or_else(|| vec![twin]);
+                let expected = items.iter().map(|it| json!(it.as_u64().map(|it| it.to_string())));
+                assert_eq!(texts, expected.collect::<Vec<_>>(), "{name}");
+            }
+        }
+        fields.values_mut().for_each(remove_twins);
+    }
+    value.as_array_mut().into_iter().flatten().for_each(remove_twins);
 }
 
 /// Validates an object against the definition that its `schema` field names or, without that field,
@@ -375,4 +395,28 @@ fn the_schema_of_one_object_is_self_contained() {
         assert!(part["$defs"]["plan"].is_null(), "it includes an unrelated definition");
     }
     assert_eq!(code(&run(home, "schema nonsense")), 2);
+}
+
+#[test]
+fn every_large_id_is_also_a_string() {
+    const LARGE: u64 = (1 << 60) + 1;
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    let home = home.path();
+    let groups = hardlog::Groups::create(home.join("n1"), logs::options()).expect("create the log");
+    let mut log = groups.add(LARGE).expect("add a group");
+    log.reset(LARGE, None).expect("reset the log");
+    log.save_vote(LARGE, LARGE).expect("save the vote");
+    let id = hardlog::EntryId { index: LARGE, term: LARGE, tag: LARGE };
+    log.append(&[hardlog::Entry::with_id(id, "x")]).expect("append the entry");
+    drop(log);
+    groups.close().expect("close cleanly");
+    let commands = ["status n1", "ls n1", "stats n1", "dump n1", "diff n1 n1", "repair n1"];
+    let of_group = commands.map(|command| format!("{command} --group {LARGE}"));
+    for command in of_group.iter().map(String::as_str).chain(["groups n1"]) {
+        for format in ["json", "ndjson"] {
+            // The validation checks that no large integer lacks its twin.
+            let printed = crate::keys::succeed(home, &format!("{command} --format {format}"));
+            assert!(printed.contains(&format!("\"{LARGE}\"")), "{command}: {printed}");
+        }
+    }
 }

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::{Value as Json, json};
 
 use crate::{
-    base::{number, out::to_json},
+    base::{json_value::to_json, number},
     report::json,
 };
 

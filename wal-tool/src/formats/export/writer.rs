@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::{End, Opening, Row};
 use crate::{
-    base::{exit::Failure, number, out::to_json},
+    base::{exit::Failure, json_value::to_json, number},
     report::json::{Base64, Crc},
 };
 

@@ -5,7 +5,10 @@ use std::io;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::base::out::{Format, Out, to_json};
+use crate::base::{
+    json_value::to_json,
+    out::{Format, Out},
+};
 
 /// A list, or its length if the elements have been printed already.
 #[derive(Serialize)]

@@ -45,7 +45,9 @@ pub(crate) fn document(only: Option<&str>) -> Value {
         "$schema": "https://json-schema.org/draft/2020-12/schema",
         "title": "JSON and ndjson output and input of wal-tool",
         "description": "Fields may be added to wal-tool.NAME/1 without changing its version \
-            number. Removing a field or changing its meaning increments the number.",
+            number. Removing a field or changing its meaning increments the number. Except in \
+            exports, a field NAME with an integer of 2^53 or more has a twin NAME_text, in which \
+            its integers are decimal strings.",
     });
     match only {
         Some(name) => {
