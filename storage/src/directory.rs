@@ -17,8 +17,8 @@ use crate::{
     error::{Error, Result},
     fs::{Dir, DirEntry, Fs, Kind, LockState, Process, is_known_to_lack, is_shortage},
     layout::{
-        BACKUP_MARKER, BALLAST_SCRATCH, Classified, RAFT_ENGINE_MARKER, SegmentId, SnapshotName,
-        classify, other_store, segment_name,
+        BACKUP_MARKER, BALLAST_SCRATCH, Classified, RAFT_ENGINE_MARKER, STAGING_DIR, STAGING_LOCK,
+        SegmentId, SnapshotName, classify, other_store, segment_name,
     },
 };
 
@@ -261,25 +261,39 @@ pub(crate) fn check_no_other_store(fs: &dyn Fs) -> Result<()> {
 }
 
 /// Returns the name of the first file in `dirs` that holds data of a log.
+///
+/// # Errors
+/// `Io`, also if the directory is the destination of an unfinished restore or import. A node that
+/// started there would lack votes and entries.
 fn find_log_file(fs: &dyn Fs, dirs: &[Dir]) -> Result<Option<String>> {
     for &dir in dirs {
-        for DirEntry { name, .. } in list(fs, dir)? {
-            match classify(dir, &name) {
-                Classified::Segment(_)
-                | Classified::Index(_)
-                | Classified::Snapshot { .. }
-                | Classified::Quarantined => return Ok(Some(name)),
-                Classified::Foreign if dir == Dir::Root && is_renamed_segment(&name) => {
-                    return Ok(Some(name));
-                }
-                Classified::Lock
-                | Classified::Temporary
-                | Classified::Directory
-                | Classified::Foreign => {}
-            }
+        let entries = list(fs, dir)?;
+        let has = |name| dir == Dir::Root && entries.iter().any(|entry| entry.name == name);
+        let found = entries.iter().find(|entry| holds_log_data(dir, &entry.name));
+        // Earlier releases of wal-tool have no lock, and may leave an empty directory beside a log.
+        if has(STAGING_LOCK) || found.is_none() && has(STAGING_DIR) {
+            let why = format!(
+                "a restore or an import is running or was interrupted; repeat it, or else delete \
+                 everything in the directory, including the hidden {STAGING_DIR}*"
+            );
+            return Err(Error::io("use", fs.root(), io::Error::other(why)));
+        }
+        if let Some(entry) = found {
+            return Ok(Some(entry.name.clone()));
         }
     }
     Ok(None)
+}
+
+fn holds_log_data(dir: Dir, name: &str) -> bool {
+    match classify(dir, name) {
+        Classified::Segment(_)
+        | Classified::Index(_)
+        | Classified::Snapshot { .. }
+        | Classified::Quarantined => true,
+        Classified::Foreign => dir == Dir::Root && is_renamed_segment(name),
+        Classified::Lock | Classified::Temporary | Classified::Directory => false,
+    }
 }
 
 /// Whether `name` is a segment name with a suffix, as after compressing or renaming a segment.

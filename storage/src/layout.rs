@@ -28,6 +28,11 @@ pub const RAFT_ENGINE_GUARD: &str = "0000000000000001.raftlog";
 /// store by raft-engine's file extension. raft-engine ignores it, and a backup includes it.
 pub const RAFT_ENGINE_MARKER: &str = "hardlog.raftlog";
 
+/// The directory in which wal-tool builds its output, if the destination exists already.
+pub const STAGING_DIR: &str = ".partial";
+/// The file that exists until all of that output is in place.
+pub const STAGING_LOCK: &str = ".partial.lock";
+
 /// The names of the ballast files in `tmp/`: the two standby files, then the rewrite pool (see
 /// `stream::ballast`). Their names start with `spare-`, like those of preallocated segments.
 pub(crate) const BALLAST: [&str; 3] = ["spare-ballast-1", "spare-ballast-2", "spare-ballast-3"];

@@ -107,7 +107,8 @@ fn on_signal(signal: i32) {
         report("interrupted: finishing the current operation (interrupt again to abort it)");
         return;
     }
-    for path in &state.cleanup {
+    // A claim must outlive the output that it covers, which is registered after it.
+    for path in state.cleanup.iter().rev() {
         // Retry, because the main thread may still be adding files to the directory.
         let mut tries = 0..100;
         while fs::symlink_metadata(path).is_ok() && tries.next().is_some() {

@@ -10,13 +10,16 @@
 //! An existing empty directory is filled in place, because it may be a mount point or the only
 //! location that the user can write to. The output then belongs to that directory's owner.
 //!
-//! Complete output that cannot be moved into place is kept under its temporary name.
+//! Complete output that cannot be moved into place is kept under its temporary name. What a killed
+//! command leaves is removed by the next one with the same destination; see [`claim`].
 //!
 //! INVARIANT: existing files are never replaced. Incomplete output never has the final name, except
 //! while an existing directory is being filled; the engine refuses to open such a partial log.
 //!
 //! INVARIANT: output is never created inside a log directory, where it would be lost together with
 //! the log that it may have to replace.
+
+mod claim;
 
 use std::{
     ffi::{OsStr, OsString},
@@ -30,15 +33,14 @@ use hardlog::{
         Dir, Fs,
         disk::{DiskFs, rename},
     },
-    layout::{Classified, classify},
+    layout::{Classified, STAGING_DIR, STAGING_LOCK, classify},
 };
 
+use self::claim::Claim;
 use crate::base::{exit::Failure, interrupt::CleanupGuard};
 
 /// A directory that some file systems create in their root.
-pub(crate) const LOST_AND_FOUND: &str = "lost+found";
-/// The name of the staging directory inside an existing destination.
-const IN_PLACE: &str = ".partial";
+const LOST_AND_FOUND: &str = "lost+found";
 
 /// Fails if `destination` is inside a log directory, including through symlinks or relative paths.
 pub(crate) fn outside(destination: &Path) -> Result<(), Failure> {
@@ -94,6 +96,20 @@ fn has_log_files(dir: &Path) -> bool {
     })
 }
 
+/// Returns whether `dir` is missing, empty, or has only the unfinished output of a command.
+pub(crate) fn is_vacant(dir: &Path) -> bool {
+    match fs::read_dir(dir) {
+        Ok(_) => !has_other_files(dir) || dir.join(STAGING_LOCK).exists(),
+        Err(e) => e.kind() == io::ErrorKind::NotFound,
+    }
+}
+
+/// Returns whether `dir` has files apart from those of staging and of its file system.
+fn has_other_files(dir: &Path) -> bool {
+    let mut names = fs::read_dir(dir).into_iter().flatten().flatten().map(|it| it.file_name());
+    names.any(|name| [STAGING_DIR, STAGING_LOCK, LOST_AND_FOUND].iter().all(|own| name != *own))
+}
+
 /// A directory under construction. It is removed if dropped before [`StagedDir::commit`].
 #[derive(Debug)]
 pub(crate) struct StagedDir {
@@ -102,6 +118,7 @@ pub(crate) struct StagedDir {
     /// Whether the destination already exists and must be filled in place.
     in_place: bool,
     cleanup: Option<CleanupGuard>,
+    claim: Claim,
 }
 
 impl StagedDir {
@@ -109,39 +126,31 @@ impl StagedDir {
     pub(crate) fn new(destination: &Path) -> Result<Self, Failure> {
         outside(destination)?;
         let in_place = match fs::read_dir(destination) {
-            Ok(mut found) => {
-                if found.any(|name| name.is_ok_and(|name| name.file_name() != LOST_AND_FOUND)) {
-                    let text =
-                        format!("{} is not empty; refusing to overwrite it", destination.display());
-                    return Err(Failure::Refused(text));
-                }
-                true
-            }
+            Ok(_) => true,
             Err(e) if e.kind() == io::ErrorKind::NotFound => false,
             Err(e) => return Err(Failure::Io(format!("list {}: {e}", destination.display()))),
         };
-        let partial = if in_place { destination.join(IN_PLACE) } else { partial(destination) };
-        let (cleanup, ()) = CleanupGuard::create(&partial, || make_dir(&partial)).map_err(|e| {
-            let partial = partial.display();
-            match e.kind() {
-                io::ErrorKind::AlreadyExists => Failure::Refused(format!(
-                    "{partial} already exists: another command is running or was interrupted; if \
-                     none is running, remove it"
-                )),
-                _ => Failure::Io(format!("create {partial}: {e}")),
-            }
-        })?;
+        let partial = if in_place { destination.join(STAGING_DIR) } else { partial(destination) };
+        claim::clean_up(&partial)?;
+        if has_other_files(destination) {
+            let text = format!("{} is not empty; refusing to overwrite it", destination.display());
+            return Err(Failure::Refused(text));
+        }
+        let claim = Claim::take(&partial, Failure::Refused)?;
+        let (cleanup, ()) = CleanupGuard::create(&partial, || make_dir(&partial))
+            .map_err(|e| Failure::Io(format!("create {}: {e}", partial.display())))?;
         // The engine gives new files the owner of their directory. A user who may not change the
         // owner keeps the output, as with `cp`.
         #[cfg(unix)]
         if in_place {
-            drop(copy_owner(destination, Path::new(IN_PLACE)));
+            drop(copy_owner(destination, Path::new(STAGING_DIR)));
         }
         Ok(Self {
             destination: destination.to_path_buf(),
             partial,
             in_place,
             cleanup: Some(cleanup),
+            claim,
         })
     }
 
@@ -156,7 +165,7 @@ impl StagedDir {
         make_dir(&path).map_err(|e| Failure::Io(format!("create {}: {e}", path.display())))?;
         #[cfg(unix)]
         if self.in_place {
-            drop(copy_owner(&self.destination, &Path::new(IN_PLACE).join(name)));
+            drop(copy_owner(&self.destination, &Path::new(STAGING_DIR).join(name)));
         }
         Ok(path)
     }
@@ -167,16 +176,16 @@ impl StagedDir {
             Failure::Io(format!("move the output to {}: {e}", self.destination.display()))
         };
         // DURABILITY: the caller has synced the file contents. This sync persists their directory
-        // entries, and `sync_parent` below persists the rename.
+        // entries, and the claim's release persists the rename.
         sync_dir(&self.partial).map_err(failed)?;
         if let Some(cleanup) = self.cleanup.take() {
             let renamed = cleanup.finish(|| match self.in_place {
-                true => move_up(&self.partial, &self.destination),
+                true => move_up(&self.partial, &self.destination, &mut self.claim),
                 false => rename(&self.partial, &self.destination),
             });
             renamed.map_err(|e| not_moved(&self.partial, &self.destination, &e))?;
         }
-        sync_parent(&self.destination).map_err(failed)
+        self.claim.release().map_err(failed)
     }
 }
 
@@ -224,15 +233,18 @@ fn copy_owner(top: &Path, below: &Path) -> io::Result<()> {
 }
 
 /// Moves the contents of `from` into its parent `to`. If a move fails, moves the others back.
-fn move_up(from: &Path, to: &Path) -> io::Result<()> {
+fn move_up(from: &Path, to: &Path, claim: &mut Claim) -> io::Result<()> {
+    // Only an open may create this file in `to`; see `claim`. Not every output has one.
+    drop(fs::remove_file(from.join("LOCK")));
     let mut names = Vec::new();
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         names.push((entry.file_type()?.is_dir(), entry.file_name()));
     }
-    // Move directories first and then the newest segment, so that the engine refuses to open the
-    // result of an interrupted move.
+    // Move directories first and then the newest segment, so that a release that does not know
+    // claims also refuses to open the result of an interrupted move.
     names.sort_unstable_by(|a, b| b.cmp(a));
+    claim.list(&names.iter().map(|(_, name)| name).collect::<Vec<_>>())?;
     let newest = names.iter().map(|(_, name)| name).find(|name| is_segment(name));
     let mut moved: Vec<&OsString> = Vec::new();
     let done = names.iter().try_for_each(|(_, name)| {
@@ -249,7 +261,7 @@ fn move_up(from: &Path, to: &Path) -> io::Result<()> {
     }
     // Ignore errors: the directory is empty, and the engine ignores it.
     drop(fs::remove_dir(from));
-    // DURABILITY: persist the new directory entries before reporting success.
+    // DURABILITY: persist the new directory entries before the claim is released.
     sync_dir(to)
 }
 
@@ -279,10 +291,8 @@ fn sync_dir(dir: &Path) -> io::Result<()> {
     DiskFs::new(dir).sync_dir(Dir::Root)
 }
 
-fn sync_parent(destination: &Path) -> io::Result<()> {
-    let parent = destination.parent().filter(|parent| *parent != Path::new(""));
-    // DURABILITY: persist the rename before reporting success.
-    sync_dir(parent.unwrap_or(Path::new(".")))
+fn parent(path: &Path) -> &Path {
+    path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."))
 }
 
 /// A file under construction. It is removed if dropped before [`StagedFile::commit`].
@@ -292,6 +302,7 @@ pub(crate) struct StagedFile {
     partial: PathBuf,
     to: BufWriter<fs::File>,
     cleanup: Option<CleanupGuard>,
+    claim: Claim,
 }
 
 impl StagedFile {
@@ -308,6 +319,8 @@ impl StagedFile {
             return Err(Failure::Refused(text));
         }
         let partial = partial(destination);
+        claim::clean_up(&partial)?;
+        let claim = Claim::take(&partial, Failure::Io)?;
         let mut options = fs::OpenOptions::new();
         options.write(true).create_new(true);
         #[cfg(unix)]
@@ -315,7 +328,13 @@ impl StagedFile {
         let (cleanup, file) = CleanupGuard::create(&partial, || options.open(&partial))
             .map_err(|e| Failure::Io(format!("create {}: {e}", partial.display())))?;
         let to = BufWriter::with_capacity(Self::BUFFER, file);
-        Ok(Self { destination: destination.to_path_buf(), partial, to, cleanup: Some(cleanup) })
+        Ok(Self {
+            destination: destination.to_path_buf(),
+            partial,
+            to,
+            cleanup: Some(cleanup),
+            claim,
+        })
     }
 
     /// Syncs the file and renames it into place.
@@ -330,7 +349,7 @@ impl StagedFile {
             let renamed = cleanup.finish(|| rename(&self.partial, &self.destination));
             renamed.map_err(|e| not_moved(&self.partial, &self.destination, &e))?;
         }
-        sync_parent(&self.destination).map_err(failed)
+        self.claim.release().map_err(failed)
     }
 }
 

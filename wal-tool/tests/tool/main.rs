@@ -45,6 +45,8 @@ mod output_paths;
 
 // These need Linux features: `/proc`, `ulimit -v`, `setpriv` and `setsid --ctty`.
 #[cfg(target_os = "linux")]
+mod killed;
+#[cfg(target_os = "linux")]
 mod malformed;
 #[cfg(target_os = "linux")]
 mod online_backup;

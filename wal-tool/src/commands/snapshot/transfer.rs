@@ -7,7 +7,6 @@
 //! Otherwise the node could acknowledge entries that it never had.
 
 use std::{
-    fs,
     io::Write,
     ops::ControlFlow,
     path::{Path, PathBuf},
@@ -28,7 +27,7 @@ use crate::{
     base::{
         exit::{CLEAN, CommandResult, Failure},
         out::{Out, note},
-        staging::{self, LOST_AND_FOUND, StagedDir, StagedFile},
+        staging::{self, StagedDir, StagedFile},
     },
     formats::export::{
         Opening, Row, SnapshotHeader,
@@ -164,7 +163,7 @@ impl ImportOutcome {
 }
 
 pub(super) fn import(args: &ImportArgs, keys: &[MasterKey], out: &mut Out) -> CommandResult {
-    let is_new = is_empty(&args.dir);
+    let is_new = staging::is_vacant(&args.dir);
     let options = if is_new {
         args.mode.options(keys)?
     } else if args.mode.is_given() {
@@ -202,15 +201,6 @@ pub(super) fn import(args: &ImportArgs, keys: &[MasterKey], out: &mut Out) -> Co
         }))?;
     }
     Ok(CLEAN)
-}
-
-fn is_empty(dir: &Path) -> bool {
-    match fs::read_dir(dir) {
-        Ok(mut entries) => {
-            entries.all(|entry| entry.is_ok_and(|it| it.file_name() == LOST_AND_FOUND))
-        }
-        Err(e) => e.kind() == std::io::ErrorKind::NotFound,
-    }
 }
 
 /// Creates a log that starts after the snapshot.
