@@ -13,7 +13,11 @@ mod liveness;
 use std::ops::{ControlFlow, RangeInclusive};
 
 use self::liveness::Removals;
-pub use self::{follow::follow, live::dump_live, liveness::Liveness};
+pub use self::{
+    follow::{follow, follow_with_report},
+    live::dump_live,
+    liveness::Liveness,
+};
 
 use crate::{
     assess::{
@@ -40,7 +44,7 @@ use crate::{
         file::SegmentFile,
         scan::FoundBatch,
         verdict::Verdict,
-        walk::{BadBody, WalkChecks, WalkEvent},
+        walk::{BadBody, WalkChecks, WalkEnd, WalkEvent},
     },
 };
 
@@ -266,17 +270,21 @@ fn dump_to(
     if flow.is_continue() {
         flow = lost_files.try_for_each(|finding| (emitter.each)(DumpRow::Damage(finding.clone())));
     }
-    let mut damage = emitter.damage;
-    damage.retain(|finding| {
-        !report.findings.iter().any(|known| known.identity() == finding.identity())
-    });
-    report.findings.splice(..0, damage);
+    add_damage(&mut report, emitter.damage);
     report.troubles.extend(troubles);
     if flow.is_break() {
         // The caller stopped before the end of the log.
         position = None;
     }
     Ok((report, position, codec))
+}
+
+/// Adds the findings of damage rows that `report` does not have yet.
+fn add_damage(report: &mut VerifyReport, mut damage: Vec<Finding>) {
+    damage.retain(|finding| {
+        !report.findings.iter().any(|known| known.identity() == finding.identity())
+    });
+    report.findings.splice(..0, damage);
 }
 
 /// Returns the segments that may hold the selected rows, oldest first.
@@ -305,6 +313,15 @@ struct ResumePoint {
     segment: SegmentId,
     offset: u64,
     seq: u64,
+    /// Whether damage starts at `offset`, and has been emitted.
+    is_at_damage: bool,
+}
+
+impl ResumePoint {
+    fn after(segment: SegmentId, ending: &WalkEnd) -> Self {
+        let is_at_damage = ending.verdict == Verdict::Corrupt;
+        Self { segment, offset: ending.valid_end, seq: ending.seq, is_at_damage }
+    }
 }
 
 /// Turns the events of segment walks into rows.
@@ -338,21 +355,35 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
         is_live: bool,
     ) -> Result<(ControlFlow<()>, ResumePoint)> {
         let file = SegmentFile { last_seq: row.last_seq, ..SegmentFile::open(fs, row.id)? };
-        let mut flow = ControlFlow::Continue(());
-        let is_reclaimed = || check_exists(fs, Dir::Root, &segment_name(row.id)).is_err();
         let sealed_len = (row.role == Role::Sealed).then_some(row.end);
         self.removals.read_truncations(&file, sealed_len, self.group)?;
+        let (mut flow, ending) = self.walk(fs, &file, sealed_len, 0)?;
+        if flow.is_continue() && ending.verdict == Verdict::Unproven {
+            flow = self.damage(Finding::unproven_tail(&file.path, &file.header, &ending, is_live));
+        }
+        Ok((flow, ResumePoint::after(row.id, &ending)))
+    }
+
+    /// Emits the batches and the damage that start at or after the offset `from`.
+    fn walk(
+        &mut self,
+        fs: &dyn Fs,
+        file: &SegmentFile,
+        sealed_len: Option<u64>,
+        from: u64,
+    ) -> Result<(ControlFlow<()>, WalkEnd)> {
+        let mut flow = ControlFlow::Continue(());
+        let is_reclaimed = || check_exists(fs, Dir::Root, &segment_name(file.header.id)).is_err();
         let (ending, _) = file.walk(sealed_len, WalkChecks::Thorough, |event| {
             if !matches!(event, WalkEvent::State(..) | WalkEvent::Batch(..)) && is_reclaimed() {
                 return ControlFlow::Break(());
             }
-            flow = self.on_event(&file, event);
+            if start_offset(&event) >= from {
+                flow = self.on_event(file, event);
+            }
             flow
         })?;
-        if flow.is_continue() && ending.verdict == Verdict::Unproven {
-            flow = self.damage(Finding::unproven_tail(&file.path, &file.header, &ending, is_live));
-        }
-        Ok((flow, ResumePoint { segment: row.id, offset: ending.valid_end, seq: ending.seq }))
+        Ok((flow, ending))
     }
 
     fn on_event(&mut self, file: &SegmentFile, event: WalkEvent<'_>) -> ControlFlow<()> {
@@ -533,5 +564,14 @@ fn concerns(changes: &GroupChanges, group: GroupNumber) -> bool {
         GroupChanges::Writes(all) => all.iter().any(|change| change.number == group),
         GroupChanges::Rewritten(all) => all.iter().any(|record| record.number() == group),
         GroupChanges::Marker(_) => true,
+    }
+}
+
+fn start_offset(event: &WalkEvent<'_>) -> u64 {
+    match event {
+        WalkEvent::State(at, _) | WalkEvent::Batch(at, ..) => at.offset,
+        WalkEvent::BadBody(bad) => bad.at.offset,
+        WalkEvent::Gap(gap) => gap.from,
+        WalkEvent::MarkersMissing { from, .. } | WalkEvent::NotZero { from, .. } => *from,
     }
 }

@@ -73,7 +73,7 @@ pub use self::{
     },
     dump::{
         BatchKind, BatchRow, ChangeRow, DumpOptions, DumpRow, EntryRow, Liveness, dump, dump_live,
-        follow,
+        follow, follow_with_report,
     },
     envelopes::check_keys,
     hex::{Field, FieldValidity, hex},

@@ -15,7 +15,10 @@ use clap::ValueEnum;
 use hardlog::{
     MasterKey,
     fs::Fs,
-    inspect::{self, BatchKind, BatchRow, ChangeRow, DumpOptions, DumpRow, EntryRow, Liveness},
+    inspect::{
+        self, BatchKind, BatchRow, ChangeRow, DumpOptions, DumpRow, EntryRow, Liveness,
+        VerifyReport,
+    },
 };
 use serde_json::json;
 
@@ -179,12 +182,13 @@ pub(super) fn print_rows(args: &Args, keys: &[MasterKey], out: &mut Out) -> Comm
         decoder: Decoder::start(&args.decode)?,
         line: Vec::new(),
     };
-    if args.follow {
-        return printer.follow(source.fs(), &options);
-    }
-    printer.out.spinner_if_redirected("reading");
-    let dump = if args.live { inspect::dump_live } else { inspect::dump };
-    let report = dump(source.fs(), &options, &mut |row| printer.row(&row));
+    let report = if args.follow {
+        printer.follow(source.fs(), &options)
+    } else {
+        printer.out.spinner_if_redirected("reading");
+        let dump = if args.live { inspect::dump_live } else { inspect::dump };
+        dump(source.fs(), &options, &mut |row| printer.row(&row))
+    };
     let report = printer.finish().and(report.map_err(Failure::Log));
     let Printer { rows, entries, .. } = printer;
     let report = match report {
@@ -305,24 +309,25 @@ struct Printer<'a> {
 
 impl Printer<'_> {
     /// Prints the existing rows and then new ones as they are written, until interrupted.
-    fn follow(mut self, fs: &dyn Fs, options: &DumpOptions) -> CommandResult {
+    fn follow(&mut self, fs: &dyn Fs, options: &DumpOptions) -> hardlog::Result<VerifyReport> {
         /// Polling interval while the log is idle.
         const PAUSE: Duration = Duration::from_millis(100);
-        let printer = RefCell::new(&mut self);
+        let printer = RefCell::new(self);
         let each = &mut |row: DumpRow<'_>| printer.borrow_mut().row(&row);
-        inspect::follow(fs, options, each, &mut || {
+        let mut noted_count = 0;
+        inspect::follow_with_report(fs, options, each, &mut |troubles| {
             let mut printer = printer.borrow_mut();
-            if let Err(e) = printer.out.finish() {
-                printer.failed = Some(e.into());
+            let flushed = printer.out.finish().map_err(Failure::Output);
+            printer.failed = flushed.and_then(|()| printer.decoder.check_in_step()).err();
+            if printer.failed.is_some() || printer.out.is_closed() || printer.is_at_limit() {
                 return ControlFlow::Break(());
             }
-            if printer.out.is_closed() || printer.is_at_limit() {
-                return ControlFlow::Break(());
-            }
+            // Ctrl-C ends the command without a summary, so report these now.
+            troubles.iter().skip(noted_count).for_each(|trouble| note(&trouble.to_string()));
+            noted_count = troubles.len();
             std::thread::sleep(PAUSE);
             ControlFlow::Continue(())
-        })?;
-        self.finish().map(|()| exit::CLEAN)
+        })
     }
 
     fn finish(&mut self) -> Result<(), Failure> {

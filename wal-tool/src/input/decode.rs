@@ -75,7 +75,12 @@ impl Decoder {
         }
     }
 
-    /// Fails if the user's program has printed more lines than it was given.
+    /// Fails if the user's program has so far printed more lines than it was given.
+    pub(crate) fn check_in_step(&self) -> Result<(), Failure> {
+        self.program.as_ref().map_or(Ok(()), Program::check_in_step)
+    }
+
+    /// Ends the user's program. Fails if it has printed more lines than it was given.
     pub(crate) fn finish(&mut self) -> Result<(), Failure> {
         self.program.take().map_or(Ok(()), Program::finish)
     }

@@ -60,3 +60,13 @@ fn a_decoder_that_is_missing_ends_early_or_prints_too_much_is_an_error() {
         assert!(code(&output) == 4 && text(&output.stderr).contains(expected), "{output:?}");
     }
 }
+
+#[test]
+fn no_entry_is_shown_with_the_second_line_of_another() {
+    let home = with_decoder(r"while read hex; do printf 'first\nsecond\n'; done");
+    for options in ["", "--follow"] {
+        let output = tool(home.path(), &format!("dump n1 --limit 4 --decoder ./decode {options}"));
+        assert!(code(&output) == 4 && text(&output.stderr).contains("too many"), "{output:?}");
+        assert!(!text(&output.stdout).contains("second"), "{output:?}");
+    }
+}

@@ -11,6 +11,7 @@ mod drills;
 mod dump;
 mod exits;
 mod fixtures;
+mod follow;
 mod forge;
 mod groups;
 mod keys;

@@ -5,23 +5,33 @@
 //! the successor. Batches that an open or a staged rotation copies from the end of the old segment
 //! to the new one are therefore shown twice.
 //!
-//! INVARIANT: memory use is one batch, and no file stays open between polls.
+//! A poll reads only valid batches. If one is missing before the sealed length, or if nothing
+//! arrives for a while, the segment is walked as in a dump, which reports damage and continues after
+//! it. That reads the whole segment, so it becomes rarer while the log is idle.
+//!
+//! INVARIANT: memory use is that of a dump, and no file stays open between polls.
 
-use std::ops::ControlFlow;
+use std::{io, ops::ControlFlow};
 
-use super::{DumpOptions, DumpRow, ResumePoint, RowEmitter, dump_to};
+use super::{DumpOptions, DumpRow, ResumePoint, RowEmitter, add_damage, dump_to};
 use crate::{
+    assess::finding::ReadFailure,
     directory::list_files,
-    error::{Result, unless_lost},
+    error::{Error, Result},
     fs::Fs,
+    inspect::report::VerifyReport,
     layout::SegmentId,
     segment::{
         file::SegmentFile,
-        header::BATCHES_OFFSET,
+        header::{BATCHES_OFFSET, Predecessor},
         scan::{Scan, ScanStep},
+        segment_path,
         walk::WalkEvent,
     },
 };
+
+/// The active segment is walked after this many polls without new data, and after each doubling.
+const IDLE_POLLS_MIN: u64 = 16;
 
 /// Dumps the log in `fs`, then follows new writes until `each` or `wait` breaks. `wait` is called
 /// whenever there is no new data.
@@ -34,74 +44,159 @@ pub fn follow(
     each: &mut dyn FnMut(DumpRow<'_>) -> ControlFlow<()>,
     wait: &mut dyn FnMut() -> ControlFlow<()>,
 ) -> Result<()> {
-    let (report, position, codec) = dump_to(fs, options, each)?;
-    let Some(mut at) = position else { return Ok(()) };
+    follow_with_report(fs, options, each, &mut |_| wait()).map(drop)
+}
+
+/// Like [`follow`], but returns a report as [`dump`](super::dump) does. `wait` gets the read
+/// failures so far, which include the segments that were deleted before they could be read.
+///
+/// # Errors
+/// As [`dump`](super::dump).
+pub fn follow_with_report(
+    fs: &dyn Fs,
+    options: &DumpOptions,
+    each: &mut dyn FnMut(DumpRow<'_>) -> ControlFlow<()>,
+    wait: &mut dyn FnMut(&[ReadFailure]) -> ControlFlow<()>,
+) -> Result<VerifyReport> {
+    let (mut report, position, codec) = dump_to(fs, options, each)?;
+    let Some(mut at) = position else { return Ok(report) };
     // `tail` limits only the existing entries, not the new ones.
     let options = DumpOptions { tail: None, ..options.clone() };
-    let mut emitter = RowEmitter::new(&options, &report, &codec, each);
-    while let ControlFlow::Continue(next) = poll(fs, &mut emitter, at)? {
+    let emitter = RowEmitter::new(&options, &report, &codec, each);
+    let mut follower = Follower { fs, emitter, troubles: &mut report.troubles, idle_count: 0 };
+    while let ControlFlow::Continue(next) = follower.poll(at)? {
         debug_assert!(
             (next.segment, next.offset) >= (at.segment, at.offset),
             "the dump went back from {at:?} to {next:?}"
         );
-        if next == at && wait().is_break() {
+        follower.idle_count = if next == at { follower.idle_count + 1 } else { 0 };
+        if next == at && wait(follower.troubles).is_break() {
             break;
         }
         at = next;
     }
-    Ok(())
+    let damage = follower.emitter.damage;
+    add_damage(&mut report, damage);
+    Ok(report)
 }
 
-/// Emits the batches that one segment has after `at`, and returns the point to continue from.
-fn poll(
-    fs: &dyn Fs,
-    emitter: &mut RowEmitter<'_, '_>,
-    mut at: ResumePoint,
-) -> Result<ControlFlow<(), ResumePoint>> {
-    // Check for a successor first. If one exists, it records this segment's final length.
-    let next = successor(fs, at.segment)?;
-    let file = match SegmentFile::open(fs, at.segment) {
-        Err(e) if e.is_not_found() => {
-            return Ok(ControlFlow::Continue(next.map_or(at, |next| next.at)));
-        }
-        other => other?,
-    };
-    let context = file.read_context(next.as_ref().and_then(|next| next.sealed));
-    let mut scan = Scan::new(&*file.file, context, at.offset, at.seq);
-    // Anything other than a valid batch is a write in progress or the end of the data.
-    while let (ScanStep::Batch(batch), bytes) = scan.next().map_err(|e| file.io(e))? {
-        let event = if batch.state {
-            context.format.state(&batch.header, bytes).map(|state| WalkEvent::State(&batch, state))
-        } else {
-            let changes = context.format.changes(&batch.header, bytes);
-            changes.map(|changes| WalkEvent::Batch(&batch, bytes, changes))
-        };
-        // A malformed batch has no rows to show. A verification reports it.
-        if event.is_ok_and(|event| emitter.on_event(&file, event).is_break()) {
-            return Ok(ControlFlow::Break(()));
-        }
-        at = ResumePoint { offset: batch.end(), seq: batch.header.seq, ..at };
-    }
-    let ended = next.filter(|next| next.sealed.is_none_or(|end| at.offset >= end));
-    Ok(ControlFlow::Continue(ended.map_or(at, |next| next.at)))
+/// The point to continue from, unless the caller has stopped the dump.
+type Polled = Result<ControlFlow<(), ResumePoint>>;
+
+struct Follower<'a, 'e> {
+    fs: &'a dyn Fs,
+    emitter: RowEmitter<'a, 'e>,
+    troubles: &'a mut Vec<ReadFailure>,
+    /// The number of consecutive polls that found nothing.
+    idle_count: u64,
 }
 
-/// The segment that follows the current one.
+/// The oldest readable segment after the current one.
 struct NextSegment {
     at: ResumePoint,
-    /// The sealed length of the current segment, or `None` if its direct successor is gone.
-    sealed: Option<u64>,
+    predecessor: Option<Predecessor>,
 }
 
-fn successor(fs: &dyn Fs, id: SegmentId) -> Result<Option<NextSegment>> {
-    let found = list_files(fs)?;
-    for &newer in found.segments.range(id.saturating_add(1)..).map(|(newer, _)| newer) {
-        // Skip a segment that was just deleted or is unreadable.
-        let Some(opened) = unless_lost(SegmentFile::open(fs, newer))? else { continue };
-        let at = ResumePoint { segment: newer, offset: BATCHES_OFFSET, seq: opened.first_seq() };
-        let record = opened.header.predecessor.filter(|record| record.id == id);
-        let sealed = record.map(|record| record.sealed_len);
-        return Ok(Some(NextSegment { at, sealed }));
+impl Follower<'_, '_> {
+    /// Emits the rows that one segment has after `at`.
+    fn poll(&mut self, at: ResumePoint) -> Polled {
+        // Check for a successor first. If one exists, it records this segment's final length.
+        let next = self.successor(at.segment)?;
+        let predecessor = next.as_ref().and_then(|next| next.predecessor);
+        let sealed = predecessor.filter(|record| record.id == at.segment);
+        let polled = match SegmentFile::open(self.fs, at.segment) {
+            Ok(file) => self.read(&file.sealed_by(sealed), sealed.map(|it| it.sealed_len), at)?,
+            Err(e) if e.is_not_found() => {
+                if sealed.is_some_and(|record| at.offset < record.sealed_len) {
+                    self.report_deleted(at.segment);
+                }
+                ControlFlow::Continue(at)
+            }
+            Err(e) => return Err(e),
+        };
+        if let Some(skipped) = predecessor.filter(|record| record.id > at.segment) {
+            self.report_deleted(skipped.id);
+        }
+        Ok(polled.map_continue(|at| next.map_or(at, |next| next.at)))
     }
-    Ok(None)
+
+    fn read(&mut self, file: &SegmentFile, sealed_len: Option<u64>, from: ResumePoint) -> Polled {
+        let ControlFlow::Continue(at) = self.read_valid(file, sealed_len, from)? else {
+            return Ok(ControlFlow::Break(()));
+        };
+        let may_be_at_damage = match sealed_len {
+            Some(sealed_len) => at.offset < sealed_len,
+            None => self.idle_count >= IDLE_POLLS_MIN && self.idle_count.is_power_of_two(),
+        };
+        if !may_be_at_damage {
+            return Ok(ControlFlow::Continue(at));
+        }
+        let unseen_offset = at.offset + u64::from(at.is_at_damage);
+        let (flow, ending) = self.emitter.walk(self.fs, file, sealed_len, unseen_offset)?;
+        let after = ResumePoint::after(at.segment, &ending);
+        Ok(flow.map_continue(|()| if after.offset < at.offset { at } else { after }))
+    }
+
+    /// Emits batches up to the first one that is invalid, which may be a write in progress.
+    fn read_valid(
+        &mut self,
+        file: &SegmentFile,
+        sealed_len: Option<u64>,
+        mut at: ResumePoint,
+    ) -> Polled {
+        let context = file.read_context(sealed_len);
+        let mut scan = Scan::new(&*file.file, context, at.offset, at.seq);
+        while let (ScanStep::Batch(batch), bytes) = scan.next().map_err(|e| file.io(e))? {
+            let event = if batch.state {
+                let state = context.format.state(&batch.header, bytes);
+                state.map(|state| WalkEvent::State(&batch, state))
+            } else {
+                let changes = context.format.changes(&batch.header, bytes);
+                changes.map(|changes| WalkEvent::Batch(&batch, bytes, changes))
+            };
+            let Ok(event) = event else { break };
+            if self.emitter.on_event(file, event).is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+            at = ResumePoint {
+                offset: batch.end(),
+                seq: batch.header.seq,
+                is_at_damage: false,
+                ..at
+            };
+        }
+        Ok(ControlFlow::Continue(at))
+    }
+
+    fn successor(&mut self, id: SegmentId) -> Result<Option<NextSegment>> {
+        let found = list_files(self.fs)?;
+        for (&segment, _) in found.segments.range(id.saturating_add(1)..) {
+            match SegmentFile::open(self.fs, segment) {
+                Ok(file) => {
+                    let seq = file.first_seq();
+                    let at =
+                        ResumePoint { segment, offset: BATCHES_OFFSET, seq, is_at_damage: false };
+                    return Ok(Some(NextSegment { at, predecessor: file.header.predecessor }));
+                }
+                // If the dump needed it, the next segment names it.
+                Err(e) if e.is_not_found() => {}
+                Err(e) if e.shows_loss() => self.report(segment, &e),
+                Err(e) => return Err(e),
+            }
+        }
+        Ok(None)
+    }
+
+    fn report_deleted(&mut self, id: SegmentId) {
+        let why = "it was deleted before it could be read, so rows up to its end are missing";
+        self.report(id, &Error::io("read", segment_path(self.fs, id), io::Error::other(why)));
+    }
+
+    /// Records that a segment cannot be read, unless that is known.
+    fn report(&mut self, id: SegmentId, error: &Error) {
+        let path = segment_path(self.fs, id);
+        if !self.troubles.iter().any(|known| known.concerns(&path)) {
+            self.troubles.push(ReadFailure::new(path, error));
+        }
+    }
 }

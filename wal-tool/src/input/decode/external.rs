@@ -28,8 +28,15 @@ pub(super) struct Program {
     child: Child,
     /// `None` once the input is closed.
     requests: Option<Sender<String>>,
-    answers: Receiver<Vec<u8>>,
+    answers: Receiver<Answer>,
     timeout: Duration,
+}
+
+/// A line that the program has printed.
+struct Answer {
+    line: Vec<u8>,
+    /// Whether more output had arrived when the line was read.
+    has_surplus: bool,
 }
 
 impl Program {
@@ -59,12 +66,14 @@ impl Program {
     }
 
     pub(super) fn decode(&mut self, payload: &[u8]) -> Result<String, Failure> {
+        self.check_in_step()?;
         if let Some(requests) = &self.requests {
             // If the program has closed its input, the missing answer reports that.
             drop(requests.send(number::hex(payload) + "\n"));
         }
         match self.answers.recv_timeout(self.timeout) {
-            Ok(line) => Ok(printable(&line)),
+            Ok(Answer { has_surplus: true, .. }) => Err(self.too_many_lines()),
+            Ok(Answer { line, .. }) => Ok(printable(&line)),
             Err(RecvTimeoutError::Disconnected) => Err(self.failure("ended without an answer")),
             Err(RecvTimeoutError::Timeout) => {
                 Err(self.failure(&format!("gave no answer within {:?}", self.timeout)))
@@ -72,13 +81,22 @@ impl Program {
         }
     }
 
+    /// Fails if an answer is waiting although no payload is. It would pass for that of the next one.
+    pub(super) fn check_in_step(&self) -> Result<(), Failure> {
+        self.answers.try_recv().map_or(Ok(()), |_| Err(self.too_many_lines()))
+    }
+
     /// Closes the program's input, and checks that no answer is left over.
     pub(super) fn finish(mut self) -> Result<(), Failure> {
         self.requests = None;
         match self.answers.recv_timeout(self.timeout) {
-            Ok(_) => Err(self.failure("printed too many lines, so they may not match the entries")),
+            Ok(_) => Err(self.too_many_lines()),
             Err(_) => Ok(()),
         }
+    }
+
+    fn too_many_lines(&self) -> Failure {
+        self.failure("printed too many lines, so they may not match the entries")
     }
 
     fn failure(&self, what: &str) -> Failure {
@@ -97,7 +115,7 @@ impl Drop for Program {
     }
 }
 
-fn read_lines(output: ChildStdout, lines: &SyncSender<Vec<u8>>) -> io::Result<()> {
+fn read_lines(output: ChildStdout, lines: &SyncSender<Answer>) -> io::Result<()> {
     let mut output = BufReader::new(output);
     loop {
         let mut line = Vec::new();
@@ -107,7 +125,7 @@ fn read_lines(output: ChildStdout, lines: &SyncSender<Vec<u8>>) -> io::Result<()
         if !line.ends_with(b"\n") && output.skip_until(b'\n')? > 1 {
             line.extend_from_slice("…".as_bytes());
         }
-        if lines.send(line).is_err() {
+        if lines.send(Answer { line, has_surplus: !output.buffer().is_empty() }).is_err() {
             return Ok(());
         }
     }
