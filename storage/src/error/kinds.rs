@@ -106,7 +106,7 @@ pub enum Error {
         sequence: u64,
     },
     /// The directory already contains a log, or the remains of one.
-    #[error("{} already holds a log ({found})", path.display())]
+    #[error("{} already holds a log ({})", path.display(), found.escape_debug())]
     Exists {
         /// The directory.
         path: PathBuf,
@@ -117,7 +117,7 @@ pub enum Error {
     #[error(
         "cannot create a log in {}: it holds files of {store} ({}); migrate that data first, or \
          use another directory",
-        path.display(), first_names(files)
+        path.display(), first_names(files).escape_debug()
     )]
     OtherStore {
         /// The directory.

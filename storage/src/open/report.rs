@@ -312,7 +312,11 @@ impl fmt::Display for RecoveryReport {
             write!(f, "\n  leftovers removed: {}", self.removed.join(", "))?;
         }
         if !self.foreign.is_empty() {
-            write!(f, "\n  unrecognized files, left alone: {}", self.foreign.join(", "))?;
+            write!(
+                f,
+                "\n  unrecognized files, left alone: {}",
+                self.foreign.join(", ").escape_debug()
+            )?;
         }
         if let Some(why) = &self.read_only {
             write!(f, "\n  READ ONLY for now: {why}")?;

@@ -105,6 +105,15 @@ pub(crate) fn text_into(out: &mut Vec<u8>, bytes: &[u8]) {
     }
 }
 
+/// Escapes the control characters, which a terminal would obey, in a name or other foreign text.
+pub(crate) fn printable(text: &str) -> String {
+    let mut escaped = String::new();
+    for c in text.chars() {
+        if c.is_control() { escaped.extend(c.escape_default()) } else { escaped.push(c) }
+    }
+    escaped
+}
+
 /// Wraps `text` between words at `width` characters. A longer word gets its own line.
 pub(crate) fn wrapped(text: &str, width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();

@@ -267,7 +267,7 @@ impl Out {
         self.bar.set_length(total);
         self.bar.set_position(done);
         // Strip the leading zeros of segment names so that they fit the terminal.
-        self.bar.set_message(what.trim_start_matches('0').to_owned());
+        self.bar.set_message(number::printable(what.trim_start_matches('0')));
     }
 
     /// Shows a spinner for an operation of unknown length.
@@ -308,10 +308,11 @@ impl Out {
     }
 }
 
-/// Prints a message on standard error. Unlike `eprintln!`, this does not panic if that is closed.
+/// Prints a line on standard error, with control characters escaped. Unlike `eprintln!`, this does
+/// not panic if that is closed.
 pub(crate) fn note(text: &str) {
     // There is nowhere to report a failure to print.
-    let _ = writeln!(io::stderr(), "wal-tool: {text}");
+    let _ = writeln!(io::stderr(), "wal-tool: {}", number::printable(text));
 }
 
 /// Creates a progress bar on standard error, which is hidden unless that is a terminal.

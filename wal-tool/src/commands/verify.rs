@@ -100,7 +100,7 @@ fn human(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
         out.line(&format!("  {symbol} {trouble}"))?;
     }
     if !report.foreign.is_empty() {
-        let names = report.foreign.join(", ");
+        let names = number::printable(&report.foreign.join(", "));
         out.paragraph("  ", &format!("unrelated files, ignored: {names}"))?;
     }
     result(report, out)?;

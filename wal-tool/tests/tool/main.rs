@@ -36,6 +36,8 @@ mod comparison;
 #[cfg(unix)]
 mod decoder;
 #[cfg(unix)]
+mod messages;
+#[cfg(unix)]
 mod meta;
 #[cfg(unix)]
 mod nearby;

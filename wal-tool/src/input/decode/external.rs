@@ -73,7 +73,9 @@ impl Program {
         }
         match self.answers.recv_timeout(self.timeout) {
             Ok(Answer { has_surplus: true, .. }) => Err(self.too_many_lines()),
-            Ok(Answer { line, .. }) => Ok(printable(&line)),
+            Ok(Answer { line, .. }) => {
+                Ok(number::printable(String::from_utf8_lossy(&line).trim_end_matches(['\r', '\n'])))
+            }
             Err(RecvTimeoutError::Disconnected) => Err(self.failure("ended without an answer")),
             Err(RecvTimeoutError::Timeout) => {
                 Err(self.failure(&format!("gave no answer within {:?}", self.timeout)))
@@ -129,15 +131,6 @@ fn read_lines(output: ChildStdout, lines: &SyncSender<Answer>) -> io::Result<()>
             return Ok(());
         }
     }
-}
-
-/// Removes the line ending, and escapes the control characters, which a terminal would obey.
-fn printable(line: &[u8]) -> String {
-    let mut text = String::new();
-    for c in String::from_utf8_lossy(line).trim_end_matches(['\r', '\n']).chars() {
-        if c.is_control() { text.extend(c.escape_default()) } else { text.push(c) }
-    }
-    text
 }
 
 #[cfg(all(test, unix))]
