@@ -1,6 +1,11 @@
 //! A piece of damage: where it is, what it has destroyed, and how it is reported.
 
-use super::{chain::Writers, effect::Effect, finding::Finding, site::Site};
+use super::{
+    chain::Writers,
+    effect::Effect,
+    finding::{Code, Finding},
+    site::Site,
+};
 use crate::{
     batch::groups::{GroupNumber, corruption::GroupCorruption},
     entry::EntryId,
@@ -90,6 +95,9 @@ impl Defect {
                 error.unattributed()
             }
             _ if self.reason == Reason::Entries => error.with_entries(self.finding.indexes),
+            _ if self.reason == Reason::MissingSegment && self.finding.code == Code::W302 => {
+                error.with_mismatch(&self.finding.detail)
+            }
             _ => error,
         }
     }

@@ -244,6 +244,14 @@ impl Error {
         self
     }
 
+    /// Records how the file differs from the segment that is missing.
+    pub(crate) fn with_mismatch(mut self, how: &str) -> Self {
+        if let Self::Corrupt(damage) = &mut self {
+            damage.mismatch = Some(how.to_owned());
+        }
+        self
+    }
+
     /// Records that peers cannot repair the directory.
     pub(crate) fn needs_offline_repair(mut self) -> Self {
         if let Self::Corrupt(damage) = &mut self {

@@ -164,6 +164,8 @@ pub struct Damage {
     pub(crate) is_unattributed: bool,
     /// Repair from peers was requested for a multi-group directory, which it does not support.
     pub(crate) needs_offline_repair: bool,
+    /// How the file differs from a segment that counts as missing, if the file exists.
+    pub(crate) mismatch: Option<String>,
 }
 
 /// The kind of corruption.
@@ -275,8 +277,9 @@ impl std::fmt::Display for Damage {
             write!(f, "group {key}: ")?;
         }
         let file = self.file.display();
-        match reason {
-            Reason::MissingSegment | Reason::MissingSnapshot => write!(f, "{file}: {reason}")?,
+        match (reason, &self.mismatch) {
+            (_, Some(how)) => write!(f, "{file} does not match the next segment: {how}")?,
+            (Reason::MissingSegment | Reason::MissingSnapshot, _) => write!(f, "{file}: {reason}")?,
             _ => write!(f, "{file} is corrupt at offset {offset:#x}: {reason}")?,
         }
         if let Some((first, last)) = self.indexes {
@@ -321,6 +324,7 @@ impl Damage {
             group: None,
             is_unattributed: false,
             needs_offline_repair: false,
+            mismatch: None,
         }
     }
 

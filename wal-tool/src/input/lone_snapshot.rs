@@ -8,7 +8,7 @@ use std::{
 use hardlog::{
     Error, MasterKey, SnapshotReader,
     fs::{Dir, disk::DiskFs},
-    inspect::{self, VerifyOptions},
+    inspect::{self, SingleSegmentFs, VerifyOptions},
     layout::{Classified, classify, snapshot_name},
 };
 
@@ -79,7 +79,17 @@ pub(crate) fn find(
 pub(crate) fn open(file: &Path, keys: &[MasterKey]) -> Result<SnapshotReader, Failure> {
     let dir = file.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."));
     let name = file.file_name().unwrap_or_default().to_string_lossy();
-    SnapshotReader::open_file(&DiskFs::new(dir), &name, keys).map_err(failure)
+    SnapshotReader::open_file(&DiskFs::new(dir), &name, keys).map_err(|error| {
+        let is_index = matches!(classify(Dir::Root, &name), Classified::Index(_));
+        if is_index || SingleSegmentFs::new(DiskFs::new(dir), &name).is_ok() {
+            return Failure::Usage(format!(
+                "cannot read {} as a snapshot: it is a segment or its index; name the log's \
+                 directory or a snapshot file",
+                file.display()
+            ));
+        }
+        failure(error)
+    })
 }
 
 /// Converts an error about a single file, without the advice that applies to a log's directory.

@@ -2,7 +2,10 @@
 
 use std::fs;
 
-use hardlog::Log;
+use hardlog::{
+    Log,
+    layout::{index_name, segment_name},
+};
 
 use crate::{code, directories as logs, drills, text, tool};
 
@@ -30,5 +33,30 @@ fn control_characters_in_the_names_of_stray_files_are_escaped() {
     }
     for text in printed {
         assert!(!text.contains(['\r', '\x1b']) && !text.contains("\nADVICE.redb"), "{text:?}");
+    }
+}
+
+#[test]
+fn an_open_does_not_call_a_segment_missing_if_its_file_exists() {
+    let home = drills::set_up(&[("short", logs::short()), ("gap", logs::gap())]);
+    let refusal = |name| {
+        let opened = Log::open(home.path().join(name), logs::options()).map(drop);
+        opened.expect_err("the log is damaged").to_string()
+    };
+    let short = refusal("short");
+    assert!(short.contains("bytes, but segment") && !short.contains("missing"), "{short}");
+    assert!(refusal("gap").contains("a segment is missing"));
+}
+
+#[test]
+fn a_segment_in_place_of_a_snapshot_is_not_called_corrupt() {
+    let home = drills::set_up(&[("n1", logs::healthy())]);
+    let home = home.path();
+    fs::copy(home.join("n1").join(segment_name(2)), home.join("copy")).expect("copy the file");
+    for file in [&format!("n1/{}", segment_name(2)), &format!("n1/{}", index_name(2)), "copy"] {
+        for command in ["show", "verify", "export"] {
+            let output = tool(home, &format!("snapshot {command} {file}"));
+            assert!(code(&output) == 2 && text(&output.stderr).contains("segment"), "{output:?}");
+        }
     }
 }
