@@ -190,9 +190,7 @@ fn verified_log(from: &Path) -> Result<Source, Failure> {
         return Ok(Source { log: backup, is_damaged: false });
     }
     let unreadable = |why: &dyn std::fmt::Display| format!("{}: {why}", path.display());
-    let file = File::open(&path).map_err(|why| unreadable(&why))?;
-    let manifest: Value = serde_json::from_reader(BufReader::new(file.take(MANIFEST_MAX)))
-        .map_err(|why| unreadable(&why))?;
+    let manifest = read_manifest(&path).map_err(|why| unreadable(&why))?;
     let malformed = || unreadable(&"not a backup manifest that this version can read");
     let files =
         manifest["files"].as_array().filter(|_| manifest["schema"] == "wal-tool.manifest/1");
@@ -209,6 +207,18 @@ fn verified_log(from: &Path) -> Result<Source, Failure> {
         return Err(format!("{}: {why}; use another backup", file.display()).into());
     }
     Ok(Source { log, is_damaged: manifest["verdict"] == "damaged" })
+}
+
+/// Reads a manifest, to which an editor may have added a byte order mark.
+fn read_manifest(path: &Path) -> io::Result<Value> {
+    let mut text = Vec::new();
+    File::open(path)?.take(MANIFEST_MAX).read_to_end(&mut text)?;
+    match &text[..] {
+        [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] => Err(io::Error::other(
+            "it starts with a UTF-16 byte order mark; save it as UTF-8, and try again",
+        )),
+        [0xEF, 0xBB, 0xBF, json @ ..] | json => Ok(serde_json::from_slice(json)?),
+    }
 }
 
 fn matches_manifest(path: &Path, listed: &Value) -> io::Result<bool> {

@@ -55,6 +55,14 @@ fn a_deleted_key_is_restored_into_a_new_cluster_that_can_grow() {
     cluster.settle();
     let files = backup(&cluster.nodes.node_dir(2), &root.join("backup"));
 
+    // An editor has added a byte order mark.
+    let manifest = root.join("backup/manifest.json");
+    let marked = format!("\u{feff}{}", fs::read_to_string(&manifest).unwrap());
+    let wide: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    fs::write(&manifest, wide).unwrap();
+    assert!(restore(root, &["--dir=1"]).unwrap_err().contains("UTF-16 byte order mark"));
+    fs::write(&manifest, marked).unwrap();
+
     let error = restore(root, &["--dir=1", "--index=999"]).unwrap_err();
     assert!(error.contains("earliest reachable index") && !root.join("1").exists(), "{error}");
     let report = restore(root, &["--dir=1", "--cluster=abc", "--index", &before]).unwrap();

@@ -17,6 +17,7 @@ use hardlog::{
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
+use super::decoded;
 use crate::{
     base::{exit::Failure, json_value::to_json},
     report::json::{self, Crc, Tagged},
@@ -119,8 +120,8 @@ pub(crate) fn read(path: &Path) -> Result<Manifest, Failure> {
     if !found.is_file() || found.len() > MANIFEST_MAX {
         return Err(failed(&"not a backup manifest"));
     }
-    let text = fs::read(path).map_err(|e| failed(&e))?;
-    let manifest: Value = serde_json::from_slice(&text).map_err(|e| failed(&e))?;
+    let file = fs::File::open(path).map_err(|e| failed(&e))?;
+    let manifest: Value = serde_json::from_reader(decoded(file)).map_err(|e| failed(&e))?;
     if manifest["schema"] != SCHEMA {
         return Err(failed(&"not a backup manifest, or an unsupported version of one"));
     }

@@ -249,3 +249,19 @@ fn every_successful_export_of_a_fixture_is_imported() {
     }
     assert!(imported_count >= 20, "only {imported_count}");
 }
+
+#[test]
+fn a_manifest_with_a_byte_order_mark_is_read() {
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    let home = home.path();
+    write_to(home, "n1", &logs::healthy());
+    succeed(home, "backup n1 kept");
+    let path = home.join("kept/manifest.json");
+    let marked = format!("\u{feff}{}", fs::read_to_string(&path).expect("read the manifest"));
+    let wide = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for (name, bytes) in [("narrow", marked.into_bytes()), ("wide", wide)] {
+        fs::write(&path, bytes).expect("write the manifest");
+        succeed(home, &format!("restore kept {name}"));
+        succeed(home, &format!("backup n1 after-{name} --since kept"));
+    }
+}

@@ -6,12 +6,11 @@
 
 use std::{
     fs,
-    io::{self, BufRead, BufReader, Read, Write},
+    io::{self, BufRead, Read, Write},
     path::Path,
 };
 
 use crc32fast::Hasher;
-use encoding_rs_io::DecodeReaderBytesBuilder;
 use hardlog::SnapshotWriter;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -19,6 +18,7 @@ use serde_json::Value;
 use super::{End, Opening, Row};
 use crate::{
     base::exit::Failure,
+    formats::decoded,
     report::json::{Base64, Crc},
 };
 
@@ -28,17 +28,8 @@ const LINE_MAX: u64 = 48 << 20;
 const ENTRY_LINE_MAX: u64 = 684 << 20;
 /// The most JSON values in a line. A parsed value takes far more memory than its text.
 const VALUES_MAX: usize = 4096;
-/// The size of one read of the input.
-const BUFFER_LEN: usize = 1 << 20;
 /// The UTF-8 byte order mark.
 const UTF8_BOM: &[u8] = b"\xEF\xBB\xBF";
-
-/// Converts input that starts with a UTF-16 byte order mark, as PowerShell redirection produces it,
-/// to UTF-8. Other input passes through unchanged.
-fn decoded(input: impl Read) -> impl BufRead {
-    let decoder = DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(input);
-    BufReader::with_capacity(BUFFER_LEN, decoder)
-}
 
 /// Appends the next line and its end to `line`. Returns whether the line has an end.
 ///
@@ -198,6 +189,8 @@ impl Lines<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::BufReader;
+
     use super::*;
 
     #[test]
