@@ -187,6 +187,6 @@ fn check(dir: &Path, acks: &Path) -> Result<(), Failure> {
     }
     let Model { step, first, next, .. } = steps::check(&log, &mut lines)?;
     log.close()?;
-    writeln!(std::io::stdout(), "holds: step {step}, entries {first}..{next}")?;
+    writeln!(std::io::stdout(), "holds: step {step}, first index {first}, next index {next}")?;
     Ok(())
 }

@@ -173,5 +173,5 @@ fn the_report_on_appended_garbage_does_not_call_present_entries_or_unused_space_
     segment.extend([7; 37]);
     let (_dir, opened) = open_with(&segment, None);
     let text = opened.unwrap().1.to_string();
-    assert!(text.contains("1..=3, which the log has") && !text.contains("dropped"), "{text}");
+    assert!(text.contains("1..3, which the log has") && !text.contains("dropped"), "{text}");
 }

@@ -152,6 +152,6 @@ pub(super) fn check<'a>(
     }
     let next = log.next_log_index();
     log.close()?;
-    writeln!(std::io::stdout(), "holds: {count} lines, entries 1..{next}")?;
+    writeln!(std::io::stdout(), "holds: {count} lines, next index {next}")?;
     Ok(())
 }

@@ -372,7 +372,7 @@ impl fmt::Display for Finding {
         }
         match self.indexes {
             Some((first, last)) if first == last => write!(f, ", entry {first}")?,
-            Some((first, last)) => write!(f, ", entries {first}..={last}")?,
+            Some((first, last)) => write!(f, ", entries {first}..{last}")?,
             None => {}
         }
         if !self.detail.is_empty() {

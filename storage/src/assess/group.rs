@@ -265,7 +265,9 @@ impl AssessedLog {
         let LogState { first, next, .. } = *state;
         // A lost batch can have moved the start.
         let is_start_known = self.has_state() && self.ledger.commit_before_gap.is_none();
-        let outside = |what, index| format!("found {what} {index} in a log of {first}..{next}");
+        let outside = |what, index| {
+            format!("found {what} {index} in a log with first index {first} and next index {next}")
+        };
         match *change {
             _ if !self.is_end_known() => None,
             Change::Entries(run) if run.first.index != next => {

@@ -66,7 +66,9 @@ pub enum InvalidBatch {
     #[error("the index space is exhausted")]
     IndexSpace,
     /// The index to trim or truncate at is outside the log's index range.
-    #[error("index {index} is outside the log's range {first}..{next}")]
+    #[error(
+        "index {index} is outside the log's range: its first index is {first}, its next {next}"
+    )]
     OutsideWindow {
         /// The requested index.
         index: Index,
@@ -283,7 +285,7 @@ impl std::fmt::Display for Damage {
             _ => write!(f, "{file} is corrupt at offset {offset:#x}: {reason}")?,
         }
         if let Some((first, last)) = self.indexes {
-            write!(f, ", entries {first}..={last}")?;
+            write!(f, ", entries {first}..{last}")?;
         }
         let dir = shell_quote(self.dir());
         write!(f, "; proof: {evidence}")?;

@@ -444,7 +444,7 @@ impl fmt::Display for VerifyReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.outcome().name())?;
         match self.summary.window {
-            Some((first, next)) if first < next => write!(f, ": log {first}..={}", next - 1)?,
+            Some((first, next)) if first < next => write!(f, ": log {first}..{}", next - 1)?,
             Some((first, _)) => write!(f, ": empty log, the next entry is {first}")?,
             None => write!(f, ": index range unknown")?,
         }

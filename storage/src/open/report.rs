@@ -200,7 +200,7 @@ impl RecoveryReport {
         write!(f, "\n  maybe lost: ")?;
         if index < next {
             let last = next - 1;
-            write!(f, "writes that followed or replaced {index}..={last}, which the log has")?;
+            write!(f, "writes that followed or replaced {index}..{last}, which the log has")?;
         } else {
             write!(f, "entries from index {index} on")?;
         }
@@ -270,12 +270,12 @@ impl fmt::Display for RecoveryReport {
         let last = if next > first { Some(next - 1) } else { None };
         write!(f, "log {}: ", self.log_id)?;
         match (self.group_count, last) {
-            (None, Some(last)) => write!(f, "entries {first}..={last}")?,
+            (None, Some(last)) => write!(f, "entries {first}..{last}")?,
             (None, None) => write!(f, "no entries, the next index is {next}")?,
             (Some(count), last) => {
                 write!(f, "{count} group{}", if count == 1 { "" } else { "s" })?;
                 if let Some(last) = last {
-                    write!(f, ", entries {first}..={last} in the default log")?;
+                    write!(f, ", entries {first}..{last} in the default log")?;
                 }
             }
         }
@@ -303,7 +303,10 @@ impl fmt::Display for RecoveryReport {
         for missing in &self.missing_markers {
             let name = missing.file.file_name().unwrap_or_default().to_string_lossy();
             let MissingMarkers { from, to, evidence, .. } = missing;
-            write!(f, "\n  {name}: only markers are missing at {from:#x}..{to:#x}: {evidence}")?;
+            write!(
+                f,
+                "\n  {name}: only markers are missing between {from:#x} and {to:#x}: {evidence}"
+            )?;
         }
         if !self.scanned.is_empty() {
             write!(f, "\n  rebuilt the index files of segments {:?}", self.scanned)?;

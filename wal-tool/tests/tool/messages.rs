@@ -60,3 +60,13 @@ fn a_segment_in_place_of_a_snapshot_is_not_called_corrupt() {
         }
     }
 }
+
+#[test]
+fn the_engine_writes_ranges_as_the_tool_does() {
+    let home = drills::set_up(&[("n1", logs::healthy())]);
+    assert!(text(&tool(home.path(), "status n1").stdout).contains(" 101..600 "));
+    let (mut log, report) = Log::open(home.path().join("n1"), logs::options()).expect("open it");
+    assert!(report.to_string().contains("entries 101..600,"), "{report}");
+    let refused = log.trim_tail(700).expect_err("the index is outside the log").to_string();
+    assert!(refused.contains("601") && !refused.contains(".."), "{refused}");
+}

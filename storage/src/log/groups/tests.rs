@@ -117,7 +117,7 @@ fn the_report_of_an_open_counts_groups() {
     let (mut log, _) = Log::open_on(fs.clone(), options()).unwrap();
     log.append_commands(1, ["a"]).unwrap();
     log.close().unwrap();
-    assert_eq!(describe(), "2 groups, entries 1..=1 in the default log");
+    assert_eq!(describe(), "2 groups, entries 1..1 in the default log");
 }
 
 fn segments(fs: &SimFs) -> usize {
