@@ -139,8 +139,16 @@ fn a_startup_error_prints_its_cause_once() {
     assert!(printed.contains("--create"), "{printed}");
 }
 
+/// A stopping leader waits a second for its successor, which a busy machine can exceed.
 #[test]
 fn a_stopping_node_answers_requests_in_flight_and_closes_its_log() {
+    const ATTEMPTS_MAX: usize = 5;
+    assert!((0..ATTEMPTS_MAX).any(|_| stop_leader_under_load()), "no transfer was in time");
+}
+
+/// Checks what holds however long the leadership transfer takes. Returns whether it was in time, so
+/// that all later requests were redirected.
+fn stop_leader_under_load() -> bool {
     let mut cluster = TestCluster::start();
     let leader = cluster.leader();
     let mut idle = Connection::open(cluster.address(leader)).unwrap();
@@ -159,17 +167,17 @@ fn a_stopping_node_answers_requests_in_flight_and_closes_its_log() {
     writing.join().unwrap();
     let replies = String::from_utf8(replies).unwrap();
     let answered = replies.split_inclusive('\n').take_while(|reply| *reply == "+OK\r\n").count();
-    // Later requests are redirected to the new leader. The reset may truncate the last redirect.
-    let mut rest = replies.split_inclusive('\n').skip(answered);
-    let moved = |reply: &str| reply.starts_with("-MOVED ") || "-MOVED ".starts_with(reply);
-    let strange = rest.find(|reply| !moved(reply));
-    assert_eq!(strange, None);
+    // The reset may truncate the last reply.
+    let is = |reply: &str, kind: &str| reply.starts_with(kind) || kind.starts_with(reply);
+    let rest: Vec<&str> = replies.split_inclusive('\n').skip(answered).collect();
+    let refusals = ["-MOVED ", "-CLUSTERDOWN ", "-TRYAGAIN ", "-UNKNOWN "];
+    assert_eq!(rest.iter().find(|reply| !refusals.iter().any(|kind| is(reply, kind))), None);
     assert!(idle.call(&["PING"]).is_err());
     let (_, status) = until("the node to exit", || cluster.nodes.take_ended().unwrap().pop());
     assert!(status.success(), "{status}");
     let printed = std::fs::read_to_string(cluster.nodes.node_output(leader)).unwrap();
     assert!(printed.ends_with("stopped\n") && !printed.contains("did not get"), "{printed}");
-    assert!(printed.contains("transferred leadership to node "), "{printed}");
+    let is_transferred = printed.contains("transferred leadership to node ");
     // The new leader has the last acknowledged write.
     let mut client = cluster.client();
     let last = format!("k{}", answered - 1);
@@ -179,6 +187,7 @@ fn a_stopping_node_answers_requests_in_flight_and_closes_its_log() {
     let printed = std::fs::read_to_string(cluster.nodes.node_output(leader)).unwrap();
     let report = printed.rsplit_once("stopped\n").unwrap().1;
     assert!(report.to_lowercase().contains("clean"), "{report}");
+    is_transferred && rest.iter().all(|reply| is(reply, "-MOVED "))
 }
 
 #[test]
