@@ -143,6 +143,8 @@ fn without_keys<A: clap::Args + 'static>(
 /// Inspect, verify, back up and repair a hardlog directory.
 #[derive(Debug, clap::Parser)]
 #[command(name = "wal-tool", version, arg_required_else_help = true, max_term_width = 100)]
+// In the help of a command, its own options come first.
+#[command(next_display_order = 100)]
 pub(crate) struct GlobalArgs {
     /// Directory of the log; the same as `wal-tool status DIR`.
     #[arg(value_parser = log_dir())]
