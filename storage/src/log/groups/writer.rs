@@ -55,6 +55,59 @@ use crate::{
 /// writer cannot reach it.
 ///
 /// Like a `Log`, a writer keeps the directory locked until it is dropped.
+///
+/// # Coming from raft-engine
+///
+/// `Groups` and this type take the place of raft-engine's `Engine`, and [`GroupBatch`] that of
+/// `LogBatch`. A region id becomes a group's key. To keep raft-engine's API instead, use the crate
+/// `hardlog-raft-engine`. Below, `reader` is `writer.reader(key)?`.
+///
+/// - `Engine::open`: `Groups::create` once, then `Groups::open`. An open does not create a missing
+///   directory. Check each group's `data_loss` afterwards.
+/// - The first write to a region: `groups.add`, `groups.add_all`. A separate call, which syncs.
+///   Drop the `Log`s that it returns. `groups.add_unsynced` does not sync, and returns none.
+/// - `add_entries`: `batch.replace_tail(key, entries)`. You encode each payload, and pass its index
+///   and term beside it. Use term 0 if you have none. Terms must not decrease, and committed
+///   entries cannot be replaced. A new group starts at index 1. To start later or to continue after
+///   a snapshot, put `reset` before the entries.
+/// - `put_message` of a hard state: `batch.group(key).save_hard_state`. The write fails if the term
+///   or the commit index decreases, if the vote changes within a term, or if the commit index is
+///   past the last entry. Put it after the entries that it commits.
+/// - `put`, `put_message`: `batch.group(key).save_meta`. A group has at most 16 slots of 4 KiB,
+///   with `u64` keys.
+/// - `Command::Compact`, `compact_to`: `batch.group(key).trim_prefix`. The write fails if the index
+///   is before the group's first one. An index past the end makes the log continue there.
+/// - `Command::Clean`: `groups.remove`, `groups.remove_all`. A separate call, which syncs; make it
+///   after the batch that records the group's end. `reset` drops only the entries.
+/// - `merge`, `approximate_size`, `is_empty`: `batch.merge`, `batch.size`, `batch.is_empty`. `size`
+///   must not exceed `writer.batch_max()`, which is 32 MiB by default.
+/// - `write(&mut batch, false)`: `writer.write(&batch)`. The batch is not emptied. A write waits
+///   for a sync once too much is unsynced.
+/// - `write(&mut batch, true)`: `writer.syncer().wait(writer.write(&batch)?)`. Readers see the
+///   batch before it is durable.
+/// - `sync`: `writer.syncer().sync()`.
+/// - `get_entry`, `fetch_entries_to`: `reader.at`, `reader.entries`. A missing entry is the error
+///   `Trimmed` or `BeyondEnd`.
+/// - `first_index`, `last_index`: `reader.first_log_index`, `reader.last_log_index`. The first
+///   index of an empty log is that of its next entry.
+/// - `get`, `get_message`: `reader.meta`, `reader.hard_state`.
+/// - `raft_groups`, `is_empty`: `groups.list`.
+/// - `purge_expired_files`: no call is needed. The log reclaims space in the background. To find
+///   the groups that should be trimmed, look for the lowest `oldest` in `groups.list()`.
+/// - `get_used_size`: `groups.disk_usage`. It includes snapshots, preallocated files and the
+///   reserve for a full disk.
+/// - `FileSystem`: `fs::Fs`, with `Groups::open_on`. Encryption needs no file system of your own.
+/// - `consistency_check`, `dump`, `unsafe_repair`: `wal-tool` `verify`, `dump`, `repair`. A repair
+///   runs no scripts.
+///
+/// These have no counterpart:
+///
+/// - **A general key-value store.** There is no `delete`, and no `scan_messages` over a range of
+///   keys. An emptied slot still counts as one of the 16, and `reader.metas` lists them all. Keep
+///   larger or more numerous records in your state machine's store.
+/// - **Records outside any group in a `GroupBatch`.** Add a group for the store's own records, for
+///   example with the key 0.
+/// - **A second directory (`spill-dir`), event listeners, and `file_span`.**
 #[derive(Clone)]
 pub struct GroupWriter {
     pub(super) table: Arc<GroupTable>,
