@@ -305,6 +305,6 @@ fn the_slots_that_record_a_lost_vote_are_as_documented() {
     ]);
 }
 
-fn slot(key: u64, class: Class, value: &[u8]) -> Slot {
+fn slot(key: u64, class: Class, value: &'static [u8]) -> Slot {
     Slot::encode(&Codec::default(), LOG_ID, key, class, &value.into()).expect("it is plain")
 }
