@@ -51,6 +51,32 @@ pub(crate) const DEFAULT_LARGE_BATCH_MAX: u64 = 512 << 20;
 /// assert!(<Plain as Codec<String>>::decode(&[0xFF]).is_err());
 /// # Ok::<(), BoxError>(())
 /// ```
+///
+/// # Changing the command type
+///
+/// This is how an old entry is read after a change to the command type. The `MessagePack` column
+/// assumes named fields, and enums that are not `untagged`:
+///
+/// | change | `MessagePack` | `Bincode` |
+/// |---|---|---|
+/// | add a variant at the end | unchanged | unchanged |
+/// | insert, remove or reorder variants | unchanged, unless its own variant was removed | **as another variant**, or an error |
+/// | rename a variant | an error, unless you add `#[serde(alias)]` | unchanged |
+/// | add a field that is an `Option` or has `#[serde(default)]` | unchanged | an error, or **wrong values** |
+/// | remove a field | unchanged | an error, or **wrong values** |
+/// | reorder fields | unchanged | an error, or **wrong values** |
+/// | rename a field | **`None` or the default** if it has one, otherwise an error. Add `#[serde(alias)]` | unchanged |
+/// | make an unsigned integer signed | unchanged if the value fits | **another number** |
+///
+/// The results in bold raise no error. An error stops the node when it reads the entry.
+///
+/// `MessagePack` stores no names for two kinds of type. An untagged enum is read as the first
+/// variant that fits, so an inserted `Refund` can **replay a `Withdraw`** with the same fields. The
+/// fields of a tuple or a tuple variant are read by position, so a change to them gives an error or
+/// **shifted values**.
+///
+/// Do not move an existing `Vec<u8>` field into a tagged or untagged enum or a flattened struct,
+/// where serde cannot read the bytes that [`MessagePack`] has stored.
 pub trait Codec<T>: Send + Sync + 'static {
     /// Encodes a value.
     ///

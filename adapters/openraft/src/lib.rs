@@ -31,6 +31,35 @@
 //! }
 //! ```
 //!
+//! # Running a cluster with `Node`
+//!
+//! These steps refer to the functions of the complete programs `v0_9.rs` and `v0_10.rs`, in
+//! `adapters/openraft/tests/readme/`.
+//!
+//! 1. Call `init` once for each node's directory, from a separate command of your program. Never
+//!    call it because a log is missing.
+//! 2. At every start, call `start(id, dir, config(), transport)`. Then listen on the node's
+//!    address, pass each request to `handle` in a task of its own, and send back the bytes that it
+//!    returns. If `handle` fails, close the connection.
+//! 3. On one node, call `form_cluster` with a map from each node id to `BasicNode::new(addr)`. That
+//!    node may call it at every start. The members and their addresses are stored in the log, so an
+//!    address must still reach its node after a restart. Use a fixed port, or a name that your
+//!    `Transport` resolves.
+//! 4. Write with `ask::<usize>(&transport, addr, &Request::Write(name))`, and read with
+//!    `ask::<BTreeSet<String>>(&transport, addr, &Request::Read)`. Any node will do, because a
+//!    follower names the leader.
+//!
+//! **A transport** that keeps its connections must not reuse one whose response is outstanding,
+//! because openraft drops the future of a call that takes too long.
+//!
+//! **Clients must retry.** `ask` fails while there is no leader, which lasts a few election
+//! timeouts after a start or a crash, and it waits while a leader has no majority. Put a timeout
+//! around it, and try the next node after a short pause. A write that failed, timed out or was
+//! redirected may still take effect, so make your commands safe to repeat.
+//!
+//! **To add a member**, run steps 1 and 2 with a new id, and then call openraft's `add_learner` and
+//! `change_membership` on the leader.
+//!
 //! # Guarantees
 //!
 //! - `append` returns once the entries are readable, and invokes the callback once they are

@@ -9,6 +9,7 @@
 //! [encryption]: #further-reading
 //! [create-once]: #further-reading
 //! [stalled-disk]: #further-reading
+//! [node]: Node
 //! [heal]: #further-reading
 //! [kv]: #further-reading
 //! [plain]: #further-reading

@@ -33,6 +33,41 @@ const PROBE: &[u8] = b"hardlog-probe";
 /// clears the flag. It dereferences to `RawNode`, but [`step`](Self::step), [`tick`](Self::tick),
 /// [`campaign`](Self::campaign) and [`ready`](Self::ready) must be called on the `Node`: those of
 /// `RawNode` bypass its rules.
+///
+/// # The event loop
+///
+/// This section refers to the functions of `examples/counter.rs`.
+///
+/// Give each node its own id, which must not be 0, and its own directory, which you create only
+/// once. One thread owns the `Node`. It receives messages and requests from other threads, for
+/// example with `mpsc::Receiver::recv_timeout`, and calls `process` after each batch of events.
+/// `examples/kv.rs` does this over TCP.
+///
+/// - **A timer, such as every 100 ms.** Call `node.tick()`, even while messages keep arriving. An
+///   election starts after 20 to 40 ticks without a leader.
+/// - **A slower timer, such as every second.** Call `take_snapshot_if_due`. Log an error and keep
+///   running.
+/// - **A message from a peer.** Call `node.step(decode(&bytes)?)`. An error means that the message
+///   was ignored; keep running.
+/// - **A `MsgSnapshot` was sent or dropped.** Have your sender report the outcome of each message
+///   of this type to the loop, which calls `node.report_snapshot(to, status)` with
+///   `raft::SnapshotStatus::Finish` or `Failure`. Until then raft-rs sends no entries to that peer.
+/// - **A command.** On the leader, call `node.propose(context, data)` with nonempty data. Other
+///   nodes refer the client to `node.raft.leader_id`, which is 0 if they know no leader.
+/// - **A read.** Propose it like a command, or use `node.read_index`. The local state may be stale,
+///   and after a restart it may lack acknowledged commands until a leader is elected.
+///
+/// Also follow these rules:
+///
+/// - Acknowledge a command only in `Service::apply`. It then survives a crash of all nodes; restart
+///   each one with `start`. If a node loses its leadership first, the outcome is unknown.
+/// - Make `context` unique across nodes and restarts, because replayed entries carry it too.
+///   Combine the node's id, the `log_id()` and `incarnation()` of `node.store().log()`, and a
+///   counter. The incarnation alone starts over after a migration.
+/// - Deliver each message whole or not at all, for example behind a length prefix, because a
+///   truncated message can still parse. Reconnect after an error; raft-rs resends what is lost.
+/// - Accept messages only from your own nodes. raft-rs trusts them and can panic on others, for
+///   example on an unknown message type with prost.
 pub struct Node {
     raw: RawNode<LogStorage>,
     recovering: Option<Recovering>,

@@ -389,7 +389,7 @@ fn an_integer_is_a_leader_id() {
     assert_eq!((-1_i64).to_header(), None);
 }
 
-/// The rows of the README's table, for `MessagePack` and `Bincode`.
+/// The rows of the table in the documentation of `Codec`, for `MessagePack` and `Bincode`.
 #[test]
 fn each_change_to_a_command_type_has_the_documented_result() {
     #[derive(Serialize, Deserialize)]
