@@ -34,6 +34,20 @@ pub struct Command {
 /// [`try_apply`](Self::try_apply). It stores the id of its last entry atomically with each change,
 /// and may lose its latest changes in a crash. The crate's example `redb_counter` shows one.
 ///
+/// - At a start, the node applies each command after `last_applied` once, and restores the snapshot
+///   only if the machine is older.
+/// - The node still writes snapshots, because followers and repairs need them, and trims only
+///   entries that a snapshot covers. It also verifies the snapshot and reads the entries after it
+///   at each start.
+/// - `Sessions` keeps its table in memory, and rebuilds it from the snapshot and the log. It
+///   recognizes every retry. If the machine had applied the command before the restart and after
+///   the snapshot, the retry gets `ReplyNotKept`, unless the machine returns the reply from
+///   `replay`.
+/// - A torn write or corruption can leave the machine ahead of its log. The node then gets the
+///   missing entries from the leader, and does not apply them again. Until it has them it cannot
+///   take a snapshot, so a full disk needs space from elsewhere.
+/// - An error of `try_apply` stops the node, so retry inside it to outlast a full disk.
+///
 /// A machine that wraps another must forward all methods.
 pub trait StateMachine: Send + 'static {
     /// Applies commands in index order and returns one reply for each. Every application command is

@@ -12,7 +12,8 @@
 //! entries only with their whole segment. A full disk makes it give all of that up, but a refused
 //! command never fills the disk. That space therefore counts as free, or the refusal would last.
 //! For the same reason, a node trims its log if the space of its live entries would suffice. Trimmed
-//! entries count only beyond the size of the snapshot that may be needed to free them, and if that fits.
+//! entries count only beyond the size of the snapshot that may be needed to free them, and only if
+//! that fits. The node may have to recover from a full disk to use them.
 
 use std::collections::BTreeMap;
 

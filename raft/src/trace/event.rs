@@ -174,13 +174,13 @@ pub struct Sent {
     pub bytes: Option<u64>,
 }
 
-/// The kind of an event, with its fields. `lab/README.md` describes each one.
+/// The kind of an event, with its fields. `lab/README.md` has an example of each one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "e", rename_all = "kebab-case")]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the fields are documented in lab/README.md")]
+#[expect(missing_docs, reason = "the comment of each variant describes its fields")]
 pub enum EventKind {
-    /// A node's role, term or leader changed.
+    /// A node started, or its role, term or leader changed. `why` gives the cause.
     ///
     /// In `why`, "it" is the node `n`, except in `it leads`, which means a message from the node in
     /// `leader`. The other values are:
@@ -203,9 +203,11 @@ pub enum EventKind {
         #[serde(skip_serializing_if = "Option::is_none")]
         why: Option<Text>,
     },
-    /// A node started to request votes or pre-votes.
+    /// A candidate started a round of requests, with the index and term of its last entry.
+    ///
+    /// `pre` marks a pre-vote, in which case `term` is the term that the candidate would start.
     AskVote { term: Term, pre: bool, last_index: Index, last_term: Term },
-    /// A node granted or refused a vote or pre-vote.
+    /// A node granted or refused a vote or, with `pre`, a pre-vote.
     ///
     /// If the vote is denied, `why` is `older term`, `voted for another`, `another leads this
     /// term`, `its log is behind`, `a leader is alive`, `its own disk hangs`, `it lost entries and
@@ -221,23 +223,29 @@ pub enum EventKind {
         #[serde(skip_serializing_if = "Option::is_none")]
         why: Option<Text>,
     },
-    /// A message was sent.
+    /// A message was sent. Its id `m` is unique within a simulated run.
     Send(Sent),
-    /// A message was received.
+    /// A message was received. One that the network duplicates has two such events.
     Recv { m: u64, from: NodeId, kind: Text },
-    /// A message was lost.
+    /// A message was lost. If a real node's connection broke, it may still have arrived.
     ///
     /// `lost` is recorded under the sender's id, and its `why` is `link cut`, `dropped`, `queue
     /// full`, `node down`, `connection lost`, `nobody knows where it is` (an unknown address) or
     /// `its disk forgot promises` (a wiped or rolled-back sender).
     Lost { m: u64, to: NodeId, why: Text },
-    /// The commit index advanced.
+    /// The commit index advanced, and `term` is the term of that entry. The index can decrease only
+    /// after the node's next `recover`.
     Commit { index: Index, term: Term },
-    /// Entries were applied.
+    /// The entries from `first` to `last` were applied.
     Apply { first: Index, last: Index },
-    /// A snapshot changed state: `taken`, `sending`, `received` or `installed`.
+    /// A snapshot changed state.
+    ///
+    /// `what` is `taken` (a snapshot of this node's state is complete on disk), `sending`,
+    /// `received` (a peer's snapshot is complete on disk) or `installed` (the log now starts after
+    /// it).
     Snapshot { what: Text, index: Index, term: Term },
-    /// The membership changed.
+    /// The newest configuration in the log, committed or not, and the index of its entry.
+    /// `outgoing` lists the old voters during joint consensus.
     Members {
         index: Index,
         voters: Vec<NodeId>,
@@ -247,6 +255,9 @@ pub enum EventKind {
         learners: Vec<NodeId>,
     },
     /// A batch was written to the log, but is not durable yet.
+    ///
+    /// `batch` counts the batches since the node started. `term` and `vote` appear if the batch
+    /// contains them.
     Write {
         #[serde(skip_serializing_if = "Option::is_none")]
         first: Option<Index>,
@@ -258,7 +269,7 @@ pub enum EventKind {
         vote: Option<NodeId>,
         batch: u64,
     },
-    /// Batches became durable, `us` microseconds after the oldest of them was written.
+    /// All earlier writes became durable, `us` microseconds after the oldest of them.
     Sync { us: u64 },
     /// The log rotated to a new segment.
     Rotate { segment: u64 },
@@ -305,7 +316,10 @@ pub enum EventKind {
         #[serde(skip_serializing_if = "Option::is_none")]
         detail: Option<Text>,
     },
-    /// A client sent a request.
+    /// A client sent a request. A `call` without a `return` was never answered.
+    ///
+    /// On a real node, `client` is the node's id, `serial` counts the requests since it started,
+    /// and a command is shown only by its size.
     Call { client: u64, serial: u64, op: Text },
     /// A client received a response.
     Return {
@@ -316,8 +330,12 @@ pub enum EventKind {
         result: Option<Text>,
     },
     /// An invariant of Raft or of the log was violated.
+    ///
+    /// `rule` is the number of a rule in `raft/src/sim/watch.rs`. It is `raft` if the node itself
+    /// detected a protocol violation and stopped, for example because a leader tried to replace a
+    /// committed entry.
     Violation { rule: Text, text: Text },
-    /// An annotation from a test or a user: `test`, `pass`, `fail` or `note`.
+    /// An annotation. `what` is `test` (a test started), `pass` or `fail` (its result), or `note`.
     Mark { what: Text, text: Text },
     /// A kind that this version does not know. A [`Reader`](super::Reader) skips it.
     #[serde(other)]
