@@ -245,20 +245,21 @@ fn the_documented_table_of_codes_is_up_to_date() {
     let pages: Value = serde_json::from_slice(&pages).expect("parse the JSON");
     let exits: BTreeMap<&str, i32> =
         CASES.iter().map(|case| (case.0, case.1)).chain([("W601", 3), ("W602", 0)]).collect();
-    let mut table = "| Code | Meaning | Severity | Exit |\n|---|---|---|---|\n".to_owned();
+    let mut rows: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
     for code in Code::ALL {
         let name = code.name();
         let mut pages = pages["pages"].as_array().expect("`pages` is an array").iter();
         let page = pages.find(|page| page["code"] == name).expect(name);
         assert_eq!(page["title"], code.title());
-        table.push_str(&format!(
-            "| [{name}](../wal-tool/tests/codes/{name}.txt) | {} | {} | {} |\n",
-            code.title(),
-            severity(name),
-            exits[name]
-        ));
+        let link = format!("[{name}](../wal-tool/tests/codes/{name}.txt) {}", code.title());
+        rows.entry((exits[name], severity(name))).or_default().insert(name, link);
     }
-    let from = doc.find("| Code |").expect("the page has the table of codes");
+    let mut table = "| Severity | Exit | Codes |\n|---|---|---|\n".to_owned();
+    for ((exit, severity), links) in rows {
+        let links: Vec<String> = links.into_values().collect();
+        table.push_str(&format!("| {severity} | {exit} | {} |\n", links.join(", ")));
+    }
+    let from = doc.find("| Severity |").expect("the page has the table of codes");
     let len = doc[from..].find("\n\n").expect("a blank line follows the table") + 1;
     let now = format!("{}{table}{}", &doc[..from], &doc[from + len..]);
     if env::var_os("UPDATE_SAMPLES").is_some() {
