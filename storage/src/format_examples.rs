@@ -253,7 +253,7 @@ fn the_lengths_and_limits_are_as_documented() {
         format!("Each section starts with a {SECTION_HEADER_LEN}-byte header"),
         format!("a {END_MARK_LEN}-byte end mark"),
         format!("at most {} KiB together, in a block", batch::BLOCK_LEN >> 10),
-        format!("in a block of at most {} KiB", batch::BLOCK_LEN_MAX >> 10),
+        format!("in a block of at most {} MiB", crate::envelope::LONG_BLOCK_LEN_MAX >> 20),
         format!("the preceding {},000 batches", batch::groups::IDLE_SEQS / 1000),
         format!(" header ({}) · metadata", snapshot::HEADER_LEN),
         format!("The **trailer** is the last {} bytes", snapshot::TRAILER_LEN),
