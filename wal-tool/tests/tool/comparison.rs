@@ -12,13 +12,17 @@ mod transcript;
 use std::{
     collections::{BTreeMap, BTreeSet},
     env,
-    path::Path,
+    path::{Path, PathBuf},
+    process::Command,
 };
 
 use serde_json::{Deserializer, Value};
 
 use self::transcript::{Session, Transcript};
 use crate::{TOOL, schema};
+
+/// The exit code for a log of a later release.
+const NEWER_FORMAT: i32 = 7;
 
 const FORMATS: [&str; 3] = ["human", "json", "ndjson"];
 
@@ -83,7 +87,9 @@ fn an_earlier_release_behaves_the_same() {
     let stride = env::var("HARDLOG_COMPARE_STRIDE").map_or(Ok(1), |it| it.parse());
     let stride = stride.expect("HARDLOG_COMPARE_STRIDE is a number");
     let root = tempfile::tempdir().expect("create a temporary directory");
-    let subjects = subjects::create(root.path());
+    let (too_new, subjects): (Vec<_>, Vec<_>) =
+        subjects::create(root.path()).into_iter().partition(|home| is_too_new(home));
+    println!("the earlier program cannot read {too_new:#?}");
     let mut comparison = Comparison::default();
 
     let healthy = root.path().join("healthy");
@@ -105,6 +111,19 @@ fn an_earlier_release_behaves_the_same() {
     assert!(differences.is_empty(), "{} differences", differences.len());
 }
 
+fn earlier_tool() -> PathBuf {
+    env::var_os("HARDLOG_EARLIER_TOOL").expect("set HARDLOG_EARLIER_TOOL").into()
+}
+
+/// Whether only the earlier program reports a newer format. Every command would then differ.
+fn is_too_new(home: &Path) -> bool {
+    let is_refused_by = |program: &Path| {
+        let output = Command::new(program).args(["status", "log"]).current_dir(home).output();
+        output.expect("run the program").status.code() == Some(NEWER_FORMAT)
+    };
+    is_refused_by(&earlier_tool()) && !is_refused_by(Path::new(TOOL))
+}
+
 #[derive(Default)]
 struct Comparison {
     run_count: usize,
@@ -117,10 +136,10 @@ struct Comparison {
 impl Comparison {
     /// Runs `steps` in each format, with each program in its own copy of `home`.
     fn run(&mut self, home: &Path, steps: &str) {
-        let program = env::var_os("HARDLOG_EARLIER_TOOL").expect("set HARDLOG_EARLIER_TOOL");
+        let program = earlier_tool();
         let subject = home.file_name().expect("the path has a name").display();
         for format in FORMATS {
-            let mut earlier = Session::new(Path::new(&program), home);
+            let mut earlier = Session::new(&program, home);
             let mut current = Session::new(Path::new(TOOL), home);
             for step in steps.split("; ") {
                 let arguments = format!("{step} --format {format}");

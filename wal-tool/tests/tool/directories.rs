@@ -1,6 +1,6 @@
 //! Builds healthy and damaged log directories on the simulated disk.
 
-use std::{fs, io::Write, path::Path, sync::Arc};
+use std::{cell::Cell, fs, io::Write, path::Path, sync::Arc};
 
 use hardlog::{
     Entry, EntryId, Groups, HardState, Log, Options,
@@ -9,8 +9,13 @@ use hardlog::{
     layout::{index_name, segment_name, snapshot_name},
 };
 
+thread_local! {
+    /// Whether the logs of this test have digests. Releases before 0.1.7 refuse those.
+    pub(crate) static DIGESTS: Cell<bool> = const { Cell::new(true) };
+}
+
 pub(crate) fn options() -> Options {
-    Options::new().segment_size(64 << 10).background(false).reuse_files(2)
+    Options::new().segment_size(64 << 10).background(false).reuse_files(2).digests(DIGESTS.get())
 }
 
 /// Entries of the form `set key-7 …`, padded to about 300 bytes so that small segments fill
