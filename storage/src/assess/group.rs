@@ -368,11 +368,7 @@ impl AssessedLog {
         let state = &self.ledger.state;
         let has_metadata =
             state.hard_state.term > 0 || state.mark.is_some() || state.slots.len() > 0;
-        // An intact batch that left nothing behind has only acknowledged a loss.
-        let may_hide_use =
-            self.last_gap_in.is_some() || self.corruption().is_some() || state.prev.is_some();
-        let is_written = self.last_write_seq.is_some_and(|seq| seq > 0);
-        has_metadata || state.first < state.next || is_written && may_hide_use
+        has_metadata || state.first < state.next || self.last_write_seq.is_some_and(|seq| seq > 0)
     }
 
     /// Returns whether the application has trimmed entries that its marked snapshot does not cover.

@@ -239,13 +239,3 @@ fn the_lost_vote_of_an_unused_default_log_fails_no_backup() {
     assert_eq!((report.advice(), report.data_loss()), (Advice::Start, None));
     assert_eq!(report.outcome_as_copy(), report.outcome());
 }
-
-#[test]
-fn acknowledging_a_loss_does_not_make_the_default_log_count_as_used() {
-    let fs = truncated_store();
-    let (groups, _) = Groups::open_on(Arc::new(fs.clone()), options()).unwrap();
-    assert_eq!(groups.default_log().unwrap().data_loss(), Some(DataLoss::Vote));
-    groups.acknowledge_loss().unwrap();
-    groups.close().unwrap();
-    assert!(plan(&fs, &RepairOptions::default()).unwrap().is_unused_default_log);
-}
