@@ -63,8 +63,6 @@ pub(crate) struct AssessedLog {
     pub(super) unmarked_in: Option<SegmentId>,
     /// The newest segment in which the group lost a batch that no index file describes.
     pub(crate) lost_in: Option<SegmentId>,
-    /// The same for any lost batch.
-    pub(crate) last_gap_in: Option<SegmentId>,
     /// The first index is only inferred, and a lost batch may have held the entries before it.
     pub(crate) may_lack_first_entries: bool,
     /// The group may have lost a batch that an index file describes.
@@ -382,7 +380,6 @@ impl AssessedLog {
     /// Records that the group lost batches at the current position.
     pub(super) fn add_gap(&mut self, gap: Option<GapSite>) {
         self.expect_loss_in(gap);
-        self.last_gap_in = self.last_gap_in.max(gap.map(|gap| gap.site.segment));
         if gap.is_some_and(|gap| gap.is_indexed) {
             return self.ledger.add_indexed_gap();
         }

@@ -67,8 +67,6 @@ pub(crate) struct Ledger {
     /// The commit index that the log had when the replay reached the first gap, or `None` if there
     /// was no gap.
     pub(crate) commit_before_gap: Option<Index>,
-    /// A slot was written after that gap.
-    pub(crate) has_later_slot: bool,
     /// The lowest index from which the log was truncated after a gap.
     pub(crate) replaced_from: Option<Index>,
     /// The gap in which entries that turn out to be missing were lost.
@@ -217,8 +215,7 @@ impl Ledger {
                 }
                 Change::Refill(id) => is_consistent &= self.refill(*id, segment, offset),
                 Change::HardState(hs) => self.confirm_term(hs.term),
-                Change::Meta(..) => self.has_later_slot |= self.commit_before_gap.is_some(),
-                Change::Mark(_) | Change::AcknowledgeLoss => {}
+                Change::Meta(..) | Change::Mark(_) | Change::AcknowledgeLoss => {}
             }
             self.state.apply(change, before);
         }

@@ -25,6 +25,10 @@ impl Log {
 
     /// The lowest index that recovery may have dropped although it was acknowledged. It stays set,
     /// also across restarts, until [`Log::acknowledge_loss`] or a trim past it.
+    ///
+    /// After a repair, entries from this index on may be unconfirmed copies from a replica. The repair
+    /// lowers [`HardState::commit`](crate::HardState::commit) to exclude them. If the commit index is
+    /// kept elsewhere, the application must do that.
     #[must_use]
     pub fn maybe_lost(&self) -> Option<Index> {
         self.reader.maybe_lost()

@@ -133,9 +133,7 @@ pub(crate) fn merge(
         agreement.first_equal_suspect.filter(|at| (merged.end..=merged.confirmed).contains(at));
     merged.confirmed_suspect = shared.and_then(|at| ours.id(at));
     merged.unproven = unproven(ours, &merged);
-    let doubtful = first_doubtful(local.log, theirs, &merged, agreement);
-    merged.maybe_stale =
-        doubtful.into_iter().chain(first_below_slot(local, replica, &merged)).min();
+    merged.maybe_stale = first_doubtful(local.log, theirs, &merged, agreement);
     Ok(merged)
 }
 
@@ -232,24 +230,6 @@ fn first_doubtful(
     });
     let stranded = first_stranded(local, &merged.sources, agreement);
     [unjoined, unshared.or(unconfirmed), replacing, stranded].into_iter().flatten().min()
-}
-
-/// Returns the first unconfirmed copy without a term, if a slot has survived the lost batches. It may
-/// hold a commit index, which no repair can lower. A backup that includes those batches is trusted.
-fn first_below_slot(
-    local: LogSource<'_>,
-    replica: LogSource<'_>,
-    merged: &MergedEntries,
-) -> Option<Index> {
-    let (ours, gap_in) = (&local.log.ledger, local.log.last_gap_in?);
-    let is_in_state = gap_in < local.store.newest().header.id && ours.state.slots.len() > 0;
-    let is_backup = replica.store.segments.iter().any(|theirs| {
-        let own = local.segment(theirs.header.id).filter(|own| own.header == theirs.header);
-        own.is_some_and(|own| (theirs.header.id, theirs.end) >= (gap_in, own.end))
-    });
-    let has_no_term = |at: &Index| replica.log.ledger.id(*at).is_some_and(|id| id.term == 0);
-    let mut copies = unconfirmed_sources(merged).map(|source| source.first);
-    copies.find(has_no_term).filter(|_| (ours.has_later_slot || is_in_state) && !is_backup)
 }
 
 /// Returns the first local entry after a corrupt, uncommitted payload without a term, if no later

@@ -301,7 +301,13 @@ impl LogPlanner<'_> {
             .mark
             .filter(|mark| untrimmed.hopeless.is_none() && mark.id.index >= untrimmed.state.next);
         let Some(mark) = installed.or(marked) else { return Ok(untrimmed) };
-        let mut plan = self.plan_after_snapshot(self.ours.log.clone(), mark, |it| it.plan())?;
+        // Without terms, a replica whose copies were rejected may not continue the snapshot either.
+        let is_rejected = |it: &AssessedLog| {
+            it.ledger.is_usable(untrimmed.state.next) && !it.has_committed_or_marked(mark.id.index)
+        };
+        let theirs = self.theirs.filter(|it| mark.id.term > 0 || !is_rejected(it.log));
+        let planner = LogPlanner { theirs, ..*self };
+        let mut plan = planner.plan_after_snapshot(self.ours.log.clone(), mark, |it| it.plan())?;
         if installed.is_some() {
             // As in the lost batch, the installation commits the entries that it covers.
             plan = plan.with_new_mark(installed);

@@ -3,7 +3,7 @@
 use hardlog_effort::payloads::Payloads;
 
 use super::{
-    losses::{open, position, repair},
+    losses::{open, position, repair, snapshot_at},
     *,
 };
 use crate::{Class, DataLoss, Entry, Groups, HardState};
@@ -14,7 +14,7 @@ const DAMAGED: Index = 3;
 const IN_HEADER: fn(u64, u64) -> u64 = |start, _| start + 20;
 const IN_PAYLOAD: fn(u64, u64) -> u64 = |_, end| end - 32;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Cluster {
     payloads: Payloads,
     key: Option<u64>,
@@ -88,25 +88,48 @@ fn the_entry_of_a_deposed_leader_does_not_replace_a_damaged_one() {
     }
 }
 
+/// The application needs `maybe_lost` to lower a commit index that the repair cannot see.
 #[test]
-fn only_a_backup_supplies_a_lost_end_that_a_later_slot_may_have_committed() {
-    for (cluster, is_backup) in clusters().zip([false, false, true, true]) {
+fn maybe_lost_covers_the_unconfirmed_copies_below_a_commit_index_in_a_slot() {
+    for (cluster, place) in clusters().flat_map(|it| [(it.clone(), IN_HEADER), (it, IN_PAYLOAD)]) {
         let fs = SimFs::new(1);
         let groups = Groups::create_on(Arc::new(fs.clone()), options()).unwrap();
         let mut log =
             cluster.key.map_or_else(|| groups.default_log(), |key| groups.add(key)).unwrap();
-        let entries = cluster.entries(&[1, 1, 2, 2]);
+        let entries = cluster.entries(&[1, 1, 2]);
         log.append(&entries[..2]).unwrap();
-        log.save_commit(2).unwrap();
         let (file, start) = position(&log);
         log.append(&entries[2..]).unwrap();
-        log.save_meta(1, Class::Ordered, b"commit 4").unwrap();
+        let end = position(&log).1;
+        log.save_meta(1, Class::Ordered, b"commit 3").unwrap();
         drop(log);
         groups.close().unwrap();
-        let replica = if is_backup { fs.kill_image() } else { cluster.replica(&[1; 4], 2) };
+        fs.flip_bit(Dir::Root, &file, place(start, end), 3);
+        let (_, loss) = cluster.repaired(&fs, &cluster.replica(&[1; 3], 0)).unwrap();
+        assert_eq!(loss, Some(DataLoss::SyncedData), "{cluster:?}");
+        assert!(open(&fs, cluster.key).maybe_lost().is_some_and(|it| it <= DAMAGED), "{cluster:?}");
+    }
+}
+
+#[test]
+fn a_replica_that_differs_before_the_snapshot_does_not_continue_it() {
+    for cluster in clusters() {
+        let fs = SimFs::new(1);
+        let groups = Groups::create_on(Arc::new(fs.clone()), options()).unwrap();
+        let mut log =
+            cluster.key.map_or_else(|| groups.default_log(), |key| groups.add(key)).unwrap();
+        let entries = cluster.entries(&[1, 2, 2, 2]);
+        log.append(&entries[..2]).unwrap();
+        snapshot_at(&mut log, 2);
+        let (file, start) = position(&log);
+        log.append(&entries[2..]).unwrap();
+        drop(log);
+        groups.close().unwrap();
         fs.flip_bit(Dir::Root, &file, IN_HEADER(start, 0), 3);
-        let (found, _) = cluster.repaired(&fs, &replica).unwrap();
-        assert_eq!(found, entries[..if is_backup { 4 } else { 2 }], "{cluster:?}");
+        let replica = cluster.replica(&[1; 4], 0);
+        let request = RepairOptions { replica: Some(&replica), ..RepairOptions::default() };
+        repair(&fs, request.for_group(cluster.key));
+        assert!(open(&fs, cluster.key).next_log_index() <= 3, "{cluster:?}");
     }
 }
 

@@ -229,7 +229,7 @@ fn a_log_without_terms_restarts_from_a_snapshot_whose_mark_is_cut_off() {
     assert_eq!((loss.first, open(&fs, None).snapshot_mark().unwrap().id.index), (9, 8));
 }
 
-fn snapshot_at(log: &mut Log, index: u64) {
+pub(super) fn snapshot_at(log: &mut Log, index: u64) {
     let snapshot = log.snapshots().begin(log.id_at(index).unwrap(), b"").unwrap();
     log.mark_snapshot(snapshot.commit().unwrap()).unwrap();
     log.sync().unwrap();
