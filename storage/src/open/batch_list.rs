@@ -25,6 +25,7 @@ pub(crate) struct BatchRecord {
     pub(crate) end: u64,
     pub(crate) seq: u64,
     pub(crate) marker: bool,
+    pub(crate) has_bad_body: bool,
     /// `None` for State, markers and gaps, which have no changes to replay.
     pub(crate) changes: Option<GroupChanges>,
 }
@@ -64,7 +65,7 @@ type Rows = BTreeMap<GroupNumber, StateRow<LogState>>;
 impl BatchRecord {
     /// Returns the record for State or a gap.
     pub(crate) const fn placeholder(offset: u64, end: u64, seq: u64) -> Self {
-        Self { offset, end, seq, marker: false, changes: None }
+        Self { offset, end, seq, marker: false, has_bad_body: false, changes: None }
     }
 }
 

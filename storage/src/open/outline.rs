@@ -309,6 +309,7 @@ impl OutlineReader<'_> {
         let SegmentOutline { batches, durable, rows, ending, .. } = &mut self.outline;
         let marker = at.header.is_marker();
         let seq = at.header.seq;
+        let has_bad_body = at.bodies.is_err();
         if !std::mem::replace(&mut self.has_state, true) {
             // The last part of State is lost.
             batches.push(
@@ -319,7 +320,8 @@ impl OutlineReader<'_> {
         *durable = at.header.durable.max(*durable);
         let changes = if marker { None } else { changes };
         ending.valid_end = at.end();
-        batches.push(BatchRecord { offset, end: at.end(), seq, marker, changes }, rows);
+        batches
+            .push(BatchRecord { offset, end: at.end(), seq, marker, has_bad_body, changes }, rows);
         if !self.outline.omitted_slots.is_empty() {
             self.note_replacements();
         }

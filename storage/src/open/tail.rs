@@ -11,10 +11,7 @@ use bytes::Bytes;
 use crate::{
     batch::{block_start, groups::GroupNumber},
     error::Result,
-    open::{
-        batch_list::BatchRecord,
-        outline::{Condition, SegmentOutline},
-    },
+    open::{batch_list::BatchRecord, outline::SegmentOutline},
     read::batch_cache::CachedBatch,
     segment::{
         file::SegmentFile,
@@ -70,10 +67,9 @@ pub(super) fn read_again(
 ) -> Result<Bytes> {
     let context = file.read_context(Some(outline.ending.valid_end));
     let found = batch_at(source, &context, record.offset).map_err(|e| file.io(e))?;
-    // A corrupt payload keeps its CRC in the copy, and so stays faulty.
-    let may_be_corrupt = outline.condition >= Condition::BadBodies;
     let found = found.filter(|at| (at.header.seq, at.end()) == (record.seq, record.end));
-    let found = found.filter(|at| at.bodies.is_ok() || may_be_corrupt);
+    // A corrupt payload keeps its CRC in the copy, and so stays faulty.
+    let found = found.filter(|at| at.bodies.is_ok() || record.has_bad_body);
     let len = found.ok_or_else(|| file.changed())?.header.len();
     Ok(Bytes::copy_from_slice(source.get(record.offset, len).map_err(|e| file.io(e))?))
 }
