@@ -258,6 +258,7 @@ fn refusals_between_short_appends_do_not_read_the_partly_trimmed_batches_again()
     }
     let mut refuse = || {
         append(&mut logs[0], 100).unwrap();
+        logs[2..].iter_mut().for_each(|log| _ = log.save_meta(1, Class::Ordered, b"x").unwrap());
         assert!(matches!(append(&mut logs[1], 30 * MIB), Err(Error::Full { .. })));
     };
     refuse();

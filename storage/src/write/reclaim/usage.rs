@@ -26,9 +26,9 @@ const PREFETCHED_GROUPS: usize = 32;
 /// The first index that each of some groups would keep.
 pub(super) type Trims = BTreeMap<GroupNumber, Index>;
 
-/// The live bytes of the partly trimmed batches that the last measurement has read, by group, the
-/// sequence number of its version, and index range.
-pub(super) type RowLens = BTreeMap<(GroupNumber, u64, Index, Index), u64>;
+/// The live bytes of the partly trimmed batches that the last measurement has read, by group,
+/// segment and offset of their row, and index range.
+pub(super) type RowLens = BTreeMap<(GroupNumber, SegmentId, u32, Index, Index), u64>;
 
 impl Usage {
     /// Measures all groups. This takes milliseconds with many groups, so it runs without the lock.
@@ -132,7 +132,9 @@ impl Usage {
             let reader = LogReader { published: Arc::clone(log) };
             // After an error, the row counts with its estimate.
             let read_row = |indexes: Range<Index>| {
-                let key = (log.number, version.seq, indexes.start, indexes.end);
+                let (start, end) = (indexes.start, indexes.end);
+                let at = index.row_locations(start, end).inspect_err(record).ok()?.pop()?;
+                let key = (log.number, at.segment.id(), at.row.offset, start, end);
                 let read = || reader.stored_lens(indexes).sum::<Result<u64>>();
                 let len = known.get(&key).copied().or_else(|| read().inspect_err(record).ok())?;
                 current.borrow_mut().insert(key, len);
