@@ -8,8 +8,8 @@ use bytes::Bytes;
 use super::{
     BATCH_HEADER_LEN, Class, HeaderParams, MARKER, Op, SECTION_HEADER_LEN, STATE_LOSS_SHIFT, crc,
     header_field, kind, magic_at,
-    pack::{SourceBlock, Unpacked},
-    packed::PACKED_PREFIX_LEN,
+    pack::Unpacked,
+    packed::{PACKED_PREFIX_LEN, SourceBlock},
     pad8, padded_end, section_field,
     section_writer::{
         SectionWriter, UNCOMPRESSED_PREFIX, WITHIN_LIMIT, mark_words, pair, slot_words,

@@ -64,8 +64,7 @@ pub(crate) use encode::{
     PACKED_BATCH_OVERHEAD_MAX, PACKED_RUN_LEN, RUN_LEN, RUN_OVERHEAD_MAX, complete_header,
     encode_marker, encode_state, entry_len, pad_to_block, split_to_fit,
 };
-pub(crate) use pack::SourceBlock;
-pub(crate) use packed::Payloads;
+pub(crate) use packed::{Payloads, SourceBlock};
 pub(crate) use sections::{
     BadBodies, BadPayload, GroupRun, GroupSection, GroupSections, PlainAppend, SlotId,
 };

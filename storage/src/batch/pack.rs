@@ -12,7 +12,7 @@ use super::{
     BATCH_HEADER_LEN, BLOCK_LEN, SECTION_HEADER_LEN,
     compact::CompactWriter,
     crc, header_field, kind,
-    packed::{BLOCK_ROW_LEN, PACKED_PREFIX_LEN},
+    packed::{BLOCK_ROW_LEN, PACKED_PREFIX_LEN, SourceBlock},
     pad8, section_field,
     vectored::{EncodedBatch, is_large_payload, spare_capacity},
 };
@@ -26,22 +26,6 @@ const SECTIONS_LEN_MIN: usize = 256;
 /// This many payloads may share a block that exceeds [`BLOCK_LEN`]. A rewrite keeps all of them in
 /// memory.
 const LONG_BLOCK_PAYLOADS_MAX: usize = 1024;
-
-/// The block from which a copy takes its next payloads.
-#[derive(Clone, Debug)]
-pub(crate) enum SourceBlock {
-    /// It is not compressed, so no copy of its payloads can outgrow it.
-    Uncompressed,
-    /// Its compressed length. The copy has only some of its payloads.
-    Part(usize),
-    /// Its compressed bytes. The copy uses those if it has all of its payloads.
-    Whole(Bytes),
-}
-
-impl SourceBlock {
-    /// Makes the copy as short as possible.
-    pub(crate) const UNKNOWN: Self = Self::Part(0);
-}
 
 /// The contents of an ordinary batch.
 #[derive(Default)]

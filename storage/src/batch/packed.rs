@@ -20,7 +20,7 @@ use bytes::Bytes;
 
 use super::{
     BATCH_HEADER_LEN, BLOCK_LEN, LONE_BLOCK_LEN_MAX, SECTION_HEADER_LEN, crc, header_field, kind,
-    pack::SourceBlock, section_field,
+    section_field,
 };
 use crate::envelope::{decompress_block, decompress_exact, is_plausible_block};
 
@@ -196,6 +196,22 @@ impl<'a> Blocks<'a> {
         }
         u32::try_from(share).unwrap_or(u32::MAX)
     }
+}
+
+/// The block from which a copy takes its next payloads.
+#[derive(Clone, Debug)]
+pub(crate) enum SourceBlock {
+    /// It is not compressed, so no copy of its payloads can outgrow it.
+    Uncompressed,
+    /// Its compressed length. The copy has only some of its payloads.
+    Part(usize),
+    /// Its compressed bytes. The copy uses those if it has all of its payloads.
+    Whole(Bytes),
+}
+
+impl SourceBlock {
+    /// Makes the copy as short as possible.
+    pub(crate) const UNKNOWN: Self = Self::Part(0);
 }
 
 /// The stored bytes that have to be read for one payload.

@@ -151,7 +151,7 @@ impl Window {
         Ok(None)
     }
 
-    /// Like [`Self::add_runs`], for one run. It stops only between blocks.
+    /// Like [`Self::add_runs`], for one run. It stops only between blocks, or at an empty payload.
     fn add_run(
         &mut self,
         logs: &[Arc<PublishedLog>],
@@ -178,11 +178,11 @@ impl Window {
             {
                 let range = section.payload_range(index);
                 let block = payloads.block_of(&range);
-                let offset = block.as_ref().map(|block| block.stored.start).or(self.block);
+                let offset = block.as_ref().map(|block| block.stored.start);
                 if self.is_full() && !self.is_in_block(offset) {
                     return Ok(Some(index));
                 }
-                self.push(log, stored, payloads.share(range), offset);
+                self.push(log, stored, payloads.share(range), offset.or(self.block));
                 if let Some(block) = block {
                     self.update_source(&block, payloads);
                 }
