@@ -15,17 +15,21 @@ const LAST_LITERALS_LEN: usize = 5;
 const TOKEN_LEN_MAX: usize = 15;
 /// The earlier positions with the same hash that a search compares.
 const CANDIDATES_MAX: usize = 16;
+/// A second search hashes this many bytes. With few distinct words, the first reaches no earlier payload.
+const LONG_KEY_LEN: usize = 32;
 const NO_POSITION: u32 = u32::MAX;
 
 /// Returns the LZ4 block for `input`.
 pub(super) fn encode(input: &[u8]) -> Vec<u8> {
     assert!(input.len() <= LONG_BLOCK_LEN_MAX, "a block of {} bytes is too long", input.len());
-    let earlier = link_positions(input);
+    let short = link_positions::<MATCH_LEN_MIN>(input);
+    let long = link_positions::<LONG_KEY_LEN>(input);
     let mut out = Vec::with_capacity(input.len());
     let mut literals_from = 0;
     let mut at = 0;
-    while at < earlier.len() {
-        let (from, len) = longest_match(input, &earlier, at);
+    while at < short.len() {
+        let best = longest_match(input, &long, at, (0, 0));
+        let (from, len) = longest_match(input, &short, at, best);
         if len < MATCH_LEN_MIN {
             at += 1;
             continue;
@@ -40,32 +44,36 @@ pub(super) fn encode(input: &[u8]) -> Vec<u8> {
     out
 }
 
-/// For each position at which a match may start, returns the previous one with the same hash.
-fn link_positions(input: &[u8]) -> Vec<u32> {
+/// For each position at which a match may start, returns the previous one whose first `KEY_LEN` bytes
+/// have the same hash.
+fn link_positions<const KEY_LEN: usize>(input: &[u8]) -> Vec<u32> {
     /// 2³² divided by the golden ratio.
     const MULTIPLIER: u32 = 0x9e37_79b1;
     let count = input.len().saturating_sub(LAST_MATCH_DISTANCE);
     let bits = count.clamp(1, DISTANCE_MAX).ilog2() + 1;
     let mut newest = vec![NO_POSITION; 1 << bits];
-    let link = |(bytes, at): (&[u8], u32)| {
-        let word = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
-        let hash = word.wrapping_mul(MULTIPLIER) >> (u32::BITS - bits);
+    let mix = |hash: u32, word: &[u8; 4]| {
+        (hash.rotate_left(15) ^ u32::from_le_bytes(*word)).wrapping_mul(MULTIPLIER)
+    };
+    let link = |(key, at): (&[u8], u32)| {
+        let hash = key.as_chunks().0.iter().fold(0, mix) >> (u32::BITS - bits);
         std::mem::replace(&mut newest[hash as usize], at)
     };
-    input.windows(MATCH_LEN_MIN).zip(0..).take(count).map(link).collect()
+    input.windows(KEY_LEN).zip(0..).take(count).map(link).collect()
 }
 
-/// Returns the start and the length of the longest earlier copy of the bytes from `at` on.
-fn longest_match(input: &[u8], earlier: &[u32], at: usize) -> (usize, usize) {
+/// Returns the start and the length of the longest earlier copy of the bytes from `at` on, or `best`.
+fn longest_match(
+    input: &[u8],
+    earlier: &[u32],
+    at: usize,
+    mut best: (usize, usize),
+) -> (usize, usize) {
     let rest = &input[at..input.len() - LAST_LITERALS_LEN];
-    let mut best = (0, 0);
     let mut from = at;
     for _ in 0..CANDIDATES_MAX {
-        if earlier[from] == NO_POSITION || best.1 == rest.len() {
-            break;
-        }
-        from = earlier[from] as usize;
-        if at - from > DISTANCE_MAX {
+        from = earlier.get(from).map_or(NO_POSITION, |it| *it) as usize;
+        if from >= at || at - from > DISTANCE_MAX || best.1 == rest.len() {
             break;
         }
         // Only a candidate that agrees here can be longer.
@@ -128,6 +136,14 @@ mod tests {
             assert!(decoded == input);
             assert_eq!(block.len() < 2 * period, shrinks);
         }
+    }
+
+    #[test]
+    fn a_row_with_few_distinct_words_is_stored_once() {
+        let row = noise(&mut Rng::new(1), 24_000, 3);
+        let once = super::encode(&row).len();
+        let repeated = super::encode(&row.repeat(8)).len();
+        assert!(repeated < once + 1000, "{repeated} bytes instead of {once}");
     }
 
     #[test]
