@@ -188,7 +188,9 @@ impl Log {
     ///    [`Options::space_needed`](crate::Options::space_needed) for what fits.
     /// 2. `Full` means that reclamation cannot help now. A closed log gives `Poisoned` instead.
     /// 3. [`Log::try_write`] is this call without the waiting. Repeated at any pace, and whatever
-    ///    other writers do, it reaches the same result in a bounded number of attempts.
+    ///    other writers do, it reaches the same result in a bounded number of attempts. Attempts
+    ///    that arrive during a pass or another thread's slow I/O do not count, so a caller that tries
+    ///    only at the moments when another writer is blocked can starve.
     /// 4. A refused write takes no space from other files, and costs no scan of the log.
     /// 5. A vote does not wait for another group's reclamation, unless it has no room itself. Votes
     ///    and slots share that room, and must leave some for a write that they keep overtaking.

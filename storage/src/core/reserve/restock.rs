@@ -192,8 +192,9 @@ impl SpaceReserve {
         let _io = stream.pending_io.begin(IoSlot::Writer);
         let layout = Layout { state_len, ..self.layout(stream) };
         // Only a complete pair can shrink, and the disk may have no room to complete it otherwise.
+        // Another process can take what the pool gives up, so only a pass risks that.
         let is_too_long = layout.with_resized_standby().standby_len < self.ballast.standby_len();
-        if is_too_long && !self.has_both_standby_files() {
+        if is_too_long && self.disk.is_reclaiming() && !self.has_both_standby_files() {
             self.ballast.pay_from_pool(|ballast| ballast.create_standby(0).is_ok());
         }
         // The disk may be nearly full, and two short files are more useful than one long file.
