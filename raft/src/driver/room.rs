@@ -168,8 +168,10 @@ impl Driver {
         self.sizes.bytes_in(self.log.first_log_index()..end, end)
     }
 
-    fn snapshot_len(&self) -> u64 {
-        self.log.snapshot_mark().map_or(0, |mark| mark.size)
+    /// The size of the next snapshot if each entry since the last one has added to the state.
+    fn snapshot_len_max(&self) -> u64 {
+        let added = self.sizes.bytes_from(self.snapshot_index() + 1, self.log.next_log_index());
+        self.log.snapshot_mark().map_or(0, |mark| mark.size).saturating_add(added)
     }
 
     /// Measures the room for a command of `len` bytes, or returns `None` if that would wait for the
@@ -185,10 +187,8 @@ impl Driver {
             return (space.bytes != UNKNOWN && !self.lacks_room(space, len)).then_some(space);
         };
         let Some(free) = free else { return Some(space(UNKNOWN)) };
-        // One live entry keeps its whole segment until another snapshot covers it. Each entry after
-        // the last snapshot may have added to the state.
-        let added = self.sizes.bytes_from(self.snapshot_index() + 1, self.log.next_log_index());
-        let snapshot_len = self.snapshot_len().saturating_add(added);
+        // One live entry keeps its whole segment until another snapshot covers it.
+        let snapshot_len = self.snapshot_len_max();
         let kept = snapshot_len.max(self.live_len());
         let trimmed = if snapshot_len <= free { written.saturating_sub(kept) } else { 0 };
         // With less free space, only a command that fits in the active segment passes.
@@ -203,19 +203,19 @@ impl Driver {
         space.bytes != UNKNOWN && space.bytes < len.saturating_add(earlier + HEADROOM)
     }
 
-    /// Trims the log, after a new snapshot if necessary, if that could add to `space` what the command
-    /// needs. A snapshot that gains too little would only take space from smaller commands.
+    /// Trims the log, if that could add to `space` what the command needs.
     fn make_room(&mut self, space: FreeSpace, len: u64) {
-        let suffices = |gain: u64| {
-            !self.lacks_room(FreeSpace { bytes: space.bytes.saturating_add(gain), ..space }, len)
-        };
-        let marked = self.snapshot_index();
-        let covered = self.log.first_log_index()..marked + 1;
-        if suffices(self.live_len().saturating_sub(self.snapshot_len())) {
-            self.room.trim_through = Some(self.dispatched);
+        let bytes = space.bytes.saturating_add(self.live_len());
+        if self.lacks_room(FreeSpace { bytes, ..space }, len) {
+            return;
+        }
+        self.room.trim_through = Some(self.dispatched);
+        // A snapshot may free nothing until the next one, so it must not take the space of smaller
+        // commands, unless they have almost none anyway.
+        let free = self.syncer.free_space().unwrap_or(0);
+        if free <= HEADROOM || self.snapshot_len_max() <= free / 2 {
             self.trim_applied_entries();
-        } else if suffices(self.sizes.bytes_in(covered, self.log.next_log_index())) {
-            self.room.trim_through = Some(marked);
+        } else {
             self.trim_to_snapshot();
         }
     }
@@ -228,7 +228,8 @@ impl Driver {
         self.room.quiet_until = now.saturating_add(self.times().horizon);
         tracing::warn!(
             "refused a command of {len} bytes: the log's disk on nodes {nodes:?} has too little free \
-             space for it. Smaller commands continue; split the command or free some space"
+             space for it. Smaller commands continue; split the command, take a snapshot or free \
+             some space"
         );
     }
 }

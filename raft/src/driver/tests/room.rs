@@ -210,26 +210,13 @@ fn add_state(cluster: &mut TestCluster, leader: NodeId, count: u64) {
 }
 
 #[test]
-fn a_refusal_takes_no_snapshot_that_costs_more_than_the_trim_frees() {
+fn a_refusal_takes_no_snapshot_that_may_use_up_the_free_space() {
     let (mut cluster, leader) = start_after(1, 4);
     add_state(&mut cluster, leader, 3);
     set_free(&mut cluster, leader, 7 * MIB / 2);
     assert!(!write(&mut cluster, leader, 7 * MIB));
-    let mark = cluster.machine(leader).driver.log().snapshot_mark();
-    assert!(mark.is_some_and(|mark| mark.size > 2 * MIB), "{mark:?}");
-    cluster.machine(leader).disk.set_capacity(None);
+    assert_eq!(cluster.machine(leader).driver.log().snapshot_mark(), None);
     (0..2).for_each(|_| assert!(write(&mut cluster, leader, 1000 << 10)));
-    let last_index = cluster.machine(leader).core().last_id().index;
-    for free in (8..).map(|step| step * MIB / 2) {
-        set_free(&mut cluster, leader, free);
-        cluster.propose(leader, command(7 * MIB));
-        if cluster.machine(leader).core().last_id().index > last_index {
-            assert!(free > 4 * MIB, "the command was never refused");
-            break;
-        }
-        cluster.rounds(6);
-        assert_eq!(cluster.machine(leader).driver.log().snapshot_mark(), mark, "{free} free");
-    }
 }
 
 #[test]
