@@ -201,6 +201,16 @@ impl Usage {
         step.unwrap_or(Action::Refuse(Refusal::TooLittleGarbage))
     }
 
+    /// What a pass may cost the pool beside its gain: the next oldest segment may need a longer pool,
+    /// and the copies may be longer than estimated.
+    pub(crate) fn rewrite_risk(&self) -> u64 {
+        const ERROR_DIVISOR: u64 = 16;
+        let mut lens = self.segments.iter().map(|segment| segment.live).filter(|live| *live > 0);
+        let oldest = lens.next().unwrap_or(0);
+        let longest = lens.fold(oldest, u64::max);
+        longest - oldest + longest / ERROR_DIVISOR
+    }
+
     /// The least rewrite pool that must remain after a batch of `len` bytes has borrowed from it.
     pub(crate) fn pool_len_after(&self, len: u64, adds_data: bool) -> u64 {
         let mut pass = Pass::new(self.layout);

@@ -73,7 +73,11 @@ impl Reclaimer<'_> {
             it.rewriter.borrowing_usage = Some(untrimmed);
             let trimmed = Usage::measure_after_trims(it.core, &request.firsts);
             let trimmed = trimmed.worst_case(it.core, &request.firsts, scan_len);
-            let shortfall = it.shortfall(request, &trimmed);
+            let mut shortfall = it.shortfall(request, &trimmed);
+            if request.adds_data && shortfall > 0 {
+                // A rewrite that gains less would cost the margin of the batches that free space.
+                shortfall += usage.rewrite_risk();
+            }
             usage.plan(Goal::Borrow(it.full_disk(Free::TooLittle), shortfall))
         })?;
         Ok(stop == Stop::Planned(Action::Done))
