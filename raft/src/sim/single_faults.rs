@@ -249,6 +249,11 @@ impl Client for NodeProcess {
 
     /// A node that has only lost entries starts as it is, and does not vote.
     fn accept_loss(disk: &SimFs) {
+        let is_nameless = matches!(Rescue::plan(&open(disk)), Err(Error::Nameless));
+        if is_nameless {
+            // The error advises one start, which records the identity.
+            drop(launch(disk, Machine::default(), false));
+        }
         let mut log = open(disk);
         if log.data_loss() == Some(DataLoss::Vote) {
             Rescue::plan(&log).unwrap().apply(&mut log).unwrap();

@@ -30,15 +30,18 @@ fn put_last_index(index: Index) -> Op {
     Op::Put(LAST_INDEX_KEY.into(), index.to_le_bytes().into())
 }
 
-/// Opens the engine. If that names only the other region as damaged, gives that up as advised,
-/// because no replica has its values.
+/// Opens the engine. If that names only the other region or its companion as damaged, gives those
+/// up as advised, because no replica has their values.
 fn open_or_discard(disk: &SimFs, accepts_loss: bool) -> Result<Engine, Error> {
-    match open(disk, &Resolution { accepts_loss, discard: Vec::new() }) {
-        Err(Error::Corruption(why)) if why.ends_with(&format!("--discard {OTHER_REGION}`")) => {
-            open(disk, &Resolution { accepts_loss, discard: vec![OTHER_REGION] })
-        }
-        opened => opened,
+    let opened = open(disk, &Resolution { accepts_loss, discard: Vec::new() });
+    let Err(Error::Corruption(why)) = &opened else { return opened };
+    let Some((_, advice)) = why.split_once("--discard") else { return opened };
+    let discard: Vec<u64> =
+        advice.split(|it: char| !it.is_ascii_digit()).filter_map(|it| it.parse().ok()).collect();
+    if discard.contains(&REGION) {
+        return opened;
     }
+    open(disk, &Resolution { accepts_loss, discard })
 }
 
 impl Client for Engine {
