@@ -5,7 +5,7 @@
 //! each attempt, and the test itself runs the background worker.
 //!
 //! A write that the formula covers must succeed. A longer one may get `Full`, but only if it does
-//! not fit after `Log::reclaim` either. `try_write` must have its answer within [`ATTEMPTS_MAX`].
+//! not fit after `Log::reclaim` either. `try_write` must have its answer within `ATTEMPTS_MAX`.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 

@@ -16,7 +16,8 @@ mod search;
 
 use std::process::ExitCode;
 
-const USAGE: &str = "usage, as root on Linux: volumes ext4|xfs|btrfs SECONDS [FIRST_SEED]";
+const USAGE: &str =
+    "usage, as root on Linux: volumes ext4|xfs|btrfs SECONDS [FIRST_SEED [--admission]]";
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -25,9 +26,11 @@ fn main() -> ExitCode {
         #[cfg(target_os = "linux")]
         ["drive", image] => drive::serve(image),
         #[cfg(target_os = "linux")]
-        [system, seconds] => search::run(system, seconds, "0"),
+        [system, seconds] => search::run(system, seconds, "0", false),
         #[cfg(target_os = "linux")]
-        [system, seconds, seed] => search::run(system, seconds, seed),
+        [system, seconds, seed] => search::run(system, seconds, seed, false),
+        #[cfg(target_os = "linux")]
+        [system, seconds, seed, "--admission"] => search::run(system, seconds, seed, true),
         _ => Err(USAGE.into()),
     };
     let Err(e) = result else { return ExitCode::SUCCESS };

@@ -16,7 +16,12 @@ use crate::machine::Machine;
 /// The control fails if this many seeds without syncs lose nothing.
 const CONTROL_SEEDS: u64 = 10;
 
-pub(crate) fn run(system: &str, seconds: &str, first_seed: &str) -> Result<(), Box<dyn Error>> {
+pub(crate) fn run(
+    system: &str,
+    seconds: &str,
+    first_seed: &str,
+    checks_admission: bool,
+) -> Result<(), Box<dyn Error>> {
     let number = |text: &str| text.parse::<u64>().map_err(|_| crate::USAGE);
     let duration = Duration::from_secs(number(seconds)?);
     let first_seed = number(first_seed)?;
@@ -30,9 +35,11 @@ pub(crate) fn run(system: &str, seconds: &str, first_seed: &str) -> Result<(), B
     for seed in first_seed.. {
         let result = volume::run(seed, &mut Machine::new(system)?);
         add_coverage(&mut coverage, result.map_err(|why| format!("{system}, seed {seed}: {why}"))?);
-        let result = admission::run(seed, &mut Machine::new(system)?);
-        let failed = |why| format!("{system}, admission, seed {seed}: {why}");
-        add_coverage(&mut coverage, result.map_err(failed)?);
+        if checks_admission {
+            let result = admission::run(seed, &mut Machine::new(system)?);
+            let failed = |why| format!("{system}, admission, seed {seed}: {why}");
+            add_coverage(&mut coverage, result.map_err(failed)?);
+        }
         *coverage.entry("seeds").or_default() += 1;
         if started.elapsed() >= duration {
             break;
