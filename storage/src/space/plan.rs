@@ -201,14 +201,14 @@ impl Usage {
         step.unwrap_or(Action::Refuse(Refusal::TooLittleGarbage))
     }
 
-    /// What a pass may cost the pool beside its gain: the next oldest segment may need a longer pool,
-    /// and the copies may be longer than estimated.
+    /// What a pass may cost the pool beside its gain. The copies may be longer than estimated. If the
+    /// oldest segment was not filled, the next one may also need a longer pool.
     pub(crate) fn rewrite_risk(&self) -> u64 {
         const ERROR_DIVISOR: u64 = 16;
-        let mut lens = self.segments.iter().map(|segment| segment.live).filter(|live| *live > 0);
-        let oldest = lens.next().unwrap_or(0);
-        let longest = lens.fold(oldest, u64::max);
-        longest - oldest + longest / ERROR_DIVISOR
+        let Some(oldest) = self.segments.iter().find(|segment| segment.live > 0) else { return 0 };
+        let longest = self.segments.iter().map(|segment| segment.live).fold(oldest.live, u64::max);
+        let unfilled = oldest.len.saturating_sub(oldest.end);
+        unfilled.min(longest - oldest.live) + longest / ERROR_DIVISOR
     }
 
     /// The least rewrite pool that must remain after a batch of `len` bytes has borrowed from it.
