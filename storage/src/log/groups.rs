@@ -243,7 +243,7 @@ impl Groups {
             let mut writer = wal.writer();
             let number = writer.groups.allocate_numbers(keys.len());
             let exhausted = Error::Options { what: "the group numbers are exhausted" };
-            // The write may wait for a pass that deletes this segment. It attaches the real one.
+            // A pass may delete this segment while the write waits, so keep its file closed.
             (number.ok_or(exhausted)?, Arc::new(writer.stream.active().detached()))
         };
         let log = |(&key, number)| {

@@ -27,7 +27,7 @@ const NEWER_FORMAT: i32 = 7;
 const FORMATS: [&str; 3] = ["human", "json", "ndjson"];
 
 /// The commands that run on each subject, whose name is `log`. The steps of one row, which `;`
-/// separates, share a directory. `APPLY` stands for the options that apply the plan of its command.
+/// separates, share a directory. `APPLY` is replaced by the options that apply the printed plan.
 const WITH_LOG: &[&str] = &[
     "status log",
     "verify log",
