@@ -237,6 +237,10 @@ impl<'a> Run<'a> {
 
     /// Keeps the dirty pages and most background work of one store out of the next turn.
     fn settle(&self) {
+        // A global `sync` would wait for every mount of the machine, even one that is stuck.
+        #[cfg(target_os = "linux")]
+        let _ = std::fs::File::open(self.scratch.path()).map(rustix::fs::syncfs);
+        #[cfg(not(target_os = "linux"))]
         rustix::fs::sync();
         thread::sleep(SETTLE_MAX.min(self.settings.schedule.span));
     }
