@@ -20,7 +20,7 @@ use crate::{
         hard_state::GroupHardState,
         state::LogState,
     },
-    entry::Index,
+    entry::{EntryId, Index},
     error::Reason,
     fs::overlay::RootFiles,
     hard_state::data_loss::DataLoss,
@@ -52,8 +52,8 @@ pub(crate) struct AssessedLog {
     pub(crate) slots_doubtful: bool,
     /// The highest commit index in any valid record.
     pub(crate) commit_seen: u64,
-    /// The commit index in the slot of the openraft adapter, or 0. Only a repair reads it.
-    pub(crate) commit_in_slot: Index,
+    /// The committed id in the slot of the openraft adapter. Only a repair reads it.
+    pub(crate) commit_in_slot: Option<EntryId>,
     /// Set if the tail is unproven: entries from this index on may have been lost.
     pub(crate) unproven: Option<u64>,
     /// What the group may have lost after the valid data, and its `maybe_lost` apart from that.
@@ -441,7 +441,7 @@ impl AssessedLog {
 
     /// Returns the commit index that the log ends with, wherever it is stored.
     pub(crate) fn commit(&self) -> Index {
-        self.ledger.state.hard_state.commit.max(self.commit_in_slot)
+        self.ledger.state.hard_state.commit.max(self.commit_in_slot.map_or(0, |id| id.index))
     }
 
     /// Returns whether a record shows `index` as committed. Commit index 0 shows no entry.

@@ -128,7 +128,7 @@ pub(crate) fn merge(
     merged.differing_entries = agreement.differing_entries;
     check_term_order(ours, theirs, &merged.sources)?;
     merged.replica_end = first_later.or((!theirs.is_end_lost).then_some(theirs.state.next));
-    merged.confirmed = last_confirmed(ours, replica.log, agreement);
+    merged.confirmed = last_confirmed(local.log, replica.log, agreement);
     let shared =
         agreement.first_equal_suspect.filter(|at| (merged.end..=merged.confirmed).contains(at));
     merged.confirmed_suspect = shared.and_then(|at| ours.id(at));
@@ -282,12 +282,16 @@ fn check_term_order(ours: &Ledger, theirs: &Ledger, sources: &[Source]) -> Resul
 }
 
 /// Returns the last index that the replica's commit index or Log Matching confirms.
-fn last_confirmed(ours: &Ledger, replica: &AssessedLog, agreement: Agreement) -> Index {
+fn last_confirmed(local: &AssessedLog, replica: &AssessedLog, agreement: Agreement) -> Index {
+    let ours = &local.ledger;
     let theirs = &replica.ledger;
     let from = ours.first_unusable();
     let last_ids =
         |log| Ledger::certain_ranges(log, from).filter_map(|range| range.status.id(range.last));
-    let own_ids = last_ids(ours).chain(missing_last_id(ours)).filter(|id| id.term > 0);
+    let mut own_ids: Vec<_> = last_ids(ours).chain(missing_last_id(ours)).collect();
+    own_ids.extend(local.commit_in_slot);
+    own_ids.sort_by_key(|id| id.index);
+    let own_ids = own_ids.into_iter().filter(|id| id.term > 0);
     let leader = |id: EntryId| (id.term, ours.tags().leader_tag(id));
     let last_by_leader: BTreeMap<_, _> = own_ids.map(|id| (leader(id), id.index)).collect();
     last_ids(theirs)

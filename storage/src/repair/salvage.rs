@@ -233,7 +233,7 @@ impl AssessedLog {
         let committed = self.openraft_slots(codec, store_id).and_then(|slots| slots.committed);
         if let Some(id) = committed.filter(|id| self.ledger.may_have_held(*id)) {
             self.ledger.confirm_through(id);
-            self.commit_in_slot = id.index;
+            self.commit_in_slot = Some(id);
             self.commit_seen = self.commit_seen.max(id.index);
         }
     }

@@ -14,6 +14,7 @@ mod passes;
 mod promises;
 mod replaced_runs;
 mod replicas;
+mod resets;
 mod space;
 mod termless;
 mod truncations;

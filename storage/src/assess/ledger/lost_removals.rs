@@ -3,8 +3,9 @@
 
 use super::{EntryStatus, Ledger, accept::anchor};
 use crate::{
+    assess::site::Site,
     batch::{BATCH_HEADER_LEN, change::Change, entry_len},
-    entry::EntryId,
+    entry::{EntryId, Index},
     layout::SegmentId,
     snapshot::continuity::KnownId,
 };
@@ -58,10 +59,18 @@ impl Ledger {
         (is_certain && through.index >= gone.first).then_some(through)
     }
 
-    /// Repeats a lost trim through `last`. Unlike the application's, it keeps the record of losses.
-    pub(crate) fn repeat_trim(&mut self, last: EntryId) {
+    /// Returns the last gap, unless a later batch shows that the log had an entry before `first`.
+    pub(crate) fn gap_after_entries_before(&self, first: Index) -> Option<Site> {
+        let mut locations = self.parts(0..first).filter_map(|range| range.status.location());
+        let is_shown = self.replaced_from.is_some_and(|from| from < first)
+            || locations.any(|location| location.site() > self.last_gap);
+        (!is_shown).then_some(self.last_gap)
+    }
+
+    /// Repeats a lost trim to `first`. Unlike the application's, it keeps the record of losses.
+    pub(crate) fn repeat_trim(&mut self, first: Index, prev: Option<EntryId>) {
         let before = self.state.clone();
-        self.edit(&[Change::Trim(last.index + 1, Some(last))]);
+        self.edit(&[Change::Trim(first, prev)]);
         self.state.copy_losses_from(&before);
     }
 }

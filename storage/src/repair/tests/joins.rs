@@ -49,3 +49,33 @@ fn a_replica_without_a_record_of_the_entry_before_the_gap_needs_other_proof() {
     let plan = plan_with(&replica(2, false)).unwrap();
     assert_eq!((plan.after, plan.maybe_lost), (Some((1, 7)), Some(5)), "{plan:?}");
 }
+
+/// The slot is the only record of a commit under openraft, and outlives the entry that it names.
+#[test]
+fn the_committed_id_in_a_slot_confirms_the_copies_up_to_it() {
+    use super::losses::{open, position, repair};
+    use crate::{Class, Entry, EntryId, clients::openraft::OpenraftSlots};
+    let entries = |indexes: std::ops::Range<Index>| {
+        let entry = |index| Entry { id: EntryId { index, term: 4, tag: 1 }, payload: "x".into() };
+        Vec::from_iter(indexes.map(entry))
+    };
+    let write = |seed, committed: Index| {
+        let fs = SimFs::new(seed);
+        let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+        log.save_meta(OpenraftSlots::VOTE, Class::Promise, "vote").unwrap();
+        log.append(&entries(1..4)).unwrap();
+        let at = position(&log);
+        log.append(&entries(4..9)).unwrap();
+        let id = [committed, 4, 1].map(u64::to_le_bytes).concat();
+        log.save_meta(OpenraftSlots::COMMITTED, Class::Ordered, id).unwrap();
+        log.close().unwrap();
+        (fs, at)
+    };
+    let (fs, (file, offset)) = write(1, 6);
+    fs.flip_bit(Dir::Root, &file, offset + 20, 3);
+    let replica = write(2, 2).0;
+    let request = RepairOptions { replica: Some(&replica), ..RepairOptions::default() };
+    let plan = repair(&fs, request.for_group(None)).plan;
+    assert_eq!((plan.loss, plan.unproven), (None, Some(7)), "{plan:?}");
+    assert_eq!(open(&fs, None).next_log_index(), 9);
+}

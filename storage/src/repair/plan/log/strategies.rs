@@ -65,12 +65,18 @@ struct Improvement {
     plan: fn(&LogPlanner<'_>, LogPlan) -> Planned,
 }
 
-const IMPROVEMENTS: [Improvement; 3] = [
+const IMPROVEMENTS: [Improvement; 4] = [
     Improvement {
         name: "start where the replica starts",
         scope: Scope::Any,
         applies: |_, own| own.lacks_base() || own.loss.is_some(),
         plan: |it, own| it.fall_back(own),
+    },
+    Improvement {
+        name: "repeat the trim or reset that a backup includes",
+        scope: Scope::Any,
+        applies: |_, own| own.loss.is_some(),
+        plan: |it, own| it.repeat_trim_of_backup(own),
     },
     Improvement {
         name: "repeat a lost trim",

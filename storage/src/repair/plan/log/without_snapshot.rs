@@ -2,14 +2,16 @@
 //! state machine is on disk.
 //!
 //! INVARIANT: the replica's first index becomes the log's only if the log shows that it was trimmed
-//! that far, or if the caller accepts it. The local state machine may not have applied those entries.
+//! that far, if the replica is a backup of this log, or if the caller accepts it. The local state
+//! machine may not have applied those entries.
 
 use super::{
     LogPlan, LogPlanner,
     fallback::{check_may_follow, is_shown_to_continue},
 };
 use crate::{
-    assess::{AssessedLog, ledger::accept::accept_entry},
+    assess::{AssessedLog, ledger::accept::accept_entry, site::Site},
+    batch::state::LogState,
     entry::EntryId,
     repair::{RepairError, salvage::LogSource},
     snapshot::continuity::{KnownId, leaves_gap},
@@ -40,13 +42,34 @@ impl LogPlanner<'_> {
         } else if may_lack_trim(&log)
             && let Some(last) = log.ledger.find_lost_trim(oldest, prev)
         {
-            log.ledger.repeat_trim(last);
+            log.ledger.repeat_trim(last.index + 1, Some(last));
         }
         let plan = self.with_log(&log).plan_with_trim()?;
         let trimmed = plan.trimmed.or(trimmed);
         let confirmed_suspect = plan.confirmed_suspect.or(confirmed);
         let plan = LogPlan { confirmed_suspect, trimmed, trims_without_snapshot: true, ..plan };
         Ok(if plan.state.next >= own.state.next { plan } else { own })
+    }
+
+    /// Returns `own`, or a plan that starts where a backup of this log starts, if that backup
+    /// includes the lost batches. One of them has then trimmed or reset the log.
+    pub(super) fn repeat_trim_of_backup(&self, own: LogPlan) -> Result<LogPlan, RepairError> {
+        let ours = self.ours.log;
+        let Some(theirs) = self.offline_replica() else { return Ok(own) };
+        let LogState { first, prev, .. } = theirs.log.ledger.state;
+        let is_needed = own.loss.is_some_and(|loss| loss.first < first);
+        let gap = ours.ledger.gap_after_entries_before(first);
+        let gap = gap.filter(|gap| ours.lost_in == Some(gap.segment));
+        let is_shown = gap.zip(backup_end(self.ours, theirs)).is_some_and(|(gap, end)| gap < end);
+        if !(is_needed && is_shown && may_lack_trim(ours) && has_uncovered_start(theirs.log)) {
+            return Ok(own);
+        }
+        let mut log = ours.clone();
+        log.ledger.repeat_trim(first, prev);
+        let Some(plan) = self.plan_if_complete(&log)? else { return Ok(own) };
+        let dropped = self.loss(ours.ledger.state.first, Some(first - 1));
+        let trimmed = plan.trimmed.or(Some(dropped).filter(|loss| loss.complete > 0));
+        Ok(LogPlan { trimmed, ..plan })
     }
 
     /// Returns `own`, or a plan that drops the start of the log instead of its end, if the replica
@@ -64,22 +87,42 @@ impl LogPlanner<'_> {
         }
         let mut log = ours.clone();
         accept_entry(&mut log.ledger, KnownId::Covered(prev));
-        log.ledger.repeat_trim(prev);
-        let plan = match self.with_log(&log).plan() {
-            Ok(plan) if plan.loss.is_none() && plan.hopeless.is_none() => plan,
-            Ok(_) | Err(RepairError::Refused(_)) => return Ok(own),
-            Err(error) => return Err(error),
-        };
+        log.ledger.repeat_trim(prev.index + 1, Some(prev));
+        let Some(plan) = self.plan_if_complete(&log)? else { return Ok(own) };
         let first = own.trimmed.map_or(ours.ledger.state.first, |lost| lost.first);
-        let trimmed = Some(self.loss(first, Some(plan.state.first - 1)));
-        Ok(LogPlan { trimmed, trims_without_snapshot: true, ..plan })
+        Ok(LogPlan { trimmed: Some(self.loss(first, Some(plan.state.first - 1))), ..plan })
     }
+
+    /// Plans `log`, whose lost trim has been repeated, unless it would still lose entries.
+    fn plan_if_complete(&self, log: &AssessedLog) -> Result<Option<LogPlan>, RepairError> {
+        match self.with_log(log).plan() {
+            Ok(plan) if plan.loss.is_none() && plan.hopeless.is_none() => {
+                Ok(Some(LogPlan { trims_without_snapshot: true, ..plan }))
+            }
+            Ok(_) | Err(RepairError::Refused(_)) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Returns where `theirs` ends, if it is a backup of `ours`. A header has the log's id and a random
+/// salt, and a copy that has been opened has a newest segment of its own.
+fn backup_end(ours: LogSource<'_>, theirs: LogSource<'_>) -> Option<Site> {
+    let newest = theirs.store.newest();
+    let is_copy = ours.segment(newest.header.id)?.header == newest.header;
+    let end = Site { segment: newest.header.id, offset: newest.end };
+    (is_copy && ours.log.number == theirs.log.number).then_some(end)
+}
+
+/// Returns whether no snapshot of `log` covers the entries before its first.
+fn has_uncovered_start(log: &AssessedLog) -> bool {
+    let state = &log.ledger.state;
+    state.mark.is_none_or(|mark| leaves_gap(mark.id, state.first))
 }
 
 /// Returns the last entry that `log` has trimmed, unless its snapshot covers that.
 fn uncovered_prev(log: &AssessedLog) -> Option<EntryId> {
-    let state = &log.ledger.state;
-    state.prev.filter(|_| state.mark.is_none_or(|mark| leaves_gap(mark.id, state.first)))
+    log.ledger.state.prev.filter(|_| has_uncovered_start(log))
 }
 
 /// Returns whether a lost batch may have trimmed `log`. A later State would have repeated the trim,
