@@ -62,12 +62,12 @@ fn the_committed_id_in_a_slot_confirms_the_copies_up_to_it() {
     let write = |seed, committed: Index| {
         let fs = SimFs::new(seed);
         let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
-        log.save_meta(OpenraftSlots::VOTE, Class::Promise, "vote").unwrap();
+        log.save_meta(OpenraftSlots::VOTE, Class::Promise, b"vote").unwrap();
         log.append(&entries(1..4)).unwrap();
         let at = position(&log);
         log.append(&entries(4..9)).unwrap();
         let id = [committed, 4, 1].map(u64::to_le_bytes).concat();
-        log.save_meta(OpenraftSlots::COMMITTED, Class::Ordered, id).unwrap();
+        log.save_meta(OpenraftSlots::COMMITTED, Class::Ordered, &id).unwrap();
         log.close().unwrap();
         (fs, at)
     };
