@@ -35,6 +35,7 @@ use crate::{
     metrics,
     payload::Payload,
     resume::Resume,
+    snapshot_trial::SnapshotTrial,
     state_machine::{APPLY_BATCH_COMMANDS, Command, FrozenSnapshot, StateMachine},
     status::StatusCell,
     tasks::Report,
@@ -71,6 +72,8 @@ pub(crate) struct SnapshotJob {
     id: EntryId,
     configuration: Configuration,
     view: Box<dyn FrozenSnapshot>,
+    /// Set if the view is only measured.
+    trial: Option<SnapshotTrial>,
 }
 
 /// Tracks when a snapshot is due, and sends jobs to the snapshot writer thread.
@@ -90,6 +93,8 @@ pub(crate) struct SnapshotTrigger {
     pub(crate) entries_since_snapshot: u64,
     /// When the last snapshot was started, or last reported as overdue.
     pub(crate) quiet_since: Instant,
+    /// The last job was only a trial.
+    pub(crate) is_trial: bool,
 }
 
 impl SnapshotTrigger {
@@ -127,7 +132,11 @@ impl<S: StateMachine> Applier<S> {
         if !self.is_partly_restored {
             self.answer_callers(&[], &[]);
         }
-        if !self.apply(pass.target.min(limit))? || limit < pass.target {
+        // A running snapshot can take the place of a requested one, but a trial cannot.
+        let trigger = &self.snapshot_trigger;
+        let awaits_trial =
+            pass.wants_snapshot && trigger.is_trial && trigger.busy.load(Ordering::Acquire);
+        if !self.apply(pass.target.min(limit))? || limit < pass.target || awaits_trial {
             self.queue.suspend_pass(pass);
             return Ok(false);
         }
@@ -143,7 +152,12 @@ impl<S: StateMachine> Applier<S> {
                     id.index
                 );
             }
-            self.start_snapshot(id);
+            self.start_snapshot(id, None);
+        }
+        if let Some(trial) = self.queue.take_trial()
+            && let Ok(id) = self.reader.id_at(self.status_cell.applied())
+        {
+            self.start_snapshot(id, Some(trial));
         }
         self.queue.finish_pass();
         Ok(true)
@@ -309,12 +323,13 @@ impl<S: StateMachine> Applier<S> {
                     last.index
                 );
             }
-            self.start_snapshot(last);
+            self.start_snapshot(last, None);
         }
     }
 
-    /// Starts a snapshot at `last`, the last applied entry, unless one is already being written.
-    fn start_snapshot(&mut self, last: EntryId) {
+    /// Starts a snapshot at `last`, the last applied entry, or only its `trial`. Does nothing if one
+    /// is already being written.
+    fn start_snapshot(&mut self, last: EntryId, trial: Option<SnapshotTrial>) {
         // No entry holds the founding members. A joining node therefore knows no members until it
         // has applied a membership change, and its snapshot would be useless to others.
         if self.configuration.membership.is_empty() {
@@ -327,7 +342,10 @@ impl<S: StateMachine> Applier<S> {
         if trigger.busy.swap(true, Ordering::AcqRel) {
             return;
         }
-        (trigger.bytes_since_snapshot, trigger.entries_since_snapshot) = (0, 0);
+        trigger.is_trial = trial.is_some();
+        if trial.is_none() {
+            (trigger.bytes_since_snapshot, trigger.entries_since_snapshot) = (0, 0);
+        }
         trigger.quiet_since = Instant::now();
         // DURABILITY: a state on disk must not depend on the entries that this snapshot lets the log
         // trim, or the next start would have to restore the snapshot.
@@ -341,7 +359,7 @@ impl<S: StateMachine> Applier<S> {
             return trigger.busy.store(false, Ordering::Release);
         }
         let (configuration, view) = (self.configuration.clone(), self.machine.snapshot());
-        if trigger.jobs.send(SnapshotJob { id: last, configuration, view }).is_err() {
+        if trigger.jobs.send(SnapshotJob { id: last, configuration, view, trial }).is_err() {
             tracing::warn!("cannot take a snapshot: the snapshot writer thread has exited");
         }
     }
@@ -355,36 +373,43 @@ pub(crate) fn write_snapshots(
     inbox: &Inbox,
 ) {
     while let Ok(job) = jobs.recv() {
-        let started = Instant::now();
-        let written = write_snapshot(store, &job);
-        metrics::snapshot_saved(started.elapsed());
-        match written {
-            Ok(mark) => inbox.report(Report::SnapshotTaken(mark)),
-            // Not fatal: the log stays untrimmed until a later snapshot succeeds.
-            Err(error) => {
-                tracing::error!(
-                    index = job.id.index,
-                    %error,
-                    "failed to write a snapshot; the log grows until one succeeds. If the disk \
-                     is full, free space; the node retries by itself"
-                );
-            }
+        if let Some(report) = job.run(store) {
+            inbox.report(report);
         }
         drop(job);
         busy.store(false, Ordering::Release);
     }
 }
 
-/// Writes one snapshot file and returns the mark to record in the log.
-pub(crate) fn write_snapshot(
-    store: &SnapshotStore,
-    job: &SnapshotJob,
-) -> std::io::Result<hardlog::SnapshotMark> {
-    let meta = job.configuration.encode();
-    let mut writer = store.begin(job.id, &meta).map_err(std::io::Error::other)?;
-    job.view.write_to(&mut writer)?;
-    // DURABILITY: the file is synced and renamed before the log records its mark.
-    writer.commit().map_err(std::io::Error::other)
+impl SnapshotJob {
+    /// Does the job, and returns the report for the driver unless it has failed.
+    pub(crate) fn run(&self, store: &SnapshotStore) -> Option<Report> {
+        if let Some(trial) = &self.trial {
+            return trial.run(&*self.view).then_some(Report::SnapshotFits);
+        }
+        let started = Instant::now();
+        let written = self.write(store);
+        metrics::snapshot_saved(started.elapsed());
+        // Not fatal: the log stays untrimmed until a later snapshot succeeds.
+        let written = written.inspect_err(|error| {
+            tracing::error!(
+                index = self.id.index,
+                %error,
+                "failed to write a snapshot; the log grows until one succeeds. If the disk is full, \
+                 free space; the node retries by itself"
+            );
+        });
+        written.ok().map(Report::SnapshotTaken)
+    }
+
+    /// Writes the snapshot file and returns the mark to record in the log.
+    fn write(&self, store: &SnapshotStore) -> std::io::Result<hardlog::SnapshotMark> {
+        let meta = self.configuration.encode();
+        let mut writer = store.begin(self.id, &meta).map_err(std::io::Error::other)?;
+        self.view.write_to(&mut writer)?;
+        // DURABILITY: the file is synced and renamed before the log records its mark.
+        writer.commit().map_err(std::io::Error::other)
+    }
 }
 
 #[cfg(test)]
@@ -403,6 +428,7 @@ mod tests {
             every_entries: 0,
             entries_since_snapshot: 0,
             quiet_since: started,
+            is_trial: false,
         };
         let at = |seconds| started + Duration::from_secs(seconds);
         let warned: Vec<_> = (0..35).filter(|now| trigger.take_overdue_warning(at(*now))).collect();

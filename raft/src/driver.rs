@@ -26,6 +26,7 @@ mod admission;
 mod apply_rate;
 mod backlog;
 mod handover;
+mod make_room;
 mod monitor;
 mod output;
 mod peer_records;
@@ -306,6 +307,7 @@ impl Driver {
             self.request_sync(self.log.written());
         }
         self.free_disk_space();
+        self.snapshot_for_room();
         self.replace_corrupt_snapshot();
         self.tick_repair(out);
         self.transfers.retain(&self.core, out);
@@ -369,6 +371,7 @@ impl Driver {
                     self.trace_snapshot("taken", mark.id);
                 }
             }
+            Report::SnapshotFits => self.on_snapshot_fits(),
             Report::ChunkRead { to, chunk } => {
                 let (from, term) = (self.core.id(), self.core.term());
                 if self.core.role() == RoleName::Leader {

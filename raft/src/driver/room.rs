@@ -8,18 +8,15 @@
 //! timeout. A voter without a recent reply is assumed to have room. One that has let a request
 //! expire, as an earlier release does, is not waited for again until it replies.
 //!
-//! A log holds on to space that it does not need: it preallocates, recycles files, and frees trimmed
-//! entries only with their whole segment. A full disk makes it give all of that up, but a refused
-//! command never fills the disk. That space therefore counts as free, or the refusal would last.
-//! For the same reason, a node trims its log if the space of its live entries would suffice. Trimmed
-//! entries count only beyond the size of the snapshot that may be needed to free them, and only if
-//! that fits. The node may have to recover from a full disk to use them.
+//! A log preallocates and recycles files. A full disk makes it give that space up, but a refused
+//! command never fills the disk, so it counts as free. The space of trimmed or applied entries does
+//! not count until `make_room` has freed it.
 
 use std::collections::BTreeMap;
 
 use hardlog::{DiskUse, Index, Mode};
 
-use super::{Driver, Output};
+use super::{Driver, Output, make_room::MakingRoom};
 use crate::{
     config::Mutation,
     core::RoleName,
@@ -38,11 +35,10 @@ pub(super) struct Room {
     voters: BTreeMap<NodeId, Voter>,
     /// The tick of the last requests, and the length that they named.
     asked: (u64, u64),
-    /// The leader whose request is not answered yet, and the length that it named.
-    request: Option<(NodeId, u64)>,
+    /// The leader whose request is not answered yet, and the length and index that it named.
+    request: Option<(NodeId, u64, Index)>,
     outgoing: BTreeMap<NodeId, RoomNotice>,
-    /// No entry up to this index is retained once a snapshot covers it.
-    pub(super) trim_through: Option<Index>,
+    pub(super) making: MakingRoom,
     /// No refusal is logged before this tick.
     quiet_until: u64,
 }
@@ -74,8 +70,8 @@ impl Driver {
         self.ask_voters(len);
         let own = self.core.id();
         let Some(space) = self.free_space(len) else { return Fit::Awaited };
-        if self.lacks_room(space, len) {
-            self.make_room(space, len);
+        if let Some(missing) = self.missing_len(space, len) {
+            self.make_room(missing, self.replicated_index());
             self.log_refusal(len, &[own]);
             return Fit::Lacking;
         }
@@ -104,8 +100,8 @@ impl Driver {
 
     pub(crate) fn on_room_notice(&mut self, from: NodeId, notice: RoomNotice) {
         match notice {
-            RoomNotice::Request { len } if self.core.leader() == Some(from) => {
-                self.room.request = Some((from, len));
+            RoomNotice::Request { len, replicated } if self.core.leader() == Some(from) => {
+                self.room.request = Some((from, len, replicated));
             }
             RoomNotice::Request { .. } => {}
             RoomNotice::Reply(space) => {
@@ -127,10 +123,10 @@ impl Driver {
 
     /// Leaves the request for a later round while the log waits for its disk.
     fn answer_request(&mut self) {
-        let Some((leader, len)) = self.room.request else { return };
+        let Some((leader, len, replicated)) = self.room.request else { return };
         let Some(space) = self.free_space(len) else { return };
-        if self.lacks_room(space, len) {
-            self.make_room(space, len);
+        if let Some(missing) = self.missing_len(space, len) {
+            self.make_room(missing, replicated);
         }
         self.room.request = None;
         self.room.outgoing.insert(leader, RoomNotice::Reply(space));
@@ -144,9 +140,10 @@ impl Driver {
             return;
         }
         self.room.asked = (now, len);
+        let replicated = self.replicated_index();
         for id in self.core.voters() {
             self.room.voters.entry(id).or_default().asked_tick.get_or_insert(now);
-            self.room.outgoing.insert(id, RoomNotice::Request { len });
+            self.room.outgoing.insert(id, RoomNotice::Request { len, replicated });
         }
     }
 
@@ -162,16 +159,10 @@ impl Driver {
         }
     }
 
-    /// An estimate, because `Log::live_bytes` may read from the disk.
-    fn live_len(&self) -> u64 {
-        let end = self.log.next_log_index();
-        self.sizes.bytes_in(self.log.first_log_index()..end, end)
-    }
-
-    /// The size of the next snapshot if each entry since the last one has added to the state.
-    fn snapshot_len_max(&self) -> u64 {
-        let added = self.sizes.bytes_from(self.snapshot_index() + 1, self.log.next_log_index());
-        self.log.snapshot_mark().map_or(0, |mark| mark.size).saturating_add(added)
+    /// The last index that this leader knows every member to have.
+    fn replicated_index(&self) -> Index {
+        let followers = self.core.followers().into_iter().flatten();
+        followers.map(|(_, peer)| peer.matched).fold(self.core.last_id().index, Index::min)
     }
 
     /// Measures the room for a command of `len` bytes, or returns `None` if that would wait for the
@@ -182,42 +173,26 @@ impl Driver {
         if self.log.mode() == Mode::Compressed {
             return Some(space(UNKNOWN));
         }
-        let Ok(DiskUse { free, unused, sealing, written }) = self.syncer.try_disk_use() else {
+        let Ok(DiskUse { free, unused, sealing, .. }) = self.syncer.try_disk_use() else {
             let space = space(self.syncer.free_space().unwrap_or(UNKNOWN));
             return (space.bytes != UNKNOWN && !self.lacks_room(space, len)).then_some(space);
         };
         let Some(free) = free else { return Some(space(UNKNOWN)) };
-        // One live entry keeps its whole segment until another snapshot covers it.
-        let snapshot_len = self.snapshot_len_max();
-        let kept = snapshot_len.max(self.live_len());
-        let trimmed = if snapshot_len <= free { written.saturating_sub(kept) } else { 0 };
         // With less free space, only a command that fits in the active segment passes.
         let free = free.saturating_sub(sealing);
-        Some(space(free.saturating_add(unused + trimmed).max(UNKNOWN + 1)))
+        Some(space(free.saturating_add(unused).max(UNKNOWN + 1)))
     }
 
-    /// Whether `space` is too little for the entries that its log lacks, and then for a command.
-    fn lacks_room(&self, space: FreeSpace, len: u64) -> bool {
+    /// By how much `space` is too little for the entries that its log lacks, and then for a command.
+    fn missing_len(&self, space: FreeSpace, len: u64) -> Option<u64> {
         let end = self.log.next_log_index();
         let earlier = self.sizes.bytes_in(space.next_index..end, end) + self.core.unsaved_bytes();
-        space.bytes != UNKNOWN && space.bytes < len.saturating_add(earlier + HEADROOM)
+        let missing = len.saturating_add(earlier + HEADROOM).saturating_sub(space.bytes);
+        (space.bytes != UNKNOWN && missing > 0).then_some(missing)
     }
 
-    /// Trims the log, if that could add to `space` what the command needs.
-    fn make_room(&mut self, space: FreeSpace, len: u64) {
-        let bytes = space.bytes.saturating_add(self.live_len());
-        if self.lacks_room(FreeSpace { bytes, ..space }, len) {
-            return;
-        }
-        self.room.trim_through = Some(self.dispatched);
-        // A snapshot may free nothing until the next one, so it must not take the space of smaller
-        // commands, unless they have almost none anyway.
-        let free = self.syncer.free_space().unwrap_or(0);
-        if free <= HEADROOM || self.snapshot_len_max() <= free / 2 {
-            self.trim_applied_entries();
-        } else {
-            self.trim_to_snapshot();
-        }
+    fn lacks_room(&self, space: FreeSpace, len: u64) -> bool {
+        self.missing_len(space, len).is_some()
     }
 
     fn log_refusal(&mut self, len: u64, nodes: &[NodeId]) {

@@ -189,13 +189,16 @@ impl Driver {
         let kept = kept.min(self.retention.floor());
         // A faulty entry cannot be sent, so there is no point in retaining it or earlier ones.
         let kept = kept.max(self.last_faulty(index).map_or(0, |faulty| faulty + 1));
-        let from = if self.needs_space(self.log.first_log_index()) { end } else { kept };
+        let given_up =
+            self.room.making.trim_through.map_or(0, |index| end.min(index.saturating_add(1)));
+        let from = if self.full_ticks.is_some() { end } else { kept.max(given_up) };
         from.min(self.transfers.floor())
     }
 
     /// Whether a log that starts at index `first` must give up the entries that it only retains.
     fn needs_space(&self, first: Index) -> bool {
-        self.full_ticks.is_some() || self.room.trim_through.is_some_and(|index| first <= index)
+        self.full_ticks.is_some()
+            || self.room.making.trim_through.is_some_and(|index| first <= index)
     }
 
     /// Recovers from a full disk.
@@ -207,7 +210,7 @@ impl Driver {
 
     /// Trims the entries that the newest snapshot covers, and requests a newer snapshot, which may
     /// fit in the freed space.
-    pub(super) fn trim_applied_entries(&mut self) {
+    fn trim_applied_entries(&mut self) {
         let marked = self.snapshot_index();
         if self.dispatched > marked {
             self.request_needed_snapshot();

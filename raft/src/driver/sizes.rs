@@ -64,15 +64,6 @@ impl LogSizeEstimator {
         shares.sum()
     }
 
-    /// Like [`Self::bytes_in`] for the entries from `first` on, but too low by at most a usual block.
-    /// The block of the open counts whole, because its entries can differ in size by any factor.
-    pub(super) fn bytes_from(&self, first: Index, next_index: Index) -> u64 {
-        let is_in_long_block = first < next_index
-            && self.blocks.front().is_some_and(|(_, bytes)| *bytes > BLOCK_BYTES_MAX)
-            && self.blocks.get(1).is_none_or(|(second, _)| first < *second);
-        self.bytes_in(if is_in_long_block { 0 } else { first }..next_index, next_index)
-    }
-
     /// The first index to keep, given a snapshot that covers the entries before `end`.
     pub(super) fn keep_from(&self, end: Index) -> Index {
         let (mut from, mut bytes) = (end, 0_u64);
@@ -108,16 +99,6 @@ mod tests {
         assert_eq!(sizes.keep_from(101), 1, "everything fits within the limit");
         sizes.add(&entries(101, 101, 40_000));
         assert_eq!(sizes.keep_from(102), 102, "a single entry exceeds the limit");
-    }
-
-    #[test]
-    fn the_last_entries_of_an_opened_log_may_hold_all_of_its_bytes() {
-        let mut sizes = LogSizeEstimator::new(1 << 30, 1, 10_000_000);
-        assert_eq!(sizes.bytes_from(9901, 10_001), 10_000_000);
-        assert_eq!(sizes.bytes_from(10_001, 10_001), 0);
-        sizes.add(&entries(10_001, 10_010, 968));
-        assert_eq!(sizes.bytes_from(10_000, 10_011), 10_010_000);
-        assert_eq!(sizes.bytes_from(10_006, 10_011), 5000);
     }
 
     #[test]

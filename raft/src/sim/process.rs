@@ -21,7 +21,7 @@ use hardlog::{EntryId, Index, Log, SnapshotMark, fs::sim::SimFs};
 
 pub(super) use self::start::{NodeParams, Start};
 use crate::{
-    applier::{self, Applier, SnapshotJob},
+    applier::{Applier, SnapshotJob},
     boot,
     call::{AdminRequest, Call, Proposal, ProposalKind, ProposeError},
     config::Config,
@@ -474,10 +474,11 @@ impl NodeProcess {
             }
             Worker::SnapshotWriter => {
                 let Some(job) = self.snapshot_jobs.pop_front() else { return false };
-                let written = applier::write_snapshot(&self.log().snapshots(), &job);
-                if let Ok(mark) = written {
-                    self.inspect_snapshot(mark);
-                    self.inbox.report(Report::SnapshotTaken(mark));
+                if let Some(report) = job.run(&self.log().snapshots()) {
+                    if let Report::SnapshotTaken(mark) = report {
+                        self.inspect_snapshot(mark);
+                    }
+                    self.inbox.report(report);
                 }
                 self.applier.snapshot_trigger.busy.store(false, Ordering::Release);
                 true

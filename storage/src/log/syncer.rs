@@ -30,8 +30,10 @@ pub struct DiskUse {
     /// The free space that is lost if an entry does not fit in the active segment: that keeps its
     /// reserve, and gets an index file and a successor.
     pub sealing: u64,
-    /// The rest of the segments, including trimmed entries.
-    pub written: u64,
+    /// The sealed segments, including trimmed entries.
+    pub sealed: u64,
+    /// The used part of the active segment.
+    pub active: u64,
 }
 
 /// Lets any thread wait for durability. Concurrent waiters share one fdatasync.
@@ -114,8 +116,19 @@ impl Syncer {
             sealing: writer.stream.reserve()
                 + SEALING_LEN_MIN
                 + writer.stream.offsets().end() / INDEX_DIVISOR,
-            written: len.saturating_sub(preallocated),
+            sealed: len.saturating_sub(writer.stream.active().disk_len()),
+            active: writer.stream.offsets().end(),
         })
+    }
+
+    /// For `hardlog-raft`: starts a short new segment, so that a trim can free the active one.
+    ///
+    /// # Errors
+    /// `Io`, `Full`, `Poisoned`.
+    #[doc(hidden)]
+    pub fn seal_segment(&self) -> Result<()> {
+        self.wal.check_process()?;
+        self.wal.rotator().rotate_to_free_space()
     }
 
     /// For adapters: tells how much space a large write would need. Does not wait for the disk.

@@ -20,7 +20,7 @@ use hardlog::{
 use super::super::{Driver, DriverParts, Output};
 use crate::{
     Command, Config, Error, FrozenSnapshot, Policy, ProposeError, RoleName, StateMachine,
-    applier::{self, Applier, SnapshotJob, SnapshotTrigger},
+    applier::{Applier, SnapshotJob, SnapshotTrigger},
     apply_queue::ApplyQueue,
     boot::Boot,
     call::{AdminRequest, Call},
@@ -187,6 +187,7 @@ impl TestCluster {
             every_entries: 0,
             entries_since_snapshot: 0,
             quiet_since: Instant::now(),
+            is_trial: false,
         }
     }
 
@@ -580,8 +581,8 @@ impl Machine {
         }
         for job in self.snapshot_jobs.try_iter() {
             let store = self.driver.log().snapshots();
-            if let Ok(mark) = applier::write_snapshot(&store, &job) {
-                self.inbox.report(Report::SnapshotTaken(mark));
+            if let Some(report) = job.run(&store) {
+                self.inbox.report(report);
             }
             self.busy.store(false, Ordering::Release);
         }

@@ -114,28 +114,81 @@ fn a_command_that_fits_in_preallocated_space_needs_no_free_space() {
     }
 }
 
-/// No trim frees the active segment, and a refused command causes no rotation.
+/// Lets a refusal take effect. These logs have no background worker that would delete segments.
+fn finish_refusal(cluster: &mut TestCluster) {
+    cluster.rounds(20);
+    for machine in cluster.machines.values_mut() {
+        machine.driver.log_mut().reclaim().unwrap();
+    }
+    cluster.rounds(20);
+}
+
+/// No trim frees the active segment, and a refused command causes no rotation by itself.
 #[test]
-fn trimmed_entries_in_the_active_segment_count_as_room() {
-    let (mut cluster, leader) = start_after(1, 7);
-    set_free(&mut cluster, leader, MIB / 2);
-    assert!(!write(&mut cluster, leader, 3 * MIB));
-    assert!(write(&mut cluster, leader, 100));
-    cluster.propose(leader, command(3 * MIB));
-    cluster.rounds(60);
-    assert!(cluster.done.lock().unwrap().last() == Some(&command(3 * MIB)));
+fn a_refusal_frees_the_overwritten_entries_of_the_active_segment() {
+    for (size, is_trimmed) in [(1, false), (3, false), (1, true)] {
+        let (mut cluster, leader) = start(size);
+        if is_trimmed {
+            cluster.retained_entries = 0;
+            cluster.kill(leader);
+            cluster.settle("restarted");
+        }
+        (0..6).for_each(|_| assert!(write(&mut cluster, leader, 1000 << 10)));
+        if is_trimmed {
+            cluster.snapshot(leader);
+            finish_refusal(&mut cluster);
+        }
+        (1..=size).for_each(|id| set_free(&mut cluster, id, 5 * MIB / 2));
+        assert!(!write(&mut cluster, leader, 3 * MIB), "{size} nodes, {is_trimmed}");
+        assert!(write(&mut cluster, leader, 100));
+        finish_refusal(&mut cluster);
+        assert!(write(&mut cluster, leader, 3 * MIB), "{size} nodes, {is_trimmed}");
+        (0..8).for_each(|_| assert!(write(&mut cluster, leader, 100)));
+    }
 }
 
 #[test]
-fn trimmed_entries_do_not_count_without_room_for_the_snapshot_that_frees_them() {
-    let (mut cluster, leader) = start_after(1, 7);
-    set_free(&mut cluster, leader, MIB / 2);
-    assert!(!write(&mut cluster, leader, 3 * MIB));
-    assert!(write(&mut cluster, leader, 100));
-    let mark = cluster.machine(leader).driver.log().snapshot_mark().unwrap();
-    set_free(&mut cluster, leader, mark.size - 1);
-    assert!(!write(&mut cluster, leader, 3 * MIB));
-    assert!(write(&mut cluster, leader, 100));
+fn a_refusal_never_costs_smaller_commands_their_space() {
+    let cases =
+        [(2, 10, 2400, 7), (2, 4, 4500, 7), (1, 5, 3500, 5), (3, 4, 3500, 7), (0, 6, 900, 3)];
+    for (state_count, replaced_count, free, len) in cases {
+        let written = [false, true].map(|is_refused| {
+            let (mut cluster, leader) = start(1);
+            add_state(&mut cluster, leader, state_count);
+            (0..replaced_count).for_each(|_| assert!(write(&mut cluster, leader, 1000 << 10)));
+            set_free(&mut cluster, leader, free << 10);
+            if is_refused {
+                assert!(!write(&mut cluster, leader, len * MIB));
+            }
+            cluster.done.lock().unwrap().clear();
+            for _ in 0..80 {
+                cluster.propose(leader, command(20_000));
+                cluster.rounds(2);
+                cluster.machine(leader).driver.log_mut().reclaim().unwrap();
+            }
+            cluster.done.lock().unwrap().len()
+        });
+        let what = format!("{written:?} with {state_count} MB of state and {free} KiB free");
+        assert!(written[0] > 70 && written[1] >= written[0], "{what}");
+    }
+}
+
+#[test]
+fn a_refusal_trims_nothing_that_a_stopped_member_lacks() {
+    let (mut cluster, leader) = start_after(3, 1);
+    let stopped = 1 + leader % 3;
+    let needed = cluster.machine(stopped).core().last_id().index + 1;
+    cluster.cut = vec![stopped];
+    (0..12).for_each(|_| assert!(write(&mut cluster, leader, 1000 << 10)));
+    (1..=3).for_each(|id| set_free(&mut cluster, id, 5 * MIB / 2));
+    for _ in 0..3 {
+        assert!(!write(&mut cluster, leader, 6 * MIB));
+        finish_refusal(&mut cluster);
+    }
+    for machine in cluster.machines.values() {
+        let log = machine.driver.log();
+        assert!(log.first_log_index() <= needed && log.snapshot_mark().is_none());
+    }
 }
 
 #[test]
@@ -183,13 +236,7 @@ fn nodes_trim_their_logs_to_make_room_for_a_refused_command() {
         let tight: Vec<_> = (1..=size).filter(|id| size == 1 || *id != leader).collect();
         tight.iter().for_each(|id| set_free(&mut cluster, *id, MIB / 2));
         assert!(!write(&mut cluster, leader, MIB));
-        // These logs have no background worker that would recycle the trimmed segments.
-        for id in tight {
-            let log = cluster.machine(id).driver.log_mut();
-            assert_eq!(log.first_log_index(), log.next_log_index());
-            log.reclaim().unwrap();
-        }
-        cluster.rounds(20);
+        finish_refusal(&mut cluster);
         assert!(write(&mut cluster, leader, MIB), "{size} nodes");
     }
 }
