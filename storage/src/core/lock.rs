@@ -1,8 +1,8 @@
 //! The writer lock, which `try_write` can decline to wait for while its holder does slow I/O.
 //!
 //! INVARIANT: a thread that syncs, renames, deletes or preallocates under this lock holds it as a
-//! [`SlowWriter`]. The exceptions are admission on a full disk, and growing the standby files for a
-//! larger State.
+//! [`SlowWriter`]. The exceptions are admission on a full disk or of an overtaken `try_write`, and
+//! growing the standby files for a larger State.
 
 use std::{
     ops::{Deref, DerefMut},

@@ -213,6 +213,31 @@ impl SpaceReserve {
         })
     }
 
+    /// Like [`Self::claim`], but makes room in the active segment at once, so that no other write can
+    /// take it. For `doublings`, see [`Stream::with_lengthening`].
+    #[cold]
+    pub(crate) fn claim_in_place(
+        &mut self,
+        stream: &mut Stream,
+        request: SpaceRequest,
+        doublings: u32,
+    ) -> Result<Room> {
+        let room = self.claim(stream, request, Wait::No)?;
+        if !matches!(room, Room::AfterExtension(_) | Room::InSuccessor) {
+            return Ok(room);
+        }
+        let in_place = stream.with_lengthening(request.len, doublings, |stream| {
+            // A longer segment needs a longer pool than two short ones.
+            self.entry_len_max = 0;
+            self.extend_for(stream, request)?;
+            self.claim(stream, request, Wait::No)
+        });
+        match in_place {
+            Err(Error::Full { .. }) => self.claim(stream, request, Wait::No),
+            room => room,
+        }
+    }
+
     /// Accounts for a write for which [`Self::claim`] has just found room.
     #[inline(always)]
     pub(crate) fn charge(&mut self, stream: &Stream, request: SpaceRequest) {

@@ -10,9 +10,11 @@
 //! | a snapshot mark | its group has two marks since its snapshots were last deleted | they are deleted |
 //!
 //! Reclamation advances in whole batches. What it does beyond a write's cost is *credit*, which
-//! admits later writes.
+//! admits later writes. A `try_write` whose credit others keep taking is admitted without it, and the
+//! next calls of `try_write` wait until that debt is paid.
 //!
-//! INVARIANT: every wait ends after work in proportion to the write, even if that work fails.
+//! INVARIANT: every wait ends after work in proportion to the write and the debt, even if that work
+//! fails.
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
@@ -62,7 +64,10 @@ pub(crate) struct Throttle {
     /// The newest segment whose first write was checked against that limit.
     checked: SegmentId,
     is_exceeded: bool,
-    credit: u64,
+    /// Negative after a write that has not paid.
+    credit: i64,
+    /// The sum of all credit so far.
+    pub(crate) credited: u64,
     /// What writes without entries may still cost in the checked segment, without credit.
     allowance: u64,
     marks: MarkCounts,
@@ -79,18 +84,19 @@ impl Throttle {
         if !self.is_exceeded || self.passes(class, cost(len)) {
             return None;
         }
-        Some(cost(len)).filter(|cost| cost + COST_FACTOR * len.reserved > self.credit)
+        Some(cost(len)).filter(|cost| self.missing_credit(cost + COST_FACTOR * len.reserved) > 0)
     }
 
-    /// Records the admission of a write for which [`Self::owed`] has returned `None`.
+    /// Records the admission of a write that has not done its reclamation itself.
     #[inline(always)]
     pub(crate) fn charge(&mut self, class: SpaceClass, len: WriteLen) {
         if !self.is_exceeded || class == SpaceClass::Rewrite {
             return;
         }
-        let passes = self.passes(class, cost(len));
-        let account = if passes { &mut self.allowance } else { &mut self.credit };
-        *account = account.saturating_sub(cost(len));
+        match self.passes(class, cost(len)) {
+            true => self.allowance = self.allowance.saturating_sub(cost(len)),
+            false => self.credit = self.credit.saturating_sub_unsigned(cost(len)),
+        }
     }
 
     fn passes(&self, class: SpaceClass, cost: u64) -> bool {
@@ -125,13 +131,14 @@ impl Throttle {
 
     /// The bytes that reclamation has to process before a write of this `cost` has its credit.
     pub(crate) const fn missing_credit(&self, cost: u64) -> u64 {
-        if self.is_exceeded { cost.saturating_sub(self.credit) } else { 0 }
+        if self.is_exceeded { cost.saturating_add_signed(self.credit.saturating_neg()) } else { 0 }
     }
 
     /// Records reclamation that no write has used. Only a throttled log saves it up.
     pub(crate) const fn add_credit(&mut self, len: u64) {
         if self.is_exceeded {
-            self.credit = self.credit.saturating_add(len);
+            self.credit = self.credit.saturating_add_unsigned(len);
+            self.credited = self.credited.wrapping_add(len);
         }
     }
 

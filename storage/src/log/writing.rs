@@ -196,7 +196,7 @@ impl Log {
     ///    and slots share that room, and must leave some for a write that they keep overtaking.
     ///
     /// A write waits for at most eight attempts to reclaim space. If other groups keep releasing
-    /// data, it can therefore get `Full` although a ninth would have made room.
+    /// data meanwhile, it can therefore get `Full` although a ninth would have made room.
     ///
     /// # Errors
     /// After `Invalid`, `HardState` or `TooLarge`, the batch is not in the log. After `Io` it is not
@@ -244,7 +244,10 @@ impl Log {
     /// as [`Log::write`] would wait for reclamation.
     ///
     /// The calls for one log count as attempts of one write, until its entries are written or refused.
-    /// After a few attempts, other writes leave room for it, and it may exceed the write window.
+    /// After a few attempts, other writes leave room for it, and it may exceed the write window. If
+    /// other groups have taken its room six times, the call allocates that room itself, while their
+    /// calls wait. On a full disk, it continues as [`Log::write`] once other groups have outdated eight
+    /// attempts to reclaim space, if it has had room or is long for the live data.
     pub fn try_write(&mut self, batch: &Batch) -> Result<Ticket> {
         if batch.is_empty() {
             return Ok(self.written());

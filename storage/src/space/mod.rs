@@ -30,7 +30,7 @@ mod tests;
 use crate::{batch::PAGE, layout::SegmentId, options::reserve_of, segment::header::BATCHES_OFFSET};
 
 /// The index stores offsets in 32 bits.
-const SEGMENT_LEN_LIMIT: u64 = 4000 << 20;
+pub(crate) const SEGMENT_LEN_LIMIT: u64 = 4000 << 20;
 
 /// The purpose of a write, which decides how much of the ballast it may use on a full disk. A batch
 /// has the highest class of its parts.

@@ -5,7 +5,7 @@
 //! INVARIANT: no segment is rewritten or sealed that is newer than the application's last write. A
 //! store therefore comes to rest when writes stop, however wrong the measurement is.
 
-use super::{SegmentUsage, Usage, reserve::Pass, sizing::GROWTH_MIN};
+use super::{Layout, SegmentUsage, Usage, reserve::Pass, sizing::GROWTH_MIN};
 use crate::{layout::SegmentId, options::Options};
 
 /// Segments may occupy this multiple of the live data, plus two segments, before a rewrite.
@@ -91,6 +91,11 @@ pub(crate) enum Refusal {
 /// The most live bytes of a *small* log, whose files follow its data instead of its past writes.
 pub(crate) const fn small_len_max(options: &Options) -> u64 {
     options.segment_size / 16
+}
+
+/// Whether a batch of `len` bytes would repay a pass over `live` bytes, as that much garbage does.
+pub(crate) const fn is_long(layout: Layout, len: u64, live: u64) -> bool {
+    layout.can_rewrite && len > GROWTH_MIN && len > live / GAIN_DIVISOR
 }
 
 /// The usual limit for the segments of a store with `live` bytes.

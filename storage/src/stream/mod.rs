@@ -65,6 +65,8 @@ pub(crate) struct Stream {
     pub(crate) growth: Growth,
     /// The length at which a segment is full during a pass on a full disk; otherwise 0.
     pub(crate) long_segment_len: u64,
+    /// Set only within [`Self::with_lengthening`].
+    is_lengthening: bool,
     /// The offset up to which the rewrite pool could move new entries, if the format has one.
     pub(crate) covered_end: u64,
     /// An fdatasync is running outside the writer lock, or is about to. Batches are buffered.
@@ -131,6 +133,7 @@ impl Stream {
             write_window: options.write_window,
             growth: Growth::Ahead,
             long_segment_len: 0,
+            is_lengthening: false,
             covered_end: u64::MAX,
             syncing: false,
             buffer: WriteBuffer::default(),

@@ -13,7 +13,10 @@ use crate::{
     error::{Error, Result},
     options::{reserve_after, reserve_of},
     segment::FILL_STEP,
-    space::sizing::{GROWTH_MIN, GrowthForecast},
+    space::{
+        SEGMENT_LEN_LIMIT,
+        sizing::{GROWTH_MIN, GrowthForecast},
+    },
 };
 
 /// The most by which a file grows beyond what the rewrite pool covers. On a full disk, entries could
@@ -268,7 +271,7 @@ impl Stream {
     pub(crate) fn growth_for(&self, len: WriteLen, keep_free: u64) -> Option<u64> {
         let needed = self.end_of(len) + keep_free;
         let ends_segment = needed > self.active().preallocated_len().max(self.len_max())
-            && self.offsets.end() > self.new_until(len);
+            && !self.grows_for(len.with_reserved());
         let growth = self.step_end(needed).max(needed).saturating_sub(self.active().disk_len());
         (!ends_segment && !self.health.is_halted()).then_some(growth)
     }
@@ -279,8 +282,29 @@ impl Stream {
     }
 
     /// The write offset up to which the active segment is new for a write.
-    fn new_until(&self, len: WriteLen) -> u64 {
-        self.active().header.initial_synced_len + len.with_reserved() / NEW_SEGMENT_DIVISOR
+    fn new_until(&self, len: u64) -> u64 {
+        self.active().header.initial_synced_len + len / NEW_SEGMENT_DIVISOR
+    }
+
+    /// Whether the active segment grows beyond its usual length for a write of `len` bytes.
+    pub(crate) fn grows_for(&self, len: u64) -> bool {
+        self.is_lengthening || self.offsets.end() <= self.new_until(len)
+    }
+
+    /// Calls `claim` as if the active segment were new, unless it has already doubled its usual length
+    /// more than `doublings` times, or a write of `len` bytes would take it beyond any length.
+    pub(crate) fn with_lengthening<T>(
+        &mut self,
+        len: WriteLen,
+        doublings: u32,
+        claim: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        let at = self.offsets.end().checked_shr(doublings).unwrap_or(0);
+        self.is_lengthening =
+            at <= self.len_max() && self.end_of(len) + self.reserve_after(len) <= SEGMENT_LEN_LIMIT;
+        let result = claim(self);
+        self.is_lengthening = false;
+        result
     }
 
     /// Calls `check` as if the write window had no limit.
@@ -330,13 +354,12 @@ impl Stream {
         let mut needed = end + keep_free;
         if needed > self.active().preallocated_len() {
             if needed > self.len_max() {
-                let new_until = self.new_until(len);
-                if at > new_until {
+                if !self.grows_for(len.with_reserved()) {
                     return Room::InSuccessor;
                 }
                 if self.growth == Growth::Ahead {
                     // Leave room for the batches that may be written before the caller retries.
-                    needed += new_until - at;
+                    needed += self.new_until(len.with_reserved()).saturating_sub(at);
                 }
             }
             let zero_step =

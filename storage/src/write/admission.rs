@@ -14,7 +14,7 @@ use crate::{
         Reclaimed, Wait, Writer,
         reserve::{
             SpaceRequest,
-            waiters::{History, OWN_STEPS_MAX, Verdict, WaiterId},
+            waiters::{History, OWN_STEPS_MAX, Progress, Verdict, WaiterId},
         },
         throttle::Backlog,
     },
@@ -22,7 +22,8 @@ use crate::{
     fs::SyncPoint,
     group::SpaceClass,
     layout::SegmentId,
-    stream::Room,
+    space::plan::is_long,
+    stream::{Room, Stream},
     write::rotation::{Rotation, Rotator},
 };
 
@@ -110,6 +111,10 @@ impl PendingWrite<'_> {
                 }
             }
             Admission::After(step) => self.record_step(writer, request, step),
+            Admission::Block => {
+                writer.space.waiters.refuse(self.id(request));
+                self.wait = Wait::Yes;
+            }
             Admission::Refuse(_) => {
                 writer.space.waiters.refuse(self.id(request));
                 self.call = None;
@@ -177,11 +182,17 @@ impl PendingWrite<'_> {
                 // The answer would be the step that has just failed.
                 return Err(failure.error);
             }
+            // A staged rotation would have to copy the longer segment's tail.
+            let excess = history.excess().filter(|_| writer.live_tail().is_none());
             let Writer { space, stream, .. } = &mut *writer;
+            let mut claim = |stream: &mut Stream| match excess {
+                Some(doublings) => space.claim_in_place(stream, request, doublings),
+                None => space.claim(stream, request, self.wait),
+            };
             let room = match history.attempt_count > OWN_STEPS_MAX && has_had_sync {
                 // No reservation could keep the write window open.
-                true => stream.without_window(|stream| space.claim(stream, request, self.wait))?,
-                false => space.claim(stream, request, self.wait)?,
+                true => stream.without_window(claim)?,
+                false => claim(stream)?,
             };
             // The step would fail again, and other writes could hide that before the next attempt.
             if history.verdict == Verdict::NoRoom && room != Room::Here && !is_full {
@@ -203,7 +214,7 @@ impl PendingWrite<'_> {
             return Box::new(Obstacle::Failure(error));
         }
         let history = self.history(writer, request);
-        let Writer { space, stream, .. } = writer;
+        let Writer { space, stream, throttle, .. } = writer;
         if !matches!(request.class, SpaceClass::Rewrite | SpaceClass::Borrowing) {
             space.record_shortfall(stream, request);
         }
@@ -219,6 +230,9 @@ impl PendingWrite<'_> {
                 retries_errors,
             ),
             has_much_garbage: is_freeing || space.has_new_garbage(stream),
+            is_attempt: self.wait == Wait::No,
+            is_long_and_outdated: space.has_any_new_garbage()
+                && is_long(space.layout(stream), request.len.batch as u64, throttle.live),
             history,
         };
         Box::new(Obstacle::NoSpace(space.with_advice(error), prospect))
@@ -232,7 +246,8 @@ impl PendingWrite<'_> {
             return Some(Backlog::Snapshots(group));
         }
         let cost = writer.throttle.owed(&writer.stream, request)?;
-        (!self.has_paid && !writer.space.is_full()).then_some(Backlog::Segments(cost))
+        let is_exempt = self.has_paid || self.history(writer, request).excess().is_some();
+        (!is_exempt && !writer.space.is_full()).then_some(Backlog::Segments(cost))
     }
 
     /// Adds a step to the write's history.
@@ -247,8 +262,13 @@ impl PendingWrite<'_> {
             }
             _ => {}
         }
+        let active = writer.stream.active();
+        let credited = writer.throttle.credited;
+        let progress = Progress { active: active.id(), disk_len: active.disk_len(), credited };
         let waiters = &mut writer.space.waiters;
         if self.wait == Wait::No {
+            let is_overtaken = history.progress.replace(progress).is_some_and(|it| it != progress);
+            history.overtaken_count = history.overtaken_count.saturating_add(is_overtaken.into());
             if history.attempt_count == 0 {
                 history.first_durable = writer.stream.offsets().durable();
             }
@@ -298,7 +318,7 @@ impl<'a> Locked<'a> {
 ///
 /// `make_request` reports the space that the batch needs, or `None` to cancel. It runs under the
 /// lock, and again after each step, because other threads may have written meanwhile. `run` runs or
-/// queues a step.
+/// queues a step, for a call that waits as given.
 ///
 /// # Errors
 /// Those of `make_request` and `run`; `WouldBlock` with `Wait::No`; `Full`, `Io`, `Poisoned`.
@@ -307,7 +327,7 @@ pub(super) fn lock_when_admitted<'a>(
     rotation: &'a Rotation,
     wait: Wait,
     mut make_request: impl FnMut(&mut Writer) -> Result<Option<SpaceRequest>>,
-    run: impl Fn(MutexGuard<'a, Writer>, Step) -> Result<()>,
+    run: impl Fn(MutexGuard<'a, Writer>, Step, Wait) -> Result<()>,
 ) -> Result<Option<MutexGuard<'a, Writer>>> {
     let core = rotation.core();
     let mut write =
@@ -316,7 +336,7 @@ pub(super) fn lock_when_admitted<'a>(
     loop {
         let mut locked = match rotator.take() {
             Some(rotator) => Locked::Rotator(rotator),
-            None if wait == Wait::No => Locked::Writer(core.writer_lock.unless_slow()?),
+            None if write.wait == Wait::No => Locked::Writer(core.writer_lock.unless_slow()?),
             None => Locked::Writer(core.writer()),
         };
         let writer = locked.writer();
@@ -326,6 +346,7 @@ pub(super) fn lock_when_admitted<'a>(
             Admission::Write => return Ok(Some(locked.into_writer())),
             Admission::Refuse(error) => return Err(error),
             Admission::After(step) => step,
+            Admission::Block => continue,
         };
         let reclaimed = writer.reclaimed();
         match write.take_step(locked, step, &run) {
@@ -346,14 +367,14 @@ impl<'a> PendingWrite<'a> {
         &mut self,
         locked: Locked<'a>,
         step: Step,
-        run: &dyn Fn(MutexGuard<'a, Writer>, Step) -> Result<()>,
+        run: &dyn Fn(MutexGuard<'a, Writer>, Step, Wait) -> Result<()>,
     ) -> Result<Option<Rotator<'a>>> {
         use SegmentStep::{Extension, Rotation, Sync};
         // The other steps need locks that precede those of a rotator.
         let makes_room = matches!(step, Step::Segment(Sync | Rotation(..) | Extension(_)));
         self.step_count += u32::from(makes_room);
         if !makes_room || self.wait == Wait::No || self.step_count <= OWN_STEPS_MAX {
-            return run(locked.into_writer(), step).map(|()| None);
+            return run(locked.into_writer(), step, self.wait).map(|()| None);
         }
         let mut rotator = match locked {
             Locked::Rotator(rotator) => rotator,
@@ -381,7 +402,7 @@ pub(super) fn lock_for_rewrite(
     rotation: &Rotation,
     make_request: impl FnMut(&mut Writer) -> Result<Option<SpaceRequest>>,
 ) -> Result<Option<MutexGuard<'_, Writer>>> {
-    lock_when_admitted(rotation, Wait::Yes, make_request, |writer, step| match step {
+    lock_when_admitted(rotation, Wait::Yes, make_request, |writer, step, _| match step {
         Step::Segment(step) => step.unlock_and_run(rotation, writer),
         Step::Reclaim(step) => unreachable!("a rewrite waits for {step:?}"),
     })

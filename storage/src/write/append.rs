@@ -168,7 +168,7 @@ impl Wal {
             }
             planned.as_mut().ok().map(|batch| writer.prepare(write, batch)).transpose()
         };
-        let run = |writer, step| self.run_or_queue(writer, step, wait);
+        let run = |writer, step, wait| self.run_or_queue(writer, step, wait);
         let writer = match lock_when_admitted(&self.rotation, wait, make_request, run) {
             Err(Error::WouldBlock) if wait == Wait::No => return Err(self.requests.answer()),
             admitted => admitted?,

@@ -302,3 +302,14 @@ fn a_vote_becomes_durable_while_an_appender_reclaims_space() {
     assert!(armed.lock().unwrap().is_none(), "no pass has read an entry");
     voting.join().unwrap();
 }
+
+/// In these histories, the second writer takes every new segment or outdates every pass.
+#[test]
+fn try_write_gets_the_result_of_write_although_it_is_overtaken() {
+    for seed in [116_004_360, 116_004_196, 116_100_164, 116_100_596, 116_100_712]
+        .into_iter()
+        .take(budget(1, 5))
+    {
+        simulate_admission(seed).unwrap();
+    }
+}

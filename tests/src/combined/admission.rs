@@ -200,10 +200,7 @@ impl Test {
             Err(e) => return Err(format!("{len} bytes failed: {e}")),
         }
         self.log(MAIN)?.reclaim().map_err(|e| format!("reclaim failed: {e}"))?;
-        // The second writer may have released its entries after the last pass that a write gets.
-        let has_raced = self.api == Api::TryWrite && self.turn == Turn::LongAppends;
-        let released = if has_raced { self.size.live_bytes / WRITER_COUNT } else { 0 };
-        let again = self.write_blocking(MAIN, &self.entry(MAIN, len + released)?)?;
+        let again = self.write_blocking(MAIN, &self.entry(MAIN, len)?)?;
         ensure!(again.is_err(), "{len} bytes got `Full`, but fit after a reclamation");
         Ok(())
     }

@@ -42,6 +42,7 @@ impl SpaceReserve {
     /// disk, leaves the full-disk state if enough space has been freed.
     pub(crate) fn audit(&mut self, stream: &mut Stream) -> Result<()> {
         self.audit_files(stream);
+        self.waiters.age();
         if !self.is_full() {
             return self.restock(stream);
         }
@@ -139,7 +140,8 @@ impl SpaceReserve {
             return self.ballast.pool_len().max(self.ballast.rename_len());
         }
         let mut pass = Pass::new(layout);
-        let fits = stream.offsets().end() + added <= layout.long_segment_len();
+        let fits =
+            stream.offsets().end() + added <= layout.long_segment_len() || stream.grows_for(added);
         for segment in stream.chain() {
             let added = if fits && segment.sealed().is_none() { added } else { 0 };
             pass.add(

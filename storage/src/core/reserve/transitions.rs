@@ -59,6 +59,10 @@ impl SpaceReserve {
         self.garbage_len >= self.layout(stream).rotation_cost()
     }
 
+    pub(crate) const fn has_any_new_garbage(&self) -> bool {
+        self.garbage_len > 0
+    }
+
     /// Whether a decision may depend on the exact length of a release.
     pub(crate) fn measures_releases(&self, stream: &Stream) -> bool {
         !self.waiters.is_empty() && !self.has_new_garbage(stream)

@@ -6,7 +6,10 @@
 //!
 //! A *reservation* makes other writes leave room for a write, in the active segment, the rewrite pool
 //! and the throttle. They then take the steps that it would need. It never gets another write
-//! refused, so a caller may give up without telling the log.
+//! refused, and it lapses without further attempts, so a caller may give up without telling the log.
+//!
+//! No reservation binds the writes that have one themselves, or outlasts a rotation. A write that is
+//! *overtaken* too often therefore makes its room itself, in the call that uses it.
 
 use std::collections::BTreeMap;
 
@@ -18,11 +21,17 @@ use crate::{
     },
     fs::BLOCK_MAX,
     group::SpaceClass,
+    layout::SegmentId,
 };
 
 /// A write needs at most this many steps to make room if no other one takes that room: a sync, a
 /// rotation and an extension.
 pub(crate) const OWN_STEPS_MAX: u32 = 3;
+/// The number of times that others may take the room of a `try_write`, which has run no step itself.
+const OVERTAKEN_MAX: u32 = 2 * OWN_STEPS_MAX;
+/// A reservation lapses after this many audits without an attempt. The number doubles each time that
+/// the caller returns after that, so that no pace is too slow.
+const LAPSE_AUDITS: u64 = 10;
 /// A write that has room after this many of its passes is *starved*: votes and slots, which may
 /// otherwise ignore reservations on a full disk, keep taking that room.
 const STARVED_PASS_COUNT: u32 = 3;
@@ -63,6 +72,20 @@ pub(crate) struct History {
     /// The passes that it has asked for.
     pub(crate) pass_count: u32,
     pub(crate) verdict: Verdict,
+    /// What the steps had achieved at the last attempt.
+    pub(crate) progress: Option<Progress>,
+    /// The attempts that have found more progress than the previous one, but no room.
+    pub(crate) overtaken_count: u32,
+    /// How often its reservation has lapsed.
+    lapse_count: u32,
+}
+
+/// Changes whenever a step makes room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Progress {
+    pub(crate) active: SegmentId,
+    pub(crate) disk_len: u64,
+    pub(crate) credited: u64,
 }
 
 impl History {
@@ -70,17 +93,25 @@ impl History {
     pub(crate) fn has_priority(self) -> bool {
         self.attempt_count > OWN_STEPS_MAX || self.verdict != Verdict::None
     }
+
+    /// By how much the write has been overtaken too often, if it has.
+    pub(crate) const fn excess(self) -> Option<u32> {
+        self.overtaken_count.checked_sub(OVERTAKEN_MAX)
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Waiter {
     request: SpaceRequest,
     history: History,
+    /// The audits until its reservation lapses.
+    audits_left: u64,
 }
 
 impl Waiter {
     fn is_starved(&self) -> bool {
-        self.history.verdict == Verdict::Room && self.history.pass_count >= STARVED_PASS_COUNT
+        let History { verdict, pass_count, .. } = self.history;
+        verdict == Verdict::Room && pass_count >= STARVED_PASS_COUNT && self.audits_left > 0
     }
 
     fn reserved_len(&self) -> u64 {
@@ -88,7 +119,11 @@ impl Waiter {
         let may_fit = matches!(self.history.verdict, Verdict::None | Verdict::Room);
         // A marker starts in a new block, and another write can change that alignment.
         let padded = len.batch as u64 + len.marker.map_or(0, |len| len as u64 + BLOCK_MAX);
-        if may_fit && self.history.has_priority() { padded + PAGE } else { 0 }
+        if may_fit && self.history.has_priority() && self.audits_left > 0 {
+            padded + PAGE
+        } else {
+            0
+        }
     }
 }
 
@@ -125,7 +160,11 @@ impl Waiters {
     /// Adds a write, or updates it.
     pub(crate) fn insert(&mut self, id: WaiterId, mut request: SpaceRequest, history: History) {
         request.len.reserved = 0;
-        let waiter = Waiter { request, history };
+        let audits_left = match id {
+            WaiterId::Attempts { .. } => LAPSE_AUDITS << history.lapse_count.min(u32::BITS),
+            WaiterId::Call(_) => u64::MAX,
+        };
+        let waiter = Waiter { request, history, audits_left };
         self.reserve(waiter);
         let replaced = self.all.insert(id, waiter);
         self.release(replaced);
@@ -207,10 +246,23 @@ impl Waiters {
             let has_room = has_room(waiter.request);
             waiter.history.verdict = if has_room { Verdict::Room } else { Verdict::NoRoom };
         }
+        self.recount();
+        self.is_pass_requested = false;
+    }
+
+    /// Records an audit, which the worker runs about once per second.
+    pub(crate) fn age(&mut self) {
+        for waiter in self.all.values_mut().filter(|waiter| waiter.audits_left > 0) {
+            waiter.audits_left -= 1;
+            waiter.history.lapse_count += u32::from(waiter.audits_left == 0);
+        }
+        self.recount();
+    }
+
+    fn recount(&mut self) {
         self.reserved_len = self.all.values().map(Waiter::reserved_len).sum();
         self.longest_len = self.all.values().map(Waiter::reserved_len).max().unwrap_or(0);
         self.starved_count = self.all.values().filter(|waiter| waiter.is_starved()).count();
-        self.is_pass_requested = false;
     }
 }
 

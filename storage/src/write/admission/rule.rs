@@ -11,6 +11,10 @@
 //! | It cannot wait for a pass | It is a part of one, or its caller has another way to write it |
 //!
 //! A *pass* is one attempt to reclaim space on a full disk (`write::reclaim`).
+//!
+//! Others can outdate every pass before `try_write` returns to use it. If that has happened
+//! [`PASSES_MAX`] times to a write that has had room, or to a long one, the call continues as a
+//! blocking write. No other way has both a bounded number of attempts and the result of `write`.
 
 use super::{ReclaimStep, SegmentStep, Step};
 use crate::{
@@ -58,6 +62,10 @@ pub(super) struct Prospect {
     pub(super) has_changed: bool,
     /// That change is large: a segment is being freed, or there is much new garbage.
     pub(super) has_much_garbage: bool,
+    /// The write is an attempt of `try_write`.
+    pub(super) is_attempt: bool,
+    /// It is so long that a pass costs about as much, and there is any garbage since the last pass.
+    pub(super) is_long_and_outdated: bool,
     pub(super) history: History,
 }
 
@@ -65,6 +73,8 @@ pub(super) enum Admission {
     /// The batch has its space, and must be written before the lock is released.
     Write,
     After(Step),
+    /// The attempts end, and this call decides again as a blocking write.
+    Block,
     Refuse(Error),
 }
 
@@ -105,12 +115,18 @@ fn decide_without_space(request: SpaceRequest, full: Error, prospect: Prospect) 
     if prospect.is_reclaiming {
         return after_reclaiming(ReclaimStep::EndOfPass);
     }
+    let is_outdated = prospect.is_attempt && prospect.is_long_and_outdated;
+    let has_much_garbage = has_much_garbage || is_outdated;
     let is_promising = has_much_garbage || history.verdict == Verdict::Room;
     let passes_max = if is_promising { PASSES_MAX } else { PASSES_MIN };
     let may_help = (prospect.has_changed || has_much_garbage) && history.pass_count < passes_max;
     // After a pass, the write no longer has to leave room for others.
     if may_help || history.verdict == Verdict::Pending || request.len.reserved > 0 {
         return after_reclaiming(ReclaimStep::Pass);
+    }
+    let is_overtaken = is_outdated || prospect.is_attempt && history.verdict == Verdict::Room;
+    if is_overtaken && history.pass_count >= PASSES_MAX {
+        return Admission::Block;
     }
     Admission::Refuse(full)
 }

@@ -119,3 +119,51 @@ fn a_write_gets_its_pass_although_a_shorter_one_has_fitted_meanwhile() {
         write.join().unwrap().unwrap();
     });
 }
+
+/// Returns the number of attempts after which `len` bytes were written, or their error.
+fn attempts_beside(log: &mut Log, len: usize, mut turn: impl FnMut()) -> crate::Result<u32> {
+    for attempt in 1..=30 {
+        match try_append(log, len) {
+            Err(Error::WouldBlock) => log.run_worker(ROUND),
+            result => return result.map(|()| attempt),
+        }
+        turn();
+    }
+    panic!("no answer for {len} bytes");
+}
+
+#[test]
+fn an_overtaken_attempt_makes_its_room_in_the_active_segment() {
+    for other_len in [1 << 20, 3 << 20] {
+        let fs = SimFs::new(1);
+        let options = options(256 << 10).batch_max(8 << 20);
+        let groups = Groups::create_on(Arc::new(fs.clone()), options.clone()).unwrap();
+        let [mut slow, mut busy] = [1, 2].map(|key| groups.add(key).unwrap());
+        // This writer has a reservation of its own, so it takes every new segment.
+        let turn = || (0..3).for_each(|_| _ = attempts_beside(&mut busy, other_len, || ()));
+        let count = attempts_beside(&mut slow, 1 << 20, turn).unwrap();
+        assert!(count > 6, "the write was not overtaken beside {other_len} bytes");
+        slow.sync().unwrap();
+        let (groups, _) = Groups::open_on(Arc::new(fs.kill_image()), options).unwrap();
+        assert_eq!(groups.get(1).unwrap().at(1).unwrap().payload.len(), 1 << 20);
+    }
+}
+
+#[test]
+fn an_abandoned_reservation_lapses() {
+    let options = options(256 << 10).batch_max(8 << 20);
+    let groups = Groups::create_on(Arc::new(SimFs::new(1)), options).unwrap();
+    let mut log = groups.add(1).unwrap();
+    let reserved_len = |log: &Log| {
+        let writer = log.wal().writer();
+        writer.space.reserved_len(&writer.stream)
+    };
+    for patience in [10, 20] {
+        (0..5).for_each(|_| assert!(try_append(&mut log, 4 << 20).is_err()));
+        for _ in 0..patience {
+            assert!(reserved_len(&log) > 4 << 20);
+            log.wal().writer().space.waiters.age();
+        }
+        assert_eq!(reserved_len(&log), 0);
+    }
+}

@@ -86,7 +86,7 @@ fn other_writes_leave_the_room_that_a_pass_has_found_for_a_write() {
         let len = WriteLen::new(LEN, None);
         Ok(Some(SpaceRequest::new(SpaceClass::Entries, len)))
     };
-    let admitted = lock_when_admitted(&wal.rotation, Wait::Yes, request, |writer, step| {
+    let admitted = lock_when_admitted(&wal.rotation, Wait::Yes, request, |writer, step, _| {
         let step = match step {
             AdmissionStep::Segment(step) => return step.unlock_and_run(&wal.rotation, writer),
             AdmissionStep::Reclaim(step) => step,
