@@ -96,6 +96,8 @@ fn plan_without_loss(planner: &LogPlanner<'_>) -> Result<Result<LogPlan, Obstacl
         Err(Obstacle::StateLost)
     } else if planner.theirs.is_none() {
         Err(Obstacle::NotInReplica)
+    } else if rebuilt.trims_without_snapshot && rebuilt.trims_uncovered() {
+        Err(Obstacle::EntriesLost(log.ledger.state.first))
     } else if rebuilt.lacks_base() {
         Err(Obstacle::SnapshotLost)
     } else if rebuilt.loss.is_some() || is_shortened || log.has_committed(next) {

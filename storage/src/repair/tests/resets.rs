@@ -90,3 +90,32 @@ fn a_backup_from_before_a_reset_to_a_lower_index_does_not_move_the_start() {
         assert!(plan.loss.is_some() && log.next_log_index() <= 8, "{plan:?}");
     }
 }
+
+#[test]
+fn a_trim_of_a_newer_backup_is_not_taken_for_a_lost_one() {
+    for key in [None, Some(7)] {
+        let (fs, _groups, mut log) = create(key);
+        let at = position(&log);
+        append(&mut log, 1..6, "lost");
+        append(&mut log, 6..11, "kept");
+        let older = copies(&fs, &mut log, &at).1;
+        log.trim_prefix(6).unwrap();
+        log.sync().unwrap();
+        let (plan, log) = repaired(&older, &fs.kill_image(), key);
+        assert_eq!(plan.to_accept().map(|loss| loss.first), Some(1), "{plan:?}");
+        assert_eq!(log.data_loss(), Some(DataLoss::SyncedData));
+    }
+}
+
+#[test]
+fn a_group_that_would_drop_intact_entries_is_not_said_to_lack_a_snapshot() {
+    let (fs, _groups, mut log) = create(Some(7));
+    append(&mut log, 1..11, "old");
+    let at = restart_at(&mut log, 20, "new");
+    let (backup, damaged) = copies(&fs, &mut log, &at);
+    let request = RepairOptions { replica: Some(&backup), ..RepairOptions::default() };
+    assert_eq!(
+        plan(&damaged, &request).unwrap().groups[0].obstacle,
+        Some(Obstacle::EntriesLost(1))
+    );
+}

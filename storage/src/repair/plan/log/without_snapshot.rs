@@ -105,13 +105,15 @@ impl LogPlanner<'_> {
     }
 }
 
-/// Returns where `theirs` ends, if it is a backup of `ours`. A header has the log's id and a random
-/// salt, and a copy that has been opened has a newest segment of its own.
+/// Returns where `theirs` ends, if `ours` has held all of its batches. A header has the log's id and
+/// a random salt, and a copy that has been opened has a newest segment of its own.
 fn backup_end(ours: LogSource<'_>, theirs: LogSource<'_>) -> Option<Site> {
     let newest = theirs.store.newest();
-    let is_copy = ours.segment(newest.header.id)?.header == newest.header;
+    let own = ours.segment(newest.header.id)?;
+    // The damaged log may itself be an older backup.
+    let is_prefix = own.header == newest.header && newest.end <= own.end;
     let end = Site { segment: newest.header.id, offset: newest.end };
-    (is_copy && ours.log.number == theirs.log.number).then_some(end)
+    (is_prefix && ours.log.number == theirs.log.number).then_some(end)
 }
 
 /// Returns whether no snapshot of `log` covers the entries before its first.
