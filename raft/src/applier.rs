@@ -155,6 +155,7 @@ impl<S: StateMachine> Applier<S> {
             self.start_snapshot(id, None);
         }
         if let Some(trial) = self.queue.take_trial()
+            && trial.may_pass(&self.store)
             && let Ok(id) = self.reader.id_at(self.status_cell.applied())
         {
             self.start_snapshot(id, Some(trial));
@@ -385,7 +386,7 @@ impl SnapshotJob {
     /// Does the job, and returns the report for the driver unless it has failed.
     pub(crate) fn run(&self, store: &SnapshotStore) -> Option<Report> {
         if let Some(trial) = &self.trial {
-            return trial.run(&*self.view).then_some(Report::SnapshotFits);
+            return trial.run(store, &*self.view).then_some(Report::SnapshotFits);
         }
         let started = Instant::now();
         let written = self.write(store);

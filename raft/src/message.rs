@@ -184,8 +184,8 @@ pub(crate) enum RoomNotice {
     /// The leader has a command of `len` bytes, and asks for the receiver's free space.
     Request {
         len: u64,
-        /// Every member has the entries up to this index.
-        replicated: Index,
+        /// Every member is keeping up, so none would need a snapshot after a trim.
+        may_trim: bool,
     },
     Reply(FreeSpace),
 }

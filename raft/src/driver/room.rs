@@ -14,7 +14,7 @@
 
 use std::collections::BTreeMap;
 
-use hardlog::{DiskUse, Index, Mode};
+use hardlog::{DiskUse, Mode};
 
 use super::{Driver, Output, make_room::MakingRoom};
 use crate::{
@@ -35,8 +35,8 @@ pub(super) struct Room {
     voters: BTreeMap<NodeId, Voter>,
     /// The tick of the last requests, and the length that they named.
     asked: (u64, u64),
-    /// The leader whose request is not answered yet, and the length and index that it named.
-    request: Option<(NodeId, u64, Index)>,
+    /// The leader whose request is not answered yet, with that request's `len` and `may_trim`.
+    request: Option<(NodeId, u64, bool)>,
     outgoing: BTreeMap<NodeId, RoomNotice>,
     pub(super) making: MakingRoom,
     /// No refusal is logged before this tick.
@@ -71,7 +71,9 @@ impl Driver {
         let own = self.core.id();
         let Some(space) = self.free_space(len) else { return Fit::Awaited };
         if let Some(missing) = self.missing_len(space, len) {
-            self.make_room(missing, self.replicated_index());
+            if self.do_all_keep_up() {
+                self.make_room(missing);
+            }
             self.log_refusal(len, &[own]);
             return Fit::Lacking;
         }
@@ -100,8 +102,8 @@ impl Driver {
 
     pub(crate) fn on_room_notice(&mut self, from: NodeId, notice: RoomNotice) {
         match notice {
-            RoomNotice::Request { len, replicated } if self.core.leader() == Some(from) => {
-                self.room.request = Some((from, len, replicated));
+            RoomNotice::Request { len, may_trim } if self.core.leader() == Some(from) => {
+                self.room.request = Some((from, len, may_trim));
             }
             RoomNotice::Request { .. } => {}
             RoomNotice::Reply(space) => {
@@ -123,10 +125,10 @@ impl Driver {
 
     /// Leaves the request for a later round while the log waits for its disk.
     fn answer_request(&mut self) {
-        let Some((leader, len, replicated)) = self.room.request else { return };
+        let Some((leader, len, may_trim)) = self.room.request else { return };
         let Some(space) = self.free_space(len) else { return };
-        if let Some(missing) = self.missing_len(space, len) {
-            self.make_room(missing, replicated);
+        if let Some(missing) = self.missing_len(space, len).filter(|_| may_trim) {
+            self.make_room(missing);
         }
         self.room.request = None;
         self.room.outgoing.insert(leader, RoomNotice::Reply(space));
@@ -140,10 +142,10 @@ impl Driver {
             return;
         }
         self.room.asked = (now, len);
-        let replicated = self.replicated_index();
+        let may_trim = self.do_all_keep_up();
         for id in self.core.voters() {
             self.room.voters.entry(id).or_default().asked_tick.get_or_insert(now);
-            self.room.outgoing.insert(id, RoomNotice::Request { len, replicated });
+            self.room.outgoing.insert(id, RoomNotice::Request { len, may_trim });
         }
     }
 
@@ -159,10 +161,11 @@ impl Driver {
         }
     }
 
-    /// The last index that this leader knows every member to have.
-    fn replicated_index(&self) -> Index {
-        let followers = self.core.followers().into_iter().flatten();
-        followers.map(|(_, peer)| peer.matched).fold(self.core.last_id().index, Index::min)
+    /// Whether every other member has caught up with this leader, and still responds.
+    fn do_all_keep_up(&self) -> bool {
+        let quiet_max = 2 * self.core.config().heartbeat_ticks;
+        let mut followers = self.core.followers().into_iter().flatten();
+        followers.all(|(_, peer)| peer.has_caught_up() && peer.quiet_ticks() <= quiet_max)
     }
 
     /// Measures the room for a command of `len` bytes, or returns `None` if that would wait for the

@@ -34,6 +34,8 @@ pub struct DiskUse {
     pub sealed: u64,
     /// The used part of the active segment.
     pub active: u64,
+    /// See [`Options::snapshots_kept`](crate::Options::snapshots_kept).
+    pub snapshots_kept: usize,
 }
 
 /// Lets any thread wait for durability. Concurrent waiters share one fdatasync.
@@ -118,6 +120,7 @@ impl Syncer {
                 + writer.stream.offsets().end() / INDEX_DIVISOR,
             sealed: len.saturating_sub(writer.stream.active().disk_len()),
             active: writer.stream.offsets().end(),
+            snapshots_kept: self.wal.options.snapshots_kept,
         })
     }
 

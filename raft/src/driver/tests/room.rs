@@ -148,6 +148,21 @@ fn a_refusal_frees_the_overwritten_entries_of_the_active_segment() {
 }
 
 #[test]
+fn a_refusal_frees_a_superseded_snapshot() {
+    let (mut cluster, leader) = start(1);
+    let store = cluster.machine(leader).driver.log().snapshots();
+    let mut old = store.begin(cluster.machine(leader).driver.log().id_at(1).unwrap(), b"").unwrap();
+    std::io::Write::write_all(&mut old, &vec![7; 6 << 20]).unwrap();
+    old.commit().unwrap();
+    cluster.snapshot(leader);
+    assert!(write(&mut cluster, leader, 100));
+    set_free(&mut cluster, leader, MIB);
+    assert!(!write(&mut cluster, leader, 3 * MIB));
+    finish_refusal(&mut cluster);
+    assert!(write(&mut cluster, leader, 3 * MIB));
+}
+
+#[test]
 fn a_refusal_never_costs_smaller_commands_their_space() {
     let cases =
         [(2, 10, 2400, 7), (2, 4, 4500, 7), (1, 5, 3500, 5), (3, 4, 3500, 7), (0, 6, 900, 3)];
@@ -177,6 +192,14 @@ fn a_refusal_never_costs_smaller_commands_their_space() {
 fn a_refusal_trims_nothing_that_a_stopped_member_lacks() {
     let (mut cluster, leader) = start_after(3, 1);
     let stopped = 1 + leader % 3;
+    // An earlier refusal must not vouch for the member later.
+    cluster.cut = vec![stopped];
+    assert!(write(&mut cluster, leader, 100));
+    set_free(&mut cluster, leader, 0);
+    assert!(!write(&mut cluster, leader, 6 * MIB));
+    cluster.machine(leader).disk.set_capacity(None);
+    cluster.cut.clear();
+    cluster.settle("caught up");
     let needed = cluster.machine(stopped).core().last_id().index + 1;
     cluster.cut = vec![stopped];
     (0..12).for_each(|_| assert!(write(&mut cluster, leader, 1000 << 10)));
