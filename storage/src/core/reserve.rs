@@ -73,6 +73,8 @@ pub(crate) struct SpaceReserve {
     full: FullDiskUse,
     /// The number of passes that have ended, without those for borrowing batches.
     pass_count: u64,
+    /// A hold has prevented the last of them.
+    was_pass_held: bool,
     /// The background worker is zero-filling the active segment, so extending it would wait.
     pub(crate) is_filling: bool,
 }
@@ -142,6 +144,7 @@ impl SpaceReserve {
             disk: DiskState::default(),
             full: FullDiskUse::default(),
             pass_count: 0,
+            was_pass_held: false,
             entry_len: if has_entries { u64::MAX } else { 0 },
             entry_len_max: 0,
             garbage_len: u64::MAX,

@@ -131,7 +131,8 @@ impl PendingWrite<'_> {
     }
 
     fn history(&self, writer: &Writer, request: SpaceRequest) -> History {
-        self.id(request).map(|id| writer.space.waiters.history(id)).unwrap_or_default()
+        let history = |id| writer.space.waiters.history(id, request.len.batch);
+        self.id(request).map(history).unwrap_or_default()
     }
 
     /// Whether the write may wait for a pass.
@@ -220,16 +221,15 @@ impl PendingWrite<'_> {
         }
         // Nothing announces the end of an error, so each write gets one attempt.
         let retries_errors = history.verdict == Verdict::None;
+        let is_held = self.rotation.deleter().is_held();
         let prospect = Prospect {
             may_wait: self.may_wait(request),
             is_closing: self.rotation.core().worker_wake.is_stopped(),
             is_reclaiming: space.disk().is_reclaiming(),
-            has_changed: space.needs_pass(
-                stream,
-                self.rotation.deleter().is_held(),
-                retries_errors,
-            ),
-            has_much_garbage: is_freeing || space.has_new_garbage(stream),
+            has_changed: space.needs_pass(stream, is_held, retries_errors),
+            has_much_garbage: is_freeing
+                || space.has_new_garbage(stream)
+                || space.was_pass_held() && !is_held,
             is_attempt: self.wait == Wait::No,
             is_long_and_outdated: space.has_any_new_garbage()
                 && is_long(space.layout(stream), request.len.batch as u64, throttle.live),
@@ -263,8 +263,12 @@ impl PendingWrite<'_> {
             _ => {}
         }
         let active = writer.stream.active();
-        let credited = writer.throttle.credited;
-        let progress = Progress { active: active.id(), disk_len: active.disk_len(), credited };
+        let progress = Progress {
+            active: active.id(),
+            disk_len: active.disk_len(),
+            credited: writer.throttle.credited,
+            pass_count: writer.space.pass_count(),
+        };
         let waiters = &mut writer.space.waiters;
         if self.wait == Wait::No {
             let is_overtaken = history.progress.replace(progress).is_some_and(|it| it != progress);

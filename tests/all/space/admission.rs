@@ -313,3 +313,41 @@ fn try_write_gets_the_result_of_write_although_it_is_overtaken() {
         simulate_admission(seed).unwrap();
     }
 }
+
+/// Three groups on a disk of 12 MiB. The last one has entries to trim one by one.
+fn with_trimmable_entries(options: Options) -> (Groups, Vec<Log>) {
+    let (_, groups, mut logs) = create(options, Some(12 * MIB), 3);
+    logs[2].append_commands(1, ["x"; 20]).unwrap();
+    (groups, logs)
+}
+
+/// Makes `count` attempts, before each of which another group releases an entry.
+fn attempt_beside_trims(logs: &mut [Log], len: u64, count: u64) {
+    for at in 0..count {
+        logs[2].trim_prefix(2 + at).unwrap();
+        assert!(matches!(try_append(&mut logs[0], len), Err(Error::WouldBlock)), "attempt {at}");
+        logs[0].run_worker(Duration::ZERO);
+    }
+}
+
+#[test]
+fn passes_that_a_hold_has_prevented_do_not_refuse_a_write_after_it() {
+    let (groups, mut logs) = with_trimmable_entries(manual().segment_size(MIB));
+    while append(&mut logs[1], 50_000).is_ok() {}
+    let hold = groups.hold();
+    let end = logs[1].next_log_index();
+    logs[1].trim_prefix(end).unwrap();
+    attempt_beside_trims(&mut logs, 60_000, 2);
+    drop(hold);
+    settle(&mut logs[0], 60_000).unwrap();
+}
+
+#[test]
+fn the_passes_of_an_abandoned_write_do_not_count_for_a_shorter_one() {
+    let (_groups, mut logs) = with_trimmable_entries(manual());
+    attempt_beside_trims(&mut logs, 20 * MIB, 9);
+    while append(&mut logs[1], 50_000).is_ok() {}
+    let end = logs[1].next_log_index();
+    logs[1].trim_prefix(end).unwrap();
+    settle(&mut logs[0], 60_000).unwrap();
+}

@@ -19,6 +19,10 @@ impl SpaceReserve {
         self.pass_count
     }
 
+    pub(crate) const fn was_pass_held(&self) -> bool {
+        self.was_pass_held
+    }
+
     /// Applies an event, and sets how the active segment may grow in the new state.
     pub(super) fn record(&mut self, stream: &mut Stream, event: DiskEvent) {
         let next = self.disk.after(event);
@@ -133,6 +137,7 @@ impl SpaceReserve {
         self.full.advice = advice;
         self.full.probed_free = None;
         self.pass_count += 1;
+        self.was_pass_held = result == Err(Obstacle::Hold);
         self.assess_waiters(stream);
     }
 

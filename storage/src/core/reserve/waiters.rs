@@ -29,7 +29,7 @@ use crate::{
 pub(crate) const OWN_STEPS_MAX: u32 = 3;
 /// The number of times that others may take the room of a `try_write`, which has run no step itself.
 const OVERTAKEN_MAX: u32 = 2 * OWN_STEPS_MAX;
-/// A reservation lapses after this many audits without an attempt. The number doubles each time that
+/// A history and its reservation lapse after this many audits without an attempt. The number doubles each time that
 /// the caller returns after that, so that no pace is too slow.
 const LAPSE_AUDITS: u64 = 10;
 /// A write that has room after this many of its passes is *starved*: votes and slots, which may
@@ -76,7 +76,7 @@ pub(crate) struct History {
     pub(crate) progress: Option<Progress>,
     /// The attempts that have found more progress than the previous one, but no room.
     pub(crate) overtaken_count: u32,
-    /// How often its reservation has lapsed.
+    /// How often it has lapsed.
     lapse_count: u32,
 }
 
@@ -86,6 +86,7 @@ pub(crate) struct Progress {
     pub(crate) active: SegmentId,
     pub(crate) disk_len: u64,
     pub(crate) credited: u64,
+    pub(crate) pass_count: u64,
 }
 
 impl History {
@@ -104,7 +105,7 @@ impl History {
 struct Waiter {
     request: SpaceRequest,
     history: History,
-    /// The audits until its reservation lapses.
+    /// The audits until it lapses.
     audits_left: u64,
 }
 
@@ -153,8 +154,10 @@ impl Waiters {
         WaiterId::Call(self.call_count)
     }
 
-    pub(crate) fn history(&self, id: WaiterId) -> History {
-        self.all.get(&id).map(|waiter| waiter.history).unwrap_or_default()
+    /// The history of a write of `len` bytes. A much shorter batch than the last is another write.
+    pub(crate) fn history(&self, id: WaiterId, len: usize) -> History {
+        let same = self.all.get(&id).filter(|waiter| len >= waiter.request.len.batch / 2);
+        same.map(|waiter| waiter.history).unwrap_or_default()
     }
 
     /// Adds a write, or updates it.
@@ -254,7 +257,10 @@ impl Waiters {
     pub(crate) fn age(&mut self) {
         for waiter in self.all.values_mut().filter(|waiter| waiter.audits_left > 0) {
             waiter.audits_left -= 1;
-            waiter.history.lapse_count += u32::from(waiter.audits_left == 0);
+            if waiter.audits_left == 0 {
+                let lapse_count = waiter.history.lapse_count + 1;
+                waiter.history = History { lapse_count, ..History::default() };
+            }
         }
         self.recount();
     }

@@ -60,7 +60,7 @@ pub(super) struct Prospect {
     pub(super) is_reclaiming: bool,
     /// The last pass has not seen the disk as it is.
     pub(super) has_changed: bool,
-    /// That change is large: a segment is being freed, or there is much new garbage.
+    /// That change is large: a segment is being freed, a hold has ended, or there is much new garbage.
     pub(super) has_much_garbage: bool,
     /// The write is an attempt of `try_write`.
     pub(super) is_attempt: bool,

@@ -120,33 +120,26 @@ fn a_write_gets_its_pass_although_a_shorter_one_has_fitted_meanwhile() {
     });
 }
 
-/// Returns the number of attempts after which `len` bytes were written, or their error.
-fn attempts_beside(log: &mut Log, len: usize, mut turn: impl FnMut()) -> crate::Result<u32> {
-    for attempt in 1..=30 {
-        match try_append(log, len) {
-            Err(Error::WouldBlock) => log.run_worker(ROUND),
-            result => return result.map(|()| attempt),
-        }
-        turn();
-    }
-    panic!("no answer for {len} bytes");
-}
-
 #[test]
 fn an_overtaken_attempt_makes_its_room_in_the_active_segment() {
-    for other_len in [1 << 20, 3 << 20] {
-        let fs = SimFs::new(1);
-        let options = options(256 << 10).batch_max(8 << 20);
-        let groups = Groups::create_on(Arc::new(fs.clone()), options.clone()).unwrap();
-        let [mut slow, mut busy] = [1, 2].map(|key| groups.add(key).unwrap());
-        // This writer has a reservation of its own, so it takes every new segment.
-        let turn = || (0..3).for_each(|_| _ = attempts_beside(&mut busy, other_len, || ()));
-        let count = attempts_beside(&mut slow, 1 << 20, turn).unwrap();
-        assert!(count > 6, "the write was not overtaken beside {other_len} bytes");
-        slow.sync().unwrap();
-        let (groups, _) = Groups::open_on(Arc::new(fs.kill_image()), options).unwrap();
-        assert_eq!(groups.get(1).unwrap().at(1).unwrap().payload.len(), 1 << 20);
-    }
+    let fs = SimFs::new(1);
+    let options = options(256 << 10).batch_max(8 << 20);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options.clone()).unwrap();
+    let [mut slow, mut busy] = [1, 2].map(|key| groups.add(key).unwrap());
+    let len = 200 << 10;
+    let is_written = (0..10).any(|_| {
+        // The segment ends without room for the write, whatever was reserved in it.
+        busy.rotate_now().unwrap();
+        let waiters = std::mem::take(&mut busy.wal().writer().space.waiters);
+        busy.append_commands(1, [vec![7; len]]).unwrap();
+        busy.wal().writer().space.waiters = waiters;
+        let count = segment_count(&fs);
+        try_append(&mut slow, len).is_ok() && segment_count(&fs) == count
+    });
+    assert!(is_written);
+    slow.sync().unwrap();
+    let (groups, _) = Groups::open_on(Arc::new(fs.kill_image()), options).unwrap();
+    assert_eq!(groups.get(1).unwrap().at(1).unwrap().payload.len(), len);
 }
 
 #[test]
@@ -166,4 +159,23 @@ fn an_abandoned_reservation_lapses() {
         }
         assert_eq!(reserved_len(&log), 0);
     }
+}
+
+/// A real file system can grant a probe, and then refuse as many bytes to the segment.
+#[test]
+fn attempts_end_although_each_step_fails_and_each_pass_finds_room() {
+    let fs = SimFs::new(1);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options(8 << 20)).unwrap();
+    let mut large = groups.add(1).unwrap();
+    let is_written = (0..20).any(|_| {
+        let result = try_append(&mut large, 3 << 20);
+        fs.set_capacity(Some(fs.used()));
+        large.wal().requests.run_segment_steps().unwrap();
+        fs.set_capacity(None);
+        large.run_worker(Duration::ZERO);
+        // As after another group's short write, the disk no longer counts as full.
+        large.wal().with_space(|space, stream| space.resume_if_room(stream));
+        result.is_ok()
+    });
+    assert!(is_written);
 }
