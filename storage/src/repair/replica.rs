@@ -128,7 +128,8 @@ pub(crate) fn merge(
     merged.differing_entries = agreement.differing_entries;
     check_term_order(ours, theirs, &merged.sources)?;
     merged.replica_end = first_later.or((!theirs.is_end_lost).then_some(theirs.state.next));
-    merged.confirmed = last_confirmed(local.log, replica.log, agreement);
+    let matched = last_matched(local.log, theirs, agreement);
+    merged.confirmed = replica.log.commit().max(matched.unwrap_or(0));
     let shared =
         agreement.first_equal_suspect.filter(|at| (merged.end..=merged.confirmed).contains(at));
     merged.confirmed_suspect = shared.and_then(|at| ours.id(at));
@@ -228,17 +229,29 @@ fn first_doubtful(
         let mut copies = unconfirmed_sources(merged);
         copies.find(|source| source.last >= from).map(|source| source.first.max(from))
     });
-    let stranded = first_stranded(local, &merged.sources, agreement);
+    let stranded = first_stranded(local, theirs, &merged.sources, agreement);
     [unjoined, unshared.or(unconfirmed), replacing, stranded].into_iter().flatten().min()
 }
 
-/// Returns the first local entry after a corrupt, uncommitted payload without a term, if no later
-/// entry shows that the copy is that payload. The replica may have committed another leader's.
-fn first_stranded(local: &AssessedLog, sources: &[Source], agreement: Agreement) -> Option<Index> {
+/// Returns the first local entry after a copy that nothing shows to be the entry which it replaces.
+/// The replica may have committed another leader's.
+fn first_stranded(
+    local: &AssessedLog,
+    theirs: &Ledger,
+    sources: &[Source],
+    agreement: Agreement,
+) -> Option<Index> {
+    let ours = &local.ledger;
+    let matched = last_matched(local, theirs, agreement);
+    // A leader has every entry that was committed up to its term.
+    let their_term = Some(theirs.state.hard_state.term).filter(|term| *term > 0);
+    let has_later_leader =
+        |at| ours.id(at).zip(their_term).is_some_and(|(next, term)| next.term >= term);
     let joins = sources.windows(2).filter(|pair| pair[0].theirs && !pair[1].theirs);
-    let mut corrupt = joins.filter_map(|pair| local.ledger.certain_id(pair[0].last));
-    let is_shared = |index| local.has_committed(index) || agreement.last_equal >= Some(index);
-    corrupt.find(|id| id.term == 0 && !is_shared(id.index)).map(|id| id.index + 1)
+    joins.map(|pair| pair[1].first).find(|&next| {
+        let copy = next - 1;
+        !(local.has_committed_or_marked(copy) || matched >= Some(copy) || has_later_leader(next))
+    })
 }
 
 /// Returns whether the replica's last entry is from the local node's current term or a later one.
@@ -281,10 +294,9 @@ fn check_term_order(ours: &Ledger, theirs: &Ledger, sources: &[Source]) -> Resul
     Ok(())
 }
 
-/// Returns the last index that the replica's commit index or Log Matching confirms.
-fn last_confirmed(local: &AssessedLog, replica: &AssessedLog, agreement: Agreement) -> Index {
+/// Returns the last index from the damage on up to which Log Matching shows the logs to be equal.
+fn last_matched(local: &AssessedLog, theirs: &Ledger, agreement: Agreement) -> Option<Index> {
     let ours = &local.ledger;
-    let theirs = &replica.ledger;
     let from = ours.first_unusable();
     let last_ids =
         |log| Ledger::certain_ranges(log, from).filter_map(|range| range.status.id(range.last));
@@ -297,7 +309,7 @@ fn last_confirmed(local: &AssessedLog, replica: &AssessedLog, agreement: Agreeme
     last_ids(theirs)
         .filter_map(|id| Some(id.index.min(*last_by_leader.get(&leader(id))?)))
         .chain(agreement.last_equal.filter(|index| *index >= from))
-        .fold(replica.commit(), Index::max)
+        .max()
 }
 
 /// Returns the unconfirmed part of each copied range that has one.

@@ -79,3 +79,40 @@ fn the_committed_id_in_a_slot_confirms_the_copies_up_to_it() {
     assert_eq!((plan.loss, plan.unproven), (None, Some(7)), "{plan:?}");
     assert_eq!(open(&fs, None).next_log_index(), 9);
 }
+
+/// With terms, this is Figure 8 of the Raft paper: the replica has committed a third leader's entry.
+#[test]
+fn a_committed_copy_of_an_entry_without_an_id_is_not_followed_by_another_history() {
+    use super::losses::{open, position, repair};
+    use crate::{DataLoss, Entry};
+    for has_terms in [false, true] {
+        let write = |seed, leaders: &[u64], term, commit| {
+            let fs = SimFs::new(seed);
+            let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+            let stored = |term| if has_terms { term } else { 0 };
+            let mut positions = Vec::new();
+            for (index, leader) in (1..).zip(leaders) {
+                positions.push(position(&log));
+                log.append(&[Entry::new(index, stored(*leader), format!("T{leader}"))]).unwrap();
+                log.sync().unwrap();
+                if index == 2 {
+                    log.save_commit(2).unwrap();
+                }
+            }
+            log.save_hard_state(crate::HardState { term: stored(term), vote: None, commit })
+                .unwrap();
+            log.rotate_now().unwrap();
+            log.close().unwrap();
+            fs.remove_file(Dir::Root, "00000000000000000001.idx");
+            (fs, positions)
+        };
+        let (fs, positions) = write(1, &[2, 2, 2, 4, 4], 4, 2);
+        fs.flip_bit(Dir::Root, FILE, positions[2].1 + 20, 3);
+        let replica = write(2, &[2, 2, 3], 5, 3).0;
+        let request = RepairOptions { replica: Some(&replica), ..RepairOptions::default() };
+        let plan = repair(&fs, request.for_group(None)).plan;
+        assert_eq!(plan.loss.map(|loss| loss.first), Some(4), "{plan:?}");
+        let log = open(&fs, None);
+        assert_eq!((log.next_log_index(), log.data_loss()), (4, Some(DataLoss::SyncedData)));
+    }
+}
