@@ -307,6 +307,7 @@ impl Driver {
             self.request_sync(self.log.written());
         }
         self.free_disk_space();
+        self.repeat_room_check();
         self.snapshot_for_room();
         self.replace_corrupt_snapshot();
         self.tick_repair(out);

@@ -184,8 +184,8 @@ pub(crate) enum RoomNotice {
     /// The leader has a command of `len` bytes, and asks for the receiver's free space.
     Request {
         len: u64,
-        /// Every member is keeping up, so none would need a snapshot after a trim.
-        may_trim: bool,
+        /// The last entry that every member has, unless one of them is down or lags.
+        replicated: Option<Index>,
     },
     Reply(FreeSpace),
 }

@@ -8,8 +8,8 @@
 //! 3. It seals the active segment first, so that later writes cannot keep that one alive.
 //!
 //! INVARIANT: a refusal does not harm smaller commands. A snapshot is taken only if a trial shows that
-//! it fits, and that it releases more than its own length. Nothing is done while a member is down or
-//! lags, because that would then need a snapshot, which may not fit either.
+//! it fits, and that it releases more than its own length. Only entries that every member has are
+//! trimmed, because a member that lacks others would need a snapshot, which may not fit either.
 
 use hardlog::Index;
 
@@ -29,12 +29,11 @@ pub(super) struct MakingRoom {
 }
 
 impl Driver {
-    /// Starts to free `missing` bytes.
-    pub(super) fn make_room(&mut self, missing: u64) {
-        let Ok(disk) = self.syncer.try_disk_use() else { return };
-        let covered = self.log.first_log_index()..self.snapshot_index() + 1;
-        if self.log.reader().segment_bytes(covered) >= missing {
-            self.room.making.trim_through = Some(self.snapshot_index());
+    /// Starts to free `missing` bytes, if the members keep up and have the `replicated` entry.
+    pub(super) fn make_room(&mut self, missing: u64, replicated: Option<Index>) {
+        let (Some(_), Ok(disk)) = (replicated, self.syncer.try_disk_use()) else { return };
+        self.room.making.trim_through = replicated;
+        if self.log.reader().segment_bytes(0..self.snapshot_index() + 1) >= missing {
             self.trim_to_snapshot();
         } else if self.core.ticks() >= self.room.making.next_trial_tick {
             self.room.making.next_trial_tick = self.core.ticks() + TRIAL_TICKS;
@@ -47,9 +46,7 @@ impl Driver {
     }
 
     pub(super) fn on_snapshot_fits(&mut self) {
-        let last = Some(self.log.next_log_index() - 1);
-        self.room.making.trim_through = last;
-        self.room.making.snapshot_through = last;
+        self.room.making.snapshot_through = Some(self.log.next_log_index() - 1);
         self.snapshot_for_room();
     }
 

@@ -6,7 +6,8 @@
 //! Before a leader appends a large command, it measures its own disk and asks the other voters for
 //! theirs. The command waits for the replies of a quorum, but at most for the shortest election
 //! timeout. A voter without a recent reply is assumed to have room. One that has let a request
-//! expire, as an earlier release does, is not waited for again until it replies.
+//! expire, as an earlier release does, is not waited for again until it replies. One that is down
+//! cannot make up for a voter that lacks the room.
 //!
 //! A log preallocates and recycles files. A full disk makes it give that space up, but a refused
 //! command never fills the disk, so it counts as free. The space of trimmed or applied entries does
@@ -14,7 +15,7 @@
 
 use std::collections::BTreeMap;
 
-use hardlog::{DiskUse, Mode};
+use hardlog::{DiskUse, Index, Mode};
 
 use super::{Driver, Output, make_room::MakingRoom};
 use crate::{
@@ -27,6 +28,9 @@ use crate::{
 const LARGE_LEN_MIN: u64 = 1 << 20;
 /// What a log needs beyond the entries: the reserve of a new segment, and room for later writes.
 const HEADROOM: u64 = 5 << 19;
+/// For this long, the check of a refused command is repeated without the command. Only a check lets
+/// a node trim the entries that were written while it took its snapshot.
+const REPEAT_TICKS: u64 = 300;
 /// The `FreeSpace::bytes` of a node that cannot tell.
 const UNKNOWN: u64 = 0;
 
@@ -35,10 +39,12 @@ pub(super) struct Room {
     voters: BTreeMap<NodeId, Voter>,
     /// The tick of the last requests, and the length that they named.
     asked: (u64, u64),
-    /// The leader whose request is not answered yet, with that request's `len` and `may_trim`.
-    request: Option<(NodeId, u64, bool)>,
+    /// The leader whose request is not answered yet, with that request's `len` and `replicated`.
+    request: Option<(NodeId, u64, Option<Index>)>,
     outgoing: BTreeMap<NodeId, RoomNotice>,
     pub(super) making: MakingRoom,
+    /// The length of the last refused command, and the tick until which its check is repeated.
+    refused: (u64, u64),
     /// No refusal is logged before this tick.
     quiet_until: u64,
 }
@@ -52,7 +58,7 @@ struct Voter {
 }
 
 /// Whether a disk has room for a command. The order lets a quorum agree on one of these.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fit {
     Lacking,
     /// A reply or a measurement is due.
@@ -67,25 +73,49 @@ impl Driver {
         if !self.needs_room_check(len) {
             return Fit::Assumed;
         }
+        let Some(lacking) = self.find_lacking(len) else { return Fit::Awaited };
+        if lacking.is_empty() {
+            return Fit::Assumed;
+        }
+        self.room.refused = (len, self.core.ticks() + REPEAT_TICKS);
+        self.log_refusal(len, &lacking);
+        Fit::Lacking
+    }
+
+    pub(super) fn repeat_room_check(&mut self) {
+        let (len, end_tick) = self.room.refused;
+        let now = self.core.ticks();
+        let is_due =
+            now < end_tick && now.is_multiple_of(self.core.config().election_ticks_min.into());
+        if is_due && self.core.role() == RoleName::Leader {
+            self.find_lacking(len);
+        }
+    }
+
+    /// Returns the nodes whose disks keep a command out of the log, or `None` if that is not known yet.
+    fn find_lacking(&mut self, len: u64) -> Option<Vec<NodeId>> {
         self.ask_voters(len);
         let own = self.core.id();
-        let Some(space) = self.free_space(len) else { return Fit::Awaited };
-        if let Some(missing) = self.missing_len(space, len) {
-            if self.do_all_keep_up() {
-                self.make_room(missing);
-            }
-            self.log_refusal(len, &[own]);
-            return Fit::Lacking;
+        if let Some(missing) = self.missing_len(self.free_space(len)?, len) {
+            self.make_room(missing, self.replicated_index());
+            return Some(vec![own]);
         }
         let fit_of = |id| if id == own { Fit::Assumed } else { self.fit_of_voter(id, len) };
+        let (down, mut lacking): (Vec<_>, Vec<_>) =
+            self.core.voters().into_iter().partition(|id| self.is_down(*id));
+        let worst = lacking.iter().map(|id| fit_of(*id)).min().unwrap_or(Fit::Assumed);
+        lacking.retain(|id| fit_of(*id) == Fit::Lacking);
+        let fit_of = |id| if down.contains(&id) { worst } else { fit_of(id) };
         let agreed = self.core.membership().agreed(|id| fit_of(id) as u64);
         if agreed == Fit::Lacking as u64 {
-            let mut voters = self.core.voters();
-            voters.retain(|id| fit_of(*id) == Fit::Lacking);
-            self.log_refusal(len, &Vec::from_iter(voters));
-            return Fit::Lacking;
+            return Some(lacking);
         }
-        if agreed == Fit::Awaited as u64 { Fit::Awaited } else { Fit::Assumed }
+        (agreed == Fit::Assumed as u64).then(Vec::new)
+    }
+
+    fn is_down(&self, id: NodeId) -> bool {
+        let peer = self.core.followers().and_then(|all| all.get(&id));
+        peer.is_some_and(|peer| peer.quiet_ticks() >= self.core.config().election_ticks_min)
     }
 
     /// Keeps the replies recent while a command of `len` bytes waits for its turn. If it asked only
@@ -102,8 +132,8 @@ impl Driver {
 
     pub(crate) fn on_room_notice(&mut self, from: NodeId, notice: RoomNotice) {
         match notice {
-            RoomNotice::Request { len, may_trim } if self.core.leader() == Some(from) => {
-                self.room.request = Some((from, len, may_trim));
+            RoomNotice::Request { len, replicated } if self.core.leader() == Some(from) => {
+                self.room.request = Some((from, len, replicated));
             }
             RoomNotice::Request { .. } => {}
             RoomNotice::Reply(space) => {
@@ -125,10 +155,10 @@ impl Driver {
 
     /// Leaves the request for a later round while the log waits for its disk.
     fn answer_request(&mut self) {
-        let Some((leader, len, may_trim)) = self.room.request else { return };
+        let Some((leader, len, replicated)) = self.room.request else { return };
         let Some(space) = self.free_space(len) else { return };
-        if let Some(missing) = self.missing_len(space, len).filter(|_| may_trim) {
-            self.make_room(missing);
+        if let Some(missing) = self.missing_len(space, len) {
+            self.make_room(missing, replicated);
         }
         self.room.request = None;
         self.room.outgoing.insert(leader, RoomNotice::Reply(space));
@@ -142,10 +172,10 @@ impl Driver {
             return;
         }
         self.room.asked = (now, len);
-        let may_trim = self.do_all_keep_up();
+        let replicated = self.replicated_index();
         for id in self.core.voters() {
             self.room.voters.entry(id).or_default().asked_tick.get_or_insert(now);
-            self.room.outgoing.insert(id, RoomNotice::Request { len, may_trim });
+            self.room.outgoing.insert(id, RoomNotice::Request { len, replicated });
         }
     }
 
@@ -161,11 +191,14 @@ impl Driver {
         }
     }
 
-    /// Whether every other member has caught up with this leader, and still responds.
-    fn do_all_keep_up(&self) -> bool {
+    /// The last entry that every member has, if all have caught up with this leader and still respond.
+    fn replicated_index(&self) -> Option<Index> {
         let quiet_max = 2 * self.core.config().heartbeat_ticks;
         let mut followers = self.core.followers().into_iter().flatten();
-        followers.all(|(_, peer)| peer.has_caught_up() && peer.quiet_ticks() <= quiet_max)
+        followers.try_fold(self.core.last_id().index, |index, (_, peer)| {
+            (peer.has_caught_up() && peer.quiet_ticks() <= quiet_max)
+                .then(|| index.min(peer.matched))
+        })
     }
 
     /// Measures the room for a command of `len` bytes, or returns `None` if that would wait for the

@@ -104,7 +104,7 @@ mod tests {
             Notice::Arriving,
             Notice::ReportsArrivals,
             Notice::Handover(HandoverNotice::Rate(9)),
-            Notice::Room(RoomNotice::Request { len: 9, may_trim: true }),
+            Notice::Room(RoomNotice::Request { len: 9, replicated: Some(4) }),
         ];
         for (kind, notice) in (0..).zip(notices) {
             let mut bytes = notice.encode().unwrap();

@@ -147,6 +147,40 @@ fn a_refusal_frees_the_overwritten_entries_of_the_active_segment() {
     }
 }
 
+/// The state machine is late, so that entries follow the refusal before its trial.
+#[test]
+fn entries_after_a_refusal_are_trimmed_once_every_member_has_them() {
+    for is_stopped in [false, true] {
+        let (mut cluster, leader) = start_after(3, 6);
+        let other = 1 + leader % 3;
+        set_free(&mut cluster, leader, 5 * MIB / 2);
+        cluster.machine(leader).applier_is_late = true;
+        cluster.propose(leader, command(3 * MIB));
+        assert_eq!(*cluster.refused.lock().unwrap(), [ProposeError::Busy]);
+        let needed = cluster.machine(other).core().last_id().index + 1;
+        cluster.cut.extend(is_stopped.then_some(other));
+        (0..2).for_each(|_| cluster.propose(leader, command(100)));
+        cluster.rounds(6);
+        cluster.machine(leader).applier_is_late = false;
+        cluster.rounds(60);
+        let log = cluster.machine(leader).driver.log();
+        assert_eq!(log.first_log_index(), if is_stopped { needed } else { needed + 2 });
+    }
+}
+
+#[test]
+fn a_member_that_is_down_does_not_make_up_for_one_without_room() {
+    let (mut cluster, leader) = start(3);
+    let [stopped, tight] = [1 + leader % 3, 1 + (leader + 1) % 3];
+    cluster.cut = vec![stopped];
+    cluster.rounds(2 * cluster.config.election_ticks_min);
+    assert!(write(&mut cluster, leader, 2 * MIB));
+    set_free(&mut cluster, tight, MIB);
+    cluster.rounds(2 * cluster.config.election_ticks_min);
+    assert!(!write(&mut cluster, leader, 7 * MIB));
+    assert!(write(&mut cluster, leader, 100));
+}
+
 #[test]
 fn a_refusal_frees_a_superseded_snapshot() {
     let (mut cluster, leader) = start(1);
