@@ -193,9 +193,10 @@ impl Log {
     ///    only at the moments when another writer is blocked can starve.
     /// 4. A refused write takes no space from other files, and costs no scan of the log.
     /// 5. A vote does not wait for another group's reclamation, unless it has no room itself. Votes
-    ///    and slots share that room, and must leave some for a write that they keep overtaking.
+    ///    and slots share that room, and must leave some for a write that they keep overtaking. While
+    ///    reclamation is far behind, that room is a sixteenth of each segment.
     ///
-    /// A write waits for at most eight attempts to reclaim space. If other groups keep releasing
+    /// A write waits for at most eight attempts to reclaim space. If other writes keep releasing
     /// data meanwhile, it can therefore get `Full` although a ninth would have made room.
     ///
     /// # Errors

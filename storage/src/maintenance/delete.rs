@@ -234,6 +234,11 @@ impl Deleter {
         lock(&self.deleting).push(segment);
     }
 
+    /// Whether a segment has left the chain, but could not be deleted.
+    pub(crate) fn has_failed(&self) -> bool {
+        !lock(&self.deleting).is_empty()
+    }
+
     fn retry_failed(&self, is_full: bool) {
         let mut failed = lock(&self.deleting);
         if !failed.is_empty() && !self.is_deferred(is_full) {

@@ -351,3 +351,24 @@ fn the_passes_of_an_abandoned_write_do_not_count_for_a_shorter_one() {
     logs[1].trim_prefix(end).unwrap();
     settle(&mut logs[0], 60_000).unwrap();
 }
+
+#[test]
+fn a_failed_pass_refuses_no_write_after_its_cause_has_ended() {
+    use hardlog::fs::sim::Call;
+    for (call, was_abandoned) in [(Call::Read, true), (Call::Unlink, false)] {
+        let (fs, _groups, mut logs) = create(manual().segment_size(MIB), Some(12 * MIB), 4);
+        if was_abandoned {
+            assert!(matches!(try_append(&mut logs[0], 300_000), Err(Error::WouldBlock)));
+            (0..20).for_each(|_| logs[0].run_worker(Duration::from_secs(1)));
+        }
+        while append(&mut logs[1], 50_000).is_ok() {
+            let _ = append(&mut logs[2], 5000);
+        }
+        let end = logs[1].next_log_index();
+        logs[1].trim_prefix(end).unwrap();
+        fs.inject(Fault::from_then_on(When::Kind(call, 0), Effect::Fail(EIO)));
+        assert!(matches!(append(&mut logs[3], 300_000), Err(Error::Full { .. })), "{call:?}");
+        fs.clear_faults();
+        settle(&mut logs[0], 300_000).unwrap();
+    }
+}

@@ -29,9 +29,10 @@ use crate::{
 pub(crate) const OWN_STEPS_MAX: u32 = 3;
 /// The number of times that others may take the room of a `try_write`, which has run no step itself.
 const OVERTAKEN_MAX: u32 = 2 * OWN_STEPS_MAX;
-/// A history and its reservation lapse after this many audits without an attempt. The number doubles each time that
-/// the caller returns after that, so that no pace is too slow.
+/// A write's reservation and passes lapse after this many audits without an attempt. The number grows
+/// by the factor each time that the caller returns after that, so that it outgrows any usual backoff.
 const LAPSE_AUDITS: u64 = 10;
+const LAPSE_FACTOR: u64 = 16;
 /// A write that has room after this many of its passes is *starved*: votes and slots, which may
 /// otherwise ignore reservations on a full disk, keep taking that room.
 const STARVED_PASS_COUNT: u32 = 3;
@@ -111,8 +112,7 @@ struct Waiter {
 
 impl Waiter {
     fn is_starved(&self) -> bool {
-        let History { verdict, pass_count, .. } = self.history;
-        verdict == Verdict::Room && pass_count >= STARVED_PASS_COUNT && self.audits_left > 0
+        self.history.verdict == Verdict::Room && self.history.pass_count >= STARVED_PASS_COUNT
     }
 
     fn reserved_len(&self) -> u64 {
@@ -164,7 +164,9 @@ impl Waiters {
     pub(crate) fn insert(&mut self, id: WaiterId, mut request: SpaceRequest, history: History) {
         request.len.reserved = 0;
         let audits_left = match id {
-            WaiterId::Attempts { .. } => LAPSE_AUDITS << history.lapse_count.min(u32::BITS),
+            WaiterId::Attempts { .. } => {
+                LAPSE_AUDITS.saturating_mul(LAPSE_FACTOR.saturating_pow(history.lapse_count))
+            }
             WaiterId::Call(_) => u64::MAX,
         };
         let waiter = Waiter { request, history, audits_left };
@@ -240,12 +242,12 @@ impl Waiters {
 
     /// Forgets the demand of the writes that no longer wait.
     pub(super) fn update_demand(&mut self) {
-        self.demand = largest(self.all.values().map(|waiter| waiter.request));
+        self.demand = largest(self.waiting().map(|waiter| waiter.request));
     }
 
     /// Gives each write its verdict at the end of a pass.
     pub(super) fn assess(&mut self, mut has_room: impl FnMut(SpaceRequest) -> bool) {
-        for waiter in self.all.values_mut() {
+        for waiter in self.waiting() {
             let has_room = has_room(waiter.request);
             waiter.history.verdict = if has_room { Verdict::Room } else { Verdict::NoRoom };
         }
@@ -255,14 +257,20 @@ impl Waiters {
 
     /// Records an audit, which the worker runs about once per second.
     pub(crate) fn age(&mut self) {
-        for waiter in self.all.values_mut().filter(|waiter| waiter.audits_left > 0) {
+        for waiter in self.waiting() {
             waiter.audits_left -= 1;
             if waiter.audits_left == 0 {
-                let lapse_count = waiter.history.lapse_count + 1;
-                waiter.history = History { lapse_count, ..History::default() };
+                waiter.history.lapse_count += 1;
+                waiter.history.pass_count = 0;
+                waiter.history.verdict = Verdict::None;
             }
         }
         self.recount();
+    }
+
+    /// The writes that have not lapsed.
+    fn waiting(&mut self) -> impl Iterator<Item = &mut Waiter> {
+        self.all.values_mut().filter(|waiter| waiter.audits_left > 0)
     }
 
     fn recount(&mut self) {

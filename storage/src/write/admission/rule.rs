@@ -7,7 +7,7 @@
 //! |---|---|
 //! | No pass can help | The last one has seen the disk as it is, and no segment is being freed |
 //! | Its passes have not helped | [`PASSES_MIN`] have left no room, and there is little new garbage |
-//! | Other writers keep changing the disk | It has had [`PASSES_MAX`] passes |
+//! | Other writes keep changing the disk, or taking its room | It has had [`PASSES_MAX`] passes |
 //! | It cannot wait for a pass | It is a part of one, or its caller has another way to write it |
 //!
 //! A *pass* is one attempt to reclaim space on a full disk (`write::reclaim`).

@@ -72,9 +72,13 @@ impl Reclaimer<'_> {
             self.run(&mut Budget::unlimited(Runner::Pass), now, |it| it.plan_resumption(&mut basis))
         });
         let stop = runs.find(|stop| !matches!(stop, Ok(Stop::Paused))).unwrap_or(Ok(Stop::Paused));
+        let has_undeleted = self.deleter.has_failed();
         let advice = match stop {
             Ok(Stop::Planned(Action::Refuse(Refusal::Held))) => {
                 Some("a hold prevents reclamation, so drop it".to_owned())
+            }
+            _ if has_undeleted => {
+                Some("an obsolete segment cannot be deleted, so check the disk".to_owned())
             }
             Ok(Stop::Planned(Action::Refuse(_))) => {
                 Some("too little can be reclaimed, so trim more or add space".to_owned())
@@ -92,6 +96,7 @@ impl Reclaimer<'_> {
             let is_restocked = space.restock(stream).is_ok();
             let result = match stop {
                 Ok(Stop::Planned(Action::Refuse(Refusal::Held))) => Err(Obstacle::Hold),
+                _ if has_undeleted => Err(Obstacle::Error),
                 Ok(Stop::Planned(_)) => basis,
                 // A complete ballast does not grow, so it could not show that space was freed.
                 Err(Error::Full { .. }) if !is_restocked => {

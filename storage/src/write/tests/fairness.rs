@@ -151,7 +151,7 @@ fn an_abandoned_reservation_lapses() {
         let writer = log.wal().writer();
         writer.space.reserved_len(&writer.stream)
     };
-    for patience in [10, 20] {
+    for patience in [10, 160] {
         (0..5).for_each(|_| assert!(try_append(&mut log, 4 << 20).is_err()));
         for _ in 0..patience {
             assert!(reserved_len(&log) > 4 << 20);
