@@ -36,6 +36,7 @@ impl Driver {
         if self.log.reader().segment_bytes(0..self.snapshot_index() + 1) >= missing {
             self.trim_to_snapshot();
         } else if self.core.ticks() >= self.room.making.next_trial_tick {
+            self.room.making.snapshot_through = None;
             self.room.making.next_trial_tick = self.core.ticks() + TRIAL_TICKS;
             self.applier.request_trial(SnapshotTrial {
                 missing,
@@ -50,11 +51,13 @@ impl Driver {
         self.snapshot_for_room();
     }
 
-    /// Requests the snapshot of a passed trial, once it would cover the sealed segments.
+    /// Requests the snapshot of a passed trial, once it would cover the sealed segments, and every
+    /// member has their entries.
     pub(super) fn snapshot_for_room(&mut self) {
         let last = self.log.next_log_index() - 1;
+        let trimmable = self.room.making.trim_through.unwrap_or(0).min(self.dispatched);
         // A leader may have truncated the log since.
-        let due = self.room.making.snapshot_through.take_if(|it| last.min(*it) <= self.dispatched);
+        let due = self.room.making.snapshot_through.take_if(|it| last.min(*it) <= trimmable);
         match due {
             Some(index) if index > self.snapshot_index() => self.applier.request_snapshot(),
             Some(_) => _ = self.trim_to_snapshot(),

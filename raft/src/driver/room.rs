@@ -28,8 +28,8 @@ use crate::{
 const LARGE_LEN_MIN: u64 = 1 << 20;
 /// What a log needs beyond the entries: the reserve of a new segment, and room for later writes.
 const HEADROOM: u64 = 5 << 19;
-/// For this long, the check of a refused command is repeated without the command. Only a check lets
-/// a node trim the entries that were written while it took its snapshot.
+/// For this long, the check of a refused command is repeated without the command. Only a check tells
+/// a node that every member has the entries that were written during its trial.
 const REPEAT_TICKS: u64 = 300;
 /// The `FreeSpace::bytes` of a node that cannot tell.
 const UNKNOWN: u64 = 0;

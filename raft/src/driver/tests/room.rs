@@ -164,7 +164,8 @@ fn entries_after_a_refusal_are_trimmed_once_every_member_has_them() {
         cluster.machine(leader).applier_is_late = false;
         cluster.rounds(60);
         let log = cluster.machine(leader).driver.log();
-        assert_eq!(log.first_log_index(), if is_stopped { needed } else { needed + 2 });
+        assert_eq!(log.first_log_index(), if is_stopped { 1 } else { needed + 2 });
+        assert_eq!(log.snapshot_mark().is_none(), is_stopped);
     }
 }
 
