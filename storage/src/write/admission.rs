@@ -219,8 +219,8 @@ impl PendingWrite<'_> {
         if !matches!(request.class, SpaceClass::Rewrite | SpaceClass::Borrowing) {
             space.record_shortfall(stream, request);
         }
-        // Nothing announces the end of an error, so each write gets one attempt.
-        let retries_errors = history.verdict == Verdict::None;
+        // Nothing announces the end of an error, so each write gets one pass of its own.
+        let retries_errors = history.pass_count == 0;
         let is_held = self.rotation.deleter().is_held();
         let prospect = Prospect {
             may_wait: self.may_wait(request),

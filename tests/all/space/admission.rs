@@ -355,11 +355,11 @@ fn the_passes_of_an_abandoned_write_do_not_count_for_a_shorter_one() {
 #[test]
 fn a_failed_pass_refuses_no_write_after_its_cause_has_ended() {
     use hardlog::fs::sim::Call;
-    for (call, was_abandoned) in [(Call::Read, true), (Call::Unlink, false)] {
+    for (call, abandoned) in [(Call::Read, Some(2)), (Call::Read, Some(20)), (Call::Unlink, None)] {
         let (fs, _groups, mut logs) = create(manual().segment_size(MIB), Some(12 * MIB), 4);
-        if was_abandoned {
+        if let Some(idle_seconds) = abandoned {
             assert!(matches!(try_append(&mut logs[0], 300_000), Err(Error::WouldBlock)));
-            (0..20).for_each(|_| logs[0].run_worker(Duration::from_secs(1)));
+            (0..idle_seconds).for_each(|_| logs[0].run_worker(Duration::from_secs(1)));
         }
         while append(&mut logs[1], 50_000).is_ok() {
             let _ = append(&mut logs[2], 5000);

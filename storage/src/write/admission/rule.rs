@@ -58,7 +58,7 @@ pub(super) struct Prospect {
     pub(super) may_wait: bool,
     pub(super) is_closing: bool,
     pub(super) is_reclaiming: bool,
-    /// The last pass has not seen the disk as it is.
+    /// The last pass has not seen the disk as it is, or has failed before this write asked for one.
     pub(super) has_changed: bool,
     /// That change is large: a segment is being freed, a hold has ended, or there is much new garbage.
     pub(super) has_much_garbage: bool,
