@@ -77,6 +77,7 @@ const RAFT_LAYERS: &[&str] = &[
     "call",
     "error",
     "origin",
+    "snapshot_trial",
     "apply_queue",
     "identity",
     "rollback",

@@ -108,7 +108,7 @@ fn a_trim_of_a_newer_backup_is_not_taken_for_a_lost_one() {
 }
 
 #[test]
-fn a_group_that_would_drop_intact_entries_is_not_said_to_lack_a_snapshot() {
+fn a_group_that_would_drop_intact_entries_does_not_report_a_lost_snapshot() {
     let (fs, _groups, mut log) = create(Some(7));
     append(&mut log, 1..11, "old");
     let at = restart_at(&mut log, 20, "new");
