@@ -246,9 +246,10 @@ impl Log {
     ///
     /// The calls for one log count as attempts of one write, until its entries are written or refused.
     /// After a few attempts, other writes leave room for it, and it may exceed the write window. If
-    /// other groups have taken its room six times, the call allocates that room itself, while their
-    /// calls wait. On a full disk, it continues as [`Log::write`] once other groups have outdated eight
-    /// attempts to reclaim space, if it has had room or is long for the live data.
+    /// six steps or passes have left it no room, usually because other groups took that, the call
+    /// allocates the room itself, while their calls wait. On a full disk, it continues as
+    /// [`Log::write`] once other writes have outdated eight attempts to reclaim space, if it has had
+    /// room or is long for the live data.
     pub fn try_write(&mut self, batch: &Batch) -> Result<Ticket> {
         if batch.is_empty() {
             return Ok(self.written());

@@ -394,7 +394,7 @@ impl<'a> Rotator<'a> {
         // Keep the predecessor even if it has no live entries, because a repair falls back on it.
         // The exception is a successor that replaces the active segment on a full disk. A
         // replacement inherits the same predecessor, so keeping it would prevent its space from
-        // ever being freed.
+        // ever being freed. An empty log that rotates to free space gives it up too.
         let needs_space =
             self.needs_space || writer.space.is_full() && !handover.seals(self.active());
         let kept = handover.predecessor.map(|predecessor| predecessor.id);

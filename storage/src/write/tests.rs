@@ -6,6 +6,7 @@ mod lengths;
 mod passes;
 mod requests;
 mod safeguards;
+mod sealing;
 
 use std::{
     collections::BTreeMap,
