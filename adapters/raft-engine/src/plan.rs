@@ -22,7 +22,7 @@ use crate::{
     batch::{Change, Item},
     companion::{Cleaning, CompanionPlan, Map, Stored, overridden},
     region::{Region, View, WriterState, records_of},
-    store::{Space, Store},
+    store::{ShortList, Space, Store},
 };
 
 /// The usual limit for the records of a head. Every segment starts with a copy of all heads, and a
@@ -336,7 +336,7 @@ impl RegionPlan {
     pub(crate) fn add_parts<'a>(
         &'a self,
         state: &'a mut WriterState,
-        parts: &mut Vec<(&'a mut Log, &'a Batch)>,
+        parts: &mut ShortList<(&'a mut Log, &'a Batch)>,
     ) {
         parts.push((state.log.as_mut().expect("a planned region has a group"), &self.ops));
         if let Some(write) = &self.companion {

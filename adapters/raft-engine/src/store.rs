@@ -123,7 +123,7 @@ impl Store {
     /// Writes a batch of the log, without a sync.
     pub(crate) fn write<'a>(
         &self,
-        parts: Vec<(&'a mut Log, &'a Batch)>,
+        parts: ShortList<(&'a mut Log, &'a Batch)>,
         space: Space,
     ) -> Result<Ticket> {
         let written = match space {

@@ -206,7 +206,7 @@ fn attempt(store: &Store, parts: &mut [Part<'_>], planner: &mut Planner<'_>) -> 
         let Part { region, state, items } = &mut parts[at];
         planner.add(region, state, items, plan)?;
     }
-    let mut batch = Vec::with_capacity(parts.len());
+    let mut batch = ShortList::with_capacity(parts.len());
     for (part, plan) in parts.iter_mut().zip(&plans) {
         plan.add_parts(&mut part.state, &mut batch);
     }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::{
     BATCH_HEADER_LEN, Class, HeaderParams, MARKER, Op, SECTION_HEADER_LEN, STATE_LOSS_SHIFT, crc,
     header_field, kind, magic_at,
-    pack::Unpacked,
+    pack::{Unpacked, is_too_short},
     packed::{PACKED_PREFIX_LEN, SourceBlock},
     pad8, padded_end, section_field,
     section_writer::{
@@ -143,17 +143,24 @@ pub(super) fn encode_parts(
 
 #[inline(never)]
 fn pack(parts: &[impl Part], len: usize, compressor: &BlockCompressor) -> Option<EncodedBatch> {
-    let mut unpacked = Unpacked { sections_len: len, ..Unpacked::default() };
-    unpacked.payloads.reserve(2 * parts.len());
+    let (mut payload_count, mut payloads_len, mut values_len, mut is_copy) = (0, 0, 0, false);
     parts.for_each_body(&mut |body| match body {
         Body::Payload(payload) => {
-            unpacked.payloads.push(payload);
-            unpacked.sections_len -= payload.len();
+            payload_count += 1;
+            payloads_len += payload.len();
         }
-        Body::Short(value) => {
-            unpacked.values_len += value.len();
-            unpacked.sections_len -= value.len();
-        }
+        Body::Short(value) => values_len += value.len(),
+        Body::BlockStart(_) => is_copy = true,
+    });
+    let sections_len = len - payloads_len - values_len;
+    if !is_copy && is_too_short(sections_len, payloads_len) {
+        return None;
+    }
+    let payloads = Vec::with_capacity(payload_count);
+    let mut unpacked = Unpacked { sections_len, values_len, payloads, ..Unpacked::default() };
+    parts.for_each_body(&mut |body| match body {
+        Body::Payload(payload) => unpacked.payloads.push(payload),
+        Body::Short(_) => {}
         Body::BlockStart(source) => unpacked.block_starts.push((unpacked.payloads.len(), source)),
     });
     unpacked.pack(compressor, |out| {

@@ -23,10 +23,17 @@ impl<T> Default for OneOrMany<T> {
 }
 
 impl<T> OneOrMany<T> {
+    /// Creates an empty list with room for `capacity` items.
+    #[inline(always)]
+    pub(crate) fn with_capacity(capacity: usize) -> Self {
+        Self::Many(if capacity > 1 { Vec::with_capacity(capacity) } else { Vec::new() })
+    }
+
     #[inline(always)]
     pub(crate) fn push(&mut self, item: T) {
         match self {
-            Self::Many(items) if items.is_empty() => *self = Self::One(item),
+            Self::Many(items) if items.capacity() == 0 => *self = Self::One(item),
+            Self::Many(items) if items.len() < items.capacity() => items.push(item),
             _ => self.push_another(item),
         }
     }

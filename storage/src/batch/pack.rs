@@ -3,7 +3,7 @@
 //! INVARIANT: a packed batch is shorter than the ordinary one, so every limit and every estimate
 //! that holds for that one still holds.
 
-use std::{borrow::Cow, ops::Range};
+use std::ops::Range;
 
 use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::Bytes;
@@ -18,7 +18,7 @@ use super::{
 };
 use crate::envelope::{
     BlockCompressor, COMPRESS_LEN_MIN, LONG_BLOCK_LEN_MAX, compress_block, compress_copy,
-    compress_part, is_plausible_block,
+    compress_part, is_plausible_block, with_joined,
 };
 
 /// Shorter sections are not packed for their own sake, because that saves only a few bytes.
@@ -52,6 +52,11 @@ struct PlannedBlock<'a> {
     /// Its place in the buffer of compressed blocks, unless it is stored as it is.
     compressed: Option<Range<usize>>,
     is_corrupt: bool,
+}
+
+/// Whether a new batch with sections and payloads of these lengths is too short to be packed.
+pub(super) const fn is_too_short(sections_len: usize, payloads_len: usize) -> bool {
+    sections_len < SECTIONS_LEN_MIN && payloads_len < COMPRESS_LEN_MIN
 }
 
 impl Unpacked<'_> {
@@ -141,12 +146,14 @@ fn plan_blocks<'a>(
         match source {
             _ if plain_len == 0 => {}
             Some(SourceBlock::Whole(original)) => {
-                compress_copy(&join(own, plain_len), original, compressed);
+                with_joined(own, plain_len, |plain| compress_copy(plain, original, compressed));
             }
-            Some(SourceBlock::Part(len)) => compress_part(&join(own, plain_len), *len, compressed),
+            Some(SourceBlock::Part(len)) => {
+                with_joined(own, plain_len, |plain| compress_part(plain, *len, compressed));
+            }
             _ if plain_len < COMPRESS_LEN_MIN => {}
             Some(SourceBlock::Uncompressed) | None => {
-                compress_block(&join(own, plain_len), compressed);
+                with_joined(own, plain_len, |plain| compress_block(plain, compressed));
             }
         }
         let range = Some(start..compressed.len()).filter(|range| !range.is_empty());
@@ -178,15 +185,6 @@ fn first_block(payloads: &[&Bytes], may_be_long: bool) -> (usize, usize) {
         len += payload.len();
     }
     (payloads.len(), len)
-}
-
-fn join<'a>(payloads: &[&'a Bytes], len: usize) -> Cow<'a, [u8]> {
-    if let [only] = *payloads {
-        return Cow::Borrowed(only);
-    }
-    let mut joined = Vec::with_capacity(len);
-    payloads.iter().for_each(|payload| joined.extend_from_slice(payload));
-    joined.into()
 }
 
 fn write_table(blocks: &[PlannedBlock<'_>], compressed: &[u8], out: &mut Vec<u8>) {

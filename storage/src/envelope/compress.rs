@@ -6,8 +6,10 @@
 //! INVARIANT: decompression allocates at most 255 times its input and at most 512 MiB. The current
 //! `batch_max` is no bound, because an entry may have been written with other options.
 
+mod buffers;
 mod thorough;
 
+pub(crate) use self::buffers::with_joined;
 use super::{InvalidEnvelope, Settings};
 
 /// Shorter payloads rarely shrink, and are stored as they are.
@@ -91,15 +93,20 @@ fn append_if_shorter(plain: &[u8], saving_min: usize, out: &mut Vec<u8>) -> bool
     if plain.len() > PLAIN_LEN_MAX {
         return false;
     }
-    let start = out.len();
-    let len = lz4::append(plain, out).filter(|len| len + saving_min <= plain.len());
-    debug_assert!(
-        len.is_none_or(|len| is_plausible_block(len, plain.len())),
-        "decompression would refuse to expand {len:?} bytes to {}",
-        plain.len()
-    );
-    out.truncate(start + len.unwrap_or(0));
-    len.is_some()
+    let appended = lz4::with_block(plain, |block| {
+        let is_shorter = block.len() + saving_min <= plain.len();
+        if is_shorter {
+            debug_assert!(
+                is_plausible_block(block.len(), plain.len()),
+                "decompression would refuse to expand {} bytes to {}",
+                block.len(),
+                plain.len()
+            );
+            out.extend_from_slice(block);
+        }
+        is_shorter
+    });
+    appended == Some(true)
 }
 
 /// Returns the most bytes that `stored_len` bytes may decompress to.
@@ -150,8 +157,7 @@ mod lz4 {
 
     use lz4_flex::block::{self, CompressTable};
 
-    /// Inputs up to this length are compressed into a buffer that needs no zeroing.
-    const SHORT_LEN_MAX: usize = 64 << 10;
+    use super::buffers::{SHORT_LEN_MAX, with_buffer};
 
     thread_local! {
         static TABLE: RefCell<CompressTable> = RefCell::default();
@@ -159,19 +165,15 @@ mod lz4 {
             RefCell::new(vec![0; block::get_maximum_output_size(SHORT_LEN_MAX)]);
     }
 
-    /// Appends the LZ4 block for `input` and any unused bytes. Returns the length of the block.
-    pub(super) fn append(input: &[u8], out: &mut Vec<u8>) -> Option<usize> {
+    /// Calls `then` with the LZ4 block for `input`.
+    pub(super) fn with_block<T>(input: &[u8], mut then: impl FnMut(&[u8]) -> T) -> Option<T> {
+        let mut encode = |out: &mut [u8]| compress_into(input, out).map(|len| then(&out[..len]));
         if input.len() <= SHORT_LEN_MAX
-            && let Ok(len) = OUTPUT.try_with(|output| {
-                let output = &mut *output.borrow_mut();
-                compress_into(input, output).inspect(|len| out.extend_from_slice(&output[..*len]))
-            })
+            && let Ok(result) = OUTPUT.try_with(|output| encode(&mut output.borrow_mut()))
         {
-            return len;
+            return result;
         }
-        let start = out.len();
-        out.resize(start + block::get_maximum_output_size(input.len()), 0);
-        compress_into(input, &mut out[start..])
+        with_buffer(block::get_maximum_output_size(input.len()), encode)
     }
 
     fn compress_into(input: &[u8], out: &mut [u8]) -> Option<usize> {
@@ -194,7 +196,7 @@ mod lz4 {
 /// A build without the feature refuses to create or open a directory that would need these.
 #[cfg(not(feature = "compression"))]
 mod lz4 {
-    pub(super) fn append(_: &[u8], _: &mut Vec<u8>) -> Option<usize> {
+    pub(super) fn with_block<T>(_: &[u8], _: impl FnMut(&[u8]) -> T) -> Option<T> {
         None
     }
 

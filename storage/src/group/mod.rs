@@ -27,6 +27,7 @@ use crate::{
             state_bytes_of,
             write::{GroupOps, encode_groups},
         },
+        packed::is_packed,
         slots::Slots,
         state::LogState,
         vectored::EncodedBatch,
@@ -282,7 +283,7 @@ pub(crate) fn plan_batch(
     let marker = needs_marker.then(Vec::new);
     let effect = first.expect("a batch writes to at least one group");
     let mut batch = PlannedBatch { bytes, marker, space_class, effect, others, growth };
-    if compressor.is_some() || parts.len() > 1 {
+    if parts.len() > 1 || compressor.is_some() && is_packed(batch.bytes.prefix_mut()) {
         batch.locate_runs();
     }
     Ok(batch)

@@ -21,6 +21,7 @@ use crate::{
     batch::{
         Batch, Format, Op,
         groups::{NewGroup, write::GroupOps},
+        one_or_many::OneOrMany,
     },
     core::Wait,
     entry::Index,
@@ -390,15 +391,14 @@ impl Groups {
         space: Space,
     ) -> Result<Ticket> {
         self.engine.wal().check_process()?;
-        let changes: Vec<_> = parts.into_iter().collect();
-        for (log, _) in &changes {
+        let changes: OneOrMany<_> = parts.into_iter().collect();
+        for (log, _) in changes.iter() {
             log.reader.published.prefetch();
         }
-        for (log, _) in &changes {
+        for (log, _) in changes.iter() {
             log.reader.published.prefetch_version();
         }
-        let changes = changes.into_iter().map(|(log, batch)| (&*log, &*batch.ops));
-        write_parts(&self.engine, changes, space)
+        write_parts(&self.engine, changes.iter().map(|(log, batch)| (&**log, &*batch.ops)), space)
     }
 
     /// Durably clears [`Log::data_loss`] and [`Log::maybe_lost`] in all groups, normally with one
@@ -537,8 +537,8 @@ fn write_parts<'a>(
     changes: impl ExactSizeIterator<Item = (&'a Log, &'a [Op<'a>])>,
     space: Space,
 ) -> Result<Ticket> {
-    let mut logs = Vec::with_capacity(changes.len());
-    let mut parts = Vec::with_capacity(changes.len());
+    let mut logs = OneOrMany::with_capacity(changes.len());
+    let mut parts = OneOrMany::with_capacity(changes.len());
     for (log, ops) in changes.filter(|(_, ops)| !ops.is_empty()) {
         if !Arc::ptr_eq(&log.engine, engine) {
             return Err(Error::Invalid(InvalidBatch::OtherDirectory));
