@@ -104,7 +104,8 @@ pub(crate) struct Window {
     /// The bytes on disk of all entries, and of those before `current`.
     pub(crate) len: u64,
     finished_len: u64,
-    plain_len: u64,
+    /// The length of all payloads.
+    pub(crate) plain_len: u64,
     memory: u64,
     memory_max: u64,
 }

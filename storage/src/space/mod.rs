@@ -132,6 +132,8 @@ pub(crate) struct Usage {
     pub(crate) has_new_garbage: bool,
     /// Whether an I/O error has left an estimate in place of an exact size.
     pub(crate) has_failed_read: bool,
+    /// The oldest sealed segment whose rewrite may take far less than its `live` bytes.
+    pub(crate) uncertain: Option<SegmentUsage>,
 }
 
 impl Usage {

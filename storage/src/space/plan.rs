@@ -74,6 +74,8 @@ pub(crate) enum Action {
     Seal,
     /// Make the dead segments obsolete.
     Release,
+    /// Find out what a rewrite of this segment takes, because it may free more than it seems to.
+    Measure(SegmentUsage),
     /// This segment is due, but trims may empty it first.
     Postpone(SegmentUsage),
     Done,
@@ -154,6 +156,8 @@ impl Usage {
         let is_shrinking = |due: SegmentUsage| {
             postponed.is_none_or(|before| before.id != due.id || due.live <= before.live / 4 * 3)
         };
+        // A budget has already given the trims their time.
+        let may_postpone = can_wait && self.budget == 0 && !self.is_behind();
         // An early rotation wastes the rest of the active segment, and a busy log soon rotates anyway.
         let dead_count_min = match self.active().end > self.layout.segment_len / 2 {
             _ if can_wait => BUSY_DEAD_COUNT,
@@ -161,13 +165,25 @@ impl Usage {
             false => 2,
         };
         match due {
-            Some(due) if !can_wait || self.is_behind() || !is_shrinking(due) => {
-                Action::Rewrite(due)
-            }
+            Some(due) if !may_postpone || !is_shrinking(due) => Action::Rewrite(due),
             _ if self.has_new_garbage && self.split().0.len() >= dead_count_min => Action::Release,
             Some(due) => Action::Postpone(due),
-            None => Action::Done,
+            None => {
+                let old = self.measurable().filter(|segment| self.is_beyond_budget(segment));
+                old.map_or(Action::Done, Action::Measure)
+            }
         }
+    }
+
+    /// The uncertain segment, if it could be rewritten.
+    fn measurable(&self) -> Option<SegmentUsage> {
+        self.uncertain.filter(|segment| self.layout.can_rewrite && segment.id <= self.last_written)
+    }
+
+    /// Whether there is a budget, and the segments from this one on exceed it.
+    fn is_beyond_budget(&self, segment: &SegmentUsage) -> bool {
+        let newer = self.segments.iter().filter(|it| it.id >= segment.id);
+        self.budget > 0 && newer.map(|it| it.len).sum::<u64>() > self.budget
     }
 
     fn shrink(&self) -> Action {
@@ -192,7 +208,9 @@ impl Usage {
         }
         match disk.free {
             Free::TooLittle if self.is_oversized() => Action::Seal,
-            Free::TooLittle => Action::Refuse(Refusal::TooLittleGarbage),
+            Free::TooLittle => {
+                self.measurable().map_or(Action::Refuse(Refusal::TooLittleGarbage), Action::Measure)
+            }
             Free::Enough | Free::Ample => Action::Done,
         }
     }

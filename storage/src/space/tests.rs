@@ -131,6 +131,7 @@ impl Model {
             can_seal: !self.is_copied(disk),
             has_new_garbage: true,
             has_failed_read: false,
+            uncertain: None,
         };
         match self.broken {
             Some(Broken::SparesActiveSegment) => usage.can_seal = false,
@@ -157,6 +158,7 @@ impl Model {
             Action::Seal | Action::Release => Some(self.rotate(disk.clone())),
             Action::Done | Action::Refuse(_) => None,
             Action::Postpone(_) => unreachable!("a full disk does not wait"),
+            Action::Measure(_) => unreachable!("the model's sizes are exact"),
         }
     }
 
@@ -381,7 +383,7 @@ fn apply(usage: &Usage, goal: Goal) -> Option<Usage> {
             (source.live, usage.active().end + source.live > usage.layout.segment_len)
         }
         Action::Seal | Action::Release => (0, true),
-        Action::Postpone(_) | Action::Done | Action::Refuse(_) => return None,
+        Action::Measure(_) | Action::Postpone(_) | Action::Done | Action::Refuse(_) => return None,
     };
     if rotates {
         after.segments.drain(..usage.split().0.len());

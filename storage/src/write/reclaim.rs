@@ -44,7 +44,7 @@ use std::{
 pub(super) use self::pacer::Pacer;
 use self::{
     execute::{Budget, Runner, Stop},
-    rewrite::Rewriter,
+    rewrite::{Rewriter, trial::Repeat},
 };
 use crate::{
     batch::groups::GroupNumber,
@@ -237,12 +237,14 @@ impl<'a> Reclaimer<'a> {
 
     /// See [`Rewriter::rewrite_readable`]. For tests.
     pub(crate) fn rewrite_readable(&mut self, from: SegmentId) -> Result<u64> {
-        self.rewriter.rewrite_readable(self.rotation, from)
+        self.rewriter.rewrite_readable(self.rotation, from, 0)
     }
 
     /// Measures the segments, and records whether rewriting is behind the application.
     fn measure(&mut self) -> Usage {
-        let usage = Usage::measure(self.core);
+        let mut usage = Usage::measure(self.core);
+        // While the disk has room, each segment is read at most once.
+        self.rewriter.trials.apply(self.core, &mut usage, Repeat::Never);
         self.rewriter.is_behind = usage.is_behind();
         usage
     }

@@ -34,7 +34,7 @@ pub(super) enum Runner {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Budget {
     pub(super) runner: Runner,
-    /// The bytes to rewrite. The last batch can make this negative.
+    /// The bytes to rewrite, also in a trial. The last batch can make this negative.
     pub(super) len: i64,
 }
 
@@ -86,6 +86,11 @@ impl Reclaimer<'_> {
                         }
                         has_lacked_space = false;
                     }
+                    Action::Measure(segment) => {
+                        if !self.run_trial(segment, budget)? {
+                            break;
+                        }
+                    }
                     action => return Ok(Stop::Planned(action)),
                 }
                 is_just_planned = true;
@@ -123,7 +128,7 @@ impl Reclaimer<'_> {
             let Some(entries) = SealedEntries::read(core) else { return Ok(None) };
             return Ok(Some(if entries.append_again(self.rotation)? { source.live } else { 0 }));
         }
-        let len = match self.rewriter.rewrite_readable(self.rotation, source.id)? {
+        let len = match self.rewriter.rewrite_readable(self.rotation, source.id, source.live)? {
             0 if has_live_entries(core, source.id) => {
                 self.rewriter.abandon(self.rotation, source.id, now)?
             }
@@ -131,6 +136,22 @@ impl Reclaimer<'_> {
         };
         self.rewriter.source = (len > 0).then_some(source);
         Ok((len > 0 || !has_live_entries(core, source.id)).then_some(len))
+    }
+
+    /// Continues the trial of a segment within the budget. Returns whether the run continues.
+    fn run_trial(&mut self, segment: SegmentUsage, budget: &mut Budget) -> Result<bool> {
+        while budget.len > 0 {
+            let len = self.rewriter.trials.advance(self.core, segment)?;
+            if len == 0 {
+                return Ok(true);
+            }
+            budget.len = budget.len.saturating_sub_unsigned(len);
+            if budget.runner == Runner::Worker {
+                self.core.worker_wake.now();
+                break;
+            }
+        }
+        Ok(false)
     }
 
     /// Accounts for `len` rewritten bytes of `source`, or for its end if that is 0.

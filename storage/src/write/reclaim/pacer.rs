@@ -59,6 +59,8 @@ pub(in crate::write) struct Pacer {
     pub(super) shrunk_after: Option<u64>,
     /// The segment whose rewrite the last scan has put off.
     pub(super) postponed: Option<SegmentUsage>,
+    /// Whether the last scan has asked for the trial of a segment.
+    pub(super) is_in_trial: bool,
     /// The active segment with which the segments will occupy twice their last measured limit.
     pub(super) behind_from: Option<SegmentId>,
     /// The writer's position, the needed segments and the space budget in segments when a scan last
@@ -99,6 +101,11 @@ impl Pacer {
             self.is_busy = rate(last, now) > segment_size;
         }
         is_due
+    }
+
+    /// Whether a trial should continue before the next scan is due.
+    pub(super) const fn continues_trial(&self) -> bool {
+        self.is_in_trial && self.budget > 0
     }
 
     /// Returns the write rate of the period that ends now, if one does; see [`rate`].

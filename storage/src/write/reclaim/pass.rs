@@ -5,7 +5,7 @@ use std::time::Instant;
 use super::{
     Proof, Reclaimer,
     execute::{Budget, Runner, Stop},
-    rewrite::describe_blocking_entry,
+    rewrite::{describe_blocking_entry, trial::Repeat},
     usage::Trims,
 };
 use crate::{
@@ -123,6 +123,7 @@ impl Reclaimer<'_> {
                 // An estimate that is too high must not keep the disk full, or the pool long.
                 let mut usage = Usage::measure_again(self.core, &mut self.rewriter.row_lens);
                 usage.has_failed_read |= !self.limit_pool(&usage);
+                self.rewriter.trials.apply(self.core, &mut usage, Repeat::AfterDrops);
                 self.plan_from(&usage, basis).0
             }
             (action, _) => action,

@@ -17,6 +17,7 @@
 //! blocks, whichever is shorter. While the disk has room, it accepts a little growth.
 
 mod batch;
+pub(super) mod trial;
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -25,7 +26,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use self::batch::{RewriteBatch, RewriteContent, RewriteItem};
+use self::{
+    batch::{RewriteBatch, RewriteContent, RewriteItem},
+    trial::Trials,
+};
 use super::usage::RowLens;
 use crate::{
     batch::{
@@ -39,6 +43,7 @@ use crate::{
     group::Version,
     layout::SegmentId,
     maintenance::quarantine,
+    options::Options,
     read::{
         LogReader,
         faulty::{FaultCause, FaultRecord},
@@ -54,8 +59,10 @@ use crate::{
 /// The most bytes that one batch normally rewrites, unless a single entry is larger. The
 /// application's next write waits for the batch, and its next sync flushes it.
 const BATCH: u64 = 16 << 10;
-/// While the disk has room, rewrites of a packed segment read group by group until they have written
-/// its length divided by this number. That saves the scan of a segment with few live entries.
+/// The same with `Options::long_blocks`, so that large entries can share a block too.
+const LONG_BATCH: u64 = 128 << 10;
+/// While the disk has room, a packed segment is read group by group as long as its live entries seem
+/// to take less than its length divided by this number. That saves the scan of a nearly dead one.
 const BY_GROUP_DIVISOR: u64 = 16;
 /// What an entry counts against [`BATCH`], in addition to its payload.
 const ENTRY_COST: u64 = 64;
@@ -96,6 +103,7 @@ pub(super) struct Rewriter {
     pub(super) scanned_excess: u64,
     /// What the last pass has read, so that a refused write does not read it again.
     pub(super) row_lens: RowLens,
+    pub(super) trials: Trials,
 }
 
 /// The progress of rewriting one segment.
@@ -106,6 +114,8 @@ struct Progress {
     group: GroupNumber,
     item_count: u64,
     scanned: Option<ScannedEntries>,
+    /// The live bytes that the planner expects, and those that are rewritten so far.
+    expected: u64,
     written: u64,
     /// The start of the next window, and the remaining batches of the last one.
     position: WindowScan,
@@ -123,9 +133,10 @@ impl Progress {
     fn next_batch(&mut self, core: &Core, max: u64) -> Result<Option<RewriteBatch>> {
         if self.pending.is_empty()
             && let Some(segment) =
-                self.file(core).filter(|it| it.header.encoding == Encoding::Packed)
+                file_of(core, self.segment).filter(|it| it.header.encoding == Encoding::Packed)
             && let Some(sealed) = segment.sealed()
-            && (core.is_in_pass() || self.written >= sealed.len / BY_GROUP_DIVISOR)
+            && (core.is_in_pass()
+                || self.expected.max(self.written) >= sealed.len / BY_GROUP_DIVISOR)
         {
             self.scanned = None;
             let keep_going = || !core.worker_wake.is_stopped();
@@ -137,10 +148,6 @@ impl Progress {
         }
         let items = self.read(core, max);
         if items.is_empty() { Ok(None) } else { RewriteBatch::new(core, items).map(Some) }
-    }
-
-    fn file(&self, core: &Core) -> Option<Arc<Segment>> {
-        core.writer().stream.chain().iter().find(|it| it.id() == self.segment).cloned()
     }
 
     fn may_abandon(&self, faulty: &FaultRecord) -> bool {
@@ -175,7 +182,7 @@ impl Progress {
         if self.item_count <= 1 + segment_len / SCAN_BYTES_PER_ITEM {
             return None;
         }
-        let segment = self.file(core).filter(|segment| !segment.is_suspect())?;
+        let segment = file_of(core, self.segment).filter(|segment| !segment.is_suspect())?;
         let logs = core.logs();
         let remaining = &logs[logs.partition_point(|log| log.number < self.group)..];
         let memory_max = segment_len / SCAN_MEMORY_DIVISOR;
@@ -199,14 +206,22 @@ struct UnreadableSegment {
 type LiveRange = (Arc<PublishedLog>, Arc<Version>, Range<Index>);
 
 impl Rewriter {
-    /// Rewrites one batch of a sealed segment's live entries. Returns about how many bytes it
-    /// wrote, and 0 if no readable entry is left.
+    /// Rewrites one batch of a sealed segment's live entries, which take about `expected` bytes.
+    /// Returns about how many bytes it wrote, and 0 if no readable entry is left.
     ///
     /// # Errors
     /// `Full`, `Io`, `Poisoned`.
-    pub(super) fn rewrite_readable(&mut self, rotation: &Rotation, from: SegmentId) -> Result<u64> {
+    pub(super) fn rewrite_readable(
+        &mut self,
+        rotation: &Rotation,
+        from: SegmentId,
+        expected: u64,
+    ) -> Result<u64> {
         let progress = self.progress.take().filter(|progress| progress.segment == from);
-        self.advance(rotation, progress.unwrap_or_else(|| Progress::new(from)))
+        self.advance(
+            rotation,
+            progress.unwrap_or_else(|| Progress { expected, ..Progress::new(from) }),
+        )
     }
 
     /// Rewrites one batch, and keeps the `progress` for the next one.
@@ -225,10 +240,11 @@ impl Rewriter {
 
     /// The most bytes that the next batch rewrites. On a full disk, it must fit in the ballast.
     fn batch_len(&self, core: &Core) -> u64 {
-        let is_large = self.is_behind && !core.is_in_pass();
+        let options = &core.options;
         // A batch can exceed this length, and needs a new segment if it exceeds `batch_max` too.
-        let len = if is_large { BATCH.max(core.options.batch_max / 4) } else { BATCH };
-        len.min(core.options.segment_size / BATCH_DIVISOR)
+        let large = (options.batch_max / 4).min(options.segment_size / BATCH_DIVISOR);
+        let is_large = self.is_behind && !core.is_in_pass();
+        usual_batch_len(options).max(if is_large { large } else { 0 })
     }
 
     /// Abandons one batch of faulty entries, once reading has failed [`TRIES`] times and the disk is
@@ -281,6 +297,16 @@ impl Rewriter {
         }
         Ok(rewritten)
     }
+}
+
+/// The usual limit for the bytes of a batch of rewrites.
+fn usual_batch_len(options: &Options) -> u64 {
+    let len = if options.envelope.has_long_blocks { LONG_BATCH } else { BATCH };
+    len.min(options.segment_size / BATCH_DIVISOR)
+}
+
+fn file_of(core: &Core, segment: SegmentId) -> Option<Arc<Segment>> {
+    core.writer().stream.chain().iter().find(|it| it.id() == segment).cloned()
 }
 
 /// Returns the first live entry of a sealed segment and the error, if it is unreadable.

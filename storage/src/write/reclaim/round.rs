@@ -45,7 +45,7 @@ impl Reclaimer<'_> {
         } else if self.core.is_full() {
             // Without a waiting write, the trims of a scan interval share one pass.
             if is_scan_due { self.run_pass_if_needed(pacer, now, interval) } else { Ok(()) }
-        } else if is_scan_due || self.rewriter.source.is_some() {
+        } else if is_scan_due || self.rewriter.source.is_some() || pacer.continues_trial() {
             self.tidy_unless_settled(pacer, now)
         } else {
             Ok(())
@@ -123,9 +123,12 @@ impl Reclaimer<'_> {
             pacer.behind_from = Some(usage.behind_from());
             let can_wait = pacer.is_busy
                 && fs.free_space().is_ok_and(|free| free >= AMPLE_FREE_SEGMENTS * size);
-            usage.plan(Goal::Tidy { can_wait, postponed: pacer.postponed.take() })
+            let action = usage.plan(Goal::Tidy { can_wait, postponed: pacer.postponed.take() });
+            pacer.is_in_trial = matches!(action, Action::Measure(_));
+            action
         });
         pacer.budget = budget.len;
+        pacer.is_in_trial &= stop.is_ok();
         if let Ok(Stop::Planned(Action::Postpone(due))) = stop {
             pacer.postponed = Some(due);
         }

@@ -189,6 +189,7 @@ impl Usage {
             can_seal: !space.is_full() || !is_copied,
             has_new_garbage: retention.awaits_rotation(),
             has_failed_read: false,
+            uncertain: None,
         };
         drop(writer);
         debug_assert!(usage.segments.is_sorted_by(|a, b| a.id < b.id), "unsorted chain: {usage:?}");

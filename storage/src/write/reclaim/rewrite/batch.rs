@@ -127,13 +127,17 @@ impl RewriteBatch {
         let one =
             |runs: Vec<_>| Self::new(core, runs.into_iter().map(RewriteItem::of_run).collect());
         let all = |batches: Vec<_>| batches.into_iter().map(one).collect::<Result<VecDeque<_>>>();
-        let len = |all: &VecDeque<Self>| all.iter().map(|batch| batch.bytes.len()).sum::<usize>();
+        let len_max = window.len + window.len / GROWTH_DIVISOR;
         let by_group = all(window.by_group())?;
         // While the disk has room, a small gain does not repay compressing everything twice.
-        if !core.is_in_pass() && len(&by_group) as u64 <= window.len + window.len / GROWTH_DIVISOR {
+        if !core.is_in_pass() && Self::total_len(&by_group) <= len_max {
             return Ok(by_group);
         }
-        Ok(cmp::min_by_key(by_group, all(window.batches)?, len))
+        Ok(cmp::min_by_key(by_group, all(window.batches)?, Self::total_len))
+    }
+
+    pub(super) fn total_len(batches: &VecDeque<Self>) -> u64 {
+        batches.iter().map(|batch| batch.bytes.len() as u64).sum()
     }
 
     /// Writes the entries that are still live in the sealed segment `from`. Returns about how many
