@@ -12,6 +12,8 @@ const TICK_MILLIS: u64 = 10;
 pub(crate) struct Costs {
     /// The bytes that were passed to write calls.
     pub(crate) written: u64,
+    /// The bytes that the kernel had to write to the device. A page counts once per writeback.
+    pub(crate) flushed: u64,
     /// The most allocated bytes of the directory in any sample.
     pub(crate) disk: u64,
     /// By how many bytes the peak resident memory has grown.
@@ -25,6 +27,7 @@ impl Costs {
     fn read(disk: u64) -> Result<Self> {
         Ok(Self {
             written: field("/proc/self/io", "wchar:")?,
+            flushed: field("/proc/self/io", "write_bytes:")?,
             disk,
             memory: field("/proc/self/status", "VmHWM:")? << 10,
             cpu_millis: cpu_millis()?,
@@ -35,13 +38,20 @@ impl Costs {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut numbers = text.split_whitespace().map(str::parse);
         let mut next = || numbers.next()?.ok();
-        Some(Self { written: next()?, disk: next()?, memory: next()?, cpu_millis: next()? })
+        Some(Self {
+            written: next()?,
+            flushed: next()?,
+            disk: next()?,
+            memory: next()?,
+            cpu_millis: next()?,
+        })
     }
 }
 
 impl fmt::Display for Costs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {} {} {}", self.written, self.disk, self.memory, self.cpu_millis)
+        let Self { written, flushed, disk, memory, cpu_millis } = self;
+        write!(f, "{written} {flushed} {disk} {memory} {cpu_millis}")
     }
 }
 
@@ -65,6 +75,7 @@ impl<'a> Meter<'a> {
         let after = Costs::read(self.disk_peak)?;
         Ok(Costs {
             written: after.written - self.before.written,
+            flushed: after.flushed - self.before.flushed,
             disk: after.disk,
             memory: after.memory.saturating_sub(self.before.memory),
             cpu_millis: after.cpu_millis - self.before.cpu_millis,

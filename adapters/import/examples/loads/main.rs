@@ -27,22 +27,31 @@ use self::{
 };
 
 const USAGE: &str = "\
-usage: loads DIR [FIRST..END [MIB]]
+usage: loads DIR [FIRST..END [MIB [LIMIT]]]
 
 Runs the loads with the seeds from FIRST up to but excluding END (default: 0..200), in a temporary
 subdirectory of DIR. Each writes about MIB (default: 256, at least 8) before compression.
 
 Exit status: 0 success, 1 a run has failed, 2 invalid arguments, 3 a load has written or stored more
-than 1.5 times as much as with raft-engine.";
+than LIMIT (default: 1.5) times as much as with raft-engine.";
 
 /// The first argument of the process for one run.
 const RUN: &str = "--run";
 /// The target for the bytes and the disk usage of the worst load.
-const RATIO_MAX: f64 = 1.5;
+const TARGET: f64 = 1.5;
 const MIB: usize = 1 << 20;
 const MIB_MIN: usize = 8;
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
+
+struct Arguments<'a> {
+    dir: &'a Path,
+    seeds: Range<u64>,
+    /// The bytes of each load.
+    len: usize,
+    /// The highest ratio of bytes or disk usage that passes.
+    limit: f64,
+}
 
 /// The costs of one load.
 struct Comparison {
@@ -58,7 +67,7 @@ fn main() -> ExitCode {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let result = match (&args[..], parse(&args)) {
         ([RUN, engine, dir, seed, len], _) => run_here(engine, dir.as_ref(), seed, len),
-        (_, Some((dir, seeds, len))) => compare_all(dir, seeds, len),
+        (_, Some(arguments)) => compare_all(arguments),
         (_, None) => {
             eprintln!("{USAGE}");
             return ExitCode::from(2);
@@ -70,17 +79,17 @@ fn main() -> ExitCode {
     })
 }
 
-/// Returns the directory, the seeds and the bytes of each load.
-fn parse<'a>(args: &[&'a str]) -> Option<(&'a Path, Range<u64>, usize)> {
+fn parse<'a>(args: &[&'a str]) -> Option<Arguments<'a>> {
     let dir = *args.first().filter(|dir| !dir.starts_with('-'))?;
     let (first, end) = args.get(1).unwrap_or(&"0..200").split_once("..")?;
     let seeds = first.parse().ok()?..end.parse().ok()?;
     let mib: usize = args.get(2).unwrap_or(&"256").parse().ok()?;
-    let is_valid = args.len() <= 3 && !seeds.is_empty() && mib >= MIB_MIN;
-    is_valid.then_some((Path::new(dir), seeds, mib.checked_mul(MIB)?))
+    let limit = args.get(3).map_or(Ok(TARGET), |limit| limit.parse()).ok()?;
+    let is_valid = args.len() <= 4 && !seeds.is_empty() && mib >= MIB_MIN && limit > 0.0;
+    is_valid.then_some(Arguments { dir: Path::new(dir), seeds, len: mib.checked_mul(MIB)?, limit })
 }
 
-fn compare_all(dir: &Path, seeds: Range<u64>, len: usize) -> Result<ExitCode> {
+fn compare_all(Arguments { dir, seeds, len, limit }: Arguments<'_>) -> Result<ExitCode> {
     println!("Costs are raft-engine/{}.", Ours::NAME);
     let mut all = Vec::new();
     for seed in seeds {
@@ -95,15 +104,20 @@ fn compare_all(dir: &Path, seeds: Range<u64>, len: usize) -> Result<ExitCode> {
         comparison.print();
         all.push(comparison);
     }
-    println!("\n| Ratio to raft-engine, {} loads | Median | Worst | Its seed |", all.len());
-    println!("|---|--:|--:|--:|");
-    let written = summarize("Bytes written", &all, |it| (it.ours.written, it.theirs.written));
+    println!(
+        "\n| Ratio to raft-engine, {} loads | Median | Worst | Its seed | Above {TARGET} |",
+        all.len()
+    );
+    println!("|---|--:|--:|--:|--:|");
+    let written =
+        summarize("Bytes in write calls", &all, |it| (it.ours.written, it.theirs.written));
+    summarize("Bytes to the device", &all, |it| (it.ours.flushed, it.theirs.flushed));
     let disk = summarize("Peak disk, beyond the fixed reserve", &all, |it| {
         (it.ours.disk.saturating_sub(it.reserve_len), it.theirs.disk)
     });
     summarize("Peak memory", &all, |it| (it.ours.memory, it.theirs.memory));
     summarize("CPU time", &all, |it| (it.ours.cpu_millis, it.theirs.cpu_millis));
-    Ok(if written.max(disk) <= RATIO_MAX { ExitCode::SUCCESS } else { ExitCode::from(3) })
+    Ok(if written.max(disk) <= limit { ExitCode::SUCCESS } else { ExitCode::from(3) })
 }
 
 impl Comparison {
@@ -113,8 +127,9 @@ impl Comparison {
             format!("{:.1}/{:.1} MiB", mib(cost(&self.theirs)), mib(cost(&self.ours)))
         };
         println!(
-            "    written {}, disk {} with a reserve of {:.1}, memory {}, CPU {}/{} ms",
+            "    written {}, flushed {}, disk {} with a reserve of {:.1}, memory {}, CPU {}/{} ms",
             pair(|it| it.written),
+            pair(|it| it.flushed),
             pair(|it| it.disk),
             mib(self.reserve_len),
             pair(|it| it.memory),
@@ -132,7 +147,8 @@ fn summarize(name: &str, all: &[Comparison], pair: fn(&Comparison) -> (u64, u64)
     let last = ratios.len() - 1;
     let median = ratios[last / 2].0.midpoint(ratios[last.div_ceil(2)].0);
     let (worst, seed) = ratios[last];
-    println!("| {name} | {median:.2} | {worst:.2} | {seed} |");
+    let above_count = ratios.iter().filter(|(ratio, _)| *ratio > TARGET).count();
+    println!("| {name} | {median:.2} | {worst:.2} | {seed} | {above_count} |");
     worst
 }
 
