@@ -105,7 +105,8 @@ impl Options {
         large_segment_size: u64,
         /// The space that the segments of a directory with groups may take before live entries are
         /// rewritten to free old ones; 0 by default. Entries that are trimmed within this many
-        /// bytes of writes are then written only once.
+        /// bytes of writes are then written only once. With compression, older segments are read
+        /// once after each open, to find entries that a rewrite would shrink.
         ///
         /// It is no limit, and excludes the reserve. It applies only while the volume reports as
         /// much free space plus eight segments, and shrinks with that space.
