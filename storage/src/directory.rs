@@ -168,10 +168,7 @@ impl Inventory {
 /// Whether the directory contains a log or its remains. Snapshots, index files and renamed or
 /// compressed segments count as remains, so that an open fails instead of creating a new log.
 pub(crate) fn is_log(fs: &dyn Fs) -> Result<bool> {
-    match find_log_file(fs, &[Dir::Root, Dir::Snapshots]) {
-        Err(e) if e.is_not_found() => Ok(false),
-        other => Ok(other?.is_some()),
-    }
+    Ok(find_log_file(fs, &[Dir::Root, Dir::Snapshots])?.is_some())
 }
 
 /// Whether `len` bytes cannot be allocated. This tries it, because the reported free space omits
@@ -260,27 +257,36 @@ pub(crate) fn check_no_other_store(fs: &dyn Fs) -> Result<()> {
     Err(Error::OtherStore { path: fs.root().to_path_buf(), store, files })
 }
 
-/// Returns the name of the first file in `dirs` that holds data of a log.
+/// Returns the name of the first file in `dirs` that holds data of a log. The root may be missing.
 ///
 /// # Errors
 /// `Io`, also if the directory is the destination of an unfinished restore or import. A node that
 /// started there would lack votes and entries.
 fn find_log_file(fs: &dyn Fs, dirs: &[Dir]) -> Result<Option<String>> {
+    let unfinished = |leftovers: &str| {
+        let why = format!(
+            "a restore or an import is running or was interrupted; repeat it, or else delete \
+             {leftovers}{STAGING_DIR}*"
+        );
+        Err(Error::io("use", fs.root(), io::Error::other(why)))
+    };
     for &dir in dirs {
-        let entries = list(fs, dir)?;
+        let entries = match list(fs, dir) {
+            Err(e) if e.is_not_found() => break,
+            listed => listed?,
+        };
         let has = |name| dir == Dir::Root && entries.iter().any(|entry| entry.name == name);
         let found = entries.iter().find(|entry| holds_log_data(dir, &entry.name));
         // Earlier releases of wal-tool have no lock, and may leave an empty directory beside a log.
         if has(STAGING_LOCK) || found.is_none() && has(STAGING_DIR) {
-            let why = format!(
-                "a restore or an import is running or was interrupted; repeat it, or else delete \
-                 everything in the directory, including the hidden {STAGING_DIR}*"
-            );
-            return Err(Error::io("use", fs.root(), io::Error::other(why)));
+            return unfinished("everything in the directory, including the hidden ");
         }
         if let Some(entry) = found {
             return Ok(Some(entry.name.clone()));
         }
+    }
+    if fs.has_sibling(STAGING_LOCK) {
+        return unfinished(&fs.root().components().as_path().display().to_string());
     }
     Ok(None)
 }

@@ -30,7 +30,8 @@ pub const RAFT_ENGINE_MARKER: &str = "hardlog.raftlog";
 
 /// The directory in which wal-tool builds its output, if the destination exists already.
 pub const STAGING_DIR: &str = ".partial";
-/// The file that exists until all of that output is in place.
+/// The file that exists until all of that output is in place. For a new destination, both names
+/// are appended to the destination's.
 pub const STAGING_LOCK: &str = ".partial.lock";
 
 /// The names of the ballast files in `tmp/`: the two standby files, then the rewrite pool (see

@@ -98,6 +98,11 @@ impl Defect {
             _ if self.reason == Reason::MissingSegment && self.finding.code == Code::W302 => {
                 error.with_mismatch(&self.finding.detail)
             }
+            _ if self.reason == Reason::Header
+                && self.finding.detail != self.reason.to_string() =>
+            {
+                error.with_mismatch(&self.finding.detail)
+            }
             _ => error,
         }
     }

@@ -46,7 +46,8 @@ impl SegmentHeaders {
                     }
                 }
                 Err(Error::Corrupt(damage)) => {
-                    let finding = Finding::error(Code::W304, path, damage.reason);
+                    let detail = damage.mismatch.unwrap_or_else(|| damage.reason.to_string());
+                    let finding = Finding::error(Code::W304, path, detail);
                     let defect = Defect::new(Site::of(id), finding);
                     headers.defects.insert(id, defect.because(damage.reason, damage.evidence));
                 }

@@ -244,7 +244,7 @@ impl Error {
         self
     }
 
-    /// Records how the file differs from the segment that is missing.
+    /// Records how the file differs from the expected segment.
     pub(crate) fn with_mismatch(mut self, how: &str) -> Self {
         if let Self::Corrupt(damage) = &mut self {
             damage.mismatch = Some(how.to_owned());

@@ -166,7 +166,7 @@ pub struct Damage {
     pub(crate) is_unattributed: bool,
     /// Repair from peers was requested for a multi-group directory, which it does not support.
     pub(crate) needs_offline_repair: bool,
-    /// How the file differs from a segment that counts as missing, if the file exists.
+    /// How the file differs from the expected segment, if `reason` alone would mislead.
     pub(crate) mismatch: Option<String>,
 }
 
@@ -280,7 +280,10 @@ impl std::fmt::Display for Damage {
         }
         let file = self.file.display();
         match (reason, &self.mismatch) {
-            (_, Some(how)) => write!(f, "{file} does not match the next segment: {how}")?,
+            (Reason::MissingSegment, Some(how)) => {
+                write!(f, "{file} does not match the next segment: {how}")?;
+            }
+            (_, Some(how)) => write!(f, "{file} cannot be used: {how}")?,
             (Reason::MissingSegment | Reason::MissingSnapshot, _) => write!(f, "{file}: {reason}")?,
             _ => write!(f, "{file} is corrupt at offset {offset:#x}: {reason}")?,
         }

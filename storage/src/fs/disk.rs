@@ -318,6 +318,12 @@ impl Fs for DiskFs {
         self.dirs().get(Dir::Root).is_ok_and(|root| dirs::is_out_of_inodes(&root))
     }
 
+    fn has_sibling(&self, suffix: &str) -> bool {
+        let Some(mut name) = self.root().file_name().map(ToOwned::to_owned) else { return false };
+        name.push(suffix);
+        self.root().with_file_name(name).exists()
+    }
+
     fn block(&self) -> u64 {
         block_of(self.dirs().get(Dir::Root).ok().as_deref())
     }

@@ -346,6 +346,12 @@ pub trait Fs: Send + Sync + fmt::Debug {
         false
     }
 
+    /// Returns whether a file exists whose path is that of the root followed by `suffix`. False by
+    /// default.
+    fn has_sibling(&self, _suffix: &str) -> bool {
+        false
+    }
+
     /// Returns the size of the unit that a failed writeback may corrupt: the file system block or
     /// the memory page, whichever is larger. A power of two from 4 KiB to 64 KiB.
     fn block(&self) -> u64 {

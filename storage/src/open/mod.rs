@@ -90,6 +90,8 @@ pub(crate) struct Opened {
 pub(crate) fn create(fs: Arc<dyn Fs>, options: Options) -> Result<Opened> {
     let started = Instant::now();
     let root = fs.root().to_path_buf();
+    // Any new file would keep an unfinished restore from being repeated.
+    is_log(&*fs)?;
     fs.make_dirs().map_err(|e| Error::io("make directories in", &root, e))?;
     let lock = lock(&*fs)?;
     if let Some(found) = occupied(&*fs)? {

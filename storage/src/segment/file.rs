@@ -56,13 +56,18 @@ impl SegmentFile {
         let read = read_full(&*file, &mut front, 0).map_err(|e| io("read", e))?;
         front.truncate(read);
         let corrupt = |reason, evidence| Error::corrupt(&path, 0, reason, evidence);
+        let no_header = || corrupt(Reason::Header, Evidence::BornEnd(BATCHES_OFFSET));
         let header = SegmentHeader::decode(&front).map_err(|bad| match bad {
-            HeaderError::Both => corrupt(Reason::Header, Evidence::BornEnd(BATCHES_OFFSET)),
+            HeaderError::Both if len < BATCHES_OFFSET => {
+                no_header().with_mismatch(&format!("the file has only {len} bytes"))
+            }
+            HeaderError::Both => no_header(),
             HeaderError::Differ => corrupt(Reason::HeaderCopiesDiffer, Evidence::Chain),
             HeaderError::Newer { major, minor, incompat } => newer(&path, major, minor, incompat),
         })?;
         if header.id != id {
-            return Err(corrupt(Reason::Header, Evidence::Chain));
+            let how = format!("the file holds segment {}", header.id);
+            return Err(corrupt(Reason::Header, Evidence::Chain).with_mismatch(&how));
         }
         let copies = SegmentHeader::valid_copies(&front);
         Ok(Self { file, path, header, len, copies, last_seq: None })

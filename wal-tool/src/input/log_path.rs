@@ -12,6 +12,7 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 use hardlog::{
     backup::location::{self, FILES, has_segment, is_backup},
     error::shell_quote,
+    layout::{STAGING_DIR, STAGING_LOCK},
 };
 
 /// Maximum number of subdirectories to search.
@@ -19,9 +20,27 @@ const DIRS_MAX: usize = 1000;
 /// A cluster's logs are usually one or two levels below its data directory.
 const DEPTH_MAX: usize = 2;
 
+const UNFINISHED: &str =
+    "it is the output of a command that is running or was interrupted; repeat that command";
+
 /// Parses the path of a log that is only read. For a backup, returns its `log` directory.
 pub(crate) fn log_dir() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().map(|path| if is_backup(&path) { path.join(FILES) } else { path })
+    PathBufValueParser::new().try_map(|path| match path {
+        _ if is_unfinished(&path) => Err(UNFINISHED),
+        _ if is_backup(&path) => Ok(path.join(FILES)),
+        _ => Ok(path),
+    })
+}
+
+/// Whether `dir` is the output of a command that has not finished, or the log of such a backup. It
+/// can look like a sound log.
+fn is_unfinished(dir: &Path) -> bool {
+    let is_staged = |dir: &Path| {
+        let name = dir.file_name().unwrap_or_default().to_string_lossy();
+        let destination = name.strip_suffix(STAGING_DIR);
+        destination.is_some_and(|it| dir.with_file_name(format!("{it}{STAGING_LOCK}")).exists())
+    };
+    dir.ancestors().take(2).any(is_staged)
 }
 
 /// Parses the path of a backup. Also accepts its `log` directory.
@@ -31,6 +50,11 @@ pub(crate) fn backup_dir() -> impl TypedValueParser<Value = PathBuf> {
 
 /// Returns a hint about nearby logs, to append to the error for a path that is not a log.
 pub(crate) fn hint(path: &Path) -> Option<String> {
+    let mut beside = path.components().as_path().as_os_str().to_owned();
+    beside.push(STAGING_DIR);
+    if is_unfinished(&path.join(STAGING_DIR)) || is_unfinished(beside.as_ref()) {
+        return Some(UNFINISHED.to_owned());
+    }
     let inside = path.ancestors().skip(1).take(2).map(current).find(|dir| has_segment(dir));
     if let Some(log) = inside {
         return Some(format!("it is inside the log {}", shell_quote(&log)));
@@ -46,7 +70,7 @@ fn current(dir: &Path) -> PathBuf {
     if dir == Path::new("") { PathBuf::from(".") } else { dir.to_path_buf() }
 }
 
-/// Returns the logs in the subdirectories of `dir`, sorted by name.
+/// Returns the finished logs in the subdirectories of `dir`, sorted by name.
 pub(crate) fn below(dir: &Path) -> Vec<PathBuf> {
     let (mut logs, mut level, mut visited) = (Vec::new(), vec![dir.to_path_buf()], 0);
     for _ in 0..DEPTH_MAX {
@@ -60,6 +84,9 @@ pub(crate) fn below(dir: &Path) -> Vec<PathBuf> {
                 // Print `node-1` rather than `./node-1`.
                 let here = dir == Path::new(".");
                 let path = if here { entry.file_name().into() } else { entry.path() };
+                if is_unfinished(&path) {
+                    continue;
+                }
                 if has_segment(&path) { logs.push(path) } else { deeper.push(path) }
             }
         }

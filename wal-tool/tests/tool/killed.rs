@@ -33,10 +33,27 @@ fn start(home: &Path, command: &str, export: &str, staging: &str) -> Child {
 }
 
 fn assert_no_service_starts(dir: &Path) {
-    let before = tree(dir);
-    let refused = Log::open(dir, logs::options().create_if_missing(true)).map(drop);
-    let refused = refused.expect_err("the output is unfinished").to_string();
-    assert!(refused.contains("interrupted") && tree(dir) == before, "{refused}");
+    let home = dir.parent().expect("the directory is in the test's own");
+    let before = (tree(home), dir.exists());
+    let opened = Log::open(dir, logs::options().create_if_missing(true)).map(drop);
+    for refused in [opened, Log::create(dir, logs::options()).map(drop)] {
+        let refused = refused.expect_err("the output is unfinished").to_string();
+        assert!(refused.contains("interrupted"), "{refused}");
+    }
+    assert!((tree(home), dir.exists()) == before);
+}
+
+fn assert_is_called_unfinished(home: &Path, staging: &str) {
+    for path in ["new", "new/", staging] {
+        for command in ["status", "verify"] {
+            let output = tool(home, &format!("{command} {path}"));
+            assert!(
+                code(&output) > 1 && text(&output.stderr).contains("interrupted"),
+                "{output:?}"
+            );
+        }
+    }
+    assert!(!text(&tool(home, "status .").stdout).contains(".partial"));
 }
 
 #[test]
@@ -56,9 +73,8 @@ fn a_killed_import_can_be_repeated_but_a_running_one_is_left_alone() {
             let second = tool(home, &import);
             assert!(code(&second) == 6 && text(&second.stderr).contains(staging), "{second:?}");
             child.kill().and_then(|()| child.wait()).expect("kill the process");
-            if is_in_place {
-                assert_no_service_starts(&home.join("new"));
-            }
+            assert_no_service_starts(&home.join("new"));
+            assert_is_called_unfinished(home, staging);
             succeed(home, &import);
             assert_eq!(succeed(home, &format!("{kind}export new")), export);
             assert!(tree(home).keys().all(|path| !path.to_string_lossy().contains(".partial")));

@@ -70,3 +70,21 @@ fn the_engine_writes_ranges_as_the_tool_does() {
     let refused = log.trim_tail(700).expect_err("the index is outside the log").to_string();
     assert!(refused.contains("601") && !refused.contains(".."), "{refused}");
 }
+
+#[test]
+fn an_empty_or_misnamed_segment_is_not_said_to_have_a_damaged_header() {
+    for (len, cause) in
+        [(None, "holds segment 3"), (Some(0), "only 0 bytes"), (Some(30), "only 30")]
+    {
+        let home = drills::set_up(&[("n1", logs::healthy())]);
+        let dir = home.path().join("n1");
+        let bytes = fs::read(dir.join(segment_name(3))).expect("read the file");
+        let bytes = &bytes[..len.unwrap_or(bytes.len())];
+        fs::write(dir.join(segment_name(2)), bytes).expect("write the file");
+        let opened = Log::open(&dir, logs::options()).map(drop);
+        let refusal = opened.expect_err("the log is damaged").to_string();
+        for message in [refusal, text(&tool(home.path(), "verify n1").stdout).to_string()] {
+            assert!(message.contains(cause) && !message.contains("both copies"), "{message}");
+        }
+    }
+}
