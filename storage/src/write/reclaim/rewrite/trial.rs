@@ -34,6 +34,8 @@ pub(in crate::write::reclaim) enum Repeat {
 pub(in crate::write::reclaim) struct Trials {
     finished: BTreeMap<SegmentId, Trial>,
     running: Option<(SegmentId, WindowScan, Trial)>,
+    /// The plain bytes of the trials that have found little, since this was last reset.
+    pub(in crate::write::reclaim) futile_len: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -112,6 +114,9 @@ impl Trials {
         let file = file_of(core, id);
         let window = file.map(|file| scan.next_window(&file, &core.logs(), max, keep_going));
         let Some(window) = window.transpose()?.filter(|it| !it.batches.is_empty()) else {
+            if segment.live.saturating_sub(trial.len()) <= segment.end / GAIN_DIVISOR {
+                self.futile_len += trial.plain_len.max(segment.end);
+            }
             self.finished.insert(id, trial);
             return Ok(0);
         };

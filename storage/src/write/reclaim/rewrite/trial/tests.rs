@@ -130,7 +130,8 @@ fn small_trims_on_a_full_disk_repeat_no_trial() {
         while log.append_commands(1, [noise(seeds.next().unwrap(), 1000)]).is_ok() {}
     };
     (0..3).for_each(|_| logs[1].append_commands(1, [noise(0, 1000)]).map(drop).unwrap());
-    fill(&mut logs[0]);
+    // The second refusal tries the remaining segments.
+    (0..2).for_each(|_| fill(&mut logs[0]));
     let reads = fs.count(Call::Read);
     for first in 2..=4 {
         logs[1].trim_prefix(first).unwrap();
@@ -139,4 +140,22 @@ fn small_trims_on_a_full_disk_repeat_no_trial() {
     }
     let count = fs.count(Call::Read) - reads;
     assert!(count < VOLUME_LEN / SEGMENT_LEN, "{count} reads");
+}
+
+#[test]
+fn a_refusal_tries_only_some_segments_and_later_ones_reach_the_rest() {
+    let (fs, groups, mut logs) = create(options().segment_size(256 << 10), Some(VOLUME_LEN));
+    let mut other = groups.add(9).unwrap();
+    for seed in 0..300 {
+        other.append_commands(1, [noise(1000 + seed, 30_000)]).unwrap();
+    }
+    let mut numbers = 0..;
+    let mut append = || append_row(&mut logs, numbers.next().unwrap(), 3000);
+    while append().is_ok() {}
+    let mut read_counts = vec![fs.count(Call::Read)];
+    while append().is_err() {
+        read_counts.push(fs.count(Call::Read));
+        assert!(read_counts.len() < 10, "writes do not resume: {read_counts:?}");
+    }
+    assert!(read_counts.len() > 1 && read_counts.is_sorted_by(|a, b| a < b), "{read_counts:?}");
 }
