@@ -14,7 +14,7 @@ use std::{
 pub(crate) use crate::layout::BALLAST;
 use crate::{
     entry::{EntryId, Index, Term},
-    error::{Error, Result},
+    error::{Error, Result, shell_quote},
     fs::{Dir, DirEntry, Fs, Kind, LockState, Process, is_known_to_lack, is_shortage},
     layout::{
         BACKUP_MARKER, BALLAST_SCRATCH, Classified, RAFT_ENGINE_MARKER, STAGING_DIR, STAGING_LOCK,
@@ -286,7 +286,7 @@ fn find_log_file(fs: &dyn Fs, dirs: &[Dir]) -> Result<Option<String>> {
         }
     }
     if fs.has_sibling(STAGING_LOCK) {
-        return unfinished(&fs.root().components().as_path().display().to_string());
+        return unfinished(&shell_quote(fs.root().components().as_path()));
     }
     Ok(None)
 }

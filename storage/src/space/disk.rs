@@ -47,7 +47,7 @@ pub(crate) enum Obstacle {
     Hold,
     /// This many spare bytes in the ballast were too few for the next step.
     Space(i64),
-    /// A failed read, another error, or an unfinished measurement. Nothing announces its end.
+    /// A failed read or another error. Nothing announces its end.
     Error,
 }
 

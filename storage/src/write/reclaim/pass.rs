@@ -23,9 +23,6 @@ use crate::{
 const RUNS_MAX: u32 = 16;
 /// A scan must be able to shorten the rewrite pool by the live data divided by this number.
 const SCAN_GAIN_DIVISOR: u64 = 16;
-/// A pass starts no further trial once futile ones have encoded the length of this many segments.
-/// The next pass continues, so no refusal waits until a whole volume has been compressed again.
-const FUTILE_SEGMENTS_MAX: u64 = 8;
 
 impl Reclaimer<'_> {
     /// Runs a pass before the application can write, if an earlier process has used the margin of
@@ -70,7 +67,6 @@ impl Reclaimer<'_> {
     pub(super) fn run_pass(&mut self, now: Instant) -> Result<()> {
         self.begin_pass(SpaceReserve::begin_complete_pass);
         self.rewriter.writes_at_pass = self.core.write_count();
-        self.rewriter.trials.futile_len = 0;
         let mut basis = Err(Obstacle::Error);
         let mut runs = (0..RUNS_MAX).map(|_| {
             self.run(&mut Budget::unlimited(Runner::Pass), now, |it| it.plan_resumption(&mut basis))
@@ -128,14 +124,7 @@ impl Reclaimer<'_> {
                 let mut usage = Usage::measure_again(self.core, &mut self.rewriter.row_lens);
                 usage.has_failed_read |= !self.limit_pool(&usage);
                 self.rewriter.trials.apply(self.core, &mut usage, Repeat::AfterDrops);
-                let futile_count = self.rewriter.trials.futile_len / usage.layout.segment_len;
-                match self.plan_from(&usage, basis).0 {
-                    Action::Measure(_) if futile_count >= FUTILE_SEGMENTS_MAX => {
-                        *basis = Err(Obstacle::Error);
-                        Action::Refuse(Refusal::TooLittleGarbage)
-                    }
-                    action => action,
-                }
+                self.plan_from(&usage, basis).0
             }
             (action, _) => action,
         }

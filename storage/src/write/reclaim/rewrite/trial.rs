@@ -4,6 +4,9 @@
 //! much. Similar entries of separate batches shrink only when a rewrite joins them, and trimmed
 //! entries that compressed badly pass most of their block on to the live ones.
 //!
+//! A pass tries every segment before it refuses a write, however long that takes. The results are not
+//! stored, so with any limit a process that exits at a refusal could repeat the same trials for ever.
+//!
 //! INVARIANT: a trial only lowers what the planner expects a rewrite to take. It never sizes the
 //! rewrite pool, so a result that is too low can cost writes, but no space.
 
@@ -34,8 +37,6 @@ pub(in crate::write::reclaim) enum Repeat {
 pub(in crate::write::reclaim) struct Trials {
     finished: BTreeMap<SegmentId, Trial>,
     running: Option<(SegmentId, WindowScan, Trial)>,
-    /// The plain bytes of the trials that have found little, since this was last reset.
-    pub(in crate::write::reclaim) futile_len: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -114,9 +115,6 @@ impl Trials {
         let file = file_of(core, id);
         let window = file.map(|file| scan.next_window(&file, &core.logs(), max, keep_going));
         let Some(window) = window.transpose()?.filter(|it| !it.batches.is_empty()) else {
-            if segment.live.saturating_sub(trial.len()) <= segment.end / GAIN_DIVISOR {
-                self.futile_len += trial.plain_len.max(segment.end);
-            }
             self.finished.insert(id, trial);
             return Ok(0);
         };

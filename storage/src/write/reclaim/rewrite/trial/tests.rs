@@ -62,15 +62,16 @@ fn similar_entries_of_separate_batches_do_not_fill_a_volume() {
     }
 }
 
-/// The oldest segments say nothing about the later ones.
+/// The oldest segments say nothing about the later ones. A process that exits at its first refusal
+/// would never get past them.
 #[test]
 fn similar_entries_behind_incompressible_ones_do_not_fill_a_volume() {
-    let (_fs, groups, mut logs) = create(options(), Some(VOLUME_LEN));
+    let (_fs, groups, mut logs) = create(options().segment_size(256 << 10), Some(VOLUME_LEN));
     let mut other = groups.add(9).unwrap();
-    for seed in 0..40 {
-        other.append_commands(1, [noise(1000 + seed, 100_000)]).unwrap();
+    for seed in 0..250 {
+        other.append_commands(1, [noise(1000 + seed, 30_000)]).unwrap();
     }
-    for number in 0..VOLUME_LEN / 3000 {
+    for number in 0..VOLUME_LEN / 4 * 3 / 3000 {
         append_row(&mut logs, number, 3000).unwrap();
     }
 }
@@ -130,8 +131,7 @@ fn small_trims_on_a_full_disk_repeat_no_trial() {
         while log.append_commands(1, [noise(seeds.next().unwrap(), 1000)]).is_ok() {}
     };
     (0..3).for_each(|_| logs[1].append_commands(1, [noise(0, 1000)]).map(drop).unwrap());
-    // The second refusal tries the remaining segments.
-    (0..2).for_each(|_| fill(&mut logs[0]));
+    fill(&mut logs[0]);
     let reads = fs.count(Call::Read);
     for first in 2..=4 {
         logs[1].trim_prefix(first).unwrap();
@@ -140,22 +140,4 @@ fn small_trims_on_a_full_disk_repeat_no_trial() {
     }
     let count = fs.count(Call::Read) - reads;
     assert!(count < VOLUME_LEN / SEGMENT_LEN, "{count} reads");
-}
-
-#[test]
-fn a_refusal_tries_only_some_segments_and_later_ones_reach_the_rest() {
-    let (fs, groups, mut logs) = create(options().segment_size(256 << 10), Some(VOLUME_LEN));
-    let mut other = groups.add(9).unwrap();
-    for seed in 0..300 {
-        other.append_commands(1, [noise(1000 + seed, 30_000)]).unwrap();
-    }
-    let mut numbers = 0..;
-    let mut append = || append_row(&mut logs, numbers.next().unwrap(), 3000);
-    while append().is_ok() {}
-    let mut read_counts = vec![fs.count(Call::Read)];
-    while append().is_err() {
-        read_counts.push(fs.count(Call::Read));
-        assert!(read_counts.len() < 10, "writes do not resume: {read_counts:?}");
-    }
-    assert!(read_counts.len() > 1 && read_counts.is_sorted_by(|a, b| a < b), "{read_counts:?}");
 }
