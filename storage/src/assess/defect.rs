@@ -3,7 +3,7 @@
 use super::{
     chain::Writers,
     effect::Effect,
-    finding::{Code, Finding},
+    finding::{Code, Finding, Subject},
     site::Site,
 };
 use crate::{
@@ -88,8 +88,11 @@ impl Defect {
 
     /// Returns the error with which this defect fails an open.
     pub(crate) fn error(&self) -> Error {
-        let error =
+        let mut error =
             Error::corrupt(&self.finding.file, self.site.offset, self.reason, self.evidence);
+        if self.finding.subject == Subject::TruncatedEnd {
+            error = error.with_mismatch(&self.finding.detail);
+        }
         match &self.scope {
             Scope::Batches(writers) if !writers.are_known() && self.finding.is_gap() => {
                 error.unattributed()

@@ -159,6 +159,8 @@ pub(super) enum Subject {
     Any,
     /// Non-zero padding, which nothing depends on.
     Padding,
+    /// The end of a file that is shorter than when it was added to the log.
+    TruncatedEnd,
     /// Data that only groups need that are recorded as corrupt.
     CorruptGroups,
 }
@@ -248,7 +250,7 @@ impl Finding {
     /// Returns a finding for a durable region that holds no valid batch.
     pub(crate) fn gap(file: impl Into<PathBuf>, gap: &Gap) -> Self {
         let error = |code, detail: &str| Self::error(code, file, detail);
-        let finding = match gap.cause {
+        let mut finding = match gap.cause {
             GapCause::Malformed => {
                 error(Code::W204, "a batch has a valid checksum but malformed contents")
             }
@@ -267,6 +269,12 @@ impl Finding {
             }
             GapCause::Numbers => error(Code::W201, "invalid values in the batch header"),
         };
+        // A gap that no batch follows extends to the end of the file.
+        if gap.next_seq.is_none() && matches!(gap.evidence, Evidence::BornEnd(end) if gap.to < end)
+        {
+            finding.detail = "the file is truncated".to_owned();
+            finding.subject = Subject::TruncatedEnd;
+        }
         finding.at(gap.from, gap.to - gap.from).with_verdict(Verdict::Corrupt, gap.evidence)
     }
 

@@ -7,7 +7,11 @@
 //!
 //! An argument that is only read may name either `PATH` or `PATH/log`.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    io::{BufRead, BufReader},
+    path::Path,
+};
 
 use hardlog::{
     backup::{Backup, CopiedFile, location::MANIFEST},
@@ -120,7 +124,12 @@ pub(crate) fn read(path: &Path) -> Result<Manifest, Failure> {
     if !found.is_file() || found.len() > MANIFEST_MAX {
         return Err(failed(&"not a backup manifest"));
     }
-    let file = fs::File::open(path).map_err(|e| failed(&e))?;
+    let mut file = BufReader::new(fs::File::open(path).map_err(|e| failed(&e))?);
+    if let [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] =
+        file.fill_buf().map_err(|e| failed(&e))?
+    {
+        return Err(failed(&"it starts with a UTF-32 byte order mark; convert it to UTF-8"));
+    }
     let manifest: Value = serde_json::from_reader(decoded(file)).map_err(|e| failed(&e))?;
     if manifest["schema"] != SCHEMA {
         return Err(failed(&"not a backup manifest, or an unsupported version of one"));

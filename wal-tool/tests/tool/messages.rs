@@ -88,3 +88,52 @@ fn an_empty_or_misnamed_segment_is_not_said_to_have_a_damaged_header() {
         }
     }
 }
+
+#[test]
+fn a_newest_segment_that_is_shorter_than_at_its_creation_is_called_truncated() {
+    // Before its first batch, at its start, in its header, in its body, and after it.
+    for len in [4100, 8192, 8200, 8250, 9000] {
+        let home = drills::set_up(&[("n1", logs::healthy())]);
+        let dir = home.path().join("n1");
+        let mut segments = (1..100).rev().map(|id| dir.join(segment_name(id)));
+        let newest = segments.find(|path| path.exists()).expect("the log has a segment");
+        let bytes = fs::read(&newest).expect("read the file");
+        fs::write(&newest, &bytes[..len]).expect("write the file");
+        let opened = Log::open(&dir, logs::options()).map(drop);
+        let refusal = opened.expect_err("the log is damaged").to_string();
+        for message in [refusal, text(&tool(home.path(), "verify n1").stdout)] {
+            assert!(message.contains("the file is truncated"), "{len}: {message}");
+        }
+
+        let mut zeroed = bytes;
+        zeroed[len..].fill(0);
+        fs::write(&newest, zeroed).expect("write the file");
+        let message = text(&tool(home.path(), "verify n1").stdout);
+        assert!(!message.contains("the file is truncated"), "{len}: {message}");
+    }
+}
+
+#[test]
+fn a_missing_parent_of_the_output_is_named() {
+    let home = drills::set_up(&[("n1", logs::healthy())]);
+    for command in ["backup n1 absent/kept", "export n1 -o absent/rows"] {
+        let message = text(&tool(home.path(), command).stderr);
+        assert!(message.contains("the directory absent does not exist"), "{message}");
+    }
+}
+
+#[test]
+fn a_manifest_with_a_utf_32_byte_order_mark_is_refused_with_that_cause() {
+    let home = drills::set_up(&[("n1", logs::healthy())]);
+    let home = home.path();
+    assert_eq!(code(&tool(home, "backup n1 kept")), 0);
+    let path = home.join("kept/manifest.json");
+    let marked = format!("\u{feff}{}", fs::read_to_string(&path).expect("read the manifest"));
+    for encode in [u32::to_le_bytes, u32::to_be_bytes] {
+        let bytes: Vec<u8> = marked.chars().map(u32::from).flat_map(encode).collect();
+        fs::write(&path, bytes).expect("write the manifest");
+        let message = text(&tool(home, "restore kept new").stderr);
+        assert!(message.contains("UTF-32 byte order mark"), "{message}");
+        assert!(!home.join("new").exists());
+    }
+}

@@ -48,6 +48,10 @@ impl Claim {
         let created = CleanupGuard::create(&path, || File::create_new(&path));
         let (cleanup, file) = created.map_err(|e| match e.kind() {
             io::ErrorKind::AlreadyExists => exists(&path),
+            io::ErrorKind::NotFound if !parent(&path).exists() => Failure::Io(format!(
+                "create the output: the directory {} does not exist; create it first",
+                parent(&path).display()
+            )),
             _ => Failure::Io(format!("create {}: {e}", path.display())),
         })?;
         // If the file system has no locks, nothing is ever cleaned up, which is safe.
