@@ -269,9 +269,10 @@ impl Finding {
             }
             GapCause::Numbers => error(Code::W201, "invalid values in the batch header"),
         };
-        // A gap that no batch follows extends to the end of the file.
-        if gap.next_seq.is_none() && matches!(gap.evidence, Evidence::BornEnd(end) if gap.to < end)
-        {
+        // A gap that no batch follows extends to the end of the file, unless it is one whole batch.
+        let is_batch = matches!(gap.cause, GapCause::Malformed | GapCause::NoState);
+        let ends_early = matches!(gap.evidence, Evidence::BornEnd(end) if gap.to < end);
+        if ends_early && gap.next_seq.is_none() && !is_batch {
             finding.detail = "the file is truncated".to_owned();
             finding.subject = Subject::TruncatedEnd;
         }
@@ -442,6 +443,31 @@ impl fmt::Display for ReadFailure {
                 "{}: format {found} is newer than {supported}, the newest this version reads",
                 file.display()
             ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_whole_but_invalid_batch_is_not_called_a_truncation() {
+        for (cause, is_truncated) in
+            [(GapCause::Zeros, true), (GapCause::Malformed, false), (GapCause::NoState, false)]
+        {
+            let gap = Gap {
+                cause,
+                from: 8192,
+                to: 8496,
+                seq: 1,
+                next_seq: None,
+                lost: None,
+                in_state: true,
+                evidence: Evidence::BornEnd(12440),
+            };
+            let detail = Finding::gap("segment", &gap).detail;
+            assert_eq!(detail.contains("truncated"), is_truncated, "{detail}");
         }
     }
 }
