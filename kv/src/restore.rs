@@ -183,6 +183,9 @@ struct Source {
 /// The log directory of a backup, after its files have been compared with the manifest. The log's
 /// own checksums are not enough: a backup that lost its end looks like a shorter log.
 fn verified_log(from: &Path) -> Result<Source, Failure> {
+    if location::is_unfinished(from) {
+        return Err(location::UNFINISHED.into());
+    }
     let backup = location::backup_dir(from);
     let log = backup.join(location::FILES);
     let path = backup.join(location::MANIFEST);
@@ -213,12 +216,14 @@ fn verified_log(from: &Path) -> Result<Source, Failure> {
 fn read_manifest(path: &Path) -> io::Result<Value> {
     let mut text = Vec::new();
     File::open(path)?.take(MANIFEST_MAX).read_to_end(&mut text)?;
-    match &text[..] {
-        [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] => Err(io::Error::other(
-            "it starts with a UTF-16 byte order mark; save it as UTF-8, and try again",
-        )),
-        [0xEF, 0xBB, 0xBF, json @ ..] | json => Ok(serde_json::from_slice(json)?),
-    }
+    let encoding = match &text[..] {
+        [0xFF, 0xFE, 0, 0, ..] | [0, 0, 0xFE, 0xFF, ..] => "UTF-32",
+        [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] => "UTF-16",
+        [0xEF, 0xBB, 0xBF, json @ ..] | json => return Ok(serde_json::from_slice(json)?),
+    };
+    Err(io::Error::other(format!(
+        "it starts with a {encoding} byte order mark; save it as UTF-8, and try again"
+    )))
 }
 
 fn matches_manifest(path: &Path, listed: &Value) -> io::Result<bool> {

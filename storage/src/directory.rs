@@ -15,7 +15,10 @@ pub(crate) use crate::layout::BALLAST;
 use crate::{
     entry::{EntryId, Index, Term},
     error::{Error, Result, shell_quote},
-    fs::{Dir, DirEntry, Fs, Kind, LockState, Process, is_known_to_lack, is_shortage},
+    fs::{
+        Dir, DirEntry, Fs, Kind, LockState, Process, StagingRole, is_known_to_lack, is_shortage,
+        staging::UNFINISHED,
+    },
     layout::{
         BACKUP_MARKER, BALLAST_SCRATCH, Classified, RAFT_ENGINE_MARKER, STAGING_DIR, STAGING_LOCK,
         SegmentId, SnapshotName, classify, other_store, segment_name,
@@ -260,8 +263,8 @@ pub(crate) fn check_no_other_store(fs: &dyn Fs) -> Result<()> {
 /// Returns the name of the first file in `dirs` that holds data of a log. The root may be missing.
 ///
 /// # Errors
-/// `Io`, also if the directory is the destination of an unfinished restore or import. A node that
-/// started there would lack votes and entries.
+/// `Io`, also if the directory is the output or the destination of an unfinished restore or import.
+/// A node that started there would lack votes and entries.
 fn find_log_file(fs: &dyn Fs, dirs: &[Dir]) -> Result<Option<String>> {
     let unfinished = |leftovers: &str| {
         let why = format!(
@@ -270,6 +273,10 @@ fn find_log_file(fs: &dyn Fs, dirs: &[Dir]) -> Result<Option<String>> {
         );
         Err(Error::io("use", fs.root(), io::Error::other(why)))
     };
+    let role = fs.staging_role();
+    if role == Some(StagingRole::Output) {
+        return Err(Error::io("use", fs.root(), io::Error::other(UNFINISHED)));
+    }
     for &dir in dirs {
         let entries = match list(fs, dir) {
             Err(e) if e.is_not_found() => break,
@@ -285,7 +292,7 @@ fn find_log_file(fs: &dyn Fs, dirs: &[Dir]) -> Result<Option<String>> {
             return Ok(Some(entry.name.clone()));
         }
     }
-    if fs.has_sibling(STAGING_LOCK) {
+    if role == Some(StagingRole::Destination) {
         return unfinished(&shell_quote(fs.root().components().as_path()));
     }
     Ok(None)

@@ -4,6 +4,7 @@
 
 use std::ops::RangeInclusive;
 
+pub use crate::fs::staging::{STAGING_DIR, STAGING_LOCK};
 use crate::{
     entry::{EntryId, Index, Term},
     fs::{Dir, RENAME_PROBE, SEGMENT_DIGITS, segment_id},
@@ -27,12 +28,6 @@ pub const RAFT_ENGINE_GUARD: &str = "0000000000000001.raftlog";
 /// An empty file that `hardlog-raft-engine` creates for applications that recognize an existing
 /// store by raft-engine's file extension. raft-engine ignores it, and a backup includes it.
 pub const RAFT_ENGINE_MARKER: &str = "hardlog.raftlog";
-
-/// The directory in which wal-tool builds its output, if the destination exists already.
-pub const STAGING_DIR: &str = ".partial";
-/// The file that exists until all of that output is in place. For a new destination, both names
-/// are appended to the destination's.
-pub const STAGING_LOCK: &str = ".partial.lock";
 
 /// The names of the ballast files in `tmp/`: the two standby files, then the rewrite pool (see
 /// `stream::ballast`). Their names start with `spare-`, like those of preallocated segments.

@@ -61,7 +61,18 @@ fn a_deleted_key_is_restored_into_a_new_cluster_that_can_grow() {
     let wide: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
     fs::write(&manifest, wide).unwrap();
     assert!(restore(root, &["--dir=1"]).unwrap_err().contains("UTF-16 byte order mark"));
+    for encode in [u32::to_le_bytes, u32::to_be_bytes] {
+        let wide: Vec<u8> = marked.chars().map(u32::from).flat_map(encode).collect();
+        fs::write(&manifest, wide).unwrap();
+        assert!(restore(root, &["--dir=1"]).unwrap_err().contains("UTF-32 byte order mark"));
+    }
     fs::write(&manifest, marked).unwrap();
+
+    // The backup was killed while it moved its files into place.
+    let claim = root.join("backup/.partial.lock");
+    fs::write(&claim, "").unwrap();
+    assert!(restore(root, &["--dir=1"]).unwrap_err().contains("interrupted"));
+    fs::remove_file(claim).unwrap();
 
     let error = restore(root, &["--dir=1", "--index=999"]).unwrap_err();
     assert!(error.contains("earliest reachable index") && !root.join("1").exists(), "{error}");

@@ -10,9 +10,10 @@
 
 use std::path::{Path, PathBuf};
 
+pub use crate::fs::staging::UNFINISHED;
 use crate::{
-    fs::Dir,
-    layout::{Classified, classify},
+    fs::{Dir, DiskFs, Fs, StagingRole},
+    layout::{Classified, STAGING_LOCK, classify},
 };
 
 /// The file name of the manifest.
@@ -24,6 +25,16 @@ pub const FILES: &str = "log";
 #[must_use]
 pub fn is_backup(dir: &Path) -> bool {
     dir.join(MANIFEST).is_file() && dir.join(FILES).is_dir() && !has_segment(dir)
+}
+
+/// Returns whether `dir` holds output that a command of wal-tool has not finished, or has not yet
+/// moved into place completely. It can look like a sound log or backup, or like a damaged one.
+#[must_use]
+pub fn is_unfinished(dir: &Path) -> bool {
+    let is_filled = |dir: &Path| dir.join(STAGING_LOCK).exists();
+    DiskFs::new(dir).staging_role() == Some(StagingRole::Output)
+        || is_filled(dir)
+        || dir.ends_with(FILES) && dir.parent().is_some_and(is_filled)
 }
 
 /// Returns whether `dir` holds a segment, and so is a log. It reads only names.

@@ -146,13 +146,21 @@ fn retry_on_eintr<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
 #[derive(Debug)]
 pub struct DiskFs {
     disk: Arc<Disk>,
+    is_own_output: bool,
 }
 
 impl DiskFs {
     /// Creates a backend for the directory `root`, which need not exist yet. Does no I/O.
     #[must_use]
     pub fn new(root: impl Into<PathBuf>) -> Self {
-        Self { disk: Arc::new(Disk::new(Dirs::new(root.into()))) }
+        Self { disk: Arc::new(Disk::new(Dirs::new(root.into()))), is_own_output: false }
+    }
+
+    /// Like [`Self::new`], for the command that is building its output in `root`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_own_output(root: impl Into<PathBuf>) -> Self {
+        Self { is_own_output: true, ..Self::new(root) }
     }
 
     fn dirs(&self) -> &Dirs {
@@ -318,10 +326,8 @@ impl Fs for DiskFs {
         self.dirs().get(Dir::Root).is_ok_and(|root| dirs::is_out_of_inodes(&root))
     }
 
-    fn has_sibling(&self, suffix: &str) -> bool {
-        let Some(mut name) = self.root().file_name().map(ToOwned::to_owned) else { return false };
-        name.push(suffix);
-        self.root().with_file_name(name).exists()
+    fn staging_role(&self) -> Option<super::StagingRole> {
+        super::staging::role(self.root()).filter(|_| !self.is_own_output)
     }
 
     fn block(&self) -> u64 {

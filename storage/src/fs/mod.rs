@@ -27,6 +27,7 @@ pub(crate) mod sectors;
 mod shortage;
 #[cfg(feature = "sim")]
 pub mod sim;
+pub(crate) mod staging;
 mod sync_point;
 mod uncached;
 #[cfg(windows)]
@@ -62,6 +63,7 @@ pub use self::file::File;
 pub use self::{
     DirEntry as Found,
     holder::{format_lock_holder, format_lock_holder as holder_for_people},
+    staging::StagingRole,
     sync_point::SyncPoint,
     uncached::uncached,
 };
@@ -346,10 +348,10 @@ pub trait Fs: Send + Sync + fmt::Debug {
         false
     }
 
-    /// Returns whether a file exists whose path is that of the root followed by `suffix`. False by
-    /// default.
-    fn has_sibling(&self, _suffix: &str) -> bool {
-        false
+    /// Returns the root's role in an unfinished command of wal-tool. `None` by default.
+    #[doc(hidden)]
+    fn staging_role(&self) -> Option<StagingRole> {
+        None
     }
 
     /// Returns the size of the unit that a failed writeback may corrupt: the file system block or

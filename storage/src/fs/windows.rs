@@ -86,6 +86,7 @@ pub struct DiskFs {
     absolute_root: PathBuf,
     /// Serializes probes for pins, which would otherwise mistake each other for a pin.
     pin_probe: Mutex<()>,
+    is_own_output: bool,
 }
 
 impl DiskFs {
@@ -95,7 +96,14 @@ impl DiskFs {
         let given = root.into();
         // Only an empty path cannot be made absolute. Every later call then fails.
         let absolute_root = absolute(&given).unwrap_or_default();
-        Self { given, absolute_root, pin_probe: Mutex::default() }
+        Self { given, absolute_root, pin_probe: Mutex::default(), is_own_output: false }
+    }
+
+    /// Like [`Self::new`], for the command that is building its output in `root`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_own_output(root: impl Into<PathBuf>) -> Self {
+        Self { is_own_output: true, ..Self::new(root) }
     }
 
     /// Returns the path of a directory, after checking its type.
@@ -245,6 +253,10 @@ impl Fs for DiskFs {
 
     fn free_space_in(&self, dir: Dir) -> io::Result<u64> {
         system::free_space(&self.dir(dir)?)
+    }
+
+    fn staging_role(&self) -> Option<super::StagingRole> {
+        super::staging::role(&self.absolute_root).filter(|_| !self.is_own_output)
     }
 
     fn random(&self) -> io::Result<u64> {

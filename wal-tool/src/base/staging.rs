@@ -26,6 +26,7 @@ use std::{
     fs,
     io::{self, BufWriter, Write},
     path::{Component, Path, PathBuf, absolute},
+    sync::Arc,
 };
 
 use hardlog::{
@@ -130,6 +131,11 @@ impl StagedDir {
             Err(e) if e.kind() == io::ErrorKind::NotFound => false,
             Err(e) => return Err(Failure::Io(format!("list {}: {e}", destination.display()))),
         };
+        if in_place && let Ok(real) = fs::canonicalize(destination) {
+            // The destination may have appeared since a command was killed. Ignore errors: that
+            // output is not in the way, and its parent need not be writable.
+            drop(claim::clean_up(&partial(&real)));
+        }
         let partial = if in_place { destination.join(STAGING_DIR) } else { partial(destination) };
         claim::clean_up(&partial)?;
         if has_other_files(destination) {
@@ -157,6 +163,11 @@ impl StagedDir {
     /// Returns the staging directory, in which the caller writes its files.
     pub(crate) fn path(&self) -> &Path {
         &self.partial
+    }
+
+    /// Returns the only backend with which the engine opens a log in the staging directory.
+    pub(crate) fn fs(&self) -> Arc<dyn Fs> {
+        Arc::new(DiskFs::for_own_output(&self.partial))
     }
 
     /// Creates a subdirectory that has the owner of the staging directory, and returns its path.
@@ -313,13 +324,13 @@ impl StagedFile {
     /// can read it, because every such file can hold stored data.
     pub(crate) fn new(destination: &Path) -> Result<Self, Failure> {
         outside(destination)?;
+        let partial = partial(destination);
+        claim::clean_up(&partial)?;
         if fs::symlink_metadata(destination).is_ok() {
             let text =
                 format!("{} already exists; refusing to overwrite it", destination.display());
             return Err(Failure::Refused(text));
         }
-        let partial = partial(destination);
-        claim::clean_up(&partial)?;
         let claim = Claim::take(&partial, Failure::Io)?;
         let mut options = fs::OpenOptions::new();
         options.write(true).create_new(true);

@@ -27,6 +27,7 @@ use crate::{
     },
     input::{
         keys,
+        log_path::finished_dir,
         options::{self, GroupSelector},
         source::title,
     },
@@ -45,6 +46,7 @@ const LOGS_MAX: usize = 20;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The log's directory.
+    #[arg(value_parser = finished_dir())]
     dir: PathBuf,
     /// Acknowledge only the loss of this group, instead of all losses in the directory.
     #[arg(long, value_name = "KEY", value_parser = options::number)]

@@ -3,15 +3,11 @@
 //! The log is built in a staging directory and moved into place only when it is complete and
 //! durable, so an interrupted import is never mistaken for a valid log.
 
-use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
 use hardlog::{
     Batch, Class, DataLoss, Entry, EntryId, Groups, HardState, Log, MasterKey, Mode, Options,
-    SnapshotMark, fs::DiskFs, hard_state::InheritedLoss, repair::inherit_losses,
+    SnapshotMark, fs::Fs, hard_state::InheritedLoss, repair::inherit_losses,
 };
 use hardlog_adapter_core::append_any_size;
 use serde_json::json;
@@ -57,7 +53,7 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     let mut lines = Lines::open(&args.input)?;
     let staged = StagedDir::new(&args.dir)?;
     out.spinner("importing");
-    let imported = import(&mut lines, staged.path(), options);
+    let imported = import(&mut lines, &staged.fs(), options);
     out.clear_progress();
     let entries = imported?;
     staged.commit()?;
@@ -80,14 +76,18 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
 }
 
 /// Creates the directory, and returns the number of entries in all its logs.
-fn import(lines: &mut Lines<'_>, dir: &Path, options: Options) -> Result<u64, Failure> {
+fn import(lines: &mut Lines<'_>, fs: &Arc<dyn Fs>, options: Options) -> Result<u64, Failure> {
     let mut losses = Losses::new();
     let entries = match lines.opening()? {
-        Opening::Groups(GroupsHeader { count }) => {
-            import_groups(lines, count, Groups::create(dir, options.clone())?, &mut losses)?
-        }
+        Opening::Groups(GroupsHeader { count }) => import_groups(
+            lines,
+            count,
+            Groups::create_on(Arc::clone(fs), options.clone())?,
+            &mut losses,
+        )?,
         Opening::Log(header) => {
-            let mut log = Log::create(dir, options.clone().first_index(begin(&header)))?;
+            let mut log =
+                Log::create_on(Arc::clone(fs), options.clone().first_index(begin(&header)))?;
             let entries = import_log(lines, &header, &mut log)?;
             losses.extend(missing_loss(lines, &header, &log)?.map(|loss| (None, loss)));
             log.close()?;
@@ -100,7 +100,7 @@ fn import(lines: &mut Lines<'_>, dir: &Path, options: Options) -> Result<u64, Fa
         return Err(lines.invalid("a second export follows the first; use export --all-groups"));
     }
     if let Some(named) = describe_affected(&losses.keys().copied().collect::<Vec<_>>()) {
-        inherit_losses(Arc::new(DiskFs::new(dir)), options, losses)?;
+        inherit_losses(Arc::clone(fs), options, losses)?;
         note(&format!(
             "the source ({named}) may have lost entries; the imported log records this too"
         ));

@@ -6,7 +6,7 @@ use std::{path::PathBuf, sync::Arc};
 
 use hardlog::{
     MasterKey, Options,
-    fs::{Fs, disk::DiskFs},
+    fs::disk::DiskFs,
     inspect::{self, Outcome},
     repair::{self, Loss, Recovered, RepairOptions, Step},
 };
@@ -53,7 +53,7 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     inspect::check_keys(&*from, keys)?;
     staging::outside_snapshots(&args.dir, &args.output)?;
     let staged = StagedDir::new(&args.output)?;
-    let to: Arc<dyn Fs> = Arc::new(DiskFs::new(staged.path()));
+    let to = staged.fs();
     let peer =
         args.from_replica.as_ref().map(|dir| repair::retry_reads(Arc::new(DiskFs::new(dir))));
     let repair_options = RepairOptions { replica: peer.as_deref(), ..RepairOptions::default() };

@@ -10,7 +10,10 @@ use hardlog::{
 
 use crate::{
     base::{exit::CommandResult, out::Out},
-    input::{log_path::log_dir, options::GroupSelector},
+    input::{
+        log_path::{finished_dir, log_dir},
+        options::GroupSelector,
+    },
     plan::{Apply, PlanCommand},
     report::next,
 };
@@ -19,6 +22,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The log's directory.
+    #[arg(value_parser = finished_dir())]
     pub(crate) dir: PathBuf,
     /// The log directory or a backup of a healthy peer, from which to copy lost entries. Without
     /// --group, every damaged group is restored if the replica can supply all that it lost.

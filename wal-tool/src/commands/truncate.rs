@@ -6,7 +6,10 @@ use hardlog::{MasterKey, repair::RepairOptions};
 
 use crate::{
     base::{exit::CommandResult, out::Out},
-    input::options::{GroupSelector, number},
+    input::{
+        log_path::finished_dir,
+        options::{GroupSelector, number},
+    },
     plan::{Apply, PlanCommand},
 };
 
@@ -14,6 +17,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The log's directory.
+    #[arg(value_parser = finished_dir())]
     pub(crate) dir: PathBuf,
     /// The last entry to keep.
     #[arg(long, value_parser = number, value_name = "N")]

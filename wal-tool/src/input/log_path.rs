@@ -10,9 +10,9 @@ use std::{
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use hardlog::{
-    backup::location::{self, FILES, has_segment, is_backup},
+    backup::location::{self, FILES, UNFINISHED, has_segment, is_backup, is_unfinished},
     error::shell_quote,
-    layout::{STAGING_DIR, STAGING_LOCK},
+    fs::{DiskFs, Fs},
 };
 
 /// Maximum number of subdirectories to search.
@@ -20,39 +20,25 @@ const DIRS_MAX: usize = 1000;
 /// A cluster's logs are usually one or two levels below its data directory.
 const DEPTH_MAX: usize = 2;
 
-const UNFINISHED: &str =
-    "it is the output of a command that is running or was interrupted; repeat that command";
+/// Parses the path of a log that may be modified.
+pub(crate) fn finished_dir() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new()
+        .try_map(|path| if is_unfinished(&path) { Err(UNFINISHED) } else { Ok(path) })
+}
 
 /// Parses the path of a log that is only read. For a backup, returns its `log` directory.
 pub(crate) fn log_dir() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().try_map(|path| match path {
-        _ if is_unfinished(&path) => Err(UNFINISHED),
-        _ if is_backup(&path) => Ok(path.join(FILES)),
-        _ => Ok(path),
-    })
-}
-
-/// Whether `dir` is the output of a command that has not finished, or the log of such a backup. It
-/// can look like a sound log.
-fn is_unfinished(dir: &Path) -> bool {
-    let is_staged = |dir: &Path| {
-        let name = dir.file_name().unwrap_or_default().to_string_lossy();
-        let destination = name.strip_suffix(STAGING_DIR);
-        destination.is_some_and(|it| dir.with_file_name(format!("{it}{STAGING_LOCK}")).exists())
-    };
-    dir.ancestors().take(2).any(is_staged)
+    finished_dir().map(|path| if is_backup(&path) { path.join(FILES) } else { path })
 }
 
 /// Parses the path of a backup. Also accepts its `log` directory.
 pub(crate) fn backup_dir() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().map(|path| location::backup_dir(&path))
+    finished_dir().map(|path| location::backup_dir(&path))
 }
 
 /// Returns a hint about nearby logs, to append to the error for a path that is not a log.
 pub(crate) fn hint(path: &Path) -> Option<String> {
-    let mut beside = path.components().as_path().as_os_str().to_owned();
-    beside.push(STAGING_DIR);
-    if is_unfinished(&path.join(STAGING_DIR)) || is_unfinished(beside.as_ref()) {
+    if DiskFs::new(path).staging_role().is_some() {
         return Some(UNFINISHED.to_owned());
     }
     let inside = path.ancestors().skip(1).take(2).map(current).find(|dir| has_segment(dir));

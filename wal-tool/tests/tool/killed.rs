@@ -43,16 +43,26 @@ fn assert_no_service_starts(dir: &Path) {
     assert!((tree(home), dir.exists()) == before);
 }
 
+/// Checks that no program uses the destination `new` or the output in `staging`, by any path.
 fn assert_is_called_unfinished(home: &Path, staging: &str) {
-    for path in ["new", "new/", staging] {
-        for command in ["status", "verify"] {
-            let output = tool(home, &format!("{command} {path}"));
-            assert!(
-                code(&output) > 1 && text(&output.stderr).contains("interrupted"),
-                "{output:?}"
-            );
+    let mut paths = vec![(home.to_owned(), "new/"), (home.join(staging), ".")];
+    paths.extend(["new", staging].map(|path| (home.to_owned(), path)));
+    #[cfg(unix)]
+    {
+        std::os::unix::fs::symlink(staging, home.join("link")).expect("create the link");
+        paths.push((home.to_owned(), "link"));
+    }
+    let before = tree(home);
+    for (from, path) in paths {
+        assert_no_service_starts(&from.join(path));
+        for command in ["status", "verify", "repair", "truncate --after 1", "trim --before 1"] {
+            let output = tool(&from, &format!("{command} {path}"));
+            let message = text(&output.stderr);
+            assert!(code(&output) > 1 && message.contains("interrupted"), "{command}: {output:?}");
         }
     }
+    assert!(tree(home) == before);
+    drop(fs::remove_file(home.join("link")));
     assert!(!text(&tool(home, "status .").stdout).contains(".partial"));
 }
 
@@ -73,7 +83,6 @@ fn a_killed_import_can_be_repeated_but_a_running_one_is_left_alone() {
             let second = tool(home, &import);
             assert!(code(&second) == 6 && text(&second.stderr).contains(staging), "{second:?}");
             child.kill().and_then(|()| child.wait()).expect("kill the process");
-            assert_no_service_starts(&home.join("new"));
             assert_is_called_unfinished(home, staging);
             succeed(home, &import);
             assert_eq!(succeed(home, &format!("{kind}export new")), export);
@@ -105,7 +114,7 @@ fn a_restore_that_is_killed_while_it_moves_files_can_be_repeated() {
     succeed(home, "backup n1 kept");
     for count in [0, 1, 4, 7, usize::MAX] {
         interrupt_move(home, count);
-        assert_no_service_starts(&home.join("new"));
+        assert_is_called_unfinished(home, "new/.partial");
         succeed(home, "restore kept new");
         assert_eq!(succeed(home, "export new"), succeed(home, "export n1"));
         Log::open(home.join("new"), logs::options()).expect("open the log");
@@ -146,4 +155,55 @@ fn a_killed_export_can_be_repeated() {
     }
     succeed(home, "export n1 -o rows");
     assert!(!home.join("rows.partial.lock").exists());
+}
+
+/// Leaves the backup `kept` as a command does that is killed just before its rename.
+fn interrupt_backup(home: &Path) {
+    succeed(home, "backup n1 kept");
+    fs::rename(home.join("kept"), home.join("kept.partial")).expect("move the directory");
+    fs::write(home.join("kept.partial.lock"), "").expect("write the claim");
+}
+
+#[test]
+fn a_restore_does_not_delete_the_unfinished_backup_that_it_reads() {
+    let home = drills::set_up(&[("n1", logs::healthy())]);
+    let home = home.path();
+    interrupt_backup(home);
+    let before = tree(home);
+    for source in ["kept.partial", "kept.partial/log"] {
+        let output = tool(home, &format!("restore {source} kept"));
+        assert!(text(&output.stderr).contains("interrupted"), "{output:?}");
+    }
+    assert_no_service_starts(&home.join("kept.partial/log"));
+    assert!(tree(home) == before);
+}
+
+#[test]
+fn a_destination_that_is_created_after_the_kill_stays_claimed_until_the_repeat() {
+    let home = drills::set_up(&[("n1", logs::healthy())]);
+    let home = home.path();
+    interrupt_backup(home);
+    fs::create_dir(home.join("kept")).expect("create the directory");
+    assert_no_service_starts(&home.join("kept"));
+    #[cfg(unix)]
+    {
+        std::os::unix::fs::symlink("kept", home.join("link")).expect("create the link");
+        assert_no_service_starts(&home.join("link"));
+    }
+    succeed(home, "backup n1 kept");
+    assert!(tree(home).keys().all(|path| !path.to_string_lossy().contains(".partial")));
+}
+
+#[test]
+fn a_repeat_removes_the_claim_of_output_that_is_already_in_place() {
+    let home = drills::set_up(&[("n1", logs::healthy())]);
+    let home = home.path();
+    for command in ["backup n1 kept", "export n1 -o rows"] {
+        succeed(home, command);
+        let before = tree(home);
+        let name = command.rsplit(' ').next().expect("the command names its output");
+        fs::write(home.join(format!("{name}.partial.lock")), "").expect("write the claim");
+        assert_eq!(code(&tool(home, command)), 6);
+        assert!(tree(home) == before);
+    }
 }

@@ -5,7 +5,8 @@
 //! Before files are moved into an existing directory, the claim lists their names.
 //!
 //! INVARIANT: a clean-up deletes only the staged output and the listed files, and those only if the
-//! directory has no others. An open adds `LOCK`, so a log that has been used is never deleted.
+//! directory has no others. The engine refuses to open either. An open by an earlier release adds
+//! `LOCK` to the listed files, so they are then kept.
 
 use std::{
     ffi::OsString,

@@ -211,7 +211,7 @@ fn new(
     lines: &mut Lines<'_>,
 ) -> Result<ImportOutcome, Failure> {
     let staged = StagedDir::new(dir)?;
-    let mut log = Log::create(staged.path(), options)?;
+    let mut log = Log::create_on(staged.fs(), options)?;
     let mark = copy(&log.snapshots(), id, lines)?;
     let hard_state = HardState { term: id.term, vote: None, commit: id.index };
     let mut batch = Batch::new();
