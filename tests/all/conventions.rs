@@ -106,7 +106,7 @@ impl Source {
     }
 
     fn is_disk_module(&self) -> bool {
-        let modules = ["disk.rs", "disk/", "map.rs", "windows.rs", "windows/"];
+        let modules = ["disk.rs", "disk/", "map.rs", "staging.rs", "windows.rs", "windows/"];
         modules.iter().any(|name| self.path.starts_with(&format!("storage/src/fs/{name}")))
     }
 

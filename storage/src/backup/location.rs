@@ -27,14 +27,12 @@ pub fn is_backup(dir: &Path) -> bool {
     dir.join(MANIFEST).is_file() && dir.join(FILES).is_dir() && !has_segment(dir)
 }
 
-/// Returns whether `dir` holds output that a command of wal-tool has not finished, or has not yet
+/// Returns whether `path` is output that a command of wal-tool has not finished, or has not yet
 /// moved into place completely. It can look like a sound log or backup, or like a damaged one.
 #[must_use]
-pub fn is_unfinished(dir: &Path) -> bool {
-    let is_filled = |dir: &Path| dir.join(STAGING_LOCK).exists();
-    DiskFs::new(dir).staging_role() == Some(StagingRole::Output)
-        || is_filled(dir)
-        || dir.ends_with(FILES) && dir.parent().is_some_and(is_filled)
+pub fn is_unfinished(path: &Path) -> bool {
+    DiskFs::new(path).staging_role() == Some(StagingRole::Output)
+        || path.join(STAGING_LOCK).exists()
 }
 
 /// Returns whether `dir` holds a segment, and so is a log. It reads only names.

@@ -31,7 +31,7 @@ use std::{
 
 use hardlog::{
     fs::{
-        Dir, Fs,
+        Dir, Fs, StagingRole,
         disk::{DiskFs, rename},
     },
     layout::{Classified, STAGING_DIR, STAGING_LOCK, classify},
@@ -43,8 +43,16 @@ use crate::base::{exit::Failure, interrupt::CleanupGuard};
 /// A directory that some file systems create in their root.
 const LOST_AND_FOUND: &str = "lost+found";
 
-/// Fails if `destination` is inside a log directory, including through symlinks or relative paths.
+/// Fails if `destination` is inside a log directory or another command's unfinished output,
+/// including through symlinks or relative paths.
 pub(crate) fn outside(destination: &Path) -> Result<(), Failure> {
+    if DiskFs::new(destination).staging_role() == Some(StagingRole::Output) {
+        return Err(Failure::Refused(format!(
+            "{} is part of the output of a command that is running or was interrupted, and would \
+             be deleted with it; choose another path",
+            destination.display()
+        )));
+    }
     enclosing_log(destination).map_or(Ok(()), |log| Err(inside(&log, destination)))
 }
 

@@ -27,7 +27,7 @@ use crate::{
     },
     input::{
         keys,
-        log_path::finished_dir,
+        log_path::finished_path,
         options::{self, GroupSelector},
         source::title,
     },
@@ -46,7 +46,7 @@ const LOGS_MAX: usize = 20;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The log's directory.
-    #[arg(value_parser = finished_dir())]
+    #[arg(value_parser = finished_path())]
     dir: PathBuf,
     /// Acknowledge only the loss of this group, instead of all losses in the directory.
     #[arg(long, value_name = "KEY", value_parser = options::number)]

@@ -24,7 +24,7 @@ use crate::{
         exit::{CLEAN, CommandResult, Failure},
         out::{Format, Out},
     },
-    input::options::number,
+    input::{log_path::finished_path, options::number},
     report::next,
 };
 
@@ -37,6 +37,7 @@ const BLOCK: u64 = 512;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The log's directory; it must contain a file named `.lab`.
+    #[arg(value_parser = finished_path())]
     pub(crate) dir: PathBuf,
     /// Kind of damage.
     #[arg(long, value_enum)]

@@ -20,7 +20,7 @@ use crate::{
         staging::StagedDir,
     },
     formats::export::{GroupsHeader, LogHeader, Opening, Row, reader::Lines},
-    input::keys::NewLogMode,
+    input::{keys::NewLogMode, log_path::finished_path},
     report::{group_text::describe_affected, json, next},
 };
 
@@ -38,7 +38,7 @@ pub(crate) struct Args {
     /// The log directory to create; it must be missing or empty.
     pub(crate) dir: PathBuf,
     /// An export file, or `-` for standard input.
-    #[arg(default_value = "-", value_name = "FILE")]
+    #[arg(default_value = "-", value_name = "FILE", value_parser = finished_path())]
     pub(crate) input: PathBuf,
     /// Segment size of the new log, in bytes.
     #[arg(long, value_name = "BYTES", default_value_t = 64 << 20)]

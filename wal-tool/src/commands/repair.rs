@@ -11,7 +11,7 @@ use hardlog::{
 use crate::{
     base::{exit::CommandResult, out::Out},
     input::{
-        log_path::{finished_dir, log_dir},
+        log_path::{finished_path, log_dir},
         options::GroupSelector,
     },
     plan::{Apply, PlanCommand},
@@ -22,7 +22,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The log's directory.
-    #[arg(value_parser = finished_dir())]
+    #[arg(value_parser = finished_path())]
     pub(crate) dir: PathBuf,
     /// The log directory or a backup of a healthy peer, from which to copy lost entries. Without
     /// --group, every damaged group is restored if the replica can supply all that it lost.

@@ -7,7 +7,7 @@ use hardlog::{MasterKey, repair::RepairOptions};
 use crate::{
     base::{exit::CommandResult, out::Out},
     input::{
-        log_path::finished_dir,
+        log_path::finished_path,
         options::{GroupSelector, number},
     },
     plan::{Apply, PlanCommand},
@@ -17,7 +17,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The log's directory.
-    #[arg(value_parser = finished_dir())]
+    #[arg(value_parser = finished_path())]
     pub(crate) dir: PathBuf,
     /// The first entry to keep; at most the newest snapshot's index plus one.
     #[arg(long, value_parser = number, value_name = "N")]

@@ -20,20 +20,20 @@ const DIRS_MAX: usize = 1000;
 /// A cluster's logs are usually one or two levels below its data directory.
 const DEPTH_MAX: usize = 2;
 
-/// Parses the path of a log that may be modified.
-pub(crate) fn finished_dir() -> impl TypedValueParser<Value = PathBuf> {
+/// Parses the path of an input file, or of a log that may be modified.
+pub(crate) fn finished_path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new()
         .try_map(|path| if is_unfinished(&path) { Err(UNFINISHED) } else { Ok(path) })
 }
 
 /// Parses the path of a log that is only read. For a backup, returns its `log` directory.
 pub(crate) fn log_dir() -> impl TypedValueParser<Value = PathBuf> {
-    finished_dir().map(|path| if is_backup(&path) { path.join(FILES) } else { path })
+    finished_path().map(|path| if is_backup(&path) { path.join(FILES) } else { path })
 }
 
 /// Parses the path of a backup. Also accepts its `log` directory.
 pub(crate) fn backup_dir() -> impl TypedValueParser<Value = PathBuf> {
-    finished_dir().map(|path| location::backup_dir(&path))
+    finished_path().map(|path| location::backup_dir(&path))
 }
 
 /// Returns a hint about nearby logs, to append to the error for a path that is not a log.

@@ -207,3 +207,61 @@ fn a_repeat_removes_the_claim_of_output_that_is_already_in_place() {
         assert!(tree(home) == before);
     }
 }
+
+#[test]
+fn the_log_of_a_backup_that_is_killed_while_it_moves_files_is_not_used() {
+    let home = drills::set_up(&[("n1", logs::healthy())]);
+    let home = home.path();
+    succeed(home, "backup n1 kept");
+    fs::write(home.join("kept/.partial.lock"), "manifest.json\nlog\n").expect("write the claim");
+    assert_no_service_starts(&home.join("kept/log"));
+    for (from, command) in [("kept/log", "verify ."), (".", "recover kept/log --output kept")] {
+        let output = tool(&home.join(from), command);
+        assert!(text(&output.stderr).contains("interrupted"), "{output:?}");
+    }
+
+    // An earlier release does not know claims.
+    fs::write(home.join("kept/log/LOCK"), "").expect("write the file");
+    let before = tree(home);
+    assert_eq!(code(&tool(home, "backup n1 kept")), 6);
+    assert!(tree(home) == before);
+
+    fs::remove_file(home.join("kept/log/LOCK")).expect("remove the file");
+    fs::remove_dir_all(home.join("kept/log")).expect("remove the directory");
+    assert_no_service_starts(&home.join("kept/log"));
+    succeed(home, "backup n1 kept");
+}
+
+#[test]
+fn a_claim_in_the_parent_does_not_affect_a_log_that_it_does_not_list() {
+    let home = drills::set_up(&[("n1", logs::healthy())]);
+    let home = home.path();
+    succeed(home, "backup n1 kept");
+    interrupt_move(home, 0);
+    succeed(home, "restore kept new/log");
+    Log::open(home.join("new/log"), logs::options()).expect("open the log");
+    assert_eq!(code(&tool(home, "restore kept new")), 6);
+    succeed(home, "verify new/log");
+}
+
+#[test]
+fn nothing_is_written_into_unfinished_output_or_imported_from_it() {
+    let home = drills::set_up(&[("n1", logs::healthy())]);
+    let home = home.path();
+    succeed(home, "backup n1 whole");
+    succeed(home, "snapshot export n1 -o snapshot");
+    succeed(home, "export n1 -o rows.partial");
+    fs::write(home.join("rows.partial.lock"), "").expect("write the claim");
+    interrupt_backup(home);
+    let before = tree(home);
+    for command in [
+        "export n1 -o kept.partial/rows",
+        "restore whole kept.partial/new",
+        "snapshot import kept.partial/log snapshot",
+        "import rows rows.partial",
+    ] {
+        let output = tool(home, command);
+        assert!(text(&output.stderr).contains("interrupted"), "{command}: {output:?}");
+        assert!(tree(home) == before, "{command}");
+    }
+}

@@ -121,7 +121,8 @@ fn moved_files(claim: &File, dir: &Path) -> io::Result<Option<Vec<PathBuf>>> {
     }
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
-        if list.lines().any(|listed| name == listed) {
+        let is_used = dir.join(&name).join("LOCK").exists();
+        if !is_used && list.lines().any(|listed| name == listed) {
             moved.push(dir.join(name));
         } else if ![STAGING_DIR, STAGING_LOCK, LOST_AND_FOUND].iter().any(|own| name == *own) {
             return Ok(None);

@@ -14,6 +14,7 @@ use std::{
 
 use hardlog::{
     Batch, EntryId, HardState, Log, MasterKey, Options, SnapshotMark,
+    backup::location::{UNFINISHED, is_unfinished},
     error::Error,
     fs::{Dir, Fs, disk::DiskFs},
     inspect::{self, Code, LiveEntries, LiveItem, Summary, VerifyOptions},
@@ -36,7 +37,7 @@ use crate::{
     },
     input::{
         keys::{self, NewLogMode},
-        log_path::log_dir,
+        log_path::{finished_path, log_dir},
         lone_snapshot,
         options::{GroupSelector, number as parse},
     },
@@ -71,7 +72,7 @@ pub(super) struct ImportArgs {
     /// A log directory that no process has open, or a directory to create.
     dir: PathBuf,
     /// The output of `snapshot export`, or `-` for standard input.
-    #[arg(default_value = "-", value_name = "FILE")]
+    #[arg(default_value = "-", value_name = "FILE", value_parser = finished_path())]
     input: PathBuf,
     #[command(flatten)]
     mode: NewLogMode,
@@ -166,6 +167,8 @@ pub(super) fn import(args: &ImportArgs, keys: &[MasterKey], out: &mut Out) -> Co
     let is_new = staging::is_vacant(&args.dir);
     let options = if is_new {
         args.mode.options(keys)?
+    } else if is_unfinished(&args.dir) {
+        return Err(Failure::Usage(format!("cannot use {}: {UNFINISHED}", args.dir.display())));
     } else if args.mode.is_given() {
         return Err(Failure::Usage(format!(
             "cannot change the mode of {}: --mode and --compress apply only to a new log",
