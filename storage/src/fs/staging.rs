@@ -17,8 +17,8 @@ pub const STAGING_LOCK: &str = ".partial.lock";
 pub const UNFINISHED: &str =
     "it is the output of a command that is running or was interrupted; repeat that command";
 
-/// The longest list of names that is read from a [`STAGING_LOCK`], in bytes. Only a backup has a
-/// log in a subdirectory, and its list has two names.
+/// How many bytes of the list in a [`STAGING_LOCK`] are read. It starts with the few directories,
+/// and only those can hold a log.
 const LIST_LEN_MAX: u64 = 4096;
 
 /// What a [`STAGING_LOCK`] outside a path says about it.
@@ -34,7 +34,7 @@ pub enum StagingRole {
 /// Returns the role of `path`, which may be missing. It does not depend on how the path is written.
 pub(super) fn role(path: &Path) -> Option<StagingRole> {
     let real = resolved(path)?;
-    if real.ancestors().any(is_staged) || is_listed(&real).unwrap_or(false) {
+    if real.ancestors().any(|part| is_staged(part) || is_listed(part).unwrap_or(false)) {
         return Some(StagingRole::Output);
     }
     let mut lock = real.into_os_string();

@@ -119,6 +119,14 @@ fn has_other_files(dir: &Path) -> bool {
     names.any(|name| [STAGING_DIR, STAGING_LOCK, LOST_AND_FOUND].iter().all(|own| name != *own))
 }
 
+/// Removes what a killed command has left beside `destination`, if that has appeared since.
+pub(crate) fn clean_up_beside(destination: &Path) {
+    if let Ok(real) = fs::canonicalize(destination) {
+        // Ignore errors: that output is not in the way, and its parent need not be writable.
+        drop(claim::clean_up(&partial(&real)));
+    }
+}
+
 /// A directory under construction. It is removed if dropped before [`StagedDir::commit`].
 #[derive(Debug)]
 pub(crate) struct StagedDir {
@@ -139,15 +147,19 @@ impl StagedDir {
             Err(e) if e.kind() == io::ErrorKind::NotFound => false,
             Err(e) => return Err(Failure::Io(format!("list {}: {e}", destination.display()))),
         };
-        if in_place && let Ok(real) = fs::canonicalize(destination) {
-            // The destination may have appeared since a command was killed. Ignore errors: that
-            // output is not in the way, and its parent need not be writable.
-            drop(claim::clean_up(&partial(&real)));
-        }
+        clean_up_beside(destination);
         let partial = if in_place { destination.join(STAGING_DIR) } else { partial(destination) };
         claim::clean_up(&partial)?;
         if has_other_files(destination) {
-            let text = format!("{} is not empty; refusing to overwrite it", destination.display());
+            let mut text =
+                format!("{} is not empty; refusing to overwrite it", destination.display());
+            if destination.join(STAGING_LOCK).exists() {
+                text.push_str(&format!(
+                    "; it has other files beside those of an interrupted command; move them away, \
+                     or, if that command's files are gone or in use, delete {}*",
+                    partial.display()
+                ));
+            }
             return Err(Failure::Refused(text));
         }
         let claim = Claim::take(&partial, Failure::Refused)?;

@@ -80,6 +80,11 @@ fn a_killed_import_can_be_repeated_but_a_running_one_is_left_alone() {
             }
             let import = format!("{kind}import new rows");
             let mut child = start(home, &format!("{kind}import"), &export, staging);
+            #[cfg(unix)]
+            {
+                let claim = fs::metadata(home.join(format!("{staging}.lock"))).expect("stat it");
+                assert_eq!(std::os::unix::fs::MetadataExt::mode(&claim) & 0o777, 0o644);
+            }
             let second = tool(home, &import);
             assert!(code(&second) == 6 && text(&second.stderr).contains(staging), "{second:?}");
             child.kill().and_then(|()| child.wait()).expect("kill the process");
@@ -206,6 +211,11 @@ fn a_repeat_removes_the_claim_of_output_that_is_already_in_place() {
         assert_eq!(code(&tool(home, command)), 6);
         assert!(tree(home) == before);
     }
+    succeed(home, "snapshot export n1 -o snapshot");
+    succeed(home, "snapshot import new snapshot");
+    fs::write(home.join("new.partial.lock"), "").expect("write the claim");
+    succeed(home, "snapshot import new snapshot");
+    assert!(!home.join("new.partial.lock").exists());
 }
 
 #[test]
@@ -215,6 +225,7 @@ fn the_log_of_a_backup_that_is_killed_while_it_moves_files_is_not_used() {
     succeed(home, "backup n1 kept");
     fs::write(home.join("kept/.partial.lock"), "manifest.json\nlog\n").expect("write the claim");
     assert_no_service_starts(&home.join("kept/log"));
+    assert_no_service_starts(&home.join("kept/log/below"));
     for (from, command) in [("kept/log", "verify ."), (".", "recover kept/log --output kept")] {
         let output = tool(&home.join(from), command);
         assert!(text(&output.stderr).contains("interrupted"), "{output:?}");
@@ -223,7 +234,8 @@ fn the_log_of_a_backup_that_is_killed_while_it_moves_files_is_not_used() {
     // An earlier release does not know claims.
     fs::write(home.join("kept/log/LOCK"), "").expect("write the file");
     let before = tree(home);
-    assert_eq!(code(&tool(home, "backup n1 kept")), 6);
+    let output = tool(home, "backup n1 kept");
+    assert!(code(&output) == 6 && text(&output.stderr).contains(".partial*"), "{output:?}");
     assert!(tree(home) == before);
 
     fs::remove_file(home.join("kept/log/LOCK")).expect("remove the file");

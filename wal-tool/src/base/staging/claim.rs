@@ -55,6 +55,10 @@ impl Claim {
             )),
             _ => Failure::Io(format!("create {}: {e}", path.display())),
         })?;
+        // The service must be able to read the list, whatever the operator's umask. Some file
+        // systems have no permissions.
+        #[cfg(unix)]
+        drop(file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o644)));
         // If the file system has no locks, nothing is ever cleaned up, which is safe.
         if lock(&file, &path).is_ok_and(|is_ours| !is_ours) {
             return Err(exists(&path));
@@ -99,7 +103,9 @@ pub(super) fn clean_up(partial: &Path) -> Result<(), Failure> {
         return Ok(());
     }
     let failed = |e| Failure::Io(format!("remove the leftover {}: {e}", partial.display()));
-    let file = File::options().read(true).write(true).open(&path).map_err(failed)?;
+    // A lock on NFS needs write access, but the claim may be another user's.
+    let file = File::options().read(true).write(true).open(&path);
+    let file = file.or_else(|_| File::open(&path)).map_err(failed)?;
     if !lock(&file, &path).unwrap_or(false) {
         return Ok(());
     }

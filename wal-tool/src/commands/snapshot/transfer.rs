@@ -175,6 +175,7 @@ pub(super) fn import(args: &ImportArgs, keys: &[MasterKey], out: &mut Out) -> Co
             args.dir.display()
         )));
     } else {
+        staging::clean_up_beside(&args.dir);
         keys::unlock(&DiskFs::new(&args.dir), keys)?
     };
     let mut lines = Lines::open(&args.input)?;
