@@ -27,6 +27,7 @@ use crate::{
             state_bytes_of,
             write::{GroupOps, encode_groups},
         },
+        hard_state::GroupHardState,
         packed::is_packed,
         slots::Slots,
         state::LogState,
@@ -422,6 +423,22 @@ impl Version {
     /// write by the group, so `seq` is unchanged.
     pub(crate) fn record_rewrite(&mut self, run: &AppendedRun, offset: u64) {
         self.index.record_rewrite(self.state.first..self.state.next, run, offset);
+    }
+
+    /// Replaces the term, the vote and the promise slots with the values that `newest` has.
+    ///
+    /// # Errors
+    /// If no batch could have written one of those slots. The version is then unchanged.
+    pub(crate) fn restore_hard_state(&mut self, newest: &GroupHardState) -> Result<()> {
+        let changed =
+            newest.slots.iter().filter(|(key, slot)| self.state.slots.get(key) != Some(slot));
+        let changes: Vec<Change> =
+            changed.map(|(&key, slot)| Change::Meta(key, slot.clone())).collect();
+        if !changes.is_empty() {
+            plan(self, &changes)?;
+        }
+        newest.copy_to(&mut self.state);
+        Ok(())
     }
 
     /// Applies the changes of the batch at `offset` of the active segment.

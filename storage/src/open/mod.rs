@@ -423,7 +423,7 @@ fn write_offsets(
 /// Applies the newest hard states, and records what the end of the newest segment may have lost.
 fn apply_ending(newest: &mut ReplayState, outline: &SegmentOutline, codec: &Codec) -> Result<()> {
     let SegmentOutline { ending, hard_states, .. } = outline;
-    newest.apply_hard_states(hard_states);
+    newest.apply_hard_states(hard_states, ending.valid_end)?;
     let log_id = newest.segment.header.log_id;
     for (&number, group) in &mut newest.groups {
         let Version { state, seq, .. } = &mut group.version;

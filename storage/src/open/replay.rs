@@ -181,8 +181,16 @@ impl ReplayState {
     }
 
     /// Takes the set of groups and their hard state from the newest valid batch headers, including
-    /// those past the end of valid data.
-    pub(crate) fn apply_hard_states(&mut self, latest: &LatestHardStates) {
+    /// those past `valid_end`, the end of valid data.
+    ///
+    /// # Errors
+    /// `Corrupt` if a promise slot contradicts the group's other slots, which no writer and no disk
+    /// fault can cause.
+    pub(crate) fn apply_hard_states(
+        &mut self,
+        latest: &LatestHardStates,
+        valid_end: u64,
+    ) -> Result<()> {
         let exists = |number: &GroupNumber| *number == 0 || latest.others.contains_key(number);
         self.groups.retain(|number, _| exists(number));
         self.corrupt_groups.retain(|number, _| exists(number));
@@ -190,9 +198,14 @@ impl ReplayState {
             self.create(number, *created);
         }
         for (number, group) in &mut self.groups {
-            let state = &mut group.version.state;
-            latest.others.get(number).map_or(&latest.group0, |it| &it.hard_state).copy_to(state);
+            let newest = latest.others.get(number).map_or(&latest.group0, |it| &it.hard_state);
+            if let Err(e) = group.version.restore_hard_state(newest) {
+                tracing::error!(error = %e, number, "replay failed: hard state is inconsistent with the log");
+                let path = &self.segment.path;
+                return Err(Error::corrupt(path, valid_end, Reason::Meaning, Evidence::Chain));
+            }
         }
+        Ok(())
     }
 
     /// Drops the references to the segments before `oldest`, whose entries a later batch removes.

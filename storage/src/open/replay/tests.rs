@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, ops::ControlFlow};
 
+use bytes::Bytes;
 use proptest::prelude::*;
 
 use hardlog_effort::payloads::Payloads;
@@ -9,7 +10,7 @@ use hardlog_effort::payloads::Payloads;
 use crate::{
     Options,
     batch::{
-        GroupSections, Op, Section,
+        Class, GroupSections, META_SLOTS_MAX, Op, Section, Slot,
         groups::{
             GroupNumber, NewGroup, SharedState, attribution::GapAttribution, rows::StateRow,
             seq_distance, summary::MarkerSummary, write::GroupOps,
@@ -17,7 +18,7 @@ use crate::{
         state::LogState,
     },
     entry::Entry,
-    error::Result,
+    error::{Error, Reason, Result},
     fs::{Dir, Fs, sim::SimFs},
     group::Version,
     hard_state::HardState,
@@ -26,7 +27,10 @@ use crate::{
     segment::{
         file::SegmentFile,
         header::{BATCHES_OFFSET, Predecessor},
-        scan::{Scan, ScanStep, test_segment::TestSegment},
+        scan::{
+            Scan, ScanStep,
+            test_segment::{TestSegment, with_groups},
+        },
         verdict::Verdict,
         walk::WalkChecks,
     },
@@ -420,4 +424,37 @@ fn a_corrupt_state_page_corrupts_only_the_groups_listed_in_it() {
         keys.iter().zip(&affected).all(|(key, number)| key + 1 == u64::from(*number)),
         "{keys:?}"
     );
+}
+
+/// Recovers a log that has written the ordered slots `0..ordered_count`, and then a marker with the
+/// promise slot `promised`. Returns the number of its slots.
+fn slot_count_after_marker(ordered_count: u64, promised: u64) -> Result<usize> {
+    let mut segment = TestSegment::fresh();
+    let value = || Bytes::from_static(b"value").into();
+    for key in 0..ordered_count {
+        segment.batch(&[Op::Meta { key, class: Class::Ordered, value: value() }]);
+    }
+    segment.state.set_slot(promised, Slot { class: Class::Promise, value: value() });
+    segment.marker();
+    let fs = SimFs::new(1);
+    fs.make_dirs().expect("makes them");
+    fs.write_file(Dir::Root, &segment_name(segment.header.id), &segment.file());
+    let fs: std::sync::Arc<dyn Fs> = std::sync::Arc::new(fs);
+    Ok(diagnose(&fs, &Options::new())?.newest.group0().slots.len())
+}
+
+#[test]
+fn a_marker_may_not_change_the_class_of_a_slot_or_add_one_too_many() {
+    let test = || {
+        let max = META_SLOTS_MAX as u64;
+        assert_eq!(slot_count_after_marker(max - 1, max).expect("opens"), META_SLOTS_MAX);
+        for (ordered_count, promised) in [(1, 0), (max, max)] {
+            let result = slot_count_after_marker(ordered_count, promised);
+            let is_refused =
+                matches!(&result, Err(Error::Corrupt(it)) if it.reason == Reason::Meaning);
+            assert!(is_refused, "slot {promised} after {ordered_count} slots: {result:?}");
+        }
+    };
+    test();
+    with_groups(&[test]);
 }
