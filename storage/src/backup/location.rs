@@ -10,11 +10,13 @@
 
 use std::path::{Path, PathBuf};
 
-pub use crate::fs::staging::UNFINISHED;
 use crate::{
-    fs::{Dir, DiskFs, Fs, StagingRole},
+    fs::{Dir, DiskFs, Fs, StagingRole, staging},
     layout::{Classified, STAGING_LOCK, classify},
 };
+
+/// Why a path for which [`is_unfinished`] holds cannot be used, and the next step.
+pub const UNFINISHED: &str = staging::UNFINISHED;
 
 /// The file name of the manifest.
 pub const MANIFEST: &str = "manifest.json";

@@ -14,7 +14,7 @@ pub const STAGING_DIR: &str = ".partial";
 pub const STAGING_LOCK: &str = ".partial.lock";
 
 /// Why unfinished output cannot be used, and the next step.
-pub const UNFINISHED: &str =
+pub(crate) const UNFINISHED: &str =
     "it is the output of a command that is running or was interrupted; repeat that command";
 
 /// How many bytes of the list in a [`STAGING_LOCK`] are read. It starts with the few directories,
