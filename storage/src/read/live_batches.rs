@@ -24,8 +24,10 @@ pub(crate) const BATCH_GROUPS_MAX: usize = 256;
 /// A window takes about this much memory, or a quarter of its segment if that is more. The longer it
 /// is, the more entries of each group it can join.
 const WINDOW_MEMORY: u64 = 16 << 20;
-/// About the memory of an entry beside its payload, and of a run beside its entries.
-const ENTRY_MEMORY: u64 = 128;
+/// About the memory of an entry beside its payload. That includes the spare capacity of its list, and
+/// the copy that [`Window::by_group`] makes.
+const ENTRY_MEMORY: u64 = 256;
+/// About the memory of a run beside its entries.
 const RUN_MEMORY: u64 = 384;
 /// Batches are sized for at most this compression ratio, because some entries may not shrink at all.
 const RATIO_MAX: u64 = 4;
@@ -76,7 +78,8 @@ impl WindowScan {
             })?;
             found.end_batch();
             if let Some(within) = rest? {
-                *self = Self { scan: before, within };
+                self.scan.rewind(before);
+                self.within = within;
             } else if end.is_none() {
                 break;
             }

@@ -46,6 +46,14 @@ impl RunScan {
         }
     }
 
+    /// Moves back to the position of `earlier`. A batch that is still buffered is not read again.
+    pub(super) fn rewind(&mut self, earlier: Self) {
+        match (self, earlier) {
+            (Self::At(position), Self::At(earlier)) => position.rewind(&earlier),
+            (scan, earlier) => *scan = earlier,
+        }
+    }
+
     /// Passes the runs and the payloads of the next batch to `visit`. Returns the end of that batch,
     /// or `None` once there is no further batch with a readable, valid header.
     ///

@@ -233,6 +233,12 @@ impl SuspendedScan {
         Self { offset: self.offset, seq: self.seq, ..Self::default() }
     }
 
+    /// Moves back to the position of `earlier`, and keeps the buffer.
+    pub(crate) const fn rewind(&mut self, earlier: &Self) {
+        self.offset = earlier.offset;
+        self.seq = earlier.seq;
+    }
+
     /// Continues the scan for the duration of `read`.
     pub(crate) fn resume<T>(
         &mut self,

@@ -201,7 +201,7 @@ fn a_window_ends_between_the_blocks_of_a_batch_that_exceeds_its_memory() {
     let segment = seal(&groups);
     let mut scan = WindowScan::default();
     let mut found = BTreeMap::<_, Vec<_>>::new();
-    for is_empty in [false, false, false, true] {
+    for is_empty in [false, false, false, false, false, true] {
         let window = scan.next_window(&segment, &groups.engine.wal().logs(), 1, || true).unwrap();
         assert!(window.memory < WINDOW_MEMORY + (100 << 10), "{} bytes", window.memory);
         assert_eq!(window.batches.is_empty(), is_empty);
