@@ -39,7 +39,7 @@ const CHUNK: u64 = 4 << 20;
 /// `Refused` if logs were skipped because they record a loss or hold several groups; `to`
 /// then contains the others, if there are any. After any other error, `to` is not created.
 pub fn join_logs(from: &Path, to: &Path) -> Result<Vec<Group>> {
-    join_logs_with(from, to, &ImportOptions::default())
+    join_logs_with(from, to, &ImportOptions::new(None))
 }
 
 /// As [`join_logs`], with the options for compression and encryption. The others are ignored.

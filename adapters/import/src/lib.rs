@@ -59,7 +59,7 @@ pub struct Plan {
 }
 
 /// Optional settings in addition to a [`Plan`].
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ImportOptions {
     /// raft-engine's second directory (`spill-dir` in its configuration), if the node has one.
@@ -84,6 +84,23 @@ pub struct ImportOptions {
 }
 
 impl ImportOptions {
+    /// The default settings for a node with this `spill-dir`, or for one without. The caller must know
+    /// that, because the newest files may be there, and nothing in the main directory shows it.
+    #[must_use]
+    pub const fn new(spill_dir: Option<PathBuf>) -> Self {
+        Self {
+            spill_dir,
+            target_file_size: None,
+            purge_threshold: None,
+            committed: Vec::new(),
+            together: false,
+            key: None,
+            compression: false,
+            source_keys: Vec::new(),
+            plaintext: false,
+        }
+    }
+
     /// The options for creating and reopening the new logs.
     fn target(&self) -> Options {
         Options::new().compression(self.compression).keys(self.key.clone())
@@ -269,12 +286,12 @@ fn lines(refused: &[Refusal]) -> String {
 /// Result of an import.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// [`import_with`], without options.
+/// [`import_with`], with [`ImportOptions::new`].
 ///
 /// # Errors
 /// As [`import_with`].
-pub fn import(plan: &Plan) -> Result<Vec<Group>> {
-    import_with(plan, &ImportOptions::default())
+pub fn import(plan: &Plan, spill_dir: Option<PathBuf>) -> Result<Vec<Group>> {
+    import_with(plan, &ImportOptions::new(spill_dir))
 }
 
 /// Copies all groups and verifies them, without writing to the source. Groups with neither entries

@@ -22,12 +22,15 @@ use tracing_subscriber::{
 };
 
 const USAGE: &str = "\
-usage: hardlog-import FROM TO [options]
+usage: hardlog-import FROM TO SPILL [options]
        hardlog-import --logs FROM TO [options]
-       hardlog-import --regions FROM TO [options]
-       hardlog-import --in-place DIR [options]
-       hardlog-import --check DIR... [options]
-       hardlog-import --revert DIR [options]
+       hardlog-import --regions FROM TO SPILL [options]
+       hardlog-import --in-place DIR SPILL [options]
+       hardlog-import --check (DIR SPILL)... [options]
+       hardlog-import --revert DIR [SPILL] [options]
+
+SPILL is `--spill-dir DIR` if the node's configuration has a spill-dir, and otherwise
+`--no-spill-dir`. The newest data may be there, and nothing in the main directory shows that.
 
 Copies each group of the raft-engine directory FROM into a separate log, TO/GROUP, and verifies
 it. TO must be missing or empty. Stop the node that owns FROM first; FROM is only read.
@@ -37,18 +40,16 @@ becomes one directory for all groups, as with --together.
 
 With --regions, TO becomes a directory for hardlog-raft-engine, with every key-value and with
 entries of any type. --in-place does the same within DIR, and moves raft-engine's files to
-DIR/raft-engine-original; repeat it if it is interrupted. Both accept only --spill-dir, the two
+DIR/raft-engine-original; repeat it if it is interrupted. Their only options are the two
 sizes, --key-file and --compression, which is implied without a key.
 
 --check changes nothing, and says whether each DIR will convert and how much space they need
-together. It has the options of --in-place; put each --spill-dir after its DIR.
+together. It has the options of --in-place.
 
 --revert turns DIR back into raft-engine's format, with its current data; repeat it if it is
-interrupted. It accepts --spill-dir and the two sizes. An encrypted log needs --key-file and
---plaintext.
+interrupted. It accepts the two sizes. An encrypted log needs --key-file and --plaintext.
 
   --together          write one directory TO for all groups, with the group numbers as keys
-  --spill-dir DIR     raft-engine's second directory, if the node has one
   --target-file-size SIZE, --purge-threshold SIZE
                       the node's settings (default: 128MB and 10GB), for the size of the new files
   --local-state KEY   key of TiKV's RaftLocalState of each group (default: R)
@@ -80,6 +81,15 @@ fn main() -> ExitCode {
         let _ = io::stderr().write_all(USAGE.as_bytes());
         return ExitCode::from(2);
     };
+    if let Some(dir) = command.dir_without_statement() {
+        let _ = writeln!(
+            io::stderr(),
+            "cannot read {dir}: its newest data may be in a spill-dir, and nothing there shows that; \
+             look up `spill-dir` in the node's configuration, and add `--spill-dir DIR` or \
+             `--no-spill-dir` after {dir}"
+        );
+        return ExitCode::from(2);
+    }
     if let Err(error) = command.read_keys() {
         return fail(&error);
     }
@@ -143,7 +153,7 @@ fn check_all(dirs: &[Operand], mut options: ImportOptions) -> io::Result<ExitCod
     let mut will_convert = true;
     let mut volumes = BTreeMap::<_, Vec<(&str, Forecast)>>::new();
     for Operand { dir, spill_dir } in dirs {
-        options.spill_dir.clone_from(spill_dir);
+        options.spill_dir = spill_dir.clone().flatten();
         match check(dir.as_ref(), &options) {
             Ok(None) => writeln!(out, "{dir}: already converted")?,
             Ok(Some(forecast)) => {
@@ -216,8 +226,8 @@ impl Form {
 /// A directory on the command line.
 struct Operand {
     dir: String,
-    /// For `--check`: the `--spill-dir` that follows it.
-    spill_dir: Option<PathBuf>,
+    /// The statement about its `spill-dir`, if there is one.
+    spill_dir: Option<Option<PathBuf>>,
 }
 
 /// The parsed command line.
@@ -231,6 +241,17 @@ struct Command {
 }
 
 impl Command {
+    /// A directory of raft-engine for which the operator has not said whether it has a `spill-dir`.
+    fn dir_without_statement(&self) -> Option<&str> {
+        let sources = match self.form {
+            Form::Check => &self.dirs[..],
+            Form::Groups | Form::Regions | Form::InPlace => &self.dirs[..1],
+            // These read logs, which are complete without one.
+            Form::Logs | Form::Revert => &[],
+        };
+        sources.iter().find(|source| source.spill_dir.is_none()).map(|source| &*source.dir)
+    }
+
     /// Reads the key files into `options`.
     fn read_keys(&mut self) -> hardlog::Result<()> {
         self.options.key = self.key_file.as_ref().map(MasterKey::from_file).transpose()?;
@@ -254,18 +275,23 @@ fn parse(args: impl Iterator<Item = String>) -> Option<Command> {
         members_key: None,
         voters: Vec::new(),
     };
-    let mut options = ImportOptions::default();
+    let mut options = ImportOptions::new(None);
     let mut dirs = Vec::<Operand>::new();
+    let mut spill_dir = None;
     while let Some(arg) = args.next() {
         match arg.as_str() {
             "--key-file" if key_file.is_none() => key_file = Some(args.next()?),
             "--compression" => options.compression = true,
             "--source-key-file" if reads_logs => source_key_files.push(args.next()?),
             "--plaintext" if reads_logs => options.plaintext = true,
-            "--spill-dir" if form == Form::Check => {
-                dirs.last_mut()?.spill_dir = Some(args.next()?.into())
+            "--spill-dir" | "--no-spill-dir" if !logs => {
+                let slot = match form {
+                    Form::Check => &mut dirs.last_mut()?.spill_dir,
+                    _ => &mut spill_dir,
+                };
+                let stated = spill_statement(&arg, &mut args)?;
+                slot.replace(stated).is_none().then_some(())?;
             }
-            "--spill-dir" if !logs => options.spill_dir = Some(args.next()?.into()),
             "--target-file-size" if !logs => options.target_file_size = Some(size(&args.next()?)?),
             "--purge-threshold" if !logs => options.purge_threshold = Some(size(&args.next()?)?),
             _ if form != Form::Groups && arg.starts_with("--") => return None,
@@ -296,7 +322,19 @@ fn parse(args: impl Iterator<Item = String>) -> Option<Command> {
         }
         _ => return None,
     }
+    if let Some(stated) = spill_dir {
+        options.spill_dir.clone_from(&stated);
+        dirs[0].spill_dir = Some(stated);
+    }
     Some(Command { form, plan, options, dirs, key_file, source_key_files })
+}
+
+/// Parses `--no-spill-dir`, or `--spill-dir` and its value. An empty one may be an unset variable.
+fn spill_statement(flag: &str, args: &mut impl Iterator<Item = String>) -> Option<Option<PathBuf>> {
+    match flag {
+        "--no-spill-dir" => Some(None),
+        _ => args.next().filter(|dir| !dir.is_empty()).map(|dir| Some(dir.into())),
+    }
 }
 
 /// Parses a positive size in the notation of raft-engine's configuration.

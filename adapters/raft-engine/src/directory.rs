@@ -219,7 +219,7 @@ impl Directories {
             "cannot open {dir}: it holds raft-engine's files, such as {}; run `hardlog-import \
              --in-place {dir}{}`, or enable the Cargo feature `convert` of hardlog-raft-engine",
             file.display(),
-            spill.unwrap_or_default()
+            spill.as_deref().unwrap_or(" --no-spill-dir")
         ))
     }
 

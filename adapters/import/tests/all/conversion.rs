@@ -224,12 +224,16 @@ fn the_program_copies_entries_of_any_type_and_every_key() {
         (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
     };
     let copied = (0, "2 regions, 4 entries and 1 keys copied and verified\n".to_owned());
-    assert_eq!(run("--regions from to --key-file key"), copied);
+    assert_eq!(run("--regions from to --key-file key --no-spill-dir"), copied);
     assert_eq!(run("--in-place from --spill-dir mistyped").0, 1);
-    assert_eq!(run("--in-place from --key-file key"), copied);
-    assert_eq!(run("--in-place from"), (0, "the directory is already converted\n".to_owned()));
+    assert_eq!(run("--in-place from --key-file key --no-spill-dir"), copied);
+    assert_eq!(
+        run("--in-place from --no-spill-dir"),
+        (0, "the directory is already converted\n".to_owned())
+    );
     let wrong = ["--in-place missing", "--in-place from to", "--regions from new --together"];
-    assert_eq!(wrong.map(|args| run(args).0), [1, 2, 2]);
+    let wrong = wrong.map(|args| format!("{args} --no-spill-dir"));
+    assert_eq!(wrong.map(|args| run(&args).0), [1, 2, 2]);
     for dir in ["from", "to"].map(|name| home.join(name)) {
         assert!(raft_engine::Engine::open(crate::fixtures::config(&dir)).is_err());
         assert!(dir.join("hardlog.raftlog").is_file());
@@ -271,7 +275,8 @@ fn a_conversion_reads_at_most_five_times_its_source() {
     drop(engine);
     let len: usize = files(home.path()).values().map(Vec::len).sum();
     // The counters of the shell include those of its finished children.
-    let script = r#""$0" --in-place . >&2 && read -r _ len </proc/$$/io && echo "$len""#;
+    let script =
+        r#""$0" --in-place . --no-spill-dir >&2 && read -r _ len </proc/$$/io && echo "$len""#;
     let args = ["-c", script, env!("CARGO_BIN_EXE_hardlog-import")];
     let output = Command::new("sh").args(args).current_dir(home.path()).output().unwrap();
     let read_len: usize = String::from_utf8(output.stdout).unwrap().trim().parse().unwrap();

@@ -252,7 +252,7 @@ impl<'a> Pair<'a> {
         drop((self.theirs, self.ours));
         fs::remove_dir_all(&their_dir).unwrap();
         copy_tree(&our_dir, &their_dir);
-        hardlog_import::revert(&their_dir, &Default::default()).unwrap();
+        hardlog_import::revert(&their_dir, &hardlog_import::ImportOptions::new(None)).unwrap();
         self.theirs = theirs::Subject::open(&config(&self.settings, &their_dir)).unwrap();
         self.ours = ours::Subject::open(&config(&self.settings, &our_dir)).unwrap();
         assert!(self.theirs.contents() == before, "after the revert");

@@ -48,11 +48,14 @@ fn a_raft_engine_directory_is_imported_in_the_requested_mode() {
         ("b", "--key-file 1.key", "b/7", keyed(1), Mode::Encrypted),
         ("c", "--key-file 2.key --compression --together", "c", keyed(2), Mode::Encrypted),
     ] {
-        assert_eq!(run(&dir, &format!("engine {to} --voters 1 {flags}")), (0, String::new()));
+        assert_eq!(
+            run(&dir, &format!("engine {to} --voters 1 --no-spill-dir {flags}")),
+            (0, String::new())
+        );
         assert_eq!(has_canary(&dir.path().join(to)), mode != Mode::Encrypted);
         assert_eq!(Groups::open(dir.path().join(log), options).unwrap().0.mode(), mode);
     }
-    assert_eq!(run(&dir, "engine d --plaintext").0, 2);
+    assert_eq!(run(&dir, "engine d --no-spill-dir --plaintext").0, 2);
     assert_eq!(run(&dir, "--logs a d --voters 1").0, 2);
 }
 

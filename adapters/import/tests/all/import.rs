@@ -46,7 +46,7 @@ fn every_group_is_imported_as_a_log_that_raft_rs_can_start_from() {
     let dir = tempfile::tempdir().unwrap();
     let (from, to) = (dir.path().join("engine"), dir.path().join("logs"));
     let expected = written(&from);
-    let mut options = ImportOptions::default();
+    let mut options = ImportOptions::new(None);
     options.committed = vec![Committed { group: Some(11), index: 5, term: 5 }];
     let groups = import_with(&plan(&from, &to), &options).unwrap();
     let found: Vec<_> = groups.iter().map(|g| (g.id, g.first, g.last)).collect();
@@ -78,7 +78,7 @@ fn a_member_that_joins_an_imported_group_gets_no_entries_without_a_snapshot() {
     append(&engine, 1, &(1..=10).map(|i| entry(i, 1, 10)).collect::<Vec<_>>());
     put(&engine, 1, b"R", local_state(&hard_state(1, 1, 10), 10));
     drop(engine);
-    import(&plan(&from, &to)).unwrap();
+    import(&plan(&from, &to), None).unwrap();
     let mut storage = LogStorage::new(Log::open(to.join("1"), Options::new()).unwrap().0).unwrap();
     let for_peer = || GetEntriesContext::empty(true);
     assert_eq!(storage.entries(1, 11, None, for_peer()).unwrap().len(), 10);
@@ -97,7 +97,7 @@ fn the_membership_of_the_state_machine_replaces_wrong_voters() {
     let members = ConfState::from((vec![1, 2, 3, 4, 5], vec![]));
     for changed_at in [9, 20] {
         let to = dir.path().join(changed_at.to_string());
-        import(&plan(&from, &to)).unwrap();
+        import(&plan(&from, &to), None).unwrap();
         let log = Log::open(to.join("1"), Options::new()).unwrap().0;
         let mut storage = LogStorage::new(log).unwrap();
         storage.save_conf_state(changed_at, &members).unwrap();
@@ -119,7 +119,7 @@ fn the_logs_get_the_owner_of_the_target() {
         // Only root can give a directory away.
         let _ = chown(&to, Some(61_234), Some(61_234));
         let owner = to.metadata().unwrap().uid();
-        let mut options = ImportOptions::default();
+        let mut options = ImportOptions::new(None);
         options.committed = vec![Committed { group: Some(11), index: 5, term: 5 }];
         options.together = together;
         import_with(&plan(&from, &to), &options).unwrap();
@@ -134,7 +134,7 @@ fn all_groups_go_into_one_directory() {
     let dir = tempfile::tempdir().unwrap();
     let (from, to) = (dir.path().join("engine"), dir.path().join("store"));
     let expected = written(&from);
-    let mut options = ImportOptions::default();
+    let mut options = ImportOptions::new(None);
     options.committed = vec![Committed { group: Some(11), index: 5, term: 5 }];
     options.together = true;
     let imported = import_with(&plan(&from, &to), &options).unwrap();
@@ -158,15 +158,15 @@ fn all_groups_go_into_one_directory() {
 fn a_non_empty_target_and_an_invalid_source_are_refused() {
     let dir = tempfile::tempdir().unwrap();
     let (from, to) = (dir.path().join("engine"), dir.path().join("logs"));
-    assert!(matches!(import(&plan(&from, &to)), Err(Error::Io { .. })));
+    assert!(matches!(import(&plan(&from, &to), None), Err(Error::Io { .. })));
     fs::create_dir(&from).unwrap();
-    assert!(matches!(import(&plan(&from, &to)), Err(Error::NoSource(_))));
+    assert!(matches!(import(&plan(&from, &to), None), Err(Error::NoSource(_))));
     assert_eq!(fs::read_dir(&from).unwrap().count(), 0, "the import wrote to the source");
     append(&open(&from), 1, &[entry(1, 1, 1)]);
     for dir in [to.clone(), dir.path().join("logs.partial")] {
         fs::create_dir(&dir).unwrap();
         fs::write(dir.join("mine"), "mine").unwrap();
-        assert!(matches!(import(&plan(&from, &to)), Err(Error::NotEmpty(_))));
+        assert!(matches!(import(&plan(&from, &to), None), Err(Error::NotEmpty(_))));
         assert!(dir.join("mine").exists());
         fs::remove_dir_all(&dir).unwrap();
     }
@@ -182,7 +182,7 @@ fn an_inconsistent_group_fails_the_import() {
         put(&engine, 1, b"R", local_state(&hard_state(2, 1, 4), 5));
         write(&engine);
         drop(engine);
-        let error = import(&plan(&from, &to)).unwrap_err();
+        let error = import(&plan(&from, &to), None).unwrap_err();
         assert!(!to.exists(), "{error}");
         error.to_string()
     };
@@ -229,11 +229,11 @@ fn a_group_whose_last_committed_entry_was_compacted_needs_its_term() {
         }
         other => panic!("{other:?}"),
     };
-    assert_eq!(refused(import(&plan(&from, &to))), (vec![1011, 1012, 1014], vec![1013]));
+    assert_eq!(refused(import(&plan(&from, &to), None)), (vec![1011, 1012, 1014], vec![1013]));
     assert_eq!(fs::read_dir(&to).unwrap().count(), 1, "only one group is imported");
 
     fs::remove_dir_all(&to).unwrap();
-    let mut options = ImportOptions::default();
+    let mut options = ImportOptions::new(None);
     options.committed = vec![
         Committed { group: Some(1011), index: 5, term: 4 },
         Committed { group: None, index: 5, term: 5 },
@@ -265,6 +265,7 @@ fn the_program_lists_the_skipped_groups() {
     after_a_split(&from);
     let run = |to: &str, args: &[&str]| {
         let mut program = Command::new(env!("CARGO_BIN_EXE_hardlog-import"));
+        program.arg("--no-spill-dir");
         let output = program.args([&from, &dir.path().join(to)]).args(args).output().unwrap();
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned(), stderr)
@@ -294,6 +295,7 @@ fn the_program_prints_a_table_and_reports_errors() {
     drop(engine);
     let run = |args: &[&str]| {
         let mut program = Command::new(env!("CARGO_BIN_EXE_hardlog-import"));
+        program.arg("--no-spill-dir");
         let output = program.args([&from, &to]).args(args).output().unwrap();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         (output.status.code(), text(&output.stdout), text(&output.stderr))

@@ -14,7 +14,11 @@ fn every_key_that_is_not_copied_is_named() {
     put(&engine, 7, b"\x04apply", vec![1]);
     put(&engine, 0, b"store", vec![2]);
     drop(engine);
-    let run = Command::new(env!("CARGO_BIN_EXE_hardlog-import")).args([from, to]).output().unwrap();
+    let run = Command::new(env!("CARGO_BIN_EXE_hardlog-import"))
+        .args([from, to])
+        .arg("--no-spill-dir")
+        .output()
+        .unwrap();
     let warnings = String::from_utf8(run.stderr).unwrap();
     assert!(run.status.success(), "{warnings}");
     assert_eq!(warnings.lines().count(), 2, "{warnings}");

@@ -103,7 +103,8 @@ fn remove_log(dir: &Path, number: u64) {
 
 /// Checks that these regions are reported, and that the conversion keeps all files.
 fn check_gap(dir: &Path, live: &[u64]) {
-    let forecast = hardlog_import::check(dir, &Default::default()).unwrap().unwrap();
+    let forecast =
+        hardlog_import::check(dir, &hardlog_import::ImportOptions::new(None)).unwrap().unwrap();
     assert_eq!(forecast.gap.unwrap().regions, live);
     assert_eq!(convert(dir), log_count(dir));
 }
@@ -219,7 +220,8 @@ fn a_rewrite_of_several_batches_counts_only_if_it_is_complete() {
     let second = files(&killed).into_keys().filter(|name| name.ends_with(".rewrite")).nth(1);
     fs::remove_file(killed.join(second.unwrap())).unwrap();
     convert(&killed);
-    let forecast = hardlog_import::check(&killed, &Default::default()).unwrap().unwrap();
+    let forecast =
+        hardlog_import::check(&killed, &hardlog_import::ImportOptions::new(None)).unwrap().unwrap();
     assert_eq!(forecast.gap.unwrap().files[0].extension().unwrap(), "rewrite");
 }
 
@@ -230,6 +232,7 @@ fn the_program_warns_of_a_gap_whatever_the_sizes_and_a_revert_keeps_all_files() 
     purge_and_kill(&root.join("from"), 200, &[(1, 2, vote()), (130, 2, Op::Clean)]);
     for form in ["--check from", "--regions from regions --purge-threshold 1GB", "--in-place from"]
     {
+        let form = &format!("{form} --no-spill-dir");
         assert_eq!(run_program(root, &format!("{form} --target-file-size 0")).0, 2);
         let (code, text) = run_program(root, form);
         assert!(code == 0 && text.contains("seem live in them: [2]"), "{text}");
@@ -268,7 +271,7 @@ fn a_gap_that_no_purge_explains_is_reported_and_keeps_the_way_back() {
     let name = format!("{:016}.raftlog", 3);
     fs::rename(home.join(&name), &spilled).unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_hardlog-import"));
-    let output = command.arg("--in-place").arg(&home).output().unwrap();
+    let output = command.args(["--in-place", "--no-spill-dir"]).arg(&home).output().unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.success() && stderr.contains("pass --spill-dir"), "{stderr}");
     let original = home.join("raft-engine-original");

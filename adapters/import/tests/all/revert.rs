@@ -18,7 +18,7 @@ use crate::{
 };
 
 pub(crate) fn options(home: &Path) -> ImportOptions {
-    let mut options = ImportOptions::default();
+    let mut options = ImportOptions::new(None);
     options.spill_dir = Some(home.join("spill"));
     options.target_file_size = Some(32 << 10);
     options

@@ -200,7 +200,7 @@ impl Node<'_> {
     }
 
     fn revert(&mut self) {
-        let mut options = ImportOptions::default();
+        let mut options = ImportOptions::new(None);
         options.spill_dir = self.spill.map(Path::to_owned);
         options.target_file_size = Some(8192 << self.rng.below(12));
         self.fill_disk(2 << 20);

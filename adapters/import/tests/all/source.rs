@@ -54,8 +54,7 @@ fn imported(from: &Path, spill: Option<&Path>) -> Result<Vec<Group>, Error> {
     let to = from.with_file_name("logs");
     let all: Vec<_> = [from].into_iter().chain(spill).collect();
     let before: Vec<_> = all.iter().map(|dir| state(dir)).collect();
-    let mut options = ImportOptions::default();
-    options.spill_dir = spill.map(Path::to_owned);
+    let options = ImportOptions::new(spill.map(Path::to_owned));
     let result = import_with(&plan(from, &to), &options);
     let after: Vec<_> = all.iter().map(|dir| state(dir)).collect();
     assert!(before == after, "the source was modified; the import returned {result:?}");
@@ -129,7 +128,8 @@ fn files_in_a_spill_directory_are_imported_or_reported_missing() {
             fs::rename(log, spill.join(log.file_name().unwrap())).unwrap();
         }
         if !newest {
-            let (_, text) = crate::fixtures::run_program(dir.path(), "engine without-spill");
+            let (_, text) =
+                crate::fixtures::run_program(dir.path(), "engine without-spill --no-spill-dir");
             assert!(text.contains("left in a spill-dir"), "{text}");
         }
         imported(&from, Some(&spill)).unwrap();
@@ -157,7 +157,7 @@ fn a_target_inside_the_source_is_refused() {
     written(&from);
     let before = state(&from);
     for to in ["logs", "some/where/below"] {
-        let refused = import(&plan(&from, &from.join(to))).unwrap_err();
+        let refused = import(&plan(&from, &from.join(to)), None).unwrap_err();
         assert!(matches!(refused, Error::InSource(_)), "{refused}");
     }
     assert!(state(&from) == before);

@@ -51,7 +51,12 @@ fn a_half_switched_node_is_predicted_and_goes_back_without_free_space() {
     let [catalog, log] = ["catalog", "log"].map(|name| home.join(name));
     write_source(&catalog, 3);
     write_source(&log, 16);
-    let check = || run_program(home, "--check catalog log --target-file-size 1MB");
+    let check = || {
+        run_program(
+            home,
+            "--check catalog --no-spill-dir log --no-spill-dir --target-file-size 1MB",
+        )
+    };
     assert_eq!(check().0, 0);
     volume.leave(20 << 20);
     let (code, text) = check();
@@ -86,7 +91,10 @@ fn the_forecast_for_two_directories_allows_for_the_dead_files_that_the_first_kee
     let dirs = ["dead", "live"].map(|name| volume.path().join(name));
     dirs.iter().for_each(|dir| write_source(dir, 16));
     theirs::Subject::open(&settings(&dirs[0])).unwrap().write(&[(1, Op::Compact(44))], 0, true);
-    let (_, text) = run_program(volume.path(), "--check dead live --target-file-size 1MB");
+    let (_, text) = run_program(
+        volume.path(),
+        "--check dead --no-spill-dir live --no-spill-dir --target-file-size 1MB",
+    );
     volume.leave(needed_len(&text.replace("live: about", "needs about")));
     for dir in &dirs {
         ours::Subject::open(&settings(dir)).unwrap();
@@ -128,13 +136,13 @@ fn a_check_reads_every_entry_and_changes_nothing() {
     let mut bytes = fs::read(&file).unwrap();
     bytes[1000] ^= 1;
     fs::write(file, bytes).unwrap();
-    assert_eq!(run_program(home, "--in-place converted").0, 0);
+    assert_eq!(run_program(home, "--in-place converted --no-spill-dir").0, 0);
     let state = || (files(&home.join("sound")), fs::read_dir(home.join("sound")).unwrap().count());
     let before = state();
     let cases = [
-        ("sound converted", 0, "converted: already converted"),
-        ("damaged sound", 1, "entry 0 of region 1 is damaged"),
-        ("sound missing", 1, "missing: will not convert"),
+        ("sound --no-spill-dir converted --no-spill-dir", 0, "converted: already converted"),
+        ("damaged --no-spill-dir sound --no-spill-dir", 1, "entry 0 of region 1 is damaged"),
+        ("sound --no-spill-dir missing --no-spill-dir", 1, "missing: will not convert"),
         ("sound --spill-dir sound", 1, "the same number"),
         ("", 2, "usage"),
     ];

@@ -1,6 +1,6 @@
 //! An operator forgets `--spill-dir`, or passes that of another engine.
 
-use std::{fs, io, path::Path};
+use std::{fs, io, path::Path, process::Command};
 
 use hardlog_import::{ImportOptions, revert, revert_stepwise};
 use hardlog_raft_engine::convert::in_place_stepwise;
@@ -24,7 +24,7 @@ fn a_conversion_without_the_spill_dir_is_undone_with_or_without_it() {
         let home = temp_dir();
         let home = home.path();
         let expected = write_source(home);
-        expect(home, "--in-place raft", 0, "");
+        expect(home, "--in-place raft --no-spill-dir", 0, "");
         let error = ours::Subject::open(&settings(home)).err().unwrap().to_string();
         assert!(error.contains("--revert DIR --spill-dir"), "{error}");
         // The file in the spill-dir defeats the guard.
@@ -42,7 +42,7 @@ fn an_interrupted_revert_never_hides_the_files_of_a_forgotten_spill_dir() {
     let home = temp_dir();
     let home = home.path();
     let expected = write_source(home);
-    expect(home, "--in-place raft", 0, "");
+    expect(home, "--in-place raft --no-spill-dir", 0, "");
     for count in 0.. {
         let mut steps = 0..count;
         let mut step = || steps.next().map(drop).ok_or(io::Error::other("interrupted"));
@@ -115,7 +115,7 @@ fn a_revert_restores_every_file_whichever_one_was_left_out() {
             let expected = write_dead_files(home, number < 5);
             spill_file(home, number);
             let before = files(&home.join("raft"));
-            expect(home, "--in-place raft --target-file-size 32KB", 0, "");
+            expect(home, "--in-place raft --no-spill-dir --target-file-size 32KB", 0, "");
             expect(home, args, 0, "put back");
             assert!(files(&home.join("raft")) == before);
             assert!(theirs::Subject::read_directory(&settings(home)) == expected);
@@ -131,7 +131,7 @@ fn a_revert_refuses_if_a_lack_of_space_has_left_live_data_before_a_gap() {
         write_dead_files(home, has_vote);
         spill_file(home, 1);
         delete_dead_files(&home.join("raft"));
-        expect(home, "--in-place raft --target-file-size 32KB", 0, "");
+        expect(home, "--in-place raft --no-spill-dir --target-file-size 32KB", 0, "");
         expect(home, "--revert raft --spill-dir spill", code, part);
         expect(home, "--revert raft", 0, "");
     }
@@ -151,7 +151,7 @@ fn check_resumed_without_spill(home: &Path, expected: &Contents) {
     }
     fs::remove_dir_all(&spill).unwrap();
     fs::rename(&volume, &spill).unwrap();
-    if let Err(error) = revert(&dir, &ImportOptions::default()) {
+    if let Err(error) = revert(&dir, &ImportOptions::new(None)) {
         assert!(error.to_string().contains("pass --spill-dir"), "{error}");
         revert(&dir, &options(home)).unwrap();
     }
@@ -182,7 +182,31 @@ fn an_abandoned_attempt_does_not_conceal_that_the_spill_dir_was_forgotten() {
     let config = config(home);
     let mut until_commit = || fs::metadata(home.join("raft/LOCK")).map(drop);
     in_place_stepwise(&config, &config.to_options(), &mut until_commit).unwrap_err();
-    expect(home, "--in-place raft --target-file-size 32KB", 0, "");
+    expect(home, "--in-place raft --no-spill-dir --target-file-size 32KB", 0, "");
     expect(home, "--revert raft --spill-dir spill", 0, "put back");
     assert!(ours::Subject::read_directory(&settings(home)) == expected);
+}
+
+#[test]
+fn raft_engine_is_not_read_without_a_statement_about_its_spill_dir() {
+    let home = temp_dir();
+    let home = home.path();
+    write_source(home);
+    let before = files(&home.join("raft"));
+    for args in [
+        "--in-place raft",
+        "--regions raft to",
+        "raft to --voters 1",
+        "--check raft",
+        "--check raft --spill-dir spill raft",
+        "--check raft raft --no-spill-dir",
+        "--in-place raft --spill-dir spill --no-spill-dir",
+    ] {
+        expect(home, args, 2, "--no-spill-dir");
+    }
+    // A shell gives this for a variable that is not set.
+    let mut program = Command::new(env!("CARGO_BIN_EXE_hardlog-import"));
+    let output = program.args(["--in-place", "raft", "--spill-dir", ""]).current_dir(home).output();
+    assert_eq!(output.unwrap().status.code(), Some(2));
+    assert!(files(&home.join("raft")) == before && !home.join("to").exists());
 }

@@ -152,7 +152,7 @@ fn a_conversion_that_just_fits_reverts_without_free_space() {
             let has_started = ours::Subject::open(&settings(&dir)).is_ok();
             if has_started {
                 volume.leave(0);
-                let reverted = revert(&dir, &ImportOptions::default());
+                let reverted = revert(&dir, &ImportOptions::new(None));
                 assert!(reverted.is_ok(), "{file_kib} KiB, {block_count} blocks: {reverted:?}");
             }
             assert!(theirs::Subject::read_directory(&settings(&dir)) == expected);
