@@ -12,6 +12,7 @@ use crate::{
     codec::CodecOf,
     env::{DefaultFileSystem, FileSystem},
     originals::Originals,
+    pending::infallible,
     perf,
     purge::Purger,
     region::{Region, Scan},
@@ -22,6 +23,10 @@ use crate::{
 /// The logs and key-values of many Raft groups, called regions, in one directory.
 ///
 /// All calls work on any thread. Dropping the engine syncs and closes the log.
+///
+/// No read returns the changes of a synced batch before they are durable. It waits for that sync,
+/// unless it reads another region, or only entries before those of the batch. If the sync has failed,
+/// the read fails with `Io`, or panics if it cannot return an error.
 pub struct Engine<F: FileSystem = DefaultFileSystem> {
     config: Config,
     /// `None` only while the engine is closing.
@@ -39,35 +44,43 @@ impl<F: FileSystem> Engine<F> {
     ///
     /// # Errors
     /// `InvalidArgument` if entries would leave a gap or replace compacted ones; `Full` if the
-    /// batch exceeds 512 MiB; `Io`. The batch is then unchanged and not visible, unless only the
-    /// sync has failed. After `Io`, it may or may not survive a restart.
+    /// batch exceeds 512 MiB; `Io`. The batch is then not visible, and is unchanged unless only
+    /// the sync has failed. After `Io`, it may or may not survive a restart.
     pub fn write(&self, log_batch: &mut LogBatch, sync: bool) -> Result<usize> {
         let len = log_batch.approximate_size();
         if log_batch.is_empty() {
             return if sync { self.sync().map(|()| 0) } else { Ok(0) };
         }
         let store = self.store();
-        let written = write::write(store, log_batch);
+        let written = write::write(store, log_batch, sync);
         clean::free_space_if_needed(store);
         let written = match written {
             Err(failure) if failure.error.is_disk_full() => {
-                self.write_on_full_disk(log_batch, &failure)
+                self.write_on_full_disk(log_batch, sync, &failure)
             }
             written => written.map_err(|failure| failure.error),
         };
         let ticket = written?;
         if sync {
             let started = Instant::now();
-            // DURABILITY: the caller asks for it. Threads that wait here share one sync.
-            store.syncer.wait(ticket).map_err(Error::from_log)?;
+            // DURABILITY: the caller asks for it.
+            store.syncs.sync(ticket)?;
             perf::record(|totals| totals.log_sync_duration += started.elapsed());
         }
         store.remove_unused(UNUSED_GROUPS_MAX);
         Ok(len)
     }
 
-    fn write_on_full_disk(&self, log_batch: &mut LogBatch, failure: &Failure) -> Result<Ticket> {
-        let mut write = || self.purger.make_room_and_write(self.store(), log_batch, failure);
+    fn write_on_full_disk(
+        &self,
+        log_batch: &mut LogBatch,
+        sync: bool,
+        failure: &Failure,
+    ) -> Result<Ticket> {
+        let store = self.store();
+        let mut write = || {
+            self.purger.make_room_and_write(store, failure, || write::write(store, log_batch, sync))
+        };
         let Some(originals) = &self.originals else { return write() };
         originals.make_room();
         write().map_err(|error| originals.explain(error))
@@ -84,7 +97,7 @@ impl<F: FileSystem> Engine<F> {
 
     /// Returns the value of a key.
     pub fn get(&self, region_id: u64, key: &[u8]) -> Option<Vec<u8>> {
-        self.store().find(region_id)?.get(key)
+        infallible(self.value(region_id, key))
     }
 
     /// Returns the value of a key as a protobuf message.
@@ -92,7 +105,7 @@ impl<F: FileSystem> Engine<F> {
     /// # Errors
     /// `Protobuf` if the value is not an `S`.
     pub fn get_message<S: Message>(&self, region_id: u64, key: &[u8]) -> Result<Option<S>> {
-        self.get(region_id, key).map(|value| ProtobufCodec::decode(&value)).transpose()
+        self.value(region_id, key)?.map(|value| ProtobufCodec::decode(&value)).transpose()
     }
 
     /// Like [`Self::get_message`], with the codec `C`.
@@ -101,7 +114,7 @@ impl<F: FileSystem> Engine<F> {
     /// Those of the codec.
     #[cfg(not(feature = "value-first"))]
     pub fn get_value<C: ValueCodec<S>, S>(&self, region_id: u64, key: &[u8]) -> Result<Option<S>> {
-        self.get(region_id, key).map(|value| C::decode(&value)).transpose()
+        self.value(region_id, key)?.map(|value| C::decode(&value)).transpose()
     }
 
     /// Like [`Self::get_message`], with the codec `C`. Without the Cargo feature `value-first`, the
@@ -111,7 +124,7 @@ impl<F: FileSystem> Engine<F> {
     /// Those of the codec.
     #[cfg(feature = "value-first")]
     pub fn get_value<S, C: ValueCodec<S>>(&self, region_id: u64, key: &[u8]) -> Result<Option<S>> {
-        self.get(region_id, key).map(|value| C::decode(&value)).transpose()
+        self.value(region_id, key)?.map(|value| C::decode(&value)).transpose()
     }
 
     /// Calls `callback` with each key from `start_key` up to but excluding `end_key`, and its
@@ -119,7 +132,7 @@ impl<F: FileSystem> Engine<F> {
     /// engine.
     ///
     /// # Errors
-    /// None.
+    /// `Io` after a failed sync.
     #[expect(clippy::too_many_arguments, reason = "raft-engine's signature")]
     pub fn scan_raw_messages<C: FnMut(&[u8], &[u8]) -> bool>(
         &self,
@@ -129,18 +142,16 @@ impl<F: FileSystem> Engine<F> {
         reverse: bool,
         mut callback: C,
     ) -> Result<()> {
-        if let Some(region) = self.store().find(region_id) {
-            region
-                .scan(Scan { start: start_key, end: end_key, is_reverse: reverse }, &mut callback);
-        }
-        Ok(())
+        let Some(region) = self.store().find(region_id) else { return Ok(()) };
+        let scan = Scan { start: start_key, end: end_key, is_reverse: reverse };
+        region.scan(scan, &self.store().syncs, &mut callback)
     }
 
     /// Like [`Self::scan_raw_messages`], but decodes the values, and skips those that are not an
     /// `S`.
     ///
     /// # Errors
-    /// None.
+    /// `Io` after a failed sync.
     #[expect(clippy::too_many_arguments, reason = "raft-engine's signature")]
     pub fn scan_messages<S: Message, C: FnMut(&[u8], S) -> bool>(
         &self,
@@ -156,7 +167,7 @@ impl<F: FileSystem> Engine<F> {
     /// Like [`Self::scan_messages`], with the codec `VC`.
     ///
     /// # Errors
-    /// None.
+    /// `Io` after a failed sync.
     #[expect(clippy::too_many_arguments, reason = "raft-engine's signature")]
     pub fn scan_values<VC: ValueCodec<S>, S, C: FnMut(&[u8], S) -> bool>(
         &self,
@@ -196,17 +207,20 @@ impl<F: FileSystem> Engine<F> {
         region_id: u64,
         log_idx: u64,
     ) -> Result<Option<M::Entry>> {
-        let Some((region, indexes)) = self.find(region_id) else { return Ok(None) };
-        if !indexes.contains(&log_idx) {
-            return Ok(None);
-        }
-        match region.reader.at(log_idx) {
-            Err(hardlog::Error::Trimmed { .. } | hardlog::Error::BeyondEnd { .. }) => {
-                region.await_removal(log_idx..log_idx + 1);
-                Ok(None)
+        let syncs = &self.store().syncs;
+        let Some((region, indexes)) = self.find(region_id)? else { return Ok(None) };
+        if indexes.contains(&log_idx) {
+            match region.reader.at(log_idx) {
+                Err(hardlog::Error::Trimmed { .. } | hardlog::Error::BeyondEnd { .. }) => {
+                    region.await_removal(log_idx..log_idx + 1);
+                }
+                entry => {
+                    region.await_entries(log_idx + 1, syncs)?;
+                    return decode::<M, C>(region_id, entry).map(Some);
+                }
             }
-            entry => decode::<M, C>(region_id, entry).map(Some),
         }
+        region.await_absence(syncs).map(|()| None)
     }
 
     /// Appends the entries from `begin` up to but excluding `end` to `vec`, and returns their
@@ -244,15 +258,16 @@ impl<F: FileSystem> Engine<F> {
         if begin >= end {
             return Ok(0);
         }
-        let Some((region, indexes)) = self.find(region_id) else {
+        let syncs = &self.store().syncs;
+        let Some((region, indexes)) = self.find(region_id)? else {
             let is_evicted = self.store().empty.evicted().contains(&region_id);
             return if is_evicted { Err(Error::EntryNotFound) } else { Ok(0) };
         };
         if !indexes.is_empty() && begin < indexes.start {
-            return Err(Error::EntryCompacted);
+            return region.await_absence(syncs).and(Err(Error::EntryCompacted));
         }
         if indexes.is_empty() || end > indexes.end {
-            return Err(Error::EntryNotFound);
+            return region.await_absence(syncs).and(Err(Error::EntryNotFound));
         }
         let max_size = max_size.unwrap_or(usize::MAX);
         let entries = region.reader.entries(begin..end, max_size as u64);
@@ -267,37 +282,40 @@ impl<F: FileSystem> Engine<F> {
                     break;
                 }
             }
-            Ok(())
+            region.await_entries(end, syncs)
         });
         if fetched.is_err() {
             vec.truncate(len_before);
             region.await_removal(begin..end);
+            region.await_absence(syncs)?;
         }
         fetched.map(|()| vec.len() - len_before)
     }
 
     /// Returns the index of a region's first entry, if it has entries.
     pub fn first_index(&self, region_id: u64) -> Option<u64> {
-        self.store().indexes(region_id)?.next()
+        self.indexes(region_id).next()
     }
 
     /// Returns the index of a region's last entry, if it has entries.
     pub fn last_index(&self, region_id: u64) -> Option<u64> {
-        self.store().indexes(region_id)?.next_back()
+        self.indexes(region_id).next_back()
     }
 
     /// Removes a region's entries before `index`, without a sync. Returns by how much the first
     /// index has advanced, which counts as `index` if no entry is left. A failure is logged, and
     /// returns 0.
     pub fn compact_to(&self, region_id: u64, index: u64) -> u64 {
-        let Some(first) = self.first_index(region_id) else { return 0 };
+        // Like any write, this does not wait for the syncs of others.
+        let first_index = || self.store().indexes(region_id).0.next();
+        let Some(first) = first_index() else { return 0 };
         let mut batch = LogBatch::default();
         batch.add_command(region_id, Command::Compact { index });
         // DURABILITY: no sync. If a power cut undoes this, the entries only return.
         if let Err(error) = self.write(&mut batch, false) {
             tracing::error!(%error, region_id, index, "failed to compact; the entries remain");
         }
-        self.first_index(region_id).unwrap_or(index).saturating_sub(first)
+        first_index().unwrap_or(index).saturating_sub(first)
     }
 
     /// If the directory exceeds `purge_threshold`, or its volume is nearly full, deletes the obsolete
@@ -319,8 +337,7 @@ impl<F: FileSystem> Engine<F> {
     /// until it is cleaned, even without entries and keys. If a purge or a full disk finds 1,024 or
     /// more such empty regions, they exist only until the engine is closed.
     pub fn raft_groups(&self) -> Vec<u64> {
-        let regions = self.store().regions().into_iter();
-        let mut ids: Vec<u64> = regions.filter(|it| it.view().exists()).map(|it| it.id).collect();
+        let mut ids = infallible(self.store().existing(usize::MAX));
         ids.extend(self.store().empty.evicted().iter());
         ids.sort_unstable();
         ids.dedup();
@@ -329,8 +346,7 @@ impl<F: FileSystem> Engine<F> {
 
     /// Returns whether there are no regions.
     pub fn is_empty(&self) -> bool {
-        !self.store().table().values().any(|region| region.view().exists())
-            && self.store().empty.evicted().is_empty()
+        infallible(self.store().existing(1)).is_empty() && self.store().empty.evicted().is_empty()
     }
 
     /// Returns the bytes of the log's files, including those that wait to be reused and the reserve
@@ -380,16 +396,26 @@ impl<F: FileSystem> Engine<F> {
         self.store.as_ref().expect("only closing takes the store")
     }
 
-    /// Returns a region that exists, and the indexes of its entries.
-    fn find(&self, id: u64) -> Option<(Arc<Region>, Range<u64>)> {
-        let region = self.store().find(id)?;
+    fn value(&self, id: u64, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        self.store().find(id).map_or(Ok(None), |region| region.get(key, &self.store().syncs))
+    }
+
+    fn indexes(&self, id: u64) -> Range<u64> {
+        let (indexes, pending) = self.store().indexes(id);
+        infallible(self.store().syncs.wait(pending));
+        indexes
+    }
+
+    /// Returns a region that exists, and the indexes of its entries, which may not be durable yet.
+    fn find(&self, id: u64) -> Result<Option<(Arc<Region>, Range<u64>)>> {
+        let Some(region) = self.store().find(id) else { return Ok(None) };
         let view = region.view();
-        if !view.exists() {
-            return None;
-        }
-        let indexes = view.indexes.clone();
+        let indexes = view.exists().then(|| view.indexes.clone());
         drop(view);
-        Some((region, indexes))
+        match indexes {
+            Some(indexes) => Ok(Some((region, indexes))),
+            None => region.await_absence(&self.store().syncs).map(|()| None),
+        }
     }
 }
 

@@ -45,6 +45,7 @@ mod error;
 mod garbage;
 mod load;
 mod originals;
+mod pending;
 mod perf;
 mod plan;
 mod purge;

@@ -13,7 +13,7 @@
 use std::{ops::Range, time::Instant};
 
 use bytes::Bytes;
-use hardlog::{Batch, Class, Entry, Log, types::META_LEN_MAX};
+use hardlog::{Batch, Class, Entry, Log, Ticket, types::META_LEN_MAX};
 use hardlog_adapter_core::key_values::{HEAD_LEN_MAX, HEAD_SLOT, Header, Record};
 use smallvec::SmallVec;
 
@@ -21,6 +21,7 @@ use crate::{
     Command, Error, Result,
     batch::{Change, Item},
     companion::{Cleaning, CompanionPlan, Map, Stored, overridden},
+    pending::Pending,
     region::{Region, View, WriterState, records_of},
     store::{ShortList, Space, Store},
 };
@@ -39,6 +40,8 @@ type RecordList<'a> = SmallVec<[Record<'a>; 8]>;
 pub(crate) struct Form {
     pub(crate) overflow: Overflow,
     pub(crate) space: Space,
+    /// Whether the writer will wait for the batch's sync.
+    pub(crate) is_synced: bool,
 }
 
 /// Where a write stores changed keys that exceed the usual limit of a head.
@@ -56,9 +59,10 @@ pub(crate) struct Planner<'a> {
     pub(crate) payloads: Payloads<'a>,
     overflow: Overflow,
     pub(crate) space: Space,
+    pub(crate) is_synced: bool,
     /// The buffer in which a head is encoded, and the one that all finished heads share.
     head: Vec<u8>,
-    pub(crate) heads: SmallVec<[u8; 64]>,
+    heads: SmallVec<[u8; 64]>,
     pub(crate) started: Instant,
 }
 
@@ -76,6 +80,8 @@ pub(crate) struct RegionPlan {
     ops: Batch,
     indexes: Range<u64>,
     entries_len: Option<u64>,
+    /// The lowest index that it writes.
+    pub(crate) first_appended: Option<u64>,
     /// The place of the new head in `Planner::heads`, if it changes.
     head: Option<Range<usize>>,
     companion: Option<Box<CompanionWrite>>,
@@ -97,12 +103,13 @@ struct KeyChanges<'a> {
 
 impl<'a> Planner<'a> {
     pub(crate) fn new(store: &'a Store, payloads: Payloads<'a>, form: Form) -> Self {
-        let Form { overflow, space } = form;
+        let Form { overflow, space, is_synced } = form;
         Self {
             store,
             payloads,
             overflow,
             space,
+            is_synced,
             head: Vec::new(),
             heads: SmallVec::new(),
             started: Instant::now(),
@@ -285,6 +292,7 @@ impl<'a> Planner<'a> {
 impl RegionPlan {
     /// Makes the log end before `first`.
     fn prepare_append(&mut self, region: u64, first: u64) -> Result<()> {
+        self.first_appended = Some(self.first_appended.map_or(first, |other| other.min(first)));
         let Range { start, end } = self.indexes;
         if first == end {
             return Ok(());
@@ -345,16 +353,27 @@ impl RegionPlan {
         }
     }
 
-    /// Makes a written plan visible. `heads` is that of its planner.
-    pub(crate) fn apply(&mut self, region: &Region, state: &mut WriterState, heads: &[u8]) {
+    /// Shows a plan in the view, once the log has written the batch of `planner` as `ticket`.
+    pub(crate) fn apply(
+        &mut self,
+        region: &Region,
+        state: &mut WriterState,
+        (planner, ticket): (&Planner<'_>, Ticket),
+    ) {
         let companion = state.companion.as_mut().zip(self.companion.take());
         let update = companion.map(|(companion, write)| companion.apply(write.plan));
         let mut view = region.view_mut();
         view.indexes = self.indexes.clone();
         view.entries_len = self.entries_len;
+        if planner.is_synced {
+            let first = self.first_appended.unwrap_or(u64::MAX);
+            let earlier = planner.store.syncs.unfinished(view.pending);
+            let first_index = earlier.map_or(first, |earlier| earlier.first_index.min(first));
+            view.pending = Some(Pending { ticket, first_index });
+        }
         if let Some(head) = self.head.take() {
             view.head.resize(head.len(), 0);
-            view.head.copy_from_slice(&heads[head]);
+            view.head.copy_from_slice(&planner.heads[head]);
             if view.head.capacity() > 2 * RECORDS_LEN_MAX {
                 view.head.shrink_to_fit();
             }

@@ -14,10 +14,10 @@ use std::{
 use hardlog::{Log, Ticket, fs::Fs};
 
 use crate::{
-    Config, Error, LogBatch, Result, clean,
+    Config, Error, Result, clean,
     region::Region,
     store::{Store, UNUSED_GROUPS_MAX},
-    write::{self, Failure},
+    write::{self, Failure, Written},
 };
 
 /// Space is short if the volume cannot take the directory's size divided by this number.
@@ -91,8 +91,8 @@ impl Purger {
     pub(crate) fn make_room_and_write(
         &self,
         store: &Store,
-        batch: &mut LogBatch,
         failure: &Failure,
+        write: impl FnOnce() -> Written,
     ) -> Result<Ticket> {
         let mut log = self.log();
         evict_empty(store);
@@ -100,7 +100,7 @@ impl Purger {
         if !failure.awaits_reclamation && store.take_has_written() && log.has_threads() {
             reclaim(&mut log)?;
         }
-        let written = write::write(store, batch).map_err(|failure| failure.error);
+        let written = write().map_err(|failure| failure.error);
         if written.as_ref().is_err_and(Error::is_disk_full) {
             self.has_refused.store(true, Ordering::Relaxed);
         }

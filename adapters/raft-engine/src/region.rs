@@ -1,13 +1,15 @@
 //! A region in memory: what readers see of it, and the lock that orders its writers.
 //!
-//! INVARIANT: a reader never waits for a write to the disk or for the application. Only the holder
-//! of the writer lock changes the view, briefly, and no lock is held while a scan calls back.
+//! INVARIANT: a reader waits for the disk only if its result may depend on a synced batch that is
+//! not durable yet (see `pending`), and never for the application. Only the holder of the writer lock
+//! changes the view, briefly, and no lock is held while a scan calls back.
 
 use std::{
     cmp::Ordering,
     ops::{Bound, Range},
     sync::{
         Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError,
+        atomic::{self, AtomicU64},
     },
     thread,
 };
@@ -16,7 +18,11 @@ use hardlog::{Log, LogReader};
 use hardlog_adapter_core::key_values::{Header, Record, Records};
 use smallvec::SmallVec;
 
-use crate::companion::{Companion, Map};
+use crate::{
+    Result,
+    companion::{Companion, Map},
+    pending::{Pending, Syncs},
+};
 
 /// An encoded head. The usual one is part of its region, which saves each write a cache miss.
 pub(crate) type Head = SmallVec<[u8; 64]>;
@@ -29,6 +35,9 @@ pub(crate) struct Region {
     pub(crate) key: u64,
     pub(crate) reader: LogReader,
     view: RwLock<View>,
+    /// The first entry of a synced batch that the log may show although the view does not yet, or
+    /// `u64::MAX`.
+    appending_from: AtomicU64,
     /// Held from the planning of a write until the view shows it.
     pub(crate) writer: Mutex<WriterState>,
 }
@@ -44,6 +53,7 @@ pub(crate) struct View {
     pub(crate) head: Head,
     /// The key-values in the companion, if it has any.
     pub(crate) map: Option<Map>,
+    pub(crate) pending: Option<Pending>,
 }
 
 /// The part of a region that only writers use.
@@ -67,9 +77,9 @@ impl Region {
         let reader = log.reader();
         let indexes = reader.first_log_index()..reader.next_log_index();
         let entries_len = indexes.is_empty().then_some(0);
-        let view = RwLock::new(View { indexes, entries_len, head: head.into(), map: None });
+        let view = RwLock::new(View { indexes, entries_len, head: head.into(), ..View::default() });
         let writer = Mutex::new(WriterState { companion: None, log: Some(log) });
-        Self { id, key, reader, view, writer }
+        Self { id, key, reader, view, appending_from: AtomicU64::new(u64::MAX), writer }
     }
 
     pub(crate) fn view(&self) -> RwLockReadGuard<'_, View> {
@@ -102,25 +112,54 @@ impl Region {
         }
     }
 
-    pub(crate) fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
-        let view = self.view();
-        if let Some(record) = records_of(&view.head).find(|record| record.key == key) {
-            return record.value.map(<[u8]>::to_vec);
+    /// Sets [`Self::appending_from`]. The caller holds the writer lock.
+    pub(crate) fn announce_append(&self, first_index: u64) {
+        self.appending_from.store(first_index, atomic::Ordering::Release);
+    }
+
+    /// Waits until entries before `end` that were just read from the log may be returned.
+    pub(crate) fn await_entries(&self, end: u64, syncs: &Syncs) -> Result<()> {
+        if self.appending_from.load(atomic::Ordering::Acquire) < end {
+            drop(self.lock());
         }
-        let stored = view.map.as_ref()?.get(key)?.clone();
+        let pending = self.view().pending;
+        syncs.wait(pending.filter(|pending| pending.first_index < end))
+    }
+
+    /// Waits until the absence of entries that were just looked for may be returned.
+    pub(crate) fn await_absence(&self, syncs: &Syncs) -> Result<()> {
+        let pending = self.view().pending;
+        syncs.wait(pending)
+    }
+
+    pub(crate) fn get(&self, key: &[u8], syncs: &Syncs) -> Result<Option<Vec<u8>>> {
+        let view = self.view();
+        let pending = view.pending;
+        let newer = records_of(&view.head).find(|record| record.key == key);
+        let newer = newer.map(|record| record.value.map(<[u8]>::to_vec));
+        let older = view.map.as_ref().filter(|_| newer.is_none()).and_then(|map| map.get(key));
+        let older = older.cloned();
         drop(view);
-        stored.record().value.map(<[u8]>::to_vec)
+        syncs.wait(pending)?;
+        Ok(newer.unwrap_or_else(|| older?.record().value.map(<[u8]>::to_vec)))
     }
 
     /// Calls `each` for the key-values as of one moment, until it returns false.
-    pub(crate) fn scan(&self, scan: Scan<'_>, each: &mut dyn FnMut(&[u8], &[u8]) -> bool) {
+    pub(crate) fn scan(
+        &self,
+        scan: Scan<'_>,
+        syncs: &Syncs,
+        each: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<()> {
         if scan.start.zip(scan.end).is_some_and(|(start, end)| start >= end) {
-            return;
+            return Ok(());
         }
         let view = self.view();
         let head = view.head.clone();
         let map = view.map.clone();
+        let pending = view.pending;
         drop(view);
+        syncs.wait(pending)?;
         let start = scan.start.map_or(Bound::Unbounded, Bound::Included);
         let end = scan.end.map_or(Bound::Unbounded, Bound::Excluded);
         let is_inside = |record: &Record<'_>| {
@@ -135,6 +174,7 @@ impl Region {
         } else {
             merge(newer.into_iter(), older, Ordering::Less, each);
         }
+        Ok(())
     }
 }
 

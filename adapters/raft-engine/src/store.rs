@@ -24,6 +24,7 @@ use crate::{
     companion::Companion,
     empty::EmptyRegions,
     garbage::GarbageIndex,
+    pending::{Pending, Syncs},
     region::{Region, WriterState},
 };
 
@@ -41,6 +42,7 @@ pub(crate) struct Store {
     pub(crate) groups: Groups,
     writer: GroupWriter,
     pub(crate) syncer: Syncer,
+    pub(crate) syncs: Syncs,
     /// The regions that have a group, by id.
     table: RwLock<Table>,
     /// Held while groups are created or removed.
@@ -83,6 +85,7 @@ impl Store {
         Self {
             groups,
             syncer: writer.syncer(),
+            syncs: Syncs::new(writer.syncer()),
             writer,
             table: RwLock::new(table),
             unused_count: AtomicUsize::new(keys.spare.len()),
@@ -103,11 +106,25 @@ impl Store {
         self.table().get(&id).cloned()
     }
 
-    /// The indexes of a region's entries.
-    pub(crate) fn indexes(&self, id: u64) -> Option<Range<u64>> {
+    /// The indexes of a region's entries, and the batches that they depend on.
+    pub(crate) fn indexes(&self, id: u64) -> (Range<u64>, Option<Pending>) {
         let table = self.table();
-        let view = table.get(&id)?.view();
-        view.exists().then(|| view.indexes.clone())
+        let Some(region) = table.get(&id) else { return (0..0, None) };
+        let view = region.view();
+        (if view.exists() { view.indexes.clone() } else { 0..0 }, view.pending)
+    }
+
+    /// The ids of up to `count_max` regions that exist and have a group, for a reader.
+    pub(crate) fn existing(&self, count_max: usize) -> Result<Vec<u64>> {
+        let mut latest: Option<Pending> = None;
+        let exists = |region: &&Arc<Region>| {
+            let view = region.view();
+            latest = latest.into_iter().chain(view.pending).max_by_key(|pending| pending.ticket);
+            view.exists()
+        };
+        let ids = self.table().values().filter(exists).take(count_max).map(|it| it.id).collect();
+        self.syncs.wait(latest)?;
+        Ok(ids)
     }
 
     /// Copies the table, so that a long task does not block the creation of regions.
@@ -251,11 +268,16 @@ impl Store {
             release(companion.key);
             self.garbage.remove(region.id);
         }
-        if !region.view().exists() {
-            release(region.key);
-            state.log = None;
-            self.table_mut().remove(&region.id);
+        if region.view().exists() {
+            return;
         }
+        if self.syncs.unfinished(region.view().pending).is_some() {
+            // Readers must still find the region, to wait for the batch that has cleaned it.
+            return self.count_unused(1);
+        }
+        release(region.key);
+        state.log = None;
+        self.table_mut().remove(&region.id);
     }
 
     fn remove_spare(&self, keys: &mut Keys) -> hardlog::Result<()> {

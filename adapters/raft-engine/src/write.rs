@@ -34,8 +34,11 @@ use crate::{
     store::{ShortList, Space, Store},
 };
 
-const USUAL: Form =
-    Form { overflow: Overflow::Companion(Cleaning::Proportional), space: Space::FreeNow };
+const USUAL: Form = Form {
+    overflow: Overflow::Companion(Cleaning::Proportional),
+    space: Space::FreeNow,
+    is_synced: false,
+};
 
 /// A locked region and its changes.
 struct Part<'a> {
@@ -58,14 +61,15 @@ impl From<Error> for Failure {
     }
 }
 
-type Written = std::result::Result<Ticket, Failure>;
+pub(crate) type Written = std::result::Result<Ticket, Failure>;
 
-/// Writes a batch without a sync, and empties it. After an error, the batch is unchanged.
-pub(crate) fn write(store: &Store, batch: &mut LogBatch) -> Written {
+/// Writes a batch without a sync, and empties it. After an error, the batch is unchanged. If it
+/// `is_synced`, readers wait for it, and the caller must pass its ticket to `Syncs::sync`.
+pub(crate) fn write(store: &Store, batch: &mut LogBatch, is_synced: bool) -> Written {
     // The entries share the batch's buffer, which returns to the batch unless the log keeps it.
     let bytes = Bytes::from(mem::take(&mut batch.payloads));
     let payloads = Payloads { bytes: &bytes, ends: &batch.ends, values: &batch.values };
-    let written = write_items(store, &batch.items, payloads);
+    let written = write_items(store, &batch.items, payloads, is_synced);
     if written.is_err() || bytes.is_unique() {
         batch.payloads = bytes.into();
     }
@@ -80,7 +84,7 @@ pub(crate) fn write(store: &Store, batch: &mut LogBatch) -> Written {
     written
 }
 
-fn write_items(store: &Store, items: &[Item], payloads: Payloads<'_>) -> Written {
+fn write_items(store: &Store, items: &[Item], payloads: Payloads<'_>, is_synced: bool) -> Written {
     let started = Instant::now();
     let (items, region_count_max) = sort_by_region(items);
     let mut changes = ShortList::with_capacity(region_count_max);
@@ -95,7 +99,7 @@ fn write_items(store: &Store, items: &[Item], payloads: Payloads<'_>) -> Written
         if parts.iter().any(|part| part.state.log.is_none()) {
             continue;
         }
-        let mut planner = Planner::new(store, payloads, USUAL);
+        let mut planner = Planner::new(store, payloads, Form { is_synced, ..USUAL });
         perf::record(|totals| totals.write_wait_duration += planner.started - started);
         return write_parts(store, &mut parts, &mut planner);
     }
@@ -105,7 +109,7 @@ fn write_items(store: &Store, items: &[Item], payloads: Payloads<'_>) -> Written
 fn write_parts(store: &Store, parts: &mut [Part<'_>], planner: &mut Planner<'_>) -> Written {
     let written = match attempt(store, parts, planner) {
         Err(failure) if failure.error.is_too_large() => {
-            write_other_form(store, parts, planner.payloads, failure)
+            write_other_form(store, parts, planner, failure)
         }
         written => written,
     };
@@ -157,18 +161,20 @@ fn sort_by_region(items: &[Item]) -> (ShortList<&Item>, usize) {
 fn write_other_form(
     store: &Store,
     parts: &mut [Part<'_>],
-    payloads: Payloads<'_>,
+    usual: &Planner<'_>,
     mut failure: Failure,
 ) -> Written {
+    let Planner { payloads, is_synced, .. } = *usual;
     let items = parts.iter().flat_map(|part| part.items).copied();
     let space = space_for(items.clone());
-    let mut forms = vec![Form { overflow: Overflow::Companion(Cleaning::TrimOnly), space }];
+    let mut forms =
+        vec![Form { overflow: Overflow::Companion(Cleaning::TrimOnly), space, is_synced }];
     if failure.error.is_disk_full() {
         store.record_full_disk();
         if !items.clone().any(is_append) {
             let has_put = items.clone().any(is_put);
             let overflow = if has_put { Overflow::Head } else { Overflow::HeadWithoutGrowth };
-            forms.push(Form { overflow, space });
+            forms.push(Form { overflow, space, is_synced });
         }
     }
     for form in forms {
@@ -208,16 +214,23 @@ fn attempt(store: &Store, parts: &mut [Part<'_>], planner: &mut Planner<'_>) -> 
     }
     let mut batch = ShortList::with_capacity(parts.len());
     for (part, plan) in parts.iter_mut().zip(&plans) {
+        if let Some(first) = plan.first_appended.filter(|_| planner.is_synced) {
+            part.region.announce_append(first);
+        }
         plan.add_parts(&mut part.state, &mut batch);
     }
     let planned = Instant::now();
     let ticket = store.write(batch, planner.space).map_err(|error| {
+        parts.iter().for_each(|part| part.region.announce_append(u64::MAX));
         let has_entries = parts.iter().flat_map(|part| part.items).copied().any(is_append);
         Failure { error, awaits_reclamation: has_entries && planner.space == Space::Free }
     })?;
     let written = Instant::now();
     for (part, plan) in parts.iter_mut().zip(&mut plans) {
-        plan.apply(part.region, &mut part.state, &planner.heads);
+        plan.apply(part.region, &mut part.state, (planner, ticket));
+        if planner.is_synced {
+            part.region.announce_append(u64::MAX);
+        }
         if let Some(companion) = &mut part.state.companion {
             store.garbage.record_change(part.region.id, companion);
         }
@@ -241,8 +254,11 @@ pub(crate) fn clean_step<'a>(
     last: u64,
 ) -> Result<()> {
     let payloads = Payloads { bytes: &Bytes::new(), ends: &[], values: &[] };
-    let form =
-        Form { overflow: Overflow::Companion(Cleaning::Through(last)), space: Space::Borrowed };
+    let form = Form {
+        overflow: Overflow::Companion(Cleaning::Through(last)),
+        space: Space::Borrowed,
+        ..USUAL
+    };
     let part = Part { region, state, items: &[] };
     let written = attempt(store, &mut [part], &mut Planner::new(store, payloads, form));
     written.map(drop).map_err(|failure| failure.error)

@@ -22,3 +22,4 @@ mod space;
 #[path = "../../../core/tests/tools/mod.rs"]
 mod tools;
 mod values;
+mod visibility;
